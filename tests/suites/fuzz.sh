@@ -11,7 +11,6 @@ source tests/suites/lib.sh
 TARGETS=(requests files http2 hpack grpc messages config http1)
 KEPT=$PWD/target/fuzzing          # corpora and what failed
 RSS_MB_MAX=256                    # twice what any target needs: what grows is a failure
-ALLOCATOR_BYTES=$((1 << 30))      # more than any target takes
 INPUT_SECONDS_MAX=20              # the slowest seed needs a hundredth of it
 SECONDS_EACH=${FUZZ_SECONDS:-13}
 HOST=$(rustc -vV | sed -n 's/^host: //p')
@@ -32,11 +31,9 @@ fuzz() { # fuzz TARGET OPTION...: its log in $WORK/TARGET
     local target=$1 status=0
     shift
     mkdir -p "$KEPT/found/$target" "$KEPT/failed"
-    # Memory goes back to the allocator, not to the system: no fault for each page of each input.
     # The first directory takes what is found, the second is only read. Weighing inputs by how rare
     # what they reach is would take a sixth of the time.
-    MALLOC_MMAP_THRESHOLD_=$ALLOCATOR_BYTES MALLOC_TRIM_THRESHOLD_=$ALLOCATOR_BYTES \
-        "$(binary "$target")" -print_final_stats=1 -rss_limit_mb=$RSS_MB_MAX -timeout=$INPUT_SECONDS_MAX \
+    "$(binary "$target")" -print_final_stats=1 -rss_limit_mb=$RSS_MB_MAX -timeout=$INPUT_SECONDS_MAX \
         -detect_leaks=0 -entropic=0 -max_len="$(longest "$target")" -dict="$KEPT/$target.words" \
         -artifact_prefix="$KEPT/failed/$target-" "$@" \
         "$KEPT/found/$target" "$KEPT/$target" >"$WORK/$target" 2>&1 || status=$?

@@ -25,6 +25,11 @@ pub mod messages;
 pub mod requests;
 pub mod script;
 
+/// The server's own: the free lists of the C library take a seventh of each input's time.
+#[cfg(feature = "libfuzzer")]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// One target: its name, what it does with an input, and the inputs to begin with.
 pub struct Target {
     /// Its name, as the binary's behind `fuzz-`.
