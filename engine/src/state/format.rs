@@ -16,9 +16,12 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
+use ringbolt_proto::schema::Described;
+use ringbolt_proto::wire;
 
 use super::command::Command;
 use super::members::{Member, Members};
+use crate::limits::TXN_MESSAGES_DEEP_MAX;
 use crate::types::{MemberId, Revision};
 
 /// The version this build writes. It reads no other.
@@ -179,7 +182,14 @@ fn decode_body(kind: Kind, body: Bytes) -> Result<Command, String> {
     }
 }
 
-fn parse<M: Message + Default>(body: Bytes) -> Result<M, String> {
+fn parse<M: Message + Described + Default>(body: Bytes) -> Result<M, String> {
+    // prost follows messages and groups on the stack, to any depth; each level takes a byte.
+    if body.len() > TXN_MESSAGES_DEEP_MAX {
+        let sifted = wire::sift(body.clone(), M::SCHEMA, TXN_MESSAGES_DEEP_MAX);
+        if !sifted.is_ok_and(|sifted| sifted.len() == body.len()) {
+            return Err("fields that no request has, or too deep in each other".into());
+        }
+    }
     M::decode(body).map_err(|error| error.to_string())
 }
 

@@ -1,12 +1,14 @@
 //! Each kind of command comes back from its bytes; the bytes are fixed; garbage is refused.
 
 use proptest::prelude::*;
+use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{
     AlarmRequest, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
-    PutRequest, TxnRequest,
+    PutRequest, RequestOp, TxnRequest,
 };
 
 use super::*;
+use crate::limits::TXN_LEVELS_MAX;
 
 fn examples() -> Vec<(Command, &'static str)> {
     let member = Member {
@@ -112,6 +114,25 @@ fn a_wrong_count_is_refused() {
     let bytes = [1, 10, 0, 0, 0xff, 0xff, 0xff, 0xff];
     let error = Command::decode(Bytes::copy_from_slice(&bytes)).expect_err("no members follow");
     assert_eq!(error, "command Membership: count 4294967295 does not fit 0 bytes");
+}
+
+/// Groups or transactions in each other, in an entry whose checksum held, overflowed the stack. The
+/// deepest transaction that may be proposed is still read.
+#[test]
+fn depth_does_not_overflow_the_stack() {
+    let groups = [&[1, 1, 0, 0][..], &vec![0x7b; 1 << 20]].concat();
+    assert!(Command::decode(groups.into()).is_err());
+    let nested = |levels| {
+        let around = |request| {
+            let success = vec![RequestOp { request: Some(request) }];
+            TxnRequest { success, ..TxnRequest::default() }
+        };
+        let innermost = around(Request::RequestPut(PutRequest::default()));
+        Command::Txn((1..levels).fold(innermost, |inner, _| around(Request::RequestTxn(inner))))
+    };
+    let deepest = nested(TXN_LEVELS_MAX);
+    assert!(Command::decode(deepest.encode()) == Ok(deepest));
+    assert!(Command::decode(nested(TXN_LEVELS_MAX + 1).encode()).is_err());
 }
 
 proptest! {
