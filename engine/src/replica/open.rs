@@ -157,9 +157,11 @@ impl Replica {
         // R6. Nobody was ever given a revision above the ceiling. Who saw the last one goes on from
         // the first above it: that one is below the fence too, which tells everybody that history
         // jumped.
+        let reached = self.state.borrow().mvcc.revision();
         let fence = recovered.may_have_lost().then(|| match recovered.revision_ceiling {
-            // The mark that knew it is lost: beyond what any log could have given out.
-            Revision(0) => Revision(self.state.borrow().mvcc.revision().0 + REVISIONS_UNKNOWN_MAX),
+            // The mark that knew it is lost, or this is an older one: beyond what any log could
+            // have given out.
+            ceiling if ceiling < reached => Revision(reached.0 + REVISIONS_UNKNOWN_MAX),
             ceiling => ceiling.next().next(),
         });
         // R5: a fresh log has nothing reserved. The next start believes what this one reserves.

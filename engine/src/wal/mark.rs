@@ -16,7 +16,7 @@
 //!        24  8  epoch
 //!        32  8  log id
 //!        40  8  cluster id
-//!        48  8  member id
+//!        48  8  member id, never 0
 //!        56  8  incarnation
 //!        64 16  boot id
 //!        80  8  revision ceiling
@@ -201,6 +201,10 @@ impl Mark {
         if let Some(counter) = counters.iter().find(|counter| **counter > COUNTER_MAX) {
             return Err(format!("a counter of {counter}"));
         }
+        let member_id = MemberId(u64_at(slot, 48));
+        if member_id == MemberId(0) {
+            return Err("the member id 0".into());
+        }
         let mut boot_id = [0; 16];
         boot_id.copy_from_slice(&slot[64..80]);
         let segments = slot[FIXED_BYTES..].chunks_exact(SEGMENT_BYTES).take(count);
@@ -215,10 +219,7 @@ impl Mark {
             serial: u64_at(slot, 16),
             epoch: u64_at(slot, 24),
             log_id: u64_at(slot, 32),
-            identity: Identity {
-                cluster_id: ClusterId(u64_at(slot, 40)),
-                member_id: MemberId(u64_at(slot, 48)),
-            },
+            identity: Identity { cluster_id: ClusterId(u64_at(slot, 40)), member_id },
             incarnation: u64_at(slot, 56),
             boot_id,
             mode,

@@ -20,7 +20,7 @@ use ringbolt_io::{AlignedBuffer, File, Io, OpenHow, is_bad_medium};
 
 use crate::corruption::Corruption;
 use crate::limits::WAL_INCARNATIONS_MAX;
-use crate::types::Revision;
+use crate::types::{MemberId, Revision};
 use crate::wal::format::{BLOCK_BYTES, Decoded, Header, Peek, Record, Start, decode, peek};
 use crate::wal::mark::{Listed, MARK_FILE, Mark};
 use crate::wal::recover::failed;
@@ -59,7 +59,8 @@ impl First {
 /// for last, 0 if for nobody.
 ///
 /// # Errors
-/// `Corrupt` when no segment holds an intact batch, `Bare` when there is none at all, `Io`.
+/// `Corrupt` when no segment holds an intact batch or none tells whose log it is, `Bare` when there
+/// is no segment at all, `Io`.
 pub(super) async fn rebuild(
     io: &Io,
     directory: &Path,
@@ -71,17 +72,20 @@ pub(super) async fn rebuild(
         return Err(OpenError::Bare(directory.to_path_buf()));
     }
     let firsts = || found.iter().filter_map(|found| Some((found, found.first.as_ref()?)));
+    let lost = |found| Corruption::new(&directory.join(MARK_FILE), 0, "a mark file", found).into();
     // Several logs never share a directory; rot cannot make a header that is whole.
     let Some((segment, newest)) = firsts().max_by_key(|(_, first)| first.age()) else {
-        let path = directory.join(MARK_FILE);
-        return Err(Corruption::new(&path, 0, "a mark file", "none, nor any batch of a log").into());
+        return Err(lost("none, nor any batch of a log"));
     };
-    let vote = last_vote(io, directory, segment).await?;
+    let identity = identity(last_vote(io, directory, segment).await?);
+    if identity.member_id == MemberId(0) {
+        return Err(lost("none, nor any batch that names its member"));
+    }
     let mark = Mark {
         serial: 0,
         epoch: firsts().map(|(_, first)| first.header.epoch).max().unwrap_or(0),
         log_id: newest.header.log_id,
-        identity: identity(vote),
+        identity,
         incarnation: newest.header.epoch.saturating_add(WAL_INCARNATIONS_MAX),
         boot_id: [0; 16],
         mode: config.mode,

@@ -3,6 +3,7 @@
 mod bench;
 mod checkpoint;
 mod durable;
+mod foreign;
 mod lives;
 mod memory;
 mod space;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringbolt_io::sim::{CrashKind, Damage};
 
 use super::{IDENTITY, Rig, directory, entries, open_or_create, tiny};
-use crate::types::{MemberId, RaftIndex, Revision, Term};
+use crate::types::{RaftIndex, Revision, Term};
 use crate::wal::format::{BLOCK_BYTES, decode, peek};
 use crate::wal::mark::{MARK_FILE, Mark, SLOT_BYTES};
 use crate::wal::{Batch, Checkpoint, Identity, Known, Mode, OpenError, Recovered, Writer};
@@ -305,8 +305,9 @@ fn an_entry_that_looks_like_a_batch_is_data() {
     assert_eq!(open(&mut rig).expect("sound").entries.len(), 2);
 }
 
-fn whose(voted_for: u64) -> Identity {
-    Identity { cluster_id: IDENTITY.cluster_id, member_id: MemberId(voted_for) }
+/// The logs of these tests never vote.
+fn whose(_voted_for: u64) -> Identity {
+    IDENTITY
 }
 
 /// Nobody knows of a checkpoint.
