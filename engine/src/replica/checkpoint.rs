@@ -275,14 +275,7 @@ impl Replica {
         let mut state = self.state.borrow_mut();
         state.mvcc.pause_removal(true);
         self.compaction.pause(true);
-        let head = Head {
-            cluster_id: self.identity.cluster_id,
-            index: state.applied(),
-            term: state.applied_term(),
-            revision: state.mvcc.revision(),
-            compacted: state.mvcc.compacted(),
-        };
-        (head, state.export_rest(), ExportCursor::new(&state.mvcc))
+        (head_of(self.identity, &state), state.export_rest(), ExportCursor::new(&state.mvcc))
     }
 
     fn unpin_state(&self) {
@@ -413,12 +406,26 @@ pub(super) async fn load(
         let checked = super::log::check_members(identity, &state.members);
         checked.map_err(|found| corrupt("the members of this log".to_string(), found))?;
     }
-    let expected = (identity.cluster_id, named.index, named.term);
-    let found = (head.cluster_id, state.applied(), state.applied_term());
+    let held = head_of(identity, &state);
+    if head != held {
+        return Err(corrupt(format!("{held:?}"), format!("{head:?}")));
+    }
+    let (expected, found) = ((named.index, named.term), (head.index, head.term));
     if expected != found {
         return Err(corrupt(format!("the state of {expected:?}"), format!("{found:?}")));
     }
     Ok(state)
+}
+
+/// What a checkpoint of `state` says of itself.
+fn head_of(identity: Identity, state: &State) -> Head {
+    Head {
+        cluster_id: identity.cluster_id,
+        index: state.applied(),
+        term: state.applied_term(),
+        revision: state.mvcc.revision(),
+        compacted: state.mvcc.compacted(),
+    }
 }
 
 /// The newest whole checkpoint in `directory`, as a log would name it.

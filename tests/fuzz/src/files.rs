@@ -33,8 +33,8 @@ use crate::corrupt::judge::judge;
 use crate::script::{Script, put_long_piece};
 use repair::Layout;
 
-/// Seeds of the lives: some short ones, ended in each way.
-const LIVES: [u64; 6] = [3, 5, 8, 11, 12, 21];
+/// Seeds of the lives: some short ones, ended in each way; the last one does not flush.
+const LIVES: [u64; 7] = [3, 5, 8, 11, 12, 21, 2];
 const DAMAGES_MAX: usize = 8;
 /// The bit of the first byte that asks for forgeries.
 const FORGED: u8 = 0x80;
@@ -53,7 +53,8 @@ pub fn run(input: &[u8]) {
     let first = script.byte();
     let (base, layout) = &BASES[usize::from(first & !FORGED) % BASES.len()];
     if first & FORGED != 0 {
-        return forged(script, base, layout);
+        forged(script, base, layout);
+        return;
     }
     let mut places = vec![];
     while !script.is_over() && places.len() < DAMAGES_MAX {
@@ -73,8 +74,8 @@ pub fn run(input: &[u8]) {
     let _ = open_and_see((&mut world, machine), base.mode);
 }
 
-/// D4.
-fn forged(mut script: Script<'_>, base: &Base, layout: &Layout) {
+/// D4. Gives the refusal, if there was one.
+fn forged(mut script: Script<'_>, base: &Base, layout: &Layout) -> Option<OpenError> {
     let mut files = base.files.clone();
     for _ in 0..DAMAGES_MAX {
         if script.is_over() {
@@ -103,7 +104,7 @@ fn forged(mut script: Script<'_>, base: &Base, layout: &Layout) {
             OpenError::Log(wal::OpenError::Corrupt(_) | wal::OpenError::Version { .. })
             | OpenError::Checkpoint(LoadError::Corrupt(_) | LoadError::Version { .. })
             | OpenError::Config(_),
-        ) => {}
+        ) => refused,
         Some(error) => panic!("D4: life {}: refused without a place: {error}", base.seed),
     }
 }
@@ -206,7 +207,21 @@ pub fn words() -> Vec<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{run, seeds};
+    use super::{BASES, Script, forged, run, seeds};
+
+    /// Of a checkpoint's head only the cluster was held against what follows it.
+    #[test]
+    fn a_head_of_another_state_is_refused() {
+        let is_checkpoint = |name: &&String| name.ends_with(".checkpoint");
+        let (base, layout) = BASES
+            .iter()
+            .find(|(base, _)| base.files.keys().filter(is_checkpoint).count() == 1)
+            .expect("a life with a checkpoint");
+        for field in 0..5 {
+            let one_more = [5, field, 0, 1];
+            assert!(forged(Script::new(&one_more), base, layout).is_some(), "field {field}");
+        }
+    }
 
     /// Files whose checksums somebody set right were believed: a log with a change of raft's
     /// members, or a checkpoint with other voters, ended in "a sole voter has nobody to write to",

@@ -9,6 +9,7 @@
 //!   3  place (1)  number                     a number of the mark, in both slots
 //!   4  chunk (1)  place (2)  piece           bytes of a checkpoint's chunk
 //!   5  place (1)  number                     a number of a checkpoint's head
+//!   6  mode (1)  flags (1)                   of the mark, in both slots: a start may have to fence
 //! number: 0, or how far from what stands there (1) | 1, of the large ones (1) | 2, itself (8)
 //! ```
 
@@ -21,7 +22,7 @@ use super::repair::{
 use crate::script::Script;
 
 /// How many kinds there are.
-pub const KINDS: u8 = 6;
+pub const KINDS: u8 = 7;
 /// Numbers at which something ends.
 const LARGE: [u64; 10] = [
     0,
@@ -60,10 +61,7 @@ pub fn forge(script: &mut Script<'_>, layout: &Layout, files: &mut Files) {
         }
         3 => {
             let at = 16 + 8 * (usize::from(script.byte()) % 16);
-            let Some(mark) = files.get_mut("mark").filter(|mark| mark.len() >= 2 * BLOCK) else {
-                return;
-            };
-            let mark = Arc::make_mut(mark);
+            let Some(mark) = mark(files) else { return };
             put_number(script, mark, at);
             // The serials differ: one of the slots is the newer one.
             if at != 16 {
@@ -79,10 +77,16 @@ pub fn forge(script: &mut Script<'_>, layout: &Layout, files: &mut Files) {
                 put(bytes, at + usize::from(script.short()), script.piece());
             }
         }
-        _ => {
+        5 => {
             let at = 16 + 8 * (usize::from(script.byte()) % 5);
             if let Some(bytes) = checkpoint(files).filter(|bytes| bytes.len() >= CHECKPOINT_HEAD) {
                 put_number(script, bytes, at);
+            }
+        }
+        _ => {
+            let mode_and_flags = [script.byte() % 4, script.byte()];
+            for slot in mark(files).unwrap_or_default().chunks_exact_mut(BLOCK) {
+                put(slot, 12, &mode_and_flags);
             }
         }
     }
@@ -98,6 +102,11 @@ fn batch<'a>(
     let batch = layout.batches.iter().rev().nth(back)?;
     let bytes = Arc::make_mut(files.get_mut(&batch.file)?).get_mut(batch.offset..)?;
     (bytes.len() >= BLOCK).then_some(bytes)
+}
+
+fn mark(files: &mut Files) -> Option<&mut [u8]> {
+    let whole = files.get_mut("mark").filter(|mark| mark.len() >= 2 * BLOCK)?;
+    Some(Arc::make_mut(whole).as_mut_slice())
 }
 
 fn checkpoint(files: &mut Files) -> Option<&mut Vec<u8>> {
