@@ -5,6 +5,8 @@
 #   fuzz.sh --inputs 10000000 [TARGET...]  so many inputs each; the corpus stays in target/fuzzing
 #   fuzz.sh --seconds 600 [TARGET...]      the same by time
 #   fuzz.sh --replay TARGET FILE     one input again, as a failure prints it
+# FUZZ_JOBS (2) fuzzers run at a time. Where they outnumber the targets, several share the corpus and
+# the inputs of one.
 set -euo pipefail
 source tests/suites/lib.sh
 
@@ -13,6 +15,7 @@ KEPT=$PWD/target/fuzzing          # corpora and what failed
 RSS_MB_MAX=256                    # twice what any target needs: what grows is a failure
 INPUT_SECONDS_MAX=20              # the slowest seed needs a hundredth of it
 SECONDS_EACH=${FUZZ_SECONDS:-13}
+JOBS=${FUZZ_JOBS:-2}
 HOST=$(rustc -vV | sed -n 's/^host: //p')
 
 build() { # build TARGET...: instrumented, and the seeds
@@ -27,17 +30,17 @@ build() { # build TARGET...: instrumented, and the seeds
 
 binary() { echo "target/$HOST/fuzz/fuzz-$1"; }
 
-fuzz() { # fuzz TARGET OPTION...: its log in $WORK/TARGET
-    local target=$1 status=0
+fuzz() { # fuzz TARGET.PART OPTION...: its log in $WORK/TARGET.PART
+    local target=${1%.*} log=$WORK/$1 status=0
     shift
     mkdir -p "$KEPT/found/$target" "$KEPT/failed"
-    # The first directory takes what is found, the second is only read. Weighing inputs by how rare
-    # what they reach is would take a sixth of the time.
+    # The first directory takes what is found, the second is only read. Of inputs that reach as much
+    # the quick ones are bred from more often: a corpus drifts towards the slowest otherwise.
     "$(binary "$target")" -print_final_stats=1 -rss_limit_mb=$RSS_MB_MAX -timeout=$INPUT_SECONDS_MAX \
-        -detect_leaks=0 -entropic=0 -max_len="$(longest "$target")" -dict="$KEPT/$target.words" \
-        -artifact_prefix="$KEPT/failed/$target-" "$@" \
-        "$KEPT/found/$target" "$KEPT/$target" >"$WORK/$target" 2>&1 || status=$?
-    echo $status >"$WORK/$target.status"
+        -detect_leaks=0 -entropic_scale_per_exec_time=1 -max_len="$(longest "$target")" \
+        -dict="$KEPT/$target.words" -artifact_prefix="$KEPT/failed/$target-" "$@" \
+        "$KEPT/found/$target" "$KEPT/$target" >"$log" 2>&1 || status=$?
+    echo $status >"$log.status"
 }
 
 longest() { # longest TARGET: bytes of an input
@@ -49,8 +52,8 @@ longest() { # longest TARGET: bytes of an input
     esac
 }
 
-judge() { # judge TARGET: one line, or what failed and how to see it again
-    local target=$1 log=$WORK/$1 failed
+judge() { # judge TARGET.PART: one line, or what failed and how to see it again
+    local target=${1%.*} log=$WORK/$1 failed
     if [ "$(cat "$log.status")" != 0 ]; then
         tail -n 60 "$log"
         failed=$(sed -n 's/.*Test unit written to //p' "$log" | tail -n 1)
@@ -68,15 +71,20 @@ judge() { # judge TARGET: one line, or what failed and how to see it again
     [ "${last:-0}" -gt 60 ] || fail "$target: coverage of ${last:-0}: is it instrumented?"
 }
 
-fuzz_all() { # fuzz_all OPTION TARGET...: two at a time
-    local option=$1 target
+fuzz_all() { # fuzz_all OPTION TARGET...
+    local option=$1 target part run runs=()
     shift
+    local parts=$((JOBS > $# ? JOBS / $# : 1))
+    [[ $option != -runs=* ]] || option=-runs=$(((${option#*=} + parts - 1) / parts))
     for target in "$@"; do
-        while [ "$(jobs -rp | wc -l)" -ge "${FUZZ_JOBS:-2}" ]; do wait -n || true; done
-        fuzz "$target" "$option" &
+        for part in $(seq $parts); do runs+=("$target.$part"); done
+    done
+    for run in "${runs[@]}"; do
+        while [ "$(jobs -rp | wc -l)" -ge "$JOBS" ]; do wait -n || true; done
+        fuzz "$run" "$option" &
     done
     wait
-    for target in "$@"; do judge "$target"; done
+    for run in "${runs[@]}"; do judge "$run"; done
 }
 
 need cc g++

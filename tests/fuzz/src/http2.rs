@@ -18,6 +18,7 @@ mod client;
 mod seeds;
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,6 +31,11 @@ pub use self::seeds::{seeds, words};
 use self::client::{Client, frame};
 use crate::hpack;
 use crate::script::Script;
+
+/// What data is cut from, in both directions.
+static PAYLOAD: [u8; 1 << 16] = [0xa5; 1 << 16];
+/// The frames of requests differ in their heads alone.
+static PUT: LazyLock<Vec<u8>> = LazyLock::new(|| hpack::request("/etcdserverpb.KV/Put"));
 
 /// A whole beginning: the preface and empty SETTINGS.
 #[must_use]
@@ -63,7 +69,7 @@ fn splits(how: u8, bytes: &[u8]) {
         cut = (cut * 7 + 3) % 61 + 1;
     }
     assert_eq!(whole.seen, pieces.seen, "F1");
-    assert_eq!(whole.output(), pieces.output(), "F1");
+    assert_eq!(whole.output().concat(), pieces.output().concat(), "F1");
 }
 
 /// A connection and what is known of it.
@@ -147,7 +153,7 @@ impl Connection {
     }
 
     /// Everything there is to send now, checked.
-    fn output(&mut self) -> Vec<u8> {
+    fn output(&mut self) -> Vec<Bytes> {
         let mut all = vec![];
         while self.http.has_output() {
             let (mut pieces, mut room) = (vec![], vec![]);
@@ -155,9 +161,10 @@ impl Connection {
             if pieces.is_empty() {
                 break;
             }
-            let bytes = pieces.concat();
-            self.client.hears(&bytes);
-            all.extend(bytes);
+            for piece in &pieces {
+                self.client.hears(piece);
+            }
+            all.append(&mut pieces);
         }
         self.client.heard_whole();
         all
@@ -165,13 +172,13 @@ impl Connection {
 
     /// One of the streams that are not answered.
     fn choose(&self, number: u8) -> Option<StreamId> {
-        let mut asked = self.open.iter().filter(|(_, open)| !open.answered);
-        let count = asked.clone().count().max(1);
-        asked.nth(usize::from(number) % count).map(|(stream, _)| *stream)
+        let from = StreamId((2 * u32::from(number) + 1) % (self.last.0 + 1));
+        let mut around = self.open.range(from..).chain(self.open.range(..from));
+        around.find(|(_, open)| !open.answered).map(|(stream, _)| *stream)
     }
 
     fn send(&mut self, stream: StreamId, head: &[u8], size: usize, end: bool) {
-        let bytes = Bytes::from(vec![0xa5; size]);
+        let bytes = Bytes::from_static(&PAYLOAD[..size]);
         if self.http.send_data(stream, head, bytes, end).is_ok() {
             self.handed += head.len() + size;
         }
@@ -203,15 +210,14 @@ fn act(connection: &mut Connection, script: &mut Script<'_>, next: &mut u32) {
         }
         2 | 3 => {
             let flags = 4 | script.byte() & 1;
-            let block = hpack::request("/etcdserverpb.KV/Put");
-            connection.receive(&frame(kind::HEADERS, flags, *next, &block));
+            connection.receive(&frame(kind::HEADERS, flags, *next, &PUT));
             *next += 2;
         }
         4 | 5 => {
             let stream = connection.choose(script.byte()).unwrap_or(StreamId(1));
             let flags = script.byte() & 1;
-            let payload = vec![7; usize::from(script.short()) % 16_385];
-            connection.receive(&frame(kind::DATA, flags, stream.0, &payload));
+            let payload = &PAYLOAD[..usize::from(script.short()) % 16_385];
+            connection.receive(&frame(kind::DATA, flags, stream.0, payload));
         }
         6 => {
             let stream = u32::from(script.byte());

@@ -9,10 +9,10 @@ use ringbolt_server::http2::frame::{FrameHeader, HEADER_BYTES, PREFACE, kind};
 /// A frame's bytes.
 #[must_use]
 pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let mut out = BytesMut::new();
+    let mut out = BytesMut::with_capacity(HEADER_BYTES + payload.len());
     FrameHeader { length: payload.len(), kind, flags, stream: StreamId(stream) }.put(&mut out);
     out.extend_from_slice(payload);
-    out.to_vec()
+    out.into()
 }
 
 /// A client's books. Windows are counted as if nothing ever closed one, so what they allow is what
