@@ -114,8 +114,8 @@ impl Writer {
     /// segments. The log says so (`Recovered::shortened`) until `fenced` is called.
     ///
     /// # Errors
-    /// As `open`; in place of `Corrupt` `Hopeless`, where there is neither a mark nor any batch that
-    /// names its member, or none that goes on from a checkpoint that is there.
+    /// As `open`; in place of `Corrupt` `Hopeless`, where there is neither a mark nor any batch
+    /// that names its member, or none that goes on from a checkpoint that is there.
     pub async fn accept_loss(
         io: &Io,
         directory: &Path,
