@@ -13,16 +13,18 @@ use crate::limits::{RANGE_PIECE_BYTES, RANGE_PIECE_SLACK_BYTES};
 use crate::mvcc::{Values, VersionRef};
 
 /// Field number of `RangeResponse.kvs`.
-const RANGE_KVS_FIELD: u32 = 2;
+const RANGE_KVS_FIELD: u8 = 2;
 /// Field numbers of `KeyValue`.
-const KEY_FIELD: u32 = 1;
-const CREATE_FIELD: u32 = 2;
-const MOD_FIELD: u32 = 3;
-const VERSION_FIELD: u32 = 4;
-const VALUE_FIELD: u32 = 5;
-const LEASE_FIELD: u32 = 6;
+const KEY_FIELD: u8 = 1;
+const CREATE_FIELD: u8 = 2;
+const MOD_FIELD: u8 = 3;
+const VERSION_FIELD: u8 = 4;
+const VALUE_FIELD: u8 = 5;
+const LEASE_FIELD: u8 = 6;
 /// Bytes of the tag of any of them.
 const TAG_BYTES: usize = 1;
+/// Room for a tag and a varint of ten bytes at most, in one register.
+const SMALL_BYTES: usize = 16;
 
 /// Key-values as field 2 of an encoded `RangeResponse`, in key order: the first ones themselves, of
 /// the others the number and the size.
@@ -97,94 +99,81 @@ impl Encoded {
 /// A key-value as an element of `RangeResponse.kvs`: key and value as the store has them, and what
 /// is written around them.
 struct Element<'a> {
-    head: Small,
     key: &'a [u8],
-    numbers: Small,
+    /// Create revision, mod revision and version, each behind its field.
+    numbers: [(u8, i64); 3],
     value: &'a [u8],
-    lease: Small,
+    lease: i64,
+    /// Bytes of the `KeyValue`.
+    body_bytes: usize,
 }
 
 impl<'a> Element<'a> {
     fn of(version: &VersionRef<'a>, values: Values, hides_lease: bool) -> Element<'a> {
-        let (mut head, mut numbers, mut lease) = (Small::NONE, Small::NONE, Small::NONE);
         let value: &[u8] = if values == Values::Full { version.value } else { &[] };
-        numbers.put_number(CREATE_FIELD, version.create.0);
-        numbers.put_number(MOD_FIELD, version.mod_.0);
-        numbers.put_number(VERSION_FIELD, version.version);
-        if !value.is_empty() {
-            numbers.put_head(VALUE_FIELD, value.len());
-        }
-        if !hides_lease {
-            lease.put_number(LEASE_FIELD, version.lease.0);
-        }
-        let key_bytes =
-            TAG_BYTES + encoded_len_varint(version.key.len() as u64) + version.key.len();
-        head.put_head(RANGE_KVS_FIELD, key_bytes + numbers.len + value.len() + lease.len);
-        head.put_head(KEY_FIELD, version.key.len());
-        Element { head, key: version.key, numbers, value, lease }
+        let lease = if hides_lease { 0 } else { version.lease.0 };
+        let numbers = [
+            (CREATE_FIELD, version.create.0),
+            (MOD_FIELD, version.mod_.0),
+            (VERSION_FIELD, version.version),
+        ];
+        let body_bytes = delimited_bytes(version.key.len())
+            + numbers.iter().map(|(_, number)| number_bytes(*number)).sum::<usize>()
+            + delimited_bytes(value.len())
+            + number_bytes(lease);
+        Element { key: version.key, numbers, value, lease, body_bytes }
     }
 
     fn len(&self) -> usize {
-        let small = self.head.len + self.numbers.len + self.lease.len;
-        small + self.key.len() + self.value.len()
+        delimited_bytes(self.body_bytes)
     }
 
     fn append_to(&self, out: &mut Vec<u8>) {
-        self.head.append_to(out);
+        put_head(out, RANGE_KVS_FIELD, self.body_bytes);
+        put_head(out, KEY_FIELD, self.key.len());
         out.extend_from_slice(self.key);
-        self.numbers.append_to(out);
+        for (field, number) in self.numbers {
+            put_tagged(out, field << 3, number.cast_unsigned());
+        }
+        put_head(out, VALUE_FIELD, self.value.len());
         out.extend_from_slice(self.value);
-        if self.lease.len > 0 {
-            self.lease.append_to(out);
-        }
+        put_tagged(out, LEASE_FIELD << 3, self.lease.cast_unsigned());
     }
 }
 
-/// Tags, lengths and numbers that stand together: a list has some twenty such bytes for each
-/// key-value, and to append them one by one takes as long as to copy the value.
-struct Small {
-    bytes: [u8; SMALL_BYTES],
-    len: usize,
+/// Bytes of a field with this number; 0 is not written.
+fn number_bytes(number: i64) -> usize {
+    if number == 0 { 0 } else { TAG_BYTES + encoded_len_varint(number.cast_unsigned()) }
 }
 
-/// Room for four numbers of ten bytes at most, with their tags, in whole registers.
-const SMALL_BYTES: usize = (4 * (TAG_BYTES + 10)).next_multiple_of(16);
+/// Bytes of a field of `len` bytes; an empty one is not written.
+fn delimited_bytes(len: usize) -> usize {
+    if len == 0 { 0 } else { TAG_BYTES + encoded_len_varint(len as u64) + len }
+}
 
-impl Small {
-    const NONE: Small = Small { bytes: [0; SMALL_BYTES], len: 0 };
+/// What stands before `len` bytes.
+#[inline]
+fn put_head(out: &mut Vec<u8>, field: u8, len: usize) {
+    put_tagged(out, field << 3 | 2, len as u64);
+}
 
-    fn put_byte(&mut self, byte: u8) {
-        self.bytes[self.len] = byte;
-        self.len += 1;
+/// A tag and a varint, unless that is 0. Room is made once and written in place: to append the
+/// bytes one by one, or to gather them elsewhere first, takes as long as to copy the value.
+#[inline]
+fn put_tagged(out: &mut Vec<u8>, tag: u8, mut number: u64) {
+    if number == 0 {
+        return;
     }
-
-    fn put_varint(&mut self, mut number: u64) {
-        while number >= 0x80 {
-            self.put_byte(number.to_le_bytes()[0] | 0x80);
-            number >>= 7;
-        }
-        self.put_byte(number.to_le_bytes()[0]);
+    let mut last = out.len() + TAG_BYTES;
+    out.extend_from_slice(&[tag; SMALL_BYTES]);
+    let room = out.as_mut_slice();
+    while number >= 0x80 {
+        room[last] = number.to_le_bytes()[0] | 0x80;
+        number >>= 7;
+        last += 1;
     }
-
-    fn put_number(&mut self, field: u32, number: i64) {
-        if number != 0 {
-            self.put_byte(field.to_le_bytes()[0] << 3);
-            self.put_varint(number.cast_unsigned());
-        }
-    }
-
-    /// What stands before `len` bytes.
-    fn put_head(&mut self, field: u32, len: usize) {
-        self.put_byte(field.to_le_bytes()[0] << 3 | 2);
-        self.put_varint(len as u64);
-    }
-
-    fn append_to(&self, out: &mut Vec<u8>) {
-        let end = out.len() + self.len;
-        // All of it: to copy as much as is known beforehand are some moves, not a call.
-        out.extend_from_slice(&self.bytes);
-        out.truncate(end);
-    }
+    room[last] = number.to_le_bytes()[0];
+    out.truncate(last + 1);
 }
 
 #[cfg(test)]
