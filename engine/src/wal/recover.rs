@@ -19,7 +19,8 @@ use ringbolt_io::{
 
 use crate::corruption::Corruption;
 use crate::limits::{
-    WAL_END_BYTES_KEPT, WAL_LOCK_WAIT_MS, WAL_READ_BYTES, WAL_READ_PAUSE, WAL_READ_TRIES,
+    SPACE_LOOK_PAUSE, SPACE_RETURNS_WITHIN, WAL_END_BYTES_KEPT, WAL_LOCK_WAIT_MS, WAL_READ_BYTES,
+    WAL_READ_PAUSE, WAL_READ_TRIES,
 };
 use crate::wal::create::{CHECKPOINT_SUFFIX, PARTIAL, is_unfinished, remove};
 use crate::wal::format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES, Record, Start, batch_size};
@@ -642,6 +643,12 @@ async fn make_segment(place: &Place<'_>, log: &mut Log) -> Result<Free, OpenErro
         if given.map_err(failed(directory))? {
             made = zero_what_fits(io, &path, (least, least)).await;
         }
+    }
+    // The files of a process that was killed give their space back when its last write landed.
+    let until = io.now() + SPACE_RETURNS_WITHIN;
+    while made.as_ref().is_err_and(is_full) && !log.sealed.is_empty() && io.now() < until {
+        io.sleep(SPACE_LOOK_PAUSE).await;
+        made = zero_what_fits(io, &path, (least, least)).await;
     }
     Ok(Free { number, size: made.map_err(failed(&path))? })
 }
