@@ -191,6 +191,12 @@ pub const WAL_SEGMENTS_MAX: usize = 240;
 pub const WAL_END_BYTES_KEPT: u64 = 64 * 1024;
 /// Unused segments kept zeroed: the next one and the reserve for what gives space back.
 pub const WAL_SEGMENTS_SPARE: usize = 2;
+/// Files of a log that wait to be cut down; one more is removed in one go.
+pub const DISPOSAL_FILES_MAX: usize = 8;
+/// Pieces in which a segment of the largest size goes back to the disk: 4 MiB each.
+pub const DISPOSAL_PIECES_PER_SEGMENT: u64 = 16;
+/// Pause after each such piece.
+pub const DISPOSAL_PAUSE: Duration = Duration::from_millis(50);
 /// Buffers a log keeps for reuse.
 pub const WAL_BUFFERS_KEPT: usize = 4;
 /// Bytes of the largest buffer that is kept.

@@ -131,6 +131,17 @@ impl Disk {
         }
     }
 
+    /// Whether removing `path` ends its file: it is no symbolic link, and no hard link shares it.
+    ///
+    /// # Errors
+    /// The system's.
+    pub async fn is_only_name(&self, path: &Path) -> io::Result<bool> {
+        match self.call(Call::IsOnlyName(path.to_path_buf())).await? {
+            Reply::Truth(is) => Ok(is),
+            other => unreachable!("is_only_name answered {other:?}"),
+        }
+    }
+
     /// Bytes that are free on the file system that holds `path`.
     ///
     /// # Errors

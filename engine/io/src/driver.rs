@@ -114,6 +114,8 @@ pub enum Call {
     SyncDir(PathBuf),
     /// Size of a file, or `None` where there is none.
     Size(PathBuf),
+    /// Whether `path` is a plain file with no other name.
+    IsOnlyName(PathBuf),
     /// Free bytes of the file system that holds `path`.
     FreeBytes(PathBuf),
     /// What kind of file system holds `path`.
@@ -139,6 +141,8 @@ pub enum Call {
 /// The answer to a control call.
 #[derive(Debug)]
 pub enum Reply {
+    /// Of `IsOnlyName`.
+    Truth(bool),
     /// Nothing more to say.
     Unit,
     /// An opened file: its handle, its size, and whether direct I/O is really on.

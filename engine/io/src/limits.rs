@@ -28,6 +28,8 @@ const _: () = assert!(SEND_SLICES_MAX <= 1024);
 pub const BULK_CHUNK_BYTES: usize = 512 * 1024;
 /// Bytes of one bulk write: a durable log write waits for the one before it on the device.
 pub const BULK_PIECE_BYTES: usize = 128 * 1024;
+/// Bytes that are cut off a file at a time: a device that is told of them holds the log up.
+pub const BULK_CUT_BYTES: u64 = 4 * 1024 * 1024;
 /// Bytes of bulk writes between two syncs: without FUA each durable log write flushes them too.
 pub const BULK_SYNC_BYTES: u64 = 2 * 1024 * 1024;
 

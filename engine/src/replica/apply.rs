@@ -85,7 +85,7 @@ impl Replica {
         }
         let compacted = compacted != state.mvcc.compacted();
         if compacted {
-            self.compaction.start();
+            self.compaction.start(state.size_bytes());
         }
         Outcome { from, to: state.mvcc.revision(), compacted, answers }
     }

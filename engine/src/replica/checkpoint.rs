@@ -99,6 +99,11 @@ impl Checkpoints {
         }
     }
 
+    /// The state has shrunk: one is written if that has made it due.
+    pub(super) fn look(&self) {
+        self.bell.ring();
+    }
+
     /// One is written however short the log is, and however new the last one.
     pub(super) fn force(&self) {
         self.forced.set(true);
@@ -121,7 +126,7 @@ impl Replica {
         }
     }
 
-    fn is_checkpoint_due(&self, log: &Wal) -> bool {
+    pub(super) fn is_checkpoint_due(&self, log: &Wal) -> bool {
         if self.config.mode == Mode::Memory {
             return false; // Nothing is to be replayed.
         }
@@ -133,9 +138,11 @@ impl Replica {
         log.bytes_since_checkpoint() + self.checkpoints.effort_bytes.get()
     }
 
-    /// How much of that there may be when a checkpoint begins.
+    /// How much of that there may be when a checkpoint begins. A state that shrinks counts when it
+    /// has: a checkpoint would stop the removal, and write what that was about to take away.
     fn replay_bytes_max(&self) -> u64 {
-        self.config.checkpoint_log_bytes_min.max(self.state.borrow().size_bytes())
+        let before = self.compaction.bytes_before().unwrap_or(0);
+        self.config.checkpoint_log_bytes_min.max(self.state.borrow().size_bytes()).max(before)
     }
 
     /// Whether a checkpoint that is being written must be there soon: writes are refused without
@@ -219,6 +226,7 @@ impl Replica {
             // aside would be lost.
             return Err(Miss::Space);
         }
+        log.keep_room(self.state.borrow().checkpoint_bytes());
         let room = log.lend_room().await;
         let made = match self.checkpoint_in(log, room.as_deref()).await {
             Ok(made) => made,
@@ -233,9 +241,20 @@ impl Replica {
         let before = before.map(|(file, bytes)| (self.config.directory.join(file), bytes));
         let before = before.as_ref().map(|(path, bytes)| (path.as_path(), *bytes));
         log.room_is_back(before).await;
-        clean(&self.io, &self.config.directory, Some(&made.written.file)).await;
+        self.remove_others(log, &made.written.file).await;
         self.report(&made);
         Ok(())
+    }
+
+    /// Removes all checkpoints but `keep`: that of an earlier life is as large as its state was.
+    async fn remove_others(&self, log: &Wal, keep: &str) {
+        let directory = &self.config.directory;
+        for (_, file) in snapshot::list(&self.io, directory).await.unwrap_or_default() {
+            if file != keep {
+                log.dispose(&directory.join(file)).await;
+            }
+        }
+        clean(&self.io, directory, Some(keep)).await;
     }
 
     /// Whether a checkpoint has its space, set aside or free. Where nobody tells, writing will.

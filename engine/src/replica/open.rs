@@ -79,7 +79,7 @@ impl Replica {
         replica.relieve(&wal).await?;
         replica.spawn_tasks();
         // History that was given up since the checkpoint is still to be removed.
-        replica.compaction.start();
+        replica.compaction.start(replica.state.borrow().size_bytes());
         replica.bell.ring();
         if let Err(error) = replica.begin(&recovered, stored).await {
             replica.abandon();

@@ -160,6 +160,7 @@ impl Replica {
             }
             if !self.compaction.paused.get() {
                 self.compaction.finish();
+                self.checkpoints.look();
                 self.tell_removal(*begun);
                 portion = None;
             }
@@ -199,23 +200,29 @@ pub(super) fn ahead_of(revision: Revision) -> Revision {
 #[derive(Default)]
 pub(super) struct Compaction {
     bell: Bell,
-    busy: Cell<bool>,
+    /// While it is: the largest size of the state at one of its compactions.
+    bytes_before: Cell<Option<u64>>,
     /// A checkpoint streams: removal goes on when it is done.
     paused: Cell<bool>,
     waiters: RefCell<Vec<Promise<()>>>,
 }
 
 impl Compaction {
-    /// There is history to remove.
-    pub(super) fn start(&self) {
-        self.busy.set(true);
+    /// There is history to remove from a state of `bytes`.
+    pub(super) fn start(&self, bytes: u64) {
+        self.bytes_before.set(self.bytes_before().max(Some(bytes)));
         self.bell.ring();
+    }
+
+    /// The size of the state before the removal that goes on; `None` when none does.
+    pub(super) fn bytes_before(&self) -> Option<u64> {
+        self.bytes_before.get()
     }
 
     /// Holds removal back, or lets it go on.
     pub(super) fn pause(&self, paused: bool) {
         self.paused.set(paused);
-        if !paused && self.busy.get() {
+        if !paused && self.bytes_before().is_some() {
             self.bell.ring();
         }
     }
@@ -228,7 +235,7 @@ impl Compaction {
     }
 
     fn finish(&self) {
-        self.busy.set(false);
+        self.bytes_before.set(None);
         for waiter in std::mem::take(&mut *self.waiters.borrow_mut()) {
             waiter.fulfil(());
         }
@@ -236,7 +243,7 @@ impl Compaction {
 
     /// Waits until nothing is left to remove.
     pub(super) async fn idle(&self) {
-        if !self.busy.get() {
+        if self.bytes_before().is_none() {
             return;
         }
         let (promise, done) = receipt();
@@ -265,7 +272,7 @@ mod tests {
     #[test]
     fn nobody_hurries_for_those_who_have_gone() {
         let compaction = Compaction::default();
-        compaction.start();
+        compaction.start(0);
         let mut context = Context::from_waker(Waker::noop());
         let mut stays = pin!(compaction.idle());
         assert!(stays.as_mut().poll(&mut context).is_pending());
@@ -276,7 +283,7 @@ mod tests {
         assert!(compaction.is_awaited());
         compaction.finish();
         assert!(stays.poll(&mut context).is_ready());
-        compaction.start();
+        compaction.start(0);
         assert!(pin!(compaction.idle()).poll(&mut context).is_pending());
         assert!(!compaction.is_awaited());
     }

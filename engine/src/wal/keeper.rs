@@ -8,9 +8,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use ringbolt_io::{File, Io, is_shortage, plain};
+use ringbolt_io::{File, is_shortage, plain};
 
 use crate::limits::WAL_SEGMENTS_SPARE;
+use crate::wal::disposal::cut_when_disposed;
 use crate::wal::mark::{MARK_FILE, MarkFile};
 use crate::wal::room::grow_when_short;
 use crate::wal::segment::{
@@ -40,6 +41,7 @@ async fn keep_until_closed(inner: &Rc<Inner>, marks: &mut MarkFile) -> io::Resul
         }
         zero_when_short(inner);
         grow_when_short(inner);
+        cut_when_disposed(inner);
         let mut worked = release(inner, marks).await?;
         worked |= give_up_spare(inner, marks).await?;
         worked |= prepare(inner, marks).await?;
@@ -100,7 +102,7 @@ async fn release(inner: &Rc<Inner>, marks: &mut MarkFile) -> io::Result<bool> {
             }
         }
     }
-    remove_all(&inner.io, &stale).await;
+    remove_all(inner, &stale).await;
     inner.tell();
     Ok(true)
 }
@@ -113,8 +115,10 @@ async fn give_up_spare(inner: &Rc<Inner>, marks: &mut MarkFile) -> io::Result<bo
     let mark = {
         let mut log = inner.log.borrow_mut();
         let short = log.room.is_short();
+        // A surplus goes one by one: until its turn a segment may be of use again.
+        let is_its_turn = inner.disposed.borrow().is_empty();
         while log.unused() > WAL_SEGMENTS_SPARE
-            && (short || log.has_surplus())
+            && (short || (is_its_turn && paths.is_empty() && log.has_surplus()))
             && let Some(free) = log.free.pop_back()
         {
             paths.push(inner.directory.join(file_name(free.number)));
@@ -129,7 +133,7 @@ async fn give_up_spare(inner: &Rc<Inner>, marks: &mut MarkFile) -> io::Result<bo
         let mut log = inner.log.borrow_mut();
         log.marked = log.marked.max(mark.watermark);
     }
-    remove_all(&inner.io, &paths).await;
+    remove_all(inner, &paths).await;
     Ok(true)
 }
 
@@ -180,14 +184,16 @@ async fn cut(inner: &Inner, path: &Path, before: u64, after: u64) -> Option<u64>
     let Err(error) = file.sync().await else { return Some(after) };
     let error = plain(&error);
     tracing::warn!(file = %path.display(), %error, "an unused segment was not cut");
-    remove_all(&inner.io, &[path.to_path_buf()]).await;
+    remove_all(inner, &[path.to_path_buf()]).await;
     None
 }
 
 /// Removes segments that no mark lists. A file that stays is found at the next open.
-async fn remove_all(io: &Io, paths: &[PathBuf]) {
+async fn remove_all(inner: &Inner, paths: &[PathBuf]) {
     for path in paths {
-        if let Err(error) = io.disk().remove(path).await {
+        if !inner.dispose(path).await
+            && let Err(error) = inner.io.disk().remove(path).await
+        {
             let error = plain(&error);
             tracing::warn!(file = %path.display(), %error, "a released segment was not removed");
         }

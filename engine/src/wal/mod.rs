@@ -27,6 +27,7 @@
 //! The module knows no commands: an entry's data is opaque.
 
 mod create;
+mod disposal;
 mod format;
 mod keeper;
 mod log;

@@ -117,8 +117,13 @@ impl Room {
         self.checkpoint_bytes + self.segment_bytes + self.margin_bytes / 2
     }
 
+    /// What a reserve of `bytes` should have, if that is far less.
+    fn instead_of(&self, bytes: u64) -> Option<u64> {
+        Some(self.target()).filter(|target| *target <= bytes / 2)
+    }
+
     /// What is asked for, so that a growing state does not ask each time.
-    fn target(&self) -> u64 {
+    pub fn target(&self) -> u64 {
         let grown = self.checkpoint_bytes + self.checkpoint_bytes / 8;
         grown + self.segment_bytes + self.margin_bytes
     }
@@ -148,9 +153,12 @@ impl Inner {
     pub async fn lend_room(&self) -> Option<PathBuf> {
         self.log.borrow_mut().room.lent = true;
         self.room_has_grown().await;
-        let room = &mut self.log.borrow_mut().room;
-        let file = room.held.take().and_then(|held| held.file);
-        room.left.clone_from(&file);
+        let mut held = self.log.borrow_mut().room.held.take();
+        if let Some(Held { bytes, file: Some(path) }) = &held {
+            held = self.exchange(path, *bytes).await.or(held);
+        }
+        let file = held.and_then(|held| held.file);
+        self.log.borrow_mut().room.left.clone_from(&file);
         file
     }
 
@@ -178,8 +186,9 @@ impl Inner {
     pub async fn room_is_back(&self, before: Option<(&Path, u64)>) {
         let mut held = None;
         if let Some((before, bytes)) = before {
+            held = self.exchange(before, bytes).await;
             let file = fresh_path(&self.io, &self.directory);
-            if self.io.disk().rename(before, &file).await.is_ok() {
+            if held.is_none() && self.io.disk().rename(before, &file).await.is_ok() {
                 let bytes = self.cut_to_need(&file, bytes).await;
                 held = Some(Held { bytes, file: Some(file) });
             }
@@ -198,13 +207,26 @@ impl Inner {
         self.keep.ring();
     }
 
-    /// A reserve of `bytes` that a larger state left gives back what is far more than the next
-    /// checkpoint takes. Gives its size.
-    async fn cut_to_need(&self, path: &Path, bytes: u64) -> u64 {
-        let target = self.log.borrow().room.target();
-        if bytes / 2 < target {
-            return bytes;
+    /// A reserve that fits, for a far larger one of `bytes`, which is disposed of. `None`, and that
+    /// one stays, where it fits or the disk has no space for both.
+    async fn exchange(&self, path: &Path, bytes: u64) -> Option<Held> {
+        let target = self.log.borrow().room.instead_of(bytes)?;
+        if !self.may_dispose(path, target).await {
+            return None;
         }
+        let held = hold(&self.io, &self.directory, None, target).await.ok()?;
+        if self.dispose(path).await {
+            return Some(held);
+        }
+        // One that stays is found at the next open.
+        let _ = self.io.disk().remove(&held.file?).await;
+        None
+    }
+
+    /// A reserve of `bytes` that a larger state left gives back, in one go, what is far more than
+    /// the next checkpoint takes. Gives its size.
+    async fn cut_to_need(&self, path: &Path, bytes: u64) -> u64 {
+        let Some(target) = self.log.borrow().room.instead_of(bytes) else { return bytes };
         let how = OpenHow { write: true, ..OpenHow::READ };
         let cut = match self.io.disk().open(path, how).await {
             Ok(file) => {

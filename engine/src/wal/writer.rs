@@ -9,13 +9,14 @@
 
 use ringbolt_io::planted::{self, Planted};
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use ringbolt_io::local::Bell;
-use ringbolt_io::{Durability, Io, TaskHandle, plain};
+use ringbolt_io::{Durability, File, Io, TaskHandle, plain};
 
 use crate::limits::{REVISIONS_RESERVED_BLOCK, WAL_WRITE_TIMES_MAX};
 use crate::types::{RaftIndex, Revision};
@@ -45,6 +46,9 @@ pub(super) struct Inner {
     pub mark_is_due: Cell<bool>,
     pub zeroing: RefCell<Option<TaskHandle>>,
     pub reserving: RefCell<Option<TaskHandle>>,
+    pub disposing: RefCell<Option<TaskHandle>>,
+    /// Files without a name whose space has yet to go back; the first is being cut.
+    pub disposed: RefCell<VecDeque<File>>,
     tasks: RefCell<Vec<TaskHandle>>,
     /// Rung when a write was submitted.
     work: Bell,
@@ -160,6 +164,8 @@ impl Writer {
             mark_is_due: Cell::new(false),
             zeroing: RefCell::new(None),
             reserving: RefCell::new(None),
+            disposing: RefCell::new(None),
+            disposed: RefCell::default(),
             tasks: RefCell::default(),
             work: Bell::default(),
             keep: Bell::default(),
@@ -268,6 +274,12 @@ impl Writer {
     /// its space is kept without going back to the disk.
     pub async fn room_is_back(&self, before: Option<(&Path, u64)>) {
         self.inner.room_is_back(before).await;
+    }
+
+    /// Removes a file of the log's directory so that no write waits long for its space to go back.
+    /// Where that cannot be done, or the disk is nearly full, the file stays.
+    pub async fn dispose(&self, path: &Path) {
+        self.inner.dispose(path).await;
     }
 
     /// Entries below `index` are not needed any more. Segments that hold nothing else are recycled,
@@ -428,7 +440,7 @@ impl Writer {
             keeper::flush_now(inner).await;
         }
         inner.log.borrow_mut().stopping = true;
-        for task in [&inner.zeroing, &inner.reserving] {
+        for task in [&inner.zeroing, &inner.reserving, &inner.disposing] {
             if let Some(task) = task.borrow_mut().take() {
                 task.abort();
             }
@@ -441,6 +453,7 @@ impl Writer {
             task.await;
         }
         let result = keeper::mark_clean(inner).await;
+        inner.disposed.borrow_mut().clear();
         let mut log = inner.log.borrow_mut();
         log.sealed.clear();
         (log.active, log.next) = (None, None);

@@ -29,8 +29,8 @@ use crate::buffer::AlignedBuffer;
 use crate::disk::{Durability, OpenHow};
 use crate::driver::{BulkPlane, Call};
 use crate::limits::{
-    BULK_BURST, BULK_CHUNK_BYTES, BULK_NICE, BULK_PIECE_BYTES, BULK_RATE_BYTES_PER_S,
-    BULK_SYNC_BYTES, DIRECT_ALIGN_BYTES,
+    BULK_BURST, BULK_CHUNK_BYTES, BULK_CUT_BYTES, BULK_NICE, BULK_PIECE_BYTES,
+    BULK_RATE_BYTES_PER_S, BULK_SYNC_BYTES, DIRECT_ALIGN_BYTES,
 };
 use crate::mailbox::Sender;
 use crate::system::files::{self, Outcome, SharedFile, short_write};
@@ -319,11 +319,28 @@ impl<F: Sequential> Writing<F> {
         ended
     }
 
+    /// Cuts off what its room had beyond it, in pieces, and makes it durable. The file is waited
+    /// for, so the device is left to others only for as long as each piece took.
+    async fn cut_to_size(&self) -> io::Result<()> {
+        let mut size = std::fs::metadata(&self.temporary)?.len();
+        if files::free_bytes(&self.temporary).is_ok_and(|free| free < size) {
+            // On a disk that is nearly full writes wait for this space.
+            size = self.size;
+        }
+        loop {
+            let start = Instant::now();
+            size = size.saturating_sub(BULK_CUT_BYTES).max(self.size);
+            self.file.truncate(size).await?;
+            self.file.sync().await?;
+            if size == self.size {
+                return Ok(());
+            }
+            F::pause(start.elapsed()).await;
+        }
+    }
+
     async fn end(self) -> io::Result<u64> {
-        let durable = match self.file.truncate(self.size).await {
-            Ok(()) => self.file.sync().await,
-            refused => refused,
-        };
+        let durable = self.cut_to_size().await;
         // In any case: glommio closes no file by itself once its executor ends.
         let closed = self.file.close().await;
         durable.and(closed)?;
@@ -499,6 +516,25 @@ mod tests {
         let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
         let count = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
         count.unwrap().trim().parse().unwrap()
+    }
+
+    /// What a checkpoint left of its room was freed in one go, and the log waited behind that.
+    #[test]
+    fn what_is_left_of_a_room_goes_in_pieces() {
+        const PIECES: u64 = 16;
+        let target = std::env::current_exe().unwrap().with_extension("bulk-cut");
+        let room = target.with_extension("bulk-room");
+        std::fs::File::create(&room).unwrap().set_len(PIECES * BULK_CUT_BYTES).unwrap();
+        block_on(async {
+            let mut writing = Writing::<Plain>::create(target.clone(), Some(room)).await.unwrap();
+            writing.append(&AlignedBuffer::zeroed(DIRECT_ALIGN_BYTES), 7).await.unwrap();
+            let before = sleeps();
+            writing.cut_to_size().await.unwrap();
+            assert!(sleeps() - before >= PIECES / 2);
+            writing.finish().await.unwrap();
+        });
+        assert_eq!(std::fs::read(&target).unwrap(), [0; 7]);
+        std::fs::remove_file(target).unwrap();
     }
 
     /// A core that polls for the end of a write is taken from the shard.

@@ -269,6 +269,7 @@ impl State {
         };
         Done::Called(outcome.map(|outcome| match outcome {
             Outcome::Unit => Reply::Unit,
+            Outcome::Truth(is) => Reply::Truth(is),
             Outcome::Names(names) => Reply::Names(names),
             Outcome::Size(size) => Reply::Size(size),
             Outcome::Bytes(bytes) => Reply::Bytes(bytes),

@@ -403,6 +403,7 @@ impl Flight {
                 Call::Open { .. }
                     | Call::ReadDir(_)
                     | Call::Size(_)
+                    | Call::IsOnlyName(_)
                     | Call::FreeBytes(_)
                     | Call::FileSystem(_)
                     | Call::Lock(_)

@@ -24,6 +24,7 @@ pub(crate) type SharedFile = Arc<OwnedFd>;
 /// What an executed control call gives, before handles are made of it.
 pub(crate) enum Outcome {
     Unit,
+    Truth(bool),
     File { file: SharedFile, size: u64, direct: bool },
     Names(Vec<String>),
     Size(Option<u64>),
@@ -46,6 +47,11 @@ pub(crate) fn execute(call: &Call, file: Option<&SharedFile>) -> io::Result<Outc
         Call::Remove(path) => fs::remove_file(path).map(|()| Outcome::Unit),
         Call::SyncDir(path) => sync_dir(path).map(|()| Outcome::Unit),
         Call::Size(path) => size(path).map(Outcome::Size),
+        Call::IsOnlyName(path) => {
+            use std::os::unix::fs::MetadataExt;
+            let found = fs::symlink_metadata(path)?;
+            Ok(Outcome::Truth(found.is_file() && found.nlink() == 1))
+        }
         Call::FreeBytes(path) => free_bytes(path).map(Outcome::Bytes),
         Call::FileSystem(path) => file_system(path).map(Outcome::FileSystem),
         Call::Lock(_) => {
@@ -168,7 +174,7 @@ fn has_blocks(file: &OwnedFd, size: u64) -> bool {
     length >= size && blocks.saturating_mul(512) >= size
 }
 
-fn free_bytes(path: &Path) -> io::Result<u64> {
+pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
     let status = rustix::fs::statvfs(path)?;
     Ok(status.f_bavail.saturating_mul(status.f_frsize))
 }

@@ -230,3 +230,28 @@ fn a_seed_repeats_itself() {
     assert_eq!(run(7), run(7));
     assert_ne!(run(7).0, run(8).0);
 }
+
+/// A state that shrank below its log made a checkpoint due in the middle of a removal, which then
+/// waited until all that it was about to remove had been written.
+#[test]
+fn a_removal_makes_no_checkpoint_due_before_its_end() {
+    Bench::new(41).run(|io| async move {
+        let replica = Replica::open(io.clone(), small(Mode::Safe)).await.expect("it opens");
+        let log = replica.core.borrow().log.clone().expect("it is open");
+        let text = "v".repeat(8000);
+        while log.bytes_since_checkpoint() < 1 << 20 || replica.is_checkpoint_due(&log) {
+            replica.propose(put("k", &text)).await.expect("written");
+            io.sleep(Duration::from_millis(100)).await;
+        }
+        // The removal does its work, but does not come to its end.
+        let last = replica.status().revision;
+        replica.compaction.pause(true);
+        replica.propose(compact(last.0, false)).await.expect("compacted");
+        io.sleep(Duration::from_secs(1)).await;
+        assert!(replica.state().size_bytes() < log.bytes_since_checkpoint());
+        assert!(!replica.is_checkpoint_due(&log));
+        replica.compaction.pause(false);
+        io.sleep(Duration::from_secs(1)).await;
+        assert!(log.bytes_since_checkpoint() < 1 << 16, "one follows without another write");
+    });
+}

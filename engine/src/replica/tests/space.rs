@@ -258,8 +258,14 @@ fn kills_on_a_full_disk_leave_a_log_that_opens() {
 /// What a large state needed goes back to the disk when the state has become small.
 #[test]
 fn a_log_gives_back_what_a_larger_state_needed() {
+    let used = used_while_the_state_shrinks();
+    let (large, small) = (used[0], used[used.len() - 1]);
+    assert!(small < large / 4, "{large} bytes on the disk, then {small}");
+}
+
+/// Bytes on the disk at each step from a large state to a small one.
+fn used_while_the_state_shrinks() -> Vec<u64> {
     let mut bench = Bench::new(38);
-    let used: Rc<RefCell<Vec<u64>>> = Rc::default();
     let large: Rc<RefCell<bool>> = Rc::default();
     let now_large = large.clone();
     let done = bench.start(move |io| async move {
@@ -281,14 +287,29 @@ fn a_log_gives_back_what_a_larger_state_needed() {
             let revision = replica.status().revision.0;
             replica.propose(compact(revision, true)).await.expect("compacted");
         }
-        io.sleep(Duration::from_secs(30)).await;
+        // Pieces are as small as the segments are here.
+        io.sleep(Duration::from_secs(120)).await;
     });
     assert!(bench.world.run_until(Duration::from_secs(600), |_| *large.borrow()));
-    used.borrow_mut().push(bench.world.used_bytes(bench.machine));
-    assert!(bench.world.run_until(Duration::from_secs(6_000), |_| done.borrow().is_some()));
-    used.borrow_mut().push(bench.world.used_bytes(bench.machine));
-    let used = used.borrow();
-    assert!(used[1] < used[0] / 4, "{used:?} bytes on the disk, large and small");
+    let mut used = Vec::new();
+    let machine = bench.machine;
+    assert!(bench.world.run_until(Duration::from_secs(6_000), |world| {
+        used.push(world.used_bytes(machine));
+        done.borrow().is_some()
+    }));
+    used
+}
+
+/// Segments, checkpoints and reserves went back whole, and a put waited 100 ms behind each.
+#[test]
+fn space_goes_back_in_pieces() {
+    let used = used_while_the_state_shrinks();
+    let freed = used.windows(2).map(|pair| pair[0].saturating_sub(pair[1]));
+    // What a checkpoint leaves of its room is cut off whole where the disk is simulated.
+    let (pieces, whole): (Vec<u64>, Vec<u64>) = freed.partition(|bytes| *bytes <= 32 * 1024);
+    assert!(whole.iter().all(|bytes| *bytes < used[0] / 10), "{whole:?} of {}", used[0]);
+    let in_pieces: u64 = pieces.iter().sum();
+    assert!(in_pieces > used[0] / 4 * 3, "{in_pieces} of {} bytes", used[0]);
 }
 
 /// Where the file system cannot promise space, each checkpoint left a file behind, until the disk

@@ -56,6 +56,29 @@ fn survives_on_a_real_disk() {
     }
 }
 
+/// To cut down a checkpoint that somebody has linked elsewhere would empty that copy too.
+#[test]
+fn a_linked_file_is_not_disposed_of() {
+    let directory = std::env::temp_dir().join("ringbolt-wal-links");
+    let _ = std::fs::remove_dir_all(&directory);
+    let home = directory.clone();
+    run(move |io| async move {
+        let created = Writer::create(&io, &home, IDENTITY, super::tiny(Mode::Safe)).await;
+        let (writer, _) = created.expect("a log can be made here");
+        for name in ["alone", "copy", "target"] {
+            std::fs::write(home.join(name), name).expect("writable");
+        }
+        std::fs::hard_link(home.join("copy"), home.join("hard")).expect("writable");
+        std::os::unix::fs::symlink("target", home.join("soft")).expect("writable");
+        for name in ["alone", "hard", "soft"] {
+            writer.dispose(&home.join(name)).await;
+            assert_eq!(home.join(name).exists(), name != "alone", "{name}");
+        }
+        writer.close().await.expect("a healthy disk");
+    });
+    std::fs::remove_dir_all(&directory).expect("it is ours");
+}
+
 fn run<F: Future<Output = ()> + 'static>(main: impl FnOnce(ringbolt_io::Io) -> F) {
     let (driver, _) = driver(Engine::Epoll, 1).expect("epoll is everywhere");
     let executor = Executor::new(driver);

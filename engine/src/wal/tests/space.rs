@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Rig, entry, open_or_create, tiny};
+use super::{Rig, directory, entry, open_or_create, tiny};
 use crate::limits::WAL_END_BYTES_KEPT;
 use crate::types::{RaftIndex, Term};
 use crate::wal::{Batch, Checkpoint, Mode, WalConfig, Writer};
@@ -323,4 +323,53 @@ fn unused_segments_give_way_to_the_next_checkpoint() {
         let (_, found) = open_or_create(&io, again).await.expect("sound");
         assert_eq!(found.entries.last().map(|entry| entry.index.0), Some(603));
     });
+}
+
+/// What is disposed of goes slowly only while nobody needs its space.
+#[test]
+fn a_full_disk_does_not_wait_for_disposal() {
+    const BYTES: u64 = 1 << 20;
+    let mut rig = Rig::new(9);
+    let opened = rig.run(|io| async move {
+        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        let path = directory().join("large");
+        ringbolt_io::bulk::zero_file(&io, &path, BYTES).await.expect("room");
+        writer.dispose(&path).await;
+        assert_eq!(io.disk().size(&path).await.expect("sound"), None);
+        io.sleep(Duration::from_secs(1)).await;
+        writer
+    });
+    let _writer = opened.expect("nothing crashed it");
+    let used = rig.world.used_bytes(rig.machine);
+    assert!(used > BYTES / 2, "{used} bytes");
+    rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
+    rig.world.run_for(3 * crate::limits::DISPOSAL_PAUSE);
+    assert!(rig.world.used_bytes(rig.machine) < BYTES / 4);
+}
+
+/// A start on a full disk was refused while the last write of a killed process still held the
+/// space of its unfinished checkpoint.
+#[test]
+fn a_start_waits_for_the_space_that_a_killed_process_holds() {
+    let mut rig = Rig::new(10);
+    let life = |io: ringbolt_io::Io| async move {
+        let (writer, found) = open_or_create(&io, tiny(Mode::Safe)).await.ok()?;
+        writer.wait_durable(append(&writer, found.entries.len() as u64 + 1)).await.ok()
+    };
+    rig.run_and_kill(life).flatten().expect("there is space");
+    let held = std::path::Path::new("/data/held");
+    rig.world.make_file(rig.machine, held, &vec![1; 1 << 16]);
+    let used = rig.world.used_bytes(rig.machine);
+    rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
+    assert!((0..10).any(|_| rig.run_and_kill(life).flatten().is_none()), "segments are used up");
+    let lived = rig.run(|io| async move {
+        let file = io.disk().open(held, ringbolt_io::OpenHow::CREATE).await.expect("it is there");
+        let late = io.clone();
+        io.spawn("late", async move {
+            late.sleep(Duration::from_secs(1)).await;
+            file.truncate(0).await.expect("sound");
+        });
+        life(io).await
+    });
+    assert!(lived.flatten().is_some());
 }

@@ -444,6 +444,7 @@ impl FileSystem {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Reply::Size(None)),
                 Err(error) => Err(error),
             },
+            Call::IsOnlyName(path) => self.names.file(path).map(|_| Reply::Truth(true)),
             Call::FreeBytes(_) => {
                 let capacity = self.faults.capacity_bytes.filter(|_| !self.faults.is_quota);
                 let capacity = capacity.unwrap_or(1 << 40);

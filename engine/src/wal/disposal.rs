@@ -1,0 +1,90 @@
+//! Space that nobody needs any more goes back to the disk a piece at a time.
+//!
+//! ```text
+//!   dispose: opened, name removed ─► waits ─► cut, sync, pause, cut … ─► closed
+//! ```
+//!
+//! A file system may tell its device of all that is freed at once, and the log's writes then wait
+//! behind that (`docs/decisions/space-goes-back-in-pieces.md`). The files here have no name, so
+//! neither a stop nor a crash leaves anything to a start. A disk that is nearly full has its space
+//! back at once.
+
+use std::io;
+use std::path::Path;
+use std::rc::Rc;
+
+use ringbolt_io::{File, OpenHow};
+
+use crate::limits::{
+    DISPOSAL_FILES_MAX, DISPOSAL_PAUSE, DISPOSAL_PIECES_PER_SEGMENT, WAL_SEGMENTS_SPARE,
+};
+use crate::wal::writer::Inner;
+
+impl Inner {
+    /// Removes a file's name now and its space by and by. False where that cannot be done or the
+    /// space is needed: the file is then left to the caller.
+    pub async fn dispose(&self, path: &Path) -> bool {
+        if !self.may_dispose(path, 0).await {
+            return false;
+        }
+        let how = OpenHow { write: true, ..OpenHow::READ };
+        let Ok(file) = self.io.disk().open(path, how).await else { return false };
+        if self.io.disk().remove(path).await.is_err() {
+            return false;
+        }
+        self.disposed.borrow_mut().push_back(file);
+        self.keep.ring();
+        true
+    }
+
+    /// Whether `dispose` takes the file when `bytes` more of the disk are in use.
+    pub async fn may_dispose(&self, path: &Path, bytes: u64) -> bool {
+        // Somebody's copy that is a link would be cut with it.
+        self.io.disk().is_only_name(path).await.unwrap_or(false)
+            && self.has_space_to_spare(bytes).await
+            && self.disposed.borrow().len() < DISPOSAL_FILES_MAX
+    }
+
+    /// Whether `bytes` are free beside what the log may ask for next: a reserve and spare segments.
+    async fn has_space_to_spare(&self, bytes: u64) -> bool {
+        let free = self.io.disk().free_bytes(&self.directory).await.unwrap_or(0);
+        let log = self.log.borrow();
+        let segments = WAL_SEGMENTS_SPARE as u64 * log.config.segment_bytes_max;
+        // A quota refuses what the file system calls free.
+        !log.room.is_short() && !log.zeroing_failed && free >= bytes + log.room.target() + segments
+    }
+}
+
+/// Starts to cut down what was disposed of. One task at a time.
+pub(super) fn cut_when_disposed(inner: &Rc<Inner>) {
+    let running = inner.disposing.borrow().as_ref().is_some_and(|task| !task.is_finished());
+    if !running && !inner.disposed.borrow().is_empty() {
+        let task = inner.io.spawn("wal disposal", cut_all(inner.clone()));
+        *inner.disposing.borrow_mut() = Some(task);
+    }
+}
+
+async fn cut_all(inner: Rc<Inner>) {
+    loop {
+        let Some(file) = inner.disposed.borrow().front().cloned() else { return };
+        // What is left of it goes as it is closed.
+        let _ = cut_down(&inner, &file).await;
+        inner.disposed.borrow_mut().pop_front();
+        inner.keep.ring();
+    }
+}
+
+async fn cut_down(inner: &Inner, file: &File) -> io::Result<()> {
+    // A loss of power must not bring the name back with half of its file.
+    inner.io.disk().sync_dir(&inner.directory).await?;
+    let piece = inner.log.borrow().config.segment_bytes_max / DISPOSAL_PIECES_PER_SEGMENT;
+    let mut size = file.size_at_open();
+    while size > 0 && inner.has_space_to_spare(0).await {
+        size = size.saturating_sub(piece);
+        file.truncate(size).await?;
+        // Or a journal gathers the pieces of seconds and frees them together.
+        file.sync().await?;
+        inner.io.sleep(DISPOSAL_PAUSE).await;
+    }
+    Ok(())
+}
