@@ -84,6 +84,9 @@ pub const INBOX_BYTES_MAX: usize = 2 * READ_BYTES_MAX;
 const _: () = assert!(RING_BUFFERS.is_power_of_two());
 const _: () = assert!(RING_COMPLETIONS as usize > 4 * RING_BUFFERS as usize);
 
+/// How often freed memory goes back to the system: sooner than mimalloc's own second.
+pub const PURGE_INTERVAL: Duration = Duration::from_millis(800);
+
 /// Chunks of one bulk job that are on their way between the shard and the plane.
 pub const BULK_CHUNKS_MAX: usize = 4;
 /// Bytes per second that one bulk job writes at most, so that durable log writes find room.

@@ -15,6 +15,7 @@ use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
 use crate::limits::{OPEN_FILES_AGE_MAX, OPEN_FILES_MANY, RESOLVE_PAUSE};
+pub use crate::system::purge::purge_in_background;
 use crate::time::WallTime;
 
 /// Wall-clock time, without a shard.

@@ -115,6 +115,8 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<i32, Refusal> {
     directory::hold(&config.data_dir).map_err(failed)?;
     signals::coordinated();
     let shards = make_shards(config, &command_line, &sender).map_err(failed)?;
+    // Without it the shards give memory back themselves.
+    let _no_thread = process::purge_in_background();
     let outcome = coordinate(config, shards, &reports);
     log::info("closed etcd server", words::closing(config));
     outcome

@@ -4,6 +4,7 @@ pub(crate) mod clock;
 pub(crate) mod files;
 pub(crate) mod handles;
 pub(crate) mod pool;
+pub(crate) mod purge;
 pub(crate) mod sockets;
 pub(crate) mod wake;
 pub(crate) mod way;
