@@ -91,12 +91,15 @@ fn progress(arguments: &CompareArguments) -> ProgressBar {
 struct Probes {
     durable: Vec<Histogram<u64>>,
     ping: Vec<Histogram<u64>>,
+    /// Both in one. A host that grants less than its cores and its disk take together shows here.
+    written_ping: Vec<Histogram<u64>>,
 }
 
 impl Probes {
     fn take(&mut self, arguments: &CompareArguments) -> io::Result<()> {
         self.durable.push(probe::durable_writes(&arguments.directory)?);
         self.ping.push(probe::ping_pong()?);
+        self.written_ping.push(probe::written_ping_pong(&arguments.directory)?);
         Ok(())
     }
 
@@ -110,9 +113,11 @@ impl Probes {
         };
         format!(
             "raw durable 4 KiB write, p50/p99/p99.9 µs before and after each round: {}\n\
-             raw ping-pong over a Unix socket, p50 µs: {}",
+             raw ping-pong over a Unix socket, p50 µs: {}\n\
+             raw server that writes and answers, p50/p99/p99.9 µs: {}",
             each(&self.durable, &[0.5, 0.99, 0.999]),
-            each(&self.ping, &[0.5])
+            each(&self.ping, &[0.5]),
+            each(&self.written_ping, &[0.5, 0.99, 0.999])
         )
     }
 }
@@ -288,9 +293,11 @@ impl Run<'_> {
             }
         }
         if arguments.keys > 0 && self.is_asked("slow lists") {
-            let mut server = self.servers()?.1;
-            server.start()?;
-            self.facts.extend(lists::slow_lists(&server, arguments.keys)?);
+            for method in lists::METHODS {
+                let mut server = self.servers()?.1;
+                server.start()?;
+                self.facts.extend(lists::slow_lists(&server, arguments.keys, *method)?);
+            }
         }
         Ok(())
     }

@@ -15,7 +15,8 @@ use crate::limits::{
     SETTLE_S, SLOW_LISTS_BYTES_MAX, SLOW_LISTS_QUIET_S, SLOW_LISTS_RATIO_MAX, SLOW_LISTS_S_MAX,
     SLOW_READ_BYTES_MAX, SLOW_READ_MB_PER_S_MIN, SLOW_READ_PAUSE,
 };
-use crate::measures::number;
+use crate::measures::{VALUE_BYTES, number};
+use crate::restart::all_in_checkpoint;
 use crate::server::Server;
 use crate::strain::{Fact, merged, slower, sparingly_witnessed};
 use crate::wire::{Answer, Connection, Target, head};
@@ -30,25 +31,22 @@ const BYTES_PER_S: u64 = 1_000_000;
 const BEGUN_BYTES: u64 = 4096;
 const PREFIX: &str = "/large";
 /// How the list is asked for.
-const METHODS: &[(&str, &str)] = &[
+pub const METHODS: &[(&str, &str)] = &[
     ("slow lists, unary Range", "/etcdserverpb.KV/Range"),
     ("slow lists, RangeStream", "/etcdserverpb.KV/RangeStream"),
 ];
 
-/// Ten clients that list `keys` keys, each until all have read a whole list, with each of the two
-/// methods.
-pub fn slow_lists(server: &Server, keys: usize) -> io::Result<Vec<Fact>> {
+/// Ten clients that list `keys` keys by one of the `METHODS`, until each has read a whole list. The
+/// server is a fresh one: memory that earlier lists gave back would hide what these take.
+pub fn slow_lists(
+    server: &Server,
+    keys: usize,
+    (name, path): (&str, &str),
+) -> io::Result<Vec<Fact>> {
     fill(server, PREFIX, keys)?;
-    // The checkpoint that the load made due is written meanwhile.
+    // Or one comes due in the middle of it.
+    all_in_checkpoint(server)?;
     std::thread::sleep(Duration::from_secs(SETTLE_S));
-    let mut facts = Vec::new();
-    for (name, path) in METHODS {
-        facts.extend(slow_list(server, name, path)?);
-    }
-    Ok(facts)
-}
-
-fn slow_list(server: &Server, name: &str, path: &str) -> io::Result<Vec<Fact>> {
     let target = server.unix();
     // The witness's own history takes memory, too: the quiet run says how much each put takes.
     let empty = server.resident_bytes()?;
@@ -57,10 +55,9 @@ fn slow_list(server: &Server, name: &str, path: &str) -> io::Result<Vec<Fact>> {
         Ok(())
     })?;
     let before = server.resident_bytes()?;
-    let (during, seen) = witnessed_whole(&target, || read_slowly(server, path))?;
+    let (during, seen) = witnessed_whole(&target, || read_slowly(server, path, keys))?;
     let history = history(before.saturating_sub(empty), quiet.len(), &during);
-    let grown = seen.resident_bytes_max.saturating_sub(before);
-    let extra = grown.saturating_sub(history);
+    let extra = peak_beside(&seen.resident_bytes, history).saturating_sub(before);
     let ((what, slower), ratio) = slower(name, ("p99", 0.99), &quiet, &during);
     let memory = format!(
         "{} MiB beside {} MiB of the witness's history, {}",
@@ -94,6 +91,12 @@ fn history(bytes: u64, puts: u64, strained: &Histogram<u64>) -> u64 {
     bytes * strained.len() / puts.max(1)
 }
 
+/// The most of evenly spaced `samples`, each without the part of `history` that was there by then.
+fn peak_beside(samples: &[u64], history: u64) -> u64 {
+    let own = |(bytes, at): (&u64, u64)| bytes.saturating_sub(history * at / samples.len() as u64);
+    samples.iter().zip(0..).map(own).max().unwrap_or(0)
+}
+
 /// How many facts tell of a bound that is not kept, or that nobody could look at.
 pub fn missed(facts: &[Fact]) -> usize {
     let tells = |(_, text): &&Fact| [NOT_MET, NOT_MEASURED].iter().any(|word| text.contains(word));
@@ -123,7 +126,8 @@ struct Seen {
     asked: u64,
     refused: u64,
     why: Option<String>,
-    resident_bytes_max: u64,
+    /// Of the server, at each pause.
+    resident_bytes: Vec<u64>,
 }
 
 impl Seen {
@@ -157,7 +161,7 @@ struct Lister {
 
 /// Each lister reads what it may by now, then all pause; a list that is read whole is asked for
 /// again, until every lister has read one.
-fn read_slowly(server: &Server, path: &str) -> io::Result<Seen> {
+fn read_slowly(server: &Server, path: &str, keys: usize) -> io::Result<Seen> {
     let request = RangeRequest {
         key: Bytes::from(format!("{PREFIX}/")),
         range_end: Bytes::from(format!("{PREFIX}0")),
@@ -186,6 +190,9 @@ fn read_slowly(server: &Server, path: &str) -> io::Result<Seen> {
                 if answer.complaint.is_some() || answer.message.is_empty() {
                     seen.refused += 1;
                     seen.why = seen.why.take().or(answer.complaint);
+                } else if lister.read_bytes < (keys * VALUE_BYTES) as u64 {
+                    let text = format!("a list of {keys} keys had {} bytes", lister.read_bytes);
+                    return Err(io::Error::other(text));
                 } else {
                     lister.is_done = true;
                 }
@@ -198,7 +205,7 @@ fn read_slowly(server: &Server, path: &str) -> io::Result<Seen> {
             seen.began_last = begin.elapsed();
         }
         seen.done = listers.iter().filter(|lister| lister.is_done).count();
-        seen.resident_bytes_max = seen.resident_bytes_max.max(server.resident_bytes()?);
+        seen.resident_bytes.push(server.resident_bytes()?);
         std::thread::sleep(SLOW_READ_PAUSE);
     }
     seen.took = begin.elapsed();
@@ -245,7 +252,7 @@ mod tests {
 
     use hdrhistogram::Histogram;
 
-    use super::{bytes_due, floor, history, missed};
+    use super::{bytes_due, floor, history, missed, peak_beside};
 
     /// A megabyte each second.
     #[test]
@@ -262,6 +269,13 @@ mod tests {
         strained.record_n(7, 500).expect("in bounds");
         assert_eq!(history(1000, 1000, &strained), 500);
         assert_eq!(history(1000, 0, &strained), 500_000);
+    }
+
+    /// All the history of five minutes was taken off a peak of the first seconds.
+    #[test]
+    fn later_history_hides_no_early_peak() {
+        assert_eq!(peak_beside(&[80, 20, 30, 40], 40), 80);
+        assert_eq!(peak_beside(&[10, 20, 30, 45], 40), 15);
     }
 
     /// A bound says whether it is kept.

@@ -86,13 +86,28 @@ pub fn run(
     shape: Shape,
     wait: Duration,
 ) -> io::Result<Outcome> {
+    run_while(target, workload, shape, |ran| ran < wait)
+}
+
+/// The same for as long as `goes_on` says, which is told how long it has run.
+pub fn run_while(
+    target: &Target,
+    workload: Workload,
+    shape: Shape,
+    goes_on: impl Fn(Duration) -> bool,
+) -> io::Result<Outcome> {
     let histogram = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("sound bounds");
     let mut run = Run {
         workload,
         head: workload.head(),
         value: Bytes::from(vec![b'v'; shape.value_bytes]),
         number: u64::from(std::process::id()) << 20,
-        outcome: Outcome { latency_us: histogram, failed: 0, complaint: None, took: wait },
+        outcome: Outcome {
+            latency_us: histogram,
+            failed: 0,
+            complaint: None,
+            took: Duration::ZERO,
+        },
     };
     let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     let mut clients = Vec::new();
@@ -129,7 +144,7 @@ pub fn run(
             let client = &mut clients[index];
             answers.clear();
             client.connection.receive(&mut answers)?;
-            let running = begin.elapsed() < wait;
+            let running = goes_on(begin.elapsed());
             for answer in &answers {
                 let held = run.finish(client, answer);
                 if let (Some(held), true) = (held, running) {

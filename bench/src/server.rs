@@ -123,7 +123,25 @@ impl Server {
 
     /// Bytes that its data directory takes on the disk.
     pub fn disk_bytes(&self) -> io::Result<u64> {
-        disk_bytes(&self.directory.join("data"))
+        let mut bytes = disk_bytes(&self.directory.join("data"))?;
+        let Some(child) = &self.child else { return Ok(bytes) };
+        for open in std::fs::read_dir(format!("/proc/{}/fd", child.id()))? {
+            // A file that has lost its name takes space for as long as it is open.
+            let data = std::fs::metadata(open?.path()).ok().filter(|data| data.nlink() == 0);
+            bytes += data.map_or(0, |data| data.blocks() * 512);
+        }
+        Ok(bytes)
+    }
+
+    /// Waits until it gives no more space back to the disk.
+    pub fn settle(&self) -> io::Result<()> {
+        loop {
+            let before = self.disk_bytes()?;
+            std::thread::sleep(Duration::from_secs(1));
+            if self.disk_bytes()? >= before {
+                return Ok(());
+            }
+        }
     }
 
     /// The name of its newest checkpoint, if it has one, and whether it writes another.

@@ -103,9 +103,16 @@ pub fn quiet_for(target: &Target, seconds: u64) -> io::Result<Histogram<u64>> {
     witness_for(target, Duration::from_secs(seconds))
 }
 
-/// The witness's latencies; a put that fails is no latency.
 fn witness_for(target: &Target, time: Duration) -> io::Result<Histogram<u64>> {
-    let outcome = load::run(target, Workload::Put, WITNESS, time)?;
+    witness_while(target, |ran| ran < time)
+}
+
+/// The witness's latencies; a put that fails is no latency.
+fn witness_while(
+    target: &Target,
+    goes_on: impl Fn(Duration) -> bool,
+) -> io::Result<Histogram<u64>> {
+    let outcome = load::run_while(target, Workload::Put, WITNESS, goes_on)?;
     match outcome.refusal() {
         Some(why) => Err(io::Error::other(format!("the puts beside it: {why}"))),
         None => Ok(outcome.latency_us),
@@ -114,12 +121,13 @@ fn witness_for(target: &Target, time: Duration) -> io::Result<Histogram<u64>> {
 
 /// The witness beside nothing before a job and after it; `job` gives what it was like meanwhile.
 fn compared<T>(
-    target: &Target,
+    server: &Server,
     job: impl FnOnce() -> io::Result<(Histogram<u64>, T)>,
 ) -> io::Result<(Histogram<u64>, Histogram<u64>, T)> {
-    let mut quiet = quiet_for(target, QUIET_S)?;
+    let settled = || server.settle().and_then(|()| quiet_for(&server.unix(), QUIET_S));
+    let mut quiet = settled()?;
     let (during, outcome) = job()?;
-    quiet += quiet_for(target, QUIET_S)?;
+    quiet += settled()?;
     Ok((quiet, during, outcome))
 }
 
@@ -172,7 +180,7 @@ pub fn leases(server: &mut Server, count: u64) -> io::Result<Vec<Figure>> {
         return Err(io::Error::other(format!("{held} of {count} leased keys before they expire")));
     }
     std::thread::sleep(Duration::from_secs(SETTLE_S));
-    let (quiet, during, (from, to)) = compared(&target, || {
+    let (quiet, during, (from, to)) = compared(server, || {
         let (windows, (from, to)) = witnessed(&target, || expiry(&target, held))?;
         Ok((merged(&windows, from, to), (from, to)))
     })?;
@@ -229,25 +237,33 @@ pub fn compaction(server: &Server, revisions: u64) -> io::Result<Vec<Figure>> {
     })?;
     // Or one comes due in the middle of it.
     all_in_checkpoint(server)?;
-    let (quiet, during, took) = compared(&target, || {
-        let (windows, (from, to)) = witnessed(&target, || {
-            std::thread::sleep(2 * WINDOW);
-            let mut connection = Connection::open(&target)?;
-            let revision = i64::try_from(revisions).expect("few revisions");
-            let request = CompactionRequest { revision, physical: true }.encode_to_vec();
-            let from = Instant::now();
-            if connection.ask(&head("/etcdserverpb.KV/Compact"), &request)?.is_empty() {
-                return Err(io::Error::other("the compaction was refused"));
-            }
-            Ok((from, Instant::now()))
-        })?;
-        Ok((merged(&windows, from, to), to - from))
+    let (quiet, during, (took, after)) = compared(server, || {
+        std::thread::scope(|scope| {
+            let job = scope.spawn(|| compact(&target, revisions));
+            let during = witness_while(&target, |_| !job.is_finished())?;
+            // The smaller state makes a checkpoint due, and space goes back to the disk.
+            let after = witness_for(&target, Duration::from_secs(1))?;
+            Ok((during, (job.join().expect("asking does not panic")?, after)))
+        })
     })?;
     Ok(vec![
         ("compaction: s", took.as_secs_f64()),
         ("compaction: put p99 ÷ quiet", times(0.99, &quiet, &during)),
-        ("compaction: slowest put, ms", number(during.max()) / 1e3),
+        ("compaction: the same in the second after it", times(0.99, &quiet, &after)),
+        ("compaction: slowest put of both, ms", number(during.max().max(after.max())) / 1e3),
     ])
+}
+
+/// How long it takes until the history below `revision` is gone.
+fn compact(target: &Target, revision: u64) -> io::Result<Duration> {
+    let mut connection = Connection::open(target)?;
+    let revision = i64::try_from(revision).expect("few revisions");
+    let request = CompactionRequest { revision, physical: true }.encode_to_vec();
+    let from = Instant::now();
+    if connection.ask(&head("/etcdserverpb.KV/Compact"), &request)?.is_empty() {
+        return Err(io::Error::other("the compaction was refused"));
+    }
+    Ok(from.elapsed())
 }
 
 /// A server that nobody asks anything, for `seconds`.
