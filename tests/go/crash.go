@@ -82,7 +82,7 @@ func runCrash(s *Server, rounds int, seed int64) int {
 		if run.stop.Load() {
 			break
 		}
-		s.Kill()
+		s.KillAlive()
 		s.Start()
 		if (round+1)%10 == 0 {
 			run.mutex.Lock()

@@ -121,6 +121,15 @@ func (s *Server) Stop() { s.end(syscall.SIGTERM) }
 // Kill ends the server with SIGKILL and waits.
 func (s *Server) Kill() { s.end(syscall.SIGKILL) }
 
+// KillAlive is Kill of a server that must not have ended by itself.
+func (s *Server) KillAlive() {
+	cmd := s.cmd
+	s.Kill()
+	if cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL {
+		panic(fmt.Sprintf("the server ended before it was killed: %v; see %s", cmd.ProcessState, filepath.Join(s.Dir, "log")))
+	}
+}
+
 func (s *Server) end(signal syscall.Signal) {
 	if s.cmd == nil {
 		return

@@ -209,18 +209,21 @@ fn main() -> ExitCode {
             let total = &total;
             scope.spawn(move || show_progress(total, hours));
         }
-        for _ in 0..arguments.threads.max(1) {
-            scope.spawn(|| {
-                while !total.stop.load(Ordering::Relaxed) {
-                    let late = end.is_some_and(|end| Instant::now() >= end);
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    let done = arguments.hours.is_some_and(|hours| total.hours() >= hours);
-                    if late || done || seed >= to || !one_seed(seed, &arguments, &total) {
-                        return;
-                    }
+        let work = || {
+            while !total.stop.load(Ordering::Relaxed) {
+                let late = end.is_some_and(|end| Instant::now() >= end);
+                let seed = next.fetch_add(1, Ordering::Relaxed);
+                let done = arguments.hours.is_some_and(|hours| total.hours() >= hours);
+                if late || done || seed >= to || !one_seed(seed, &arguments, &total) {
+                    return;
                 }
-            });
-        }
+            }
+        };
+        let workers: Vec<_> = (0..arguments.threads.max(1)).map(|_| scope.spawn(work)).collect();
+        let panics = workers.into_iter().filter_map(|worker| worker.join().err()).count();
+        total.failures.fetch_add(panics as u64, Ordering::Relaxed);
+        // Seeds or minutes may be used up before the hours are.
+        total.stop.store(true, Ordering::Relaxed);
     });
     report(&total, begin.elapsed());
     let covered = is_covered(&total, &arguments);

@@ -16,6 +16,8 @@ use super::{Attack, Latency};
 const GROWTH_BYTES: u64 = 64 << 20;
 /// Watchers asked for on one stream.
 const WATCHES: usize = 300_000;
+/// So many of them find room.
+const WATCHES_MIN: usize = 10_000;
 const KEY_BYTES: usize = 1024;
 
 /// The attacks of this file.
@@ -190,14 +192,16 @@ fn many_watches(server: &Server) -> Result<String, String> {
             if frame.kind == kind::DATA && frame.stream == 1 {
                 payload.extend(frame.payload);
             } else if frame.stream == 1 && frame.kind != kind::WINDOW_UPDATE && created > 0 {
-                return Ok(format!("the stream was ended at {created} watchers"));
+                return Err(format!("the stream was ended at {created} watchers"));
             }
             while let Some(message) = take_message(&mut payload) {
                 let response = WatchResponse::decode(&message[..]);
                 let response = response.map_err(|error| error.to_string())?;
                 if response.canceled {
                     let reason = response.cancel_reason;
-                    return Ok(format!("refused at {created} watchers: {reason}"));
+                    let is_right = created >= WATCHES_MIN && reason.contains("memory budget");
+                    let told = format!("refused at {created} watchers: {reason}");
+                    return if is_right { Ok(told) } else { Err(told) };
                 }
                 created += 1;
             }
