@@ -185,7 +185,10 @@ impl Inner {
     /// more, and its bytes: it is the reserve from now on.
     pub async fn room_is_back(&self, before: Option<(&Path, u64)>) {
         let mut held = None;
-        if let Some((before, bytes)) = before {
+        // The next checkpoint is not written over somebody's copy that is a link.
+        if let Some((before, bytes)) = before
+            && self.io.disk().is_only_name(before).await.unwrap_or(true)
+        {
             held = self.exchange(before, bytes).await;
             let file = fresh_path(&self.io, &self.directory);
             if held.is_none() && self.io.disk().rename(before, &file).await.is_ok() {

@@ -56,7 +56,7 @@ fn survives_on_a_real_disk() {
     }
 }
 
-/// To cut down a checkpoint that somebody has linked elsewhere would empty that copy too.
+/// A checkpoint that somebody had linked elsewhere was cut and written over, and so was that copy.
 #[test]
 fn a_linked_file_is_not_disposed_of() {
     let directory = std::env::temp_dir().join("ringbolt-wal-links");
@@ -74,6 +74,8 @@ fn a_linked_file_is_not_disposed_of() {
             writer.dispose(&home.join(name)).await;
             assert_eq!(home.join(name).exists(), name != "alone", "{name}");
         }
+        writer.room_is_back(Some((&home.join("hard"), 4))).await;
+        assert_eq!(writer.lend_room().await, None, "nor is it the room of the next");
         writer.close().await.expect("a healthy disk");
     });
     std::fs::remove_dir_all(&directory).expect("it is ours");
