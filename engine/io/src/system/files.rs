@@ -10,7 +10,7 @@ use rustix::fs::{AtFlags, FlockOperation, Mode, OFlags, StatxFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use crate::disk::{Durability, FileSystemKind, OpenHow};
-use crate::driver::Call;
+use crate::driver::{Call, HandleId, Reply};
 use crate::limits::DIRECT_ALIGN_BYTES;
 
 /// Permission bits of new files: nobody but the owner, as etcd's data files.
@@ -30,6 +30,21 @@ pub(crate) enum Outcome {
     Size(Option<u64>),
     Bytes(u64),
     FileSystem(FileSystemKind),
+}
+
+impl Outcome {
+    /// As a driver answers it; `keep` makes the handle of an opened file.
+    pub(crate) fn into_reply(self, keep: impl FnOnce(SharedFile) -> HandleId) -> Reply {
+        match self {
+            Outcome::Unit => Reply::Unit,
+            Outcome::Truth(is) => Reply::Truth(is),
+            Outcome::File { file, size, direct } => Reply::File { file: keep(file), size, direct },
+            Outcome::Names(names) => Reply::Names(names),
+            Outcome::Size(size) => Reply::Size(size),
+            Outcome::Bytes(bytes) => Reply::Bytes(bytes),
+            Outcome::FileSystem(kind) => Reply::FileSystem(kind),
+        }
+    }
 }
 
 /// Executes a control call on the calling thread. `file` is the open file that `Lock`,

@@ -24,11 +24,11 @@ use std::sync::Arc;
 use rustix::event::Timespec;
 
 use crate::disk::Durability;
-use crate::driver::{BulkPlane, Call, Done, Driver, HandleId, Op, RemoteWaker, Reply, Token};
+use crate::driver::{BulkPlane, Call, Done, Driver, HandleId, Op, RemoteWaker, Token};
 use crate::limits::DIRECT_ALIGN_BYTES;
 use crate::net::{Address, ListenHow};
 use crate::system::clock::{self, Seeded};
-use crate::system::files::{self, Outcome, SharedFile, short_write};
+use crate::system::files::{self, SharedFile, short_write};
 use crate::system::handles::Handles;
 use crate::system::pool::{Answer, Answers, Pool};
 use crate::system::sockets::{Waits, listen, unknown};
@@ -278,17 +278,8 @@ impl State {
             Answer::Done(done) => return done,
             Answer::Called(outcome) => outcome,
         };
-        Done::Called(outcome.map(|outcome| match outcome {
-            Outcome::Unit => Reply::Unit,
-            Outcome::Truth(is) => Reply::Truth(is),
-            Outcome::Names(names) => Reply::Names(names),
-            Outcome::Size(size) => Reply::Size(size),
-            Outcome::Bytes(bytes) => Reply::Bytes(bytes),
-            Outcome::FileSystem(kind) => Reply::FileSystem(kind),
-            Outcome::File { file, size, direct } => {
-                Reply::File { file: self.handles.insert(Entry::File(file)), size, direct }
-            }
-        }))
+        let keep = |file| self.handles.insert(Entry::File(file));
+        Done::Called(outcome.map(|outcome| outcome.into_reply(keep)))
     }
 
     fn answer(&mut self, token: Token, done: Done) {
