@@ -57,10 +57,8 @@ impl Inner {
 
 /// Starts to cut down what was disposed of. One task at a time.
 pub(super) fn cut_when_disposed(inner: &Rc<Inner>) {
-    let running = inner.disposing.borrow().as_ref().is_some_and(|task| !task.is_finished());
-    if !running && !inner.disposed.borrow().is_empty() {
-        let task = inner.io.spawn("wal disposal", cut_all(inner.clone()));
-        *inner.disposing.borrow_mut() = Some(task);
+    if !inner.disposed.borrow().is_empty() {
+        inner.disposing.start(&inner.io, "wal disposal", cut_all(inner.clone()));
     }
 }
 

@@ -275,15 +275,13 @@ async fn mark_when_wanted(inner: &Rc<Inner>, marks: &mut MarkFile) -> io::Result
 
 /// Starts the zeroing of a segment when fewer than the spare ones are there. One at a time.
 fn zero_when_short(inner: &Rc<Inner>) {
-    let running = inner.zeroing.borrow().as_ref().is_some_and(|task| !task.is_finished());
     let log = inner.log.borrow();
     let enough = log.config.mode == Mode::Memory || log.unused() >= WAL_SEGMENTS_SPARE;
-    if running || enough {
+    if enough {
         return;
     }
     drop(log);
-    let task = inner.io.spawn("wal zeroing", zero(inner.clone()));
-    *inner.zeroing.borrow_mut() = Some(task);
+    inner.zeroing.start(&inner.io, "wal zeroing", zero(inner.clone()));
 }
 
 /// Zeroes one segment, a smaller one where there is no room for the usual size. A full disk is

@@ -182,7 +182,7 @@ impl Inner {
     }
 
     /// The checkpoint is written or given up. `before`, a file of this life that nobody needs any
-    /// more, and its bytes: it is the reserve from now on.
+    /// more, and its bytes: it is the reserve from now on, unless it is linked or exchanged.
     pub async fn room_is_back(&self, before: Option<(&Path, u64)>) {
         let mut held = None;
         // The next checkpoint is not written over somebody's copy that is a link.
@@ -204,9 +204,7 @@ impl Inner {
             log.room.refused &= is_wanted;
         }
         // One that waits after a refusal need not wait any longer.
-        if let Some(waiting) = self.reserving.borrow_mut().take() {
-            waiting.abort();
-        }
+        self.reserving.abort();
         self.keep.ring();
     }
 
@@ -298,11 +296,9 @@ pub(super) async fn give_back(
 
 /// Starts to make or grow the reserve when it is short. One at a time.
 pub(super) fn grow_when_short(inner: &Rc<Inner>) {
-    let running = inner.reserving.borrow().as_ref().is_some_and(|task| !task.is_finished());
     let wanted = inner.log.borrow().room.is_wanted();
-    if !running && wanted {
-        let task = inner.io.spawn("wal reserve", grow(inner.clone()));
-        *inner.reserving.borrow_mut() = Some(task);
+    if wanted {
+        inner.reserving.start(&inner.io, "wal reserve", grow(inner.clone()));
     }
 }
 

@@ -44,9 +44,9 @@ pub(super) struct Inner {
     pub marks_written: Cell<u64>,
     /// The keeper waits for the moment of an idle mark: nobody needs to tell it that one is due.
     pub mark_is_due: Cell<bool>,
-    pub zeroing: RefCell<Option<TaskHandle>>,
-    pub reserving: RefCell<Option<TaskHandle>>,
-    pub disposing: RefCell<Option<TaskHandle>>,
+    pub zeroing: SoleTask,
+    pub reserving: SoleTask,
+    pub disposing: SoleTask,
     /// Files without a name whose space has yet to go back; the first is being cut.
     pub disposed: RefCell<VecDeque<File>>,
     tasks: RefCell<Vec<TaskHandle>>,
@@ -59,6 +59,26 @@ pub(super) struct Inner {
     /// The owner's bell.
     owner: RefCell<Option<Rc<Bell>>>,
     waiters: RefCell<Vec<Waker>>,
+}
+
+/// A task of which at most one runs at a time.
+#[derive(Default)]
+pub(super) struct SoleTask(RefCell<Option<TaskHandle>>);
+
+impl SoleTask {
+    /// Starts `work`, unless the last one still runs.
+    pub fn start(&self, io: &Io, name: &'static str, work: impl Future<Output = ()> + 'static) {
+        if self.0.borrow().as_ref().is_none_or(TaskHandle::is_finished) {
+            self.0.replace(Some(io.spawn(name, work)));
+        }
+    }
+
+    /// Ends the one that runs, if any does.
+    pub fn abort(&self) {
+        if let Some(task) = self.0.take() {
+            task.abort();
+        }
+    }
 }
 
 impl Writer {
@@ -162,9 +182,9 @@ impl Writer {
             marks_wanted: Cell::new(0),
             marks_written: Cell::new(0),
             mark_is_due: Cell::new(false),
-            zeroing: RefCell::new(None),
-            reserving: RefCell::new(None),
-            disposing: RefCell::new(None),
+            zeroing: SoleTask::default(),
+            reserving: SoleTask::default(),
+            disposing: SoleTask::default(),
             disposed: RefCell::default(),
             tasks: RefCell::default(),
             work: Bell::default(),
@@ -441,9 +461,7 @@ impl Writer {
         }
         inner.log.borrow_mut().stopping = true;
         for task in [&inner.zeroing, &inner.reserving, &inner.disposing] {
-            if let Some(task) = task.borrow_mut().take() {
-                task.abort();
-            }
+            task.abort();
         }
         for bell in [&inner.work, &inner.keep, &inner.flush] {
             bell.ring();
