@@ -240,6 +240,7 @@ pub fn words(source: &Source) -> Vec<String> {
     if source.path.starts_with("tests/tidy") && source.path != "tests/tidy/sample.rs" {
         return Vec::new();
     }
+    // The marks of unfinished work stand here because this rule looks for them.
     let banned =
         ["TODO", "FIXME", "XXX", "todo!(", "unimplemented!(", "#[ignore", MACHINE_PATH, REGISTRY];
     let mut out = Vec::new();
