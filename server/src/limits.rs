@@ -162,6 +162,9 @@ pub const SHARE_REQUESTS_MIN: usize = 8;
 pub const CONNECTION_BYTES: usize = 8 * 1024;
 /// What a call is charged besides its head and its request.
 pub const CALL_BYTES: usize = 1024;
+/// What a call that goes on as a task is charged besides that and its handler's state: its place in
+/// the executor, its waker and its timer, and what relays it if it came from another shard.
+pub const TASK_BYTES: usize = 768;
 /// What a watcher is charged besides its range.
 pub const WATCHER_BYTES: usize = 512;
 /// Watchers may hold this part of a share: they stay, and would leave no room for calls.

@@ -9,7 +9,7 @@ alone=(rapid-reset made-you-reset continuation settings settings-windows ping wi
     header-list hpack-bomb open-streams garbage smuggling slow-loris slow-reader nested-txn huge-keys gzip-bomb)
 crowds=(fill slow-listers silent-listers silent-txns)
 # What they make a server grow by shows only in one that has not grown before.
-fresh=(small-change large-events large-gets silent-watchers idle-connections idle-watchers)
+fresh=(small-change large-events large-gets silent-watchers idle-streams idle-connections idle-watchers)
 
 attack() { # attack TITLE FLAGS ATTACK...
     echo "-- $1"

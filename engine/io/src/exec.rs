@@ -75,7 +75,7 @@ struct Body {
 }
 
 /// A task's future, on the heap.
-pub type LocalTask = Pin<Box<dyn Future<Output = ()>>>;
+type LocalTask = Pin<Box<dyn Future<Output = ()>>>;
 
 /// What a `TaskHandle` and its task share.
 #[derive(Default)]
@@ -455,7 +455,7 @@ impl Io {
     }
 
     /// As `spawn`, for a future that is on the heap already.
-    pub fn spawn_boxed(&self, name: &'static str, future: LocalTask) -> TaskHandle {
+    fn spawn_boxed(&self, name: &'static str, future: LocalTask) -> TaskHandle {
         let core = &self.core;
         let mut tasks = core.tasks.borrow_mut();
         assert!(tasks.len() < TASKS_MAX, "more than {TASKS_MAX} tasks on one shard");

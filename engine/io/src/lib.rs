@@ -38,7 +38,7 @@ pub use aside::Aside;
 pub use buffer::AlignedBuffer;
 pub use disk::{Disk, Durability, File, FileSystemKind, OpenHow};
 pub use driver::Driver;
-pub use exec::{Executor, Io, LocalTask, TaskHandle};
+pub use exec::{Executor, Io, TaskHandle};
 pub use net::{Address, Detached, Listener, Peer, Stream};
 pub use select::{Engine, driver as make_driver};
 pub use time::{MonoTime, WallTime};

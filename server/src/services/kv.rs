@@ -109,7 +109,7 @@ pub(super) fn range(keyspace: &Rc<Keyspace>, mut call: Call) {
             keyspace.complete(&mut response.header);
             answer(call, Ok(response));
         }
-        _ => run(&keyspace.io, "range", read_range(keyspace.clone(), call, range)),
+        _ => run(keyspace, "range", read_range(keyspace.clone(), call, range)),
     }
 }
 

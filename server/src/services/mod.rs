@@ -29,16 +29,17 @@ use ringbolt_engine::replica::{Answer, Replica};
 use ringbolt_engine::state::Limits;
 use ringbolt_engine::watch::Hub;
 use ringbolt_engine::{LeaseId, Reason, Revision};
+use ringbolt_io::Io;
 use ringbolt_io::local::{Tray, unless};
-use ringbolt_io::{Io, LocalTask};
 use ringbolt_proto::etcdserverpb::ResponseHeader;
 use ringbolt_proto::method::Name;
 use ringbolt_proto::schema::Described;
 
 use self::writes::Proposed;
-use crate::budget::{Pressure, Share};
+use crate::budget::{Charge, Owner, Pressure, Share};
 use crate::connection::{Call, Service, no_room, refusal};
 use crate::grpc::{Code, Status, unmarshal};
+use crate::limits::TASK_BYTES;
 use crate::metrics::KeyCounts;
 
 /// What the services of one keyspace need to know.
@@ -187,9 +188,8 @@ impl Dispatcher {
 impl Service for Dispatcher {
     fn call(self: Rc<Self>, call: Call) {
         tracing::trace!(target: "path", "Dispatcher::call");
-        let keyspace = self.keyspace.clone();
-        let io = keyspace.io.clone();
-        if io.is_crowded() {
+        let (home, keyspace) = (&self.keyspace, self.keyspace.clone());
+        if home.io.is_crowded() {
             let status = no_room(Reason::TooManyRequests, call.method);
             return call.responder.finish(status);
         }
@@ -199,28 +199,28 @@ impl Service for Dispatcher {
         }
         match call.method.name {
             Name::Range => kv::range(&keyspace, call),
-            Name::RangeStream => run(&io, "range-stream", kv::range_stream(keyspace, call)),
+            Name::RangeStream => run(home, "range-stream", kv::range_stream(keyspace, call)),
             Name::Put => writes::put(&keyspace, call),
             Name::DeleteRange => writes::delete_range(&keyspace, call),
             Name::Txn => writes::txn(&keyspace, call),
-            Name::Compact => run(&io, "compact", kv::compact(keyspace, call)),
-            Name::Watch => run(&io, "watch", watch::watch(keyspace, call)),
-            Name::LeaseGrant => run(&io, "lease-grant", lease::grant(keyspace, call)),
-            Name::LeaseRevoke => run(&io, "lease-revoke", lease::revoke(keyspace, call)),
-            Name::LeaseKeepAlive => run(&io, "keep-alive", lease::keep_alive(keyspace, call)),
-            Name::LeaseTimeToLive => run(&io, "time-to-live", lease::time_to_live(keyspace, call)),
-            Name::LeaseLeases => run(&io, "leases", lease::leases(keyspace, call)),
-            Name::MemberList => run(&io, "member-list", cluster::member_list(keyspace, call)),
-            Name::Alarm => run(&io, "alarm", maintenance::alarm(keyspace, call)),
-            Name::Status => run(&io, "status", maintenance::status(keyspace, call)),
-            Name::Defragment => run(&io, "defragment", maintenance::defragment(keyspace, call)),
-            Name::Hash => run(&io, "hash", maintenance::hash(keyspace, call)),
-            Name::HashKV => run(&io, "hash-kv", maintenance::hash_kv(keyspace, call)),
-            Name::Authenticate => run(&io, "authenticate", auth::authenticate(keyspace, call)),
-            Name::AuthStatus => run(&io, "auth-status", auth::status(keyspace, call)),
-            Name::HealthCheck => run(&io, "health-check", health::check(call)),
-            Name::HealthWatch => run(&io, "health-watch", health::watch(call)),
-            Name::HealthList => run(&io, "health-list", health::list(call)),
+            Name::Compact => run(home, "compact", kv::compact(keyspace, call)),
+            Name::Watch => run(home, "watch", watch::watch(keyspace, call)),
+            Name::LeaseGrant => run(home, "lease-grant", lease::grant(keyspace, call)),
+            Name::LeaseRevoke => run(home, "lease-revoke", lease::revoke(keyspace, call)),
+            Name::LeaseKeepAlive => run(home, "keep-alive", lease::keep_alive(keyspace, call)),
+            Name::LeaseTimeToLive => run(home, "time-to-live", lease::time_to_live(keyspace, call)),
+            Name::LeaseLeases => run(home, "leases", lease::leases(keyspace, call)),
+            Name::MemberList => run(home, "member-list", cluster::member_list(keyspace, call)),
+            Name::Alarm => run(home, "alarm", maintenance::alarm(keyspace, call)),
+            Name::Status => run(home, "status", maintenance::status(keyspace, call)),
+            Name::Defragment => run(home, "defragment", maintenance::defragment(keyspace, call)),
+            Name::Hash => run(home, "hash", maintenance::hash(keyspace, call)),
+            Name::HashKV => run(home, "hash-kv", maintenance::hash_kv(keyspace, call)),
+            Name::Authenticate => run(home, "authenticate", auth::authenticate(keyspace, call)),
+            Name::AuthStatus => run(home, "auth-status", auth::status(keyspace, call)),
+            Name::HealthCheck => run(home, "health-check", health::check(call)),
+            Name::HealthWatch => run(home, "health-watch", health::watch(call)),
+            Name::HealthList => run(home, "health-list", health::list(call)),
             _ => refuse_unserved(call),
         }
     }
@@ -238,12 +238,16 @@ fn refuse_unserved(call: Call) {
     call.responder.unary(Err(Status::new(Code::Unimplemented, text)));
 }
 
-/// Polls a handler once; one that has to wait goes on as a task.
-fn run(io: &Io, name: &'static str, handler: impl Future<Output = ()> + 'static) {
-    let mut handler: LocalTask = Box::pin(handler);
+/// Polls a handler once; one that has to wait goes on as a task, which is charged its size.
+fn run(keyspace: &Keyspace, name: &'static str, handler: impl Future<Output = ()> + 'static) {
+    let mut handler = Box::pin(handler);
     let mut context = Context::from_waker(Waker::noop());
     if handler.as_mut().poll(&mut context).is_pending() {
-        io.spawn_boxed(name, handler);
+        let held = Charge::new(&keyspace.share, Owner::Calls, size_of_val(&*handler) + TASK_BYTES);
+        keyspace.io.spawn(name, async move {
+            handler.await;
+            drop(held);
+        });
     }
 }
 

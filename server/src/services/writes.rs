@@ -78,7 +78,7 @@ pub(super) fn txn(keyspace: &Rc<Keyspace>, mut call: Call) {
     });
     match txn {
         Ok((txn, large)) if validate::is_read_only(&txn) => {
-            run(&keyspace.io, "txn", kv::read_txn(keyspace.clone(), call, txn, large));
+            run(keyspace, "txn", kv::read_txn(keyspace.clone(), call, txn, large));
         }
         txn => {
             let command = txn.map(|(txn, large)| (Command::Txn(txn), Some(large)));
@@ -156,7 +156,7 @@ fn reply<M: Message>(
             let pin = pieces::pin(keyspace, oldest.map_or(before, |oldest| oldest.min(before)));
             let (inner, pieces) = (keyspace.clone(), split(response));
             let sent = async move { pieces::send(&inner, call, pieces, held, pin).await };
-            run(&keyspace.io, "answer", sent);
+            run(keyspace, "answer", sent);
         }
         _ => answer(call, Ok(response)),
     }

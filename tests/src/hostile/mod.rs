@@ -8,6 +8,7 @@ pub mod messages;
 pub mod plain;
 pub mod quiet;
 pub mod server;
+pub mod streams;
 pub mod wire;
 
 use server::Server;
@@ -62,8 +63,14 @@ impl Attack {
 /// Every attack, in the order it is made.
 #[must_use]
 pub fn attacks() -> Vec<Attack> {
-    [floods::attacks(), plain::attacks(), messages::attacks(), crowds::attacks()]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        floods::attacks(),
+        plain::attacks(),
+        messages::attacks(),
+        crowds::attacks(),
+        streams::attacks(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }

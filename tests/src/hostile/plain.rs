@@ -43,7 +43,7 @@ fn slow_reader_attack() -> Attack {
 }
 
 /// Everything the server says until it closes.
-fn until_closed(wire: &mut Wire) -> Result<String, String> {
+pub(super) fn until_closed(wire: &mut Wire) -> Result<String, String> {
     let mut all = Vec::new();
     loop {
         match wire.read_some(END_TIME) {

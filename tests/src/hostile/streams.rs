@@ -1,0 +1,86 @@
+//! Streams that stay open and say nothing: the memory budget bounds them only if it is charged what
+//! they take. A watch stream took 2.7 kB and was charged 1 kB, so that they held twice the budget.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use prost::Message;
+use ringbolt_proto::etcdserverpb::watch_request::RequestUnion;
+use ringbolt_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+
+use super::plain::until_closed;
+use super::server::{Server, resident_bytes};
+use super::wire::Wire;
+use super::{Attack, SMALL_GROWTH_BYTES};
+
+/// What an open stream may make the server grow by.
+pub const STREAM_BYTES_MAX: u64 = 4096;
+/// Connections for each kind of stream.
+const CONNECTIONS: u64 = 30;
+/// Streams of each connection.
+const STREAMS: u32 = 500;
+/// What a fresh server grows by whatever it is sent: buffers that it touches for the first time.
+const UNCHARGED_BYTES_MAX: u64 = 12 << 20;
+/// By then what tables left behind as they grew has gone back to the system.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+/// The method of each kind, and whether its streams create a watcher.
+const KINDS: [(&str, bool); 4] = [
+    ("etcdserverpb.Watch/Watch", false),
+    ("etcdserverpb.Watch/Watch", true),
+    ("etcdserverpb.Lease/LeaseKeepAlive", false),
+    ("etcdserverpb.KV/Put", false),
+];
+
+/// The attacks of this file.
+#[must_use]
+pub fn attacks() -> Vec<Attack> {
+    let streams: u64 = KINDS.iter().map(|_| CONNECTIONS * u64::from(STREAMS)).sum();
+    vec![Attack {
+        growth_bytes_max: SMALL_GROWTH_BYTES + streams * STREAM_BYTES_MAX,
+        ..Attack::small("idle-streams", "--memory-budget", idle_streams_are_charged_what_they_take)
+    }]
+}
+
+fn idle_streams_are_charged_what_they_take(server: &Server) -> Result<String, String> {
+    // All stay open: a later kind would hide in the memory that an earlier one has freed.
+    let (mut wires, mut told) = (Vec::new(), Vec::new());
+    for (method, with_watcher) in KINDS {
+        let before = (resident_bytes(server.id()), charged_bytes(server)?);
+        for _ in 0..CONNECTIONS {
+            wires.push(open_streams(server, method, with_watcher)?);
+        }
+        sleep(SETTLE_TIME);
+        let taken = resident_bytes(server.id()).saturating_sub(before.0);
+        let charged = charged_bytes(server)?.saturating_sub(before.1);
+        if taken > charged + UNCHARGED_BYTES_MAX {
+            return Err(format!("streams of {method} take {taken} bytes, {charged} are charged"));
+        }
+        told.push(format!("{} of {}", taken >> 20, charged >> 20));
+    }
+    Ok(format!("MiB taken of those charged: {}", told.join(", ")))
+}
+
+fn open_streams(server: &Server, method: &str, with_watcher: bool) -> Result<Wire, String> {
+    let create = WatchCreateRequest { key: "idle".into(), ..WatchCreateRequest::default() };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let mut wire = Wire::hello(server)?;
+    for stream in (0..STREAMS).map(|index| 2 * index + 1) {
+        wire.call(stream, method, &[]);
+        if with_watcher {
+            wire.message(stream, &request.encode_to_vec(), false);
+        }
+    }
+    wire.ping()?;
+    Ok(wire)
+}
+
+/// What all owners hold of the budget.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a count of bytes")]
+fn charged_bytes(server: &Server) -> Result<u64, String> {
+    let mut wire = Wire::connect_tcp(server)?;
+    wire.out.extend(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+    wire.flush()?;
+    let page = until_closed(&mut wire)?;
+    let held = page.lines().filter(|line| line.starts_with("ringbolt_memory_held_bytes"));
+    Ok(held.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum::<f64>() as u64)
+}
