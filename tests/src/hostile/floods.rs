@@ -3,9 +3,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::Attack;
 use super::server::Server;
+use super::streams::STREAM_BYTES_MAX;
 use super::wire::{CALM, End, Frame, REFUSED_STREAM, Wire, block, flag, kind, put_field, put_text};
+use super::{Attack, SMALL_GROWTH_BYTES};
 
 const END_TIME: Duration = Duration::from_secs(10);
 /// Frames of a flood at most: far more than any limit.
@@ -14,6 +15,8 @@ const FRAMES: usize = 200_000;
 const BATCH: usize = 1000;
 /// Heads of 12 kB at most: an order more than `HEADS_PER_CONNECTION_BYTES_MAX` has room for.
 const HEADS: usize = 20_000;
+/// Watch streams whose windows are changed. They take their room before the flood begins.
+const WINDOWS: u16 = 10_000;
 
 /// The floods.
 #[must_use]
@@ -24,7 +27,10 @@ pub fn attacks() -> Vec<Attack> {
         attack("made-you-reset", "RESETS_BURST, RESETS_PER_S", made_you_reset),
         attack("continuation", "CONTINUATIONS_MAX, HEADER_BLOCK_BYTES_MAX", continuation),
         attack("settings", "IDLE_FRAMES_BURST", settings),
-        attack("settings-windows", "IDLE_FRAMES_BURST, one change a frame", settings_windows),
+        Attack {
+            growth_bytes_max: SMALL_GROWTH_BYTES + u64::from(WINDOWS) * STREAM_BYTES_MAX,
+            ..attack("settings-windows", "IDLE_FRAMES_BURST, one change a frame", settings_windows)
+        },
         attack("ping", "PING_STRIKES_MAX", ping),
         attack("window-update", "IDLE_FRAMES_BURST", window_update),
         attack("empty-data", "IDLE_FRAMES_BURST", empty_data),
@@ -93,7 +99,7 @@ fn settings(server: &Server) -> Result<String, String> {
 /// Each change of the initial window touches every open stream.
 fn settings_windows(server: &Server) -> Result<String, String> {
     let mut wire = Wire::hello(server)?;
-    for index in 0..10_000 {
+    for index in 0..usize::from(WINDOWS) {
         wire.call(odd(index), "etcdserverpb.Watch/Watch", &[]);
     }
     wire.flush()?;
