@@ -23,6 +23,7 @@ use crate::http1::answer::Answer;
 use crate::http1::parse::Request;
 use crate::limits::{
     RELAY_CALLS_MAX, RELAY_MAILBOX_MAX, RELAY_MESSAGES_AHEAD_MAX, STREAM_AHEAD_BYTES_MAX,
+    TASK_BYTES,
 };
 use crate::metrics::rpc::{Rpcs, warn_if_slow};
 
@@ -58,14 +59,14 @@ struct Flow {
     /// Sizes of the messages the home has not taken.
     ahead: RefCell<VecDeque<usize>>,
     ahead_bytes: Cell<usize>,
-    /// Is charged for them.
+    /// Is charged for them, and for the pump.
     share: Rc<Share>,
     pump: RefCell<Option<Waker>>,
 }
 
 impl Drop for Flow {
     fn drop(&mut self) {
-        self.share.recharge(Owner::Calls, self.ahead_bytes.get(), 0);
+        self.share.recharge(Owner::Calls, TASK_BYTES + self.ahead_bytes.get(), 0);
     }
 }
 
@@ -236,6 +237,7 @@ async fn listen(edge: Rc<Edge>, mail: mailbox::Receiver<Told>) {
 
 impl Flow {
     fn new(share: &Rc<Share>) -> Flow {
+        share.recharge(Owner::Calls, 0, TASK_BYTES);
         Flow {
             share: share.clone(),
             responder: RefCell::default(),
