@@ -13,9 +13,10 @@
 //!      ─► spent: connections that hold much open no calls at all
 //! ```
 //! Watchers stay as long as their clients like, so they alone never fill it: once they hold half of
-//! a share, no further one is created. Consensus, lease expiry and compaction are no clients: they
-//! take nothing from a share. Calls that free something (compact, revoke, delete, alarm) or only
-//! look are served in every step but the last.
+//! a share, no further one is created, and their streams are refused before other calls are.
+//! Consensus, lease expiry and compaction are no clients: they take nothing from a share. Calls
+//! that free something (compact, revoke, delete, alarm) or only look are served in every step but
+//! the last.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -24,7 +25,7 @@ use ringbolt_proto::method::{Method, Name};
 
 use crate::limits::{
     ANSWER_FREE_BYTES, MEMORY_BUDGET_BYTES_MAX, MEMORY_BUDGET_BYTES_MIN,
-    MEMORY_BUDGET_PART_OF_MEMORY, WATCHERS_PART_OF_SHARE,
+    MEMORY_BUDGET_PART_OF_MEMORY, WATCH_STREAMS_EIGHTHS_MAX, WATCHERS_PART_OF_SHARE,
 };
 
 /// What a share is charged for.
@@ -105,11 +106,14 @@ impl Share {
         std::array::from_fn(|index| self.held[index].get())
     }
 
+    fn eighths(&self) -> usize {
+        self.total.get().saturating_mul(8) / self.bytes.max(1)
+    }
+
     /// How full it is.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
-        let eighths = self.total.get().saturating_mul(8) / self.bytes.max(1);
-        match eighths {
+        match self.eighths() {
             0 | 1 => Pressure::Calm,
             2 | 3 => Pressure::Tight,
             4 | 5 => Pressure::Full,
@@ -137,7 +141,11 @@ impl Share {
     #[must_use]
     pub fn refuses(&self, method: &Method) -> Option<Pressure> {
         let pressure = self.pressure();
-        (pressure >= Pressure::Busy && !has_reserve(method)).then_some(pressure)
+        let refused = match method.name {
+            Name::Watch | Name::HealthWatch => self.eighths() >= WATCH_STREAMS_EIGHTHS_MAX,
+            _ => pressure >= Pressure::Busy && !has_reserve(method),
+        };
+        refused.then_some(pressure)
     }
 }
 
@@ -211,6 +219,16 @@ mod tests {
 
     fn method(name: &str) -> &'static Method {
         METHODS.iter().find(|method| method.method == name).expect("a method")
+    }
+
+    /// They were refused in the same step as puts, and kept the share in it.
+    #[test]
+    fn watch_streams_leave_room_for_calls() {
+        let share = Share::new(800);
+        while share.refuses(method("Watch")).is_none() {
+            share.recharge(Owner::Calls, 0, 1);
+        }
+        assert_eq!(share.refuses(method("Put")), None);
     }
 
     /// Steps come in their order, and what is given back lowers them again.

@@ -163,12 +163,14 @@ pub const CONNECTION_BYTES: usize = 8 * 1024;
 /// What a call is charged besides its head and its request.
 pub const CALL_BYTES: usize = 1024;
 /// What a call that goes on as a task is charged besides that and its handler's state: its place in
-/// the executor, its waker and its timer, and what relays it if it came from another shard.
+/// the executor, its waker and its timer. A task that relays it on another shard counts as much.
 pub const TASK_BYTES: usize = 768;
 /// What a watcher is charged besides its range.
 pub const WATCHER_BYTES: usize = 512;
 /// Watchers may hold this part of a share: they stay, and would leave no room for calls.
 pub const WATCHERS_PART_OF_SHARE: usize = 2;
+/// No watch stream begins in a share that is so many eighths full, for the same reason.
+pub const WATCH_STREAMS_EIGHTHS_MAX: usize = 5;
 /// As [`STREAM_AHEAD_BYTES_MAX`], while memory is tight.
 pub const STREAM_AHEAD_TIGHT_BYTES: usize = 4 * 1024;
 /// As [`WATCH_RESPONSE_BYTES`], while memory is tight.
