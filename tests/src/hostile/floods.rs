@@ -3,10 +3,10 @@
 
 use std::time::{Duration, Instant};
 
+use super::Attack;
 use super::server::Server;
-use super::streams::STREAM_BYTES_MAX;
+use super::streams::{STREAM_BYTES_MAX, UNCHARGED_BYTES_MAX};
 use super::wire::{CALM, End, Frame, REFUSED_STREAM, Wire, block, flag, kind, put_field, put_text};
-use super::{Attack, SMALL_GROWTH_BYTES};
 
 const END_TIME: Duration = Duration::from_secs(10);
 /// Frames of a flood at most: far more than any limit.
@@ -28,7 +28,7 @@ pub fn attacks() -> Vec<Attack> {
         attack("continuation", "CONTINUATIONS_MAX, HEADER_BLOCK_BYTES_MAX", continuation),
         attack("settings", "IDLE_FRAMES_BURST", settings),
         Attack {
-            growth_bytes_max: SMALL_GROWTH_BYTES + u64::from(WINDOWS) * STREAM_BYTES_MAX,
+            growth_bytes_max: UNCHARGED_BYTES_MAX + u64::from(WINDOWS) * STREAM_BYTES_MAX,
             ..attack("settings-windows", "IDLE_FRAMES_BURST, one change a frame", settings_windows)
         },
         attack("ping", "PING_STRIKES_MAX", ping),

@@ -8,19 +8,21 @@ use prost::Message;
 use ringbolt_proto::etcdserverpb::watch_request::RequestUnion;
 use ringbolt_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 
+use super::Attack;
 use super::plain::until_closed;
 use super::server::{Server, resident_bytes};
 use super::wire::Wire;
-use super::{Attack, SMALL_GROWTH_BYTES};
 
 /// What an open stream may make the server grow by.
 pub const STREAM_BYTES_MAX: u64 = 4096;
+/// What every call is charged while it is open.
+const STREAM_BYTES_MIN: u64 = 1024;
 /// Connections for each kind of stream.
 const CONNECTIONS: u64 = 30;
 /// Streams of each connection.
 const STREAMS: u32 = 500;
 /// What a fresh server grows by whatever it is sent: buffers that it touches for the first time.
-const UNCHARGED_BYTES_MAX: u64 = 12 << 20;
+pub const UNCHARGED_BYTES_MAX: u64 = 12 << 20;
 /// By then what tables left behind as they grew has gone back to the system.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// The method of each kind, and whether its streams create a watcher.
@@ -36,7 +38,7 @@ const KINDS: [(&str, bool); 4] = [
 pub fn attacks() -> Vec<Attack> {
     let streams: u64 = KINDS.iter().map(|_| CONNECTIONS * u64::from(STREAMS)).sum();
     vec![Attack {
-        growth_bytes_max: SMALL_GROWTH_BYTES + streams * STREAM_BYTES_MAX,
+        growth_bytes_max: UNCHARGED_BYTES_MAX + streams * STREAM_BYTES_MAX,
         ..Attack::small("idle-streams", "--memory-budget", idle_streams_are_charged_what_they_take)
     }]
 }
@@ -52,6 +54,9 @@ fn idle_streams_are_charged_what_they_take(server: &Server) -> Result<String, St
         sleep(SETTLE_TIME);
         let taken = resident_bytes(server.id()).saturating_sub(before.0);
         let charged = charged_bytes(server)?.saturating_sub(before.1);
+        if charged < CONNECTIONS * u64::from(STREAMS) * STREAM_BYTES_MIN {
+            return Err(format!("streams of {method} were refused: {charged} bytes are charged"));
+        }
         if taken > charged + UNCHARGED_BYTES_MAX {
             return Err(format!("streams of {method} take {taken} bytes, {charged} are charged"));
         }
