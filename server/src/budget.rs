@@ -12,11 +12,10 @@
 //!      ─► over:  calls and watchers get ResourceExhausted, new connections are closed
 //!      ─► spent: connections that hold much open no calls at all
 //! ```
-//! Watchers stay as long as their clients like, so they alone never fill it: once they hold half of
-//! a share, no further one is created, and their streams are refused before other calls are.
-//! Consensus, lease expiry and compaction are no clients: they take nothing from a share. Calls
-//! that free something (compact, revoke, delete, alarm) or only look are served in every step but
-//! the last.
+//! Watchers and their streams stay as long as their clients like, so they alone never fill it: once
+//! they hold half of a share, no further one is created. Consensus, lease expiry and compaction are
+//! no clients: they take nothing from a share. Calls that free something (compact, revoke, delete,
+//! alarm) or only look are served in every step but the last.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -25,7 +24,7 @@ use ringbolt_proto::method::{Method, Name};
 
 use crate::limits::{
     ANSWER_FREE_BYTES, MEMORY_BUDGET_BYTES_MAX, MEMORY_BUDGET_BYTES_MIN,
-    MEMORY_BUDGET_PART_OF_MEMORY, WATCH_STREAMS_EIGHTHS_MAX, WATCHERS_PART_OF_SHARE,
+    MEMORY_BUDGET_PART_OF_MEMORY, WATCHERS_PART_OF_SHARE,
 };
 
 /// What a share is charged for.
@@ -106,14 +105,11 @@ impl Share {
         std::array::from_fn(|index| self.held[index].get())
     }
 
-    fn eighths(&self) -> usize {
-        self.total.get().saturating_mul(8) / self.bytes.max(1)
-    }
-
     /// How full it is.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
-        match self.eighths() {
+        let eighths = self.total.get().saturating_mul(8) / self.bytes.max(1);
+        match eighths {
             0 | 1 => Pressure::Calm,
             2 | 3 => Pressure::Tight,
             4 | 5 => Pressure::Full,
@@ -133,19 +129,20 @@ impl Share {
     /// Whether one more watcher may be created.
     #[must_use]
     pub fn has_room_for_watcher(&self) -> bool {
-        let watchers = self.held[Owner::Watchers as usize].get();
-        self.pressure() < Pressure::Over && watchers < self.bytes / WATCHERS_PART_OF_SHARE
+        self.pressure() < Pressure::Over && !self.watchers_have_their_part()
+    }
+
+    fn watchers_have_their_part(&self) -> bool {
+        self.held[Owner::Watchers as usize].get() >= self.bytes / WATCHERS_PART_OF_SHARE
     }
 
     /// Whether a call of this method is turned away now, and in which step.
     #[must_use]
     pub fn refuses(&self, method: &Method) -> Option<Pressure> {
         let pressure = self.pressure();
-        let refused = match method.name {
-            Name::Watch | Name::HealthWatch => self.eighths() >= WATCH_STREAMS_EIGHTHS_MAX,
-            _ => pressure >= Pressure::Busy && !has_reserve(method),
-        };
-        refused.then_some(pressure)
+        let busy = pressure >= Pressure::Busy && !has_reserve(method);
+        (busy || (method.name == Name::Watch && self.watchers_have_their_part()))
+            .then_some(pressure)
     }
 }
 
@@ -226,8 +223,9 @@ mod tests {
     fn watch_streams_leave_room_for_calls() {
         let share = Share::new(800);
         while share.refuses(method("Watch")).is_none() {
-            share.recharge(Owner::Calls, 0, 1);
+            share.recharge(Owner::Watchers, 0, 1);
         }
+        assert!(!share.has_room_for_watcher());
         assert_eq!(share.refuses(method("Put")), None);
     }
 

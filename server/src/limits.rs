@@ -169,8 +169,6 @@ pub const TASK_BYTES: usize = 768;
 pub const WATCHER_BYTES: usize = 512;
 /// Watchers may hold this part of a share: they stay, and would leave no room for calls.
 pub const WATCHERS_PART_OF_SHARE: usize = 2;
-/// No watch stream begins in a share that is so many eighths full, for the same reason.
-pub const WATCH_STREAMS_EIGHTHS_MAX: usize = 5;
 /// As [`STREAM_AHEAD_BYTES_MAX`], while memory is tight.
 pub const STREAM_AHEAD_TIGHT_BYTES: usize = 4 * 1024;
 /// As [`WATCH_RESPONSE_BYTES`], while memory is tight.

@@ -24,10 +24,12 @@ find_engines
 attack "${ENGINES[0]}" "--io-engine=${ENGINES[0]}" "${alone[@]}" "${crowds[@]}"
 [ "${ENGINES[0]}" = epoll ] || attack epoll --io-engine=epoll "${alone[@]}"
 attack small-budget --memory-budget=134217728 many-watches
+attack many-streams --memory-budget=134217728 many-streams
 # Calls of connections on another shard meet the same limits.
 two_shards="--shards=2 --home-connections=1"
 attack two-shards "$two_shards" rapid-reset slow-reader "${crowds[@]}"
+budget=--memory-budget=536870912 # the default from 8 GiB on
 for name in "${fresh[@]}"; do
-    attack "$name" "--io-engine=${ENGINES[0]}" "$name"
-    attack "$name-two-shards" "$two_shards" "$name"
+    attack "$name" "$budget --io-engine=${ENGINES[0]}" "$name"
+    attack "$name-two-shards" "$budget $two_shards" "$name"
 done

@@ -454,7 +454,7 @@ impl Io {
         self.spawn_boxed(name, Box::pin(future))
     }
 
-    /// As `spawn`, for a future that is on the heap already.
+    /// The part of `spawn` that is the same for all futures, and so is compiled once.
     fn spawn_boxed(&self, name: &'static str, future: LocalTask) -> TaskHandle {
         let core = &self.core;
         let mut tasks = core.tasks.borrow_mut();

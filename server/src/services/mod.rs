@@ -204,7 +204,7 @@ impl Service for Dispatcher {
             Name::DeleteRange => writes::delete_range(&keyspace, call),
             Name::Txn => writes::txn(&keyspace, call),
             Name::Compact => run(home, "compact", kv::compact(keyspace, call)),
-            Name::Watch => run(home, "watch", watch::watch(keyspace, call)),
+            Name::Watch => run_as(Owner::Watchers, home, "watch", watch::watch(keyspace, call)),
             Name::LeaseGrant => run(home, "lease-grant", lease::grant(keyspace, call)),
             Name::LeaseRevoke => run(home, "lease-revoke", lease::revoke(keyspace, call)),
             Name::LeaseKeepAlive => run(home, "keep-alive", lease::keep_alive(keyspace, call)),
@@ -240,10 +240,20 @@ fn refuse_unserved(call: Call) {
 
 /// Polls a handler once; one that has to wait goes on as a task, which is charged its size.
 fn run(keyspace: &Keyspace, name: &'static str, handler: impl Future<Output = ()> + 'static) {
+    run_as(Owner::Calls, keyspace, name, handler);
+}
+
+/// As [`run`], with the owner that is charged.
+fn run_as(
+    owner: Owner,
+    keyspace: &Keyspace,
+    name: &'static str,
+    handler: impl Future<Output = ()> + 'static,
+) {
     let mut handler = Box::pin(handler);
     let mut context = Context::from_waker(Waker::noop());
     if handler.as_mut().poll(&mut context).is_pending() {
-        let held = Charge::new(&keyspace.share, Owner::Calls, size_of_val(&*handler) + TASK_BYTES);
+        let held = Charge::new(&keyspace.share, owner, size_of_val(&*handler) + TASK_BYTES);
         keyspace.io.spawn(name, async move {
             handler.await;
             drop(held);

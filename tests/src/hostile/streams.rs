@@ -8,10 +8,10 @@ use prost::Message;
 use ringbolt_proto::etcdserverpb::watch_request::RequestUnion;
 use ringbolt_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 
-use super::Attack;
 use super::plain::until_closed;
 use super::server::{Server, resident_bytes};
 use super::wire::Wire;
+use super::{Attack, Latency};
 
 /// What an open stream may make the server grow by.
 pub const STREAM_BYTES_MAX: u64 = 4096;
@@ -25,10 +25,13 @@ const STREAMS: u32 = 500;
 pub const UNCHARGED_BYTES_MAX: u64 = 12 << 20;
 /// By then what tables left behind as they grew has gone back to the system.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
+/// The budget of the server that `many-streams` is made against.
+const SMALL_BUDGET_BYTES: u64 = 128 << 20;
+const WATCH: &str = "etcdserverpb.Watch/Watch";
 /// The method of each kind, and whether its streams create a watcher.
 const KINDS: [(&str, bool); 4] = [
-    ("etcdserverpb.Watch/Watch", false),
-    ("etcdserverpb.Watch/Watch", true),
+    (WATCH, false),
+    (WATCH, true),
     ("etcdserverpb.Lease/LeaseKeepAlive", false),
     ("etcdserverpb.KV/Put", false),
 ];
@@ -37,10 +40,27 @@ const KINDS: [(&str, bool); 4] = [
 #[must_use]
 pub fn attacks() -> Vec<Attack> {
     let streams: u64 = KINDS.iter().map(|_| CONNECTIONS * u64::from(STREAMS)).sum();
-    vec![Attack {
+    let many = Attack {
+        growth_bytes_max: SMALL_BUDGET_BYTES,
+        // At its end all of them go at once.
+        quiet: Latency { slowest_us_max: 1_200_000, ..Latency::SHORT },
+        ..Attack::small("many-streams", "--memory-budget", watch_streams_stay_within_the_budget)
+    };
+    let idle = Attack {
         growth_bytes_max: UNCHARGED_BYTES_MAX + streams * STREAM_BYTES_MAX,
         ..Attack::small("idle-streams", "--memory-budget", idle_streams_are_charged_what_they_take)
-    }]
+    };
+    vec![many, idle]
+}
+
+/// The growth and the quiet client are the judges.
+fn watch_streams_stay_within_the_budget(server: &Server) -> Result<String, String> {
+    let connections = SMALL_BUDGET_BYTES / STREAM_BYTES_MIN / u64::from(STREAMS);
+    let wires = (0..connections).map(|_| open_streams(server, WATCH, false));
+    let _open = wires.collect::<Result<Vec<Wire>, String>>()?;
+    sleep(SETTLE_TIME);
+    let charged = charged_bytes(server)? >> 20;
+    Ok(format!("{connections} × {STREAMS} streams asked for, {charged} MiB charged"))
 }
 
 fn idle_streams_are_charged_what_they_take(server: &Server) -> Result<String, String> {
