@@ -43,8 +43,8 @@ const LISTING: Latency = Latency { p50_us_more: 50_000, p99_us_max: 250_000, ..L
 const LISTING_IN_TXNS: Latency = Latency { p50_us_more: 25_000, ..LISTING };
 /// Every event is for 10 000 watchers, and a put may wait for a round of them.
 const TELLING: Latency = Latency { p99_us_max: 250_000, ..Latency::SHORT };
-/// The 19 000 connections come, and go, all at once.
-const CROWDED: Latency = Latency { slowest_us_max: 1_200_000, ..Latency::SHORT };
+/// Thousands of connections or streams come, and go, all at once.
+pub(super) const CROWDED: Latency = Latency { slowest_us_max: 1_200_000, ..Latency::SHORT };
 
 /// The attacks of this file.
 #[must_use]
@@ -189,7 +189,7 @@ fn ask_for_lists(wire: &mut Wire, sort_target: i32) {
     wire.message(1, &txn.encode_to_vec(), true);
 }
 
-fn ask_for_watch(wire: &mut Wire, stream: u32, key: &str, range_end: &str) {
+pub(super) fn ask_for_watch(wire: &mut Wire, stream: u32, key: &str, range_end: &str) {
     let create = WatchCreateRequest {
         key: key.as_bytes().to_vec().into(),
         range_end: range_end.as_bytes().to_vec().into(),

@@ -4,14 +4,11 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use prost::Message;
-use ringbolt_proto::etcdserverpb::watch_request::RequestUnion;
-use ringbolt_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
-
+use super::Attack;
+use super::crowds::{CROWDED, ask_for_watch};
 use super::plain::until_closed;
 use super::server::{Server, resident_bytes};
 use super::wire::Wire;
-use super::{Attack, Latency};
 
 /// What an open stream may make the server grow by.
 pub const STREAM_BYTES_MAX: u64 = 4096;
@@ -42,8 +39,7 @@ pub fn attacks() -> Vec<Attack> {
     let streams: u64 = KINDS.iter().map(|_| CONNECTIONS * u64::from(STREAMS)).sum();
     let many = Attack {
         growth_bytes_max: SMALL_BUDGET_BYTES,
-        // At its end all of them go at once.
-        quiet: Latency { slowest_us_max: 1_200_000, ..Latency::SHORT },
+        quiet: CROWDED,
         ..Attack::small("many-streams", "--memory-budget", watch_streams_stay_within_the_budget)
     };
     let idle = Attack {
@@ -86,13 +82,12 @@ fn idle_streams_are_charged_what_they_take(server: &Server) -> Result<String, St
 }
 
 fn open_streams(server: &Server, method: &str, with_watcher: bool) -> Result<Wire, String> {
-    let create = WatchCreateRequest { key: "idle".into(), ..WatchCreateRequest::default() };
-    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let mut wire = Wire::hello(server)?;
     for stream in (0..STREAMS).map(|index| 2 * index + 1) {
-        wire.call(stream, method, &[]);
         if with_watcher {
-            wire.message(stream, &request.encode_to_vec(), false);
+            ask_for_watch(&mut wire, stream, "idle", "");
+        } else {
+            wire.call(stream, method, &[]);
         }
     }
     wire.ping()?;
