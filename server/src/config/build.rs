@@ -32,6 +32,7 @@ impl Config {
             keyspaces: keyspaces(s, &data_dir, personality, default_host)?,
             data_dir,
             data_dir_is_default: s.text("data-dir").is_empty(),
+            wal_dir: Some(s.text("wal-dir")).filter(|path| !path.is_empty()).map(PathBuf::from),
             listen_peer_urls: s.urls("listen-peer-urls"),
             listen_client_http_urls: s.urls("listen-client-http-urls"),
             listen_metrics_urls: s.urls("listen-metrics-urls"),
@@ -191,6 +192,7 @@ fn keyspaces(
     let mut all = vec![Keyspace {
         name: keyspace::DEFAULT_NAME.to_owned(),
         directory: keyspace::directory(data_dir, keyspace::DEFAULT_NAME),
+        wal_dir: None,
         listen_client_urls,
         spare_url,
         advertise_client_urls: settings.urls("advertise-client-urls"),

@@ -228,7 +228,6 @@ pub fn missing_part(flag: &Flag) -> Option<&'static str> {
         // Without endpoints the settings of the discovery client change nothing either.
         "discovery-endpoints" | "discovery-srv" | "discovery-srv-name" => Some("discovery"),
         "enable-distributed-tracing" => Some("tracing"),
-        "wal-dir" => Some("a log outside the keyspace's directory (see --data-dir)"),
         _ => None,
     }
 }

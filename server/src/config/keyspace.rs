@@ -53,6 +53,8 @@ pub struct Keyspace {
     pub name: String,
     /// Directory of its own log and checkpoints.
     pub directory: PathBuf,
+    /// The `wal-dir=` part of `--keyspace`, as typed. It does not inherit `--wal-dir`.
+    pub wal_dir: Option<PathBuf>,
     /// Its client listeners.
     pub listen_client_urls: Vec<Url>,
     /// The one of them that nobody asked for: where it cannot be had the server does without it.
@@ -96,6 +98,7 @@ pub fn parse(
     let mut keyspace = Keyspace {
         name: name.to_owned(),
         directory: directory(data_dir, name),
+        wal_dir: None,
         listen_client_urls: Vec::new(),
         spare_url: None,
         advertise_client_urls: Vec::new(),
@@ -153,12 +156,15 @@ fn set(keyspace: &mut Keyspace, key: &str, value: &str) -> Result<(), String> {
         }
         "data-dir" if !value.is_empty() => keyspace.directory = PathBuf::from(value),
         "data-dir" => return Err("data-dir is empty".to_owned()),
+        "wal-dir" if !value.is_empty() => keyspace.wal_dir = Some(PathBuf::from(value)),
+        "wal-dir" => return Err("wal-dir is empty".to_owned()),
         "quota-backend-bytes" => {
             let bytes = parse_int(value).map_err(|why| format!("{key} {value:?}: {why}"))?;
             keyspace.quota_bytes = quota(bytes);
         }
         other => {
-            let known = [&LISTS[..], &["fsync", "data-dir", "quota-backend-bytes"]].concat();
+            let others = ["fsync", "data-dir", "wal-dir", "quota-backend-bytes"];
+            let known = [&LISTS[..], &others].concat();
             let next = match super::help::nearest_of(other, known.iter().copied()) {
                 Some(nearest) => format!("did you mean {nearest}?"),
                 None => format!("a keyspace has {}", known.join(", ")),

@@ -109,6 +109,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Nobody named a data directory.
     pub data_dir_is_default: bool,
+    /// `--wal-dir`: holds one WAL folder per keyspace. `None` if the flag is empty.
+    pub wal_dir: Option<PathBuf>,
     /// `default` first, then those of `--keyspace`.
     pub keyspaces: Vec<Keyspace>,
     pub listen_peer_urls: Vec<Url>,

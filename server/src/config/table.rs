@@ -96,7 +96,8 @@ const ROWS: &[Row] = &[
     ("name", Text, "default", "=", Member,
      "Name of this member, for people and for --initial-cluster."),
     ("data-dir", Text, "", "=", Member, "Directory of everything this process stores."),
-    ("wal-dir", Text, "", "=", Member, "A directory of its own for the log."),
+    ("wal-dir", Text, "", "=", Member,
+     "The WAL of each keyspace goes into a folder named after it below this directory."),
     ("snapshot-count", Uint, "10000", "=", Member,
      "Applied entries after which a checkpoint is due."),
     ("snapshot-catchup-entries", Uint, "5000", "=", Features,
@@ -332,7 +333,7 @@ const ROWS: &[Row] = &[
      "Bytes that clients may make the process hold beside the store (0: by the memory there is)."),
     ("keyspace", Repeated, "", "=", Ringbolt,
      "One more store: name,listen-client-urls=U,advertise-client-urls=U,fsync=M,data-dir=D,\
-      quota-backend-bytes=N."),
+      wal-dir=W,quota-backend-bytes=N."),
     ("unix-socket-mode", Text, "0600", "=", Ringbolt,
      "Permission bits of Unix socket files, octal."),
     ("unix-socket-owner", Text, "", "=", Ringbolt,

@@ -329,7 +329,6 @@ fn refusals() {
         (&["--discovery-endpoints", "x", "--discovery-token", "t"], "--discovery-endpoints: "),
         (&["--auth-token", "jwt,pub-key=x"], "--auth-token: "),
         (&["--enable-distributed-tracing"], "--enable-distributed-tracing: "),
-        (&["--wal-dir", "w"], "--wal-dir: "),
     ];
     for (arguments, start) in rows {
         let error = verify_error(call(&[&["etcd"], *arguments].concat()));
@@ -340,6 +339,17 @@ fn refusals() {
     let harmless = ["--cert-file=", "--auto-tls=false", "--cipher-suites=X", "--auth-token=simple"];
     let line = ["etcd", "--feature-gates=InitialCorruptCheck=true", "--cluster-active-size"];
     run(call(&[&line[..], &harmless[..]].concat()));
+}
+
+/// `--wal-dir` and the `wal-dir=` part of a keyspace arrive as typed; an empty flag is none.
+#[test]
+fn wal_directories() {
+    let keyspace = "--keyspace=a,listen-client-urls=unix://a.sock,wal-dir=/fast/a";
+    let (config, _) = run(call(&["etcd", "--wal-dir=w", keyspace]));
+    assert_eq!(config.wal_dir, Some(PathBuf::from("w")));
+    assert_eq!(config.keyspaces[0].wal_dir, None);
+    assert_eq!(config.keyspaces[1].wal_dir, Some(PathBuf::from("/fast/a")));
+    assert_eq!(run(call(&["etcd", "--wal-dir="])).0.wal_dir, None);
 }
 
 /// A gate is shown as open in the log and the metrics, so it is also said that it switches nothing.
