@@ -1,0 +1,102 @@
+#!/usr/bin/env bash
+# Makes a fixture for the suite `compat`: a data directory that BINARY wrote, and what BINARY served
+# from it just before it ended. Run it from the root of the tree, once for each format on disk.
+#
+#   tests/compat/record.sh [--kill] BINARY NAME [FLAG...]
+#
+# --kill ends the server with SIGKILL, not SIGTERM. Each FLAG is given to the server now and whenever
+# the fixture is opened. {root} in it stands for the directory that is archived, which holds the
+# data directory as data/: '--wal-dir={root}/wal'.
+set -euo pipefail
+
+end=stop_server
+[ "${1-}" != --kill ] || { end=kill_server; shift; }
+[ $# -ge 2 ] || { sed -n '2,9s/^# \{0,1\}//p' "$0" >&2; exit 2; }
+OURS=$1 name=$2
+shift 2
+
+source tests/suites/lib.sh
+need xz
+peers etcd
+source tests/compat/fixture.sh
+
+[ ! -e "$FIXTURES/$name" ] || fail "$FIXTURES/$name exists, and a fixture never changes: choose another name"
+
+put() { ctl put "$@" >/dev/null; }
+del() { ctl del "$@" >/dev/null; }
+txn() { ctl txn --interactive=false >/dev/null; }
+grant() { ctl lease grant "$1" | cut -d' ' -f2; }
+compact() { ctl compaction --physical "$1" >/dev/null; }
+
+write_round() { # write_round N: every kind of write; sets MIDDLE to a revision among them
+    local n=$1 kept revoked
+    put "plain/$n" "first in $KEYSPACE"
+    put counter "$n.1"
+    put "gone/$n" "deleted at once"
+    del "gone/$n"
+    put counter "$n.2"
+    MIDDLE=$(revision)
+    put "plain/$n" second
+    put "empty/$n" ""
+    printf '\0\1\376\377\n' | put "$(printf 'binary/\1\200\377/%s' "$n")"
+    kept=$(grant $((n * 1000000000)))
+    revoked=$(grant 500000000)
+    grant $((n * 1000000000 + 1)) >/dev/null # a lease without keys
+    put "leased/$n/a" a --lease="$kept"
+    put "leased/$n/b" b --lease="$revoked"
+    put "leased/$n/detached" c --lease="$kept"
+    put "leased/$n/detached" --ignore-value
+    put "leased/$n/a" again --ignore-lease
+    put "leased/$n/"$'\377' d --lease="$kept"
+    ctl lease revoke "$revoked" >/dev/null
+    txn <<TXN
+value("counter") = "$n.2"
+
+put range/$n/a 1
+put range/$n/b 2
+put "nul/\\x00/$n" 3
+del counter
+
+put never 1
+
+TXN
+    del "range/$n/" --prefix
+    put counter "$n.3"
+}
+
+force_checkpoint() { # the branch of a transaction that is not taken fills the WAL, but not the store
+    local filler count=0
+    filler=$(head -c 1000000 /dev/zero | tr '\0' x)
+    until grep -q 'checkpoint written' "$ROOT/log"; do
+        [ $((count += 1)) -le 200 ] || fail "no checkpoint after 200 MB of WAL"
+        printf '\n\nput filler %s\n\n' "$filler" | txn
+    done
+}
+
+made=$WORK/made
+mkdir "$made"
+printf '%s\n' '--keyspace=second,listen-client-urls=unix://{root}/second.sock' "$@" >"$made/flags"
+# The suite starts with other peer URLs, so the ids that it sees must come from the data.
+start_fixture "$made/flags" --initial-advertise-peer-urls=http://recorded.invalid:2380 \
+    --initial-cluster=fixture=http://recorded.invalid:2380 --initial-cluster-token="$name"
+
+# The default keyspace has a checkpoint with WAL entries after it, the second one a WAL alone.
+for KEYSPACE in "${KEYSPACES[@]}"; do
+    write_round 1
+    compact "$MIDDLE"
+    before_checkpoint=$MIDDLE
+    [ "$KEYSPACE" != default ] || force_checkpoint
+    write_round 2
+    del plain/1
+    # A stopped fixture has its compact revision in the checkpoint, a killed one in the WAL.
+    [ "$end" = stop_server ] || compact $((before_checkpoint + 2))
+    put last "$name"
+done
+dump "$made/expected"
+"$end"
+
+[ "$(grep -c 'checkpoint written' "$ROOT/log")" = 1 ] || fail "a later checkpoint covers the last entries"
+find "$ROOT" -type s -delete
+tar -C "$ROOT" --exclude=./log --sort=name --owner=0 --group=0 --numeric-owner -c . | xz -T1 >"$made/root.tar.xz"
+mv "$made" "$FIXTURES/$name"
+echo "$FIXTURES/$name: $(wc -c <"$FIXTURES/$name/root.tar.xz") bytes"
