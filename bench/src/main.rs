@@ -23,11 +23,14 @@ mod strain;
 mod wire;
 mod workload;
 
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
+use clap_complete::Shell;
+use clap_mangen::Man;
 
 use load::Shape;
 use wire::Target;
@@ -40,6 +43,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Parser)]
 #[command(
     name = "ringbolt-bench",
+    version,
     about = "Measures etcd v3 servers: lean, interleaved, black box"
 )]
 struct Arguments {
@@ -74,6 +78,13 @@ enum Command {
         #[arg(long, default_value_t = 256)]
         value_bytes: usize,
     },
+    /// Prints the completion script for a shell.
+    Completion {
+        /// The shell that will read the script.
+        shell: Shell,
+    },
+    /// Prints the man page, as roff.
+    Man,
 }
 
 /// What `compare` needs to know.
@@ -126,6 +137,8 @@ fn main() -> ExitCode {
     let result = match Arguments::parse().command {
         Command::Compare(arguments) => compare::run(&arguments),
         Command::Soak(arguments) => soak::run(&arguments),
+        Command::Completion { shell } => print_completion(shell),
+        Command::Man => print_man_page(),
         Command::Load { endpoint, workload, connections, streams, seconds, value_bytes } => {
             let shape = Shape { connections, streams, value_bytes };
             let target = Target::parse(&endpoint);
@@ -144,4 +157,29 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn print_completion(shell: Shell) -> std::io::Result<()> {
+    // The generator panics on a failed write, so it gets a buffer.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Arguments::command(), env!("CARGO_PKG_NAME"), &mut script);
+    std::io::stdout().write_all(&script)
+}
+
+/// Prints one page with a section for each command.
+fn print_man_page() -> std::io::Result<()> {
+    let out = &mut std::io::stdout();
+    let page = Man::new(Arguments::command());
+    page.render_title(out)?;
+    page.render_name_section(out)?;
+    page.render_synopsis_section(out)?;
+    for command in Arguments::command().get_subcommands() {
+        let (part, mut roff) = (Man::new(command.clone().disable_help_flag(true)), Vec::new());
+        part.render_description_section(&mut roff)?;
+        part.render_options_section(&mut roff)?;
+        let heading = format!(".SH COMMAND {}", command.get_name());
+        let roff = String::from_utf8_lossy(&roff).replace(".SH DESCRIPTION", &heading);
+        out.write_all(roff.replace(".SH OPTIONS\n", "").as_bytes())?;
+    }
+    out.write_all(b".SH SEE ALSO\n.BR ringbolt (1)\n")
 }

@@ -9,6 +9,7 @@ pub mod http1;
 pub mod http2;
 pub mod limits;
 pub mod log;
+pub mod manual;
 pub mod metrics;
 pub mod recover;
 pub mod services;

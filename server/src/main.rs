@@ -7,8 +7,8 @@ use std::process::ExitCode;
 
 use ringbolt_io::process;
 use ringbolt_server::config::limits::CONFIG_FILE_BYTES_MAX;
-use ringbolt_server::config::{self, Input, LogConfig, Outcome, Stop};
-use ringbolt_server::{log, recover, start};
+use ringbolt_server::config::{self, Input, LogConfig, Outcome, Personality, Stop, help};
+use ringbolt_server::{log, manual, recover, start};
 
 /// Small values of one shard come and go by the million: free lists of its own, no lock.
 #[global_allocator]
@@ -39,10 +39,12 @@ fn run() -> ExitCode {
             _ => {}
         }
     }
-    // As `etcd` there is no such command: it would be a positional argument there.
+    // As `etcd` there are no such commands: each would be a positional argument there.
     let is_etcd = arguments.first().is_some_and(|name| name.rsplit('/').next() == Some("etcd"));
-    if !is_etcd && arguments.get(1).is_some_and(|word| word == "recover") {
-        return recover::run(&arguments[2..]);
+    match arguments.get(1).map(String::as_str) {
+        Some("recover") if !is_etcd => return recover::run(&arguments[2..]),
+        Some("completion" | "man") if !is_etcd => return manual::run(&arguments),
+        _ => {}
     }
     let input = Input {
         arguments: &arguments,
@@ -51,6 +53,10 @@ fn run() -> ExitCode {
         default_host: &process::default_host,
     };
     match config::load(&input) {
+        // Only --help names the two commands: the usage behind an error keeps etcd's length.
+        Outcome::Stop(stop) if stop.stderr == help::usage(Personality::Ringbolt) => {
+            end(&Stop { stderr: stop.stderr + manual::USAGE, ..stop })
+        }
         Outcome::Stop(stop) => end(&stop),
         Outcome::Run(config, notices) => {
             if let Err(why) = log::open(&config.log) {

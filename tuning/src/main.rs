@@ -7,15 +7,18 @@
 
 mod probe;
 
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
+use clap_complete::Shell;
+use clap_mangen::Man;
 use ringbolt_io::select::{Engine, driver};
 use ringbolt_io::{Executor, plain};
 
 #[derive(Parser)]
-#[command(name = "ringbolt-tuning", about = "Measures what a machine gives a store")]
+#[command(name = "ringbolt-tuning", version, about = "Measures what a machine gives a store")]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -32,11 +35,22 @@ enum Command {
         #[arg(long, default_value = "auto")]
         io_engine: String,
     },
+    /// Prints the completion script for a shell.
+    Completion {
+        /// The shell that will read the script.
+        shell: Shell,
+    },
+    /// Prints the man page, as roff.
+    Man,
 }
 
 fn main() -> ExitCode {
-    let Command::Probe { directory, io_engine } = Arguments::parse().command;
-    match probe(directory, &io_engine) {
+    let result = match Arguments::parse().command {
+        Command::Probe { directory, io_engine } => probe(directory, &io_engine),
+        Command::Completion { shell } => print_completion(shell).map_err(|error| plain(&error)),
+        Command::Man => print_man_page().map_err(|error| plain(&error)),
+    };
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("ringbolt-tuning: {error}");
@@ -58,4 +72,29 @@ fn probe(directory: PathBuf, io_engine: &str) -> Result<(), String> {
             .map(|table| println!("{table}"))
             .map_err(|error| format!("{shown}: {}", plain(&error)))
     })
+}
+
+fn print_completion(shell: Shell) -> std::io::Result<()> {
+    // The generator panics on a failed write, so it gets a buffer.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Arguments::command(), env!("CARGO_PKG_NAME"), &mut script);
+    std::io::stdout().write_all(&script)
+}
+
+/// Prints one page with a section for each command.
+fn print_man_page() -> std::io::Result<()> {
+    let out = &mut std::io::stdout();
+    let page = Man::new(Arguments::command());
+    page.render_title(out)?;
+    page.render_name_section(out)?;
+    page.render_synopsis_section(out)?;
+    for command in Arguments::command().get_subcommands() {
+        let (part, mut roff) = (Man::new(command.clone().disable_help_flag(true)), Vec::new());
+        part.render_description_section(&mut roff)?;
+        part.render_options_section(&mut roff)?;
+        let heading = format!(".SH COMMAND {}", command.get_name());
+        let roff = String::from_utf8_lossy(&roff).replace(".SH DESCRIPTION", &heading);
+        out.write_all(roff.replace(".SH OPTIONS\n", "").as_bytes())?;
+    }
+    out.write_all(b".SH SEE ALSO\n.BR ringbolt (1)\n")
 }

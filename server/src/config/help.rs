@@ -106,7 +106,8 @@ pub fn help(personality: Personality) -> String {
     text
 }
 
-fn shown(flag: &Flag, personality: Personality) -> &'static str {
+/// The default of a flag as help texts show it.
+pub(crate) fn shown(flag: &Flag, personality: Personality) -> &'static str {
     match (flag.name, flag.kind, personality) {
         ("data-dir", _, Personality::Etcd) => "${name}.etcd",
         ("data-dir", _, Personality::Ringbolt) => "${name}.ringbolt",
@@ -119,7 +120,7 @@ fn shown(flag: &Flag, personality: Personality) -> &'static str {
 }
 
 /// What this build does not do of a flag.
-fn lack(flag: &Flag) -> String {
+pub(crate) fn lack(flag: &Flag) -> String {
     if let Some(what) = missing_part(flag) {
         return format!("\n    Refused: {what} is not supported by this build.");
     }

@@ -1,0 +1,115 @@
+//! The server's command line as a `clap::Command`, built from the flag table.
+
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Arg, ArgAction, Command, ValueHint};
+use clap_complete::Shell;
+
+use crate::config::table::{Flag, Group, Kind, flags};
+use crate::config::{Personality, help};
+
+/// Every flag, in the sections of `--help`, and the three commands.
+pub(super) fn server() -> Command {
+    let mut flags: Vec<Flag> = flags().collect();
+    flags.sort_by_key(|flag| flag.group as u8);
+    let shells = PossibleValuesParser::new(["bash", "zsh", "fish"]);
+    let shell = Arg::new("shell").value_name("SHELL").required(true);
+    let completion = Command::new("completion")
+        .about("Print the completion script for a shell.")
+        .arg(shell.value_parser(shells.try_map(|name| name.parse::<Shell>())));
+    Command::new("ringbolt")
+        .about("key-value server that speaks the etcd v3 API")
+        .disable_help_subcommand(true)
+        .args(flags.iter().map(argument))
+        .subcommand(recover())
+        .subcommand(completion)
+        .subcommand(Command::new("man").about("Print the man page, as roff."))
+}
+
+/// The arguments that `crate::recover` parses.
+pub(super) fn recover() -> Command {
+    let option = |name: &'static str| Arg::new(name).long(name);
+    let accept_loss = option("accept-loss")
+        .action(ArgAction::SetTrue)
+        .help("Confirm that acknowledged writes may be lost. Required.");
+    let directory = option("directory")
+        .require_equals(true)
+        .value_name("DIR")
+        .value_hint(ValueHint::DirPath)
+        .help("Directory of the keyspace, as the refused start named it. Required.");
+    let fsync = option("fsync")
+        .require_equals(true)
+        .value_name("MODE")
+        .value_parser(["safe", "unsafe-no-fsync"])
+        .help("The fsync mode of the keyspace.");
+    Command::new("recover").about("Discard a damaged WAL entry and all entries after it.").args([
+        accept_loss,
+        directory,
+        fsync,
+    ])
+}
+
+fn argument(flag: &Flag) -> Arg {
+    let summary = format!("{}{}", flag.help, help::lack(flag).replace("\n    ", " "));
+    let argument = Arg::new(flag.name)
+        .long(flag.name)
+        .help_heading(heading(flag.group))
+        .long_help(details(flag, &summary))
+        .help(summary);
+    let (value_name, hint) = value(flag);
+    match flag.kind {
+        // A boolean takes a value only after `=`, so no shell may offer one as the next word.
+        Kind::Bool => argument.action(ArgAction::SetTrue),
+        Kind::Word(words) | Kind::QuotedWord(words) => {
+            argument.value_name(value_name).value_parser(PossibleValuesParser::new(words))
+        }
+        Kind::Repeated => {
+            argument.value_name(value_name).value_hint(hint).action(ArgAction::Append)
+        }
+        _ => argument.value_name(value_name).value_hint(hint),
+    }
+}
+
+/// The entry of the man page: the summary, the default, and the YAML key where it is not the name.
+fn details(flag: &Flag, summary: &str) -> String {
+    let mut text = summary.to_owned();
+    if flag.yaml.is_empty() {
+        text.push_str(" No YAML key.");
+    } else if flag.yaml != flag.name {
+        text.push_str(&format!(" YAML key: {}.", flag.yaml));
+    }
+    let default = help::shown(flag, Personality::Ringbolt);
+    if !default.is_empty() {
+        text.push_str(&format!(" Default: {default}"));
+    }
+    text
+}
+
+/// The placeholder of a flag's value, and what a shell offers for it.
+fn value(flag: &Flag) -> (&'static str, ValueHint) {
+    match flag.kind {
+        Kind::Text if flag.name.ends_with("-dir") => ("DIR", ValueHint::DirPath),
+        Kind::Text if flag.name.ends_with("-file") => ("FILE", ValueHint::FilePath),
+        Kind::Uint | Kind::Uint32 | Kind::Int => ("NUMBER", ValueHint::Other),
+        Kind::Duration => ("DURATION", ValueHint::Other),
+        Kind::Urls => ("URLS", ValueHint::Other),
+        Kind::Origins | Kind::List | Kind::CommaList | Kind::Set | Kind::Gates => {
+            ("LIST", ValueHint::Other)
+        }
+        _ => ("VALUE", ValueHint::Other),
+    }
+}
+
+fn heading(group: Group) -> &'static str {
+    match group {
+        Group::Member => "Member options",
+        Group::Clustering => "Clustering options",
+        Group::Security => "Security options",
+        Group::Auth => "Auth options",
+        Group::Monitoring => "Monitoring options",
+        Group::Logging => "Logging options",
+        Group::Tracing => "Tracing options",
+        Group::Features => "Feature options",
+        Group::Unsafe => "Unsafe options",
+        Group::Ringbolt => "Options that etcd does not have",
+    }
+}

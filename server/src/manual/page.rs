@@ -1,0 +1,31 @@
+//! The man page: generated option sections between two fixed texts.
+
+use clap_mangen::Man;
+
+use super::command;
+
+/// Synopsis and description.
+const HEAD: &str = include_str!("head.roff");
+/// The sections after the options.
+const TAIL: &str = include_str!("tail.roff");
+
+/// The page ringbolt(1), as roff.
+pub(super) fn render() -> Vec<u8> {
+    let mut roff = Vec::new();
+    write(&mut roff).expect("a write to memory cannot fail");
+    roff
+}
+
+fn write(roff: &mut Vec<u8>) -> std::io::Result<()> {
+    let source = concat!("ringbolt ", env!("CARGO_PKG_VERSION"));
+    let page = Man::new(command::server()).source(source);
+    page.render_title(roff)?;
+    page.render_name_section(roff)?;
+    roff.extend_from_slice(HEAD.as_bytes());
+    page.render_options_section(roff)?;
+    let recover = command::recover().disable_help_flag(true);
+    let recover = recover.mut_args(|argument| argument.help_heading("Options of recover"));
+    Man::new(recover).render_options_section(roff)?;
+    roff.extend_from_slice(TAIL.as_bytes());
+    Ok(())
+}
