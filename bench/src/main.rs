@@ -163,7 +163,10 @@ fn print_completion(shell: Shell) -> std::io::Result<()> {
     // The generator panics on a failed write, so it gets a buffer.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Arguments::command(), env!("CARGO_PKG_NAME"), &mut script);
-    std::io::stdout().write_all(&script)
+    // For bash, clap_complete 4.6 spells a program name with a hyphen in two ways, and the
+    // options of the commands are then never offered.
+    let script = String::from_utf8_lossy(&script).replace("ringbolt__subcmd__", "ringbolt__");
+    std::io::stdout().write_all(script.as_bytes())
 }
 
 /// Prints one page with a section for each command.

@@ -16,9 +16,12 @@ pub(super) fn server() -> Command {
     let completion = Command::new("completion")
         .about("Print the completion script for a shell.")
         .arg(shell.value_parser(shells.try_map(|name| name.parse::<Shell>())));
+    let help = Arg::new("help").short('h').long("help").action(ArgAction::Help);
     Command::new("ringbolt")
         .about("key-value server that speaks the etcd v3 API")
         .disable_help_subcommand(true)
+        .disable_help_flag(true)
+        .arg(help.global(true).help("Print help and exit."))
         .args(flags.iter().map(argument))
         .subcommand(recover())
         .subcommand(completion)

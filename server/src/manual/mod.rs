@@ -74,7 +74,8 @@ mod tests {
     /// An entry of the page has the default, the YAML key and the limits that `--help` shows.
     #[test]
     fn the_page_describes_every_flag() {
-        let page = String::from_utf8(page::render()).unwrap().replace("\\-", "-");
+        let page =
+            String::from_utf8(page::render()).unwrap().replace("\\-", "-").replace("\\:", "");
         let entry = |name: &str| {
             let head = format!("\\fB--{name}\\fR");
             let found = page.split("\n.TP\n").find(|entry| entry.starts_with(&head));

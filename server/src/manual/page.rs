@@ -22,7 +22,10 @@ fn write(roff: &mut Vec<u8>) -> std::io::Result<()> {
     page.render_title(roff)?;
     page.render_name_section(roff)?;
     roff.extend_from_slice(HEAD.as_bytes());
-    page.render_options_section(roff)?;
+    let mut options = Vec::new();
+    page.render_options_section(&mut options)?;
+    // A comma list can be longer than a line; `\:` allows a break.
+    roff.extend_from_slice(String::from_utf8_lossy(&options).replace(',', ",\\:").as_bytes());
     let recover = command::recover().disable_help_flag(true);
     let recover = recover.mut_args(|argument| argument.help_heading("Options of recover"));
     Man::new(recover).render_options_section(roff)?;

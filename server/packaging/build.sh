@@ -1,0 +1,161 @@
+#!/usr/bin/env bash
+# Builds the tarball, the .deb and their checksums. Needs no root.
+#
+#   BIN_DIR           folder that holds the three programs (default: build them with --release)
+#   OUT_DIR           folder for the results (default: target/package)
+#   MAINTAINER_EMAIL  address in the .deb (default: git's user.email, else the last commit's)
+#
+# The .deb is the tarball installed with PREFIX=/usr, so that the two cannot differ.
+set -euo pipefail
+umask 022
+export LC_ALL=C
+
+PROGRAMS=(ringbolt ringbolt-bench ringbolt-tuning)
+HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+ROOT=$(dirname "$(dirname "$HERE")")
+
+die() {
+    echo "package: $*" >&2
+    exit 1
+}
+
+last_commit() { git -C "$ROOT" log -1 --format="$1" 2>/dev/null; } # last_commit FORMAT
+
+find_maintainer() { # sets MAINTAINER
+    local email=${MAINTAINER_EMAIL:-$(git -C "$ROOT" config user.email 2>/dev/null || last_commit %ae)}
+    [[ $email =~ ^[^[:space:]\<\>@]+@[^[:space:]\<\>@]+$ ]] ||
+        die "the .deb needs a maintainer's address, and '$email' is none; set MAINTAINER_EMAIL"
+    MAINTAINER="Ringbolt maintainers <$email>"
+}
+
+find_programs() { # sets BIN_DIR, and builds the programs unless it was given
+    local program
+    if [ -z "${BIN_DIR:-}" ]; then
+        cd "$ROOT"
+        cargo build --release --locked --bin ringbolt --bin ringbolt-bench --bin ringbolt-tuning
+        BIN_DIR=$(cargo metadata --format-version 1 --no-deps |
+            sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p')/release
+    fi
+    for program in "${PROGRAMS[@]}"; do
+        [ -x "$BIN_DIR/$program" ] ||
+            die "$BIN_DIR/$program is missing; build it, or unset BIN_DIR for a release build"
+    done
+}
+
+stage_tarball() { # stage_tarball TREE
+    local tree=$1 share=$1/share program binary
+    mkdir -p "$tree/bin" "$share"/{man/man1,bash-completion/completions} \
+        "$share"/{zsh/site-functions,fish/vendor_completions.d}
+    for program in "${PROGRAMS[@]}"; do
+        binary=$tree/bin/$program
+        strip --strip-debug -o "$binary" "$BIN_DIR/$program"
+        chmod 0755 "$binary"
+        "$BIN_DIR/$program" man | gzip -9n >"$share/man/man1/$program.1.gz"
+        "$BIN_DIR/$program" completion bash >"$share/bash-completion/completions/$program"
+        "$BIN_DIR/$program" completion zsh >"$share/zsh/site-functions/_$program"
+        "$BIN_DIR/$program" completion fish >"$share/fish/vendor_completions.d/$program.fish"
+    done
+    install -m 0755 "$HERE/install.sh" "$tree"
+    install -m 0644 "$HERE/ringbolt.service.in" "$tree"
+    install -D -m 0644 "$HERE/sysusers.conf" "$tree/lib/sysusers.d/ringbolt.conf"
+    install -D -m 0644 -t "$share/doc/ringbolt/examples" "$HERE/ringbolt.yaml"
+    install -m 0644 "$ROOT/LICENSE" "$share/doc/ringbolt"
+}
+
+debian_depends() { # debian_depends BINARY...: from their libraries and glibc symbol versions
+    local glibc libraries library depends
+    glibc=$(readelf --version-info "$@" | sed -n 's/.*Name: GLIBC_\([0-9][0-9.]*\).*/\1/p' |
+        sort -V | tail -n 1)
+    [ -n "$glibc" ] || die "the programs are not linked with glibc; build for a *-linux-gnu target"
+    depends="libc6 (>= $glibc)"
+    libraries=$(readelf --dynamic "$@" | sed -n 's/.*(NEEDED).*\[\(.*\)\]/\1/p' | sort -u)
+    for library in $libraries; do
+        case $library in
+            libc.so.* | libm.so.* | libdl.so.* | librt.so.* | libpthread.so.* | ld-linux*) ;;
+            libgcc_s.so.1) depends+=", libgcc-s1" ;;
+            *) die "no Debian package is known for $library; add it to debian_depends in $0" ;;
+        esac
+    done
+    echo "$depends, passwd | systemd-sysusers" # postinst creates the user with either
+}
+
+stage_deb() { # stage_deb TARBALL_TREE TREE
+    local tree=$2 share=$2/usr/share depends size_kib
+    PREFIX=/usr SYSCONFDIR=/etc DESTDIR=$tree sh "$1/install.sh" >/dev/null
+    mv "$share/zsh/site-functions" "$share/zsh/vendor-completions"
+    install -m 0644 "$HERE/debian/copyright" "$share/doc/ringbolt"
+    install -D -m 0644 "$HERE/debian/lintian-overrides" "$share/lintian/overrides/ringbolt"
+    gzip -9n >"$share/doc/ringbolt/changelog.gz" <<TEXT
+ringbolt ($DEB_VERSION) unstable; urgency=medium
+
+  * Ringbolt $VERSION.
+
+ -- $MAINTAINER  $(date -u -R -d "@$SOURCE_DATE_EPOCH")
+TEXT
+    depends=$(debian_depends "$tree"/usr/bin/*)
+    size_kib=$(du -sk --apparent-size "$tree" | cut -f 1)
+    install -D -m 0755 -t "$tree/DEBIAN" "$HERE"/debian/{postinst,prerm,postrm}
+    install -m 0644 "$HERE/debian/conffiles" "$tree/DEBIAN"
+    (cd "$tree" && find usr -type f | sort | xargs md5sum >DEBIAN/md5sums)
+    cat >"$tree/DEBIAN/control" <<TEXT
+Package: ringbolt
+Version: $DEB_VERSION
+Architecture: $DEB_ARCH
+Maintainer: $MAINTAINER
+Installed-Size: $size_kib
+Depends: $depends
+Suggests: etcd-client
+Section: database
+Priority: optional
+Description: key-value server that speaks the etcd v3 API
+ Ringbolt serves etcdctl, kube-apiserver and other etcd clients over TCP and
+ Unix sockets. It holds all data in memory and makes it durable with a
+ write-ahead log.
+ .
+ The package also holds the load generator ringbolt-bench and the disk probe
+ ringbolt-tuning. It does not start or enable the service.
+TEXT
+}
+
+[ $# = 0 ] || die "there are no arguments; set BIN_DIR, OUT_DIR or MAINTAINER_EMAIL instead"
+for tool in strip readelf; do
+    command -v $tool >/dev/null || die "$tool is missing; install binutils"
+done
+DPKG_DEB=$(command -v dpkg-deb || true)
+[ -z "$DPKG_DEB" ] || find_maintainer
+OUT_DIR=$(realpath -m "${OUT_DIR:-$ROOT/target/package}")
+mkdir -p "$OUT_DIR"
+# Not in OUT_DIR, whose set-group-ID bit or default ACL the packaged folders would inherit.
+STAGE=$(mktemp -d)
+trap 'rm -rf "$STAGE"' EXIT
+find_programs
+
+# File times come from the commit, so that the same programs give the same packages.
+SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(last_commit %ct || date +%s)}
+export SOURCE_DATE_EPOCH
+VERSION=$("$BIN_DIR/ringbolt" --version | sed -n 's/^ringbolt Version: //p')
+[ -n "$VERSION" ] || die "$BIN_DIR/ringbolt --version names no version of Ringbolt; check BIN_DIR"
+DEB_VERSION=${VERSION/-/\~} # a pre-release must sort before its release
+machine=$(readelf --file-header "$BIN_DIR/ringbolt" | sed -n 's/^ *Machine: *//p')
+case $machine in
+    *X86-64) ARCH=x86_64 DEB_ARCH=amd64 ;;
+    AArch64) ARCH=aarch64 DEB_ARCH=arm64 ;;
+    *) die "the programs are built for '$machine'; packages exist for x86-64 and AArch64" ;;
+esac
+
+name=ringbolt-$VERSION-linux-$ARCH
+results=("$name.tar.gz")
+stage_tarball "$STAGE/$name"
+tar -C "$STAGE" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" \
+    -c "$name" | gzip -n >"$OUT_DIR/$name.tar.gz"
+if [ -n "$DPKG_DEB" ]; then
+    results+=("ringbolt_${DEB_VERSION}_$DEB_ARCH.deb")
+    stage_deb "$STAGE/$name" "$STAGE/deb"
+    "$DPKG_DEB" --root-owner-group -Zgzip -z6 --build "$STAGE/deb" "$OUT_DIR/${results[1]}" >/dev/null
+else
+    echo "package: dpkg-deb is missing, so only the tarball is built; install dpkg for the .deb"
+fi
+(cd "$OUT_DIR" && sha256sum "${results[@]}" >SHA256SUMS)
+for result in "${results[@]}" SHA256SUMS; do
+    echo "$OUT_DIR/$result"
+done

@@ -1,0 +1,39 @@
+# Configuration of ringbolt.service. After a change: systemctl restart ringbolt
+#
+# The keys are etcd's, and `man ringbolt` lists them all. While this file is in use, other flags
+# and ETCD_* variables are ignored.
+
+name: one
+data-dir: /var/lib/ringbolt
+
+# There is no TLS and no authentication: every client that reaches a listener has full access,
+# and every local user reaches 127.0.0.1. To serve other machines, add an address of a private
+# network to listen-client-urls and make it the only one in advertise-client-urls.
+# An etcd on this machine uses the same two ports: stop it, or choose others here.
+listen-client-urls: http://127.0.0.1:2379,unix:///run/ringbolt/client.sock
+advertise-client-urls: http://127.0.0.1:2379
+listen-peer-urls: http://127.0.0.1:2380
+
+# The socket admits the user ringbolt and root. This mode also admits the group ringbolt.
+#unix-socket-mode: "0660"
+
+# What an acknowledged write survives: safe (power loss), unsafe-no-fsync (a crash of the
+# process) or memory (nothing).
+#fsync: safe
+
+# Writes are refused above this size. All data is in memory, and a start needs up to 1.8 times
+# the size of the store. The default is 2 GiB.
+#quota-backend-bytes: 2147483648
+
+# History grows until it is compacted. kube-apiserver compacts by itself; other clients need this.
+#auto-compaction-retention: 1h
+
+# For Kubernetes: progress notifications every five seconds (in nanoseconds).
+#watch-progress-notify-interval: 5000000000
+
+# A second store in the same process, with its own WAL, listeners and fsync mode.
+#keyspace:
+#  - events,listen-client-urls=unix:///run/ringbolt/events.sock,fsync=unsafe-no-fsync
+
+# debug, info, warn or error. The log goes to the journal: journalctl -u ringbolt
+#log-level: info

@@ -1,0 +1,190 @@
+#!/usr/bin/env bash
+# Builds the tarball and the .deb, installs each into a private root, and serves etcdctl with the
+# unit's own command line and the sample configuration. Needs no root and changes nothing outside
+# the work directory. BIN_DIR names programs that are already built; see server/packaging/build.sh.
+set -euo pipefail
+source tests/suites/lib.sh
+need strip readelf
+peers etcd
+
+PROGRAMS=(ringbolt ringbolt-bench ringbolt-tuning)
+OUT=$WORK/out
+
+has() { command -v "$1" >/dev/null; }
+
+same() { [ "$2" = "$3" ] || fail "$1: expected '$2', got '$3'"; } # same WHAT EXPECTED ACTUAL
+
+quietly() { "$@" >"$WORK/output" 2>&1 || fail "$*: $(cat "$WORK/output")"; }
+
+start_unit() { # start_unit ROOT PREFIX CONFIG: runs ExecStart, with paths in ROOT and our ports
+    local root=$1 prefix=$2 config=$3 command
+    read -r -a command < <(sed -n 's/^ExecStart=//p' "$root$prefix/lib/systemd/system/ringbolt.service")
+    same ExecStart "$prefix/bin/ringbolt --config-file=$config" "${command[*]}"
+    sed -i -e "s| /var/lib/| $root/var/lib/|" -e "s|unix:///run/|unix://$root/run/|" \
+        -e "s|:2379\b|:$CLIENT_PORT|" -e "s|:2380\b|:$((CLIENT_PORT + 1))|" "$root$config"
+    # systemd creates these two, for StateDirectory= and RuntimeDirectory=.
+    install -d -m 0700 "$root/var/lib/ringbolt" "$root/run/ringbolt"
+    command=("$root${command[0]}" "${command[1]/=/=$root}")
+    : >"$WORK/log"
+    # PATH holds the installed programs and nothing else: no protoc, no cargo.
+    env -i -C / PATH="$root$prefix/bin" "${command[@]}" >>"$WORK/log" 2>&1 &
+    SERVER_PID=$!
+    (wait_for 30 "the installed server" ready_line "$WORK/log") || fail "$(tail -n 3 "$WORK/log")"
+    ! grep 'unknown keys' "$WORK/log" || fail "the sample configuration has unknown keys"
+}
+
+get() { "$ETCDCTL" --endpoints="$1" get --print-value-only "$2"; } # get ENDPOINT KEY
+
+check_service() { # check_service ROOT PREFIX CONFIG
+    local root=$1 bin=$1$2/bin tcp=127.0.0.1:$CLIENT_PORT socket=unix://$1/run/ringbolt/client.sock
+    start_unit "$@"
+    same "put over TCP" OK "$("$ETCDCTL" --endpoints="$tcp" put by-tcp one)"
+    same "put over the socket" OK "$("$ETCDCTL" --endpoints="$socket" put by-socket two)"
+    same "get over the socket" one "$(get "$socket" by-tcp)"
+    same "get over TCP" two "$(get "$tcp" by-socket)"
+    same "mode of the socket" 600 "$(stat -c %a "${socket#unix://}")"
+    quietly "$bin/ringbolt-bench" load --endpoint="$socket" --seconds=1
+    stop_server
+    [ -d "$root/var/lib/ringbolt/keyspaces/default" ] || fail "no data in the state directory"
+}
+
+check_files() { # check_files PREFIX_DIRECTORY ZSH_FOLDER
+    local prefix=$1 program file
+    same "programs" "${PROGRAMS[*]}" "$(cd "$prefix/bin" && echo *)"
+    for program in "${PROGRAMS[@]}"; do
+        quietly "$prefix/bin/$program" --version
+        quietly readelf --sections --wide "$prefix/bin/$program"
+        ! grep -q '\.debug_info' "$WORK/output" || fail "$program has debug information"
+        for file in "man/man1/$program.1.gz" "bash-completion/completions/$program" \
+            "zsh/$2/_$program" "fish/vendor_completions.d/$program.fish"; do
+            [ -s "$prefix/share/$file" ] || fail "$prefix/share/$file is missing"
+        done
+    done
+    cmp LICENSE "$prefix/share/doc/ringbolt/LICENSE"
+    grep -q '^u ringbolt ' "$prefix/lib/sysusers.d/ringbolt.conf" || fail "no user is declared"
+    grep -qx User=ringbolt "$prefix/lib/systemd/system/ringbolt.service" || fail "the unit has no user"
+}
+
+check_man_page() { # check_man_page PREFIX_DIRECTORY PROGRAM COMMAND...: against each --help
+    local program=$1/bin/$2 page=$1/share/man/man1/$2.1.gz command flags flag
+    shift 2
+    # Minimal images have no man, or a script of that name that prints a notice.
+    if has man && has groff; then
+        LC_ALL=C MANWIDTH=80 man --warnings -l "$page" >"$WORK/page" 2>"$WORK/warnings"
+        same "warnings about $page" "" "$(cat "$WORK/warnings")"
+    else
+        not_checked "how $(basename "$page") renders: sudo apt-get install man-db"
+        gzip -dc "$page" | sed -e 's/\\-/-/g' -e 's/\\f[BIR]/ /g' >"$WORK/page"
+    fi
+    for command in "$@"; do
+        flags=$("$program" ${command:+"$command"} --help 2>/dev/null |
+            grep -oP '(^ +|^usage:.*? |\G(?!^).*?[ [])\K--[a-z][a-z0-9-]+(?=[ =]|$)') ||
+            fail "$program $command --help names no flag"
+        for flag in $flags; do
+            grep -qE -- "^ +$flag( |=|\$)" "$WORK/page" || fail "$page has no entry for $flag"
+        done
+    done
+}
+
+bash_offers() { # bash_offers PREFIX_DIRECTORY WORD...: the completions of the last word
+    bash -c 'source "$1/share/bash-completion/completions/$2"
+        COMP_WORDS=("${@:2}") COMP_CWORD=$(($# - 2))
+        read -r _ function < <(complete -p "$2" | grep -o -- "-F [^ ]*")
+        "$function" "$2" "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"
+        echo "${COMPREPLY[*]}"' bash "$@"
+}
+
+check_completions() { # check_completions PREFIX_DIRECTORY
+    same "bash, a flag" --quota-backend-bytes "$(bash_offers "$1" ringbolt --quota)"
+    same "bash, a value" "auto uring epoll" "$(bash_offers "$1" ringbolt --io-engine '')"
+    same "bash, recover" --accept-loss "$(bash_offers "$1" ringbolt recover --acc)"
+    same "bash, bench" --workload "$(bash_offers "$1" ringbolt-bench load --work)"
+    same "bash, tuning" --directory "$(bash_offers "$1" ringbolt-tuning probe --dir)"
+}
+
+check_commands() { # check_commands SERVER: `man` and `completion` exist, but not as etcd
+    local status=0
+    quietly "$1" --help
+    grep -q 'ringbolt completion bash' "$WORK/output" || fail "--help does not name completion"
+    "$1" completion csh 2>"$WORK/output" || status=$?
+    same "exit code for an unknown shell" 2 $status
+    grep -q 'bash, zsh, fish' "$WORK/output" || fail "no shells are named: $(cat "$WORK/output")"
+    ln -s "$1" "$WORK/etcd"
+    ! "$WORK/etcd" man >"$WORK/output" 2>&1 || fail "etcd has a command man"
+    grep -q 'is not a valid flag' "$WORK/output" || fail "etcd man: $(cat "$WORK/output")"
+}
+
+check_tarball() {
+    local root=$WORK/tar prefix=/opt/ringbolt config=/opt/ringbolt/etc/ringbolt/ringbolt.yaml script
+    tar -C "$WORK" -xf "$OUT"/*.tar.gz
+    script=$(echo "$WORK"/ringbolt-*/install.sh)
+    ! DESTDIR=$root PREFIX='/a b' "$script" 2>/dev/null || fail "a prefix that breaks the unit is taken"
+    quietly env DESTDIR="$root" PREFIX=$prefix "$script"
+    check_files "$root$prefix" site-functions
+    check_service "$root" $prefix $config
+    check_man_page "$root$prefix" ringbolt '' recover
+    check_man_page "$root$prefix" ringbolt-bench compare soak load
+    check_man_page "$root$prefix" ringbolt-tuning probe
+    check_completions "$root$prefix"
+    check_commands "$root$prefix/bin/ringbolt"
+    quietly "$root$prefix/bin/ringbolt-tuning" probe --directory="$WORK"
+
+    # Every commented setting of the sample works, and a second install keeps the edited file.
+    sed -i -E 's/^#([a-z]|  -)/\1/' "$root$config"
+    cp "$root$config" "$WORK/edited"
+    quietly env DESTDIR="$root" PREFIX=$prefix "$script"
+    cmp "$WORK/edited" "$root$config" || fail "a second install changed the configuration"
+    start_unit "$root" $prefix $config
+    same "a key after the second install" one "$(get "unix://$root/run/ringbolt/client.sock" by-tcp)"
+    same "mode of the shared socket" 660 "$(stat -c %a "$root/run/ringbolt/client.sock")"
+    same "put to the second keyspace" OK \
+        "$("$ETCDCTL" --endpoints="unix://$root/run/ringbolt/events.sock" put a b)"
+    stop_server
+}
+
+private_dpkg() { # private_dpkg ROOT ARGUMENT...: the maintainer scripts get ROOT as DPKG_ROOT
+    # The empty root has no libc6; path-include overrides the excludes of minimal images.
+    PATH=$PATH:/usr/sbin:/sbin quietly dpkg --root="$1" --log="$WORK/dpkg.log" --path-include='*' \
+        --force-not-root --force-script-chrootless --force-depends "${@:2}"
+}
+
+check_deb() {
+    local root=$WORK/deb config=/etc/ringbolt/ringbolt.yaml deb glibc
+    deb=$(echo "$OUT"/*.deb)
+    same Architecture "$(dpkg --print-architecture)" "$(dpkg-deb --field "$deb" Architecture)"
+    same Maintainer "Ringbolt maintainers <$MAINTAINER_EMAIL>" "$(dpkg-deb --field "$deb" Maintainer)"
+    same owners root/root "$(dpkg-deb --contents "$deb" | cut -d ' ' -f 2 | sort -u)"
+    mkdir -p "$root"/var/lib/dpkg/{info,updates} "$root/etc"
+    touch "$root/var/lib/dpkg/status" "$root"/etc/{passwd,group}
+    private_dpkg "$root" --install "$deb"
+    check_files "$root/usr" vendor-completions
+    glibc=$(grep -aohE 'GLIBC_2\.[0-9.]+' "$root"/usr/bin/* | sort -V | tail -n 1)
+    same Depends "libc6 (>= ${glibc#GLIBC_})" "$(dpkg-deb --field "$deb" Depends | cut -d , -f 1)"
+    grep -q '^ringbolt:.*nologin$' "$root/etc/passwd" || fail "postinst created no user"
+    [ ! -e "$root/etc/systemd" ] || fail "the service was enabled"
+    check_service "$root" /usr $config
+
+    cp "$root$config" "$WORK/edited"
+    private_dpkg "$root" --install "$deb"
+    cmp "$WORK/edited" "$root$config" || fail "an upgrade changed the configuration"
+
+    find "$root/var/lib/ringbolt" -type f -exec cksum {} + >"$WORK/data"
+    private_dpkg "$root" --purge ringbolt
+    [ ! -e "$root/usr/bin/ringbolt" ] || fail "a purge left the program"
+    [ ! -e "$root$config" ] || fail "a purge left the configuration"
+    find "$root/var/lib/ringbolt" -type f -exec cksum {} + | cmp "$WORK/data" - ||
+        fail "a purge changed the data"
+}
+
+unset PREFIX SYSCONFDIR DESTDIR
+export MAINTAINER_EMAIL=suite@example.org
+OUT_DIR=$OUT bash server/packaging/build.sh
+(cd "$OUT" && sha256sum --check --quiet SHA256SUMS)
+check_tarball
+echo "the tarball installs and serves"
+if has dpkg-deb && has dpkg; then
+    check_deb
+    echo "the .deb installs, serves, upgrades, and keeps its data at a purge"
+else
+    not_checked "the .deb: dpkg is missing"
+fi
