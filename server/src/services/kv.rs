@@ -12,13 +12,13 @@ use ringbolt_proto::etcdserverpb::{
 };
 
 use super::list::{self, Listed};
-use super::pieces::Held;
+use super::pieces::{Held, range_cost};
 use super::writes::Large;
 use super::{Keyspace, answer, request, run, slow, while_awaited, writes};
 use crate::connection::Call;
 use crate::error;
 use crate::grpc::Status;
-use crate::limits::{LIST_PIN_TIME_MAX, QUICK_READ_TIME};
+use crate::limits::{ANSWER_LOOK_PAUSE, LIST_PIN_TIME_MAX, QUICK_READ_TIME};
 
 /// Asks the replica. A write whose deadline passes before it is proposed is dropped; once proposed
 /// it happens, whatever the client does.
@@ -146,17 +146,32 @@ pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
         if !range.serializable {
             barrier(&keyspace).await?;
         }
-        read::RangeStream::open(&keyspace.replica.state(), &range).map_err(refused)
+        let state = keyspace.replica.state();
+        let stream = read::RangeStream::open(&state, &range).map_err(refused)?;
+        // A sorted range is held whole, so it is charged as a unary one is.
+        let sorted = (!list::is_in_key_order(&range))
+            .then(|| Held::afford(&keyspace, range_cost(&state, &range)));
+        Ok((stream, sorted.transpose()?))
     };
-    let mut stream = match opened.await {
-        Ok(stream) => stream,
+    let (mut stream, sorted) = match opened.await {
+        Ok(opened) => opened,
         Err(status) => return call.responder.finish(status),
     };
     let mut held = Held::charge(&keyspace.share, 0);
     loop {
         // Receipt: room in the stream's queue. What is read before would be held meanwhile.
-        if call.responder.ready().await.is_err() {
-            return;
+        let ready = match sorted {
+            None => Some(call.responder.ready().await),
+            Some(_) => keyspace.io.timeout(ANSWER_LOOK_PAUSE, call.responder.ready()).await,
+        };
+        match ready {
+            Some(Ok(())) => {}
+            Some(Err(_)) => return,
+            // A client that does not read must not keep compacted values in memory.
+            None if stream.is_compacted(&keyspace.replica.state()) => {
+                return call.responder.finish(refused(Reason::Compacted));
+            }
+            None => continue,
         }
         let step = stream.step(&keyspace.replica.state());
         held.set(stream.held_bytes());

@@ -289,7 +289,7 @@ impl Rest {
 }
 
 /// Source: etcd 3.7: another target than the key is sorted by even without an order.
-fn is_in_key_order(range: &RangeRequest) -> bool {
+pub(super) fn is_in_key_order(range: &RangeRequest) -> bool {
     range.sort_target == i32::from(SortTarget::Key)
         && range.sort_order != i32::from(SortOrder::Descend)
 }

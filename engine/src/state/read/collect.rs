@@ -9,6 +9,7 @@ use ringbolt_proto::etcdserverpb::RangeRequest;
 use ringbolt_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use ringbolt_proto::mvccpb::KeyValue;
 
+use super::cursor::Budget;
 use super::encoded::Encoded;
 use crate::mvcc::{Values, VersionRef};
 
@@ -127,18 +128,6 @@ impl Collector {
         }
     }
 
-    /// Keeps key order whatever the request says, as a stream does.
-    pub(super) fn in_key_order(mut self) -> Collector {
-        self.order = Order::Key;
-        if self.keys_only {
-            // The order was all they were needed for.
-            self.values = Values::KeysOnly;
-        }
-        self.stops_early = true;
-        self.kept = Kept::InKeyOrder(Vec::new());
-        self
-    }
-
     /// Encodes what it takes, in key order, and holds about `held_max` bytes of it.
     pub(super) fn encoded(mut self, held_max: usize) -> Collector {
         assert!(self.is_in_key_order(), "what is sorted is encoded when it is");
@@ -227,8 +216,10 @@ impl Collector {
         if self.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
-    /// Gives what may leave now, `count_max` at most. Sorted ranges give only after the walk.
-    pub(super) fn take(&mut self, count_max: usize) -> Vec<KeyValue> {
+    /// Gives what may leave now, within `budget`. Sorted ranges give only after the walk; in key
+    /// order the walk has kept to the budget's bytes already.
+    pub(super) fn take(&mut self, budget: Budget) -> Vec<KeyValue> {
+        let count_max = budget.keys;
         match &mut self.kept {
             Kept::InKeyOrder(kvs) if kvs.len() <= count_max => std::mem::take(kvs),
             Kept::InKeyOrder(kvs) => kvs.drain(..count_max).collect(),
@@ -237,8 +228,14 @@ impl Collector {
                 while sorted.len() > self.limit - self.given {
                     sorted.pop_last();
                 }
-                let first = std::iter::from_fn(|| sorted.pop_first().map(|(_, kv)| kv));
-                let mut kvs: Vec<KeyValue> = first.take(count_max).collect();
+                let (mut kvs, mut bytes) = (Vec::new(), 0);
+                while kvs.len() < count_max
+                    && bytes < budget.bytes
+                    && let Some((_, kv)) = sorted.pop_first()
+                {
+                    bytes += kv.key.len() + if self.keys_only { 0 } else { kv.value.len() };
+                    kvs.push(kv);
+                }
                 self.given += kvs.len();
                 kvs.iter_mut().for_each(|kv| self.hide(kv));
                 kvs

@@ -173,12 +173,6 @@ impl RangeCursor {
         self
     }
 
-    /// Keeps key order whatever the request says.
-    pub(super) fn in_key_order(mut self) -> RangeCursor {
-        self.collector = self.collector.in_key_order();
-        self
-    }
-
     /// Encodes key-values as it finds them, instead of handing them out, and holds about `held_max`
     /// bytes of them. The range is in key order.
     #[must_use]
@@ -209,12 +203,17 @@ impl RangeCursor {
         self.collector.into_encoded()
     }
 
+    /// Whether a compaction has passed its revision, and no pin keeps that readable.
+    pub(super) fn is_compacted(&self, state: &State) -> bool {
+        let is_pinned = self.pin.as_ref().is_some_and(|pin| pin.is_live());
+        !is_pinned && self.at < state.mvcc.compacted()
+    }
+
     /// Does the next portion of work.
     ///
     /// *Errors*: [`Reason::Compacted`] if the revision was compacted meanwhile and is not pinned.
     pub fn step(&mut self, state: &State, budget: Budget) -> Result<Step, Reason> {
-        let is_pinned = self.pin.as_ref().is_some_and(|pin| pin.is_live());
-        if !is_pinned && self.at < state.mvcc.compacted() {
+        if self.is_compacted(state) {
             return Err(Reason::Compacted);
         }
         let step = self.walk(&state.mvcc, budget);
@@ -238,14 +237,14 @@ impl RangeCursor {
             if self.rest.is_some() {
                 let can_leave = self.collector.is_in_key_order();
                 return Step::More(if can_leave {
-                    self.collector.take(usize::MAX)
+                    self.collector.take(Budget::UNLIMITED)
                 } else {
                     vec![]
                 });
             }
         }
         let more = self.collector.more() && !self.count_only;
-        let kvs = self.collector.take(budget.keys);
+        let kvs = self.collector.take(budget);
         if !self.collector.is_drained() {
             return Step::More(kvs);
         }

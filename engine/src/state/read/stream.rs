@@ -12,7 +12,7 @@ use crate::state::State;
 /// What a step of a stream brought.
 #[derive(Debug, PartialEq)]
 pub enum StreamStep {
-    /// Nothing to send yet: keys were only counted.
+    /// Nothing to send yet: keys were only counted or sorted.
     Working,
     /// A message of key-values alone.
     Chunk(RangeResponse),
@@ -26,6 +26,7 @@ pub enum StreamStep {
 ///
 /// Chunks begin small and grow while they stay below half of a piece, so that the first keys arrive
 /// early, a long list needs few messages, and a client that reads slowly makes little wait for it.
+/// With a sort target other than the key, the range is read and sorted before the first chunk.
 /// Source: etcd 3.7 `rpc.proto` `RangeStream`.
 #[derive(Debug)]
 pub struct RangeStream {
@@ -43,16 +44,21 @@ impl RangeStream {
     /// *Errors*: [`Reason::FutureRevision`], [`Reason::Compacted`].
     pub fn open(state: &State, request: &RangeRequest) -> Result<RangeStream, Reason> {
         let at = state.mvcc.check_revision(request.revision)?;
-        let cursor = RangeCursor::page(state, at, request);
         Ok(RangeStream {
-            cursor: cursor.in_key_order(),
+            cursor: RangeCursor::page(state, at, request),
             kept: None,
             chunk_keys: RANGE_STREAM_FIRST_KEYS,
             chunk_bytes: state.config.max_request_bytes.min(RANGE_PIECE_BYTES),
         })
     }
 
-    /// Bytes that are held until the next step.
+    /// Whether the next step would end the stream with [`Reason::Compacted`].
+    #[must_use]
+    pub fn is_compacted(&self, state: &State) -> bool {
+        self.cursor.is_compacted(state)
+    }
+
+    /// Bytes that are held until the next step, beside the key-values that wait in sorted order.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.kept.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len())

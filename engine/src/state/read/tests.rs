@@ -469,8 +469,12 @@ fn check_streams(state: &State) {
         "get x",
         "get k20 k10",
         "get k02",
-    ] {
-        let request = parse(text);
+    ]
+    .into_iter()
+    .flat_map(|text| {
+        ["key", "version", "create", "mod", "value"].map(|target| format!("{text} sort={target}"))
+    }) {
+        let request = parse(&text);
         let mut stream = RangeStream::open(state, &request).expect("the revision exists");
         let chunks = chunks(&mut stream, state);
         let (last, others) = chunks.split_last().expect("a stream has a last message");
@@ -486,7 +490,24 @@ fn check_streams(state: &State) {
     }
 }
 
-/// A stream sorts by nothing but the key; of keys alone it has no values, whatever else was asked.
+/// A sort target without an order sorts ascending over all chunks, not within each.
+#[test]
+fn a_stream_is_sorted_across_its_chunks() {
+    let mut store = Store::new();
+    store.state.config.max_request_bytes = 10_000;
+    for index in 0..20 {
+        store.play(&format!("put k{index:02} {:02}{}", 19 - index, "v".repeat(6000)));
+    }
+    let request = parse("get k \\0 sort=value");
+    let mut stream = RangeStream::open(&store.state, &request).expect("the newest revision");
+    let chunks = chunks(&mut stream, &store.state);
+    assert!(chunks.iter().all(|chunk| chunk.kvs.len() <= 2), "chunks keep to their size");
+    let keys: Vec<_> = chunks.iter().flat_map(|chunk| &chunk.kvs).map(|kv| &kv.key).collect();
+    let expected: Vec<_> = (0..20).rev().map(|index| format!("k{index:02}")).collect();
+    assert_eq!(keys, expected.iter().collect::<Vec<_>>());
+}
+
+/// A stream of keys alone has no values, even when it is sorted by them.
 #[test]
 fn a_stream_of_keys_has_no_values() {
     let store = store();
@@ -520,7 +541,9 @@ fn a_stream_is_pinned_to_its_revision() {
     let mut stream = RangeStream::open(&store.state, &request).expect("the newest revision");
     stream.step(&store.state).expect("ten keys");
     store.play("put z 2");
+    assert!(!stream.is_compacted(&store.state));
     store.apply(&compact(revision + 3)).expect("the revision exists");
+    assert!(stream.is_compacted(&store.state));
     assert_eq!(stream.step(&store.state), Err(Reason::Compacted));
     let old = parse("get k \\0 rev=5");
     assert_eq!(RangeStream::open(&store.state, &old).err(), Some(Reason::Compacted));
