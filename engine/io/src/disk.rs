@@ -142,7 +142,8 @@ impl Disk {
         }
     }
 
-    /// Bytes that are free on the file system that holds `path`.
+    /// Bytes that are free on the file system that holds `path`; `FREE_BYTES_UNKNOWN` where it
+    /// reports no size.
     ///
     /// # Errors
     /// The system's.

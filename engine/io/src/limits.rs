@@ -99,3 +99,7 @@ pub const BULK_BURST: Duration = Duration::from_millis(50);
 pub const PARCELS_KEPT_MAX: usize = 64;
 /// Values that a computation beside the shard has been given and not answered, at most.
 pub const ASIDE_INPUTS_MAX: usize = 4;
+
+/// Free bytes of a file system that reports no size: more than any file needs, and small enough
+/// that callers can add file sizes to it.
+pub const FREE_BYTES_UNKNOWN: u64 = 1 << 62;

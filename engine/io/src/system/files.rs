@@ -11,7 +11,7 @@ use rustix::io::{Errno, ReadWriteFlags};
 
 use crate::disk::{Durability, FileSystemKind, OpenHow};
 use crate::driver::{Call, HandleId, Reply};
-use crate::limits::DIRECT_ALIGN_BYTES;
+use crate::limits::{DIRECT_ALIGN_BYTES, FREE_BYTES_UNKNOWN};
 
 /// Permission bits of new files: nobody but the owner, as etcd's data files.
 const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
@@ -189,8 +189,13 @@ fn has_blocks(file: &OwnedFd, size: u64) -> bool {
     length >= size && blocks.saturating_mul(512) >= size
 }
 
+/// A file system that reports a size of 0 does not count its space: ramfs, tmpfs with `size=0`,
+/// FUSE without `statfs`. It is not full; a write will tell when it is.
 pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
     let status = rustix::fs::statvfs(path)?;
+    if status.f_blocks == 0 || status.f_frsize == 0 {
+        return Ok(FREE_BYTES_UNKNOWN);
+    }
     Ok(status.f_bavail.saturating_mul(status.f_frsize))
 }
 

@@ -277,3 +277,16 @@ fn a_full_disk_is_storage_full() {
         drop(file);
     });
 }
+
+/// A file system that reports a size of 0 is not full. procfs does so as ramfs does, and needs no
+/// mount.
+#[test]
+fn a_size_of_zero_is_unknown_not_full() {
+    over_each(|io, directory| async move {
+        let unknown = crate::limits::FREE_BYTES_UNKNOWN;
+        assert_eq!(rustix::fs::statvfs("/proc").unwrap().f_blocks, 0);
+        assert_eq!(io.disk().free_bytes("/proc".as_ref()).await.unwrap(), unknown);
+        let has_size = rustix::fs::statvfs(&*directory).unwrap().f_blocks > 0;
+        assert_eq!(io.disk().free_bytes(&directory).await.unwrap() < unknown, has_size);
+    });
+}
