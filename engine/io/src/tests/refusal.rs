@@ -12,22 +12,25 @@ use crate::exec::Executor;
 use crate::net::{Address, ListenHow};
 use crate::select::{self, Engine};
 
+/// One instruction of a seccomp filter.
+pub(super) fn step(code: u32, jump: (u8, u8), k: u32) -> libc::sock_filter {
+    libc::sock_filter { code: u16::try_from(code).unwrap(), jt: jump.0, jf: jump.1, k }
+}
+
 /// Makes `io_uring_setup` of the calling thread, and of threads it starts, fail with `error`.
 fn refuse_io_uring(error: u16) {
-    let step = |code: u32, jump: (u8, u8), k: u32| libc::sock_filter {
-        code: u16::try_from(code).unwrap(),
-        jt: jump.0,
-        jf: jump.1,
-        k,
-    };
     let number = u32::try_from(libc::SYS_io_uring_setup).unwrap();
     // The call's number is the first field of seccomp_data.
-    let program = [
+    install_filter(&[
         step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, (0, 0), 0),
         step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, (0, 1), number),
         step(libc::BPF_RET | libc::BPF_K, (0, 0), libc::SECCOMP_RET_ERRNO | u32::from(error)),
         step(libc::BPF_RET | libc::BPF_K, (0, 0), libc::SECCOMP_RET_ALLOW),
-    ];
+    ]);
+}
+
+/// Puts a seccomp filter on the calling thread and on threads it starts.
+pub(super) fn install_filter(program: &[libc::sock_filter]) {
     let filter = libc::sock_fprog {
         len: u16::try_from(program.len()).unwrap(),
         filter: program.as_ptr().cast_mut(),

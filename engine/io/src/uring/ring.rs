@@ -11,7 +11,7 @@
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 
-use io_uring::{IoUring, Probe, cqueue, opcode, squeue, types};
+use io_uring::{EnterFlags, IoUring, Probe, cqueue, opcode, squeue, types};
 use rustix::event::Timespec;
 use slab::Slab;
 
@@ -176,13 +176,22 @@ impl Ring {
                 let seconds = u64::try_from(wait.tv_sec).expect("waits are not negative");
                 let wait = types::Timespec::new().sec(seconds).nsec(nanos);
                 let arguments = types::SubmitArgs::new().timespec(&wait);
-                self.uring.submitter().submit_with_args(1, &arguments)
+                self.submit_and_wait(&arguments)
             }
-            None => self.uring.submit_and_wait(1),
+            None => self.submit_and_wait(&types::SubmitArgs::new()),
         };
         if let Err(error) = result {
             assert!(is_passing(&error), "io_uring_enter on a ring of ours: {error}");
         }
+    }
+
+    /// Submits, and sleeps until one completion is there. A ring always has requests in flight (an
+    /// accept, the wake line), so without `IORING_ENTER_NO_IOWAIT` (Linux 6.15) the kernel accounts
+    /// an idle shard as waiting for I/O. Source: io_uring_enter(2).
+    fn submit_and_wait(&self, arguments: &types::SubmitArgs<'_, '_>) -> io::Result<usize> {
+        let mut flags = EnterFlags::empty();
+        flags.set(EnterFlags::NO_IOWAIT, self.uring.params().is_feature_no_iowait());
+        self.uring.submitter().submit_with_args_and_flags(1, arguments, flags)
     }
 
     /// Moves every completion there is into `reaped`.

@@ -1,0 +1,53 @@
+//! An idle shard is not accounted as waiting for I/O.
+
+use std::time::Duration;
+
+use io_uring::{EnterFlags, IoUring};
+
+use super::on;
+use super::refusal::{install_filter, step};
+use crate::select::Engine;
+
+/// Makes each `io_uring_enter` of the calling thread fail that waits without `NO_IOWAIT`.
+fn refuse_waits_as_iowait() {
+    const LOAD: u32 = libc::BPF_LD | libc::BPF_W | libc::BPF_ABS;
+    const IS: u32 = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
+    const HAS: u32 = libc::BPF_JMP | libc::BPF_JSET | libc::BPF_K;
+    const RETURN: u32 = libc::BPF_RET | libc::BPF_K;
+    // Offset in seccomp_data of the low half of an argument.
+    let argument = |index: u32| 16 + 8 * index + if cfg!(target_endian = "big") { 4 } else { 0 };
+    let (min_complete, flags) = (argument(2), argument(3));
+    install_filter(&[
+        step(LOAD, (0, 0), 0),
+        step(IS, (0, 5), u32::try_from(libc::SYS_io_uring_enter).unwrap()),
+        step(LOAD, (0, 0), min_complete),
+        step(IS, (3, 0), 0),
+        step(LOAD, (0, 0), flags),
+        step(HAS, (1, 0), EnterFlags::NO_IOWAIT.bits()),
+        step(RETURN, (0, 0), libc::SECCOMP_RET_ERRNO | libc::EPERM.unsigned_abs()),
+        step(RETURN, (0, 0), libc::SECCOMP_RET_ALLOW),
+    ]);
+}
+
+/// The kernel shows iowait only for the whole machine, so a filter checks the flag of each wait,
+/// with a timeout and without: the driver panics on a refused one. A kernel before 6.15 refuses the
+/// flag instead, and there the same waits must work without it.
+#[test]
+fn no_ring_wait_counts_as_iowait() {
+    let test = || {
+        let ring = IoUring::new(1).unwrap();
+        if ring.params().is_feature_no_iowait() {
+            refuse_waits_as_iowait();
+            let refused = ring.submit_and_wait(1).unwrap_err();
+            assert_eq!(refused.raw_os_error(), Some(libc::EPERM), "the filter works");
+        }
+        on(Engine::Uring, |io, directory| async move {
+            io.sleep(Duration::from_millis(5)).await;
+            // A helper thread answers these, and no timer is pending meanwhile.
+            for _ in 0..20 {
+                io.disk().sync_dir(&directory).await.unwrap();
+            }
+        });
+    };
+    std::thread::spawn(test).join().expect("the test passes");
+}
