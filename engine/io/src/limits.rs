@@ -103,3 +103,5 @@ pub const ASIDE_INPUTS_MAX: usize = 4;
 /// Free bytes of a file system that reports no size: more than any file needs, and small enough
 /// that callers can add file sizes to it.
 pub const FREE_BYTES_UNKNOWN: u64 = 1 << 62;
+/// The lowest memlock limit at which glommio 0.9 makes an executor, whatever the capabilities.
+pub const BULK_MEMLOCK_BYTES_MIN: u64 = 512 * 1024;

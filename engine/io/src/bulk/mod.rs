@@ -9,6 +9,7 @@
 //!                   ◄──────────── replies by mailbox ─────────────
 //! ```
 
+mod executor;
 mod inline;
 mod job;
 mod plane;

@@ -20,11 +20,11 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use glommio::GlommioError;
 use glommio::io::{DmaFile, OpenOptions};
-use glommio::{GlommioError, LocalExecutorBuilder, Placement};
 
 use super::job::{Job, Kind, Reply, Request, Requests};
-use super::{directory, temporary};
+use super::{directory, executor, temporary};
 use crate::buffer::AlignedBuffer;
 use crate::disk::{Durability, OpenHow};
 use crate::driver::{BulkPlane, Call};
@@ -34,11 +34,6 @@ use crate::limits::{
 };
 use crate::mailbox::Sender;
 use crate::system::files::{self, Outcome, SharedFile, short_write};
-
-/// Memory that glommio registers with its rings: a chunk to write and one to spare.
-const REGISTERED_BYTES: usize = 2 * BULK_CHUNK_BYTES;
-/// Entries of its rings: a job has one operation in flight.
-const RING_ENTRIES: usize = 16;
 
 /// Threads with an executor that wait for a job: those that give way, and those that do not.
 static IDLE: [Mutex<Vec<SyncSender<Job>>>; 2] = [Mutex::new(Vec::new()), Mutex::new(Vec::new())];
@@ -72,19 +67,7 @@ fn idle<T>(gives_way: bool, act: impl FnOnce(&mut Vec<SyncSender<Job>>) -> T) ->
 
 /// Runs a job, and those that come later.
 fn on_glommio(job: Job, gives_way: bool) {
-    // glommio panics, and from then on each time, when its first ring of a process is refused.
-    let executor = std::panic::catch_unwind(|| {
-        let builder = LocalExecutorBuilder::new(Placement::Unbound).name("ringbolt-bulk");
-        let made = builder.io_memory(REGISTERED_BYTES).ring_depth(RING_ENTRIES).make();
-        made.map_err(|error| crate::plain(&error).to_string())
-    });
-    let executor = match executor.unwrap_or_else(|_| Err("it was refused a ring".to_owned())) {
-        Ok(executor) => executor,
-        Err(error) => {
-            tracing::warn!(%error, "a bulk job runs on a plain thread: no glommio executor");
-            return block_on(serve::<Plain>(job));
-        }
-    };
+    let Some(executor) = executor::make() else { return block_on(serve::<Plain>(job)) };
     let (sender, jobs) = sync_channel(1);
     let mut next = Ok(job);
     while let Ok(job) = next {
@@ -509,6 +492,8 @@ fn block_on(future: impl Future<Output = ()>) {
 
 #[cfg(test)]
 mod tests {
+    use glommio::{LocalExecutorBuilder, Placement};
+
     use super::*;
 
     /// Times that this thread slept.
