@@ -4,7 +4,27 @@ set -euo pipefail
 source tests/suites/lib.sh
 need curl xz
 peers etcd
+BIN_DIR=${BIN_DIR:-target/release} # holds ringbolt-bench and ringbolt-tuning
+
+# The parts mostly wait, so they run side by side: each with its own directory and ten ports.
+if [ $# = 0 ]; then
+    pids=() status=0
+    for part in data settings serving; do
+        CLIENT_PORT=$((CLIENT_PORT + 10 * ${#pids[@]})) bash "$0" $part &
+        pids+=($!)
+    done
+    # SIGTERM, so that each part ends its own servers.
+    trap 'kill "${pids[@]}" 2>/dev/null; wait; exit 130' INT TERM
+    for pid in "${pids[@]}"; do wait "$pid" || status=1; done
+    exit $status
+fi
+
 source tests/compat/fixture.sh
 source tests/compat/data.sh
-
-check_data
+source tests/compat/offered.sh
+case $1 in
+    data) check_data ;;
+    settings) check_settings ;;
+    serving) check_serving ;;
+    *) fail "no part $1; there are: data settings serving" ;;
+esac
