@@ -1,8 +1,11 @@
 #!/usr/bin/env bash
 # Everything a person does with this tree, from a machine that has git, a C compiler and Rust:
 #   ./x run [flags]    sets up, builds and runs the server (data in ./default.ringbolt)
-#   ./x test [SUITE…]  sets up and runs the whole test suite, or the named suites
+#   ./x test           sets up and runs the quick tier: what CI runs
+#   ./x test all       runs every suite at full length
+#   ./x test SUITE…    runs the named suites at full length (TIER=quick: as in the quick tier)
 #   ./x suites         lists the suites
+#   ./x package        builds a tarball and a .deb in target/package
 #   ./x setup          only installs what is missing
 #   ./x peers [NAME…]  builds the real peers (etcd, h2spec, kubernetes, kwok) in ~/.cache/ringbolt-peers/bin
 set -euo pipefail

@@ -31,13 +31,14 @@ func main() {
 	seed := flags.Int64("seed", time.Now().UnixNano(), "crash: seed of the load")
 	endpoint := flags.String("endpoint", "", "stall, fill, holds: a running server")
 	pid := flags.Int("pid", 0, "stall: its process")
+	timed := flags.Bool("timed", true, "stall: judge the latency of other clients too")
 	noted := flags.String("noted", "", "fill, holds: file of what was acknowledged")
 	only := flags.String("only", "", "checks: only those whose name contains this")
 	_ = flags.Parse(os.Args[2:])
 
 	switch os.Args[1] {
 	case "stall":
-		os.Exit(runStall(*endpoint, *pid))
+		os.Exit(runStall(*endpoint, *pid, *timed))
 	case "fill":
 		os.Exit(runFill(*endpoint, *noted, *rounds))
 	case "holds":

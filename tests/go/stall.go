@@ -19,7 +19,7 @@ const (
 
 // runStall fills a prefix with 1 GB, begins to list it, unary and as a stream, and stops reading.
 // The server must neither grow nor slow down for others, and must still answer when read again.
-func runStall(endpoint string, pid int) int {
+func runStall(endpoint string, pid int, timed bool) int {
 	s := &Server{Fixed: endpoint}
 	c := s.Client()
 	defer c.Close()
@@ -55,7 +55,7 @@ func runStall(endpoint string, pid int) int {
 		fmt.Println("FAILED: the server grew")
 		return 1
 	}
-	if worst > stallWaitMax {
+	if timed && worst > stallWaitMax {
 		fmt.Println("FAILED: others had to wait")
 		return 1
 	}

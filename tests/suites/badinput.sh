@@ -107,7 +107,7 @@ echo "passed malformed frames"
 alive "a malformed frame"
 printf 'GARBAGE\r\n\r\n' | timeout 5 bash -c "exec 7<>/dev/tcp/127.0.0.1/$CLIENT_PORT; cat >&7; cat <&7" >/dev/null || true
 alive "garbage instead of a preface"
-"$WORK/client" stall -endpoint "http://127.0.0.1:$CLIENT_PORT" -pid "$SERVER_PID"
+"$WORK/client" stall -endpoint "http://127.0.0.1:$CLIENT_PORT" -pid "$SERVER_PID" -timed="$(by_tier false true)"
 echo "passed a client that stops reading in the middle of a 1 GB list"
 stop_server
 
@@ -249,7 +249,9 @@ holds() { "$WORK/client" holds -endpoint "http://127.0.0.1:$CLIENT_PORT" -noted 
 find_engines
 # Without io_uring the disk meets the same code as with the other engine.
 [ -z "${CONFINED:-}" ] || ENGINES=()
-if [ "$(id -u)" != 0 ]; then
+if is_quick; then
+    : # mounting a disk needs root
+elif [ "$(id -u)" != 0 ]; then
     not_checked "the full disk: only root can mount one"
 elif [ -n "$(packages_of mkfs.ext4 mount)" ]; then
     not_checked "the full disk: sudo apt-get install $(packages_of mkfs.ext4 mount)"

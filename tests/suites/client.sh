@@ -15,11 +15,16 @@ find_engines
 first=${ENGINES[0]}
 run "etcd, TCP" "$PEERS_DIR/bin/etcd"
 run "$first, TCP" "$BIN" -flags "--io-engine=$first"
-run "epoll, Unix socket" "$BIN" -unix -flags --io-engine=epoll
-run "$first, unsafe-no-fsync, Unix socket" "$BIN" -unix -flags "--io-engine=$first --unsafe-no-fsync"
-run "$first, memory, TCP" "$BIN" -flags "--io-engine=$first --fsync=memory"
-run "$first, three shards, Unix socket" "$BIN" -unix -flags "--io-engine=$first --shards=3 --home-connections=0"
-run "epoll, two shards, TCP" "$BIN" -flags "--io-engine=epoll --shards=2 --home-connections=0"
+if is_quick; then
+    run "epoll, unsafe-no-fsync, two shards, Unix socket" "$BIN" -unix \
+        -flags "--io-engine=epoll --unsafe-no-fsync --shards=2 --home-connections=0"
+else
+    run "epoll, Unix socket" "$BIN" -unix -flags --io-engine=epoll
+    run "$first, unsafe-no-fsync, Unix socket" "$BIN" -unix -flags "--io-engine=$first --unsafe-no-fsync"
+    run "$first, memory, TCP" "$BIN" -flags "--io-engine=$first --fsync=memory"
+    run "$first, three shards, Unix socket" "$BIN" -unix -flags "--io-engine=$first --shards=3 --home-connections=0"
+    run "epoll, two shards, TCP" "$BIN" -flags "--io-engine=epoll --shards=2 --home-connections=0"
+fi
 
 echo "-- etcdctl, abstract socket"
 abstract=unix://@ringbolt-$$

@@ -5,15 +5,17 @@ set -euo pipefail
 source tests/suites/lib.sh
 need curl
 peers etcd
-cargo build --release -q --bin compare
+build_tools compare
 # The old client that is still in many scripts; Debian has it.
 old=()
-if [ -x /usr/bin/etcdctl ]; then
+if is_quick; then
+    : # etcdctl 3.7 alone
+elif [ -x /usr/bin/etcdctl ]; then
     old=(--etcdctl34 /usr/bin/etcdctl)
 else
     not_checked "etcdctl 3.4: sudo apt-get install etcd-client"
 fi
-play() { target/release/compare --peers "$PEERS_DIR/bin" --ours "${OURS:-$BIN}" "${old[@]}" "$@"; }
+play() { "$TOOLS/compare" --peers "$PEERS_DIR/bin" --ours "${OURS:-$BIN}" "${old[@]}" "$@"; }
 play "$@" || play "$@" # a moment without an answer may be the machine's; a difference stays
 # etcdctl's own checks judge speed. etcd without fsync only copies into memory, so this server keeps
 # its log there too: else a disk that hangs for a moment is felt on one side. On a slow moment either
@@ -22,4 +24,4 @@ start="--name default --data-dir {data} --listen-client-urls {tcp},{unix} --adve
 --listen-peer-urls {peer} --initial-advertise-peer-urls http://localhost:2380 \
 --initial-cluster default=http://localhost:2380 --fsync memory"
 check() { play --ours-args="$start" tests/compare/long.txt; }
-[ $# -gt 0 ] || [ -n "${CONFINED:-}" ] || check || check || check
+[ $# -gt 0 ] || is_quick || [ -n "${CONFINED:-}" ] || check || check || check

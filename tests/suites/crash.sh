@@ -4,7 +4,7 @@
 #   crash.sh [ROUNDS]   kills per engine in safe mode (default 60); two fifths of them in unsafe-no-fsync
 set -euo pipefail
 source tests/suites/lib.sh
-rounds=${1:-${CRASH_ROUNDS:-60}}
+rounds=${1:-${CRASH_ROUNDS:-$(by_tier 5 60)}}
 build_client
 find_engines
 for engine in "${ENGINES[@]}"; do

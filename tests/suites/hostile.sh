@@ -4,7 +4,7 @@
 #   hostile.sh [ATTACK…]   only the named attacks
 set -euo pipefail
 source tests/suites/lib.sh
-cargo build --release -q --bin hostile
+build_tools hostile
 alone=(rapid-reset made-you-reset continuation settings settings-windows ping window-update empty-data padding
     header-list hpack-bomb open-streams garbage smuggling slow-loris slow-reader nested-txn huge-keys gzip-bomb)
 crowds=(fill slow-listers silent-listers silent-txns)
@@ -13,11 +13,15 @@ fresh=(small-change large-events large-gets silent-watchers idle-streams idle-co
 
 attack() { # attack TITLE FLAGS ATTACK...
     echo "-- $1"
-    target/release/hostile --server "$BIN" --directory "$WORK/$1" --flags "$2" "${@:3}"
+    "$TOOLS/hostile" --server "$BIN" --directory "$WORK/$1" --flags "$2" "${@:3}"
 }
 
 if [ $# -gt 0 ]; then
     attack chosen --io-engine=auto "$@"
+    exit
+fi
+if is_quick; then
+    attack untimed --io-engine=auto --untimed "${alone[@]}"
     exit
 fi
 find_engines

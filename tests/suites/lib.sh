@@ -3,6 +3,7 @@
 # A suite sources this from the root of the tree. Everything it starts ends with it.
 
 source tests/suites/needs.sh
+source tests/suites/tier.sh
 
 BIN=${OURS:-$PWD/target/server/ringbolt}
 # On a disk: some systems keep /tmp in memory.

@@ -39,7 +39,7 @@ use_go() { # a Go that is new enough comes first in PATH; or says what is missin
     export PATH=$PEERS_DIR/go/bin:$PATH
 }
 
-declare -A PACKAGE_OF=([cc]="gcc libc6-dev" [protoc]=protobuf-compiler [go]=golang-go
+declare -A PACKAGE_OF=([cc]="gcc libc6-dev" [man]=man-db [go]=golang-go
     [mkfs.ext4]=e2fsprogs [mkfs.xfs]=xfsprogs [setpriv]=util-linux [unshare]=util-linux [etcdctl]=etcd-client
     [umount]=mount [losetup]=mount [timeout]=coreutils [find]=findutils)
 
@@ -48,16 +48,6 @@ packages_of() { # packages_of COMMAND...: Debian's packages of those that are mi
     for name in "$@"; do
         PATH=$PATH:/usr/sbin:/sbin command -v "$name" >/dev/null || echo "${PACKAGE_OF[$name]:-$name}"
     done | xargs
-}
-
-bring_protoc() { # the protoc that a crate of raft's build has along, for this run
-    local crate host
-    host=$(rustc -vV | sed -n 's/^host: //p')
-    crate=$(cargo metadata --format-version 1 --filter-platform "$host" | grep -o '"manifest_path":"[^"]*/protobuf-build-[0-9.]*/' |
-        cut -d'"' -f4)
-    PROTOC=${crate}bin/protoc-linux-$(uname -m | sed 's/aarch64/aarch_64/')
-    export PROTOC
-    [ -x "$PROTOC" ]
 }
 
 can_install() { [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; }

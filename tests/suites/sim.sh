@@ -3,13 +3,15 @@
 # minutes of random runs on two threads: the seeds from 2000 on in their order, as many of them as
 # the machine begins in that time. For longer: target/release/sim --hours 500
 set -euo pipefail
+source tests/suites/tier.sh
 minutes="${SIM_MINUTES:-10}"
 cargo build --release -q --bin sim
-target/release/sim --crash-points "${CRASH_POINTS:-20000}"
-target/release/sim --seeds 1..101 --twice --span-s 2
+target/release/sim --crash-points "${CRASH_POINTS:-$(by_tier 5000 20000)}"
+target/release/sim --seeds "1..$(by_tier 11 101)" --twice --span-s 2
 for mode in no-fsync memory; do
-    target/release/sim --seeds 1000..1030 --span-s 3 --mode "$mode"
+    target/release/sim --seeds "1000..$(by_tier 1006 1030)" --span-s 3 --mode "$mode"
 done
+! is_quick || exec target/release/sim --seeds "${SIM_SEEDS:-2000..2030}" --span-s 3
 begin=$SECONDS
 target/release/sim --seeds "${SIM_SEEDS:-2000..}" --span-s 5 --minutes "$minutes"
 if ((SECONDS - begin < 60 * minutes)); then

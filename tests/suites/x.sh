@@ -3,8 +3,12 @@
 set -euo pipefail
 
 source tests/suites/needs.sh
+source tests/suites/tier.sh
 
-SUITES=(unit sim planted compare client h2spec hostile badinput corruption fuzz crash powercut seccomp keyspaces controlplane figures)
+SUITES=(unit lint sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
+    powercut seccomp keyspaces controlplane figures)
+# The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
+QUICK_SUITES=(unit lint sim compare client compat package h2spec hostile badinput corruption crash)
 RESULTS=${RESULTS_DIR:-target/results}
 BIN=target/server/ringbolt
 
@@ -15,9 +19,6 @@ die() { echo "$*" >&2; exit 1; }
 setup() { # what a build needs
     local missing version least
     missing=$(packages_of cc git)
-    # Raft's messages are compiled with protoc at build time.
-    ! can_install || missing="$missing $(packages_of protoc)"
-    missing=$(echo "$missing" | xargs)
     if [ -n "$missing" ]; then
         can_install || die "missing: $missing. Install with: sudo apt-get install $missing"
         # shellcheck disable=SC2086
@@ -27,13 +28,11 @@ setup() { # what a build needs
     version=$(cargo --version 2>/dev/null | cut -d' ' -f2) || true
     [ -n "$version" ] || die "cargo is missing: install Rust $least or newer with rustup, then run this again"
     not_older "$least" "$version" || die "Rust is $version; $least or newer is needed: rustup update stable"
-    [ -z "$(packages_of protoc)" ] || [ -n "${PROTOC-}" ] || bring_protoc ||
-        die "protoc is missing. Install with: sudo apt-get install protobuf-compiler"
 }
 
 setup_tests() { # what the suites need beyond that; a suite whose needs are not met says so itself
     local missing
-    missing=$(packages_of curl openssl g++ perl mkfs.ext4 mkfs.xfs setpriv mount etcdctl)
+    missing=$(packages_of curl openssl g++ perl mkfs.ext4 mkfs.xfs setpriv mount etcdctl shellcheck man)
     go_serves "$PEERS_DIR/go/bin/go" || missing="$missing $(packages_of go)"
     missing=$(echo "$missing" | xargs)
     if [ -n "$missing" ] && can_install; then
@@ -48,11 +47,13 @@ setup_tests() { # what the suites need beyond that; a suite whose needs are not 
     ! command -v go >/dev/null || use_go || true
 }
 
-build() {
+build() { # build [CARGO OPTION...]: the server, and what these options add
     say "building"
-    cargo build --profile server --bin ringbolt
+    cargo build --release --bin ringbolt "$@"
+    mkdir -p target/server
+    ln -f target/release/ringbolt "$BIN" 2>/dev/null || [ target/release/ringbolt -ef "$BIN" ] ||
+        install target/release/ringbolt "$BIN"
     ln -sf ringbolt target/server/etcd
-    rm -f target/release/etcd    # as it was called before: it would start an old server
 }
 
 check_names() { # check_names SUITE...: before a long build
@@ -61,14 +62,22 @@ check_names() { # check_names SUITE...: before a long build
     done
 }
 
-build_all() { # build_all COUNT: the server; where no suite is named, the real peers beside it
-    if [ "$1" = 0 ]; then
-        mkdir -p "$RESULTS"
-        bash tests/suites/peers.sh all >"$RESULTS/peers.log" 2>&1 &
+build_all() { # build_all PEER...: the server, and these peers beside it
+    local start=$SECONDS
+    mkdir -p "$RESULTS"
+    if [ $# -gt 0 ]; then
+        bash tests/suites/peers.sh "$@" >"$RESULTS/peers.log" 2>&1 &
     fi
-    build
+    if is_quick; then
+        # Link-time optimization uses one core per program: two programs take the time of one.
+        build --bin sim
+        build_tools
+    else
+        build
+    fi
     # A suite whose peer is missing builds it again, and tells why it cannot.
     wait || true
+    echo "built in $((SECONDS - start))s"
 }
 
 run_suite() { # run_suite NAME: its output in a file, one line here
@@ -88,23 +97,37 @@ run_suite() { # run_suite NAME: its output in a file, one line here
 }
 
 run_suites() {
-    local chosen=("$@") PASSED=0 FAILED=0 SKIPPED=0
-    [ ${#chosen[@]} -gt 0 ] || chosen=("${SUITES[@]}")
-    mkdir -p "$RESULTS"
+    local PASSED=0 FAILED=0 SKIPPED=0
     say "suites"
-    for name in "${chosen[@]}"; do
+    for name in "$@"; do
         run_suite "$name"
     done
     echo
+    echo "took ${SECONDS}s"
     echo "$PASSED passed, $FAILED failed, $SKIPPED skipped"
     [ "$FAILED" = 0 ]
 }
 
+run_tests() { # run_tests [all | SUITE...]
+    local chosen=("$@") peers=()
+    case "$*" in
+        '') export TIER=quick; chosen=("${QUICK_SUITES[@]}"); peers=(etcd h2spec) ;;
+        all) export TIER=full; chosen=("${SUITES[@]}"); peers=(all) ;;
+    esac
+    check_names "${chosen[@]}"
+    say "setting up"
+    setup
+    setup_tests
+    build_all "${peers[@]}"
+    run_suites "${chosen[@]}"
+}
+
 case ${1:-} in
     run) shift; setup; build; say "running"; exec "$BIN" "$@" ;;
-    test) shift; check_names "$@"; say "setting up"; setup; setup_tests; build_all "$#"; run_suites "$@" ;;
+    test) shift; run_tests "$@" ;;
+    package) setup; bash server/packaging/build.sh ;;
     suites) printf '%s\n' "${SUITES[@]}" ;;
     setup) setup; setup_tests ;;
     peers) shift; setup_tests; bash tests/suites/peers.sh "${@:-all}" ;;
-    *) sed -n 2,7p x | sed 's/^# \{0,1\}//'; exit 2 ;;
+    *) sed -n 2,10p x | sed 's/^# \{0,1\}//'; exit 2 ;;
 esac

@@ -44,6 +44,9 @@ struct Options {
     /// Where it may put its data.
     #[arg(long)]
     directory: PathBuf,
+    /// Judges responses and memory only, not the latency of the quiet client.
+    #[arg(long)]
+    untimed: bool,
     /// The attacks; all of them if none is named.
     attacks: Vec<String>,
 }
@@ -83,7 +86,8 @@ fn run(options: &Options) -> Result<bool, String> {
         println!("{}: {answer}", attack.name);
         failures.extend(judge_attack(attack, &outcome, grown));
         failures.extend(judge_answers(attack.name, &sight));
-        let mut late = judge_times(attack, &alone, &sight);
+        let mut late =
+            if options.untimed { Vec::new() } else { judge_times(attack, &alone, &sight) };
         for _ in 1..TRIES {
             if late.is_empty() || !server.is_alive() {
                 break;

@@ -1,0 +1,24 @@
+#!/usr/bin/env bash
+# The two tiers of tests. Sourced. TIER=quick shortens the counts of a suite and leaves out the
+# parts that judge timing or need root; any other value runs it at full length.
+
+is_quick() { [ "${TIER:-full}" = quick ]; }
+
+# by_tier QUICK FULL: prints the value for the current tier.
+by_tier() {
+    if is_quick; then echo "$1"; else echo "$2"; fi
+}
+
+# The server and the simulator are always release builds. The quick tier takes the other programs
+# (comparison, hostile clients, load generator) from the build of the unit tests.
+TOOLS=target/$(by_tier debug release)
+export TOOLS
+
+# build_tools NAME...: brings these programs in $TOOLS up to date.
+build_tools() {
+    if is_quick; then
+        cargo build -q --workspace --bins --tests
+    else
+        cargo build -q --release "${@/#/--bin=}"
+    fi
+}
