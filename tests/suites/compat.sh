@@ -4,7 +4,8 @@ set -euo pipefail
 source tests/suites/lib.sh
 need curl xz
 peers etcd
-BIN_DIR=${BIN_DIR:-target/release} # holds ringbolt-bench and ringbolt-tuning
+[ -n "${BIN_DIR:-}" ] || build_tools ringbolt-bench ringbolt-tuning
+export BIN_DIR=${BIN_DIR:-$TOOLS} # holds these two
 
 # The parts mostly wait, so they run side by side: each with its own directory and ten ports.
 if [ $# = 0 ]; then

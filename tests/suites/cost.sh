@@ -8,7 +8,7 @@ set -euo pipefail
 source tests/suites/lib.sh
 
 need valgrind
-BINARY=target/release/cost
+BINARY=target/counted/cost
 # What the server's tasks do. The simulated disk and the clients are left out.
 TASKS=('*connection::Connection::serve*' '*connection::writer::write::*' '*Replica>::run::*' '*wal::writer::complete*'
     '*answer_writes::*')
@@ -29,7 +29,7 @@ line() { # line WHAT CONNECTIONS STREAMS
     printf '%-4s %4d x %-4d %7d instructions a call\n' "$1" "$2" "$3" $(((long - short) / (2 * rounds * calls)))
 }
 
-cargo build -q --release -p ringbolt-fuzz --bin cost
+cargo build -q --profile counted -p ringbolt-fuzz --bin cost
 case ${1:-} in
     --functions)
         shift

@@ -39,7 +39,7 @@ use_go() { # a Go that is new enough comes first in PATH; or says what is missin
     export PATH=$PEERS_DIR/go/bin:$PATH
 }
 
-declare -A PACKAGE_OF=([cc]="gcc libc6-dev" [man]=man-db [go]=golang-go
+declare -A PACKAGE_OF=([cc]="gcc libc6-dev" [man]=man-db [xz]=xz-utils [go]=golang-go
     [mkfs.ext4]=e2fsprogs [mkfs.xfs]=xfsprogs [setpriv]=util-linux [unshare]=util-linux [etcdctl]=etcd-client
     [umount]=mount [losetup]=mount [timeout]=coreutils [find]=findutils)
 

@@ -176,6 +176,13 @@ check_deb() {
         fail "a purge changed the data"
 }
 
+if is_quick && [ -z "${BIN_DIR:-}" ]; then
+    build_tools ringbolt-bench ringbolt-tuning
+    export BIN_DIR=$WORK/programs
+    mkdir "$BIN_DIR"
+    ln -s "$BIN" "$BIN_DIR/ringbolt"
+    ln -s "$PWD/$TOOLS"/ringbolt-{bench,tuning} "$BIN_DIR"
+fi
 unset PREFIX SYSCONFDIR DESTDIR
 export MAINTAINER_EMAIL=suite@example.org
 OUT_DIR=$OUT bash server/packaging/build.sh

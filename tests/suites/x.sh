@@ -32,7 +32,7 @@ setup() { # what a build needs
 
 setup_tests() { # what the suites need beyond that; a suite whose needs are not met says so itself
     local missing
-    missing=$(packages_of curl openssl g++ perl mkfs.ext4 mkfs.xfs setpriv mount etcdctl shellcheck man)
+    missing=$(packages_of curl openssl g++ perl mkfs.ext4 mkfs.xfs setpriv mount etcdctl shellcheck man xz)
     go_serves "$PEERS_DIR/go/bin/go" || missing="$missing $(packages_of go)"
     missing=$(echo "$missing" | xargs)
     if [ -n "$missing" ] && can_install; then
