@@ -15,6 +15,7 @@ pub mod buffer;
 pub mod bulk;
 pub mod disk;
 pub mod driver;
+mod encoding;
 pub mod epoll;
 pub mod exec;
 pub mod limits;

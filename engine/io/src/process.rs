@@ -257,19 +257,20 @@ fn parse_network(text: &str) -> (u64, u64) {
     total
 }
 
-/// Reads a text file of at most `bytes_max`.
+/// Reads a text file of at most `bytes_max`: UTF-8, or UTF-16 after its byte order mark. The mark
+/// is not part of the result.
 ///
 /// # Errors
-/// The system's; `InvalidData` when it is longer or no UTF-8.
+/// The system's; `InvalidData` when it is longer or in another encoding.
 pub fn read_text(path: &Path, bytes_max: usize) -> io::Result<String> {
+    let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
     let limit = u64::try_from(bytes_max).unwrap_or(u64::MAX);
-    let mut text = String::new();
-    fs::File::open(path)?.take(limit.saturating_add(1)).read_to_string(&mut text)?;
-    if text.len() > bytes_max {
-        let why = format!("longer than {bytes_max} bytes");
-        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    let mut bytes = Vec::new();
+    fs::File::open(path)?.take(limit.saturating_add(1)).read_to_end(&mut bytes)?;
+    if bytes.len() > bytes_max {
+        return Err(invalid(format!("longer than {bytes_max} bytes")));
     }
-    Ok(text)
+    crate::encoding::decode(&bytes).map_err(invalid)
 }
 
 /// The names in a directory, sorted; `None` where there is no such directory.
@@ -405,20 +406,6 @@ impl AppendFile {
         // Only root can give it to another owner; then it stays ours.
         let _may_be_refused = fchown(&self.file, Some(before.uid()), Some(before.gid()));
         self.file.set_permissions(before.permissions())
-    }
-
-    /// Removes a file beside this one.
-    ///
-    /// # Errors
-    /// The system's.
-    pub fn remove_beside(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.directory().join(name))
-    }
-
-    /// Names in the file's directory, sorted.
-    #[must_use]
-    pub fn beside(&self) -> Vec<String> {
-        list(self.directory()).ok().flatten().unwrap_or_default()
     }
 
     fn directory(&self) -> &Path {

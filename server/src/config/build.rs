@@ -104,7 +104,7 @@ fn limits_config(s: &Settings) -> LimitsConfig {
     LimitsConfig {
         max_learners: s.int("max-learners"),
         max_txn_ops: s.uint("max-txn-ops"),
-        max_request_bytes: s.uint("max-request-bytes"),
+        max_request_bytes: s.uint("max-request-bytes").min(limits::REQUEST_BYTES_MAX),
         max_concurrent_streams: u32::try_from(s.uint("max-concurrent-streams"))
             .expect("the kind admits 32 bits"),
     }
@@ -147,7 +147,8 @@ fn batch_limit(given: i64) -> u64 {
     u64::try_from(given).ok().filter(|limit| *limit > 0).unwrap_or(1000)
 }
 
-fn data_dir(settings: &Settings, personality: Personality) -> PathBuf {
+/// `--data-dir`, or the directory named after the member.
+pub(super) fn data_dir(settings: &Settings, personality: Personality) -> PathBuf {
     let given = settings.text("data-dir");
     if given.is_empty() {
         PathBuf::from(format!("{}.{}", settings.text("name"), personality.name()))
@@ -283,9 +284,23 @@ fn log_config(settings: &Settings) -> LogConfig {
     }
 }
 
+/// `660`, `0660` and `0o660` are the same octal mode.
 fn parse_mode(text: &str) -> Result<u32, String> {
-    let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
-    mode.ok_or_else(|| format!("--unix-socket-mode: {text:?} is no octal mode up to 0777"))
+    let digits = text.strip_prefix("0o").or_else(|| text.strip_prefix("0O")).unwrap_or(text);
+    let advice = "write 0600 for the owner alone, or 0660 to let the group in";
+    let Some(mode) = u32::from_str_radix(digits, 8).ok().filter(|mode| *mode <= 0o777) else {
+        return Err(format!("--unix-socket-mode: {text:?} is no octal mode up to 0777; {advice}"));
+    };
+    // Such a mode is a slip, typically a decimal number: a tool writes 0660 as 432.
+    for (who, bits) in [("others", mode & 0o7), ("the group", mode >> 3 & 0o7)] {
+        if bits & !(mode >> 6) != 0 {
+            return Err(format!(
+                "--unix-socket-mode: {text:?} is read as octal {mode:04o}, which gives {who} a \
+                 permission that the owner lacks; {advice}"
+            ));
+        }
+    }
+    Ok(mode)
 }
 
 type Owner = Option<(Option<u32>, Option<u32>)>;

@@ -42,7 +42,23 @@ pub fn verify(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), Stri
     contradictions(settings)?;
     later_work(settings)?;
     without_effect(settings, notices);
+    notices.extend(request_limit(settings));
+    // etcd refuses every Host header then; an empty key in a file is its default.
+    if settings.source("host-whitelist") == Source::CommandLine
+        && settings.list("host-whitelist").is_empty()
+    {
+        let message = "an empty --host-whitelist allows every host; list the hosts to allow";
+        notices.push(Notice::warn(message, vec![("flag", "--host-whitelist".into())]));
+    }
     Ok(())
+}
+
+/// etcd takes any `--max-request-bytes`. Here each WAL segment must hold the largest request.
+fn request_limit(settings: &Settings) -> Option<Notice> {
+    let (asked, most) = (settings.uint("max-request-bytes"), super::limits::REQUEST_BYTES_MAX);
+    let message = "--max-request-bytes is above this server's limit; larger requests are refused";
+    let fields = vec![("max-request-bytes", asked.into()), ("limit-bytes", most.into())];
+    (asked > most).then(|| Notice::warn(message, fields))
 }
 
 fn logging(settings: &Settings) -> Result<(), String> {
@@ -203,11 +219,6 @@ fn contradictions(settings: &Settings) -> Result<(), String> {
     if budget > 0 && budget < least {
         return Err(format!("--memory-budget must be 0 or at least {least} (set to {budget})"));
     }
-    let (request, most) = (settings.uint("max-request-bytes"), super::limits::REQUEST_BYTES_MAX);
-    if request > most {
-        // Each segment of the log has room for the largest request.
-        return Err(format!("--max-request-bytes must not be above {most} (set to {request})"));
-    }
     let shards = settings.uint("shards");
     let most = super::limits::SHARDS_MAX;
     if shards > most {
@@ -226,8 +237,7 @@ pub fn missing_part(flag: &Flag) -> Option<&'static str> {
     match flag.name {
         _ if is_tls && !is_harmless => Some("TLS"),
         // Without endpoints the settings of the discovery client change nothing either.
-        "discovery-endpoints" | "discovery-srv" | "discovery-srv-name" => Some("discovery"),
-        "enable-distributed-tracing" => Some("tracing"),
+        "discovery-endpoints" | "discovery-srv" => Some("discovery"),
         _ => None,
     }
 }
@@ -261,7 +271,9 @@ fn later_work(settings: &Settings) -> Result<(), String> {
 }
 
 /// Flags that are taken but do nothing here, and why.
-pub const WITHOUT_EFFECT: [(&str, &str); 25] = [
+pub const WITHOUT_EFFECT: [(&str, &str); 27] = [
+    ("discovery-srv-name", "it only qualifies --discovery-srv"),
+    ("enable-distributed-tracing", "this build records and sends no traces"),
     ("enable-pprof", "there are no Go profiles; /debug/pprof/ answers 404"),
     ("memory-mlock", "there is no mapped database file to lock"),
     ("bootstrap-defrag-threshold-megabytes", "nothing here needs a defrag"),

@@ -66,9 +66,9 @@ pub fn usage(personality: Personality) -> String {
   {name} --config-file <path>
     Take the settings from a YAML or JSON file. Flags and environment variables
     have no effect then.
-    Keys are the flags' names; durations are written as integer nanoseconds
-    (600000000000 is ten minutes), except heartbeat-interval and election-timeout,
-    which stay integer milliseconds.
+    Keys are the flags' names. Durations and sizes may have a unit: 100ms, 10m, 8GB
+    (8 x 1000^3 bytes), 8GiB (8 x 1024^3). A bare duration is in nanoseconds, except
+    heartbeat-interval and election-timeout, which are in milliseconds.
 
   Every flag can be given as an environment variable: --listen-client-urls is
   ETCD_LISTEN_CLIENT_URLS or RINGBOLT_LISTEN_CLIENT_URLS.

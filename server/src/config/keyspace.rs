@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::limits::KEYSPACE_NAME_CHARS_MAX;
 use super::number::parse_int;
+use super::size;
 use super::url::{Place, Url};
 
 /// The keyspace that etcd's own flags configure.
@@ -159,7 +160,9 @@ fn set(keyspace: &mut Keyspace, key: &str, value: &str) -> Result<(), String> {
         "wal-dir" if !value.is_empty() => keyspace.wal_dir = Some(PathBuf::from(value)),
         "wal-dir" => return Err("wal-dir is empty".to_owned()),
         "quota-backend-bytes" => {
-            let bytes = parse_int(value).map_err(|why| format!("{key} {value:?}: {why}"))?;
+            let bytes = parse_int(value).or_else(|why| size::parse(value).ok_or(why));
+            let bytes =
+                bytes.map_err(|why| format!("{key} {value:?}: {why}; write {}", size::FORMS))?;
             keyspace.quota_bytes = quota(bytes);
         }
         other => {

@@ -19,3 +19,13 @@ pub const MEMORY_BUDGET_MIN: u64 = 16 * 1024 * 1024;
 /// Bytes of the largest request that may be allowed: segments of the log are as large, and three of
 /// them stand by.
 pub const REQUEST_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// Bytes of all keys of a configuration file once its aliases and merge keys are expanded.
+pub const YAML_KEY_BYTES_MAX: usize = 4 * CONFIG_FILE_BYTES_MAX;
+/// Characters of a file's value or key that an error or a warning repeats.
+pub const SHOWN_CHARS_MAX: usize = 128;
+/// Bytes of one list of a configuration file once its aliases are expanded.
+pub const YAML_LIST_BYTES_MAX: usize = CONFIG_FILE_BYTES_MAX;
+/// Unknown and repeated keys of a configuration file once its aliases are expanded.
+pub const YAML_IGNORED_KEYS_MAX: usize = 256 * 1024;
+/// Comments of a configuration file that lack the space before `#`; each costs one more parse.
+pub const YAML_TIGHT_COMMENTS_MAX: usize = 128;

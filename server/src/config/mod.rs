@@ -17,6 +17,7 @@ pub mod keyspace;
 pub mod limits;
 pub mod notice;
 pub mod number;
+pub mod size;
 pub mod table;
 pub mod url;
 pub mod value;
@@ -38,6 +39,9 @@ use notice::{Level, Notice};
 use number::GoDuration;
 use url::Url;
 use value::{Settings, Source};
+
+/// The file that every data directory has. Its name is part of the on-disk format.
+const DATA_DIR_MARKER: &str = "ringbolt";
 
 /// Which program the user called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -262,7 +266,7 @@ pub fn load(input: &Input<'_>) -> Outcome {
         let stdout = help::version(personality);
         return Outcome::Stop(Stop { stdout, ..Stop::default() });
     }
-    let mut settings = match gather(settings, input, &mut notices) {
+    let mut settings = match gather(settings, personality, input, &mut notices) {
         Ok(settings) => settings,
         Err(Trouble::Verify(why)) => return refused(input, notices, why),
         Err(Trouble::End(mut stop)) => {
@@ -327,6 +331,7 @@ enum Trouble {
 /// File, or command line over environment.
 fn gather(
     mut settings: Settings,
+    personality: Personality,
     input: &Input<'_>,
     notices: &mut Vec<Notice>,
 ) -> Result<Settings, Trouble> {
@@ -334,7 +339,7 @@ fn gather(
     let by_variable = env::config_file(input.environment).map_err(unusable)?;
     let path = if given.is_empty() { by_variable.unwrap_or_default() } else { given };
     if !path.is_empty() {
-        return from_file(&path, input, notices);
+        return from_file(&path, personality, input, notices);
     }
     if let Some((key, text)) = env::value(input.environment, "ETCD_VERSION") {
         let fields = vec![("key", key.into()), ("value", text.into())];
@@ -368,13 +373,17 @@ fn unusable(trouble: env::Trouble) -> Trouble {
 
 fn from_file(
     path: &str,
+    personality: Personality,
     input: &Input<'_>,
     notices: &mut Vec<Notice>,
 ) -> Result<Settings, Trouble> {
     let text = (input.read_file)(Path::new(path))
         .map_err(|why| Trouble::Verify(format!("open {path}: {why}")))?;
     let end = |stderr: String, code: u8| Trouble::End(Stop { stderr, code, ..Stop::default() });
-    let settings = yaml::parse(&text, notices).map_err(|trouble| match trouble {
+    let holds_store = |settings: &Settings| {
+        (input.read_file)(&build::data_dir(settings, personality).join(DATA_DIR_MARKER)).is_ok()
+    };
+    let settings = yaml::parse(&text, &holds_store, notices).map_err(|trouble| match trouble {
         yaml::Trouble::Verify(why) => Trouble::Verify(why),
         yaml::Trouble::Plain(line) => end(format!("{line}\n"), 1),
         yaml::Trouble::Panic(why) => end(format!("panic: {why}\n"), 2),

@@ -39,6 +39,8 @@ impl Level {
         let word = match word.to_ascii_lowercase() {
             word if word.is_empty() => "info".to_owned(),
             word if word == "warning" => "warn".to_owned(),
+            // zap has this level between error and panic; nothing is logged at it.
+            word if word == "dpanic" => "panic".to_owned(),
             word => word,
         };
         let all =

@@ -16,7 +16,7 @@ pub enum Kind {
     Uint32,
     /// A number with a sign.
     Int,
-    /// A Go duration. Integer nanoseconds in YAML.
+    /// A Go duration. In YAML also integer nanoseconds.
     Duration,
     /// A comma list of URLs. An empty value leaves the default.
     Urls,
@@ -335,7 +335,7 @@ const ROWS: &[Row] = &[
      "One more store: name,listen-client-urls=U,advertise-client-urls=U,fsync=M,data-dir=D,\
       wal-dir=W,quota-backend-bytes=N."),
     ("unix-socket-mode", Text, "0600", "=", Ringbolt,
-     "Permission bits of Unix socket files, octal."),
+     "Permission bits of Unix socket files, octal; nobody may have more than the owner."),
     ("unix-socket-owner", Text, "", "=", Ringbolt,
      "Owner of Unix socket files: uid, uid:gid or :gid."),
 ];

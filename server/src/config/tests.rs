@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use super::keyspace::Fsync;
 use super::*;
 
-fn world(
+pub(super) fn world(
     line: &[&str],
     environment: &[(&str, &str)],
     file: Result<&'static str, &'static str>,
@@ -22,7 +22,7 @@ fn world(
     })
 }
 
-fn call(line: &[&str]) -> Outcome {
+pub(super) fn call(line: &[&str]) -> Outcome {
     world(line, &[], Err("no such file or directory"))
 }
 
@@ -33,7 +33,7 @@ fn stop(outcome: Outcome) -> Stop {
     }
 }
 
-fn run(outcome: Outcome) -> (Config, Vec<Notice>) {
+pub(super) fn run(outcome: Outcome) -> (Config, Vec<Notice>) {
     match outcome {
         Outcome::Run(config, notices) => (*config, notices),
         Outcome::Stop(stop) => panic!("it stopped: {stop:?}"),
@@ -45,7 +45,7 @@ fn file(text: &'static str) -> Outcome {
 }
 
 /// The error of a "failed to verify flags" line.
-fn verify_error(outcome: Outcome) -> String {
+pub(super) fn verify_error(outcome: Outcome) -> String {
     let stop = stop(outcome);
     assert_eq!((stop.code, stop.stderr.as_str()), (1, ""), "{stop:?}");
     let line = stop.notices.iter().find(|notice| notice.message == "failed to verify flags");
@@ -328,7 +328,6 @@ fn refusals() {
         (&["--discovery-srv", "example.com"], "--discovery-srv: "),
         (&["--discovery-endpoints", "x", "--discovery-token", "t"], "--discovery-endpoints: "),
         (&["--auth-token", "jwt,pub-key=x"], "--auth-token: "),
-        (&["--enable-distributed-tracing"], "--enable-distributed-tracing: "),
     ];
     for (arguments, start) in rows {
         let error = verify_error(call(&[&["etcd"], *arguments].concat()));
@@ -542,40 +541,10 @@ fn configuration_file() {
     run(file(""));
 }
 
-/// Errors of a file, in Go's words.
+/// Errors of a file, in Go's words. Those of types are in `yaml::tests`.
 #[test]
 fn configuration_file_errors() {
-    let head = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal";
-    let config = "Go struct field configYAML.Config";
     let rows = [
-        (
-            "heartbeat-interval: x\n",
-            format!("{head} string into {config}.heartbeat-interval of type uint"),
-        ),
-        (
-            "heartbeat-interval: -1\n",
-            format!("{head} number -1 into {config}.heartbeat-interval of type uint"),
-        ),
-        ("name: [5]\n", format!("{head} array into {config}.name of type string")),
-        (
-            "grpc-keepalive-interval: 5s\n",
-            format!("{head} string into {config}.grpc-keepalive-interval of type time.Duration"),
-        ),
-        ("log-outputs: x\n", format!("{head} string into {config}.log-outputs of type []string")),
-        (
-            "socket-options:\n  reuse-port: 5\n",
-            format!(
-                "{head} number into Go struct field SocketOpts.Config.socket-options.reuse-port \
-                 of type bool"
-            ),
-        ),
-        (
-            "client-transport-security: 5\n",
-            format!(
-                "{head} number into Go struct field \
-                 configYAML.configJSON.client-transport-security of type embed.securityConfig"
-            ),
-        ),
         ("feature-gates: Foo=true\n", "unrecognized feature gate: Foo".to_owned()),
         ("initial-cluster-state: foo\n", "unexpected clusterState \"foo\"".to_owned()),
     ];

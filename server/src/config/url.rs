@@ -110,7 +110,7 @@ impl Url {
     }
 
     fn check_authority(&self, text: &str) -> Result<(), String> {
-        let Some((_, port)) = split_host_port(&self.host) else {
+        let Some((_, port)) = split_host_port(self.host_port()) else {
             let why = "URL address does not have the form \"host:port\"";
             return Err(format!("{why}: {text}"));
         };
@@ -121,6 +121,11 @@ impl Url {
             return Err(format!("URL must not contain a path: {text}"));
         }
         Ok(())
+    }
+
+    /// `host:port` without a `user:password@` before it, which etcd takes and does not use.
+    fn host_port(&self) -> &str {
+        self.host.rsplit_once('@').map_or(&self.host, |(_, rest)| rest)
     }
 
     /// Whether bytes on the socket are encrypted.
@@ -140,7 +145,7 @@ impl Url {
     pub fn place(&self) -> Place {
         match self.scheme {
             Scheme::Http | Scheme::Https => {
-                let (host, port) = split_host_port(&self.host).unwrap_or((&self.host, ""));
+                let (host, port) = split_host_port(self.host_port()).unwrap_or((&self.host, ""));
                 Place::Tcp(host.to_owned(), port.to_owned())
             }
             Scheme::Unix | Scheme::Unixs => match self.host.strip_prefix('@') {
@@ -251,6 +256,7 @@ mod tests {
         let tcp = |host: &str, port: &str| Place::Tcp(host.to_owned(), port.to_owned());
         assert_eq!(place("http://127.0.0.1:2379"), tcp("127.0.0.1", "2379"));
         assert_eq!(place("http://[::1]:2379"), tcp("::1", "2379"));
+        assert_eq!(place("http://user:secret@127.0.0.1:2379"), tcp("127.0.0.1", "2379"));
         assert_eq!(place("unix:///run/x.sock"), Place::Unix("/run/x.sock".into()));
         assert_eq!(place("unix://x.sock"), Place::Unix("x.sock".into()));
         assert_eq!(place("unix://a/x.sock"), Place::Unix("a/x.sock".into()));

@@ -8,8 +8,10 @@
 //! ```
 //! Whoever reads an output may stop reading: that holds up the log's own thread and nobody else.
 
+mod backups;
 pub mod line;
 pub mod output;
+pub mod rotation;
 mod sampler;
 
 use std::collections::BTreeSet;
@@ -28,7 +30,8 @@ use crate::config::notice::{Fields, Level, Notice};
 use crate::config::number::GoDuration;
 use crate::limits::{LOG_FLUSH_TIME_MAX, LOG_WAITING_BYTES_MAX};
 use line::Line;
-use output::{Output, Rotation};
+use output::Output;
+use rotation::Rotation;
 use sampler::Sampler;
 
 /// The open log.
@@ -62,11 +65,15 @@ static LOG: OnceLock<Log> = OnceLock::new();
 /// # Errors
 /// A text for the user: an output or its rotation cannot be had.
 pub fn open(config: &LogConfig) -> Result<(), String> {
-    let rotation = config.rotation.as_deref().map(Rotation::parse).transpose()?;
+    let mut warnings = Vec::new();
+    let rotation = config.rotation.as_deref().map(|text| Rotation::parse(text, &mut warnings));
+    let rotation = rotation.transpose()?;
     // A file's list may name one twice.
     let names: BTreeSet<&String> = config.outputs.iter().collect();
-    let outputs: Result<Vec<Output>, String> =
-        names.into_iter().map(|name| Output::open(name, rotation.as_ref())).collect();
+    let outputs: Result<Vec<Output>, String> = names
+        .into_iter()
+        .map(|name| Output::open(name, rotation.as_ref(), &mut warnings))
+        .collect();
     let log = Log {
         level: config.level,
         console: config.console,
@@ -82,6 +89,9 @@ pub fn open(config: &LogConfig) -> Result<(), String> {
         if thread.spawn(|| log.serve()).is_ok() {
             let _only_here = log.writer.set(());
         }
+    }
+    for warning in &warnings {
+        write(warning);
     }
     Ok(())
 }

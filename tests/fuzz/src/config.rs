@@ -67,6 +67,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
                 advertise-client-urls: http://127.0.0.1:2379\nheartbeat-interval: 100\n\
                 log-outputs: [stderr]\nclient-transport-security:\n  client-cert-auth: false\n\
                 unknown-key: &a [1, 0x10, ~]\nother: *a\n";
+    let units = "---\nx: &x {Name: 3.10, quota-backend-bytes: 1.5GiB}\n<<: [*x]\n\
+                 flush-interval: '100ms'#tight\nunix-socket-mode: 0o660\nmax-txn-ops: 0100\n\
+                 data-dir: !!binary YQ==\npre-vote: off\nwal-dir: ~\n---\nname: b\n";
     let json = "{\"name\": \"d\", \"max-request-bytes\": 1572864, \"cors\": 7}";
     let input = |line: &str, variables: &str, file: &str| {
         format!("{line}\0{variables}\0{file}").into_bytes()
@@ -77,6 +80,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         input("", variables, ""),
         input("--config-file=/c", "", file),
         input("--config-file=/c", "", json),
+        input("--config-file=/c", "", units),
         input("--nmae=x", "", ""),
         input("--help", "", ""),
         input("--version", "", ""),

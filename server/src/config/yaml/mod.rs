@@ -1,0 +1,286 @@
+//! The configuration file: YAML or JSON, with etcd's keys and types.
+//!
+//! Keys match in any case. A string is taken as typed, with or without quotes. A size or duration
+//! is a bare number, as in etcd, or has a unit. URL lists are one string with commas, other lists
+//! are sequences. Unknown keys have no effect, as in etcd, but a warning names them.
+
+mod document;
+mod mismatch;
+mod scalar;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use super::help;
+use super::limits::{YAML_IGNORED_KEYS_MAX, YAML_LIST_BYTES_MAX};
+use super::notice::Notice;
+use super::number::GoDuration;
+use super::table::{self, Flag, Kind, flags};
+use super::value::{Settings, Source, Value};
+use document::{Content, Document, Node, NodeId};
+use mismatch::shown;
+use scalar::Unit;
+
+/// String keys that hold a number: `1.0` and `1e3` stand for their value there.
+const NUMERIC_STRINGS: [&str; 2] = ["auto-compaction-retention", "unix-socket-owner"];
+
+/// Why a file cannot be used.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Trouble {
+    /// Told as a log line: exit 1.
+    Verify(String),
+    /// Told as the only line on standard error: exit 1.
+    Plain(String),
+    /// etcd panics: exit 2.
+    Panic(String),
+}
+
+/// Tells whether the data directory of these settings holds a store.
+pub type HoldsStore<'a> = &'a dyn Fn(&Settings) -> bool;
+
+/// The keys of a file, sorted into known and unknown ones.
+#[derive(Default)]
+struct Keys<'a> {
+    values: BTreeMap<&'static str, &'a Node>,
+    unknown: Vec<String>,
+    repeated: Vec<String>,
+}
+
+/// Reads a file's text over the defaults.
+///
+/// # Errors
+/// See [`Trouble`].
+pub fn parse(
+    text: &str,
+    holds_store: HoldsStore<'_>,
+    notices: &mut Vec<Notice>,
+) -> Result<Settings, Trouble> {
+    let document = Document::parse(text)
+        .map_err(|why| Trouble::Verify(format!("error converting YAML to JSON: yaml: {why}")))?;
+    let known: BTreeMap<&str, Flag> =
+        flags().filter(|flag| !flag.yaml.is_empty()).map(|flag| (flag.yaml, flag)).collect();
+    let mut keys = Keys::default();
+    if let Some(root) = document.root {
+        keys.collect(&document, root, "", &known).map_err(Trouble::Verify)?;
+    }
+    let mut settings = Settings::default();
+    let mut bad_urls = None;
+    for (key, node) in &keys.values {
+        let flag = &known[key];
+        notices.extend(surprise(flag, node));
+        if matches!(node.content, Content::Null(_)) {
+            continue;
+        }
+        match convert(flag, node, &document) {
+            Ok(value) => settings.set(flag, value, Source::File),
+            Err(trouble @ Trouble::Verify(_)) => return Err(trouble),
+            Err(other) => bad_urls = bad_urls.or(Some(other)),
+        }
+    }
+    if let Some(trouble) = bad_urls {
+        return Err(trouble);
+    }
+    check_store_is_found(&keys, &settings, holds_store).map_err(Trouble::Verify)?;
+    warn_of_ignored(&document, keys, &known, notices);
+    Ok(settings)
+}
+
+impl<'a> Keys<'a> {
+    /// Walks the mapping under the key `section`, no deeper than the known keys go.
+    fn collect(
+        &mut self,
+        document: &'a Document,
+        id: NodeId,
+        section: &str,
+        known: &BTreeMap<&str, Flag>,
+    ) -> Result<(), String> {
+        let node = document.node(id);
+        let map = match &node.content {
+            Content::Map(map) => map,
+            Content::Null(_) => return Ok(()),
+            _ if section.is_empty() => return Err(mismatch::of_root(node)),
+            _ => return Err(mismatch::of_section(node, section)),
+        };
+        let prefix = if section.is_empty() { String::new() } else { format!("{section}.") };
+        // Byte order decides between two spellings of a key, as in etcd: the lower case counts.
+        for (name, id) in map {
+            if self.unknown.len() + self.repeated.len() > YAML_IGNORED_KEYS_MAX {
+                let why = "keys are unknown or repeated; is it a configuration file for etcd?";
+                return Err(format!("more than {YAML_IGNORED_KEYS_MAX} of the file's {why}"));
+            }
+            let key = format!("{prefix}{}", name.to_ascii_lowercase());
+            let below = format!("{key}.");
+            let value = document.node(*id);
+            match known.get(key.as_str()) {
+                _ if name.contains('.') => self.unknown.push(format!("{prefix}{}", shown(name))),
+                Some(flag) => {
+                    if self.values.contains_key(flag.yaml) {
+                        if matches!(value.content, Content::Null(_)) {
+                            continue;
+                        }
+                        self.repeated.push(format!("{key} (line {} counts)", value.line));
+                    }
+                    self.values.insert(flag.yaml, value);
+                }
+                None if known.keys().any(|other| other.starts_with(&below)) => {
+                    self.collect(document, *id, &key, known)?;
+                }
+                None => self.unknown.push(format!("{prefix}{}", shown(name))),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn convert(flag: &Flag, node: &Node, document: &Document) -> Result<Value, Trouble> {
+    let wrong = |node: &Node| Trouble::Verify(mismatch::of_value(node, flag));
+    let default = || Value::parse(flag.kind, flag.default).expect("defaults are sound");
+    let value = match (flag.kind, &node.content) {
+        (Kind::Bool, Content::Plain(text)) => scalar::boolean(text).map(Value::Bool),
+        (Kind::Uint | Kind::Uint32 | Kind::Int | Kind::Duration, _) => number(flag, node),
+        // A log without outputs has the usual one, as in etcd.
+        (_, Content::List(entries)) if entries.is_empty() && flag.name == "log-outputs" => {
+            Some(default())
+        }
+        (Kind::List | Kind::Set | Kind::Repeated, Content::List(entries)) => {
+            let entries = entries.iter().map(|id| document.node(*id));
+            let texts = entries.map(|entry| string(entry).ok_or_else(|| wrong(entry)));
+            let texts = texts.collect::<Result<Vec<&str>, Trouble>>()?;
+            if texts.iter().map(|text| text.len()).sum::<usize>() > YAML_LIST_BYTES_MAX {
+                let why = format!("{} is longer than {YAML_LIST_BYTES_MAX} bytes", flag.yaml);
+                return Err(Trouble::Verify(format!("line {}: {why}; shorten it", node.line)));
+            }
+            Some(Value::List(texts.into_iter().map(str::to_owned).collect()))
+        }
+        (Kind::Bool | Kind::List | Kind::Set | Kind::Repeated, _) => None,
+        (_, Content::Plain(text)) if NUMERIC_STRINGS.contains(&flag.name) => {
+            let is_decimal = text.bytes().all(|byte| byte.is_ascii_digit());
+            let number = scalar::integer(text).filter(|_| !is_decimal);
+            Some(Value::Text(number.map_or_else(|| text.clone(), |number| number.to_string())))
+        }
+        (kind, _) => {
+            let text = string(node).ok_or_else(|| wrong(node))?;
+            let is_ignored = flag.name == "v2-deprecation";
+            if is_ignored || (text.is_empty() && matches!(kind, Kind::Origins | Kind::Word(_))) {
+                return Ok(default());
+            }
+            Some(Value::parse(kind, text).map_err(|why| unreadable(flag, text, why))?)
+        }
+    };
+    value.ok_or_else(|| wrong(node))
+}
+
+fn number(flag: &Flag, node: &Node) -> Option<Value> {
+    let bare = match &node.content {
+        Content::Plain(text) => scalar::integer(text),
+        _ => None,
+    };
+    let value = bare.or_else(|| Unit::of(flag).convert(string(node)?).map(i128::from))?;
+    Some(match flag.kind {
+        Kind::Uint => Value::Uint(u64::try_from(value).ok()?),
+        Kind::Uint32 => Value::Uint(u32::try_from(value).ok()?.into()),
+        Kind::Duration => Value::Duration(GoDuration(i64::try_from(value).ok()?)),
+        _ => Value::Int(i64::try_from(value).ok()?),
+    })
+}
+
+fn string(node: &Node) -> Option<&str> {
+    match &node.content {
+        Content::Plain(text) | Content::Quoted(text) => Some(text),
+        _ => None,
+    }
+}
+
+fn unreadable(flag: &Flag, text: &str, why: String) -> Trouble {
+    match flag.kind {
+        Kind::Urls => Trouble::Plain(format!("unexpected error setting up {}: {why}", flag.name)),
+        Kind::Origins => Trouble::Panic(format!("new UniqueURLs should never fail: {why}")),
+        Kind::Word(_) if flag.name == "initial-cluster-state" => {
+            Trouble::Verify(format!("unexpected clusterState {text:?}"))
+        }
+        Kind::Word(words) => {
+            let words = words.join(", ");
+            Trouble::Verify(format!("invalid value {text:?} for {}: one of {words}", flag.yaml))
+        }
+        _ => Trouble::Verify(why),
+    }
+}
+
+/// A warning for a value that YAML, and so etcd, reads otherwise than it may look.
+fn surprise(flag: &Flag, node: &Node) -> Option<Notice> {
+    let is_number = matches!(flag.kind, Kind::Uint | Kind::Uint32 | Kind::Int | Kind::Duration);
+    let (message, text) = match &node.content {
+        Content::Null(text) if flag.kind == Kind::Text && !text.is_empty() => {
+            ("YAML's null leaves the key at its default; put it in quotes to use it as text", text)
+        }
+        Content::Plain(text) if is_number && scalar::is_octal(text) => {
+            ("a number with a leading zero is octal; remove the zero if it is decimal", text)
+        }
+        _ => return None,
+    };
+    let (key, value) = (flag.yaml.into(), shown(text).into());
+    Some(Notice::warn(message, vec![("key", key), ("line", node.line.into()), ("value", value)]))
+}
+
+/// Release 0.1.0 read `data-dir: 3.10` as `3.1`. Refuses to start an empty store beside that one.
+fn check_store_is_found(
+    keys: &Keys<'_>,
+    settings: &Settings,
+    holds_store: HoldsStore<'_>,
+) -> Result<(), String> {
+    for key in ["data-dir", "name"] {
+        let Some(Node { line, content: Content::Plain(typed) }) = keys.values.get(key) else {
+            continue;
+        };
+        let Some(other) = scalar::normalized(typed) else { continue };
+        let mut earlier = settings.clone();
+        let flag = table::find(key).expect("it is in the table");
+        earlier.set(&flag, Value::Text(other.clone()), Source::File);
+        if holds_store(&earlier) && !holds_store(settings) {
+            return Err(format!(
+                "line {line}: `{key}: {typed}` leads to no data, but `{other}`, as an earlier \
+                 release read it, does; write `{key}: \"{other}\"` to keep that data, or \
+                 `{key}: \"{typed}\"` to start empty"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn warn_of_ignored(
+    document: &Document,
+    mut keys: Keys<'_>,
+    known: &BTreeMap<&str, Flag>,
+    notices: &mut Vec<Notice>,
+) {
+    let hints: Vec<String> = keys.unknown.iter().map(|key| with_hint(key, known)).collect();
+    if !hints.is_empty() {
+        let message = "unknown keys of the configuration file are ignored";
+        notices.push(Notice::warn(message, vec![("keys", hints.into())]));
+    }
+    let duplicates = document.duplicates.iter();
+    keys.repeated
+        .extend(duplicates.map(|(key, line)| format!("{} (line {line} counts)", shown(key))));
+    if !keys.repeated.is_empty() {
+        let message = "keys are repeated in the configuration file";
+        notices.push(Notice::warn(message, vec![("keys", keys.repeated.into())]));
+    }
+    if let Some(line) = document.ignored_line {
+        let message = "only the first YAML document of the configuration file is read; remove \
+             the --- or ... line before the others";
+        notices.push(Notice::warn(message, vec![("ignored-from-line", line.into())]));
+    }
+}
+
+fn with_hint(key: &str, known: &BTreeMap<&str, Flag>) -> String {
+    let lower = key.to_ascii_lowercase();
+    let nested = known.values().find(|flag| flag.name == lower || flag.yaml == lower);
+    if let Some((section, name)) = nested.and_then(|flag| flag.yaml.rsplit_once('.')) {
+        return format!("{key} (write {name} on an indented line below {section})");
+    }
+    match help::nearest_of(&lower, known.keys().copied()) {
+        Some(nearest) => format!("{key} (nearest: {nearest})"),
+        None => format!("{key} (known keys are the names of the flags: ringbolt --help)"),
+    }
+}
