@@ -1,20 +1,31 @@
 //! What a replica is told when it is opened.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::lease::ttl_min_s;
 pub use crate::wal::Mode;
 use crate::wal::WalConfig;
 
+/// The directory of a WAL that is not in its keyspace's directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WalDirectory {
+    /// Holds the segments and the manifest.
+    pub path: PathBuf,
+    /// Whether it is on the file system of the keyspace's directory.
+    pub shares_file_system: bool,
+}
+
 /// How one keyspace is kept by this member.
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
     /// This member's name.
     pub name: String,
-    /// The keyspace's own directory: mark file, log segments, checkpoints.
+    /// The keyspace's own directory: checkpoints, and the WAL unless `wal_directory` is set.
     pub directory: PathBuf,
+    /// A separate directory for the WAL. The caller checks that the two belong together.
+    pub wal_directory: Option<WalDirectory>,
     /// What an acknowledged write has been through.
     pub mode: Mode,
     /// Where other members reach this one. With the token they make the ids of a fresh store.
@@ -50,6 +61,7 @@ impl ReplicaConfig {
         ReplicaConfig {
             name: name.to_string(),
             directory,
+            wal_directory: None,
             mode,
             peer_urls: vec!["http://localhost:2380".to_string()],
             client_urls: vec!["http://localhost:2379".to_string()],
@@ -64,6 +76,12 @@ impl ReplicaConfig {
             checkpoint_log_bytes_min: crate::limits::CHECKPOINT_LOG_BYTES_MIN,
             wal: None,
         }
+    }
+
+    /// The directory that holds the WAL.
+    #[must_use]
+    pub fn wal_path(&self) -> &Path {
+        self.wal_directory.as_ref().map_or(&self.directory, |wal| &wal.path)
     }
 
     /// How long an election takes to begin without a leader.
@@ -108,6 +126,14 @@ pub enum OpenError {
         /// What is wrong.
         found: String,
     },
+    /// A checkpoint holds entries beyond the end of the WAL: the two directories are copies from
+    /// different times.
+    StaleWal {
+        /// The WAL's directory.
+        wal: PathBuf,
+        /// The checkpoint's file.
+        checkpoint: PathBuf,
+    },
     /// The configuration.
     Config(String),
     /// The log stopped while it was being opened.
@@ -120,6 +146,13 @@ impl fmt::Display for OpenError {
             OpenError::Log(error) => error.fmt(f),
             OpenError::Checkpoint(error) => error.fmt(f),
             OpenError::Entry { index, found } => write!(f, "log entry {index}: {found}"),
+            OpenError::StaleWal { wal, checkpoint } => write!(
+                f,
+                "the WAL in {} is older than the checkpoint {}; start with the current WAL, or \
+                 restore both directories from the same copy",
+                wal.display(),
+                checkpoint.display()
+            ),
             OpenError::Config(found) | OpenError::Failed(found) => f.write_str(found),
         }
     }

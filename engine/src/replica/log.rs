@@ -5,7 +5,7 @@ use ringbolt_consensus as consensus;
 use super::config::{OpenError, ReplicaConfig};
 use crate::state::{Command, ConfState, Members, validate};
 use crate::types::{RaftIndex, Term};
-use crate::wal::{Batch, Entry, HardState, Identity, Recovered, WalConfig};
+use crate::wal::{Batch, CheckpointDirectory, Entry, HardState, Identity, Recovered, WalConfig};
 
 /// Bytes an entry may have beside the request it carries.
 const ENTRY_SLACK_BYTES: usize = 64 * 1024;
@@ -16,6 +16,10 @@ pub(super) fn wal_config(config: &ReplicaConfig) -> WalConfig {
     wal.mode = config.mode;
     wal.flush_interval = config.flush_interval;
     wal.check = check_entry;
+    wal.checkpoints = config.wal_directory.as_ref().map(|separate| CheckpointDirectory {
+        path: config.directory.clone(),
+        shares_file_system: separate.shares_file_system,
+    });
     wal.entry_bytes_max = wal.entry_bytes_max.max(config.max_request_bytes + ENTRY_SLACK_BYTES);
     wal
 }

@@ -56,7 +56,7 @@ use crate::types::{MemberId, Revision};
 use crate::wal::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES, Gauges, Ticket, Wal};
 
 pub use crate::wal::Identity;
-pub use config::{Mode, OpenError, ReplicaConfig};
+pub use config::{Mode, OpenError, ReplicaConfig, WalDirectory};
 pub use log::check_entry;
 pub use open::accept_loss;
 pub use queue::Answer;

@@ -22,6 +22,7 @@ use super::tasks::ahead_of;
 use super::{Core, Identity, Replica, View, log};
 use crate::error::Error;
 use crate::limits::{COMPACTION_STEPS_PER_SLICE_MAX, REAPPLY_TIME_MAX, REVISIONS_UNKNOWN_MAX};
+use crate::snapshot;
 use crate::state::members::{bootstrap_member_id, cluster_id};
 use crate::state::{Command, ConfState, Member, Members, Removal, State, StateConfig};
 use crate::types::{MemberId, Revision};
@@ -293,7 +294,7 @@ pub async fn accept_loss(
         let member_id = MemberId(voted_for);
         Identity { cluster_id: cluster_id(&[member_id]), member_id }
     };
-    let checkpoint = checkpoint::newest(io, directory).await;
+    let checkpoint = checkpoint::newest(io, config.checkpoint_directory(directory)).await;
     let known = wal::Known { identity: &identity, checkpoint };
     Wal::accept_loss(io, directory, config, &known).await
 }
@@ -314,7 +315,7 @@ async fn open_log(
     io: &Io,
     config: &ReplicaConfig,
 ) -> Result<(Wal, Recovered, Option<Contents>), OpenError> {
-    let (directory, wal_config) = (&config.directory, log::wal_config(config));
+    let (directory, wal_config) = (config.wal_path(), log::wal_config(config));
     if !Wal::exists(io, directory).await.map_err(OpenError::Log)? {
         let identity = first_identity(config);
         match Wal::create(io, directory, identity, wal_config.clone()).await {
@@ -328,10 +329,10 @@ async fn open_log(
     io.disk()
         .sync_dir(directory)
         .await
-        .map_err(|source| OpenError::Log(wal::OpenError::Io { file: directory.clone(), source }))?;
+        .map_err(|source| OpenError::Log(wal::OpenError::Io { file: directory.into(), source }))?;
     let claim = Wal::claim(io, directory).await.map_err(OpenError::Log)?;
     let open = Wal::open_claimed(io, directory, wal_config, claim);
-    let opened = both(open, checkpoint::read_newest(io, directory)).await;
+    let opened = both(open, checkpoint::read_newest(io, &config.directory)).await;
     let ((wal, recovered), early) = opened.map_err(OpenError::Log)?;
     Ok((wal, recovered, early))
 }
@@ -376,6 +377,7 @@ async fn stored_state(
     early: Option<Contents>,
 ) -> Result<State, OpenError> {
     let (directory, fresh) = (&config.directory, state_config(config));
+    refuse_stale_wal(io, config, recovered).await?;
     let Some(named) = &recovered.checkpoint else {
         checkpoint::clean(io, directory, None).await;
         return Ok(State::new(fresh));
@@ -383,6 +385,32 @@ async fn stored_state(
     let state = checkpoint::load(io, directory, recovered.identity, named, fresh, early).await?;
     checkpoint::clean(io, directory, Some(&named.file)).await;
     Ok(state)
+}
+
+/// A separate WAL directory can be restored without the checkpoints. Starting from it would drop
+/// acknowledged writes and then delete the checkpoint that holds them.
+async fn refuse_stale_wal(
+    io: &Io,
+    config: &ReplicaConfig,
+    recovered: &Recovered,
+) -> Result<(), OpenError> {
+    // After a known loss a checkpoint may be ahead of the WAL, and the fence tells the clients.
+    if config.wal_directory.is_none() || recovered.may_have_lost() {
+        return Ok(());
+    }
+    let directory = &config.directory;
+    let files = snapshot::list(io, directory).await;
+    let files = files
+        .map_err(|source| OpenError::Log(wal::OpenError::Io { file: directory.clone(), source }))?;
+    let named = recovered.checkpoint.as_ref().map(|named| named.index);
+    let last = recovered.entries.last().map(|entry| entry.index).max(named);
+    match files.into_iter().max() {
+        Some((index, file)) if Some(index) > last => Err(OpenError::StaleWal {
+            wal: config.wal_path().to_path_buf(),
+            checkpoint: directory.join(file),
+        }),
+        _ => Ok(()),
+    }
 }
 
 /// Who votes, as the state knows it. A fresh state knows nobody yet: it has one member.

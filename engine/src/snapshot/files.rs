@@ -25,6 +25,12 @@ fn index_of(name: &str) -> Option<RaftIndex> {
     index.filter(|_| whole && drawn.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
+/// Whether `name` is the file name of a finished checkpoint.
+#[must_use]
+pub fn is_checkpoint(name: &str) -> bool {
+    index_of(name).is_some()
+}
+
 /// The whole checkpoints in `directory`, by index.
 ///
 /// # Errors

@@ -20,7 +20,7 @@ mod load;
 mod unpack;
 mod write;
 
-pub use files::{clean, list};
+pub use files::{clean, is_checkpoint, list};
 pub use format::{Head, Section};
 pub use load::{LoadError, inspect, load, load_prepared};
 pub use write::{Writer, Written};

@@ -11,7 +11,7 @@ use crate::types::Revision;
 use crate::wal::mark::{MARK_FILE, Mark, fresh};
 use crate::wal::recover::{exists, failed, segment_bytes_min};
 use crate::wal::segment::{Free, file_name, number_of};
-use crate::wal::types::{Identity, Mode, OpenError, WalConfig};
+use crate::wal::types::{CheckpointDirectory, Identity, Mode, OpenError, WalConfig};
 
 /// End of the name of a file whose writing was not finished.
 pub(super) const PARTIAL: &str = ".partial";
@@ -38,6 +38,14 @@ pub(super) async fn create(
                 Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {}
                 synced => synced.map_err(failed(holder))?,
             }
+        }
+    }
+    if let Some(CheckpointDirectory { path, .. }) = &config.checkpoints {
+        disk.create_dir_all(path).await.map_err(failed(path))?;
+        let names = disk.read_dir(path).await.map_err(failed(path))?;
+        if let Some(name) = names.iter().find(|name| name.ends_with(CHECKPOINT_SUFFIX)) {
+            let found = format!("no file, though {} exists", path.join(name).display());
+            return Err(Corruption::new(&directory.join(MARK_FILE), 0, "a mark file", found).into());
         }
     }
     let number = clear_unfinished(io, directory).await?;

@@ -32,7 +32,7 @@ impl Inner {
         if self.io.disk().remove(path).await.is_err() {
             return false;
         }
-        self.disposed.borrow_mut().push_back(file);
+        self.disposed.borrow_mut().push_back((file, self.directory_of(path).to_path_buf()));
         self.keep.ring();
         true
     }
@@ -41,17 +41,31 @@ impl Inner {
     pub async fn may_dispose(&self, path: &Path, bytes: u64) -> bool {
         // Somebody's copy that is a link would be cut with it.
         self.io.disk().is_only_name(path).await.unwrap_or(false)
-            && self.has_space_to_spare(bytes).await
+            && self.has_space_to_spare(self.directory_of(path), bytes).await
             && self.disposed.borrow().len() < DISPOSAL_FILES_MAX
     }
 
-    /// Whether `bytes` are free beside what the log may ask for next: a reserve and spare segments.
-    async fn has_space_to_spare(&self, bytes: u64) -> bool {
-        let free = self.io.disk().free_bytes(&self.directory).await.unwrap_or(0);
+    /// The directory of a segment, a checkpoint or a reserve.
+    fn directory_of(&self, path: &Path) -> &Path {
+        let is_segment = path.parent() == Some(&self.directory);
+        if is_segment { &self.directory } else { &self.checkpoint_directory }
+    }
+
+    /// Whether `bytes` are free on the file system of `directory` beside what the log may ask of it
+    /// next: a reserve and spare segments.
+    async fn has_space_to_spare(&self, directory: &Path, bytes: u64) -> bool {
+        let free = self.io.disk().free_bytes(directory).await.unwrap_or(0);
         let log = self.log.borrow();
         let segments = WAL_SEGMENTS_SPARE as u64 * log.config.segment_bytes_max;
         // A quota refuses what the file system calls free.
-        !log.room.is_short() && !log.zeroing_failed && free >= bytes + log.room.target() + segments
+        let (is_short, needed) = if log.config.shares_file_system() {
+            (log.room.is_short() || log.zeroing_failed, log.room.target() + segments)
+        } else if directory == self.directory {
+            (log.zeroing_failed, segments)
+        } else {
+            (log.room.is_short(), log.room.target())
+        };
+        !is_short && free >= bytes + needed
     }
 }
 
@@ -64,20 +78,20 @@ pub(super) fn cut_when_disposed(inner: &Rc<Inner>) {
 
 async fn cut_all(inner: Rc<Inner>) {
     loop {
-        let Some(file) = inner.disposed.borrow().front().cloned() else { return };
+        let Some((file, directory)) = inner.disposed.borrow().front().cloned() else { return };
         // What is left of it goes as it is closed.
-        let _ = cut_down(&inner, &file).await;
+        let _ = cut_down(&inner, &file, &directory).await;
         inner.disposed.borrow_mut().pop_front();
         inner.keep.ring();
     }
 }
 
-async fn cut_down(inner: &Inner, file: &File) -> io::Result<()> {
+async fn cut_down(inner: &Inner, file: &File, directory: &Path) -> io::Result<()> {
     // A loss of power must not bring the name back with half of its file.
-    inner.io.disk().sync_dir(&inner.directory).await?;
+    inner.io.disk().sync_dir(directory).await?;
     let piece = inner.log.borrow().config.segment_bytes_max / DISPOSAL_PIECES_PER_SEGMENT;
     let mut size = file.size_at_open();
-    while size > 0 && inner.has_space_to_spare(0).await {
+    while size > 0 && inner.has_space_to_spare(directory, 0).await {
         size = size.saturating_sub(piece);
         file.truncate(size).await?;
         // Or a journal gathers the pieces of seconds and frees them together.

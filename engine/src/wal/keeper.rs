@@ -12,6 +12,7 @@ use ringbolt_io::{File, is_shortage, plain};
 
 use crate::limits::WAL_SEGMENTS_SPARE;
 use crate::wal::disposal::cut_when_disposed;
+use crate::wal::headroom;
 use crate::wal::mark::{MARK_FILE, MarkFile};
 use crate::wal::room::grow_when_short;
 use crate::wal::segment::{
@@ -114,7 +115,7 @@ async fn give_up_spare(inner: &Rc<Inner>, marks: &mut MarkFile) -> io::Result<bo
     let mut paths = Vec::new();
     let mark = {
         let mut log = inner.log.borrow_mut();
-        let short = log.room.is_short();
+        let short = log.reserve_needs_segments();
         // A surplus goes one by one: until its turn a segment may be of use again.
         let is_its_turn = inner.disposed.borrow().is_empty();
         while log.unused() > WAL_SEGMENTS_SPARE
@@ -145,7 +146,7 @@ async fn shrink_unused(inner: &Rc<Inner>, marks: &mut MarkFile) -> io::Result<bo
         let mut log = inner.log.borrow_mut();
         let least = log.segment_bytes_least();
         // What waits was promised a place in them.
-        if !log.room.is_short() || log.has_waiting() || log.largest_unused() <= least {
+        if !log.reserve_needs_segments() || log.has_waiting() || log.largest_unused() <= least {
             return Ok(false);
         }
         let (large, small) = log.free.iter().partition(|free| free.size > least);
@@ -321,6 +322,9 @@ async fn zero(inner: Rc<Inner>) {
             return;
         }
     };
+    // A start on a full disk may have used the headroom; there is space again.
+    let headroom_bytes = headroom::bytes(&inner.log.borrow());
+    headroom::keep(&inner.io, &inner.directory, headroom_bytes).await;
     let mut log = inner.log.borrow_mut();
     log.zeroing_failed = false;
     log.free.push_back(Free { number, size });
@@ -333,7 +337,7 @@ async fn zero(inner: Rc<Inner>) {
 async fn zero_beside_reserve(inner: &Inner, path: &Path) -> io::Result<u64> {
     let (sizes, kept) = {
         let log = inner.log.borrow();
-        let kept = log.room.missing();
+        let kept = log.bytes_owed_to_reserve();
         ((log.zero_size(), log.segment_bytes_least()), kept)
     };
     // The reserve of the next checkpoint comes first: it has yet to find its space.

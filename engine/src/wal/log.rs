@@ -515,6 +515,16 @@ impl Log {
         free > 2 * filled
     }
 
+    /// Bytes that a new segment must leave free for the checkpoint reserve.
+    pub fn bytes_owed_to_reserve(&self) -> u64 {
+        if self.config.shares_file_system() { self.room.missing() } else { 0 }
+    }
+
+    /// Whether the checkpoint reserve lacks space that unused segments can give up.
+    pub fn reserve_needs_segments(&self) -> bool {
+        self.config.shares_file_system() && self.room.is_short()
+    }
+
     /// Whether what waits has nowhere to be written: nothing is in flight that could make room.
     pub fn is_stuck(&self) -> bool {
         self.flights.is_empty() && self.next.is_none() && self.has_waiting()

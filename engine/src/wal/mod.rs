@@ -29,6 +29,7 @@
 mod create;
 mod disposal;
 mod format;
+mod headroom;
 mod keeper;
 mod log;
 mod mark;
@@ -47,10 +48,12 @@ mod types;
 mod writer;
 
 pub use format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES};
+pub use mark::MARK_FILE;
 pub use recover::{Claim, Known};
+pub use segment::is_segment;
 pub use types::{
-    Batch, Checkpoint, Cut, Entry, Failure, Gauges, HardState, Identity, Mode, OpenError,
-    Recovered, Ticket, WalConfig,
+    Batch, Checkpoint, CheckpointDirectory, Cut, Entry, Failure, Gauges, HardState, Identity, Mode,
+    OpenError, Recovered, Ticket, WalConfig,
 };
 pub use writer::Writer;
 

@@ -24,6 +24,7 @@ use crate::limits::{
 };
 use crate::wal::create::{CHECKPOINT_SUFFIX, PARTIAL, is_unfinished, remove};
 use crate::wal::format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES, Record, Start, batch_size};
+use crate::wal::headroom;
 use crate::wal::log::{Constant, Log};
 use crate::wal::mark::{MARK_FILE, Mark, MarkFile};
 use crate::wal::place::report;
@@ -143,7 +144,8 @@ pub(super) async fn open(
         let recovered = recovered(&mark, &log, Content::default(), None);
         return Ok(Opened { log, marks, recovered });
     }
-    let place = Place { io, directory, until };
+    let checkpoint_directory = &log.config.checkpoint_directory(directory).to_path_buf();
+    let place = Place { io, directory, checkpoint_directory, until };
     let mut scans = match loss {
         Loss::Accept(known) => {
             scan_salvaged(&place, &mut marks, &mut mark, &mut log, known).await?
@@ -301,7 +303,7 @@ async fn scan_listed(
     log: &Log,
     loss: Loss<'_>,
 ) -> Result<Vec<Scan>, OpenError> {
-    let Place { io, directory, until } = *place;
+    let Place { io, directory, until, .. } = *place;
     let check = (mark.identity, log.config.check);
     let mut aside = Aside::start(io, searcher());
     let mut scans = Vec::with_capacity(mark.segments.len());
@@ -387,6 +389,7 @@ async fn is_readable(io: &Io, file: &File, offset: u64, len: usize) -> std::io::
 pub(super) struct Place<'a> {
     pub io: &'a Io,
     pub directory: &'a Path,
+    pub checkpoint_directory: &'a Path,
     pub until: MonoTime,
 }
 
@@ -454,6 +457,7 @@ async fn go_on(
     for path in needless {
         remove(place.io, &path).await?;
     }
+    headroom::keep(place.io, place.directory, headroom::bytes(log)).await;
     log.marked = log.durable;
     Ok(())
 }
@@ -521,29 +525,13 @@ async fn find_free(
     mark: &Mark,
     unused: Vec<Free>,
 ) -> Result<Vec<PathBuf>, OpenError> {
-    let (mut needless, mut reserves, mut is_freed) = (Vec::new(), Vec::new(), false);
+    let (mut needless, mut is_freed) = (Vec::new(), false);
     let (io, directory) = (place.io, place.directory);
     let least = log.constant.segment_bytes_min;
     log.free = unused.into_iter().filter(|free| free.size >= least).collect();
     for name in io.disk().read_dir(directory).await.map_err(failed(directory))? {
         let path = directory.join(&name);
-        // What a checkpoint was being written in is large, and the next segment may need it.
-        let is_partial = name.contains(CHECKPOINT_SUFFIX) && name.ends_with(PARTIAL);
-        let unfinished = is_unfinished(&name) || is_partial;
-        if is_reserve(&name) || name.contains(CHECKPOINT_SUFFIX) {
-            // The next checkpoint needs as much: no segment takes it meanwhile.
-            let bytes = io.disk().size(&path).await.map_err(failed(&path))?.unwrap_or(0);
-            if is_reserve(&name) || is_partial {
-                // It grew from life to life, a checkpoint or none.
-                log.room.expect_as_reserved(bytes);
-            } else {
-                log.room.expect(bytes);
-            }
-            if is_reserve(&name) {
-                reserves.push((bytes, path.clone()));
-            }
-        }
-        if unfinished {
+        if is_unfinished(&name) {
             remove(io, &path).await?;
             is_freed = true;
         }
@@ -560,8 +548,13 @@ async fn find_free(
             is_freed = true;
         }
     }
-    let taken_over = take_over(io, directory, &mut log.room, reserves).await;
-    is_freed |= taken_over.map_err(failed(directory))?;
+    let is_reserve_freed = find_reserve(place, log).await?;
+    if place.checkpoint_directory == directory {
+        is_freed |= is_reserve_freed;
+    } else if is_reserve_freed {
+        let other = place.checkpoint_directory;
+        io.disk().sync_dir(other).await.map_err(failed(other))?;
+    }
     // Where no earlier one tells: the state is not larger than the log that it comes from.
     log.room.guess(log.sealed.iter().map(|segment| segment.size).sum());
     if is_freed {
@@ -569,6 +562,33 @@ async fn find_free(
         io.disk().sync_dir(directory).await.map_err(failed(directory))?;
     }
     Ok(needless)
+}
+
+/// Takes over the checkpoint reserve of an earlier run and removes unfinished checkpoints. Returns
+/// whether any space was freed.
+async fn find_reserve(place: &Place<'_>, log: &mut Log) -> Result<bool, OpenError> {
+    let (io, directory) = (place.io, place.checkpoint_directory);
+    let (mut reserves, mut is_freed) = (Vec::new(), false);
+    let names = io.disk().read_dir(directory).await.map_err(failed(directory))?;
+    for name in names.iter().filter(|name| is_reserve(name) || name.contains(CHECKPOINT_SUFFIX)) {
+        let path = directory.join(name);
+        // The next checkpoint needs as much: no segment takes it meanwhile.
+        let bytes = io.disk().size(&path).await.map_err(failed(&path))?.unwrap_or(0);
+        if is_reserve(name) {
+            // It grew from run to run, with or without a checkpoint.
+            log.room.expect_as_reserved(bytes);
+            reserves.push((bytes, path));
+        } else if name.ends_with(PARTIAL) {
+            // An unfinished checkpoint is large, and the next segment may need its space.
+            log.room.expect_as_reserved(bytes);
+            remove(io, &path).await?;
+            is_freed = true;
+        } else {
+            log.room.expect(bytes);
+        }
+    }
+    let taken_over = take_over(io, directory, &mut log.room, reserves).await;
+    Ok(taken_over.map_err(failed(directory))? || is_freed)
 }
 
 /// Seals what there is and begins a fresh segment. Its start is durable when this returns.
@@ -606,7 +626,7 @@ pub(super) async fn ready_segment(place: &Place<'_>, log: &mut Log) -> Result<Se
     }
     let free = match log.free.pop_front() {
         Some(free) => {
-            let (least, kept) = (log.segment_bytes_least(), log.room.missing());
+            let (least, kept) = (log.segment_bytes_least(), log.bytes_owed_to_reserve());
             // The next life finds none, and no space for one.
             log.is_pressed = log.free.is_empty() && !log.sealed.is_empty() && {
                 let beside = size_beside(io, directory, (least, least), kept).await;
@@ -633,14 +653,19 @@ async fn make_segment(place: &Place<'_>, log: &mut Log) -> Result<Free, OpenErro
     let path = directory.join(file_name(number));
     let (usual, least) = (log.zero_size(), log.segment_bytes_least());
     // What it leaves is all that the next checkpoint may find on a full disk.
-    let kept = log.room.missing();
+    let kept = log.bytes_owed_to_reserve();
     let beside = size_beside(io, directory, (usual, least), kept).await;
     let (size, _) = beside.map_err(failed(directory))?;
     let mut made = zero_what_fits(io, &path, (size, least)).await;
     if made.as_ref().is_err_and(is_full) {
-        // A little more than the segment: the file system has a part of its own.
-        let given = give_back(io, directory, &mut log.room, least + least / 16).await;
-        if given.map_err(failed(directory))? {
+        let is_given = if log.config.shares_file_system() {
+            // A little more than the segment: the file system has a part of its own.
+            let (holder, bytes) = (place.checkpoint_directory, least + least / 16);
+            give_back(io, holder, &mut log.room, bytes).await.map_err(failed(holder))?
+        } else {
+            headroom::release(io, directory).await.map_err(failed(directory))?
+        };
+        if is_given {
             made = zero_what_fits(io, &path, (least, least)).await;
         }
     }

@@ -17,6 +17,9 @@
 //!
 //! A start may find no place for the segment that each life needs: `give_back` has it from here,
 //! and what remains still holds a checkpoint.
+//!
+//! The reserve is in the checkpoint directory. If that is on another file system than the WAL, no
+//! space passes between the reserve and the segments, and `headroom` serves such a start.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -190,7 +193,7 @@ impl Inner {
             && self.io.disk().is_only_name(before).await.unwrap_or(true)
         {
             held = self.exchange(before, bytes).await;
-            let file = fresh_path(&self.io, &self.directory);
+            let file = fresh_path(&self.io, &self.checkpoint_directory);
             if held.is_none() && self.io.disk().rename(before, &file).await.is_ok() {
                 let bytes = self.cut_to_need(&file, bytes).await;
                 held = Some(Held { bytes, file: Some(file) });
@@ -215,7 +218,7 @@ impl Inner {
         if !self.may_dispose(path, target).await {
             return None;
         }
-        let held = hold(&self.io, &self.directory, None, target).await.ok()?;
+        let held = hold(&self.io, &self.checkpoint_directory, None, target).await.ok()?;
         if self.dispose(path).await {
             return Some(held);
         }
@@ -347,9 +350,9 @@ async fn grow_once(inner: &Inner) -> io::Result<()> {
         // It became a checkpoint, or it still lies there.
         let _ = inner.io.disk().remove(&left).await;
     }
-    let mut result = hold(&inner.io, &inner.directory, held.as_ref(), target).await;
+    let mut result = hold(&inner.io, &inner.checkpoint_directory, held.as_ref(), target).await;
     if result.is_err() {
-        result = hold(&inner.io, &inner.directory, held.as_ref(), needed).await;
+        result = hold(&inner.io, &inner.checkpoint_directory, held.as_ref(), needed).await;
     }
     let room = &mut inner.log.borrow_mut().room;
     if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::Unsupported) {

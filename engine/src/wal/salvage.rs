@@ -123,7 +123,7 @@ async fn is_grounded(place: &Place<'_>, content: &Content) -> Result<bool, OpenE
 }
 
 async fn is_there(place: &Place<'_>, checkpoint: &Checkpoint) -> Result<bool, OpenError> {
-    let path = place.directory.join(&checkpoint.file);
+    let path = place.checkpoint_directory.join(&checkpoint.file);
     Ok(place.io.disk().size(&path).await.map_err(failed(&path))?.is_some())
 }
 
@@ -153,8 +153,9 @@ async fn empty_log(
     anew.next_number = remove_unlisted(place.io, place.directory, mark).await?;
     // On a full disk it gives its space to the segments.
     let reserves = reserves(place).await?;
-    let taken_over = take_over(place.io, place.directory, &mut anew.room, reserves).await;
-    taken_over.map_err(failed(place.directory))?;
+    let taken_over =
+        take_over(place.io, place.checkpoint_directory, &mut anew.room, reserves).await;
+    taken_over.map_err(failed(place.checkpoint_directory))?;
     let covered = content.checkpoint.as_ref().map_or(0, |named| named.index.0);
     anew.restore(content.hard_state, content.checkpoint.as_ref(), covered);
     Ok(anew)
@@ -162,7 +163,7 @@ async fn empty_log(
 
 /// What was set aside for the next checkpoint, with its sizes.
 async fn reserves(place: &Place<'_>) -> Result<Vec<(u64, PathBuf)>, OpenError> {
-    let (disk, directory) = (place.io.disk(), place.directory);
+    let (disk, directory) = (place.io.disk(), place.checkpoint_directory);
     let mut reserves = Vec::new();
     for name in disk.read_dir(directory).await.map_err(failed(directory))? {
         if is_reserve(&name) {

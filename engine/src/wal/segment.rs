@@ -124,6 +124,12 @@ pub fn number_of(name: &str) -> Option<u32> {
     (number <= WAL_SEGMENT_NUMBER_MAX && file_name(number) == name).then_some(number)
 }
 
+/// Whether `name` is the file name of a segment.
+#[must_use]
+pub fn is_segment(name: &str) -> bool {
+    number_of(name).is_some()
+}
+
 /// Opens a file of the log, in the one way all of them are read and written (W8).
 ///
 /// # Errors

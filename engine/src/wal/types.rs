@@ -78,7 +78,7 @@ pub struct Checkpoint {
     pub term: Term,
     /// The root hash of the file.
     pub root: u64,
-    /// The file's name in the log's directory.
+    /// The file's name in the checkpoint directory.
     pub file: String,
 }
 
@@ -89,6 +89,15 @@ pub struct Identity {
     pub cluster_id: ClusterId,
     /// The member.
     pub member_id: MemberId,
+}
+
+/// The directory of the checkpoints and their reserve, when it is not the WAL's own.
+#[derive(Clone, Debug)]
+pub struct CheckpointDirectory {
+    /// The directory. No file is renamed or linked between it and the WAL's.
+    pub path: PathBuf,
+    /// Whether segments and checkpoints compete for the same free space.
+    pub shares_file_system: bool,
 }
 
 /// How a log is kept.
@@ -121,6 +130,8 @@ pub struct WalConfig {
     /// What the owner says of a stored entry, before anything is changed: what it holds instead of
     /// what it could have been given, if so. The log itself knows no commands.
     pub check: fn(Identity, &Entry) -> Result<(), String>,
+    /// Where checkpoints are; `None` means beside the segments.
+    pub checkpoints: Option<CheckpointDirectory>,
 }
 
 impl WalConfig {
@@ -141,7 +152,20 @@ impl WalConfig {
             catch_up_bytes_max: WAL_CATCH_UP_BYTES_MAX,
             boot_id: None,
             check: |_, _| Ok(()),
+            checkpoints: None,
         }
+    }
+
+    /// The directory of the checkpoints of a WAL in `directory`.
+    #[must_use]
+    pub fn checkpoint_directory<'a>(&'a self, directory: &'a Path) -> &'a Path {
+        self.checkpoints.as_ref().map_or(directory, |checkpoints| &checkpoints.path)
+    }
+
+    /// Whether segments and checkpoints compete for the same free space.
+    #[must_use]
+    pub fn shares_file_system(&self) -> bool {
+        self.checkpoints.as_ref().is_none_or(|checkpoints| checkpoints.shares_file_system)
     }
 }
 

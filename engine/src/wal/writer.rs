@@ -38,6 +38,8 @@ pub struct Writer {
 pub(super) struct Inner {
     pub io: Io,
     pub directory: PathBuf,
+    /// Holds the checkpoints and their reserve; may equal `directory`.
+    pub checkpoint_directory: PathBuf,
     pub log: RefCell<Log>,
     pub marks: RefCell<Option<MarkFile>>,
     pub marks_wanted: Cell<u64>,
@@ -47,8 +49,9 @@ pub(super) struct Inner {
     pub zeroing: SoleTask,
     pub reserving: SoleTask,
     pub disposing: SoleTask,
-    /// Files without a name whose space has yet to go back; the first is being cut.
-    pub disposed: RefCell<VecDeque<File>>,
+    /// Files without a name whose space has yet to go back; the first is being cut. Each comes
+    /// with the directory it was in.
+    pub disposed: RefCell<VecDeque<(File, PathBuf)>>,
     tasks: RefCell<Vec<TaskHandle>>,
     /// Rung when a write was submitted.
     work: Bell,
@@ -177,6 +180,7 @@ impl Writer {
         let inner = Rc::new(Inner {
             io: io.clone(),
             directory: directory.to_path_buf(),
+            checkpoint_directory: log.config.checkpoint_directory(directory).to_path_buf(),
             log: RefCell::new(log),
             marks: RefCell::new(Some(marks)),
             marks_wanted: Cell::new(0),
@@ -296,7 +300,7 @@ impl Writer {
         self.inner.room_is_back(before).await;
     }
 
-    /// Removes a file of the log's directory so that no write waits long for its space to go back.
+    /// Removes a segment or a checkpoint so that no write waits long for its space to go back.
     /// Where that cannot be done, or the disk is nearly full, the file stays.
     pub async fn dispose(&self, path: &Path) {
         self.inner.dispose(path).await;

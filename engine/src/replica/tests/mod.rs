@@ -7,3 +7,4 @@ mod foreign;
 mod lives;
 mod memory;
 mod space;
+mod wal_directory;

@@ -1,0 +1,66 @@
+//! A replica whose WAL has a directory of its own: each file stays on its side, crashes lose
+//! nothing, and a WAL that is older than the checkpoints is refused.
+
+use std::path::Path;
+
+use ringbolt_io::sim::CrashKind;
+use ringbolt_io::{Io, OpenHow};
+
+use super::bench::{Bench, config, put, value};
+use crate::replica::{Mode, OpenError, Replica, ReplicaConfig, WalDirectory};
+
+fn separate(shares_file_system: bool) -> ReplicaConfig {
+    let wal_directory = Some(WalDirectory { path: "/wal".into(), shares_file_system });
+    ReplicaConfig { wal_directory, checkpoint_log_bytes_min: 256 * 1024, ..config(Mode::Safe) }
+}
+
+/// The distinct file name extensions in `directory`, without that of unfinished files.
+async fn kinds(io: &Io, directory: &str) -> Vec<String> {
+    let names = io.disk().read_dir(Path::new(directory)).await.unwrap();
+    let names = names.iter().map(|name| name.trim_end_matches(".partial"));
+    let mut kinds: Vec<String> =
+        names.map(|name| name.rsplit('.').next().unwrap().into()).collect();
+    kinds.sort();
+    kinds.dedup();
+    kinds
+}
+
+fn text(run: usize) -> String {
+    format!("{run}{}", "v".repeat(4000))
+}
+
+#[test]
+fn files_stay_on_their_side_through_power_cuts() {
+    for shares in [true, false] {
+        let mut bench = Bench::new(7);
+        for run in 0..4 {
+            bench.run(move |io| async move {
+                let replica = Replica::open(io.clone(), separate(shares)).await.unwrap();
+                for key in (0..150).map(|key| format!("k{key}")) {
+                    assert_eq!(value(&replica, &key), (run > 0).then(|| text(run - 1)));
+                    replica.propose(put(&key, &text(run))).await.unwrap();
+                }
+                io.sleep(std::time::Duration::from_secs(5)).await;
+                assert_eq!(kinds(&io, "/data").await, ["checkpoint", "reserve"]);
+                let wal = ["headroom", "mark", "wal"];
+                assert_eq!(kinds(&io, "/wal").await, wal[usize::from(shares)..]);
+            });
+            bench.world.crash(bench.machine, CrashKind::Power);
+        }
+    }
+}
+
+#[test]
+fn a_wal_that_ends_before_a_checkpoint_is_refused() {
+    let mut bench = Bench::new(8);
+    let later = Path::new("/data/00000000000000009000-0000000000000001.checkpoint");
+    bench.run(move |io| async move {
+        Replica::open(io.clone(), separate(true)).await.unwrap().close().await;
+        io.disk().open(later, OpenHow::CREATE).await.unwrap();
+    });
+    bench.run(move |io| async move {
+        let error = Replica::open(io.clone(), separate(true)).await.err().unwrap();
+        assert!(matches!(&error, OpenError::StaleWal { checkpoint, .. } if checkpoint == later));
+        assert_eq!(io.disk().size(later).await.unwrap(), Some(0), "the checkpoint is kept");
+    });
+}
