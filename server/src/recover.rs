@@ -3,21 +3,25 @@
 //! ```text
 //! ringbolt recover --accept-loss --directory=DIR [--fsync=safe|unsafe-no-fsync]
 //! ```
-//! DIR is the directory of one keyspace, as the refused start named it. The first damaged entry
+//! DIR is the directory of one keyspace, as the refused start named it; a separate WAL directory is
+//! found through the record there. The first damaged entry
 //! that no checkpoint covers is given up, and all behind it. The next start jumps ahead in
 //! revisions, so that no revision is given out twice and every watcher and cache lists again.
+
+mod target;
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ringbolt_engine::replica::{accept_loss, check_entry};
+use ringbolt_engine::replica::{WalDirectory, accept_loss, check_entry};
 use ringbolt_engine::snapshot;
-use ringbolt_engine::wal::{Mode, OpenError, Recovered, WalConfig, Writer};
+use ringbolt_engine::wal::{CheckpointDirectory, Mode, OpenError, Recovered, WalConfig, Writer};
 use ringbolt_io::{Executor, Io, is_bad_medium, make_driver, plain, process};
 
 use crate::start::directory::MARKER;
+use crate::start::wal_dir;
 
 const USAGE: &str = "usage: ringbolt recover --accept-loss --directory=DIR \
                      [--fsync=safe|unsafe-no-fsync]\n\
@@ -88,7 +92,15 @@ fn hold(directory: &Path) -> Result<(), String> {
 }
 
 fn recover(order: Order) -> Result<String, String> {
+    let separate = target::wal_directory(&order.directory)?;
     hold(&order.directory)?;
+    let mut config = WalConfig { check: check_entry, ..WalConfig::new(order.mode) };
+    let mut wal = order.directory.clone();
+    if let Some(path) = separate {
+        let WalDirectory { path, shares_file_system } = wal_dir::describe(&order.directory, path);
+        let checkpoints = CheckpointDirectory { path: order.directory.clone(), shares_file_system };
+        (wal, config.checkpoints) = (path, Some(checkpoints));
+    }
     let (driver, _) = make_driver(ringbolt_io::Engine::Auto, process::seed())
         .map_err(|error| error.to_string())?;
     let executor = Executor::new(driver);
@@ -96,34 +108,33 @@ fn recover(order: Order) -> Result<String, String> {
     executor.run(async move {
         let place = order.directory.display();
         // To open it here would begin a log that the next start in memory mode refuses.
-        if matches!(Writer::last_mode(&io, &order.directory).await, Ok(Mode::Memory)) {
+        if matches!(Writer::last_mode(&io, &wal).await, Ok(Mode::Memory)) {
             return Err(format!("{place}: a keyspace of --fsync=memory has no log to recover"));
         }
-        open(&io, &order).await.map_err(|error| error.to_string())
+        open(&io, &wal, config).await.map_err(|error| error.to_string())
     })
 }
 
 /// Opens the log as it is, and only if that is refused for its damage, without what is damaged.
-async fn open(io: &Io, order: &Order) -> Result<String, Box<dyn Error>> {
-    let place = &order.directory;
-    let config = WalConfig { check: check_entry, ..WalConfig::new(order.mode) };
-    match Writer::open(io, place, config).await {
+async fn open(io: &Io, wal: &Path, config: WalConfig) -> Result<String, Box<dyn Error>> {
+    let place = config.checkpoint_directory(wal);
+    match Writer::open(io, wal, config.clone()).await {
         Ok((writer, recovered)) => {
-            close(&writer, place).await?;
+            close(&writer, wal).await?;
             if let Some(named) = &recovered.checkpoint {
                 snapshot::load(io, place, &named.file, Some(named.root), |_, _| Ok(())).await?;
             }
             return Ok(format!("{}: nothing is damaged, nothing was given up", place.display()));
         }
         Err(OpenError::Corrupt(corruption)) => println!("wal {corruption}"),
-        Err(OpenError::Missing(_)) => println!("{}: no mark file", place.display()),
+        Err(OpenError::Missing(_)) => println!("{}: no mark file", wal.display()),
         Err(OpenError::Io { file, source }) if is_bad_medium(&source) => {
             println!("{}: {}", file.display(), plain(&source));
         }
         Err(other) => return Err(other.into()),
     }
-    let (writer, recovered) = accept_loss(io, place, WalConfig::new(order.mode)).await?;
-    close(&writer, place).await?;
+    let (writer, recovered) = accept_loss(io, wal, config.clone()).await?;
+    close(&writer, wal).await?;
     Ok(outcome(place, &recovered))
 }
 

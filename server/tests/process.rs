@@ -262,12 +262,17 @@ fn ends_before_it_begins() {
 #[test]
 fn directories_that_are_not_ours() {
     let place = Place::new("directories");
-    std::fs::create_dir_all(place.0.join("old/member")).expect("a temporary directory");
+    std::fs::create_dir_all(place.0.join("old/member/snap")).expect("a temporary directory");
+    std::fs::write(place.0.join("old/member/snap/db"), "").expect("a temporary file");
     let output = run(&place, "etcd", &["--data-dir=old"]);
     assert_eq!(output.status.code(), Some(1));
     let log = lines(&output.stderr);
     let last = log.last().expect("a line");
-    assert_eq!((&last["level"], &last["msg"]), (&"fatal".into(), &"discovery failed".into()));
+    assert_eq!(
+        (&last["level"], &last["msg"]),
+        (&"fatal".into(), &"cannot use data directory".into())
+    );
+    assert_eq!(last["etcd-msg"], "discovery failed");
     assert!(last["error"].as_str().expect("a text").contains("old belongs to etcd"));
     assert!(last["stacktrace"].is_string());
 

@@ -5,14 +5,18 @@
 //! ```text
 //! ringbolt data 1\n
 //! ```
-//! Each keyspace has a directory of its own below `keyspaces/`, with its own lock.
+//! Each keyspace has a directory of its own below `keyspaces/`, with its own lock. Layout 2 differs
+//! from layout 1 only in that some keyspace has a separate WAL directory (see `wal_dir`).
 
-use std::io;
-use std::path::Path;
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 
 use ringbolt_io::{is_full, plain, process};
 
-use super::limits::IN_USE_TIME_MAX;
+use super::failure::{Refusal, Step, next_step, system};
+use super::limits::{IN_USE_TIME_MAX, MEMBER_DEPTH_MAX};
+use super::pairing::{ADOPT, PENDING, UNFINISHED, WAL_RECORD, resolve};
 use crate::config::keyspace::{self, DEFAULT_NAME};
 use crate::config::notice::Notice;
 use crate::limits::MARKER_BYTES_MAX;
@@ -20,10 +24,16 @@ use crate::limits::MARKER_BYTES_MAX;
 /// The file that tells whose a data directory is.
 pub const MARKER: &str = "ringbolt";
 const MARKER_HEAD: &str = "ringbolt data ";
-/// The layout this release writes.
+/// The folder that holds the directories of the keyspaces.
+pub const KEYSPACES: &str = "keyspaces";
+/// An empty folder in `keyspaces/` that keeps the layout at 2; see `raise_layout`.
+const OUTSIDE: &str = ".separate-wal";
+/// The layout in which every WAL is in its keyspace's directory.
 const LAYOUT: u32 = 1;
+/// The layout with separate WAL directories, and the newest one.
+const LAYOUT_SEPARATE_WAL: u32 = 2;
 /// Names that are ours, or of nobody's concern.
-const KNOWN: [&str; 4] = [MARKER, "keyspaces", "client.sock", "lost+found"];
+const KNOWN: [&str; 4] = [MARKER, KEYSPACES, "client.sock", "lost+found"];
 
 /// What a data directory was before the start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,38 +55,39 @@ impl Found {
     }
 }
 
-/// Why the directory cannot be used: a message, and the text of its `error` field.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Refusal {
-    /// etcd's message for this case.
-    pub message: &'static str,
-    /// What is wrong and what to do.
-    pub error: String,
-}
-
-/// Looks who made the directory, without changing it. Files that are nobody's give a notice.
+/// Looks who made the directory, without changing it. Files that are nobody's give a notice,
+/// except for the folders that lead to one of the WAL directories `wals`.
 ///
 /// # Errors
 /// It cannot be listed, belongs to etcd, or was written by a later release.
-pub fn identify(path: &Path, notices: &mut Vec<Notice>) -> Result<Found, Refusal> {
-    let failed = |error: String| Refusal { message: "discovery failed", error };
+pub fn identify(
+    path: &Path,
+    wals: &[PathBuf],
+    notices: &mut Vec<Notice>,
+) -> Result<Found, Refusal> {
+    let failed = |error: String| Step::DataDirectory.failed(error);
     let place = path.display();
     let names = match process::list(path) {
         Ok(names) => names.unwrap_or_default(),
         Err(error) => {
-            let error = format!("readdirent {place}: {}", plain(&error));
-            return Err(Refusal { message: "failed to list data directory", error });
+            let error = format!("readdirent {}", system(path, &error));
+            return Err(Step::ListDataDirectory.failed(error));
         }
     };
     let has = |name: &str| names.iter().any(|known| known == name);
-    if has("member") && !has(MARKER) {
+    let is_etcds = has("member") && belongs_to_etcd(path);
+    if is_etcds && !has(MARKER) {
         return Err(failed(format!(
             "data directory {place} belongs to etcd (it holds member/); its files are not read \
              here. Start with another --data-dir, leave etcd running on this one, and copy the \
              keys with: etcdctl make-mirror <address of this server>"
         )));
     }
-    for name in names.iter().filter(|name| !KNOWN.contains(&name.as_str())) {
+    let is_known = |name: &str| {
+        let leads_to = |wal: &PathBuf| resolve(wal).starts_with(resolve(&path.join(name)));
+        KNOWN.contains(&name) || (name == "member" && !is_etcds) || wals.iter().any(leads_to)
+    };
+    for name in names.iter().filter(|name| !is_known(name)) {
         let fields =
             vec![("filename", name.as_str().into()), ("data-dir", place.to_string().into())];
         notices.push(Notice::warn("found invalid file under data directory", fields));
@@ -89,22 +100,24 @@ pub fn identify(path: &Path, notices: &mut Vec<Notice>) -> Result<Found, Refusal
         // No text at all: damaged, as below.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => "binary data".to_owned(),
         Err(error) => {
-            return Err(failed(format!("{}: {}", path.join(MARKER).display(), plain(&error))));
+            return Err(failed(system(&path.join(MARKER), &error)));
         }
     };
-    let layout = text.strip_prefix(MARKER_HEAD).and_then(|text| text.trim().parse::<u32>().ok());
-    match layout {
+    match layout_of(&text) {
+        // This release creates the folder before it writes that layout.
+        Some(LAYOUT_SEPARATE_WAL) if !has(KEYSPACES) => Err(failed(format!(
+            "data directory {place}: the file {MARKER} says layout {LAYOUT_SEPARATE_WAL}, but \
+             {KEYSPACES}/ is missing. Restore it from a copy, or start with another --data-dir; if \
+             a later release wrote this directory, start that release"
+        ))),
         // What the flags say of the cluster is checked until there is a store to go on from.
-        Some(LAYOUT) => match process::list(&keyspace::directory(path, DEFAULT_NAME)) {
-            Ok(names) if names.as_ref().is_none_or(Vec::is_empty) => Ok(Found::Empty),
-            // What is wrong with it the store itself says.
-            _ => Ok(Found::Member),
-        },
+        Some(LAYOUT | LAYOUT_SEPARATE_WAL) => Ok(default_store(path)),
         // The first start ended before it was written: there was no space, for example.
-        None if text.is_empty() && !has("keyspaces") => Ok(Found::Empty),
-        Some(later) if later > LAYOUT => Err(failed(format!(
+        None if text.is_empty() && !has(KEYSPACES) => Ok(Found::Empty),
+        Some(later) if later > LAYOUT_SEPARATE_WAL => Err(failed(format!(
             "data directory {place}: the file {MARKER} says layout {later}, which a later release \
-             wrote; this one knows up to {LAYOUT}. Start that release, or another --data-dir. {}",
+             wrote; this one knows up to {LAYOUT_SEPARATE_WAL}. Start that release, or another \
+             --data-dir. {}",
             way_out(path)
         ))),
         _ => Err(failed(format!(
@@ -115,14 +128,99 @@ pub fn identify(path: &Path, notices: &mut Vec<Notice>) -> Result<Found, Refusal
     }
 }
 
+/// Whether the default keyspace has a store.
+fn default_store(path: &Path) -> Found {
+    let is_preliminary = |name: &String| [PENDING, UNFINISHED].contains(&name.as_str());
+    match process::list(&keyspace::directory(path, DEFAULT_NAME)) {
+        Ok(names) if names.iter().flatten().all(is_preliminary) => Found::Empty,
+        // What is wrong with it the store itself says.
+        _ => Found::Member,
+    }
+}
+
+/// Whether `path` has a `member/` with any file below it. Images and installers often create the
+/// empty folders in advance.
+#[must_use]
+pub fn belongs_to_etcd(path: &Path) -> bool {
+    holds_files(&path.join("member"), MEMBER_DEPTH_MAX)
+}
+
+/// Whether `path` is a file or has one below it. A folder that cannot be searched may have one.
+fn holds_files(path: &Path, depth: usize) -> bool {
+    let Ok(names) = process::list(path) else { return true };
+    let mut names = names.iter().flatten().filter(|name| *name != "lost+found");
+    names.any(|name| depth == 0 || holds_files(&path.join(name), depth - 1))
+}
+
+/// Whether a keyspace of the data directory may have a separate WAL directory.
+fn has_separate_wal(path: &Path) -> bool {
+    let keyspaces = path.join(KEYSPACES);
+    let Ok(names) = process::list(&keyspaces) else { return true };
+    names.iter().flatten().any(|name| {
+        let has = |file: &&str| match fs::metadata(keyspaces.join(name).join(file)) {
+            Ok(_) => true,
+            Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
+        };
+        name == OUTSIDE || [WAL_RECORD, PENDING, ADOPT].iter().any(has)
+    })
+}
+
+/// Marks the data directory as layout 2. `is_outside`: a keyspace with a separate WAL has its own
+/// directory elsewhere, where later starts do not find its record.
+///
+/// # Errors
+/// The system's error and the next step.
+pub fn raise_layout(path: &Path, is_outside: bool) -> Result<(), Refusal> {
+    let keyspaces = path.join(KEYSPACES);
+    let mut made = process::create_private_dir(&keyspaces);
+    if is_outside {
+        made = made.and_then(|()| process::create_private_dir(&keyspaces.join(OUTSIDE)));
+    }
+    made.map_err(|error| Step::DataDirectory.failed(system(&keyspaces, &error)))?;
+    change_layout(path, LAYOUT, LAYOUT_SEPARATE_WAL)
+}
+
+/// Marks the data directory as layout 1 again if no keyspace has a separate WAL any more.
+///
+/// # Errors
+/// The system's error and the next step.
+pub fn lower_layout(path: &Path) -> Result<(), Refusal> {
+    if has_separate_wal(path) { Ok(()) } else { change_layout(path, LAYOUT_SEPARATE_WAL, LAYOUT) }
+}
+
+/// Overwrites the marker in place: a rename would drop its lock, and a truncation could leave it
+/// empty after a crash.
+fn change_layout(path: &Path, from: u32, to: u32) -> Result<(), Refusal> {
+    let (marker, text) = (path.join(MARKER), marker_text(to));
+    let change = || {
+        if layout_of(&process::read_text(&marker, MARKER_BYTES_MAX)?) != Some(from) {
+            return Ok(());
+        }
+        let mut file = fs::OpenOptions::new().write(true).open(&marker)?;
+        file.write_all(text.as_bytes())?;
+        file.set_len(text.len() as u64)?;
+        file.sync_all()
+    };
+    change().map_err(|error| Step::DataDirectory.failed(system(&marker, &error)))
+}
+
+fn marker_text(layout: u32) -> String {
+    format!("{MARKER_HEAD}{layout}\n")
+}
+
+fn layout_of(text: &str) -> Option<u32> {
+    text.strip_prefix(MARKER_HEAD)?.trim().parse().ok()
+}
+
 /// What mends a marker. One flipped bit makes it that of another layout; everything else in the
 /// directory has checksums of its own. Without a character that a line of the log would escape.
 fn way_out(path: &Path) -> String {
+    let layout = if has_separate_wal(path) { LAYOUT_SEPARATE_WAL } else { LAYOUT };
     // In quotes, or a path with a space names another file.
     let marker = path.join(MARKER).display().to_string().replace('\'', r"'\''");
     format!(
         "If no later release ever ran here, only the file {MARKER} is damaged; write it anew with: \
-         echo {MARKER_HEAD}{LAYOUT} > '{marker}'"
+         echo {MARKER_HEAD}{layout} > '{marker}'"
     )
 }
 
@@ -132,8 +230,8 @@ fn way_out(path: &Path) -> String {
 /// etcd's text: it cannot be made or written.
 pub fn claim(path: &Path, found: Found) -> Result<(), String> {
     let failed = |what: &str, at: &Path, error: &io::Error| {
-        let at = at.display();
-        format!("cannot access data directory: {what} {at}: {}", plain(error))
+        let (next, at) = (next_step(error, at), at.display());
+        format!("cannot access data directory: {what} {at}: {}; {next}", plain(error))
     };
     process::create_private_dir(path).map_err(|error| failed("mkdir", path, &error))?;
     let touched = path.join(".touch");
@@ -142,9 +240,10 @@ pub fn claim(path: &Path, found: Found) -> Result<(), String> {
         Err(error) if found == Found::Member && is_full(&error) => {}
         tried => tried.map_err(|error| failed("open", &touched, &error))?,
     }
-    let (marker, text) = (path.join(MARKER), format!("{MARKER_HEAD}{LAYOUT}\n"));
+    let (marker, text) = (path.join(MARKER), marker_text(LAYOUT));
     // One that is whole is let be: written anew it could be lost.
-    let is_there = process::read_text(&marker, MARKER_BYTES_MAX).is_ok_and(|old| old == text);
+    let is_whole = |old: String| old == text || old == marker_text(LAYOUT_SEPARATE_WAL);
+    let is_there = process::read_text(&marker, MARKER_BYTES_MAX).is_ok_and(is_whole);
     if found == Found::Empty && !is_there {
         process::write_text(&marker, &text).map_err(|error| failed("open", &marker, &error))?;
     }
@@ -164,7 +263,7 @@ pub fn hold(path: &Path) -> Result<(), String> {
              --data-dir",
             path.display()
         )),
-        held => held.map_err(|error| format!("lock {}: {}", marker.display(), plain(&error))),
+        held => held.map_err(|error| format!("lock {}", system(&marker, &error))),
     }
 }
 
@@ -185,31 +284,37 @@ mod tests {
     fn owners() {
         let path = fresh("owners");
         let mut notices = Vec::new();
-        assert_eq!(identify(&path, &mut notices), Ok(Found::Empty));
+        assert_eq!(identify(&path, &[], &mut notices), Ok(Found::Empty));
         assert_eq!(claim(&path, Found::Empty), Ok(()));
         put(&path.join(MARKER), "");
-        assert_eq!(identify(&path, &mut notices), Ok(Found::Empty), "its disk was full");
+        assert_eq!(identify(&path, &[], &mut notices), Ok(Found::Empty), "its disk was full");
         assert_eq!(claim(&path, Found::Empty), Ok(()));
-        assert_eq!(identify(&path, &mut notices), Ok(Found::Empty), "its port was busy");
+        assert_eq!(identify(&path, &[], &mut notices), Ok(Found::Empty), "its port was busy");
         let store = keyspace::directory(&path, DEFAULT_NAME);
         process::create_private_dir(&store).expect("a temporary directory");
-        assert_eq!(identify(&path, &mut notices), Ok(Found::Empty), "it was killed soon after");
+        assert_eq!(
+            identify(&path, &[], &mut notices),
+            Ok(Found::Empty),
+            "it was killed soon after"
+        );
         put(&store.join("mark"), "");
-        assert_eq!(identify(&path, &mut notices), Ok(Found::Member));
+        assert_eq!(identify(&path, &[], &mut notices), Ok(Found::Member));
         assert_eq!(claim(&path, Found::Member), Ok(()));
         assert!(notices.is_empty());
         put(&path.join("stranger"), "");
-        assert_eq!(identify(&path, &mut notices), Ok(Found::Member));
+        assert_eq!(identify(&path, &[], &mut notices), Ok(Found::Member));
         assert_eq!(notices.len(), 1);
         put(&path.join(MARKER), "ringbolt data 2\n");
-        let refusal = identify(&path, &mut notices).expect_err("a later layout");
+        assert_eq!(identify(&path, &[], &mut notices), Ok(Found::Member));
+        put(&path.join(MARKER), "ringbolt data 4\n");
+        let refusal = identify(&path, &[], &mut notices).expect_err("a later layout");
         assert!(refusal.error.contains("a later release"), "{refusal:?}");
         // One flipped bit makes a 3 of a 1: whoever reads this must learn which file to look at.
         put(&path.join(MARKER), "ringbolt data 3\n");
-        let refusal = identify(&path, &mut notices).expect_err("a damaged layout");
+        let refusal = identify(&path, &[], &mut notices).expect_err("a damaged layout");
         assert!(refusal.error.contains("the file ringbolt says layout 3"), "{refusal:?}");
         put(&path.join(MARKER), "junk");
-        let refusal = identify(&path, &mut notices).expect_err("a damaged marker");
+        let refusal = identify(&path, &[], &mut notices).expect_err("a damaged marker");
         assert!(refusal.error.contains("damaged"), "{refusal:?}");
     }
 
@@ -217,9 +322,11 @@ mod tests {
     #[test]
     fn directory_of_etcd() {
         let path = fresh("etcd");
-        process::create_private_dir(&path.join("member")).expect("a temporary directory");
-        let refusal = identify(&path, &mut Vec::new()).expect_err("it is etcd's");
-        assert_eq!(refusal.message, "discovery failed");
+        process::create_private_dir(&path.join("member/snap")).expect("a temporary directory");
+        assert_eq!(identify(&path, &[], &mut Vec::new()), Ok(Found::Empty));
+        put(&path.join("member/snap/db"), "");
+        let refusal = identify(&path, &[], &mut Vec::new()).expect_err("it is etcd's");
+        assert_eq!(refusal.step, Step::DataDirectory);
         assert!(refusal.error.contains("etcdctl make-mirror"), "{refusal:?}");
     }
 
@@ -228,9 +335,10 @@ mod tests {
     fn no_directory() {
         let path = fresh("file");
         put(&path, "");
-        let refusal = identify(&path, &mut Vec::new()).expect_err("it is a file");
-        assert_eq!(refusal.message, "failed to list data directory");
-        assert!(refusal.error.ends_with(": not a directory"), "{refusal:?}");
+        let refusal = identify(&path, &[], &mut Vec::new()).expect_err("it is a file");
+        assert_eq!(refusal.step.message(), "failed to list data directory");
+        let cause = format!("readdirent {}: not a directory; see what", path.display());
+        assert!(refusal.error.starts_with(&cause), "{refusal:?}");
         let error = claim(&path.join("below"), Found::Empty).expect_err("no directory");
         assert!(error.starts_with("cannot access data directory: mkdir "), "{error}");
     }

@@ -32,6 +32,10 @@ pub const ORDERS_WAITING_MAX: usize = 4;
 pub const ARRIVALS_MAX: usize = 1024;
 /// Time a start waits for a data directory that is in use: by a process that ends, maybe.
 pub const IN_USE_TIME_MAX: Duration = Duration::from_secs(10);
+/// Bytes of a record that pairs a keyspace with its WAL directory: a path and two numbers.
+pub const RECORD_BYTES_MAX: usize = 32 * 1024;
+/// Levels of empty folders below `member/` that are searched for etcd's files.
+pub const MEMBER_DEPTH_MAX: usize = 8;
 /// Time a first start waits for host names of the cluster. Source: semantics 10.10.
 pub const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
 /// Least pause between two looks whether a compaction is due.

@@ -45,12 +45,14 @@ pub async fn bind(io: &Io, url: &Url, sockets: &SocketConfig, flag: &str) -> Res
             let ip = if host == "localhost" {
                 IpAddr::V4(Ipv4Addr::LOCALHOST)
             } else {
-                host.parse().map_err(|_| format!("listen tcp: {host} is no IP address"))?
+                host.parse()
+                    .map_err(|_| format!("listen tcp: {host} is no IP address; correct {flag}"))?
             };
             let port = match port.as_str() {
                 "" => 0,
                 port => {
-                    let wrong = || format!("listen tcp: address {port}: invalid port");
+                    let wrong =
+                        || format!("listen tcp: address {port}: invalid port; correct {flag}");
                     port.parse().map_err(|_| wrong())?
                 }
             };

@@ -13,11 +13,15 @@
 mod compaction;
 pub mod directory;
 mod facts;
+pub mod failure;
 mod limits;
 mod listen;
+pub mod pairing;
 mod shard;
 mod signals;
 mod spread;
+mod unused;
+pub mod wal_dir;
 mod words;
 
 pub use signals::ignore_what_go_ignores;
@@ -32,7 +36,8 @@ use crate::config::notice::Notice;
 use crate::config::{Config, check};
 use crate::limits::{MESSAGE_SLACK_BYTES, SHARE_REQUESTS_MIN};
 use crate::{budget, log};
-use directory::{Found, Refusal};
+use directory::Found;
+use failure::{Refusal, Step};
 use limits::{RESOLVE_TIME_MAX, STOP_TIME_MAX};
 use spread::Arrival;
 
@@ -42,8 +47,8 @@ enum Report {
     Bound(Bound),
     /// All keyspaces of a shard serve.
     Ready,
-    /// The start failed: the text behind "discovery failed".
-    Failed(String),
+    /// The start failed.
+    Failed(Refusal),
     /// A log failed (W7): the cause.
     LogFailed(String),
     /// A shard broke an invariant: its thread is gone, and the process goes with it.
@@ -85,11 +90,7 @@ pub fn run(config: Config, notices: &[Notice], command_line: Vec<String>) -> Exi
             ExitCode::SUCCESS
         }
         Err(refusal) => {
-            let mut fields = vec![("error", refusal.error.into())];
-            if refusal.message == "failed to list data directory" {
-                fields.insert(0, ("dir", config.data_dir.display().to_string().into()));
-            }
-            log::fatal(refusal.message, fields);
+            log::fatal(refusal.step.message(), refusal.fields(&config.data_dir));
             ExitCode::FAILURE
         }
     }
@@ -97,24 +98,34 @@ pub fn run(config: Config, notices: &[Notice], command_line: Vec<String>) -> Exi
 
 /// The signal that ended it.
 fn serve(config: &Config, command_line: Vec<String>) -> Result<i32, Refusal> {
-    let failed = |error: String| Refusal { message: "discovery failed", error };
+    let exhausted = |error: String| {
+        let next = "check the limits on threads, memory and open files with: ulimit -a";
+        Step::Resources.failed(format!("{error}; {next}"))
+    };
+    let unusable = |error| Step::DataDirectory.failed(error);
     let (sender, reports) = channel();
-    signals::watch(sender.clone()).map_err(|error| failed(plain(&error)))?;
+    signals::watch(sender.clone())
+        .map_err(|error| exhausted(format!("signals: {}", plain(&error))))?;
     let found = prepare(config)?;
     process::raise_open_files_limit();
     words::starting(config, found == Found::Member);
-    check::start(config).map_err(failed)?;
+    check::start(config).map_err(failure::setting)?;
     if found == Found::Empty {
         let tell = |host: &str| {
             log::warn("failed to resolve URL Host", vec![("host", host.into())]);
         };
         let resolve = process::patient_resolver(RESOLVE_TIME_MAX, tell);
-        check::bootstrap(config, &resolve).map_err(bootstrap_failed)?;
+        check::bootstrap(config, &resolve)
+            .map_err(failure::setting)
+            .inspect_err(bootstrap_failed)?;
     }
-    directory::claim(&config.data_dir, found).map_err(bootstrap_failed)?;
-    directory::hold(&config.data_dir).map_err(failed)?;
+    wal_dir::check(config)?;
+    directory::claim(&config.data_dir, found).map_err(unusable).inspect_err(bootstrap_failed)?;
+    directory::hold(&config.data_dir).map_err(unusable)?;
+    wal_dir::claim(config)?;
+    unused::notices(config).iter().for_each(log::write);
     signals::coordinated();
-    let shards = make_shards(config, &command_line, &sender).map_err(failed)?;
+    let shards = make_shards(config, &command_line, &sender).map_err(exhausted)?;
     // Without it the shards give memory back themselves.
     let _no_thread = process::purge_in_background();
     let outcome = coordinate(config, shards, &reports);
@@ -122,9 +133,8 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<i32, Refusal> {
     outcome
 }
 
-fn bootstrap_failed(error: String) -> Refusal {
-    log::error("bootstrap failed", vec![("error", error.clone().into())]);
-    Refusal { message: "discovery failed", error }
+fn bootstrap_failed(refusal: &Refusal) {
+    log::error("bootstrap failed", vec![("error", refusal.error.as_str().into())]);
 }
 
 /// Looks at the data directory and says what was found.
@@ -135,7 +145,9 @@ fn prepare(config: &Config) -> Result<Found, Refusal> {
         log::warn("'data-dir' was empty; using default", fields());
     }
     let mut notices = Vec::new();
-    let found = directory::identify(&config.data_dir, &mut notices)?;
+    let wals = config.keyspaces.iter().filter_map(|keyspace| wal_dir::path(config, keyspace));
+    let wals: Vec<_> = wals.chain(config.wal_dir.clone()).collect();
+    let found = directory::identify(&config.data_dir, &wals, &mut notices)?;
     for notice in &notices {
         log::write(notice);
     }
@@ -247,20 +259,20 @@ fn coordinate(config: &Config, shards: usize, reports: &Receiver<Report>) -> Res
                 }
             }
             Report::Ended => crew.alive -= 1,
-            Report::Failed(error) => {
+            Report::Failed(refusal) => {
                 crew.stop(config, reports);
-                return Err(Refusal { message: "discovery failed", error });
+                return Err(refusal);
             }
             Report::LogFailed(cause) => {
                 // W7: what the file holds is unknown, so nothing more is written, not even a mark.
                 let next = "what was not flushed to the disk may be lost; check it, then start \
                             again";
-                return Err(Refusal { message: "log failed", error: format!("{cause}; {next}") });
+                return Err(Step::WriteWal.failed(format!("{cause}; {next}")));
             }
             Report::Panicked => {
                 // The panic itself is on standard error. Other shards may hold what it broke.
                 let error = "a shard panicked; see standard error".to_owned();
-                return Err(Refusal { message: "server failed", error });
+                return Err(Step::Serve.failed(error));
             }
             Report::Signal(signal) => {
                 let fields = vec![("signal", signals::word(signal).into())];

@@ -6,27 +6,26 @@
 //! Listeners are bound before data is opened: a port in use must not cost a recovery.
 
 use std::cell::{Cell, RefCell};
-use std::io::ErrorKind;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use ringbolt_engine::replica::{Mode, OpenError, Replica, ReplicaConfig};
+use ringbolt_engine::replica::{Mode, Replica, ReplicaConfig};
 use ringbolt_engine::state::Limits;
-use ringbolt_engine::wal;
 use ringbolt_io::local::unless;
 use ringbolt_io::{Executor, Io, TaskHandle, mailbox, make_driver, process};
 
 use super::compaction::{self, Schedule};
 use super::facts::Facts;
+use super::failure::{self, Refusal, Step};
 use super::limits::{
     ANSWER_TIME_MAX, ARRIVALS_MAX, ASIDE_BYTES, ASIDE_CONNECTIONS_MAX, DRAIN_STEP, DRAIN_TIME_MAX,
     ORDERS_WAITING_MAX,
 };
 use super::listen::{Bound, Connections, accept, bind, connections_max};
 use super::spread::{Arrival, Guests, Place, Placement};
-use super::{Order, Report};
+use super::{Order, Report, wal_dir};
 use crate::budget::Share;
 use crate::config::keyspace::{DEFAULT_NAME, Fsync, Keyspace};
 use crate::config::url::Url;
@@ -82,7 +81,12 @@ pub fn run(plan: Plan, reports: Sender<Report>) {
     let (driver, why) = match make_driver(engine, plan.seed) {
         Ok(made) => made,
         Err(error) => {
-            let _nobody_listens_at_the_end = reports.send(Report::Failed(error.to_string()));
+            let next = match engine {
+                ringbolt_io::Engine::Uring => "allow io_uring, or start with --io-engine=auto",
+                _ => "check the limits on memory and open files with: ulimit -a",
+            };
+            let refusal = Step::Resources.failed(format!("{error}; {next}"));
+            let _nobody_listens_at_the_end = reports.send(Report::Failed(refusal));
             return;
         }
     };
@@ -109,7 +113,7 @@ async fn serve(io: Io, plan: Plan, reports: Sender<Report>) {
     for &index in &plan.keyspaces {
         match bind_all(&io, &plan.config, index).await {
             Ok(sockets) => bound.push((index, sockets)),
-            Err(error) => return tell(Report::Failed(error)),
+            Err(error) => return tell(Report::Failed(Step::Listen.failed(error))),
         }
     }
     let (orders, mail) = mailbox::mailbox(&io, ORDERS_WAITING_MAX);
@@ -142,7 +146,7 @@ async fn serve(io: Io, plan: Plan, reports: Sender<Report>) {
 struct Opening {
     tasks: Vec<TaskHandle>,
     running: Rc<RefCell<Vec<Running>>>,
-    failure: Rc<RefCell<Option<String>>>,
+    failure: Rc<RefCell<Option<Refusal>>>,
 }
 
 impl Opening {
@@ -155,7 +159,7 @@ impl Opening {
     ) -> Opening {
         let (plan, places) = (Rc::new(plan), Rc::new(places));
         let running: Rc<RefCell<Vec<Running>>> = Rc::default();
-        let failure: Rc<RefCell<Option<String>>> = Rc::default();
+        let failure: Rc<RefCell<Option<Refusal>>> = Rc::default();
         let mut tasks = Vec::new();
         for (index, sockets) in bound {
             let (running, failure) = (running.clone(), failure.clone());
@@ -168,7 +172,7 @@ impl Opening {
                         // The others may take long.
                         log::error(
                             "cannot open a keyspace",
-                            vec![("error", error.as_str().into())],
+                            vec![("error", error.error.as_str().into())],
                         );
                         failure.borrow_mut().get_or_insert(error);
                     }
@@ -179,7 +183,7 @@ impl Opening {
     }
 
     /// Waits until each is open or cannot be; why, if one cannot.
-    async fn done(&mut self) -> Option<String> {
+    async fn done(&mut self) -> Option<Refusal> {
         for task in &mut self.tasks {
             task.await;
         }
@@ -265,6 +269,8 @@ fn replica_config(config: &Config, keyspace: &Keyspace) -> ReplicaConfig {
         max_request_bytes: size(config.limits.max_request_bytes),
         max_txn_ops: size(config.limits.max_txn_ops),
         quota_bytes: quota(keyspace),
+        wal_directory: wal_dir::path(config, keyspace)
+            .map(|path| wal_dir::describe(&keyspace.directory, path)),
         ..ReplicaConfig::new(&config.name, keyspace.directory.clone(), mode)
     }
 }
@@ -274,6 +280,24 @@ fn quota(keyspace: &Keyspace) -> i64 {
     keyspace.quota_bytes.map_or(-1, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 
+async fn open_replica(
+    io: &Io,
+    config: &Config,
+    keyspace: &Keyspace,
+) -> Result<Rc<Replica>, Refusal> {
+    let settings = replica_config(config, keyspace);
+    let opened = Replica::open(io.clone(), settings.clone()).await;
+    let replica = opened.map_err(|error| failure::keyspace(&keyspace.name, &settings, &error))?;
+    // Blocks the shard for two directory syncs, once per start.
+    if settings.wal_directory.is_some()
+        && let Err(refusal) = wal_dir::confirm(keyspace)
+    {
+        replica.close().await;
+        return Err(refusal);
+    }
+    Ok(replica)
+}
+
 /// Opens a keyspace and serves it.
 async fn open(
     io: &Io,
@@ -281,12 +305,10 @@ async fn open(
     index: usize,
     sockets: Sockets,
     (places, reports): (&[mailbox::Sender<Arrival>], &Sender<Report>),
-) -> Result<Running, String> {
+) -> Result<Running, Refusal> {
     let config = &plan.config;
     let keyspace = &config.keyspaces[index];
-    let replica = Replica::open(io.clone(), replica_config(config, keyspace))
-        .await
-        .map_err(|error| explain(keyspace, &error))?;
+    let replica = open_replica(io, config, keyspace).await?;
     let metrics = Metrics::new(config, keyspace, io.engine_name());
     metrics.observe(&replica, config.warning_apply_duration);
     super::words::opened(config, keyspace, &replica);
@@ -355,30 +377,6 @@ async fn join(
     // Room: the lane must be there before its connections. A shard that is stopping takes none.
     let _gone = arrivals.send(io, Arrival::Lane { keyspace, asked }).await;
     Place { arrivals: arrivals.clone(), lane }
-}
-
-/// What went wrong and what to do next.
-fn explain(keyspace: &Keyspace, error: &OpenError) -> String {
-    let name = &keyspace.name;
-    let next = match error {
-        OpenError::Log(wal::OpenError::Io { file, source }) => {
-            let place = file.parent().unwrap_or(file).display();
-            match source.kind() {
-                ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-                    &format!("; see its space with: df -h {place}, free some and start again")
-                }
-                ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
-                    &format!("; see who may write there with: ls -la {place}")
-                }
-                _ => "",
-            }
-        }
-        OpenError::Log(wal::OpenError::Busy(_)) => {
-            "; stop that process, or start with another --data-dir"
-        }
-        _ => "",
-    };
-    format!("keyspace {name}: {error}{next}")
 }
 
 /// What is served on each kind of port.

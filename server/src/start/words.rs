@@ -35,6 +35,7 @@ fn time(duration: std::time::Duration) -> Value {
 fn settings(config: &Config, was_there: bool) -> Fields {
     let directory = config.data_dir.display().to_string();
     let member = config.default_keyspace().directory.display().to_string();
+    let wal = config.wal_dir.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
     let cluster = &config.cluster;
     let mut fields: Fields = vec![
         ("etcd-version", SERVER_VERSION.into()),
@@ -48,8 +49,8 @@ fn settings(config: &Config, was_there: bool) -> Fields {
         ("member-initialized", was_there.into()),
         ("name", config.name.as_str().into()),
         ("data-dir", directory.into()),
-        ("wal-dir", "".into()),
-        ("wal-dir-dedicated", "".into()),
+        ("wal-dir", wal.as_str().into()),
+        ("wal-dir-dedicated", wal.into()),
         ("member-dir", member.into()),
         ("force-new-cluster", cluster.force_new_cluster.into()),
         ("heartbeat-interval", time(cluster.heartbeat_interval)),

@@ -1,0 +1,85 @@
+//! What `--directory` names: a keyspace's directory, or something else that is explained.
+
+use std::path::{Path, PathBuf};
+
+use crate::start::directory::{KEYSPACES, MARKER, belongs_to_etcd};
+use crate::start::failure::recover_command;
+use crate::start::pairing::{DATA_RECORD, Listing, WAL_RECORD};
+
+/// Checks that `directory` is a keyspace's and returns its separate WAL directory, if it has one.
+///
+/// # Errors
+/// What the directory is instead, and the command to run.
+pub(super) fn wal_directory(directory: &Path) -> Result<Option<PathBuf>, String> {
+    let place = directory.display();
+    if !directory.is_dir() {
+        return Err(match directory.try_exists() {
+            Ok(true) => format!("{place} is not a directory; {}", general_hint()),
+            Ok(false) => format!("{place} does not exist; {}", general_hint()),
+            Err(error) => crate::start::failure::system(directory, &error),
+        });
+    }
+    let found = Listing::of(directory)?;
+    if !found.is_keyspace() {
+        return Err(explain(&found));
+    }
+    if !found.has(WAL_RECORD) {
+        return Ok(None);
+    }
+    // A copy of a keyspace's directory names the original's WAL, which must not be touched.
+    let start = "start the server with its --wal-dir: it checks and records where the WAL is, and \
+                 says what to do next";
+    let Some(ours) = found.record(WAL_RECORD)? else {
+        return Err(format!("{place}: the file {WAL_RECORD} is damaged; {start}"));
+    };
+    match Listing::of(&ours.path)?.record(DATA_RECORD)? {
+        Some(theirs) if theirs.id == ours.id && theirs.names(directory) => Ok(Some(ours.path)),
+        _ => Err(format!(
+            "{place}: its WAL was in {}, which is missing or paired with another directory; \
+             {start}",
+            ours.path.display()
+        )),
+    }
+}
+
+fn general_hint() -> String {
+    format!(
+        "name the directory of one keyspace: {}",
+        recover_command("DATA_DIR/keyspaces/default".as_ref())
+    )
+}
+
+/// Says what a directory is that is not a keyspace's.
+fn explain(found: &Listing) -> String {
+    let place = found.path.display();
+    let owner = |wal: &Listing| Some(wal.record(DATA_RECORD).ok()??.path);
+    let keyspaces = |parent: &Path| -> Vec<PathBuf> {
+        let below = Listing::below(parent).into_iter();
+        below.filter(Listing::is_keyspace).map(|keyspace| keyspace.path).collect()
+    };
+    let below = Listing::below(&found.path);
+    let (what, directories) = if found.has(DATA_RECORD) {
+        ("is a WAL directory", owner(found).into_iter().collect())
+    } else if found.has(MARKER) && found.path.join(KEYSPACES).is_dir() {
+        ("is a data directory", keyspaces(&found.path.join(KEYSPACES)))
+    } else if below.iter().any(Listing::is_keyspace) {
+        ("holds the directories of keyspaces", keyspaces(&found.path))
+    } else if below.iter().any(|wal| wal.has(DATA_RECORD)) {
+        ("is a WAL directory", below.iter().filter_map(owner).collect())
+    } else if belongs_to_etcd(&found.path) || found.has_etcd_wal() {
+        return format!("{place} belongs to etcd; its files are not read here, use etcdutl");
+    } else if found.names.is_empty() {
+        ("is empty", Vec::new())
+    } else {
+        ("holds no WAL and no checkpoint", Vec::new())
+    };
+    if directories.is_empty() {
+        return format!("{place} {what}; nothing was changed; {}", general_hint());
+    }
+    let commands: Vec<String> = directories.iter().map(|path| recover_command(path)).collect();
+    format!(
+        "{place} {what}; nothing was changed; name the directory of the keyspace that does not \
+         start:\n  {}",
+        commands.join("\n  ")
+    )
+}

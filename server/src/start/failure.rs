@@ -1,0 +1,178 @@
+//! The last log line of a failed start: a message that names the failed step, and an `error` field
+//! with the cause and the next step.
+//!
+//! etcd ends most failed starts with the message "discovery failed", whether or not it uses
+//! discovery. Here those words are in the field `etcd-msg`, for scripts that search the log.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use ringbolt_engine::replica::{OpenError, ReplicaConfig};
+use ringbolt_engine::{snapshot, wal};
+use ringbolt_io::plain;
+
+use crate::config::notice::Fields;
+
+/// The step that failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Checking the settings that are only checked at start.
+    Settings,
+    /// Getting threads, signal handlers or an I/O engine from the system.
+    Resources,
+    /// Listing the data directory.
+    ListDataDirectory,
+    /// Identifying, creating or locking the data directory.
+    DataDirectory,
+    /// Matching a keyspace's directory with its WAL directory.
+    WalDirectory,
+    /// Binding a listener.
+    Listen,
+    /// Opening a WAL.
+    OpenWal,
+    /// Loading a checkpoint or applying the WAL.
+    OpenKeyspace,
+    /// Writing a WAL, at any time.
+    WriteWal,
+    /// A shard panicked, at any time.
+    Serve,
+}
+
+impl Step {
+    /// The message of the log line.
+    #[must_use]
+    pub fn message(self) -> &'static str {
+        match self {
+            Step::Settings => "invalid configuration",
+            Step::Resources => "failed to get system resources",
+            Step::ListDataDirectory => "failed to list data directory",
+            Step::DataDirectory => "cannot use data directory",
+            Step::WalDirectory => "cannot use WAL directory",
+            Step::Listen => "failed to listen",
+            Step::OpenWal => "failed to open WAL",
+            Step::OpenKeyspace => "failed to open keyspace",
+            Step::WriteWal => "log failed",
+            Step::Serve => "server failed",
+        }
+    }
+
+    /// A failure of this step.
+    #[must_use]
+    pub fn failed(self, error: String) -> Refusal {
+        Refusal { step: self, error }
+    }
+}
+
+/// Why the server cannot start or go on.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// What failed.
+    pub step: Step,
+    /// The cause and the next step.
+    pub error: String,
+}
+
+impl Refusal {
+    /// The fields of the log line.
+    #[must_use]
+    pub fn fields(self, data_dir: &Path) -> Fields {
+        let error = ("error", self.error.into());
+        match self.step {
+            Step::ListDataDirectory => vec![("dir", data_dir.display().to_string().into()), error],
+            Step::WriteWal | Step::Serve => vec![error],
+            _ => vec![error, ("etcd-msg", "discovery failed".into())],
+        }
+    }
+}
+
+/// `path` as one word of a shell command, quoted only if necessary.
+#[must_use]
+pub fn quoted(path: &Path) -> String {
+    let text = path.display().to_string();
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@".contains(c);
+    if text.chars().all(is_plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}
+
+/// The next step after a system error on `path`.
+#[must_use]
+pub fn next_step(error: &io::Error, path: &Path) -> String {
+    let nearest = path.ancestors().find(|path| path.is_dir());
+    let place = quoted(nearest.unwrap_or(Path::new(".")));
+    match error.kind() {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+            format!("see its space with: df -h {place}, free some and start again")
+        }
+        ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
+            format!("see who may write there with: ls -la {place}")
+        }
+        ErrorKind::NotADirectory | ErrorKind::AlreadyExists | ErrorKind::IsADirectory => {
+            format!("see what is in the way with: ls -la {place}; move it, or choose another path")
+        }
+        _ => format!("check {place} and the kernel log (dmesg), then start again"),
+    }
+}
+
+/// A system error on `path` with its next step.
+#[must_use]
+pub fn system(path: &Path, error: &io::Error) -> String {
+    format!("{}: {}; {}", path.display(), plain(error), next_step(error, path))
+}
+
+/// A setting that etcd refuses at start. etcd's text stays in front.
+#[must_use]
+pub fn setting(error: String) -> Refusal {
+    const NEXT_STEPS: [(&str, &str); 6] = [
+        ("auth: ", "correct or remove --auth-token"),
+        ("unexpected TLS cipher suite", "correct or remove --cipher-suites"),
+        ("error parsing CompactionRetention", "give --auto-compaction-retention as 30m, 1h or 5"),
+        ("couldn't find local name", "use the same name in --name and --initial-cluster"),
+        ("error setting up initial cluster", "give --initial-cluster as NAME=http://HOST:PORT"),
+        ("", "list the URLs of --initial-advertise-peer-urls once each in --initial-cluster"),
+    ];
+    let next = NEXT_STEPS.iter().find(|(start, _)| error.starts_with(start));
+    Step::Settings.failed(match next {
+        // Texts that are not etcd's come with their next step.
+        Some((_, next)) if !error.contains("; ") => format!("{error}; {next}"),
+        _ => error,
+    })
+}
+
+/// A keyspace that does not open.
+#[must_use]
+pub fn keyspace(name: &str, config: &ReplicaConfig, error: &OpenError) -> Refusal {
+    let text = match error {
+        OpenError::Log(wal::OpenError::Io { file, source })
+        | OpenError::Checkpoint(snapshot::LoadError::Io { file, source }) => system(file, source),
+        OpenError::Log(wal::OpenError::Busy(_)) => {
+            format!("{error}; stop that process, or start with another --data-dir")
+        }
+        // `recover` takes the keyspace's directory, which need not be that of the damaged file.
+        OpenError::Log(wal::OpenError::Corrupt(corruption)) => {
+            let restore = match config.wal_directory {
+                Some(_) => "this directory and the keyspace's from the same copy",
+                None => "this directory from a copy",
+            };
+            format!(
+                "wal {corruption}; nothing was changed; restore {restore}, or give up what follows \
+                 with `{}`",
+                recover_command(&config.directory)
+            )
+        }
+        OpenError::Entry { .. } => {
+            format!("{error}; start the release that wrote it, or restore the data from a copy")
+        }
+        OpenError::Failed(_) => {
+            format!("{error}; check the disk and the kernel log (dmesg), then start again")
+        }
+        _ => error.to_string(),
+    };
+    let is_wal = matches!(error, OpenError::Log(_) | OpenError::StaleWal { .. });
+    let step = if is_wal { Step::OpenWal } else { Step::OpenKeyspace };
+    step.failed(format!("keyspace {name}: {text}"))
+}
+
+/// The command that repairs the WAL of the keyspace in `directory`.
+#[must_use]
+pub fn recover_command(directory: &Path) -> String {
+    format!("ringbolt recover --accept-loss --directory={}", quoted(directory))
+}

@@ -1,0 +1,197 @@
+//! The files that pair a keyspace's directory with a separate WAL directory.
+//!
+//! ```text
+//! keyspace directory                              WAL directory
+//!   wal-dir          record: where the WAL is       data-dir  record: where the checkpoints are
+//!   wal-dir.pending  the same, before any client    lock      held by the server
+//!                    was served                     mark, *.wal
+//!   wal-dir.adopt    made by the operator: pair
+//!                    with the WAL that is there
+//! ```
+//!
+//! A record is one line of JSON, replaced by rename: `{"id":"<16 hex>","moves":0,"path":"/abs"}`.
+//! The id is random, because member and cluster ids are equal for all stores with equal flags.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Component, Path, PathBuf};
+
+use ringbolt_engine::{snapshot, wal};
+use ringbolt_io::process;
+use serde_json::{Value, json};
+
+use super::failure::system;
+use super::limits::RECORD_BYTES_MAX;
+
+/// The record in a keyspace's directory.
+pub const WAL_RECORD: &str = "wal-dir";
+/// Its name until the keyspace has opened once.
+pub const PENDING: &str = "wal-dir.pending";
+/// The operator's request to pair the keyspace with an existing WAL.
+pub const ADOPT: &str = "wal-dir.adopt";
+/// The record in a WAL directory.
+pub const DATA_RECORD: &str = "data-dir";
+/// The file in a WAL directory that the server locks.
+pub const LOCK: &str = "lock";
+/// A record that is being written.
+pub const UNFINISHED: &str = "record.partial";
+
+/// One side's record of a pair.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    /// Equal on both sides.
+    pub id: u64,
+    /// How often a start found either side at a new path. A copy left behind has a lower count.
+    pub moves: u64,
+    /// The absolute path of the other side at the last start.
+    pub path: PathBuf,
+}
+
+impl Record {
+    fn parse(text: &str) -> Option<Record> {
+        let value: Value = serde_json::from_str(text).ok()?;
+        Some(Record {
+            id: u64::from_str_radix(value["id"].as_str()?, 16).ok()?,
+            moves: value["moves"].as_u64()?,
+            path: value["path"].as_str()?.into(),
+        })
+    }
+
+    /// Whether the other side was at `path`.
+    #[must_use]
+    pub fn names(&self, path: &Path) -> bool {
+        self.path.to_string_lossy() == resolve(path).to_string_lossy()
+    }
+
+    /// Writes the record atomically and durably.
+    ///
+    /// # Errors
+    /// The system's error and the next step.
+    pub fn write(&self, directory: &Path, name: &str) -> Result<(), String> {
+        let (id, path) = (format!("{:016x}", self.id), self.path.to_string_lossy());
+        let text = format!("{}\n", json!({"id": id, "moves": self.moves, "path": path}));
+        let file = directory.join(UNFINISHED);
+        process::write_text(&file, &text).map_err(|error| system(&file, &error))?;
+        rename(directory, UNFINISHED, name)
+    }
+}
+
+/// The file names in a directory; none if it does not exist.
+pub struct Listing {
+    /// The directory.
+    pub path: PathBuf,
+    /// The names, sorted.
+    pub names: Vec<String>,
+}
+
+impl Listing {
+    /// Lists `path`.
+    ///
+    /// # Errors
+    /// The system's error and the next step.
+    pub fn of(path: &Path) -> Result<Listing, String> {
+        let names = process::list(path).map_err(|error| system(path, &error))?;
+        Ok(Listing { path: path.to_path_buf(), names: names.unwrap_or_default() })
+    }
+
+    /// The subdirectories of `path` that can be listed.
+    #[must_use]
+    pub fn below(path: &Path) -> Vec<Listing> {
+        let names = process::list(path).ok().flatten().unwrap_or_default();
+        names.iter().filter_map(|name| Listing::of(&path.join(name)).ok()).collect()
+    }
+
+    /// Whether it holds a file called `name`. A keyspace's folder may have any of the names here.
+    #[must_use]
+    pub fn has(&self, name: &str) -> bool {
+        self.names.iter().any(|known| known == name) && !self.path.join(name).is_dir()
+    }
+
+    /// Whether it holds a WAL segment.
+    #[must_use]
+    pub fn has_segments(&self) -> bool {
+        self.names.iter().any(|name| wal::is_segment(name))
+    }
+
+    /// Whether it holds a WAL segment or a manifest.
+    #[must_use]
+    pub fn has_wal(&self) -> bool {
+        self.has(wal::MARK_FILE) || self.has_segments()
+    }
+
+    /// Whether it holds a checkpoint.
+    #[must_use]
+    pub fn has_checkpoint(&self) -> bool {
+        self.names.iter().any(|name| snapshot::is_checkpoint(name))
+    }
+
+    /// Whether it is the directory of a keyspace that has data, here or in a WAL directory.
+    #[must_use]
+    pub fn is_keyspace(&self) -> bool {
+        let has_data = self.has_wal() || self.has_checkpoint() || self.has(WAL_RECORD);
+        has_data && !self.has(DATA_RECORD)
+    }
+
+    /// Whether it holds a WAL file of etcd: `<16 hex>-<16 hex>.wal`.
+    #[must_use]
+    pub fn has_etcd_wal(&self) -> bool {
+        let is_hex = |part: &str| part.len() == 16 && part.bytes().all(|b| b.is_ascii_hexdigit());
+        let mut stems = self.names.iter().filter_map(|name| name.strip_suffix(".wal"));
+        stems.any(|stem| stem.split_once('-').is_some_and(|(a, b)| is_hex(a) && is_hex(b)))
+    }
+
+    /// The record called `name`; `None` if it is missing or damaged.
+    ///
+    /// # Errors
+    /// The system's error and the next step.
+    pub fn record(&self, name: &str) -> Result<Option<Record>, String> {
+        if !self.has(name) {
+            return Ok(None);
+        }
+        let file = self.path.join(name);
+        match process::read_text(&file, RECORD_BYTES_MAX) {
+            Ok(text) => Ok(Record::parse(&text)),
+            Err(error) if error.kind() == ErrorKind::InvalidData => Ok(None),
+            Err(error) => Err(system(&file, &error)),
+        }
+    }
+}
+
+/// Renames a file of `directory` durably, if it exists.
+///
+/// # Errors
+/// The system's error and the next step.
+pub fn rename(directory: &Path, from: &str, to: &str) -> Result<(), String> {
+    sync_after(fs::rename(directory.join(from), directory.join(to)), directory)
+}
+
+/// Removes a file of `directory` durably, if it exists.
+///
+/// # Errors
+/// The system's error and the next step.
+pub fn remove(directory: &Path, name: &str) -> Result<(), String> {
+    sync_after(fs::remove_file(directory.join(name)), directory)
+}
+
+/// Syncs even if the file was missing: a killed process may have made the change without a sync.
+fn sync_after(change: io::Result<()>, directory: &Path) -> Result<(), String> {
+    match change {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+        _ => File::open(directory).and_then(|directory| directory.sync_all()),
+    }
+    .map_err(|error| system(directory, &error))
+}
+
+/// The absolute form of a path that need not exist, without links and `..`.
+#[must_use]
+pub fn resolve(path: &Path) -> PathBuf {
+    let whole = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    whole.components().fold(PathBuf::new(), |mut resolved, part| {
+        if part == Component::ParentDir {
+            resolved.pop();
+        } else {
+            resolved.push(part);
+        }
+        fs::canonicalize(&resolved).unwrap_or(resolved)
+    })
+}

@@ -1,0 +1,409 @@
+//! Separate WAL directories: where each keyspace's WAL is, and whether it belongs to the keyspace.
+//!
+//! - D1 The data directory's marker says layout 2 before any record is written, so a release that
+//!   knows only layout 1 refuses the directory.
+//! - D2 A client is served only when both records (`pairing`) are durable under their final names.
+//!   From then on neither side starts without the other.
+//! - D3 A refusal by `check` changes no file.
+//!
+//! ```text
+//! first start   wal-dir.pending ─► data-dir ─► the WAL is created ─► rename to wal-dir (`confirm`)
+//! after a move  data-dir ─► wal-dir, both with one more move
+//! adoption      data-dir ─► wal-dir ─► the WAL is opened ─► wal-dir.adopt is removed (`confirm`)
+//! ```
+//!
+//! A start that is killed between two steps can be repeated. `server/tests/directories.rs` tests
+//! the rules and each of these states.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use ringbolt_engine::replica::WalDirectory;
+use ringbolt_engine::wal::MARK_FILE;
+use ringbolt_io::process;
+
+use super::directory;
+use super::failure::{Refusal, Step, quoted, recover_command, system};
+use super::limits::IN_USE_TIME_MAX;
+use super::pairing::{
+    self, ADOPT, DATA_RECORD, LOCK, Listing, PENDING, Record, WAL_RECORD, resolve,
+};
+use crate::config::Config;
+use crate::config::keyspace::{self, Fsync, Keyspace};
+
+/// What a start has to write for a keyspace with a separate WAL directory.
+enum Action {
+    /// Pair the two directories for a new WAL, under this id.
+    Create(u64),
+    /// Pair the keyspace with the WAL that is there.
+    Adopt,
+    /// Record that one of the directories has moved.
+    Move { id: u64, moves: u64 },
+    /// Nothing: the records are current.
+    Keep,
+}
+
+/// The separate WAL directory that the settings give `keyspace`. A keyspace in memory mode has no
+/// WAL, and its manifest stays in its own directory.
+#[must_use]
+pub fn path(config: &Config, keyspace: &Keyspace) -> Option<PathBuf> {
+    let shared = || config.wal_dir.as_ref().map(|root| root.join(&keyspace.name));
+    let path = keyspace.wal_dir.clone().or_else(shared)?;
+    let is_separate = resolve(&path) != resolve(&keyspace.directory);
+    (is_separate && keyspace.fsync != Fsync::Memory).then_some(path)
+}
+
+/// A WAL directory as the engine takes it. Both directories exist.
+#[must_use]
+pub fn describe(directory: &Path, path: PathBuf) -> WalDirectory {
+    let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
+    WalDirectory { shares_file_system: device(directory) == device(&path), path }
+}
+
+/// Checks every keyspace against its WAL directory (D3).
+///
+/// # Errors
+/// The first mismatch and its remedy.
+pub fn check(config: &Config) -> Result<(), Refusal> {
+    for_each(config, |keyspace| match path(config, keyspace) {
+        Some(wal) => {
+            check_overlap(config, keyspace, &wal)?;
+            decide(config, keyspace, &wal).map(drop)
+        }
+        None => check_not_separate(keyspace),
+    })
+}
+
+/// Locks the WAL directories and brings the marker and the records up to date. The caller holds
+/// the lock of the data directory.
+///
+/// # Errors
+/// As `check`, or a directory is in use or cannot be written.
+pub fn claim(config: &Config) -> Result<(), Refusal> {
+    // Another process may have changed the directories before it gave up the lock.
+    check(config)?;
+    let separate: Vec<&Keyspace> =
+        config.keyspaces.iter().filter(|keyspace| path(config, keyspace).is_some()).collect();
+    if !separate.is_empty() {
+        let is_outside =
+            |one: &&Keyspace| one.directory != keyspace::directory(&config.data_dir, &one.name);
+        directory::raise_layout(&config.data_dir, separate.iter().any(is_outside))?;
+    }
+    for_each(config, |keyspace| match path(config, keyspace) {
+        Some(wal) => pair(config, keyspace, &wal),
+        // A first start with a WAL directory served nobody, and the flag is gone.
+        None if keyspace.directory.join(PENDING).exists() => {
+            pairing::remove(&keyspace.directory, PENDING)
+        }
+        None => Ok(()),
+    })?;
+    if separate.is_empty() { directory::lower_layout(&config.data_dir) } else { Ok(()) }
+}
+
+/// Makes the pair final. Called when the keyspace is open, before it serves a client (D2).
+///
+/// # Errors
+/// The system's error and the next step.
+pub fn confirm(keyspace: &Keyspace) -> Result<(), Refusal> {
+    let directory = &keyspace.directory;
+    pairing::rename(directory, PENDING, WAL_RECORD)
+        .and_then(|()| pairing::remove(directory, ADOPT))
+        .map_err(|error| refusal(keyspace, &error))
+}
+
+fn for_each(config: &Config, f: impl Fn(&Keyspace) -> Result<(), String>) -> Result<(), Refusal> {
+    config.keyspaces.iter().try_for_each(|one| f(one).map_err(|error| refusal(one, &error)))
+}
+
+fn refusal(keyspace: &Keyspace, error: &str) -> Refusal {
+    Step::WalDirectory.failed(format!("keyspace {}: {error}", keyspace.name))
+}
+
+/// The setting that puts the WAL of `keyspace` into `wal`.
+fn flag(keyspace: &Keyspace, wal: &Path) -> String {
+    match wal.parent() {
+        Some(root) if wal.ends_with(&keyspace.name) => format!("--wal-dir={}", quoted(root)),
+        _ => format!("wal-dir={} in its --keyspace", quoted(wal)),
+    }
+}
+
+/// The command that moves the WAL files of `from` to `to`. The manifest goes last.
+fn move_command(from: &Listing, to: &Path) -> String {
+    let source = quoted(&from.path);
+    let segments = from.has_segments().then(|| format!("{source}/*.wal "));
+    let manifest = from.has(MARK_FILE).then(|| format!("{source}/{MARK_FILE} "));
+    let files = segments.unwrap_or_default() + &manifest.unwrap_or_default();
+    format!("mv {files}{}/ && sync", quoted(to))
+}
+
+/// The next step if the records do not prove that the two directories are a pair.
+fn adopt_hint(data: &Listing) -> String {
+    let request = quoted(&data.path.join(ADOPT));
+    format!("If you are sure that the two belong together, pair them with: touch {request}")
+}
+
+fn check_overlap(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<(), String> {
+    let ours = resolve(wal);
+    for other in config.keyspaces.iter().filter(|other| other.name != keyspace.name) {
+        for theirs in path(config, other).iter().chain([&other.directory]) {
+            let resolved = resolve(theirs);
+            if ours.starts_with(&resolved) || resolved.starts_with(&ours) {
+                return Err(format!(
+                    "WAL directory {} overlaps {} of keyspace {}; choose another directory",
+                    wal.display(),
+                    theirs.display(),
+                    other.name
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks a keyspace that the settings give no separate WAL directory.
+fn check_not_separate(keyspace: &Keyspace) -> Result<(), String> {
+    // The engine reports a directory that cannot be listed.
+    let Ok(data) = Listing::of(&keyspace.directory) else { return Ok(()) };
+    let place = data.path.display();
+    if data.has(DATA_RECORD) {
+        return Err(format!("{place} is a WAL directory; name the keyspace's own directory"));
+    }
+    if data.has(ADOPT) {
+        let request = quoted(&data.path.join(ADOPT));
+        return Err(format!(
+            "its WAL is being moved out of {place}; start with --wal-dir, or move the files back \
+             and remove {request}"
+        ));
+    }
+    if !data.has(WAL_RECORD) {
+        return Ok(());
+    }
+    let Some(record) = data.record(WAL_RECORD)? else {
+        return Err(format!("its WAL is not in {place}; start with the --wal-dir that holds it"));
+    };
+    let (wal, flag) = (record.path.display(), flag(keyspace, &record.path));
+    if keyspace.fsync == Fsync::Memory {
+        return Err(format!(
+            "it has a WAL in {wal}, which --fsync=memory would abandon; start with another --fsync \
+             and {flag}, or move {place} and {wal} away first"
+        ));
+    }
+    let refusal = format!("its WAL was in {wal}, and no WAL directory is set; start with {flag}");
+    let files = Listing::of(&record.path)?;
+    // If this directory is a copy, the recorded WAL is the original's and must stay where it is.
+    let back = files.record(DATA_RECORD)?;
+    if !back.is_some_and(|back| back.id == record.id && back.names(&data.path)) {
+        return Err(format!("{refusal}, or with the path that the WAL has now"));
+    }
+    let records = [files.path.join(DATA_RECORD), data.path.join(WAL_RECORD)].map(|f| quoted(&f));
+    let remove = format!("rm {}", records.join(" "));
+    Err(if files.has_wal() {
+        let moved = move_command(&files, &data.path);
+        format!("{refusal}, or move the WAL back with: {moved} && {remove}")
+    } else {
+        format!("{refusal}, or, if the WAL was moved back to {place}, finish that with: {remove}")
+    })
+}
+
+/// Decides what to do with a keyspace and its separate WAL directory. Changes nothing.
+fn decide(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<Action, String> {
+    let (data, wal) = (Listing::of(&keyspace.directory)?, Listing::of(wal)?);
+    let (place, wal_place) = (data.path.display(), wal.path.display());
+    let root = config.wal_dir.as_deref().filter(|_| keyspace.wal_dir.is_none());
+    let root = root.map(Listing::of).transpose()?;
+    if let Some(root) = root.as_ref().filter(|root| root.has(DATA_RECORD) && !wal.has_wal()) {
+        return Err(format!(
+            "--wal-dir holds one folder per keyspace, but {} is such a folder itself; name its \
+             parent, or move its files to {wal_place}",
+            root.path.display()
+        ));
+    }
+    if wal.has_checkpoint() || wal.has(WAL_RECORD) {
+        return Err(format!("{wal_place} is a keyspace's directory; choose another WAL directory"));
+    }
+    if data.has_wal() && data.has(WAL_RECORD) {
+        return Err(format!(
+            "{place} holds WAL files although its WAL is recorded as separate; move them to \
+             {wal_place} if they came from there, otherwise move them away"
+        ));
+    }
+    if data.has(WAL_RECORD) && !data.has(ADOPT) {
+        return decide_paired(keyspace, &data, &wal);
+    }
+    if let Some(etcd) = root.iter().chain([&wal]).find(|listing| listing.has_etcd_wal()) {
+        return Err(format!(
+            "WAL directory {} belongs to etcd (it holds etcd's *.wal files); its files are not \
+             read here. Choose another WAL directory, leave etcd running on this one, and copy the \
+             keys with: etcdctl make-mirror <address of this server>",
+            etcd.path.display()
+        ));
+    }
+    decide_unpaired(&data, &wal)
+}
+
+/// The keyspace has served clients from a separate WAL: this must be that WAL, and its newest copy.
+fn decide_paired(keyspace: &Keyspace, data: &Listing, wal: &Listing) -> Result<Action, String> {
+    let (place, wal_place) = (data.path.display(), wal.path.display());
+    let Some(ours) = data.record(WAL_RECORD)? else {
+        let file = data.path.join(WAL_RECORD);
+        return Err(format!(
+            "{} is damaged; check {wal_place}. {}",
+            file.display(),
+            adopt_hint(data)
+        ));
+    };
+    let last = ours.path.display();
+    let remedy = match ours.names(&wal.path) {
+        true => "mount its disk, name the path that the WAL has now, or restore both from a copy"
+            .to_owned(),
+        false => format!("start with {}, or move {last} there", flag(keyspace, &ours.path)),
+    };
+    if !wal.has_wal() {
+        return Err(format!(
+            "WAL directory {wal_place} is missing or empty, but {place} has data, and its WAL was \
+             in {last}; {remedy}"
+        ));
+    }
+    let Some(theirs) = wal.record(DATA_RECORD)? else {
+        return Err(format!(
+            "the file {DATA_RECORD} in {wal_place} is missing or damaged, so the WAL may not be \
+             that of {place}. {}",
+            adopt_hint(data)
+        ));
+    };
+    // The WAL's record is written first, so a killed start can leave it one move ahead.
+    let has_another_owner = theirs.moves > ours.moves && !theirs.names(&data.path);
+    if theirs.id != ours.id || has_another_owner {
+        return Err(format!(
+            "WAL directory {wal_place} belongs to another store (last used with {}), not to \
+             {place}; {remedy}",
+            theirs.path.display()
+        ));
+    }
+    if theirs.moves < ours.moves {
+        return Err(format!("WAL directory {wal_place} is an outdated copy; {remedy}"));
+    }
+    if ours.names(&wal.path) && theirs.names(&data.path) && theirs.moves == ours.moves {
+        return Ok(Action::Keep);
+    }
+    if differs_from_original(&ours, data, wal) {
+        return Err(format!(
+            "WAL directory {wal_place} differs from {last}, which this keyspace used last; copy it \
+             again while the server is stopped, or move {last} away if it is the outdated one"
+        ));
+    }
+    Ok(Action::Move { id: ours.id, moves: theirs.moves.saturating_add(1) })
+}
+
+/// Whether the keyspace's previous WAL directory still exists with another manifest than `wal`.
+/// Then `wal` was probably copied before the last writes.
+fn differs_from_original(ours: &Record, data: &Listing, wal: &Listing) -> bool {
+    let back = Listing::of(&ours.path).and_then(|original| original.record(DATA_RECORD));
+    let is_ours = matches!(back, Ok(Some(back)) if back.id == ours.id && back.names(&data.path));
+    let manifest = |directory: &Path| fs::read(directory.join(MARK_FILE)).ok();
+    is_ours && manifest(&ours.path).is_some_and(|original| Some(original) != manifest(&wal.path))
+}
+
+/// The keyspace has no final record, or the operator asked for a new one.
+fn decide_unpaired(data: &Listing, wal: &Listing) -> Result<Action, String> {
+    let (place, wal_place) = (data.path.display(), wal.path.display());
+    let theirs = wal.record(DATA_RECORD)?;
+    let id = theirs.as_ref().map(|theirs| theirs.id);
+    let resumed = data.record(PENDING)?.map(|pending| pending.id).filter(|ours| Some(*ours) == id);
+    let is_adopted = data.has(ADOPT) && theirs.as_ref().is_none_or(|one| one.names(&data.path));
+    if data.has_wal() {
+        if wal.has_wal() && !is_adopted {
+            return Err(format!(
+                "both {place} and {wal_place} hold a WAL; start without the WAL directory, or \
+                 choose an empty one"
+            ));
+        }
+        return Err(format!(
+            "its WAL is in {place}, not in {wal_place}; start without the WAL directory, or move \
+             the WAL while no server runs, with: mkdir -p -m 700 {} && touch {} && {}",
+            quoted(&wal.path),
+            quoted(&data.path.join(ADOPT)),
+            move_command(data, &wal.path)
+        ));
+    }
+    if !wal.has_wal() {
+        if data.has_checkpoint() || data.has(ADOPT) {
+            return Err(format!(
+                "WAL directory {wal_place} is missing or empty, but {place} has data; name the \
+                 directory that holds its WAL, or restore both from a copy"
+            ));
+        }
+        return Ok(Action::Create(resumed.unwrap_or_else(process::seed)));
+    }
+    if is_adopted {
+        return Ok(Action::Adopt);
+    }
+    if let Some(id) = resumed {
+        return Ok(Action::Create(id));
+    }
+    let owner = theirs.map(|theirs| format!(" (last used with {})", theirs.path.display()));
+    let found = format!("WAL directory {wal_place} holds a WAL{}", owner.unwrap_or_default());
+    Err(if data.names.is_empty() {
+        format!(
+            "{found}, but {place} is missing or empty; mount or restore the data directory, or \
+             correct --data-dir. To start an empty store, move {wal_place} away or choose another \
+             WAL directory"
+        )
+    } else {
+        format!("{found} that {place} has no record of; check both paths. {}", adopt_hint(data))
+    })
+}
+
+/// Creates and locks the WAL directory and writes the records.
+fn pair(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<(), String> {
+    let data = keyspace.directory.as_path();
+    lock(wal)?;
+    // Decided again under the lock: a server with another data directory may have come first.
+    let action = decide(config, keyspace, wal)?;
+    process::create_private_dir(data).map_err(|error| system(data, &error))?;
+    let record = |id, moves, other: &Path| Record { id, moves, path: resolve(other) };
+    let write_both = |id, moves| {
+        record(id, moves, data).write(wal, DATA_RECORD)?;
+        record(id, moves, wal).write(data, WAL_RECORD)
+    };
+    match action {
+        Action::Create(id) => {
+            record(id, 0, wal).write(data, PENDING)?;
+            return record(id, 0, data).write(wal, DATA_RECORD);
+        }
+        Action::Adopt => {
+            pairing::remove(data, PENDING)?;
+            return write_both(process::seed(), 0);
+        }
+        Action::Move { id, moves } => write_both(id, moves)?,
+        Action::Keep => {}
+    }
+    // Without a manifest the engine would take unused segments for an unfinished first start.
+    if !Listing::of(wal)?.has(MARK_FILE) {
+        return Err(format!(
+            "the manifest {} is missing; restore both directories from the same copy, or rebuild \
+             it with `{}`",
+            wal.join(MARK_FILE).display(),
+            recover_command(data)
+        ));
+    }
+    Ok(())
+}
+
+/// Keeps servers with other data directories out of `wal` while this process lives.
+fn lock(wal: &Path) -> Result<(), String> {
+    process::create_private_dir(wal).map_err(|error| system(wal, &error))?;
+    let file = wal.join(LOCK);
+    if !file.exists() {
+        process::write_text(&file, "").map_err(|error| system(&file, &error))?;
+    }
+    process::hold(&file, IN_USE_TIME_MAX).map_err(|error| match error.kind() {
+        ErrorKind::WouldBlock => format!(
+            "WAL directory {} is in use by another process; stop that, or choose another one",
+            wal.display()
+        ),
+        _ => system(&file, &error),
+    })
+}

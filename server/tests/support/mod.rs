@@ -1,0 +1,194 @@
+//! Runs the built binary in a temporary directory and talks gRPC to it over a Unix socket.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStderr, Command, Stdio};
+use std::time::Duration;
+
+use prost::Message;
+use ringbolt_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
+use serde_json::Value;
+
+/// A working directory that is removed with the test.
+pub struct Site {
+    /// Its path.
+    pub path: PathBuf,
+}
+
+/// A server process, killed with SIGKILL when dropped.
+pub struct Server {
+    child: Child,
+    stderr: BufReader<ChildStderr>,
+    log: Vec<Value>,
+    socket: PathBuf,
+}
+
+impl Site {
+    /// An empty directory; `name` is unique among the tests of one binary.
+    pub fn new(name: &str) -> Site {
+        let path = std::env::temp_dir().join(format!("ringbolt-{name}-{}", std::process::id()));
+        fs::create_dir(&path).expect("a temporary directory");
+        Site { path }
+    }
+
+    fn program(&self) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_ringbolt"));
+        command.current_dir(&self.path).env_clear();
+        command
+    }
+
+    /// Starts a server on `data` and reads its log until it is ready or has ended.
+    fn launch(&self, flags: &[&str]) -> (Server, bool) {
+        let mut child = self
+            .program()
+            .args(["--data-dir=data", "--listen-peer-urls=unix://p.sock"])
+            .args(["--listen-client-urls=unix://c.sock", "--advertise-client-urls=unix://c.sock"])
+            .args(flags)
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("the program starts");
+        let stderr = BufReader::new(child.stderr.take().expect("a pipe"));
+        let mut server = Server { child, stderr, log: vec![], socket: self.path.join("c.sock") };
+        while server.line("successfully notified init daemon").is_none() {
+            let mut line = String::new();
+            if server.stderr.read_line(&mut line).expect("the log can be read") == 0 {
+                return (server, false);
+            }
+            server.log.push(serde_json::from_str(&line).expect("a line is JSON"));
+        }
+        (server, true)
+    }
+
+    /// A server that is ready.
+    pub fn start(&self, flags: &[&str]) -> Server {
+        let (server, is_ready) = self.launch(flags);
+        assert!(is_ready, "{flags:?}: {:?}", server.log.last());
+        server
+    }
+
+    /// The fatal log line of a start that ends with exit code 1.
+    pub fn fail(&self, flags: &[&str]) -> Value {
+        let (mut server, is_ready) = self.launch(flags);
+        assert!(!is_ready, "{flags:?} starts");
+        assert_eq!(server.child.wait().expect("it ends").code(), Some(1));
+        let line = server.log.pop().expect("a line");
+        assert_eq!(line["level"], "fatal", "{line}");
+        line
+    }
+
+    /// The exit code and the output of `ringbolt recover`.
+    pub fn recover(&self, directory: &str) -> (i32, String) {
+        let arguments = ["recover", "--accept-loss", &format!("--directory={directory}")];
+        let output = self.program().args(arguments).output().expect("the program starts");
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+        (output.status.code().expect("an exit code"), text)
+    }
+
+    /// Runs a shell command that must succeed. `sync` is skipped: it waits for the whole machine.
+    pub fn shell(&self, command: &str) {
+        let script = format!("sync() {{ :; }}; {command}");
+        let output = Command::new("sh").args(["-c", &script]).current_dir(&self.path).output();
+        let output = output.expect("a shell");
+        assert!(output.status.success(), "{command}: {output:?}");
+    }
+
+    /// The text of a file.
+    pub fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.path.join(file)).expect("a text file")
+    }
+
+    /// Every path below the directory, with the content of the small files.
+    pub fn tree(&self) -> Vec<(PathBuf, Option<String>)> {
+        let mut all = Vec::new();
+        walk(&self.path, &mut all);
+        all.sort();
+        all
+    }
+}
+
+fn walk(directory: &Path, all: &mut Vec<(PathBuf, Option<String>)>) {
+    for entry in fs::read_dir(directory).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        let is_small = path.metadata().is_ok_and(|file| file.is_file() && file.len() < 4096);
+        if path.is_dir() {
+            walk(&path, all);
+        }
+        all.push((path.clone(), is_small.then(|| fs::read_to_string(&path).unwrap_or_default())));
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.path);
+    }
+}
+
+impl Server {
+    /// The first line of the start's log with this message.
+    pub fn line(&self, message: &str) -> Option<Value> {
+        self.log.iter().find(|line| line["msg"] == message).cloned()
+    }
+
+    /// Writes a key and waits for the acknowledgement.
+    pub fn put(&self, key: &'static str, value: &'static str) {
+        let request = PutRequest { key: key.into(), value: value.into(), ..Default::default() };
+        let response: PutResponse = self.call("Put", &request);
+        assert!(response.header.is_some());
+    }
+
+    /// Whether the key has this value.
+    pub fn holds(&self, key: &'static str, value: &str) -> bool {
+        let request = RangeRequest { key: key.into(), ..Default::default() };
+        let response: RangeResponse = self.call("Range", &request);
+        response.kvs.first().is_some_and(|found| found.value == value.as_bytes())
+    }
+
+    /// One unary call of the KV service on a new connection. Both messages fit one frame.
+    fn call<R: Message + Default>(&self, method: &str, request: &impl Message) -> R {
+        let path = format!("/etcdserverpb.KV/{method}");
+        let fields =
+            [(":method", "POST"), (":scheme", "http"), (":path", &path), (":authority", "x")];
+        let mut headers = Vec::new();
+        for (name, value) in fields.into_iter().chain([("content-type", "application/grpc")]) {
+            // HPACK: a literal field without indexing.
+            headers.push(0);
+            for text in [name, value] {
+                headers.push(u8::try_from(text.len()).expect("a short text"));
+                headers.extend(text.as_bytes());
+            }
+        }
+        let length = |bytes: &[u8]| u32::try_from(bytes.len()).expect("short").to_be_bytes();
+        let message = request.encode_to_vec();
+        let data = [&[0][..], &length(&message), &message].concat();
+        let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        // SETTINGS, HEADERS with END_HEADERS, DATA with END_STREAM.
+        for (kind, flags, stream, body) in
+            [(4, 0, 0, &[][..]), (1, 4, 1, &headers), (0, 1, 1, &data)]
+        {
+            bytes.extend([&length(body)[1..], &[kind, flags, 0, 0, 0, stream], body].concat());
+        }
+        let mut socket = UnixStream::connect(&self.socket).expect("the server listens");
+        socket.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
+        socket.write_all(&bytes).expect("the server reads");
+        loop {
+            let mut head = [0; 9];
+            socket.read_exact(&mut head).expect("a frame");
+            let mut body = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
+            socket.read_exact(&mut body).expect("its payload");
+            match (head[3], head[4] & 1) {
+                (0, _) => return R::decode(&body[5..]).expect("a response"),
+                (1, 1) => panic!("{method} failed: {}", String::from_utf8_lossy(&body)),
+                _ => {}
+            }
+        }
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
