@@ -7,7 +7,10 @@ use ringbolt_io::sim::CrashKind;
 use ringbolt_io::{Io, OpenHow};
 
 use super::bench::{Bench, config, put, value};
+use crate::replica::log::wal_config;
 use crate::replica::{Mode, OpenError, Replica, ReplicaConfig, WalDirectory};
+use crate::types::MemberId;
+use crate::wal::{Identity, Wal};
 
 fn separate(shares_file_system: bool) -> ReplicaConfig {
     let wal_directory = Some(WalDirectory { path: "/wal".into(), shares_file_system });
@@ -62,5 +65,24 @@ fn a_wal_that_ends_before_a_checkpoint_is_refused() {
         let error = Replica::open(io.clone(), separate(true)).await.err().unwrap();
         assert!(matches!(&error, OpenError::StaleWal { checkpoint, .. } if checkpoint == later));
         assert_eq!(io.disk().size(later).await.unwrap(), Some(0), "the checkpoint is kept");
+    });
+}
+
+/// The disk holds the first segment and the headroom, but no spare segment and no reserve.
+#[test]
+fn a_start_on_a_full_wal_disk_uses_the_headroom() {
+    let mut bench = Bench::new(9);
+    bench.world.disk_faults(bench.machine, |faults| faults.capacity_bytes = Some(320 * 1024));
+    let directory = Path::new("/wal");
+    bench.run(move |io| async move {
+        let identity = Identity { member_id: MemberId(1), ..Identity::default() };
+        let config = wal_config(&separate(false));
+        let (wal, _) = Wal::create(&io, directory, identity, config).await.unwrap();
+        assert_eq!(wal.gauges().segments_free, 0);
+        assert!(kinds(&io, "/wal").await.contains(&"headroom".to_owned()));
+    });
+    bench.run(move |io| async move {
+        Wal::open(&io, directory, wal_config(&separate(false))).await.unwrap();
+        assert_eq!(kinds(&io, "/wal").await, ["mark", "wal"]);
     });
 }
