@@ -25,7 +25,7 @@ fn assert_serves(site: &Site, flags: &[&str]) {
 fn assert_refused(site: &Site, flags: &[&str], cause: &str) -> String {
     let before = site.tree();
     let line = site.fail(flags);
-    let error = line["error"].as_str().unwrap().to_owned();
+    let error = line["error"].as_str().expect("a text").to_owned();
     assert!(error.contains(cause), "{cause:?} in {line}");
     assert_eq!(line["msg"], "cannot use WAL directory");
     assert_eq!(site.tree(), before, "{error}");
@@ -34,7 +34,7 @@ fn assert_refused(site: &Site, flags: &[&str], cause: &str) -> String {
 
 /// Runs the command at the end of a message.
 fn follow(site: &Site, message: &str) {
-    site.shell(message.rsplit_once("with: ").unwrap().1);
+    site.shell(message.rsplit_once("with: ").expect("a command").1);
 }
 
 #[test]
