@@ -43,6 +43,8 @@ pub type HoldsStore<'a> = &'a dyn Fn(&Settings) -> bool;
 #[derive(Default)]
 struct Keys<'a> {
     values: BTreeMap<&'static str, &'a Node>,
+    /// The spelling of each key in `values` that is not in lower case in the file.
+    spellings: BTreeMap<&'static str, &'a str>,
     unknown: Vec<String>,
     repeated: Vec<String>,
 }
@@ -122,6 +124,10 @@ impl<'a> Keys<'a> {
                         self.repeated.push(format!("{key} (line {} counts)", value.line));
                     }
                     self.values.insert(flag.yaml, value);
+                    self.spellings.remove(flag.yaml);
+                    if !key.ends_with(name.as_str()) {
+                        self.spellings.insert(flag.yaml, name);
+                    }
                 }
                 None if known.keys().any(|other| other.starts_with(&below)) => {
                     self.collect(document, *id, &key, known)?;
@@ -223,27 +229,37 @@ fn surprise(flag: &Flag, node: &Node) -> Option<Notice> {
     Some(Notice::warn(message, vec![("key", key), ("line", node.line.into()), ("value", value)]))
 }
 
-/// Release 0.1.0 read `data-dir: 3.10` as `3.1`. Refuses to start an empty store beside that one.
+/// Release 0.1.0 read `data-dir: 3.10` as `3.1` and ignored `Data-Dir:`. Refuses to start an empty
+/// store beside the one that it wrote.
 fn check_store_is_found(
     keys: &Keys<'_>,
     settings: &Settings,
     holds_store: HoldsStore<'_>,
 ) -> Result<(), String> {
+    let mut earlier = settings.clone();
+    let mut causes = Vec::new();
     for key in ["data-dir", "name"] {
-        let Some(Node { line, content: Content::Plain(typed) }) = keys.values.get(key) else {
-            continue;
-        };
-        let Some(other) = scalar::normalized(typed) else { continue };
-        let mut earlier = settings.clone();
+        let Some(Node { line, content }) = keys.values.get(key) else { continue };
         let flag = table::find(key).expect("it is in the table");
-        earlier.set(&flag, Value::Text(other.clone()), Source::File);
-        if holds_store(&earlier) && !holds_store(settings) {
-            return Err(format!(
+        if let Some(spelling) = keys.spellings.get(key) {
+            earlier.set(&flag, Value::Text(flag.default.to_owned()), Source::File);
+            causes.push(format!(
+                "line {line}: an earlier release ignored `{spelling}`, and there is data only \
+                 without it; remove the line to keep that data, or write `{key}` to start empty"
+            ));
+        } else if let Content::Plain(typed) = content
+            && let Some(other) = scalar::normalized(typed)
+        {
+            earlier.set(&flag, Value::Text(other.clone()), Source::File);
+            causes.push(format!(
                 "line {line}: `{key}: {typed}` leads to no data, but `{other}`, as an earlier \
                  release read it, does; write `{key}: \"{other}\"` to keep that data, or \
                  `{key}: \"{typed}\"` to start empty"
             ));
         }
+    }
+    if !causes.is_empty() && holds_store(&earlier) && !holds_store(settings) {
+        return Err(causes.join(". Also "));
     }
     Ok(())
 }

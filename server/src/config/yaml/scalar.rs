@@ -78,8 +78,13 @@ pub fn is_octal(text: &str) -> bool {
 #[must_use]
 pub fn normalized(text: &str) -> Option<String> {
     let decimal = digits(text).and_then(|digits| digits.parse::<i128>().ok());
-    let whole = decimal.or_else(|| integer(text)).map(|value| value.to_string());
-    let number = whole.or_else(|| float(text).map(|value| value.to_string()));
+    // Only hexadecimal, octal and binary numbers are no floats.
+    let whole = decimal.or_else(|| integer(text).filter(|_| float(text).is_none()));
+    let whole = whole.filter(|&value| i64::try_from(value).is_ok() || u64::try_from(value).is_ok());
+    let number = whole.map(|value| value.to_string()).or_else(|| {
+        let json = serde_json::Number::from_f64(float(text)?)?.to_string();
+        Some(json.strip_suffix(".0").unwrap_or(&json).to_owned())
+    });
     number.or_else(|| boolean(text).map(|value| value.to_string())).filter(|other| other != text)
 }
 

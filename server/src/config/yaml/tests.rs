@@ -76,6 +76,14 @@ fn a_store_under_the_normalized_name_is_not_abandoned() {
     assert!(refusal.contains("write `data-dir: \"3.1\"` to keep that data"), "{refusal}");
     let refusal = verify_error(load_beside("name: 007", &["7.etcd"]));
     assert!(refusal.contains("write `name: \"7\"` to keep that data"), "{refusal}");
+    for (typed, read) in [("1234e56", "1.234e+59"), ("1e17", "1e+17"), ("1e3", "1000")] {
+        let refusal = verify_error(load_beside(&format!("data-dir: {typed}"), &[read]));
+        assert!(refusal.contains(&format!("write `data-dir: \"{read}\"`")), "{refusal}");
+    }
+    for key in ["Data-Dir", "Name"] {
+        let refusal = verify_error(load_beside(&format!("{key}: d"), &["default.etcd"]));
+        assert!(refusal.contains(&format!("an earlier release ignored `{key}`")), "{refusal}");
+    }
     for (text, stores) in [("data-dir: '3.10'", &["3.1"][..]), ("data-dir: 3.10", &["3.1", "3.10"])]
     {
         assert_eq!(run(load_beside(text, stores)).0.data_dir, Path::new("3.10"));
