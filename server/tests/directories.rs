@@ -105,6 +105,9 @@ fn a_moved_wal_is_accepted_and_an_outdated_copy_is_not() {
     assert_refused(&site, &["--wal-dir=new"], "start with --wal-dir=/");
     site.shell("cp -a wal early");
     site.start(&[WAL]).put("later", "second value");
+    assert_refused(&site, &["--wal-dir=early"], "is an outdated copy");
+    // As if it was copied while the server ran: the record is current, the manifest is not.
+    site.shell("cp wal/default/data-dir early/default/");
     assert_refused(&site, &["--wal-dir=early"], "copy it again");
     site.shell("cp -a wal new");
     assert!(site.start(&["--wal-dir=new"]).holds("later", "second value"));
@@ -114,6 +117,34 @@ fn a_moved_wal_is_accepted_and_an_outdated_copy_is_not() {
     assert_serves(&site, &["--wal-dir=newer"]);
     site.shell("cp record data/keyspaces/default/wal-dir");
     assert_serves(&site, &["--wal-dir=newer"]);
+}
+
+/// A disk that fails to mount can uncover an earlier copy of the WAL under the same path.
+#[test]
+fn an_outdated_wal_at_the_recorded_path_is_refused() {
+    let site = with_data("uncovered", &[WAL]);
+    site.shell("cp -a wal old");
+    site.start(&[WAL]).put("later", "second value");
+    site.shell("mv wal new && mv old wal");
+    assert_refused(&site, &[WAL], "is an outdated copy");
+    site.shell("rm -r wal && mv new wal");
+    assert!(site.start(&[WAL]).holds("later", "second value"));
+}
+
+#[test]
+fn a_copy_of_the_data_directory_cannot_lock_the_original_out() {
+    let copy = [WAL, "--data-dir=copy"];
+    let site = with_data("owner", &[WAL]);
+    site.shell("cp -a data copy && mv wal/default/mark mark");
+    site.fail(&copy);
+    site.shell("mv mark wal/default/mark");
+    assert_serves(&site, &[WAL]);
+    // Adopting the WAL for the copy by mistake can be undone.
+    follow(&site, &assert_refused(&site, &copy, "belongs to another store"));
+    site.shell("mv wal/default/mark mark && head -c 8192 /dev/zero > wal/default/mark");
+    site.fail(&copy);
+    site.shell("mv mark wal/default/mark && touch data/keyspaces/default/wal-dir.adopt");
+    assert_serves(&site, &[WAL]);
 }
 
 #[test]

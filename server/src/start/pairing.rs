@@ -9,7 +9,8 @@
 //!                    with the WAL that is there
 //! ```
 //!
-//! A record is one line of JSON, replaced by rename: `{"id":"<16 hex>","moves":0,"path":"/abs"}`.
+//! A record is one line of JSON, replaced by rename:
+//! `{"generation":1,"id":"<16 hex>","path":"/abs"}`.
 //! The id is random, because member and cluster ids are equal for all stores with equal flags.
 
 use std::fs::{self, File};
@@ -41,8 +42,8 @@ pub const UNFINISHED: &str = "record.partial";
 pub struct Record {
     /// Equal on both sides.
     pub id: u64,
-    /// How often a start found either side at a new path. A copy left behind has a lower count.
-    pub moves: u64,
+    /// Raised by every successful start. A copy made before that start has a lower one.
+    pub generation: u64,
     /// The absolute path of the other side at the last start.
     pub path: PathBuf,
 }
@@ -52,7 +53,7 @@ impl Record {
         let value: Value = serde_json::from_str(text).ok()?;
         Some(Record {
             id: u64::from_str_radix(value["id"].as_str()?, 16).ok()?,
-            moves: value["moves"].as_u64()?,
+            generation: value["generation"].as_u64()?,
             path: value["path"].as_str()?.into(),
         })
     }
@@ -69,7 +70,7 @@ impl Record {
     /// The system's error and the next step.
     pub fn write(&self, directory: &Path, name: &str) -> Result<(), String> {
         let (id, path) = (format!("{:016x}", self.id), self.path.to_string_lossy());
-        let text = format!("{}\n", json!({"id": id, "moves": self.moves, "path": path}));
+        let text = format!("{}\n", json!({"id": id, "generation": self.generation, "path": path}));
         let file = directory.join(UNFINISHED);
         process::write_text(&file, &text).map_err(|error| system(&file, &error))?;
         rename(directory, UNFINISHED, name)

@@ -288,9 +288,9 @@ async fn open_replica(
     let settings = replica_config(config, keyspace);
     let opened = Replica::open(io.clone(), settings.clone()).await;
     let replica = opened.map_err(|error| failure::keyspace(&keyspace.name, &settings, &error))?;
-    // Blocks the shard for two directory syncs, once per start.
-    if settings.wal_directory.is_some()
-        && let Err(refusal) = wal_dir::confirm(keyspace)
+    // Blocks the shard for a few syncs, once per start.
+    if let Some(wal) = &settings.wal_directory
+        && let Err(refusal) = wal_dir::confirm(keyspace, &wal.path)
     {
         replica.close().await;
         return Err(refusal);

@@ -5,10 +5,12 @@
 //! - D2 A client is served only when both records (`pairing`) are durable under their final names.
 //!   From then on neither side starts without the other.
 //! - D3 A refusal by `check` changes no file.
+//! - D4 Each start raises the generation in both records, and only after the keyspace has opened.
+//!   So an earlier copy of either side is recognized, and a failed start changes no owner.
 //!
 //! ```text
 //! first start   wal-dir.pending ─► data-dir ─► the WAL is created ─► rename to wal-dir (`confirm`)
-//! after a move  data-dir ─► wal-dir, both with one more move
+//! every start   the WAL is opened ─► data-dir ─► wal-dir: next generation, new paths (`confirm`)
 //! adoption      data-dir ─► wal-dir ─► the WAL is opened ─► wal-dir.adopt is removed (`confirm`)
 //! ```
 //!
@@ -32,6 +34,7 @@ use super::pairing::{
 };
 use crate::config::Config;
 use crate::config::keyspace::{self, Fsync, Keyspace};
+use crate::log;
 
 /// What a start has to write for a keyspace with a separate WAL directory.
 enum Action {
@@ -39,9 +42,7 @@ enum Action {
     Create(u64),
     /// Pair the keyspace with the WAL that is there.
     Adopt,
-    /// Record that one of the directories has moved.
-    Move { id: u64, moves: u64 },
-    /// Nothing: the records are current.
+    /// Nothing before the keyspace has opened: the two are a pair.
     Keep,
 }
 
@@ -102,15 +103,42 @@ pub fn claim(config: &Config) -> Result<(), Refusal> {
     if separate.is_empty() { directory::lower_layout(&config.data_dir) } else { Ok(()) }
 }
 
-/// Makes the pair final. Called when the keyspace is open, before it serves a client (D2).
+/// Makes the pair final. Called when the keyspace is open, before it serves a client (D2, D4).
 ///
 /// # Errors
 /// The system's error and the next step.
-pub fn confirm(keyspace: &Keyspace) -> Result<(), Refusal> {
+pub fn confirm(keyspace: &Keyspace, wal: &Path) -> Result<(), Refusal> {
     let directory = &keyspace.directory;
     pairing::rename(directory, PENDING, WAL_RECORD)
+        .and_then(|()| raise_generation(directory, wal))
         .and_then(|()| pairing::remove(directory, ADOPT))
         .map_err(|error| refusal(keyspace, &error))
+}
+
+fn raise_generation(data: &Path, wal: &Path) -> Result<(), String> {
+    let (Some(ours), Some(theirs)) = records(data, wal)? else {
+        return Err(format!("{} changed during the start; start again", data.display()));
+    };
+    match write_records(data, wal, ours.id, theirs.generation.saturating_add(1)) {
+        // A full disk must not prevent a start if neither side has moved.
+        Err(error) if ours.names(wal) && theirs.names(data) => {
+            let message = "cannot record this start; an earlier copy of the WAL may go unnoticed";
+            log::warn(message, vec![("error", error.into())]);
+            Ok(())
+        }
+        written => written,
+    }
+}
+
+/// The record in the keyspace's directory and the one in the WAL directory.
+fn records(data: &Path, wal: &Path) -> Result<(Option<Record>, Option<Record>), String> {
+    Ok((Listing::of(data)?.record(WAL_RECORD)?, Listing::of(wal)?.record(DATA_RECORD)?))
+}
+
+/// Writes the WAL's record first: an interrupted start must not make the WAL look outdated.
+fn write_records(data: &Path, wal: &Path, id: u64, generation: u64) -> Result<(), String> {
+    Record { id, generation, path: resolve(data) }.write(wal, DATA_RECORD)?;
+    Record { id, generation, path: resolve(wal) }.write(data, WAL_RECORD)
 }
 
 fn for_each(config: &Config, f: impl Fn(&Keyspace) -> Result<(), String>) -> Result<(), Refusal> {
@@ -273,28 +301,27 @@ fn decide_paired(keyspace: &Keyspace, data: &Listing, wal: &Listing) -> Result<A
             adopt_hint(data)
         ));
     };
-    // The WAL's record is written first, so a killed start can leave it one move ahead.
-    let has_another_owner = theirs.moves > ours.moves && !theirs.names(&data.path);
+    // The WAL's record is written first, so a killed start can leave it a generation ahead.
+    let has_another_owner = theirs.generation > ours.generation && !theirs.names(&data.path);
     if theirs.id != ours.id || has_another_owner {
+        let hint = (theirs.id == ours.id).then(|| format!(". {}", adopt_hint(data)));
         return Err(format!(
             "WAL directory {wal_place} belongs to another store (last used with {}), not to \
-             {place}; {remedy}",
-            theirs.path.display()
+             {place}; {remedy}{}",
+            theirs.path.display(),
+            hint.unwrap_or_default()
         ));
     }
-    if theirs.moves < ours.moves {
+    if theirs.generation < ours.generation {
         return Err(format!("WAL directory {wal_place} is an outdated copy; {remedy}"));
     }
-    if ours.names(&wal.path) && theirs.names(&data.path) && theirs.moves == ours.moves {
-        return Ok(Action::Keep);
-    }
-    if differs_from_original(&ours, data, wal) {
+    if !ours.names(&wal.path) && differs_from_original(&ours, data, wal) {
         return Err(format!(
             "WAL directory {wal_place} differs from {last}, which this keyspace used last; copy it \
              again while the server is stopped, or move {last} away if it is the outdated one"
         ));
     }
-    Ok(Action::Move { id: ours.id, moves: theirs.moves.saturating_add(1) })
+    Ok(Action::Keep)
 }
 
 /// Whether the keyspace's previous WAL directory still exists with another manifest than `wal`.
@@ -312,7 +339,9 @@ fn decide_unpaired(data: &Listing, wal: &Listing) -> Result<Action, String> {
     let theirs = wal.record(DATA_RECORD)?;
     let id = theirs.as_ref().map(|theirs| theirs.id);
     let resumed = data.record(PENDING)?.map(|pending| pending.id).filter(|ours| Some(*ours) == id);
-    let is_adopted = data.has(ADOPT) && theirs.as_ref().is_none_or(|one| one.names(&data.path));
+    let our_id = data.record(WAL_RECORD)?.map(|ours| ours.id);
+    let is_related = |theirs: &Record| theirs.names(&data.path) || Some(theirs.id) == our_id;
+    let is_adopted = data.has(ADOPT) && theirs.as_ref().is_none_or(is_related);
     if data.has_wal() {
         if wal.has_wal() && !is_adopted {
             return Err(format!(
@@ -363,21 +392,20 @@ fn pair(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<(), String> 
     // Decided again under the lock: a server with another data directory may have come first.
     let action = decide(config, keyspace, wal)?;
     process::create_private_dir(data).map_err(|error| system(data, &error))?;
-    let record = |id, moves, other: &Path| Record { id, moves, path: resolve(other) };
-    let write_both = |id, moves| {
-        record(id, moves, data).write(wal, DATA_RECORD)?;
-        record(id, moves, wal).write(data, WAL_RECORD)
-    };
     match action {
         Action::Create(id) => {
-            record(id, 0, wal).write(data, PENDING)?;
-            return record(id, 0, data).write(wal, DATA_RECORD);
+            let record = |other: &Path| Record { id, generation: 0, path: resolve(other) };
+            record(wal).write(data, PENDING)?;
+            return record(data).write(wal, DATA_RECORD);
         }
         Action::Adopt => {
             pairing::remove(data, PENDING)?;
-            return write_both(process::seed(), 0);
+            // The id stays, so that the WAL's previous owner can adopt it back.
+            let (ours, theirs) = records(data, wal)?;
+            let generation = ours.iter().chain(&theirs).map(|record| record.generation).max();
+            let id = theirs.map_or_else(process::seed, |theirs| theirs.id);
+            return write_records(data, wal, id, generation.unwrap_or(0));
         }
-        Action::Move { id, moves } => write_both(id, moves)?,
         Action::Keep => {}
     }
     // Without a manifest the engine would take unused segments for an unfinished first start.
