@@ -10,52 +10,52 @@ use prost::Message;
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use crate::CompareArguments;
-use crate::bulk::{fill, many};
-use crate::crowd;
+use crate::bulk::{fill, pipeline};
+use crate::client::{Connection, header_block};
+use crate::idle_connections;
+use crate::interference::{self, Figure, Note};
 use crate::limits::SETTLE_S;
-use crate::lists;
 use crate::measures::{Measure, SAFE, VALUE_BYTES, VOLATILE, megabytes};
 use crate::probe;
 use crate::report::{self, Row};
 use crate::restart;
 use crate::server::Server;
-use crate::strain::{self, Fact, Figure};
-use crate::wire::{Connection, head};
+use crate::slow_lists;
 use crate::workload::{KEYS, LIST_KEYS, key, put};
 
 /// The port of ours lies so far above that of etcd.
-const PORTS_APART: u16 = 100;
+const PORT_OFFSET: u16 = 100;
 /// Seconds an idle server is looked at.
 const IDLE_S: u64 = 30;
 /// How often each list is asked for; for their median.
-const LISTS: usize = 21;
+const LIST_REPEATS: usize = 21;
 
 /// Runs everything that is asked for and prints the report.
 pub fn run(arguments: &CompareArguments) -> io::Result<()> {
     let mut run = Run {
         arguments,
         rows: Vec::new(),
-        facts: Vec::new(),
+        notes: Vec::new(),
         probes: Probes::default(),
         bar: progress(arguments),
     };
-    run.interleaved(&run.chosen(SAFE), ("", ""))?;
-    run.socket_kinds();
-    run.interleaved(&run.chosen(VOLATILE), ("--unsafe-no-fsync", "--fsync=memory"))?;
-    if arguments.keys > 0 && run.is_chosen("large store, restart") {
+    run.interleaved(&run.selected(SAFE), ("", ""))?;
+    run.add_unix_tcp_ratios();
+    run.interleaved(&run.selected(VOLATILE), ("--unsafe-no-fsync", "--fsync=memory"))?;
+    if arguments.keys > 0 && run.is_selected("large store, restart") {
         run.large_store()?;
     }
-    run.strains()?;
+    run.interference()?;
     run.bar.finish_and_clear();
-    if run.rows.is_empty() && run.facts.is_empty() {
+    if run.rows.is_empty() && run.notes.is_empty() {
         let text = "nothing was measured: --help has the names for --only, and --rounds";
         return Err(io::Error::other(text));
     }
     if !run.rows.is_empty() {
         println!("{}", report::table(&run.rows));
     }
-    if !run.facts.is_empty() {
-        println!("{}", report::facts(&run.facts));
+    if !run.notes.is_empty() {
+        println!("{}", report::notes_table(&run.notes));
     }
     if !run.probes.ping.is_empty() {
         println!("{}", run.probes.text());
@@ -65,11 +65,11 @@ pub fn run(arguments: &CompareArguments) -> io::Result<()> {
         report::plot(&run.rows, path).map_err(|error| io::Error::other(error.to_string()))?;
         println!("plot: {}", path.display());
     }
-    let (floors, missed) = report::floors(&run.rows);
-    if floors > 0 {
-        println!("{} of {floors} floors are met", floors - missed);
+    let (target_count, missed) = report::count_targets(&run.rows);
+    if target_count > 0 {
+        println!("{} of {target_count} floors are met", target_count - missed);
     }
-    match lists::missed(&run.facts) + missed {
+    match slow_lists::missed(&run.notes) + missed {
         missed if missed > 0 && arguments.strict => {
             Err(io::Error::other(format!("{missed} bounds are not kept, or were not looked at")))
         }
@@ -92,24 +92,24 @@ struct Probes {
     durable: Vec<Histogram<u64>>,
     ping: Vec<Histogram<u64>>,
     /// Both in one. A host that grants less than its cores and its disk take together shows here.
-    written_ping: Vec<Histogram<u64>>,
+    durable_ping: Vec<Histogram<u64>>,
 }
 
 impl Probes {
-    fn take(&mut self, arguments: &CompareArguments) -> io::Result<()> {
+    fn measure(&mut self, arguments: &CompareArguments) -> io::Result<()> {
         self.durable.push(probe::durable_writes(&arguments.directory)?);
         self.ping.push(probe::ping_pong()?);
-        self.written_ping.push(probe::written_ping_pong(&arguments.directory)?);
+        self.durable_ping.push(probe::durable_ping_pong(&arguments.directory)?);
         Ok(())
     }
 
     fn text(&self) -> String {
-        let each = |taken: &[Histogram<u64>], quantiles: &[f64]| {
+        let each = |samples: &[Histogram<u64>], quantiles: &[f64]| {
             let at = |histogram: &Histogram<u64>| {
                 let values = quantiles.iter().map(|at| histogram.value_at_quantile(*at));
                 values.map(|us| us.to_string()).collect::<Vec<_>>().join("/")
             };
-            taken.iter().map(at).collect::<Vec<_>>().join(", ")
+            samples.iter().map(at).collect::<Vec<_>>().join(", ")
         };
         format!(
             "raw durable 4 KiB write, p50/p99/p99.9 µs before and after each round: {}\n\
@@ -117,7 +117,7 @@ impl Probes {
              raw server that writes and answers, p50/p99/p99.9 µs: {}",
             each(&self.durable, &[0.5, 0.99, 0.999]),
             each(&self.ping, &[0.5]),
-            each(&self.written_ping, &[0.5, 0.99, 0.999])
+            each(&self.durable_ping, &[0.5, 0.99, 0.999])
         )
     }
 }
@@ -125,31 +125,31 @@ impl Probes {
 struct Run<'a> {
     arguments: &'a CompareArguments,
     rows: Vec<Row>,
-    facts: Vec<Fact>,
+    notes: Vec<Note>,
     probes: Probes,
     bar: ProgressBar,
 }
 
 impl Run<'_> {
-    fn is_chosen(&self, name: &str) -> bool {
+    fn is_selected(&self, name: &str) -> bool {
         let only = &self.arguments.only;
         only.is_empty() || only.iter().any(|part| name.contains(part.as_str()))
     }
 
     /// What takes long is measured only when it is asked for by name.
-    fn is_asked(&self, name: &str) -> bool {
-        !self.arguments.only.is_empty() && self.is_chosen(name)
+    fn is_selected_explicitly(&self, name: &str) -> bool {
+        !self.arguments.only.is_empty() && self.is_selected(name)
     }
 
-    fn chosen(&self, measures: &'static [Measure]) -> Vec<&'static Measure> {
-        measures.iter().filter(|measure| self.is_chosen(measure.name)).collect()
+    fn selected(&self, measures: &'static [Measure]) -> Vec<&'static Measure> {
+        measures.iter().filter(|measure| self.is_selected(measure.name)).collect()
     }
 
     fn servers(&self) -> io::Result<(Server, Server)> {
         let (directory, port) = (&self.arguments.directory, self.arguments.port);
         Ok((
             Server::new(&self.arguments.etcd, &directory.join("bench-etcd"), port)?,
-            Server::new(&self.arguments.ours, &directory.join("bench-ours"), port + PORTS_APART)?,
+            Server::new(&self.arguments.ours, &directory.join("bench-ours"), port + PORT_OFFSET)?,
         ))
     }
 
@@ -160,18 +160,18 @@ impl Run<'_> {
         }
         let (mut etcd, mut ours) = self.servers()?;
         if !flags.0.is_empty() {
-            (etcd, ours) = (etcd.with(flags.0), ours.with(flags.1));
+            (etcd, ours) = (etcd.with_flag(flags.0), ours.with_flag(flags.1));
         }
         etcd.start()?;
         ours.start()?;
         for server in [&etcd, &ours] {
             // What gets find, whether or not puts were measured before them.
             let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
-            many(&server.unix(), "/etcdserverpb.KV/Put", (KEYS, 2 * VALUE_BYTES), |number| {
+            pipeline(&server.unix(), "/etcdserverpb.KV/Put", (KEYS, 2 * VALUE_BYTES), |number| {
                 put(key(number), &value).encode_to_vec()
             })?;
         }
-        self.probes.take(self.arguments)?;
+        self.probes.measure(self.arguments)?;
         for round in 0..self.arguments.rounds {
             for measure in measures {
                 // Which goes first changes from round to round.
@@ -180,29 +180,29 @@ impl Run<'_> {
                     self.bar.set_message(measure.name);
                     let is_ours = std::ptr::eq(server, &raw const ours);
                     let how = (self.arguments.seconds, self.arguments.directory.as_path());
-                    let taken = measure.take(server, how);
-                    let taken = taken.map_err(|error| {
-                        let (binary, log) = (server.binary().display(), server.end_of_log());
+                    let samples = measure.take(server, how);
+                    let samples = samples.map_err(|error| {
+                        let (binary, log) = (server.binary().display(), server.log_tail());
                         io::Error::other(format!("{binary}: {error}; {log}"))
                     });
-                    for (what, value) in taken? {
-                        self.add(&format!("{}: {what}", measure.name), is_ours, value);
+                    for (figure, value) in samples? {
+                        self.add(&format!("{}: {figure}", measure.name), is_ours, value);
                     }
                     self.bar.inc(1);
                 }
             }
-            self.probes.take(self.arguments)?;
+            self.probes.measure(self.arguments)?;
         }
         etcd.stop()?;
         ours.stop()
     }
 
     fn add(&mut self, name: &str, ours: bool, value: f64) {
-        let place = self.rows.iter().position(|row| row.measure == name).unwrap_or_else(|| {
+        let index = self.rows.iter().position(|row| row.measure == name).unwrap_or_else(|| {
             self.rows.push(Row { measure: name.to_owned(), ..Row::default() });
             self.rows.len() - 1
         });
-        let row = &mut self.rows[place];
+        let row = &mut self.rows[index];
         if ours { row.ours.push(value) } else { row.etcd.push(value) }
     }
 
@@ -213,7 +213,7 @@ impl Run<'_> {
     }
 
     /// What a Unix socket gives over TCP, where both were measured in the same rounds.
-    fn socket_kinds(&mut self) {
+    fn add_unix_tcp_ratios(&mut self) {
         for load in ["put, 64 × 1", "get, 64 × 1"] {
             let find = |kind: &str| {
                 let name = format!("{load}, {kind}: calls/s");
@@ -263,40 +263,40 @@ impl Run<'_> {
     }
 
     /// What has a bound of its own instead of a ratio.
-    fn strains(&mut self) -> io::Result<()> {
+    fn interference(&mut self) -> io::Result<()> {
         let arguments = self.arguments;
         for round in 0..arguments.rounds {
             self.bar.set_message("jobs inside of the server");
             self.bar.inc(1);
-            if self.is_chosen("idle") {
+            if self.is_selected("idle") {
                 let mut server = self.servers()?.1;
                 server.start()?;
-                self.add_ours(strain::idle(&server, IDLE_S)?);
+                self.add_ours(interference::idle(&server, IDLE_S)?);
             }
-            if arguments.leases > 0 && self.is_chosen("leases that expire together") {
+            if arguments.leases > 0 && self.is_selected("leases that expire together") {
                 let mut server = self.servers()?.1;
                 server.start()?;
-                self.add_ours(strain::leases(&mut server, arguments.leases)?);
+                self.add_ours(interference::leases(&mut server, arguments.leases)?);
             }
-            if arguments.revisions > 0 && self.is_chosen("compaction") {
+            if arguments.revisions > 0 && self.is_selected("compaction") {
                 let mut server = self.servers()?.1;
                 server.start()?;
-                self.add_ours(strain::compaction(&server, arguments.revisions)?);
+                self.add_ours(interference::compaction(&server, arguments.revisions)?);
             }
-            if arguments.connections > 0 && self.is_chosen("idle connections") {
+            if arguments.connections > 0 && self.is_selected("idle connections") {
                 let mut server = self.servers()?.1;
-                match crowd::idle_connections(&mut server, arguments.connections)? {
+                match idle_connections::measure(&mut server, arguments.connections)? {
                     Ok(figures) => self.add_ours(figures),
-                    Err(why) if round == 0 => self.facts.push(why),
+                    Err(reason) if round == 0 => self.notes.push(reason),
                     Err(_) => {}
                 }
             }
         }
-        if arguments.keys > 0 && self.is_asked("slow lists") {
-            for method in lists::METHODS {
+        if arguments.keys > 0 && self.is_selected_explicitly("slow lists") {
+            for method in slow_lists::METHODS {
                 let mut server = self.servers()?.1;
                 server.start()?;
-                self.facts.extend(lists::slow_lists(&server, arguments.keys, *method)?);
+                self.notes.extend(slow_lists::measure(&server, arguments.keys, *method)?);
             }
         }
         Ok(())
@@ -314,31 +314,31 @@ fn median_lists(server: &Server) -> io::Result<(Duration, Duration)> {
         check_list(&mut connection, prefix)?;
     }
     // To keep all that comes takes a client longer than it takes the server.
-    connection.cut_answers();
+    connection.truncate_responses();
     let (mut few, mut many) = (Vec::new(), Vec::new());
-    for _ in 0..LISTS {
-        few.push(list(&mut connection, "/few")?);
-        many.push(list(&mut connection, "/large")?);
+    for _ in 0..LIST_REPEATS {
+        few.push(time_list(&mut connection, "/few")?);
+        many.push(time_list(&mut connection, "/large")?);
     }
     few.sort();
     many.sort();
-    Ok((few[LISTS / 2], many[LISTS / 2]))
+    Ok((few[LIST_REPEATS / 2], many[LIST_REPEATS / 2]))
 }
 
 /// Asks for the first keys of a prefix.
-fn ask_for_list(connection: &mut Connection, prefix: &str) -> io::Result<Vec<u8>> {
+fn request_list(connection: &mut Connection, prefix: &str) -> io::Result<Vec<u8>> {
     let request = RangeRequest {
         key: Bytes::from(format!("{prefix}/")),
         range_end: Bytes::from(format!("{prefix}0")),
         limit: LIST_KEYS,
         ..RangeRequest::default()
     };
-    connection.ask(&head("/etcdserverpb.KV/Range"), &request.encode_to_vec())
+    connection.unary(&header_block("/etcdserverpb.KV/Range"), &request.encode_to_vec())
 }
 
 /// Whether such a list has the keys it should have.
 fn check_list(connection: &mut Connection, prefix: &str) -> io::Result<()> {
-    let answer = ask_for_list(connection, prefix)?;
+    let answer = request_list(connection, prefix)?;
     let response = RangeResponse::decode(&answer[..]).map_err(io::Error::other)?;
     let keys = i64::try_from(response.kvs.len()).unwrap_or(0);
     if keys != LIST_KEYS.min(response.count) {
@@ -348,9 +348,9 @@ fn check_list(connection: &mut Connection, prefix: &str) -> io::Result<()> {
 }
 
 /// How long such a list takes.
-fn list(connection: &mut Connection, prefix: &str) -> io::Result<Duration> {
+fn time_list(connection: &mut Connection, prefix: &str) -> io::Result<Duration> {
     let start = Instant::now();
-    if ask_for_list(connection, prefix)?.is_empty() {
+    if request_list(connection, prefix)?.is_empty() {
         return Err(io::Error::other("a list was refused"));
     }
     Ok(start.elapsed())

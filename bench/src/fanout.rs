@@ -9,8 +9,8 @@ use prost::Message;
 use ringbolt_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
 use rustix::event::{Timespec, epoll};
 
-use crate::limits::{ANSWER_S_MAX, CROWD_READ_BYTES, LATENCY_US_MAX};
-use crate::wire::{Connection, Target, head};
+use crate::client::{Connection, Endpoint, header_block};
+use crate::limits::{FANOUT_READ_BYTES, LATENCY_US_MAX, RESPONSE_S_MAX};
 use crate::workload::put;
 
 const KEY: &str = "/fan-out";
@@ -28,28 +28,28 @@ pub struct Fanout {
 
 /// Puts for `time`, each once every watcher has seen the one before. Latencies in microseconds.
 pub fn run(
-    target: &Target,
+    endpoint: &Endpoint,
     fanout: Fanout,
     time: Duration,
     value: &Bytes,
 ) -> io::Result<Histogram<u64>> {
-    let mut crowd = Crowd::open(target, fanout)?;
-    let mut writer = Connection::open(target)?;
-    let head = head("/etcdserverpb.KV/Put");
+    let mut watchers = Watchers::open(endpoint, fanout)?;
+    let mut writer = Connection::open(endpoint)?;
+    let headers = header_block("/etcdserverpb.KV/Put");
     let request = put(KEY.to_owned(), value).encode_to_vec();
     let mut latencies = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("sound bounds");
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     let until = Instant::now() + time;
     while Instant::now() < until || latencies.len() < PUTS_MIN {
         let start = Instant::now();
-        writer.call(&head, &request);
+        writer.call(&headers, &request);
         writer.flush()?;
-        crowd.wait_for_each()?;
+        watchers.wait_for_all()?;
         let us = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
         latencies.saturating_record(us.max(1));
-        answers.clear();
-        while answers.is_empty() {
-            writer.receive(&mut answers)?;
+        responses.clear();
+        while responses.is_empty() {
+            writer.receive(&mut responses)?;
         }
         writer.flush()?;
     }
@@ -57,7 +57,7 @@ pub fn run(
 }
 
 /// Every watcher.
-struct Crowd {
+struct Watchers {
     poll: rustix::fd::OwnedFd,
     connections: Vec<Connection>,
     watchers: usize,
@@ -65,18 +65,18 @@ struct Crowd {
     buffer: Vec<u8>,
 }
 
-impl Crowd {
+impl Watchers {
     /// Opens the streams and waits until every watcher is there.
-    fn open(target: &Target, fanout: Fanout) -> io::Result<Crowd> {
+    fn open(endpoint: &Endpoint, fanout: Fanout) -> io::Result<Watchers> {
         let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let mut connections = Vec::new();
         let create = WatchCreateRequest { key: Bytes::from(KEY), ..WatchCreateRequest::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let request = request.encode_to_vec();
         for index in 0..fanout.connections {
-            let mut connection = Connection::open(target)?;
+            let mut connection = Connection::open(endpoint)?;
             connection.count_messages();
-            let stream = connection.open_stream(&head("/etcdserverpb.Watch/Watch"));
+            let stream = connection.open_stream(&header_block("/etcdserverpb.Watch/Watch"));
             for _ in (index..fanout.watchers).step_by(fanout.connections) {
                 connection.send_message(stream, &request);
             }
@@ -85,21 +85,21 @@ impl Crowd {
             epoll::add(&poll, &connection, data, epoll::EventFlags::IN)?;
             connections.push(connection);
         }
-        let buffer = vec![0; CROWD_READ_BYTES];
-        let mut crowd = Crowd { poll, connections, watchers: fanout.watchers, buffer };
-        crowd.wait_for_each()?;
-        Ok(crowd)
+        let buffer = vec![0; FANOUT_READ_BYTES];
+        let mut watchers = Watchers { poll, connections, watchers: fanout.watchers, buffer };
+        watchers.wait_for_all()?;
+        Ok(watchers)
     }
 
     /// Waits until as many messages came as there are watchers: one for each.
-    fn wait_for_each(&mut self) -> io::Result<()> {
+    fn wait_for_all(&mut self) -> io::Result<()> {
         const NONE: epoll::Event =
             epoll::Event { flags: epoll::EventFlags::empty(), data: epoll::EventData::new_u64(0) };
         let mut events = [NONE; 64];
         let mut missing = self.watchers;
         while missing > 0 {
-            let most = Timespec { tv_sec: ANSWER_S_MAX.cast_signed(), tv_nsec: 0 };
-            let count = epoll::wait(&self.poll, &mut events, Some(&most))?;
+            let max = Timespec { tv_sec: RESPONSE_S_MAX.cast_signed(), tv_nsec: 0 };
+            let count = epoll::wait(&self.poll, &mut events, Some(&max))?;
             if count == 0 {
                 return Err(io::Error::other(format!("{missing} watchers hear nothing")));
             }

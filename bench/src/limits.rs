@@ -3,11 +3,11 @@
 /// Bytes a connection reads at once at first; it doubles when a frame needs more.
 pub const READ_BYTES: usize = 64 * 1024;
 /// Bytes that one read of a connection with many watchers takes at most: more than a socket holds.
-pub const CROWD_READ_BYTES: usize = 256 * 1024;
+pub const FANOUT_READ_BYTES: usize = 256 * 1024;
 /// How long a server may take to become ready, in seconds.
 pub const READY_S_MAX: u64 = 120;
 /// How long one answer may take before the run is given up, in seconds.
-pub const ANSWER_S_MAX: u64 = 30;
+pub const RESPONSE_S_MAX: u64 = 30;
 /// Latencies are recorded from one microsecond to one minute.
 pub const LATENCY_US_MAX: u64 = 60_000_000;
 /// Keys that a bulk load puts into one transaction.
@@ -21,7 +21,7 @@ pub const CHECKPOINT_TXN_BYTES: usize = 16 * 1024;
 /// So many of them are sent between two looks whether a checkpoint is there.
 pub const CHECKPOINT_TXNS: u64 = 256;
 /// Time between two looks whether one that is being written is there.
-pub const CHECKPOINT_LOOK: std::time::Duration = std::time::Duration::from_millis(10);
+pub const CHECKPOINT_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
 /// With none after so many, 4 GiB, there will be none.
 pub const CHECKPOINT_TXNS_MAX: u64 = 256 * 1024;
 /// How long leases may take to expire before the run is given up, in seconds.
@@ -41,7 +41,7 @@ pub const SOAK_OPEN_IN_FLIGHT: usize = 128;
 /// Calls that are due for longer are skipped.
 pub const SOAK_CATCH_UP: std::time::Duration = std::time::Duration::from_millis(250);
 /// Shortest sleep between two looks at what is due.
-pub const SOAK_NAP_MIN: std::time::Duration = std::time::Duration::from_micros(100);
+pub const SOAK_SLEEP_MIN: std::time::Duration = std::time::Duration::from_micros(100);
 /// Compactions in the first third of a run before its memory is judged.
 pub const SOAK_COMPACTIONS_MIN: u64 = 3;
 /// Parts after the first third whose memory is compared: of an hour, five minutes each.
@@ -49,12 +49,12 @@ pub const SOAK_MEMORY_PARTS: usize = 12;
 /// Windows of one part at least.
 pub const SOAK_MEMORY_PART_MIN: usize = 3;
 /// How much more memory one of them may show than another, in per cent.
-pub const SOAK_GROWTH_PER_CENT_MAX: u64 = 5;
+pub const SOAK_GROWTH_PERCENT_MAX: u64 = 5;
 /// Of the calls that were due, the part that must be answered, in per cent: the load is below what
 /// the server can do, so only stalls that last longer than [`SOAK_CATCH_UP`] may cost calls.
-pub const SOAK_ANSWERED_PER_CENT_MIN: u64 = 99;
+pub const SOAK_COMPLETED_PERCENT_MIN: u64 = 99;
 /// The same of each window: in one of ten seconds a stall may last a second, not more.
-pub const SOAK_WINDOW_ANSWERED_PER_CENT_MIN: u64 = 90;
+pub const SOAK_WINDOW_COMPLETED_PERCENT_MIN: u64 = 90;
 /// Seconds of the shortest window. In a shorter one the calls that are still caught up with at its
 /// end could be more than a tenth.
 pub const SOAK_WINDOW_S_MIN: u64 = 3;
@@ -68,11 +68,11 @@ pub const SPEED_PROBE_READS: usize = 2048;
 pub const SPEED_PROBE_MEMORY: usize = 1 << 24;
 /// Bytes of log after which a checkpoint is due, unless the state is larger. Source: "Space on
 /// disk" of docs/OPERATING.md.
-pub const SOAK_LOG_BYTES_MIN: u64 = 64 << 20;
+pub const SOAK_WAL_BYTES_MIN: u64 = 64 << 20;
 /// Bytes of the largest segment of a log. Source: the same.
 pub const SOAK_SEGMENT_BYTES: u64 = 64 << 20;
 /// Complaints of failed calls that are shown.
-pub const SOAK_COMPLAINTS_MAX: usize = 5;
+pub const SOAK_ERRORS_SHOWN_MAX: usize = 5;
 /// How long the clients run before the capacity is looked for.
 pub const SOAK_WARM_UP: std::time::Duration = std::time::Duration::from_secs(2);
 
@@ -83,7 +83,7 @@ pub const SLOW_LISTS_BYTES_MAX: u64 = 64 << 20;
 /// How much slower the puts of others may get beside them.
 pub const SLOW_LISTS_RATIO_MAX: f64 = 1.5;
 /// How long the witness is looked at before them, in seconds.
-pub const SLOW_LISTS_QUIET_S: u64 = 60;
+pub const SLOW_LISTS_BASELINE_S: u64 = 60;
 /// How long they may take to read a whole list each, in seconds: three times what a list of a
 /// million keys has for readers of a megabyte a second.
 pub const SLOW_LISTS_S_MAX: u64 = 1000;
@@ -94,4 +94,4 @@ pub const SLOW_READ_MB_PER_S_MIN: f64 = 0.9;
 /// What a slow reader that had nothing to read for a while may make up for at once.
 pub const SLOW_READ_BYTES_MAX: u64 = 256 * 1024;
 /// Files that the server and its clients open beside the crowd's connections, at most.
-pub const FILES_BESIDE_CROWD: u64 = 768;
+pub const OTHER_OPEN_FILES_MAX: u64 = 768;

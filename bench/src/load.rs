@@ -8,11 +8,11 @@ use bytes::Bytes;
 use hdrhistogram::Histogram;
 use rustix::event::{Timespec, epoll};
 
-use crate::limits::{ANSWER_S_MAX, LATENCY_US_MAX};
-use crate::wire::{Answer, Connection, Target};
-use crate::workload::{Held, Workload};
+use crate::client::{Connection, Endpoint, Response};
+use crate::limits::{LATENCY_US_MAX, RESPONSE_S_MAX};
+use crate::workload::{OwnedKey, Workload};
 
-const ANSWER_TIME_MAX: Timespec = Timespec { tv_sec: ANSWER_S_MAX.cast_signed(), tv_nsec: 0 };
+const RESPONSE_TIME_MAX: Timespec = Timespec { tv_sec: RESPONSE_S_MAX.cast_signed(), tv_nsec: 0 };
 
 /// How many of what.
 #[derive(Clone, Copy, Debug)]
@@ -32,7 +32,7 @@ pub struct Outcome {
     /// Calls that failed.
     pub failed: u64,
     /// What the server said to the first of them.
-    pub complaint: Option<String>,
+    pub first_error: Option<String>,
     /// How long it ran.
     pub took: Duration,
 }
@@ -45,9 +45,9 @@ impl Outcome {
     }
 
     /// Why calls failed, if any did.
-    pub fn refusal(&self) -> Option<String> {
-        let why = self.complaint.as_deref().unwrap_or("no reason was given");
-        (self.failed > 0).then(|| format!("{} calls failed: {why}", self.failed))
+    pub fn failure(&self) -> Option<String> {
+        let reason = self.first_error.as_deref().unwrap_or("no reason was given");
+        (self.failed > 0).then(|| format!("{} calls failed: {reason}", self.failed))
     }
 
     /// One line for people.
@@ -67,12 +67,12 @@ impl Outcome {
 struct Client {
     connection: Connection,
     /// By stream: when, and what its caller holds.
-    started: HashMap<u32, (Instant, Held)>,
+    started: HashMap<u32, (Instant, OwnedKey)>,
 }
 
 struct Run {
     workload: Workload,
-    head: Vec<u8>,
+    headers: Vec<u8>,
     value: Bytes,
     number: u64,
     outcome: Outcome,
@@ -81,41 +81,41 @@ struct Run {
 /// Runs a workload for `wait`, and until the calls in flight at its end are answered: the slowest
 /// of all may be among them.
 pub fn run(
-    target: &Target,
+    endpoint: &Endpoint,
     workload: Workload,
     shape: Shape,
     wait: Duration,
 ) -> io::Result<Outcome> {
-    run_while(target, workload, shape, |ran| ran < wait)
+    run_while(endpoint, workload, shape, |ran| ran < wait)
 }
 
 /// The same for as long as `goes_on` says, which is told how long it has run.
 pub fn run_while(
-    target: &Target,
+    endpoint: &Endpoint,
     workload: Workload,
     shape: Shape,
-    goes_on: impl Fn(Duration) -> bool,
+    should_continue: impl Fn(Duration) -> bool,
 ) -> io::Result<Outcome> {
     let histogram = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("sound bounds");
     let mut run = Run {
         workload,
-        head: workload.head(),
+        headers: workload.header_block(),
         value: Bytes::from(vec![b'v'; shape.value_bytes]),
         number: u64::from(std::process::id()) << 20,
         outcome: Outcome {
             latency_us: histogram,
             failed: 0,
-            complaint: None,
+            first_error: None,
             took: Duration::ZERO,
         },
     };
     let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     let mut clients = Vec::new();
     for index in 0..shape.connections {
-        let mut connection = Connection::open(target)?;
+        let mut connection = Connection::open(endpoint)?;
         if workload != Workload::Update {
             // Nobody looks at them: a client that copies long lists would be what is measured.
-            connection.cut_answers();
+            connection.truncate_responses();
         }
         let data = epoll::EventData::new_u64(u64::try_from(index).expect("few connections"));
         epoll::add(&poll, &connection, data, epoll::EventFlags::IN)?;
@@ -125,30 +125,30 @@ pub fn run_while(
     let mut slots = 0..;
     for client in &mut clients {
         for slot in slots.by_ref().take(shape.streams) {
-            run.start(client, Held { slot, revision: 0 });
+            run.start(client, OwnedKey { slot, revision: 0 });
         }
         client.connection.flush()?;
     }
-    let mut answers: Vec<Answer> = Vec::new();
+    let mut responses: Vec<Response> = Vec::new();
     let mut events =
         [epoll::Event { flags: epoll::EventFlags::empty(), data: epoll::EventData::new_u64(0) };
             256];
     while clients.iter().any(|client| !client.started.is_empty()) {
-        let count = epoll::wait(&poll, &mut events, Some(&ANSWER_TIME_MAX))?;
+        let count = epoll::wait(&poll, &mut events, Some(&RESPONSE_TIME_MAX))?;
         if count == 0 {
-            let text = format!("no answer in {ANSWER_S_MAX} s");
+            let text = format!("no answer in {RESPONSE_S_MAX} s");
             return Err(io::Error::new(io::ErrorKind::TimedOut, text));
         }
         for event in &events[..count] {
             let index = usize::try_from(event.data.u64()).expect("an index of ours");
             let client = &mut clients[index];
-            answers.clear();
-            client.connection.receive(&mut answers)?;
-            let running = goes_on(begin.elapsed());
-            for answer in &answers {
-                let held = run.finish(client, answer);
-                if let (Some(held), true) = (held, running) {
-                    run.start(client, held);
+            responses.clear();
+            client.connection.receive(&mut responses)?;
+            let running = should_continue(begin.elapsed());
+            for response in &responses {
+                let owned = run.finish(client, response);
+                if let (Some(owned), true) = (owned, running) {
+                    run.start(client, owned);
                 }
             }
             client.connection.flush()?;
@@ -159,28 +159,30 @@ pub fn run_while(
 }
 
 impl Run {
-    fn start(&mut self, client: &mut Client, held: Held) {
+    fn start(&mut self, client: &mut Client, owned: OwnedKey) {
         self.number += 1;
-        let request = self.workload.request(self.number, held, &self.value);
-        let stream = client.connection.call(&self.head, &request);
-        client.started.insert(stream, (Instant::now(), held));
+        let request = self.workload.request(self.number, owned, &self.value);
+        let stream = client.connection.call(&self.headers, &request);
+        client.started.insert(stream, (Instant::now(), owned));
     }
 
     /// Gives back what the caller of the answered call holds now.
-    fn finish(&mut self, client: &mut Client, answer: &Answer) -> Option<Held> {
-        let (started, mut held) = client.started.remove(&answer.stream)?;
+    fn finish(&mut self, client: &mut Client, response: &Response) -> Option<OwnedKey> {
+        let (started, mut owned) = client.started.remove(&response.stream)?;
         // The first update of a key that is there already only learns its revision.
-        let learnt = held.revision == 0 && self.workload == Workload::Update;
-        let failed = answer.message.is_empty()
-            || (self.workload == Workload::Update && !held.learn(&answer.message) && !learnt);
+        let is_first_update = owned.revision == 0 && self.workload == Workload::Update;
+        let failed = response.message.is_empty()
+            || (self.workload == Workload::Update
+                && !owned.update_from(&response.message)
+                && !is_first_update);
         if failed {
             self.outcome.failed += 1;
-            let complaint = self.outcome.complaint.take().or_else(|| answer.complaint.clone());
-            self.outcome.complaint = complaint;
+            let error = self.outcome.first_error.take().or_else(|| response.error.clone());
+            self.outcome.first_error = error;
         } else {
             let us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
             self.outcome.latency_us.saturating_record(us.max(1));
         }
-        Some(held)
+        Some(owned)
     }
 }

@@ -6,21 +6,21 @@
 //! whether it stays as it is. `ringbolt-bench load` drives a server that is already there.
 
 mod bulk;
+mod client;
 mod compare;
-mod crowd;
 mod fanout;
-mod floors;
+mod idle_connections;
+mod interference;
 mod limits;
-mod lists;
 mod load;
 mod measures;
 mod probe;
 mod report;
 mod restart;
 mod server;
+mod slow_lists;
 mod soak;
-mod strain;
-mod wire;
+mod targets;
 mod workload;
 
 use std::io::Write;
@@ -32,8 +32,8 @@ use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use clap_mangen::Man;
 
+use client::Endpoint;
 use load::Shape;
-use wire::Target;
 use workload::Workload;
 
 /// What the client spends is missing on the cores that it shares with the server it measures.
@@ -141,11 +141,11 @@ fn main() -> ExitCode {
         Command::Man => print_man_page(),
         Command::Load { endpoint, workload, connections, streams, seconds, value_bytes } => {
             let shape = Shape { connections, streams, value_bytes };
-            let target = Target::parse(&endpoint);
+            let target = Endpoint::parse(&endpoint);
             let run = load::run(&target, workload, shape, Duration::from_secs(seconds));
             let refused = run.and_then(|outcome| {
                 println!("{}", outcome.line());
-                outcome.refusal().map_or(Ok(()), |why| Err(std::io::Error::other(why)))
+                outcome.failure().map_or(Ok(()), |reason| Err(std::io::Error::other(reason)))
             });
             refused.map_err(|error| std::io::Error::other(format!("{endpoint}: {error}")))
         }

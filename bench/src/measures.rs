@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 
+use crate::client::Endpoint;
 use crate::fanout::{self, Fanout};
 use crate::load::{self, Shape};
 use crate::probe;
 use crate::server::Server;
-use crate::wire::Target;
 use crate::workload::Workload;
 
 /// Bytes of every value.
@@ -21,28 +21,28 @@ pub const VALUE_BYTES: usize = 256;
 pub struct Measure {
     /// What the report calls it.
     pub name: &'static str,
-    what: What,
-    socket: Kind,
+    operation: Operation,
+    socket: SocketKind,
     /// What the machine takes for the same at least.
-    raw: Raw,
+    raw: RawProbe,
 }
 
 /// The raw probes under a measure.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Raw {
+enum RawProbe {
     None,
     Ping,
     WriteAndPing,
 }
 
 #[derive(Clone, Copy)]
-enum What {
+enum Operation {
     Load { workload: Workload, connections: usize, streams: usize },
     Fanout(Fanout),
 }
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum SocketKind {
     Tcp,
     Unix,
 }
@@ -51,42 +51,55 @@ const fn load(
     name: &'static str,
     workload: Workload,
     (connections, streams): (usize, usize),
-    socket: Kind,
+    socket: SocketKind,
 ) -> Measure {
-    Measure { name, what: What::Load { workload, connections, streams }, socket, raw: Raw::None }
+    Measure {
+        name,
+        operation: Operation::Load { workload, connections, streams },
+        socket,
+        raw: RawProbe::None,
+    }
 }
 
-const fn over(raw: Raw, measure: Measure) -> Measure {
+const fn with_probe(raw: RawProbe, measure: Measure) -> Measure {
     Measure { raw, ..measure }
 }
 
 const fn fan_out(name: &'static str, watchers: usize, connections: usize) -> Measure {
-    let what = What::Fanout(Fanout { watchers, connections });
-    Measure { name, what, socket: Kind::Unix, raw: Raw::None }
+    let operation = Operation::Fanout(Fanout { watchers, connections });
+    Measure { name, operation, socket: SocketKind::Unix, raw: RawProbe::None }
 }
 
 /// Durable on both. One client shows latency, many show throughput.
 pub const SAFE: &[Measure] = &[
-    load("put, 1 client, TCP", Workload::Put, (1, 1), Kind::Tcp),
-    over(Raw::WriteAndPing, load("put, 1 client, Unix", Workload::Put, (1, 1), Kind::Unix)),
-    load("put, 100 × 1, TCP", Workload::Put, (100, 1), Kind::Tcp),
-    load("put, 8 × 125, TCP", Workload::Put, (8, 125), Kind::Tcp),
-    load("put, 64 × 1, TCP", Workload::Put, (64, 1), Kind::Tcp),
-    load("put, 64 × 1, Unix", Workload::Put, (64, 1), Kind::Unix),
-    load("update, 100 × 1, TCP", Workload::Update, (100, 1), Kind::Tcp),
-    load("get, 1 client, Unix", Workload::Get, (1, 1), Kind::Unix),
-    load("get, 100 × 1, TCP", Workload::Get, (100, 1), Kind::Tcp),
-    load("get, 64 × 1, TCP", Workload::Get, (64, 1), Kind::Tcp),
-    load("get, 64 × 1, Unix", Workload::Get, (64, 1), Kind::Unix),
+    load("put, 1 client, TCP", Workload::Put, (1, 1), SocketKind::Tcp),
+    with_probe(
+        RawProbe::WriteAndPing,
+        load("put, 1 client, Unix", Workload::Put, (1, 1), SocketKind::Unix),
+    ),
+    load("put, 100 × 1, TCP", Workload::Put, (100, 1), SocketKind::Tcp),
+    load("put, 8 × 125, TCP", Workload::Put, (8, 125), SocketKind::Tcp),
+    load("put, 64 × 1, TCP", Workload::Put, (64, 1), SocketKind::Tcp),
+    load("put, 64 × 1, Unix", Workload::Put, (64, 1), SocketKind::Unix),
+    load("update, 100 × 1, TCP", Workload::Update, (100, 1), SocketKind::Tcp),
+    load("get, 1 client, Unix", Workload::Get, (1, 1), SocketKind::Unix),
+    load("get, 100 × 1, TCP", Workload::Get, (100, 1), SocketKind::Tcp),
+    load("get, 64 × 1, TCP", Workload::Get, (64, 1), SocketKind::Tcp),
+    load("get, 64 × 1, Unix", Workload::Get, (64, 1), SocketKind::Unix),
     fan_out("event, 1 watcher", 1, 1),
     fan_out("event, 1000 watchers on 10", 1000, 10),
     fan_out("event, 10000 watchers on 50", 10_000, 50),
 ];
 
 /// Memory mode here, `--unsafe-no-fsync` there.
-pub const VOLATILE: &[Measure] = &[over(
-    Raw::Ping,
-    load("put, memory ÷ etcd --unsafe-no-fsync, 1 client, Unix", Workload::Put, (1, 1), Kind::Unix),
+pub const VOLATILE: &[Measure] = &[with_probe(
+    RawProbe::Ping,
+    load(
+        "put, memory ÷ etcd --unsafe-no-fsync, 1 client, Unix",
+        Workload::Put,
+        (1, 1),
+        SocketKind::Unix,
+    ),
 )];
 
 impl Measure {
@@ -97,44 +110,52 @@ impl Measure {
         server: &Server,
         (seconds, directory): (u64, &Path),
     ) -> io::Result<Vec<(&'static str, f64)>> {
-        let before = self.raw.us(directory)?;
-        let mut figures = self.take_alone(server, seconds)?;
-        let p50 = figures.iter().find(|(what, _)| *what == "p50 µs").map_or(f64::NAN, |p50| p50.1);
-        for ((name, before), (_, after)) in before.into_iter().zip(self.raw.us(directory)?) {
+        let before = self.raw.medians_us(directory)?;
+        let mut figures = self.take_without_probes(server, seconds)?;
+        let p50 = figures
+            .iter()
+            .find(|(operation, _)| *operation == "p50 µs")
+            .map_or(f64::NAN, |p50| p50.1);
+        for ((name, before), (_, after)) in before.into_iter().zip(self.raw.medians_us(directory)?)
+        {
             figures.insert(1, (name, p50 - f64::midpoint(before, after)));
         }
         Ok(figures)
     }
 
-    fn take_alone(&self, server: &Server, seconds: u64) -> io::Result<Vec<(&'static str, f64)>> {
-        let target = match self.socket {
-            Kind::Tcp => server.tcp(),
-            Kind::Unix => server.unix(),
+    fn take_without_probes(
+        &self,
+        server: &Server,
+        seconds: u64,
+    ) -> io::Result<Vec<(&'static str, f64)>> {
+        let endpoint = match self.socket {
+            SocketKind::Tcp => server.tcp(),
+            SocketKind::Unix => server.unix(),
         };
-        match self.what {
-            What::Load { workload, connections, streams } => {
+        match self.operation {
+            Operation::Load { workload, connections, streams } => {
                 let shape = Shape { connections, streams, value_bytes: VALUE_BYTES };
-                self.load(server, (&target, workload, shape), seconds)
+                self.load(server, (&endpoint, workload, shape), seconds)
             }
-            What::Fanout(fanout) => event(&target, fanout, seconds),
+            Operation::Fanout(fanout) => event(&endpoint, fanout, seconds),
         }
     }
 
     fn load(
         &self,
         server: &Server,
-        (target, workload, shape): (&Target, Workload, Shape),
+        (endpoint, workload, shape): (&Endpoint, Workload, Shape),
         seconds: u64,
     ) -> io::Result<Vec<(&'static str, f64)>> {
         let before = server.cpu()?;
-        let outcome = load::run(target, workload, shape, Duration::from_secs(seconds))?;
+        let outcome = load::run(endpoint, workload, shape, Duration::from_secs(seconds))?;
         if outcome.failed > 0 {
-            let why = outcome.complaint.as_deref().unwrap_or("no reason given");
-            let text = format!("{}: {} calls failed: {why}", self.name, outcome.failed);
+            let reason = outcome.first_error.as_deref().unwrap_or("no reason given");
+            let text = format!("{}: {} calls failed: {reason}", self.name, outcome.failed);
             return Err(io::Error::other(text));
         }
         let cpu = server.cpu()?.saturating_sub(before);
-        let calls = number(outcome.latency_us.len()).max(1.0);
+        let calls = to_f64(outcome.latency_us.len()).max(1.0);
         let mut figures = quantiles(&outcome.latency_us);
         if shape.connections > 1 {
             figures.insert(0, ("calls/s", outcome.per_second()));
@@ -144,17 +165,17 @@ impl Measure {
     }
 }
 
-impl Raw {
+impl RawProbe {
     /// The medians of the probes: added up, and of both in one.
-    fn us(self, directory: &Path) -> io::Result<Vec<(&'static str, f64)>> {
-        let median = |probe: Histogram<u64>| number(probe.value_at_quantile(0.5));
+    fn medians_us(self, directory: &Path) -> io::Result<Vec<(&'static str, f64)>> {
+        let median = |probe: Histogram<u64>| to_f64(probe.value_at_quantile(0.5));
         let added = "p50 over the raw probes, µs";
         Ok(match self {
-            Raw::None => Vec::new(),
-            Raw::Ping => vec![(added, median(probe::ping_pong()?))],
-            Raw::WriteAndPing => {
+            RawProbe::None => Vec::new(),
+            RawProbe::Ping => vec![(added, median(probe::ping_pong()?))],
+            RawProbe::WriteAndPing => {
                 let write = median(probe::durable_writes(directory)?);
-                let both = median(probe::written_ping_pong(directory)?);
+                let both = median(probe::durable_ping_pong(directory)?);
                 vec![
                     ("p50 over a raw server that writes and answers, µs", both),
                     (added, write + median(probe::ping_pong()?)),
@@ -164,9 +185,13 @@ impl Raw {
     }
 }
 
-fn event(target: &Target, fanout: Fanout, seconds: u64) -> io::Result<Vec<(&'static str, f64)>> {
+fn event(
+    endpoint: &Endpoint,
+    fanout: Fanout,
+    seconds: u64,
+) -> io::Result<Vec<(&'static str, f64)>> {
     let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
-    let latencies = fanout::run(target, fanout, Duration::from_secs(seconds), &value)?;
+    let latencies = fanout::run(endpoint, fanout, Duration::from_secs(seconds), &value)?;
     let mut figures = quantiles(&latencies);
     // The last watcher of few puts: the 99.9th percentile would be the slowest one.
     figures.truncate(2);
@@ -174,16 +199,16 @@ fn event(target: &Target, fanout: Fanout, seconds: u64) -> io::Result<Vec<(&'sta
 }
 
 fn quantiles(latencies: &Histogram<u64>) -> Vec<(&'static str, f64)> {
-    let at = |quantile: f64| number(latencies.value_at_quantile(quantile));
+    let at = |quantile: f64| to_f64(latencies.value_at_quantile(quantile));
     vec![("p50 µs", at(0.5)), ("p99 µs", at(0.99)), ("p99.9 µs", at(0.999))]
 }
 
 /// Bytes in millions.
 pub fn megabytes(bytes: u64) -> f64 {
-    number(bytes / 1000) / 1000.0
+    to_f64(bytes / 1000) / 1000.0
 }
 
 /// A count or a latency; both stay far below 2³².
-pub fn number(value: u64) -> f64 {
+pub fn to_f64(value: u64) -> f64 {
     u32::try_from(value).map_or(f64::MAX, f64::from)
 }

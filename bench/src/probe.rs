@@ -21,7 +21,7 @@ const O_DSYNC: u32 = rustix::fs::OFlags::DSYNC.bits();
 /// Latencies in microseconds of durable 4 KiB writes, one at a time, into a file that was zeroed
 /// before: O_DIRECT and O_DSYNC.
 pub fn durable_writes(directory: &Path) -> io::Result<Histogram<u64>> {
-    let mut file = Durable::create(directory)?;
+    let mut file = ProbeFile::create(directory)?;
     let mut histogram = latencies();
     for _ in 0..WRITES {
         let start = Instant::now();
@@ -32,32 +32,32 @@ pub fn durable_writes(directory: &Path) -> io::Result<Histogram<u64>> {
 }
 
 /// A file that takes durable blocks, for as long as it lives.
-struct Durable {
+struct ProbeFile {
     path: PathBuf,
     file: File,
-    room: Vec<u8>,
+    buffer: Vec<u8>,
     written: u64,
 }
 
-impl Durable {
-    fn create(directory: &Path) -> io::Result<Durable> {
+impl ProbeFile {
+    fn create(directory: &Path) -> io::Result<ProbeFile> {
         let path = directory.join("ringbolt-bench.probe");
         std::fs::write(&path, vec![0u8; BLOCK * usize::try_from(FILE_BLOCKS).expect("small")])?;
         File::open(&path)?.sync_all()?;
         let flags = i32::try_from(O_DIRECT | O_DSYNC).expect("flags are small");
         let file = OpenOptions::new().write(true).custom_flags(flags).open(&path)?;
-        Ok(Durable { path, file, room: vec![7u8; 2 * BLOCK], written: 0 })
+        Ok(ProbeFile { path, file, buffer: vec![7u8; 2 * BLOCK], written: 0 })
     }
 
     fn write(&mut self) -> io::Result<()> {
-        let skip = self.room.as_ptr().align_offset(BLOCK);
-        let place = self.written % FILE_BLOCKS * BLOCK as u64;
+        let skip = self.buffer.as_ptr().align_offset(BLOCK);
+        let index = self.written % FILE_BLOCKS * BLOCK as u64;
         self.written += 1;
-        self.file.write_all_at(&self.room[skip..skip + BLOCK], place)
+        self.file.write_all_at(&self.buffer[skip..skip + BLOCK], index)
     }
 }
 
-impl Drop for Durable {
+impl Drop for ProbeFile {
     fn drop(&mut self) {
         let _stays_behind = std::fs::remove_file(&self.path);
     }
@@ -74,31 +74,32 @@ pub fn ping_pong() -> io::Result<Histogram<u64>> {
 
 /// The same where the other thread writes a durable block before it answers: both probes in one,
 /// with what two processors that sleep in turns take to wake up.
-pub fn written_ping_pong(directory: &Path) -> io::Result<Histogram<u64>> {
-    let mut file = Durable::create(directory)?;
+pub fn durable_ping_pong(directory: &Path) -> io::Result<Histogram<u64>> {
+    let mut file = ProbeFile::create(directory)?;
     ping(WRITES, move || file.write())
 }
 
 fn ping(
     count: u64,
-    mut act: impl FnMut() -> io::Result<()> + Send + 'static,
+    mut before_echo: impl FnMut() -> io::Result<()> + Send + 'static,
 ) -> io::Result<Histogram<u64>> {
-    let (mut here, mut there) = UnixStream::pair()?;
+    let (mut client, mut server) = UnixStream::pair()?;
     let echo = std::thread::spawn(move || {
         let mut byte = [0u8; 1];
-        while there.read_exact(&mut byte).is_ok() && act().is_ok() && there.write_all(&byte).is_ok()
-        {
-        }
+        while server.read_exact(&mut byte).is_ok()
+            && before_echo().is_ok()
+            && server.write_all(&byte).is_ok()
+        {}
     });
     let mut histogram = latencies();
     let mut byte = [1u8; 1];
     for _ in 0..count {
         let start = Instant::now();
-        here.write_all(&byte)?;
-        here.read_exact(&mut byte)?;
+        client.write_all(&byte)?;
+        client.read_exact(&mut byte)?;
         histogram.saturating_record(u64::try_from(start.elapsed().as_micros()).unwrap_or(0));
     }
-    drop(here);
+    drop(client);
     let _ = echo.join();
     Ok(histogram)
 }

@@ -8,8 +8,8 @@ use plotters::prelude::{
     BLUE, ChartBuilder, Color, IntoDrawingArea, IntoFont, RED, Rectangle, SVGBackend, WHITE,
 };
 
-use crate::floors::{self, Floor};
-use crate::lists::met;
+use crate::slow_lists::met_text;
+use crate::targets::{self, Target};
 
 /// One measure over all rounds: what each server gave, round by round.
 #[derive(Default)]
@@ -32,20 +32,20 @@ impl Row {
     }
 
     /// What it has to reach, and whether it does.
-    fn floor(&self) -> Option<(Floor, bool)> {
-        let floor = floors::of(&self.measure)?;
-        Some((floor, floor.is_met(median(&self.ours), median(&self.ratios()))))
+    fn target(&self) -> Option<(Target, bool)> {
+        let target = targets::of(&self.measure)?;
+        Some((target, target.is_met(median(&self.ours), median(&self.ratios()))))
     }
 }
 
 /// How many rows have a floor, and how many of those do not keep it.
-pub fn floors(rows: &[Row]) -> (usize, usize) {
-    let kept: Vec<bool> = rows.iter().filter_map(|row| Some(row.floor()?.1)).collect();
-    (kept.len(), kept.iter().filter(|is_met| !**is_met).count())
+pub fn count_targets(rows: &[Row]) -> (usize, usize) {
+    let results: Vec<bool> = rows.iter().filter_map(|row| Some(row.target()?.1)).collect();
+    (results.len(), results.iter().filter(|is_met| !**is_met).count())
 }
 
 /// A table of what has no counterpart.
-pub fn facts(rows: &[(String, String)]) -> String {
+pub fn notes_table(rows: &[(String, String)]) -> String {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED);
     table.set_header(["measure", "ringbolt"]);
@@ -73,18 +73,19 @@ pub fn table(rows: &[Row]) -> String {
         let mut ours = row.ours.clone();
         ours.sort_by(f64::total_cmp);
         let spread = if ratios.is_empty() { &ours } else { &ratios };
-        let edge = |value: Option<&f64>| value.map_or(String::from("-"), |value| number(*value));
-        let floor = row
-            .floor()
-            .map_or(String::new(), |(floor, is_met)| format!("{}: {}", floor.text(), met(is_met)));
+        let edge =
+            |value: Option<&f64>| value.map_or(String::from("-"), |value| format_number(*value));
+        let target = row.target().map_or(String::new(), |(target, is_met)| {
+            format!("{}: {}", target.text(), met_text(is_met))
+        });
         table.add_row([
             row.measure.clone(),
-            number(median(&row.etcd)),
-            number(median(&row.ours)),
-            number(median(&ratios)),
+            format_number(median(&row.etcd)),
+            format_number(median(&row.ours)),
+            format_number(median(&ratios)),
             edge(spread.first()),
             edge(spread.last()),
-            floor,
+            target,
         ]);
     }
     for column in 1..6 {
@@ -95,7 +96,7 @@ pub fn table(rows: &[Row]) -> String {
     table.to_string()
 }
 
-fn number(value: f64) -> String {
+fn format_number(value: f64) -> String {
     if value.is_nan() {
         return "-".to_owned();
     }

@@ -9,25 +9,27 @@ use prost::Message;
 use ringbolt_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use ringbolt_proto::etcdserverpb::{Compare, RequestOp, TxnRequest, request_op::Request};
 
-use crate::bulk::{key_below, many};
-use crate::limits::{CHECKPOINT_LOOK, CHECKPOINT_TXN_BYTES, CHECKPOINT_TXNS, CHECKPOINT_TXNS_MAX};
+use crate::bulk::{numbered_key, pipeline};
+use crate::interference::Figure;
+use crate::limits::{
+    CHECKPOINT_POLL_INTERVAL, CHECKPOINT_TXN_BYTES, CHECKPOINT_TXNS, CHECKPOINT_TXNS_MAX,
+};
 use crate::measures::VALUE_BYTES;
 use crate::server::Server;
-use crate::strain::Figure;
 use crate::workload::put;
 
 /// How long starts take: with everything in the checkpoint; and with nearly everything in the log,
 /// too. `keys` keys are below `prefix` already.
 pub fn restarts(server: &mut Server, prefix: &str, keys: usize) -> io::Result<Vec<Figure>> {
     server.start()?;
-    all_in_checkpoint(server)?;
+    force_checkpoint(server)?;
     server.stop()?;
     let checkpoint = server.start()?;
     let (before, _) = server.checkpoints()?;
     let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
-    let puts = u64::try_from(in_log(keys)).expect("few keys");
-    many(&server.tcp(), "/etcdserverpb.KV/Put", (puts, 2 * VALUE_BYTES), |number| {
-        put(key_below(prefix, number), &value).encode_to_vec()
+    let puts = u64::try_from(puts_before_checkpoint(keys)).expect("few keys");
+    pipeline(&server.tcp(), "/etcdserverpb.KV/Put", (puts, 2 * VALUE_BYTES), |number| {
+        put(numbered_key(prefix, number), &value).encode_to_vec()
     })?;
     server.stop()?;
     if server.checkpoints()? != (before, false) {
@@ -43,21 +45,23 @@ pub fn restarts(server: &mut Server, prefix: &str, keys: usize) -> io::Result<Ve
 }
 
 /// How many puts the log holds before the next checkpoint begins: it is as large as the state then.
-fn in_log(keys: usize) -> usize {
+fn puts_before_checkpoint(keys: usize) -> usize {
     keys / 10 * 8
 }
 
 /// Writes to the log, and not to the store, until a checkpoint is due, and waits for it: nothing is
 /// behind it in the log but what was on its way when it began.
-pub fn all_in_checkpoint(server: &Server) -> io::Result<()> {
+pub fn force_checkpoint(server: &Server) -> io::Result<()> {
     let (before, _) = server.checkpoints()?;
-    let idle = idle_txn();
-    let room = 2 * CHECKPOINT_TXN_BYTES;
+    let noop = noop_txn();
+    let request_bytes = 2 * CHECKPOINT_TXN_BYTES;
     for _ in 0..CHECKPOINT_TXNS_MAX.div_ceil(CHECKPOINT_TXNS) {
-        many(&server.tcp(), "/etcdserverpb.KV/Txn", (CHECKPOINT_TXNS, room), |_| idle.clone())?;
+        pipeline(&server.tcp(), "/etcdserverpb.KV/Txn", (CHECKPOINT_TXNS, request_bytes), |_| {
+            noop.clone()
+        })?;
         let (mut newest, mut is_writing) = server.checkpoints()?;
         while is_writing {
-            std::thread::sleep(CHECKPOINT_LOOK);
+            std::thread::sleep(CHECKPOINT_POLL_INTERVAL);
             (newest, is_writing) = server.checkpoints()?;
         }
         if newest != before {
@@ -68,7 +72,7 @@ pub fn all_in_checkpoint(server: &Server) -> io::Result<()> {
 }
 
 /// A transaction with much to write that never writes it.
-fn idle_txn() -> Vec<u8> {
+fn noop_txn() -> Vec<u8> {
     let never = Compare {
         result: CompareResult::Less.into(),
         target: CompareTarget::Version.into(),

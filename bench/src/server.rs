@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
+use crate::client::{Connection, Endpoint, header_block};
 use crate::limits::READY_S_MAX;
-use crate::wire::{Connection, Target, head};
 
 /// A server under measurement, with its data directory. Killed when dropped.
 pub struct Server {
@@ -36,7 +36,7 @@ impl Server {
     }
 
     /// With one more flag.
-    pub fn with(mut self, flag: &str) -> Server {
+    pub fn with_flag(mut self, flag: &str) -> Server {
         self.flags.push(flag.to_owned());
         self
     }
@@ -47,13 +47,13 @@ impl Server {
     }
 
     /// The TCP endpoint.
-    pub fn tcp(&self) -> Target {
-        Target::Tcp(format!("127.0.0.1:{}", self.port))
+    pub fn tcp(&self) -> Endpoint {
+        Endpoint::Tcp(format!("127.0.0.1:{}", self.port))
     }
 
     /// The Unix endpoint.
-    pub fn unix(&self) -> Target {
-        Target::Unix(self.directory.join("sock"))
+    pub fn unix(&self) -> Endpoint {
+        Endpoint::Unix(self.directory.join("sock"))
     }
 
     /// Starts it; true when it returns: a linearizable read was answered. Gives how long that took.
@@ -88,8 +88,8 @@ impl Server {
             }
             std::thread::sleep(Duration::from_millis(1));
         }
-        let words = self.last_words();
-        Err(io::Error::other(format!("{} does not become ready: {words}", self.binary.display())))
+        let status = self.status_and_log_tail();
+        Err(io::Error::other(format!("{} does not become ready: {status}", self.binary.display())))
     }
 
     fn read(&self, key: &str) -> io::Result<RangeResponse> {
@@ -97,11 +97,12 @@ impl Server {
             RangeRequest { key: key.as_bytes().to_vec().into(), ..RangeRequest::default() };
         // Another server may have the port, but not this socket.
         let mut connection = Connection::open(&self.unix())?;
-        let answer = connection.ask(&head("/etcdserverpb.KV/Range"), &request.encode_to_vec())?;
-        if answer.is_empty() {
+        let response =
+            connection.unary(&header_block("/etcdserverpb.KV/Range"), &request.encode_to_vec())?;
+        if response.is_empty() {
             return Err(io::Error::other("refused"));
         }
-        RangeResponse::decode(&answer[..]).map_err(io::Error::other)
+        RangeResponse::decode(&response[..]).map_err(io::Error::other)
     }
 
     /// Ends it with SIGTERM and waits.
@@ -159,7 +160,7 @@ impl Server {
     }
 
     /// How many durable writes of its log it counts.
-    pub fn flushes(&self) -> io::Result<u64> {
+    pub fn wal_syncs(&self) -> io::Result<u64> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
         stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: bench\r\nconnection: close\r\n\r\n")?;
         let mut text = String::new();
@@ -170,15 +171,15 @@ impl Server {
     }
 
     /// The last lines of its log, or how it ended.
-    pub fn last_words(&mut self) -> String {
+    pub fn status_and_log_tail(&mut self) -> String {
         let ended = self.child.as_mut().and_then(|child| child.try_wait().ok().flatten());
         let ended =
             ended.map_or("the server runs".to_owned(), |status| format!("it ended: {status}"));
-        format!("{ended}; {}", self.end_of_log())
+        format!("{ended}; {}", self.log_tail())
     }
 
     /// The last lines of its log.
-    pub fn end_of_log(&self) -> String {
+    pub fn log_tail(&self) -> String {
         let log = std::fs::read_to_string(self.directory.join("log")).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         format!("its log ends:\n{}", lines[lines.len().saturating_sub(10)..].join("\n"))

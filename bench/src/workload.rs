@@ -8,7 +8,7 @@ use ringbolt_proto::etcdserverpb::{
     response_op,
 };
 
-use crate::wire::head;
+use crate::client::header_block;
 
 /// A kind of call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -27,22 +27,22 @@ pub enum Workload {
 
 /// What a caller of updates holds: a key of its own, and its mod revision as far as it is known.
 #[derive(Clone, Copy, Debug)]
-pub struct Held {
+pub struct OwnedKey {
     /// Number of the key.
     pub slot: u64,
     /// Its mod revision; 0 when it was never seen.
     pub revision: i64,
 }
 
-impl Held {
+impl OwnedKey {
     /// Learns from the answer to an update; false when another revision was there.
-    pub fn learn(&mut self, answer: &[u8]) -> bool {
-        let Ok(answer) = TxnResponse::decode(answer) else { return false };
-        if answer.succeeded {
-            self.revision = answer.header.map_or(0, |header| header.revision);
+    pub fn update_from(&mut self, response: &[u8]) -> bool {
+        let Ok(response) = TxnResponse::decode(response) else { return false };
+        if response.succeeded {
+            self.revision = response.header.map_or(0, |header| header.revision);
             return true;
         }
-        let first = answer.responses.into_iter().next().and_then(|one| one.response);
+        let first = response.responses.into_iter().next().and_then(|one| one.response);
         if let Some(response_op::Response::ResponseRange(range)) = first {
             self.revision = range.kvs.first().map_or(0, |kv| kv.mod_revision);
         }
@@ -63,8 +63,8 @@ pub fn key(number: u64) -> String {
 
 impl Workload {
     /// The method's path as a header block.
-    pub fn head(self) -> Vec<u8> {
-        head(match self {
+    pub fn header_block(self) -> Vec<u8> {
+        header_block(match self {
             Workload::Put => "/etcdserverpb.KV/Put",
             Workload::Get | Workload::List => "/etcdserverpb.KV/Range",
             Workload::Create | Workload::Update => "/etcdserverpb.KV/Txn",
@@ -72,7 +72,7 @@ impl Workload {
     }
 
     /// The request with this number, encoded. An update is of `held`'s key.
-    pub fn request(self, number: u64, held: Held, value: &Bytes) -> Vec<u8> {
+    pub fn request(self, number: u64, owned: OwnedKey, value: &Bytes) -> Vec<u8> {
         match self {
             Workload::Put => put(key(number % KEYS), value).encode_to_vec(),
             Workload::Get => {
@@ -84,9 +84,12 @@ impl Workload {
                 RangeRequest { key, range_end, ..RangeRequest::default() }.encode_to_vec()
             }
             Workload::Create => {
-                guarded(format!("/ringbolt-bench/create/{number}"), 0, value).encode_to_vec()
+                compare_and_put(format!("/ringbolt-bench/create/{number}"), 0, value)
+                    .encode_to_vec()
             }
-            Workload::Update => guarded(key(held.slot), held.revision, value).encode_to_vec(),
+            Workload::Update => {
+                compare_and_put(key(owned.slot), owned.revision, value).encode_to_vec()
+            }
         }
     }
 }
@@ -97,7 +100,7 @@ pub fn put(key: String, value: &Bytes) -> PutRequest {
 }
 
 /// Puts when the key's mod revision is still the one that is known, gets otherwise.
-pub fn guarded(key: String, revision: i64, value: &Bytes) -> TxnRequest {
+pub fn compare_and_put(key: String, revision: i64, value: &Bytes) -> TxnRequest {
     let compare = Compare {
         result: compare::CompareResult::Equal.into(),
         target: compare::CompareTarget::Mod.into(),

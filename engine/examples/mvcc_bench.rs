@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringbolt_engine::mvcc::{
-    End, ExportCursor, HashWalk, Importer, KeyRange, Mvcc, Next, Rest, Values,
+    End, ExportCursor, HashWalk, Importer, KeyRange, Mvcc, ScanAction, ScanCursor, Values,
 };
 use ringbolt_engine::{LeaseId, Revision};
 
@@ -43,30 +43,33 @@ fn main() {
     println!("memory when read   {:>8} B/key", grown / count);
     reads(&mvcc, &keys, short);
     mvcc.check();
-    pieces(&mut mvcc, &keys[0]);
+    incremental_operations(&mut mvcc, &keys[0]);
     history(&mut mvcc, &keys);
     checkpoint(&mut mvcc);
     mvcc.check();
 }
 
 /// The longest pieces of what is done in pieces.
-fn pieces(mvcc: &mut Mvcc, busy: &[u8]) {
+fn incremental_operations(mvcc: &mut Mvcc, busy: &[u8]) {
     longest("hash, 500", |walk: &mut Option<HashWalk>| {
         let walk = walk.get_or_insert_with(|| mvcc.hash_walk(0).expect("the newest"));
         mvcc.hash_step(walk, 500).expect("never compacted").is_none()
     });
     // Not one key existed then: everything is looked at and nothing seen.
-    let mut rest: Option<Rest> = None;
+    let mut rest: Option<ScanCursor> = None;
     longest("visit, all newer", |_: &mut ()| {
         let from = rest.take().unwrap_or_else(|| KeyRange::everything().into());
-        rest = mvcc.visit_some(from, Revision(1), Values::Full, &mut 1000, &mut |_| Next::GoOn);
+        rest = mvcc
+            .scan_step(from, Revision(1), Values::Full, &mut 1000, &mut |_| ScanAction::Continue);
         rest.is_some()
     });
     (0..200_000).for_each(|_| put(mvcc, busy));
-    let mut rest = Some(Rest::from(KeyRange { start: busy.to_vec().into(), end: End::Single }));
+    let mut rest =
+        Some(ScanCursor::from(KeyRange { start: busy.to_vec().into(), end: End::Single }));
     longest("visit, one chain", |_: &mut ()| {
         let from = rest.take().expect("not over");
-        rest = mvcc.visit_some(from, Revision(2), Values::Full, &mut 1000, &mut |_| Next::GoOn);
+        rest = mvcc
+            .scan_step(from, Revision(2), Values::Full, &mut 1000, &mut |_| ScanAction::Continue);
         rest.is_some()
     });
     let mut cursor = ExportCursor::new(mvcc);
@@ -76,12 +79,12 @@ fn pieces(mvcc: &mut Mvcc, busy: &[u8]) {
 }
 
 /// Calls `piece` until it is over; reports how long its pieces took.
-fn longest<T: Default>(name: &str, mut piece: impl FnMut(&mut T) -> bool) {
+fn longest<T: Default>(name: &str, mut step: impl FnMut(&mut T) -> bool) {
     let mut times = Vec::new();
     let mut state = T::default();
     loop {
         let started = Clock::now();
-        let more = piece(&mut state);
+        let more = step(&mut state);
         times.push(started.elapsed());
         if !more {
             break;

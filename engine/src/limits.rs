@@ -13,16 +13,16 @@ pub const WAL_SEGMENT_NUMBER_MAX: u32 = 1 << 31;
 pub const PROPOSALS_WAITING_MAX: usize = 16 * 1024;
 /// Keys and versions that the ranges of one transaction may look at while it is applied: about a
 /// second.
-pub const TXN_LOOKS_MAX: u64 = 5_000_000;
+pub const TXN_SCAN_KEYS_MAX: u64 = 5_000_000;
 /// What all transactions that are not answered yet may look at together.
-pub const PROPOSALS_LOOKS_MAX: u64 = 4 * TXN_LOOKS_MAX;
+pub const PROPOSALS_SCAN_KEYS_MAX: u64 = 4 * TXN_SCAN_KEYS_MAX;
 /// Looks of a transaction that are not counted: most have two or three.
-pub const TXN_LOOKS_FREE: u64 = 256;
+pub const TXN_SCAN_KEYS_FREE: u64 = 256;
 /// Bytes of log that are replayed in the time of one look, about: a log of few but laborious
 /// transactions gets its checkpoint as early as a long one.
-pub const TXN_LOOK_LOG_BYTES: u64 = 32;
+pub const TXN_SCAN_KEY_WAL_BYTES: u64 = 32;
 /// Bytes of a value that take as long to compare as one more look.
-pub const TXN_LOOK_VALUE_BYTES: usize = 2048;
+pub const TXN_SCAN_KEY_VALUE_BYTES: usize = 2048;
 /// Bytes of the commands of all proposals that are not answered yet; a single one may be larger.
 pub const PROPOSALS_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Proposals beyond that which the replica itself may make: lease ends and alarms never starve.
@@ -46,8 +46,8 @@ pub const IDLE_TICKS: u32 = 5;
 /// How often leases that end are looked for. Source: semantics 8.5.
 pub const LEASE_TICK: Duration = Duration::from_millis(500);
 /// Between two looks at the clock of leases so much time may pass; with more the shard stood still.
-pub const LEASE_CLOCK_PAUSE: Duration = Duration::from_millis(750);
-const _: () = assert!(LEASE_CLOCK_PAUSE.as_millis() > LEASE_TICK.as_millis());
+pub const LEASE_CLOCK_GAP_MAX: Duration = Duration::from_millis(750);
+const _: () = assert!(LEASE_CLOCK_GAP_MAX.as_millis() > LEASE_TICK.as_millis());
 /// Revocations of ended leases in flight at most: one write of the log takes them together, and
 /// applying them takes a small part of a turn.
 pub const LEASE_REVOKES_IN_FLIGHT_MAX: usize = 128;
@@ -58,41 +58,41 @@ pub const LEASE_REVOKES_KEYS_MAX: usize = 1000;
 pub const LEASE_REVOKES_INTERVAL: Duration = Duration::from_micros(2500);
 /// Time a long job (removal, checkpoint) takes between two visits to the driver, however little
 /// the others did, at most by about one piece of it.
-pub const JOB_TIME_MIN: Duration = Duration::from_micros(20);
+pub const TIME_SLICE_MIN: Duration = Duration::from_micros(20);
 /// The others take so many times what a long job takes, where they want as much.
-pub const JOB_TIME_OTHERS: u32 = 8;
+pub const TIME_SLICE_FOREGROUND_RATIO: u32 = 8;
 /// How long a job waits that can, before it takes as much as the others.
-pub const JOB_PATIENCE: Duration = Duration::from_secs(30);
+pub const TIME_SLICE_AGING: Duration = Duration::from_secs(30);
 /// Time a long job takes at most at once.
-pub const JOB_TIME_MAX: Duration = Duration::from_millis(4);
+pub const TIME_SLICE_MAX: Duration = Duration::from_millis(4);
 /// Records one part of a slice looks at.
 pub const COMPACTION_STEPS: usize = 15;
 /// Records one slice looks at in all.
 pub const COMPACTION_STEPS_PER_SLICE_MAX: usize = 4096;
 /// How often removal looks whether the reads it waits for have ended.
-pub const COMPACTION_HELD_PAUSE: Duration = Duration::from_millis(20);
+pub const COMPACTION_BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Bytes of log after which a checkpoint starts, unless the state is larger.
 pub const CHECKPOINT_LOG_BYTES_MIN: u64 = 64 * 1024 * 1024;
 /// Bytes appended between two looks at how much log there is, at most.
-pub const CHECKPOINT_LOOK_BYTES_MAX: u64 = 1024 * 1024;
+pub const CHECKPOINT_CHECK_BYTES_MAX: u64 = 1024 * 1024;
 /// Bytes of one piece of a checkpoint: what the shard encodes without letting others run.
 pub const CHECKPOINT_EXPORT_BYTES: usize = 64 * 1024;
 /// Versions looked at for one piece: after a compaction most of them may be needless.
-pub const EXPORT_LOOKS_MAX: usize = 1024;
+pub const EXPORT_SCAN_VERSIONS_MAX: usize = 1024;
 /// Pieces of a checkpoint between two visits to the driver at most.
-pub const CHECKPOINT_PIECES_PER_TURN_MAX: usize = 16;
+pub const CHECKPOINT_EXPORTS_PER_SLICE_MAX: usize = 16;
 /// Wait before a checkpoint that could not be written is tried again.
 pub const CHECKPOINT_RETRY: Duration = Duration::from_secs(10);
 /// Wait before a full disk is asked again whether it has space for a checkpoint.
-pub const SPACE_AGAIN_PAUSE: Duration = Duration::from_millis(500);
+pub const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a start on a full disk waits for the space of files that a killed process had open.
-pub const SPACE_RETURNS_WITHIN: Duration = Duration::from_secs(2);
+pub const STARTUP_SPACE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often it looks.
-pub const SPACE_LOOK_PAUSE: Duration = Duration::from_millis(50);
+pub const STARTUP_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// What a start may take to apply the log before it asks for a checkpoint.
-pub const REAPPLY_TIME_MAX: Duration = Duration::from_secs(5);
+pub const REPLAY_TIME_MAX: Duration = Duration::from_secs(5);
 /// Bytes of entries that a start decodes together.
-pub const REAPPLY_GROUP_BYTES: usize = 256 * 1024;
+pub const REPLAY_GROUP_BYTES: usize = 256 * 1024;
 
 const _: () = assert!(READS_WAITING_MAX <= ringbolt_consensus::READS_WAITING_MAX);
 const _: () = assert!(LEASE_REVOKES_IN_FLIGHT_MAX < PROPOSALS_RESERVED);
@@ -111,13 +111,13 @@ pub const PROPOSAL_OVERHEAD_BYTES: usize = 17;
 pub const TXN_LEVELS_MAX: usize = 256;
 /// Messages in each other that are decoded: each level of a transaction is one in an operation, and
 /// one level more shows that there are too many.
-pub const TXN_MESSAGES_DEEP_MAX: usize = 2 * (TXN_LEVELS_MAX + 1);
+pub const TXN_MESSAGE_DEPTH_MAX: usize = 2 * (TXN_LEVELS_MAX + 1);
 /// Keys one step of a read hands out at most, and keys and versions it looks at: below 200 µs.
 pub const RANGE_STEP_KEYS_MAX: usize = 500;
 /// Bytes of one piece of a list's answer.
-pub const RANGE_PIECE_BYTES: usize = 64 * 1024;
+pub const RANGE_CHUNK_BYTES: usize = 64 * 1024;
 /// Room behind a piece for the key-value that exceeds it, so that common ones do not grow it.
-pub const RANGE_PIECE_SLACK_BYTES: usize = 4096;
+pub const RANGE_CHUNK_SLACK_BYTES: usize = 4096;
 /// How many changes ago a range may be for its keys to be counted from the newest count and those
 /// changes, in one go; an older one is counted key by key, in steps. Tests make fewer changes.
 pub const RANGE_COUNT_BACK_MAX: usize = if cfg!(test) { 64 } else { 2048 };
@@ -126,7 +126,7 @@ pub const LIST_PAGES_MAX: usize = 64;
 /// Bytes of a key at which a remembered page begins or ends; others are counted each time.
 pub const LIST_PAGE_KEY_BYTES_MAX: usize = 1024;
 /// Keys and versions that are looked at to find where a page begins.
-pub const LIST_PAGES_LOOKS_MAX: usize = 64;
+pub const LIST_PAGE_SCAN_KEYS_MAX: usize = 64;
 /// Bytes one step of a read hands out before it ends.
 pub const RANGE_STEP_BYTES_MAX: usize = 1024 * 1024;
 /// Keys in the first message of a `RangeStream`.
@@ -138,7 +138,7 @@ pub const HASH_STEP_RECORDS: usize = 500;
 /// Bytes of a value that count as one record more: no piece takes in much more than a megabyte.
 pub const HASH_RECORD_BYTES: usize = 2048;
 /// Bytes of a value from which on two equal versions of a key that are loaded share it.
-pub const KEPT_VALUE_BYTES_MIN: usize = 4096;
+pub const SHARED_VALUE_BYTES_MIN: usize = 4096;
 /// Hashes of past compactions that `HashKV` can still answer. Source: contract 12.6.
 pub const COMPACTION_HASHES_KEPT: usize = 10;
 /// Compactions whose removal waits for its turn; further ones are joined.
@@ -154,7 +154,7 @@ pub const WATCH_RING_BATCHES_MAX: usize = 1024;
 /// etcd's holds.
 pub const WATCH_RING_UNREAD_MAX: usize = 128;
 /// Keys and versions of a watched range that are looked at, to pass over history without them.
-pub const WATCH_RANGE_LOOKS_MAX: usize = 8000;
+pub const WATCH_RANGE_SCAN_KEYS_MAX: usize = 8000;
 /// Bytes a watch group's ring keeps at most (one batch may be larger).
 pub const WATCH_RING_BYTES_MAX: usize = 512 * 1024;
 /// Bytes of a batch in a ring beside its events, about.
@@ -164,7 +164,7 @@ pub const WATCH_RINGS_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Bytes of a watched prefix that is found by its hash; each length in use costs every event one.
 pub const WATCH_PREFIX_BYTES_MAX: usize = 256;
 /// Ranges of watchers that are looked through, beside a part of all, before they are sorted in.
-pub const WATCH_RANGES_FRESH_MIN: usize = 32;
+pub const WATCH_RANGES_UNSORTED_MIN: usize = 32;
 /// Events of one catch-up response, before the revision that completes it.
 pub const WATCH_HISTORY_EVENTS_MAX: usize = 1000;
 /// Events one catch-up step looks at, before the revision that completes it.
@@ -188,13 +188,13 @@ pub const WAL_SEGMENT_BYTES_SMALL_STATE: u64 = 32 * 1024 * 1024;
 pub const WAL_SEGMENTS_MAX: usize = 240;
 /// Bytes at the end of the last segment that proposals leave: for consensus, and for the record
 /// that names a checkpoint, which gives all the rest back.
-pub const WAL_END_BYTES_KEPT: u64 = 64 * 1024;
+pub const WAL_TAIL_RESERVE_BYTES: u64 = 64 * 1024;
 /// Unused segments kept zeroed: the next one and the reserve for what gives space back.
 pub const WAL_SEGMENTS_SPARE: usize = 2;
 /// Files of a log that wait to be cut down; one more is removed in one go.
 pub const DISPOSAL_FILES_MAX: usize = 8;
 /// Pieces in which a segment of the largest size goes back to the disk: 4 MiB each.
-pub const DISPOSAL_PIECES_PER_SEGMENT: u64 = 16;
+pub const DISPOSAL_STEPS_PER_SEGMENT: u64 = 16;
 /// Pause after each such piece.
 pub const DISPOSAL_PAUSE: Duration = Duration::from_millis(50);
 /// Buffers a log keeps for reuse.
@@ -216,7 +216,7 @@ pub const WAL_INCARNATIONS_MAX: u64 = 1 << 32;
 /// Wait between two attempts to zero a segment when the disk is full.
 pub const WAL_ZERO_RETRY_MS: u64 = 1_000;
 /// Shortest time between two marks of an idle log.
-pub const WAL_MARK_IDLE_MS: u64 = 1_000;
+pub const WAL_MANIFEST_IDLE_MS: u64 = 1_000;
 /// How often a block is read before it is given up, where a loss is accepted.
 pub const WAL_READ_TRIES: u32 = 4;
 /// Pause between two such tries.

@@ -5,7 +5,7 @@
 
 use std::alloc::System;
 
-use ringbolt_engine::state::{Command, Removal, State, StateConfig};
+use ringbolt_engine::state::{Command, RemovalStatus, State, StateConfig};
 use ringbolt_engine::{RaftIndex, Term};
 use ringbolt_io::MonoTime;
 use ringbolt_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
@@ -22,7 +22,7 @@ const PERCENT_OFF_MAX: u64 = 10;
 const SLOT_BYTES_MAX: u64 = 40;
 
 /// Bytes that are allocated now.
-fn held() -> u64 {
+fn heap_bytes() -> u64 {
     let stats = HEAP.stats();
     (stats.bytes_allocated - stats.bytes_deallocated) as u64
 }
@@ -63,12 +63,12 @@ impl Store {
         self.apply(&Command::Put(PutRequest { key: "last".into(), ..PutRequest::default() }));
         let revision = self.state.mvcc.revision().0;
         self.apply(&Command::Compact(CompactionRequest { revision, physical: true }));
-        while self.state.compact_slice(1000, MonoTime(0)) != Removal::Done {}
+        while self.state.compact_slice(1000, MonoTime(0)) != RemovalStatus::Done {}
     }
 
     /// The heap holds the accounted bytes, not much more and not much less.
-    fn judge(&self, when: &str) {
-        let (heap, accounted) = (held() - self.before, self.state.size_bytes());
+    fn check(&self, when: &str) {
+        let (heap, accounted) = (heap_bytes() - self.before, self.state.size_bytes());
         let off = accounted * PERCENT_OFF_MAX / 100;
         let most = accounted + off + self.versions * SLOT_BYTES_MAX;
         let range = accounted - off..=most;
@@ -82,21 +82,21 @@ impl Store {
 #[test]
 fn the_heap_holds_what_is_accounted() {
     for value_bytes in [0, 100, 1_000] {
-        let before = held();
+        let before = heap_bytes();
         let state = State::new(StateConfig::default());
         let mut store = Store { state, before, index: 0, versions: 0 };
         store.put_all(value_bytes);
-        store.judge("loaded");
+        store.check("loaded");
         (0..3).for_each(|_| store.put_all(value_bytes));
-        store.judge("written over");
+        store.check("written over");
         store.compact();
-        store.judge("compacted");
+        store.check("compacted");
         store.delete("/registry/pods/default/pod-01", "/registry/pods/default/pod-02");
-        store.judge("half deleted");
+        store.check("half deleted");
         store.compact();
-        store.judge("half deleted and compacted");
+        store.check("half deleted and compacted");
         store.delete("/", "0");
         store.compact();
-        store.judge("all deleted and compacted");
+        store.check("all deleted and compacted");
     }
 }

@@ -143,7 +143,7 @@ pub enum Name {
     ElectionObserve,
     /// `/v3electionpb.Election/Resign`
     ElectionResign,
-    /// `/grpc.health.v1.Health/Check`
+    /// `/grpc.health.v1.Health/Validator`
     HealthCheck,
     /// `/grpc.health.v1.Health/Watch`
     HealthWatch,

@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 
-use crate::limits::{GROUPS_DEEP_MAX, MESSAGES_DEEP_MAX};
+use crate::limits::{GROUP_DEPTH_MAX, MESSAGE_DEPTH_MAX};
 use crate::schema::{Kind, Schema};
 
 const FIELD_NUMBER_MAX: u64 = (1 << 29) - 1;
@@ -28,13 +28,13 @@ const FIXED_32: u8 = 5;
 
 /// Why bytes are no such message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum WireError {
     /// They are no fields.
     Invalid,
-    /// More than [`MESSAGES_DEEP_MAX`] messages in each other.
+    /// More than [`MESSAGE_DEPTH_MAX`] messages in each other.
     TooDeep,
     /// A text that is not UTF-8.
-    NotText,
+    InvalidUtf8,
 }
 
 /// Checks a message and leaves out what prost must not see: known fields of a wrong wire type,
@@ -42,24 +42,28 @@ pub enum Fault {
 ///
 /// # Errors
 /// The first fault, in the order of the bytes.
-pub fn sift(bytes: Bytes, schema: &'static Schema, deep_max: usize) -> Result<Bytes, Fault> {
-    let mut finds_any = false;
-    walk(&bytes, schema, deep_max, |piece| finds_any |= matches!(piece, Piece::Left))?;
-    if !finds_any {
+pub fn sanitize(
+    bytes: Bytes,
+    schema: &'static Schema,
+    depth_max: usize,
+) -> Result<Bytes, WireError> {
+    let mut strips_any = false;
+    walk(&bytes, schema, depth_max, |token| strips_any |= matches!(token, Token::Stripped))?;
+    if !strips_any {
         return Ok(bytes);
     }
-    let mut pieces = Vec::new();
-    walk(&bytes, schema, deep_max, |piece| pieces.push(piece))?;
-    Ok(rebuild(&bytes, &pieces))
+    let mut tokens = Vec::new();
+    walk(&bytes, schema, depth_max, |token| tokens.push(token))?;
+    Ok(rebuild(&bytes, &tokens))
 }
 
 /// What a walk comes by, in order.
 #[derive(Clone, Copy, Debug)]
-enum Piece {
+enum Token {
     /// A field that stays: from, to.
     Kept(usize, usize),
     /// A field that is left out.
-    Left,
+    Stripped,
     /// The head of a message that stays: from, where its length begins.
     Open(usize, usize),
     /// Its end.
@@ -77,17 +81,17 @@ struct Level {
 fn walk(
     bytes: &[u8],
     schema: &'static Schema,
-    deep_max: usize,
-    mut find: impl FnMut(Piece),
-) -> Result<(), Fault> {
-    let mut above: Vec<Level> = Vec::new();
+    depth_max: usize,
+    mut emit: impl FnMut(Token),
+) -> Result<(), WireError> {
+    let mut stack: Vec<Level> = Vec::new();
     let mut level = Level { schema, end: bytes.len(), kept: true };
     let mut at = 0;
     loop {
         if at == level.end {
-            let Some(outer) = above.pop() else { return Ok(()) };
+            let Some(outer) = stack.pop() else { return Ok(()) };
             if level.kept {
-                find(Piece::Close);
+                emit(Token::Close);
             }
             level = outer;
             continue;
@@ -100,18 +104,18 @@ fn walk(
         let fits = match (kind, wire) {
             (Some(Kind::Message(schema)), BYTES) => {
                 let size = reader.size()?;
-                if above.len() + 1 >= MESSAGES_DEEP_MAX {
-                    return Err(Fault::TooDeep);
+                if stack.len() + 1 >= MESSAGE_DEPTH_MAX {
+                    return Err(WireError::TooDeep);
                 }
-                let kept = level.kept && above.len() + 1 < deep_max;
+                let kept = level.kept && stack.len() + 1 < depth_max;
                 if kept {
-                    find(Piece::Open(start, length_at));
+                    emit(Token::Open(start, length_at));
                 } else if level.kept {
-                    find(Piece::Left);
+                    emit(Token::Stripped);
                 }
                 at = reader.at;
                 let inner = Level { schema, end: at + size, kept };
-                above.push(std::mem::replace(&mut level, inner));
+                stack.push(std::mem::replace(&mut level, inner));
                 continue;
             }
             (Some(Kind::Number | Kind::Numbers), VARINT) => reader.varint().map(|_| true)?,
@@ -119,7 +123,7 @@ fn walk(
             (Some(Kind::Bytes), BYTES) => reader.bytes().map(|_| true)?,
             (Some(Kind::Text), BYTES) => {
                 let text = reader.bytes()?;
-                std::str::from_utf8(text).map_err(|_| Fault::NotText)?;
+                std::str::from_utf8(text).map_err(|_| WireError::InvalidUtf8)?;
                 true
             }
             (_, GROUP) => reader.group(number).map(|()| false)?,
@@ -128,27 +132,27 @@ fn walk(
         };
         at = reader.at;
         if level.kept {
-            find(if fits { Piece::Kept(start, at) } else { Piece::Left });
+            emit(if fits { Token::Kept(start, at) } else { Token::Stripped });
         }
     }
 }
 
 /// The message of what stays, made from its end so that every length is known when it is written.
-fn rebuild(bytes: &[u8], pieces: &[Piece]) -> Bytes {
+fn rebuild(bytes: &[u8], tokens: &[Token]) -> Bytes {
     // What stays, with lengths that are no longer than they were, fits where all of it was.
     let mut out = vec![0; bytes.len()];
     let mut at = out.len();
-    let mut put = |piece: &[u8], at: &mut usize| {
-        *at -= piece.len();
-        out[*at..*at + piece.len()].copy_from_slice(piece);
+    let mut put = |token: &[u8], at: &mut usize| {
+        *at -= token.len();
+        out[*at..*at + token.len()].copy_from_slice(token);
     };
     let mut ends = Vec::new();
-    for piece in pieces.iter().rev() {
-        match *piece {
-            Piece::Left => {}
-            Piece::Kept(from, to) => put(&bytes[from..to], &mut at),
-            Piece::Close => ends.push(at),
-            Piece::Open(from, length_at) => {
+    for token in tokens.iter().rev() {
+        match *token {
+            Token::Stripped => {}
+            Token::Kept(from, to) => put(&bytes[from..to], &mut at),
+            Token::Close => ends.push(at),
+            Token::Open(from, length_at) => {
                 let end = ends.pop().expect("a message that was opened was closed");
                 let mut length = Vec::with_capacity(5);
                 prost::encoding::encode_varint((end - at) as u64, &mut length);
@@ -167,55 +171,55 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn byte(&mut self) -> Result<u8, Fault> {
-        let byte = self.bytes.get(self.at).ok_or(Fault::Invalid)?;
+    fn byte(&mut self) -> Result<u8, WireError> {
+        let byte = self.bytes.get(self.at).ok_or(WireError::Invalid)?;
         self.at += 1;
         Ok(*byte)
     }
 
     /// At most ten bytes, of which the last holds one bit.
-    fn varint(&mut self) -> Result<u64, Fault> {
+    fn varint(&mut self) -> Result<u64, WireError> {
         let mut value = 0;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
             if shift == 63 && byte > 1 {
-                return Err(Fault::Invalid);
+                return Err(WireError::Invalid);
             }
             value |= u64::from(byte & 0x7f) << shift;
             if byte < 0x80 {
                 return Ok(value);
             }
         }
-        Err(Fault::Invalid)
+        Err(WireError::Invalid)
     }
 
-    fn tag(&mut self, number_max: u64) -> Result<(u64, u8), Fault> {
+    fn tag(&mut self, number_max: u64) -> Result<(u64, u8), WireError> {
         let tag = self.varint()?;
         let number = tag >> 3;
         if number == 0 || number > number_max {
-            return Err(Fault::Invalid);
+            return Err(WireError::Invalid);
         }
         let wire = u8::try_from(tag & 7).expect("three bits");
         Ok((number, wire))
     }
 
     /// A length within what is left.
-    fn size(&mut self) -> Result<usize, Fault> {
-        let size = usize::try_from(self.varint()?).map_err(|_| Fault::Invalid)?;
+    fn size(&mut self) -> Result<usize, WireError> {
+        let size = usize::try_from(self.varint()?).map_err(|_| WireError::Invalid)?;
         if size > self.bytes.len() - self.at {
-            return Err(Fault::Invalid);
+            return Err(WireError::Invalid);
         }
         Ok(size)
     }
 
-    fn bytes(&mut self) -> Result<&'a [u8], Fault> {
+    fn bytes(&mut self) -> Result<&'a [u8], WireError> {
         let size = self.size()?;
         let from = self.at;
         self.at += size;
         Ok(&self.bytes[from..self.at])
     }
 
-    fn numbers(&mut self) -> Result<(), Fault> {
+    fn numbers(&mut self) -> Result<(), WireError> {
         let packed = self.bytes()?;
         let mut reader = Reader { bytes: packed, at: 0 };
         while reader.at < packed.len() {
@@ -224,32 +228,32 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn skip(&mut self, count: usize) -> Result<(), Fault> {
+    fn skip(&mut self, count: usize) -> Result<(), WireError> {
         if count > self.bytes.len() - self.at {
-            return Err(Fault::Invalid);
+            return Err(WireError::Invalid);
         }
         self.at += count;
         Ok(())
     }
 
     /// A value that is no group.
-    fn value(&mut self, wire: u8) -> Result<(), Fault> {
+    fn value(&mut self, wire: u8) -> Result<(), WireError> {
         match wire {
             VARINT => self.varint().map(|_| ()),
             FIXED_64 => self.skip(8),
             BYTES => self.bytes().map(|_| ()),
             FIXED_32 => self.skip(4),
-            _ => Err(Fault::Invalid),
+            _ => Err(WireError::Invalid),
         }
     }
 
     /// A group to its end.
-    fn group(&mut self, number: u64) -> Result<(), Fault> {
+    fn group(&mut self, number: u64) -> Result<(), WireError> {
         let mut open = vec![number];
         while let Some(innermost) = open.last() {
             let (number, wire) = self.tag(SKIPPED_NUMBER_MAX)?;
             match wire {
-                GROUP if open.len() < GROUPS_DEEP_MAX => open.push(number),
+                GROUP if open.len() < GROUP_DEPTH_MAX => open.push(number),
                 GROUP_END if number == *innermost => {
                     open.pop();
                 }

@@ -9,13 +9,13 @@ use std::process::ExitCode;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use ringbolt_io::net::ListenHow;
+use ringbolt_io::net::ListenOptions;
 use ringbolt_io::select::{Engine, driver};
 use ringbolt_io::{Address, Executor, Io, Stream};
 use ringbolt_proto::method::Mode;
-use ringbolt_server::budget::Share;
+use ringbolt_server::budget::BudgetShare;
 use ringbolt_server::connection::{
-    Call, Connection, LocalFuture, Parts, PeerInfo, Service, Web, WebCall,
+    Call, ClientInfo, Connection, HttpCall, HttpService, ListenerContext, LocalFuture, Service,
 };
 use ringbolt_server::grpc::Status;
 use ringbolt_server::http2::Limits;
@@ -41,27 +41,27 @@ impl Service for Echo {
     }
 }
 
-impl Web for Echo {
-    fn http1(self: Rc<Self>, stream: Stream, _: Vec<u8>, _: Rc<Share>) -> LocalFuture {
+impl HttpService for Echo {
+    fn http1(self: Rc<Self>, stream: Stream, _: Vec<u8>, _: Rc<BudgetShare>) -> LocalFuture {
         Box::pin(async move {
             let answer = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n";
             let _ = stream.write(vec![Bytes::from_static(answer.as_bytes())]).await;
         })
     }
 
-    fn call(self: Rc<Self>, call: WebCall) {
+    fn call(self: Rc<Self>, call: HttpCall) {
         let body = Bytes::from_static(b"the ring holds\n");
         call.responder.respond(200, &[("content-type", "text/plain")], body);
     }
 }
 
 async fn accept(io: Io, address: Address, concurrent_streams_max: u32) -> std::io::Result<()> {
-    let how = ListenHow { reuse_address: true, ..ListenHow::default() };
+    let how = ListenOptions { reuse_address: true, ..ListenOptions::default() };
     let listener = io.listen(&address, &how)?;
     println!("echo on {}", listener.address());
     let echo = Rc::new(Echo { io: io.clone() });
-    let parts = Parts {
-        share: Share::new(64 << 20),
+    let parts = ListenerContext {
+        share: BudgetShare::new(64 << 20),
         service: echo.clone(),
         web: Some(echo),
         http2: Limits { concurrent_streams_max, ..Limits::default() },
@@ -69,7 +69,7 @@ async fn accept(io: Io, address: Address, concurrent_streams_max: u32) -> std::i
     };
     loop {
         let (stream, peer) = listener.accept().await?;
-        let connection = Connection::new(&io, stream, PeerInfo::from(peer), parts.clone());
+        let connection = Connection::new(&io, stream, ClientInfo::from(peer), parts.clone());
         io.spawn("connection", connection.serve());
     }
 }

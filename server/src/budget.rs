@@ -1,7 +1,7 @@
 //! The memory budget: what clients make the process hold beside the store itself.
 //!
 //! The budget of the process is split evenly over keyspaces. A keyspace's home shard has half of
-//! its part, the others the rest: each has a [`Share`], kept by plain cells. What is held is
+//! its part, the others the rest: each has a [`BudgetShare`], kept by plain cells. What is held is
 //! charged where it is taken and given back where it goes, never estimated twice. A fuller share
 //! answers in steps, each before the next:
 //!
@@ -23,8 +23,8 @@ use std::rc::Rc;
 use ringbolt_proto::method::{Method, Name};
 
 use crate::limits::{
-    ANSWER_FREE_BYTES, MEMORY_BUDGET_BYTES_MAX, MEMORY_BUDGET_BYTES_MIN,
-    MEMORY_BUDGET_PART_OF_MEMORY, WATCHERS_PART_OF_SHARE,
+    MEMORY_BUDGET_BYTES_MAX, MEMORY_BUDGET_BYTES_MIN, MEMORY_BUDGET_DIVISOR, RESPONSE_EXEMPT_BYTES,
+    WATCHERS_SHARE_DIVISOR,
 };
 
 /// What a share is charged for.
@@ -52,35 +52,35 @@ pub const OWNERS: [(Owner, &str); 4] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {
     /// Below a quarter.
-    Calm,
+    Normal,
     /// From a quarter on.
-    Tight,
+    ShrinkBuffers,
     /// From half on.
-    Full,
+    ThrottleReads,
     /// From three quarters on.
-    Busy,
+    RejectCalls,
     /// From seven eighths on.
-    Over,
+    RejectConnections,
     /// All of it.
-    Spent,
+    Exhausted,
 }
 
 /// Bytes held, by owner.
-pub type Held = [usize; 4];
+pub type Usage = [usize; 4];
 
 /// One keyspace's part of the budget on one shard.
 #[derive(Debug)]
-pub struct Share {
+pub struct BudgetShare {
     bytes: usize,
-    held: [Cell<usize>; 4],
+    usage: [Cell<usize>; 4],
     total: Cell<usize>,
 }
 
-impl Share {
+impl BudgetShare {
     /// A share of so many bytes, nothing of it held.
     #[must_use]
-    pub fn new(bytes: usize) -> Rc<Share> {
-        Rc::new(Share { bytes, held: Default::default(), total: Cell::new(0) })
+    pub fn new(bytes: usize) -> Rc<BudgetShare> {
+        Rc::new(BudgetShare { bytes, usage: Default::default(), total: Cell::new(0) })
     }
 
     /// Its size.
@@ -92,17 +92,17 @@ impl Share {
     /// Replaces a charge of `before` bytes by one of `after`.
     pub fn recharge(&self, owner: Owner, before: usize, after: usize) {
         if before != after {
-            let held = &self.held[owner as usize];
-            assert!(held.get() >= before, "{owner:?} gives back more than it holds");
-            held.set(held.get() - before + after);
+            let usage = &self.usage[owner as usize];
+            assert!(usage.get() >= before, "{owner:?} gives back more than it holds");
+            usage.set(usage.get() - before + after);
             self.total.set(self.total.get() - before + after);
         }
     }
 
     /// What is held, by owner.
     #[must_use]
-    pub fn held(&self) -> Held {
-        std::array::from_fn(|index| self.held[index].get())
+    pub fn usage(&self) -> Usage {
+        std::array::from_fn(|index| self.usage[index].get())
     }
 
     /// How full it is.
@@ -110,46 +110,45 @@ impl Share {
     pub fn pressure(&self) -> Pressure {
         let eighths = self.total.get().saturating_mul(8) / self.bytes.max(1);
         match eighths {
-            0 | 1 => Pressure::Calm,
-            2 | 3 => Pressure::Tight,
-            4 | 5 => Pressure::Full,
-            6 => Pressure::Busy,
-            7 => Pressure::Over,
-            _ => Pressure::Spent,
+            0 | 1 => Pressure::Normal,
+            2 | 3 => Pressure::ShrinkBuffers,
+            4 | 5 => Pressure::ThrottleReads,
+            6 => Pressure::RejectCalls,
+            7 => Pressure::RejectConnections,
+            _ => Pressure::Exhausted,
         }
     }
 
     /// Whether so many bytes more leave it in a step in which nobody else is turned away.
     #[must_use]
-    pub fn has_room(&self, bytes: usize) -> bool {
+    pub fn has_capacity(&self, bytes: usize) -> bool {
         let after = self.total.get().saturating_add(bytes);
-        bytes <= ANSWER_FREE_BYTES || after.saturating_mul(8) < self.bytes.saturating_mul(6)
+        bytes <= RESPONSE_EXEMPT_BYTES || after.saturating_mul(8) < self.bytes.saturating_mul(6)
     }
 
     /// Whether one more watcher may be created.
     #[must_use]
-    pub fn has_room_for_watcher(&self) -> bool {
-        self.pressure() < Pressure::Over && !self.watchers_have_their_part()
+    pub fn admits_watcher(&self) -> bool {
+        self.pressure() < Pressure::RejectConnections && !self.watchers_at_limit()
     }
 
-    fn watchers_have_their_part(&self) -> bool {
-        self.held[Owner::Watchers as usize].get() >= self.bytes / WATCHERS_PART_OF_SHARE
+    fn watchers_at_limit(&self) -> bool {
+        self.usage[Owner::Watchers as usize].get() >= self.bytes / WATCHERS_SHARE_DIVISOR
     }
 
     /// Whether a call of this method is turned away now, and in which step.
     #[must_use]
-    pub fn refuses(&self, method: &Method) -> Option<Pressure> {
+    pub fn rejects(&self, method: &Method) -> Option<Pressure> {
         let pressure = self.pressure();
-        let busy = pressure >= Pressure::Busy && !has_reserve(method);
-        (busy || (method.name == Name::Watch && self.watchers_have_their_part()))
-            .then_some(pressure)
+        let overloaded = pressure >= Pressure::RejectCalls && !is_essential(method);
+        (overloaded || (method.name == Name::Watch && self.watchers_at_limit())).then_some(pressure)
     }
 }
 
 /// What one holder is charged, given back when it is dropped.
 #[derive(Debug)]
 pub struct Charge {
-    share: Rc<Share>,
+    share: Rc<BudgetShare>,
     owner: Owner,
     bytes: usize,
 }
@@ -157,7 +156,7 @@ pub struct Charge {
 impl Charge {
     /// Charges so many bytes.
     #[must_use]
-    pub fn new(share: &Rc<Share>, owner: Owner, bytes: usize) -> Charge {
+    pub fn new(share: &Rc<BudgetShare>, owner: Owner, bytes: usize) -> Charge {
         share.recharge(owner, 0, bytes);
         Charge { share: share.clone(), owner, bytes }
     }
@@ -182,7 +181,7 @@ impl Drop for Charge {
 }
 
 /// Methods that free something, keep something alive, or tell an operator what is wrong.
-fn has_reserve(method: &Method) -> bool {
+fn is_essential(method: &Method) -> bool {
     matches!(
         method.name,
         Name::Compact
@@ -198,11 +197,11 @@ fn has_reserve(method: &Method) -> bool {
 
 /// The budget of the process: what was asked for, or a part of the memory there is.
 #[must_use]
-pub fn process_bytes(asked: u64, memory_bytes: u64) -> usize {
-    let chosen = if asked > 0 {
-        asked
+pub fn process_bytes(configured: u64, memory_bytes: u64) -> usize {
+    let chosen = if configured > 0 {
+        configured
     } else {
-        let part = memory_bytes / MEMORY_BUDGET_PART_OF_MEMORY;
+        let part = memory_bytes / MEMORY_BUDGET_DIVISOR;
         part.clamp(MEMORY_BUDGET_BYTES_MIN, MEMORY_BUDGET_BYTES_MAX)
     };
     usize::try_from(chosen).unwrap_or(usize::MAX)
@@ -220,49 +219,64 @@ mod tests {
 
     /// They were refused in the same step as puts, and kept the share in it.
     #[test]
-    fn watch_streams_leave_room_for_calls() {
-        let share = Share::new(800);
-        while share.refuses(method("Watch")).is_none() {
+    fn watch_streams_leave_capacity_for_calls() {
+        let share = BudgetShare::new(800);
+        while share.rejects(method("Watch")).is_none() {
             share.recharge(Owner::Watchers, 0, 1);
         }
-        assert!(!share.has_room_for_watcher());
-        assert_eq!(share.refuses(method("Put")), None);
+        assert!(!share.admits_watcher());
+        assert_eq!(share.rejects(method("Put")), None);
     }
 
     /// Steps come in their order, and what is given back lowers them again.
     #[test]
-    fn steps_of_pressure() {
-        let share = Share::new(800);
+    fn pressure_levels() {
+        let share = BudgetShare::new(800);
         let mut seen = vec![share.pressure()];
-        for held in (0..800).step_by(100) {
-            share.recharge(Owner::Output, held, held + 100);
+        for usage in (0..800).step_by(100) {
+            share.recharge(Owner::Output, usage, usage + 100);
             seen.push(share.pressure());
         }
-        use Pressure::{Busy, Calm, Full, Over, Spent, Tight};
-        assert_eq!(seen, [Calm, Calm, Tight, Tight, Full, Full, Busy, Over, Spent]);
-        assert_eq!(share.refuses(method("Put")), Some(Spent));
-        assert_eq!(share.refuses(method("LeaseRevoke")), None);
+        use Pressure::{
+            Exhausted, Normal, RejectCalls, RejectConnections, ShrinkBuffers, ThrottleReads,
+        };
+        assert_eq!(
+            seen,
+            [
+                Normal,
+                Normal,
+                ShrinkBuffers,
+                ShrinkBuffers,
+                ThrottleReads,
+                ThrottleReads,
+                RejectCalls,
+                RejectConnections,
+                Exhausted
+            ]
+        );
+        assert_eq!(share.rejects(method("Put")), Some(Exhausted));
+        assert_eq!(share.rejects(method("LeaseRevoke")), None);
         share.recharge(Owner::Output, 800, 600);
-        assert_eq!(share.refuses(method("Range")), Some(Busy));
-        assert_eq!(share.refuses(method("Compact")), None);
+        assert_eq!(share.rejects(method("Range")), Some(RejectCalls));
+        assert_eq!(share.rejects(method("Compact")), None);
         share.recharge(Owner::Output, 600, 0);
-        assert_eq!((share.pressure(), share.held()), (Calm, [0; 4]));
-        assert_eq!(share.refuses(method("Put")), None);
+        assert_eq!((share.pressure(), share.usage()), (Normal, [0; 4]));
+        assert_eq!(share.rejects(method("Put")), None);
     }
 
     /// Watchers have their own bound below that of everything together.
     #[test]
-    fn watchers_hold_half_of_it() {
-        let share = Share::new(800);
+    fn watchers_are_limited_to_half_of_a_share() {
+        let share = BudgetShare::new(800);
         share.recharge(Owner::Watchers, 0, 399);
         share.recharge(Owner::Output, 0, 300);
-        assert!(share.has_room_for_watcher());
+        assert!(share.admits_watcher());
         share.recharge(Owner::Output, 300, 301);
-        assert!(!share.has_room_for_watcher());
+        assert!(!share.admits_watcher());
         share.recharge(Owner::Output, 301, 0);
         share.recharge(Owner::Watchers, 399, 400);
-        assert!(!share.has_room_for_watcher());
-        assert_eq!(share.refuses(method("Put")), None);
+        assert!(!share.admits_watcher());
+        assert_eq!(share.rejects(method("Put")), None);
     }
 
     /// Asked for, a part of the memory, and its bounds.

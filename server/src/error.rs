@@ -7,7 +7,7 @@ use crate::grpc::{Code, Status};
 /// The status of a reason: etcd's exact code and text.
 #[must_use]
 pub fn status_of(reason: Reason) -> Status {
-    let (code, text) = row(reason);
+    let (code, text) = code_and_text(reason);
     Status::new(code, text)
 }
 
@@ -21,7 +21,7 @@ pub fn status(error: &Error) -> Status {
     }
 }
 
-fn row(reason: Reason) -> (Code, &'static str) {
+fn code_and_text(reason: Reason) -> (Code, &'static str) {
     use Code as C;
     match reason {
         Reason::EmptyKey => (C::InvalidArgument, "etcdserver: key is not provided"),
@@ -79,7 +79,7 @@ mod tests {
 
     /// Texts that clients compare to the letter.
     #[test]
-    fn texts_and_codes_are_the_contract() {
+    fn texts_and_codes_match_etcd() {
         let compacted = status_of(Reason::Compacted);
         assert_eq!(compacted.code, Code::OutOfRange);
         assert_eq!(

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use ringbolt_io::process;
 use ringbolt_server::config::limits::CONFIG_FILE_BYTES_MAX;
-use ringbolt_server::config::{self, Input, LogConfig, Outcome, Personality, Stop, help};
+use ringbolt_server::config::{self, Exit, Input, LogConfig, Outcome, Personality, help};
 use ringbolt_server::{log, manual, recover, start};
 
 /// Small values of one shard come and go by the million: free lists of its own, no lock.
@@ -15,7 +15,7 @@ use ringbolt_server::{log, manual, recover, start};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    start::ignore_what_go_ignores();
+    start::ignore_like_go();
     let code = run();
     log::flush();
     code
@@ -26,7 +26,7 @@ fn run() -> ExitCode {
         std::env::args_os().map(OsString::into_string).collect();
     let arguments = match words {
         Ok(arguments) => arguments,
-        Err(word) => return refuse_text("the argument", &word),
+        Err(word) => return reject_non_utf8("the argument", &word),
     };
     let mut environment = Vec::new();
     for (key, text) in std::env::vars_os() {
@@ -34,7 +34,7 @@ fn run() -> ExitCode {
             (Ok(key), Ok(text)) => environment.push((key, text)),
             // A path that was read otherwise would be another one, and its store an empty one.
             (Ok(key), Err(text)) if ["ETCD_", "RINGBOLT_"].iter().any(|p| key.starts_with(p)) => {
-                return refuse_text(&key, &text);
+                return reject_non_utf8(&key, &text);
             }
             _ => {}
         }
@@ -54,13 +54,13 @@ fn run() -> ExitCode {
     };
     match config::load(&input) {
         // Only --help names the two commands: the usage behind an error keeps etcd's length.
-        Outcome::Stop(stop) if stop.stderr == help::usage(Personality::Ringbolt) => {
-            end(&Stop { stderr: stop.stderr + manual::USAGE, ..stop })
+        Outcome::Exit(stop) if stop.stderr == help::usage(Personality::Ringbolt) => {
+            print_and_exit(&Exit { stderr: stop.stderr + manual::USAGE, ..stop })
         }
-        Outcome::Stop(stop) => end(&stop),
+        Outcome::Exit(stop) => print_and_exit(&stop),
         Outcome::Run(config, notices) => {
             if let Err(why) = log::open(&config.log) {
-                return refuse_log(&why);
+                return fail_flag_check(&why);
             }
             start::run(*config, &notices, arguments)
         }
@@ -68,11 +68,11 @@ fn run() -> ExitCode {
 }
 
 fn read_file(path: &Path) -> Result<String, String> {
-    process::read_text(path, CONFIG_FILE_BYTES_MAX).map_err(|error| ringbolt_io::plain(&error))
+    process::read_text(path, CONFIG_FILE_BYTES_MAX).map_err(|error| ringbolt_io::error_text(&error))
 }
 
 /// Says what there is to say and ends.
-fn end(stop: &Stop) -> ExitCode {
+fn print_and_exit(stop: &Exit) -> ExitCode {
     // A closed pipe is no reason to end otherwise.
     let _closed = std::io::stdout().write_all(stop.stdout.as_bytes());
     let _closed = std::io::stderr().write_all(stop.stderr.as_bytes());
@@ -86,11 +86,11 @@ fn end(stop: &Stop) -> ExitCode {
 }
 
 /// What the system gave is no text.
-fn refuse_text(what: &str, given: &OsStr) -> ExitCode {
-    refuse_log(&format!("{what} is not UTF-8: {given:?}; use a path or name that is"))
+fn reject_non_utf8(what: &str, given: &OsStr) -> ExitCode {
+    fail_flag_check(&format!("{what} is not UTF-8: {given:?}; use a path or name that is"))
 }
 
-fn refuse_log(why: &str) -> ExitCode {
+fn fail_flag_check(why: &str) -> ExitCode {
     log::open(&LogConfig::default()).expect("standard error needs no opening");
     log::warn("failed to verify flags", vec![("error", why.into())]);
     ExitCode::FAILURE

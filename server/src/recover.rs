@@ -15,10 +15,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use ringbolt_engine::checkpoint;
 use ringbolt_engine::replica::{WalDirectory, accept_loss, check_entry};
-use ringbolt_engine::snapshot;
 use ringbolt_engine::wal::{CheckpointDirectory, Mode, OpenError, Recovered, WalConfig, Writer};
-use ringbolt_io::{Executor, Io, is_bad_medium, make_driver, plain, process};
+use ringbolt_io::{Executor, Io, error_text, is_media_error, make_driver, process};
 
 use crate::start::directory::MARKER;
 use crate::start::wal_dir;
@@ -28,7 +28,7 @@ const USAGE: &str = "usage: ringbolt recover --accept-loss --directory=DIR \
                      DIR is the directory of one keyspace, as the refused start named it, for \
                      example default.ringbolt/keyspaces/default";
 
-struct Order {
+struct Options {
     directory: PathBuf,
     mode: Mode,
 }
@@ -41,14 +41,14 @@ pub fn run(arguments: &[String]) -> ExitCode {
         println!("{USAGE}");
         return ExitCode::SUCCESS;
     }
-    let order = match parse(arguments) {
-        Ok(order) => order,
+    let options = match parse(arguments) {
+        Ok(options) => options,
         Err(why) => {
             eprintln!("ringbolt recover: {why}\n{USAGE}");
             return ExitCode::from(2);
         }
     };
-    match recover(order) {
+    match recover(options) {
         Ok(text) => {
             println!("{text}");
             ExitCode::SUCCESS
@@ -60,7 +60,7 @@ pub fn run(arguments: &[String]) -> ExitCode {
     }
 }
 
-fn parse(arguments: &[String]) -> Result<Order, String> {
+fn parse(arguments: &[String]) -> Result<Options, String> {
     let (mut accepted, mut directory, mut mode) = (false, None, Mode::Safe);
     for argument in arguments {
         let (name, value) = argument.split_once('=').unwrap_or((argument, ""));
@@ -76,14 +76,14 @@ fn parse(arguments: &[String]) -> Result<Order, String> {
         return Err("it gives up acknowledged writes, so --accept-loss must be said".to_owned());
     }
     let directory = directory.ok_or("--directory is missing")?;
-    Ok(Order { directory, mode })
+    Ok(Options { directory, mode })
 }
 
 /// Refuses to touch the log of a server that runs.
-fn hold(directory: &Path) -> Result<(), String> {
+fn lock(directory: &Path) -> Result<(), String> {
     // The log is in `keyspaces/<name>` of a data directory, unless a flag led it elsewhere.
     let marker = directory.join("../..").join(MARKER);
-    match process::hold(&marker, Duration::ZERO) {
+    match process::lock_until_exit(&marker, Duration::ZERO) {
         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
             Err(format!("{}: a server runs on it; stop it first", directory.display()))
         }
@@ -91,14 +91,15 @@ fn hold(directory: &Path) -> Result<(), String> {
     }
 }
 
-fn recover(order: Order) -> Result<String, String> {
-    let separate = target::wal_directory(&order.directory)?;
-    hold(&order.directory)?;
-    let mut config = WalConfig { check: check_entry, ..WalConfig::new(order.mode) };
-    let mut wal = order.directory.clone();
+fn recover(options: Options) -> Result<String, String> {
+    let separate = target::wal_directory(&options.directory)?;
+    lock(&options.directory)?;
+    let mut config = WalConfig { validate_entry: check_entry, ..WalConfig::new(options.mode) };
+    let mut wal = options.directory.clone();
     if let Some(path) = separate {
-        let WalDirectory { path, shares_file_system } = wal_dir::describe(&order.directory, path);
-        let checkpoints = CheckpointDirectory { path: order.directory.clone(), shares_file_system };
+        let WalDirectory { path, shares_file_system } = wal_dir::describe(&options.directory, path);
+        let checkpoints =
+            CheckpointDirectory { path: options.directory.clone(), shares_file_system };
         (wal, config.checkpoints) = (path, Some(checkpoints));
     }
     let (driver, _) = make_driver(ringbolt_io::Engine::Auto, process::seed())
@@ -106,7 +107,7 @@ fn recover(order: Order) -> Result<String, String> {
     let executor = Executor::new(driver);
     let io = executor.io();
     executor.run(async move {
-        let place = order.directory.display();
+        let place = options.directory.display();
         // To open it here would begin a log that the next start in memory mode refuses.
         if matches!(Writer::last_mode(&io, &wal).await, Ok(Mode::Memory)) {
             return Err(format!("{place}: a keyspace of --fsync=memory has no log to recover"));
@@ -121,15 +122,16 @@ async fn open(io: &Io, wal: &Path, config: WalConfig) -> Result<String, Box<dyn 
     match Writer::open(io, wal, config.clone()).await {
         Ok((writer, recovered)) => {
             close(&writer, wal).await?;
-            if let Some(named) = &recovered.checkpoint {
-                snapshot::load(io, place, &named.file, Some(named.root), |_, _| Ok(())).await?;
+            if let Some(checkpoint) = &recovered.checkpoint {
+                checkpoint::load(io, place, &checkpoint.file, Some(checkpoint.root), |_, _| Ok(()))
+                    .await?;
             }
             return Ok(format!("{}: nothing is damaged, nothing was given up", place.display()));
         }
         Err(OpenError::Corrupt(corruption)) => println!("wal {corruption}"),
         Err(OpenError::Missing(_)) => println!("{}: no mark file", wal.display()),
-        Err(OpenError::Io { file, source }) if is_bad_medium(&source) => {
-            println!("{}: {}", file.display(), plain(&source));
+        Err(OpenError::Io { file, source }) if is_media_error(&source) => {
+            println!("{}: {}", file.display(), error_text(&source));
         }
         Err(other) => return Err(other.into()),
     }
@@ -166,11 +168,11 @@ mod tests {
 
     /// Nothing is given up by accident.
     #[test]
-    fn loss_must_be_accepted_and_the_place_named() {
+    fn accept_loss_and_directory_are_required() {
         assert!(parse(&words("--directory=d")).is_err());
         assert!(parse(&words("--accept-loss")).is_err());
         assert!(parse(&words("--accept-loss --directory=d --sure")).is_err());
-        let order = parse(&words("--accept-loss --directory=d --fsync=unsafe-no-fsync"));
-        assert!(order.is_ok_and(|order| order.mode == Mode::NoFsync));
+        let options = parse(&words("--accept-loss --directory=d --fsync=unsafe-no-fsync"));
+        assert!(options.is_ok_and(|options| options.mode == Mode::NoFsync));
     }
 }

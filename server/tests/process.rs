@@ -13,30 +13,30 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 /// A directory of its own, gone with the test.
-struct Place(PathBuf);
+struct TempDir(PathBuf);
 
-impl Place {
-    fn new(name: &str) -> Place {
+impl TempDir {
+    fn new(name: &str) -> TempDir {
         let path = std::env::temp_dir().join(format!("ringbolt-{name}-{}", std::process::id()));
         std::fs::create_dir_all(&path).expect("a temporary directory");
-        Place(path)
+        TempDir(path)
     }
 }
 
-impl Drop for Place {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _stays_behind = std::fs::remove_dir_all(&self.0);
     }
 }
 
-fn program(place: &Path, called: &str) -> Command {
+fn program(dir: &Path, called: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_ringbolt"));
-    command.arg0(called).current_dir(place).env_clear();
+    command.arg0(called).current_dir(dir).env_clear();
     command
 }
 
-fn run(place: &Place, called: &str, arguments: &[&str]) -> Output {
-    program(&place.0, called).args(arguments).output().expect("the program starts")
+fn run(dir: &TempDir, called: &str, arguments: &[&str]) -> Output {
+    program(&dir.0, called).args(arguments).output().expect("the program starts")
 }
 
 /// The lines of a log, as JSON.
@@ -53,12 +53,12 @@ struct Server {
 }
 
 impl Server {
-    fn start(place: &Place) -> Server {
-        Server::start_with(place, &[])
+    fn start(dir: &TempDir) -> Server {
+        Server::start_with(dir, &[])
     }
 
-    fn start_with(place: &Place, flags: &[&str]) -> Server {
-        Server::start_command(program(&place.0, "etcd"), flags)
+    fn start_with(dir: &TempDir, flags: &[&str]) -> Server {
+        Server::start_command(program(&dir.0, "etcd"), flags)
     }
 
     fn start_command(mut command: Command, flags: &[&str]) -> Server {
@@ -79,7 +79,7 @@ impl Server {
     }
 
     /// Reads the log until a message.
-    fn until(&mut self, message: &str) {
+    fn wait_for(&mut self, message: &str) {
         loop {
             let mut line = String::new();
             let size = self.log.read_line(&mut line).expect("the log can be read");
@@ -94,33 +94,33 @@ impl Server {
     }
 }
 
-fn get(place: &Place, path: &str) -> String {
-    ask(place, "GET", path)
+fn get(dir: &TempDir, path: &str) -> String {
+    http_request(dir, "GET", path)
 }
 
-fn ask(place: &Place, method: &str, path: &str) -> String {
-    let mut stream = UnixStream::connect(place.0.join("c.sock")).expect("the server listens");
+fn http_request(dir: &TempDir, method: &str, path: &str) -> String {
+    let mut stream = UnixStream::connect(dir.0.join("c.sock")).expect("the server listens");
     stream.set_read_timeout(Some(Duration::from_secs(60))).expect("some time is a time");
     let request = format!("{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("the server reads");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("the server answers");
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("the server answers");
+    response
 }
 
 /// Whoever read the log and stopped, a terminal or a collector, stopped the server at its next
 /// line: nothing was answered any more, and it could only be killed.
 #[test]
-fn a_log_that_nobody_reads_stops_nobody() {
-    let place = Place::new("unread");
-    let mut server = Server::start(&place);
-    server.until("successfully notified init daemon");
+fn an_unread_log_pipe_does_not_block_the_server() {
+    let dir = TempDir::new("unread");
+    let mut server = Server::start(&dir);
+    server.wait_for("successfully notified init daemon");
     rustix::pipe::fcntl_setpipe_size(server.log.get_ref(), 4096).expect("a page is enough");
     for _ in 0..80 {
         // Each is told in the log.
-        assert!(ask(&place, "POST", "/health").starts_with("HTTP/1.1 405"));
+        assert!(http_request(&dir, "POST", "/health").starts_with("HTTP/1.1 405"));
     }
-    assert!(get(&place, "/health").contains("true"));
+    assert!(get(&dir, "/health").contains("true"));
     kill_process(Pid::from_child(&server.child), Signal::TERM).expect("it is our child");
     let status = server.child.wait().expect("it ends");
     assert_eq!(status.signal(), Some(Signal::TERM.as_raw()));
@@ -128,22 +128,22 @@ fn a_log_that_nobody_reads_stops_nobody() {
 
 /// Ready means ready; the stop is clean, removes the sockets, and is a death by the same signal.
 #[test]
-fn life_of_a_server() {
-    let place = Place::new("life");
+fn starts_serves_and_stops_on_a_signal() {
+    let dir = TempDir::new("life");
     for (signal, word) in [(Signal::TERM, "terminated"), (Signal::INT, "interrupt")] {
-        let mut server = Server::start(&place);
-        server.until("ready to serve client requests");
-        assert!(get(&place, "/health").ends_with("{\"health\":\"true\",\"reason\":\"\"}"));
-        assert!(get(&place, "/metrics").contains("\netcd_server_has_leader 1\n"));
-        server.until("successfully notified init daemon");
+        let mut server = Server::start(&dir);
+        server.wait_for("ready to serve client requests");
+        assert!(get(&dir, "/health").ends_with("{\"health\":\"true\",\"reason\":\"\"}"));
+        assert!(get(&dir, "/metrics").contains("\netcd_server_has_leader 1\n"));
+        server.wait_for("successfully notified init daemon");
         let id = Pid::from_child(&server.child);
         kill_process(id, signal).expect("it is our child");
-        server.until("received signal; shutting down");
-        server.until("closing etcd server");
-        server.until("closed etcd server");
+        server.wait_for("received signal; shutting down");
+        server.wait_for("closing etcd server");
+        server.wait_for("closed etcd server");
         let status = server.child.wait().expect("it ends");
         assert_eq!(status.signal(), Some(signal.as_raw()), "{word}");
-        assert!(!place.0.join("c.sock").exists() && !place.0.join("p.sock").exists());
+        assert!(!dir.0.join("c.sock").exists() && !dir.0.join("p.sock").exists());
         let order = [
             "Running: ",
             "configuring client listeners",
@@ -164,27 +164,27 @@ fn life_of_a_server() {
 /// systemd hears of the begin and of the end, at a path and at an abstract address alike.
 #[test]
 fn notify_sockets() {
-    let place = Place::new("notify");
-    let path = place.0.join("notify");
-    let hidden = format!("ringbolt-notify-{}", std::process::id());
+    let dir = TempDir::new("notify");
+    let path = dir.0.join("notify");
+    let abstract_name = format!("ringbolt-notify-{}", std::process::id());
     let addresses = [
         (SocketAddr::from_pathname(&path), path.display().to_string()),
-        (SocketAddr::from_abstract_name(&hidden), format!("@{hidden}")),
+        (SocketAddr::from_abstract_name(&abstract_name), format!("@{abstract_name}")),
     ];
     for (address, name) in addresses {
         let address = address.expect("a short name");
         let manager = UnixDatagram::bind_addr(&address).expect("the name is free");
-        let mut command = program(&place.0, "etcd");
+        let mut command = program(&dir.0, "etcd");
         command.env("NOTIFY_SOCKET", &name);
         let mut server = Server::start_command(command, &[]);
-        server.until("successfully notified init daemon");
-        let mut heard = [0u8; 64];
-        let size = manager.recv(&mut heard).expect("a datagram");
-        assert_eq!(&heard[..size], b"READY=1\n", "{name}");
+        server.wait_for("successfully notified init daemon");
+        let mut datagram = [0u8; 64];
+        let size = manager.recv(&mut datagram).expect("a datagram");
+        assert_eq!(&datagram[..size], b"READY=1\n", "{name}");
         kill_process(Pid::from_child(&server.child), Signal::TERM).expect("it is our child");
-        server.until("closed etcd server");
-        let size = manager.recv(&mut heard).expect("a datagram");
-        assert_eq!(&heard[..size], b"STOPPING=1\n", "{name}");
+        server.wait_for("closed etcd server");
+        let size = manager.recv(&mut datagram).expect("a datagram");
+        assert_eq!(&datagram[..size], b"STOPPING=1\n", "{name}");
         server.child.wait().expect("it ends");
     }
 }
@@ -193,13 +193,13 @@ fn notify_sockets() {
 /// home, also all at once, and a stop ends them.
 #[test]
 fn connections_on_every_shard() {
-    let place = Place::new("shards");
+    let dir = TempDir::new("shards");
     for engine in ["uring", "epoll"] {
         let engine = format!("--io-engine={engine}");
         let flags = ["--shards=3", "--home-connections=1", &engine];
-        let mut server = Server::start_with(&place, &flags);
-        server.until("ready to serve client requests");
-        let socket = place.0.join("c.sock");
+        let mut server = Server::start_with(&dir, &flags);
+        server.wait_for("ready to serve client requests");
+        let socket = dir.0.join("c.sock");
         let mut clients: Vec<UnixStream> =
             (0..9).map(|_| UnixStream::connect(&socket).expect("the server listens")).collect();
         for _ in 0..3 {
@@ -207,25 +207,25 @@ fn connections_on_every_shard() {
                 client.write_all(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n").expect("it reads");
             }
             for client in &mut clients {
-                let mut answer = [0; 1024];
-                let size = client.read(&mut answer).expect("the server answers");
-                let answer = String::from_utf8_lossy(&answer[..size]);
-                assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
+                let mut response = [0; 1024];
+                let size = client.read(&mut response).expect("the server answers");
+                let response = String::from_utf8_lossy(&response[..size]);
+                assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
             }
         }
-        let metrics = get(&place, "/metrics");
+        let metrics = get(&dir, "/metrics");
         assert!(metrics.contains("\netcd_server_health_success 27\n"), "{metrics}");
-        let here = "\nringbolt_connections{place=\"home\"} ";
-        let there = "\nringbolt_connections{place=\"other shards\"} ";
+        let home = "\nringbolt_connections{place=\"home\"} ";
+        let remote = "\nringbolt_connections{place=\"other shards\"} ";
         let count = |line: &str| {
             let rest = metrics.split(line).nth(1).expect("the gauge is there");
             rest.lines().next().expect("a number").parse::<u32>().expect("a number")
         };
         // The tenth is the scrape itself.
-        assert_eq!(count(here) + count(there), 10, "{metrics}");
-        assert!(count(there) >= 6, "{metrics}");
+        assert_eq!(count(home) + count(remote), 10, "{metrics}");
+        assert!(count(remote) >= 6, "{metrics}");
         kill_process(Pid::from_child(&server.child), Signal::TERM).expect("it is our child");
-        server.until("closed etcd server");
+        server.wait_for("closed etcd server");
         let status = server.child.wait().expect("it ends");
         assert_eq!(status.signal(), Some(Signal::TERM.as_raw()));
         for mut client in clients {
@@ -236,20 +236,20 @@ fn connections_on_every_shard() {
 
 /// Exit codes and where the words go.
 #[test]
-fn ends_before_it_begins() {
-    let place = Place::new("ends");
-    let output = run(&place, "etcd", &["--version"]);
+fn version_and_flag_errors_exit_before_the_start() {
+    let dir = TempDir::new("ends");
+    let output = run(&dir, "etcd", &["--version"]);
     assert_eq!(output.status.code(), Some(0));
     assert!(output.stdout.starts_with(b"etcd Version: 3.7.3\n"));
 
     for (flag, hint) in [("nope", "all flags are listed by: "), ("nane", "did you mean --name?")] {
-        let output = run(&place, "etcd", &[&format!("--{flag}")]);
+        let output = run(&dir, "etcd", &[&format!("--{flag}")]);
         assert_eq!((output.status.code(), output.stdout.len()), (Some(2), 0));
         let lines = format!("flag provided but not defined: -{flag}\n{hint}");
         assert!(output.stderr.starts_with(lines.as_bytes()), "{output:?}");
     }
 
-    let output = run(&place, "ringbolt", &["version"]);
+    let output = run(&dir, "ringbolt", &["version"]);
     assert_eq!(output.status.code(), Some(1));
     let log = lines(&output.stderr);
     assert_eq!(log[0]["msg"], "Running: ");
@@ -260,11 +260,11 @@ fn ends_before_it_begins() {
 
 /// A directory that is etcd's or no directory at all: refused before anything is bound.
 #[test]
-fn directories_that_are_not_ours() {
-    let place = Place::new("directories");
-    std::fs::create_dir_all(place.0.join("old/member/snap")).expect("a temporary directory");
-    std::fs::write(place.0.join("old/member/snap/db"), "").expect("a temporary file");
-    let output = run(&place, "etcd", &["--data-dir=old"]);
+fn foreign_data_directories_are_refused() {
+    let dir = TempDir::new("directories");
+    std::fs::create_dir_all(dir.0.join("old/member/snap")).expect("a temporary directory");
+    std::fs::write(dir.0.join("old/member/snap/db"), "").expect("a temporary file");
+    let output = run(&dir, "etcd", &["--data-dir=old"]);
     assert_eq!(output.status.code(), Some(1));
     let log = lines(&output.stderr);
     let last = log.last().expect("a line");
@@ -276,8 +276,8 @@ fn directories_that_are_not_ours() {
     assert!(last["error"].as_str().expect("a text").contains("old belongs to etcd"));
     assert!(last["stacktrace"].is_string());
 
-    std::fs::write(place.0.join("file"), "").expect("a temporary file");
-    let output = run(&place, "etcd", &["--data-dir=file"]);
+    std::fs::write(dir.0.join("file"), "").expect("a temporary file");
+    let output = run(&dir, "etcd", &["--data-dir=file"]);
     assert_eq!(output.status.code(), Some(1));
     let log = lines(&output.stderr);
     let last = log.last().expect("a line");
@@ -288,24 +288,24 @@ fn directories_that_are_not_ours() {
 /// One flipped bit in the file that marks a data directory was taken for a later release, and
 /// nothing was said that led out of it. The command that is named now does.
 #[test]
-fn a_damaged_marker_is_mended_as_the_refusal_says() {
-    let place = Place::new("marker");
-    let live = || {
-        let mut server = Server::start(&place);
-        server.until("ready to serve client requests");
+fn the_suggested_command_repairs_a_damaged_marker() {
+    let dir = TempDir::new("marker");
+    let start_and_stop = || {
+        let mut server = Server::start(&dir);
+        server.wait_for("ready to serve client requests");
         kill_process(Pid::from_child(&server.child), Signal::TERM).expect("it is our child");
-        server.until("closed etcd server");
+        server.wait_for("closed etcd server");
         server.child.wait().expect("it ends");
     };
-    live();
+    start_and_stop();
     for damaged in ["ringbolt data 3\n", "ringbolt dcta 1\n"] {
-        std::fs::write(place.0.join("data/ringbolt"), damaged).expect("it is there");
-        let error = fatal(&place, &["--data-dir=data"]);
+        std::fs::write(dir.0.join("data/ringbolt"), damaged).expect("it is there");
+        let error = fatal(&dir, &["--data-dir=data"]);
         let (_, command) = error.rsplit_once("with: ").expect("a way out");
         let mut shell = Command::new("sh");
-        let status = shell.args(["-c", command]).current_dir(&place.0).status();
+        let status = shell.args(["-c", command]).current_dir(&dir.0).status();
         assert!(status.expect("a shell").success(), "{error}");
-        live();
+        start_and_stop();
     }
 }
 
@@ -313,25 +313,25 @@ fn a_damaged_marker_is_mended_as_the_refusal_says() {
 /// to until they are told to stop, before it said that anything was wrong.
 #[test]
 fn a_start_that_fails_stops_all_shards_at_once() {
-    let place = Place::new("fails");
-    std::fs::write(place.0.join("file"), "").expect("a temporary file");
+    let dir = TempDir::new("fails");
+    std::fs::write(dir.0.join("file"), "").expect("a temporary file");
     let own = ["--shards=2", "--fsync=memory", "--listen-peer-urls=unix://p.sock"];
     let urls = ["--listen-client-urls=unix://c.sock", "--advertise-client-urls=unix://c.sock"];
     let more = [
         "--keyspace=a,listen-client-urls=unix://a.sock",
         "--keyspace=b,listen-client-urls=unix://b.sock,fsync=safe,data-dir=file",
     ];
-    let output = run(&place, "ringbolt", &[&own[..], &urls, &more].concat());
+    let output = run(&dir, "ringbolt", &[&own[..], &urls, &more].concat());
     assert_eq!(output.status.code(), Some(1));
     let log = lines(&output.stderr);
     let at = |message: &str| log.iter().position(|line| line["msg"] == message);
-    let (told, closed) = (at("closing etcd server"), at("closed keyspace"));
-    assert!(told.is_some() && told < closed, "{log:#?}");
+    let (stopping, closed) = (at("closing etcd server"), at("closed keyspace"));
+    assert!(stopping.is_some() && stopping < closed, "{log:#?}");
 }
 
 /// The text of the last line of a start that failed.
-fn fatal(place: &Place, flags: &[&str]) -> String {
-    let output = run(place, "etcd", flags);
+fn fatal(dir: &TempDir, flags: &[&str]) -> String {
+    let output = run(dir, "etcd", flags);
     assert_eq!(output.status.code(), Some(1), "{flags:?}");
     let log = lines(&output.stderr);
     let last = log.last().expect("a line");
@@ -342,31 +342,31 @@ fn fatal(place: &Place, flags: &[&str]) -> String {
 /// "address already in use" was all that was said of a port or a socket that somebody holds: now
 /// who holds it and which flag chooses another stand behind it.
 #[test]
-fn an_address_in_use_says_who_to_ask_and_which_flag() {
-    let place = Place::new("held");
-    let held = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let port = held.local_addr().expect("it is bound").port();
+fn an_address_in_use_names_a_command_and_the_flag() {
+    let dir = TempDir::new("held");
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let port = listener.local_addr().expect("it is bound").port();
     let url = format!("http://127.0.0.1:{port}");
-    let beside = ["--fsync=memory", "--listen-peer-urls=unix://p.sock"];
+    let common = ["--fsync=memory", "--listen-peer-urls=unix://p.sock"];
     let own = "--listen-client-urls=unix://own.sock";
     let advertised = "--advertise-client-urls=unix://own.sock";
-    let ask = format!("see who holds it with: ss -ltnp 'sport = :{port}'; or choose another");
-    let refused = format!("listen tcp 127.0.0.1:{port}: bind: address already in use; {ask}");
+    let hint = format!("see who holds it with: ss -ltnp 'sport = :{port}'; or choose another");
+    let refused = format!("listen tcp 127.0.0.1:{port}: bind: address already in use; {hint}");
     for (flag, more) in [("--listen-client-urls", advertised), ("--listen-metrics-urls", own)] {
-        let asked = format!("{flag}={url}");
-        let flags = [&beside[..], &[&asked, more, advertised]].concat();
-        assert_eq!(fatal(&place, &flags), format!("{refused} address with {flag}"));
+        let listen = format!("{flag}={url}");
+        let flags = [&common[..], &[&listen, more, advertised]].concat();
+        assert_eq!(fatal(&dir, &flags), format!("{refused} address with {flag}"));
     }
     let keyspace = format!("--keyspace=two,listen-client-urls={url}");
-    let flags = [&beside[..], &[own, advertised, &keyspace]].concat();
+    let flags = [&common[..], &[own, advertised, &keyspace]].concat();
     let flag = "--keyspace two,listen-client-urls=";
-    assert_eq!(fatal(&place, &flags), format!("{refused} address with {flag}"));
+    assert_eq!(fatal(&dir, &flags), format!("{refused} address with {flag}"));
 
-    let path = place.0.join("held.sock");
+    let path = dir.0.join("held.sock");
     let path = path.to_str().expect("a temporary path");
     let _socket = std::os::unix::net::UnixListener::bind(path).expect("a free path");
-    let asked = format!("--listen-client-urls=unix://{path}");
-    let error = fatal(&place, &[&beside[..], &[&asked, advertised]].concat());
+    let listen = format!("--listen-client-urls=unix://{path}");
+    let error = fatal(&dir, &[&common[..], &[&listen, advertised]].concat());
     assert!(error.contains(&format!("with: ss -lxp src {path} (")), "{error}");
     assert!(error.ends_with("or choose another address with --listen-client-urls"), "{error}");
 }

@@ -12,7 +12,7 @@ fn resident_pages() -> u64 {
 
 /// The shard that had removed a history gave its memory back itself, and every call waited.
 #[test]
-fn freed_memory_goes_back_without_the_thread_that_freed_it() {
+fn freed_memory_is_returned_by_the_background_thread() {
     ringbolt_io::process::purge_in_background().unwrap();
     let history = std::hint::black_box(vec![vec![1_u8; 4096]; 50_000]);
     let full = resident_pages();

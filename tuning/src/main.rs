@@ -15,7 +15,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use clap_mangen::Man;
 use ringbolt_io::select::{Engine, driver};
-use ringbolt_io::{Executor, plain};
+use ringbolt_io::{Executor, error_text};
 
 #[derive(Parser)]
 #[command(name = "ringbolt-tuning", version, about = "Measures what a machine gives a store")]
@@ -47,8 +47,10 @@ enum Command {
 fn main() -> ExitCode {
     let result = match Arguments::parse().command {
         Command::Probe { directory, io_engine } => probe(directory, &io_engine),
-        Command::Completion { shell } => print_completion(shell).map_err(|error| plain(&error)),
-        Command::Man => print_man_page().map_err(|error| plain(&error)),
+        Command::Completion { shell } => {
+            print_completion(shell).map_err(|error| error_text(&error))
+        }
+        Command::Man => print_man_page().map_err(|error| error_text(&error)),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -70,7 +72,7 @@ fn probe(directory: PathBuf, io_engine: &str) -> Result<(), String> {
         let table = probe::table(&io, &directory).await;
         table
             .map(|table| println!("{table}"))
-            .map_err(|error| format!("{shown}: {}", plain(&error)))
+            .map_err(|error| format!("{shown}: {}", error_text(&error)))
     })
 }
 

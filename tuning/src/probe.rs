@@ -9,8 +9,8 @@ use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use hdrhistogram::Histogram;
 use ringbolt_io::bulk::zero_file;
-use ringbolt_io::net::ListenHow;
-use ringbolt_io::{Address, AlignedBuffer, Durability, File, Io, OpenHow};
+use ringbolt_io::net::ListenOptions;
+use ringbolt_io::{Address, AlignedBuffer, Durability, File, Io, OpenFlags};
 
 /// Bytes of one durable write.
 const BLOCK_BYTES: usize = 4096;
@@ -35,7 +35,7 @@ pub async fn table(io: &Io, directory: &Path) -> io::Result<Table> {
     table.set_header(["probe", "p50 µs", "p99 µs", "slowest µs", "per second"]);
     let path = directory.join("ringbolt-tuning.probe");
     zero_file(io, &path, FILE_BYTES).await?;
-    let file = io.disk().open(&path, OpenHow::LOG).await?;
+    let file = io.disk().open(&path, OpenFlags::WAL).await?;
     let kind = if file.is_direct() { "direct" } else { "buffered" };
     for depth in DEPTHS {
         let begin = io.now();
@@ -70,13 +70,13 @@ async fn durable_writes(io: &Io, file: &File, depth: u64) -> io::Result<Histogra
     let failure = Rc::new(RefCell::new(None));
     let blocks = FILE_BYTES / BLOCK_BYTES as u64;
     let mut tasks = Vec::new();
-    for lane in 0..depth {
+    for writer in 0..depth {
         let (io_of_task, file) = (io.clone(), file.clone());
         let (latencies, failure) = (latencies.clone(), failure.clone());
         tasks.push(io.spawn("probe", async move {
             let mut buffer = AlignedBuffer::zeroed(BLOCK_BYTES);
             for number in 0..WRITES / depth {
-                let block = (number * depth + lane) % blocks;
+                let block = (number * depth + writer) % blocks;
                 let begin = io_of_task.now();
                 let offset = block * BLOCK_BYTES as u64;
                 let (result, returned) = file.write_at(buffer, offset, Durability::Disk).await;
@@ -101,7 +101,7 @@ async fn durable_writes(io: &Io, file: &File, depth: u64) -> io::Result<Histogra
 
 async fn ping_pong(io: &Io, directory: &Path) -> io::Result<Histogram<u64>> {
     let address = Address::Unix(directory.join("ringbolt-tuning.sock"));
-    let listener = io.listen(&address, &ListenHow::default())?;
+    let listener = io.listen(&address, &ListenOptions::default())?;
     let echo = io.spawn("echo", async move {
         let Ok((stream, _)) = listener.accept().await else { return };
         loop {

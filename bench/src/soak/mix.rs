@@ -22,9 +22,9 @@ use ringbolt_proto::etcdserverpb::{
     RangeRequest, TxnResponse,
 };
 
+use crate::client::{Response, header_block};
 use crate::measures::VALUE_BYTES;
-use crate::wire::{Answer, head};
-use crate::workload::{Held, guarded, key, put};
+use crate::workload::{OwnedKey, compare_and_put, key, put};
 
 /// Prefix of the objects; `compare::fill` writes them first.
 pub const OBJECTS: &str = "/objects";
@@ -61,7 +61,7 @@ pub enum Call {
 
 /// What is known of the store, and what comes next.
 pub struct Mix {
-    heads: Heads,
+    headers: HeaderBlocks,
     value: Bytes,
     random: Random,
     /// Mod revisions of the objects.
@@ -79,7 +79,7 @@ struct Slot<T> {
     in_flight: bool,
 }
 
-struct Heads {
+struct HeaderBlocks {
     put: Vec<u8>,
     range: Vec<u8>,
     txn: Vec<u8>,
@@ -105,12 +105,12 @@ impl Mix {
         assert_eq!(objects.len(), OBJECT_COUNT);
         let objects = objects.into_iter().map(|known| Slot { known, in_flight: false });
         Mix {
-            heads: Heads {
-                put: head("/etcdserverpb.KV/Put"),
-                range: head("/etcdserverpb.KV/Range"),
-                txn: head("/etcdserverpb.KV/Txn"),
-                delete: head("/etcdserverpb.KV/DeleteRange"),
-                grant: head("/etcdserverpb.Lease/LeaseGrant"),
+            headers: HeaderBlocks {
+                put: header_block("/etcdserverpb.KV/Put"),
+                range: header_block("/etcdserverpb.KV/Range"),
+                txn: header_block("/etcdserverpb.KV/Txn"),
+                delete: header_block("/etcdserverpb.KV/DeleteRange"),
+                grant: header_block("/etcdserverpb.Lease/LeaseGrant"),
             },
             value: Bytes::from(vec![b'v'; VALUE_BYTES]),
             random: Random(0x9e37_79b9_7f4a_7c15),
@@ -127,27 +127,27 @@ impl Mix {
         if let Some(lease) = self.granted.pop_front() {
             let key = format!("/leased/{:07}", self.number % LEASED_KEYS);
             let request = PutRequest { lease, ..put(key, &self.value) };
-            return (Call::Leased, &self.heads.put, request.encode_to_vec());
+            return (Call::Leased, &self.headers.put, request.encode_to_vec());
         }
         match self.random.below(98) {
             0..30 => {
                 let request = put(key(self.number % PUT_KEYS), &self.value);
-                (Call::Put, &self.heads.put, request.encode_to_vec())
+                (Call::Put, &self.headers.put, request.encode_to_vec())
             }
             30..60 => {
                 let key = Bytes::from(object(self.random.below(OBJECT_COUNT)));
                 let request = RangeRequest { key, ..RangeRequest::default() };
-                (Call::Get, &self.heads.range, request.encode_to_vec())
+                (Call::Get, &self.headers.range, request.encode_to_vec())
             }
             60 => {
                 let request = self.list();
-                (Call::List, &self.heads.range, request)
+                (Call::List, &self.headers.range, request)
             }
             61..81 => self.update(),
             81..96 => self.churn(),
             _ => {
                 let request = LeaseGrantRequest { ttl: LEASE_TTL_S, id: 0 };
-                (Call::Grant, &self.heads.grant, request.encode_to_vec())
+                (Call::Grant, &self.headers.grant, request.encode_to_vec())
             }
         }
     }
@@ -163,21 +163,21 @@ impl Mix {
     }
 
     fn update(&mut self) -> (Call, &[u8], Vec<u8>) {
-        let slot = idle(&mut self.random, &mut self.objects);
-        let request = guarded(object(slot), self.objects[slot].known, &self.value);
-        (Call::Update(slot), &self.heads.txn, request.encode_to_vec())
+        let slot = claim_slot(&mut self.random, &mut self.objects);
+        let request = compare_and_put(object(slot), self.objects[slot].known, &self.value);
+        (Call::Update(slot), &self.headers.txn, request.encode_to_vec())
     }
 
     fn churn(&mut self) -> (Call, &[u8], Vec<u8>) {
-        let slot = idle(&mut self.random, &mut self.churn);
+        let slot = claim_slot(&mut self.random, &mut self.churn);
         let key = format!("{CHURN}/{slot:013}");
         if self.churn[slot].known {
             let request =
                 DeleteRangeRequest { key: Bytes::from(key), ..DeleteRangeRequest::default() };
-            (Call::Delete(slot), &self.heads.delete, request.encode_to_vec())
+            (Call::Delete(slot), &self.headers.delete, request.encode_to_vec())
         } else {
-            let request = guarded(key, 0, &self.value);
-            (Call::Create(slot), &self.heads.txn, request.encode_to_vec())
+            let request = compare_and_put(key, 0, &self.value);
+            (Call::Create(slot), &self.headers.txn, request.encode_to_vec())
         }
     }
 
@@ -185,8 +185,8 @@ impl Mix {
     ///
     /// # Errors
     /// What is wrong with it.
-    pub fn finish(&mut self, call: Call, answer: &Answer) -> Result<(), String> {
-        let result = self.check(call, answer);
+    pub fn finish(&mut self, call: Call, response: &Response) -> Result<(), String> {
+        let result = self.check(call, response);
         match call {
             Call::Update(slot) => self.objects[slot].in_flight = false,
             Call::Create(slot) | Call::Delete(slot) => self.churn[slot].in_flight = false,
@@ -195,17 +195,17 @@ impl Mix {
         result.map_err(|error| format!("{call:?}: {error}"))
     }
 
-    fn check(&mut self, call: Call, answer: &Answer) -> Result<(), String> {
-        if let Some(complaint) = &answer.complaint {
+    fn check(&mut self, call: Call, response: &Response) -> Result<(), String> {
+        if let Some(complaint) = &response.error {
             return Err(complaint.clone());
         }
-        let message = &answer.message[..];
-        let least = match call {
+        let message = &response.message[..];
+        let min = match call {
             Call::Get => VALUE_BYTES,
             Call::List => LIST_KEYS * VALUE_BYTES,
             _ => 1,
         };
-        if message.len() < least {
+        if message.len() < min {
             return Err(format!("an answer of {} bytes", message.len()));
         }
         let wrong = |error: prost::DecodeError| error.to_string();
@@ -213,9 +213,9 @@ impl Mix {
             Call::Put | Call::Get | Call::List | Call::Leased => {}
             Call::Update(slot) => {
                 let known = &mut self.objects[slot].known;
-                let mut held = Held { slot: 0, revision: *known };
-                let succeeded = held.learn(message);
-                *known = held.revision;
+                let mut owned = OwnedKey { slot: 0, revision: *known };
+                let succeeded = owned.update_from(message);
+                *known = owned.revision;
                 if !succeeded {
                     return Err("somebody else wrote the key".to_owned());
                 }
@@ -248,7 +248,7 @@ fn object(number: usize) -> String {
 }
 
 /// A slot without a call in flight; it has one from now on.
-fn idle<T>(random: &mut Random, slots: &mut [Slot<T>]) -> usize {
+fn claim_slot<T>(random: &mut Random, slots: &mut [Slot<T>]) -> usize {
     let mut at = random.below(slots.len());
     while slots[at].in_flight {
         at = (at + 1) % slots.len();
@@ -267,16 +267,16 @@ mod tests {
     };
 
     use super::{Call, Mix, OBJECT_COUNT};
-    use crate::wire::Answer;
+    use crate::client::Response;
 
-    fn answer(message: Vec<u8>) -> Answer {
-        Answer { stream: 1, message, complaint: None }
+    fn response(message: Vec<u8>) -> Response {
+        Response { stream: 1, message, error: None }
     }
 
     /// The answer of a server that does what is asked.
-    fn good(call: Call, revision: i64) -> Answer {
+    fn correct_response(call: Call, revision: i64) -> Response {
         let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
-        answer(match call {
+        response(match call {
             Call::Put | Call::Leased => vec![1],
             Call::Get | Call::List => vec![1; 500 * 256],
             Call::Update(_) | Call::Create(_) => {
@@ -295,7 +295,7 @@ mod tests {
 
     /// 100 000 calls answered well: no complaint, and the shares of the table at the head.
     #[test]
-    fn the_mix_has_its_shares_and_takes_right_answers() {
+    fn mix_matches_its_shares_and_accepts_correct_responses() {
         let mut mix = Mix::new(vec![1; OBJECT_COUNT]);
         let mut counts = HashMap::new();
         for revision in 1..=100_000 {
@@ -309,32 +309,32 @@ mod tests {
                 Call::Grant | Call::Leased => "lease",
             };
             *counts.entry(name).or_insert(0) += 1;
-            mix.finish(call, &good(call, revision)).expect("a right answer");
+            mix.finish(call, &correct_response(call, revision)).expect("a right answer");
         }
         let shares =
             [("put", 30), ("get", 30), ("update", 20), ("churn", 15), ("lease", 4), ("list", 1)];
-        for (name, per_cent) in shares {
+        for (name, percent) in shares {
             let seen = counts[name];
-            let fair = per_cent * 1000;
+            let fair = percent * 1000;
             assert!(seen > fair * 9 / 10 && seen < fair * 11 / 10, "{name}: {seen} of 100 000");
         }
     }
 
     /// Wrong answers are told apart from right ones.
     #[test]
-    fn wrong_answers_are_complained_of() {
+    fn wrong_responses_are_errors() {
         let mut mix = Mix::new(vec![1; OBJECT_COUNT]);
-        let mut complain = |call, answer: Answer| mix.finish(call, &answer).is_err();
-        assert!(complain(Call::Put, answer(Vec::new())));
-        let refused = Answer { complaint: Some("busy".to_owned()), ..answer(vec![1]) };
-        assert!(complain(Call::Put, refused));
-        assert!(complain(Call::Get, answer(vec![1; 10])));
+        let mut is_error = |call, response: Response| mix.finish(call, &response).is_err();
+        assert!(is_error(Call::Put, response(Vec::new())));
+        let refused = Response { error: Some("busy".to_owned()), ..response(vec![1]) };
+        assert!(is_error(Call::Put, refused));
+        assert!(is_error(Call::Get, response(vec![1; 10])));
         let none = DeleteRangeResponse::default().encode_to_vec();
-        assert!(complain(Call::Delete(3), answer([none, vec![0x0a, 0]].concat())));
+        assert!(is_error(Call::Delete(3), response([none, vec![0x0a, 0]].concat())));
         let conflict =
             TxnResponse { header: Some(ResponseHeader::default()), ..Default::default() };
-        assert!(complain(Call::Create(3), answer(conflict.encode_to_vec())));
-        assert!(!complain(Call::Update(3), good(Call::Update(3), 7)));
-        assert!(complain(Call::Update(3), answer(conflict.encode_to_vec())));
+        assert!(is_error(Call::Create(3), response(conflict.encode_to_vec())));
+        assert!(!is_error(Call::Update(3), correct_response(Call::Update(3), 7)));
+        assert!(is_error(Call::Update(3), response(conflict.encode_to_vec())));
     }
 }

@@ -7,7 +7,7 @@
 //!                                                      └ and a compaction when one is due
 //! ```
 
-mod drive;
+mod driver;
 mod mix;
 mod pacer;
 mod plot;
@@ -23,15 +23,15 @@ use prost::Message;
 use ringbolt_proto::etcdserverpb::{CompactionRequest, StatusRequest, StatusResponse};
 
 use crate::bulk::fill;
-use crate::limits::{SOAK_COMPLAINTS_MAX, SOAK_WARM_UP, SOAK_WINDOW_S_MIN};
-use crate::measures::number;
+use crate::client::{Connection, header_block};
+use crate::limits::{SOAK_ERRORS_SHOWN_MAX, SOAK_WARM_UP, SOAK_WINDOW_S_MIN};
+use crate::measures::to_f64;
 use crate::report;
 use crate::server::Server;
-use crate::wire::{Connection, head};
-use drive::{Drive, Pace, Tally};
+use driver::{Driver, Pace, Stats};
 use pacer::Pacer;
 use speed::SpeedProbe;
-use verdict::{Judgement, Sample, answered_share, bearable, per_cent};
+use verdict::{Check, Sample, completed_share, feasible, format_percent};
 
 /// What `soak` needs to know.
 #[derive(clap::Args)]
@@ -83,91 +83,92 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
         arguments.port,
     )?;
     for flag in &arguments.flag {
-        server = server.with(flag);
+        server = server.with_flag(flag);
     }
     server.start()?;
     let result = soak(&server, arguments);
     let result = result.map_err(|error| {
-        io::Error::other(format!("the soak broke off: {error}; {}", server.last_words()))
+        io::Error::other(format!("the soak broke off: {error}; {}", server.status_and_log_tail()))
     });
-    let judgements = result?;
+    let checks = result?;
     server.stop()?;
-    if judgements.iter().any(|judgement| judgement.met == Some(false)) {
+    if checks.iter().any(|check| check.met == Some(false)) {
         return Err(io::Error::other("the soak is not passed"));
     }
     Ok(())
 }
 
-fn soak(server: &Server, arguments: &Arguments) -> io::Result<Vec<Judgement>> {
+fn soak(server: &Server, arguments: &Arguments) -> io::Result<Vec<Check>> {
     fill(server, mix::OBJECTS, mix::OBJECT_COUNT)?;
-    let mut drive = Drive::open([&server.tcp(), &server.unix()])?;
-    let mut control = Control { connection: Connection::open(&server.unix())?, revision: 0 };
+    let mut driver = Driver::open([&server.tcp(), &server.unix()])?;
+    let mut admin = Admin { connection: Connection::open(&server.unix())?, revision: 0 };
     let wait = Duration::from_secs(arguments.capacity_seconds);
     let compact_every = Duration::from_secs(arguments.compact_seconds);
     let probe = SpeedProbe::start();
-    let capacity = capacity(&mut drive, &mut control, wait, compact_every)?;
+    let capacity = capacity(&mut driver, &mut admin, wait, compact_every)?;
     let speed = Speed { work_ns: probe.take().unwrap_or(0), probe };
-    let rate = (capacity * number(arguments.percent) / 100.0).max(1.0);
+    let rate = (capacity * to_f64(arguments.percent) / 100.0).max(1.0);
     println!(
         "capacity {capacity:.0} calls/s; {rate:.0} calls/s ({} %) for {} minutes",
         arguments.percent, arguments.minutes
     );
-    let mut run = Run::begin(server, arguments, (control, speed), rate);
-    run.all_windows(&mut drive, rate)?;
+    let mut run = Run::begin(server, arguments, (admin, speed), rate);
+    run.all_windows(&mut driver, rate)?;
     run.bar.finish_and_clear();
-    let judgements = verdict::judge(&run.samples, run.compactions_early);
-    println!("{}", report::facts(&run.facts(rate)));
-    for judgement in &judgements {
-        println!("{}", judgement.line());
+    let checks = verdict::evaluate(&run.samples, run.compactions_early);
+    println!("{}", report::notes_table(&run.summary(rate)));
+    for check in &checks {
+        println!("{}", check.line());
     }
     if let Some(path) = &arguments.plot {
         plot::write(&run.samples, path).map_err(|error| io::Error::other(error.to_string()))?;
         println!("plot: {}", path.display());
     }
-    Ok(judgements)
+    Ok(checks)
 }
 
 /// Calls of the mix that the server answers each second, in a closed loop. What it does for some
 /// seconds it need not do for hours: checkpoints and compactions take their part.
 fn capacity(
-    drive: &mut Drive,
-    control: &mut Control,
+    driver: &mut Driver,
+    admin: &mut Admin,
     wait: Duration,
     compact_every: Duration,
 ) -> io::Result<f64> {
     let mut closed = |wait: Duration| {
-        drive.run(&mut Pace::Closed, Instant::now() + wait)?;
-        let tally = drive.take_tally();
-        match tally.complaints.first() {
-            Some(complaint) => Err(io::Error::other(format!("at full load: {complaint}"))),
-            None => Ok(tally.answered),
+        driver.run(&mut Pace::Closed, Instant::now() + wait)?;
+        let stats = driver.take_stats();
+        match stats.errors.first() {
+            Some(error) => Err(io::Error::other(format!("at full load: {error}"))),
+            None => Ok(stats.completed),
         }
     };
     closed(SOAK_WARM_UP)?;
-    let (begin, mut answered) = (Instant::now(), 0);
+    let (begin, mut completed) = (Instant::now(), 0);
     loop {
         let left = wait.saturating_sub(begin.elapsed());
         if left.is_zero() {
-            return Ok(number(answered) / begin.elapsed().as_secs_f64());
+            return Ok(to_f64(completed) / begin.elapsed().as_secs_f64());
         }
-        answered += closed(left.min(compact_every))?;
-        let status = control.status()?;
-        control.compact(&status)?;
+        completed += closed(left.min(compact_every))?;
+        let status = admin.status()?;
+        admin.compact(&status)?;
     }
 }
 
 /// What an operator does beside the load.
-struct Control {
+struct Admin {
     connection: Connection,
     /// The revision at the last compaction: what the next one goes to.
     revision: i64,
 }
 
-impl Control {
+impl Admin {
     fn status(&mut self) -> io::Result<StatusResponse> {
         let request = StatusRequest::default().encode_to_vec();
-        let answer = self.connection.ask(&head("/etcdserverpb.Maintenance/Status"), &request)?;
-        StatusResponse::decode(&answer[..]).map_err(io::Error::other)
+        let response =
+            self.connection.unary(&header_block("/etcdserverpb.Maintenance/Status"), &request)?;
+        StatusResponse::decode(&response[..]).map_err(io::Error::other)
     }
 
     /// Compacts to the revision of the last time. Whether that was refused; `None`: there was none.
@@ -178,8 +179,9 @@ impl Control {
             return Ok(None);
         }
         let request = CompactionRequest { revision, physical: false }.encode_to_vec();
-        let answer = self.connection.ask(&head("/etcdserverpb.KV/Compact"), &request)?;
-        Ok(Some(answer.is_empty()))
+        let response =
+            self.connection.unary(&header_block("/etcdserverpb.KV/Compact"), &request)?;
+        Ok(Some(response.is_empty()))
     }
 }
 
@@ -192,7 +194,7 @@ struct Speed {
 
 impl Speed {
     /// Of the time since this was asked last, in per cent.
-    fn per_cent(&self) -> u64 {
+    fn percent(&self) -> u64 {
         self.probe.take().map_or(100, |now_ns| self.work_ns * 100 / now_ns)
     }
 }
@@ -203,21 +205,21 @@ struct Run<'a> {
     window: Duration,
     windows: u64,
     compact_every: Duration,
-    control: Control,
+    admin: Admin,
     speed: Speed,
-    load_per_cent: u64,
+    load_percent: u64,
     compact_at: Duration,
     compactions_early: u64,
     samples: Vec<Sample>,
     bar: ProgressBar,
-    complaints_shown: usize,
+    errors_shown: usize,
 }
 
 impl<'a> Run<'a> {
     fn begin(
         server: &'a Server,
         arguments: &Arguments,
-        (control, speed): (Control, Speed),
+        (admin, speed): (Admin, Speed),
         rate: f64,
     ) -> Run<'a> {
         let windows = (arguments.minutes * 60).div_ceil(arguments.window_seconds);
@@ -231,28 +233,28 @@ impl<'a> Run<'a> {
             window: Duration::from_secs(arguments.window_seconds),
             windows,
             compact_every,
-            control,
+            admin,
             speed,
-            load_per_cent: arguments.percent,
+            load_percent: arguments.percent,
             compact_at: compact_every,
             compactions_early: 0,
             samples: Vec::new(),
             bar,
-            complaints_shown: 0,
+            errors_shown: 0,
         }
     }
 
-    fn all_windows(&mut self, drive: &mut Drive, rate: f64) -> io::Result<()> {
+    fn all_windows(&mut self, driver: &mut Driver, rate: f64) -> io::Result<()> {
         // What was in flight at full load is no part of the first window.
-        drive.drain()?;
-        drive.take_tally();
+        driver.drain()?;
+        driver.take_stats();
         let begin = Instant::now();
         let mut pace = Pace::Open { pacer: Pacer::new(rate), begin };
         let (mut end, mut before) = (begin, (0, 0));
         for _ in 0..self.windows {
             let from = end;
             end += self.window;
-            drive.run(&mut pace, end)?;
+            driver.run(&mut pace, end)?;
             let took = from.elapsed();
             let at = begin.elapsed();
             let all = match &pace {
@@ -260,42 +262,42 @@ impl<'a> Run<'a> {
                 Pace::Closed => (0, 0),
             };
             let (due, skipped) = (all.0 - before.0, all.1 - before.1);
-            self.close_window(drive.take_tally(), (at, took), (due, skipped))?;
+            self.close_window(driver.take_stats(), (at, took), (due, skipped))?;
             before = all;
         }
-        drive.drain()?;
-        let rest = drive.take_tally();
-        self.show_complaints(&rest);
+        driver.drain()?;
+        let rest = driver.take_stats();
+        self.show_errors(&rest);
         if let Some(last) = self.samples.last_mut() {
             last.errors += rest.failed;
-            last.answered += rest.answered;
+            last.completed += rest.completed;
         }
         Ok(())
     }
 
     fn close_window(
         &mut self,
-        tally: Tally,
+        stats: Stats,
         (at, took): (Duration, Duration),
         (due, skipped): (u64, u64),
     ) -> io::Result<()> {
-        self.show_complaints(&tally);
-        let status = self.control.status()?;
-        let speed_per_cent = self.speed.per_cent();
+        self.show_errors(&stats);
+        let status = self.admin.status()?;
+        let speed_percent = self.speed.percent();
         let mut sample = Sample {
             at_s: at.as_secs_f64(),
             due,
-            bearable: bearable(due, speed_per_cent, self.load_per_cent),
-            speed_per_cent,
-            answered: tally.answered,
-            per_second: number(tally.answered) / took.as_secs_f64(),
-            put_us: (tally.put_us.value_at_quantile(0.5), tally.put_us.value_at_quantile(0.99)),
+            feasible: feasible(due, speed_percent, self.load_percent),
+            speed_percent,
+            completed: stats.completed,
+            per_second: to_f64(stats.completed) / took.as_secs_f64(),
+            put_us: (stats.put_us.value_at_quantile(0.5), stats.put_us.value_at_quantile(0.99)),
             resident_bytes: self.server.resident_bytes()?,
             disk_bytes: self.server.disk_bytes()?,
             state_bytes: u64::try_from(status.db_size).unwrap_or(0),
-            errors: tally.failed,
+            errors: stats.failed,
             skipped,
-            events: tally.events,
+            events: stats.events,
         };
         if at >= self.compact_at {
             self.compact_at += self.compact_every;
@@ -310,26 +312,26 @@ impl<'a> Run<'a> {
 
     /// Compacts to the revision of the last time; gives the number of errors.
     fn compact(&mut self, status: &StatusResponse) -> io::Result<u64> {
-        let Some(is_refused) = self.control.compact(status)? else { return Ok(0) };
+        let Some(is_rejected) = self.admin.compact(status)? else { return Ok(0) };
         if self.samples.len() < usize::try_from(self.windows / 3).unwrap_or(usize::MAX) {
             self.compactions_early += 1;
         }
-        if is_refused {
+        if is_rejected {
             self.bar.suspend(|| println!("error: a compaction was refused"));
         }
-        Ok(u64::from(is_refused))
+        Ok(u64::from(is_rejected))
     }
 
-    fn show_complaints(&mut self, tally: &Tally) {
-        for complaint in &tally.complaints {
-            if self.complaints_shown < SOAK_COMPLAINTS_MAX {
-                self.complaints_shown += 1;
-                self.bar.suspend(|| println!("error: {complaint}"));
+    fn show_errors(&mut self, stats: &Stats) {
+        for error in &stats.errors {
+            if self.errors_shown < SOAK_ERRORS_SHOWN_MAX {
+                self.errors_shown += 1;
+                self.bar.suspend(|| println!("error: {error}"));
             }
         }
     }
 
-    fn facts(&self, rate: f64) -> Vec<(String, String)> {
+    fn summary(&self, rate: f64) -> Vec<(String, String)> {
         let samples = &self.samples;
         let sum = |count: fn(&Sample) -> u64| samples.iter().map(count).sum::<u64>();
         let median = |value: fn(&Sample) -> u64| {
@@ -338,19 +340,19 @@ impl<'a> Run<'a> {
             (values.get(values.len() / 2).copied().unwrap_or(0), values.last().copied())
         };
         let driven: f64 = samples.iter().map(|sample| sample.per_second).sum();
-        let driven = driven / number(self.windows).max(1.0);
+        let driven = driven / to_f64(self.windows).max(1.0);
         let rate_line = format!(
             "{driven:.0} of {rate:.0} asked ({}), {} skipped",
-            per_cent(answered_share(samples).unwrap_or(0)),
+            format_percent(completed_share(samples).unwrap_or(0)),
             sum(|sample| sample.skipped)
         );
         let put = |(median, worst): (u64, Option<u64>)| {
             format!("{median} µs in the median window, {} µs in the worst", worst.unwrap_or(0))
         };
-        let slowest = samples.iter().map(|sample| sample.speed_per_cent).min().unwrap_or(0);
+        let slowest = samples.iter().map(|sample| sample.speed_percent).min().unwrap_or(0);
         let speed = format!(
             "{} % of that at the capacity in the median window, {slowest} % in the slowest",
-            median(|sample| sample.speed_per_cent).0
+            median(|sample| sample.speed_percent).0
         );
         vec![
             ("calls/s".to_owned(), rate_line),
@@ -374,14 +376,14 @@ impl Sample {
             self.resident_bytes / 1_000_000,
             self.disk_bytes / 1_000_000,
             self.state_bytes / 1_000_000,
-            self.speed_per_cent,
+            self.speed_percent,
             self.skipped,
             self.errors
         )
     }
 }
 
-impl Judgement {
+impl Check {
     fn line(&self) -> String {
         let word = match self.met {
             Some(true) => "passed",

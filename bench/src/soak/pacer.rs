@@ -140,7 +140,7 @@ mod tests {
     /// A server that takes nothing at all makes no call skipped until it takes one again; they were
     /// due all the same.
     #[test]
-    fn calls_that_nobody_takes_are_due() {
+    fn untaken_calls_still_count_as_due() {
         let mut pacer = Pacer::new(10.0);
         assert_eq!((pacer.due(ms(1000)), pacer.skipped()), (10, 0));
         assert_eq!(taken(&mut pacer, ms(1000)).len(), 3);

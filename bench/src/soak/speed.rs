@@ -15,15 +15,15 @@ use crate::limits::{SPEED_PAUSE, SPEED_PROBE_MEMORY, SPEED_PROBE_NUMBERS, SPEED_
 
 /// Runs the same short work again and again, on a thread that sleeps in between.
 pub struct SpeedProbe {
-    seen: Arc<Mutex<Seen>>,
-    cores: Cell<Cores>,
+    timings: Arc<Mutex<Timings>>,
+    ticks: Cell<CpuTicks>,
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 /// What the cores of this machine did since it started, in ticks of the kernel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Cores {
+struct CpuTicks {
     ran: u64,
     /// They had work, and the host ran others.
     stolen: u64,
@@ -31,64 +31,71 @@ struct Cores {
 
 /// What the work took since somebody asked.
 #[derive(Default)]
-struct Seen {
+struct Timings {
     took: Duration,
-    times: u32,
+    runs: u32,
 }
 
 impl SpeedProbe {
     /// Begins.
     pub fn start() -> SpeedProbe {
-        let seen = Arc::new(Mutex::new(Seen::default()));
+        let timings = Arc::new(Mutex::new(Timings::default()));
         let (stop, stopped) = channel();
-        let shared = Arc::clone(&seen);
-        let thread = std::thread::spawn(move || watch(&shared, &stopped));
-        SpeedProbe { seen, cores: Cell::new(Cores::now()), stop: Some(stop), thread: Some(thread) }
+        let shared = Arc::clone(&timings);
+        let thread = std::thread::spawn(move || run_probe(&shared, &stopped));
+        SpeedProbe {
+            timings,
+            ticks: Cell::new(CpuTicks::now()),
+            stop: Some(stop),
+            thread: Some(thread),
+        }
     }
 
     /// Nanoseconds that the work took each time since this was asked last, on a core that was its
     /// own but for what the host kept from it; `None` when it did not run.
     pub fn take(&self) -> Option<u64> {
-        let cores = Cores::now();
-        let since = cores.since(self.cores.replace(cores));
-        let seen = std::mem::take(&mut *self.seen.lock().unwrap_or_else(PoisonError::into_inner));
-        seen.mean_ns().map(|ns| since.stretched(ns))
+        let ticks = CpuTicks::now();
+        let since = ticks.since(self.ticks.replace(ticks));
+        let timings =
+            std::mem::take(&mut *self.timings.lock().unwrap_or_else(PoisonError::into_inner));
+        timings.mean_ns().map(|ns| since.with_steal_time(ns))
     }
 }
 
-impl Seen {
+impl Timings {
     fn mean_ns(&self) -> Option<u64> {
-        let mean = self.took.checked_div(self.times)?;
+        let mean = self.took.checked_div(self.runs)?;
         u64::try_from(mean.as_nanos()).ok().filter(|mean| *mean > 0)
     }
 }
 
-impl Cores {
-    fn now() -> Cores {
-        std::fs::read_to_string("/proc/stat").map_or(Cores::default(), |stat| Cores::parse(&stat))
+impl CpuTicks {
+    fn now() -> CpuTicks {
+        std::fs::read_to_string("/proc/stat")
+            .map_or(CpuTicks::default(), |stat| CpuTicks::parse(&stat))
     }
 
     /// The first line has the sums over all cores: user, nice, system, idle, iowait, irq, softirq,
     /// steal. Source: `proc_stat(5)`.
-    fn parse(stat: &str) -> Cores {
+    fn parse(stat: &str) -> CpuTicks {
         let line = stat.lines().next().unwrap_or_default();
         let ticks: Vec<u64> =
             line.split_whitespace().skip(1).map_while(|word| word.parse().ok()).collect();
         match ticks[..] {
             [user, nice, system, _, _, irq, softirq, stolen, ..] => {
-                Cores { ran: user + nice + system + irq + softirq, stolen }
+                CpuTicks { ran: user + nice + system + irq + softirq, stolen }
             }
-            _ => Cores::default(),
+            _ => CpuTicks::default(),
         }
     }
 
-    fn since(self, before: Cores) -> Cores {
+    fn since(self, before: CpuTicks) -> CpuTicks {
         let ran = self.ran.saturating_sub(before.ran);
-        Cores { ran, stolen: self.stolen.saturating_sub(before.stolen) }
+        CpuTicks { ran, stolen: self.stolen.saturating_sub(before.stolen) }
     }
 
     /// What takes so long on cores of one's own takes longer on these.
-    fn stretched(self, ns: u64) -> u64 {
+    fn with_steal_time(self, ns: u64) -> u64 {
         ns * (self.ran + self.stolen).max(1) / self.ran.max(1)
     }
 }
@@ -102,26 +109,26 @@ impl Drop for SpeedProbe {
     }
 }
 
-fn watch(seen: &Mutex<Seen>, stopped: &Receiver<()>) {
-    let numbers = scattered();
-    let mut room = numbers.clone();
-    let memory = ring();
-    let mut place = 0;
+fn run_probe(timings: &Mutex<Timings>, stopped: &Receiver<()>) {
+    let numbers = random_numbers();
+    let mut scratch = numbers.clone();
+    let memory = pointer_chain();
+    let mut index = 0;
     while stopped.recv_timeout(SPEED_PAUSE) == Err(RecvTimeoutError::Timeout) {
-        room.copy_from_slice(&numbers);
+        scratch.copy_from_slice(&numbers);
         let before = processor_time();
-        room.sort_unstable();
-        place = (0..SPEED_PROBE_READS).fold(place, |place, _| memory[place]);
+        scratch.sort_unstable();
+        index = (0..SPEED_PROBE_READS).fold(index, |index, _| memory[index]);
         let took = processor_time().saturating_sub(before);
-        std::hint::black_box((&room, place));
-        let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.took += took;
-        seen.times += 1;
+        std::hint::black_box((&scratch, index));
+        let mut timings = timings.lock().unwrap_or_else(PoisonError::into_inner);
+        timings.took += took;
+        timings.runs += 1;
     }
 }
 
 /// Numbers whose order no processor foresees.
-fn scattered() -> Vec<u64> {
+fn random_numbers() -> Vec<u64> {
     let mut last = 1u64;
     let next = |_| {
         last = last.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -132,10 +139,10 @@ fn scattered() -> Vec<u64> {
 
 /// Memory that no cache holds, each place with the number of the next: as many steps as places lead
 /// back to the first, and no step can begin before the one before has ended.
-fn ring() -> Vec<usize> {
+fn pointer_chain() -> Vec<usize> {
     // With this factor and an odd addend the steps pass all places, their number being a power of
     // two.
-    let next = |place: usize| (place.wrapping_mul(1_664_525).wrapping_add(1)) % SPEED_PROBE_MEMORY;
+    let next = |index: usize| (index.wrapping_mul(1_664_525).wrapping_add(1)) % SPEED_PROBE_MEMORY;
     (0..SPEED_PROBE_MEMORY).map(next).collect()
 }
 
@@ -150,36 +157,36 @@ fn processor_time() -> Duration {
 mod tests {
     use std::time::Duration;
 
-    use super::{Cores, Seen, ring};
+    use super::{CpuTicks, Timings, pointer_chain};
     use crate::limits::SPEED_PROBE_MEMORY;
 
     #[test]
-    fn a_probe_that_did_not_run_tells_no_speed() {
-        assert_eq!(Seen::default().mean_ns(), None);
-        let seen = Seen { took: Duration::from_micros(900), times: 3 };
-        assert_eq!(seen.mean_ns(), Some(300_000));
+    fn a_probe_that_did_not_run_reports_no_speed() {
+        assert_eq!(Timings::default().mean_ns(), None);
+        let timings = Timings { took: Duration::from_micros(900), runs: 3 };
+        assert_eq!(timings.mean_ns(), Some(300_000));
     }
 
     /// A host that ran others for two fifths of the time excused nothing: the work itself was as
     /// fast as ever.
     #[test]
     fn stolen_time_makes_the_machine_slower() {
-        let before = Cores::parse("cpu  100 5 50 900 7 10 10 3 0 0\ncpu0 1 2 3");
-        assert_eq!(before, Cores { ran: 175, stolen: 3 });
-        let after = Cores { ran: 775, stolen: 403 };
-        assert_eq!(after.since(before).stretched(300), 500);
-        assert_eq!(Cores::parse("no such line"), Cores::default());
-        assert_eq!(Cores::default().stretched(300), 300);
+        let before = CpuTicks::parse("cpu  100 5 50 900 7 10 10 3 0 0\ncpu0 1 2 3");
+        assert_eq!(before, CpuTicks { ran: 175, stolen: 3 });
+        let after = CpuTicks { ran: 775, stolen: 403 };
+        assert_eq!(after.since(before).with_steal_time(300), 500);
+        assert_eq!(CpuTicks::parse("no such line"), CpuTicks::default());
+        assert_eq!(CpuTicks::default().with_steal_time(300), 300);
     }
 
     /// A short circle would stay in a cache.
     #[test]
-    fn the_ring_passes_all_places() {
-        let memory = ring();
-        let mut place = memory[0];
+    fn the_pointer_chain_visits_every_slot() {
+        let memory = pointer_chain();
+        let mut index = memory[0];
         let mut steps = 1;
-        while place != 0 {
-            place = memory[place];
+        while index != 0 {
+            index = memory[index];
             steps += 1;
         }
         assert_eq!(steps, SPEED_PROBE_MEMORY);

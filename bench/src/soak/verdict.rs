@@ -1,8 +1,9 @@
 //! What a soak is judged by. Pure: samples in, judgements out.
 
 use crate::limits::{
-    SOAK_ANSWERED_PER_CENT_MIN, SOAK_COMPACTIONS_MIN, SOAK_GROWTH_PER_CENT_MAX, SOAK_LOG_BYTES_MIN,
-    SOAK_MEMORY_PART_MIN, SOAK_MEMORY_PARTS, SOAK_SEGMENT_BYTES, SOAK_WINDOW_ANSWERED_PER_CENT_MIN,
+    SOAK_COMPACTIONS_MIN, SOAK_COMPLETED_PERCENT_MIN, SOAK_GROWTH_PERCENT_MAX,
+    SOAK_MEMORY_PART_MIN, SOAK_MEMORY_PARTS, SOAK_SEGMENT_BYTES, SOAK_WAL_BYTES_MIN,
+    SOAK_WINDOW_COMPLETED_PERCENT_MIN,
 };
 
 /// What one window showed, at its end.
@@ -13,11 +14,11 @@ pub struct Sample {
     /// Calls that were due in it.
     pub due: u64,
     /// Those of them that the server could do at the speed of the machine in it.
-    pub bearable: u64,
+    pub feasible: u64,
     /// That speed, as a part of the one at which the capacity was found.
-    pub speed_per_cent: u64,
+    pub speed_percent: u64,
     /// Calls answered in it.
-    pub answered: u64,
+    pub completed: u64,
     /// The same each second.
     pub per_second: f64,
     /// The 50th and 99th percentile of puts, from the moment each was due.
@@ -38,7 +39,7 @@ pub struct Sample {
 
 /// One thing that is judged.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Judgement {
+pub struct Check {
     /// What, with the figures.
     pub text: String,
     /// Whether it is as it should be; `None` when the run was too short to tell.
@@ -49,92 +50,92 @@ pub struct Judgement {
 /// log that is due for one, and the reserve: one segment and one checkpoint more. Source: "Space on
 /// disk" of docs/OPERATING.md.
 pub fn disk_bytes_max(state: u64) -> u64 {
-    let log = state.max(SOAK_LOG_BYTES_MIN);
+    let log = state.max(SOAK_WAL_BYTES_MIN);
     2 * state + 2 * log + (SOAK_SEGMENT_BYTES + state)
 }
 
 /// Of `due` calls, those that a server can answer when the machine has `speed` per cent of its full
 /// speed: the calls are `load` per cent of what it did at that.
-pub fn bearable(due: u64, speed: u64, load: u64) -> u64 {
+pub fn feasible(due: u64, speed: u64, load: u64) -> u64 {
     due.min(due * speed / load)
 }
 
 /// Judges a run by its samples. `compactions` is how many there were in its first third: memory is
 /// level only after some of them.
-pub fn judge(samples: &[Sample], compactions: u64) -> Vec<Judgement> {
+pub fn evaluate(samples: &[Sample], compactions: u64) -> Vec<Check> {
     vec![
         no_errors(samples),
-        answered_calls(samples),
-        level_memory(samples, compactions),
+        completed_calls(samples),
+        flat_memory(samples, compactions),
         bounded_disk(samples),
     ]
 }
 
-fn no_errors(samples: &[Sample]) -> Judgement {
+fn no_errors(samples: &[Sample]) -> Check {
     let errors: u64 = samples.iter().map(|sample| sample.errors).sum();
-    Judgement { text: format!("{errors} errors"), met: Some(errors == 0) }
+    Check { text: format!("{errors} errors"), met: Some(errors == 0) }
 }
 
 /// A server that stands still has no errors and does not grow: what it was asked for must be
 /// answered, over the whole run and in each window. A machine that became slower excuses what it
 /// cannot do any more, and no stall of another window.
-fn answered_calls(samples: &[Sample]) -> Judgement {
-    let asked = |sample: &Sample| sample.due.min(sample.answered.max(sample.bearable));
-    let worst = samples.iter().filter_map(|sample| share(sample.answered, asked(sample))).min();
-    let answered = samples.iter().map(|sample| sample.answered).sum();
-    let all = share(answered, samples.iter().map(asked).sum());
+fn completed_calls(samples: &[Sample]) -> Check {
+    let expected = |sample: &Sample| sample.due.min(sample.completed.max(sample.feasible));
+    let worst = samples.iter().filter_map(|sample| share(sample.completed, expected(sample))).min();
+    let completed = samples.iter().map(|sample| sample.completed).sum();
+    let all = share(completed, samples.iter().map(expected).sum());
     let (Some(all), Some(worst)) = (all, worst) else {
-        return Judgement { text: "answered: no calls were due".to_owned(), met: None };
+        return Check { text: "answered: no calls were due".to_owned(), met: None };
     };
-    let (all_min, worst_min) = (SOAK_ANSWERED_PER_CENT_MIN, SOAK_WINDOW_ANSWERED_PER_CENT_MIN);
+    let (all_min, worst_min) = (SOAK_COMPLETED_PERCENT_MIN, SOAK_WINDOW_COMPLETED_PERCENT_MIN);
     let text = format!(
         "answered: {} of the calls that were due and that the machine could bear, {} in the worst \
          window; at least {all_min} % and {worst_min} %",
-        per_cent(all),
-        per_cent(worst)
+        format_percent(all),
+        format_percent(worst)
     );
-    Judgement { text, met: Some(all >= all_min * 100 && worst >= worst_min * 100) }
+    Check { text, met: Some(all >= all_min * 100 && worst >= worst_min * 100) }
 }
 
 /// Of the calls that were due in the whole run, the part that was answered, in hundredths of a per
 /// cent; `None` when there were none.
-pub fn answered_share(samples: &[Sample]) -> Option<u64> {
+pub fn completed_share(samples: &[Sample]) -> Option<u64> {
     let sum = |count: fn(&Sample) -> u64| samples.iter().map(count).sum();
-    share(sum(|sample| sample.answered), sum(|sample| sample.due))
+    share(sum(|sample| sample.completed), sum(|sample| sample.due))
 }
 
-fn share(answered: u64, due: u64) -> Option<u64> {
-    (answered * 10_000).checked_div(due)
+fn share(completed: u64, due: u64) -> Option<u64> {
+    (completed * 10_000).checked_div(due)
 }
 
 /// Hundredths of a per cent as a text.
-pub fn per_cent(hundredths: u64) -> String {
+pub fn format_percent(hundredths: u64) -> String {
     format!("{}.{:02} %", hundredths / 100, hundredths % 100)
 }
 
 /// Memory is level after the first third, which is for growing to the size that the load asks for:
 /// of the medians of all parts since, the largest is little above the least.
-fn level_memory(samples: &[Sample], compactions: u64) -> Judgement {
+fn flat_memory(samples: &[Sample], compactions: u64) -> Check {
     let since = &samples[samples.len() / 3..];
     let part = (since.len() / SOAK_MEMORY_PARTS).max(SOAK_MEMORY_PART_MIN);
     let medians = || since.rchunks_exact(part).filter_map(median);
-    let (Some(least), Some(largest)) = (medians().min(), medians().max()) else {
-        return Judgement { text: "resident memory: too few windows".to_owned(), met: None };
+    let (Some(min), Some(largest)) = (medians().min(), medians().max()) else {
+        return Check { text: "resident memory: too few windows".to_owned(), met: None };
     };
-    let most = least + least * SOAK_GROWTH_PER_CENT_MAX / 100;
+    let max = min + min * SOAK_GROWTH_PERCENT_MAX / 100;
     let text = format!(
         "resident memory after the first third: medians of {} parts from {} to {} MB; at most {} \
          MB",
         medians().count(),
-        least / 1_000_000,
+        min / 1_000_000,
         largest / 1_000_000,
-        most / 1_000_000
+        max / 1_000_000
     );
     if compactions < SOAK_COMPACTIONS_MIN {
         let text = format!("{text} (not judged: {compactions} compactions in the first third)");
-        return Judgement { text, met: None };
+        return Check { text, met: None };
     }
-    Judgement { text, met: Some(largest <= most) }
+    Check { text, met: Some(largest <= max) }
 }
 
 fn median(samples: &[Sample]) -> Option<u64> {
@@ -145,13 +146,13 @@ fn median(samples: &[Sample]) -> Option<u64> {
 
 /// The bound follows the largest state so far: segments and checkpoints of then go with the next
 /// checkpoint, not at once.
-fn bounded_disk(samples: &[Sample]) -> Judgement {
+fn bounded_disk(samples: &[Sample]) -> Check {
     let bounds = disk_bounds(samples);
     let all = samples.iter().zip(&bounds);
     let over = all.clone().find(|(sample, bound)| sample.disk_bytes > **bound);
     let worst = over.or_else(|| all.max_by_key(|(sample, _)| sample.disk_bytes));
     let Some((sample, bound)) = worst else {
-        return Judgement { text: "disk: no windows".to_owned(), met: None };
+        return Check { text: "disk: no windows".to_owned(), met: None };
     };
     let text = format!(
         "disk: {} MB after {:.0} s, state {} MB; at most {} MB",
@@ -160,7 +161,7 @@ fn bounded_disk(samples: &[Sample]) -> Judgement {
         sample.state_bytes / 1_000_000,
         bound / 1_000_000
     );
-    Judgement { text, met: Some(over.is_none()) }
+    Check { text, met: Some(over.is_none()) }
 }
 
 /// The bound of each sample.
@@ -177,7 +178,7 @@ pub fn disk_bounds(samples: &[Sample]) -> Vec<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Sample, bearable, disk_bounds, disk_bytes_max, judge};
+    use super::{Sample, disk_bounds, disk_bytes_max, evaluate, feasible};
 
     const MIB: u64 = 1 << 20;
 
@@ -188,27 +189,27 @@ mod tests {
             .map(|bytes| Sample {
                 resident_bytes: bytes * MIB,
                 due: 1000,
-                bearable: 1000,
-                answered: 1000,
+                feasible: 1000,
+                completed: 1000,
                 ..Sample::default()
             })
             .collect()
     }
 
     fn met(samples: &[Sample]) -> Vec<Option<bool>> {
-        judge(samples, 10).into_iter().map(|judgement| judgement.met).collect()
+        evaluate(samples, 10).into_iter().map(|check| check.met).collect()
     }
 
     /// Growth in the first third is the load's; a level run after it passes.
     #[test]
-    fn a_run_that_grows_first_and_is_level_then_passes() {
+    fn growth_in_the_first_third_passes() {
         let samples = run((0..10).map(|step| 100 + 10 * step).chain([200; 20]));
         assert_eq!(met(&samples), [Some(true); 4]);
     }
 
     /// Five per cent are allowed, six are not.
     #[test]
-    fn a_run_that_grows_for_ever_does_not_pass() {
+    fn growth_above_five_percent_fails() {
         let at = |last| run([[100; 10], [100; 10], [last; 10]].concat());
         assert_eq!(met(&at(105)), [Some(true); 4]);
         assert_eq!(met(&at(106)), [Some(true), Some(true), Some(false), Some(true)]);
@@ -235,9 +236,9 @@ mod tests {
 
     /// Before some compactions memory grows with the history that is kept.
     #[test]
-    fn a_short_run_is_not_judged_by_its_memory() {
+    fn a_short_run_skips_the_memory_check() {
         let samples = run(100..130);
-        let short: Vec<_> = judge(&samples, 2).into_iter().map(|one| one.met).collect();
+        let short: Vec<_> = evaluate(&samples, 2).into_iter().map(|one| one.met).collect();
         assert_eq!(short, [Some(true), Some(true), None, Some(true)]);
         assert_eq!(met(&run([100; 2]))[2], None);
         assert_eq!(met(&[]), [Some(true), None, None, None]);
@@ -255,9 +256,9 @@ mod tests {
     /// errors, memory and disk were judged.
     #[test]
     fn calls_that_were_never_sent_fail_the_run() {
-        let at = |answered| {
+        let at = |completed| {
             let mut samples = run([100; 30]);
-            samples.iter_mut().for_each(|sample| sample.answered = answered);
+            samples.iter_mut().for_each(|sample| sample.completed = completed);
             met(&samples)
         };
         assert_eq!(at(990), [Some(true); 4]);
@@ -267,13 +268,13 @@ mod tests {
 
     /// A stall is not made good by hours without one.
     #[test]
-    fn one_window_without_answers_fails_the_run() {
+    fn one_stalled_window_fails_the_run() {
         let mut samples = run([100; 300]);
-        samples[7].answered = 900;
+        samples[7].completed = 900;
         assert_eq!(met(&samples), [Some(true); 4]);
-        samples[7].answered = 899;
+        samples[7].completed = 899;
         assert_eq!(met(&samples), [Some(true), Some(false), Some(true), Some(true)]);
-        let text = &judge(&samples, 10)[1].text;
+        let text = &evaluate(&samples, 10)[1].text;
         assert!(
             text.starts_with("answered: 99.96 % of the calls that were due and")
                 && text.contains(" 89.90 % in the worst window"),
@@ -284,11 +285,11 @@ mod tests {
     /// At 70 % of its capacity a server has a third in hand; a machine that loses half of its speed
     /// takes more than that.
     #[test]
-    fn only_what_a_slower_machine_cannot_do_is_excused() {
-        assert_eq!([100, 70, 35].map(|speed| bearable(1000, speed, 70)), [1000, 1000, 500]);
-        let at = |answered| {
+    fn a_slower_machine_lowers_the_expected_rate() {
+        assert_eq!([100, 70, 35].map(|speed| feasible(1000, speed, 70)), [1000, 1000, 500]);
+        let at = |completed| {
             let mut samples = run([100; 30]);
-            (samples[3].bearable, samples[3].answered) = (500, answered);
+            (samples[3].feasible, samples[3].completed) = (500, completed);
             met(&samples)[1]
         };
         assert_eq!([at(500), at(450), at(449)], [Some(true), Some(true), Some(false)]);
@@ -296,10 +297,10 @@ mod tests {
 
     /// What was answered beyond expectation on a slow machine makes no other stall good.
     #[test]
-    fn a_slow_window_excuses_no_other() {
+    fn surplus_in_slow_windows_does_not_offset_other_windows() {
         let mut samples = run([100; 30]);
-        samples.iter_mut().take(15).for_each(|sample| sample.bearable = 500);
-        samples.iter_mut().skip(15).for_each(|sample| sample.answered = 970);
+        samples.iter_mut().take(15).for_each(|sample| sample.feasible = 500);
+        samples.iter_mut().skip(15).for_each(|sample| sample.completed = 970);
         assert_eq!(met(&samples)[1], Some(false));
     }
 

@@ -24,7 +24,7 @@ mod limits;
 mod log;
 mod logger;
 mod node;
-mod reads;
+mod read_index;
 mod types;
 
 #[cfg(test)]
@@ -33,6 +33,6 @@ mod tests;
 pub use limits::READS_WAITING_MAX;
 pub use node::Node;
 pub use types::{
-    Change, ChangeKind, Config, Effects, Entry, EntryKind, HardState, Held, Inputs, Membership,
-    Message, Role, SnapshotMark, Status, Stored,
+    Change, ChangeKind, Config, DeferredMessages, Effects, Entry, EntryKind, HardState, Inputs,
+    Membership, Message, Role, SnapshotMetadata, Status, Stored,
 };

@@ -12,31 +12,31 @@ use bytes::Bytes;
 use raft::eraftpb::{self, ConfState, EntryType, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
-use crate::types::{Entry, EntryKind, HardState, Membership, SnapshotMark};
+use crate::types::{Entry, EntryKind, HardState, Membership, SnapshotMetadata};
 
 /// The log of one member.
-pub(crate) struct Log {
+pub(crate) struct RaftLog {
     base: (u64, u64),
     entries: VecDeque<Entry>,
     initial: RaftState,
-    checkpoint: Option<SnapshotMark>,
+    checkpoint: Option<SnapshotMetadata>,
 }
 
-impl Log {
+impl RaftLog {
     /// A log of `entries` after `base`.
     pub(crate) fn new(
         base: (u64, u64),
         entries: Vec<Entry>,
         hard_state: HardState,
         membership: &Membership,
-    ) -> Log {
+    ) -> RaftLog {
         let hard_state = eraftpb::HardState {
             term: hard_state.term,
             vote: hard_state.vote,
             commit: hard_state.commit,
         };
         let initial = RaftState { hard_state, conf_state: to_conf_state(membership) };
-        let mut log = Log { base, entries: VecDeque::new(), initial, checkpoint: None };
+        let mut log = RaftLog { base, entries: VecDeque::new(), initial, checkpoint: None };
         log.append(&entries);
         log
     }
@@ -50,7 +50,7 @@ impl Log {
         let Some(first) = entries.first() else { return };
         assert!(first.index > self.base.0, "entry {} below base {}", first.index, self.base.0);
         assert!(first.index <= self.last() + 1, "gap: {} after {}", first.index, self.last());
-        let keep = self.place(first.index);
+        let keep = self.position(first.index);
         self.entries.truncate(keep);
         for entry in entries {
             assert_eq!(entry.index, self.last() + 1, "a log has no gap");
@@ -61,7 +61,7 @@ impl Log {
     }
 
     pub(crate) fn get(&self, index: u64) -> Option<&Entry> {
-        if index <= self.base.0 { None } else { self.entries.get(self.place(index)) }
+        if index <= self.base.0 { None } else { self.entries.get(self.position(index)) }
     }
 
     /// Forgets entries up to and including `index`.
@@ -73,23 +73,23 @@ impl Log {
     }
 
     /// Forgets everything in favour of a checkpoint.
-    pub(crate) fn restore(&mut self, mark: SnapshotMark) {
-        self.base = (mark.index, mark.term);
+    pub(crate) fn restore(&mut self, checkpoint: SnapshotMetadata) {
+        self.base = (checkpoint.index, checkpoint.term);
         self.entries.clear();
-        self.checkpoint = Some(mark);
+        self.checkpoint = Some(checkpoint);
     }
 
     /// Names the checkpoint a follower that is too far behind is sent.
-    pub(crate) fn set_checkpoint(&mut self, mark: SnapshotMark) {
-        self.checkpoint = Some(mark);
+    pub(crate) fn set_checkpoint(&mut self, checkpoint: SnapshotMetadata) {
+        self.checkpoint = Some(checkpoint);
     }
 
-    fn place(&self, index: u64) -> usize {
+    fn position(&self, index: u64) -> usize {
         usize::try_from(index - self.base.0 - 1).expect("an index in memory fits usize")
     }
 }
 
-impl Storage for Log {
+impl Storage for RaftLog {
     fn initial_state(&self) -> raft::Result<RaftState> {
         Ok(self.initial.clone())
     }
@@ -109,7 +109,7 @@ impl Storage for Log {
         let budget = max_size.into().unwrap_or(u64::MAX);
         let mut used = 0u64;
         let mut found = Vec::new();
-        for entry in self.entries.range(self.place(low)..self.place(high)) {
+        for entry in self.entries.range(self.position(low)..self.position(high)) {
             used = used.saturating_add(entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES);
             if !found.is_empty() && used > budget {
                 break;
@@ -138,14 +138,16 @@ impl Storage for Log {
     }
 
     fn snapshot(&self, request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        let Some(mark) = self.checkpoint.as_ref().filter(|mark| mark.index >= request_index) else {
+        let Some(checkpoint) =
+            self.checkpoint.as_ref().filter(|checkpoint| checkpoint.index >= request_index)
+        else {
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         };
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();
-        metadata.index = mark.index;
-        metadata.term = mark.term;
-        metadata.conf_state = Some(to_conf_state(&mark.membership));
+        metadata.index = checkpoint.index;
+        metadata.term = checkpoint.term;
+        metadata.conf_state = Some(to_conf_state(&checkpoint.membership));
         Ok(snapshot)
     }
 }

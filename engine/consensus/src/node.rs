@@ -6,22 +6,22 @@ use raft::eraftpb::{self, ConfChangeSingle, ConfChangeType, ConfChangeV2, EntryT
 use raft::{RawNode, Ready, StateRole};
 
 use crate::limits::{COMMITTED_BYTES_MAX, MESSAGE_BYTES_MAX, MESSAGES_IN_FLIGHT_MAX};
-use crate::log::{Log, from_conf_state, from_raft};
+use crate::log::{RaftLog, from_conf_state, from_raft};
 use crate::logger;
-use crate::reads::Reads;
+use crate::read_index::ReadIndexQueue;
 use crate::types::{
-    Change, ChangeKind, Config, Effects, Entry, EntryKind, HardState, Held, Inputs, Membership,
-    Message, Role, SnapshotMark, Status, Stored,
+    Change, ChangeKind, Config, DeferredMessages, Effects, Entry, EntryKind, HardState, Inputs,
+    Membership, Message, Role, SnapshotMetadata, Status, Stored,
 };
 
 /// One member's consensus. Lives on its replica's core; a step neither waits nor draws from
 /// anything but its seed.
 pub struct Node {
-    raw: RawNode<Log>,
+    raw: RawNode<RaftLog>,
     config: Config,
     membership: Membership,
     random: u64,
-    reads: Reads,
+    reads: ReadIndexQueue,
     /// The last step that must be written, the last one that changed term or vote, and the last
     /// one that is durable.
     written: u64,
@@ -32,9 +32,9 @@ pub struct Node {
     /// C4: set while a stored membership change may have made this member one of several.
     campaign_barred: bool,
     /// Term and leader when reads were last looked at.
-    seen: (u64, u64),
+    term_and_leader: (u64, u64),
     /// What the entries proposed in this step hold, from the index of the first: raft is not told.
-    unsaid: Option<(u64, Vec<Bytes>)>,
+    detached_payloads: Option<(u64, Vec<Bytes>)>,
 }
 
 impl Node {
@@ -55,7 +55,7 @@ impl Node {
             .iter()
             .any(|entry| entry.index > hard_state.commit && entry.kind == EntryKind::Membership);
         let sole_voter = stored.membership.is_sole_voter(config.id);
-        let log = Log::new(stored.base, stored.entries, hard_state, &stored.membership);
+        let log = RaftLog::new(stored.base, stored.entries, hard_state, &stored.membership);
         let raft = raft_config(&config, stored.base.0);
         let raw = RawNode::new(&raft, log, &logger::silent()).map_err(|error| error.to_string())?;
         Ok(Node {
@@ -63,14 +63,14 @@ impl Node {
             random: config.seed,
             membership: stored.membership,
             config,
-            reads: Reads::default(),
+            reads: ReadIndexQueue::default(),
             written: 0,
             voted: 0,
             persisted: 0,
             vote: (hard_state.term, hard_state.vote),
             campaign_barred: sole_voter && pending_change,
-            seen: (0, 0),
-            unsaid: None,
+            term_and_leader: (0, 0),
+            detached_payloads: None,
         })
     }
 
@@ -96,10 +96,10 @@ impl Node {
             let _ = self.raw.campaign();
         }
         effects.proposed = self.propose(inputs.proposals);
-        effects.change_taken = inputs.change.is_some_and(|change| self.propose_change(&change));
-        self.reads.forget(inputs.reads_forgotten);
-        self.reads.wait(inputs.reads);
-        self.ask_for_read_point(&mut effects);
+        effects.change_accepted = inputs.change.is_some_and(|change| self.propose_change(&change));
+        self.reads.expire(inputs.reads_expired_up_to);
+        self.reads.push(inputs.reads);
+        self.request_read_index(&mut effects);
         if self.raw.has_ready() {
             let ready = self.raw.ready();
             self.take_ready(ready, &mut effects);
@@ -161,9 +161,12 @@ impl Node {
     }
 
     /// Names the checkpoint that members too far behind are sent.
-    pub fn set_checkpoint(&mut self, mark: SnapshotMark) {
-        assert!(mark.index <= self.raw.raft.raft_log.applied, "a checkpoint holds what is applied");
-        self.raw.mut_store().set_checkpoint(mark);
+    pub fn set_checkpoint(&mut self, metadata: SnapshotMetadata) {
+        assert!(
+            metadata.index <= self.raw.raft.raft_log.applied,
+            "a checkpoint holds what is applied"
+        );
+        self.raw.mut_store().set_checkpoint(metadata);
     }
 
     /// The term, vote and commit that the next write should carry.
@@ -175,7 +178,7 @@ impl Node {
 
     /// Whether it leads. Cheaper than `status`, as is `term`.
     #[must_use]
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.raw.raft.state == StateRole::Leader
     }
 
@@ -242,7 +245,7 @@ impl Node {
 
     /// C3: a member that is not leader and whose last entry is not durable keeps still.
     fn may_tick(&self) -> bool {
-        self.leads() || self.may_campaign()
+        self.is_leader() || self.may_campaign()
     }
 
     fn may_campaign(&self) -> bool {
@@ -251,7 +254,7 @@ impl Node {
     }
 
     fn propose(&mut self, proposals: Vec<Bytes>) -> Option<u64> {
-        if proposals.is_empty() || !self.leads() {
+        if proposals.is_empty() || !self.is_leader() {
             return None;
         }
         if !self.is_alone() {
@@ -260,12 +263,12 @@ impl Node {
         }
         // L3: with nobody to send them to, raft would only copy them.
         let first = self.propose_entries(vec![eraftpb::Entry::default(); proposals.len()])?;
-        self.unsaid = Some((first, proposals));
+        self.detached_payloads = Some((first, proposals));
         Some(first)
     }
 
     fn propose_change(&mut self, change: &Change) -> bool {
-        if !self.leads() || self.raw.raft.has_pending_conf() {
+        if !self.is_leader() || self.raw.raft.has_pending_conf() {
             return false;
         }
         let changes = change.steps.iter().map(|(kind, id)| {
@@ -295,25 +298,25 @@ impl Node {
     }
 
     /// C5. A sole voter needs no question: nobody else can have committed anything.
-    fn ask_for_read_point(&mut self, effects: &mut Effects) {
+    fn request_read_index(&mut self, effects: &mut Effects) {
         let raft = &self.raw.raft;
         let now = (raft.term, raft.leader_id);
-        if self.seen != now {
-            self.seen = now;
-            self.reads.forget_question();
+        if self.term_and_leader != now {
+            self.term_and_leader = now;
+            self.reads.abandon_request();
         }
-        let leads = raft.state == StateRole::Leader;
-        if leads && !raft.commit_to_current_term() {
+        let is_leader = raft.state == StateRole::Leader;
+        if is_leader && !raft.commit_to_current_term() {
             return;
         }
-        if leads && self.is_sole_voter() {
+        if is_leader && self.is_sole_voter() {
             let commit = raft.raft_log.committed;
             let reads = self.reads.take_all();
             effects.read_ready.extend(reads.into_iter().map(|read| (read, commit)));
             return;
         }
-        if self.reads.wants_to_ask() && raft.leader_id != 0 {
-            let number = self.reads.ask();
+        if self.reads.needs_request() && raft.leader_id != 0 {
+            let number = self.reads.start_request();
             self.raw.read_index(number.to_le_bytes().to_vec());
         }
     }
@@ -339,22 +342,22 @@ impl Node {
             self.voted = number;
         }
         effects.append = ready.take_entries().into_iter().map(from_raft).collect();
-        if let Some((first, unsaid)) = self.unsaid.take() {
+        if let Some((first, payloads)) = self.detached_payloads.take() {
             let new = effects.append.iter_mut().skip_while(|entry| entry.index < first);
-            new.zip(unsaid).for_each(|(entry, data)| entry.data = data);
+            new.zip(payloads).for_each(|(entry, data)| entry.data = data);
         }
         let restore = ready.snapshot().clone();
         self.take_messages(&mut ready, effects);
         for state in ready.take_read_states() {
             let Ok(context) = <[u8; 8]>::try_from(state.request_ctx.as_slice()) else { continue };
-            let reads = self.reads.answered(u64::from_le_bytes(context));
+            let reads = self.reads.complete_request(u64::from_le_bytes(context));
             effects.read_ready.extend(reads.into_iter().map(|read| (read, state.index)));
         }
         if !restore.is_empty() {
-            let mark = snapshot_mark(&restore);
-            self.membership = mark.membership.clone();
-            self.raw.mut_store().restore(mark.clone());
-            effects.restore = Some(mark);
+            let metadata = snapshot_metadata(&restore);
+            self.membership = metadata.membership.clone();
+            self.raw.mut_store().restore(metadata.clone());
+            effects.restore = Some(metadata);
         }
         self.raw.mut_store().append(&effects.append);
         let log = self.raw.store();
@@ -372,9 +375,10 @@ impl Node {
     /// C2: a follower's messages speak of what it wrote; a leader's may overtake its own entries,
     /// never its term.
     fn take_messages(&mut self, ready: &mut Ready, effects: &mut Effects) {
-        let leads = self.leads();
-        let messages = if leads { ready.take_messages() } else { ready.take_persisted_messages() };
-        let after = if leads { self.voted } else { self.written };
+        let is_leader = self.is_leader();
+        let messages =
+            if is_leader { ready.take_messages() } else { ready.take_persisted_messages() };
+        let after = if is_leader { self.voted } else { self.written };
         let messages: Vec<Message> = messages
             .into_iter()
             .map(|message| Message { to: message.to, data: message.encode_to_vec().into() })
@@ -382,7 +386,7 @@ impl Node {
         if after <= self.persisted {
             effects.send = messages;
         } else if !messages.is_empty() {
-            effects.send_after_durable = Held { after, messages };
+            effects.send_after_durable = DeferredMessages { after, messages };
         }
     }
 
@@ -411,9 +415,9 @@ fn raft_config(config: &Config, applied: u64) -> raft::Config {
     }
 }
 
-fn snapshot_mark(snapshot: &eraftpb::Snapshot) -> SnapshotMark {
+fn snapshot_metadata(snapshot: &eraftpb::Snapshot) -> SnapshotMetadata {
     let metadata = snapshot.get_metadata();
-    SnapshotMark {
+    SnapshotMetadata {
         index: metadata.index,
         term: metadata.term,
         membership: from_conf_state(metadata.get_conf_state()),

@@ -159,7 +159,7 @@ pub struct Inputs {
     /// Names of reads that want a read point. Names ascend.
     pub reads: Vec<u64>,
     /// Reads with names up to this one want none any more.
-    pub reads_forgotten: u64,
+    pub reads_expired_up_to: u64,
     /// Asks for an election now.
     pub campaign: bool,
 }
@@ -175,7 +175,7 @@ pub struct Message {
 
 /// Messages that wait for a write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct DeferredMessages {
     /// The `Effects::number` that must be durable first.
     pub after: u64,
     /// The messages.
@@ -184,7 +184,7 @@ pub struct Held {
 
 /// A checkpoint a leader told this member to take the place of its log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SnapshotMark {
+pub struct SnapshotMetadata {
     /// The last index it covers.
     pub index: u64,
     /// The term of that index.
@@ -205,11 +205,11 @@ pub struct Effects {
     /// Whether this step must become durable, to be reported by `Inputs::persisted`.
     pub must_write: bool,
     /// A checkpoint to install before anything else of this step.
-    pub restore: Option<SnapshotMark>,
+    pub restore: Option<SnapshotMetadata>,
     /// Messages to send at once.
     pub send: Vec<Message>,
     /// Messages to send when the step they name is durable.
-    pub send_after_durable: Held,
+    pub send_after_durable: DeferredMessages,
     /// Entries to apply, in index order, each exactly once.
     pub committed: Vec<Entry>,
     /// Reads that may be served once the given index is applied.
@@ -218,7 +218,7 @@ pub struct Effects {
     /// not taken because this member does not lead.
     pub proposed: Option<u64>,
     /// Whether the membership change of this step was taken.
-    pub change_taken: bool,
+    pub change_accepted: bool,
     /// There is more to do: step again even without new inputs.
     pub more: bool,
 }

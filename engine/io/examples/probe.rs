@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use io_uring::{IoUring, opcode, types};
-use ringbolt_io::net::ListenHow;
+use ringbolt_io::net::ListenOptions;
 use ringbolt_io::{
-    Address, AlignedBuffer, Durability, Engine, Executor, Io, OpenHow, make_driver as driver,
+    Address, AlignedBuffer, Durability, Engine, Executor, Io, OpenFlags, make_driver as driver,
 };
 use rustix::event::epoll;
 use rustix::fs::{Mode, OFlags};
@@ -83,9 +83,9 @@ fn ping_pong_across_threads(directory: &Path) {
     for _ in 0..ROUNDS {
         with_echo(|stream| bare_blocking(stream, &mut rows[0].1));
         with_echo(|stream| bare_epoll(stream, &mut rows[1].1));
-        driven_ping_pong(Engine::Epoll, directory, Peer::Thread, &mut rows[2].1);
+        driven_ping_pong(Engine::Epoll, directory, EchoSide::Thread, &mut rows[2].1);
         with_echo(|stream| bare_uring(stream, &mut rows[3].1));
-        driven_ping_pong(Engine::Uring, directory, Peer::Thread, &mut rows[4].1);
+        driven_ping_pong(Engine::Uring, directory, EchoSide::Thread, &mut rows[4].1);
     }
     report("Unix socket, 64 bytes there and back, two threads", &mut rows);
 }
@@ -100,14 +100,14 @@ fn ping_pong_in_one_thread(directory: &Path) {
     for _ in 0..ROUNDS {
         let (mut one, mut two) = UnixStream::pair().expect("a pair of sockets");
         timed(EXCHANGES, &mut rows[0].1, || {
-            let mut room = MESSAGE;
+            let mut buffer = MESSAGE;
             one.write_all(&MESSAGE).expect("the pair is open");
-            two.read_exact(&mut room).expect("the pair is open");
-            two.write_all(&room).expect("the pair is open");
-            one.read_exact(&mut room).expect("the pair is open");
+            two.read_exact(&mut buffer).expect("the pair is open");
+            two.write_all(&buffer).expect("the pair is open");
+            one.read_exact(&mut buffer).expect("the pair is open");
         });
-        driven_ping_pong(Engine::Epoll, directory, Peer::Task, &mut rows[1].1);
-        driven_ping_pong(Engine::Uring, directory, Peer::Task, &mut rows[2].1);
+        driven_ping_pong(Engine::Epoll, directory, EchoSide::Task, &mut rows[1].1);
+        driven_ping_pong(Engine::Uring, directory, EchoSide::Task, &mut rows[2].1);
     }
     report("Unix socket, 64 bytes there and back, one thread", &mut rows);
 }
@@ -128,19 +128,19 @@ fn with_echo(act: impl FnOnce(UnixStream)) {
 }
 
 fn echo(mut stream: UnixStream) {
-    let mut room = MESSAGE;
-    while stream.read_exact(&mut room).is_ok() {
-        if stream.write_all(&room).is_err() {
+    let mut buffer = MESSAGE;
+    while stream.read_exact(&mut buffer).is_ok() {
+        if stream.write_all(&buffer).is_err() {
             return;
         }
     }
 }
 
 fn bare_blocking(mut stream: UnixStream, times: &mut Times) {
-    let mut room = MESSAGE;
+    let mut buffer = MESSAGE;
     timed(EXCHANGES, times, || {
         stream.write_all(&MESSAGE).expect("the echo lives");
-        stream.read_exact(&mut room).expect("the echo lives");
+        stream.read_exact(&mut buffer).expect("the echo lives");
     });
 }
 
@@ -150,13 +150,13 @@ fn bare_epoll(mut stream: UnixStream, times: &mut Times) {
     let flags = epoll::EventFlags::IN | epoll::EventFlags::ET;
     epoll::add(&poll, &stream, epoll::EventData::new_u64(0), flags).expect("a socket of ours");
     let mut events = Vec::with_capacity(8);
-    let mut room = MESSAGE;
+    let mut buffer = MESSAGE;
     timed(EXCHANGES, times, || {
         stream.write_all(&MESSAGE).expect("the echo lives");
         events.clear();
         let wait = || epoll::wait(&poll, rustix::buffer::spare_capacity(&mut events), None);
         rustix::io::retry_on_intr(wait).expect("an epoll of ours");
-        stream.read_exact(&mut room).expect("the echo lives");
+        stream.read_exact(&mut buffer).expect("the echo lives");
     });
 }
 
@@ -170,11 +170,11 @@ fn bare_ring() -> IoUring {
 
 fn bare_uring(stream: UnixStream, times: &mut Times) {
     let mut ring = bare_ring();
-    let mut room = MESSAGE;
+    let mut buffer = MESSAGE;
     let fd = types::Fd(stream.as_raw_fd());
     timed(EXCHANGES, times, || {
         let send = opcode::Send::new(fd, MESSAGE.as_ptr(), 64).build();
-        let receive = opcode::Recv::new(fd, room.as_mut_ptr(), 64).build();
+        let receive = opcode::Recv::new(fd, buffer.as_mut_ptr(), 64).build();
         // SAFETY: message and room outlive the wait for both completions below.
         // JUSTIFICATION: the bare loop is the yardstick of the driver.
         unsafe {
@@ -187,22 +187,22 @@ fn bare_uring(stream: UnixStream, times: &mut Times) {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Peer {
+enum EchoSide {
     Thread,
     Task,
 }
 
-fn driven_ping_pong(engine: Engine, directory: &Path, peer: Peer, times: &mut Times) {
+fn driven_ping_pong(engine: Engine, directory: &Path, side: EchoSide, times: &mut Times) {
     let path = directory.join("socket");
     let taken = std::mem::take(times);
     *times = on_shard(engine, move |io| async move {
-        let listener = io.listen(&Address::Unix(path.clone()), &ListenHow::default());
+        let listener = io.listen(&Address::Unix(path.clone()), &ListenOptions::default());
         let listener = listener.expect("DIR can be written");
-        let thread = (peer == Peer::Thread).then(|| {
+        let thread = (side == EchoSide::Thread).then(|| {
             let path = path.clone();
             std::thread::spawn(move || echo(UnixStream::connect(path).expect("it listens")))
         });
-        if peer == Peer::Task {
+        if side == EchoSide::Task {
             let (io, address) = (io.clone(), listener.address().clone());
             io.clone().spawn("echo", async move {
                 let stream = io.connect(&address).await.expect("it listens");
@@ -217,14 +217,14 @@ fn driven_ping_pong(engine: Engine, directory: &Path, peer: Peer, times: &mut Ti
         }
         let (stream, _) = listener.accept().await.expect("the peer comes");
         let mut times = taken;
-        let mut room = Vec::new();
+        let mut buffer = Vec::new();
         for _ in 0..EXCHANGES {
             let start = Instant::now();
             stream.write(vec![Bytes::from_static(&MESSAGE)]).await.expect("the echo lives");
-            room.clear();
-            while room.len() < MESSAGE.len() {
-                let (count, back) = stream.read(room).await;
-                room = back;
+            buffer.clear();
+            while buffer.len() < MESSAGE.len() {
+                let (count, back) = stream.read(buffer).await;
+                buffer = back;
                 assert!(count.is_ok_and(|count| count > 0), "the echo lives");
             }
             times.0.push(start.elapsed());
@@ -333,16 +333,16 @@ fn driven_writes(engine: Engine, path: &Path, depth: usize, times: &mut Times) {
     let path = path.to_path_buf();
     let taken = std::mem::take(times);
     *times = on_shard(engine, move |io| async move {
-        let file = io.disk().open(&path, OpenHow::LOG).await.expect("the file was made above");
+        let file = io.disk().open(&path, OpenFlags::WAL).await.expect("the file was made above");
         let times = Rc::new(RefCell::new(taken));
         let tasks: Vec<_> = (0..depth)
-            .map(|lane| {
+            .map(|writer| {
                 let (file, times) = (file.clone(), times.clone());
                 io.spawn("writer", async move {
                     let mut buffer = AlignedBuffer::zeroed(BLOCK);
                     for number in 0..WRITES / depth {
                         let start = Instant::now();
-                        let at = offset(number * depth + lane);
+                        let at = offset(number * depth + writer);
                         let (result, back) = file.write_at(buffer, at, Durability::Disk).await;
                         result.expect("the disk works");
                         buffer = back;

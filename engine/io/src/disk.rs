@@ -5,7 +5,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use crate::buffer::AlignedBuffer;
-use crate::driver::{Call, Done, HandleId, Op, Reply};
+use crate::driver::{Done, FsCall, FsResult, HandleId, Op};
 use crate::exec::Io;
 
 /// What must be true of a write when it is answered.
@@ -19,7 +19,7 @@ pub enum Durability {
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OpenHow {
+pub struct OpenFlags {
     /// Makes the file when it is missing.
     pub create: bool,
     /// With `create`: fails when the file is there already.
@@ -31,15 +31,16 @@ pub struct OpenHow {
     pub direct: bool,
 }
 
-impl OpenHow {
+impl OpenFlags {
     /// An existing file, to read.
-    pub const READ: OpenHow =
-        OpenHow { create: false, exclusive: false, write: false, direct: false };
+    pub const READ: OpenFlags =
+        OpenFlags { create: false, exclusive: false, write: false, direct: false };
     /// An existing file, to read and write past the page cache.
-    pub const LOG: OpenHow = OpenHow { create: false, exclusive: false, write: true, direct: true };
+    pub const WAL: OpenFlags =
+        OpenFlags { create: false, exclusive: false, write: true, direct: true };
     /// A fresh or existing file, to read and write.
-    pub const CREATE: OpenHow =
-        OpenHow { create: true, exclusive: false, write: true, direct: false };
+    pub const CREATE: OpenFlags =
+        OpenFlags { create: true, exclusive: false, write: true, direct: false };
 }
 
 /// What kind of file system a path lies on.
@@ -67,9 +68,9 @@ impl Disk {
     ///
     /// # Errors
     /// The system's.
-    pub async fn open(&self, path: &Path, how: OpenHow) -> io::Result<File> {
-        match self.call(Call::Open { path: path.to_path_buf(), how }).await? {
-            Reply::File { file, size, direct } => {
+    pub async fn open(&self, path: &Path, how: OpenFlags) -> io::Result<File> {
+        match self.call(FsCall::Open { path: path.to_path_buf(), how }).await? {
+            FsResult::File { file, size, direct } => {
                 Ok(File { inner: Rc::new(Inner { io: self.io.clone(), file, direct }), size })
             }
             other => unreachable!("open answered {other:?}"),
@@ -81,7 +82,7 @@ impl Disk {
     /// # Errors
     /// The system's.
     pub async fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.call(Call::CreateDirAll(path.to_path_buf())).await.map(|_| ())
+        self.call(FsCall::CreateDirAll(path.to_path_buf())).await.map(|_| ())
     }
 
     /// Lists a directory, sorted by name.
@@ -89,8 +90,8 @@ impl Disk {
     /// # Errors
     /// The system's; `NotFound` when there is no such directory.
     pub async fn read_dir(&self, path: &Path) -> io::Result<Vec<String>> {
-        match self.call(Call::ReadDir(path.to_path_buf())).await? {
-            Reply::Names(names) => Ok(names),
+        match self.call(FsCall::ReadDir(path.to_path_buf())).await? {
+            FsResult::Names(names) => Ok(names),
             other => unreachable!("read_dir answered {other:?}"),
         }
     }
@@ -100,7 +101,7 @@ impl Disk {
     /// # Errors
     /// The system's.
     pub async fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let call = Call::Rename { from: from.to_path_buf(), to: to.to_path_buf() };
+        let call = FsCall::Rename { from: from.to_path_buf(), to: to.to_path_buf() };
         self.call(call).await.map(|_| ())
     }
 
@@ -109,7 +110,7 @@ impl Disk {
     /// # Errors
     /// The system's.
     pub async fn remove(&self, path: &Path) -> io::Result<()> {
-        self.call(Call::Remove(path.to_path_buf())).await.map(|_| ())
+        self.call(FsCall::Remove(path.to_path_buf())).await.map(|_| ())
     }
 
     /// Makes the names of a directory durable.
@@ -117,7 +118,7 @@ impl Disk {
     /// # Errors
     /// The system's.
     pub async fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.call(Call::SyncDir(path.to_path_buf())).await.map(|_| ())
+        self.call(FsCall::SyncDir(path.to_path_buf())).await.map(|_| ())
     }
 
     /// The size of a file in bytes, `None` when there is none.
@@ -125,8 +126,8 @@ impl Disk {
     /// # Errors
     /// The system's.
     pub async fn size(&self, path: &Path) -> io::Result<Option<u64>> {
-        match self.call(Call::Size(path.to_path_buf())).await? {
-            Reply::Size(size) => Ok(size),
+        match self.call(FsCall::Size(path.to_path_buf())).await? {
+            FsResult::Size(size) => Ok(size),
             other => unreachable!("size answered {other:?}"),
         }
     }
@@ -136,8 +137,8 @@ impl Disk {
     /// # Errors
     /// The system's.
     pub async fn is_only_name(&self, path: &Path) -> io::Result<bool> {
-        match self.call(Call::IsOnlyName(path.to_path_buf())).await? {
-            Reply::Truth(is) => Ok(is),
+        match self.call(FsCall::IsOnlyName(path.to_path_buf())).await? {
+            FsResult::Bool(is) => Ok(is),
             other => unreachable!("is_only_name answered {other:?}"),
         }
     }
@@ -148,8 +149,8 @@ impl Disk {
     /// # Errors
     /// The system's.
     pub async fn free_bytes(&self, path: &Path) -> io::Result<u64> {
-        match self.call(Call::FreeBytes(path.to_path_buf())).await? {
-            Reply::Bytes(bytes) => Ok(bytes),
+        match self.call(FsCall::FreeBytes(path.to_path_buf())).await? {
+            FsResult::Bytes(bytes) => Ok(bytes),
             other => unreachable!("free_bytes answered {other:?}"),
         }
     }
@@ -159,15 +160,15 @@ impl Disk {
     /// # Errors
     /// The system's.
     pub async fn file_system(&self, path: &Path) -> io::Result<FileSystemKind> {
-        match self.call(Call::FileSystem(path.to_path_buf())).await? {
-            Reply::FileSystem(kind) => Ok(kind),
+        match self.call(FsCall::FileSystem(path.to_path_buf())).await? {
+            FsResult::FileSystem(kind) => Ok(kind),
             other => unreachable!("file_system answered {other:?}"),
         }
     }
 
-    async fn call(&self, call: Call) -> io::Result<Reply> {
-        match self.io.op(Op::Call(call)).await {
-            Done::Called(result) => result,
+    async fn call(&self, call: FsCall) -> io::Result<FsResult> {
+        match self.io.op(Op::Fs(call)).await {
+            Done::Fs(result) => result,
             other => unreachable!("call answered {other:?}"),
         }
     }
@@ -259,7 +260,7 @@ impl File {
     /// # Errors
     /// `WouldBlock` when somebody else holds it.
     pub async fn lock(&self) -> io::Result<()> {
-        self.control(Call::Lock(self.inner.file)).await
+        self.control(FsCall::Lock(self.inner.file)).await
     }
 
     /// Sets the size of the file.
@@ -267,7 +268,7 @@ impl File {
     /// # Errors
     /// The system's.
     pub async fn truncate(&self, size: u64) -> io::Result<()> {
-        self.control(Call::Truncate { file: self.inner.file, size }).await
+        self.control(FsCall::Truncate { file: self.inner.file, size }).await
     }
 
     /// Makes the file `size` bytes long, at least as long as it is, with room on the disk for all
@@ -277,12 +278,12 @@ impl File {
     /// A full disk ([`crate::is_full`]), `Unsupported` where the file system cannot promise it,
     /// others of the system's. The file may then be longer than it was.
     pub async fn allocate(&self, size: u64) -> io::Result<()> {
-        self.control(Call::Allocate { file: self.inner.file, size }).await
+        self.control(FsCall::Allocate { file: self.inner.file, size }).await
     }
 
-    async fn control(&self, call: Call) -> io::Result<()> {
-        match self.inner.io.op(Op::Call(call)).await {
-            Done::Called(result) => result.map(|_| ()),
+    async fn control(&self, call: FsCall) -> io::Result<()> {
+        match self.inner.io.op(Op::Fs(call)).await {
+            Done::Fs(result) => result.map(|_| ()),
             other => unreachable!("control answered {other:?}"),
         }
     }

@@ -16,8 +16,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::buffer::AlignedBuffer;
-use crate::disk::{Durability, FileSystemKind, OpenHow};
-use crate::net::{Address, ListenHow, Peer};
+use crate::disk::{Durability, FileSystemKind, OpenFlags};
+use crate::net::{Address, ClientAddress, ListenOptions};
 use crate::time::{MonoTime, WallTime};
 
 /// Names one submitted operation on its shard.
@@ -57,7 +57,7 @@ pub enum Op {
         file: HandleId,
     },
     /// A control call on the file system.
-    Call(Call),
+    Fs(FsCall),
     /// Waits for the next connection of a listener.
     Accept {
         /// An open listener.
@@ -89,13 +89,13 @@ pub enum Op {
 
 /// A control call on the file system. Executed off the shard's thread by real drivers.
 #[derive(Debug)]
-pub enum Call {
+pub enum FsCall {
     /// Opens a file.
     Open {
         /// Path of the file.
         path: PathBuf,
         /// In which way.
-        how: OpenHow,
+        how: OpenFlags,
     },
     /// Makes a directory and its missing parents.
     CreateDirAll(PathBuf),
@@ -140,9 +140,9 @@ pub enum Call {
 
 /// The answer to a control call.
 #[derive(Debug)]
-pub enum Reply {
+pub enum FsResult {
     /// Of `IsOnlyName`.
-    Truth(bool),
+    Bool(bool),
     /// Nothing more to say.
     Unit,
     /// An opened file: its handle, its size, and whether direct I/O is really on.
@@ -174,9 +174,9 @@ pub enum Done {
     /// Of `Sync`.
     Synced(io::Result<()>),
     /// Of `Call`.
-    Called(io::Result<Reply>),
+    Fs(io::Result<FsResult>),
     /// Of `Accept`.
-    Accepted(io::Result<(HandleId, Peer)>),
+    Accepted(io::Result<(HandleId, ClientAddress)>),
     /// Of `Connect`.
     Connected(io::Result<HandleId>),
     /// Of `Receive`: how many bytes were appended; 0 is the end of the stream.
@@ -231,7 +231,7 @@ pub trait Driver {
     ///
     /// # Errors
     /// The system's: address in use, no permission, no such directory.
-    fn listen(&self, address: &Address, how: &ListenHow) -> io::Result<(HandleId, Address)>;
+    fn listen(&self, address: &Address, how: &ListenOptions) -> io::Result<(HandleId, Address)>;
     /// Monotonic time.
     fn now(&self) -> MonoTime;
     /// Wall-clock time.
@@ -243,7 +243,7 @@ pub trait Driver {
     /// Lets what was submitted begin now; `park` does that, too.
     fn flush(&self) {}
     /// Lets another thread have this core, if one waits for it.
-    fn give_way(&self) {}
+    fn yield_cpu(&self) {}
     /// Where bulk jobs run.
     fn bulk_plane(&self) -> BulkPlane {
         BulkPlane::Inline

@@ -21,10 +21,10 @@ use std::time::Duration;
 use slab::Slab;
 
 use crate::disk::Disk;
-use crate::driver::{Done, Driver, Op, Reply, Token};
-use crate::limits::{PATIENT_TIME_MIN, POLLS_PER_TURN_MAX, TASKS_MAX, TURN_TIME_MAX};
-use crate::local::unless;
-use crate::net::{Address, Detached, ListenHow, Listener, Stream};
+use crate::driver::{Done, Driver, FsResult, Op, Token};
+use crate::limits::{BACKGROUND_TIME_MIN, POLLS_PER_TURN_MAX, TASKS_MAX, TURN_TIME_MAX};
+use crate::local::until_cancelled;
+use crate::net::{Address, Detached, ListenOptions, Listener, Stream};
 use crate::time::{MonoTime, WallTime};
 
 /// Runs the tasks of one shard. Dropping it drops every task; operations in flight stay with the
@@ -47,15 +47,15 @@ struct Core {
     timers: RefCell<BTreeMap<(MonoTime, u64), Waker>>,
     timer_sequence: Cell<u64>,
     generation: Cell<u64>,
-    mail: RefCell<Vec<Waker>>,
+    mailbox_waiters: RefCell<Vec<Waker>>,
     /// Tasks that go on after the next visit to the driver.
-    yielded: RefCell<Vec<Waker>>,
+    foreground_yielded: RefCell<Vec<Waker>>,
     /// The same of those that do a long job.
-    resting: RefCell<Vec<Waker>>,
+    background_yielded: RefCell<Vec<Waker>>,
     /// They go on behind the others, a few in each turn.
-    patient: RefCell<VecDeque<Waker>>,
+    background_ready: RefCell<VecDeque<Waker>>,
     /// Counts visits to the driver.
-    visits: Cell<u64>,
+    driver_polls: Cell<u64>,
     /// Answers of one visit; kept for its memory.
     done: RefCell<Vec<(Token, Done)>>,
     spin: Cell<Duration>,
@@ -66,7 +66,7 @@ struct Task {
     /// Out while it is polled.
     body: Option<Body>,
     generation: u64,
-    end: Rc<End>,
+    join: Rc<JoinState>,
 }
 
 struct Body {
@@ -79,7 +79,7 @@ type LocalTask = Pin<Box<dyn Future<Output = ()>>>;
 
 /// What a `TaskHandle` and its task share.
 #[derive(Default)]
-struct End {
+struct JoinState {
     finished: Cell<bool>,
     waiter: RefCell<Option<Waker>>,
 }
@@ -104,11 +104,11 @@ unsafe impl Send for ReadyQueue {}
 unsafe impl Sync for ReadyQueue {}
 
 impl ReadyQueue {
-    fn with<R>(&self, act: impl FnOnce(&mut VecDeque<Arc<TaskWaker>>) -> R) -> R {
+    fn with<R>(&self, action: impl FnOnce(&mut VecDeque<Arc<TaskWaker>>) -> R) -> R {
         assert_eq!(self.owner, this_thread(), "a task was woken from another thread");
         // SAFETY: only the owner thread gets here, and `act` never calls back into `with`.
         // JUSTIFICATION: see the impls above.
-        act(unsafe { &mut *self.queue.get() })
+        action(unsafe { &mut *self.queue.get() })
     }
 }
 
@@ -155,11 +155,11 @@ impl Executor {
             timers: RefCell::default(),
             timer_sequence: Cell::new(0),
             generation: Cell::new(0),
-            mail: RefCell::default(),
-            yielded: RefCell::default(),
-            resting: RefCell::default(),
-            patient: RefCell::default(),
-            visits: Cell::new(0),
+            mailbox_waiters: RefCell::default(),
+            foreground_yielded: RefCell::default(),
+            background_yielded: RefCell::default(),
+            background_ready: RefCell::default(),
+            driver_polls: Cell::new(0),
             done: RefCell::default(),
             spin: Cell::new(Duration::ZERO),
         };
@@ -203,36 +203,38 @@ impl Executor {
     /// it lasts. True when some are left or have yielded.
     pub fn run_ready(&self) -> bool {
         let core = &self.core;
-        let begun = core.driver.now();
-        let mut now = begun;
+        let start = core.driver.now();
+        let mut now = start;
         for _ in 0..POLLS_PER_TURN_MAX {
             let Some(next) = core.ready.with(VecDeque::pop_front) else { break };
             core.poll_next(&next);
             now = core.driver.now();
-            if now.since(begun) > TURN_TIME_MAX {
+            if now.since(start) > TURN_TIME_MAX {
                 break;
             }
         }
-        if !core.patient.borrow().is_empty() {
+        if !core.background_ready.borrow().is_empty() {
             // Answers do not wait for the pieces of long jobs.
             core.driver.flush();
         }
-        let until = now + now.since(begun).clamp(PATIENT_TIME_MIN, TURN_TIME_MAX);
+        let until = now + now.since(start).clamp(BACKGROUND_TIME_MIN, TURN_TIME_MAX);
         while now < until
-            && let Some(next) = core.next_patient()
+            && let Some(next) = core.next_background()
         {
             core.poll_next(&next);
             now = core.driver.now();
         }
         core.ready.with(|queue| !queue.is_empty())
-            || [&core.yielded, &core.resting].iter().any(|wakers| !wakers.borrow().is_empty())
-            || !core.patient.borrow().is_empty()
+            || [&core.foreground_yielded, &core.background_yielded]
+                .iter()
+                .any(|wakers| !wakers.borrow().is_empty())
+            || !core.background_ready.borrow().is_empty()
     }
 
     /// One visit to the driver without waiting, then everything that became ready. For simulation.
     /// True when some task ran out of turn and more is ready.
     pub fn turn(&self) -> bool {
-        self.visit(Some(self.core.driver.now()));
+        self.poll_driver(Some(self.core.driver.now()));
         self.run_ready()
     }
 
@@ -257,35 +259,38 @@ impl Executor {
         if !spin.is_zero() && until != Some(now) {
             let end = now + spin;
             while self.core.driver.now() < end {
-                if self.visit(Some(now)) {
+                if self.poll_driver(Some(now)) {
                     return;
                 }
                 std::hint::spin_loop();
             }
         }
-        self.visit(until);
+        self.poll_driver(until);
     }
 
     /// Parks once and delivers; true when anything came of it.
-    fn visit(&self, until: Option<MonoTime>) -> bool {
-        if !self.core.resting.borrow().is_empty() {
+    fn poll_driver(&self, until: Option<MonoTime>) -> bool {
+        if !self.core.background_yielded.borrow().is_empty() {
             // A long job takes the core from nobody: its clients wait for other threads too.
-            self.core.driver.give_way();
+            self.core.driver.yield_cpu();
         }
         let mut done = self.core.done.take();
         self.core.driver.park(until, &mut done);
         let mut progress = !done.is_empty();
-        for (token, answer) in done.drain(..) {
-            self.core.deliver(token, answer);
+        for (token, completion) in done.drain(..) {
+            self.core.deliver(token, completion);
         }
         self.core.done.replace(done);
         progress |= self.core.fire_timers();
-        self.core.visits.set(self.core.visits.get() + 1);
+        self.core.driver_polls.set(self.core.driver_polls.get() + 1);
         // Behind what the visit brought.
-        for waker in self.core.yielded.borrow_mut().drain(..) {
+        for waker in self.core.foreground_yielded.borrow_mut().drain(..) {
             waker.wake();
         }
-        self.core.patient.borrow_mut().extend(self.core.resting.borrow_mut().drain(..));
+        self.core
+            .background_ready
+            .borrow_mut()
+            .extend(self.core.background_yielded.borrow_mut().drain(..));
         progress
     }
 }
@@ -296,17 +301,17 @@ impl Drop for Executor {
         let tasks = std::mem::take(&mut *self.core.tasks.borrow_mut());
         drop(tasks);
         self.core.timers.borrow_mut().clear();
-        self.core.mail.borrow_mut().clear();
+        self.core.mailbox_waiters.borrow_mut().clear();
         self.core.ready.with(VecDeque::clear);
     }
 }
 
 impl Core {
     /// The next task that does a long job and waits for its turn.
-    fn next_patient(&self) -> Option<Arc<TaskWaker>> {
+    fn next_background(&self) -> Option<Arc<TaskWaker>> {
         loop {
             let before = self.ready.with(|queue| queue.len());
-            let waker = self.patient.borrow_mut().pop_front()?;
+            let waker = self.background_ready.borrow_mut().pop_front()?;
             waker.wake();
             // Nothing came of it if the task was woken otherwise, or has ended.
             if self.ready.with(|queue| queue.len()) > before {
@@ -351,7 +356,7 @@ impl Core {
         }
     }
 
-    fn remove_task(&self, index: usize, generation: u64) -> Option<Rc<End>> {
+    fn remove_task(&self, index: usize, generation: u64) -> Option<Rc<JoinState>> {
         let removed = {
             let mut tasks = self.tasks.borrow_mut();
             match tasks.get(index) {
@@ -360,14 +365,14 @@ impl Core {
             }
         };
         // The future is dropped here, outside the borrow: its destructor may touch the core.
-        removed.map(|task| task.end.clone())
+        removed.map(|task| task.join.clone())
     }
 
     fn deliver(self: &Rc<Self>, token: Token, done: Done) {
         if matches!(done, Done::Woken) {
             self.ops.borrow_mut().remove(key(token));
             self.await_wake();
-            for waker in std::mem::take(&mut *self.mail.borrow_mut()) {
+            for waker in std::mem::take(&mut *self.mailbox_waiters.borrow_mut()) {
                 waker.wake();
             }
             return;
@@ -397,7 +402,7 @@ impl Core {
             Done::Accepted(Ok((handle, _))) | Done::Connected(Ok(handle)) => {
                 self.driver.close(*handle);
             }
-            Done::Called(Ok(Reply::File { file, .. })) => self.driver.close(*file),
+            Done::Fs(Ok(FsResult::File { file, .. })) => self.driver.close(*file),
             _ => {}
         }
     }
@@ -427,7 +432,7 @@ impl Core {
     }
 }
 
-impl End {
+impl JoinState {
     fn finish(&self) {
         self.finished.set(true);
         if let Some(waiter) = self.waiter.borrow_mut().take() {
@@ -469,21 +474,21 @@ impl Io {
             queued: AtomicBool::new(false),
             ready: core.ready.clone(),
         });
-        let end = Rc::new(End::default());
+        let end = Rc::new(JoinState::default());
         entry.insert(Task {
             name,
             body: Some(Body { future, waker: Waker::from(waker.clone()) }),
             generation,
-            end: end.clone(),
+            join: end.clone(),
         });
         drop(tasks);
         waker.wake();
-        TaskHandle { core: Rc::downgrade(core), index, generation, end }
+        TaskHandle { core: Rc::downgrade(core), index, generation, join: end }
     }
 
     /// Whether so many tasks are there that nobody outside should cause more.
     #[must_use]
-    pub fn is_crowded(&self) -> bool {
+    pub fn is_near_task_limit(&self) -> bool {
         self.core.tasks.borrow().len() > TASKS_MAX / 4 * 3
     }
 
@@ -524,21 +529,21 @@ impl Io {
     /// Between two pieces of a long job: lets every other ready task run, and what the driver has
     /// for them meanwhile. Of all long jobs only a few pieces run in one turn, so nobody else waits
     /// for more than those, however many jobs there are.
-    pub async fn yield_now(&self) {
-        self.wait_in(&self.core.resting).await;
+    pub async fn yield_background(&self) {
+        self.wait_for_driver_poll(&self.core.background_yielded).await;
     }
 
-    /// As `yield_now`, for work that clients wait for: it goes on in the next turn, and other
+    /// As `yield_background`, for work that clients wait for: it goes on in the next turn, and other
     /// threads do not get the core.
-    pub async fn let_driver_run(&self) {
-        self.wait_in(&self.core.yielded).await;
+    pub async fn yield_foreground(&self) {
+        self.wait_for_driver_poll(&self.core.foreground_yielded).await;
     }
 
-    async fn wait_in(&self, wakers: &RefCell<Vec<Waker>>) {
-        let visits = self.core.visits.get();
+    async fn wait_for_driver_poll(&self, wakers: &RefCell<Vec<Waker>>) {
+        let driver_polls = self.core.driver_polls.get();
         std::future::poll_fn(|context| {
             // Another poll is no visit: a call is polled twice before it is a task.
-            if self.core.visits.get() != visits {
+            if self.core.driver_polls.get() != driver_polls {
                 return Poll::Ready(());
             }
             wakers.borrow_mut().push(context.waker().clone());
@@ -550,7 +555,7 @@ impl Io {
     /// Runs `future` for at most `wait`; `None` when time ran out (the future is dropped).
     pub async fn timeout<T>(&self, wait: Duration, future: impl Future<Output = T>) -> Option<T> {
         // Pinned here: handed on whole, it would be held twice.
-        unless(self.sleep(wait), std::pin::pin!(future)).await
+        until_cancelled(self.sleep(wait), std::pin::pin!(future)).await
     }
 
     /// The file system.
@@ -563,7 +568,7 @@ impl Io {
     ///
     /// # Errors
     /// The system's.
-    pub fn listen(&self, address: &Address, how: &ListenHow) -> std::io::Result<Listener> {
+    pub fn listen(&self, address: &Address, how: &ListenOptions) -> std::io::Result<Listener> {
         Listener::bind(self.clone(), address, how)
     }
 
@@ -615,10 +620,10 @@ impl Io {
     }
 
     /// Wakes `waker` at the next remote wake of this shard.
-    pub(crate) fn await_mail(&self, waker: &Waker) {
-        let mut mail = self.core.mail.borrow_mut();
-        if !mail.iter().any(|known| known.will_wake(waker)) {
-            mail.push(waker.clone());
+    pub(crate) fn register_mailbox_waiter(&self, waker: &Waker) {
+        let mut waiters = self.core.mailbox_waiters.borrow_mut();
+        if !waiters.iter().any(|known| known.will_wake(waker)) {
+            waiters.push(waker.clone());
         }
     }
 }
@@ -711,7 +716,7 @@ pub struct TaskHandle {
     core: Weak<Core>,
     index: usize,
     generation: u64,
-    end: Rc<End>,
+    join: Rc<JoinState>,
 }
 
 impl TaskHandle {
@@ -726,17 +731,17 @@ impl TaskHandle {
     /// Whether the task has ended.
     #[must_use]
     pub fn is_finished(&self) -> bool {
-        self.end.finished.get()
+        self.join.finished.get()
     }
 }
 
 impl Future for TaskHandle {
     type Output = ();
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        if self.end.finished.get() {
+        if self.join.finished.get() {
             return Poll::Ready(());
         }
-        *self.end.waiter.borrow_mut() = Some(context.waker().clone());
+        *self.join.waiter.borrow_mut() = Some(context.waker().clone());
         Poll::Pending
     }
 }

@@ -10,18 +10,19 @@
 //!      ◄───────────── future resolves ◄── Executor::deliver ◄── Done ◄──┘
 //! ```
 
-pub mod aside;
 pub mod buffer;
 pub mod bulk;
 pub mod disk;
 pub mod driver;
 mod encoding;
 pub mod epoll;
+mod errno;
 pub mod exec;
 pub mod limits;
 pub mod local;
 pub mod mailbox;
 pub mod net;
+pub mod offload;
 pub mod planted;
 pub mod process;
 pub mod profile;
@@ -30,17 +31,16 @@ pub mod sim;
 mod system;
 pub mod time;
 pub mod uring;
-mod words;
 
 #[cfg(test)]
 mod tests;
 
-pub use aside::Aside;
 pub use buffer::AlignedBuffer;
-pub use disk::{Disk, Durability, File, FileSystemKind, OpenHow};
+pub use disk::{Disk, Durability, File, FileSystemKind, OpenFlags};
 pub use driver::Driver;
+pub use errno::{error_text, is_disk_full, is_media_error, is_resource_shortage};
 pub use exec::{Executor, Io, TaskHandle};
-pub use net::{Address, Detached, Listener, Peer, Stream};
+pub use net::{Address, ClientAddress, Detached, Listener, Stream};
+pub use offload::Offload;
 pub use select::{Engine, driver as make_driver};
 pub use time::{MonoTime, WallTime};
-pub use words::{is_bad_medium, is_full, is_shortage, plain};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Pause between two questions for a host name that is not known yet. Source: etcd.
-pub const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
+pub const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Alignment of direct I/O: memory address, offset and size of every log read and write.
 pub const DIRECT_ALIGN_BYTES: usize = 4096;
 /// Tasks of one shard that may be alive at once.
@@ -13,13 +13,13 @@ pub const POLLS_PER_TURN_MAX: usize = 1024;
 /// The same in time, as far as one poll allows.
 pub const TURN_TIME_MAX: Duration = Duration::from_millis(2);
 /// How long pieces of long jobs may run in one turn, if nothing else took longer.
-pub const PATIENT_TIME_MIN: Duration = Duration::from_micros(200);
+pub const BACKGROUND_TIME_MIN: Duration = Duration::from_micros(200);
 /// Bytes one read of a stream hands over at most.
 pub const READ_BYTES_MAX: usize = 64 * 1024;
 /// Slices one gathered send may hold (IOV_MAX is 1024 on Linux).
 pub const SEND_SLICES_MAX: usize = 1024;
 /// A send of so many bytes does not wait for the end of the turn.
-pub const SEND_AT_ONCE_BYTES: usize = 16 * 1024;
+pub const SEND_IMMEDIATE_BYTES: usize = 16 * 1024;
 
 const _: () = assert!(DIRECT_ALIGN_BYTES.is_power_of_two());
 const _: () = assert!(SEND_SLICES_MAX <= 1024);
@@ -27,14 +27,14 @@ const _: () = assert!(SEND_SLICES_MAX <= 1024);
 /// block devices.
 pub const BULK_CHUNK_BYTES: usize = 512 * 1024;
 /// Bytes of one bulk write: a durable log write waits for the one before it on the device.
-pub const BULK_PIECE_BYTES: usize = 128 * 1024;
+pub const BULK_WRITE_BYTES: usize = 128 * 1024;
 /// Bytes that are cut off a file at a time: a device that is told of them holds the log up.
-pub const BULK_CUT_BYTES: u64 = 4 * 1024 * 1024;
+pub const BULK_TRUNCATE_BYTES: u64 = 4 * 1024 * 1024;
 /// Bytes of bulk writes between two syncs: without FUA each durable log write flushes them too.
 pub const BULK_SYNC_BYTES: u64 = 2 * 1024 * 1024;
 
-const _: () = assert!(BULK_CHUNK_BYTES.is_multiple_of(BULK_PIECE_BYTES));
-const _: () = assert!(BULK_PIECE_BYTES.is_multiple_of(DIRECT_ALIGN_BYTES));
+const _: () = assert!(BULK_CHUNK_BYTES.is_multiple_of(BULK_WRITE_BYTES));
+const _: () = assert!(BULK_WRITE_BYTES.is_multiple_of(DIRECT_ALIGN_BYTES));
 
 /// Disk operations the epoll driver has in the kernel at once: one per batch the log may have in
 /// flight.
@@ -49,17 +49,17 @@ pub const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 pub const CONNECT_RETRY: Duration = Duration::from_millis(1);
 
 /// A yield that takes as long gave the core to a thread that does not sleep by itself.
-pub const WAY_LONG: Duration = Duration::from_millis(1);
+pub const SLOW_YIELD_TIME: Duration = Duration::from_millis(1);
 /// After such a yield the core is kept for so many times what it took, and no longer than this.
-pub const WAY_PAUSE_TIMES: u32 = 20;
-/// See `WAY_PAUSE_TIMES`.
-pub const WAY_PAUSE_MAX: Duration = Duration::from_millis(100);
+pub const YIELD_BACKOFF_FACTOR: u32 = 20;
+/// See `YIELD_BACKOFF_FACTOR`.
+pub const YIELD_BACKOFF_MAX: Duration = Duration::from_millis(100);
 
 /// Attempts at a ring while the kernel has no memory for one: that of a process that was killed
 /// comes back a moment after its end.
-pub const RING_ATTEMPTS: u32 = 20;
+pub const RING_SETUP_ATTEMPTS: u32 = 20;
 /// Pause between two of them.
-pub const RING_ATTEMPT_PAUSE: Duration = Duration::from_millis(50);
+pub const RING_SETUP_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Submissions a ring takes before it has to enter the kernel in the middle of a turn.
 pub const RING_SUBMISSIONS: u32 = 1024;
@@ -69,7 +69,7 @@ pub const RING_COMPLETIONS: u32 = 8192;
 /// `monitorFileDescriptor`.
 pub const OPEN_FILES_AGE_MAX: Duration = Duration::from_secs(600);
 /// Fewer are counted each time: that takes less than a millisecond.
-pub const OPEN_FILES_MANY: u64 = 4096;
+pub const OPEN_FILES_CACHED_MIN: u64 = 4096;
 /// Send buffer of an accepted Unix socket. With the system's own size a long answer waits for its
 /// reader a dozen times, for longer than that reads.
 pub const UNIX_SEND_BUFFER_BYTES: usize = 256 * 1024;
@@ -96,9 +96,9 @@ pub const BULK_NICE: i32 = 5;
 /// Unused rate that a bulk job may catch up with.
 pub const BULK_BURST: Duration = Duration::from_millis(50);
 /// Empty parcels of a ring kept for the next turn.
-pub const PARCELS_KEPT_MAX: usize = 64;
+pub const SPARE_SEND_BATCHES_MAX: usize = 64;
 /// Values that a computation beside the shard has been given and not answered, at most.
-pub const ASIDE_INPUTS_MAX: usize = 4;
+pub const OFFLOAD_INPUTS_MAX: usize = 4;
 
 /// Free bytes of a file system that reports no size: more than any file needs, and small enough
 /// that callers can add file sizes to it.

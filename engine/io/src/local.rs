@@ -14,15 +14,15 @@ use crate::limits::POLLS_PER_TURN_MAX;
 
 /// A bell: `ring` is remembered until the one waiter has heard it.
 #[derive(Default)]
-pub struct Bell {
-    rung: Cell<bool>,
+pub struct Notify {
+    pending: Cell<bool>,
     waiter: RefCell<Option<Waker>>,
 }
 
-impl Bell {
+impl Notify {
     /// Rings; wakes the waiter.
-    pub fn ring(&self) {
-        if self.rung.replace(true) {
+    pub fn notify(&self) {
+        if self.pending.replace(true) {
             return;
         }
         let waiter = self.waiter.borrow_mut().take();
@@ -32,8 +32,8 @@ impl Bell {
     }
 
     /// Rings; the waiter runs next, before every task that is ready already.
-    pub fn ring_first(&self, io: &Io) {
-        if self.rung.replace(true) {
+    pub fn notify_first(&self, io: &Io) {
+        if self.pending.replace(true) {
             return;
         }
         let waiter = self.waiter.borrow_mut().take();
@@ -43,13 +43,13 @@ impl Bell {
     }
 
     /// Waits for a ring since the last one heard.
-    pub async fn heard(&self) {
-        poll_fn(|context| self.poll_heard(context)).await;
+    pub async fn notified(&self) {
+        poll_fn(|context| self.poll_notified(context)).await;
     }
 
     /// As `heard`, for hand-written futures.
-    pub fn poll_heard(&self, context: &mut Context<'_>) -> Poll<()> {
-        if self.rung.replace(false) {
+    pub fn poll_notified(&self, context: &mut Context<'_>) -> Poll<()> {
+        if self.pending.replace(false) {
             return Poll::Ready(());
         }
         *self.waiter.borrow_mut() = Some(context.waker().clone());
@@ -58,11 +58,11 @@ impl Bell {
 }
 
 /// What `future` gives; `None` when `end` comes before it.
-pub async fn unless<T>(end: impl Future, future: impl Future<Output = T>) -> Option<T> {
-    let (mut end, mut future) = (pin!(end), pin!(future));
+pub async fn until_cancelled<T>(cancel: impl Future, future: impl Future<Output = T>) -> Option<T> {
+    let (mut cancel, mut future) = (pin!(cancel), pin!(future));
     let first = poll_fn(|context| match future.as_mut().poll(context) {
         Poll::Ready(value) => Poll::Ready(Some(value)),
-        Poll::Pending => end.as_mut().poll(context).map(|_| None),
+        Poll::Pending => cancel.as_mut().poll(context).map(|_| None),
     });
     first.await
 }
@@ -76,14 +76,14 @@ struct Slot<T> {
 /// The promise side of one answer.
 pub struct Promise<T> {
     /// `None` once it was fulfilled.
-    to: Option<Recipient<T>>,
+    recipient: Option<Recipient<T>>,
 }
 
 enum Recipient<T> {
     /// One that waits for it.
     Receipt(Rc<RefCell<Slot<T>>>),
     /// A tray, and the place there of what it belongs to.
-    Tray(Rc<dyn Lay<T>>, usize),
+    Queue(Rc<dyn Complete<T>>, usize),
 }
 
 /// The waiting side of one answer: `None` when the promise was dropped unfulfilled.
@@ -96,27 +96,27 @@ pub struct Receipt<T> {
 pub fn receipt<T>() -> (Promise<T>, Receipt<T>) {
     let slot = Slot { value: None, waiter: None, sender_gone: false };
     let slot = Rc::new(RefCell::new(slot));
-    (Promise { to: Some(Recipient::Receipt(slot.clone())) }, Receipt { slot })
+    (Promise { recipient: Some(Recipient::Receipt(slot.clone())) }, Receipt { slot })
 }
 
 impl<T> Promise<T> {
     /// Gives the answer. It is dropped when nobody waits any more.
     pub fn fulfil(mut self, value: T) {
-        self.end(Some(value));
+        self.resolve(Some(value));
     }
 
     /// Whether somebody still waits for the answer.
     #[must_use]
-    pub fn is_wanted(&self) -> bool {
-        match &self.to {
+    pub fn is_awaited(&self) -> bool {
+        match &self.recipient {
             Some(Recipient::Receipt(slot)) => Rc::strong_count(slot) > 1,
-            Some(Recipient::Tray(..)) => true,
+            Some(Recipient::Queue(..)) => true,
             None => false,
         }
     }
 
-    fn end(&mut self, value: Option<T>) {
-        match self.to.take() {
+    fn resolve(&mut self, value: Option<T>) {
+        match self.recipient.take() {
             Some(Recipient::Receipt(slot)) => {
                 let waiter = {
                     let mut slot = slot.borrow_mut();
@@ -128,7 +128,7 @@ impl<T> Promise<T> {
                     waiter.wake();
                 }
             }
-            Some(Recipient::Tray(tray, place)) => tray.lay(place, value),
+            Some(Recipient::Queue(queue, index)) => queue.complete(index, value),
             None => {}
         }
     }
@@ -136,7 +136,7 @@ impl<T> Promise<T> {
 
 impl<T> Drop for Promise<T> {
     fn drop(&mut self) {
-        self.end(None);
+        self.resolve(None);
     }
 }
 
@@ -157,50 +157,56 @@ impl<T> Future for Receipt<T> {
 
 /// Where many wait for answers of one kind and one task serves them all, which costs less than a
 /// task for each. What each of them left is given back with its answer.
-pub struct Tray<W, T> {
-    left: RefCell<Slab<W>>,
-    answers: RefCell<VecDeque<(usize, Option<T>)>>,
-    bell: Bell,
+pub struct CompletionQueue<W, T> {
+    contexts: RefCell<Slab<W>>,
+    completions: RefCell<VecDeque<(usize, Option<T>)>>,
+    notify: Notify,
 }
 
 /// Takes the answer to what was left at a place.
-trait Lay<T> {
-    fn lay(&self, place: usize, answer: Option<T>);
+trait Complete<T> {
+    fn complete(&self, index: usize, result: Option<T>);
 }
 
-impl<W, T> Lay<T> for Tray<W, T> {
-    fn lay(&self, place: usize, answer: Option<T>) {
-        self.answers.borrow_mut().push_back((place, answer));
-        self.bell.ring();
+impl<W, T> Complete<T> for CompletionQueue<W, T> {
+    fn complete(&self, index: usize, result: Option<T>) {
+        self.completions.borrow_mut().push_back((index, result));
+        self.notify.notify();
     }
 }
 
-impl<W, T> Default for Tray<W, T> {
-    fn default() -> Tray<W, T> {
-        Tray { left: RefCell::default(), answers: RefCell::default(), bell: Bell::default() }
+impl<W, T> Default for CompletionQueue<W, T> {
+    fn default() -> CompletionQueue<W, T> {
+        CompletionQueue {
+            contexts: RefCell::default(),
+            completions: RefCell::default(),
+            notify: Notify::default(),
+        }
     }
 }
 
-impl<W: 'static, T: 'static> Tray<W, T> {
+impl<W: 'static, T: 'static> CompletionQueue<W, T> {
     /// Leaves `waiting` here until its answer comes.
     #[must_use]
-    pub fn promise(self: &Rc<Self>, waiting: W) -> Promise<T> {
-        let place = self.left.borrow_mut().insert(waiting);
-        Promise { to: Some(Recipient::Tray(self.clone(), place)) }
+    pub fn promise(self: &Rc<Self>, context: W) -> Promise<T> {
+        let index = self.contexts.borrow_mut().insert(context);
+        Promise { recipient: Some(Recipient::Queue(self.clone(), index)) }
     }
 
     /// Gives each to `serve` with its answer, in the order of the answers; `None` is a promise that
     /// was dropped. It never ends; once it is dropped, all that still waits is.
     pub async fn serve(&self, io: &Io, mut serve: impl FnMut(W, Option<T>)) {
-        let _leaves = Leaves(&self.left);
+        let _leaves = ClearOnDrop(&self.contexts);
         loop {
-            self.bell.heard().await;
+            self.notify.notified().await;
             for count in 1.. {
-                let Some((place, answer)) = self.answers.borrow_mut().pop_front() else { break };
-                let waiting = self.left.borrow_mut().remove(place);
-                serve(waiting, answer);
+                let Some((index, result)) = self.completions.borrow_mut().pop_front() else {
+                    break;
+                };
+                let context = self.contexts.borrow_mut().remove(index);
+                serve(context, result);
                 if count % POLLS_PER_TURN_MAX == 0 {
-                    io.let_driver_run().await;
+                    io.yield_foreground().await;
                 }
             }
         }
@@ -208,12 +214,12 @@ impl<W: 'static, T: 'static> Tray<W, T> {
 }
 
 /// Empties a tray when its server goes: what is left there may hold the tray itself.
-struct Leaves<'a, W>(&'a RefCell<Slab<W>>);
+struct ClearOnDrop<'a, W>(&'a RefCell<Slab<W>>);
 
-impl<W> Drop for Leaves<'_, W> {
+impl<W> Drop for ClearOnDrop<'_, W> {
     fn drop(&mut self) {
-        let left = std::mem::take(&mut *self.0.borrow_mut());
-        drop(left);
+        let contexts = std::mem::take(&mut *self.0.borrow_mut());
+        drop(contexts);
     }
 }
 
@@ -222,34 +228,34 @@ mod tests {
     use super::*;
     use crate::sim::{SimConfig, World};
 
-    type Answered = (&'static str, Option<u32>);
+    type Completed = (&'static str, Option<u32>);
 
     /// A tray gives back what was left with each answer, in the order of the answers, tells of
     /// promises that were dropped, and forgets what is left when its server goes.
     #[test]
-    fn a_tray_gives_each_its_answer() {
+    fn completion_queue_pairs_each_context_with_its_result() {
         let mut world = World::new(1, SimConfig::default());
         let machine = world.add_machine();
-        let seen: Rc<RefCell<Vec<Answered>>> = Rc::default();
+        let seen: Rc<RefCell<Vec<Completed>>> = Rc::default();
         let (into, held) = (seen.clone(), Rc::new(()));
         let kept = held.clone();
         world.start(machine, |io| {
-            let tray: Rc<Tray<(&str, Rc<()>), u32>> = Rc::default();
-            let (serving, server_io) = (tray.clone(), io.clone());
+            let queue: Rc<CompletionQueue<(&str, Rc<()>), u32>> = Rc::default();
+            let (serving, server_io) = (queue.clone(), io.clone());
             let server = io.spawn("server", async move {
-                let serve = |(name, _), answer| into.borrow_mut().push((name, answer));
+                let serve = |(name, _), result| into.borrow_mut().push((name, result));
                 serving.serve(&server_io, serve).await;
             });
-            let [first, second, third, last] =
-                ["first", "second", "third", "last"].map(|name| tray.promise((name, kept.clone())));
+            let [first, second, third, last] = ["first", "second", "third", "last"]
+                .map(|name| queue.promise((name, kept.clone())));
             drop(kept);
             let waits = io.clone();
             io.spawn("test", async move {
                 second.fulfil(2);
                 drop(first);
                 third.fulfil(3);
-                waits.let_driver_run().await;
-                waits.let_driver_run().await;
+                waits.yield_foreground().await;
+                waits.yield_foreground().await;
                 server.abort();
                 last.fulfil(4);
             });

@@ -96,8 +96,8 @@ impl<T: Send> Sender<T> {
                 return Err(SendError::Closed(()));
             }
             let first = state.queue.is_empty() && !values.is_empty();
-            let room = self.shared.capacity.saturating_sub(state.queue.len());
-            let count = room.min(values.len());
+            let free = self.shared.capacity.saturating_sub(state.queue.len());
+            let count = free.min(values.len());
             state.queue.extend(values.drain(..count));
             (first && count > 0, values.is_empty())
         };
@@ -120,12 +120,12 @@ impl<T: Send> Sender<T> {
                 Err(SendError::Closed(owned)) => Poll::Ready(Err(owned)),
                 Err(SendError::Full(owned)) => {
                     value = Some(owned);
-                    io.await_mail(context.waker());
+                    io.register_mailbox_waiter(context.waker());
                     let mut state = self.shared.state();
                     state.waiting.push(io.driver().waker());
-                    let room = state.queue.len() < self.shared.capacity || state.receiver_gone;
+                    let free = state.queue.len() < self.shared.capacity || state.receiver_gone;
                     drop(state);
-                    if room {
+                    if free {
                         context.waker().wake_by_ref();
                     }
                     Poll::Pending
@@ -170,7 +170,7 @@ impl<T: Send> Receiver<T> {
 
     fn poll_receive_all(&self, context: &mut Context<'_>, into: &mut Vec<T>) -> Poll<bool> {
         // Registered first: a value that comes between the look and the wait is not missed.
-        self.io.await_mail(context.waker());
+        self.io.register_mailbox_waiter(context.waker());
         let mut state = self.shared.state();
         if state.queue.is_empty() {
             return if state.senders == 0 { Poll::Ready(false) } else { Poll::Pending };
@@ -187,7 +187,7 @@ impl<T: Send> Receiver<T> {
     /// As `receive`, for hand-written futures.
     pub fn poll_receive(&self, context: &mut Context<'_>) -> Poll<Option<T>> {
         // Registered first: a value that comes between the look and the wait is not missed.
-        self.io.await_mail(context.waker());
+        self.io.register_mailbox_waiter(context.waker());
         let mut state = self.shared.state();
         let Some(value) = state.queue.pop_front() else {
             return if state.senders == 0 { Poll::Ready(None) } else { Poll::Pending };

@@ -36,7 +36,7 @@ impl fmt::Display for Address {
 /// How a listener is bound. A stale Unix socket file (nobody accepts on it) is replaced, a live
 /// one is `AddrInUse`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ListenHow {
+pub struct ListenOptions {
     /// SO_REUSEPORT.
     pub reuse_port: bool,
     /// SO_REUSEADDR was asked for. TCP listeners have it always, as in Go's net package.
@@ -49,7 +49,7 @@ pub struct ListenHow {
 
 /// Who is at the other end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Peer {
+pub struct ClientAddress {
     /// Text for logs.
     pub name: String,
     /// Process, user and group of a Unix peer (`SO_PEERCRED`).
@@ -64,8 +64,8 @@ pub struct Listener {
 }
 
 impl Listener {
-    pub(crate) fn bind(io: Io, address: &Address, how: &ListenHow) -> io::Result<Listener> {
-        let (listener, address) = io.driver().listen(address, how)?;
+    pub(crate) fn bind(io: Io, address: &Address, options: &ListenOptions) -> io::Result<Listener> {
+        let (listener, address) = io.driver().listen(address, options)?;
         Ok(Listener { io, listener, address })
     }
 
@@ -79,10 +79,10 @@ impl Listener {
     ///
     /// # Errors
     /// The system's; out of file descriptors is one the caller waits out.
-    pub async fn accept(&self) -> io::Result<(Stream, Peer)> {
+    pub async fn accept(&self) -> io::Result<(Stream, ClientAddress)> {
         match self.io.op(Op::Accept { listener: self.listener }).await {
             Done::Accepted(result) => {
-                result.map(|(stream, peer)| (Stream::new(self.io.clone(), stream), peer))
+                result.map(|(stream, client)| (Stream::new(self.io.clone(), stream), client))
             }
             other => unreachable!("accept answered {other:?}"),
         }

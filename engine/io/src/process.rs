@@ -14,7 +14,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
-use crate::limits::{OPEN_FILES_AGE_MAX, OPEN_FILES_MANY, RESOLVE_PAUSE};
+use crate::limits::{OPEN_FILES_AGE_MAX, OPEN_FILES_CACHED_MIN, RESOLVE_RETRY_INTERVAL};
 pub use crate::system::purge::purge_in_background;
 use crate::time::WallTime;
 
@@ -27,7 +27,7 @@ pub fn wall_now() -> WallTime {
 
 /// Whether this is process 1, which no signal ends by itself.
 #[must_use]
-pub fn is_first() -> bool {
+pub fn is_pid_1() -> bool {
     std::process::id() == 1
 }
 
@@ -53,18 +53,18 @@ pub fn resolve(host: &str) -> Option<IpAddr> {
 /// As [`resolve`], for names that may only become known while one asks, because the network comes
 /// up later than this process: each is asked for every second, all of them for `patience` together.
 /// `tell` hears of one that has to be waited for.
-pub fn patient_resolver(
-    patience: Duration,
-    tell: impl Fn(&str),
+pub fn retrying_resolver(
+    timeout: Duration,
+    on_wait: impl Fn(&str),
 ) -> impl Fn(&str) -> Option<IpAddr> {
-    let until = Instant::now() + patience;
+    let until = Instant::now() + timeout;
     move |host| {
         let mut found = resolve(host);
         if found.is_none() {
-            tell(host);
+            on_wait(host);
         }
         while found.is_none() && Instant::now() < until {
-            std::thread::sleep(RESOLVE_PAUSE);
+            std::thread::sleep(RESOLVE_RETRY_INTERVAL);
             found = resolve(host);
         }
         found
@@ -75,9 +75,9 @@ pub fn patient_resolver(
 #[must_use]
 pub fn default_host() -> Option<Ipv4Addr> {
     // Any address abroad will do; this one belongs to nobody (RFC 5737).
-    let abroad = (Ipv4Addr::new(192, 0, 2, 1), 9);
+    let external = (Ipv4Addr::new(192, 0, 2, 1), 9);
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect(abroad).ok()?;
+    socket.connect(external).ok()?;
     match socket.local_addr().ok()?.ip() {
         IpAddr::V4(host) if !host.is_unspecified() => Some(host),
         _ => None,
@@ -116,8 +116,8 @@ fn memory_limit_files(groups: &str) -> Vec<String> {
             }
             _ => continue,
         };
-        for around in Path::new(group).ancestors() {
-            let group = around.to_string_lossy();
+        for ancestor in Path::new(group).ancestors() {
+            let group = ancestor.to_string_lossy();
             files.push(format!("{root}{}/{limit}", group.trim_end_matches('/')));
         }
     }
@@ -148,7 +148,7 @@ pub fn raise_open_files_limit() -> u64 {
 
 /// Figures of the process at one moment. A figure that cannot be read is zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Figures {
+pub struct ProcessStats {
     /// Resident memory in bytes.
     pub resident_bytes: u64,
     /// Virtual memory in bytes.
@@ -176,7 +176,7 @@ static OPEN_FILES: Mutex<Option<(Instant, u64)>> = Mutex::new(None);
 
 /// Reads the figures (`proc(5)`).
 #[must_use]
-pub fn figures() -> Figures {
+pub fn stats() -> ProcessStats {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     // It tells of every interrupt of the machine too, which takes long on a large one.
     let boot_seconds = *BOOT_SECONDS.get_or_init(|| boot_seconds(&text("/proc/stat")));
@@ -184,8 +184,8 @@ pub fn figures() -> Figures {
     let (received, sent) = parse_network(&text("/proc/self/net/dev"));
     figures.network_received_bytes = received;
     figures.network_sent_bytes = sent;
-    let told = fs::metadata("/proc/self/fd").map_or(0, |directory| directory.len());
-    figures.open_files = open_files(told, &OPEN_FILES, Instant::now(), || {
+    let reported = fs::metadata("/proc/self/fd").map_or(0, |directory| directory.len());
+    figures.open_files = open_files(reported, &OPEN_FILES, Instant::now(), || {
         // The listing itself holds one descriptor.
         let open = fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count());
         u64::try_from(open.saturating_sub(1)).unwrap_or(0)
@@ -200,18 +200,18 @@ pub fn figures() -> Figures {
 /// shard with thousands of connections would stand still for every scrape, so many are `counted`
 /// once in a while.
 fn open_files(
-    told: u64,
+    reported: u64,
     counted: &Mutex<Option<(Instant, u64)>>,
     now: Instant,
     count: impl FnOnce() -> u64,
 ) -> u64 {
-    if told > 0 {
-        return told;
+    if reported > 0 {
+        return reported;
     }
     let mut counted = counted.lock().unwrap_or_else(PoisonError::into_inner);
     match *counted {
         Some((at, open))
-            if open >= OPEN_FILES_MANY
+            if open >= OPEN_FILES_CACHED_MIN
                 && now.saturating_duration_since(at) < OPEN_FILES_AGE_MAX =>
         {
             open
@@ -220,7 +220,7 @@ fn open_files(
     }
 }
 
-fn parse_stat(stat: &str, boot_seconds: f64) -> Figures {
+fn parse_stat(stat: &str, boot_seconds: f64) -> ProcessStats {
     let ticks_per_second = u32::try_from(rustix::param::clock_ticks_per_second()).unwrap_or(100);
     let page_bytes = u64::try_from(rustix::param::page_size()).unwrap_or(4096);
     // The second field is the program's name in parentheses and may hold anything.
@@ -231,12 +231,12 @@ fn parse_stat(stat: &str, boot_seconds: f64) -> Figures {
         fields.get(index - 3).and_then(|field| field.parse().ok()).unwrap_or(0)
     };
     let seconds = |ticks| (Duration::from_secs(ticks) / ticks_per_second).as_secs_f64();
-    Figures {
+    ProcessStats {
         cpu_seconds: seconds(number(14) + number(15)),
         start_seconds: boot_seconds + seconds(number(22)),
         virtual_bytes: number(23),
         resident_bytes: number(24) * page_bytes,
-        ..Figures::default()
+        ..ProcessStats::default()
     }
 }
 
@@ -300,11 +300,11 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
     let missing = path.ancestors().take_while(|path| !path.as_os_str().is_empty());
     let missing: Vec<&Path> = missing.take_while(|path| !path.exists()).collect();
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
-    for holder in missing.iter().filter_map(|path| path.parent()) {
-        let holder = if holder.as_os_str().is_empty() { Path::new(".") } else { holder };
+    for parent in missing.iter().filter_map(|path| path.parent()) {
+        let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
         // One that may not be read cannot be synced either.
-        if let Ok(holder) = fs::File::open(holder) {
-            holder.sync_all()?;
+        if let Ok(parent) = fs::File::open(parent) {
+            parent.sync_all()?;
         }
     }
     Ok(())
@@ -314,7 +314,7 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// The system's.
-pub fn touch(path: &Path) -> io::Result<()> {
+pub fn check_writable(path: &Path) -> io::Result<()> {
     let mut options = fs::OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600).open(path)?;
     fs::remove_file(path)
@@ -336,7 +336,7 @@ pub fn write_text(path: &Path, text: &str) -> io::Result<()> {
 ///
 /// # Errors
 /// `WouldBlock` when another process holds it still; the system's.
-pub fn hold(path: &Path, wait: Duration) -> io::Result<()> {
+pub fn lock_until_exit(path: &Path, wait: Duration) -> io::Result<()> {
     // Opened to write: NFS gives no exclusive lock otherwise.
     let file = fs::OpenOptions::new().read(true).write(true).open(path)?;
     let until = Instant::now() + wait;
@@ -397,8 +397,8 @@ impl AppendFile {
     /// The system's; the present file then stays in use.
     pub fn rotate(&mut self, name: &str) -> io::Result<()> {
         let before = self.file.metadata()?;
-        let aside = self.directory().join(name);
-        match fs::rename(&self.path, aside) {
+        let rotated = self.directory().join(name);
+        match fs::rename(&self.path, rotated) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
         }
@@ -425,8 +425,8 @@ mod tests {
     fn a_lock_is_held_as_long_as_the_process_lives() {
         let path = std::env::temp_dir().join(format!("ringbolt-hold-{}", std::process::id()));
         write_text(&path, "x").expect("a temporary file");
-        hold(&path, Duration::ZERO).expect("nobody has it");
-        let refused = hold(&path, Duration::ZERO).expect_err("it is held");
+        lock_until_exit(&path, Duration::ZERO).expect("nobody has it");
+        let refused = lock_until_exit(&path, Duration::ZERO).expect_err("it is held");
         assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
     }
 
@@ -473,8 +473,8 @@ mod tests {
 
     /// The process can be read at all.
     #[test]
-    fn own_figures() {
-        let figures = figures();
+    fn own_stats_are_readable() {
+        let figures = stats();
         assert!(figures.resident_bytes > 0);
         assert!(figures.open_files > 0);
         assert!(figures.open_files_limit >= figures.open_files);
@@ -484,12 +484,12 @@ mod tests {
     /// Every scrape listed each connection of the process on the thread that serves them: now none
     /// does where the system tells the number, and elsewhere one in ten minutes.
     #[test]
-    fn open_files_are_seldom_counted() {
+    fn a_large_open_file_count_is_cached() {
         let (counted, start) = (Mutex::new(None), Instant::now());
-        let at = |told: u64, seconds: u64, open: u64| {
-            open_files(told, &counted, start + Duration::from_secs(seconds), || open)
+        let at = |reported: u64, seconds: u64, open: u64| {
+            open_files(reported, &counted, start + Duration::from_secs(seconds), || open)
         };
-        let many = OPEN_FILES_MANY;
+        let many = OPEN_FILES_CACHED_MIN;
         assert_eq!([at(7, 0, 1), at(0, 0, 2), at(0, 1, many)], [7, 2, many]);
         assert_eq!([at(0, 600, 3), at(0, 601, 4), at(0, 602, 5)], [many, 4, 5]);
     }

@@ -1,7 +1,7 @@
 //! What a program that was built to count how often its parts run has counted.
 
 /// Writes it down. A process that ends by a signal does not do it by itself.
-pub fn leave() {
+pub fn write_counters() {
     #[cfg(profiled)]
     {
         // SAFETY: each program that counts has the function; it takes nothing and locks its file.

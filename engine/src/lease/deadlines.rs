@@ -31,9 +31,9 @@ pub struct Deadlines {
 #[derive(Clone, Copy, Debug)]
 struct Deadline {
     /// Where this deadline stands in `order`.
-    at: MonoTime,
+    due_at: MonoTime,
     /// The end of the lease. Differs from `at` only while revoking.
-    end: MonoTime,
+    expiry: MonoTime,
     ttl: Duration,
     revoking: bool,
 }
@@ -48,7 +48,7 @@ pub enum Renewal {
     },
     /// Its time has passed: it is being revoked. The caller waits until it is gone, then answers
     /// a time to live of 0.
-    Ended,
+    Expired,
     /// There is no such lease.
     Unknown,
 }
@@ -65,7 +65,7 @@ impl Deadlines {
     /// election timeout. Ends may so come later than the holder expects, never earlier.
     ///
     /// Source: etcd, leases after a leader change or a restart.
-    pub fn lead(
+    pub fn promote(
         &mut self,
         leases: impl Iterator<Item = (LeaseId, i64)>,
         now: MonoTime,
@@ -95,17 +95,17 @@ impl Deadlines {
         let Some(deadline) = self.by_id.get(&id).copied() else {
             return Renewal::Unknown;
         };
-        if deadline.revoking || deadline.end <= now {
-            return Renewal::Ended;
+        if deadline.revoking || deadline.expiry <= now {
+            return Renewal::Expired;
         }
         self.set(id, deadline.ttl, now + deadline.ttl);
         Renewal::Renewed { ttl_s: i64::try_from(deadline.ttl.as_secs()).unwrap_or(i64::MAX) }
     }
 
     /// The lease is gone from the table.
-    pub fn forget(&mut self, id: LeaseId) {
+    pub fn remove(&mut self, id: LeaseId) {
         if let Some(deadline) = self.by_id.remove(&id) {
-            let was_ordered = self.order.remove(&(deadline.at, id));
+            let was_ordered = self.order.remove(&(deadline.due_at, id));
             assert!(was_ordered, "each deadline is in the order once");
         }
     }
@@ -123,10 +123,10 @@ impl Deadlines {
             }
             self.order.pop_first();
             let deadline = self.by_id.get_mut(&id).expect("each ordered id has a deadline");
-            assert_eq!(deadline.at, at, "an id stands in the order where it says");
+            assert_eq!(deadline.due_at, at, "an id stands in the order where it says");
             deadline.revoking = true;
-            deadline.at = now + self.retry.max(Duration::from_nanos(1));
-            self.order.insert((deadline.at, id));
+            deadline.due_at = now + self.retry.max(Duration::from_nanos(1));
+            self.order.insert((deadline.due_at, id));
             due.push(id);
         }
         due
@@ -147,7 +147,7 @@ impl Deadlines {
     /// How long the lease still has; zero when its time has passed. `None` when it is unknown.
     #[must_use]
     pub fn remaining(&self, id: LeaseId, now: MonoTime) -> Option<Duration> {
-        self.by_id.get(&id).map(|deadline| deadline.end.since(now))
+        self.by_id.get(&id).map(|deadline| deadline.expiry.since(now))
     }
 
     /// The ids in the order of their ends, as `LeaseLeases` lists them.
@@ -171,19 +171,19 @@ impl Deadlines {
     pub fn check(&self) {
         assert_eq!(self.order.len(), self.by_id.len(), "both indexes hold the same leases");
         for (id, deadline) in &self.by_id {
-            assert!(self.order.contains(&(deadline.at, *id)), "{id:?} is ordered at its time");
-            assert!(deadline.at >= deadline.end, "{id:?} is not handled before its end");
+            assert!(self.order.contains(&(deadline.due_at, *id)), "{id:?} is ordered at its time");
+            assert!(deadline.due_at >= deadline.expiry, "{id:?} is not handled before its end");
             assert!(
-                deadline.revoking || deadline.at == deadline.end,
+                deadline.revoking || deadline.due_at == deadline.expiry,
                 "{id:?} is handled at its end"
             );
         }
     }
 
-    fn set(&mut self, id: LeaseId, ttl: Duration, end: MonoTime) {
-        self.forget(id);
-        self.by_id.insert(id, Deadline { at: end, end, ttl, revoking: false });
-        self.order.insert((end, id));
+    fn set(&mut self, id: LeaseId, ttl: Duration, expiry: MonoTime) {
+        self.remove(id);
+        self.by_id.insert(id, Deadline { due_at: expiry, expiry, ttl, revoking: false });
+        self.order.insert((expiry, id));
     }
 }
 

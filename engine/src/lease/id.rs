@@ -27,14 +27,14 @@ const LOW_BITS: u32 = 48;
 /// no more than that, so that those of a life that begins soon after are others. Source: etcd
 /// `LeaseGrant`, id 0.
 #[must_use]
-pub fn choose_id(member: MemberId, now: WallTime, before: u64) -> (LeaseId, u64) {
+pub fn choose_id(member: MemberId, now: WallTime, previous: u64) -> (LeaseId, u64) {
     let low_mask = (1_u64 << LOW_BITS) - 1;
     let milliseconds = now.0 / 1_000_000;
-    let ticket = (milliseconds << COUNTER_BITS).max(before.wrapping_add(1));
-    let id = ((member.0 & 0xffff) << LOW_BITS | (ticket & low_mask)) & (u64::MAX >> 1);
+    let sequence = (milliseconds << COUNTER_BITS).max(previous.wrapping_add(1));
+    let id = ((member.0 & 0xffff) << LOW_BITS | (sequence & low_mask)) & (u64::MAX >> 1);
     // Zero means "no lease". It would take a member id that ends in sixteen zero bits (or one) and
     // a clock at the epoch.
-    (LeaseId(i64::try_from(id.max(1)).expect("63 bits fit an i64")), ticket)
+    (LeaseId(i64::try_from(id.max(1)).expect("63 bits fit an i64")), sequence)
 }
 
 /// The least time to live a lease can have: 1.5 times the ticks of an election timeout, in whole
@@ -55,8 +55,8 @@ pub fn ttl_min_s(tick: Duration, election_ticks: usize) -> i64 {
 ///
 /// Unit: seconds. Source: etcd `LeaseGrantResponse.TTL`.
 #[must_use]
-pub fn effective_ttl_s(asked_s: i64, min_s: i64) -> i64 {
-    asked_s.max(min_s)
+pub fn effective_ttl_s(requested_s: i64, min_s: i64) -> i64 {
+    requested_s.max(min_s)
 }
 
 #[cfg(test)]
@@ -68,28 +68,28 @@ mod tests {
     fn an_id_is_member_time_and_counter() {
         let member = MemberId(0x8e9e_05c5_2164_694d);
         let now = WallTime(1_700_000_000_000_000_000);
-        let (first, mut ticket) = choose_id(member, now, 0);
+        let (first, mut sequence) = choose_id(member, now, 0);
         assert_eq!(first.0 >> 48, 0x694d);
         assert_eq!((first.0 & 0xffff_ffff_ffff) >> 8, 1_700_000_000_000 & 0xff_ffff_ffff);
         for count in 1..=256 {
-            let (id, next) = choose_id(member, now, ticket);
+            let (id, next) = choose_id(member, now, sequence);
             assert_eq!(id.0, first.0 + count);
-            ticket = next;
+            sequence = next;
         }
         // The 257th lease of a millisecond borrowed from the next one.
         let later = WallTime(now.0 + 1_000_000);
         assert_eq!(choose_id(member, later, 0).0.0, first.0 + 256);
-        assert_eq!(choose_id(member, later, ticket).0.0, first.0 + 257);
+        assert_eq!(choose_id(member, later, sequence).0.0, first.0 + 257);
     }
 
     /// Ids ran ahead of the clock by all the leases of a life: one that began soon after gave out
     /// the same again.
     #[test]
-    fn another_life_chooses_other_ids() {
+    fn ids_are_not_reused_after_a_restart() {
         let at = |ms: u64| WallTime((1_700_000_000_000 + ms) * 1_000_000);
-        let (mut ticket, mut last) = (0, LeaseId(0));
+        let (mut sequence, mut last) = (0, LeaseId(0));
         for count in 0..100_000 {
-            (last, ticket) = choose_id(MemberId(7), at(count / 10), ticket);
+            (last, sequence) = choose_id(MemberId(7), at(count / 10), sequence);
         }
         let (first, _) = choose_id(MemberId(7), at(10_000), 0);
         assert!(first > last);
@@ -106,14 +106,14 @@ mod tests {
 
     /// 1.5 election timeouts, rounded up to seconds; short requests are raised to it.
     #[test]
-    fn a_short_time_to_live_is_raised() {
+    fn a_short_ttl_is_raised() {
         let tick = Duration::from_millis;
         assert_eq!(ttl_min_s(tick(100), 10), 2);
         assert_eq!(ttl_min_s(tick(10), 10), 1);
         assert_eq!(ttl_min_s(tick(100), 20), 3);
         assert_eq!(ttl_min_s(tick(1000), 5), 7, "half a tick does not count");
-        for asked in [i64::MIN, -1, 0, 1, 2] {
-            assert_eq!(effective_ttl_s(asked, 2), 2);
+        for requested in [i64::MIN, -1, 0, 1, 2] {
+            assert_eq!(effective_ttl_s(requested, 2), 2);
         }
         assert_eq!(effective_ttl_s(60, 2), 60);
         assert_eq!(effective_ttl_s(i64::MAX, 2), i64::MAX);

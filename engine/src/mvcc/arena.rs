@@ -21,7 +21,7 @@ impl<T> Default for Arena<T> {
 
 impl<T: Default> Arena<T> {
     pub(super) fn insert(&mut self, item: T) -> u32 {
-        if let Some(index) = self.take_free() {
+        if let Some(index) = self.pop_free() {
             *self.get_mut(index) = item;
             return index;
         }
@@ -48,7 +48,7 @@ impl<T: Default> Arena<T> {
         std::mem::take(self.get_mut(index))
     }
 
-    fn take_free(&mut self) -> Option<u32> {
+    fn pop_free(&mut self) -> Option<u32> {
         let page = self.free.last_mut()?;
         let index = page.pop().expect("no page is empty");
         if page.is_empty() {

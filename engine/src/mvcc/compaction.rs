@@ -19,11 +19,11 @@ use crate::limits::{COMPACTIONS_WAITING_MAX, HASH_RECORD_BYTES};
 use crate::{Reason, Revision};
 
 use super::Mvcc;
-use super::hash::{Hasher, Remembered};
-use super::log::{Cursor, NO_RECORD, Tidy};
+use super::hash::{CompactionHashes, Hasher};
 use super::range::KeyRange;
+use super::revision_log::{Cursor, NO_RECORD, RepackCursor};
+use super::scan::ScanCursor;
 use super::view::Kind;
-use super::visit::Rest;
 
 /// Steps that the removal of a key counts for beside its record: it searches the tree.
 const KEY_STEPS: usize = 3;
@@ -36,13 +36,13 @@ pub(super) struct Compaction {
     pass: Option<Pass>,
     /// What `Look` of the pass found.
     keeps_any: bool,
-    waiting: VecDeque<Revision>,
+    queued: VecDeque<Revision>,
     paused: bool,
     /// No compaction above this revision begins to remove.
-    held: Option<Revision>,
+    pinned: Option<Revision>,
     /// Versions removed since the store was made or loaded.
     removed_count: u64,
-    pub(super) remembered: Remembered,
+    pub(super) hashes: CompactionHashes,
 }
 
 #[derive(Debug)]
@@ -53,9 +53,9 @@ struct Pass {
 
 #[derive(Debug)]
 enum Stage {
-    Look { rest: Rest },
+    Probe { scan: ScanCursor },
     Sweep { hasher: Hasher, next: Cursor },
-    Tidy(Tidy),
+    Repack(RepackCursor),
 }
 
 impl Default for Compaction {
@@ -64,11 +64,11 @@ impl Default for Compaction {
             swept: Revision::NEVER,
             pass: None,
             keeps_any: false,
-            waiting: VecDeque::new(),
+            queued: VecDeque::new(),
             paused: false,
-            held: None,
+            pinned: None,
             removed_count: 0,
-            remembered: Remembered::default(),
+            hashes: CompactionHashes::default(),
         }
     }
 }
@@ -76,10 +76,10 @@ impl Default for Compaction {
 impl Compaction {
     pub(super) fn schedule(&mut self, target: Revision) {
         // One pass can do the work of several; only a hash is not remembered then.
-        if self.waiting.len() == COMPACTIONS_WAITING_MAX {
-            self.waiting.pop_back();
+        if self.queued.len() == COMPACTIONS_WAITING_MAX {
+            self.queued.pop_back();
         }
-        self.waiting.push_back(target);
+        self.queued.push_back(target);
     }
 
     /// A store was loaded that was swept at `compacted` when it was written.
@@ -112,29 +112,29 @@ impl Mvcc {
         while left > 0 && !self.compaction.paused {
             let Some(mut pass) = self.take_pass() else { return false };
             let done = match &mut pass.stage {
-                Stage::Look { rest } => self.look_on(rest, pass.target, &mut left),
+                Stage::Probe { scan } => self.probe_step(scan, pass.target, &mut left),
                 Stage::Sweep { hasher, next } => {
-                    self.sweep_on((hasher, next), pass.target, &mut left)
+                    self.sweep_step((hasher, next), pass.target, &mut left)
                 }
-                Stage::Tidy(tidy) => self.tidy_on(tidy, &mut left),
+                Stage::Repack(repack) => self.repack_step(repack, &mut left),
             };
             self.compaction.pass = if done { self.next_stage(pass) } else { Some(pass) };
         }
-        self.removal_waits() && !self.compaction.paused && !self.removal_is_held()
+        self.has_pending_removal() && !self.compaction.paused && !self.removal_is_blocked()
     }
 
     /// Lets no compaction above `lowest` begin to remove: reads at that revision go on. One that
     /// has begun is below every read that is still allowed.
-    pub fn hold_removal(&mut self, lowest: Option<Revision>) {
-        self.compaction.held = lowest;
+    pub fn set_lowest_pin(&mut self, lowest: Option<Revision>) {
+        self.compaction.pinned = lowest;
     }
 
     /// Whether the next compaction waits for reads below it.
     #[must_use]
-    pub fn removal_is_held(&self) -> bool {
-        let next = self.compaction.waiting.front();
+    pub fn removal_is_blocked(&self) -> bool {
+        let next = self.compaction.queued.front();
         self.compaction.pass.is_none()
-            && next.zip(self.compaction.held).is_some_and(|(next, held)| *next > held)
+            && next.zip(self.compaction.pinned).is_some_and(|(next, pinned)| *next > pinned)
     }
 
     /// Holds back removal while a checkpoint streams; `false` lets it go on. The compacted
@@ -145,8 +145,8 @@ impl Mvcc {
 
     /// Whether removal has work left, paused or not.
     #[must_use]
-    pub fn removal_waits(&self) -> bool {
-        self.compaction.pass.is_some() || !self.compaction.waiting.is_empty()
+    pub fn has_pending_removal(&self) -> bool {
+        self.compaction.pass.is_some() || !self.compaction.queued.is_empty()
     }
 
     /// How many versions compaction has removed since the store was made or loaded.
@@ -159,35 +159,35 @@ impl Mvcc {
         if let Some(pass) = self.compaction.pass.take() {
             return Some(pass);
         }
-        if self.removal_is_held() {
+        if self.removal_is_blocked() {
             return None;
         }
-        let target = self.compaction.waiting.pop_front()?;
+        let target = self.compaction.queued.pop_front()?;
         assert!(target > self.compaction.swept, "compactions are scheduled in order");
-        Some(Pass { target, stage: Stage::Look { rest: KeyRange::everything().into() } })
+        Some(Pass { target, stage: Stage::Probe { scan: KeyRange::everything().into() } })
     }
 
     fn next_stage(&mut self, pass: Pass) -> Option<Pass> {
         let Pass { target, stage } = pass;
         let stage = match stage {
-            Stage::Look { .. } => {
+            Stage::Probe { .. } => {
                 let mut hasher = Hasher::new(self.compaction.swept, target);
-                hasher.keeps_any = self.compaction.keeps_any || self.keeps_deletion(target);
+                hasher.keeps_any = self.compaction.keeps_any || self.keeps_tombstone(target);
                 Stage::Sweep { hasher, next: self.log.cursor(Revision(0), 0) }
             }
             Stage::Sweep { hasher, .. } => {
-                self.compaction.remembered.push(hasher.finish());
+                self.compaction.hashes.push(hasher.finish());
                 self.compaction.swept = target;
-                Stage::Tidy(Tidy::default())
+                Stage::Repack(RepackCursor::default())
             }
-            Stage::Tidy(_) => return None,
+            Stage::Repack(_) => return None,
         };
         Some(Pass { target, stage })
     }
 
     /// True when it is known whether anything is live at `target`.
-    fn look_on(&mut self, rest: &mut Rest, target: Revision, left: &mut usize) -> bool {
-        let Some(any) = self.any_live_on(rest, target, *left) else {
+    fn probe_step(&mut self, scan: &mut ScanCursor, target: Revision, left: &mut usize) -> bool {
+        let Some(any) = self.any_live_step(scan, target, *left) else {
             *left = 0;
             return false;
         };
@@ -197,26 +197,26 @@ impl Mvcc {
     }
 
     /// Whether a deletion at exactly `target` is kept.
-    fn keeps_deletion(&self, target: Revision) -> bool {
+    fn keeps_tombstone(&self, target: Revision) -> bool {
         let at_target = self.events(target).take_while(|event| event.main == target);
-        let mut deletions = at_target.filter(|event| event.kind == Kind::Delete);
-        deletions.any(|event| self.is_last_at(&event, target))
+        let mut tombstones = at_target.filter(|event| event.kind == Kind::Delete);
+        tombstones.any(|event| self.is_last_at(&event, target))
     }
 
     /// True when every record up to `target` is in the hash, and nothing is left to remove for it.
-    fn sweep_on(
+    fn sweep_step(
         &mut self,
         (hasher, next): (&mut Hasher, &mut Cursor),
         target: Revision,
         left: &mut usize,
     ) -> bool {
         let further = i64::from(planted::is(Planted::CompactionRemovesLive));
-        let mut near = 0;
+        let mut prefetched = 0;
         while *left > 0 {
-            if near == 0 {
-                near = self.bring_swept_near(*next).max(1);
+            if prefetched == 0 {
+                prefetched = self.prefetch_sweep(*next).max(1);
             }
-            near -= 1;
+            prefetched -= 1;
             let Some(id) = self.log.step(next) else { return true };
             let event = self.event(id);
             if event.main.0 > target.0 + further {
@@ -224,13 +224,13 @@ impl Mvcc {
             }
             *left = left.saturating_sub(1 + event.value.len() / HASH_RECORD_BYTES);
             hasher.feed(&event, self.is_kept(&event, target));
-            let needless = event.kind == Kind::Delete && event.main < target;
+            let obsolete = event.kind == Kind::Delete && event.main < target;
             let prev = self.log.get(id).prev;
             if prev != NO_RECORD {
                 self.remove_record(prev);
                 self.compaction.removed_count += 1;
             }
-            if needless {
+            if obsolete {
                 self.compaction.removed_count += 1;
                 if self.remove_record(id) {
                     *left = left.saturating_sub(KEY_STEPS);
@@ -241,9 +241,9 @@ impl Mvcc {
     }
 
     /// True when the log has no more memory to give back.
-    fn tidy_on(&mut self, tidy: &mut Tidy, left: &mut usize) -> bool {
+    fn repack_step(&mut self, repack: &mut RepackCursor, left: &mut usize) -> bool {
         while *left > 0 {
-            let Some(moved) = self.log.tidy_step(&mut self.keys, tidy) else { return true };
+            let Some(moved) = self.log.repack_step(&mut self.keys, repack) else { return true };
             *left = left.saturating_sub(1 + moved);
         }
         false

@@ -39,13 +39,13 @@ const FORMAT: u8 = 1;
 const FLAG_FIRST: u8 = 1;
 const FLAG_LAST: u8 = 2;
 /// Bytes before the first record of a chunk.
-pub(super) const CHUNK_HEAD_BYTES: usize = 24;
+pub(super) const CHUNK_HEADER_BYTES: usize = 24;
 /// Bytes of a record before its key.
-pub(super) const RECORD_HEAD_BYTES: usize = 48;
+pub(super) const RECORD_HEADER_BYTES: usize = 48;
 
 /// What a chunk says about the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct ChunkHeader {
     pub(super) first: bool,
     pub(super) last: bool,
     pub(super) records: u32,
@@ -68,12 +68,12 @@ pub(super) struct Record {
 
 /// Starts a chunk; [`finish_chunk`] sets the count and the last flag.
 pub(super) fn start_chunk(first: bool, revision: Revision, compacted: Revision) -> Vec<u8> {
-    let mut out = Vec::with_capacity(CHUNK_HEAD_BYTES);
+    let mut out = Vec::with_capacity(CHUNK_HEADER_BYTES);
     out.extend_from_slice(&[FORMAT, if first { FLAG_FIRST } else { 0 }, 0, 0]);
     out.extend_from_slice(&0u32.to_le_bytes());
     out.extend_from_slice(&revision.0.to_le_bytes());
     out.extend_from_slice(&compacted.0.to_le_bytes());
-    assert_eq!(out.len(), CHUNK_HEAD_BYTES);
+    assert_eq!(out.len(), CHUNK_HEADER_BYTES);
     out
 }
 
@@ -87,7 +87,7 @@ pub(super) fn finish_chunk(chunk: &mut [u8], records: u32, last: bool) {
 
 /// The bytes an event takes in a chunk.
 pub(super) fn record_bytes(event: &EventRef<'_>) -> usize {
-    RECORD_HEAD_BYTES + event.key.len() + event.value.len()
+    RECORD_HEADER_BYTES + event.key.len() + event.value.len()
 }
 
 /// Appends one record.
@@ -107,7 +107,7 @@ pub(super) fn put_record(out: &mut Vec<u8>, event: &EventRef<'_>) {
 }
 
 /// Reads the head of a chunk; the records are what is left of `chunk`.
-pub(super) fn take_head(chunk: &mut &[u8]) -> Result<Head, String> {
+pub(super) fn take_header(chunk: &mut &[u8]) -> Result<ChunkHeader, String> {
     let [format, flags, zero_low, zero_high] = *take_array::<4>(chunk)?;
     if format != FORMAT {
         return Err(format!("checkpoint chunk of format {format}, this version reads {FORMAT}"));
@@ -118,14 +118,14 @@ pub(super) fn take_head(chunk: &mut &[u8]) -> Result<Head, String> {
     let records = u32::from_le_bytes(*take_array(chunk)?);
     let revision = Revision(i64::from_le_bytes(*take_array(chunk)?));
     let compacted = Revision(i64::from_le_bytes(*take_array(chunk)?));
-    let head = Head {
+    let header = ChunkHeader {
         first: flags & FLAG_FIRST != 0,
         last: flags & FLAG_LAST != 0,
         records,
         revision,
         compacted,
     };
-    Ok(head)
+    Ok(header)
 }
 
 /// Reads the next record of a chunk.
@@ -202,13 +202,16 @@ mod tests {
     }
 
     #[test]
-    fn reads_back_what_it_wrote() {
+    fn round_trips() {
         let bytes = sample();
         let mut rest = bytes.as_slice();
-        let head = take_head(&mut rest).expect("head");
-        assert!(head.first);
-        assert!(head.last);
-        assert_eq!((head.records, head.revision, head.compacted), (1, Revision(7), Revision(3)));
+        let header = take_header(&mut rest).expect("head");
+        assert!(header.first);
+        assert!(header.last);
+        assert_eq!(
+            (header.records, header.revision, header.compacted),
+            (1, Revision(7), Revision(3))
+        );
         let record = take_record(&mut rest).expect("record");
         assert_eq!((record.main, record.sub, record.kind), (Revision(5), 2, Kind::Put));
         assert_eq!((&record.key[..], &record.value[..]), (&b"key"[..], &b"v1"[..]));
@@ -216,11 +219,11 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_is_an_error() {
+    fn every_truncation_is_an_error() {
         let bytes = sample();
         for cut in 0..bytes.len() {
             let mut rest = &bytes[..cut];
-            let read = take_head(&mut rest).and_then(|_| take_record(&mut rest));
+            let read = take_header(&mut rest).and_then(|_| take_record(&mut rest));
             assert!(read.is_err(), "cut at {cut}");
         }
     }

@@ -17,8 +17,8 @@ use crate::{Reason, Revision};
 
 use super::Mvcc;
 use super::range::KeyRange;
+use super::scan::ScanCursor;
 use super::view::{EventRef, HashKv, Kind};
-use super::visit::Rest;
 
 /// The name of etcd's bucket of versions; it seeds the hash.
 const BUCKET: &[u8] = b"key";
@@ -27,20 +27,20 @@ const BUCKET: &[u8] = b"key";
 #[derive(Clone, Debug)]
 pub struct HashWalk {
     /// The revision as it was asked for; `None`: what compactions remembered does not count.
-    asked: Option<i64>,
+    requested: Option<i64>,
     hasher: Hasher,
     /// Whether anything is live at the hash's revision is still being found out.
-    looking: Option<Rest>,
+    probe: Option<ScanCursor>,
     next: (Revision, u32),
 }
 
 /// The hashes of the last compactions, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Remembered {
+pub(super) struct CompactionHashes {
     hashes: VecDeque<HashKv>,
 }
 
-impl Remembered {
+impl CompactionHashes {
     pub(super) fn push(&mut self, hash: HashKv) {
         if self.hashes.len() == COMPACTION_HASHES_KEPT {
             self.hashes.pop_front();
@@ -144,19 +144,19 @@ impl Mvcc {
         let compacted = self.compacted();
         let at = match revision {
             // The first step answers it.
-            asked if self.compaction.remembered.find(asked).is_some() => Revision(asked),
+            requested if self.compaction.hashes.find(requested).is_some() => Revision(requested),
             0 => self.revision(),
-            asked if asked > self.revision().0 => return Err(Reason::FutureRevision),
-            asked if asked > 0 && asked < compacted.0 => return Err(Reason::Compacted),
-            asked => Revision(asked),
+            requested if requested > self.revision().0 => return Err(Reason::FutureRevision),
+            requested if requested > 0 && requested < compacted.0 => return Err(Reason::Compacted),
+            requested => Revision(requested),
         };
         Ok(self.walk_to(Some(revision), at))
     }
 
-    fn walk_to(&self, asked: Option<i64>, at: Revision) -> HashWalk {
+    fn walk_to(&self, requested: Option<i64>, at: Revision) -> HashWalk {
         let hasher = Hasher::new(self.compacted(), at);
-        let looking = Some(KeyRange::everything().into());
-        HashWalk { asked, hasher, looking, next: (Revision(0), 0) }
+        let probe = Some(KeyRange::everything().into());
+        HashWalk { requested, hasher, probe, next: (Revision(0), 0) }
     }
 
     /// Goes on by `records`, of which one with a large value counts as several; the hash when it is
@@ -164,25 +164,25 @@ impl Mvcc {
     ///
     /// Errors: `Compacted`, when the revision was compacted meanwhile.
     pub fn hash_step(&self, walk: &mut HashWalk, records: usize) -> Result<Option<HashKv>, Reason> {
-        let remembered = walk.asked.and_then(|asked| self.compaction.remembered.find(asked));
-        if remembered.is_some() {
-            return Ok(remembered);
+        let cached = walk.requested.and_then(|requested| self.compaction.hashes.find(requested));
+        if cached.is_some() {
+            return Ok(cached);
         }
         if walk.hasher.compacted != self.compacted() {
-            *walk = match walk.asked {
-                Some(asked) => self.hash_walk(asked)?,
+            *walk = match walk.requested {
+                Some(requested) => self.hash_walk(requested)?,
                 None => self.walk_to(None, walk.hasher.revision),
             };
         }
-        let HashWalk { hasher, next, looking, .. } = walk;
+        let HashWalk { hasher, next, probe, .. } = walk;
         let (compacted, at) = (hasher.compacted, hasher.revision);
-        if let Some(rest) = looking {
-            let Some(any) = self.any_live_on(rest, at, records) else { return Ok(None) };
+        if let Some(scan) = probe {
+            let Some(any) = self.any_live_step(scan, at, records) else { return Ok(None) };
             hasher.keeps_any = any;
-            *looking = None;
+            *probe = None;
         }
         let mut left = records;
-        for event in self.events_far(*next) {
+        for event in self.events_prefetched(*next) {
             if event.main > at {
                 break;
             }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::arena::Arena;
-use super::log::NO_RECORD;
+use super::revision_log::NO_RECORD;
 
 /// A key's number. Numbers of keys that are gone are used again.
 pub(super) type KeyId = u32;

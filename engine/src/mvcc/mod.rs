@@ -3,30 +3,30 @@
 //! Knows no leases beyond their number, no watchers, no clock and no disk: the same calls in the
 //! same order give the same store on every member.
 
-mod ahead;
 mod arena;
 mod compaction;
 mod format;
 mod hash;
 mod keys;
-mod log;
 #[cfg(test)]
 mod model;
 mod owned;
+mod prefetch;
 mod range;
+mod revision_log;
+mod scan;
 mod store;
 mod stream;
 mod tree;
 mod view;
-mod visit;
 mod write;
 
 pub use hash::HashWalk;
 pub use range::{End, KeyRange};
+pub use scan::{ScanAction, ScanCursor};
 pub use store::Mvcc;
 pub use stream::{Chunk, ExportCursor, Importer};
 pub use view::{EventRef, HashKv, Kind, Values, VersionRef};
-pub use visit::{Next, Rest};
 pub use write::Write;
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub(super) struct Model {
     pub(super) revision: Revision,
     pub(super) compacted: Revision,
     pub(super) log: Vec<Change>,
-    pub(super) remembered: Vec<HashKv>,
+    pub(super) compaction_hashes: Vec<HashKv>,
 }
 
 impl Model {
@@ -40,7 +40,7 @@ impl Model {
             revision: Revision(1),
             compacted: Revision(-1),
             log: Vec::new(),
-            remembered: Vec::new(),
+            compaction_hashes: Vec::new(),
         }
     }
 
@@ -107,7 +107,7 @@ impl Model {
         }
         let keeps = |change: &&Change| change.main() <= at && self.is_kept(change, at);
         let keep: Vec<&Change> = self.log.iter().filter(keeps).collect();
-        self.remembered.push(self.hash_of(at, &keep));
+        self.compaction_hashes.push(self.hash_of(at, &keep));
         self.compacted = at;
         Ok(())
     }
@@ -123,7 +123,7 @@ impl Model {
     }
 
     pub(super) fn hash_kv(&self, revision: i64) -> Result<HashKv, Reason> {
-        let last = self.remembered.iter().rev().take(10);
+        let last = self.compaction_hashes.iter().rev().take(10);
         if let Some(hash) = last.into_iter().find(|hash| hash.hash_revision == revision) {
             return Ok(*hash);
         }
@@ -145,17 +145,17 @@ impl Model {
         let mut bytes = b"key".to_vec();
         for change in self.stored().into_iter().filter(|change| change.main() <= at) {
             let main = change.main();
-            let deletion = change.kind == Kind::Delete;
+            let tombstone = change.kind == Kind::Delete;
             if main <= self.compacted && !keep.is_empty() && !keep.contains(&change) {
                 continue;
             }
-            if main == self.compacted && deletion {
+            if main == self.compacted && tombstone {
                 continue;
             }
             bytes.extend(main.0.to_be_bytes());
             bytes.push(b'_');
             bytes.extend(u64::from(change.sub).to_be_bytes());
-            if deletion {
+            if tombstone {
                 bytes.push(b't');
                 let key = change.kv.key.clone();
                 bytes.extend(KeyValue { key, ..KeyValue::default() }.encode_to_vec());
@@ -172,9 +172,11 @@ impl Model {
 
     /// Contract 6.2.
     fn is_kept(&self, change: &Change, at: Revision) -> bool {
-        let place = (change.main(), change.sub);
+        let revision = (change.main(), change.sub);
         let newer = self.log.iter().any(|other| {
-            other.kv.key == change.kv.key && (other.main(), other.sub) > place && other.main() <= at
+            other.kv.key == change.kv.key
+                && (other.main(), other.sub) > revision
+                && other.main() <= at
         });
         change.main() > at || (!newer && (change.kind == Kind::Put || change.main() == at))
     }

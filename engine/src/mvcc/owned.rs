@@ -11,9 +11,9 @@ use bytes::Bytes;
 /// Above this a second, small allocation no longer matters.
 const INLINE_BYTES_MAX: usize = 512;
 /// What an owner costs beside its bytes: the count and how to drop it.
-const INLINE_HEAD_BYTES: usize = 16;
+const INLINE_HEADER_BYTES: usize = 16;
 /// The count of bytes that are held apart from it, once they were cloned.
-const COUNT_BYTES: usize = 32;
+const REFCOUNT_BYTES: usize = 32;
 /// Up to here size classes are 16 bytes apart; above, there are four to a doubling.
 const FINE_CLASS_BYTES_MAX: usize = 64;
 
@@ -33,8 +33,8 @@ pub(super) fn owned(bytes: &[u8]) -> Bytes {
 
 /// Whether one allocation with the count costs no more than two.
 fn is_cheaper_inline(size: usize) -> bool {
-    let one = class_bytes(size.next_multiple_of(16) + INLINE_HEAD_BYTES);
-    one <= class_bytes(size) + COUNT_BYTES
+    let one = class_bytes(size.next_multiple_of(16) + INLINE_HEADER_BYTES);
+    one <= class_bytes(size) + REFCOUNT_BYTES
 }
 
 /// The size class of an allocation. Source: the bins of mimalloc, which jemalloc's equal.
@@ -50,9 +50,9 @@ fn inline<const N: usize>(bytes: &[u8]) -> Bytes {
     const { assert!(N <= INLINE_BYTES_MAX) };
     let mut owner = [0u8; N];
     owner[..bytes.len()].copy_from_slice(bytes);
-    let mut held = Bytes::from_owner(owner);
-    held.truncate(bytes.len());
-    held
+    let mut copy = Bytes::from_owner(owner);
+    copy.truncate(bytes.len());
+    copy
 }
 
 #[cfg(test)]
@@ -64,15 +64,15 @@ mod tests {
     fn copies_every_size() {
         let source: Vec<u8> = (0..=255u8).cycle().take(1100).collect();
         for size in 0..source.len() {
-            let held = owned(&source[..size]);
-            assert_eq!(held, &source[..size], "{size}");
-            assert_eq!(held.clone(), held);
+            let copy = owned(&source[..size]);
+            assert_eq!(copy, &source[..size], "{size}");
+            assert_eq!(copy.clone(), copy);
         }
     }
 
     /// Sizes just below, at and above a class, and which way is cheaper there.
     #[test]
-    fn takes_the_cheaper_way() {
+    fn picks_the_smaller_layout() {
         assert_eq!([48, 64, 65, 128, 129, 272].map(class_bytes), [48, 64, 80, 128, 160, 320]);
         assert_eq!([20, 240, 256].map(is_cheaper_inline), [true, true, false]);
     }

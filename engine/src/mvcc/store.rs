@@ -13,12 +13,12 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use ringbolt_proto::mvccpb::KeyValue;
 
-use super::ahead::Ahead;
 use super::compaction::Compaction;
-use super::format::RECORD_HEAD_BYTES;
+use super::format::RECORD_HEADER_BYTES;
 use super::keys::{Key, KeyId, Keys};
-use super::log::{Entry, Log, NO_RECORD, RecordId, Version};
+use super::prefetch::PrefetchingWalk;
 use super::range::KeyRange;
+use super::revision_log::{Entry, NO_RECORD, RecordId, RevisionLog, Version};
 use super::tree::Tree;
 use super::view::{EventRef, Kind, Values, VersionRef, live};
 use crate::{Reason, Revision};
@@ -38,7 +38,7 @@ pub struct Mvcc {
     pub(super) compacted: Revision,
     pub(super) keys: Keys,
     pub(super) tree: Tree,
-    pub(super) log: Log,
+    pub(super) log: RevisionLog,
     pub(super) size: u64,
     /// Bytes of all records in a checkpoint stream.
     pub(super) stream_bytes: u64,
@@ -62,7 +62,7 @@ impl Mvcc {
             compacted: Revision::NEVER,
             keys: Keys::default(),
             tree: Tree::new(),
-            log: Log::default(),
+            log: RevisionLog::default(),
             size: 0,
             stream_bytes: 0,
             compaction: Compaction::default(),
@@ -103,7 +103,7 @@ impl Mvcc {
 
     /// Keys that versions are kept of, live or not.
     #[must_use]
-    pub fn keys_kept(&self) -> u64 {
+    pub fn indexed_keys_count(&self) -> u64 {
         self.keys.len() as u64
     }
 
@@ -182,7 +182,7 @@ impl Mvcc {
         if at >= self.written {
             walk = walk.live_only();
         }
-        for id in Ahead::new(self, walk, Values::KeysOnly) {
+        for id in PrefetchingWalk::new(self, walk, Values::KeysOnly) {
             let Some(version) = self.live_at(self.keys.get(id), at) else { continue };
             if visitor(version).is_break() {
                 return;
@@ -245,7 +245,7 @@ impl Mvcc {
 
     /// The changes from (main, sub) on.
     pub(crate) fn events_at(&self, from: (Revision, u32)) -> impl Iterator<Item = EventRef<'_>> {
-        self.log.from(from.0, from.1).map(|id| self.event(id))
+        self.log.iter_from(from.0, from.1).map(|id| self.event(id))
     }
 
     /// The event that is record `id`.
@@ -320,7 +320,7 @@ impl Mvcc {
     /// change behind `at`.
     fn corrected_count(&self, range: &KeyRange, at: Revision, now: u64) -> u64 {
         let mut count = now;
-        for id in self.log.from(at.next(), 0) {
+        for id in self.log.iter_from(at.next(), 0) {
             let version = self.log.get(id);
             let before = match version.prev {
                 NO_RECORD => None,
@@ -367,5 +367,5 @@ impl Mvcc {
 
 /// Bytes of a record in a checkpoint stream.
 fn stream_bytes(key: &[u8], value: &[u8]) -> u64 {
-    (RECORD_HEAD_BYTES + key.len() + value.len()) as u64
+    (RECORD_HEADER_BYTES + key.len() + value.len()) as u64
 }

@@ -5,12 +5,12 @@
 //! has to be paused from before the cursor is made until the stream ends.
 
 use crate::Revision;
-use crate::limits::{COUNTER_MAX, EXPORT_LOOKS_MAX};
+use crate::limits::{COUNTER_MAX, EXPORT_SCAN_VERSIONS_MAX};
 
 use super::Mvcc;
 use super::format::{
-    CHUNK_HEAD_BYTES, Head, RECORD_HEAD_BYTES, Record, finish_chunk, put_record, record_bytes,
-    start_chunk, take_head, take_record,
+    CHUNK_HEADER_BYTES, ChunkHeader, RECORD_HEADER_BYTES, Record, finish_chunk, put_record,
+    record_bytes, start_chunk, take_header, take_record,
 };
 use super::view::Kind;
 
@@ -56,11 +56,13 @@ impl Mvcc {
         let mut chunk = start_chunk(cursor.first, cursor.revision, cursor.compacted);
         let mut records = 0;
         let mut last = true;
-        let events = self.events_far(cursor.next).take_while(|event| event.main <= cursor.revision);
-        for (looks, event) in events.enumerate() {
-            let is_kept = looks < EXPORT_LOOKS_MAX && self.is_kept(&event, cursor.compacted);
+        let events =
+            self.events_prefetched(cursor.next).take_while(|event| event.main <= cursor.revision);
+        for (scan_budget, event) in events.enumerate() {
+            let is_kept =
+                scan_budget < EXPORT_SCAN_VERSIONS_MAX && self.is_kept(&event, cursor.compacted);
             let is_full = records > 0 && chunk.len() + record_bytes(&event) > max_bytes;
-            if looks == EXPORT_LOOKS_MAX || (is_kept && is_full) {
+            if scan_budget == EXPORT_SCAN_VERSIONS_MAX || (is_kept && is_full) {
                 let sub = u32::try_from(event.sub).expect("the writer counts subs in u32");
                 cursor.next = (event.main, sub);
                 last = false;
@@ -71,7 +73,7 @@ impl Mvcc {
                 records += 1;
             }
         }
-        assert!(chunk.len() >= CHUNK_HEAD_BYTES);
+        assert!(chunk.len() >= CHUNK_HEADER_BYTES);
         finish_chunk(&mut chunk, records, last);
         cursor.first = false;
         cursor.ended = last;
@@ -83,7 +85,7 @@ impl Mvcc {
 /// another core than the store's.
 #[derive(Debug)]
 pub struct Chunk {
-    head: Head,
+    header: ChunkHeader,
     records: Vec<Record>,
 }
 
@@ -93,16 +95,16 @@ impl Chunk {
     /// Errors: what is wrong with the chunk, in words; the source of the bytes is corrupt.
     pub fn read(chunk: &[u8]) -> Result<Chunk, String> {
         let mut rest = chunk;
-        let head = take_head(&mut rest)?;
-        let room = usize::try_from(head.records).unwrap_or(usize::MAX);
-        let mut records = Vec::with_capacity(room.min(rest.len() / RECORD_HEAD_BYTES));
-        for _ in 0..head.records {
+        let header = take_header(&mut rest)?;
+        let count = usize::try_from(header.records).unwrap_or(usize::MAX);
+        let mut records = Vec::with_capacity(count.min(rest.len() / RECORD_HEADER_BYTES));
+        for _ in 0..header.records {
             records.push(take_record(&mut rest)?);
         }
         if !rest.is_empty() {
             return Err(format!("{} bytes behind the last record of a chunk", rest.len()));
         }
-        Ok(Chunk { head, records })
+        Ok(Chunk { header, records })
     }
 }
 
@@ -112,7 +114,7 @@ impl Chunk {
 pub struct Importer {
     mvcc: Mvcc,
     pinned: Option<(Revision, Revision)>,
-    at: Option<(Revision, u32)>,
+    last_revision: Option<(Revision, u32)>,
     ended: bool,
 }
 
@@ -127,18 +129,18 @@ impl Importer {
     ///
     /// Errors: what is wrong with the chunk, in words; the source of the bytes is corrupt.
     pub fn feed(&mut self, chunk: &[u8]) -> Result<(), String> {
-        self.take_in(Chunk::read(chunk)?)
+        self.feed_decoded(Chunk::read(chunk)?)
     }
 
     /// As `feed`, of a chunk that was read already.
     ///
     /// Errors: as `feed`.
-    pub fn take_in(&mut self, chunk: Chunk) -> Result<(), String> {
-        self.take_chunk_head(&chunk.head)?;
+    pub fn feed_decoded(&mut self, chunk: Chunk) -> Result<(), String> {
+        self.check_chunk_header(&chunk.header)?;
         for record in chunk.records {
-            self.take(record)?;
+            self.import_record(record)?;
         }
-        self.ended = chunk.head.last;
+        self.ended = chunk.header.last;
         Ok(())
     }
 
@@ -152,45 +154,45 @@ impl Importer {
         Ok(self.mvcc)
     }
 
-    fn take_chunk_head(&mut self, head: &Head) -> Result<(), String> {
+    fn check_chunk_header(&mut self, header: &ChunkHeader) -> Result<(), String> {
         if self.ended {
             return Err("chunk behind the last one".into());
         }
-        if head.first != self.pinned.is_none() {
+        if header.first != self.pinned.is_none() {
             return Err("first chunk of a checkpoint stream missing or repeated".into());
         }
-        let pinned = (head.revision, head.compacted);
-        if head.revision < Revision::FIRST
-            || head.compacted < Revision::NEVER
-            || head.compacted > head.revision
-            || head.revision.0.cast_unsigned() > COUNTER_MAX
+        let pinned = (header.revision, header.compacted);
+        if header.revision < Revision::FIRST
+            || header.compacted < Revision::NEVER
+            || header.compacted > header.revision
+            || header.revision.0.cast_unsigned() > COUNTER_MAX
         {
             return Err(format!("stream of revision {}, compacted {}", pinned.0, pinned.1));
         }
         if *self.pinned.get_or_insert(pinned) != pinned {
             return Err("chunks of two checkpoint streams mixed".into());
         }
-        if head.first {
-            self.mvcc.load_revisions(head.revision, head.compacted);
+        if header.first {
+            self.mvcc.load_revisions(header.revision, header.compacted);
         }
         Ok(())
     }
 
-    fn take(&mut self, record: Record) -> Result<(), String> {
-        let place = (record.main, record.sub);
-        let flaw = |what: &str| Err(format!("record ({}, {}): {what}", place.0, place.1));
+    fn import_record(&mut self, record: Record) -> Result<(), String> {
+        let position = (record.main, record.sub);
+        let invalid = |what: &str| Err(format!("record ({}, {}): {what}", position.0, position.1));
         let (revision, compacted) = self.pinned.expect("the head of the chunk was taken");
         if record.main <= Revision::FIRST || record.main > revision {
-            return flaw("revision outside the stream");
+            return invalid("revision outside the stream");
         }
-        if record.sub == u32::MAX || self.at.is_some_and(|at| at >= place) {
-            return flaw("out of order");
+        if record.sub == u32::MAX || self.last_revision.is_some_and(|at| at >= position) {
+            return invalid("out of order");
         }
         if record.key.is_empty() {
-            return flaw("empty key");
+            return invalid("empty key");
         }
         if record.version.cast_unsigned() > COUNTER_MAX {
-            return flaw("version");
+            return invalid("version");
         }
         let live = match record.kind {
             Kind::Put => record.version > 0 && record.create.0 > 0 && record.create <= record.main,
@@ -202,13 +204,13 @@ impl Importer {
             }
         };
         if !live {
-            return flaw("fields do not fit its kind");
+            return invalid("fields do not fit its kind");
         }
         if record.main < compacted && record.kind == Kind::Delete {
-            return flaw("deletion below the compacted revision");
+            return invalid("deletion below the compacted revision");
         }
-        self.mvcc.load(record, compacted).or_else(flaw)?;
-        self.at = Some(place);
+        self.mvcc.load(record, compacted).or_else(invalid)?;
+        self.last_revision = Some(position);
         Ok(())
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ringbolt_proto::mvccpb::KeyValue;
 
 use super::keys::Key;
-use super::log::Version;
+use super::revision_log::Version;
 use crate::{LeaseId, Revision};
 
 /// Whether a read hands out values.

@@ -6,12 +6,12 @@ use ringbolt_proto::mvccpb::KeyValue;
 use super::Mvcc;
 use super::format::Record;
 use super::keys::KeyId;
-use super::log::{Entry, NO_RECORD};
 use super::owned::owned;
 use super::range::KeyRange;
+use super::revision_log::{Entry, NO_RECORD};
 use super::stream::check_follows;
 use super::view::{Kind, Values};
-use crate::limits::KEPT_VALUE_BYTES_MIN;
+use crate::limits::SHARED_VALUE_BYTES_MIN;
 use crate::{LeaseId, Revision};
 
 /// A change in progress. Its reads see what it did so far; nobody else can look meanwhile.
@@ -27,8 +27,8 @@ pub struct Write<'a> {
 
 impl Drop for Write<'_> {
     fn drop(&mut self) {
-        let sound = self.finished || self.sub == 0 || std::thread::panicking();
-        assert!(sound, "a change that was never finished");
+        let is_valid = self.finished || self.sub == 0 || std::thread::panicking();
+        assert!(is_valid, "a change that was never finished");
     }
 }
 
@@ -49,25 +49,26 @@ impl Mvcc {
     ///
     /// Errors: in words, why the record cannot follow what was loaded before it.
     pub(super) fn load(&mut self, record: Record, compacted: Revision) -> Result<(), &'static str> {
-        let spot = self.tree.locate(&self.keys, &record.key);
-        let known = self.tree.at(&spot);
-        let last = known.map(|id| self.log.get(self.keys.get(id).head));
+        let position = self.tree.locate(&self.keys, &record.key);
+        let existing = self.tree.key_at(&position);
+        let last = existing.map(|id| self.log.get(self.keys.get(id).head));
         check_follows(&record, compacted, last.map(|last| (last.kind, last.create, last.version)))?;
         // A put that kept its value shares it, as it did when it was applied.
-        let kept = last.filter(|last| is_long(last.value) && *last.value == record.value);
-        let value = kept.map_or(record.value, |last| last.value.clone());
+        let shared =
+            last.filter(|last| is_worth_sharing(last.value) && *last.value == record.value);
+        let value = shared.map_or(record.value, |last| last.value.clone());
         let live = record.kind == Kind::Put;
-        let id = match known {
+        let id = match existing {
             Some(id) => {
-                self.tree.set_live(&spot, live);
+                self.tree.set_live(&position, live);
                 id
             }
             None => {
                 let id = self.add_key(record.key);
-                self.tree.insert(&self.keys, spot, id);
+                self.tree.insert(&self.keys, position, id);
                 if !live {
-                    let spot = self.tree.locate(&self.keys, &self.keys.get(id).bytes);
-                    self.tree.set_live(&spot, false);
+                    let position = self.tree.locate(&self.keys, &self.keys.get(id).bytes);
+                    self.tree.set_live(&position, false);
                 }
                 id
             }
@@ -87,8 +88,8 @@ impl Mvcc {
 }
 
 /// Whether a value is worth a comparison to be held once.
-fn is_long(value: &[u8]) -> bool {
-    value.len() >= KEPT_VALUE_BYTES_MIN
+fn is_worth_sharing(value: &[u8]) -> bool {
+    value.len() >= SHARED_VALUE_BYTES_MIN
 }
 
 impl Write<'_> {
@@ -130,29 +131,29 @@ impl Write<'_> {
 
     /// Gives `key` a version with these bytes, copied. Returns the lease of the one it replaces.
     pub fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> Option<LeaseId> {
-        self.put_kept(key, owned(value), lease)
+        self.put_shared(key, owned(value), lease)
     }
 
     /// As `put`, with bytes that a version of the store has already: both share them, or a small
     /// request could fill the memory with copies.
-    pub fn put_kept(&mut self, key: &[u8], value: Bytes, lease: LeaseId) -> Option<LeaseId> {
+    pub fn put_shared(&mut self, key: &[u8], value: Bytes, lease: LeaseId) -> Option<LeaseId> {
         assert!(!key.is_empty(), "an empty key is refused before it is proposed");
-        let spot = self.mvcc.tree.locate(&self.mvcc.keys, key);
-        let previous = self.mvcc.tree.at(&spot).and_then(|id| {
+        let position = self.mvcc.tree.locate(&self.mvcc.keys, key);
+        let previous = self.mvcc.tree.key_at(&position).and_then(|id| {
             let newest = self.mvcc.log.get(self.mvcc.keys.get(id).head);
             let is_live = newest.kind == Kind::Put;
             is_live.then_some((newest.create, newest.version + 1, newest.lease))
         });
-        let id = match self.mvcc.tree.at(&spot) {
+        let id = match self.mvcc.tree.key_at(&position) {
             Some(id) => {
                 if previous.is_none() {
-                    self.mvcc.tree.set_live(&spot, true);
+                    self.mvcc.tree.set_live(&position, true);
                 }
                 id
             }
             None => {
                 let id = self.mvcc.add_key(owned(key));
-                self.mvcc.tree.insert(&self.mvcc.keys, spot, id);
+                self.mvcc.tree.insert(&self.mvcc.keys, position, id);
                 id
             }
         };
@@ -165,10 +166,10 @@ impl Write<'_> {
 
     /// Deletes `key`. Returns the version that was live; nothing changes when there was none.
     pub fn delete(&mut self, key: &[u8]) -> Option<KeyValue> {
-        let spot = self.mvcc.tree.locate(&self.mvcc.keys, key);
-        let id = self.mvcc.tree.at(&spot)?;
+        let position = self.mvcc.tree.locate(&self.mvcc.keys, key);
+        let id = self.mvcc.tree.key_at(&position)?;
         let previous = self.newest(id)?;
-        self.mvcc.tree.set_live(&spot, false);
+        self.mvcc.tree.set_live(&position, false);
         let entry = Entry {
             main: self.main,
             sub: self.next_sub(),

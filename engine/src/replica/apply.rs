@@ -4,7 +4,7 @@ use ringbolt_consensus::{Entry, EntryKind};
 use ringbolt_io::MonoTime;
 use ringbolt_io::local::Promise;
 
-use super::queue::{Answer, InFlight};
+use super::proposals::{InFlight, ProposalResult};
 use super::stage::Observation;
 use super::{Core, Replica};
 use crate::error::Error;
@@ -17,7 +17,7 @@ pub(super) struct Outcome {
     pub(super) from: Revision,
     pub(super) to: Revision,
     compacted: bool,
-    pub(super) answers: Vec<(Promise<Answer>, Answer)>,
+    pub(super) results: Vec<(Promise<ProposalResult>, ProposalResult)>,
 }
 
 impl Outcome {
@@ -52,21 +52,21 @@ impl Replica {
     pub(super) fn apply(&self, core: &mut Core) -> Outcome {
         let mut state = self.state.borrow_mut();
         let (from, compacted) = (state.mvcc.revision(), state.mvcc.compacted());
-        let mut answers = Vec::new();
+        let mut results = Vec::new();
         let mut count = 0;
         let start = self.io.now();
         let mut clock = start;
         while let Some(Committed { entry, at }) = core.to_apply.pop_front() {
             assert_eq!(entry.index, core.applied + 1, "R2: in index order, each once");
-            let mut flying = self.queue.borrow_mut().take(entry.index, entry.term);
-            if let Some(flying) = &mut flying {
-                flying.times.durable = at;
+            let mut proposal = self.proposals.borrow_mut().take_in_flight(entry.index, entry.term);
+            if let Some(proposal) = &mut proposal {
+                proposal.times.durable = at;
             }
-            match self.apply_entry(core, &mut state, &entry, flying, &mut clock) {
-                Ok(Some(answer)) => answers.push(answer),
+            match self.apply_entry(core, &mut state, &entry, proposal, &mut clock) {
+                Ok(Some(answer)) => results.push(answer),
                 Ok(None) => {}
                 Err(found) => {
-                    self.life.refuse_entry(RaftIndex(entry.index), found);
+                    self.lifecycle.fail_on_entry(RaftIndex(entry.index), found);
                     break;
                 }
             }
@@ -78,7 +78,7 @@ impl Replica {
             }
         }
         if !core.to_apply.is_empty() {
-            self.bell.ring();
+            self.notify.notify();
         }
         if count > 0 {
             self.observe(&Observation::Applied { count, took: clock.since(start) });
@@ -87,7 +87,7 @@ impl Replica {
         if compacted {
             self.compaction.start(state.size_bytes());
         }
-        Outcome { from, to: state.mvcc.revision(), compacted, answers }
+        Outcome { from, to: state.mvcc.revision(), compacted, results }
     }
 
     fn apply_entry(
@@ -95,16 +95,16 @@ impl Replica {
         core: &mut Core,
         state: &mut State,
         entry: &Entry,
-        flying: Option<InFlight>,
+        proposal: Option<InFlight>,
         clock: &mut MonoTime,
-    ) -> Result<Option<(Promise<Answer>, Answer)>, String> {
+    ) -> Result<Option<(Promise<ProposalResult>, ProposalResult)>, String> {
         if entry.kind == EntryKind::Membership {
             core.node.apply_membership(entry)?;
             return Ok(None);
         }
         let decoded;
-        let command = match &flying {
-            Some(flying) => &flying.command,
+        let command = match &proposal {
+            Some(proposal) => &proposal.command,
             None => {
                 decoded = Command::decode(entry.data.clone())?;
                 check_stored(state, &decoded)?;
@@ -123,7 +123,7 @@ impl Replica {
         if let Ok(reply) = &result {
             self.note_applied(command, reply);
         }
-        let Some(InFlight { promise: Some(promise), mut times, .. }) = flying else {
+        let Some(InFlight { promise: Some(promise), mut times, .. }) = proposal else {
             return Ok(None);
         };
         times.applied = applied;

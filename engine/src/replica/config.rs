@@ -116,9 +116,9 @@ impl ReplicaConfig {
 #[derive(Debug)]
 pub enum OpenError {
     /// The log.
-    Log(crate::wal::OpenError),
+    Wal(crate::wal::OpenError),
     /// The checkpoint the log names.
-    Checkpoint(crate::snapshot::LoadError),
+    Checkpoint(crate::checkpoint::LoadError),
     /// An entry that is intact but says nothing this release understands.
     Entry {
         /// Its index.
@@ -143,7 +143,7 @@ pub enum OpenError {
 impl fmt::Display for OpenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            OpenError::Log(error) => error.fmt(f),
+            OpenError::Wal(error) => error.fmt(f),
             OpenError::Checkpoint(error) => error.fmt(f),
             OpenError::Entry { index, found } => write!(f, "log entry {index}: {found}"),
             OpenError::StaleWal { wal, checkpoint } => write!(

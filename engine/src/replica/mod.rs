@@ -18,56 +18,57 @@
 //! ```
 
 mod apply;
-mod checkpoint;
+mod checkpointer;
 mod config;
-mod leases;
-mod life;
-mod log;
+mod lessor;
+mod lifecycle;
 mod open;
-mod portion;
-mod queue;
-mod reads;
-mod reapply;
+mod proposals;
+mod read_index;
+mod replay;
 mod stage;
+mod storage;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod time_slice;
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
 use ringbolt_consensus::{Effects, Inputs, Node, Role};
-use ringbolt_io::local::{Bell, Promise, Receipt, receipt};
+use ringbolt_io::local::{Notify, Promise, Receipt, receipt};
 use ringbolt_io::{Io, MonoTime, TaskHandle};
 
 use crate::error::{Error, Reason};
 use crate::limits::{
-    HASH_STEP_RECORDS, PROPOSAL_OVERHEAD_BYTES, PROPOSALS_BYTES_MAX, PROPOSALS_LOOKS_MAX,
-    PROPOSALS_RESERVED, PROPOSALS_WAITING_MAX, REVISIONS_RESERVED_BLOCK, TURN_BYTES_MAX,
-    TURN_ENTRIES_MAX, TURN_STEPS_MAX, TXN_LOOKS_FREE, TXN_LOOKS_MAX, WAL_END_BYTES_KEPT,
+    HASH_STEP_RECORDS, PROPOSAL_OVERHEAD_BYTES, PROPOSALS_BYTES_MAX, PROPOSALS_RESERVED,
+    PROPOSALS_SCAN_KEYS_MAX, PROPOSALS_WAITING_MAX, REVISIONS_RESERVED_BLOCK, TURN_BYTES_MAX,
+    TURN_ENTRIES_MAX, TURN_STEPS_MAX, TXN_SCAN_KEYS_FREE, TXN_SCAN_KEYS_MAX,
+    WAL_TAIL_RESERVE_BYTES,
 };
 use crate::mvcc::HashKv;
-use crate::state::effort::txn_looks;
 use crate::state::format::COMMAND_HEADER_SIZE;
-use crate::state::quota::{cost_bytes, gives_space_back};
+use crate::state::quota::{cost_bytes, frees_space};
+use crate::state::scan_cost::estimate_txn;
 use crate::state::{Command, Reply, State};
 use crate::types::{MemberId, Revision};
 use crate::wal::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES, Gauges, Ticket, Wal};
 
 pub use crate::wal::Identity;
 pub use config::{Mode, OpenError, ReplicaConfig, WalDirectory};
-pub use log::check_entry;
 pub use open::accept_loss;
-pub use queue::Answer;
+pub use proposals::ProposalResult;
 pub use stage::{Observation, StageTimes};
+pub use storage::check_entry;
 
 use apply::{Committed, Outcome};
-use checkpoint::Checkpoints;
-use leases::Leases;
-use life::Life;
-use queue::{InFlight, NEVER, Queue, Waiting};
-use reads::Reads;
+use checkpointer::Checkpoints;
+use lessor::Lessor;
+use lifecycle::Lifecycle;
+use proposals::{InFlight, NEVER, Proposals, Waiting};
+use read_index::PendingReads;
 
 /// One keyspace of this member. Lives on its home shard, shared there by `Rc`; never crosses.
 pub struct Replica {
@@ -75,19 +76,19 @@ pub struct Replica {
     config: ReplicaConfig,
     identity: Identity,
     /// Rung by everything that gives the turn something to do.
-    bell: Rc<Bell>,
-    queue: RefCell<Queue>,
-    reads: RefCell<Reads>,
+    notify: Rc<Notify>,
+    proposals: RefCell<Proposals>,
+    reads: RefCell<PendingReads>,
     core: RefCell<Core>,
     state: RefCell<State>,
-    leases: RefCell<Leases>,
+    leases: RefCell<Lessor>,
     hooks: RefCell<Hooks>,
     view: Cell<View>,
-    life: Life,
+    lifecycle: Lifecycle,
     /// Rung at the end of a turn that leaves no proposal behind.
-    drained: Bell,
+    drained: Notify,
     /// Rung when the next block of revisions should be reserved.
-    reserve: Bell,
+    ceiling_low: Notify,
     /// An alarm is on its way: writes that are refused meanwhile ask for no other.
     alarm_proposed: Cell<bool>,
     compaction: tasks::Compaction,
@@ -99,9 +100,9 @@ pub struct Replica {
 struct Core {
     node: Node,
     /// `None` once it is closed.
-    log: Option<Wal>,
+    wal: Option<Wal>,
     /// Writes handed to the log and not durable yet, oldest first.
-    writes: VecDeque<Write>,
+    writes: VecDeque<WalWrite>,
     /// Committed, not applied.
     to_apply: VecDeque<Committed>,
     applied: u64,
@@ -111,10 +112,10 @@ struct Core {
 }
 
 /// A step on its way to the disk.
-struct Write {
+struct WalWrite {
     ticket: Ticket,
     number: u64,
-    at: MonoTime,
+    submitted: MonoTime,
 }
 
 /// What a reader may ask without a turn. Refreshed at the end of each.
@@ -126,18 +127,18 @@ struct View {
     last: u64,
     applied: u64,
     applied_term: u64,
-    leads: bool,
+    is_leader: bool,
     sole_voter: bool,
     commit_in_term: bool,
 }
 
-type Published = Box<dyn Fn(Revision, Revision)>;
-type Observed = Box<dyn Fn(&Observation)>;
+type PublishHook = Box<dyn Fn(Revision, Revision)>;
+type ObserveHook = Box<dyn Fn(&Observation)>;
 
 #[derive(Default)]
 struct Hooks {
-    publish: Vec<Rc<Published>>,
-    observe: Option<Rc<Observed>>,
+    publish: Vec<Rc<PublishHook>>,
+    observe: Option<Rc<ObserveHook>>,
 }
 
 /// Where a replica stands.
@@ -152,7 +153,7 @@ pub struct Status {
     /// The leader; `None` is none known.
     pub leader: Option<MemberId>,
     /// Whether this member leads and may serve.
-    pub leads: bool,
+    pub is_leader: bool,
     /// Highest index known committed.
     pub commit: u64,
     /// Last index of the log.
@@ -174,7 +175,7 @@ pub struct Status {
     /// Steps handed to the log and not durable yet.
     pub writes_in_flight: usize,
     /// What an operator sees of the log; all zero once it is closed.
-    pub log: Gauges,
+    pub wal: Gauges,
     /// Why the log stopped, when it did (W7).
     pub failure: Option<String>,
 }
@@ -219,7 +220,7 @@ impl Replica {
         &self,
         command: Command,
         deadline: Option<MonoTime>,
-    ) -> Result<Receipt<Answer>, Error> {
+    ) -> Result<Receipt<ProposalResult>, Error> {
         let (promise, receipt) = receipt();
         self.submit_for(command, deadline, || promise)?;
         Ok(receipt)
@@ -234,10 +235,10 @@ impl Replica {
         &self,
         command: Command,
         deadline: Option<MonoTime>,
-        promise: impl FnOnce() -> Promise<Answer>,
+        promise: impl FnOnce() -> Promise<ProposalResult>,
     ) -> Result<(), Error> {
         tracing::trace!(target: "path", "Replica::submit_for");
-        self.life.check()?;
+        self.lifecycle.check()?;
         let looks = self.check_effort(&command)?;
         self.check_space(&command).map_err(|error| self.size_first(&command, error))?;
         self.check_compaction(&command)?;
@@ -251,14 +252,14 @@ impl Replica {
     /// with those before it. Gives what it looks at, if that is much.
     fn check_effort(&self, command: &Command) -> Result<u64, Error> {
         let Command::Txn(txn) = command else { return Ok(0) };
-        let looks = txn_looks(&self.state.borrow().mvcc, txn);
-        if looks > TXN_LOOKS_MAX {
+        let looks = estimate_txn(&self.state.borrow().mvcc, txn);
+        if looks > TXN_SCAN_KEYS_MAX {
             return Err(Reason::TooManyOps.into());
         }
-        if looks <= TXN_LOOKS_FREE {
+        if looks <= TXN_SCAN_KEYS_FREE {
             return Ok(0);
         }
-        if self.queue.borrow().looks + looks > PROPOSALS_LOOKS_MAX {
+        if self.proposals.borrow().scan_keys + looks > PROPOSALS_SCAN_KEYS_MAX {
             return Err(Reason::TooManyRequests.into());
         }
         Ok(looks)
@@ -296,7 +297,7 @@ impl Replica {
 
     /// What this replica proposes for itself: it may use the reserve of the queue and waits as long
     /// as it takes.
-    fn submit_own(&self, command: Command) -> Result<Receipt<Answer>, Error> {
+    fn submit_own(&self, command: Command) -> Result<Receipt<ProposalResult>, Error> {
         let (promise, receipt) = receipt();
         let room = PROPOSALS_WAITING_MAX + PROPOSALS_RESERVED;
         self.enqueue((command, 0), (self.io.now(), NEVER), room, || promise)?;
@@ -308,9 +309,9 @@ impl Replica {
         (command, looks): (Command, u64),
         (queued, deadline): (MonoTime, MonoTime),
         room: usize,
-        promise: impl FnOnce() -> Promise<Answer>,
+        promise: impl FnOnce() -> Promise<ProposalResult>,
     ) -> Result<(), Error> {
-        let mut queue = self.queue.borrow_mut();
+        let mut queue = self.proposals.borrow_mut();
         if queue.len() >= room {
             return Err(Reason::TooManyRequests.into());
         }
@@ -325,15 +326,23 @@ impl Replica {
             return Err(Reason::TooManyRequests.into());
         }
         let (bytes, promise) = (encoded.len(), promise());
-        queue.push(Waiting { command, bytes, looks, encoded, promise, queued, deadline });
-        self.bell.ring();
+        queue.push(Waiting {
+            command,
+            bytes,
+            scan_keys: looks,
+            encoded,
+            promise,
+            queued,
+            deadline,
+        });
+        self.notify.notify();
         Ok(())
     }
 
     /// What the client of a write hears that is refused for `reason`. Over the quota it hears of
     /// that instead, and the alarm is raised: only an operator clears it. Source: etcd
     /// `v3rpc/quota.go`.
-    pub fn refuse_write(&self, command: &Command, reason: Reason) -> Reason {
+    pub fn rejection_reason(&self, command: &Command, reason: Reason) -> Reason {
         let state = self.state.borrow();
         if !state.exceeds_quota(command) {
             return reason;
@@ -358,17 +367,17 @@ impl Replica {
         let state = self.state.borrow();
         if let Err(reason) = state.admit(command) {
             drop(state);
-            return Err(self.refuse_write(command, reason).into());
+            return Err(self.rejection_reason(command, reason).into());
         }
-        if gives_space_back(command) {
+        if frees_space(command) {
             return Ok(());
         }
         let bytes = usize::try_from(cost).unwrap_or(usize::MAX);
-        let bytes = bytes.saturating_add(self.queue.borrow().waiting_bytes);
+        let bytes = bytes.saturating_add(self.proposals.borrow().waiting_bytes);
         // Between turns the core is never borrowed.
         let checkpoint_bytes = state.checkpoint_bytes();
-        match &self.core.borrow().log {
-            Some(log) if self.has_room(log, bytes, checkpoint_bytes) => Ok(()),
+        match &self.core.borrow().wal {
+            Some(wal) if self.has_room(wal, bytes, checkpoint_bytes) => Ok(()),
             Some(_) => {
                 self.checkpoints.want_space(self.io.now());
                 Err(Reason::NoSpace.into())
@@ -378,9 +387,9 @@ impl Replica {
     }
 
     /// Whether the log takes `bytes` more and leaves room for the checkpoint that would follow.
-    fn has_room(&self, log: &Wal, bytes: usize, checkpoint_bytes: u64) -> bool {
-        log.keep_room(checkpoint_bytes);
-        log.accepts(bytes)
+    fn has_room(&self, wal: &Wal, bytes: usize, checkpoint_bytes: u64) -> bool {
+        wal.reserve_checkpoint_space(checkpoint_bytes);
+        wal.admits_write(bytes)
     }
 
     /// Waits until the state shows everything that was acknowledged anywhere before the call. For a
@@ -391,30 +400,30 @@ impl Replica {
     /// # Errors
     /// `Retry(Timeout)` without a leader, `Stop`.
     pub async fn read_barrier(&self) -> Result<(), Error> {
-        self.life.check()?;
-        if self.shows_all() {
+        self.lifecycle.check()?;
+        if self.can_read_locally() {
             return Ok(());
         }
-        let receipt = self.reads.borrow_mut().wait(self.io.now())?;
-        self.bell.ring();
+        let receipt = self.reads.borrow_mut().register(self.io.now())?;
+        self.notify.notify();
         receipt.await.unwrap_or(Err(Error::Stop))
     }
 
     /// Whether the state shows everything that was acknowledged anywhere: `read_barrier` would not
     /// wait.
     #[must_use]
-    pub fn shows_all(&self) -> bool {
+    pub fn can_read_locally(&self) -> bool {
         let view = self.view.get();
-        let alone = view.sole_voter && view.leads && view.commit_in_term;
-        alone && view.applied >= view.commit && self.life.check().is_ok()
+        let alone = view.sole_voter && view.is_leader && view.commit_in_term;
+        alone && view.applied >= view.commit && self.lifecycle.check().is_ok()
     }
 
     /// Whether the log's disk has kept a write for longer than a request may take. What is in
     /// memory can be read, and nothing can be written.
     #[must_use]
-    pub fn is_hanging(&self) -> bool {
+    pub fn is_wal_stalled(&self) -> bool {
         let core = self.core.borrow();
-        let oldest = core.writes.front().map(|write| self.io.now().since(write.at));
+        let oldest = core.writes.front().map(|write| self.io.now().since(write.submitted));
         oldest.is_some_and(|age| age > self.config.request_timeout())
     }
 
@@ -440,7 +449,7 @@ impl Replica {
             if let Some(hash) = step {
                 return Ok(hash);
             }
-            self.io.yield_now().await;
+            self.io.yield_background().await;
         }
     }
 
@@ -449,13 +458,13 @@ impl Replica {
     pub fn status(&self) -> Status {
         let view = self.view.get();
         let state = self.state.borrow();
-        let (core, queue) = (self.core.borrow(), self.queue.borrow());
+        let (core, queue) = (self.core.borrow(), self.proposals.borrow());
         Status {
             cluster_id: self.identity.cluster_id,
             member_id: self.identity.member_id,
             term: view.term,
             leader: state.members.iter().find(|member| member.raft_id == view.leader).map(|m| m.id),
-            leads: view.leads && view.commit_in_term,
+            is_leader: view.is_leader && view.commit_in_term,
             commit: view.commit,
             last: view.last,
             applied: view.applied,
@@ -466,8 +475,8 @@ impl Replica {
             proposals_waiting: queue.len(),
             proposals_failed: queue.failed,
             writes_in_flight: core.writes.len(),
-            log: core.log.as_ref().map(Wal::gauges).unwrap_or_default(),
-            failure: self.life.failure(),
+            wal: core.wal.as_ref().map(Wal::gauges).unwrap_or_default(),
+            failure: self.lifecycle.failure(),
         }
     }
 
@@ -504,7 +513,7 @@ impl Replica {
     /// Waits until this member stops because its log failed (W7); gives the cause. The process must
     /// then exit.
     pub async fn failed(&self) -> String {
-        self.life.failed().await
+        self.lifecycle.failed().await
     }
 
     /// One turn: everything that arrived since the last one passes every stage it can. Whether its
@@ -516,7 +525,7 @@ impl Replica {
             let mut core = self.core.borrow_mut();
             let core = &mut *core;
             self.check_log(core);
-            if self.life.has_failed() {
+            if self.lifecycle.has_failed() {
                 return false;
             }
             // Drain: what became durable, ticks, reads, and a batch of proposals.
@@ -531,7 +540,7 @@ impl Replica {
         // Publish, then reply. No borrow is held: callbacks and woken tasks read the state.
         self.publish(&outcome);
         self.reply(outcome);
-        if let Some(cause) = self.life.failure() {
+        if let Some(cause) = self.lifecycle.failure() {
             // An entry that cannot be applied: what was applied before it is answered.
             self.stop(cause);
         }
@@ -540,46 +549,46 @@ impl Replica {
 
     /// W7: a log that failed stops the member before it answers anybody again.
     fn check_log(&self, core: &Core) {
-        if let Some(failure) = core.log.as_ref().and_then(Wal::failure) {
+        if let Some(failure) = core.wal.as_ref().and_then(Wal::failure) {
             self.stop(failure.to_string());
         }
     }
 
     /// Stops for good: everybody who waits is told so.
     fn stop(&self, cause: String) {
-        self.life.fail(cause);
-        self.queue.borrow_mut().fail_all(&Error::Stop);
+        self.lifecycle.fail(cause);
+        self.proposals.borrow_mut().fail_all(&Error::Stop);
         self.reads.borrow_mut().fail_all(&Error::Stop);
-        self.drained.ring();
+        self.drained.notify();
     }
 
     fn drain(&self, core: &mut Core, now: MonoTime) -> (Inputs, Vec<Waiting>) {
-        let (reads, reads_forgotten) = self.reads.borrow_mut().ask();
+        let (reads, reads_forgotten) = self.reads.borrow_mut().take_unsent();
         let mut inputs = Inputs {
             persisted: self.newly_durable(core),
             applied: (core.applied > 0).then_some(core.applied),
             ticks: std::mem::take(&mut core.ticks),
             campaign: std::mem::take(&mut core.campaign),
             reads,
-            reads_forgotten,
+            reads_expired_up_to: reads_forgotten,
             ..Inputs::default()
         };
         let mut batch = Vec::new();
-        if !core.node.leads() {
+        if !core.node.is_leader() {
             return (inputs, batch);
         }
-        let mut queue = self.queue.borrow_mut();
+        let mut queue = self.proposals.borrow_mut();
         // R5: every proposal may take a revision.
         let mut room = self.revisions_left(core).saturating_sub(queue.in_flight());
         let (mut bytes, mut is_full) = (0, false);
         while room > 0 && bytes < TURN_BYTES_MAX && batch.len() < TURN_ENTRIES_MAX {
-            let Some(place) = queue.first_that(|next| self.takes(core, bytes, next)) else {
-                is_full = queue.is_waiting();
+            let Some(place) = queue.next_fitting(|next| self.takes(core, bytes, next)) else {
+                is_full = queue.has_waiting();
                 break;
             };
-            let mut waiting = queue.take_out(place);
+            let mut waiting = queue.remove_waiting(place);
             if waiting.deadline <= now {
-                queue.drop_late(waiting, Reason::DeadlineExceeded);
+                queue.drop_expired(waiting, Reason::DeadlineExceeded);
                 continue;
             }
             bytes += waiting.bytes + ENTRY_OVERHEAD_BYTES;
@@ -588,8 +597,8 @@ impl Replica {
             inputs.proposals.push(std::mem::take(&mut waiting.encoded));
             batch.push(waiting);
         }
-        if queue.is_waiting() && room > 0 && !is_full {
-            self.bell.ring();
+        if queue.has_waiting() && room > 0 && !is_full {
+            self.notify.notify();
         }
         (inputs, batch)
     }
@@ -597,15 +606,15 @@ impl Replica {
     /// Whether the log has a place for one more proposal. What gives space back needs some itself:
     /// on a full disk it waits for the checkpoint, and the log tells when there is a place again.
     fn takes(&self, core: &Core, ahead: usize, next: &Waiting) -> bool {
-        let Some(log) = &core.log else { return true };
+        let Some(wal) = &core.wal else { return true };
         // A state that no checkpoint of its size finds room for must still become smaller.
         let kept = match &next.command {
-            Command::Compact(_) => WAL_END_BYTES_KEPT / 4,
-            note if gives_space_back(note) => WAL_END_BYTES_KEPT / 2,
-            _ => WAL_END_BYTES_KEPT,
+            Command::Compact(_) => WAL_TAIL_RESERVE_BYTES / 4,
+            note if frees_space(note) => WAL_TAIL_RESERVE_BYTES / 2,
+            _ => WAL_TAIL_RESERVE_BYTES,
         };
-        let takes = log.takes(ahead, next.bytes, kept);
-        if !takes && !log.accepts(0) {
+        let takes = wal.has_capacity(ahead, next.bytes, kept);
+        if !takes && !wal.admits_write(0) {
             self.checkpoints.force();
         }
         takes
@@ -622,7 +631,7 @@ impl Replica {
             let effects = core.node.step(inputs);
             self.note_proposed(core, &effects, std::mem::take(&mut batch), now);
             self.append(core, &effects, now);
-            self.reads.borrow_mut().ready(&effects.read_ready);
+            self.reads.borrow_mut().set_read_indexes(&effects.read_ready);
             let committed = effects.committed.into_iter();
             core.to_apply.extend(committed.map(|entry| Committed { entry, at: now }));
             let persisted = self.newly_durable(core);
@@ -631,15 +640,15 @@ impl Replica {
             }
             inputs = Inputs { persisted, ..Inputs::default() };
         }
-        self.bell.ring();
+        self.notify.notify();
     }
 
     /// How many revisions may be given out before the next block is reserved.
     fn revisions_left(&self, core: &Core) -> usize {
-        let Some(log) = &core.log else { return 0 };
-        let left = log.ceiling().0 - self.state.borrow().mvcc.revision().0;
+        let Some(wal) = &core.wal else { return 0 };
+        let left = wal.revision_ceiling().0 - self.state.borrow().mvcc.revision().0;
         if left < REVISIONS_RESERVED_BLOCK / 2 {
-            self.reserve.ring();
+            self.ceiling_low.notify();
         }
         usize::try_from(left).unwrap_or(0)
     }
@@ -656,14 +665,23 @@ impl Replica {
             return;
         };
         let term = core.node.term();
-        let mut queue = self.queue.borrow_mut();
+        let mut queue = self.proposals.borrow_mut();
         for (index, waiting) in (first..).zip(batch) {
             let times =
                 StageTimes { queued: waiting.queued, proposed: now, ..StageTimes::default() };
-            let Waiting { command, bytes, looks, promise, deadline, .. } = waiting;
+            let Waiting { command, bytes, scan_keys: looks, promise, deadline, .. } = waiting;
             let promise = Some(promise);
             self.checkpoints.note_effort(looks);
-            queue.fly(InFlight { index, term, command, bytes, looks, deadline, promise, times });
+            queue.push_in_flight(InFlight {
+                index,
+                term,
+                command,
+                bytes,
+                scan_keys: looks,
+                deadline,
+                promise,
+                times,
+            });
         }
     }
 
@@ -676,21 +694,21 @@ impl Replica {
         if !effects.must_write {
             return;
         }
-        let Some(log) = &core.log else { return };
-        let ticket = log.append(log::batch(&effects.append, core.node.hard_state()));
-        core.writes.push_back(Write { ticket, number: effects.number, at: now });
+        let Some(wal) = &core.wal else { return };
+        let ticket = wal.append(storage::batch(&effects.append, core.node.hard_state()));
+        core.writes.push_back(WalWrite { ticket, number: effects.number, submitted: now });
         let bytes: u64 = effects.append.iter().map(|entry| entry.data.len() as u64).sum();
         // However little is written, it takes a block.
-        self.note_appended(log, bytes.max(BLOCK_BYTES as u64));
+        self.note_appended(wal, bytes.max(BLOCK_BYTES as u64));
     }
 
     /// The last step whose write completed since the last look.
     fn newly_durable(&self, core: &mut Core) -> Option<u64> {
-        let log = core.log.as_ref()?;
-        for took in log.take_write_times() {
+        let wal = core.wal.as_ref()?;
+        for took in wal.take_write_times() {
             self.observe(&Observation::Durable(took));
         }
-        let durable = log.durable();
+        let durable = wal.durable();
         let mut number = None;
         while let Some(write) = core.writes.pop_front_if(|write| write.ticket <= durable) {
             number = Some(write.number);
@@ -706,13 +724,13 @@ impl Replica {
             // Nobody will ever ask for these entries again.
             core.node.compact(core.applied);
         }
-        if let Some(log) = &core.log {
-            log.keep_for_followers(!alone);
+        if let Some(wal) = &core.wal {
+            wal.set_has_followers(!alone);
         }
         let leads = status.role == Role::Leader;
-        if leads && !self.view.get().leads {
+        if leads && !self.view.get().is_leader {
             // Proposals waited for this.
-            self.bell.ring();
+            self.notify.notify();
         }
         self.view.set(View {
             term: status.term,
@@ -721,7 +739,7 @@ impl Replica {
             last: status.last,
             applied: core.applied,
             applied_term: core.applied_term,
-            leads,
+            is_leader: leads,
             sole_voter,
             commit_in_term: status.commit_in_term,
         });
@@ -743,12 +761,12 @@ impl Replica {
         for promise in ready {
             promise.fulfil(Ok(()));
         }
-        for (promise, answer) in outcome.answers {
+        for (promise, answer) in outcome.results {
             promise.fulfil(answer);
         }
-        let queue = self.queue.borrow();
+        let queue = self.proposals.borrow();
         if queue.len() == 0 {
-            self.drained.ring();
+            self.drained.notify();
         }
     }
 

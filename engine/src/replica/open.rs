@@ -11,20 +11,20 @@ use std::task::Poll;
 
 use ringbolt_consensus::{Config, Membership, Node, Stored};
 use ringbolt_io::Io;
-use ringbolt_io::local::Bell;
+use ringbolt_io::local::Notify;
 
-use super::checkpoint::{self, Checkpoints, Contents};
+use super::checkpointer::{self, Checkpoints, Contents};
 use super::config::{OpenError, ReplicaConfig};
-use super::leases::Leases;
-use super::life::Life;
-use super::reapply::reapply;
+use super::lessor::Lessor;
+use super::lifecycle::Lifecycle;
+use super::replay::replay;
 use super::tasks::ahead_of;
-use super::{Core, Identity, Replica, View, log};
+use super::{Core, Identity, Replica, View, storage};
+use crate::checkpoint;
 use crate::error::Error;
-use crate::limits::{COMPACTION_STEPS_PER_SLICE_MAX, REAPPLY_TIME_MAX, REVISIONS_UNKNOWN_MAX};
-use crate::snapshot;
+use crate::limits::{COMPACTION_STEPS_PER_SLICE_MAX, REPLAY_TIME_MAX, REVISIONS_UNKNOWN_MAX};
 use crate::state::members::{bootstrap_member_id, cluster_id};
-use crate::state::{Command, ConfState, Member, Members, Removal, State, StateConfig};
+use crate::state::{Command, ConfState, Member, Members, RemovalStatus, State, StateConfig};
 use crate::types::{MemberId, Revision};
 use crate::wal::{self, Failure, Recovered, Wal};
 
@@ -40,7 +40,7 @@ impl Replica {
     /// # Errors
     /// Why it cannot be opened; nothing was changed that an earlier release could not read.
     pub async fn open(io: Io, config: ReplicaConfig) -> Result<Rc<Replica>, OpenError> {
-        Replica::open_shown(io, config, |_| ()).await
+        Replica::open_inspecting(io, config, |_| ()).await
     }
 
     /// As `open`. `stored` is shown the state as the log and its checkpoint have it, before the
@@ -48,52 +48,52 @@ impl Replica {
     ///
     /// # Errors
     /// As `open`.
-    pub async fn open_shown(
+    pub async fn open_inspecting(
         io: Io,
         config: ReplicaConfig,
         stored: impl FnOnce(&State),
     ) -> Result<Rc<Replica>, OpenError> {
-        let (wal, mut recovered, early) = open_log(&io, &config).await?;
+        let (wal, mut recovered, preloaded) = open_wal(&io, &config).await?;
         if let Some(last) = recovered.entries.last() {
             // The sole voter has all of it, and on its disk: there is nothing left to decide.
             recovered.hard_state.commit = recovered.hard_state.commit.max(last.index);
         }
-        let mut state = stored_state(&io, &config, &recovered, early).await?;
-        let begun = io.now();
-        reapply(&io, &mut state, &mut recovered).await?;
-        let is_laborious = io.now().since(begun) > REAPPLY_TIME_MAX;
+        let mut state = load_state(&io, &config, &recovered, preloaded).await?;
+        let started = io.now();
+        replay(&io, &mut state, &mut recovered).await?;
+        let is_slow_replay = io.now().since(started) > REPLAY_TIME_MAX;
         remove_compacted(&io, &mut state).await;
         let base = (state.applied().0, state.applied_term().0);
         let membership = membership(&state, recovered.identity.member_id);
-        let log = log::stored(&recovered, base, membership, FIRST_TERM)?;
-        let replica = Replica::join(io, config, recovered.identity, log, wal.clone(), state)?;
+        let log = storage::stored(&recovered, base, membership, FIRST_TERM)?;
+        let replica = Replica::assemble(io, config, recovered.identity, log, wal.clone(), state)?;
         if let Some(named) = &recovered.checkpoint {
             replica.checkpoints.is_at(named.index);
             // The life before may have ended between naming it and letting go of what it covers.
             wal.release_before(named.index.next());
         }
-        if is_laborious {
+        if is_slow_replay {
             // The next start need not do it again.
             replica.checkpoints.force();
         }
-        wal.keep_room(replica.state.borrow().checkpoint_bytes());
+        wal.reserve_checkpoint_space(replica.state.borrow().checkpoint_bytes());
         replica.relieve(&wal).await?;
         replica.spawn_tasks();
         // History that was given up since the checkpoint is still to be removed.
         replica.compaction.start(replica.state.borrow().size_bytes());
-        replica.bell.ring();
-        if let Err(error) = replica.begin(&recovered, stored).await {
-            replica.abandon();
-            let entry = replica.life.bad_entry();
+        replica.notify.notify();
+        if let Err(error) = replica.start_serving(&recovered, stored).await {
+            replica.abort_open();
+            let entry = replica.lifecycle.bad_entry();
             return Err(entry.map_or(error, |(index, found)| {
                 let corruption = recovered.corruption(index, "one that can be applied", &found);
-                OpenError::Log(corruption.into())
+                OpenError::Wal(corruption.into())
             }));
         }
         Ok(replica)
     }
 
-    fn join(
+    fn assemble(
         io: Io,
         config: ReplicaConfig,
         identity: Identity,
@@ -112,7 +112,7 @@ impl Replica {
         let node = Node::new(node_config, stored).map_err(OpenError::Config)?;
         let core = Core {
             node,
-            log: Some(wal),
+            wal: Some(wal),
             writes: VecDeque::new(),
             to_apply: VecDeque::new(),
             applied,
@@ -120,26 +120,26 @@ impl Replica {
             ticks: 0,
             campaign: true,
         };
-        let leases = Leases::new(config.request_timeout());
-        let bell = Rc::new(Bell::default());
-        if let Some(wal) = &core.log {
-            wal.set_bell(bell.clone());
+        let leases = Lessor::new(config.request_timeout());
+        let bell = Rc::new(Notify::default());
+        if let Some(wal) = &core.wal {
+            wal.set_notify(bell.clone());
         }
         Ok(Rc::new(Replica {
             io,
             config,
             identity,
-            bell,
-            queue: RefCell::default(),
+            notify: bell,
+            proposals: RefCell::default(),
             reads: RefCell::default(),
             core: RefCell::new(core),
             state: RefCell::new(state),
             leases: RefCell::new(leases),
             hooks: RefCell::default(),
             view: Cell::new(View::default()),
-            life: Life::new(),
-            drained: Bell::default(),
-            reserve: Bell::default(),
+            lifecycle: Lifecycle::new(),
+            drained: Notify::default(),
+            ceiling_low: Notify::default(),
             alarm_proposed: Cell::new(false),
             compaction: super::tasks::Compaction::default(),
             checkpoints: Checkpoints::new(),
@@ -149,12 +149,12 @@ impl Replica {
 
     /// What a member that starts says first: the fence, who it is, where clients reach it, and the
     /// version.
-    async fn begin(
+    async fn start_serving(
         &self,
         recovered: &Recovered,
         stored: impl FnOnce(&State),
     ) -> Result<(), OpenError> {
-        let wal = self.core.borrow().log.clone().expect("an opening replica has its log");
+        let wal = self.core.borrow().wal.clone().expect("an opening replica has its log");
         // R6. Nobody was ever given a revision above the ceiling. Who saw the last one goes on from
         // the first above it: that one is below the fence too, which tells everybody that history
         // jumped.
@@ -169,41 +169,41 @@ impl Replica {
         let first = fence.unwrap_or(Revision::FIRST);
         wal.reserve_revisions(ahead_of(first)).await.map_err(failed)?;
         // Everything stored is applied before anything is asked of the state.
-        self.propose_own(Command::Nothing).await?;
+        self.propose_at_open(Command::Nothing).await?;
         stored(&self.state.borrow());
         if let Some(revision) = fence
             && !planted::is(Planted::FenceSkipped)
         {
-            self.propose_own(Command::Fence { revision, compacted: revision }).await?;
-            wal.fenced().await.map_err(failed)?;
+            self.propose_at_open(Command::Fence { revision, compacted: revision }).await?;
+            wal.record_fence().await.map_err(failed)?;
             tracing::warn!(%revision, "acknowledged writes may be missing: revisions jump");
         }
         self.refuse_downgrade()?;
-        for command in self.introduction() {
-            self.propose_own(command).await?;
+        for command in self.bootstrap_commands() {
+            self.propose_at_open(command).await?;
         }
-        wal.keep_room(self.state.borrow().checkpoint_bytes());
-        self.life.serve();
+        wal.reserve_checkpoint_space(self.state.borrow().checkpoint_bytes());
+        self.lifecycle.serve();
         Ok(())
     }
 
     /// Ends the tasks of a replica that could not begin.
-    fn abandon(&self) {
-        self.life.close();
+    fn abort_open(&self) {
+        self.lifecycle.close();
         for handle in std::mem::take(&mut *self.handles.borrow_mut()) {
             handle.abort();
         }
-        drop(self.core.borrow_mut().log.take());
+        drop(self.core.borrow_mut().wal.take());
     }
 
-    async fn propose_own(&self, command: Command) -> Result<(), OpenError> {
+    async fn propose_at_open(&self, command: Command) -> Result<(), OpenError> {
         let receipt = self.submit_own(command);
         let answer = match receipt {
             Ok(receipt) => receipt.await.unwrap_or(Err(Error::Stop)),
             Err(error) => Err(error),
         };
         answer.map(|_| ()).map_err(|error| {
-            let cause = self.life.failure();
+            let cause = self.lifecycle.failure();
             OpenError::Failed(cause.unwrap_or_else(|| match error {
                 Error::Refuse(why) | Error::Retry(why) => {
                     format!("the member's first command was refused ({why:?})")
@@ -217,7 +217,7 @@ impl Replica {
     fn refuse_downgrade(&self) -> Result<(), OpenError> {
         let state = self.state.borrow();
         let (stored, own) = (&state.cluster_version, &self.config.version);
-        if minor(stored) <= minor(own) {
+        if major_minor(stored) <= major_minor(own) {
             return Ok(());
         }
         Err(OpenError::Config(format!(
@@ -225,7 +225,7 @@ impl Replica {
         )))
     }
 
-    fn introduction(&self) -> Vec<Command> {
+    fn bootstrap_commands(&self) -> Vec<Command> {
         let state = self.state.borrow();
         let id = self.identity.member_id;
         let config = &self.config;
@@ -256,10 +256,10 @@ impl Replica {
     /// Closes in order: no new requests, every proposal answered, the log marked clean. Waits at
     /// most the request timeout for proposals in flight.
     pub async fn close(&self) {
-        self.life.close();
+        self.lifecycle.close();
         let drain = async {
-            while self.queue.borrow().len() > 0 && !self.life.has_failed() {
-                self.drained.heard().await;
+            while self.proposals.borrow().len() > 0 && !self.lifecycle.has_failed() {
+                self.drained.notified().await;
             }
         };
         let _ = self.io.timeout(self.config.request_timeout(), drain).await;
@@ -267,13 +267,13 @@ impl Replica {
         for handle in &handles {
             handle.abort();
         }
-        let log = self.core.borrow_mut().log.take();
+        let log = self.core.borrow_mut().wal.take();
         if let Some(log) = log
             && let Err(failure) = log.close().await
         {
-            self.life.fail(failure.to_string());
+            self.lifecycle.fail(failure.to_string());
         }
-        self.queue.borrow_mut().fail_all(&Error::Stop);
+        self.proposals.borrow_mut().fail_all(&Error::Stop);
         self.reads.borrow_mut().fail_all(&Error::Stop);
     }
 }
@@ -288,14 +288,14 @@ pub async fn accept_loss(
     directory: &Path,
     mut config: wal::WalConfig,
 ) -> Result<(Wal, Recovered), wal::OpenError> {
-    config.check = log::check_entry;
+    config.validate_entry = storage::check_entry;
     // A sole first member votes for itself, and names the cluster.
     let identity = |voted_for| {
         let member_id = MemberId(voted_for);
         Identity { cluster_id: cluster_id(&[member_id]), member_id }
     };
-    let checkpoint = checkpoint::newest(io, config.checkpoint_directory(directory)).await;
-    let known = wal::Known { identity: &identity, checkpoint };
+    let checkpoint = checkpointer::newest(io, config.checkpoint_directory(directory)).await;
+    let known = wal::RepairHints { identity: &identity, checkpoint };
     Wal::accept_loss(io, directory, config, &known).await
 }
 
@@ -303,42 +303,42 @@ pub async fn accept_loss(
 /// its quota the first write would raise an alarm that only an operator clears.
 pub(super) async fn remove_compacted(io: &Io, state: &mut State) {
     while state.nears_quota()
-        && state.compact_slice(COMPACTION_STEPS_PER_SLICE_MAX, io.now()) == Removal::More
+        && state.compact_slice(COMPACTION_STEPS_PER_SLICE_MAX, io.now()) == RemovalStatus::More
     {
-        io.yield_now().await;
+        io.yield_background().await;
     }
 }
 
 /// Opens the log of the keyspace, or makes it. Its newest checkpoint is read at the same time: the
 /// log is searched beside the shard, which has nothing else to do.
-async fn open_log(
+async fn open_wal(
     io: &Io,
     config: &ReplicaConfig,
 ) -> Result<(Wal, Recovered, Option<Contents>), OpenError> {
-    let (directory, wal_config) = (config.wal_path(), log::wal_config(config));
-    if !Wal::exists(io, directory).await.map_err(OpenError::Log)? {
+    let (directory, wal_config) = (config.wal_path(), storage::wal_config(config));
+    if !Wal::exists(io, directory).await.map_err(OpenError::Wal)? {
         let identity = first_identity(config);
         match Wal::create(io, directory, identity, wal_config.clone()).await {
             // A process that is still dying made it meanwhile.
             Err(wal::OpenError::Exists(_)) => {}
             Ok((wal, recovered)) => return Ok((wal, recovered, None)),
-            Err(error) => return Err(OpenError::Log(error)),
+            Err(error) => return Err(OpenError::Wal(error)),
         }
     }
     // The name of the log may so far live only in the system's memory.
     io.disk()
         .sync_dir(directory)
         .await
-        .map_err(|source| OpenError::Log(wal::OpenError::Io { file: directory.into(), source }))?;
-    let claim = Wal::claim(io, directory).await.map_err(OpenError::Log)?;
-    let open = Wal::open_claimed(io, directory, wal_config, claim);
-    let opened = both(open, checkpoint::read_newest(io, &config.directory)).await;
-    let ((wal, recovered), early) = opened.map_err(OpenError::Log)?;
-    Ok((wal, recovered, early))
+        .map_err(|source| OpenError::Wal(wal::OpenError::Io { file: directory.into(), source }))?;
+    let claim = Wal::lock(io, directory).await.map_err(OpenError::Wal)?;
+    let open = Wal::open_locked(io, directory, wal_config, claim);
+    let opened = try_join(open, checkpointer::read_newest(io, &config.directory)).await;
+    let ((wal, recovered), preloaded) = opened.map_err(OpenError::Wal)?;
+    Ok((wal, recovered, preloaded))
 }
 
 /// What both give, as soon as both are done; an error of `one` at once.
-async fn both<T, E, U>(
+async fn try_join<T, E, U>(
     one: impl Future<Output = Result<T, E>>,
     other: impl Future<Output = U>,
 ) -> Result<(T, U), E> {
@@ -370,20 +370,21 @@ async fn both<T, E, U>(
 }
 
 /// The state the log goes on from: that of the checkpoint it names, or a fresh one.
-async fn stored_state(
+async fn load_state(
     io: &Io,
     config: &ReplicaConfig,
     recovered: &Recovered,
-    early: Option<Contents>,
+    preloaded: Option<Contents>,
 ) -> Result<State, OpenError> {
     let (directory, fresh) = (&config.directory, state_config(config));
     refuse_stale_wal(io, config, recovered).await?;
     let Some(named) = &recovered.checkpoint else {
-        checkpoint::clean(io, directory, None).await;
+        checkpointer::clean(io, directory, None).await;
         return Ok(State::new(fresh));
     };
-    let state = checkpoint::load(io, directory, recovered.identity, named, fresh, early).await?;
-    checkpoint::clean(io, directory, Some(&named.file)).await;
+    let state =
+        checkpointer::load(io, directory, recovered.identity, named, fresh, preloaded).await?;
+    checkpointer::clean(io, directory, Some(&named.file)).await;
     Ok(state)
 }
 
@@ -399,9 +400,9 @@ async fn refuse_stale_wal(
         return Ok(());
     }
     let directory = &config.directory;
-    let files = snapshot::list(io, directory).await;
+    let files = checkpoint::list(io, directory).await;
     let files = files
-        .map_err(|source| OpenError::Log(wal::OpenError::Io { file: directory.clone(), source }))?;
+        .map_err(|source| OpenError::Wal(wal::OpenError::Io { file: directory.clone(), source }))?;
     let named = recovered.checkpoint.as_ref().map(|named| named.index);
     let last = recovered.entries.last().map(|entry| entry.index).max(named);
     match files.into_iter().max() {
@@ -427,7 +428,7 @@ fn failed(failure: Failure) -> OpenError {
 }
 
 /// Major and minor of a version; zeros for what is none.
-fn minor(version: &str) -> (u32, u32) {
+fn major_minor(version: &str) -> (u32, u32) {
     let mut parts = version.split('.').map(|part| part.parse().unwrap_or(0));
     (parts.next().unwrap_or(0), parts.next().unwrap_or(0))
 }

@@ -4,16 +4,16 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use ringbolt_io::MonoTime;
-use ringbolt_io::local::{Bell, Promise, receipt};
+use ringbolt_io::local::{Notify, Promise, receipt};
 
 use super::Replica;
-use super::portion::Portion;
+use super::time_slice::TimeSlice;
 use crate::error::Reason;
 use crate::limits::{
-    COMPACTION_HELD_PAUSE, COMPACTION_STEPS, COMPACTION_STEPS_PER_SLICE_MAX, IDLE_TICKS,
+    COMPACTION_BLOCKED_POLL_INTERVAL, COMPACTION_STEPS, COMPACTION_STEPS_PER_SLICE_MAX, IDLE_TICKS,
     LEASE_REVOKES_INTERVAL, LEASE_TICK, REVISIONS_RESERVED_BLOCK,
 };
-use crate::state::Removal;
+use crate::state::RemovalStatus;
 use crate::types::Revision;
 
 impl Replica {
@@ -36,13 +36,13 @@ impl Replica {
     /// everything that is ready already, so a turn serves all of it.
     async fn run(self: Rc<Self>) {
         loop {
-            self.bell.heard().await;
-            if self.life.has_failed() {
+            self.notify.notified().await;
+            if self.lifecycle.has_failed() {
                 return;
             }
             if self.turn() {
                 // Its bell rings already: without this the rest would follow at once.
-                self.io.let_driver_run().await;
+                self.io.yield_foreground().await;
             }
         }
     }
@@ -52,13 +52,13 @@ impl Replica {
     async fn keep_ticking(self: Rc<Self>) {
         loop {
             let view = self.view.get();
-            let alone = view.sole_voter && view.leads;
+            let alone = view.sole_voter && view.is_leader;
             let interval = self.config.heartbeat_interval;
             let wait = if alone { interval * IDLE_TICKS } else { interval };
             self.io.sleep(wait).await;
             if !alone {
                 self.core.borrow_mut().ticks += 1;
-                self.bell.ring();
+                self.notify.notify();
             }
             self.expire();
         }
@@ -72,9 +72,9 @@ impl Replica {
         if age > timeout {
             let since = MonoTime::default() + (age - timeout);
             // Go's client takes a deadline for a moment's trouble, and sends the call again.
-            let is_full = self.core.borrow().log.as_ref().is_some_and(|log| !log.accepts(0));
+            let is_full = self.core.borrow().wal.as_ref().is_some_and(|log| !log.admits_write(0));
             let why = if is_full { Reason::NoSpace } else { Reason::DeadlineExceeded };
-            self.queue.borrow_mut().expire(now, since, why);
+            self.proposals.borrow_mut().expire(now, since, why);
             self.reads.borrow_mut().expire(since);
         }
     }
@@ -89,14 +89,14 @@ impl Replica {
 
     /// Proposes the end of leases whose time has passed.
     async fn end_leases(self: Rc<Self>) {
-        let answered = Rc::new(Bell::default());
+        let answered = Rc::new(Notify::default());
         loop {
             self.io.sleep(LEASE_TICK).await;
             // All that ended together go together, a few at a time: others have their turn between.
             while self.leases_due() {
                 let mut next = self.io.now() + LEASE_REVOKES_INTERVAL;
                 while self.propose_revocations(&answered) {
-                    answered.heard().await;
+                    answered.notified().await;
                     self.io.sleep_until(next).await;
                     next = self.io.now() + LEASE_REVOKES_INTERVAL;
                 }
@@ -105,8 +105,8 @@ impl Replica {
     }
 
     /// Fills the window of revocations; true while some lease still waits for its place in it.
-    fn propose_revocations(self: &Rc<Self>, answered: &Rc<Bell>) -> bool {
-        let again = self.queue.borrow().granted_again();
+    fn propose_revocations(self: &Rc<Self>, answered: &Rc<Notify>) -> bool {
+        let again = self.proposals.borrow().regranted_leases();
         while let Some((id, command)) = self.next_revocation(&again) {
             match self.submit_own(command) {
                 Ok(receipt) => {
@@ -115,7 +115,7 @@ impl Replica {
                         // Whatever the answer: a lease that is still there comes due again.
                         let _ = receipt.await;
                         replica.revoked(id);
-                        answered.ring();
+                        answered.notify();
                     });
                 }
                 Err(_) => self.revoked(id),
@@ -127,12 +127,12 @@ impl Replica {
     /// R5: keeps a block of revisions reserved ahead of what is given out.
     async fn reserve_revisions(self: Rc<Self>) {
         loop {
-            self.reserve.heard().await;
-            let Some(log) = self.core.borrow().log.clone() else { return };
+            self.ceiling_low.notified().await;
+            let Some(log) = self.core.borrow().wal.clone() else { return };
             let revision = self.state.borrow().mvcc.revision();
             // A failure shows in the next turn too, which stops the member.
             let _ = log.reserve_revisions(ahead_of(revision)).await;
-            self.bell.ring();
+            self.notify.notify();
         }
     }
 
@@ -141,21 +141,21 @@ impl Replica {
         let parts_max = COMPACTION_STEPS_PER_SLICE_MAX / COMPACTION_STEPS;
         let mut portion = None;
         loop {
-            self.compaction.bell.heard().await;
+            self.compaction.bell.notified().await;
             // One that a checkpoint held back goes on as before: it has been patient already.
             let (turns, begun) = portion.get_or_insert_with(|| {
                 let now = self.io.now();
-                (Portion::new(now, parts_max), now)
+                (TimeSlice::new(now, parts_max), now)
             });
             loop {
                 if self.compaction.is_awaited() {
-                    turns.hurry();
+                    turns.boost();
                 }
                 turns.begin(self.io.now());
                 match self.remove_slice(turns) {
-                    Removal::Done => break,
-                    Removal::Held => self.io.sleep(COMPACTION_HELD_PAUSE).await,
-                    Removal::More => self.io.yield_now().await,
+                    RemovalStatus::Done => break,
+                    RemovalStatus::Blocked => self.io.sleep(COMPACTION_BLOCKED_POLL_INTERVAL).await,
+                    RemovalStatus::More => self.io.yield_background().await,
                 }
             }
             if !self.compaction.paused.get() {
@@ -179,12 +179,12 @@ impl Replica {
     }
 
     /// One slice.
-    fn remove_slice(&self, portion: &mut Portion) -> Removal {
+    fn remove_slice(&self, portion: &mut TimeSlice) -> RemovalStatus {
         let start = self.io.now();
         let mut state = self.state.borrow_mut();
         loop {
             let removal = state.compact_slice(COMPACTION_STEPS, start);
-            if portion.is_over(self.io.now()) || removal != Removal::More {
+            if portion.is_over(self.io.now()) || removal != RemovalStatus::More {
                 return removal;
             }
         }
@@ -199,7 +199,7 @@ pub(super) fn ahead_of(revision: Revision) -> Revision {
 /// Whether history is being removed, and who waits for its end.
 #[derive(Default)]
 pub(super) struct Compaction {
-    bell: Bell,
+    bell: Notify,
     /// While it is: the largest size of the state at one of its compactions.
     bytes_before: Cell<Option<u64>>,
     /// A checkpoint streams: removal goes on when it is done.
@@ -211,7 +211,7 @@ impl Compaction {
     /// There is history to remove from a state of `bytes`.
     pub(super) fn start(&self, bytes: u64) {
         self.bytes_before.set(self.bytes_before().max(Some(bytes)));
-        self.bell.ring();
+        self.bell.notify();
     }
 
     /// The size of the state before the removal that goes on; `None` when none does.
@@ -223,14 +223,14 @@ impl Compaction {
     pub(super) fn pause(&self, paused: bool) {
         self.paused.set(paused);
         if !paused && self.bytes_before().is_some() {
-            self.bell.ring();
+            self.bell.notify();
         }
     }
 
     /// Whether somebody waits for the end still.
     fn is_awaited(&self) -> bool {
         let mut waiters = self.waiters.borrow_mut();
-        while waiters.pop_if(|last| !last.is_wanted()).is_some() {}
+        while waiters.pop_if(|last| !last.is_awaited()).is_some() {}
         !waiters.is_empty()
     }
 
@@ -251,7 +251,7 @@ impl Compaction {
             let mut waiters = self.waiters.borrow_mut();
             if waiters.len() == waiters.capacity() {
                 // Removal may be held back for long, and clients that give up ask again.
-                waiters.retain(Promise::is_wanted);
+                waiters.retain(Promise::is_awaited);
             }
             waiters.push(promise);
         }

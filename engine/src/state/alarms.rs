@@ -45,13 +45,13 @@ impl Alarms {
     /// Source: etcd `Maintenance.Alarm`.
     pub fn apply(&mut self, request: &AlarmRequest) -> AlarmResponse {
         let (member, none) = (MemberId(request.member_id), AlarmType::None as i32);
-        let concerned = match AlarmAction::try_from(request.action) {
+        let affected = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => {
                 let wanted = |alarm: i32| request.alarm == none || request.alarm == alarm;
                 self.iter().filter(|(alarm, _)| wanted(*alarm)).collect()
             }
             Ok(AlarmAction::Activate)
-                if request.alarm != none && self.has_room(member, request.alarm) =>
+                if request.alarm != none && self.has_capacity(member, request.alarm) =>
             {
                 self.raise(member, request.alarm);
                 vec![(request.alarm, member)]
@@ -62,11 +62,11 @@ impl Alarms {
             _ => Vec::new(),
         };
         let to_wire = |(alarm, member): (i32, MemberId)| AlarmMember { member_id: member.0, alarm };
-        AlarmResponse { header: None, alarms: concerned.into_iter().map(to_wire).collect() }
+        AlarmResponse { header: None, alarms: affected.into_iter().map(to_wire).collect() }
     }
 
     /// Whoever may raise one may name any member and any kind, and each is told of for ever.
-    fn has_room(&self, member: MemberId, alarm: i32) -> bool {
+    fn has_capacity(&self, member: MemberId, alarm: i32) -> bool {
         // What refuses writes is raised all the same.
         let refuses = |kind: AlarmType| alarm == kind as i32 && !self.any(kind);
         self.raised.len() < ALARMS_MAX
@@ -113,10 +113,10 @@ mod tests {
         let mut alarms = Alarms::default();
         for (action, member_id, alarm, expected) in rows {
             let request = AlarmRequest { action: *action, member_id: *member_id, alarm: *alarm };
-            let answer = alarms.apply(&request).alarms;
-            let answer: Vec<_> =
-                answer.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect();
-            assert_eq!(&answer, expected, "{request:?}");
+            let response = alarms.apply(&request).alarms;
+            let response: Vec<_> =
+                response.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect();
+            assert_eq!(&response, expected, "{request:?}");
         }
         assert!(alarms.corrupt());
         assert!(!alarms.no_space());

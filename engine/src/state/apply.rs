@@ -32,7 +32,7 @@ impl State {
         assert!(term >= self.applied_term, "{term:?} after {:?}", self.applied_term);
         self.applied = index;
         self.applied_term = term;
-        self.rolling.index(index);
+        self.rolling_hash.index(index);
         self.check_alarms(command)?;
         match command {
             Command::Nothing => Ok(Reply::Done),
@@ -108,13 +108,13 @@ impl State {
 
     fn compact(&mut self, request: CompactionRequest) -> Result<Reply, Reason> {
         self.mvcc.compact(Revision(request.revision))?;
-        self.rolling.compact(self.mvcc.revision(), self.mvcc.compacted());
+        self.rolling_hash.compact(self.mvcc.revision(), self.mvcc.compacted());
         Ok(Reply::Compact(CompactionResponse { header: header(self.mvcc.revision()) }))
     }
 
     fn lease_grant(&mut self, request: LeaseGrantRequest) -> Result<Reply, Reason> {
         self.leases.grant(LeaseId(request.id), request.ttl)?;
-        self.rolling.grant(LeaseId(request.id), request.ttl);
+        self.rolling_hash.grant(LeaseId(request.id), request.ttl);
         Ok(Reply::LeaseGrant(LeaseGrantResponse {
             header: header(self.mvcc.revision()),
             id: request.id,
@@ -128,7 +128,7 @@ impl State {
     fn lease_revoke(&mut self, request: LeaseRevokeRequest) -> Result<Reply, Reason> {
         let id = LeaseId(request.id);
         let keys = self.leases.revoke(id)?;
-        self.rolling.revoke(id);
+        self.rolling_hash.revoke(id);
         let mut change = Change::begin(self);
         for key in &keys {
             let previous = change.delete(key);
@@ -142,18 +142,18 @@ impl State {
     fn alarm(&mut self, request: &AlarmRequest) -> Reply {
         let mut response = self.alarms.apply(request);
         response.header = header(self.mvcc.revision());
-        self.rolling.record(&request.encode_to_vec());
+        self.rolling_hash.record(&request.encode_to_vec());
         Reply::Alarm(response)
     }
 
     fn fence(&mut self, revision: Revision, compacted: Revision) -> Reply {
         self.mvcc.fence(revision, compacted);
-        self.rolling.compact(revision, compacted);
+        self.rolling_hash.compact(revision, compacted);
         Reply::Done
     }
 
     fn recorded(&mut self, command: &Command) -> Reply {
-        self.rolling.record(&command.encode());
+        self.rolling_hash.record(&command.encode());
         Reply::Done
     }
 }

@@ -10,7 +10,7 @@ use ringbolt_proto::etcdserverpb::{
 use ringbolt_proto::mvccpb::KeyValue;
 
 use super::State;
-use super::rolling::Rolling;
+use super::rolling_hash::RollingHash;
 use crate::lease::LeaseTable;
 use crate::mvcc::{KeyRange, Mvcc, Write};
 use crate::types::{LeaseId, Revision};
@@ -20,21 +20,25 @@ use crate::types::{LeaseId, Revision};
 pub(super) struct Change<'a> {
     write: Write<'a>,
     leases: &'a mut LeaseTable,
-    rolling: &'a mut Rolling,
+    rolling_hash: &'a mut RollingHash,
 }
 
 impl<'a> Change<'a> {
     /// Begins the change that gets the next revision.
     pub(super) fn begin(state: &'a mut State) -> Change<'a> {
-        Change { write: state.mvcc.begin(), leases: &mut state.leases, rolling: &mut state.rolling }
+        Change {
+            write: state.mvcc.begin(),
+            leases: &mut state.leases,
+            rolling_hash: &mut state.rolling_hash,
+        }
     }
 
     /// Writes a key. Source: etcd `rpc.proto` `PutRequest`.
     pub(super) fn put(&mut self, request: &PutRequest) -> PutResponse {
-        let is_kept = request.ignore_value || request.ignore_lease;
-        let is_read = is_kept || request.prev_kv;
-        let previous = is_read.then(|| self.write.get(&request.key)).flatten();
-        assert!(!is_kept || previous.is_some(), "the key's existence was checked");
+        let reuses_previous = request.ignore_value || request.ignore_lease;
+        let needs_previous = reuses_previous || request.prev_kv;
+        let previous = needs_previous.then(|| self.write.get(&request.key)).flatten();
+        assert!(!reuses_previous || previous.is_some(), "the key's existence was checked");
         let value = match &previous {
             Some(kept) if request.ignore_value => &kept.value,
             _ => &request.value,
@@ -45,7 +49,7 @@ impl<'a> Change<'a> {
         };
         let lease_before = match &previous {
             Some(kept) if request.ignore_value => {
-                self.write.put_kept(&request.key, kept.value.clone(), lease)
+                self.write.put_shared(&request.key, kept.value.clone(), lease)
             }
             _ => self.write.put(&request.key, value, lease),
         };
@@ -54,7 +58,7 @@ impl<'a> Change<'a> {
             self.leases.detach(lease_before, &request.key);
         }
         self.leases.attach(lease, &request.key);
-        self.rolling.put(self.write.revision(), &request.key, value, lease);
+        self.rolling_hash.put(self.write.revision(), &request.key, value, lease);
         PutResponse {
             header: header(self.write.revision()),
             prev_kv: if request.prev_kv { previous } else { None },
@@ -85,7 +89,7 @@ impl<'a> Change<'a> {
     /// Deletes one key and leaves its lease to the caller.
     pub(super) fn delete(&mut self, key: &[u8]) -> Option<KeyValue> {
         let previous = self.write.delete(key)?;
-        self.rolling.delete(self.write.revision(), key);
+        self.rolling_hash.delete(self.write.revision(), key);
         Some(previous)
     }
 

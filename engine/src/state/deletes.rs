@@ -10,13 +10,13 @@ pub(super) struct Deletes<'a> {
     /// Start to end of intervals that do not touch each other.
     intervals: BTreeMap<&'a [u8], &'a [u8]>,
     /// Every key from here on.
-    open: Option<&'a [u8]>,
+    unbounded_from: Option<&'a [u8]>,
 }
 
 impl<'a> Deletes<'a> {
     /// How many pieces it has.
     pub(super) fn len(&self) -> usize {
-        self.points.len() + self.intervals.len() + usize::from(self.open.is_some())
+        self.points.len() + self.intervals.len() + usize::from(self.unbounded_from.is_some())
     }
 
     /// Adds what a delete names: an empty `end` is the single key, an inverted interval nothing. An
@@ -44,9 +44,9 @@ impl<'a> Deletes<'a> {
 
     /// As [`Deletes::insert`], but an `end` of one zero byte means every key from `start` on, as it
     /// does when the delete runs.
-    pub(super) fn insert_as_run(&mut self, start: &'a [u8], end: &'a [u8]) {
+    pub(super) fn insert_as_applied(&mut self, start: &'a [u8], end: &'a [u8]) {
         if end == [0] {
-            self.open = Some(self.open.map_or(start, |open| open.min(start)));
+            self.unbounded_from = Some(self.unbounded_from.map_or(start, |from| from.min(start)));
         } else {
             self.insert(start, end);
         }
@@ -58,8 +58,8 @@ impl<'a> Deletes<'a> {
         for (start, end) in other.intervals {
             self.insert(start, end);
         }
-        if let Some(start) = other.open {
-            self.insert_as_run(start, &[0]);
+        if let Some(start) = other.unbounded_from {
+            self.insert_as_applied(start, &[0]);
         }
     }
 
@@ -67,17 +67,17 @@ impl<'a> Deletes<'a> {
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         self.points.contains(key)
             || self.intervals.range(..=key).next_back().is_some_and(|(_, end)| key < *end)
-            || self.open.is_some_and(|start| start <= key)
+            || self.unbounded_from.is_some_and(|start| start <= key)
     }
 
     /// Whether any of these keys is named. Walks the smaller of the two.
-    pub(super) fn meet(&self, keys: &BTreeSet<&[u8]>) -> bool {
+    pub(super) fn intersects(&self, keys: &BTreeSet<&[u8]>) -> bool {
         if keys.len() <= self.len() {
             return keys.iter().any(|key| self.contains(key));
         }
         self.points.iter().any(|point| keys.contains(point))
             || self.intervals.iter().any(|(&start, &end)| keys.range(start..end).next().is_some())
-            || self.open.is_some_and(|start| keys.range(start..).next().is_some())
+            || self.unbounded_from.is_some_and(|start| keys.range(start..).next().is_some())
     }
 }
 
@@ -95,26 +95,26 @@ mod tests {
         /// Whatever was added in whatever order, a key is named exactly if one piece names it.
         #[test]
         fn agrees_with_a_list(
-            pieces in prop::collection::vec((word(), word()), 0..8),
+            ranges in prop::collection::vec((word(), word()), 0..8),
             split in 0_usize..8,
             keys in prop::collection::btree_set(word(), 0..12),
         ) {
             let mut deletes = Deletes::default();
             let mut other = Deletes::default();
-            for (index, (start, end)) in pieces.iter().enumerate() {
-                if index < split { &mut deletes } else { &mut other }.insert_as_run(start, end);
+            for (index, (start, end)) in ranges.iter().enumerate() {
+                if index < split { &mut deletes } else { &mut other }.insert_as_applied(start, end);
             }
             deletes.extend(other);
-            let names = |key: &[u8]| pieces.iter().any(|(start, end)| match end.as_slice() {
+            let covers = |key: &[u8]| ranges.iter().any(|(start, end)| match end.as_slice() {
                 [] => start == key,
                 [0] => start.as_slice() <= key,
                 end => start.as_slice() <= key && key < end,
             });
             for key in &keys {
-                prop_assert_eq!(deletes.contains(key), names(key));
+                prop_assert_eq!(deletes.contains(key), covers(key));
             }
             let keys: BTreeSet<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-            prop_assert_eq!(deletes.meet(&keys), keys.iter().any(|key| names(key)));
+            prop_assert_eq!(deletes.intersects(&keys), keys.iter().any(|key| covers(key)));
         }
     }
 }

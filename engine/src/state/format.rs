@@ -21,7 +21,7 @@ use ringbolt_proto::wire;
 
 use super::command::Command;
 use super::members::{Member, Members};
-use crate::limits::TXN_MESSAGES_DEEP_MAX;
+use crate::limits::TXN_MESSAGE_DEPTH_MAX;
 use crate::types::{MemberId, Revision};
 
 /// The version this build writes. It reads no other.
@@ -52,30 +52,32 @@ impl Command {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         match self {
-            Command::Nothing => own(Kind::Nothing, |_| ()),
-            Command::Put(request) => message(Kind::Put, request),
-            Command::DeleteRange(request) => message(Kind::DeleteRange, request),
-            Command::Txn(request) => message(Kind::Txn, request),
-            Command::Compact(request) => message(Kind::Compact, request),
-            Command::LeaseGrant(request) => message(Kind::LeaseGrant, request),
-            Command::LeaseRevoke(request) => message(Kind::LeaseRevoke, request),
-            Command::Alarm(request) => message(Kind::Alarm, request),
+            Command::Nothing => encode_internal(Kind::Nothing, |_| ()),
+            Command::Put(request) => encode_request(Kind::Put, request),
+            Command::DeleteRange(request) => encode_request(Kind::DeleteRange, request),
+            Command::Txn(request) => encode_request(Kind::Txn, request),
+            Command::Compact(request) => encode_request(Kind::Compact, request),
+            Command::LeaseGrant(request) => encode_request(Kind::LeaseGrant, request),
+            Command::LeaseRevoke(request) => encode_request(Kind::LeaseRevoke, request),
+            Command::Alarm(request) => encode_request(Kind::Alarm, request),
             // i64 revision, i64 compacted.
-            Command::Fence { revision, compacted } => own(Kind::Fence, |out| {
+            Command::Fence { revision, compacted } => encode_internal(Kind::Fence, |out| {
                 out.put_i64_le(revision.0);
                 out.put_i64_le(compacted.0);
             }),
             // u64 member, text name, texts client URLs.
             Command::MemberAttributes { member, name, client_urls } => {
-                own(Kind::MemberAttributes, |out| {
+                encode_internal(Kind::MemberAttributes, |out| {
                     out.put_u64_le(member.0);
                     put_text(out, name);
                     put_texts(out, client_urls);
                 })
             }
-            Command::Membership(members) => own(Kind::Membership, |out| put_members(out, members)),
+            Command::Membership(members) => {
+                encode_internal(Kind::Membership, |out| put_members(out, members))
+            }
             Command::ClusterVersion(version) => {
-                own(Kind::ClusterVersion, |out| put_text(out, version))
+                encode_internal(Kind::ClusterVersion, |out| put_text(out, version))
             }
         }
     }
@@ -134,14 +136,14 @@ fn header(out: &mut BytesMut, kind: Kind) {
     out.put_u16_le(0);
 }
 
-fn message(kind: Kind, request: &impl Message) -> Bytes {
+fn encode_request(kind: Kind, request: &impl Message) -> Bytes {
     let mut out = BytesMut::with_capacity(COMMAND_HEADER_SIZE + request.encoded_len());
     header(&mut out, kind);
     request.encode(&mut out).expect("the buffer has room for the encoded length");
     out.freeze()
 }
 
-fn own(kind: Kind, body: impl FnOnce(&mut BytesMut)) -> Bytes {
+fn encode_internal(kind: Kind, body: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut out = BytesMut::new();
     header(&mut out, kind);
     body(&mut out);
@@ -184,9 +186,9 @@ fn decode_body(kind: Kind, body: Bytes) -> Result<Command, String> {
 
 fn parse<M: Message + Described + Default>(body: Bytes) -> Result<M, String> {
     // prost follows messages and groups on the stack, to any depth; each level takes a byte.
-    if body.len() > TXN_MESSAGES_DEEP_MAX {
-        let sifted = wire::sift(body.clone(), M::SCHEMA, TXN_MESSAGES_DEEP_MAX);
-        if !sifted.is_ok_and(|sifted| sifted.len() == body.len()) {
+    if body.len() > TXN_MESSAGE_DEPTH_MAX {
+        let validated = wire::sanitize(body.clone(), M::SCHEMA, TXN_MESSAGE_DEPTH_MAX);
+        if !validated.is_ok_and(|validated| validated.len() == body.len()) {
             return Err("fields that no request has, or too deep in each other".into());
         }
     }

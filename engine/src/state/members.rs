@@ -192,18 +192,18 @@ mod tests {
     /// The order of URLs and members does not matter; token and time do.
     #[test]
     fn ids_do_not_depend_on_order() {
-        let there = urls(&["http://a:1", "http://b:1"]);
-        let back = urls(&["http://b:1", "http://a:1"]);
-        assert_eq!(bootstrap_member_id(&there, "t"), bootstrap_member_id(&back, "t"));
-        assert_ne!(bootstrap_member_id(&there, "t"), bootstrap_member_id(&there, "u"));
-        assert_eq!(added_member_id(&there, 12), bootstrap_member_id(&back, "12"));
+        let first = urls(&["http://a:1", "http://b:1"]);
+        let second = urls(&["http://b:1", "http://a:1"]);
+        assert_eq!(bootstrap_member_id(&first, "t"), bootstrap_member_id(&second, "t"));
+        assert_ne!(bootstrap_member_id(&first, "t"), bootstrap_member_id(&first, "u"));
+        assert_eq!(added_member_id(&first, 12), bootstrap_member_id(&second, "12"));
         let (one, two) = (MemberId(1), MemberId(2));
         assert_eq!(cluster_id(&[one, two]), cluster_id(&[two, one]));
     }
 
     /// One record gives both views, and a removed id stays known.
     #[test]
-    fn both_views_come_from_one_record() {
+    fn member_list_and_conf_state_agree() {
         let member = |id, raft_id, is_learner| Member {
             id: MemberId(id),
             raft_id,

@@ -13,19 +13,19 @@
 mod apply;
 mod change;
 mod deletes;
-pub mod effort;
-mod pages;
+mod page_counts;
 mod pins;
-mod rolling;
+mod rolling_hash;
+pub mod scan_cost;
 mod txn;
 
 pub mod alarms;
 pub mod command;
 pub mod format;
 pub mod members;
+pub mod metadata;
 pub mod quota;
 pub mod read;
-pub mod rest;
 pub mod validate;
 
 #[cfg(test)]
@@ -38,7 +38,7 @@ use crate::error::Reason;
 use crate::lease::{Lease, LeaseTable, effective_ttl_s};
 use crate::mvcc::Mvcc;
 use crate::types::{MemberId, RaftIndex, Revision, Term};
-use pages::Pages;
+use page_counts::PageCounts;
 use pins::Pins;
 
 pub use alarms::Alarms;
@@ -46,7 +46,7 @@ pub use command::{Command, Reply};
 pub use members::{ConfState, Member, Members};
 pub use pins::Pin;
 pub use read::{Budget, RangeCursor, RangeStream, Step, StreamStep};
-pub use rolling::Rolling;
+pub use rolling_hash::RollingHash;
 pub use validate::Limits;
 
 /// Bytes accounted for each lease: its place in the table and among the deadlines.
@@ -58,9 +58,9 @@ const ATTACHED_BYTES: u64 = 128;
 /// by the size that `Status` tells.
 const STATE_BYTES: u64 = 4096;
 /// Bytes of a checkpoint beside keys and leases, at most: members, alarms, heads of file and end.
-const REST_BYTES: u64 = 64 * 1024;
+const METADATA_BYTES: u64 = 64 * 1024;
 /// Bytes of a lease in a checkpoint.
-const REST_LEASE_BYTES: u64 = 16;
+const METADATA_LEASE_BYTES: u64 = 16;
 
 /// What an operator decides about a keyspace, as far as its state is concerned.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,20 +94,20 @@ pub struct State {
     pub config: StateConfig,
     applied: RaftIndex,
     applied_term: Term,
-    rolling: Rolling,
+    rolling_hash: RollingHash,
     pins: Pins,
-    pages: Pages,
+    page_counts: PageCounts,
 }
 
 /// What a slice of removal left to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Removal {
+pub enum RemovalStatus {
     /// Nothing, or a checkpoint streams.
     Done,
     /// More at once.
     More,
     /// More when the reads have ended that need what comes next.
-    Held,
+    Blocked,
 }
 
 impl Default for StateConfig {
@@ -145,9 +145,9 @@ impl State {
             config,
             applied: RaftIndex(0),
             applied_term: Term(0),
-            rolling: Rolling::default(),
+            rolling_hash: RollingHash::default(),
             pins: Pins::default(),
-            pages: Pages::default(),
+            page_counts: PageCounts::default(),
         }
     }
 
@@ -165,8 +165,8 @@ impl State {
 
     /// The hash of everything applied so far; equal on every member at the same index.
     #[must_use]
-    pub fn rolling(&self) -> Rolling {
-        self.rolling
+    pub fn rolling_hash(&self) -> RollingHash {
+        self.rolling_hash
     }
 
     /// Accounted bytes of keys, values, history and leases: `dbSize` and `dbSizeInUse`.
@@ -184,7 +184,7 @@ impl State {
     pub fn checkpoint_bytes(&self) -> u64 {
         let keys = self.mvcc.export_bytes_max();
         // Heads of chunks and of their frames are a hundredth of what they frame, at most.
-        keys + keys / 64 + REST_BYTES + REST_LEASE_BYTES * self.leases.len() as u64
+        keys + keys / 64 + METADATA_BYTES + METADATA_LEASE_BYTES * self.leases.len() as u64
     }
 
     /// The time to live a lease has here, in seconds. The least one may have been shorter when it
@@ -237,12 +237,12 @@ impl State {
     }
 
     /// Removes compacted versions, `steps` at most, but none that a pin needs.
-    pub fn compact_slice(&mut self, steps: usize, now: MonoTime) -> Removal {
-        self.mvcc.hold_removal(self.pins.lowest(now));
+    pub fn compact_slice(&mut self, steps: usize, now: MonoTime) -> RemovalStatus {
+        self.mvcc.set_lowest_pin(self.pins.lowest(now));
         match self.mvcc.compact_slice(steps) {
-            true => Removal::More,
-            false if self.mvcc.removal_is_held() => Removal::Held,
-            false => Removal::Done,
+            true => RemovalStatus::More,
+            false if self.mvcc.removal_is_blocked() => RemovalStatus::Blocked,
+            false => RemovalStatus::Done,
         }
     }
 

@@ -87,7 +87,7 @@ mod tests {
 
     /// The lowest live one counts; a dropped and an expired one do not.
     #[test]
-    fn which_revision_is_held() {
+    fn the_lowest_live_pin_counts() {
         let pins = Pins::default();
         assert_eq!(pins.lowest(MonoTime(0)), None);
         let first = pins.pin(Revision(7), MonoTime(100));

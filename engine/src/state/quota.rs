@@ -13,8 +13,8 @@ const PUT_COST_BYTES: u64 = 256;
 /// Cost of a lease. Unit: bytes. etcd's number.
 const GRANT_COST_BYTES: u64 = 64;
 /// The key in which Kubernetes notes up to where it compacts next, and what its value may take.
-const COMPACTION_NOTE: &str = "compact_rev_key";
-const COMPACTION_NOTE_BYTES_MAX: usize = 64;
+const COMPACT_REV_KEY: &str = "compact_rev_key";
+const COMPACT_REV_VALUE_BYTES_MAX: usize = 64;
 /// The quota when none is configured. Unit: bytes. etcd's number.
 const QUOTA_DEFAULT_BYTES: u64 = 2 * 1024 * 1024 * 1024;
 
@@ -42,10 +42,10 @@ pub fn cost_bytes(command: &Command) -> u64 {
 /// Whether a command gives space back on a full disk: a compaction, or the note without which
 /// Kubernetes does not ask for one. Source: k8s-usage, compaction.
 #[must_use]
-pub fn gives_space_back(command: &Command) -> bool {
-    let is_note = |op: &RequestOp| match &op.request {
+pub fn frees_space(command: &Command) -> bool {
+    let is_compactor_op = |op: &RequestOp| match &op.request {
         Some(Request::RequestPut(put)) => {
-            put.key == COMPACTION_NOTE && put.value.len() <= COMPACTION_NOTE_BYTES_MAX
+            put.key == COMPACT_REV_KEY && put.value.len() <= COMPACT_REV_VALUE_BYTES_MAX
         }
         Some(Request::RequestRange(_)) => true,
         _ => false,
@@ -53,7 +53,7 @@ pub fn gives_space_back(command: &Command) -> bool {
     match command {
         Command::Compact(_) => true,
         Command::Txn(txn) => {
-            cost_bytes(command) > 0 && txn.success.iter().chain(&txn.failure).all(is_note)
+            cost_bytes(command) > 0 && txn.success.iter().chain(&txn.failure).all(is_compactor_op)
         }
         _ => false,
     }
@@ -86,16 +86,16 @@ mod tests {
     /// Kubernetes writes a note before it compacts: on a disk that was full of history the note was
     /// refused, and nothing was ever compacted.
     #[test]
-    fn what_gives_space_back() {
-        let gives = |text: &str| match script::request(text) {
-            Request::RequestTxn(request) => gives_space_back(&Command::Txn(request)),
+    fn commands_that_free_space() {
+        let frees = |text: &str| match script::request(text) {
+            Request::RequestTxn(request) => frees_space(&Command::Txn(request)),
             _ => false,
         };
-        assert!(gives_space_back(&Command::Compact(CompactionRequest::default())));
-        assert!(gives("txn\n  then put compact_rev_key 123456\n  else get compact_rev_key"));
+        assert!(frees_space(&Command::Compact(CompactionRequest::default())));
+        assert!(frees("txn\n  then put compact_rev_key 123456\n  else get compact_rev_key"));
         let long = format!("txn\n  then put compact_rev_key {}", "1".repeat(65));
         for other in [&long[..], "txn\n  then put k 1", "txn\n  then del compact_rev_key"] {
-            assert!(!gives(other), "{other}");
+            assert!(!frees(other), "{other}");
         }
     }
 
@@ -125,7 +125,7 @@ mod tests {
 
     /// Rule 11.1.
     #[test]
-    fn the_quota_an_operator_means() {
+    fn zero_is_the_default_quota_and_negative_is_none() {
         assert_eq!(effective_quota_bytes(0), Some(2_147_483_648));
         assert_eq!(effective_quota_bytes(5), Some(5));
         assert_eq!(effective_quota_bytes(-1), None);

@@ -25,48 +25,48 @@ use super::deletes::Deletes;
 use super::read::{Budget, select};
 use crate::error::Reason;
 use crate::lease::LeaseTable;
-use crate::mvcc::{KeyRange, Mvcc, Next, Rest, Values, VersionRef};
+use crate::mvcc::{KeyRange, Mvcc, ScanAction, ScanCursor, Values, VersionRef};
 use crate::types::{LeaseId, Revision};
 
 /// A transaction whose compares are decided: only the operations that run are left.
 #[derive(Debug)]
-pub(super) struct Taken<'a> {
+pub(super) struct Branch<'a> {
     pub(super) succeeded: bool,
-    ops: Vec<TakenOp<'a>>,
+    ops: Vec<BranchOp<'a>>,
 }
 
 #[derive(Debug)]
-enum TakenOp<'a> {
+enum BranchOp<'a> {
     Range(&'a RangeRequest),
     Put(&'a PutRequest),
     DeleteRange(&'a DeleteRangeRequest),
-    Txn(Taken<'a>),
+    Txn(Branch<'a>),
 }
 
 /// Step 1. Source: etcd `rpc.proto` `TxnRequest`, `Compare`.
-pub(super) fn choose<'a>(mvcc: &Mvcc, request: &'a TxnRequest) -> Taken<'a> {
+pub(super) fn choose<'a>(mvcc: &Mvcc, request: &'a TxnRequest) -> Branch<'a> {
     let mut unlimited = Budget::UNLIMITED;
     let holds = |compare| {
-        let known = Comparing::new(compare).go_on(mvcc, mvcc.revision(), &mut unlimited);
-        known.expect("without a limit one piece is all")
+        let result = CompareCursor::new(compare).step(mvcc, mvcc.revision(), &mut unlimited);
+        result.expect("without a limit one piece is all")
     };
     let succeeded = request.compare.iter().all(holds);
     let branch = if succeeded { &request.success } else { &request.failure };
     // An operation without a request was refused by the validation.
     let ops = branch.iter().filter_map(|op| op.request.as_ref()).map(|request| match request {
-        Request::RequestRange(request) => TakenOp::Range(request),
-        Request::RequestPut(request) => TakenOp::Put(request),
-        Request::RequestDeleteRange(request) => TakenOp::DeleteRange(request),
-        Request::RequestTxn(request) => TakenOp::Txn(choose(mvcc, request)),
+        Request::RequestRange(request) => BranchOp::Range(request),
+        Request::RequestPut(request) => BranchOp::Put(request),
+        Request::RequestDeleteRange(request) => BranchOp::DeleteRange(request),
+        Request::RequestTxn(request) => BranchOp::Txn(choose(mvcc, request)),
     });
-    Taken { succeeded, ops: ops.collect() }
+    Branch { succeeded, ops: ops.collect() }
 }
 
 /// Step 2. *Errors*, of the first operation that has one: [`Reason::FutureRevision`],
 /// [`Reason::Compacted`], [`Reason::LeaseNotFound`], [`Reason::KeyNotFound`].
-pub(super) fn check(mvcc: &Mvcc, leases: &LeaseTable, taken: &Taken<'_>) -> Result<(), Reason> {
-    let mut deletes = any_keeps(taken).then(Deletes::default);
-    check_level(mvcc, leases, taken, &mut deletes)
+pub(super) fn check(mvcc: &Mvcc, leases: &LeaseTable, chosen: &Branch<'_>) -> Result<(), Reason> {
+    let mut deletes = any_reuses_previous(chosen).then(Deletes::default);
+    check_level(mvcc, leases, chosen, &mut deletes)
 }
 
 /// `deletes` collects what the transaction deletes before the operation that is checked, if any of
@@ -75,40 +75,40 @@ pub(super) fn check(mvcc: &Mvcc, leases: &LeaseTable, taken: &Taken<'_>) -> Resu
 fn check_level<'a>(
     mvcc: &Mvcc,
     leases: &LeaseTable,
-    taken: &Taken<'a>,
+    chosen: &Branch<'a>,
     deletes: &mut Option<Deletes<'a>>,
 ) -> Result<(), Reason> {
-    for op in &taken.ops {
+    for op in &chosen.ops {
         match op {
-            TakenOp::Range(range) => check_range(mvcc, mvcc.revision(), range)?,
-            TakenOp::Put(put) => {
+            BranchOp::Range(range) => check_range(mvcc, mvcc.revision(), range)?,
+            BranchOp::Put(put) => {
                 check_put(mvcc, leases, put)?;
                 let is_deleted = deletes.as_ref().is_some_and(|deletes| deletes.contains(&put.key));
-                if keeps(put) && is_deleted {
+                if reuses_previous(put) && is_deleted {
                     return Err(Reason::KeyNotFound);
                 }
             }
-            TakenOp::DeleteRange(delete) => {
+            BranchOp::DeleteRange(delete) => {
                 if let Some(deletes) = deletes {
-                    deletes.insert_as_run(&delete.key, &delete.range_end);
+                    deletes.insert_as_applied(&delete.key, &delete.range_end);
                 }
             }
-            TakenOp::Txn(nested) => check_level(mvcc, leases, nested, deletes)?,
+            BranchOp::Txn(nested) => check_level(mvcc, leases, nested, deletes)?,
         }
     }
     Ok(())
 }
 
-fn any_keeps(taken: &Taken<'_>) -> bool {
-    taken.ops.iter().any(|op| match op {
-        TakenOp::Put(put) => keeps(put),
-        TakenOp::Txn(nested) => any_keeps(nested),
-        TakenOp::Range(_) | TakenOp::DeleteRange(_) => false,
+fn any_reuses_previous(chosen: &Branch<'_>) -> bool {
+    chosen.ops.iter().any(|op| match op {
+        BranchOp::Put(put) => reuses_previous(put),
+        BranchOp::Txn(nested) => any_reuses_previous(nested),
+        BranchOp::Range(_) | BranchOp::DeleteRange(_) => false,
     })
 }
 
 /// Whether a put keeps something of the version it replaces.
-fn keeps(put: &PutRequest) -> bool {
+fn reuses_previous(put: &PutRequest) -> bool {
     put.ignore_value || put.ignore_lease
 }
 
@@ -130,33 +130,36 @@ pub(super) fn check_put(mvcc: &Mvcc, leases: &LeaseTable, put: &PutRequest) -> R
     if put.lease != 0 && !leases.contains(LeaseId(put.lease)) {
         return Err(Reason::LeaseNotFound);
     }
-    if keeps(put) && mvcc.get(&put.key, mvcc.revision()).is_none() {
+    if reuses_previous(put) && mvcc.get(&put.key, mvcc.revision()).is_none() {
         return Err(Reason::KeyNotFound);
     }
     Ok(())
 }
 
 /// Step 3. Inner headers hold only a revision; that of a nested transaction is all zero.
-pub(super) fn apply(change: &mut Change<'_>, taken: &Taken<'_>) -> TxnResponse {
-    let answer = |op: &TakenOp<'_>| match op {
-        TakenOp::Range(request) => {
+pub(super) fn apply(change: &mut Change<'_>, chosen: &Branch<'_>) -> TxnResponse {
+    let response = |op: &BranchOp<'_>| match op {
+        BranchOp::Range(request) => {
             let (mvcc, now) = change.view();
             Response::ResponseRange(read_range(mvcc, now, request))
         }
-        TakenOp::Put(request) => Response::ResponsePut(change.put(request)),
-        TakenOp::DeleteRange(request) => {
+        BranchOp::Put(request) => Response::ResponsePut(change.put(request)),
+        BranchOp::DeleteRange(request) => {
             Response::ResponseDeleteRange(change.delete_range(request))
         }
-        TakenOp::Txn(nested) => Response::ResponseTxn(apply(change, nested)),
+        BranchOp::Txn(nested) => Response::ResponseTxn(apply(change, nested)),
     };
-    answer_all(taken, answer)
+    collect_responses(chosen, response)
 }
 
-fn answer_all(taken: &Taken<'_>, answer: impl FnMut(&TakenOp<'_>) -> Response) -> TxnResponse {
-    let responses = taken.ops.iter().map(answer);
+fn collect_responses(
+    chosen: &Branch<'_>,
+    answer: impl FnMut(&BranchOp<'_>) -> Response,
+) -> TxnResponse {
+    let responses = chosen.ops.iter().map(answer);
     let responses = responses.map(|response| ResponseOp { response: Some(response) }).collect();
     let header = Some(ResponseHeader::default());
-    TxnResponse { header, succeeded: taken.succeeded, responses }
+    TxnResponse { header, succeeded: chosen.succeeded, responses }
 }
 
 /// `now` is the revision of the state the transaction sees; a range at an older one does not see
@@ -169,44 +172,44 @@ fn read_range(mvcc: &Mvcc, now: Revision, request: &RangeRequest) -> RangeRespon
 /// A compare as it is being evaluated: whether it holds for every key of its range. A range without
 /// keys compares as a key that does not exist: zeros, and never equal nor unequal to any value.
 #[derive(Debug)]
-pub(super) struct Comparing<'a> {
+pub(super) struct CompareCursor<'a> {
     compare: &'a Compare,
     /// What is left of the range.
-    rest: Rest,
+    scan: ScanCursor,
     /// Whether it had a key so far.
-    any: bool,
+    found_key: bool,
 }
 
-impl<'a> Comparing<'a> {
-    pub(super) fn new(compare: &'a Compare) -> Comparing<'a> {
+impl<'a> CompareCursor<'a> {
+    pub(super) fn new(compare: &'a Compare) -> CompareCursor<'a> {
         let range = KeyRange::from_wire(&compare.key, &compare.range_end);
-        Comparing { compare, rest: range.into(), any: false }
+        CompareCursor { compare, scan: range.into(), found_key: false }
     }
 
     /// Looks at further keys as they were at revision `at`, and takes from `left` what it did.
     /// Whether the compare holds, when that is known.
-    pub(super) fn go_on(&mut self, mvcc: &Mvcc, at: Revision, left: &mut Budget) -> Option<bool> {
-        let Comparing { compare, rest, any } = self;
+    pub(super) fn step(&mut self, mvcc: &Mvcc, at: Revision, left: &mut Budget) -> Option<bool> {
+        let CompareCursor { compare, scan, found_key } = self;
         let reads_values = compare.target == CompareTarget::Value as i32;
         let mut all = true;
         let values = if reads_values { Values::Full } else { Values::KeysOnly };
-        let unseen = mvcc.visit_some(rest.clone(), at, values, &mut left.keys, &mut |version| {
+        let remaining = mvcc.scan_step(scan.clone(), at, values, &mut left.keys, &mut |version| {
             if reads_values {
                 if left.bytes == 0 {
-                    return Next::Pause;
+                    return ScanAction::Pause;
                 }
                 left.bytes = left.bytes.saturating_sub(version.value.len());
             }
-            *any = true;
+            *found_key = true;
             all = holds_for(compare, Some(&version));
-            if all { Next::GoOn } else { Next::End }
+            if all { ScanAction::Continue } else { ScanAction::Stop }
         });
-        match unseen {
-            Some(unseen) => {
-                *rest = unseen;
+        match remaining {
+            Some(remaining) => {
+                *scan = remaining;
                 None
             }
-            None if *any => Some(all),
+            None if *found_key => Some(all),
             None => Some(holds_for(compare, None)),
         }
     }

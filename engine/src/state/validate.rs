@@ -119,9 +119,13 @@ pub fn stored(command: &Command) -> Result<(), String> {
         Command::Txn(request) => txn(request, &limits),
         Command::LeaseGrant(request) if request.ttl < 1 => Err(Reason::LeaseTtlTooLarge),
         Command::Fence { revision, compacted } => {
-            let counted = revision.0.cast_unsigned() <= COUNTER_MAX;
-            let sound = counted && *compacted <= *revision && compacted.0 > 0;
-            return if sound { Ok(()) } else { Err(format!("a fence to {revision}, {compacted}")) };
+            let is_in_range = revision.0.cast_unsigned() <= COUNTER_MAX;
+            let is_valid = is_in_range && *compacted <= *revision && compacted.0 > 0;
+            return if is_valid {
+                Ok(())
+            } else {
+                Err(format!("a fence to {revision}, {compacted}"))
+            };
         }
         _ => Ok(()),
     };
@@ -241,7 +245,7 @@ impl<'a> Written<'a> {
     fn conflicts_with(&self, puts: &BTreeSet<&'a [u8]>) -> bool {
         let (few, many) =
             if puts.len() < self.puts.len() { (puts, &self.puts) } else { (&self.puts, puts) };
-        few.iter().any(|key| many.contains(key)) || self.deletes.meet(puts)
+        few.iter().any(|key| many.contains(key)) || self.deletes.intersects(puts)
     }
 
     fn absorb(&mut self, mut other: Written<'a>) {

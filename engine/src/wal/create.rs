@@ -3,18 +3,18 @@
 use std::path::Path;
 
 use ringbolt_io::bulk::{BulkWriter, zero_file};
-use ringbolt_io::{AlignedBuffer, Io, OpenHow};
+use ringbolt_io::{AlignedBuffer, Io, OpenFlags};
 
 use crate::corruption::Corruption;
 use crate::limits::WAL_READ_BYTES;
 use crate::types::Revision;
-use crate::wal::mark::{MARK_FILE, Mark, fresh};
-use crate::wal::recover::{exists, failed, segment_bytes_min};
-use crate::wal::segment::{Free, file_name, number_of};
+use crate::wal::manifest::{MANIFEST_FILE, Manifest, encode_file};
+use crate::wal::recover::{exists, io_error, segment_bytes_min};
+use crate::wal::segment::{FreeSegment, file_name, number_of};
 use crate::wal::types::{CheckpointDirectory, Identity, Mode, OpenError, WalConfig};
 
 /// End of the name of a file whose writing was not finished.
-pub(super) const PARTIAL: &str = ".partial";
+pub(super) const PARTIAL_SUFFIX: &str = ".partial";
 /// What the name of a checkpoint holds, which only a log can name.
 pub(super) const CHECKPOINT_SUFFIX: &str = ".checkpoint";
 
@@ -29,23 +29,25 @@ pub(super) async fn create(
     if exists(io, directory).await? {
         return Err(OpenError::Exists(directory.to_path_buf()));
     }
-    disk.create_dir_all(directory).await.map_err(failed(directory))?;
+    disk.create_dir_all(directory).await.map_err(io_error(directory))?;
     // Its own name, and that of the directory it is in: both may be new.
-    for holder in directory.ancestors().skip(1).take(2) {
-        if !holder.as_os_str().is_empty() {
-            match disk.sync_dir(holder).await {
+    for parent in directory.ancestors().skip(1).take(2) {
+        if !parent.as_os_str().is_empty() {
+            match disk.sync_dir(parent).await {
                 // One that may not be read cannot be synced either.
                 Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {}
-                synced => synced.map_err(failed(holder))?,
+                synced => synced.map_err(io_error(parent))?,
             }
         }
     }
     if let Some(CheckpointDirectory { path, .. }) = &config.checkpoints {
-        disk.create_dir_all(path).await.map_err(failed(path))?;
-        let names = disk.read_dir(path).await.map_err(failed(path))?;
+        disk.create_dir_all(path).await.map_err(io_error(path))?;
+        let names = disk.read_dir(path).await.map_err(io_error(path))?;
         if let Some(name) = names.iter().find(|name| name.ends_with(CHECKPOINT_SUFFIX)) {
             let found = format!("no file, though {} exists", path.join(name).display());
-            return Err(Corruption::new(&directory.join(MARK_FILE), 0, "a mark file", found).into());
+            return Err(
+                Corruption::new(&directory.join(MANIFEST_FILE), 0, "a mark file", found).into()
+            );
         }
     }
     let number = clear_unfinished(io, directory).await?;
@@ -53,10 +55,10 @@ pub(super) async fn create(
     if config.mode != Mode::Memory {
         let size = config.segment_bytes_first.max(segment_bytes_min(config));
         let path = directory.join(file_name(number));
-        zero_file(io, &path, size).await.map_err(failed(&path))?;
-        segments.push(Free { number, size }.listed());
+        zero_file(io, &path, size).await.map_err(io_error(&path))?;
+        segments.push(FreeSegment { number, size }.manifest_entry());
     }
-    let mark = Mark {
+    let manifest = Manifest {
         serial: 0,
         epoch: 0,
         log_id: io.random_u64(),
@@ -64,22 +66,22 @@ pub(super) async fn create(
         incarnation: 0,
         boot_id: [0; 16],
         mode: config.mode,
-        clean: false,
+        clean_shutdown: false,
         shortened: false,
-        ceiling: Revision(0),
+        revision_ceiling: Revision(0),
         watermark: 0,
         end_sequence: 0,
         end_offset: 0,
-        spare: u32::from(!segments.is_empty()),
+        unused_count: u32::from(!segments.is_empty()),
         segments,
     };
     // A name of its own until it is whole: what a process that died was about to rename is not it.
-    let path = directory.join(format!("{MARK_FILE}-{:016x}", io.random_u64()));
-    let mut writer = BulkWriter::create(io, &path).await.map_err(failed(&path))?;
-    writer.write(&fresh(&mark)).await.map_err(failed(&path))?;
-    writer.finish().await.map_err(failed(&path))?;
-    disk.rename(&path, &directory.join(MARK_FILE)).await.map_err(failed(&path))?;
-    disk.sync_dir(directory).await.map_err(failed(directory))
+    let path = directory.join(format!("{MANIFEST_FILE}-{:016x}", io.random_u64()));
+    let mut writer = BulkWriter::create(io, &path).await.map_err(io_error(&path))?;
+    writer.write(&encode_file(&manifest)).await.map_err(io_error(&path))?;
+    writer.finish().await.map_err(io_error(&path))?;
+    disk.rename(&path, &directory.join(MANIFEST_FILE)).await.map_err(io_error(&path))?;
+    disk.sync_dir(directory).await.map_err(io_error(directory))
 }
 
 /// Removes what an unfinished `create` left; gives a number no file there has. An operation of the
@@ -87,21 +89,22 @@ pub(super) async fn create(
 /// they are gone nothing can become the mark file but ours. Segments with batches and no mark file
 /// are a log whose mark was lost: they are kept.
 async fn clear_unfinished(io: &Io, directory: &Path) -> Result<u32, OpenError> {
-    let mut names = io.disk().read_dir(directory).await.map_err(failed(directory))?;
+    let mut names = io.disk().read_dir(directory).await.map_err(io_error(directory))?;
     let mut number = 1;
     // A log is found before anything of it is removed.
-    let of_log = |name: &&String| number_of(name).is_some() || name.ends_with(CHECKPOINT_SUFFIX);
-    for name in names.iter().filter(of_log) {
-        refuse_batches(io, directory, name).await?;
+    let is_wal_data =
+        |name: &&String| number_of(name).is_some() || name.ends_with(CHECKPOINT_SUFFIX);
+    for name in names.iter().filter(is_wal_data) {
+        ensure_zeroed(io, directory, name).await?;
     }
     names.sort_by_key(|name| number_of(name).is_some());
     for name in names {
         let path = directory.join(&name);
-        if let Some(segment) = number_of(name.strip_suffix(PARTIAL).unwrap_or(&name)) {
+        if let Some(segment) = number_of(name.strip_suffix(PARTIAL_SUFFIX).unwrap_or(&name)) {
             number = number.max(segment.saturating_add(1));
         }
         if number_of(&name).is_some() || is_unfinished(&name) {
-            remove(io, &path).await?;
+            remove_if_exists(io, &path).await?;
         }
     }
     if exists(io, directory).await? {
@@ -110,41 +113,41 @@ async fn clear_unfinished(io: &Io, directory: &Path) -> Result<u32, OpenError> {
     Ok(number)
 }
 
-async fn refuse_batches(io: &Io, directory: &Path, name: &str) -> Result<(), OpenError> {
+async fn ensure_zeroed(io: &Io, directory: &Path, name: &str) -> Result<(), OpenError> {
     let path = directory.join(name);
-    let opened = io.disk().open(&path, OpenHow::READ).await;
+    let opened = io.disk().open(&path, OpenFlags::READ).await;
     let file = match opened {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        opened => opened.map_err(failed(&path))?,
+        opened => opened.map_err(io_error(&path))?,
     };
     // What an unfinished `create` leaves is zeros from end to end; rot may have taken any header.
     let mut offset = 0;
     loop {
         let (result, mut buffer) =
             file.read_at(AlignedBuffer::zeroed(WAL_READ_BYTES), offset).await;
-        buffer.set_len(result.map_err(failed(&path))?);
+        buffer.set_len(result.map_err(io_error(&path))?);
         if buffer.is_empty() {
             return Ok(());
         }
         if buffer.iter().any(|byte| *byte != 0) {
             let found = format!("no file, though {name} holds a log");
-            let mark = directory.join(MARK_FILE);
-            return Err(Corruption::new(&mark, 0, "a mark file", found).into());
+            let manifest = directory.join(MANIFEST_FILE);
+            return Err(Corruption::new(&manifest, 0, "a mark file", found).into());
         }
         offset += buffer.len() as u64;
     }
 }
 
 /// Removes a file that may be gone already, by the hand of a process that died.
-pub(super) async fn remove(io: &Io, path: &Path) -> Result<(), OpenError> {
+pub(super) async fn remove_if_exists(io: &Io, path: &Path) -> Result<(), OpenError> {
     match io.disk().remove(path).await {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed(path)(error)),
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(io_error(path)(error)),
         _ => Ok(()),
     }
 }
 
 /// Whether a file of that name is a segment or a mark that did not get its final name.
 pub(super) fn is_unfinished(name: &str) -> bool {
-    let segment = name.strip_suffix(PARTIAL).and_then(number_of);
-    segment.is_some() || name.strip_prefix(MARK_FILE).is_some_and(|rest| rest.starts_with('-'))
+    let segment = name.strip_suffix(PARTIAL_SUFFIX).and_then(number_of);
+    segment.is_some() || name.strip_prefix(MANIFEST_FILE).is_some_and(|rest| rest.starts_with('-'))
 }

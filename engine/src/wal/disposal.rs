@@ -13,10 +13,10 @@ use std::io;
 use std::path::Path;
 use std::rc::Rc;
 
-use ringbolt_io::{File, OpenHow};
+use ringbolt_io::{File, OpenFlags};
 
 use crate::limits::{
-    DISPOSAL_FILES_MAX, DISPOSAL_PAUSE, DISPOSAL_PIECES_PER_SEGMENT, WAL_SEGMENTS_SPARE,
+    DISPOSAL_FILES_MAX, DISPOSAL_PAUSE, DISPOSAL_STEPS_PER_SEGMENT, WAL_SEGMENTS_SPARE,
 };
 use crate::wal::writer::Inner;
 
@@ -27,13 +27,13 @@ impl Inner {
         if !self.may_dispose(path, 0).await {
             return false;
         }
-        let how = OpenHow { write: true, ..OpenHow::READ };
+        let how = OpenFlags { write: true, ..OpenFlags::READ };
         let Ok(file) = self.io.disk().open(path, how).await else { return false };
         if self.io.disk().remove(path).await.is_err() {
             return false;
         }
         self.disposed.borrow_mut().push_back((file, self.directory_of(path).to_path_buf()));
-        self.keep.ring();
+        self.maintenance_notify.notify();
         true
     }
 
@@ -55,44 +55,47 @@ impl Inner {
     /// next: a reserve and spare segments.
     async fn has_space_to_spare(&self, directory: &Path, bytes: u64) -> bool {
         let free = self.io.disk().free_bytes(directory).await.unwrap_or(0);
-        let log = self.log.borrow();
-        let segments = WAL_SEGMENTS_SPARE as u64 * log.config.segment_bytes_max;
+        let state = self.state.borrow();
+        let segments = WAL_SEGMENTS_SPARE as u64 * state.config.segment_bytes_max;
         // A quota refuses what the file system calls free.
-        let (is_short, needed) = if log.config.shares_file_system() {
-            (log.room.is_short() || log.zeroing_failed, log.room.target() + segments)
+        let (is_short, needed) = if state.config.shares_file_system() {
+            (
+                state.reservation.is_short() || state.zeroing_failed,
+                state.reservation.target_bytes() + segments,
+            )
         } else if directory == self.directory {
-            (log.zeroing_failed, segments)
+            (state.zeroing_failed, segments)
         } else {
-            (log.room.is_short(), log.room.target())
+            (state.reservation.is_short(), state.reservation.target_bytes())
         };
         !is_short && free >= bytes + needed
     }
 }
 
 /// Starts to cut down what was disposed of. One task at a time.
-pub(super) fn cut_when_disposed(inner: &Rc<Inner>) {
+pub(super) fn start_disposal_if_needed(inner: &Rc<Inner>) {
     if !inner.disposed.borrow().is_empty() {
-        inner.disposing.start(&inner.io, "wal disposal", cut_all(inner.clone()));
+        inner.disposing.start(&inner.io, "wal disposal", truncate_all(inner.clone()));
     }
 }
 
-async fn cut_all(inner: Rc<Inner>) {
+async fn truncate_all(inner: Rc<Inner>) {
     loop {
         let Some((file, directory)) = inner.disposed.borrow().front().cloned() else { return };
         // What is left of it goes as it is closed.
-        let _ = cut_down(&inner, &file, &directory).await;
+        let _ = truncate_gradually(&inner, &file, &directory).await;
         inner.disposed.borrow_mut().pop_front();
-        inner.keep.ring();
+        inner.maintenance_notify.notify();
     }
 }
 
-async fn cut_down(inner: &Inner, file: &File, directory: &Path) -> io::Result<()> {
+async fn truncate_gradually(inner: &Inner, file: &File, directory: &Path) -> io::Result<()> {
     // A loss of power must not bring the name back with half of its file.
     inner.io.disk().sync_dir(directory).await?;
-    let piece = inner.log.borrow().config.segment_bytes_max / DISPOSAL_PIECES_PER_SEGMENT;
+    let step = inner.state.borrow().config.segment_bytes_max / DISPOSAL_STEPS_PER_SEGMENT;
     let mut size = file.size_at_open();
     while size > 0 && inner.has_space_to_spare(directory, 0).await {
-        size = size.saturating_sub(piece);
+        size = size.saturating_sub(step);
         file.truncate(size).await?;
         // Or a journal gathers the pieces of seconds and frees them together.
         file.sync().await?;

@@ -54,9 +54,9 @@ pub const VERSION: u16 = 1;
 /// Bytes of a batch header.
 pub const HEADER_BYTES: usize = 128;
 /// Bytes of a record's head.
-pub const RECORD_HEAD_BYTES: usize = 8;
+pub const RECORD_HEADER_BYTES: usize = 8;
 /// Bytes an entry takes besides its data.
-pub const ENTRY_OVERHEAD_BYTES: usize = RECORD_HEAD_BYTES + 16;
+pub const ENTRY_OVERHEAD_BYTES: usize = RECORD_HEADER_BYTES + 16;
 /// Records one batch holds at most.
 pub const BATCH_RECORDS_MAX: usize = 0xffff;
 
@@ -65,11 +65,11 @@ const HEADER_USED_BYTES: usize = 100;
 const CHECKPOINT_FIXED_BYTES: usize = 24;
 const START_BYTES: usize = 32;
 
-const WHAT_ENTRY: u8 = 1;
-const WHAT_CHECKPOINT: u8 = 2;
-const WHAT_START: u8 = 3;
+const TYPE_ENTRY: u8 = 1;
+const TYPE_CHECKPOINT: u8 = 2;
+const TYPE_START: u8 = 3;
 
-const _: () = assert!(HEADER_BYTES + RECORD_HEAD_BYTES + START_BYTES <= BLOCK_BYTES);
+const _: () = assert!(HEADER_BYTES + RECORD_HEADER_BYTES + START_BYTES <= BLOCK_BYTES);
 const _: () = assert!(HEADER_USED_BYTES <= HEADER_BYTES);
 
 /// The header of a batch.
@@ -95,7 +95,7 @@ pub struct Header {
 
 /// What a segment's start says of the segment before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Start {
+pub struct SegmentStart {
     /// Number of the previous segment; 0 when this is the first.
     pub previous: u64,
     /// Its salt.
@@ -114,7 +114,7 @@ pub enum Record {
     /// Names a checkpoint.
     Checkpoint(Checkpoint),
     /// Begins a segment.
-    Start(Start),
+    Start(SegmentStart),
 }
 
 /// A batch as it was read.
@@ -143,13 +143,13 @@ pub struct Peek {
 
 /// Why bytes are not a batch. The text completes "found …".
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bad(pub String);
+pub struct DecodeError(pub String);
 
 impl Record {
     /// Bytes this record takes.
     #[must_use]
     pub fn size(&self) -> usize {
-        RECORD_HEAD_BYTES
+        RECORD_HEADER_BYTES
             + match self {
                 Record::Entry(entry) => 16 + entry.data.len(),
                 Record::Checkpoint(checkpoint) => CHECKPOINT_FIXED_BYTES + checkpoint.file.len(),
@@ -180,7 +180,7 @@ pub fn encode(header: &Header, records: &[Record], into: &mut [u8]) -> u64 {
     let count = u16::try_from(records.len()).expect("at most BATCH_RECORDS_MAX records");
     let body_bytes = u32::try_from(body_bytes).expect("a record is below WAL_RECORD_BYTES_MAX");
     into[..HEADER_BYTES].fill(0);
-    let mut out = Out { bytes: into, at: 0 };
+    let mut out = Encoder { bytes: into, at: 0 };
     out.put(&MAGIC);
     out.put(&VERSION.to_le_bytes());
     out.put(&count.to_le_bytes());
@@ -197,7 +197,7 @@ pub fn encode(header: &Header, records: &[Record], into: &mut [u8]) -> u64 {
         header.hard_state.vote,
         header.hard_state.commit.0,
     ] {
-        out.number(number);
+        out.put_u64(number);
     }
     out.put(&body_bytes.to_le_bytes());
     assert_eq!(out.at, HEADER_USED_BYTES, "the drawing and the code agree");
@@ -214,13 +214,13 @@ pub fn encode(header: &Header, records: &[Record], into: &mut [u8]) -> u64 {
 fn seal(batch: &mut [u8]) -> u64 {
     let body = crc32fast::hash(&batch[HEADER_BYTES..]);
     batch[12..16].copy_from_slice(&body.to_le_bytes());
-    let header = checksum_around(&batch[..HEADER_BYTES]);
+    let header = header_checksum(&batch[..HEADER_BYTES]);
     batch[8..12].copy_from_slice(&header.to_le_bytes());
     chain_of(header, body)
 }
 
 /// The checksum of a header of which bytes 8..12 hold the checksum itself.
-pub(super) fn checksum_around(header: &[u8]) -> u32 {
+pub(super) fn header_checksum(header: &[u8]) -> u32 {
     let mut checksum = crc32fast::Hasher::new();
     checksum.update(&header[..8]);
     checksum.update(&header[12..]);
@@ -231,34 +231,34 @@ fn chain_of(header: u32, body: u32) -> u64 {
     u64::from(header) << 32 | u64::from(body)
 }
 
-fn encode_record(record: &Record, out: &mut Out<'_>) {
-    let (what, kind) = match record {
-        Record::Entry(entry) => (WHAT_ENTRY, entry.kind),
-        Record::Checkpoint(_) => (WHAT_CHECKPOINT, 0),
-        Record::Start(_) => (WHAT_START, 0),
+fn encode_record(record: &Record, out: &mut Encoder<'_>) {
+    let (record_type, kind) = match record {
+        Record::Entry(entry) => (TYPE_ENTRY, entry.kind),
+        Record::Checkpoint(_) => (TYPE_CHECKPOINT, 0),
+        Record::Start(_) => (TYPE_START, 0),
     };
-    let size = record.size() - RECORD_HEAD_BYTES;
+    let size = record.size() - RECORD_HEADER_BYTES;
     assert!(size <= WAL_RECORD_BYTES_MAX + 16, "a record of {size} bytes");
     let size = u32::try_from(size).expect("checked above");
-    out.put(&[what, kind, 0, 0]);
+    out.put(&[record_type, kind, 0, 0]);
     out.put(&size.to_le_bytes());
     match record {
         Record::Entry(entry) => {
-            out.number(entry.index.0);
-            out.number(entry.term.0);
+            out.put_u64(entry.index.0);
+            out.put_u64(entry.term.0);
             out.put(&entry.data);
         }
         Record::Checkpoint(checkpoint) => {
-            out.number(checkpoint.index.0);
-            out.number(checkpoint.term.0);
-            out.number(checkpoint.root);
+            out.put_u64(checkpoint.index.0);
+            out.put_u64(checkpoint.term.0);
+            out.put_u64(checkpoint.root);
             out.put(checkpoint.file.as_bytes());
         }
         Record::Start(start) => {
-            out.number(start.previous);
-            out.number(start.salt);
-            out.number(start.sequence);
-            out.number(start.chain);
+            out.put_u64(start.previous);
+            out.put_u64(start.salt);
+            out.put_u64(start.sequence);
+            out.put_u64(start.chain);
         }
     }
 }
@@ -267,17 +267,17 @@ fn encode_record(record: &Record, out: &mut Out<'_>) {
 ///
 /// # Errors
 /// What stands there instead.
-pub fn peek(block: &[u8]) -> Result<Peek, Bad> {
+pub fn peek(block: &[u8]) -> Result<Peek, DecodeError> {
     assert!(block.len() >= HEADER_BYTES, "a header's worth of bytes");
     if block[..4] != MAGIC {
         let zero = block[..HEADER_BYTES].iter().all(|byte| *byte == 0);
         let bytes = &block[..4];
-        return Err(Bad(if zero { "zeros".into() } else { format!("bytes {bytes:02x?}") }));
+        return Err(DecodeError(if zero { "zeros".into() } else { format!("bytes {bytes:02x?}") }));
     }
     let stored = u32_at(block, 8);
-    let computed = checksum_around(&block[..HEADER_BYTES]);
+    let computed = header_checksum(&block[..HEADER_BYTES]);
     if stored != computed {
-        return Err(Bad(format!("header checksum {computed:08x} (stored {stored:08x})")));
+        return Err(DecodeError(format!("header checksum {computed:08x} (stored {stored:08x})")));
     }
     let body_bytes = usize::try_from(u32_at(block, 96)).expect("32 bits fit");
     let header = Header {
@@ -298,7 +298,7 @@ pub fn peek(block: &[u8]) -> Result<Peek, Bad> {
     let Header { sequence, epoch, segment_sequence, watermark, hard_state, .. } = header;
     let HardState { term, commit, .. } = hard_state;
     if version == VERSION {
-        count_below([sequence, epoch, segment_sequence, watermark, term.0, commit.0])?;
+        check_counters([sequence, epoch, segment_sequence, watermark, term.0, commit.0])?;
     }
     Ok(Peek { header, version, size: batch_size(body_bytes) })
 }
@@ -307,69 +307,69 @@ pub fn peek(block: &[u8]) -> Result<Peek, Bad> {
 ///
 /// # Errors
 /// What stands there instead.
-pub fn decode(batch: &[u8]) -> Result<Decoded, Bad> {
+pub fn decode(batch: &[u8]) -> Result<Decoded, DecodeError> {
     let Peek { header, version, size } = peek(batch)?;
     assert_eq!(batch.len(), size, "the caller reads what peek told");
     let stored = u32_at(batch, 12);
     let computed = crc32fast::hash(&batch[HEADER_BYTES..]);
     if stored != computed && !planted::is(Planted::TornTailAccepted) {
-        return Err(Bad(format!("body checksum {computed:08x} (stored {stored:08x})")));
+        return Err(DecodeError(format!("body checksum {computed:08x} (stored {stored:08x})")));
     }
     if version != VERSION {
-        return Err(Bad(format!("format version {version}")));
+        return Err(DecodeError(format!("format version {version}")));
     }
     let body_bytes = usize::try_from(u32_at(batch, 96)).expect("32 bits fit");
     let count = u16::from_le_bytes([batch[6], batch[7]]);
     // Entries share one copy: they are read together and, once applied, let go of together.
     let mut body = Bytes::copy_from_slice(&batch[HEADER_BYTES..HEADER_BYTES + body_bytes]);
-    let mut records = Vec::with_capacity(usize::from(count).min(body_bytes / RECORD_HEAD_BYTES));
+    let mut records = Vec::with_capacity(usize::from(count).min(body_bytes / RECORD_HEADER_BYTES));
     for _ in 0..count {
         records.push(decode_record(&mut body)?);
     }
     if !body.is_empty() {
-        return Err(Bad(format!("{} bytes after the last record", body.len())));
+        return Err(DecodeError(format!("{} bytes after the last record", body.len())));
     }
     Ok(Decoded { header, chain: chain_of(u32_at(batch, 8), stored), size, records })
 }
 
 /// Takes the first record off.
-fn decode_record(bytes: &mut Bytes) -> Result<Record, Bad> {
-    let short = || Bad("a record that ends too early".into());
-    let head = *bytes.first_chunk::<RECORD_HEAD_BYTES>().ok_or_else(short)?;
-    let size = usize::try_from(u32_at(&head, 4)).map_err(|_| short())?;
-    if size > bytes.len() - RECORD_HEAD_BYTES {
+fn decode_record(bytes: &mut Bytes) -> Result<Record, DecodeError> {
+    let short = || DecodeError("a record that ends too early".into());
+    let header = *bytes.first_chunk::<RECORD_HEADER_BYTES>().ok_or_else(short)?;
+    let size = usize::try_from(u32_at(&header, 4)).map_err(|_| short())?;
+    if size > bytes.len() - RECORD_HEADER_BYTES {
         return Err(short());
     }
-    bytes.advance(RECORD_HEAD_BYTES);
+    bytes.advance(RECORD_HEADER_BYTES);
     let body = bytes.split_to(size);
-    let fixed = match head[0] {
-        WHAT_ENTRY => 16,
-        WHAT_CHECKPOINT => CHECKPOINT_FIXED_BYTES,
-        WHAT_START => START_BYTES,
-        what => return Err(Bad(format!("a record of kind {what}"))),
+    let fixed = match header[0] {
+        TYPE_ENTRY => 16,
+        TYPE_CHECKPOINT => CHECKPOINT_FIXED_BYTES,
+        TYPE_START => START_BYTES,
+        record_type => return Err(DecodeError(format!("a record of kind {record_type}"))),
     };
     if body.len() < fixed {
         return Err(short());
     }
-    if head[0] != WHAT_START {
+    if header[0] != TYPE_START {
         // Index and term.
-        count_below([u64_at(&body, 0), u64_at(&body, 8)])?;
+        check_counters([u64_at(&body, 0), u64_at(&body, 8)])?;
     }
-    Ok(match head[0] {
-        WHAT_ENTRY => Record::Entry(Entry {
+    Ok(match header[0] {
+        TYPE_ENTRY => Record::Entry(Entry {
             index: RaftIndex(u64_at(&body, 0)),
             term: Term(u64_at(&body, 8)),
-            kind: head[1],
+            kind: header[1],
             data: body.slice(16..),
         }),
-        WHAT_CHECKPOINT => Record::Checkpoint(Checkpoint {
+        TYPE_CHECKPOINT => Record::Checkpoint(Checkpoint {
             index: RaftIndex(u64_at(&body, 0)),
             term: Term(u64_at(&body, 8)),
             root: u64_at(&body, 16),
             file: String::from_utf8(body[CHECKPOINT_FIXED_BYTES..].to_vec())
-                .map_err(|_| Bad("a checkpoint's name that is not text".into()))?,
+                .map_err(|_| DecodeError("a checkpoint's name that is not text".into()))?,
         }),
-        _ => Record::Start(Start {
+        _ => Record::Start(SegmentStart {
             previous: u64_at(&body, 0),
             salt: u64_at(&body, 8),
             sequence: u64_at(&body, 16),
@@ -379,25 +379,25 @@ fn decode_record(bytes: &mut Bytes) -> Result<Record, Bad> {
 }
 
 /// Nothing counts as far as that: whoever wrote it was not counting.
-fn count_below<const COUNT: usize>(counters: [u64; COUNT]) -> Result<(), Bad> {
+fn check_counters<const COUNT: usize>(counters: [u64; COUNT]) -> Result<(), DecodeError> {
     match counters.iter().find(|counter| **counter > COUNTER_MAX) {
-        Some(counter) => Err(Bad(format!("a counter of {counter}"))),
+        Some(counter) => Err(DecodeError(format!("a counter of {counter}"))),
         None => Ok(()),
     }
 }
 
-struct Out<'a> {
+struct Encoder<'a> {
     bytes: &'a mut [u8],
     at: usize,
 }
 
-impl Out<'_> {
+impl Encoder<'_> {
     fn put(&mut self, bytes: &[u8]) {
         self.bytes[self.at..self.at + bytes.len()].copy_from_slice(bytes);
         self.at += bytes.len();
     }
 
-    fn number(&mut self, number: u64) {
+    fn put_u64(&mut self, number: u64) {
         self.put(&number.to_le_bytes());
     }
 }

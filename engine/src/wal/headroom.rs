@@ -8,29 +8,29 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ringbolt_io::{Io, OpenHow};
+use ringbolt_io::{Io, OpenFlags};
 
-use crate::wal::log::Log;
+use crate::wal::state::WalState;
 
 const SUFFIX: &str = ".headroom";
 
 /// Bytes of headroom that `log` needs; 0 if the checkpoint reserve provides it.
-pub(super) fn bytes(log: &Log) -> u64 {
-    let segment = log.segment_bytes_least();
+pub(super) fn bytes(state: &WalState) -> u64 {
+    let segment = state.new_segment_bytes_min();
     // The file system needs some blocks of its own for a segment.
-    if log.config.shares_file_system() { 0 } else { segment + segment / 16 }
+    if state.config.shares_file_system() { 0 } else { segment + segment / 16 }
 }
 
 /// Sets `bytes` aside in `directory` if there is space. The WAL works without headroom, so a
 /// failure is not reported; the next new segment tries again.
-pub(super) async fn keep(io: &Io, directory: &Path, bytes: u64) {
+pub(super) async fn reserve(io: &Io, directory: &Path, bytes: u64) {
     if bytes == 0 {
         return;
     }
     let Ok(mut files) = list(io, directory).await else { return };
     let fresh = || directory.join(format!("{:016x}{SUFFIX}", io.random_u64()));
     let path = files.pop().unwrap_or_else(fresh);
-    let Ok(file) = io.disk().open(&path, OpenHow::CREATE).await else { return };
+    let Ok(file) = io.disk().open(&path, OpenFlags::CREATE).await else { return };
     // An existing file is allocated again: a copy of the directory may have made it sparse.
     if file.allocate(bytes).await.is_err() && file.size_at_open() == 0 {
         drop(file);

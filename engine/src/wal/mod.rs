@@ -7,53 +7,53 @@
 //! - W2 Segments are zeroed once and recycled for ever; the commit path never extends a file.
 //!   Asserted in `Log::form`; drawn in `segment`; `tests/life`: `segments_are_recycled`.
 //! - W3 At most K batches are in flight and nothing waits for a timer. `Inner::submit`;
-//!   `tests/life`: `gathers_while_k_are_in_flight`.
+//!   `tests/life`: `group_commit_batches_appends_while_writes_are_in_flight`.
 //! - W4 A block is written once in a life of its segment, but for a recovery that writes what it
 //!   found there again, byte for byte; batches start on a block. Asserted in `Log::form`;
-//!   `tests/life`: `goes_on_in_a_fresh_segment_unless_closed`.
+//!   `tests/life`: `recovery_starts_a_new_segment_unless_shut_down_cleanly`.
 //! - W5 Each batch header carries what `format` draws, the mark file what `mark` draws. Asserted in
-//!   `Log::write_batch`; golden tests of both; `tests/damage`: `one_mark_slot_is_enough`.
+//!   `Log::encode_batch`; golden tests of both; `tests/damage`: `one_manifest_slot_is_enough`.
 //! - W6 Damage at or below the watermark refuses to open, above it is a torn tail and cut; recovery
 //!   goes on in a fresh segment and makes durable what it read. `scan::walk`, `recover::open`;
 //!   `tests/damage`, `tests/crash`.
 //! - W7 A failed write or sync of the log stops it, and so does the want of a segment to write to
 //!   that a broken disk cannot give; a full disk outside a log write does not. `Inner::collect`,
-//!   `Inner::fail`, `keeper::zero`; `tests/crash`, `tests/life`: `a_failed_write_stops_the_log`,
-//!   `tests/space`: `a_broken_disk_is_not_waited_for`.
+//!   `Inner::fail`, `keeper::zero`; `tests/crash`, `tests/life`: `a_failed_write_stops_the_wal`,
+//!   `tests/space`: `a_broken_disk_stops_a_wal_without_segments`.
 //! - W8 All of a log's reads and writes are direct, or all are buffered: `segment::open_file`. The
 //!   lock is on the very files written through: `segment::lock`; `tests/life`:
-//!   `the_lock_is_waited_for`, `direct_and_buffered_are_never_mixed`, `tests/real`.
+//!   `a_second_open_waits_for_the_lock`, `direct_and_buffered_are_never_mixed`, `tests/real`.
 //!
 //! The module knows no commands: an entry's data is opaque.
 
 mod create;
 mod disposal;
+mod file_system;
 mod format;
 mod headroom;
-mod keeper;
-mod log;
-mod mark;
-mod place;
+mod maintenance;
+mod manifest;
 mod rebuild;
 mod recover;
 mod replay;
-mod room;
+mod reservation;
 mod salvage;
 mod scan;
 mod search;
 mod segment;
+mod state;
 #[cfg(test)]
 mod tests;
 mod types;
 mod writer;
 
 pub use format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES};
-pub use mark::MARK_FILE;
-pub use recover::{Claim, Known};
+pub use manifest::MANIFEST_FILE;
+pub use recover::{RepairHints, WalLock};
 pub use segment::is_segment;
 pub use types::{
-    Batch, Checkpoint, CheckpointDirectory, Cut, Entry, Failure, Gauges, HardState, Identity, Mode,
-    OpenError, Recovered, Ticket, WalConfig,
+    Batch, Checkpoint, CheckpointDirectory, Entry, Failure, Gauges, HardState, Identity, Mode,
+    OpenError, Recovered, Ticket, TornTail, WalConfig,
 };
 pub use writer::Writer;
 

@@ -16,41 +16,41 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use ringbolt_io::{AlignedBuffer, File, Io, OpenHow, is_bad_medium};
+use ringbolt_io::{AlignedBuffer, File, Io, OpenFlags, is_media_error};
 
 use crate::corruption::Corruption;
 use crate::limits::WAL_INCARNATIONS_MAX;
 use crate::types::{MemberId, Revision};
-use crate::wal::format::{BLOCK_BYTES, Decoded, Header, Peek, Record, Start, decode, peek};
-use crate::wal::mark::{Listed, MARK_FILE, Mark};
-use crate::wal::recover::failed;
+use crate::wal::format::{BLOCK_BYTES, Decoded, Header, Peek, Record, SegmentStart, decode, peek};
+use crate::wal::manifest::{MANIFEST_FILE, Manifest, SegmentEntry};
+use crate::wal::recover::io_error;
 use crate::wal::segment::{file_name, number_of};
 use crate::wal::types::{Identity, OpenError, WalConfig};
 
 /// Whether there is nothing but mark files, if that.
-async fn is_bare(io: &Io, directory: &Path) -> std::io::Result<bool> {
+async fn has_only_manifests(io: &Io, directory: &Path) -> std::io::Result<bool> {
     let names = io.disk().read_dir(directory).await?;
-    Ok(names.iter().all(|name| name.starts_with(MARK_FILE)))
+    Ok(names.iter().all(|name| name.starts_with(MANIFEST_FILE)))
 }
 
 /// A segment file as its first intact batch tells of it.
-struct Found {
+struct SegmentFile {
     number: u32,
     blocks: u32,
-    first: Option<First>,
+    first: Option<FirstBatch>,
 }
 
 /// The first intact batch of a segment.
-struct First {
+struct FirstBatch {
     header: Header,
     /// When it is the start that belongs there.
-    start: Option<Start>,
+    start: Option<SegmentStart>,
 }
 
-impl First {
+impl FirstBatch {
     /// Grows with time. What an earlier open wrote and a later one gave up may have the greater
     /// sequence.
-    fn age(&self) -> (u64, u64) {
+    fn write_order(&self) -> (u64, u64) {
         (self.header.epoch, self.header.sequence)
     }
 }
@@ -59,29 +59,30 @@ impl First {
 /// for last, 0 if for nobody.
 ///
 /// # Errors
-/// `Corrupt` when no segment holds an intact batch or none tells whose log it is, `Bare` when there
+/// `Corrupt` when no segment holds an intact batch or none tells whose log it is, `Empty` when there
 /// is no segment at all, `Io`.
 pub(super) async fn rebuild(
     io: &Io,
     directory: &Path,
     config: &WalConfig,
     identity: &dyn Fn(u64) -> Identity,
-) -> Result<Mark, OpenError> {
-    let found = look(io, directory).await?;
-    if found.is_empty() && is_bare(io, directory).await.map_err(failed(directory))? {
-        return Err(OpenError::Bare(directory.to_path_buf()));
+) -> Result<Manifest, OpenError> {
+    let found = list_segments(io, directory).await?;
+    if found.is_empty() && has_only_manifests(io, directory).await.map_err(io_error(directory))? {
+        return Err(OpenError::Empty(directory.to_path_buf()));
     }
     let firsts = || found.iter().filter_map(|found| Some((found, found.first.as_ref()?)));
-    let lost = |found| Corruption::new(&directory.join(MARK_FILE), 0, "a mark file", found).into();
+    let lost =
+        |found| Corruption::new(&directory.join(MANIFEST_FILE), 0, "a mark file", found).into();
     // Several logs never share a directory; rot cannot make a header that is whole.
-    let Some((segment, newest)) = firsts().max_by_key(|(_, first)| first.age()) else {
+    let Some((segment, newest)) = firsts().max_by_key(|(_, first)| first.write_order()) else {
         return Err(lost("none, nor any batch of a log"));
     };
     let identity = identity(last_vote(io, directory, segment).await?);
     if identity.member_id == MemberId(0) {
         return Err(lost("none, nor any batch that names its member"));
     }
-    let mark = Mark {
+    let manifest = Manifest {
         serial: 0,
         epoch: firsts().map(|(_, first)| first.header.epoch).max().unwrap_or(0),
         log_id: newest.header.log_id,
@@ -89,23 +90,23 @@ pub(super) async fn rebuild(
         incarnation: newest.header.epoch.saturating_add(WAL_INCARNATIONS_MAX),
         boot_id: [0; 16],
         mode: config.mode,
-        clean: false,
+        clean_shutdown: false,
         shortened: true,
-        ceiling: Revision(0),
+        revision_ceiling: Revision(0),
         watermark: 0,
         end_sequence: 0,
         end_offset: 0,
-        spare: 0,
-        segments: chain(&found, newest.header.log_id),
+        unused_count: 0,
+        segments: order_segments(&found, newest.header.log_id),
     };
-    Ok(Mark { spare: count_free(&mark.segments), ..mark })
+    Ok(Manifest { unused_count: count_free(&manifest.segments), ..manifest })
 }
 
 /// Whom the log voted for last, by the batches of its newest segment: the first ones of a log were
 /// written before it voted at all.
-async fn last_vote(io: &Io, directory: &Path, newest: &Found) -> Result<u64, OpenError> {
+async fn last_vote(io: &Io, directory: &Path, newest: &SegmentFile) -> Result<u64, OpenError> {
     let path = directory.join(file_name(newest.number));
-    let file = io.disk().open(&path, OpenHow::READ).await.map_err(failed(&path))?;
+    let file = io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?;
     let salt = newest.first.as_ref().map(|first| first.header.salt);
     let (mut vote, mut block) = (0, 0);
     while block < u64::from(newest.blocks) {
@@ -124,70 +125,82 @@ async fn last_vote(io: &Io, directory: &Path, newest: &Found) -> Result<u64, Ope
 }
 
 /// The segments of the log, oldest first, then the free ones.
-fn chain(found: &[Found], log_id: u64) -> Vec<Listed> {
-    let of_log =
-        |found: &&Found| found.first.as_ref().is_some_and(|first| first.header.log_id == log_id);
-    let mut left: BTreeMap<u32, &Found> = found.iter().map(|found| (found.number, found)).collect();
+fn order_segments(found: &[SegmentFile], log_id: u64) -> Vec<SegmentEntry> {
+    let of_log = |found: &&SegmentFile| {
+        found.first.as_ref().is_some_and(|first| first.header.log_id == log_id)
+    };
+    let mut remaining: BTreeMap<u32, &SegmentFile> =
+        found.iter().map(|found| (found.number, found)).collect();
     let last = found.iter().filter(of_log);
-    let mut last = last.max_by_key(|found| found.first.as_ref().map(First::age));
+    let mut last = last.max_by_key(|found| found.first.as_ref().map(FirstBatch::write_order));
     let mut salt = last.and_then(|found| found.first.as_ref()).map_or(0, |first| first.header.salt);
-    let mut begun = Vec::new();
+    let mut in_use = Vec::new();
     while let Some(segment) = last {
-        left.remove(&segment.number);
-        begun.push(Listed { number: segment.number, blocks: segment.blocks, salt });
+        remaining.remove(&segment.number);
+        in_use.push(SegmentEntry { number: segment.number, blocks: segment.blocks, salt });
         let first = segment.first.as_ref();
         let before = match first.and_then(|first| first.start) {
             // What came before was released and used again when its salt is another.
             Some(start) => u32::try_from(start.previous).ok().and_then(|number| {
-                let before = *left.get(&number)?;
+                let before = *remaining.get(&number)?;
                 let known = before.first.as_ref().map(|first| first.header.salt);
                 (known.is_none() || known == Some(start.salt)).then_some((before, start.salt))
             }),
-            None => first.and_then(|first| newest_before(&left, &first.header)),
+            None => first.and_then(|first| newest_before(&remaining, &first.header)),
         };
         last = before.map(|(before, _)| before);
         salt = before.map_or(0, |(_, salt)| salt);
     }
-    begun.reverse();
-    let free =
-        left.values().map(|free| Listed { number: free.number, blocks: free.blocks, salt: 0 });
-    begun.into_iter().chain(free).collect()
+    in_use.reverse();
+    let free = remaining.values().map(|free| SegmentEntry {
+        number: free.number,
+        blocks: free.blocks,
+        salt: 0,
+    });
+    in_use.into_iter().chain(free).collect()
 }
 
 /// Where the start of a segment is lost, any of its batches still tells the sequence it had: the
 /// newest segment begun below it came before, with its salt.
-fn newest_before<'a>(left: &BTreeMap<u32, &'a Found>, header: &Header) -> Option<(&'a Found, u64)> {
-    let begun = left.values().filter_map(|found| Some((*found, found.first.as_ref()?)));
-    let below = begun.filter(|(_, first)| {
+fn newest_before<'a>(
+    remaining: &BTreeMap<u32, &'a SegmentFile>,
+    header: &Header,
+) -> Option<(&'a SegmentFile, u64)> {
+    let in_use = remaining.values().filter_map(|found| Some((*found, found.first.as_ref()?)));
+    let below = in_use.filter(|(_, first)| {
         first.header.log_id == header.log_id
             && first.header.segment_sequence < header.segment_sequence
     });
-    let newest = below.max_by_key(|(_, first)| first.age());
+    let newest = below.max_by_key(|(_, first)| first.write_order());
     newest.map(|(found, first)| (found, first.header.salt))
 }
 
-fn count_free(segments: &[Listed]) -> u32 {
+fn count_free(segments: &[SegmentEntry]) -> u32 {
     let count = segments.iter().filter(|listed| listed.salt == 0).count();
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 /// Every segment file, by number.
-async fn look(io: &Io, directory: &Path) -> Result<Vec<Found>, OpenError> {
+async fn list_segments(io: &Io, directory: &Path) -> Result<Vec<SegmentFile>, OpenError> {
     let mut found = Vec::new();
-    for name in io.disk().read_dir(directory).await.map_err(failed(directory))? {
+    for name in io.disk().read_dir(directory).await.map_err(io_error(directory))? {
         let Some(number) = number_of(&name) else { continue };
         let path = directory.join(&name);
-        let file = io.disk().open(&path, OpenHow::READ).await.map_err(failed(&path))?;
+        let file = io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?;
         // A file that was cut is a segment of what is left of it.
         let blocks = u32::try_from(file.size_at_open() / BLOCK_BYTES as u64).unwrap_or(u32::MAX);
         let first = first_batch(&file, &path, blocks).await?;
-        found.push(Found { number, blocks, first });
+        found.push(SegmentFile { number, blocks, first });
     }
     Ok(found)
 }
 
 /// The first intact batch of a file. Where a block is bad the next one is looked at.
-async fn first_batch(file: &File, path: &Path, blocks: u32) -> Result<Option<First>, OpenError> {
+async fn first_batch(
+    file: &File,
+    path: &Path,
+    blocks: u32,
+) -> Result<Option<FirstBatch>, OpenError> {
     for block in 0..u64::from(blocks) {
         let offset = block * BLOCK_BYTES as u64;
         let bytes = read(file, path, offset, BLOCK_BYTES).await?;
@@ -203,7 +216,7 @@ async fn first_batch(file: &File, path: &Path, blocks: u32) -> Result<Option<Fir
             Some(Record::Start(start)) if offset == 0 => Some(*start),
             _ => None,
         };
-        return Ok(Some(First { header, start }));
+        return Ok(Some(FirstBatch { header, start }));
     }
     Ok(None)
 }
@@ -216,12 +229,12 @@ async fn read(
     len: usize,
 ) -> Result<AlignedBuffer, OpenError> {
     let (result, mut buffer) = file.read_at(AlignedBuffer::zeroed(len), offset).await;
-    if result.as_ref().is_err_and(is_bad_medium) {
+    if result.as_ref().is_err_and(is_media_error) {
         return Ok(AlignedBuffer::zeroed(len));
     }
-    let count = result.map_err(failed(path))?;
+    let count = result.map_err(io_error(path))?;
     if count < len {
-        return Err(failed(path)(std::io::ErrorKind::UnexpectedEof.into()));
+        return Err(io_error(path)(std::io::ErrorKind::UnexpectedEof.into()));
     }
     buffer.set_len(len);
     Ok(buffer)
@@ -236,14 +249,18 @@ mod tests {
     /// With the start of segment 3 lost too, it was taken for the first one, and segment 1 for
     /// free.
     #[test]
-    fn what_was_given_up_is_not_the_end() {
+    fn an_abandoned_segment_is_not_taken_for_the_newest() {
         let found = |number: u32, epoch: u64, sequence: u64, previous: u64| {
             let salt = u64::from(number);
             let segment_sequence = sequence;
             let header =
                 Header { log_id: 9, epoch, sequence, segment_sequence, salt, ..Header::default() };
-            let start = Start { previous, salt: previous, ..Start::default() };
-            Found { number, blocks: 8, first: Some(First { header, start: Some(start) }) }
+            let start = SegmentStart { previous, salt: previous, ..SegmentStart::default() };
+            SegmentFile {
+                number,
+                blocks: 8,
+                first: Some(FirstBatch { header, start: Some(start) }),
+            }
         };
         let mut found = [found(1, 1, 1, 0), found(2, 1, 12, 1), found(3, 2, 11, 1)];
         for start_is_lost in [false, true] {
@@ -252,8 +269,10 @@ mod tests {
                 first.start = None;
                 first.header.sequence += 1;
             }
-            let listed: Vec<(u32, u64)> =
-                chain(&found, 9).iter().map(|listed| (listed.number, listed.salt)).collect();
+            let listed: Vec<(u32, u64)> = order_segments(&found, 9)
+                .iter()
+                .map(|listed| (listed.number, listed.salt))
+                .collect();
             assert_eq!(listed, [(1, 1), (3, 3), (2, 0)]);
         }
     }

@@ -17,7 +17,7 @@ pub(super) struct Content {
     pub entries: Vec<Entry>,
     pub checkpoint: Option<Checkpoint>,
     /// First index, file and offset of each batch with entries.
-    pub places: Vec<(RaftIndex, Rc<Path>, u64)>,
+    pub batch_locations: Vec<(RaftIndex, Rc<Path>, u64)>,
 }
 
 impl Decoded {
@@ -35,28 +35,29 @@ impl Decoded {
 pub(super) fn replay(scans: &[Scan], walk: &Walk) -> Result<Content, OpenError> {
     let mut content = Content::default();
     let accepted = scans.iter().zip(&walk.accepted);
-    let batches = accepted.flat_map(|(scan, accepted)| scan.found.batches.iter().take(*accepted));
+    let batches =
+        accepted.flat_map(|(scan, accepted)| scan.contents.batches.iter().take(*accepted));
     content.entries.reserve_exact(batches.map(|(_, batch)| batch.records.len()).sum());
     for (scan, accepted) in scans.iter().zip(&walk.accepted) {
         let path: Rc<Path> = scan.path.as_path().into();
-        for (offset, batch) in scan.found.batches.iter().take(*accepted) {
+        for (offset, batch) in scan.contents.batches.iter().take(*accepted) {
             content.hard_state = batch.header.hard_state;
             if let Some(first) = batch.indexes().next() {
-                content.places.push((RaftIndex(first), path.clone(), *offset));
+                content.batch_locations.push((RaftIndex(first), path.clone(), *offset));
             }
-            for (place, record) in batch.records.iter().enumerate() {
-                let taken = match record {
-                    Record::Entry(entry) => match scan.refusal(*offset, place) {
+            for (position, record) in batch.records.iter().enumerate() {
+                let result = match record {
+                    Record::Entry(entry) => match scan.rejection(*offset, position) {
                         Some(found) => {
                             let found = format!("entry {}: {found}", entry.index.0);
                             Err(("an entry of this member".into(), found))
                         }
-                        None => content.take_entry(entry),
+                        None => content.push_entry(entry),
                     },
-                    Record::Checkpoint(checkpoint) => content.take_checkpoint(checkpoint),
+                    Record::Checkpoint(checkpoint) => content.set_checkpoint(checkpoint),
                     Record::Start(_) => Ok(()),
                 };
-                taken.map_err(|(expected, found)| {
+                result.map_err(|(expected, found)| {
                     Corruption::new(&scan.path, *offset, expected, found)
                 })?;
             }
@@ -91,7 +92,7 @@ impl Content {
     }
 
     /// An entry replaces everything at its index and above.
-    pub(super) fn take_entry(&mut self, entry: &Entry) -> Result<(), (String, String)> {
+    pub(super) fn push_entry(&mut self, entry: &Entry) -> Result<(), (String, String)> {
         if let Some(first) = self.entries.first() {
             let kept = entry.index.0.saturating_sub(first.index.0);
             self.entries.truncate(usize::try_from(kept).unwrap_or(usize::MAX));
@@ -110,7 +111,7 @@ impl Content {
     }
 
     /// A checkpoint beyond the last entry, or of another history, leaves no entry standing.
-    fn take_checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), (String, String)> {
+    fn set_checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), (String, String)> {
         let name = &checkpoint.file;
         let is_file = !name.contains(['/', '\0']) && !["", ".", ".."].contains(&name.as_str());
         if !is_file || name.len() > FILE_NAME_BYTES_MAX {

@@ -16,60 +16,67 @@ use std::path::{Path, PathBuf};
 use ringbolt_io::{AlignedBuffer, Durability, Io};
 
 use crate::types::RaftIndex;
-use crate::wal::create::{PARTIAL, remove};
-use crate::wal::format::{BLOCK_BYTES, Decoded, Record, Start};
-use crate::wal::log::{Constant, Log};
-use crate::wal::mark::Mark;
-use crate::wal::recover::{Known, Place, failed, listed_free, ready_segment, segment_bytes_min};
+use crate::wal::create::{PARTIAL_SUFFIX, remove_if_exists};
+use crate::wal::format::{BLOCK_BYTES, Decoded, Record, SegmentStart};
+use crate::wal::manifest::Manifest;
+use crate::wal::recover::{
+    Context, RepairHints, acquire_segment, io_error, listed_free, segment_bytes_min,
+};
 use crate::wal::replay::{Content, replay};
-use crate::wal::room::{is_reserve, take_over};
+use crate::wal::reservation::{adopt, is_reserve};
 use crate::wal::scan::{Scan, walk};
-use crate::wal::search::Check;
+use crate::wal::search::Validator;
 use crate::wal::segment::number_of;
+use crate::wal::state::{Constants, WalState};
 use crate::wal::types::{Batch, Checkpoint, HardState, OpenError, WalConfig};
 
 /// Writes anew what `scans` hold, if that is more than their chain leads to; gives the mark that
 /// makes it the log. The scans are used up then.
 ///
 /// # Errors
-/// `Io`, `Crowded`: the log is as it was.
+/// `Io`, `TooManySegments`: the log is as it was.
 pub(super) async fn salvage(
-    place: &Place<'_>,
+    context: &Context<'_>,
     scans: &mut Vec<Scan>,
-    mark: &Mark,
-    log: &Log,
-    known: &Known<'_>,
-) -> Result<Option<Mark>, OpenError> {
-    let walk = walk(scans, mark);
+    manifest: &Manifest,
+    state: &WalState,
+    hints: &RepairHints<'_>,
+) -> Result<Option<Manifest>, OpenError> {
+    let walk = walk(scans, manifest);
     let reached = match replay(scans, &walk) {
-        Ok(content) if walk.end.is_some() && is_grounded(place, &content).await? => {
+        Ok(content) if walk.end.is_some() && has_base(context, &content).await? => {
             content.last_index()
         }
         _ => 0,
     };
-    let checkpoint = newest_checkpoint(place, scans, known).await?;
-    let content = gather(scans, checkpoint, (mark.identity, log.config.check));
+    let checkpoint = newest_checkpoint(context, scans, hints).await?;
+    let content =
+        collect_entries(scans, checkpoint, (manifest.identity, state.config.validate_entry));
     if content.last_index() <= reached {
         return Ok(None);
     }
     let last = batches(scans).map(|batch| batch.header.sequence).max().unwrap_or(0);
     // All of their batches are in memory: not for longer than needed.
     scans.clear();
-    let mut anew = empty_log(place, mark, log, &content).await?;
-    anew.restore_end(last, 0);
-    if let Err(error) = write(place, &mut anew, content).await {
+    let mut rewritten = empty_state(context, manifest, state, &content).await?;
+    rewritten.restore_end(last, 0);
+    if let Err(error) = write(context, &mut rewritten, content).await {
         // What it wrote so far takes the space that the next try needs.
-        drop(anew);
-        remove_unlisted(place.io, place.directory, mark).await?;
+        drop(rewritten);
+        remove_unlisted(context.io, context.directory, manifest).await?;
         return Err(error);
     }
-    let Mark { incarnation, boot_id, mode, .. } = *mark;
-    Ok(Some(Mark { incarnation, boot_id, mode, ..anew.mark(0, None) }))
+    let Manifest { incarnation, boot_id, mode, .. } = *manifest;
+    Ok(Some(Manifest { incarnation, boot_id, mode, ..rewritten.manifest(0, None) }))
 }
 
 /// The entries that go on from `checkpoint`, or from the first one, up to the first that is missing
 /// or that `check` refuses.
-fn gather(scans: &[Scan], checkpoint: Option<Checkpoint>, (identity, check): Check) -> Content {
+fn collect_entries(
+    scans: &[Scan],
+    checkpoint: Option<Checkpoint>,
+    (identity, check): Validator,
+) -> Content {
     let (covered, term) =
         checkpoint.as_ref().map_or_else(Default::default, |named| (named.index, named.term));
     let mut content = Content { checkpoint, ..Content::default() };
@@ -79,7 +86,7 @@ fn gather(scans: &[Scan], checkpoint: Option<Checkpoint>, (identity, check): Che
     let entries = sorted.iter().flat_map(|batch| &batch.records).filter_map(Record::entry);
     for entry in entries.filter(|entry| entry.index > covered) {
         let follows = entry.index.0 <= content.last_index() + 1 && entry.term >= term;
-        if !follows || check(identity, entry).is_err() || content.take_entry(entry).is_err() {
+        if !follows || check(identity, entry).is_err() || content.push_entry(entry).is_err() {
             break;
         }
     }
@@ -95,9 +102,9 @@ fn gather(scans: &[Scan], checkpoint: Option<Checkpoint>, (identity, check): Che
 
 /// The newest checkpoint that is there, as a batch names it or the owner knows it.
 async fn newest_checkpoint(
-    place: &Place<'_>,
+    context: &Context<'_>,
     scans: &[Scan],
-    known: &Known<'_>,
+    hints: &RepairHints<'_>,
 ) -> Result<Option<Checkpoint>, OpenError> {
     let records = batches(scans).flat_map(|batch| &batch.records);
     let named = records.filter_map(|record| match record {
@@ -105,9 +112,9 @@ async fn newest_checkpoint(
         _ => None,
     });
     let mut newest: Option<&Checkpoint> = None;
-    for checkpoint in named.chain(&known.checkpoint) {
+    for checkpoint in named.chain(&hints.checkpoint) {
         let newer = newest.is_none_or(|one| one.index < checkpoint.index);
-        if newer && is_there(place, checkpoint).await? {
+        if newer && checkpoint_exists(context, checkpoint).await? {
             newest = Some(checkpoint);
         }
     }
@@ -115,60 +122,63 @@ async fn newest_checkpoint(
 }
 
 /// Whether what a log holds begins somewhere: at its first entry, or at a checkpoint that is there.
-async fn is_grounded(place: &Place<'_>, content: &Content) -> Result<bool, OpenError> {
+async fn has_base(context: &Context<'_>, content: &Content) -> Result<bool, OpenError> {
     match &content.checkpoint {
-        Some(named) => is_there(place, named).await,
+        Some(checkpoint) => checkpoint_exists(context, checkpoint).await,
         None => Ok(content.entries.first().is_none_or(|first| first.index == RaftIndex(1))),
     }
 }
 
-async fn is_there(place: &Place<'_>, checkpoint: &Checkpoint) -> Result<bool, OpenError> {
-    let path = place.checkpoint_directory.join(&checkpoint.file);
-    Ok(place.io.disk().size(&path).await.map_err(failed(&path))?.is_some())
+async fn checkpoint_exists(
+    context: &Context<'_>,
+    checkpoint: &Checkpoint,
+) -> Result<bool, OpenError> {
+    let path = context.checkpoint_directory.join(&checkpoint.file);
+    Ok(context.io.disk().size(&path).await.map_err(io_error(&path))?.is_some())
 }
 
 fn batches(scans: &[Scan]) -> impl Iterator<Item = &Decoded> {
-    scans.iter().flat_map(|scan| &scan.found.batches).map(|(_, batch)| batch)
+    scans.iter().flat_map(|scan| &scan.contents.batches).map(|(_, batch)| batch)
 }
 
 /// A log for `content`, with the free segments of the old one. It takes every entry, also one
 /// larger than any that may be appended today.
-async fn empty_log(
-    place: &Place<'_>,
-    mark: &Mark,
-    log: &Log,
+async fn empty_state(
+    context: &Context<'_>,
+    manifest: &Manifest,
+    state: &WalState,
     content: &Content,
-) -> Result<Log, OpenError> {
+) -> Result<WalState, OpenError> {
     let largest = content.entries.iter().map(|entry| entry.data.len()).max().unwrap_or(0);
     let config = WalConfig {
-        entry_bytes_max: log.config.entry_bytes_max.max(largest),
-        ..log.config.clone()
+        entry_bytes_max: state.config.entry_bytes_max.max(largest),
+        ..state.config.clone()
     };
     let segment_bytes_min = segment_bytes_min(&config);
-    let constant = Constant { segment_bytes_min, ..log.constant.clone() };
-    let mut anew = Log::new(config, constant, mark);
-    anew.shortened = true;
-    let free = listed_free(place, mark).await?.into_iter();
-    anew.free = free.filter(|free| free.size >= segment_bytes_min).collect();
-    anew.next_number = remove_unlisted(place.io, place.directory, mark).await?;
+    let constants = Constants { segment_bytes_min, ..state.constants.clone() };
+    let mut rewritten = WalState::new(config, constants, manifest);
+    rewritten.shortened = true;
+    let free = listed_free(context, manifest).await?.into_iter();
+    rewritten.free = free.filter(|free| free.size >= segment_bytes_min).collect();
+    rewritten.next_number = remove_unlisted(context.io, context.directory, manifest).await?;
     // On a full disk it gives its space to the segments.
-    let reserves = reserves(place).await?;
+    let reserves = reserves(context).await?;
     let taken_over =
-        take_over(place.io, place.checkpoint_directory, &mut anew.room, reserves).await;
-    taken_over.map_err(failed(place.checkpoint_directory))?;
-    let covered = content.checkpoint.as_ref().map_or(0, |named| named.index.0);
-    anew.restore(content.hard_state, content.checkpoint.as_ref(), covered);
-    Ok(anew)
+        adopt(context.io, context.checkpoint_directory, &mut rewritten.reservation, reserves).await;
+    taken_over.map_err(io_error(context.checkpoint_directory))?;
+    let covered = content.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index.0);
+    rewritten.restore(content.hard_state, content.checkpoint.as_ref(), covered);
+    Ok(rewritten)
 }
 
 /// What was set aside for the next checkpoint, with its sizes.
-async fn reserves(place: &Place<'_>) -> Result<Vec<(u64, PathBuf)>, OpenError> {
-    let (disk, directory) = (place.io.disk(), place.checkpoint_directory);
+async fn reserves(context: &Context<'_>) -> Result<Vec<(u64, PathBuf)>, OpenError> {
+    let (disk, directory) = (context.io.disk(), context.checkpoint_directory);
     let mut reserves = Vec::new();
-    for name in disk.read_dir(directory).await.map_err(failed(directory))? {
+    for name in disk.read_dir(directory).await.map_err(io_error(directory))? {
         if is_reserve(&name) {
             let path = directory.join(name);
-            let bytes = disk.size(&path).await.map_err(failed(&path))?;
+            let bytes = disk.size(&path).await.map_err(io_error(&path))?;
             reserves.push((bytes.unwrap_or(0), path));
         }
     }
@@ -177,37 +187,43 @@ async fn reserves(place: &Place<'_>) -> Result<Vec<(u64, PathBuf)>, OpenError> {
 
 /// Removes the segments that no mark lists, as one that died here leaves them; gives a number that
 /// no file there has.
-async fn remove_unlisted(io: &Io, directory: &Path, mark: &Mark) -> Result<u32, OpenError> {
+async fn remove_unlisted(io: &Io, directory: &Path, manifest: &Manifest) -> Result<u32, OpenError> {
     let mut last = 0;
-    for name in io.disk().read_dir(directory).await.map_err(failed(directory))? {
-        let Some(number) = number_of(name.strip_suffix(PARTIAL).unwrap_or(&name)) else { continue };
+    for name in io.disk().read_dir(directory).await.map_err(io_error(directory))? {
+        let Some(number) = number_of(name.strip_suffix(PARTIAL_SUFFIX).unwrap_or(&name)) else {
+            continue;
+        };
         last = last.max(number);
-        if !mark.segments.iter().any(|listed| listed.number == number) {
-            remove(io, &directory.join(name)).await?;
+        if !manifest.segments.iter().any(|listed| listed.number == number) {
+            remove_if_exists(io, &directory.join(name)).await?;
         }
     }
     Ok(last.saturating_add(1))
 }
 
 /// Writes the entries to the segments of `log`, each write durable when the next one begins.
-async fn write(place: &Place<'_>, log: &mut Log, content: Content) -> Result<(), OpenError> {
-    let first = ready_segment(place, log).await?;
+async fn write(
+    context: &Context<'_>,
+    state: &mut WalState,
+    content: Content,
+) -> Result<(), OpenError> {
+    let first = acquire_segment(context, state).await?;
     let (file, path) = (first.file.clone(), first.path.clone());
-    log.active = Some(first);
+    state.active = Some(first);
     let mut start = AlignedBuffer::zeroed(BLOCK_BYTES);
-    log.write_batch(&log.start_records(Start::default()), &mut start);
-    file.write_at(start, 0, Durability::Disk).await.0.map_err(failed(&path))?;
-    log.offset = BLOCK_BYTES as u64;
-    log.append(Batch { entries: content.entries, ..Batch::default() });
-    while log.has_waiting() {
-        log.restore_end(log.last_sequence, log.chain);
-        let Some(formed) = log.form() else {
-            log.next = Some(ready_segment(place, log).await?);
+    state.encode_batch(&state.start_records(SegmentStart::default()), &mut start);
+    file.write_at(start, 0, Durability::Disk).await.0.map_err(io_error(&path))?;
+    state.offset = BLOCK_BYTES as u64;
+    state.append(Batch { entries: content.entries, ..Batch::default() });
+    while state.has_pending() {
+        state.restore_end(state.last_sequence, state.chain);
+        let Some(batch) = state.next_batch() else {
+            state.next = Some(acquire_segment(context, state).await?);
             continue;
         };
-        let written = formed.file.write_at(formed.buffer, formed.offset, Durability::Disk).await;
-        written.0.map_err(failed(&formed.path))?;
+        let written = batch.file.write_at(batch.buffer, batch.offset, Durability::Disk).await;
+        written.0.map_err(io_error(&batch.path))?;
     }
-    log.restore_end(log.last_sequence, log.chain);
+    state.restore_end(state.last_sequence, state.chain);
     Ok(())
 }

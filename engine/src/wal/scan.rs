@@ -7,24 +7,24 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use ringbolt_io::{AlignedBuffer, Aside, File, is_bad_medium, plain};
+use ringbolt_io::{AlignedBuffer, File, Offload, error_text, is_media_error};
 
 use crate::corruption::Corruption;
 use crate::limits::{WAL_READ_BYTES, WAL_READS_AHEAD};
 use crate::wal::format::{BLOCK_BYTES, Decoded, Header, Record};
-use crate::wal::mark::{Listed, Mark};
-use crate::wal::search::{Bad, Found, Part, Search, Searched};
+use crate::wal::manifest::{Manifest, SegmentEntry};
+use crate::wal::search::{Chunk, Gap, Search, SearchResult, SegmentContents};
 use crate::wal::types::OpenError;
 
 /// A listed segment as it was read.
 pub(super) struct Scan {
-    pub listed: Listed,
+    pub entry: SegmentEntry,
     pub path: PathBuf,
     /// The open, locked file; `None` when it is missing and loss is accepted.
     pub file: Option<File>,
-    pub found: Found,
+    pub contents: SegmentContents,
     /// A later segment says that what this one holds at its end does not exist.
-    pub cut: bool,
+    pub truncated: bool,
 }
 
 /// How far the chain goes.
@@ -44,44 +44,50 @@ pub(super) struct Walk {
 
 impl Scan {
     /// A listed segment that is not there.
-    pub fn missing(listed: Listed, path: PathBuf) -> Scan {
-        Scan { listed, path, file: None, found: Found::default(), cut: false }
+    pub fn missing(listed: SegmentEntry, path: PathBuf) -> Scan {
+        Scan {
+            entry: listed,
+            path,
+            file: None,
+            contents: SegmentContents::default(),
+            truncated: false,
+        }
     }
 
     /// Size in bytes.
     pub fn size(&self) -> u64 {
-        u64::from(self.listed.blocks) * BLOCK_BYTES as u64
+        u64::from(self.entry.blocks) * BLOCK_BYTES as u64
     }
 
     /// Sequence of the segment's start, from any of its batches.
     fn first_sequence(&self) -> Option<u64> {
-        self.found.batches.first().map(|(_, batch)| batch.header.segment_sequence)
+        self.contents.batches.first().map(|(_, batch)| batch.header.segment_sequence)
     }
 
     /// Every whole header, also of a batch that is not whole.
     fn headers(&self) -> impl Iterator<Item = &Header> {
-        self.found.batches.iter().map(|(_, batch)| &batch.header).chain(&self.found.torn)
+        self.contents.batches.iter().map(|(_, batch)| &batch.header).chain(&self.contents.torn)
     }
 
     /// Bytes that its first `count` batches take.
     pub fn size_of(&self, count: usize) -> u64 {
-        let last = count.checked_sub(1).and_then(|last| self.found.batches.get(last));
+        let last = count.checked_sub(1).and_then(|last| self.contents.batches.get(last));
         last.map_or(0, |(offset, batch)| offset + batch.size as u64)
     }
 
     /// What the log's owner said against a record of the batch at `offset`.
-    pub fn refusal(&self, offset: u64, place: usize) -> Option<&str> {
-        let refused = self.found.refused.as_ref();
-        let refused = refused.filter(|(at, record, _)| (*at, *record) == (offset, place));
-        refused.map(|(.., found)| found.as_str())
+    pub fn rejection(&self, offset: u64, place: usize) -> Option<&str> {
+        let rejected = self.contents.rejected.as_ref();
+        let rejected = rejected.filter(|(at, record, _)| (*at, *record) == (offset, place));
+        rejected.map(|(.., found)| found.as_str())
     }
 
-    fn found_at(&self, offset: u64) -> Option<&Bad> {
-        self.found.bad.iter().find(|(at, _)| *at == offset).map(|(_, bad)| bad)
+    fn gap_at(&self, offset: u64) -> Option<&Gap> {
+        self.contents.gaps.iter().find(|(at, _)| *at == offset).map(|(_, gap)| gap)
     }
 
-    fn untouched_at(&self, offset: u64) -> bool {
-        self.found_at(offset).is_none_or(|bad| bad.untouched)
+    fn is_unwritten_at(&self, offset: u64) -> bool {
+        self.gap_at(offset).is_none_or(|gap| gap.unwritten)
     }
 }
 
@@ -92,8 +98,8 @@ impl Scan {
 /// `Corrupt` for a block that the medium has lost; `Io`; `Version` for a batch of a later release,
 /// which must never be taken for a torn one.
 pub(super) async fn scan(
-    aside: &mut Aside<Part, Searched>,
-    listed: Listed,
+    worker: &mut Offload<Chunk, SearchResult>,
+    listed: SegmentEntry,
     file: &File,
     search: Search,
 ) -> Result<Scan, OpenError> {
@@ -104,30 +110,32 @@ pub(super) async fn scan(
         return Ok(scan);
     }
     let mut begin = Some(search);
-    let (mut reads, mut spent) = (VecDeque::new(), Vec::new());
-    let mut asked = 0;
+    let (mut reads, mut spare_buffers) = (VecDeque::new(), Vec::new());
+    let mut requested = 0;
     loop {
-        while asked < size && reads.len() < WAL_READS_AHEAD {
-            let len = usize::try_from(size - asked).unwrap_or(usize::MAX).min(WAL_READ_BYTES);
-            let mut buffer = spent.pop().unwrap_or_else(|| AlignedBuffer::zeroed(len));
+        while requested < size && reads.len() < WAL_READS_AHEAD {
+            let len = usize::try_from(size - requested).unwrap_or(usize::MAX).min(WAL_READ_BYTES);
+            let mut buffer = spare_buffers.pop().unwrap_or_else(|| AlignedBuffer::zeroed(len));
             buffer.set_len(len);
-            reads.push_back((asked, file.read_at(buffer, asked)));
-            asked += len as u64;
+            reads.push_back((requested, file.read_at(buffer, requested)));
+            requested += len as u64;
         }
-        if aside.has_room()
+        if worker.has_capacity()
             && let Some((offset, read)) = reads.pop_front()
         {
-            let bytes = match whole(file, read.await, offset).await {
+            let bytes = match complete_read(file, read.await, offset).await {
                 Ok(bytes) => bytes,
-                Err(source) => return Err(unread(file, &scan.path, offset..size, source).await),
+                Err(source) => {
+                    return Err(classify_read_error(file, &scan.path, offset..size, source).await);
+                }
             };
-            aside.give(Part { begin: begin.take(), bytes });
+            worker.submit(Chunk { begin: begin.take(), bytes });
             continue;
         }
-        let (buffer, found) = aside.take().await?;
-        spent.push(buffer);
+        let (buffer, found) = worker.next_output().await?;
+        spare_buffers.push(buffer);
         if let Some(found) = found {
-            scan.found = found;
+            scan.contents = found;
             return Ok(scan);
         }
     }
@@ -135,21 +143,27 @@ pub(super) async fn scan(
 
 /// Why a part of a segment did not come. A block that the medium has lost is damage like any other:
 /// it is named, with the way out. One that comes when it is asked for again was not lost.
-async fn unread(file: &File, path: &Path, part: Range<u64>, source: std::io::Error) -> OpenError {
+async fn classify_read_error(
+    file: &File,
+    path: &Path,
+    part: Range<u64>,
+    source: std::io::Error,
+) -> OpenError {
     let blocks = part.step_by(BLOCK_BYTES).take(WAL_READ_BYTES / BLOCK_BYTES);
-    for block in blocks.filter(|_| is_bad_medium(&source)) {
+    for block in blocks.filter(|_| is_media_error(&source)) {
         let (result, _) = file.read_at(AlignedBuffer::zeroed(BLOCK_BYTES), block).await;
         if let Err(error) = result
-            && is_bad_medium(&error)
+            && is_media_error(&error)
         {
-            return Corruption::new(path, block, "a block that can be read", plain(&error)).into();
+            return Corruption::new(path, block, "a block that can be read", error_text(&error))
+                .into();
         }
     }
     OpenError::Io { file: path.to_path_buf(), source }
 }
 
 /// All that was asked for: a short read goes on where it ended.
-async fn whole(
+async fn complete_read(
     file: &File,
     (result, mut buffer): (std::io::Result<usize>, AlignedBuffer),
     offset: u64,
@@ -171,16 +185,16 @@ async fn whole(
 }
 
 /// Follows the chain through the segments.
-pub(super) fn walk(scans: &mut [Scan], mark: &Mark) -> Walk {
-    drop_what_was_cut(scans);
+pub(super) fn walk(scans: &mut [Scan], manifest: &Manifest) -> Walk {
+    drop_truncated_batches(scans);
     let watermark = scans.iter().flat_map(Scan::headers).map(|header| header.watermark);
-    let watermark = watermark.fold(mark.watermark, u64::max);
+    let watermark = watermark.fold(manifest.watermark, u64::max);
     let mut accepted = vec![0; scans.len()];
     let mut end: Option<(u64, u64)> = None;
     let mut stop = None;
     for (at, scan) in scans.iter().enumerate() {
         let mut offset = 0;
-        for (place, batch) in &scan.found.batches {
+        for (place, batch) in &scan.contents.batches {
             if *place != offset || !follows(end, at, offset, batch, scans) {
                 break;
             }
@@ -195,42 +209,47 @@ pub(super) fn walk(scans: &mut [Scan], mark: &Mark) -> Walk {
             let behind = before.size_of(accepted[at - 1]);
             let whole = match scan.first_sequence() {
                 Some(first) => end.is_some_and(|(last, _)| first == last + 1),
-                None => before.untouched_at(behind) && !scan.untouched_at(0),
+                None => before.is_unwritten_at(behind) && !scan.is_unwritten_at(0),
             };
             if whole {
-                stop = Some(stop_at(scan, 0, end));
+                stop = Some(describe_chain_end(scan, 0, end));
             }
             break;
         }
-        stop = Some(stop_at(scan, offset, end));
+        stop = Some(describe_chain_end(scan, offset, end));
         // What lies behind a cut does not matter, whatever it is: the next start says so.
-        let cut_here = scans.get(at + 1).and_then(|next| next.found.batches.first());
+        let cut_here = scans.get(at + 1).and_then(|next| next.contents.batches.first());
         let cut_here = cut_here
             .is_some_and(|(place, batch)| *place == 0 && follows(end, at + 1, 0, batch, scans));
-        if accepted[at] < scan.found.batches.len() && !cut_here {
+        if accepted[at] < scan.contents.batches.len() && !cut_here {
             break;
         }
     }
     let stop = stop.unwrap_or_else(|| {
-        Corruption::new(Path::new(super::mark::MARK_FILE), 0, "a segment", "none in the list")
+        Corruption::new(
+            Path::new(super::manifest::MANIFEST_FILE),
+            0,
+            "a segment",
+            "none in the list",
+        )
     });
     let torn = accepted.iter().zip(scans.iter()).any(|(count, scan)| {
-        scan.found.batches.len() > *count || !scan.untouched_at(scan.size_of(*count))
+        scan.contents.batches.len() > *count || !scan.is_unwritten_at(scan.size_of(*count))
     });
     Walk { accepted, end, watermark, stop, torn }
 }
 
 /// A later segment that was begun names the first sequence it holds: what an older one holds from
 /// there on was cut off and does not exist, nor do the watermarks in it.
-fn drop_what_was_cut(scans: &mut [Scan]) {
+fn drop_truncated_batches(scans: &mut [Scan]) {
     let mut limit = u64::MAX;
     for scan in scans.iter_mut().rev() {
         let first = scan.first_sequence();
         let before = scan.headers().count();
-        scan.found.batches.retain(|(_, batch)| batch.header.sequence < limit);
-        scan.found.torn.retain(|header| header.sequence < limit);
+        scan.contents.batches.retain(|(_, batch)| batch.header.sequence < limit);
+        scan.contents.torn.retain(|header| header.sequence < limit);
         // Looked at several times where a loss is accepted.
-        scan.cut |= scan.headers().count() < before;
+        scan.truncated |= scan.headers().count() < before;
         limit = first.map_or(limit, |first| first.min(limit));
     }
 }
@@ -253,24 +272,24 @@ fn follows(end: Option<(u64, u64)>, at: usize, offset: u64, batch: &Decoded, all
         return false;
     }
     start.is_none_or(|start| {
-        let before = &all[at - 1].listed;
+        let before = &all[at - 1].entry;
         start.previous == u64::from(before.number)
             && start.salt == before.salt
             && (start.sequence, start.chain) == (sequence, chain)
     })
 }
 
-fn stop_at(scan: &Scan, offset: u64, end: Option<(u64, u64)>) -> Corruption {
+fn describe_chain_end(scan: &Scan, offset: u64, end: Option<(u64, u64)>) -> Corruption {
     let expected = match end {
         Some((sequence, chain)) => format!("batch {} with chain {chain:016x}", sequence + 1),
         None => "the start of the log".into(),
     };
-    let found = match scan.found.batches.iter().find(|(place, _)| *place == offset) {
+    let found = match scan.contents.batches.iter().find(|(place, _)| *place == offset) {
         Some((_, batch)) => {
             format!("batch {} with chain {:016x}", batch.header.sequence, batch.header.chain)
         }
-        None => match scan.found_at(offset) {
-            Some(bad) => bad.found.clone(),
+        None => match scan.gap_at(offset) {
+            Some(gap) => gap.found.clone(),
             None => "the end of the segment".into(),
         },
     };

@@ -18,11 +18,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ringbolt_io::bulk::zero_file;
-use ringbolt_io::{File, Io, MonoTime, OpenHow, is_full};
+use ringbolt_io::{File, Io, MonoTime, OpenFlags, is_disk_full};
 
 use crate::limits::{WAL_LOCK_RETRY_MS, WAL_SEGMENT_NUMBER_MAX};
 use crate::wal::format::BLOCK_BYTES;
-use crate::wal::mark::Listed;
+use crate::wal::manifest::SegmentEntry;
 use crate::wal::types::OpenError;
 
 /// End of a segment's file name.
@@ -32,7 +32,7 @@ const SUFFIX: &str = ".wal";
 /// listed nowhere goes at the next open, and nobody touches it again, since its removal may come
 /// from a process that has died; only the process that took it off the list may put it back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Free {
+pub struct FreeSegment {
     /// Its number.
     pub number: u32,
     /// Its size in bytes.
@@ -61,23 +61,23 @@ pub struct Segment {
     pub max_index: u64,
 }
 
-impl Free {
+impl FreeSegment {
     /// As a mark names it.
     #[must_use]
-    pub fn listed(&self) -> Listed {
+    pub fn manifest_entry(&self) -> SegmentEntry {
         let blocks = u32::try_from(self.size / BLOCK_BYTES as u64).expect("below 16 TiB");
-        Listed { number: self.number, blocks, salt: 0 }
+        SegmentEntry { number: self.number, blocks, salt: 0 }
     }
 }
 
 impl Segment {
     /// A free segment that begins a life under a salt of its own.
     #[must_use]
-    pub fn fresh(io: &Io, free: Free, file: File, path: PathBuf) -> Segment {
+    pub fn new_generation(io: &Io, free: FreeSegment, file: File, path: PathBuf) -> Segment {
         assert!(free.size.is_multiple_of(BLOCK_BYTES as u64), "a segment is whole blocks");
         Segment {
             number: free.number,
-            salt: draw_salt(io),
+            salt: random_salt(io),
             size: free.size,
             file,
             path,
@@ -90,9 +90,9 @@ impl Segment {
 
     /// As a mark names it.
     #[must_use]
-    pub fn listed(&self) -> Listed {
+    pub fn manifest_entry(&self) -> SegmentEntry {
         let blocks = u32::try_from(self.size / BLOCK_BYTES as u64).expect("below 16 TiB");
-        Listed { number: self.number, blocks, salt: self.salt }
+        SegmentEntry { number: self.number, blocks, salt: self.salt }
     }
 
     /// Takes note of an entry written to it.
@@ -106,7 +106,7 @@ impl Segment {
 
 /// A salt for a new life. 0 marks the free segments of a mark's list.
 #[must_use]
-pub fn draw_salt(io: &Io) -> u64 {
+pub fn random_salt(io: &Io) -> u64 {
     io.random_u64().max(1)
 }
 
@@ -136,7 +136,7 @@ pub fn is_segment(name: &str) -> bool {
 /// `Io`.
 pub async fn open_file(io: &Io, path: &Path, direct: bool) -> Result<File, OpenError> {
     let failed = |source| OpenError::Io { file: path.to_path_buf(), source };
-    let how = OpenHow { direct, ..OpenHow::LOG };
+    let how = OpenFlags { direct, ..OpenFlags::WAL };
     let file = io.disk().open(path, how).await.map_err(failed)?;
     if direct && !file.is_direct() {
         let text = "this file refuses direct I/O and the log's other files take it";
@@ -150,7 +150,7 @@ pub async fn open_file(io: &Io, path: &Path, direct: bool) -> Result<File, OpenE
 /// # Errors
 /// The system's; the file is as it was.
 pub async fn shorten(io: &Io, path: &Path, size: u64) -> io::Result<File> {
-    let file = io.disk().open(path, OpenHow { write: true, ..OpenHow::READ }).await?;
+    let file = io.disk().open(path, OpenFlags { write: true, ..OpenFlags::READ }).await?;
     file.truncate(size).await?;
     Ok(file)
 }
@@ -160,11 +160,15 @@ pub async fn shorten(io: &Io, path: &Path, size: u64) -> io::Result<File> {
 ///
 /// # Errors
 /// The system's; [`is_full`] when not even the least fits.
-pub async fn zero_what_fits(io: &Io, path: &Path, (usual, least): (u64, u64)) -> io::Result<u64> {
-    let mut size = usual;
+pub async fn zero_largest_fitting(
+    io: &Io,
+    path: &Path,
+    (preferred, min_size): (u64, u64),
+) -> io::Result<u64> {
+    let mut size = preferred;
     loop {
         match zero_file(io, path, size).await {
-            Err(error) if is_full(&error) && half(size) >= least => {
+            Err(error) if is_disk_full(&error) && half(size) >= min_size => {
                 size = half(size);
             }
             result => return result.map(|()| size),
@@ -177,21 +181,21 @@ pub async fn zero_what_fits(io: &Io, path: &Path, (usual, least): (u64, u64)) ->
 ///
 /// # Errors
 /// The system's.
-pub async fn size_beside(
+pub async fn largest_size_leaving(
     io: &Io,
     directory: &Path,
-    (usual, least): (u64, u64),
-    kept: u64,
+    (preferred, min_size): (u64, u64),
+    keep_free: u64,
 ) -> io::Result<(u64, bool)> {
-    if kept == 0 {
-        return Ok((usual, true));
+    if keep_free == 0 {
+        return Ok((preferred, true));
     }
     let free = io.disk().free_bytes(directory).await?;
-    let mut size = usual;
-    while free < size + kept && half(size) >= least {
+    let mut size = preferred;
+    while free < size + keep_free && half(size) >= min_size {
         size = half(size);
     }
-    Ok((size, free >= size + kept))
+    Ok((size, free >= size + keep_free))
 }
 
 /// Half of a segment, in whole blocks.

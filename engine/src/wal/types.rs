@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use ringbolt_io::plain;
+use ringbolt_io::error_text;
 
 use crate::corruption::Corruption;
 use crate::limits::{
     WAL_BATCH_BYTES_MAX, WAL_BATCHES_IN_FLIGHT_MAX, WAL_CATCH_UP_BYTES_MAX, WAL_CATCH_UP_ENTRIES,
-    WAL_MARK_IDLE_MS, WAL_SEGMENT_BYTES_FIRST, WAL_SEGMENT_BYTES_MAX, WAL_SEGMENTS_MAX,
+    WAL_MANIFEST_IDLE_MS, WAL_SEGMENT_BYTES_FIRST, WAL_SEGMENT_BYTES_MAX, WAL_SEGMENTS_MAX,
     WAL_ZERO_RETRY_MS,
 };
 use crate::types::{ClusterId, MemberId, RaftIndex, Revision, Term};
@@ -118,9 +118,9 @@ pub struct WalConfig {
     /// How often `NoFsync` flushes.
     pub flush_interval: Duration,
     /// Shortest time between two marks of an idle log.
-    pub mark_idle: Duration,
+    pub manifest_idle_interval: Duration,
     /// Wait between two attempts to zero a segment.
-    pub zero_retry: Duration,
+    pub retry_interval: Duration,
     /// Entries kept below a checkpoint for slow followers.
     pub catch_up_entries: u64,
     /// Bytes of segments kept for them at most.
@@ -129,7 +129,7 @@ pub struct WalConfig {
     pub boot_id: Option<[u8; 16]>,
     /// What the owner says of a stored entry, before anything is changed: what it holds instead of
     /// what it could have been given, if so. The log itself knows no commands.
-    pub check: fn(Identity, &Entry) -> Result<(), String>,
+    pub validate_entry: fn(Identity, &Entry) -> Result<(), String>,
     /// Where checkpoints are; `None` means beside the segments.
     pub checkpoints: Option<CheckpointDirectory>,
 }
@@ -146,12 +146,12 @@ impl WalConfig {
             entry_bytes_max: 2 * WAL_BATCH_BYTES_MAX,
             batches_in_flight_max: WAL_BATCHES_IN_FLIGHT_MAX,
             flush_interval: Duration::from_millis(100),
-            mark_idle: Duration::from_millis(WAL_MARK_IDLE_MS),
-            zero_retry: Duration::from_millis(WAL_ZERO_RETRY_MS),
+            manifest_idle_interval: Duration::from_millis(WAL_MANIFEST_IDLE_MS),
+            retry_interval: Duration::from_millis(WAL_ZERO_RETRY_MS),
             catch_up_entries: WAL_CATCH_UP_ENTRIES,
             catch_up_bytes_max: WAL_CATCH_UP_BYTES_MAX,
             boot_id: None,
-            check: |_, _| Ok(()),
+            validate_entry: |_, _| Ok(()),
             checkpoints: None,
         }
     }
@@ -171,7 +171,7 @@ impl WalConfig {
 
 /// A torn tail that recovery cut off. None of it was ever acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cut {
+pub struct TornTail {
     /// The segment.
     pub file: PathBuf,
     /// Where the first batch that was dropped began or should have begun, in bytes.
@@ -193,7 +193,7 @@ pub struct Recovered {
     /// The newest checkpoint that was named.
     pub checkpoint: Option<Checkpoint>,
     /// Whether the log was closed by `close`.
-    pub clean: bool,
+    pub clean_shutdown: bool,
     /// This boot of the machine.
     pub boot_id: [u8; 16],
     /// The boot in which the log was last open.
@@ -210,17 +210,17 @@ pub struct Recovered {
     /// mode, by a restart in memory mode) and no fence has been reported since.
     pub shortened: bool,
     /// The tail that was cut off.
-    pub cut: Option<Cut>,
+    pub torn_tail: Option<TornTail>,
     /// Where the entries stand: of each batch the first index, its file and its offset.
-    pub places: Vec<(RaftIndex, Rc<Path>, u64)>,
+    pub batch_locations: Vec<(RaftIndex, Rc<Path>, u64)>,
 }
 
 impl Recovered {
     /// What is said of an entry that cannot be what was written.
     #[must_use]
     pub fn corruption(&self, index: RaftIndex, expected: &str, found: &str) -> Corruption {
-        let place = self.places.iter().rev().find(|(first, ..)| *first <= index);
-        let (file, offset) = place.map_or((Path::new(""), 0), |(_, file, at)| (&**file, *at));
+        let location = self.batch_locations.iter().rev().find(|(first, ..)| *first <= index);
+        let (file, offset) = location.map_or((Path::new(""), 0), |(_, file, at)| (&**file, *at));
         Corruption::new(file, offset, expected, format!("entry {}: {found}", index.0))
     }
 
@@ -296,9 +296,9 @@ pub enum OpenError {
     /// Bytes that were acknowledged are wrong. Nothing was changed.
     Corrupt(Corruption),
     /// As `Corrupt`, where loss is accepted: what is left is nothing to go on from.
-    Hopeless(Corruption),
-    /// As `Hopeless`, where neither a segment nor a checkpoint is: nothing was stored here.
-    Bare(PathBuf),
+    Unrecoverable(Corruption),
+    /// As `Unrecoverable`, where neither a segment nor a checkpoint is: nothing was stored here.
+    Empty(PathBuf),
     /// Written by a later version.
     Version {
         /// The file.
@@ -309,7 +309,7 @@ pub enum OpenError {
     /// The directory holds a log, which memory mode would abandon.
     Mode(PathBuf),
     /// Its list of segments is full: nothing more can be written.
-    Crowded(PathBuf),
+    TooManySegments(PathBuf),
     /// The system refused.
     Io {
         /// The file or directory.
@@ -333,12 +333,12 @@ impl fmt::Display for OpenError {
                  give up what follows with `ringbolt recover --accept-loss --directory={}`",
                 corruption.file.parent().unwrap_or(std::path::Path::new(".")).display()
             ),
-            OpenError::Hopeless(corruption) => write!(
+            OpenError::Unrecoverable(corruption) => write!(
                 f,
                 "wal {corruption}; accepting the loss does not help: what is left of this log \
                  follows nothing that is there whole; restore this directory from a copy"
             ),
-            OpenError::Bare(path) => write!(
+            OpenError::Empty(path) => write!(
                 f,
                 "{}: there is nothing to recover, neither a segment nor a checkpoint (a keyspace \
                  of --fsync=memory has none); remove this directory, and the next start makes it \
@@ -355,14 +355,14 @@ impl fmt::Display for OpenError {
                 "{}: holds a log, which --fsync=memory would abandon; move it away first",
                 path.display()
             ),
-            OpenError::Crowded(path) => write!(
+            OpenError::TooManySegments(path) => write!(
                 f,
                 "{}: this log has all {WAL_SEGMENTS_MAX} segments that it may have: that many \
                  starts ended before they wrote a checkpoint; restore this directory from a copy",
                 path.display()
             ),
             OpenError::Io { file, source } => {
-                write!(f, "{}: {}", file.display(), plain(source))
+                write!(f, "{}: {}", file.display(), error_text(source))
             }
         }
     }
@@ -371,7 +371,9 @@ impl fmt::Display for OpenError {
 impl std::error::Error for OpenError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
-            OpenError::Corrupt(corruption) | OpenError::Hopeless(corruption) => Some(corruption),
+            OpenError::Corrupt(corruption) | OpenError::Unrecoverable(corruption) => {
+                Some(corruption)
+            }
             OpenError::Io { source, .. } => Some(source),
             _ => None,
         }

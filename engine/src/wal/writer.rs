@@ -15,16 +15,16 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use ringbolt_io::local::Bell;
-use ringbolt_io::{Durability, File, Io, TaskHandle, plain};
+use ringbolt_io::local::Notify;
+use ringbolt_io::{Durability, File, Io, TaskHandle, error_text};
 
 use crate::limits::{REVISIONS_RESERVED_BLOCK, WAL_WRITE_TIMES_MAX};
 use crate::types::{RaftIndex, Revision};
 use crate::wal::create;
-use crate::wal::keeper;
-use crate::wal::log::{Flight, Formed, Log};
-use crate::wal::mark::MarkFile;
-use crate::wal::recover::{self, Claim, Known};
+use crate::wal::maintenance;
+use crate::wal::manifest::ManifestFile;
+use crate::wal::recover::{self, RepairHints, WalLock};
+use crate::wal::state::{EncodedBatch, InFlight, WalState};
 use crate::wal::types::{
     Batch, Checkpoint, Failure, Gauges, Identity, Mode, OpenError, Recovered, Ticket, WalConfig,
 };
@@ -40,35 +40,35 @@ pub(super) struct Inner {
     pub directory: PathBuf,
     /// Holds the checkpoints and their reserve; may equal `directory`.
     pub checkpoint_directory: PathBuf,
-    pub log: RefCell<Log>,
-    pub marks: RefCell<Option<MarkFile>>,
-    pub marks_wanted: Cell<u64>,
-    pub marks_written: Cell<u64>,
+    pub state: RefCell<WalState>,
+    pub manifest_file: RefCell<Option<ManifestFile>>,
+    pub manifests_requested: Cell<u64>,
+    pub manifests_written: Cell<u64>,
     /// The keeper waits for the moment of an idle mark: nobody needs to tell it that one is due.
-    pub mark_is_due: Cell<bool>,
-    pub zeroing: SoleTask,
-    pub reserving: SoleTask,
-    pub disposing: SoleTask,
+    pub idle_timer_armed: Cell<bool>,
+    pub zeroing: SingletonTask,
+    pub reserving: SingletonTask,
+    pub disposing: SingletonTask,
     /// Files without a name whose space has yet to go back; the first is being cut. Each comes
     /// with the directory it was in.
     pub disposed: RefCell<VecDeque<(File, PathBuf)>>,
     tasks: RefCell<Vec<TaskHandle>>,
     /// Rung when a write was submitted.
-    work: Bell,
+    completion_notify: Notify,
     /// Rung when the keeper may have something to do.
-    pub keep: Bell,
+    pub maintenance_notify: Notify,
     /// Rung when the flusher may have something to do.
-    pub flush: Bell,
+    pub flush_notify: Notify,
     /// The owner's bell.
-    owner: RefCell<Option<Rc<Bell>>>,
+    owner_notify: RefCell<Option<Rc<Notify>>>,
     waiters: RefCell<Vec<Waker>>,
 }
 
 /// A task of which at most one runs at a time.
 #[derive(Default)]
-pub(super) struct SoleTask(RefCell<Option<TaskHandle>>);
+pub(super) struct SingletonTask(RefCell<Option<TaskHandle>>);
 
-impl SoleTask {
+impl SingletonTask {
     /// Starts `work`, unless the last one still runs.
     pub fn start(&self, io: &Io, name: &'static str, work: impl Future<Output = ()> + 'static) {
         if self.0.borrow().as_ref().is_none_or(TaskHandle::is_finished) {
@@ -109,30 +109,31 @@ impl Writer {
         directory: &Path,
         config: WalConfig,
     ) -> Result<(Writer, Recovered), OpenError> {
-        let claim = Writer::claim(io, directory).await?;
-        Writer::open_claimed(io, directory, config, claim).await
+        let lock = Writer::lock(io, directory).await?;
+        Writer::open_locked(io, directory, config, lock).await
     }
 
     /// Locks the log in `directory`: from then on nobody else changes what lies there.
     ///
     /// # Errors
     /// `Missing`, `Busy`, `Io`.
-    pub async fn claim(io: &Io, directory: &Path) -> Result<Claim, OpenError> {
-        recover::claim(io, directory).await
+    pub async fn lock(io: &Io, directory: &Path) -> Result<WalLock, OpenError> {
+        recover::lock_wal(io, directory).await
     }
 
     /// As `open`, of a log that was claimed.
     ///
     /// # Errors
     /// As `open`.
-    pub async fn open_claimed(
+    pub async fn open_locked(
         io: &Io,
         directory: &Path,
         config: WalConfig,
-        claim: Claim,
+        lock: WalLock,
     ) -> Result<(Writer, Recovered), OpenError> {
-        let opened = recover::open(io, directory, config, claim, recover::Loss::Refuse).await?;
-        Ok((Writer::start(io, directory, opened.log, opened.marks), opened.recovered))
+        let opened =
+            recover::open(io, directory, config, lock, recover::LossPolicy::Refuse).await?;
+        Ok((Writer::start(io, directory, opened.state, opened.manifest_file), opened.recovered))
     }
 
     /// Opens a log whose acknowledged records are damaged and gives up the entries from the first
@@ -141,21 +142,24 @@ impl Writer {
     /// segments. The log says so (`Recovered::shortened`) until `fenced` is called.
     ///
     /// # Errors
-    /// As `open`; in place of `Corrupt` `Hopeless`, where there is neither a mark nor any batch
+    /// As `open`; in place of `Corrupt` `Unrecoverable`, where there is neither a mark nor any batch
     /// that names its member, or none that goes on from a checkpoint that is there.
     pub async fn accept_loss(
         io: &Io,
         directory: &Path,
         config: WalConfig,
-        known: &Known<'_>,
+        known: &RepairHints<'_>,
     ) -> Result<(Writer, Recovered), OpenError> {
-        recover::make_mark_file(io, directory, &config, known).await.map_err(hopeless)?;
-        let claim = recover::claim(io, directory).await?;
-        match recover::open(io, directory, config, claim, recover::Loss::Accept(known)).await {
-            Ok(opened) => {
-                Ok((Writer::start(io, directory, opened.log, opened.marks), opened.recovered))
-            }
-            Err(error) => Err(hopeless(error)),
+        recover::ensure_manifest_file(io, directory, &config, known)
+            .await
+            .map_err(into_unrecoverable)?;
+        let lock = recover::lock_wal(io, directory).await?;
+        match recover::open(io, directory, config, lock, recover::LossPolicy::Accept(known)).await {
+            Ok(opened) => Ok((
+                Writer::start(io, directory, opened.state, opened.manifest_file),
+                opened.recovered,
+            )),
+            Err(error) => Err(into_unrecoverable(error)),
         }
     }
 
@@ -175,34 +179,34 @@ impl Writer {
         recover::last_mode(io, directory).await
     }
 
-    fn start(io: &Io, directory: &Path, log: Log, marks: MarkFile) -> Writer {
-        let mode = log.config.mode;
+    fn start(io: &Io, directory: &Path, state: WalState, manifest_file: ManifestFile) -> Writer {
+        let mode = state.config.mode;
         let inner = Rc::new(Inner {
             io: io.clone(),
             directory: directory.to_path_buf(),
-            checkpoint_directory: log.config.checkpoint_directory(directory).to_path_buf(),
-            log: RefCell::new(log),
-            marks: RefCell::new(Some(marks)),
-            marks_wanted: Cell::new(0),
-            marks_written: Cell::new(0),
-            mark_is_due: Cell::new(false),
-            zeroing: SoleTask::default(),
-            reserving: SoleTask::default(),
-            disposing: SoleTask::default(),
+            checkpoint_directory: state.config.checkpoint_directory(directory).to_path_buf(),
+            state: RefCell::new(state),
+            manifest_file: RefCell::new(Some(manifest_file)),
+            manifests_requested: Cell::new(0),
+            manifests_written: Cell::new(0),
+            idle_timer_armed: Cell::new(false),
+            zeroing: SingletonTask::default(),
+            reserving: SingletonTask::default(),
+            disposing: SingletonTask::default(),
             disposed: RefCell::default(),
             tasks: RefCell::default(),
-            work: Bell::default(),
-            keep: Bell::default(),
-            flush: Bell::default(),
-            owner: RefCell::new(None),
+            completion_notify: Notify::default(),
+            maintenance_notify: Notify::default(),
+            flush_notify: Notify::default(),
+            owner_notify: RefCell::new(None),
             waiters: RefCell::default(),
         });
-        let mut tasks = vec![io.spawn("wal keeper", keeper::keep(inner.clone()))];
+        let mut tasks = vec![io.spawn("wal keeper", maintenance::run(inner.clone()))];
         if mode != Mode::Memory {
-            tasks.push(io.spawn("wal writes", complete(inner.clone())));
+            tasks.push(io.spawn("wal writes", run_completions(inner.clone())));
         }
         if mode == Mode::NoFsync {
-            tasks.push(io.spawn("wal flush", keeper::flush(inner.clone())));
+            tasks.push(io.spawn("wal flush", maintenance::run_flusher(inner.clone())));
         }
         *inner.tasks.borrow_mut() = tasks;
         Writer { inner }
@@ -212,15 +216,15 @@ impl Writer {
     /// forgets the answer, never the act. After a failure the ticket is never acknowledged.
     pub fn append(&self, batch: Batch) -> Ticket {
         tracing::trace!(target: "path", "Writer::append");
-        let ticket = self.inner.log.borrow_mut().append(batch);
+        let ticket = self.inner.state.borrow_mut().append(batch);
         self.inner.submit();
         ticket
     }
 
     /// Names a checkpoint whose file is durable. Its ticket is acknowledged once the record is
     /// flushed, in every mode: only then are older checkpoint files stale.
-    pub fn mark_snapshot(&self, checkpoint: Checkpoint) -> Ticket {
-        let ticket = self.inner.log.borrow_mut().append_checkpoint(checkpoint);
+    pub fn append_checkpoint(&self, checkpoint: Checkpoint) -> Ticket {
+        let ticket = self.inner.state.borrow_mut().append_checkpoint(checkpoint);
         self.inner.submit();
         ticket
     }
@@ -228,12 +232,12 @@ impl Writer {
     /// The last ticket that is acknowledged; all before it are too.
     #[must_use]
     pub fn durable(&self) -> Ticket {
-        self.inner.log.borrow().acknowledged
+        self.inner.state.borrow().acknowledged
     }
 
     /// Rings `bell` whenever `durable`, `failure` or `accepts` may have changed.
-    pub fn set_bell(&self, bell: Rc<Bell>) {
-        *self.inner.owner.borrow_mut() = Some(bell);
+    pub fn set_notify(&self, notify: Rc<Notify>) {
+        *self.inner.owner_notify.borrow_mut() = Some(notify);
     }
 
     /// Waits for durability of `ticket`.
@@ -242,14 +246,14 @@ impl Writer {
     /// The failure that stopped the log.
     pub async fn wait_durable(&self, ticket: Ticket) -> Result<(), Failure> {
         std::future::poll_fn(|context| {
-            let log = self.inner.log.borrow();
-            if log.acknowledged >= ticket {
+            let state = self.inner.state.borrow();
+            if state.acknowledged >= ticket {
                 return Poll::Ready(Ok(()));
             }
-            if let Some(failure) = &log.failure {
+            if let Some(failure) = &state.failure {
                 return Poll::Ready(Err(failure.clone()));
             }
-            self.inner.await_progress(context);
+            self.inner.register_waiter(context);
             Poll::Pending
         })
         .await
@@ -258,46 +262,46 @@ impl Writer {
     /// Why the log stopped, once it has (W7).
     #[must_use]
     pub fn failure(&self) -> Option<Failure> {
-        self.inner.log.borrow().failure.clone()
+        self.inner.state.borrow().failure.clone()
     }
 
     /// Whether an ordinary write of `bytes` may be proposed. False is etcd's NOSPACE: only what
     /// gives space back (compact, delete, revoke) and consensus may still append. It becomes true
     /// by itself when space returns.
     #[must_use]
-    pub fn accepts(&self, bytes: usize) -> bool {
-        self.inner.log.borrow().accepts(bytes)
+    pub fn admits_write(&self, bytes: usize) -> bool {
+        self.inner.state.borrow().admits_write(bytes)
     }
 
     /// Whether a proposal of `bytes` finds its place in the log now, behind `ahead` bytes of
     /// others, and leaves `kept` bytes of it. The owner is told when that changes.
     #[must_use]
-    pub fn takes(&self, ahead: usize, bytes: usize, kept: u64) -> bool {
-        self.inner.log.borrow().takes(ahead, bytes, kept)
+    pub fn has_capacity(&self, ahead: usize, bytes: usize, kept: u64) -> bool {
+        self.inner.state.borrow().has_capacity(ahead, bytes, kept)
     }
 
     /// Keeps space for a checkpoint of at most `bytes`: while the disk has none, `accepts` is
     /// false. Cheap.
-    pub fn keep_room(&self, bytes: u64) {
-        self.inner.keep_room(bytes);
+    pub fn reserve_checkpoint_space(&self, bytes: u64) {
+        self.inner.reserve_checkpoint_space(bytes);
     }
 
     /// Gives the space that is kept to a checkpoint that begins now: the file to write it in, if
-    /// there is one. `room_is_back` ends that.
-    pub async fn lend_room(&self) -> Option<PathBuf> {
-        self.inner.lend_room().await
+    /// there is one. `return_reserve` ends that.
+    pub async fn take_reserve(&self) -> Option<PathBuf> {
+        self.inner.take_reserve().await
     }
 
     /// Bytes that are set aside for it, and that nobody else can take.
-    pub async fn set_aside(&self) -> u64 {
-        self.inner.set_aside().await
+    pub async fn reserved_bytes(&self) -> u64 {
+        self.inner.reserved_bytes().await
     }
 
     /// The checkpoint is there, or it was given up: space is kept for the next. `before` is a
     /// checkpoint file, and its size, that this log's owner wrote since open and needs no more:
     /// its space is kept without going back to the disk.
-    pub async fn room_is_back(&self, before: Option<(&Path, u64)>) {
-        self.inner.room_is_back(before).await;
+    pub async fn return_reserve(&self, previous: Option<(&Path, u64)>) {
+        self.inner.return_reserve(previous).await;
     }
 
     /// Removes a segment or a checkpoint so that no write waits long for its space to go back.
@@ -309,29 +313,29 @@ impl Writer {
     /// Entries below `index` are not needed any more. Segments that hold nothing else are recycled,
     /// but for the reserve of slow followers, and never past the newest durable checkpoint.
     pub fn release_before(&self, index: RaftIndex) {
-        let mut log = self.inner.log.borrow_mut();
-        log.released = log.released.max(index.0);
-        drop(log);
-        self.inner.keep.ring();
+        let mut state = self.inner.state.borrow_mut();
+        state.released = state.released.max(index.0);
+        drop(state);
+        self.inner.maintenance_notify.notify();
     }
 
     /// The oldest segments, with nothing but what the newest checkpoint covers.
     #[cfg(test)]
     pub fn covered_segments(&self) -> usize {
-        let log = self.inner.log.borrow();
-        let newest = log.checkpoint_durable;
-        log.sealed.iter().take_while(|segment| newest > 0 && segment.max_index <= newest).count()
+        let state = self.inner.state.borrow();
+        let newest = state.checkpoint_durable;
+        state.sealed.iter().take_while(|segment| newest > 0 && segment.max_index <= newest).count()
     }
 
     /// Whether there is anybody for whom entries below a checkpoint are kept: not for a sole voter.
-    pub fn keep_for_followers(&self, has_followers: bool) {
-        self.inner.log.borrow_mut().has_followers = has_followers;
+    pub fn set_has_followers(&self, has_followers: bool) {
+        self.inner.state.borrow_mut().has_followers = has_followers;
     }
 
     /// The revision ceiling: none above it may be given out yet.
     #[must_use]
-    pub fn ceiling(&self) -> Revision {
-        self.inner.log.borrow().ceiling
+    pub fn revision_ceiling(&self) -> Revision {
+        self.inner.state.borrow().revision_ceiling
     }
 
     /// Raises the ceiling to at least `up_to`, by whole blocks. Durable when it returns.
@@ -341,17 +345,17 @@ impl Writer {
     pub async fn reserve_revisions(&self, up_to: Revision) -> Result<(), Failure> {
         let block = REVISIONS_RESERVED_BLOCK;
         let ceiling = {
-            let mut log = self.inner.log.borrow_mut();
-            if up_to <= log.ceiling {
+            let mut state = self.inner.state.borrow_mut();
+            if up_to <= state.revision_ceiling {
                 return Ok(());
             }
-            let whole = Revision(up_to.0.saturating_add(block - 1) / block * block);
-            log.ceiling_next = log.ceiling_next.max(whole);
-            log.ceiling_next
+            let rounded = Revision(up_to.0.saturating_add(block - 1) / block * block);
+            state.revision_ceiling_next = state.revision_ceiling_next.max(rounded);
+            state.revision_ceiling_next
         };
-        self.mark_now().await?;
-        let mut log = self.inner.log.borrow_mut();
-        log.ceiling = log.ceiling.max(ceiling);
+        self.write_manifest().await?;
+        let mut state = self.inner.state.borrow_mut();
+        state.revision_ceiling = state.revision_ceiling.max(ceiling);
         Ok(())
     }
 
@@ -359,9 +363,9 @@ impl Writer {
     ///
     /// # Errors
     /// The failure that stopped the log.
-    pub async fn fenced(&self) -> Result<(), Failure> {
-        self.inner.log.borrow_mut().shortened = false;
-        self.mark_now().await
+    pub async fn record_fence(&self) -> Result<(), Failure> {
+        self.inner.state.borrow_mut().shortened = false;
+        self.write_manifest().await
     }
 
     /// Writes down how much is durable. What a record replaced may go once this has returned, not
@@ -369,23 +373,23 @@ impl Writer {
     ///
     /// # Errors
     /// The failure that stopped the log.
-    pub async fn vouch(&self) -> Result<(), Failure> {
-        self.mark_now().await
+    pub async fn persist_watermark(&self) -> Result<(), Failure> {
+        self.write_manifest().await
     }
 
     /// Writes a mark of this moment and waits for it.
-    async fn mark_now(&self) -> Result<(), Failure> {
-        let wanted = self.inner.marks_wanted.get() + 1;
-        self.inner.marks_wanted.set(wanted);
-        self.inner.keep.ring();
+    async fn write_manifest(&self) -> Result<(), Failure> {
+        let wanted = self.inner.manifests_requested.get() + 1;
+        self.inner.manifests_requested.set(wanted);
+        self.inner.maintenance_notify.notify();
         std::future::poll_fn(|context| {
-            if self.inner.marks_written.get() >= wanted {
+            if self.inner.manifests_written.get() >= wanted {
                 return Poll::Ready(Ok(()));
             }
             if let Some(failure) = self.failure() {
                 return Poll::Ready(Err(failure));
             }
-            self.inner.await_progress(context);
+            self.inner.register_waiter(context);
             Poll::Pending
         })
         .await
@@ -394,9 +398,9 @@ impl Writer {
     /// Whether the files of the log are read and written past the page cache: all or none (W8).
     #[must_use]
     pub fn is_direct(&self) -> bool {
-        let log = self.inner.log.borrow();
-        let open = log.sealed.iter().chain(&log.active).chain(&log.next);
-        let direct = log.constant.direct;
+        let state = self.inner.state.borrow();
+        let open = state.sealed.iter().chain(&state.active).chain(&state.next);
+        let direct = state.constants.direct;
         for segment in open {
             assert_eq!(segment.file.is_direct(), direct, "W8: never mixed");
         }
@@ -406,47 +410,47 @@ impl Writer {
     /// What an operator sees.
     #[must_use]
     pub fn gauges(&self) -> Gauges {
-        self.inner.log.borrow().gauges()
+        self.inner.state.borrow().gauges()
     }
 
     /// Whether so many segments are in use that a checkpoint must let go of some.
     #[must_use]
-    pub fn is_long(&self) -> bool {
-        self.inner.log.borrow().is_long()
+    pub fn has_many_segments(&self) -> bool {
+        self.inner.state.borrow().has_many_segments()
     }
 
     /// How long each write took that came back since the last question: from when the disk was
     /// given it until it was as durable as the mode says.
     #[must_use]
     pub fn take_write_times(&self) -> Vec<Duration> {
-        std::mem::take(&mut self.inner.log.borrow_mut().write_times)
+        std::mem::take(&mut self.inner.state.borrow_mut().write_times)
     }
 
     /// Whether a checkpoint is in a hurry: writes are refused until it is there, or soon.
     #[must_use]
-    pub fn is_pressing(&self) -> bool {
-        let log = self.inner.log.borrow();
-        log.is_long() || log.is_short_of_space()
+    pub fn needs_checkpoint_urgently(&self) -> bool {
+        let state = self.inner.state.borrow();
+        state.has_many_segments() || state.is_short_of_space()
     }
 
     /// Whether a checkpoint should come before anything is appended: another life as short as those
     /// before may find no segment, or no space for one.
     #[must_use]
-    pub fn is_crowded(&self) -> bool {
-        let log = self.inner.log.borrow();
-        log.list_is_short() || log.is_pressed
+    pub fn needs_checkpoint_at_startup(&self) -> bool {
+        let state = self.inner.state.borrow();
+        state.list_is_nearly_full() || state.started_low_on_space
     }
 
     /// Whether only what frees space may go on: one more life without a checkpoint is one too many.
     #[must_use]
-    pub fn is_at_its_end(&self) -> bool {
-        self.inner.log.borrow().list_is_full()
+    pub fn is_segment_list_full(&self) -> bool {
+        self.inner.state.borrow().list_is_full()
     }
 
     /// Log space taken since the newest checkpoint, in bytes.
     #[must_use]
     pub fn bytes_since_checkpoint(&self) -> u64 {
-        self.inner.log.borrow().bytes_since_checkpoint()
+        self.inner.state.borrow().bytes_since_checkpoint()
     }
 
     /// Writes out what waits, flushes, marks the log clean and lets go of its files. Nothing may
@@ -459,34 +463,34 @@ impl Writer {
         let inner = &self.inner;
         std::future::poll_fn(|context| inner.poll_drained(context)).await;
         // Space that returns now must not bring it into a log that is about to be clean.
-        inner.log.borrow_mut().drop_waiting();
-        if inner.log.borrow().config.mode == Mode::NoFsync {
-            keeper::flush_now(inner).await;
+        inner.state.borrow_mut().drop_pending();
+        if inner.state.borrow().config.mode == Mode::NoFsync {
+            maintenance::flush_now(inner).await;
         }
-        inner.log.borrow_mut().stopping = true;
+        inner.state.borrow_mut().stopping = true;
         for task in [&inner.zeroing, &inner.reserving, &inner.disposing] {
             task.abort();
         }
-        for bell in [&inner.work, &inner.keep, &inner.flush] {
-            bell.ring();
+        for notify in [&inner.completion_notify, &inner.maintenance_notify, &inner.flush_notify] {
+            notify.notify();
         }
         let tasks = std::mem::take(&mut *inner.tasks.borrow_mut());
         for task in tasks {
             task.await;
         }
-        let result = keeper::mark_clean(inner).await;
+        let result = maintenance::write_clean_shutdown(inner).await;
         inner.disposed.borrow_mut().clear();
-        let mut log = inner.log.borrow_mut();
-        log.sealed.clear();
-        (log.active, log.next) = (None, None);
+        let mut state = inner.state.borrow_mut();
+        state.sealed.clear();
+        (state.active, state.next) = (None, None);
         result
     }
 }
 
 /// What is corrupt where loss is accepted is nothing to go on from.
-fn hopeless(error: OpenError) -> OpenError {
+fn into_unrecoverable(error: OpenError) -> OpenError {
     match error {
-        OpenError::Corrupt(corruption) => OpenError::Hopeless(corruption),
+        OpenError::Corrupt(corruption) => OpenError::Unrecoverable(corruption),
         error => error,
     }
 }
@@ -495,134 +499,135 @@ impl Inner {
     /// Forms and submits batches while fewer than K are in flight (W3).
     pub fn submit(&self) {
         let mut submitted = false;
-        let mut log = self.log.borrow_mut();
-        assert!(!log.stopping, "nothing is appended to a closed log");
-        while log.flights.len() < log.config.batches_in_flight_max {
-            let (sealed, waits) = (log.sealed.len(), log.has_waiting());
-            let formed = log.form();
-            if log.sealed.len() != sealed || (formed.is_none() && waits) {
-                self.keep.ring();
+        let mut state = self.state.borrow_mut();
+        assert!(!state.stopping, "nothing is appended to a closed log");
+        while state.in_flight.len() < state.config.batches_in_flight_max {
+            let (sealed, has_pending) = (state.sealed.len(), state.has_pending());
+            let batch = state.next_batch();
+            if state.sealed.len() != sealed || (batch.is_none() && has_pending) {
+                self.maintenance_notify.notify();
             }
-            let Some(Formed { file, path, buffer, offset, sequence }) = formed else { break };
-            let durability = match log.config.mode {
+            let Some(EncodedBatch { file, path, buffer, offset, sequence }) = batch else { break };
+            let durability = match state.config.mode {
                 Mode::Safe if planted::is(Planted::AcknowledgedBeforeDurable) => Durability::System,
                 Mode::Safe => Durability::Disk,
                 Mode::NoFsync | Mode::Memory => Durability::System,
             };
-            let begun = self.io.now();
-            let writing = Box::pin(file.write_at(buffer, offset, durability));
-            let flight = Flight { sequence, offset, path, begun, writing: Some(writing) };
-            log.flights.push_back(flight);
+            let started_at = self.io.now();
+            let future = Box::pin(file.write_at(buffer, offset, durability));
+            let write = InFlight { sequence, offset, path, started_at, future: Some(future) };
+            state.in_flight.push_back(write);
             submitted = true;
         }
-        let memory = log.config.mode == Mode::Memory;
-        drop(log);
+        let memory = state.config.mode == Mode::Memory;
+        drop(state);
         if submitted {
-            self.work.ring();
+            self.completion_notify.notify();
         }
         if memory {
-            self.tell();
+            self.notify_waiters();
         }
     }
 
     /// Polls every write in flight; true when one came back.
-    fn collect(&self, context: &mut Context<'_>) -> bool {
-        let mut log = self.log.borrow_mut();
-        let mut flights = std::mem::take(&mut log.flights);
-        let mut back = false;
-        for flight in &mut flights {
-            let Some(writing) = &mut flight.writing else { continue };
-            let Poll::Ready((result, buffer)) = writing.as_mut().poll(context) else { continue };
-            back = true;
+    fn poll_in_flight(&self, context: &mut Context<'_>) -> bool {
+        let mut state = self.state.borrow_mut();
+        let mut in_flight = std::mem::take(&mut state.in_flight);
+        let mut completed = false;
+        for write in &mut in_flight {
+            let Some(future) = &mut write.future else { continue };
+            let Poll::Ready((result, buffer)) = future.as_mut().poll(context) else { continue };
+            completed = true;
             match result {
                 Ok(()) => {
-                    flight.writing = None;
-                    log.keep_buffer(buffer);
-                    if log.write_times.len() < WAL_WRITE_TIMES_MAX {
-                        log.write_times.push(self.io.now().since(flight.begun));
+                    write.future = None;
+                    state.recycle_buffer(buffer);
+                    if state.write_times.len() < WAL_WRITE_TIMES_MAX {
+                        state.write_times.push(self.io.now().since(write.started_at));
                     }
                 }
                 Err(error) => {
                     // W7: it stays in flight for ever, so nothing behind it is acknowledged.
-                    flight.writing = Some(Box::pin(std::future::pending()));
-                    if log.failure.is_none() {
-                        let (file, offset) = (flight.path.clone(), Some(flight.offset));
-                        let (kind, text) = (error.kind(), plain(&error));
-                        log.failure = Some(Failure { file, offset, kind, text });
+                    write.future = Some(Box::pin(std::future::pending()));
+                    if state.failure.is_none() {
+                        let (file, offset) = (write.path.clone(), Some(write.offset));
+                        let (kind, text) = (error.kind(), error_text(&error));
+                        state.failure = Some(Failure { file, offset, kind, text });
                     }
                 }
             }
         }
-        log.flights = flights;
-        back
+        state.in_flight = in_flight;
+        completed
     }
 
     fn poll_writes(&self, context: &mut Context<'_>) -> Poll<()> {
         loop {
-            let rung = self.work.poll_heard(context).is_ready();
-            if self.collect(context) {
-                self.log.borrow_mut().advance();
-                if !self.log.borrow().stopping {
+            let notified = self.completion_notify.poll_notified(context).is_ready();
+            if self.poll_in_flight(context) {
+                self.state.borrow_mut().advance_completed();
+                if !self.state.borrow().stopping {
                     self.submit();
                 }
-                self.tell();
-                self.flush.ring();
-                let log = self.log.borrow();
-                let unmarked = log.is_idle_unmarked() && !self.mark_is_due.get();
-                if unmarked || log.releasable() > 0 || log.failure.is_some() {
-                    self.keep.ring();
+                self.notify_waiters();
+                self.flush_notify.notify();
+                let state = self.state.borrow();
+                let unpersisted = state.has_unpersisted_watermark() && !self.idle_timer_armed.get();
+                if unpersisted || state.releasable_count() > 0 || state.failure.is_some() {
+                    self.maintenance_notify.notify();
                 }
                 continue;
             }
-            if self.log.borrow().stopping {
+            if self.state.borrow().stopping {
                 return Poll::Ready(());
             }
-            if !rung {
+            if !notified {
                 return Poll::Pending;
             }
         }
     }
 
     fn poll_drained(&self, context: &mut Context<'_>) -> Poll<()> {
-        let log = self.log.borrow();
-        let idle = log.flights.is_empty() && (!log.has_waiting() || log.is_short_of_space());
-        if idle || log.failure.is_some() || log.stopping {
+        let state = self.state.borrow();
+        let idle =
+            state.in_flight.is_empty() && (!state.has_pending() || state.is_short_of_space());
+        if idle || state.failure.is_some() || state.stopping {
             return Poll::Ready(());
         }
-        self.await_progress(context);
+        self.register_waiter(context);
         Poll::Pending
     }
 
     /// Stops the log (W7).
     pub fn fail(&self, file: &Path, error: &std::io::Error) {
-        let mut log = self.log.borrow_mut();
-        if log.failure.is_none() {
-            let (kind, text) = (error.kind(), plain(error));
-            log.failure = Some(Failure { file: file.to_path_buf(), offset: None, kind, text });
+        let mut state = self.state.borrow_mut();
+        if state.failure.is_none() {
+            let (kind, text) = (error.kind(), error_text(error));
+            state.failure = Some(Failure { file: file.to_path_buf(), offset: None, kind, text });
         }
-        drop(log);
-        self.tell();
+        drop(state);
+        self.notify_waiters();
     }
 
     /// Wakes the caller when something changes.
-    pub fn await_progress(&self, context: &Context<'_>) {
+    pub fn register_waiter(&self, context: &Context<'_>) {
         self.waiters.borrow_mut().push(context.waker().clone());
     }
 
     /// Tells everybody who waits that something changed.
-    pub fn tell(&self) {
+    pub fn notify_waiters(&self) {
         let waiters = std::mem::take(&mut *self.waiters.borrow_mut());
         for waiter in waiters {
             waiter.wake();
         }
-        let owner = self.owner.borrow().clone();
-        if let Some(bell) = owner {
-            bell.ring();
+        let owner = self.owner_notify.borrow().clone();
+        if let Some(notify) = owner {
+            notify.notify();
         }
     }
 }
 
 /// Takes completions until the log is closed.
-async fn complete(inner: Rc<Inner>) {
+async fn run_completions(inner: Rc<Inner>) {
     std::future::poll_fn(|context| inner.poll_writes(context)).await;
 }

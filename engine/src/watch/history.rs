@@ -17,13 +17,13 @@ use crate::mvcc::{EventRef, Mvcc};
 use crate::types::Revision;
 
 /// What a watcher finds.
-pub(super) enum Found {
+pub(super) enum History {
     Nothing,
     /// Events of whole revisions.
-    Held(Batch),
+    Encoded(Batch),
     /// A revision whose events are too many to be held, or to be looked at in one go: there may be
     /// none for this watcher.
-    Unheld(Revision),
+    Streamed(Revision),
 }
 
 /// Reads the events of `spec` from revision `from` on and before `until`; gives the revision at
@@ -33,31 +33,34 @@ pub(super) fn read(
     mvcc: &Mvcc,
     (from, until): (Revision, Revision),
     bytes_max: usize,
-) -> (Revision, Found) {
+) -> (Revision, History) {
     let mut bytes = Vec::new();
     let mut batch = Batch { last: from, events: Bytes::new(), ends: Vec::new() };
     // What there was before the events of `batch.last`.
     let mut before = (0, 0, from);
-    let (mut reached, mut revision, mut is_unheld) = (until, from, false);
+    let (mut reached, mut revision, mut is_streamed) = (until, from, false);
     // Events that were looked at, and those of the same revision.
-    let (mut events, mut scanned, mut looked) = (mvcc.events(from), 0, 0);
+    let (mut events, mut scanned, mut scanned_in_revision) = (mvcc.events(from), 0, 0);
     while let Some(event) = events.next() {
         if event.main >= until {
             break;
         }
-        let begins = event.main != std::mem::replace(&mut revision, event.main);
-        looked = if begins { 0 } else { looked + 1 };
+        let is_new_revision = event.main != std::mem::replace(&mut revision, event.main);
+        scanned_in_revision = if is_new_revision { 0 } else { scanned_in_revision + 1 };
         // What is compacted already nobody keeps for a slow reader.
-        let can_wait = event.main > mvcc.compacted();
-        let is_long = looked == WATCH_HISTORY_SCAN_MAX && can_wait && !is_unheld;
-        let is_wanted = spec.has(&event);
+        let can_stream = event.main > mvcc.compacted();
+        let is_long = scanned_in_revision == WATCH_HISTORY_SCAN_MAX && can_stream && !is_streamed;
+        let is_wanted = spec.matches(&event);
         let is_full =
-            is_unheld || bytes.len() >= bytes_max || batch.ends.len() >= WATCH_HISTORY_EVENTS_MAX;
+            is_streamed || bytes.len() >= bytes_max || batch.ends.len() >= WATCH_HISTORY_EVENTS_MAX;
         // Where it goes on is where the next event is: a compaction of what lies between takes
         // nothing from it.
         let is_next = is_wanted && event.main != batch.last;
-        let is_late = is_unheld && looked == WATCH_HISTORY_SCAN_MAX;
-        if (is_full && is_next) || (begins && scanned >= WATCH_HISTORY_SCAN_MAX) || is_late {
+        let is_lookahead_spent = is_streamed && scanned_in_revision == WATCH_HISTORY_SCAN_MAX;
+        if (is_full && is_next)
+            || (is_new_revision && scanned >= WATCH_HISTORY_SCAN_MAX)
+            || is_lookahead_spent
+        {
             reached = event.main;
             break;
         }
@@ -69,11 +72,11 @@ pub(super) fn read(
             before = (bytes.len(), batch.ends.len(), batch.last);
             batch.last = event.main;
         }
-        let seen = encode::event(&event, spec.prev_kv, mvcc, mvcc.compacted());
-        let is_large = can_wait && bytes.len() + encode::field_bytes(&seen) > bytes_max;
+        let message = encode::event(&event, spec.prev_kv, mvcc, mvcc.compacted());
+        let is_large = can_stream && bytes.len() + encode::field_bytes(&message) > bytes_max;
         if is_long || is_large {
-            is_unheld = before.1 == 0;
-            if is_unheld {
+            is_streamed = before.1 == 0;
+            if is_streamed {
                 // It may have a million more.
                 events = mvcc.events(batch.last.next());
                 continue;
@@ -85,20 +88,20 @@ pub(super) fn read(
             batch.last = before.2;
             break;
         }
-        bytes.extend_from_slice(&encode::field(&seen));
+        bytes.extend_from_slice(&encode::field(&message));
         batch.ends.push(u32::try_from(bytes.len()).unwrap_or(u32::MAX));
     }
-    let found = match (is_unheld, batch.ends.is_empty()) {
-        (true, _) => Found::Unheld(batch.last),
-        (false, true) => Found::Nothing,
-        (false, false) => Found::Held(Batch { events: Bytes::from(bytes), ..batch }),
+    let found = match (is_streamed, batch.ends.is_empty()) {
+        (true, _) => History::Streamed(batch.last),
+        (false, true) => History::Nothing,
+        (false, false) => History::Encoded(Batch { events: Bytes::from(bytes), ..batch }),
     };
     (reached, found)
 }
 
 /// How much comes of a revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Extent {
+pub struct EventsSize {
     /// Events.
     pub events: usize,
     /// Their bytes as `WatchResponse.events` fields.
@@ -107,9 +110,9 @@ pub struct Extent {
 
 /// A count of events that goes in steps.
 #[derive(Debug)]
-pub struct Measure {
+pub struct SizeCursor {
     /// What was counted.
-    pub extent: Extent,
+    pub size: EventsSize,
     /// Position of the first of them.
     first: u32,
     /// Position of the next change in the revision.
@@ -120,7 +123,7 @@ pub struct Measure {
 ///
 /// Whoever has it keeps everything behind [`Unheld::floor`] in the store until the last one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unheld {
+pub struct StreamedEvents {
     spec: Spec,
     revision: Revision,
     /// What was compacted when it was pulled: no previous value of that time is shown.
@@ -129,26 +132,26 @@ pub struct Unheld {
     sub: u32,
 }
 
-impl Unheld {
-    pub(super) fn new(spec: Spec, revision: Revision, mvcc: &Mvcc) -> Unheld {
+impl StreamedEvents {
+    pub(super) fn new(spec: Spec, revision: Revision, mvcc: &Mvcc) -> StreamedEvents {
         assert!(revision > mvcc.compacted(), "{revision} may go while it is read");
-        Unheld { spec, revision, compacted: mvcc.compacted(), sub: 0 }
+        StreamedEvents { spec, revision, compacted: mvcc.compacted(), sub: 0 }
     }
 
     /// The revision whose versions it needs, and all later ones.
     #[must_use]
-    pub fn floor(&self) -> Revision {
+    pub fn pin_revision(&self) -> Revision {
         Revision(self.revision.0 - 1)
     }
 
     /// Begins to measure how many of the events that are left take fewer than a number of bytes.
     #[must_use]
-    pub fn measure(&self) -> Measure {
-        Measure { extent: Extent::default(), first: self.sub, sub: self.sub }
+    pub fn measure(&self) -> SizeCursor {
+        SizeCursor { size: EventsSize::default(), first: self.sub, sub: self.sub }
     }
 
     /// Goes on with the first event that was counted: what lies before it is not looked at again.
-    pub fn begin_with(&mut self, measure: &Measure) {
+    pub fn seek_to_first(&mut self, measure: &SizeCursor) {
         self.sub = measure.first;
     }
 
@@ -156,53 +159,55 @@ impl Unheld {
     /// events that take the message to `bytes_max` bytes or beyond; the first one never does.
     pub fn measure_step(
         &self,
-        measure: &mut Measure,
+        measure: &mut SizeCursor,
         mvcc: &Mvcc,
         bytes_max: usize,
     ) -> ControlFlow<bool> {
         let changes = mvcc.events_at((self.revision, measure.sub));
-        for (looks, event) in changes.enumerate() {
+        for (scanned, event) in changes.enumerate() {
             if event.main != self.revision {
                 break;
             }
-            if looks == WATCH_HISTORY_SCAN_MAX {
-                measure.sub = position(&event);
+            if scanned == WATCH_HISTORY_SCAN_MAX {
+                measure.sub = sub_revision(&event);
                 return ControlFlow::Continue(());
             }
-            if !self.spec.has(&event) {
+            if !self.spec.matches(&event) {
                 continue;
             }
-            let Extent { events, bytes } = measure.extent;
-            let bytes = bytes + encode::field_bytes(&self.see(&event, mvcc));
+            let EventsSize { events, bytes } = measure.size;
+            let bytes = bytes + encode::field_bytes(&self.to_event(&event, mvcc));
             if events > 0 && bytes >= bytes_max {
                 return ControlFlow::Break(true);
             }
             if events == 0 {
-                measure.first = position(&event);
+                measure.first = sub_revision(&event);
             }
-            measure.extent = Extent { events: events + 1, bytes };
+            measure.size = EventsSize { events: events + 1, bytes };
         }
         ControlFlow::Break(false)
     }
 
     /// The next event; it shares its bytes with the store.
     pub fn next(&mut self, mvcc: &Mvcc) -> Option<Event> {
-        let event = self.left(mvcc).next()?;
-        let seen = self.see(&event, mvcc);
-        self.sub = position(&event) + 1;
-        Some(seen)
+        let event = self.remaining(mvcc).next()?;
+        let message = self.to_event(&event, mvcc);
+        self.sub = sub_revision(&event) + 1;
+        Some(message)
     }
 
-    fn see(&self, event: &EventRef<'_>, mvcc: &Mvcc) -> Event {
+    fn to_event(&self, event: &EventRef<'_>, mvcc: &Mvcc) -> Event {
         encode::event(event, self.spec.prev_kv, mvcc, self.compacted)
     }
 
-    fn left<'a>(&'a self, mvcc: &'a Mvcc) -> impl Iterator<Item = EventRef<'a>> {
+    fn remaining<'a>(&'a self, mvcc: &'a Mvcc) -> impl Iterator<Item = EventRef<'a>> {
         let changes = mvcc.events_at((self.revision, self.sub));
-        changes.take_while(|event| event.main == self.revision).filter(|event| self.spec.has(event))
+        changes
+            .take_while(|event| event.main == self.revision)
+            .filter(|event| self.spec.matches(event))
     }
 }
 
-fn position(event: &EventRef<'_>) -> u32 {
+fn sub_revision(event: &EventRef<'_>) -> u32 {
     u32::try_from(event.sub).expect("a log counts its changes in 32 bits")
 }

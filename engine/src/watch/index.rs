@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use crate::limits::WATCH_PREFIX_BYTES_MAX;
 use crate::mvcc::{End, KeyRange};
 use crate::types::SeededHasher;
-use crate::watch::ranges::Ranges;
+use crate::watch::interval_tree::IntervalTree;
 
 type Groups = SmallVec<[usize; 2]>;
 
@@ -20,7 +20,7 @@ pub(super) struct Index {
     prefixes: HashMap<Bytes, Groups, SeededHasher>,
     /// How many prefixes there are of each length.
     prefix_lengths: BTreeMap<usize, usize>,
-    ranges: Ranges,
+    ranges: IntervalTree,
 }
 
 enum Shape {
@@ -58,7 +58,7 @@ impl Index {
             exact: HashMap::with_hasher(hasher),
             prefixes: HashMap::with_hasher(hasher),
             prefix_lengths: BTreeMap::new(),
-            ranges: Ranges::default(),
+            ranges: IntervalTree::default(),
         }
     }
 
@@ -123,7 +123,7 @@ mod tests {
     /// Watchers of thousands of long prefixes made every key of a transaction cost as many hashes
     /// of it: one client could hold up the shard for seconds.
     #[test]
-    fn long_prefixes_cost_no_hash_each() {
+    fn long_prefixes_use_the_interval_tree() {
         let mut index = Index::new(SeededHasher(1));
         let long = "p".repeat(4 * WATCH_PREFIX_BYTES_MAX);
         let ranges: Vec<KeyRange> = (1..=long.len())

@@ -23,11 +23,11 @@
 //!    └─────────► cancelled
 //! ```
 
+mod dirty_queue;
 mod encode;
 mod history;
 mod index;
-mod line;
-mod ranges;
+mod interval_tree;
 #[cfg(test)]
 mod tests;
 
@@ -40,17 +40,17 @@ use hashbrown::HashMap;
 use slab::Slab;
 
 use crate::limits::{
-    WATCH_BATCH_BYTES, WATCH_HISTORY_SCAN_MAX, WATCH_RANGE_LOOKS_MAX, WATCH_RING_BATCHES_MAX,
+    WATCH_BATCH_BYTES, WATCH_HISTORY_SCAN_MAX, WATCH_RANGE_SCAN_KEYS_MAX, WATCH_RING_BATCHES_MAX,
     WATCH_RING_BYTES_MAX, WATCH_RING_UNREAD_MAX, WATCH_RINGS_BYTES_MAX,
 };
 use crate::mvcc::{EventRef, KeyRange, Kind, Mvcc};
 use crate::types::{Revision, SeededHasher};
 
+pub use dirty_queue::DirtyQueue;
 pub use encode::{WATCH_EVENTS_FIELD, watch_id};
-use history::Found;
-pub use history::{Extent, Measure, Unheld};
+use history::History;
+pub use history::{EventsSize, SizeCursor, StreamedEvents};
 use index::Index;
-pub use line::StreamEnd;
 
 /// What a watcher wants to see. Watchers with equal specs share a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -91,18 +91,18 @@ pub enum Pull {
         header: Revision,
         /// The events, shared by all watchers of the group.
         batch: Rc<Batch>,
-        /// Where it stood, if these are all that there is for it: see [`Hub::pull_alike`].
-        stood: Option<Stand>,
+        /// Where it stood, if these are all that there is for it: see [`Hub::pull_same_position`].
+        position: Option<WatcherPosition>,
     },
     /// Events of one revision that are more than was asked for, or hard to find: there may be none.
     /// More may follow.
-    Unheld {
+    Streamed {
         /// As of `Events`.
         header: Revision,
         /// The events.
-        events: Unheld,
+        events: StreamedEvents,
         /// How much they are, if that is known already.
-        all: Option<Extent>,
+        size: Option<EventsSize>,
     },
     /// Nothing now; the watcher has moved on and is dirty no more, or is asked again when it is.
     Nothing,
@@ -113,7 +113,7 @@ pub enum Pull {
 
 /// Where a watcher stood before it was given the newest events of its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stand {
+pub struct WatcherPosition {
     group: usize,
     next: Revision,
     published: Revision,
@@ -123,20 +123,20 @@ struct Watcher {
     /// What its stream calls it. Kept here, because a pull looks at this memory anyhow.
     id: i64,
     /// It was given events since somebody asked.
-    recent: bool,
+    had_events: bool,
     group: usize,
     /// Its place among the watchers of the group.
-    place: usize,
+    group_index: usize,
     next: Revision,
     /// What the client asked for; 0 when it asked for the present.
     start: Revision,
     dirty: bool,
     /// Looks that were spent on finding where history has something for it, and are not made up for
     /// yet by reading on.
-    debt: usize,
+    scan_debt: usize,
     /// Its ticket for the line of its stream, if it is dirty.
     ticket: u64,
-    end: Rc<StreamEnd>,
+    queue: Rc<DirtyQueue>,
 }
 
 struct Group {
@@ -148,13 +148,13 @@ struct Group {
     /// How many of its watchers are dirty.
     dirty: usize,
     /// The revision that is being published.
-    growing: Option<Growing>,
+    open_batch: Option<OpenBatch>,
     /// It has events of the revisions that are being published.
     touched: bool,
 }
 
 /// A batch to which events of its revision are still added.
-struct Growing {
+struct OpenBatch {
     revision: Revision,
     /// The only event, shared with other groups.
     first: Bytes,
@@ -174,10 +174,10 @@ pub struct Hub {
     rings_bytes: usize,
     /// The most that it has been.
     #[cfg(test)]
-    rings_bytes_most: usize,
+    rings_bytes_peak: usize,
     events_sent: u64,
     /// A pull looked through history since somebody asked.
-    searched: bool,
+    read_history: bool,
 }
 
 impl Hub {
@@ -192,9 +192,9 @@ impl Hub {
             published: revision,
             rings_bytes: 0,
             #[cfg(test)]
-            rings_bytes_most: 0,
+            rings_bytes_peak: 0,
             events_sent: 0,
-            searched: false,
+            read_history: false,
         }
     }
 
@@ -227,7 +227,7 @@ impl Hub {
     /// It is dirty at once when there may be history for it. Its stream calls it `id`.
     pub fn create(
         &mut self,
-        end: &Rc<StreamEnd>,
+        queue: &Rc<DirtyQueue>,
         id: i64,
         spec: Spec,
         start: Option<Revision>,
@@ -241,19 +241,19 @@ impl Hub {
         };
         let key = WatcherKey(self.watchers.insert(Watcher {
             id,
-            recent: false,
+            had_events: false,
             group,
-            place: self.groups[group].watchers.len(),
+            group_index: self.groups[group].watchers.len(),
             next,
             start: start.unwrap_or(Revision(0)),
             dirty: false,
-            debt: 0,
+            scan_debt: 0,
             ticket: 0,
-            end: end.clone(),
+            queue: queue.clone(),
         }));
         self.groups[group].watchers.push(key);
         if next <= self.published {
-            self.mark(key);
+            self.mark_dirty(key);
         }
         key
     }
@@ -266,7 +266,7 @@ impl Hub {
             ring_from: self.published.next(),
             ring_bytes: 0,
             dirty: 0,
-            growing: None,
+            open_batch: None,
             touched: false,
         });
         self.index.insert(&spec.range, group);
@@ -279,12 +279,12 @@ impl Hub {
         let Some(watcher) = self.watchers.try_remove(key.0) else { return };
         let group = &mut self.groups[watcher.group];
         if watcher.dirty {
-            watcher.end.leave(watcher.ticket);
+            watcher.queue.remove(watcher.ticket);
             group.dirty -= 1;
         }
-        group.watchers.swap_remove(watcher.place);
-        if let Some(moved) = group.watchers.get(watcher.place) {
-            self.watchers[moved.0].place = watcher.place;
+        group.watchers.swap_remove(watcher.group_index);
+        if let Some(moved) = group.watchers.get(watcher.group_index) {
+            self.watchers[moved.0].group_index = watcher.group_index;
         }
         if group.watchers.is_empty() {
             let group = self.groups.remove(watcher.group);
@@ -300,14 +300,14 @@ impl Hub {
     /// everything up to it. `None` when it is behind, or was given events since the last round.
     pub fn periodic_progress(&mut self, key: WatcherKey) -> Option<Revision> {
         let watcher = self.watchers.get_mut(key.0)?;
-        let recent = std::mem::take(&mut watcher.recent);
-        (!recent && self.is_synced(key)).then_some(self.published)
+        let had_events = std::mem::take(&mut watcher.had_events);
+        (!had_events && self.is_synced(key)).then_some(self.published)
     }
 
     /// The revision that the answer to a progress request may show on a stream with these watchers:
     /// each has been given everything up to it. `None` when one is behind, or there is none.
     #[must_use]
-    pub fn asked_progress(
+    pub fn requested_progress(
         &self,
         keys: impl ExactSizeIterator<Item = WatcherKey>,
     ) -> Option<Revision> {
@@ -315,16 +315,16 @@ impl Hub {
         (keys.len() > 0 && keys.all(|key| self.is_synced(key))).then_some(self.published)
     }
 
-    /// Whether a pull looked through history since [`Hub::take_searched`]: that takes longer than
+    /// Whether a pull looked through history since [`Hub::take_read_history`]: that takes longer than
     /// an event that is ready, so others should have their turn.
     #[must_use]
-    pub fn has_searched(&self) -> bool {
-        self.searched
+    pub fn has_read_history(&self) -> bool {
+        self.read_history
     }
 
-    /// As [`Hub::has_searched`], once: the caller gives others their turn now.
-    pub fn take_searched(&mut self) -> bool {
-        std::mem::take(&mut self.searched)
+    /// As [`Hub::has_read_history`], once: the caller gives others their turn now.
+    pub fn take_read_history(&mut self) -> bool {
+        std::mem::take(&mut self.read_history)
     }
 
     /// Whether a watcher has been given everything up to the published revision and is not waiting
@@ -343,7 +343,7 @@ impl Hub {
         if self.watchers.is_empty() || from > self.published {
             return;
         }
-        let share = self.share();
+        let quota = self.ring_quota();
         let mut touched: Vec<(usize, Revision)> = Vec::new();
         let mut matched: Vec<usize> = Vec::new();
         for event in mvcc.events(from) {
@@ -352,7 +352,7 @@ impl Hub {
             if matched.is_empty() {
                 continue;
             }
-            let mut plain: Option<Bytes> = None;
+            let mut without_previous: Option<Bytes> = None;
             let mut with_previous: Option<Bytes> = None;
             for group_id in &matched {
                 let group = &mut self.groups[*group_id];
@@ -365,7 +365,8 @@ impl Hub {
                 if event.main < group.ring_from {
                     continue;
                 }
-                let slot = if group.spec.prev_kv { &mut with_previous } else { &mut plain };
+                let slot =
+                    if group.spec.prev_kv { &mut with_previous } else { &mut without_previous };
                 let prev_kv = group.spec.prev_kv;
                 let encoded = slot.get_or_insert_with(|| {
                     encode::field(&encode::event(&event, prev_kv, mvcc, mvcc.compacted()))
@@ -373,10 +374,10 @@ impl Hub {
                 self.rings_bytes += group.add(event.main, encoded);
                 #[cfg(test)]
                 {
-                    self.rings_bytes_most = self.rings_bytes_most.max(self.rings_bytes);
+                    self.rings_bytes_peak = self.rings_bytes_peak.max(self.rings_bytes);
                 }
-                if self.rings_bytes > 2 * WATCH_RINGS_BYTES_MAX && group.ring_bytes > share {
-                    self.rings_bytes -= group.give_up(self.published);
+                if self.rings_bytes > 2 * WATCH_RINGS_BYTES_MAX && group.ring_bytes > quota {
+                    self.rings_bytes -= group.discard_ring(self.published);
                 }
             }
         }
@@ -385,7 +386,7 @@ impl Hub {
             self.groups[group].seal();
             self.wake_group(group, first);
         }
-        self.relieve();
+        self.evict();
         for (group, _) in touched {
             self.trim(group);
         }
@@ -393,13 +394,13 @@ impl Hub {
 
     /// Over the budget, rings above their share pay, whoever waits for them: others would pay for
     /// readers that never come. They pay for some time ahead, since all are looked through.
-    fn relieve(&mut self) {
+    fn evict(&mut self) {
         if self.rings_bytes <= WATCH_RINGS_BYTES_MAX {
             return;
         }
-        let share = self.share();
+        let quota = self.ring_quota();
         for (_, group) in &mut self.groups {
-            while group.ring_bytes > share {
+            while group.ring_bytes > quota {
                 if self.rings_bytes <= WATCH_RINGS_BYTES_MAX / 8 * 7 {
                     return;
                 }
@@ -409,7 +410,7 @@ impl Hub {
     }
 
     /// What each ring may hold whoever reads it.
-    fn share(&self) -> usize {
+    fn ring_quota(&self) -> usize {
         (WATCH_RINGS_BYTES_MAX / self.groups.len().max(1)).min(WATCH_RING_BYTES_MAX)
     }
 
@@ -422,16 +423,16 @@ impl Hub {
                 // It was given everything before (V3). Its place is from when it last pulled, and a
                 // compaction may have passed that since without taking anything from it.
                 watcher.next = watcher.next.max(first);
-                watcher.mark(*key);
+                watcher.mark_dirty(*key);
                 *dirty += 1;
             }
         }
     }
 
-    fn mark(&mut self, key: WatcherKey) {
+    fn mark_dirty(&mut self, key: WatcherKey) {
         let watcher = &mut self.watchers[key.0];
         if !watcher.dirty {
-            watcher.mark(key);
+            watcher.mark_dirty(key);
             self.groups[watcher.group].dirty += 1;
         }
     }
@@ -440,9 +441,9 @@ impl Hub {
     /// within the budget, the newest batches stay for the watchers that wait for them, or the one
     /// however large it is: who finds them gone reads history, and that may be compacted.
     fn trim(&mut self, group: usize) {
-        let share = self.share();
+        let quota = self.ring_quota();
         let group = &mut self.groups[group];
-        while group.ring.len() > WATCH_RING_BATCHES_MAX || group.ring_bytes > share {
+        while group.ring.len() > WATCH_RING_BATCHES_MAX || group.ring_bytes > quota {
             let is_wanted = group.dirty > 0 && self.rings_bytes <= WATCH_RINGS_BYTES_MAX;
             let is_short = group.ring.len() <= WATCH_RING_UNREAD_MAX
                 && group.ring_bytes <= WATCH_RINGS_BYTES_MAX / 8;
@@ -453,7 +454,7 @@ impl Hub {
         }
     }
 
-    /// Gives a watcher that came from `StreamEnd::next_dirty` its next events, of whole revisions,
+    /// Gives a watcher that came from `DirtyQueue::next_dirty` its next events, of whole revisions,
     /// `bytes_max` of them at most. A larger revision is `Unheld`, or whole all the same when it is
     /// compacted already. The caller pulls until `Nothing`.
     /// A watcher that still has more afterwards goes to the back of its stream's dirty line.
@@ -483,61 +484,62 @@ impl Hub {
             }
             return self.pull_history(key, mvcc, bytes_max);
         }
-        watcher.debt = 0;
-        let Some(batch) = group.take(watcher.next, bytes_max) else {
+        watcher.scan_debt = 0;
+        let Some(batch) = group.read_ring(watcher.next, bytes_max) else {
             watcher.next = self.published.next();
             return Pull::Nothing;
         };
         assert!(batch.last >= watcher.next, "a ring gave revision {} again", batch.last);
         let unread = group.first_unread(batch.last.next());
-        let stood = Stand { group: watcher.group, next: watcher.next, published: self.published };
+        let position =
+            WatcherPosition { group: watcher.group, next: watcher.next, published: self.published };
         watcher.next = unread.unwrap_or(self.published.next());
         let id = watcher.id;
         if unread.is_some() {
-            self.mark(key);
+            self.mark_dirty(key);
         }
         if batch.events.len() > bytes_max && batch.last > mvcc.compacted() {
-            let all = Extent { events: batch.ends.len(), bytes: batch.events.len() };
-            return self.give_unheld(key, (batch.last, batch.last), Some(all), mvcc);
+            let size = EventsSize { events: batch.ends.len(), bytes: batch.events.len() };
+            return self.pull_streamed(key, (batch.last, batch.last), Some(size), mvcc);
         }
-        let stood = unread.is_none().then_some(stood);
-        self.count_given(key, &batch);
-        Pull::Events { id, header: batch.last, batch, stood }
+        let position = unread.is_none().then_some(position);
+        self.record_sent(key, &batch);
+        Pull::Events { id, header: batch.last, batch, position }
     }
 
     /// Gives the first watcher in line the events that [`Hub::pull`] has just given another one, if
     /// it stands where that one `stood`; itself, and what its stream calls it. Most watchers of a
     /// range stand together: one search finds the events of all.
-    pub fn pull_alike(
+    pub fn pull_same_position(
         &mut self,
-        end: &StreamEnd,
-        stood: Stand,
+        queue: &DirtyQueue,
+        position: WatcherPosition,
         batch: &Batch,
     ) -> Option<(WatcherKey, i64)> {
-        assert_eq!(stood.published, self.published, "other events were published since");
-        let is_there =
-            |watcher: &Watcher| (watcher.group, watcher.next) == (stood.group, stood.next);
-        let key = end.next_if(|key| self.watchers.get(key.0).is_some_and(is_there))?;
+        assert_eq!(position.published, self.published, "other events were published since");
+        let is_same_position =
+            |watcher: &Watcher| (watcher.group, watcher.next) == (position.group, position.next);
+        let key = queue.next_if(|key| self.watchers.get(key.0).is_some_and(is_same_position))?;
         let watcher = &mut self.watchers[key.0];
-        (watcher.dirty, watcher.debt) = (false, 0);
+        (watcher.dirty, watcher.scan_debt) = (false, 0);
         watcher.next = self.published.next();
         let id = watcher.id;
-        self.count_given(key, batch);
-        let group = &mut self.groups[stood.group];
+        self.record_sent(key, batch);
+        let group = &mut self.groups[position.group];
         group.dirty -= 1;
         if group.dirty == 0 {
-            self.trim(stood.group);
+            self.trim(position.group);
         }
         Some((key, id))
     }
 
     fn pull_history(&mut self, key: WatcherKey, mvcc: &Mvcc, bytes_max: usize) -> Pull {
-        self.searched = true;
+        self.read_history = true;
         let watcher = &self.watchers[key.0];
         let group = &self.groups[watcher.group];
-        let (from, cost) = match watcher.debt {
+        let (from, cost) = match watcher.scan_debt {
             0 => group.first_to_read(watcher.next, mvcc),
-            debt => (watcher.next, debt),
+            scan_debt => (watcher.next, scan_debt),
         };
         let span = (from, group.ring_from);
         let (reached, found) = history::read(&group.spec, mvcc, span, bytes_max);
@@ -549,40 +551,40 @@ impl Hub {
         };
         let skipped = i64::from(planted::is(Planted::WatchGapOnCatchUp));
         let watcher = &mut self.watchers[key.0];
-        watcher.debt = cost.saturating_sub(WATCH_HISTORY_SCAN_MAX);
+        watcher.scan_debt = cost.saturating_sub(WATCH_HISTORY_SCAN_MAX);
         watcher.next = Revision(next.0 + skipped);
         let id = watcher.id;
         if next <= self.published {
-            self.mark(key);
+            self.mark_dirty(key);
         }
         // Whoever goes on behind the header misses nothing: what comes later lies above it.
         let header = Revision((reached.0 - 1).min(self.published.0));
         match found {
-            Found::Nothing => Pull::Nothing,
-            Found::Held(batch) => {
-                self.count_given(key, &batch);
-                Pull::Events { id, header, batch: Rc::new(batch), stood: None }
+            History::Nothing => Pull::Nothing,
+            History::Encoded(batch) => {
+                self.record_sent(key, &batch);
+                Pull::Events { id, header, batch: Rc::new(batch), position: None }
             }
-            Found::Unheld(revision) => self.give_unheld(key, (revision, header), None, mvcc),
+            History::Streamed(revision) => self.pull_streamed(key, (revision, header), None, mvcc),
         }
     }
 
-    fn count_given(&mut self, key: WatcherKey, batch: &Batch) {
-        self.watchers[key.0].recent = true;
+    fn record_sent(&mut self, key: WatcherKey, batch: &Batch) {
+        self.watchers[key.0].had_events = true;
         self.count_sent(batch.ends.len());
     }
 
-    fn give_unheld(
+    fn pull_streamed(
         &mut self,
         key: WatcherKey,
         (revision, header): (Revision, Revision),
-        all: Option<Extent>,
+        size: Option<EventsSize>,
         mvcc: &Mvcc,
     ) -> Pull {
         let watcher = &mut self.watchers[key.0];
-        watcher.recent = true;
-        let events = Unheld::new(self.groups[watcher.group].spec.clone(), revision, mvcc);
-        Pull::Unheld { header, events, all }
+        watcher.had_events = true;
+        let events = StreamedEvents::new(self.groups[watcher.group].spec.clone(), revision, mvcc);
+        Pull::Streamed { header, events, size }
     }
 
     /// Counts events of an `Unheld` as handed to a watcher.
@@ -605,10 +607,10 @@ impl Hub {
                 last = batch.last;
             }
             assert!(last <= self.published, "group {id} is ahead of what was published");
-            assert!(group.growing.is_none(), "group {id} holds back a revision");
-            for (place, key) in group.watchers.iter().enumerate() {
+            assert!(group.open_batch.is_none(), "group {id} holds back a revision");
+            for (group_index, key) in group.watchers.iter().enumerate() {
                 let watcher = &self.watchers[key.0];
-                assert_eq!((watcher.group, watcher.place), (id, place));
+                assert_eq!((watcher.group, watcher.group_index), (id, group_index));
                 if !watcher.dirty && watcher.start <= self.published {
                     assert!(watcher.next > last, "idle watcher {key:?} has not seen {last}");
                 }
@@ -618,7 +620,7 @@ impl Hub {
 }
 
 impl Spec {
-    fn has(&self, event: &EventRef<'_>) -> bool {
+    fn matches(&self, event: &EventRef<'_>) -> bool {
         self.wants(event.kind) && self.range.contains(event.key)
     }
 
@@ -632,9 +634,9 @@ impl Spec {
 
 impl Watcher {
     /// Puts it in line; `key` is its own.
-    fn mark(&mut self, key: WatcherKey) {
+    fn mark_dirty(&mut self, key: WatcherKey) {
         self.dirty = true;
-        self.ticket = self.end.enter(key);
+        self.ticket = self.queue.push(key);
     }
 }
 
@@ -643,17 +645,19 @@ impl Group {
     /// revision has, each is copied once.
     fn add(&mut self, revision: Revision, event: &Bytes) -> usize {
         let mut bytes = event.len() + size_of::<u32>();
-        if let Some(growing) = self.growing.as_mut().filter(|batch| batch.revision == revision) {
-            if growing.joined.is_empty() {
-                growing.joined.extend_from_slice(&growing.first);
+        if let Some(open_batch) =
+            self.open_batch.as_mut().filter(|batch| batch.revision == revision)
+        {
+            if open_batch.joined.is_empty() {
+                open_batch.joined.extend_from_slice(&open_batch.first);
             }
-            growing.joined.extend_from_slice(event);
-            growing.ends.push(u32::try_from(growing.joined.len()).unwrap_or(u32::MAX));
+            open_batch.joined.extend_from_slice(event);
+            open_batch.ends.push(u32::try_from(open_batch.joined.len()).unwrap_or(u32::MAX));
         } else {
             self.seal();
             let ends = vec![u32::try_from(event.len()).unwrap_or(u32::MAX)];
             let first = event.clone();
-            self.growing = Some(Growing { revision, first, joined: Vec::new(), ends });
+            self.open_batch = Some(OpenBatch { revision, first, joined: Vec::new(), ends });
             bytes += WATCH_BATCH_BYTES;
         }
         self.ring_bytes += bytes;
@@ -663,9 +667,9 @@ impl Group {
     /// Drops the ring and what the rest of the revisions up to `published` would add to it; gives
     /// its bytes. The events of one revision are joined for each group anew: thousands of ranges
     /// that have the same large values would hold gigabytes before the revision is whole.
-    fn give_up(&mut self, published: Revision) -> usize {
+    fn discard_ring(&mut self, published: Revision) -> usize {
         self.ring.clear();
-        self.growing = None;
+        self.open_batch = None;
         self.ring_from = published.next();
         std::mem::take(&mut self.ring_bytes)
     }
@@ -679,10 +683,10 @@ impl Group {
         if changes <= WATCH_HISTORY_SCAN_MAX {
             return (next, 0);
         }
-        let most = (changes / 2).min(WATCH_RANGE_LOOKS_MAX);
-        let mut left = most;
+        let scan_max = (changes / 2).min(WATCH_RANGE_SCAN_KEYS_MAX);
+        let mut left = scan_max;
         let first = mvcc.first_change(&self.spec.range, next, &mut left);
-        (first.map_or(next, |first| first.min(self.ring_from)), most - left)
+        (first.map_or(next, |first| first.min(self.ring_from)), scan_max - left)
     }
 
     /// Drops the oldest batch of the ring; gives its bytes.
@@ -696,13 +700,15 @@ impl Group {
 
     /// The revision that was published last is whole.
     fn seal(&mut self) {
-        let Some(Growing { revision, first, joined, ends }) = self.growing.take() else { return };
+        let Some(OpenBatch { revision, first, joined, ends }) = self.open_batch.take() else {
+            return;
+        };
         let events = if joined.is_empty() { first } else { Bytes::from(joined) };
         self.ring.push_back(Rc::new(Batch { last: revision, events, ends }));
     }
 
     /// Where in the ring the batches from `next` on begin.
-    fn place_of(&self, next: Revision) -> usize {
+    fn ring_index(&self, next: Revision) -> usize {
         // Most watchers want the newest batch or none: the old ones lie far apart in memory.
         let newest = self.ring.iter().rev().take(2);
         let wanted = newest.take_while(|batch| batch.last >= next).count();
@@ -716,12 +722,12 @@ impl Group {
     /// batch it has not read, if there is one. A compaction of what lies between takes nothing from
     /// it.
     fn first_unread(&self, next: Revision) -> Option<Revision> {
-        self.ring.get(self.place_of(next)).map(|unread| unread.last)
+        self.ring.get(self.ring_index(next)).map(|unread| unread.last)
     }
 
     /// The batches from `next` on, joined up to about `bytes_max`; `None` when there are none.
-    fn take(&self, next: Revision, bytes_max: usize) -> Option<Rc<Batch>> {
-        let first = self.place_of(next);
+    fn read_ring(&self, next: Revision, bytes_max: usize) -> Option<Rc<Batch>> {
+        let first = self.ring_index(next);
         let mut batches = self.ring.range(first..);
         let oldest = batches.next()?;
         if oldest.events.len() >= bytes_max || first + 1 == self.ring.len() {
@@ -735,7 +741,7 @@ impl Group {
             }
             let base = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
             bytes.extend_from_slice(&batch.events);
-            joined.ends.extend(batch.ends.iter().map(|end| base.saturating_add(*end)));
+            joined.ends.extend(batch.ends.iter().map(|queue| base.saturating_add(*queue)));
             joined.last = batch.last;
         }
         joined.events = Bytes::from(bytes);

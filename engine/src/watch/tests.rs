@@ -10,17 +10,17 @@ use prost::Message;
 use ringbolt_proto::etcdserverpb::WatchResponse;
 use ringbolt_proto::mvccpb::Event;
 
-use super::{Batch, Extent, Hub, Pull, Spec, StreamEnd, Unheld, WatcherKey};
+use super::{Batch, DirtyQueue, EventsSize, Hub, Pull, Spec, StreamedEvents, WatcherKey};
 use crate::limits::{
     WATCH_HISTORY_SCAN_MAX, WATCH_RING_BATCHES_MAX, WATCH_RING_BYTES_MAX, WATCH_RINGS_BYTES_MAX,
 };
 use crate::mvcc::{KeyRange, Kind, Mvcc};
 use crate::types::{LeaseId, Revision};
 
-fn spec(start: &str, end: &str) -> Spec {
+fn spec(start: &str, queue: &str) -> Spec {
     let range = KeyRange::from_wire(
         &Bytes::copy_from_slice(start.as_bytes()),
-        &Bytes::copy_from_slice(end.as_bytes()),
+        &Bytes::copy_from_slice(queue.as_bytes()),
     );
     Spec { range, no_put: false, no_delete: false, prev_kv: false }
 }
@@ -34,8 +34,8 @@ fn put(mvcc: &mut Mvcc, keys: &[&str], value: &str) {
 }
 
 fn decode(batch: &Batch) -> Vec<Event> {
-    let head = WatchResponse { watch_id: 5, ..WatchResponse::default() };
-    let whole = [&head.encode_to_vec()[..], &batch.encoded(0, batch.ends.len())].concat();
+    let header = WatchResponse { watch_id: 5, ..WatchResponse::default() };
+    let whole = [&header.encode_to_vec()[..], &batch.encoded(0, batch.ends.len())].concat();
     let response = WatchResponse::decode(&whole[..]).expect("a response parses");
     assert_eq!(response.watch_id, 5);
     assert_eq!(response.events.len(), batch.ends.len());
@@ -46,31 +46,36 @@ fn decode(batch: &Batch) -> Vec<Event> {
 fn events(pulled: Pull, mvcc: &Mvcc) -> Option<(Revision, Vec<Event>)> {
     match pulled {
         Pull::Events { header, batch, .. } => Some((header, decode(&batch))),
-        Pull::Unheld { header, mut events, all } => {
+        Pull::Streamed { header, mut events, size } => {
             let events: Vec<Event> = std::iter::from_fn(|| events.next(mvcc)).collect();
             let response = WatchResponse { events, ..WatchResponse::default() };
-            let extent = Extent { events: response.events.len(), bytes: response.encoded_len() };
-            assert!(all.is_none_or(|all| all == extent));
-            (extent.events > 0).then_some((header, response.events))
+            let measured =
+                EventsSize { events: response.events.len(), bytes: response.encoded_len() };
+            assert!(size.is_none_or(|size| size == measured));
+            (measured.events > 0).then_some((header, response.events))
         }
         Pull::Nothing => None,
         Pull::Compacted(revision) => panic!("compacted at {revision}"),
     }
 }
 
-fn drain(hub: &mut Hub, mvcc: &Mvcc, end: &StreamEnd) -> Vec<(WatcherKey, Revision, Vec<Event>)> {
+fn drain(
+    hub: &mut Hub,
+    mvcc: &Mvcc,
+    queue: &DirtyQueue,
+) -> Vec<(WatcherKey, Revision, Vec<Event>)> {
     let mut got = Vec::new();
-    while let Some(key) = end.next_dirty() {
+    while let Some(key) = queue.next_dirty() {
         let pulled = hub.pull(key, mvcc, 1 << 20);
-        let alike = match &pulled {
-            Pull::Events { header, batch, stood: Some(stood), .. } => {
-                Some((*header, batch.clone(), *stood))
+        let shared = match &pulled {
+            Pull::Events { header, batch, position: Some(position), .. } => {
+                Some((*header, batch.clone(), *position))
             }
             _ => None,
         };
         got.extend(events(pulled, mvcc).map(|(header, events)| (key, header, events)));
-        while let Some((header, batch, stood)) = &alike
-            && let Some((key, _)) = hub.pull_alike(end, *stood, batch)
+        while let Some((header, batch, position)) = &shared
+            && let Some((key, _)) = hub.pull_same_position(queue, *position, batch)
         {
             got.push((key, *header, decode(batch)));
         }
@@ -80,8 +85,8 @@ fn drain(hub: &mut Hub, mvcc: &Mvcc, end: &StreamEnd) -> Vec<(WatcherKey, Revisi
 }
 
 /// The revisions of the events that `drain` gives.
-fn revisions(hub: &mut Hub, mvcc: &Mvcc, end: &StreamEnd) -> Vec<i64> {
-    let events = drain(hub, mvcc, end).into_iter().flat_map(|(_, _, events)| events);
+fn revisions(hub: &mut Hub, mvcc: &Mvcc, queue: &DirtyQueue) -> Vec<i64> {
+    let events = drain(hub, mvcc, queue).into_iter().flat_map(|(_, _, events)| events);
     events.map(|event| event.kv.expect("an event has a key").mod_revision).collect()
 }
 
@@ -91,18 +96,18 @@ fn revisions(hub: &mut Hub, mvcc: &Mvcc, end: &StreamEnd) -> Vec<i64> {
 fn live_events_come_once_and_whole() {
     let mut mvcc = Mvcc::new();
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let end = Rc::new(StreamEnd::default());
-    let prefix = hub.create(&end, 0, spec("a/", "a0"), None);
-    let exact = hub.create(&end, 0, spec("a/2", ""), None);
+    let queue = Rc::new(DirtyQueue::default());
+    let prefix = hub.create(&queue, 0, spec("a/", "a0"), None);
+    let exact = hub.create(&queue, 0, spec("a/2", ""), None);
     put(&mut mvcc, &["a/1", "a/2", "b"], "v");
     hub.publish(&mvcc);
-    let got = drain(&mut hub, &mvcc, &end);
+    let got = drain(&mut hub, &mvcc, &queue);
     assert_eq!(got.len(), 2);
     assert_eq!((got[0].0, got[0].1, got[0].2.len()), (prefix, Revision(2), 2));
     assert_eq!((got[1].0, got[1].1, got[1].2.len()), (exact, Revision(2), 1));
     put(&mut mvcc, &["b"], "v");
     hub.publish(&mvcc);
-    assert!(!end.has_dirty());
+    assert!(!queue.has_dirty());
     assert!(hub.is_synced(prefix) && hub.is_synced(exact));
 }
 
@@ -110,21 +115,21 @@ fn live_events_come_once_and_whole() {
 /// last one, and no answer comes while a single watcher of the stream is behind. The simulation
 /// judged a rule of its own, and the server's met single tests alone.
 #[test]
-fn progress_is_for_those_who_miss_nothing() {
+fn progress_is_reported_only_for_synced_watchers() {
     let mut mvcc = Mvcc::new();
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let end = Rc::new(StreamEnd::default());
-    assert_eq!(hub.asked_progress([].into_iter()), None);
-    let quiet = hub.create(&end, 0, spec("q", ""), None);
-    let busy = hub.create(&end, 1, spec("k", ""), None);
+    let queue = Rc::new(DirtyQueue::default());
+    assert_eq!(hub.requested_progress([].into_iter()), None);
+    let quiet = hub.create(&queue, 0, spec("q", ""), None);
+    let busy = hub.create(&queue, 1, spec("k", ""), None);
     let both = || [quiet, busy].into_iter();
     put(&mut mvcc, &["k"], "v");
     hub.publish(&mvcc);
     let now = Some(Revision(2));
     assert_eq!((hub.periodic_progress(quiet), hub.periodic_progress(busy)), (now, None));
-    assert_eq!(hub.asked_progress(both()), None);
-    drain(&mut hub, &mvcc, &end);
-    assert_eq!(hub.asked_progress(both()), now);
+    assert_eq!(hub.requested_progress(both()), None);
+    drain(&mut hub, &mvcc, &queue);
+    assert_eq!(hub.requested_progress(both()), now);
     assert_eq!(hub.periodic_progress(busy), None, "events said as much");
     assert_eq!(hub.periodic_progress(busy), now);
     hub.cancel(busy);
@@ -136,33 +141,33 @@ fn progress_is_for_those_who_miss_nothing() {
 fn a_future_start_waits() {
     let mut mvcc = Mvcc::new();
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let end = Rc::new(StreamEnd::default());
-    let key = hub.create(&end, 0, spec("k", ""), Some(Revision(4)));
+    let queue = Rc::new(DirtyQueue::default());
+    let key = hub.create(&queue, 0, spec("k", ""), Some(Revision(4)));
     for round in 0..4 {
         assert_eq!(hub.is_synced(key), round >= 3, "after revision {}", mvcc.revision());
         put(&mut mvcc, &["k"], "v");
         hub.publish(&mvcc);
-        let got = drain(&mut hub, &mvcc, &end);
+        let got = drain(&mut hub, &mvcc, &queue);
         assert_eq!(got.len(), usize::from(round >= 2), "revision {}", mvcc.revision());
     }
 }
 
 /// V5: history that was compacted away before a watcher got there ends it with the revision.
 #[test]
-fn a_watcher_behind_a_compaction_is_told() {
+fn a_watcher_behind_a_compaction_gets_compacted() {
     let mut mvcc = Mvcc::new();
     for _ in 0..5 {
         put(&mut mvcc, &["k"], "v");
     }
     mvcc.compact(Revision(4)).expect("4 of 6 can be compacted");
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let end = Rc::new(StreamEnd::default());
-    let at = hub.create(&end, 0, spec("k", ""), Some(Revision(4)));
-    let below = hub.create(&end, 0, spec("k", ""), Some(Revision(3)));
-    assert_eq!(end.next_dirty(), Some(at));
+    let queue = Rc::new(DirtyQueue::default());
+    let at = hub.create(&queue, 0, spec("k", ""), Some(Revision(4)));
+    let below = hub.create(&queue, 0, spec("k", ""), Some(Revision(3)));
+    assert_eq!(queue.next_dirty(), Some(at));
     let Pull::Events { batch, .. } = hub.pull(at, &mvcc, 1 << 20) else { panic!("no events") };
     assert_eq!(batch.ends.len(), 3);
-    assert_eq!(end.next_dirty(), Some(below));
+    assert_eq!(queue.next_dirty(), Some(below));
     assert_eq!(hub.pull(below, &mvcc, 1 << 20), Pull::Compacted(Revision(4)));
     hub.cancel(below);
     assert_eq!(hub.watchers_count(), 1);
@@ -174,8 +179,8 @@ fn a_watcher_behind_a_compaction_is_told() {
 fn a_quiet_watcher_is_not_compacted_away() {
     let mut mvcc = Mvcc::new();
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let end = Rc::new(StreamEnd::default());
-    hub.create(&end, 0, spec("k", ""), None);
+    let queue = Rc::new(DirtyQueue::default());
+    hub.create(&queue, 0, spec("k", ""), None);
     for _ in 0..5 {
         put(&mut mvcc, &["x"], "v");
     }
@@ -184,7 +189,7 @@ fn a_quiet_watcher_is_not_compacted_away() {
     put(&mut mvcc, &["k"], &large);
     put(&mut mvcc, &["k"], &large);
     hub.publish(&mvcc);
-    assert_eq!(revisions(&mut hub, &mvcc, &end), [7, 8]);
+    assert_eq!(revisions(&mut hub, &mvcc, &queue), [7, 8]);
 }
 
 /// A watcher that has not read its last events yet keeps them when the present is compacted, though
@@ -193,21 +198,21 @@ fn a_quiet_watcher_is_not_compacted_away() {
 fn a_slightly_slow_watcher_is_not_compacted_away() {
     let mut mvcc = Mvcc::new();
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let end = Rc::new(StreamEnd::default());
-    hub.create(&end, 0, spec("k", ""), None);
+    let queue = Rc::new(DirtyQueue::default());
+    hub.create(&queue, 0, spec("k", ""), None);
     let large = "v".repeat(WATCH_RING_BYTES_MAX * 2 / 3);
     for _ in 0..3 {
         put(&mut mvcc, &["k"], &large);
         hub.publish(&mvcc);
     }
     mvcc.compact(mvcc.revision()).expect("the present can be compacted");
-    assert_eq!(revisions(&mut hub, &mvcc, &end), [2, 3, 4]);
+    assert_eq!(revisions(&mut hub, &mvcc, &queue), [2, 3, 4]);
 }
 
 /// A client that connects anew brings watchers of quiet keys back to where they were: none of them
 /// reads what happened to all the others.
 #[test]
-fn a_quiet_range_passes_over_the_history_of_others() {
+fn a_quiet_range_skips_unrelated_history() {
     let mut mvcc = Mvcc::new();
     for number in 0..5000 {
         put(&mut mvcc, &[&format!("many/{number}")], "v");
@@ -220,12 +225,12 @@ fn a_quiet_range_passes_over_the_history_of_others() {
         }
     }
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let end = Rc::new(StreamEnd::default());
+    let queue = Rc::new(DirtyQueue::default());
     let ranges = [(("quiet/", "quiet0"), 2), (("other", ""), 0), (("many/", "many0"), 0)];
     for (range, expected) in ranges {
-        let key = hub.create(&end, 0, spec(range.0, range.1), Some(start));
+        let key = hub.create(&queue, 0, spec(range.0, range.1), Some(start));
         let (mut pulls, mut events) = (0, 0);
-        while let Some(dirty) = end.next_dirty() {
+        while let Some(dirty) = queue.next_dirty() {
             pulls += 1;
             let pulled = self::events(hub.pull(dirty, &mvcc, 1 << 20), &mvcc);
             events += pulled.map_or(0, |(_, events)| events.len());
@@ -239,10 +244,10 @@ fn a_quiet_range_passes_over_the_history_of_others() {
 /// Readers that never come keep no more than their share once all rings are full: a slightly slow
 /// one has its unread events all the same.
 #[test]
-fn silent_watchers_pay_for_their_own_rings() {
+fn stalled_watchers_do_not_evict_other_groups() {
     let mut mvcc = Mvcc::new();
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let (silent, slow) = (Rc::new(StreamEnd::default()), Rc::new(StreamEnd::default()));
+    let (silent, slow) = (Rc::new(DirtyQueue::default()), Rc::new(DirtyQueue::default()));
     let large = "v".repeat(60_000);
     for number in 0..12 {
         let key = format!("silent{number}");
@@ -267,14 +272,14 @@ fn silent_watchers_pay_for_their_own_rings() {
 /// its client is slow: meanwhile nobody else's watcher gets the same key, and none is cancelled for
 /// it.
 #[test]
-fn the_key_of_a_compacted_watcher_is_nobody_elses() {
+fn a_compacted_watchers_key_is_not_reused_before_cancel() {
     let mut mvcc = Mvcc::new();
     for _ in 0..5 {
         put(&mut mvcc, &["k"], "v");
     }
     mvcc.compact(Revision(4)).expect("4 of 6 can be compacted");
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let (slow, other) = (Rc::new(StreamEnd::default()), Rc::new(StreamEnd::default()));
+    let (slow, other) = (Rc::new(DirtyQueue::default()), Rc::new(DirtyQueue::default()));
     let below = hub.create(&slow, 0, spec("k", ""), Some(Revision(3)));
     assert_eq!(slow.next_dirty(), Some(below));
     assert_eq!(hub.pull(below, &mvcc, 1 << 20), Pull::Compacted(Revision(4)));
@@ -289,14 +294,14 @@ fn the_key_of_a_compacted_watcher_is_nobody_elses() {
 /// A range delete of 100 000 keys is one revision: each event is copied once, not once for every
 /// event before it.
 #[test]
-fn a_revision_of_many_events_is_joined_once() {
+fn a_revision_of_many_events_is_concatenated_once() {
     const KEYS: usize = 100_000;
     let mut mvcc = Mvcc::new();
     let names: Vec<String> = (0..KEYS).map(|number| format!("k/{number:06}")).collect();
     put(&mut mvcc, &names.iter().map(String::as_str).collect::<Vec<_>>(), "v");
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let end = Rc::new(StreamEnd::default());
-    let key = hub.create(&end, 0, spec("k/", "k0"), None);
+    let queue = Rc::new(DirtyQueue::default());
+    let key = hub.create(&queue, 0, spec("k/", "k0"), None);
     let mut write = mvcc.begin();
     for name in &names {
         write.delete(name.as_bytes());
@@ -306,7 +311,7 @@ fn a_revision_of_many_events_is_joined_once() {
     hub.check();
     let Pull::Events { batch, .. } = hub.pull(key, &mvcc, usize::MAX) else { panic!("no events") };
     assert_eq!(batch.ends.len(), KEYS);
-    assert_eq!(batch.ends.last().map(|end| *end as usize), Some(batch.events.len()));
+    assert_eq!(batch.ends.last().map(|queue| *queue as usize), Some(batch.events.len()));
     let keys = decode(&batch).into_iter().map(|event| event.kv.expect("a key").key);
     assert!(keys.eq(names.iter().map(|name| name.as_bytes())));
 }
@@ -314,12 +319,12 @@ fn a_revision_of_many_events_is_joined_once() {
 /// A client with many watchers of one range goes: each leaves its group and its stream without a
 /// search among the others.
 #[test]
-fn many_watchers_of_a_range_leave_at_once() {
+fn cancelling_many_watchers_takes_linear_time() {
     const WATCHERS: usize = 50_000;
     let mut mvcc = Mvcc::new();
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let end = Rc::new(StreamEnd::default());
-    let keys: Vec<_> = (0..WATCHERS).map(|_| hub.create(&end, 0, spec("k", ""), None)).collect();
+    let queue = Rc::new(DirtyQueue::default());
+    let keys: Vec<_> = (0..WATCHERS).map(|_| hub.create(&queue, 0, spec("k", ""), None)).collect();
     put(&mut mvcc, &["k"], "v");
     hub.publish(&mvcc);
     assert_eq!(hub.dirty_count(), WATCHERS);
@@ -328,14 +333,14 @@ fn many_watchers_of_a_range_leave_at_once() {
     for key in early {
         hub.cancel(*key);
     }
-    assert_eq!(end.dirty_count(), WATCHERS - early.len());
-    assert_eq!(end.next_dirty(), late.first().copied());
-    end.clear();
+    assert_eq!(queue.dirty_count(), WATCHERS - early.len());
+    assert_eq!(queue.next_dirty(), late.first().copied());
+    queue.clear();
     for key in late {
         hub.cancel(*key);
     }
     hub.check();
-    assert_eq!((hub.watchers_count(), end.has_dirty()), (1, false));
+    assert_eq!((hub.watchers_count(), queue.has_dirty()), (1, false));
 }
 
 /// Each group kept its newest batch for ever: a client with many watchers of large keys, deleted
@@ -346,7 +351,7 @@ fn rings_keep_to_their_budget() {
     let large = "v".repeat(VALUE);
     let mut mvcc = Mvcc::new();
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let (quick, slow) = (Rc::new(StreamEnd::default()), Rc::new(StreamEnd::default()));
+    let (quick, slow) = (Rc::new(DirtyQueue::default()), Rc::new(DirtyQueue::default()));
     for number in 0..40 {
         let key = format!("quick{number}");
         hub.create(&quick, 0, spec(&key, ""), None);
@@ -365,11 +370,11 @@ fn rings_keep_to_their_budget() {
     assert_eq!(drain(&mut hub, &mvcc, &slow).len(), 40, "from history where a ring is empty");
 }
 
-fn measure(events: &Unheld, mvcc: &Mvcc, bytes_max: usize) -> (Extent, bool) {
+fn measure(events: &StreamedEvents, mvcc: &Mvcc, bytes_max: usize) -> (EventsSize, bool) {
     let mut measure = events.measure();
     loop {
         if let ControlFlow::Break(has_more) = events.measure_step(&mut measure, mvcc, bytes_max) {
-            return (measure.extent, has_more);
+            return (measure.size, has_more);
         }
     }
 }
@@ -379,30 +384,30 @@ fn measure(events: &Unheld, mvcc: &Mvcc, bytes_max: usize) -> (Extent, bool) {
 #[test]
 fn a_revision_of_many_events_is_measured_in_steps() {
     let mut mvcc = Mvcc::new();
-    let end = Rc::new(StreamEnd::default());
+    let queue = Rc::new(DirtyQueue::default());
     let names: Vec<String> = (0..3 * WATCH_HISTORY_SCAN_MAX).map(|at| format!("k{at}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     put(&mut mvcc, &names, "v");
     put(&mut mvcc, &["k"], "v");
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let key = hub.create(&end, 0, spec("k", "l"), Some(Revision(2)));
-    assert_eq!(end.next_dirty(), Some(key));
-    let Pull::Unheld { header, events, .. } = hub.pull(key, &mvcc, 1000) else {
+    let key = hub.create(&queue, 0, spec("k", "l"), Some(Revision(2)));
+    assert_eq!(queue.next_dirty(), Some(key));
+    let Pull::Streamed { header, events, .. } = hub.pull(key, &mvcc, 1000) else {
         panic!("the revision has more than 1000 bytes");
     };
     assert_eq!(header, Revision(2));
     let mut measured = events.measure();
     let step = events.measure_step(&mut measured, &mvcc, usize::MAX);
     assert_eq!(step, ControlFlow::Continue(()));
-    assert_eq!(measured.extent.events, WATCH_HISTORY_SCAN_MAX);
+    assert_eq!(measured.size.events, WATCH_HISTORY_SCAN_MAX);
     assert_eq!(measure(&events, &mvcc, usize::MAX).0.events, names.len());
-    assert_eq!(revisions(&mut hub, &mvcc, &end), [3]);
+    assert_eq!(revisions(&mut hub, &mvcc, &queue), [3]);
     // Nor are all looked at for one that wants the last of them, or none.
     for (range, wanted) in [(spec("k999", "l"), 1), (spec("j", "k1"), 1), (spec("kz", ""), 0)] {
-        let key = hub.create(&end, 0, range, Some(Revision(2)));
-        assert_eq!(end.next_dirty(), Some(key));
+        let key = hub.create(&queue, 0, range, Some(Revision(2)));
+        assert_eq!(queue.next_dirty(), Some(key));
         match hub.pull(key, &mvcc, 1000) {
-            Pull::Unheld { events, .. } => {
+            Pull::Streamed { events, .. } => {
                 assert_eq!(measure(&events, &mvcc, usize::MAX).0.events, wanted);
             }
             pulled => assert_eq!((pulled, wanted), (Pull::Nothing, 0)),
@@ -415,28 +420,30 @@ fn a_revision_of_many_events_is_measured_in_steps() {
 /// take gigabytes. It is read from the store now, in messages as large as wanted, and stays what it
 /// was although everything is compacted and written again meanwhile.
 #[test]
-fn a_large_revision_is_read_while_it_is_sent() {
+fn a_large_revision_is_streamed_from_the_store() {
     let mut mvcc = Mvcc::new();
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let end = Rc::new(StreamEnd::default());
+    let queue = Rc::new(DirtyQueue::default());
     put(&mut mvcc, &["k/1", "k/2", "k/3"], "before");
     hub.publish(&mvcc);
     let behind = Spec { prev_kv: true, ..spec("k/", "k0") };
-    let keys = [Some(Revision(2)), None].map(|start| hub.create(&end, 0, behind.clone(), start));
+    let keys = [Some(Revision(2)), None].map(|start| hub.create(&queue, 0, behind.clone(), start));
     put(&mut mvcc, &["k/1", "k/2", "k/3"], &"v".repeat(1000));
     hub.publish(&mvcc);
     let small = events(hub.pull(keys[0], &mvcc, 2000), &mvcc).expect("it comes first, alone");
     assert_eq!((small.0, small.1.len()), (Revision(2), 3));
     let pulled = keys.map(|key| hub.pull(key, &mvcc, 2000));
-    mvcc.hold_removal(Some(Revision(2)));
+    mvcc.set_lowest_pin(Some(Revision(2)));
     put(&mut mvcc, &["k/1"], "after");
     mvcc.compact(Revision(4)).expect("the present can be compacted");
     while mvcc.compact_slice(100) {}
     for one in pulled {
-        let Pull::Unheld { header, mut events, all } = one else { panic!("3000 bytes are many") };
+        let Pull::Streamed { header, mut events, size } = one else {
+            panic!("3000 bytes are many")
+        };
         let (whole, has_more) = measure(&events, &mvcc, usize::MAX);
-        assert!(!has_more && all.is_none_or(|all| all == whole));
-        assert_eq!((header, events.floor(), whole.events), (Revision(3), Revision(2), 3));
+        assert!(!has_more && size.is_none_or(|size| size == whole));
+        assert_eq!((header, events.pin_revision(), whole.events), (Revision(3), Revision(2), 3));
         for left in (1..=3).rev() {
             let (first, has_more) = measure(&events, &mvcc, whole.bytes / 2);
             assert_eq!((first.events, has_more), (1, left > 1));
@@ -453,15 +460,15 @@ fn a_large_revision_is_read_while_it_is_sent() {
 fn a_revision_of_large_events_keeps_rings_to_their_budget() {
     let mut mvcc = Mvcc::new();
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let end = Rc::new(StreamEnd::default());
+    let queue = Rc::new(DirtyQueue::default());
     for number in 0..200 {
-        hub.create(&end, number, spec("a", &format!("b{number:03}")), None);
+        hub.create(&queue, number, spec("a", &format!("b{number:03}")), None);
     }
     put(&mut mvcc, &["a1", "a2", "a3"], &"v".repeat(WATCH_RINGS_BYTES_MAX / 40));
     hub.publish(&mvcc);
     hub.check();
-    assert!(hub.rings_bytes_most < 3 * WATCH_RINGS_BYTES_MAX, "{}", hub.rings_bytes_most);
-    let got = drain(&mut hub, &mvcc, &end);
+    assert!(hub.rings_bytes_peak < 3 * WATCH_RINGS_BYTES_MAX, "{}", hub.rings_bytes_peak);
+    let got = drain(&mut hub, &mvcc, &queue);
     assert_eq!(got.len(), 200, "from history where there is no ring");
     assert!(got.iter().all(|(_, _, events)| events.len() == 3));
 }
@@ -471,14 +478,14 @@ fn a_revision_of_large_events_keeps_rings_to_their_budget() {
 fn an_overflowing_ring_loses_nothing() {
     let mut mvcc = Mvcc::new();
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let end = Rc::new(StreamEnd::default());
-    hub.create(&end, 0, spec("k", ""), None);
+    let queue = Rc::new(DirtyQueue::default());
+    hub.create(&queue, 0, spec("k", ""), None);
     for _ in 0..5000 {
         put(&mut mvcc, &["k"], "v");
         hub.publish(&mvcc);
     }
     hub.check();
-    assert_eq!(revisions(&mut hub, &mvcc, &end), (2..=5001).collect::<Vec<i64>>());
+    assert_eq!(revisions(&mut hub, &mvcc, &queue), (2..=5001).collect::<Vec<i64>>());
 }
 
 /// Changes `k` more often than a ring remembers.
@@ -492,36 +499,36 @@ fn overflow(mvcc: &mut Mvcc, hub: &mut Hub) {
 /// A slow watcher was told that its history is compacted, and its client listed anew, although
 /// nothing was compacted that it had not read.
 #[test]
-fn a_compaction_between_two_events_takes_nothing_from_a_slow_watcher() {
+fn a_slow_watcher_survives_compaction_between_its_events() {
     let mut mvcc = Mvcc::new();
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let end = Rc::new(StreamEnd::default());
-    let key = hub.create(&end, 0, spec("k", ""), None);
+    let queue = Rc::new(DirtyQueue::default());
+    let key = hub.create(&queue, 0, spec("k", ""), None);
     for name in ["k", "other", "other", "other", "k"] {
         put(&mut mvcc, &[name], "v");
         hub.publish(&mvcc);
     }
-    assert_eq!(end.next_dirty(), Some(key));
+    assert_eq!(queue.next_dirty(), Some(key));
     let first = events(hub.pull(key, &mvcc, 1), &mvcc).expect("the first event");
     assert_eq!((first.0, first.1.len()), (Revision(2), 1));
     mvcc.compact(Revision(5)).expect("5 of 6 can be compacted");
     // The ring lets go of what was not read.
     overflow(&mut mvcc, &mut hub);
     let last = mvcc.revision().0;
-    assert_eq!(revisions(&mut hub, &mvcc, &end), (6..=last).collect::<Vec<i64>>());
+    assert_eq!(revisions(&mut hub, &mvcc, &queue), (6..=last).collect::<Vec<i64>>());
 }
 
 /// The same for one that still reads history: its place was among the changes of others.
 #[test]
-fn a_compaction_among_others_changes_takes_nothing_from_a_late_watcher() {
+fn an_unsynced_watcher_survives_compaction_of_unrelated_changes() {
     let mut mvcc = Mvcc::new();
     let names = ["k", "other", "other", "k", "other", "other"];
     names.iter().for_each(|name| put(&mut mvcc, &[name], "v"));
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let end = Rc::new(StreamEnd::default());
-    let key = hub.create(&end, 0, spec("k", ""), Some(Revision(2)));
+    let queue = Rc::new(DirtyQueue::default());
+    let key = hub.create(&queue, 0, spec("k", ""), Some(Revision(2)));
     for (at, compacted) in [(2, 4), (5, 7)] {
-        assert_eq!(end.next_dirty(), Some(key));
+        assert_eq!(queue.next_dirty(), Some(key));
         let (_, got) = events(hub.pull(key, &mvcc, 1), &mvcc).expect("an event");
         assert_eq!(got[0].kv.as_ref().map(|kv| kv.mod_revision), Some(at));
         mvcc.compact(Revision(compacted)).expect("that far can be compacted");
@@ -529,7 +536,7 @@ fn a_compaction_among_others_changes_takes_nothing_from_a_late_watcher() {
     // Nothing waits for it now, and its ring has come and gone before it looks again.
     overflow(&mut mvcc, &mut hub);
     let last = mvcc.revision().0;
-    assert_eq!(revisions(&mut hub, &mvcc, &end), (8..=last).collect::<Vec<i64>>());
+    assert_eq!(revisions(&mut hub, &mvcc, &queue), (8..=last).collect::<Vec<i64>>());
 }
 
 /// Many watchers of different ranges and tiny events held several times the budget: only the bytes
@@ -538,9 +545,9 @@ fn a_compaction_among_others_changes_takes_nothing_from_a_late_watcher() {
 fn rings_of_tiny_events_keep_to_their_budget() {
     let mut mvcc = Mvcc::new();
     let mut hub = Hub::new(mvcc.revision(), 0);
-    let end = Rc::new(StreamEnd::default());
+    let queue = Rc::new(DirtyQueue::default());
     for number in 0..1000 {
-        hub.create(&end, 0, spec("a", &format!("b{number}")), None);
+        hub.create(&queue, 0, spec("a", &format!("b{number}")), None);
     }
     for _ in 0..WATCH_RING_BATCHES_MAX {
         put(&mut mvcc, &["a"], "");
@@ -608,8 +615,8 @@ impl Expected {
 
 /// A header was ahead of events that its watcher had not been sent yet, and could go down: whoever
 /// went on behind it missed them.
-fn take(hub: &mut Hub, mvcc: &Mvcc, end: &StreamEnd, watchers: &mut [Expected]) -> bool {
-    let Some(key) = end.next_dirty() else { return false };
+fn pull_one(hub: &mut Hub, mvcc: &Mvcc, queue: &DirtyQueue, watchers: &mut [Expected]) -> bool {
+    let Some(key) = queue.next_dirty() else { return false };
     if let Some((header, events)) = events(hub.pull(key, mvcc, 64), mvcc) {
         let watcher = watchers.iter_mut().find(|watcher| watcher.key == key);
         let watcher = watcher.expect("only live watchers are pulled");
@@ -624,7 +631,7 @@ fn take(hub: &mut Hub, mvcc: &Mvcc, end: &StreamEnd, watchers: &mut [Expected]) 
     true
 }
 
-fn create(hub: &mut Hub, end: &Rc<StreamEnd>, step: &Step) -> Option<Expected> {
+fn create(hub: &mut Hub, queue: &Rc<DirtyQueue>, step: &Step) -> Option<Expected> {
     let Step::Create { shape, start, filter, prev_kv } = step else { return None };
     let (from, to) =
         [("k/1", ""), ("k/", "k0"), ("k/2", "k/5"), ("\0", "\0"), ("k/3", "\0")][*shape as usize];
@@ -633,7 +640,7 @@ fn create(hub: &mut Hub, end: &Rc<StreamEnd>, step: &Step) -> Option<Expected> {
     let start = (*start > 0).then_some(Revision(i64::from(*start)));
     let from = start.unwrap_or_else(|| hub.published().next());
     Some(Expected {
-        key: hub.create(end, 0, spec.clone(), start),
+        key: hub.create(queue, 0, spec.clone(), start),
         spec,
         from,
         got: Vec::new(),
@@ -648,7 +655,7 @@ proptest! {
     fn watchers_get_exactly_their_events(steps in steps()) {
         let mut mvcc = Mvcc::new();
         let mut hub = Hub::new(mvcc.revision(), 0);
-        let end = Rc::new(StreamEnd::default());
+        let queue = Rc::new(DirtyQueue::default());
         let mut watchers: Vec<Expected> = Vec::new();
         for step in steps {
             match &step {
@@ -663,15 +670,15 @@ proptest! {
                     write.delete(key_name(*key).as_bytes());
                     write.finish();
                 }
-                Step::Create { .. } => watchers.extend(create(&mut hub, &end, &step)),
+                Step::Create { .. } => watchers.extend(create(&mut hub, &queue, &step)),
                 Step::Publish => hub.publish(&mvcc),
                 Step::Pull(times) => {
                     for _ in 0..*times {
-                        take(&mut hub, &mvcc, &end, &mut watchers);
+                        pull_one(&mut hub, &mvcc, &queue, &mut watchers);
                     }
                 }
-                Step::Cancel(place) if !watchers.is_empty() => {
-                    let watcher = watchers.remove(*place as usize % watchers.len());
+                Step::Cancel(index) if !watchers.is_empty() => {
+                    let watcher = watchers.remove(*index as usize % watchers.len());
                     hub.cancel(watcher.key);
                 }
                 Step::Cancel(_) => {}
@@ -679,7 +686,7 @@ proptest! {
             hub.check();
         }
         hub.publish(&mvcc);
-        while take(&mut hub, &mvcc, &end, &mut watchers) {}
+        while pull_one(&mut hub, &mvcc, &queue, &mut watchers) {}
         for watcher in &watchers {
             prop_assert_eq!(&watcher.got, &watcher.all(&mvcc));
         }

@@ -6,9 +6,9 @@ use super::*;
 use crate::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request};
 use crate::schema::Described;
 
-fn put(bytes: &[u8]) -> Result<PutRequest, Fault> {
-    let sifted = sift(Bytes::copy_from_slice(bytes), PutRequest::SCHEMA, 100)?;
-    Ok(PutRequest::decode(sifted).expect("what was sifted decodes"))
+fn put(bytes: &[u8]) -> Result<PutRequest, WireError> {
+    let sanitized = sanitize(Bytes::copy_from_slice(bytes), PutRequest::SCHEMA, 100)?;
+    Ok(PutRequest::decode(sanitized).expect("what was sifted decodes"))
 }
 
 /// Transactions in each other, `levels` of them.
@@ -37,10 +37,10 @@ fn levels(txn: &TxnRequest) -> usize {
 
 /// A sound request is passed on as the same memory.
 #[test]
-fn sound_bytes_are_not_copied() {
+fn valid_bytes_are_not_copied() {
     let bytes = Bytes::from_static(b"\x0a\x01k\x12\x01v\x18\x07\xf8\x7f\x01");
-    let sifted = sift(bytes.clone(), PutRequest::SCHEMA, 100).expect("sound");
-    assert_eq!(sifted.as_ptr(), bytes.as_ptr());
+    let sanitized = sanitize(bytes.clone(), PutRequest::SCHEMA, 100).expect("sound");
+    assert_eq!(sanitized.as_ptr(), bytes.as_ptr());
 }
 
 /// A known field of a wrong wire type was `Internal`; etcd takes it for an unknown one.
@@ -52,18 +52,18 @@ fn wrong_wire_type_is_unknown() {
     assert_eq!(put(b"\x0a\x01k\x19\x01\x02\x03\x04\x05\x06\x07\x08"), Ok(key.clone()));
     assert_eq!(put(b"\x0a\x01k\x1a\x01v"), Ok(key));
     // But it has to be whole.
-    assert_eq!(put(b"\x0a\x01k\x1d\x01\x02\x03"), Err(Fault::Invalid));
-    assert_eq!(put(b"\x0a\x01k\x1e"), Err(Fault::Invalid));
+    assert_eq!(put(b"\x0a\x01k\x1d\x01\x02\x03"), Err(WireError::Invalid));
+    assert_eq!(put(b"\x0a\x01k\x1e"), Err(WireError::Invalid));
 }
 
 /// A wrong field deep inside changes every length around it.
 #[test]
-fn lengths_around_a_left_field() {
+fn enclosing_lengths_shrink_when_a_field_is_stripped() {
     let beyond = Bytes::from_static(b"\x12\x07\x12\x06\x0a\x01k\x10\x01");
-    assert_eq!(sift(beyond, TxnRequest::SCHEMA, 100), Err(Fault::Invalid));
+    assert_eq!(sanitize(beyond, TxnRequest::SCHEMA, 100), Err(WireError::Invalid));
     let bytes = Bytes::from_static(b"\x12\x07\x12\x05\x0a\x01k\x10\x01");
-    let sifted = sift(bytes, TxnRequest::SCHEMA, 100).expect("sound");
-    assert_eq!(&sifted[..], b"\x12\x05\x12\x03\x0a\x01k");
+    let sanitized = sanitize(bytes, TxnRequest::SCHEMA, 100).expect("sound");
+    assert_eq!(&sanitized[..], b"\x12\x05\x12\x03\x0a\x01k");
 }
 
 /// Groups are skipped at any depth that Go skips, closed in order, and never decoded.
@@ -71,47 +71,56 @@ fn lengths_around_a_left_field() {
 fn groups() {
     let key = PutRequest { key: "k".into(), ..PutRequest::default() };
     assert_eq!(put(b"\x0b\x08\x01\x1b\x1c\x0c\x0a\x01k"), Ok(key.clone()));
-    assert_eq!(put(b"\x0b\x1b\x0c\x1c\x0a\x01k"), Err(Fault::Invalid));
-    assert_eq!(put(b"\x0b\x0a\x01k"), Err(Fault::Invalid));
-    assert_eq!(put(b"\x0c\x0a\x01k"), Err(Fault::Invalid));
+    assert_eq!(put(b"\x0b\x1b\x0c\x1c\x0a\x01k"), Err(WireError::Invalid));
+    assert_eq!(put(b"\x0b\x0a\x01k"), Err(WireError::Invalid));
+    assert_eq!(put(b"\x0c\x0a\x01k"), Err(WireError::Invalid));
     let deep =
         |count: usize| [vec![0x0b; count], vec![0x0c; count], b"\x0a\x01k".to_vec()].concat();
-    assert_eq!(put(&deep(GROUPS_DEEP_MAX)), Ok(key));
-    assert_eq!(put(&deep(GROUPS_DEEP_MAX + 1)), Err(Fault::Invalid));
-    assert_eq!(put(&vec![0x0b; 2 << 20]), Err(Fault::Invalid));
+    assert_eq!(put(&deep(GROUP_DEPTH_MAX)), Ok(key));
+    assert_eq!(put(&deep(GROUP_DEPTH_MAX + 1)), Err(WireError::Invalid));
+    assert_eq!(put(&vec![0x0b; 2 << 20]), Err(WireError::Invalid));
 }
 
 /// Transactions in each other were `Internal` from 50 levels on. Only so many messages as were
 /// asked for are decoded; as many as Go takes are taken; more are too deep.
 #[test]
 fn depth() {
-    let sifted = sift(nested(60), TxnRequest::SCHEMA, 1000).expect("not deep");
-    assert_eq!(levels(&TxnRequest::decode(sifted).expect("sound")), 60);
-    let sifted = sift(nested(60), TxnRequest::SCHEMA, 100).expect("not deep");
-    assert_eq!(levels(&TxnRequest::decode(sifted).expect("sound")), 50);
-    let sifted = sift(nested(5000), TxnRequest::SCHEMA, 100).expect("9999 messages");
-    assert_eq!(levels(&TxnRequest::decode(sifted).expect("sound")), 50);
-    assert_eq!(sift(nested(5001), TxnRequest::SCHEMA, 100), Err(Fault::TooDeep));
-    assert_eq!(sift(nested(20_000), TxnRequest::SCHEMA, 100), Err(Fault::TooDeep));
+    let sanitized = sanitize(nested(60), TxnRequest::SCHEMA, 1000).expect("not deep");
+    assert_eq!(levels(&TxnRequest::decode(sanitized).expect("sound")), 60);
+    let sanitized = sanitize(nested(60), TxnRequest::SCHEMA, 100).expect("not deep");
+    assert_eq!(levels(&TxnRequest::decode(sanitized).expect("sound")), 50);
+    let sanitized = sanitize(nested(5000), TxnRequest::SCHEMA, 100).expect("9999 messages");
+    assert_eq!(levels(&TxnRequest::decode(sanitized).expect("sound")), 50);
+    assert_eq!(sanitize(nested(5001), TxnRequest::SCHEMA, 100), Err(WireError::TooDeep));
+    assert_eq!(sanitize(nested(20_000), TxnRequest::SCHEMA, 100), Err(WireError::TooDeep));
 }
 
 /// The first fault is told, in the order of the bytes.
 #[test]
-fn first_fault() {
+fn the_first_error_is_reported() {
     let schema = crate::etcdserverpb::MemberAddRequest::SCHEMA;
-    let sift = |bytes: &'static [u8]| super::sift(Bytes::from_static(bytes), schema, 100);
-    assert_eq!(sift(b"\x0a\x01\xff\x00"), Err(Fault::NotText));
-    assert_eq!(sift(b"\x00\x0a\x01\xff"), Err(Fault::Invalid));
-    assert_eq!(sift(b"\x80\x80\x80\x80\x10\x00"), Err(Fault::Invalid), "a number of 30 bits");
-    assert_eq!(sift(b"\x12\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02"), Err(Fault::Invalid));
+    let sanitize_static =
+        |bytes: &'static [u8]| super::sanitize(Bytes::from_static(bytes), schema, 100);
+    assert_eq!(sanitize_static(b"\x0a\x01\xff\x00"), Err(WireError::InvalidUtf8));
+    assert_eq!(sanitize_static(b"\x00\x0a\x01\xff"), Err(WireError::Invalid));
+    assert_eq!(
+        sanitize_static(b"\x80\x80\x80\x80\x10\x00"),
+        Err(WireError::Invalid),
+        "a number of 30 bits"
+    );
+    assert_eq!(
+        sanitize_static(b"\x12\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02"),
+        Err(WireError::Invalid)
+    );
 }
 
 /// Packed numbers, one by one, and broken.
 #[test]
 fn packed_numbers() {
     let schema = crate::etcdserverpb::WatchCreateRequest::SCHEMA;
-    let sift = |bytes: &'static [u8]| super::sift(Bytes::from_static(bytes), schema, 100);
-    assert!(sift(b"\x2a\x02\x00\x01\x28\x01").is_ok());
-    assert_eq!(sift(b"\x2a\x01\x80\x28\x01"), Err(Fault::Invalid));
-    assert_eq!(sift(b"\x2d\x01\x02\x03\x04").as_deref(), Ok(&b""[..]));
+    let sanitize_static =
+        |bytes: &'static [u8]| super::sanitize(Bytes::from_static(bytes), schema, 100);
+    assert!(sanitize_static(b"\x2a\x02\x00\x01\x28\x01").is_ok());
+    assert_eq!(sanitize_static(b"\x2a\x01\x80\x28\x01"), Err(WireError::Invalid));
+    assert_eq!(sanitize_static(b"\x2d\x01\x02\x03\x04").as_deref(), Ok(&b""[..]));
 }

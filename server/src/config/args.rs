@@ -15,7 +15,7 @@ pub enum Parsed {
     /// `-h` or `--help`.
     Help,
     /// The first line of the error; an unknown flag comes with its name.
-    Wrong(String, Option<String>),
+    Invalid(String, Option<String>),
 }
 
 /// Reads the arguments behind the program's name.
@@ -32,7 +32,7 @@ pub fn parse(arguments: &[String]) -> Parsed {
             return Parsed::Settings(Box::new(settings), rest.next().cloned());
         }
         if body.starts_with(['-', '=']) {
-            return Parsed::Wrong(format!("bad flag syntax: {argument}"), None);
+            return Parsed::Invalid(format!("bad flag syntax: {argument}"), None);
         }
         let (name, inline) = match body.split_once('=') {
             Some((name, value)) => (name, Some(value)),
@@ -46,36 +46,36 @@ pub fn parse(arguments: &[String]) -> Parsed {
                 return Parsed::Help;
             }
             let line = format!("flag provided but not defined: -{name}");
-            return Parsed::Wrong(line, Some(name.to_owned()));
+            return Parsed::Invalid(line, Some(name.to_owned()));
         };
         let text = match (inline, flag.kind) {
             (Some(text), _) => text,
             (None, Kind::Bool) => "true",
             (None, _) => match rest.next() {
                 Some(text) => text,
-                None => return Parsed::Wrong(format!("flag needs an argument: -{name}"), None),
+                None => return Parsed::Invalid(format!("flag needs an argument: -{name}"), None),
             },
         };
-        match read(&flag, text) {
+        match parse_value(&flag, text) {
             Ok(value) => settings.set(&flag, value, Source::CommandLine),
-            Err(line) => return Parsed::Wrong(line, None),
+            Err(line) => return Parsed::Invalid(line, None),
         }
     }
     Parsed::Settings(Box::new(settings), None)
 }
 
-fn read(flag: &Flag, text: &str) -> Result<Value, String> {
+fn parse_value(flag: &Flag, text: &str) -> Result<Value, String> {
     if flag.kind == Kind::Bool && parse_bool(text).is_none() {
         return Err(format!("invalid boolean value {text:?} for -{}: parse error", flag.name));
     }
-    Value::parse(flag.kind, text).map_err(|why| {
-        format!("invalid value {text:?} for flag -{}: {why}{}", flag.name, forms(flag))
+    Value::parse(flag.kind, text).map_err(|reason| {
+        format!("invalid value {text:?} for flag -{}: {reason}{}", flag.name, syntax_hint(flag))
     })
 }
 
 /// What a flag of our own takes, behind what is wrong; etcd's own flags keep etcd's line.
 #[must_use]
-pub fn forms(flag: &Flag) -> String {
+pub fn syntax_hint(flag: &Flag) -> String {
     match flag.kind {
         _ if flag.group != Group::Ringbolt => String::new(),
         Kind::Word(words) => format!(": one of {}", words.join(", ")),

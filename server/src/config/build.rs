@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::keyspace::{self, Fsync, Keyspace};
 use super::notice::Level;
 use super::number::GoDuration;
-use super::url::{Place, Scheme, Url};
+use super::url::{BindAddress, Scheme, Url};
 use super::value::{Settings, Source};
 use super::{
     ClusterConfig, CompactionConfig, Config, IoEngine, KeepaliveConfig, LimitsConfig, LogConfig,
@@ -54,7 +54,7 @@ impl Config {
             bcrypt_cost: s.uint("bcrypt-cost"),
             enable_grpc_gateway: s.flag("enable-grpc-gateway"),
             metrics_extensive: s.text("metrics") == "extensive",
-            warning_unary_request_duration: slow_call(s),
+            warning_unary_request_duration: slow_request_threshold(s),
             warning_apply_duration: time("warning-apply-duration"),
             watch_progress_notify_interval: progress_interval(s),
             feature_gates: s.gates("feature-gates"),
@@ -131,7 +131,7 @@ fn compaction(s: &Settings) -> CompactionConfig {
 }
 
 /// Zero stands for the default, as in etcd.
-fn slow_call(s: &Settings) -> Duration {
+fn slow_request_threshold(s: &Settings) -> Duration {
     let given = s.duration("warning-unary-request-duration");
     if given == GoDuration(0) { Duration::from_millis(300) } else { given.to_std() }
 }
@@ -162,8 +162,8 @@ pub(super) fn data_dir(settings: &Settings, personality: Personality) -> PathBuf
 fn initial_cluster(settings: &Settings) -> String {
     let name = settings.text("name");
     let flag = table::find("initial-cluster").expect("it is in the table");
-    let is_said = settings.is_set(flag.name);
-    if is_said && (name == DEFAULT_MEMBER_NAME || !settings.is_default(&flag)) {
+    let is_set = settings.is_set(flag.name);
+    if is_set && (name == DEFAULT_MEMBER_NAME || !settings.is_default(&flag)) {
         return settings.text(flag.name);
     }
     let name = if name.is_empty() { DEFAULT_MEMBER_NAME } else { &name };
@@ -179,12 +179,12 @@ fn keyspaces(
     default_host: &dyn Fn() -> Option<Ipv4Addr>,
 ) -> Result<Vec<Keyspace>, String> {
     let mut listen_client_urls = settings.urls("listen-client-urls");
-    let quiet = settings.source("listen-client-urls") == Source::Default;
-    let spare_url = (quiet && personality == Personality::Ringbolt)
+    let is_default = settings.source("listen-client-urls") == Source::Default;
+    let optional_url = (is_default && personality == Personality::Ringbolt)
         .then(|| data_dir.join("client.sock").to_string_lossy().into_owned())
         .filter(|path| path.len() <= limits::SOCKET_PATH_BYTES_MAX)
         .map(|path| Url { scheme: Scheme::Unix, host: String::new(), path });
-    listen_client_urls.extend(spare_url.clone());
+    listen_client_urls.extend(optional_url.clone());
     let fsync = if settings.flag("unsafe-no-fsync") {
         Fsync::NoFsync
     } else {
@@ -195,16 +195,16 @@ fn keyspaces(
         directory: keyspace::directory(data_dir, keyspace::DEFAULT_NAME),
         wal_dir: None,
         listen_client_urls,
-        spare_url,
+        optional_url,
         advertise_client_urls: settings.urls("advertise-client-urls"),
         fsync,
         quota_bytes: keyspace::quota(settings.int("quota-backend-bytes")),
     }];
     for text in settings.list("keyspace") {
-        let one = keyspace::parse(&text, data_dir, &all[0], default_host)?;
-        check_beside(&one, &all)?;
-        check_ports(&one, settings)?;
-        all.push(one);
+        let keyspace = keyspace::parse(&text, data_dir, &all[0], default_host)?;
+        check_conflicts(&keyspace, &all)?;
+        check_ports(&keyspace, settings)?;
+        all.push(keyspace);
     }
     if all.len() > limits::KEYSPACES_MAX {
         return Err(format!("--keyspace: at most {} keyspaces", limits::KEYSPACES_MAX));
@@ -213,22 +213,22 @@ fn keyspaces(
 }
 
 /// A keyspace shares neither name, directory nor listener with those before it.
-fn check_beside(one: &Keyspace, others: &[Keyspace]) -> Result<(), String> {
-    let name = &one.name;
-    if let Some(url) = one.listen_client_urls.iter().find(|url| url.is_tls()) {
+fn check_conflicts(keyspace: &Keyspace, others: &[Keyspace]) -> Result<(), String> {
+    let name = &keyspace.name;
+    if let Some(url) = keyspace.listen_client_urls.iter().find(|url| url.is_tls()) {
         return Err(format!("--keyspace {name}: this build serves plaintext, not {url}"));
     }
-    one.listen_client_urls.iter().try_for_each(Url::check_bind)?;
+    keyspace.listen_client_urls.iter().try_for_each(Url::check_bind)?;
     for other in others {
         if other.name == *name {
             return Err(format!("--keyspace {name}: the name is used twice"));
         }
-        let (ours, theirs) = (real_place(&one.directory), real_place(&other.directory));
+        let (ours, theirs) = (resolve_path(&keyspace.directory), resolve_path(&other.directory));
         if ours.starts_with(&theirs) || theirs.starts_with(&ours) {
-            let directory = one.directory.display();
+            let directory = keyspace.directory.display();
             return Err(format!("--keyspace {name}: {directory} belongs to {}", other.name));
         }
-        if let Some(url) = shared_url(&one.listen_client_urls, &other.listen_client_urls) {
+        if let Some(url) = shared_url(&keyspace.listen_client_urls, &other.listen_client_urls) {
             return Err(format!("--keyspace {name}: {url} is used by {}", other.name));
         }
     }
@@ -237,10 +237,10 @@ fn check_beside(one: &Keyspace, others: &[Keyspace]) -> Result<(), String> {
 
 /// Nor does it listen where the server does for other ends: with `--socket-reuse-port` the system
 /// would give each of the two a part of the connections.
-fn check_ports(one: &Keyspace, settings: &Settings) -> Result<(), String> {
+fn check_ports(keyspace: &Keyspace, settings: &Settings) -> Result<(), String> {
     for flag in ["listen-peer-urls", "listen-client-http-urls", "listen-metrics-urls"] {
-        if let Some(url) = shared_url(&one.listen_client_urls, &settings.urls(flag)) {
-            return Err(format!("--keyspace {}: {url} is used by --{flag}", one.name));
+        if let Some(url) = shared_url(&keyspace.listen_client_urls, &settings.urls(flag)) {
+            return Err(format!("--keyspace {}: {url} is used by --{flag}", keyspace.name));
         }
     }
     Ok(())
@@ -249,29 +249,31 @@ fn check_ports(one: &Keyspace, settings: &Settings) -> Result<(), String> {
 /// The first of `ours` that is a place of `theirs` too, however the two are spelled.
 fn shared_url<'a>(ours: &'a [Url], theirs: &[Url]) -> Option<&'a Url> {
     ours.iter().find(|url| {
-        theirs.iter().any(|other| match (url.place(), other.place()) {
-            (Place::Unix(ours), Place::Unix(theirs)) => real_place(&ours) == real_place(&theirs),
-            (ours, theirs) => ours.meets(&theirs),
+        theirs.iter().any(|other| match (url.bind_address(), other.bind_address()) {
+            (BindAddress::Unix(ours), BindAddress::Unix(theirs)) => {
+                resolve_path(&ours) == resolve_path(&theirs)
+            }
+            (ours, theirs) => ours.overlaps(&theirs),
         })
     })
 }
 
 /// Where a directory that need not exist yet really is: absolute, without `..` and links. Two
 /// spellings of one directory must not become two keyspaces.
-fn real_place(path: &Path) -> PathBuf {
+fn resolve_path(path: &Path) -> PathBuf {
     let whole = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let mut place = PathBuf::new();
+    let mut resolved = PathBuf::new();
     for part in whole.components() {
         if part == Component::ParentDir {
-            place.pop();
+            resolved.pop();
         } else {
-            place.push(part);
+            resolved.push(part);
         }
-        if let Ok(real) = std::fs::canonicalize(&place) {
-            place = real;
+        if let Ok(real) = std::fs::canonicalize(&resolved) {
+            resolved = real;
         }
     }
-    place
+    resolved
 }
 
 fn log_config(settings: &Settings) -> LogConfig {

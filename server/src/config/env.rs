@@ -5,22 +5,22 @@
 //! variable of either prefix is a warning, as in etcd: Kubernetes puts `RINGBOLT_SERVICE_HOST` and
 //! more of its kind into every pod beside a Service of that name, and images set a `…_VERSION`.
 
-use super::args::forms;
+use super::args::syntax_hint;
 use super::notice::Notice;
 use super::table::{Flag, Group, IGNORED, flags};
 use super::value::{Settings, Source, Value};
 use super::{help, notice};
 
 const ETCD: &str = "ETCD";
-const OURS: &str = "RINGBOLT";
+const RINGBOLT: &str = "RINGBOLT";
 
 /// Why the environment cannot be used.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum EnvError {
     /// The variable stands beside the flag it stands for.
     Conflict(String),
     /// Both prefixes are in use for one flag: the text for the user.
-    Twins(String),
+    BothPrefixes(String),
     /// A value that cannot be read: the text for the user.
     Invalid(String),
 }
@@ -33,20 +33,21 @@ pub fn apply(
     settings: &mut Settings,
     environment: &[(String, String)],
     notices: &mut Vec<Notice>,
-) -> Result<(), Trouble> {
+) -> Result<(), EnvError> {
     let mut by_name: Vec<Flag> = flags().collect();
     by_name.sort_by_key(|flag| flag.name);
     let mut used: Vec<String> = Vec::new();
     let mut outcome = Ok(());
     for flag in by_name.iter().filter(|flag| flag.name != "version") {
-        let prefixes: &[_] = if flag.group == Group::Ringbolt { &[OURS] } else { &[ETCD, OURS] };
+        let prefixes: &[_] =
+            if flag.group == Group::Ringbolt { &[RINGBOLT] } else { &[ETCD, RINGBOLT] };
         let mut given = prefixes.iter().filter_map(|prefix| variable(environment, prefix, flag));
         let Some((key, text)) = given.next() else { continue };
-        if let Some(twin) = given.next() {
-            return Err(twins(flag.name, &(key, text), &twin));
+        if let Some(other) = given.next() {
+            return Err(both_prefixes(flag.name, &(key, text), &other));
         }
         if settings.source(flag.name) == Source::CommandLine {
-            return Err(Trouble::Conflict(key));
+            return Err(EnvError::Conflict(key));
         }
         match Value::parse(flag.kind, &text) {
             Ok(value) => {
@@ -54,10 +55,10 @@ pub fn apply(
                 notices.push(notice::used_variable(&key, &text));
             }
             // The last bad variable, in order of the flags, is the one etcd names.
-            Err(why) => {
-                let mut text = format!("invalid value {text:?} for {key}: {why}");
-                text.push_str(&forms(flag));
-                outcome = Err(Trouble::Invalid(text));
+            Err(reason) => {
+                let mut text = format!("invalid value {text:?} for {key}: {reason}");
+                text.push_str(&syntax_hint(flag));
+                outcome = Err(EnvError::Invalid(text));
             }
         }
         used.push(key);
@@ -77,20 +78,20 @@ pub fn apply(
 ///
 /// # Errors
 /// Both prefixes are in use.
-pub fn config_file(environment: &[(String, String)]) -> Result<Option<String>, Trouble> {
+pub fn config_file(environment: &[(String, String)]) -> Result<Option<String>, EnvError> {
     let given = |prefix: &str| value(environment, &format!("{prefix}_CONFIG_FILE"));
-    match (given(ETCD), given(OURS)) {
-        (Some(one), Some(other)) => Err(twins("config-file", &one, &other)),
+    match (given(ETCD), given(RINGBOLT)) {
+        (Some(one), Some(other)) => Err(both_prefixes("config-file", &one, &other)),
         (one, other) => Ok(one.or(other).map(|(_, path)| path)),
     }
 }
 
 /// Which of two wins would be a guess, also where they agree today.
-fn twins(flag: &str, (key, text): &(String, String), twin: &(String, String)) -> Trouble {
-    Trouble::Twins(format!(
+fn both_prefixes(flag: &str, (key, text): &(String, String), other: &(String, String)) -> EnvError {
+    EnvError::BothPrefixes(format!(
         "{key}={text:?} and {}={:?} both stand for --{flag}; keep one and take the other away: \
          unset {}",
-        twin.0, twin.1, twin.0
+        other.0, other.1, other.0
     ))
 }
 
@@ -109,7 +110,7 @@ fn variable(
 ) -> Option<(String, String)> {
     let is_given = |key: &str| {
         let name = key.strip_prefix(prefix).and_then(|rest| rest.strip_prefix('_'));
-        name.is_some_and(|name| flag.is_spelt(name))
+        name.is_some_and(|name| flag.matches_env_suffix(name))
     };
     environment.iter().find(|(key, text)| !text.is_empty() && is_given(key)).cloned()
 }
@@ -125,5 +126,5 @@ fn nearest(key: &str) -> Option<String> {
     // `--version` is the one flag that is no variable.
     let names = flags().map(|flag| flag.name).filter(|name| *name != "version");
     let nearest = help::nearest_of(&name, names)?;
-    Some(format!("{OURS}_{}", nearest.to_uppercase().replace('-', "_")))
+    Some(format!("{RINGBOLT}_{}", nearest.to_uppercase().replace('-', "_")))
 }

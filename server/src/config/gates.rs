@@ -42,7 +42,7 @@ pub const GATES: &[(&str, Stage, bool)] = &[
 /// What the user asked of the gates: name to wanted state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gates {
-    wanted: BTreeMap<String, bool>,
+    overrides: BTreeMap<String, bool>,
 }
 
 impl Gates {
@@ -51,27 +51,27 @@ impl Gates {
     /// # Errors
     /// etcd's text: unknown gate, missing or bad bool.
     pub fn parse(text: &str) -> Result<Gates, String> {
-        let mut wanted = BTreeMap::new();
+        let mut overrides = BTreeMap::new();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             let Some((name, value)) = part.split_once('=') else {
                 return Err(format!("missing bool value for {part}"));
             };
             let (name, value) = (name.trim(), value.trim());
-            let Some(open) = parse_bool(value) else {
+            let Some(enabled) = parse_bool(value) else {
                 let cause = format!("strconv.ParseBool: parsing {value:?}: invalid syntax");
                 return Err(format!("invalid value of {name}={value}, err: {cause}"));
             };
             if !GATES.iter().any(|(known, ..)| *known == name) {
                 return Err(format!("unrecognized feature gate: {name}"));
             }
-            wanted.insert(name.to_owned(), open);
+            overrides.insert(name.to_owned(), enabled);
         }
-        Ok(Gates { wanted })
+        Ok(Gates { overrides })
     }
 
     /// Takes over what `more` says.
     pub fn add(&mut self, more: Gates) {
-        self.wanted.extend(more.wanted);
+        self.overrides.extend(more.overrides);
     }
 
     /// The gate that took the place of a flag of earlier releases: `InitialCorruptCheck` for
@@ -86,28 +86,28 @@ impl Gates {
 
     /// Whether a gate is open. `AllAlpha` and `AllBeta` speak for the gates nobody named.
     #[must_use]
-    pub fn is_open(&self, name: &str) -> bool {
+    pub fn is_enabled(&self, name: &str) -> bool {
         let row = GATES.iter().find(|(known, ..)| *known == name);
         let (_, stage, default) = row.expect("callers name gates of the table");
         let all = match stage {
             Stage::Alpha => "AllAlpha",
             Stage::Beta => "AllBeta",
         };
-        let named = self.wanted.get(name).or_else(|| self.wanted.get(all));
+        let named = self.overrides.get(name).or_else(|| self.overrides.get(all));
         named.copied().unwrap_or(*default)
     }
 
     /// Whether each gate stands as it does when nobody asks.
     #[must_use]
     pub fn are_default(&self) -> bool {
-        GATES.iter().all(|(name, _, default)| self.is_open(name) == *default)
+        GATES.iter().all(|(name, _, default)| self.is_enabled(name) == *default)
     }
 }
 
 impl std::fmt::Display for Gates {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let parts: Vec<String> =
-            self.wanted.iter().map(|(name, open)| format!("{name}={open}")).collect();
+            self.overrides.iter().map(|(name, enabled)| format!("{name}={enabled}")).collect();
         f.write_str(&parts.join(","))
     }
 }
@@ -124,9 +124,9 @@ mod tests {
         let error = Gates::parse("LeaseCheckpoint").expect_err("no value");
         assert_eq!(error, "missing bool value for LeaseCheckpoint");
         let gates = Gates::parse("AllAlpha=true,LeaseCheckpoint=false").expect("good gates");
-        assert!(gates.is_open("InitialCorruptCheck"));
-        assert!(!gates.is_open("LeaseCheckpoint"));
-        assert!(gates.is_open("FastLeaseKeepAlive"));
+        assert!(gates.is_enabled("InitialCorruptCheck"));
+        assert!(!gates.is_enabled("LeaseCheckpoint"));
+        assert!(gates.is_enabled("FastLeaseKeepAlive"));
         assert_eq!(gates.to_string(), "AllAlpha=true,LeaseCheckpoint=false");
     }
 }

@@ -1,9 +1,9 @@
 //! Usage, help and version texts, and the nearest name of a misspelt flag.
 
 use super::Personality;
-use super::check::{WITHOUT_EFFECT, missing_part};
-use super::limits::{FLAG_BEGINNING_CHARS_MIN, FLAG_NAME_CHARS_MAX};
+use super::limits::{FLAG_NAME_CHARS_MAX, FLAG_PREFIX_CHARS_MIN};
 use super::table::{Flag, Group, Kind, flags};
+use super::validate::{NO_EFFECT, unsupported_feature};
 
 /// The version of etcd this server is like.
 pub const ETCD_VERSION: &str = "3.7.3";
@@ -21,10 +21,10 @@ pub fn version(personality: Personality) -> String {
         Personality::Etcd => String::new(),
         Personality::Ringbolt => format!("ringbolt Version: {}\n", env!("CARGO_PKG_VERSION")),
     };
-    let place = format!("{}/{}", std::env::consts::OS, go_arch());
+    let platform = format!("{}/{}", std::env::consts::OS, go_arch());
     format!(
         "{own}etcd Version: {ETCD_VERSION}\nGit SHA: {GIT_SHA}\nGo Version: {GO_VERSION}\n\
-         Go OS/Arch: {place}\n"
+         Go OS/Arch: {platform}\n"
     )
 }
 
@@ -99,15 +99,19 @@ pub fn help(personality: Personality) -> String {
     for (group, title) in SECTIONS {
         text.push_str(&format!("\n{title}:\n"));
         for flag in flags().filter(|flag| flag.group == group) {
-            let (name, value) = (flag.name, shown(&flag, personality));
-            text.push_str(&format!("  --{name} '{value}'\n    {}{}\n", flag.help, lack(&flag)));
+            let (name, value) = (flag.name, displayed_default(&flag, personality));
+            text.push_str(&format!(
+                "  --{name} '{value}'\n    {}{}\n",
+                flag.help,
+                support_note(&flag)
+            ));
         }
     }
     text
 }
 
 /// The default of a flag as help texts show it.
-pub(crate) fn shown(flag: &Flag, personality: Personality) -> &'static str {
+pub(crate) fn displayed_default(flag: &Flag, personality: Personality) -> &'static str {
     match (flag.name, flag.kind, personality) {
         ("data-dir", _, Personality::Etcd) => "${name}.etcd",
         ("data-dir", _, Personality::Ringbolt) => "${name}.ringbolt",
@@ -120,12 +124,12 @@ pub(crate) fn shown(flag: &Flag, personality: Personality) -> &'static str {
 }
 
 /// What this build does not do of a flag.
-pub(crate) fn lack(flag: &Flag) -> String {
-    if let Some(what) = missing_part(flag) {
+pub(crate) fn support_note(flag: &Flag) -> String {
+    if let Some(what) = unsupported_feature(flag) {
         return format!("\n    Refused: {what} is not supported by this build.");
     }
-    match WITHOUT_EFFECT.iter().find(|(name, _)| *name == flag.name) {
-        Some((_, why)) => format!("\n    No effect: {why}."),
+    match NO_EFFECT.iter().find(|(name, _)| *name == flag.name) {
+        Some((_, reason)) => format!("\n    No effect: {reason}."),
         None => String::new(),
     }
 }
@@ -145,13 +149,13 @@ pub fn nearest_of<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> 
     if size > FLAG_NAME_CHARS_MAX {
         return None;
     }
-    let begins = |candidate: &str| size >= FLAG_BEGINNING_CHARS_MIN && candidate.starts_with(name);
+    let begins = |candidate: &str| size >= FLAG_PREFIX_CHARS_MIN && candidate.starts_with(name);
     let mut nearest: Option<(usize, &str)> = None;
     for candidate in candidates {
-        let least = nearest.map_or(usize::MAX, |(least, _)| least);
-        let Some(better) = least.checked_sub(1) else { break };
-        let most = if begins(candidate) { better } else { better.min(size / 3) };
-        if let Some(distance) = distance(name, candidate, most) {
+        let min = nearest.map_or(usize::MAX, |(min, _)| min);
+        let Some(better) = min.checked_sub(1) else { break };
+        let max = if begins(candidate) { better } else { better.min(size / 3) };
+        if let Some(distance) = edit_distance(name, candidate, max) {
             nearest = Some((distance, candidate));
         }
     }
@@ -159,9 +163,9 @@ pub fn nearest_of<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> 
 }
 
 /// Letters to insert, remove or change to get from one word to the other, if no more than `most`.
-fn distance(from: &str, to: &str, most: usize) -> Option<usize> {
+fn edit_distance(from: &str, to: &str, max: usize) -> Option<usize> {
     let to: Vec<char> = to.chars().collect();
-    if from.chars().count().abs_diff(to.len()) > most {
+    if from.chars().count().abs_diff(to.len()) > max {
         return None;
     }
     let mut row: Vec<usize> = (0..=to.len()).collect();
@@ -173,11 +177,11 @@ fn distance(from: &str, to: &str, most: usize) -> Option<usize> {
             diagonal = row[index + 1];
             row[index + 1] = change.min(diagonal + 1).min(row[index] + 1);
         }
-        if row.iter().all(|letters| *letters > most) {
+        if row.iter().all(|letters| *letters > max) {
             return None;
         }
     }
-    row.pop().filter(|letters| *letters <= most)
+    row.pop().filter(|letters| *letters <= max)
 }
 
 #[cfg(test)]
@@ -194,7 +198,7 @@ mod tests {
 
     /// The help shows the defaults of the name that was called, and does not sell what is missing.
     #[test]
-    fn help_says_what_is_true_here() {
+    fn help_shows_real_defaults_and_unsupported_flags() {
         let (ours, theirs) = (help(Personality::Ringbolt), help(Personality::Etcd));
         assert!(ours.contains("--data-dir '${name}.ringbolt'"));
         assert!(ours.contains("--listen-client-urls 'http://localhost:2379,unix://"));

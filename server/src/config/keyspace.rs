@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use super::limits::KEYSPACE_NAME_CHARS_MAX;
 use super::number::parse_int;
 use super::size;
-use super::url::{Place, Url};
+use super::url::{BindAddress, Url};
 
 /// The keyspace that etcd's own flags configure.
 pub const DEFAULT_NAME: &str = "default";
@@ -33,12 +33,12 @@ impl Fsync {
     /// Reads the word of `--fsync`.
     #[must_use]
     pub fn parse(word: &str) -> Option<Fsync> {
-        [Fsync::Safe, Fsync::NoFsync, Fsync::Memory].into_iter().find(|mode| mode.word() == word)
+        [Fsync::Safe, Fsync::NoFsync, Fsync::Memory].into_iter().find(|mode| mode.as_str() == word)
     }
 
     /// The word of `--fsync`.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Fsync::Safe => "safe",
             Fsync::NoFsync => "unsafe-no-fsync",
@@ -59,7 +59,7 @@ pub struct Keyspace {
     /// Its client listeners.
     pub listen_client_urls: Vec<Url>,
     /// The one of them that nobody asked for: where it cannot be had the server does without it.
-    pub spare_url: Option<Url>,
+    pub optional_url: Option<Url>,
     /// Client URLs its member list shows.
     pub advertise_client_urls: Vec<Url>,
     /// What an acknowledged write survives.
@@ -95,13 +95,13 @@ pub fn parse(
     let mut parts = text.split(',').map(str::trim);
     let name = parts.next().unwrap_or_default();
     check_name(name)?;
-    let wrong = |why: String| format!("--keyspace {name}: {why}");
+    let error = |reason: String| format!("--keyspace {name}: {reason}");
     let mut keyspace = Keyspace {
         name: name.to_owned(),
         directory: directory(data_dir, name),
         wal_dir: None,
         listen_client_urls: Vec::new(),
-        spare_url: None,
+        optional_url: None,
         advertise_client_urls: Vec::new(),
         fsync: default.fsync,
         quota_bytes: default.quota_bytes,
@@ -112,29 +112,32 @@ pub fn parse(
         let (key, value) = match (part.split_once('='), list) {
             (Some((key, value)), _) if !key.contains("://") => (key, value),
             (_, Some(list)) => (list, part),
-            _ => return Err(wrong(format!("expected key=value, found {part:?}"))),
+            _ => return Err(error(format!("expected key=value, found {part:?}"))),
         };
         list = LISTS.into_iter().find(|name| *name == key);
         if list.is_none() && given.contains(&key) {
-            return Err(wrong(format!("{key} is given twice")));
+            return Err(error(format!("{key} is given twice")));
         }
         given.push(key);
-        set(&mut keyspace, key, value).map_err(wrong)?;
+        set(&mut keyspace, key, value).map_err(error)?;
     }
     if keyspace.listen_client_urls.is_empty() {
-        return Err(wrong("listen-client-urls is required".to_owned()));
+        return Err(error("listen-client-urls is required".to_owned()));
     }
     if keyspace.advertise_client_urls.is_empty() {
         let listens = keyspace.listen_client_urls.iter();
-        keyspace.advertise_client_urls = listens.map(|url| announced(url, default_host)).collect();
+        keyspace.advertise_client_urls =
+            listens.map(|url| advertised_url(url, default_host)).collect();
     }
     Ok(keyspace)
 }
 
 /// How others reach a listener: one on every address would send them to themselves.
-fn announced(listens: &Url, default_host: &dyn Fn() -> Option<Ipv4Addr>) -> Url {
-    match listens.place() {
-        Place::Tcp(host, port) if host.parse().is_ok_and(|host: IpAddr| host.is_unspecified()) => {
+fn advertised_url(listens: &Url, default_host: &dyn Fn() -> Option<Ipv4Addr>) -> Url {
+    match listens.bind_address() {
+        BindAddress::Tcp(host, port)
+            if host.parse().is_ok_and(|host: IpAddr| host.is_unspecified()) =>
+        {
             let host = default_host().map_or("localhost".to_owned(), |host| host.to_string());
             Url { host: format!("{host}:{port}"), ..listens.clone() }
         }
@@ -160,9 +163,9 @@ fn set(keyspace: &mut Keyspace, key: &str, value: &str) -> Result<(), String> {
         "wal-dir" if !value.is_empty() => keyspace.wal_dir = Some(PathBuf::from(value)),
         "wal-dir" => return Err("wal-dir is empty".to_owned()),
         "quota-backend-bytes" => {
-            let bytes = parse_int(value).or_else(|why| size::parse(value).ok_or(why));
-            let bytes =
-                bytes.map_err(|why| format!("{key} {value:?}: {why}; write {}", size::FORMS))?;
+            let bytes = parse_int(value).or_else(|reason| size::parse(value).ok_or(reason));
+            let bytes = bytes
+                .map_err(|reason| format!("{key} {value:?}: {reason}; write {}", size::FORMS))?;
             keyspace.quota_bytes = quota(bytes);
         }
         other => {
@@ -180,16 +183,16 @@ fn set(keyspace: &mut Keyspace, key: &str, value: &str) -> Result<(), String> {
 
 /// A name is also a directory and a metric label: letters, digits, `-`, `_` and `.`.
 fn check_name(name: &str) -> Result<(), String> {
-    let sound = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    let first_sound = name.starts_with(|c: char| c.is_ascii_alphanumeric());
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    let starts_valid = name.starts_with(|c: char| c.is_ascii_alphanumeric());
     let short = name.len() <= KEYSPACE_NAME_CHARS_MAX;
-    if !first_sound || !short || !name.chars().all(sound) {
+    if !starts_valid || !short || !name.chars().all(is_valid) {
         let rule = format!("1 to {KEYSPACE_NAME_CHARS_MAX} letters, digits, '-', '_' or '.'");
         return Err(format!("--keyspace {name:?}: a name is {rule}, a letter or digit first"));
     }
     if name == DEFAULT_NAME {
-        let why = "the default keyspace is configured by the other flags";
-        return Err(format!("--keyspace {name}: {why}"));
+        let reason = "the default keyspace is configured by the other flags";
+        return Err(format!("--keyspace {name}: {reason}"));
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 /// Letters of an unknown name that is compared with known ones; a longer one is like none of them.
 pub const FLAG_NAME_CHARS_MAX: usize = 64;
 /// Letters from which on the beginning of a name stands for it.
-pub const FLAG_BEGINNING_CHARS_MIN: usize = 4;
+pub const FLAG_PREFIX_CHARS_MIN: usize = 4;
 /// Stores in one process, `default` included.
 pub const KEYSPACES_MAX: usize = 64;
 /// Bytes of the path of a Unix socket. Source: unix(7), `sun_path`.

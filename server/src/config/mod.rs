@@ -10,7 +10,6 @@
 //! touches the world: arguments, variables and the file's text are handed in; log lines and exits
 //! are handed back.
 
-pub mod check;
 pub mod gates;
 pub mod help;
 pub mod keyspace;
@@ -20,6 +19,7 @@ pub mod number;
 pub mod size;
 pub mod table;
 pub mod url;
+pub mod validate;
 pub mod value;
 
 mod args;
@@ -88,12 +88,12 @@ pub enum Outcome {
     /// Start, after these log lines.
     Run(Box<Config>, Vec<Notice>),
     /// End now.
-    Stop(Stop),
+    Exit(Exit),
 }
 
 /// How the process ends before it began.
 #[derive(Debug, Default, PartialEq)]
-pub struct Stop {
+pub struct Exit {
     /// Text for standard output.
     pub stdout: String,
     /// Text for standard error.
@@ -254,68 +254,71 @@ pub fn load(input: &Input<'_>) -> Outcome {
         args::Parsed::Settings(settings, leftover) => (*settings, leftover),
         args::Parsed::Help => {
             let (stdout, stderr) = (help::help(personality), help::usage(personality));
-            return Outcome::Stop(Stop { stdout, stderr, ..Stop::default() });
+            return Outcome::Exit(Exit { stdout, stderr, ..Exit::default() });
         }
-        args::Parsed::Wrong(line, unknown) => return wrong_line(personality, line, unknown),
+        args::Parsed::Invalid(line, unknown) => return usage_error(personality, line, unknown),
     };
     let mut notices = Vec::new();
     if let Some(word) = leftover {
-        return refused(input, notices, format!("{word:?} is not a valid flag"));
+        return verify_failed(input, notices, format!("{word:?} is not a valid flag"));
     }
     if settings.flag("version") {
         let stdout = help::version(personality);
-        return Outcome::Stop(Stop { stdout, ..Stop::default() });
+        return Outcome::Exit(Exit { stdout, ..Exit::default() });
     }
-    let mut settings = match gather(settings, personality, input, &mut notices) {
+    let mut settings = match merge_sources(settings, personality, input, &mut notices) {
         Ok(settings) => settings,
-        Err(Trouble::Verify(why)) => return refused(input, notices, why),
-        Err(Trouble::End(mut stop)) => {
-            notices.append(&mut stop.notices);
-            return Outcome::Stop(Stop { notices, ..stop });
+        Err(LoadError::Verify(reason)) => return verify_failed(input, notices, reason),
+        Err(LoadError::Exit(mut exit)) => {
+            notices.append(&mut exit.notices);
+            return Outcome::Exit(Exit { notices, ..exit });
         }
     };
     let level = settings.text("log-level");
     if Level::parse(&level).is_none() {
         let stderr = format!("panic: unrecognized level: {level:?}\n");
-        return Outcome::Stop(Stop { stderr, code: 2, ..Stop::default() });
+        return Outcome::Exit(Exit { stderr, code: 2, ..Exit::default() });
     }
-    announce_default_host(&mut settings, input, &mut notices);
-    let checked = check::verify(&settings, &mut notices)
+    advertise_default_host(&mut settings, input, &mut notices);
+    let checked = validate::verify(&settings, &mut notices)
         .and_then(|()| Config::build(&settings, personality, input.default_host));
     match checked {
         Ok(config) => {
             let urls = &config.default_keyspace().listen_client_urls;
-            let quiet = settings.source("listen-client-urls") == Source::Default;
-            if quiet && personality == Personality::Ringbolt && !urls.iter().any(Url::is_unix) {
+            let is_default = settings.source("listen-client-urls") == Source::Default;
+            if is_default && personality == Personality::Ringbolt && !urls.iter().any(Url::is_unix)
+            {
                 let fields = vec![("data-dir", config.data_dir.display().to_string().into())];
                 let message = "there is no Unix socket: in this directory its path is too long";
                 notices.push(Notice::warn(message, fields));
             }
-            notices.push(running(input));
+            notices.push(running_notice(input));
             Outcome::Run(Box::new(config), notices)
         }
-        Err(why) => refused(input, notices, why),
+        Err(reason) => verify_failed(input, notices, reason),
     }
 }
 
 /// A default URL announces no server that listens on every address: others would find themselves
 /// there. Source: etcd `UpdateDefaultClusterFromName`.
-fn announce_default_host(settings: &mut Settings, input: &Input<'_>, notices: &mut Vec<Notice>) {
+fn advertise_default_host(settings: &mut Settings, input: &Input<'_>, notices: &mut Vec<Notice>) {
     let mut found = None;
-    for (listen, announce, usual) in [
+    for (listen, advertise, default_url) in [
         ("listen-peer-urls", "initial-advertise-peer-urls", "http://localhost:2380"),
         ("listen-client-urls", "advertise-client-urls", "http://localhost:2379"),
     ] {
         let listens = settings.urls(listen);
         let port = listens.first().and_then(|url| url.host.strip_prefix("0.0.0.0:"));
-        let (Some(port), [told]) = (port, &settings.urls(announce)[..]) else { continue };
-        if told.to_string() != usual {
+        let (Some(port), [advertised]) = (port, &settings.urls(advertise)[..]) else { continue };
+        if advertised.to_string() != default_url {
             continue;
         }
         let Some(host) = found.or_else(input.default_host) else { return };
         found = Some(host);
-        settings
-            .correct_urls(announce, vec![Url { host: format!("{host}:{port}"), ..told.clone() }]);
+        settings.replace_urls(
+            advertise,
+            vec![Url { host: format!("{host}:{port}"), ..advertised.clone() }],
+        );
     }
     if let Some(host) = found {
         let fields = vec![("host", host.to_string().into())];
@@ -323,20 +326,20 @@ fn announce_default_host(settings: &mut Settings, input: &Input<'_>, notices: &m
     }
 }
 
-enum Trouble {
+enum LoadError {
     Verify(String),
-    End(Stop),
+    Exit(Exit),
 }
 
 /// File, or command line over environment.
-fn gather(
+fn merge_sources(
     mut settings: Settings,
     personality: Personality,
     input: &Input<'_>,
     notices: &mut Vec<Notice>,
-) -> Result<Settings, Trouble> {
+) -> Result<Settings, LoadError> {
     let given = settings.text("config-file");
-    let by_variable = env::config_file(input.environment).map_err(unusable)?;
+    let by_variable = env::config_file(input.environment).map_err(env_error)?;
     let path = if given.is_empty() { by_variable.unwrap_or_default() } else { given };
     if !path.is_empty() {
         return from_file(&path, personality, input, notices);
@@ -345,7 +348,7 @@ fn gather(
         let fields = vec![("key", key.into()), ("value", text.into())];
         notices.push(Notice::warn("cannot set special environment variable", fields));
     }
-    env::apply(&mut settings, input.environment, notices).map_err(unusable)?;
+    env::apply(&mut settings, input.environment, notices).map_err(env_error)?;
     for name in ["raft-read-timeout", "raft-write-timeout"] {
         if settings.duration(name) < GoDuration(5_000_000_000) {
             let text = format!("{name} increased to minimum value: 5s");
@@ -356,19 +359,19 @@ fn gather(
 }
 
 /// How the process ends over its environment: etcd's line where the trouble is etcd's.
-fn unusable(trouble: env::Trouble) -> Trouble {
-    let notice = match trouble {
-        env::Trouble::Invalid(why) => return Trouble::Verify(why),
-        env::Trouble::Conflict(key) => {
+fn env_error(error: env::EnvError) -> LoadError {
+    let notice = match error {
+        env::EnvError::Invalid(reason) => return LoadError::Verify(reason),
+        env::EnvError::Conflict(key) => {
             let text = "conflicting environment variable is shadowed by corresponding command-line \
                  flag (either unset environment variable or disable flag))";
             Notice::fatal(text, vec![("environment-variable", key.into())])
         }
-        env::Trouble::Twins(why) => {
-            Notice::fatal("conflicting environment variables", vec![("error", why.into())])
+        env::EnvError::BothPrefixes(reason) => {
+            Notice::fatal("conflicting environment variables", vec![("error", reason.into())])
         }
     };
-    Trouble::End(Stop { notices: vec![notice], code: 1, ..Stop::default() })
+    LoadError::Exit(Exit { notices: vec![notice], code: 1, ..Exit::default() })
 }
 
 fn from_file(
@@ -376,17 +379,17 @@ fn from_file(
     personality: Personality,
     input: &Input<'_>,
     notices: &mut Vec<Notice>,
-) -> Result<Settings, Trouble> {
+) -> Result<Settings, LoadError> {
     let text = (input.read_file)(Path::new(path))
-        .map_err(|why| Trouble::Verify(format!("open {path}: {why}")))?;
-    let end = |stderr: String, code: u8| Trouble::End(Stop { stderr, code, ..Stop::default() });
+        .map_err(|reason| LoadError::Verify(format!("open {path}: {reason}")))?;
+    let end = |stderr: String, code: u8| LoadError::Exit(Exit { stderr, code, ..Exit::default() });
     let holds_store = |settings: &Settings| {
         (input.read_file)(&build::data_dir(settings, personality).join(DATA_DIR_MARKER)).is_ok()
     };
-    let settings = yaml::parse(&text, &holds_store, notices).map_err(|trouble| match trouble {
-        yaml::Trouble::Verify(why) => Trouble::Verify(why),
-        yaml::Trouble::Plain(line) => end(format!("{line}\n"), 1),
-        yaml::Trouble::Panic(why) => end(format!("panic: {why}\n"), 2),
+    let settings = yaml::parse(&text, &holds_store, notices).map_err(|error| match error {
+        yaml::FileError::Verify(reason) => LoadError::Verify(reason),
+        yaml::FileError::Plain(line) => end(format!("{line}\n"), 1),
+        yaml::FileError::Panic(reason) => end(format!("panic: {reason}\n"), 2),
     })?;
     let text = "loaded server configuration, other configuration command line flags and \
          environment variables will be ignored if provided";
@@ -394,7 +397,7 @@ fn from_file(
     Ok(settings)
 }
 
-fn wrong_line(personality: Personality, line: String, unknown: Option<String>) -> Outcome {
+fn usage_error(personality: Personality, line: String, unknown: Option<String>) -> Outcome {
     let hint = match unknown {
         Some(name) => match (help::nearest(&name), Gates::of_flag(&name)) {
             (_, Some(gate)) => format!("did you mean --feature-gates={gate}=true?\n"),
@@ -404,19 +407,19 @@ fn wrong_line(personality: Personality, line: String, unknown: Option<String>) -
         None => String::new(),
     };
     let stderr = format!("{line}\n{hint}{}", help::usage(personality));
-    Outcome::Stop(Stop { stderr, code: 2, ..Stop::default() })
+    Outcome::Exit(Exit { stderr, code: 2, ..Exit::default() })
 }
 
-fn running(input: &Input<'_>) -> Notice {
+fn running_notice(input: &Input<'_>) -> Notice {
     Notice::info("Running: ", vec![("args", input.arguments.into())])
 }
 
-fn refused(input: &Input<'_>, mut notices: Vec<Notice>, why: String) -> Outcome {
-    notices.push(running(input));
-    let fields = || vec![("error", why.clone().into())];
+fn verify_failed(input: &Input<'_>, mut notices: Vec<Notice>, reason: String) -> Outcome {
+    notices.push(running_notice(input));
+    let fields = || vec![("error", reason.clone().into())];
     notices.push(Notice::warn("failed to verify flags", fields()));
-    if why == check::NO_ADVERTISE {
+    if reason == validate::NO_ADVERTISE {
         notices.push(Notice::warn("advertise client URLs are not set", fields()));
     }
-    Outcome::Stop(Stop { notices, code: 1, ..Stop::default() })
+    Outcome::Exit(Exit { notices, code: 1, ..Exit::default() })
 }

@@ -22,7 +22,7 @@ pub enum Level {
 impl Level {
     /// The word in the log.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Level::Debug => "debug",
             Level::Info => "info",
@@ -45,7 +45,7 @@ impl Level {
         };
         let all =
             [Level::Debug, Level::Info, Level::Warn, Level::Error, Level::Panic, Level::Fatal];
-        all.into_iter().find(|level| level.word() == word)
+        all.into_iter().find(|level| level.as_str() == word)
     }
 }
 

@@ -21,7 +21,7 @@ const UNITS: [(&str, i64); 8] = [
 impl GoDuration {
     /// A time as Go counts it.
     #[must_use]
-    pub fn of(time: std::time::Duration) -> GoDuration {
+    pub fn from_std(time: std::time::Duration) -> GoDuration {
         GoDuration(i64::try_from(time.as_nanos()).unwrap_or(i64::MAX))
     }
 
@@ -98,13 +98,17 @@ impl std::fmt::Display for GoDuration {
             1..1_000 => (1, "ns"),
             1_000..1_000_000 => (1_000, "µs"),
             1_000_000..1_000_000_000 => (1_000_000, "ms"),
-            _ => return long(f, sign, nanos),
+            _ => return fmt_seconds_and_above(f, sign, nanos),
         };
         write!(f, "{sign}{}{unit}", decimal(nanos, scale))
     }
 }
 
-fn long(f: &mut std::fmt::Formatter<'_>, sign: &str, nanos: u64) -> std::fmt::Result {
+fn fmt_seconds_and_above(
+    f: &mut std::fmt::Formatter<'_>,
+    sign: &str,
+    nanos: u64,
+) -> std::fmt::Result {
     const SECOND: u64 = 1_000_000_000;
     let minutes_all = nanos / (60 * SECOND);
     let seconds = decimal(nanos % (60 * SECOND), SECOND);
@@ -164,7 +168,7 @@ pub fn parse_int(text: &str) -> Result<i64, &'static str> {
 /// # Errors
 /// Go's long text.
 pub fn parse_uint32(text: &str) -> Result<u64, String> {
-    let problem = |why: &str| format!("strconv.ParseUint: parsing {text:?}: {why}");
+    let problem = |reason: &str| format!("strconv.ParseUint: parsing {text:?}: {reason}");
     if text.is_empty() || !text.bytes().all(|b| b.is_ascii_digit()) {
         return Err(problem("invalid syntax"));
     }

@@ -382,7 +382,7 @@ impl Flag {
 
     /// Whether `name` is what its environment variable has behind the prefix.
     #[must_use]
-    pub fn is_spelt(&self, name: &str) -> bool {
+    pub fn matches_env_suffix(&self, name: &str) -> bool {
         let own = self.name.bytes().map(|byte| byte.to_ascii_uppercase());
         own.map(|byte| if byte == b'-' { b'_' } else { byte }).eq(name.bytes())
     }

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use super::keyspace::Fsync;
 use super::*;
 
-pub(super) fn world(
+pub(super) fn load_with(
     line: &[&str],
     environment: &[(&str, &str)],
     file: Result<&'static str, &'static str>,
@@ -22,33 +22,33 @@ pub(super) fn world(
     })
 }
 
-pub(super) fn call(line: &[&str]) -> Outcome {
-    world(line, &[], Err("no such file or directory"))
+pub(super) fn load_args(line: &[&str]) -> Outcome {
+    load_with(line, &[], Err("no such file or directory"))
 }
 
-fn stop(outcome: Outcome) -> Stop {
+fn expect_exit(outcome: Outcome) -> Exit {
     match outcome {
-        Outcome::Stop(stop) => stop,
+        Outcome::Exit(exit) => exit,
         Outcome::Run(config, _) => panic!("it would run: {config:?}"),
     }
 }
 
-pub(super) fn run(outcome: Outcome) -> (Config, Vec<Notice>) {
+pub(super) fn expect_run(outcome: Outcome) -> (Config, Vec<Notice>) {
     match outcome {
         Outcome::Run(config, notices) => (*config, notices),
-        Outcome::Stop(stop) => panic!("it stopped: {stop:?}"),
+        Outcome::Exit(exit) => panic!("it stopped: {exit:?}"),
     }
 }
 
-fn file(text: &'static str) -> Outcome {
-    world(&["etcd", "--config-file", "f"], &[], Ok(text))
+fn load_file(text: &'static str) -> Outcome {
+    load_with(&["etcd", "--config-file", "f"], &[], Ok(text))
 }
 
 /// The error of a "failed to verify flags" line.
 pub(super) fn verify_error(outcome: Outcome) -> String {
-    let stop = stop(outcome);
-    assert_eq!((stop.code, stop.stderr.as_str()), (1, ""), "{stop:?}");
-    let line = stop.notices.iter().find(|notice| notice.message == "failed to verify flags");
+    let exit = expect_exit(outcome);
+    assert_eq!((exit.code, exit.stderr.as_str()), (1, ""), "{exit:?}");
+    let line = exit.notices.iter().find(|notice| notice.message == "failed to verify flags");
     let (_, error) = &line.expect("the line is there").fields[0];
     error.as_str().expect("a text").to_owned()
 }
@@ -56,39 +56,39 @@ pub(super) fn verify_error(outcome: Outcome) -> String {
 /// Who listens on every address and says nothing of others is announced by the one that leads
 /// there.
 #[test]
-fn every_address_is_announced_as_that_of_the_default_route() {
+fn wildcard_listener_advertises_the_default_route_address() {
     let peer = "http://192.0.2.7:2380";
-    let (config, notices) = run(call(&[
+    let (config, notices) = expect_run(load_args(&[
         "etcd",
         "--name=m1",
         "--listen-peer-urls=http://0.0.0.0:2380",
         "--initial-cluster=m1=http://192.0.2.7:2380",
     ]));
-    assert_eq!(url::texts(&config.cluster.initial_advertise_peer_urls), [peer]);
+    assert_eq!(url::to_strings(&config.cluster.initial_advertise_peer_urls), [peer]);
     let line = notices.iter().find(|one| one.message == "detected default host for advertise");
     assert_eq!(line.expect("it is told").fields, [("host", "192.0.2.7".into())]);
-    let (config, _) = run(file("listen-client-urls: http://0.0.0.0:23790"));
-    let announced = url::texts(&config.default_keyspace().advertise_client_urls);
-    assert_eq!(announced, ["http://192.0.2.7:23790"]);
-    let (config, _) = run(call(&["etcd", "--listen-peer-urls=http://127.0.0.1:2380"]));
-    let announced = url::texts(&config.cluster.initial_advertise_peer_urls);
-    assert_eq!(announced, ["http://localhost:2380"]);
+    let (config, _) = expect_run(load_file("listen-client-urls: http://0.0.0.0:23790"));
+    let advertised = url::to_strings(&config.default_keyspace().advertise_client_urls);
+    assert_eq!(advertised, ["http://192.0.2.7:23790"]);
+    let (config, _) = expect_run(load_args(&["etcd", "--listen-peer-urls=http://127.0.0.1:2380"]));
+    let advertised = url::to_strings(&config.cluster.initial_advertise_peer_urls);
+    assert_eq!(advertised, ["http://localhost:2380"]);
 }
 
 /// What etcd takes for a log, this server takes too.
 #[test]
-fn settings_of_the_log() {
+fn log_settings() {
     let taken: &[&[&str]] = &[
         &["etcd", "--log-level=warning"],
         &["etcd", "--enable-log-rotation", "--log-outputs=stderr,/tmp/e.log"],
         &["etcd", "--log-outputs=default,default"],
     ];
     for line in taken {
-        run(call(line));
+        expect_run(load_args(line));
     }
-    assert_eq!(run(file("log-outputs: []")).0.log.outputs, ["default"]);
+    assert_eq!(expect_run(load_file("log-outputs: []")).0.log.outputs, ["default"]);
     for outputs in ["--log-outputs=stderr", "--log-outputs=/tmp/e.log,/tmp/f.log"] {
-        verify_error(call(&["etcd", "--enable-log-rotation", outputs]));
+        verify_error(load_args(&["etcd", "--enable-log-rotation", outputs]));
     }
 }
 
@@ -152,11 +152,11 @@ fn parse_errors() {
     ];
     for (arguments, line) in rows {
         for program in ["/usr/bin/etcd", "ringbolt"] {
-            let stop = stop(call(&[&[program], *arguments].concat()));
-            assert_eq!(stop.code, 2, "{arguments:?}");
-            assert_eq!(stop.stderr.lines().next(), Some(*line));
-            assert_eq!(stop.stderr.lines().count(), 25);
-            assert_eq!((stop.stdout.as_str(), stop.notices.len()), ("", 0));
+            let exit = expect_exit(load_args(&[&[program], *arguments].concat()));
+            assert_eq!(exit.code, 2, "{arguments:?}");
+            assert_eq!(exit.stderr.lines().next(), Some(*line));
+            assert_eq!(exit.stderr.lines().count(), 25);
+            assert_eq!((exit.stdout.as_str(), exit.notices.len()), ("", 0));
         }
     }
 }
@@ -193,9 +193,9 @@ fn unknown_flags() {
         ),
     ];
     for (argument, line, hint) in rows {
-        let stop = stop(call(&["etcd", argument]));
-        let mut lines = stop.stderr.lines();
-        assert_eq!((stop.code, lines.next()), (2, Some(line)));
+        let exit = expect_exit(load_args(&["etcd", argument]));
+        let mut lines = exit.stderr.lines();
+        assert_eq!((exit.code, lines.next()), (2, Some(line)));
         assert_eq!(lines.next(), Some(hint));
     }
 }
@@ -236,17 +236,17 @@ fn verify_errors() {
             "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"",
         ),
     ];
-    refuse_all(rows);
-    let stop = stop(call(&["etcd", "--listen-client-urls", "http://127.0.0.1:1"]));
-    let last = stop.notices.last().map(|notice| notice.message.as_str());
+    assert_all_rejected(rows);
+    let exit = expect_exit(load_args(&["etcd", "--listen-client-urls", "http://127.0.0.1:1"]));
+    let last = exit.notices.last().map(|notice| notice.message.as_str());
     assert_eq!(last, Some("advertise client URLs are not set"));
 }
 
-fn refuse_all(rows: &[(&[&str], &str)]) {
+fn assert_all_rejected(rows: &[(&[&str], &str)]) {
     for (arguments, error) in rows {
         for program in ["etcd", "/usr/local/bin/ringbolt"] {
             let line = [&[program], *arguments].concat();
-            assert_eq!(verify_error(call(&line)), *error);
+            assert_eq!(verify_error(load_args(&line)), *error);
         }
     }
 }
@@ -303,19 +303,19 @@ fn verify_errors_of_values() {
             "--log-outputs requires a single file path when --log-rotate-config-json is defined",
         ),
     ];
-    refuse_all(rows);
+    assert_all_rejected(rows);
 }
 
 /// An unknown level is a panic in etcd: exit 2.
 #[test]
 fn unknown_level() {
-    let stop = stop(call(&["etcd", "--log-level", "foo"]));
-    assert_eq!((stop.code, stop.stderr.as_str()), (2, "panic: unrecognized level: \"foo\"\n"));
+    let exit = expect_exit(load_args(&["etcd", "--log-level", "foo"]));
+    assert_eq!((exit.code, exit.stderr.as_str()), (2, "panic: unrecognized level: \"foo\"\n"));
 }
 
 /// What is not served yet is refused by name; its harmless values are not.
 #[test]
-fn refusals() {
+fn unsupported_features_are_rejected() {
     let rows: &[(&[&str], &str)] = &[
         (&["--cert-file", "x"], "--cert-file: "),
         (&["--client-cert-auth"], "--client-cert-auth: "),
@@ -330,49 +330,49 @@ fn refusals() {
         (&["--auth-token", "jwt,pub-key=x"], "--auth-token: "),
     ];
     for (arguments, start) in rows {
-        let error = verify_error(call(&[&["etcd"], *arguments].concat()));
+        let error = verify_error(load_args(&[&["etcd"], *arguments].concat()));
         let rest = error.strip_prefix(start);
         let names = "this build serves plaintext single members";
         assert!(rest.is_some_and(|rest| rest.starts_with(names)), "{error}");
     }
     let harmless = ["--cert-file=", "--auto-tls=false", "--cipher-suites=X", "--auth-token=simple"];
     let line = ["etcd", "--feature-gates=InitialCorruptCheck=true", "--cluster-active-size"];
-    run(call(&[&line[..], &harmless[..]].concat()));
+    expect_run(load_args(&[&line[..], &harmless[..]].concat()));
 }
 
 /// `--wal-dir` and the `wal-dir=` part of a keyspace arrive as typed; an empty flag is none.
 #[test]
 fn wal_directories() {
     let keyspace = "--keyspace=a,listen-client-urls=unix://a.sock,wal-dir=/fast/a";
-    let (config, _) = run(call(&["etcd", "--wal-dir=w", keyspace]));
+    let (config, _) = expect_run(load_args(&["etcd", "--wal-dir=w", keyspace]));
     assert_eq!(config.wal_dir, Some(PathBuf::from("w")));
     assert_eq!(config.keyspaces[0].wal_dir, None);
     assert_eq!(config.keyspaces[1].wal_dir, Some(PathBuf::from("/fast/a")));
-    assert_eq!(run(call(&["etcd", "--wal-dir="])).0.wal_dir, None);
+    assert_eq!(expect_run(load_args(&["etcd", "--wal-dir="])).0.wal_dir, None);
 }
 
 /// A gate is shown as open in the log and the metrics, so it is also said that it switches nothing.
 #[test]
-fn a_gate_that_is_set_is_told_to_have_no_effect() {
-    let is_told = |gates: &str| {
-        let (_, notices) = run(call(&["etcd", "--feature-gates", gates]));
+fn setting_a_gate_warns_that_it_has_no_effect() {
+    let warns = |gates: &str| {
+        let (_, notices) = expect_run(load_args(&["etcd", "--feature-gates", gates]));
         let mut fields = notices.iter().filter_map(|notice| notice.fields.first());
         fields.any(|(_, value)| *value == "--feature-gates")
     };
-    assert!(is_told("InitialCorruptCheck=true"));
-    assert!(is_told("FastLeaseKeepAlive=false"));
-    assert!(!is_told("FastLeaseKeepAlive=true"));
-    assert!(!is_told(""));
+    assert!(warns("InitialCorruptCheck=true"));
+    assert!(warns("FastLeaseKeepAlive=false"));
+    assert!(!warns("FastLeaseKeepAlive=true"));
+    assert!(!warns(""));
 }
 
 /// Silent defaults, and etcd's readings of zero.
 #[test]
 fn defaults() {
-    let (config, notices) = run(call(&["etcd", "--name", "m1", "--metrics", "foo"]));
+    let (config, notices) = expect_run(load_args(&["etcd", "--name", "m1", "--metrics", "foo"]));
     assert_eq!(config.data_dir, Path::new("m1.etcd"));
     assert_eq!(config.cluster.initial_cluster, "m1=http://localhost:2380");
     let default = config.default_keyspace();
-    assert_eq!(url::texts(&default.listen_client_urls), ["http://localhost:2379"]);
+    assert_eq!(url::to_strings(&default.listen_client_urls), ["http://localhost:2379"]);
     assert_eq!(default.quota_bytes, Some(2 * 1024 * 1024 * 1024));
     assert_eq!(default.fsync, Fsync::Safe);
     assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(600));
@@ -383,11 +383,11 @@ fn defaults() {
          This is not recommended for production.";
     assert_eq!(messages, [single, "Running: "]);
 
-    let (config, _) = run(call(&["ringbolt", "--quota-backend-bytes=-1"]));
+    let (config, _) = expect_run(load_args(&["ringbolt", "--quota-backend-bytes=-1"]));
     assert_eq!(config.data_dir, Path::new("default.ringbolt"));
-    let urls = url::texts(&config.default_keyspace().listen_client_urls);
+    let urls = url::to_strings(&config.default_keyspace().listen_client_urls);
     assert_eq!(urls, ["http://localhost:2379", "unix://default.ringbolt/client.sock"]);
-    let spare = config.default_keyspace().spare_url.as_ref();
+    let spare = config.default_keyspace().optional_url.as_ref();
     assert_eq!(spare.map(Url::to_string).as_ref(), Some(&urls[1]));
     assert_eq!(config.default_keyspace().quota_bytes, None);
 }
@@ -397,38 +397,38 @@ fn defaults() {
 fn environment() {
     let none = Err("no such file or directory");
     let used = [("ETCD_NAME", "e"), ("ETCD_FOO", "1"), ("RINGBOLT_FSYNC", "memory")];
-    let (config, notices) = run(world(&["etcd"], &used, none));
+    let (config, notices) = expect_run(load_with(&["etcd"], &used, none));
     assert_eq!(config.name, "e");
     assert_eq!(config.default_keyspace().fsync, Fsync::Memory);
     let words: Vec<String> = notices
         .iter()
         .filter(|notice| notice.message.contains("environment"))
-        .map(|notice| format!("{} {}", notice.level.word(), notice.fields[0].1))
+        .map(|notice| format!("{} {}", notice.level.as_str(), notice.fields[0].1))
         .collect();
     let expected = ["info \"RINGBOLT_FSYNC\"", "info \"ETCD_NAME\"", "warn \"ETCD_FOO=1\""];
     assert_eq!(words, expected);
 
     let empty = [("ETCD_HEARTBEAT_INTERVAL", "")];
-    run(world(&["etcd", "--heartbeat-interval=50"], &empty, none));
+    expect_run(load_with(&["etcd", "--heartbeat-interval=50"], &empty, none));
 
     let bad = [("ETCD_HEARTBEAT_INTERVAL", "abc")];
     let error = "invalid value \"abc\" for ETCD_HEARTBEAT_INTERVAL: parse error";
-    assert_eq!(verify_error(world(&["etcd"], &bad, none)), error);
+    assert_eq!(verify_error(load_with(&["etcd"], &bad, none)), error);
 
-    let conflict = stop(world(&["etcd", "--name", "x"], &[("ETCD_NAME", "y")], none));
+    let conflict = expect_exit(load_with(&["etcd", "--name", "x"], &[("ETCD_NAME", "y")], none));
     assert_eq!((conflict.code, conflict.notices.len()), (1, 1));
     assert_eq!(conflict.notices[0].level, Level::Fatal);
     assert_eq!(conflict.notices[0].fields[0].1, "ETCD_NAME");
 
     let wrong = [("RINGBOLT_FSYNC", "zzz")];
-    let error = verify_error(world(&["ringbolt"], &wrong, none));
+    let error = verify_error(load_with(&["ringbolt"], &wrong, none));
     assert!(error.ends_with("one of safe, unsafe-no-fsync, memory"), "{error}");
 }
 
 /// Kubernetes puts the places of a Service named `ringbolt` into every pod, and an image may say
 /// its version: neither keeps the server from starting. A slip of the finger is told its flag.
 #[test]
-fn unknown_variables_do_not_end_the_start() {
+fn unknown_variables_only_warn() {
     let rows = [
         ("RINGBOLT_SERVICE_HOST", "10.0.0.7", None),
         ("RINGBOLT_SERVICE_PORT", "2379", None),
@@ -438,7 +438,8 @@ fn unknown_variables_do_not_end_the_start() {
         ("RINGBOLT_FSNC", "safe", Some("RINGBOLT_FSYNC")),
     ];
     let environment = rows.map(|(key, text, _)| (key, text));
-    let (_, notices) = run(world(&["ringbolt"], &environment, Err("no such file or directory")));
+    let (_, notices) =
+        expect_run(load_with(&["ringbolt"], &environment, Err("no such file or directory")));
     for (key, text, nearest) in rows {
         let told = notices.iter().find(|notice| {
             let assignment = notice.fields.first().map(|(_, value)| value);
@@ -460,7 +461,8 @@ fn a_conflict_of_two_variables_names_both_and_their_values() {
         ("name", "ETCD_NAME", "RINGBOLT_NAME"),
         ("config-file", "ETCD_CONFIG_FILE", "RINGBOLT_CONFIG_FILE"),
     ] {
-        let ended = stop(world(&["ringbolt"], &[(one, "x"), (other, "y")], Ok("name: z\n")));
+        let ended =
+            expect_exit(load_with(&["ringbolt"], &[(one, "x"), (other, "y")], Ok("name: z\n")));
         let [notice] = &ended.notices[..] else { panic!("{ended:?}") };
         assert_eq!((ended.code, notice.level), (1, Level::Fatal));
         assert_eq!(notice.message, "conflicting environment variables");
@@ -474,8 +476,8 @@ fn a_conflict_of_two_variables_names_both_and_their_values() {
 
 /// A key of a file that is like no other is told where the others are, not the least unlike one.
 #[test]
-fn keys_of_a_file_unlike_all_others() {
-    let (_, notices) = run(file("dta-dir: x\nzzzzzz: 1\n"));
+fn unknown_file_keys_get_hints() {
+    let (_, notices) = expect_run(load_file("dta-dir: x\nzzzzzz: 1\n"));
     let line = notices.iter().find(|notice| notice.message.starts_with("unknown keys"));
     let keys = &line.expect("the line is there").fields[0].1;
     assert_eq!(keys[0], "dta-dir (nearest: data-dir)");
@@ -486,9 +488,9 @@ fn keys_of_a_file_unlike_all_others() {
 #[test]
 fn octal_modes_in_a_file() {
     for text in ["unix-socket-mode: 0660\n", "unix-socket-mode: \"0660\"\n"] {
-        assert_eq!(run(file(text)).0.sockets.unix_mode, 0o660, "{text}");
+        assert_eq!(expect_run(load_file(text)).0.sockets.unix_mode, 0o660, "{text}");
     }
-    let wrong = verify_error(file("unix-socket-mode: 0990\n"));
+    let wrong = verify_error(load_file("unix-socket-mode: 0990\n"));
     assert!(wrong.contains("is no octal mode"), "{wrong}");
 }
 
@@ -496,13 +498,13 @@ fn octal_modes_in_a_file() {
 #[test]
 fn empty_values_are_defaults() {
     let line = ["etcd", "--auto-compaction-retention=", "--log-level="];
-    let (config, _) = run(call(&line));
-    assert_eq!(check::start(&config), Ok(()));
+    let (config, _) = expect_run(load_args(&line));
+    assert_eq!(validate::start(&config), Ok(()));
     let text = "cors: \"\"\ninitial-cluster-state: \"\"\nlog-level: \"\"\n\
                 auto-compaction-retention: \"\"\nv2-deprecation: not-yet\n";
-    let (config, _) = run(file(text));
+    let (config, _) = expect_run(load_file(text));
     assert_eq!(
-        (check::start(&config), config.cluster.initial_cluster_state),
+        (validate::start(&config), config.cluster.initial_cluster_state),
         (Ok(()), "new".into())
     );
     assert_eq!(config.cors, ["*"]);
@@ -512,9 +514,9 @@ fn empty_values_are_defaults() {
 #[test]
 fn a_long_data_directory_has_no_socket() {
     let long = format!("--data-dir=/{}", "d".repeat(100));
-    let (config, notices) = run(call(&["ringbolt", &long]));
+    let (config, notices) = expect_run(load_args(&["ringbolt", &long]));
     assert_eq!(
-        url::texts(&config.default_keyspace().listen_client_urls),
+        url::to_strings(&config.default_keyspace().listen_client_urls),
         ["http://localhost:2379"]
     );
     assert!(notices.iter().any(|notice| notice.message.contains("no Unix socket")));
@@ -528,17 +530,17 @@ fn configuration_file() {
          feature-gates: InitialCorruptCheck=true\nsocket-options:\n  reuse-port: true\n\
          auto-compaction-retention: 1\nfsync: memory\nnothing-such: 1\n";
     let line = ["etcd", "--config-file", "f", "--name", "ignored"];
-    let (config, notices) = run(world(&line, &[("ETCD_NAME", "too")], Ok(text)));
+    let (config, notices) = expect_run(load_with(&line, &[("ETCD_NAME", "too")], Ok(text)));
     assert_eq!(config.name, "5");
     assert_eq!(config.keepalive.interval, Duration::from_secs(5));
     assert_eq!(config.default_keyspace().listen_client_urls.len(), 2);
-    let advertised = url::texts(&config.default_keyspace().advertise_client_urls);
+    let advertised = url::to_strings(&config.default_keyspace().advertise_client_urls);
     assert_eq!(advertised, ["http://localhost:2379"]);
     assert!(config.sockets.reuse_port);
-    assert!(config.feature_gates.is_open("InitialCorruptCheck"));
+    assert!(config.feature_gates.is_enabled("InitialCorruptCheck"));
     assert!(notices.iter().any(|notice| notice.message.starts_with("unknown keys")));
     assert!(notices.iter().any(|notice| notice.message.starts_with("loaded server")));
-    run(file(""));
+    expect_run(load_file(""));
 }
 
 /// Errors of a file, in Go's words. Those of types are in `yaml::tests`.
@@ -549,24 +551,24 @@ fn configuration_file_errors() {
         ("initial-cluster-state: foo\n", "unexpected clusterState \"foo\"".to_owned()),
     ];
     for (text, error) in rows {
-        assert_eq!(verify_error(file(text)), error);
+        assert_eq!(verify_error(load_file(text)), error);
     }
-    let missing = verify_error(call(&["etcd", "--config-file", "/nope"]));
+    let missing = verify_error(load_args(&["etcd", "--config-file", "/nope"]));
     assert_eq!(missing, "open /nope: no such file or directory");
-    let broken = verify_error(file("a: b: c\n"));
+    let broken = verify_error(load_file("a: b: c\n"));
     assert!(broken.starts_with("error converting YAML to JSON: yaml: "), "{broken}");
-    let stop = stop(file("listen-metrics-urls: foo\n"));
+    let exit = expect_exit(load_file("listen-metrics-urls: foo\n"));
     let line = "unexpected error setting up listen-metrics-urls: \
          URL scheme must be http, https, unix, or unixs: foo\n";
-    assert_eq!((stop.code, stop.stderr.as_str(), stop.notices.len()), (1, line, 0));
+    assert_eq!((exit.code, exit.stderr.as_str(), exit.notices.len()), (1, line, 0));
 }
 
 /// What only the start finds out.
 #[test]
 fn start_errors() {
     let start = |arguments: &[&str]| {
-        let (config, _) = run(call(&[&["etcd", "--name", "m1"], arguments].concat()));
-        check::start(&config).and_then(|()| check::bootstrap(&config, &|_| None))
+        let (config, _) = expect_run(load_args(&[&["etcd", "--name", "m1"], arguments].concat()));
+        validate::start(&config).and_then(|()| validate::bootstrap(&config, &|_| None))
     };
     let err = |text: &str| Err(text.to_owned());
     assert_eq!(start(&[]), Ok(()));
@@ -598,50 +600,51 @@ fn start_errors() {
     let unknown = err("unexpected TLS cipher suite \"foo\"");
     assert_eq!(start(&["--cipher-suites", &format!("{suites},foo")]), unknown);
     assert!(start(&["--initial-cluster", "m1=http://a:1,m2=http://a:2"]).is_err());
-    assert_eq!(check::compaction_retention("revision", "10m"), Ok(600_000_000_000));
-    assert_eq!(check::compaction_retention("periodic", "2"), Ok(7_200_000_000_000));
+    assert_eq!(validate::compaction_retention("revision", "10m"), Ok(600_000_000_000));
+    assert_eq!(validate::compaction_retention("periodic", "2"), Ok(7_200_000_000_000));
 }
 
 /// What install guides, templates and drop-ins write: a default spelled out, numbers with an
 /// exponent, a key or a flag twice, nothing where something may stand.
 #[test]
-fn files_and_units_that_start_etcd_start_this() {
+fn configurations_that_etcd_accepts_are_accepted() {
     let named = ["etcd", "--name=n1", "--initial-cluster=default=http://localhost:2380"];
-    let (config, _) = run(call(&named));
+    let (config, _) = expect_run(load_args(&named));
     assert_eq!(config.cluster.initial_cluster, "n1=http://localhost:2380");
-    let (nameless, _) = run(call(&["etcd", "--name="]));
-    let refused = check::bootstrap(&nameless, &|_| None).expect_err("nobody has that name");
+    let (nameless, _) = expect_run(load_args(&["etcd", "--name="]));
+    let refused = validate::bootstrap(&nameless, &|_| None).expect_err("nobody has that name");
     assert!(refused.starts_with("couldn't find local name \"\""), "{refused}");
 
-    let (config, _) = run(file(
+    let (config, _) = expect_run(load_file(
         "quota-backend-bytes: 1\nquota-backend-bytes: 4.294967296e+09\n\
          watch-progress-notify-interval: 5e+09\nlog-format: \"\"\n",
     ));
     assert_eq!(config.default_keyspace().quota_bytes, Some(4 << 30));
     assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(5));
-    let half = verify_error(file("quota-backend-bytes: 1.5\n"));
+    let half = verify_error(load_file("quota-backend-bytes: 1.5\n"));
     assert!(half.contains("cannot unmarshal number 1.5"), "{half}");
 
     let checkpoints = ["LeaseCheckpoint", "LeaseCheckpointPersist"];
     let gates = checkpoints.map(|gate| format!("--feature-gates={gate}=true"));
-    let (config, _) = run(call(&["etcd", &gates[0], &gates[1]]));
-    assert!(checkpoints.iter().all(|gate| config.feature_gates.is_open(gate)));
+    let (config, _) = expect_run(load_args(&["etcd", &gates[0], &gates[1]]));
+    assert!(checkpoints.iter().all(|gate| config.feature_gates.is_enabled(gate)));
 
-    let (config, _) = run(call(&["etcd", "--warning-unary-request-duration=0s", "--log-format="]));
+    let (config, _) =
+        expect_run(load_args(&["etcd", "--warning-unary-request-duration=0s", "--log-format="]));
     assert_eq!(config.warning_unary_request_duration, Duration::from_millis(300));
-    run(call(&["etcd", "--enable-log-rotation", "--log-outputs=systemd/journal"]));
+    expect_run(load_args(&["etcd", "--enable-log-rotation", "--log-outputs=systemd/journal"]));
 }
 
 /// The peer URLs of the initial cluster are compared with those announced by where they lead, not
 /// by how they are written. Only `localhost` is itself, as in etcd.
 #[test]
-fn announced_urls_may_be_spelt_otherwise() {
+fn peer_urls_are_compared_after_resolution() {
     let resolve = |host: &str| (host == "node-1").then_some("10.0.0.1".parse().expect("an IP"));
-    let start = |listed: &str, announced: &str| {
+    let start = |listed: &str, advertised: &str| {
         let listed = format!("m1={listed}");
-        let line = ["--initial-cluster", &listed, "--initial-advertise-peer-urls", announced];
-        let (config, _) = run(call(&[&["etcd", "--name", "m1"], &line[..]].concat()));
-        check::bootstrap(&config, &resolve)
+        let line = ["--initial-cluster", &listed, "--initial-advertise-peer-urls", advertised];
+        let (config, _) = expect_run(load_args(&[&["etcd", "--name", "m1"], &line[..]].concat()));
+        validate::bootstrap(&config, &resolve)
     };
     assert_eq!(start("http://[2001:DB8:0::1]:2380", "http://[2001:db8::1]:2380"), Ok(()));
     assert_eq!(start("http://node-1:2380", "http://10.0.0.1:2380"), Ok(()));
@@ -657,11 +660,17 @@ fn announced_urls_may_be_spelt_otherwise() {
 fn keyspaces() {
     let events = "events,listen-client-urls=http://127.0.0.1:1,unix://e.sock,fsync=memory";
     let leases = "leases,listen-client-urls=unix://@l,data-dir=/l,quota-backend-bytes=5";
-    let (config, _) =
-        run(call(&["ringbolt", "--data-dir=d", "--keyspace", events, "--keyspace", leases]));
+    let (config, _) = expect_run(load_args(&[
+        "ringbolt",
+        "--data-dir=d",
+        "--keyspace",
+        events,
+        "--keyspace",
+        leases,
+    ]));
     assert_eq!(config.keyspaces.len(), 3);
     assert_eq!(config.keyspaces[1].directory, Path::new("d/keyspaces/events"));
-    let urls = url::texts(&config.keyspaces[1].listen_client_urls);
+    let urls = url::to_strings(&config.keyspaces[1].listen_client_urls);
     assert_eq!(urls, ["http://127.0.0.1:1", "unix://e.sock"]);
     assert_eq!(config.keyspaces[1].fsync, Fsync::Memory);
     assert_eq!(config.keyspaces[2].directory, Path::new("/l"));
@@ -681,40 +690,40 @@ fn keyspaces() {
         ("a,listen-client-urls=https://127.0.0.1:1", "this build serves plaintext"),
     ];
     for (text, part) in rows {
-        let error = verify_error(call(&["ringbolt", "--keyspace", text]));
+        let error = verify_error(load_args(&["ringbolt", "--keyspace", text]));
         assert!(error.contains(part), "{error}");
     }
-    let error = verify_error(call(&["ringbolt", "--unsafe-no-fsync", "--fsync=memory"]));
+    let error = verify_error(load_args(&["ringbolt", "--unsafe-no-fsync", "--fsync=memory"]));
     assert!(error.contains("contradicts"), "{error}");
 }
 
 /// A further keyspace on every address announced `0.0.0.0`, and clients that asked for the members
 /// looked for the server on their own machine from then on.
 #[test]
-fn a_further_keyspace_announces_an_address_that_others_reach() {
-    let announced = |listens: &str| {
+fn extra_keyspace_advertises_a_reachable_address() {
+    let advertised = |listens: &str| {
         let text = format!("events,listen-client-urls={listens}");
-        let (config, _) = run(call(&["ringbolt", "--keyspace", &text]));
-        url::texts(&config.keyspaces[1].advertise_client_urls)
+        let (config, _) = expect_run(load_args(&["ringbolt", "--keyspace", &text]));
+        url::to_strings(&config.keyspaces[1].advertise_client_urls)
     };
-    let both = announced("http://0.0.0.0:2479,unix://e.sock");
+    let both = advertised("http://0.0.0.0:2479,unix://e.sock");
     assert_eq!(both, ["http://192.0.2.7:2479", "unix://e.sock"]);
-    assert_eq!(announced("http://[::]:2479"), ["http://192.0.2.7:2479"]);
-    assert_eq!(announced("http://127.0.0.1:2479"), ["http://127.0.0.1:2479"]);
+    assert_eq!(advertised("http://[::]:2479"), ["http://192.0.2.7:2479"]);
+    assert_eq!(advertised("http://127.0.0.1:2479"), ["http://127.0.0.1:2479"]);
     let told = "http://0.0.0.0:2479,advertise-client-urls=http://a:1,http://b:2,fsync=memory";
-    assert_eq!(announced(told), ["http://a:1", "http://b:2"]);
+    assert_eq!(advertised(told), ["http://a:1", "http://b:2"]);
 }
 
 /// Four lines as etcd; one more before them as ringbolt.
 #[test]
 fn versions_and_help() {
-    let etcd = stop(call(&["etcd", "--version"]));
+    let etcd = expect_exit(load_args(&["etcd", "--version"]));
     assert_eq!((etcd.code, etcd.stdout.lines().count()), (0, 4));
     assert!(etcd.stdout.starts_with("etcd Version: 3.7.3\nGit SHA: "));
-    let ours = stop(call(&["ringbolt", "-version"]));
+    let ours = expect_exit(load_args(&["ringbolt", "-version"]));
     assert!(ours.stdout.starts_with("ringbolt Version: "));
     assert!(ours.stdout.ends_with(&etcd.stdout));
-    let help = stop(call(&["etcd", "-h"]));
+    let help = expect_exit(load_args(&["etcd", "-h"]));
     assert_eq!(help.code, 0);
     assert!(help.stderr.starts_with("Usage:"));
     for flag in table::flags() {
@@ -736,7 +745,7 @@ fn keyspaces_share_no_directory_under_another_name() {
         let data = base.join(data).display().to_string();
         let (one, two) = (text("one", first), text("two", second));
         let line = ["ringbolt", "--data-dir", &data, "--keyspace", &one, "--keyspace", &two];
-        verify_error(call(&line))
+        verify_error(load_args(&line))
     };
     for second in ["x", "y", "./x/../x", "y/../y", "x/inside", "y/inside"] {
         let error = refusal("data", "x", second);

@@ -33,7 +33,7 @@ pub struct Url {
 
 /// The place a URL names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum BindAddress {
     /// Host name or address, and port text.
     Tcp(String, String),
     /// A socket file.
@@ -42,12 +42,14 @@ pub enum Place {
     Abstract(String),
 }
 
-impl Place {
+impl BindAddress {
     /// Whether a listener on one would be reached by clients of the other. Paths are compared as
     /// they are spelled.
     #[must_use]
-    pub fn meets(&self, other: &Place) -> bool {
-        let (Place::Tcp(host, port), Place::Tcp(their_host, their_port)) = (self, other) else {
+    pub fn overlaps(&self, other: &BindAddress) -> bool {
+        let (BindAddress::Tcp(host, port), BindAddress::Tcp(their_host, their_port)) =
+            (self, other)
+        else {
             return self == other;
         };
         let number = |port: &str| port.parse::<u16>().ok().filter(|port| *port > 0);
@@ -77,8 +79,8 @@ impl Url {
             return Err(format!("parse {text:?}: missing protocol scheme"));
         }
         if !starts_with_letter || !scheme.chars().all(scheme_like) {
-            let why = "first path segment in URL cannot contain colon";
-            return Err(format!("parse {text:?}: {why}"));
+            let reason = "first path segment in URL cannot contain colon";
+            return Err(format!("parse {text:?}: {reason}"));
         }
         let scheme = match scheme.to_ascii_lowercase().as_str() {
             "http" => Scheme::Http,
@@ -111,8 +113,8 @@ impl Url {
 
     fn check_authority(&self, text: &str) -> Result<(), String> {
         let Some((_, port)) = split_host_port(self.host_port()) else {
-            let why = "URL address does not have the form \"host:port\"";
-            return Err(format!("{why}: {text}"));
+            let reason = "URL address does not have the form \"host:port\"";
+            return Err(format!("{reason}: {text}"));
         };
         if !port.bytes().all(|b| b.is_ascii_digit()) {
             return Err(format!("parse {text:?}: invalid port \":{port}\" after host"));
@@ -142,15 +144,15 @@ impl Url {
 
     /// The place it names.
     #[must_use]
-    pub fn place(&self) -> Place {
+    pub fn bind_address(&self) -> BindAddress {
         match self.scheme {
             Scheme::Http | Scheme::Https => {
                 let (host, port) = split_host_port(self.host_port()).unwrap_or((&self.host, ""));
-                Place::Tcp(host.to_owned(), port.to_owned())
+                BindAddress::Tcp(host.to_owned(), port.to_owned())
             }
             Scheme::Unix | Scheme::Unixs => match self.host.strip_prefix('@') {
-                Some(name) => Place::Abstract(format!("{name}{}", self.path)),
-                None => Place::Unix(PathBuf::from(format!("{}{}", self.host, self.path))),
+                Some(name) => BindAddress::Abstract(format!("{name}{}", self.path)),
+                None => BindAddress::Unix(PathBuf::from(format!("{}{}", self.host, self.path))),
             },
         }
     }
@@ -166,16 +168,18 @@ impl Url {
     /// # Errors
     /// etcd's text for a host name.
     pub fn check_bind(&self) -> Result<(), String> {
-        match self.place() {
-            Place::Tcp(host, _) if host == "localhost" || host.parse::<IpAddr>().is_ok() => Ok(()),
-            Place::Tcp(..) => Err(format!("expected IP in URL for binding ({self})")),
-            Place::Unix(path) if path.as_os_str().is_empty() => {
+        match self.bind_address() {
+            BindAddress::Tcp(host, _) if host == "localhost" || host.parse::<IpAddr>().is_ok() => {
+                Ok(())
+            }
+            BindAddress::Tcp(..) => Err(format!("expected IP in URL for binding ({self})")),
+            BindAddress::Unix(path) if path.as_os_str().is_empty() => {
                 Err(format!("expected a path or @name in URL for binding ({self})"))
             }
-            Place::Abstract(name) if name.is_empty() => {
+            BindAddress::Abstract(name) if name.is_empty() => {
                 Err(format!("expected a path or @name in URL for binding ({self})"))
             }
-            Place::Unix(_) | Place::Abstract(_) => Ok(()),
+            BindAddress::Unix(_) | BindAddress::Abstract(_) => Ok(()),
         }
     }
 
@@ -184,8 +188,8 @@ impl Url {
     /// # Errors
     /// etcd's text for an empty host.
     pub fn check_host(&self) -> Result<(), String> {
-        match self.place() {
-            Place::Tcp(host, _) if host.is_empty() => {
+        match self.bind_address() {
+            BindAddress::Tcp(host, _) if host.is_empty() => {
                 Err(format!("unexpected empty host ({self})"))
             }
             _ => Ok(()),
@@ -218,7 +222,7 @@ impl fmt::Display for Url {
 
 /// URLs as texts.
 #[must_use]
-pub fn texts(urls: &[Url]) -> Vec<String> {
+pub fn to_strings(urls: &[Url]) -> Vec<String> {
     urls.iter().map(Url::to_string).collect()
 }
 
@@ -228,7 +232,7 @@ mod tests {
 
     /// Each refusal has etcd's words.
     #[test]
-    fn refusals() {
+    fn parse_errors_match_etcd() {
         let scheme = "URL scheme must be http, https, unix, or unixs: ";
         let form = "URL address does not have the form \"host:port\": ";
         let rows = [
@@ -251,16 +255,16 @@ mod tests {
 
     /// Places of TCP and of the three kinds of Unix URL.
     #[test]
-    fn places() {
-        let place = |text: &str| Url::parse(text).expect("a good URL").place();
-        let tcp = |host: &str, port: &str| Place::Tcp(host.to_owned(), port.to_owned());
+    fn bind_addresses() {
+        let place = |text: &str| Url::parse(text).expect("a good URL").bind_address();
+        let tcp = |host: &str, port: &str| BindAddress::Tcp(host.to_owned(), port.to_owned());
         assert_eq!(place("http://127.0.0.1:2379"), tcp("127.0.0.1", "2379"));
         assert_eq!(place("http://[::1]:2379"), tcp("::1", "2379"));
         assert_eq!(place("http://user:secret@127.0.0.1:2379"), tcp("127.0.0.1", "2379"));
-        assert_eq!(place("unix:///run/x.sock"), Place::Unix("/run/x.sock".into()));
-        assert_eq!(place("unix://x.sock"), Place::Unix("x.sock".into()));
-        assert_eq!(place("unix://a/x.sock"), Place::Unix("a/x.sock".into()));
-        assert_eq!(place("unix://@x"), Place::Abstract("x".to_owned()));
+        assert_eq!(place("unix:///run/x.sock"), BindAddress::Unix("/run/x.sock".into()));
+        assert_eq!(place("unix://x.sock"), BindAddress::Unix("x.sock".into()));
+        assert_eq!(place("unix://a/x.sock"), BindAddress::Unix("a/x.sock".into()));
+        assert_eq!(place("unix://@x"), BindAddress::Abstract("x".to_owned()));
     }
 
     /// A listener needs an IP or localhost.

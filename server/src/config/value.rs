@@ -61,7 +61,7 @@ impl Value {
             Kind::Urls if text.is_empty() => Value::Urls(Vec::new()),
             Kind::Urls => Value::Urls(Url::parse_list(text)?),
             Kind::Origins if text == "*" => list(),
-            Kind::Origins => Value::List(super::url::texts(&Url::parse_list(text)?)),
+            Kind::Origins => Value::List(super::url::to_strings(&Url::parse_list(text)?)),
             Kind::List | Kind::CommaList => list(),
             Kind::Set => {
                 let unique: BTreeSet<String> = split_list(text).into_iter().collect();
@@ -128,7 +128,7 @@ impl Settings {
     }
 
     /// Puts other URLs in the place of those that were said; who said them stays.
-    pub fn correct_urls(&mut self, name: &str, urls: Vec<Url>) {
+    pub fn replace_urls(&mut self, name: &str, urls: Vec<Url>) {
         let slot = self.values.get_mut(name).expect("flags come from the table");
         slot.0 = Value::Urls(urls);
     }

@@ -23,7 +23,7 @@ pub struct Bundle {
 
 impl Bundle {
     /// Makes room for `count` messages of about `size` bytes, as far as they fit the frame.
-    pub fn expect(&mut self, count: usize, size: usize) {
+    pub fn reserve(&mut self, count: usize, size: usize) {
         let count = count.min(BUNDLE_MESSAGES_MAX);
         let bytes = count.saturating_mul(size + PREFIX_BYTES).min(FRAME_SENT_BYTES_MAX);
         self.bytes.reserve_exact(bytes);
@@ -42,7 +42,7 @@ impl Bundle {
 
     /// Whether one more message like the last still fits the frame.
     #[must_use]
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.count < BUNDLE_MESSAGES_MAX && self.bytes.len() + self.last <= FRAME_SENT_BYTES_MAX
     }
 
@@ -87,17 +87,17 @@ mod tests {
 
     /// What was put in comes out, message by message, and a frame is not overfilled.
     #[test]
-    fn messages_lie_behind_each_other() {
+    fn messages_round_trip() {
         let mut bundle = Bundle::default();
         for text in ["first", "", "third"] {
             bundle.add(|out| out.extend_from_slice(text.as_bytes()));
         }
-        assert!(bundle.has_room());
+        assert!(bundle.has_capacity());
         let (count, bytes) = bundle.take();
         assert_eq!((count, bytes.len()), (3, 3 * PREFIX_BYTES + 10));
         assert_eq!(messages(bytes).collect::<Vec<_>>(), ["first", "", "third"]);
         assert!(bundle.is_empty());
-        while bundle.has_room() {
+        while bundle.has_capacity() {
             bundle.add(|out| out.extend_from_slice(&[7; 1000]));
         }
         let (count, bytes) = bundle.take();

@@ -12,14 +12,14 @@ use ringbolt_proto::method::Method;
 use smallvec::SmallVec;
 
 use super::bundle::{self, Bundle};
-use super::link::{Link, Slot, Waiters, end_block};
-use super::relay::{Carried, FarCall};
-use super::{CallEvent, PeerInfo};
+use super::relay::{ForwardedMetadata, RemoteCall};
+use super::state::{CallState, ConnectionState, Waiters, end_block};
+use super::{CallEvent, ClientInfo};
 use crate::grpc::framing::{PREFIX_BYTES, prefix};
 use crate::grpc::{Code, Request, Status, respond};
-use crate::http2::{ErrorCode, Gone};
+use crate::http2::{ErrorCode, StreamClosed};
 use crate::limits::{
-    ANSWER_BYTES_MAX, BUNDLE_FIRST_BYTES, BUNDLE_MESSAGES_MAX, COPIED_PAYLOAD_BYTES_MAX,
+    BUNDLE_FLUSH_BYTES, BUNDLE_MESSAGES_MAX, COPIED_PAYLOAD_BYTES_MAX, RESPONSE_BYTES_MAX,
 };
 
 /// Room for a message's prefix and its first fields without an allocation.
@@ -34,7 +34,7 @@ pub struct Call {
     /// When its caller stops waiting. The connection ends the call then by itself.
     pub deadline: Option<MonoTime>,
     /// Who calls.
-    pub peer: Rc<PeerInfo>,
+    pub client: Rc<ClientInfo>,
     /// What the caller sends.
     pub requests: Requests,
     /// Where the answer goes.
@@ -43,46 +43,56 @@ pub struct Call {
 
 /// The metadata of a call. Cheap to clone.
 #[derive(Clone)]
-pub struct Metadata(Fields);
+pub struct Metadata(MetadataSource);
 
 /// Where metadata is read from.
 #[derive(Clone)]
-enum Fields {
+enum MetadataSource {
     /// The request's own head.
-    Near(Rc<Request>),
+    Local(Rc<Request>),
     /// What of it has crossed from another shard.
-    Far(Rc<Carried>),
+    Remote(Rc<ForwardedMetadata>),
 }
 
 /// The messages of a call, in order.
-pub struct Requests(End);
+pub struct Requests(Endpoint);
 
 /// Where a call is answered. Dropping it without an answer ends the call with `Internal`.
-pub struct Responder(End);
+pub struct Responder(Endpoint);
 
 /// The service's end of a call.
-enum End {
+enum Endpoint {
     /// Its connection lives on this shard.
-    Near(Near),
+    Local(Local),
     /// Its connection lives on another shard.
-    Far(Rc<FarCall>),
+    Remote(Rc<RemoteCall>),
 }
 
 /// A call of a connection of this shard.
-struct Near {
-    link: Rc<Link>,
-    slot: Rc<Slot>,
+struct Local {
+    connection: Rc<ConnectionState>,
+    call: Rc<CallState>,
 }
 
 impl Call {
-    pub(super) fn new(link: &Rc<Link>, slot: &Rc<Slot>, method: &'static Method) -> Call {
+    pub(super) fn new(
+        state: &Rc<ConnectionState>,
+        call: &Rc<CallState>,
+        method: &'static Method,
+    ) -> Call {
         Call {
             method,
-            metadata: Metadata(Fields::Near(slot.request.clone())),
-            deadline: slot.deadline.get(),
-            peer: link.peer.clone(),
-            requests: Requests(End::Near(Near { link: link.clone(), slot: slot.clone() })),
-            responder: Responder(End::Near(Near { link: link.clone(), slot: slot.clone() })),
+            metadata: Metadata(MetadataSource::Local(call.request.clone())),
+            deadline: call.deadline.get(),
+            client: state.client.clone(),
+            requests: Requests(Endpoint::Local(Local {
+                connection: state.clone(),
+                call: call.clone(),
+            })),
+            responder: Responder(Endpoint::Local(Local {
+                connection: state.clone(),
+                call: call.clone(),
+            })),
         }
     }
 }
@@ -94,16 +104,16 @@ impl Metadata {
         self.field(name).map(|value| &value[..])
     }
 
-    pub(super) fn carried(fields: Carried) -> Metadata {
-        Metadata(Fields::Far(Rc::new(fields)))
+    pub(super) fn forwarded(fields: ForwardedMetadata) -> Metadata {
+        Metadata(MetadataSource::Remote(Rc::new(fields)))
     }
 
     /// The first value of a field as shared bytes.
     pub(super) fn field(&self, name: &str) -> Option<&Bytes> {
         match &self.0 {
-            Fields::Near(request) => request.head.get(name),
-            Fields::Far(carried) => {
-                carried.iter().find(|(known, _)| *known == name).map(|(_, value)| value)
+            MetadataSource::Local(request) => request.head.get(name),
+            MetadataSource::Remote(forwarded) => {
+                forwarded.iter().find(|(known, _)| *known == name).map(|(_, value)| value)
             }
         }
     }
@@ -132,22 +142,22 @@ impl Metadata {
 }
 
 impl Requests {
-    pub(super) fn far(call: Rc<FarCall>) -> Requests {
-        Requests(End::Far(call))
+    pub(super) fn remote(call: Rc<RemoteCall>) -> Requests {
+        Requests(Endpoint::Remote(call))
     }
 
     /// The next message if it is here already.
     pub fn try_next(&mut self) -> Option<Result<Bytes, Status>> {
         match &self.0 {
-            End::Near(Near { link, slot }) => link.take(slot),
-            End::Far(call) => call.take(),
+            Endpoint::Local(Local { connection: state, call: slot }) => state.take_message(slot),
+            Endpoint::Remote(call) => call.take_message(),
         }
     }
 
     /// Whether so much was unpacked that others must have their turn. Whoever asks lets them.
     #[must_use]
-    pub fn must_pause(&self) -> bool {
-        matches!(&self.0, End::Near(near) if near.link.must_pause())
+    pub fn must_yield(&self) -> bool {
+        matches!(&self.0, Endpoint::Local(local) if local.connection.must_yield())
     }
 
     /// Waits for the next message; `None` when the client has sent all. A call that is gone gives
@@ -158,7 +168,7 @@ impl Requests {
 
     /// As `next`, for hand-written futures.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
-        if self.must_pause() {
+        if self.must_yield() {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -166,84 +176,84 @@ impl Requests {
             return Poll::Ready(Some(message));
         }
         let has_ended = match &self.0 {
-            End::Near(near) => near.slot.inbox.borrow().ended,
-            End::Far(call) => call.has_ended(),
+            Endpoint::Local(local) => local.call.inbox.borrow().ended,
+            Endpoint::Remote(call) => call.has_ended(),
         };
         if has_ended {
             return Poll::Ready(None);
         }
-        if let Some(code) = self.0.gone_because() {
-            return Poll::Ready(Some(Err(gone_status(code))));
+        if let Some(code) = self.0.close_code() {
+            return Poll::Ready(Some(Err(close_status(code))));
         }
         self.0.waiters().borrow_mut().next = Some(context.waker().clone());
         Poll::Pending
     }
 }
 
-impl End {
-    fn gone_because(&self) -> Option<Code> {
+impl Endpoint {
+    fn close_code(&self) -> Option<Code> {
         match self {
-            End::Near(near) => near.slot.gone.get(),
-            End::Far(call) => call.gone_because(),
+            Endpoint::Local(local) => local.call.close_code.get(),
+            Endpoint::Remote(call) => call.close_code(),
         }
     }
 
     fn waiters(&self) -> &RefCell<Waiters> {
         match self {
-            End::Near(near) => &near.slot.waiters,
-            End::Far(call) => &call.waiters,
+            Endpoint::Local(local) => &local.call.waiters,
+            Endpoint::Remote(call) => &call.waiters,
         }
     }
 }
 
 /// Why nothing more is sent of a call.
 #[derive(Debug)]
-pub enum Cut {
+pub enum SendError {
     /// Its client went.
     Gone,
     /// It has to end so.
     Status(Status),
 }
 
-impl From<Gone> for Cut {
-    fn from(_: Gone) -> Cut {
-        Cut::Gone
+impl From<StreamClosed> for SendError {
+    fn from(_: StreamClosed) -> SendError {
+        SendError::Gone
     }
 }
 
 impl Responder {
-    pub(super) fn far(call: Rc<FarCall>) -> Responder {
-        Responder(End::Far(call))
+    pub(super) fn remote(call: Rc<RemoteCall>) -> Responder {
+        Responder(Endpoint::Remote(call))
     }
 
     /// Answers a unary call.
-    pub fn unary(self, answer: Result<Bytes, Status>) {
-        let message = match answer {
-            Ok(message) if message.len() <= ANSWER_BYTES_MAX => message,
+    pub fn unary(self, response: Result<Bytes, Status>) {
+        let message = match response {
+            Ok(message) if message.len() <= RESPONSE_BYTES_MAX => message,
             Ok(message) => return self.finish(too_large(message.len())),
             Err(status) => return self.finish(status),
         };
         match &self.0 {
-            End::Near(near) => near.answer(message),
-            End::Far(call) => call.answer(Ok(message)),
+            Endpoint::Local(local) => local.respond(message),
+            Endpoint::Remote(call) => call.respond(Ok(message)),
         }
     }
 
     /// Answers a unary call with a message that is made piece by piece, see
-    /// [`Responder::send_chunks`].
+    /// [`Responder::send_chunked`].
     ///
     /// # Errors
     /// The client went before it had everything.
-    pub async fn unary_chunks(
+    pub async fn unary_chunked(
         self,
         total_len: usize,
         next: impl AsyncFnMut() -> Result<Option<Bytes>, Status>,
-        too_late: impl Future<Output = Status>,
-    ) -> Result<(), Gone> {
-        let status = match self.send_chunks(total_len, next, too_late).await {
+        abort: impl Future<Output = Status>,
+    ) -> Result<(), StreamClosed> {
+        let status = match self.send_chunked(total_len, next, abort).await {
             Ok(()) => Status::OK,
-            Err(Cut::Status(status)) => status,
-            Err(Cut::Gone) => return Err(Gone),
+            Err(SendError::Status(status)) => status,
+            Err(SendError::Gone) => return Err(StreamClosed),
         };
         self.finish(status);
         Ok(())
@@ -256,34 +266,36 @@ impl Responder {
     ///
     /// # Errors
     /// The client went, or the call has to end.
-    pub async fn send_chunks(
+    pub async fn send_chunked(
         &self,
         total_len: usize,
         mut next: impl AsyncFnMut() -> Result<Option<Bytes>, Status>,
-        too_late: impl Future<Output = Status>,
-    ) -> Result<(), Cut> {
-        if total_len > ANSWER_BYTES_MAX {
-            return Err(Cut::Status(too_large(total_len)));
+        abort: impl Future<Output = Status>,
+    ) -> Result<(), SendError> {
+        if total_len > RESPONSE_BYTES_MAX {
+            return Err(SendError::Status(too_large(total_len)));
         }
         let mut total = Some(total_len);
         let mut left = total_len;
-        let mut too_late = pin!(too_late);
+        let mut abort = pin!(abort);
         loop {
             // Receipt: room in the stream's queue.
             let ready = poll_fn(|context| match self.poll_ready(context) {
-                Poll::Ready(ready) => Poll::Ready(ready.map_err(Cut::from)),
-                Poll::Pending => too_late.as_mut().poll(context).map(|late| Err(Cut::Status(late))),
+                Poll::Ready(ready) => Poll::Ready(ready.map_err(SendError::from)),
+                Poll::Pending => {
+                    abort.as_mut().poll(context).map(|late| Err(SendError::Status(late)))
+                }
             });
             ready.await?;
-            let chunk = if left > 0 { next().await.map_err(Cut::Status)? } else { None };
+            let chunk = if left > 0 { next().await.map_err(SendError::Status)? } else { None };
             let Some(chunk) = chunk else { break };
             let rest = left.checked_sub(chunk.len());
             left = rest.expect("a chunked message gives no more bytes than it announced");
-            self.send_piece(total.take(), chunk)?;
+            self.send_chunk(total.take(), chunk)?;
         }
         assert_eq!(left, 0, "a chunked message gives all the bytes it announced");
         if total.is_some() {
-            self.send_piece(total, Bytes::new())?;
+            self.send_chunk(total, Bytes::new())?;
         }
         Ok(())
     }
@@ -292,7 +304,7 @@ impl Responder {
     ///
     /// # Errors
     /// The call is gone, or ended because the message is too large.
-    pub async fn send(&mut self, message: Bytes) -> Result<(), Gone> {
+    pub async fn send(&mut self, message: Bytes) -> Result<(), StreamClosed> {
         // Receipt: room in the stream's queue.
         self.ready().await?;
         self.send_now(message)
@@ -303,17 +315,17 @@ impl Responder {
     ///
     /// # Errors
     /// The call is gone, or ended because the message is too large.
-    pub async fn send_joined(&mut self, head: &[u8], body: &Bytes) -> Result<(), Gone> {
+    pub async fn send_joined(&mut self, head: &[u8], body: &Bytes) -> Result<(), StreamClosed> {
         self.ready().await?;
         let size = head.len() + body.len();
         self.check_size(size)?;
         match &self.0 {
-            End::Near(near) => {
+            Endpoint::Local(local) => {
                 let mut lead = SmallVec::<[u8; LEAD_BYTES]>::from_slice(&prefix(size));
                 lead.extend_from_slice(head);
-                near.send_payload(&lead, Some(size), body)
+                local.send_payload(&lead, Some(size), body)
             }
-            End::Far(call) => call.send(Some(size), [head, body].concat().into()),
+            Endpoint::Remote(call) => call.send(Some(size), [head, body].concat().into()),
         }
     }
 
@@ -321,30 +333,30 @@ impl Responder {
     ///
     /// # Errors
     /// The call is gone.
-    pub async fn send_bundle(&mut self, bundle: &mut Bundle) -> Result<(), Gone> {
+    pub async fn send_bundle(&mut self, bundle: &mut Bundle) -> Result<(), StreamClosed> {
         // Receipt: room in the stream's queue.
         self.ready().await?;
         let (count, bytes) = bundle.take();
         match &self.0 {
-            End::Near(near) => {
-                if bytes.len() >= BUNDLE_FIRST_BYTES || count >= BUNDLE_MESSAGES_MAX {
+            Endpoint::Local(local) => {
+                if bytes.len() >= BUNDLE_FLUSH_BYTES || count >= BUNDLE_MESSAGES_MAX {
                     // There is more to come for others: this client reads in the meantime.
-                    near.link.output.ring_first(&near.link.io);
+                    local.connection.output.notify_first(&local.connection.io);
                 }
-                near.send_payload(&[], None, &bytes)?;
-                near.count_sent(count, bytes.len() - count * PREFIX_BYTES);
+                local.send_payload(&[], None, &bytes)?;
+                local.count_sent(count, bytes.len() - count * PREFIX_BYTES);
                 Ok(())
             }
-            End::Far(call) => bundle::messages(bytes)
+            Endpoint::Remote(call) => bundle::messages(bytes)
                 .try_for_each(|message| call.send(Some(message.len()), message)),
         }
     }
 
     /// Lets the stream's queue hold so many bytes from now on, while memory is not tight. To
     /// another shard nothing changes.
-    pub fn run_ahead(&self, bytes: usize) {
-        if let End::Near(near) = &self.0 {
-            near.slot.ahead_max.set(bytes);
+    pub fn set_queue_limit(&self, bytes: usize) {
+        if let Endpoint::Local(local) = &self.0 {
+            local.call.queue_bytes_max.set(bytes);
         }
     }
 
@@ -352,28 +364,28 @@ impl Responder {
     ///
     /// # Errors
     /// The call is gone.
-    pub async fn ready(&self) -> Result<(), Gone> {
+    pub async fn ready(&self) -> Result<(), StreamClosed> {
         poll_fn(|context| self.poll_ready(context)).await
     }
 
     /// As `ready`, for hand-written futures.
-    pub fn poll_ready(&self, context: &mut Context<'_>) -> Poll<Result<(), Gone>> {
-        if self.is_gone() {
-            return Poll::Ready(Err(Gone));
+    pub fn poll_ready(&self, context: &mut Context<'_>) -> Poll<Result<(), StreamClosed>> {
+        if self.is_closed() {
+            return Poll::Ready(Err(StreamClosed));
         }
-        if self.has_room() {
+        if self.has_capacity() {
             return Poll::Ready(Ok(()));
         }
-        self.0.waiters().borrow_mut().room = Some(context.waker().clone());
+        self.0.waiters().borrow_mut().capacity = Some(context.waker().clone());
         Poll::Pending
     }
 
     /// Whether a message may be sent now without growing the stream's queue past its bound.
     #[must_use]
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         match &self.0 {
-            End::Near(near) => near.link.has_room(&near.slot),
-            End::Far(call) => call.has_room(),
+            Endpoint::Local(local) => local.connection.has_capacity(&local.call),
+            Endpoint::Remote(call) => call.has_capacity(),
         }
     }
 
@@ -381,17 +393,17 @@ impl Responder {
     ///
     /// # Errors
     /// The call is gone, or ended because the message is too large.
-    pub fn send_now(&mut self, message: Bytes) -> Result<(), Gone> {
+    pub fn send_now(&mut self, message: Bytes) -> Result<(), StreamClosed> {
         self.check_size(message.len())?;
-        self.send_piece(Some(message.len()), message)
+        self.send_chunk(Some(message.len()), message)
     }
 
     /// Sends the response headers before there is a first message.
     ///
     /// # Errors
     /// The call is gone.
-    pub fn send_headers(&mut self) -> Result<(), Gone> {
-        self.send_piece(None, Bytes::new())
+    pub fn send_headers(&mut self) -> Result<(), StreamClosed> {
+        self.send_chunk(None, Bytes::new())
     }
 
     /// Ends the call.
@@ -401,79 +413,83 @@ impl Responder {
 
     /// Whether nobody waits for the answer any more: reset, connection lost, or deadline passed.
     #[must_use]
-    pub fn is_gone(&self) -> bool {
-        self.gone_because().is_some()
+    pub fn is_closed(&self) -> bool {
+        self.close_code().is_some()
     }
 
     /// Why the call is gone: `Canceled` or `DeadlineExceeded`, as metrics count it.
     #[must_use]
-    pub fn gone_because(&self) -> Option<Code> {
-        self.0.gone_because()
+    pub fn close_code(&self) -> Option<Code> {
+        self.0.close_code()
     }
 
     /// Has [`super::Service::gone`] called with `mark` when the call is gone: cheaper than a task
     /// that waits for it.
-    pub(super) fn mark(&self, mark: u32) {
-        if let End::Near(near) = &self.0 {
-            near.slot.mark.set(Some(mark));
+    pub(super) fn set_tag(&self, tag: u32) {
+        if let Endpoint::Local(local) = &self.0 {
+            local.call.tag.set(Some(tag));
         }
     }
 
     /// Waits until the call is gone. One waiter per call.
-    pub async fn gone(&self) {
-        poll_fn(|context| self.poll_gone(context)).await;
+    pub async fn closed(&self) {
+        poll_fn(|context| self.poll_closed(context)).await;
     }
 
     /// As `gone`, for hand-written futures.
-    pub fn poll_gone(&self, context: &mut Context<'_>) -> Poll<()> {
-        if self.is_gone() {
+    pub fn poll_closed(&self, context: &mut Context<'_>) -> Poll<()> {
+        if self.is_closed() {
             return Poll::Ready(());
         }
-        self.0.waiters().borrow_mut().gone = Some(context.waker().clone());
+        self.0.waiters().borrow_mut().closed = Some(context.waker().clone());
         Poll::Pending
     }
 
     /// A message that is too large for any client ends its call, and says so.
-    fn check_size(&self, size: usize) -> Result<(), Gone> {
-        if size <= ANSWER_BYTES_MAX {
+    fn check_size(&self, size: usize) -> Result<(), StreamClosed> {
+        if size <= RESPONSE_BYTES_MAX {
             return Ok(());
         }
         self.end(too_large(size));
-        Err(Gone)
+        Err(StreamClosed)
     }
 
     /// Sends payload; with `total`, the first piece of a message of that size.
-    pub(super) fn send_piece(&self, total: Option<usize>, bytes: Bytes) -> Result<(), Gone> {
+    pub(super) fn send_chunk(
+        &self,
+        total: Option<usize>,
+        bytes: Bytes,
+    ) -> Result<(), StreamClosed> {
         match &self.0 {
-            End::Near(near) => match total {
-                Some(total) => near.send_payload(&prefix(total), Some(total), &bytes),
-                None => near.send_payload(&[], None, &bytes),
+            Endpoint::Local(local) => match total {
+                Some(total) => local.send_payload(&prefix(total), Some(total), &bytes),
+                None => local.send_payload(&[], None, &bytes),
             },
-            End::Far(call) => call.send(total, bytes),
+            Endpoint::Remote(call) => call.send(total, bytes),
         }
     }
 
     fn end(&self, status: Status) {
         match &self.0 {
-            End::Near(near) => near.end(&status),
-            End::Far(call) => call.end(status),
+            Endpoint::Local(local) => local.end(&status),
+            Endpoint::Remote(call) => call.end(status),
         }
     }
 }
 
-impl Near {
-    fn answer(&self, message: Bytes) {
-        if !self.link.remove(&self.slot, Code::Ok) {
+impl Local {
+    fn respond(&self, message: Bytes) {
+        if !self.connection.remove(&self.call, Code::Ok) {
             return;
         }
         self.count_sent(1, message.len());
-        let id = self.slot.id;
+        let id = self.call.id;
         let is_large = message.len() > COPIED_PAYLOAD_BYTES_MAX;
         let (headers, trailers) =
-            (respond::headers(self.slot.request.content_type()), respond::trailers(&Status::OK));
-        let (prefix, is_begun) = (prefix(message.len()), self.slot.answering.replace(true));
-        let mut http = self.link.http.borrow_mut();
-        if is_begun || !http.sends_whole(id, &headers, [&prefix, &message], &trailers) {
+            (respond::headers(self.call.request.content_type()), respond::trailers(&Status::OK));
+        let (prefix, is_begun) = (prefix(message.len()), self.call.headers_sent.replace(true));
+        let mut http = self.connection.http.borrow_mut();
+        if is_begun || !http.try_send_unary(id, &headers, [&prefix, &message], &trailers) {
             if !is_begun {
                 let _ = http.send_block(id, headers, false);
             }
@@ -485,21 +501,26 @@ impl Near {
         drop(http);
         if is_large {
             // One read may hold thousands of calls: the next one is to see what this one took.
-            self.link.account();
+            self.connection.update_charges();
         }
-        self.link.output.ring();
+        self.connection.output.notify();
     }
 
     /// Sends `head` and `bytes`; `counted` bytes of a message begin here.
-    fn send_payload(&self, head: &[u8], counted: Option<usize>, bytes: &Bytes) -> Result<(), Gone> {
-        if self.slot.gone.get().is_some() {
-            return Err(Gone);
+    fn send_payload(
+        &self,
+        head: &[u8],
+        counted: Option<usize>,
+        bytes: &Bytes,
+    ) -> Result<(), StreamClosed> {
+        if self.call.close_code.get().is_some() {
+            return Err(StreamClosed);
         }
-        let id = self.slot.id;
-        let mut http = self.link.http.borrow_mut();
-        if !self.slot.answering.replace(true) {
-            self.slot.answered.set(Some(self.link.io.now()));
-            http.send_block(id, respond::headers(self.slot.request.content_type()), false)?;
+        let id = self.call.id;
+        let mut http = self.connection.http.borrow_mut();
+        if !self.call.headers_sent.replace(true) {
+            self.call.response_started.set(Some(self.connection.io.now()));
+            http.send_block(id, respond::headers(self.call.request.content_type()), false)?;
         }
         http.send_shared(id, head, bytes)?;
         drop(http);
@@ -507,33 +528,33 @@ impl Near {
             self.count_sent(1, size);
         }
         // The writer may be waiting for the socket: what is queued meanwhile is held all the same.
-        self.link.account();
-        self.link.output.ring();
+        self.connection.update_charges();
+        self.connection.output.notify();
         Ok(())
     }
 
     /// A message that leaves in pieces is counted with its first one.
     fn count_sent(&self, messages: usize, bytes: usize) {
-        if let Some(method) = self.slot.request.method() {
-            self.link.parts.service.observe(&CallEvent::Sent { method, messages, bytes });
+        if let Some(method) = self.call.request.method() {
+            self.connection.context.service.observe(&CallEvent::Sent { method, messages, bytes });
         }
     }
 
     fn end(&self, status: &Status) {
-        if self.link.remove(&self.slot, status.code) {
+        if self.connection.remove(&self.call, status.code) {
             // A stream of no messages that ends well still has headers, then trailers.
-            let mut http = self.link.http.borrow_mut();
-            let id = self.slot.id;
-            if status.code == Code::Ok && !self.slot.answering.replace(true) {
-                let headers = respond::headers(self.slot.request.content_type());
+            let mut http = self.connection.http.borrow_mut();
+            let id = self.call.id;
+            if status.code == Code::Ok && !self.call.headers_sent.replace(true) {
+                let headers = respond::headers(self.call.request.content_type());
                 let _ = http.send_block(id, headers, false);
             }
             // A stream that closed meanwhile needs no status.
-            if http.send_block(id, end_block(&self.slot, status), true).is_err() {
+            if http.send_block(id, end_block(&self.call, status), true).is_err() {
                 http.reset(id, ErrorCode::CANCEL);
             }
             drop(http);
-            self.link.output.ring();
+            self.connection.output.notify();
         }
     }
 }
@@ -541,9 +562,9 @@ impl Near {
 impl Drop for Responder {
     fn drop(&mut self) {
         let is_open = match &self.0 {
-            End::Near(near) => near.slot.gone.get().is_none(),
+            Endpoint::Local(local) => local.call.close_code.get().is_none(),
             // The other shard waits for the end even if the client does not.
-            End::Far(call) => !call.is_over(),
+            Endpoint::Remote(call) => !call.is_finished(),
         };
         if is_open {
             self.end(Status::new(Code::Internal, "the call was dropped without an answer"));
@@ -552,11 +573,11 @@ impl Drop for Responder {
 }
 
 fn too_large(size: usize) -> Status {
-    let text = format!("trying to send message larger than max ({size} vs. {ANSWER_BYTES_MAX})");
+    let text = format!("trying to send message larger than max ({size} vs. {RESPONSE_BYTES_MAX})");
     Status::new(Code::ResourceExhausted, text)
 }
 
-fn gone_status(code: Code) -> Status {
+fn close_status(code: Code) -> Status {
     match code {
         Code::DeadlineExceeded => Status::deadline_exceeded(),
         _ => Status::canceled(),

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The first bytes decide: an HTTP/2 preface stays here, anything else is HTTP/1 and goes to
-//! [`Web::http1`] with what was read. A client has `FIRST_BYTES_TIME_MAX` for them and for its
+//! [`Web::http1`] with what was read. A client has `HANDSHAKE_TIME_MAX` for them and for its
 //! first SETTINGS. After that no time limits a half frame, header block or message, as in grpc-go:
 //! what they hold does (`FRAME_BYTES_MAX`, `HEADER_BLOCK_BYTES_MAX` and
 //! `ASSEMBLY_BYTES_PER_CONNECTION_MAX`), and all of it is charged to the memory budget.
@@ -17,10 +17,10 @@
 
 mod bundle;
 mod call;
-mod link;
-mod patience;
 mod reader;
+mod reassembly;
 pub mod relay;
+mod state;
 #[cfg(test)]
 mod tests;
 mod web;
@@ -32,22 +32,22 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringbolt_io::{Io, Peer, Stream};
+use ringbolt_io::{ClientAddress, Io, Stream};
 use ringbolt_proto::method::Method;
 
 pub use self::bundle::Bundle;
-pub use self::call::{Call, Cut, Metadata, Requests, Responder};
-pub use self::link::{no_room, refusal};
+pub use self::call::{Call, Metadata, Requests, Responder, SendError};
 pub use self::reader::{LINGER, linger};
-pub use self::web::{WebCall, WebResponder};
-pub use crate::http2::Gone;
+pub use self::state::{admission_error, overload_status};
+pub use self::web::{HttpCall, HttpResponder};
+pub use crate::http2::StreamClosed;
 
-use self::link::Link;
-use crate::budget::{Charge, Owner, Pressure, Share};
+use self::state::ConnectionState;
+use crate::budget::{BudgetShare, Charge, Owner, Pressure};
 use crate::grpc::Code;
 use crate::http2::frame::PREFACE;
 use crate::limits::{
-    FIRST_BYTES_TIME_MAX, LEAVE_TIME_MAX, MESSAGE_SLACK_BYTES, REQUEST_LINE_BYTES_MAX,
+    CLOSE_TIME_MAX, HANDSHAKE_TIME_MAX, MESSAGE_SLACK_BYTES, REQUEST_LINE_BYTES_MAX,
 };
 
 /// What answers gRPC calls. One value serves every connection of a keyspace on a shard.
@@ -61,7 +61,7 @@ pub trait Service: 'static {
 
     /// Is told that a call which it had marked with [`Responder::mark`] is off the connection,
     /// answered or not. It must not touch the connection.
-    fn gone(&self, _mark: u32, _code: Code) {}
+    fn call_closed(&self, _tag: u32, _code: Code) {}
 
     /// Is told what becomes of calls. It must not touch the connection.
     fn observe(&self, _event: &CallEvent<'_>) {}
@@ -108,19 +108,24 @@ pub enum CallEvent<'a> {
 pub type LocalFuture = Pin<Box<dyn Future<Output = ()>>>;
 
 /// What answers everything that is not gRPC.
-pub trait Web: 'static {
+pub trait HttpService: 'static {
     /// Takes over a connection that does not speak HTTP/2. `received` holds what was read; it may
     /// be empty only when the client closed at once. What is held beside the connection itself is
     /// charged to `share`.
-    fn http1(self: Rc<Self>, stream: Stream, received: Vec<u8>, share: Rc<Share>) -> LocalFuture;
+    fn http1(
+        self: Rc<Self>,
+        stream: Stream,
+        received: Vec<u8>,
+        share: Rc<BudgetShare>,
+    ) -> LocalFuture;
 
     /// Takes a request that came over HTTP/2, its body complete. Runs inside the reader's turn.
-    fn call(self: Rc<Self>, call: WebCall);
+    fn call(self: Rc<Self>, call: HttpCall);
 }
 
 /// Who is at the other end, for access checks and logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerInfo {
+pub struct ClientInfo {
     /// Text for logs.
     pub name: String,
     /// Process, user and group of a Unix peer.
@@ -129,23 +134,23 @@ pub struct PeerInfo {
     pub common_name: Option<String>,
 }
 
-impl From<Peer> for PeerInfo {
-    fn from(peer: Peer) -> PeerInfo {
-        PeerInfo { name: peer.name, credentials: peer.credentials, common_name: None }
+impl From<ClientAddress> for ClientInfo {
+    fn from(client: ClientAddress) -> ClientInfo {
+        ClientInfo { name: client.name, credentials: client.credentials, common_name: None }
     }
 }
 
 /// What connections of one listener share.
 #[derive(Clone)]
-pub struct Parts {
+pub struct ListenerContext {
     /// Answers gRPC calls.
     pub service: Rc<dyn Service>,
     /// Answers the rest. Without it only gRPC is served: HTTP/1 is closed, other HTTP/2 gets 415.
-    pub web: Option<Rc<dyn Web>>,
+    pub web: Option<Rc<dyn HttpService>>,
     /// Limits of HTTP/2.
     pub http2: crate::http2::Limits,
     /// What clients make this shard hold for the keyspace.
-    pub share: Rc<Share>,
+    pub share: Rc<BudgetShare>,
     /// Largest request message; see [`message_bytes_max`].
     pub message_bytes_max: usize,
 }
@@ -185,43 +190,43 @@ fn sniff(received: &[u8]) -> Option<Protocol> {
 /// A handle to one connection. Clones name the same one.
 #[derive(Clone)]
 pub struct Connection {
-    link: Rc<Link>,
+    state: Rc<ConnectionState>,
     stream: Stream,
 }
 
 impl Connection {
     /// A connection over an accepted stream; `serve` does the work.
     #[must_use]
-    pub fn new(io: &Io, stream: Stream, peer: PeerInfo, parts: Parts) -> Connection {
-        Connection { link: Link::new(io.clone(), peer, parts), stream }
+    pub fn new(io: &Io, stream: Stream, client: ClientInfo, parts: ListenerContext) -> Connection {
+        Connection { state: ConnectionState::new(io.clone(), client, parts), stream }
     }
 
     /// Serves until the connection ends. Spawn it as the connection's task.
     pub async fn serve(self) {
         tracing::trace!(target: "path", "Connection::serve");
-        if self.link.parts.share.pressure() >= Pressure::Over {
+        if self.state.context.share.pressure() >= Pressure::RejectConnections {
             return self.stream.shutdown();
         }
-        self.link.account();
-        let first = self.link.io.timeout(FIRST_BYTES_TIME_MAX, self.first_bytes()).await;
+        self.state.update_charges();
+        let first = self.state.io.timeout(HANDSHAKE_TIME_MAX, self.detect_protocol()).await;
         match first.flatten() {
             Some((Protocol::Http2, received)) => self.serve_http2(Bytes::from(received)).await,
             Some((Protocol::Http1, received)) => {
-                if let Some(web) = self.link.parts.web.clone() {
-                    let share = self.link.parts.share.clone();
+                if let Some(web) = self.state.context.web.clone() {
+                    let share = self.state.context.share.clone();
                     web.http1(self.stream.clone(), received, share).await;
                 }
             }
             Some((Protocol::Unknown, _)) | None => {}
         }
-        self.link.lose();
+        self.state.close();
         self.stream.shutdown();
     }
 
     /// Reads until it is known what the client speaks; `None` when it went away first.
-    async fn first_bytes(&self) -> Option<(Protocol, Vec<u8>)> {
-        let share = &self.link.parts.share;
-        let mut held = Charge::new(share, Owner::Connections, 0);
+    async fn detect_protocol(&self) -> Option<(Protocol, Vec<u8>)> {
+        let share = &self.state.context.share;
+        let mut charge = Charge::new(share, Owner::Connections, 0);
         let mut received = Vec::new();
         loop {
             // Bytes: the first ones decide which protocol this is.
@@ -233,8 +238,8 @@ impl Connection {
             if let Some(protocol) = sniff(&received) {
                 return Some((protocol, received));
             }
-            held.set(received.capacity());
-            if share.pressure() >= Pressure::Over {
+            charge.set(received.capacity());
+            if share.pressure() >= Pressure::RejectConnections {
                 return None;
             }
         }
@@ -242,50 +247,51 @@ impl Connection {
 
     /// Asks the client to go: no more streams, then the end when the open ones are done.
     pub fn shut_down(&self) {
-        self.link.http.borrow_mut().shut_down();
-        self.link.output.ring();
+        self.state.http.borrow_mut().shut_down();
+        self.state.output.notify();
     }
 
     /// Ends the connection now; its calls are gone.
     pub fn close(&self) {
         self.stream.shutdown();
-        self.link.lose();
+        self.state.close();
     }
 
     /// Whether a call that has one answer waits for it.
     #[must_use]
-    pub fn awaits_answers(&self) -> bool {
-        self.link.awaits_answers()
+    pub fn has_pending_responses(&self) -> bool {
+        self.state.has_pending_responses()
     }
 
     /// Calls that are not answered yet.
     #[must_use]
     pub fn calls_open(&self) -> usize {
-        self.link.calls_open()
+        self.state.calls_open()
     }
 
     /// Whether a client that was asked to go is about to: it still takes answers, or has taken them
     /// and not closed yet. One that only keeps calls open is not.
     #[must_use]
-    pub fn is_leaving(&self) -> bool {
-        let http = self.link.http.borrow();
-        let has_answers =
-            self.calls_open() == 0 || http.held_bytes() > 0 || self.link.leaving_bytes.get() > 0;
-        !self.link.lost.get() && http.has_greeted() && has_answers
+    pub fn is_draining(&self) -> bool {
+        let http = self.state.http.borrow();
+        let has_responses = self.calls_open() == 0
+            || http.buffered_bytes() > 0
+            || self.state.writing_bytes.get() > 0;
+        !self.state.closed.get() && http.is_handshake_done() && has_responses
     }
 
     /// HTTP/2 from the preface on.
     async fn serve_http2(&self, received: Bytes) {
-        let io = &self.link.io;
-        let mut writer = io.spawn("writer", writer::write(self.link.clone(), self.stream.clone()));
-        let keep_time = writer::keep_time(self.link.clone(), self.stream.clone());
-        let timekeeper = io.spawn("timekeeper", keep_time);
-        reader::read(&self.link, &self.stream, received).await;
-        self.link.lose();
-        timekeeper.abort();
+        let io = &self.state.io;
+        let mut writer = io.spawn("writer", writer::write(self.state.clone(), self.stream.clone()));
+        let timer_task = writer::run_timer(self.state.clone(), self.stream.clone());
+        let timer = io.spawn("timekeeper", timer_task);
+        reader::read(&self.state, &self.stream, received).await;
+        self.state.close();
+        timer.abort();
         // The last frames, a GOAWAY for example, leave before the socket closes, unless the client
         // does not read them.
-        if io.timeout(LEAVE_TIME_MAX, &mut writer).await.is_none() {
+        if io.timeout(CLOSE_TIME_MAX, &mut writer).await.is_none() {
             self.stream.shutdown();
             writer.await;
         }

@@ -9,44 +9,47 @@ use ringbolt_engine::Reason;
 use ringbolt_io::{Io, MonoTime, Stream};
 use ringbolt_proto::method::{Method, Mode};
 
-use super::link::{Link, Slot, no_room, refusal};
-use super::{Call, WebCall};
+use super::state::{CallState, ConnectionState, admission_error, overload_status};
+use super::{Call, HttpCall};
 use crate::grpc::{Code, Kind, Status, respond};
 use crate::http2::{ErrorCode, Event, Head, StreamId};
-use crate::limits::{CALLS_PER_LOOK, EVENTS_ROOM, LEAVE_TIME_MAX, READ_PAUSE, SERVE_TIME_MAX};
+use crate::limits::{
+    CALLS_PER_CLOCK_CHECK, CLOSE_TIME_MAX, DISPATCH_TIME_SLICE, EVENTS_CAPACITY,
+    READ_THROTTLE_INTERVAL,
+};
 
 /// After an error the client gets this long to read why, before its socket is closed.
 pub const LINGER: Duration = Duration::from_millis(250);
 
 /// Reads until the connection ends.
-pub(super) async fn read(link: &Rc<Link>, stream: &Stream, first: Bytes) {
-    let mut turn = Turn { link, events: Vec::new(), fresh: VecDeque::new() };
-    turn.take(&first);
+pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Stream, first: Bytes) {
+    let mut reader = Reader { state, events: Vec::new(), pending: VecDeque::new() };
+    reader.receive(&first);
     drop(first);
     loop {
-        while !turn.fresh.is_empty() {
+        while !reader.pending.is_empty() {
             // Receipt: others had their turn.
-            link.io.let_driver_run().await;
-            turn.serve(link.io.now());
+            state.io.yield_foreground().await;
+            reader.dispatch_pending(state.io.now());
         }
-        if link.lost.get() {
+        if state.closed.get() {
             return;
         }
-        if link.http.borrow().is_finished() {
-            let failed = link.http.borrow().ended_by().is_some();
-            return linger(&link.io, stream, if failed { LINGER } else { LEAVE_TIME_MAX }).await;
+        if state.http.borrow().is_finished() {
+            let failed = state.http.borrow().ended_by().is_some();
+            return linger(&state.io, stream, if failed { LINGER } else { CLOSE_TIME_MAX }).await;
         }
-        while link.is_behind() && !link.lost.get() {
+        while state.has_output_backpressure() && !state.closed.get() {
             // Receipt: the client reads what we owe it before we read more from it.
-            link.drained.heard().await;
+            state.drained.notified().await;
         }
-        if link.must_read_slowly() {
-            link.io.sleep(READ_PAUSE).await;
+        if state.must_throttle_reads() {
+            state.io.sleep(READ_THROTTLE_INTERVAL).await;
         }
         // Bytes: the next frames.
         let (outcome, buffer) = stream.read(Vec::new()).await;
         match outcome {
-            Ok(size) if size > 0 => turn.take(&Bytes::from(buffer)),
+            Ok(size) if size > 0 => reader.receive(&Bytes::from(buffer)),
             _ => return,
         }
     }
@@ -67,107 +70,109 @@ pub async fn linger(io: &Io, stream: &Stream, time_max: Duration) {
 }
 
 /// One read's worth of work.
-struct Turn<'a> {
-    link: &'a Rc<Link>,
+struct Reader<'a> {
+    state: &'a Rc<ConnectionState>,
     events: Vec<Event>,
     /// Calls that became ready to be served, and calls whose deadline must be watched.
-    fresh: VecDeque<Rc<Slot>>,
+    pending: VecDeque<Rc<CallState>>,
 }
 
-impl Turn<'_> {
-    fn take(&mut self, bytes: &Bytes) {
-        let link = self.link;
-        if link.lost.get() {
+impl Reader<'_> {
+    fn receive(&mut self, bytes: &Bytes) {
+        let state = self.state;
+        if state.closed.get() {
             // Nobody would end what these bytes begin.
             return;
         }
-        let now = link.io.now();
+        let now = state.io.now();
         let mut events = std::mem::take(&mut self.events);
-        let knew = link.http.borrow().has_greeted();
-        link.http.borrow_mut().receive(now, bytes, &mut events);
-        if !knew && link.http.borrow().has_greeted() {
+        let had_handshake = state.http.borrow().is_handshake_done();
+        state.http.borrow_mut().receive(now, bytes, &mut events);
+        if !had_handshake && state.http.borrow().is_handshake_done() {
             // From now on time is kept for signs of life, not for the greeting.
-            link.alarm.ring();
+            state.timer.notify();
         }
         for event in events.drain(..) {
-            self.event(now, event);
+            self.on_event(now, event);
         }
-        events.shrink_to(EVENTS_ROOM);
+        events.shrink_to(EVENTS_CAPACITY);
         self.events = events;
-        self.serve(now);
+        self.dispatch_pending(now);
     }
 
     /// Serves the calls that became ready, or as many of them as there is time for.
-    fn serve(&mut self, now: MonoTime) {
-        let link = self.link;
+    fn dispatch_pending(&mut self, now: MonoTime) {
+        let state = self.state;
         for served in 1.. {
-            let Some(slot) = self.fresh.pop_front() else { break };
-            self.dispatch(now, &slot);
-            link.watch_deadline(&slot);
+            let Some(call) = self.pending.pop_front() else { break };
+            self.dispatch(now, &call);
+            state.track_deadline(&call);
             // One read may bring hundreds of lists.
-            let looks = served % CALLS_PER_LOOK == 0;
-            if link.must_pause() || (looks && link.io.now().since(now) > SERVE_TIME_MAX) {
+            let check_clock = served % CALLS_PER_CLOCK_CHECK == 0;
+            if state.must_yield()
+                || (check_clock && state.io.now().since(now) > DISPATCH_TIME_SLICE)
+            {
                 break;
             }
         }
-        link.account();
-        let http = link.http.borrow();
+        state.update_charges();
+        let http = state.http.borrow();
         if http.has_output() || http.is_finished() {
             drop(http);
-            link.output.ring();
+            state.output.notify();
         }
     }
 
-    fn event(&mut self, now: MonoTime, event: Event) {
+    fn on_event(&mut self, now: MonoTime, event: Event) {
         match event {
-            Event::Request { stream, head, end } => self.request(now, stream, &head, end),
-            Event::Data { stream, bytes } => match self.link.slot(stream) {
-                Some(slot) => self.data(&slot, bytes),
+            Event::Request { stream, head, end } => self.on_request(now, stream, &head, end),
+            Event::Data { stream, bytes } => match self.state.call(stream) {
+                Some(call) => self.on_data(&call, bytes),
                 // Answered or ended before its client had sent all.
-                None => self.link.http.borrow_mut().consumed(stream, bytes.len()),
+                None => self.state.http.borrow_mut().consumed(stream, bytes.len()),
             },
             Event::End { stream } => {
-                if let Some(slot) = self.link.slot(stream) {
-                    slot.inbox.borrow_mut().ended = true;
-                    slot.wake_next();
-                    self.note(&slot);
+                if let Some(call) = self.state.call(stream) {
+                    call.inbox.borrow_mut().ended = true;
+                    call.wake_receiver();
+                    self.enqueue(&call);
                 }
             }
             Event::Reset { stream, .. } => {
-                if let Some(slot) = self.link.slot(stream) {
-                    self.link.remove(&slot, Code::Canceled);
+                if let Some(call) = self.state.call(stream) {
+                    self.state.remove(&call, Code::Canceled);
                 }
             }
             // Time is kept for its silence from now on.
-            Event::Goaway { .. } => self.link.alarm.ring(),
+            Event::Goaway { .. } => self.state.timer.notify(),
         }
     }
 
-    fn request(&mut self, now: MonoTime, id: StreamId, head: &Rc<Head>, end: bool) {
-        let request = self.link.understand(head);
+    fn on_request(&mut self, now: MonoTime, id: StreamId, head: &Rc<Head>, end: bool) {
+        let request = self.state.parse_request(head);
         let refusal = match &request.kind {
             // Not even what is always served: it may be opened and left alone.
-            Kind::Call { method, .. } if self.link.may_open_nothing() => {
-                let status = no_room(Reason::MemoryBudget, method);
-                self.link.count_refused(&request, method, status.code);
+            Kind::Call { method, .. } if self.state.rejects_all_calls() => {
+                let status = overload_status(Reason::MemoryBudget, method);
+                self.state.count_rejected(&request, method, status.code);
                 (200, status)
             }
             Kind::Call { timeout, .. } => {
                 let deadline = timeout.map(|timeout| now + timeout);
                 return self.open(now, id, &request, deadline, end);
             }
-            Kind::Web if self.link.may_open_nothing() || self.link.has_enough_web() => {
-                return self.link.http.borrow_mut().reset(id, ErrorCode::REFUSED_STREAM);
+            Kind::Http if self.state.rejects_all_calls() || self.state.is_at_http_limit() => {
+                return self.state.http.borrow_mut().reset(id, ErrorCode::REFUSED_STREAM);
             }
-            Kind::Web if self.link.parts.web.is_some() => {
+            Kind::Http if self.state.context.web.is_some() => {
                 return self.open(now, id, &request, None, end);
             }
-            Kind::Web => request.wrong_content_type(),
-            Kind::Refused { http, status } => (*http, status.clone()),
+            Kind::Http => request.wrong_content_type(),
+            Kind::Rejected { http, status } => (*http, status.clone()),
         };
         let block = respond::trailers_only(refusal.0, request.content_type(), &refusal.1);
         // A stream that closed meanwhile needs no answer.
-        let _ = self.link.http.borrow_mut().send_block(id, block, true);
+        let _ = self.state.http.borrow_mut().send_block(id, block, true);
     }
 
     fn open(
@@ -178,80 +183,81 @@ impl Turn<'_> {
         deadline: Option<MonoTime>,
         end: bool,
     ) {
-        if self.link.holds_too_many_heads() {
+        if self.state.is_at_header_limit() {
             // Answered nowhere: it costs more to keep than a client in its right mind would send.
-            self.link.http.borrow_mut().reset(id, ErrorCode::ENHANCE_YOUR_CALM);
+            self.state.http.borrow_mut().reset(id, ErrorCode::ENHANCE_YOUR_CALM);
             return;
         }
-        let slot = self.link.open(id, request.clone(), deadline, now);
-        slot.inbox.borrow_mut().ended = end;
-        self.fresh.push_back(slot);
+        let call = self.state.open(id, request.clone(), deadline, now);
+        call.inbox.borrow_mut().ended = end;
+        self.pending.push_back(call);
     }
 
-    fn data(&mut self, slot: &Rc<Slot>, bytes: Bytes) {
-        if matches!(slot.request.kind, Kind::Web) {
-            if !self.link.feed_body(slot, &bytes) && self.link.remove(slot, Code::Canceled) {
-                self.link.http.borrow_mut().reset(slot.id, ErrorCode::ENHANCE_YOUR_CALM);
+    fn on_data(&mut self, call: &Rc<CallState>, bytes: Bytes) {
+        if matches!(call.request.kind, Kind::Http) {
+            if !self.state.feed_body(call, &bytes) && self.state.remove(call, Code::Canceled) {
+                self.state.http.borrow_mut().reset(call.id, ErrorCode::ENHANCE_YOUR_CALM);
             }
             return;
         }
-        self.link.feed(slot, bytes);
-        if slot.inbox.borrow().messages.is_empty() {
+        self.state.feed(call, bytes);
+        if call.inbox.borrow().messages.is_empty() {
             return;
         }
-        slot.wake_next();
-        self.note(slot);
+        call.wake_receiver();
+        self.enqueue(call);
     }
 
     /// A call that is not served yet may have become ready.
-    fn note(&mut self, slot: &Rc<Slot>) {
-        let dispatched = slot.inbox.borrow().dispatched;
-        let noted = self.fresh.back().is_some_and(|last| Rc::ptr_eq(last, slot));
-        if !dispatched && !noted {
-            self.fresh.push_back(slot.clone());
+    fn enqueue(&mut self, call: &Rc<CallState>) {
+        let dispatched = call.inbox.borrow().dispatched;
+        let queued = self.pending.back().is_some_and(|last| Rc::ptr_eq(last, call));
+        if !dispatched && !queued {
+            self.pending.push_back(call.clone());
         }
     }
 
     /// Hands a call that is ready to its service. Runs once every event of the turn is known.
-    fn dispatch(&self, now: MonoTime, slot: &Rc<Slot>) {
-        let link = self.link;
-        if slot.gone.get().is_some() || slot.inbox.borrow().dispatched {
+    fn dispatch(&self, now: MonoTime, call: &Rc<CallState>) {
+        let state = self.state;
+        if call.close_code.get().is_some() || call.inbox.borrow().dispatched {
             return;
         }
-        let method = match &slot.request.kind {
+        let method = match &call.request.kind {
             Kind::Call { method, .. } => *method,
             _ => {
-                if slot.inbox.borrow().ended {
-                    slot.inbox.borrow_mut().dispatched = true;
-                    let web = link.parts.web.clone().expect("web calls are opened for a web only");
-                    web.call(WebCall::new(link, slot));
+                if call.inbox.borrow().ended {
+                    call.inbox.borrow_mut().dispatched = true;
+                    let web =
+                        state.context.web.clone().expect("web calls are opened for a web only");
+                    web.call(HttpCall::new(state, call));
                 }
                 return;
             }
         };
-        if slot.deadline.get().is_some_and(|deadline| deadline <= now) {
-            return link.fail(slot, Code::DeadlineExceeded, &Status::deadline_exceeded());
+        if call.deadline.get().is_some_and(|deadline| deadline <= now) {
+            return state.fail(call, Code::DeadlineExceeded, &Status::deadline_exceeded());
         }
-        match ready(method, slot).and_then(|ready| {
-            let refused = if ready { refusal(&link.parts.share, method) } else { None };
+        match ready(method, call).and_then(|ready| {
+            let refused = if ready { admission_error(&state.context.share, method) } else { None };
             refused.map_or(Ok(ready), Err)
         }) {
             Ok(false) => {}
             Ok(true) => {
-                slot.inbox.borrow_mut().dispatched = true;
-                link.parts.service.clone().call(Call::new(link, slot, method));
+                call.inbox.borrow_mut().dispatched = true;
+                state.context.service.clone().call(Call::new(state, call, method));
             }
-            Err(status) => link.fail(slot, status.code, &status),
+            Err(status) => state.fail(call, status.code, &status),
         }
     }
 }
 
 /// Whether a call can be served: a single request must be whole first.
-fn ready(method: &Method, slot: &Slot) -> Result<bool, Status> {
+fn ready(method: &Method, call: &CallState) -> Result<bool, Status> {
     if method.mode == Mode::Bidi {
         return Ok(true);
     }
-    let inbox = slot.inbox.borrow();
+    let inbox = call.inbox.borrow();
     match inbox.messages.front() {
         Some(Ok(_)) if method.mode == Mode::ServerStream && inbox.messages.len() > 1 => {
             let text = "cardinality violation: received multiple request messages for \
@@ -260,7 +266,7 @@ fn ready(method: &Method, slot: &Slot) -> Result<bool, Status> {
         }
         Some(Ok(_)) => Ok(true),
         Some(Err(status)) => Err(status.clone()),
-        None if inbox.ended => Err(inbox.cut_short()),
+        None if inbox.ended => Err(inbox.truncation_status()),
         None => Ok(false),
     }
 }

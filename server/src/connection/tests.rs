@@ -3,11 +3,11 @@
 
 mod calls;
 mod client;
-mod deep;
-mod ends;
 mod golden;
-mod served;
-mod times;
+mod member;
+mod nesting;
+mod termination;
+mod timeouts;
 mod watch;
 
 use std::cell::{Cell, RefCell};
@@ -15,23 +15,25 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringbolt_io::net::ListenHow;
+use ringbolt_io::net::ListenOptions;
 use ringbolt_io::sim::{SimConfig, World};
 use ringbolt_io::{Io, Stream};
 use ringbolt_proto::method::Name;
 
 use self::client::Client;
-use super::relay::{Edge, Home};
-use super::{Call, Connection, LocalFuture, Parts, PeerInfo, Service, Web, WebCall};
-use crate::budget::Share;
+use super::relay::{Home, Proxy};
+use super::{
+    Call, ClientInfo, Connection, HttpCall, HttpService, ListenerContext, LocalFuture, Service,
+};
+use crate::budget::BudgetShare;
 use crate::grpc::{Code, Status};
 use crate::http2::Limits;
-use crate::limits::ANSWER_BYTES_MAX;
-use crate::metrics::rpc::Rpcs;
+use crate::limits::RESPONSE_BYTES_MAX;
+use crate::metrics::rpc::RpcMetrics;
 
 const PORT: u16 = 2379;
 /// Longer than any test waits for something.
-const PATIENCE: Duration = Duration::from_secs(4 * 3600);
+const TEST_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
 /// Small, so that the limit on messages is quickly reached.
 const MESSAGE_BYTES_MAX: usize = 100_000;
 /// Size of the answer to `RangeStream` and of the chunks it is pulled in.
@@ -40,7 +42,7 @@ const CHUNK: usize = 10_000;
 
 /// What the service saw, for the tests to look at.
 #[derive(Default)]
-struct Seen {
+struct Observed {
     gone: RefCell<Vec<Code>>,
     pulled: Cell<usize>,
     http1: RefCell<Vec<u8>>,
@@ -50,12 +52,12 @@ struct Seen {
 /// Put echoes at once, DeleteRange later; Range fails; Txn never answers; Compact forgets the
 /// call; RangeStream gives a huge answer; Watch echoes a stream; Snapshot sends a message that has
 /// no length in gRPC.
-struct Habits {
+struct MockService {
     io: Io,
-    seen: Rc<Seen>,
+    seen: Rc<Observed>,
 }
 
-impl Service for Habits {
+impl Service for MockService {
     fn call(self: Rc<Self>, mut call: Call) {
         self.seen.metadata.borrow_mut().extend(call.metadata.token().map(str::to_owned));
         match call.method.name {
@@ -74,7 +76,7 @@ impl Service for Habits {
                         Name::DeleteRange => self.late(call).await,
                         Name::Txn => self.never(call).await,
                         Name::RangeStream => self.huge(call).await,
-                        Name::Snapshot => endless(call).await,
+                        Name::Snapshot => oversized(call).await,
                         _ => echo(call).await,
                     }
                 });
@@ -83,7 +85,7 @@ impl Service for Habits {
     }
 }
 
-impl Habits {
+impl MockService {
     async fn late(&self, mut call: Call) {
         let message = call.requests.try_next().expect("a unary request is whole");
         self.io.sleep(Duration::from_millis(50)).await;
@@ -91,8 +93,8 @@ impl Habits {
     }
 
     async fn never(&self, call: Call) {
-        call.responder.gone().await;
-        let code = call.responder.gone_because().expect("it is gone");
+        call.responder.closed().await;
+        let code = call.responder.close_code().expect("it is gone");
         self.seen.gone.borrow_mut().push(code);
     }
 
@@ -102,7 +104,7 @@ impl Habits {
             seen.pulled.set(seen.pulled.get() + CHUNK);
             Ok(Some(Bytes::from(vec![9; CHUNK])))
         };
-        let outcome = call.responder.unary_chunks(HUGE, next, std::future::pending()).await;
+        let outcome = call.responder.unary_chunked(HUGE, next, std::future::pending()).await;
         if outcome.is_err() {
             self.seen.gone.borrow_mut().push(Code::Canceled);
         }
@@ -122,23 +124,23 @@ async fn echo(mut call: Call) {
     call.responder.finish(Status::OK);
 }
 
-async fn endless(mut call: Call) {
+async fn oversized(mut call: Call) {
     call.responder.send(Bytes::from_static(b"first")).await.expect("a client");
     // Zeros that nobody reads take no memory.
-    let body = Bytes::from(vec![0; ANSWER_BYTES_MAX]);
+    let body = Bytes::from(vec![0; RESPONSE_BYTES_MAX]);
     let outcome = call.responder.send_joined(b"head", &body).await;
     assert!(outcome.is_err() && call.responder.send(body).await.is_err());
 }
 
-impl Web for Habits {
-    fn http1(self: Rc<Self>, stream: Stream, received: Vec<u8>, _: Rc<Share>) -> LocalFuture {
+impl HttpService for MockService {
+    fn http1(self: Rc<Self>, stream: Stream, received: Vec<u8>, _: Rc<BudgetShare>) -> LocalFuture {
         Box::pin(async move {
             *self.seen.http1.borrow_mut() = received;
             let _ = stream.write(vec![Bytes::from_static(b"HTTP/1.1 200 OK\r\n\r\n")]).await;
         })
     }
 
-    fn call(self: Rc<Self>, call: WebCall) {
+    fn call(self: Rc<Self>, call: HttpCall) {
         let fields = [("content-type", "text/plain")];
         call.responder.respond(200, &fields, call.body);
     }
@@ -146,19 +148,19 @@ impl Web for Habits {
 
 /// What a test works with. Each test runs twice: with the service on the connection's own shard,
 /// and with it behind a relay.
-struct Setting {
-    seen: Rc<Seen>,
+struct Fixture {
+    seen: Rc<Observed>,
     connections: Rc<RefCell<Vec<Connection>>>,
-    share: Rc<Share>,
+    share: Rc<BudgetShare>,
     with_web: bool,
 }
 
-fn setting() -> Setting {
-    let share = Share::new(64 << 20);
-    Setting { seen: Rc::default(), connections: Rc::default(), share, with_web: true }
+fn fixture() -> Fixture {
+    let share = BudgetShare::new(64 << 20);
+    Fixture { seen: Rc::default(), connections: Rc::default(), share, with_web: true }
 }
 
-impl Setting {
+impl Fixture {
     /// Runs a server on one machine and `test` on another, until `test` ends; then everything of
     /// the server's connections must have gone.
     fn run<F: Future<Output = ()> + 'static>(
@@ -184,18 +186,18 @@ impl Setting {
         let address = world.address(server, PORT);
         let (seen, connections) = (self.seen.clone(), self.connections.clone());
         let (share, with_web) = (self.share.clone(), self.with_web);
-        let far = address.clone();
+        let remote = address.clone();
         world.start(server, move |io| {
-            let habits = Rc::new(Habits { io: io.clone(), seen });
-            let web: Rc<dyn Web> = habits.clone();
-            let parts = Parts {
-                service: habits,
+            let service = Rc::new(MockService { io: io.clone(), seen });
+            let web: Rc<dyn HttpService> = service.clone();
+            let context = ListenerContext {
+                service,
                 web: with_web.then_some(web),
                 http2: Limits::default(),
                 message_bytes_max: MESSAGE_BYTES_MAX,
                 share,
             };
-            io.spawn("listener", serve(io.clone(), far, parts, connections, relayed));
+            io.spawn("listener", serve(io.clone(), remote, context, connections, relayed));
         });
         world.run_for(Duration::from_millis(10));
         let before = world.tasks_alive(server);
@@ -209,7 +211,7 @@ impl Setting {
                 finished.set(true);
             });
         });
-        let ended = world.run_until(PATIENCE, |_| done.get());
+        let ended = world.run_until(TEST_TIMEOUT, |_| done.get());
         assert!(ended, "the client still waits for something");
         world.run_for(Duration::from_secs(2));
         assert_eq!(world.tasks_alive(server), before, "tasks were left behind");
@@ -220,45 +222,45 @@ impl Setting {
 async fn serve(
     io: Io,
     address: ringbolt_io::Address,
-    parts: Parts,
+    context: ListenerContext,
     connections: Rc<RefCell<Vec<Connection>>>,
     relayed: bool,
 ) {
-    let listener = io.listen(&address, &ListenHow::default()).expect("a free port");
-    let rpcs = Rc::new(Rpcs::new(false));
-    let home = Home::new(&io, parts.service.clone(), rpcs.clone());
+    let listener = io.listen(&address, &ListenOptions::default()).expect("a free port");
+    let rpcs = Rc::new(RpcMetrics::new(false));
+    let home = Home::new(&io, context.service.clone(), rpcs.clone());
     let relay = relayed.then(|| {
-        let (lane, asked) = home.open(None);
+        let (channel, to_home) = home.open(None);
         (
-            lane,
-            Edge::open(
+            channel,
+            Proxy::open(
                 &io,
-                asked,
-                Rpcs::new(false),
-                parts.share.clone(),
+                to_home,
+                RpcMetrics::new(false),
+                context.share.clone(),
                 Duration::from_secs(3600),
             ),
         )
     });
     loop {
-        let (stream, peer) = listener.accept().await.expect("a connection");
-        let mut parts = parts.clone();
-        let peer = PeerInfo::from(peer);
-        let number = relay.as_ref().map(|(lane, edge)| {
-            let number = lane.welcome(peer.clone());
-            parts.service = edge.service(number);
+        let (stream, client) = listener.accept().await.expect("a connection");
+        let mut context = context.clone();
+        let client = ClientInfo::from(client);
+        let number = relay.as_ref().map(|(channel, proxy)| {
+            let number = channel.register(client.clone());
+            context.service = proxy.service(number);
             number
         });
-        let connection = Connection::new(&io, stream, peer, parts);
+        let connection = Connection::new(&io, stream, client, context);
         connections.borrow_mut().push(connection.clone());
         let (home, rpcs) = (home.clone(), rpcs.clone());
-        let edge = relay.as_ref().map(|(_, edge)| edge.clone());
+        let proxy = relay.as_ref().map(|(_, proxy)| proxy.clone());
         io.spawn("connection", async move {
             connection.serve().await;
-            let Some((number, edge)) = number.zip(edge) else { return };
-            edge.closed(number);
+            let Some((number, proxy)) = number.zip(proxy) else { return };
+            proxy.closed(number);
             // What the edge counted reaches the home: a test's calls have all ended by now.
-            home.gather().await;
+            home.collect_counts().await;
             let open = rpcs.open("etcdserverpb.KV", "Put");
             assert_eq!(open, 0, "a put that began was never counted as ended");
         });

@@ -4,43 +4,43 @@ use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
 
-use super::PeerInfo;
-use super::link::{Link, Slot};
+use super::ClientInfo;
+use super::state::{CallState, ConnectionState};
 use crate::grpc::Code;
 use crate::http2::hpack::encode::{put_field, put_status};
-use crate::http2::{Gone, Head};
+use crate::http2::{Head, StreamClosed};
 
 /// One HTTP request, its body complete.
-pub struct WebCall {
+pub struct HttpCall {
     /// Method, path and fields.
     pub head: Rc<Head>,
     /// The body.
     pub body: Bytes,
     /// Who asks.
-    pub peer: Rc<PeerInfo>,
+    pub client: Rc<ClientInfo>,
     /// Where the answer goes.
-    pub responder: WebResponder,
+    pub responder: HttpResponder,
 }
 
 /// Where an HTTP request is answered: `respond`, or `start`, `send` … and `finish`. Dropping it
 /// without an answer resets the stream.
-pub struct WebResponder {
-    link: Rc<Link>,
-    slot: Rc<Slot>,
+pub struct HttpResponder {
+    connection: Rc<ConnectionState>,
+    call: Rc<CallState>,
 }
 
-impl WebCall {
-    pub(super) fn new(link: &Rc<Link>, slot: &Rc<Slot>) -> WebCall {
-        WebCall {
-            head: slot.request.head.clone(),
-            body: link.take_body(slot),
-            peer: link.peer.clone(),
-            responder: WebResponder { link: link.clone(), slot: slot.clone() },
+impl HttpCall {
+    pub(super) fn new(state: &Rc<ConnectionState>, call: &Rc<CallState>) -> HttpCall {
+        HttpCall {
+            head: call.request.head.clone(),
+            body: state.take_body(call),
+            client: state.client.clone(),
+            responder: HttpResponder { connection: state.clone(), call: call.clone() },
         }
     }
 }
 
-impl WebResponder {
+impl HttpResponder {
     /// Answers whole. Field names are lower case.
     pub fn respond(mut self, status: u16, fields: &[(&str, &str)], body: Bytes) {
         // A stream that closed meanwhile needs no answer.
@@ -52,7 +52,7 @@ impl WebResponder {
     ///
     /// # Errors
     /// The client is gone.
-    pub fn start(&mut self, status: u16, fields: &[(&str, &str)]) -> Result<(), Gone> {
+    pub fn start(&mut self, status: u16, fields: &[(&str, &str)]) -> Result<(), StreamClosed> {
         self.put_head(status, fields)
     }
 
@@ -60,21 +60,21 @@ impl WebResponder {
     ///
     /// # Errors
     /// The client is gone.
-    pub async fn send(&mut self, bytes: Bytes) -> Result<(), Gone> {
+    pub async fn send(&mut self, bytes: Bytes) -> Result<(), StreamClosed> {
         // Receipt: room in the stream's queue.
         std::future::poll_fn(|context| {
-            if self.is_gone() || self.link.has_room(&self.slot) {
+            if self.is_closed() || self.connection.has_capacity(&self.call) {
                 return std::task::Poll::Ready(());
             }
-            self.slot.waiters.borrow_mut().room = Some(context.waker().clone());
+            self.call.waiters.borrow_mut().capacity = Some(context.waker().clone());
             std::task::Poll::Pending
         })
         .await;
-        if self.is_gone() {
-            return Err(Gone);
+        if self.is_closed() {
+            return Err(StreamClosed);
         }
-        self.link.http.borrow_mut().send_data(self.slot.id, &[], bytes, false)?;
-        self.link.output.ring();
+        self.connection.http.borrow_mut().send_data(self.call.id, &[], bytes, false)?;
+        self.connection.output.notify();
         Ok(())
     }
 
@@ -85,41 +85,41 @@ impl WebResponder {
 
     /// Whether nobody waits for the answer any more.
     #[must_use]
-    pub fn is_gone(&self) -> bool {
-        self.slot.gone.get().is_some()
+    pub fn is_closed(&self) -> bool {
+        self.call.close_code.get().is_some()
     }
 
-    fn put_head(&mut self, status: u16, fields: &[(&str, &str)]) -> Result<(), Gone> {
-        if self.is_gone() {
-            return Err(Gone);
+    fn put_head(&mut self, status: u16, fields: &[(&str, &str)]) -> Result<(), StreamClosed> {
+        if self.is_closed() {
+            return Err(StreamClosed);
         }
         let mut block = BytesMut::new();
         put_status(&mut block, status);
         for (name, value) in fields {
             put_field(&mut block, name.as_bytes(), value.as_bytes());
         }
-        self.slot.answering.set(true);
-        self.link.http.borrow_mut().send_block(self.slot.id, block.freeze(), false)?;
-        self.link.output.ring();
+        self.call.headers_sent.set(true);
+        self.connection.http.borrow_mut().send_block(self.call.id, block.freeze(), false)?;
+        self.connection.output.notify();
         Ok(())
     }
 
     fn put_body(&self, body: Bytes, end: bool) {
-        if end && !self.link.remove(&self.slot, Code::Ok) {
+        if end && !self.connection.remove(&self.call, Code::Ok) {
             return;
         }
         // A stream that closed meanwhile needs no answer.
-        let _ = self.link.http.borrow_mut().send_data(self.slot.id, &[], body, end);
-        self.link.output.ring();
+        let _ = self.connection.http.borrow_mut().send_data(self.call.id, &[], body, end);
+        self.connection.output.notify();
     }
 }
 
-impl Drop for WebResponder {
+impl Drop for HttpResponder {
     fn drop(&mut self) {
-        if self.link.remove(&self.slot, Code::Internal) {
+        if self.connection.remove(&self.call, Code::Internal) {
             let internal = crate::http2::ErrorCode::INTERNAL;
-            self.link.http.borrow_mut().reset(self.slot.id, internal);
-            self.link.output.ring();
+            self.connection.http.borrow_mut().reset(self.call.id, internal);
+            self.connection.output.notify();
         }
     }
 }

@@ -8,10 +8,10 @@ use std::io::{self, Read};
 
 use bytes::{Buf, Bytes, BytesMut};
 use flate2::bufread::MultiGzDecoder;
-use ringbolt_engine::limits::TXN_MESSAGES_DEEP_MAX;
+use ringbolt_engine::limits::TXN_MESSAGE_DEPTH_MAX;
 use ringbolt_proto::method::Mode;
 use ringbolt_proto::schema::Described;
-use ringbolt_proto::wire::{self, Fault};
+use ringbolt_proto::wire::{self, WireError};
 
 use super::request::Encoding;
 use super::status::{Code, Status};
@@ -31,7 +31,7 @@ pub struct Message {
 impl Message {
     /// The same without what came beside it: a message shares the memory of a whole read.
     #[must_use]
-    pub fn alone(self) -> Message {
+    pub fn detach(self) -> Message {
         Message { bytes: Bytes::copy_from_slice(&self.bytes), ..self }
     }
 }
@@ -52,21 +52,21 @@ impl Assembler {
         &mut self,
         mut bytes: Bytes,
         size_max: usize,
-        mut give: impl FnMut(Result<Message, Status>),
+        mut emit: impl FnMut(Result<Message, Status>),
     ) {
         while !self.broken && !bytes.is_empty() {
             let outcome = if self.partial.is_empty() {
-                self.cut_front(&mut bytes, size_max)
+                self.split_front(&mut bytes, size_max)
             } else {
-                self.cut_partial(&mut bytes, size_max)
+                self.split_partial(&mut bytes, size_max)
             };
             match outcome {
                 Ok(None) => {}
-                Ok(Some(message)) => give(Ok(message)),
+                Ok(Some(message)) => emit(Ok(message)),
                 Err(status) => {
                     self.broken = true;
                     self.partial = BytesMut::new();
-                    give(Err(status));
+                    emit(Err(status));
                 }
             }
         }
@@ -74,7 +74,7 @@ impl Assembler {
 
     /// How a stream ends that ends here without the message it needs. Source: observed of etcd.
     #[must_use]
-    pub fn cut_short(&self) -> Status {
+    pub fn truncation_status(&self) -> Status {
         match self.partial.len() {
             0 => Status::new(
                 Code::Internal,
@@ -91,7 +91,11 @@ impl Assembler {
         self.partial.capacity()
     }
 
-    fn cut_front(&mut self, bytes: &mut Bytes, size_max: usize) -> Result<Option<Message>, Status> {
+    fn split_front(
+        &mut self,
+        bytes: &mut Bytes,
+        size_max: usize,
+    ) -> Result<Option<Message>, Status> {
         let parsed = parse_prefix(bytes, size_max)?;
         match parsed {
             Some((compressed, size)) if bytes.len() >= PREFIX_BYTES + size => {
@@ -108,7 +112,7 @@ impl Assembler {
         }
     }
 
-    fn cut_partial(
+    fn split_partial(
         &mut self,
         bytes: &mut Bytes,
         size_max: usize,
@@ -164,7 +168,7 @@ impl Message {
     /// # Errors
     /// The status the call ends with: broken or too large compressed data, compression that was
     /// not announced.
-    pub fn open(self, encoding: Encoding, size_max: usize) -> Result<Bytes, Status> {
+    pub fn decompress(self, encoding: Encoding, size_max: usize) -> Result<Bytes, Status> {
         if !self.compressed {
             return Ok(self.bytes);
         }
@@ -180,7 +184,7 @@ impl Message {
             None => "failed to decompress the message",
         };
         if let Err(error) = decoder.take(limit).read_to_end(&mut out) {
-            let why = if self.bytes.is_empty() { "EOF" } else { in_words_of_go(&error) };
+            let why = if self.bytes.is_empty() { "EOF" } else { go_error_text(&error) };
             return Err(Status::new(Code::Internal, format!("grpc: {what}: {why}")));
         }
         if out.len() > size_max {
@@ -192,7 +196,7 @@ impl Message {
 }
 
 /// What Go says of data that is no gzip, but for where in it the fault is.
-fn in_words_of_go(error: &io::Error) -> &'static str {
+fn go_error_text(error: &io::Error) -> &'static str {
     let text = error.to_string();
     match error.kind() {
         io::ErrorKind::UnexpectedEof => "unexpected EOF",
@@ -225,14 +229,14 @@ where
         Mode::ServerStream | Mode::Bidi => "grpc: failed to unmarshal the received message",
     };
     let refused = |why| Status::new(Code::Internal, format!("{what}: {why}"));
-    let sifted = wire::sift(bytes, T::SCHEMA, TXN_MESSAGES_DEEP_MAX).map_err(|fault| {
+    let validated = wire::sanitize(bytes, T::SCHEMA, TXN_MESSAGE_DEPTH_MAX).map_err(|fault| {
         refused(match fault {
-            Fault::Invalid => "proto: cannot parse invalid wire-format data",
-            Fault::TooDeep => "proto: exceeded maximum recursion depth",
-            Fault::NotText => "string field contains invalid UTF-8",
+            WireError::Invalid => "proto: cannot parse invalid wire-format data",
+            WireError::TooDeep => "proto: exceeded maximum recursion depth",
+            WireError::InvalidUtf8 => "string field contains invalid UTF-8",
         })
     })?;
-    T::decode(sifted).map_err(|_| refused("proto: cannot parse invalid wire-format data"))
+    T::decode(validated).map_err(|_| refused("proto: cannot parse invalid wire-format data"))
 }
 
 #[cfg(test)]
@@ -270,8 +274,8 @@ mod tests {
                 if rest.is_empty() {
                     break;
                 }
-                let piece = rest.split_to(cut.min(rest.len()));
-                assembler.feed(piece, 1000, |message| got.push(message.unwrap().bytes.to_vec()));
+                let chunk = rest.split_to(cut.min(rest.len()));
+                assembler.feed(chunk, 1000, |message| got.push(message.unwrap().bytes.to_vec()));
             }
             prop_assert_eq!(got, messages);
             prop_assert!(assembler.partial.is_empty());
@@ -279,12 +283,12 @@ mod tests {
 
         /// Arbitrary bytes never panic and hold no more than they are.
         #[test]
-        fn arbitrary_payload(pieces in proptest::collection::vec(
+        fn arbitrary_payload(chunks in proptest::collection::vec(
             proptest::collection::vec(any::<u8>(), 0..50), 0..20)) {
             let mut assembler = Assembler::default();
-            for piece in pieces {
-                assembler.feed(Bytes::from(piece), 100, |message| {
-                    let _ = message.map(|message| message.open(Encoding::Gzip, 100));
+            for chunk in chunks {
+                assembler.feed(Bytes::from(chunk), 100, |message| {
+                    let _ = message.map(|message| message.decompress(Encoding::Gzip, 100));
                 });
             }
         }
@@ -309,15 +313,15 @@ mod tests {
         encoder.write_all(&[7; 1000]).unwrap();
         let bytes = Bytes::from(encoder.finish().unwrap());
         let message = Message { compressed: true, bytes };
-        assert_eq!(message.clone().open(Encoding::Gzip, 1000).unwrap(), vec![7; 1000]);
-        let status = message.clone().open(Encoding::Gzip, 999).unwrap_err();
+        assert_eq!(message.clone().decompress(Encoding::Gzip, 1000).unwrap(), vec![7; 1000]);
+        let status = message.clone().decompress(Encoding::Gzip, 999).unwrap_err();
         let text = "grpc: received message after decompression larger than max 999";
         assert_eq!(status, Status::new(Code::ResourceExhausted, text));
-        let status = message.clone().open(Encoding::Identity, 1000).unwrap_err();
+        let status = message.clone().decompress(Encoding::Identity, 1000).unwrap_err();
         assert_eq!(status.code, Code::Internal);
         let twice = Bytes::from([&message.bytes[..], &message.bytes].concat());
         let twice = Message { compressed: true, bytes: twice };
-        assert_eq!(twice.open(Encoding::Gzip, 2000).unwrap(), vec![7; 2000]);
+        assert_eq!(twice.decompress(Encoding::Gzip, 2000).unwrap(), vec![7; 2000]);
     }
 
     /// Whatever was wrong with compressed data, it was told as a fault of its header.
@@ -325,25 +329,25 @@ mod tests {
     fn broken_gzip() {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
         encoder.write_all(b"some text").unwrap();
-        let sound = encoder.finish().unwrap();
+        let valid = encoder.finish().unwrap();
         let with = |at: usize, byte| {
-            let mut bytes = sound.clone();
+            let mut bytes = valid.clone();
             bytes[at] = byte;
             bytes
         };
         let (head, body) = ("failed to decompress the message", "failed to read decompressed data");
         for (bytes, what, why) in [
             (vec![], head, "EOF"),
-            (sound[..5].to_vec(), head, "unexpected EOF"),
+            (valid[..5].to_vec(), head, "unexpected EOF"),
             (with(0, 0), head, "gzip: invalid header"),
-            (sound[..12].to_vec(), body, "unexpected EOF"),
-            (sound[..sound.len() - 1].to_vec(), body, "unexpected EOF"),
+            (valid[..12].to_vec(), body, "unexpected EOF"),
+            (valid[..valid.len() - 1].to_vec(), body, "unexpected EOF"),
             (with(10, 0xff), body, "flate: corrupt input"),
-            (with(sound.len() - 8, !sound[sound.len() - 8]), body, "gzip: invalid checksum"),
-            ([&sound[..], &[7; 20]].concat(), body, "gzip: invalid header"),
+            (with(valid.len() - 8, !valid[valid.len() - 8]), body, "gzip: invalid checksum"),
+            ([&valid[..], &[7; 20]].concat(), body, "gzip: invalid header"),
         ] {
             let message = Message { compressed: true, bytes: bytes.into() };
-            let status = message.open(Encoding::Gzip, 1000).unwrap_err();
+            let status = message.decompress(Encoding::Gzip, 1000).unwrap_err();
             assert_eq!(status, Status::new(Code::Internal, format!("grpc: {what}: {why}")));
         }
     }

@@ -47,14 +47,14 @@ pub enum Kind {
         content_type: Option<Bytes>,
     },
     /// Something that is refused at once, with an HTTP status and a gRPC status.
-    Refused {
+    Rejected {
         /// `:status`.
         http: u16,
         /// `grpc-status` and `grpc-message`.
         status: Status,
     },
     /// Not gRPC: an HTTP endpoint.
-    Web,
+    Http,
 }
 
 impl Request {
@@ -64,9 +64,9 @@ impl Request {
         let content_type = head.get("content-type").map_or(&b""[..], |value| &value[..]);
         let kind = if is_grpc(content_type) {
             call(&head, content_type)
-                .unwrap_or_else(|(http, status)| Kind::Refused { http, status })
+                .unwrap_or_else(|(http, status)| Kind::Rejected { http, status })
         } else {
-            Kind::Web
+            Kind::Http
         };
         Request { head, kind }
     }
@@ -75,7 +75,7 @@ impl Request {
     #[must_use]
     pub fn wrong_content_type(&self) -> (u16, Status) {
         let content_type = self.head.get("content-type").cloned().unwrap_or_default();
-        let content_type = shown(&content_type);
+        let content_type = truncate_for_echo(&content_type);
         let text = format!("invalid gRPC request content-type {content_type:?}");
         (415, Status::new(Code::InvalidArgument, text))
     }
@@ -89,7 +89,7 @@ fn is_grpc(content_type: &[u8]) -> bool {
 
 fn call(head: &Head, content_type: &[u8]) -> Result<Kind, (u16, Status)> {
     if head.method != "POST" {
-        let method = shown(&head.method);
+        let method = truncate_for_echo(&head.method);
         let text = format!("Received a HEADERS frame with :method {method:?} which should be POST");
         return Err((405, Status::new(Code::Internal, text)));
     }
@@ -102,12 +102,12 @@ fn call(head: &Head, content_type: &[u8]) -> Result<Kind, (u16, Status)> {
             (400, Status::new(Code::Internal, format!("malformed grpc-timeout: {why}")))
         })?),
     };
-    let method = method::find(&head.path).ok_or_else(|| (200, unknown(&head.path)))?;
+    let method = method::find(&head.path).ok_or_else(|| (200, unknown_method(&head.path)))?;
     let encoding = match head.get("grpc-encoding").map(|value| &value[..]) {
         None | Some(b"" | b"identity") => Encoding::Identity,
         Some(b"gzip") => Encoding::Gzip,
         Some(other) => {
-            let other = shown(other);
+            let other = truncate_for_echo(other);
             let text = format!("grpc: Decompressor is not installed for grpc-encoding {other:?}");
             return Err((200, Status::new(Code::Unimplemented, text)));
         }
@@ -124,13 +124,13 @@ fn call(head: &Head, content_type: &[u8]) -> Result<Kind, (u16, Status)> {
 
 /// What a client sent, to be told back to it: a long text that is named in a few bytes again and
 /// again must not be answered at length.
-fn shown(bytes: &[u8]) -> Cow<'_, str> {
+fn truncate_for_echo(bytes: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(&bytes[..bytes.len().min(ECHOED_BYTES_MAX)])
 }
 
 /// The status of a path that is no method of ours.
-fn unknown(path: &[u8]) -> Status {
-    let path = shown(path);
+fn unknown_method(path: &[u8]) -> Status {
+    let path = truncate_for_echo(path);
     let name = path.strip_prefix('/').unwrap_or(&path);
     let text = match name.rsplit_once('/') {
         None => format!("malformed method name: {path:?}"),
@@ -144,7 +144,7 @@ fn unknown(path: &[u8]) -> Status {
 
 /// `grpc-timeout`: up to eight digits and a unit. A time too long to count is as good as none.
 fn parse_timeout(value: &[u8]) -> Result<Duration, String> {
-    let text = shown(value);
+    let text = truncate_for_echo(value);
     let Some((unit, digits)) = value.split_last().filter(|(_, digits)| !digits.is_empty()) else {
         return Err(format!("transport: timeout string is too short: {text:?}"));
     };
@@ -164,7 +164,7 @@ fn parse_timeout(value: &[u8]) -> Result<Duration, String> {
         _ => return Err(format!("transport: timeout unit is not recognized: {text:?}")),
     };
     let count = count.ok_or_else(|| {
-        let digits = shown(digits);
+        let digits = truncate_for_echo(digits);
         format!("strconv.ParseUint: parsing {digits:?}: invalid syntax")
     })?;
     Ok(Duration::from_nanos(count.saturating_mul(per_unit_ns)))
@@ -189,9 +189,9 @@ mod tests {
         })
     }
 
-    fn refusal(path: &str, fields: &[(&str, &str)]) -> (u16, String) {
+    fn rejection(path: &str, fields: &[(&str, &str)]) -> (u16, String) {
         match Request::parse(head(path, fields)).kind {
-            Kind::Refused { http, status } => (http, status.to_string()),
+            Kind::Rejected { http, status } => (http, status.to_string()),
             other => panic!("not refused: {other:?}"),
         }
     }
@@ -214,32 +214,32 @@ mod tests {
 
     /// Every refusal has etcd's text.
     #[test]
-    fn refusals() {
+    fn rejections() {
         let unimplemented =
             |text: &str| (200, format!("rpc error: code = Unimplemented desc = {text}"));
-        assert_eq!(refusal("/x", &[GRPC]), unimplemented("malformed method name: \"/x\""));
-        assert_eq!(refusal("/a.B/C", &[GRPC]), unimplemented("unknown service a.B"));
+        assert_eq!(rejection("/x", &[GRPC]), unimplemented("malformed method name: \"/x\""));
+        assert_eq!(rejection("/a.B/C", &[GRPC]), unimplemented("unknown service a.B"));
         let text = "unknown method Rango for service etcdserverpb.KV";
-        assert_eq!(refusal("/etcdserverpb.KV/Rango", &[GRPC]), unimplemented(text));
+        assert_eq!(rejection("/etcdserverpb.KV/Rango", &[GRPC]), unimplemented(text));
         let text = "grpc: Decompressor is not installed for grpc-encoding \"snappy\"";
-        assert_eq!(refusal(RANGE, &[GRPC, ("grpc-encoding", "snappy")]), unimplemented(text));
-        assert_eq!(refusal(RANGE, &[GRPC, ("grpc-timeout", "1x")]).0, 400);
+        assert_eq!(rejection(RANGE, &[GRPC, ("grpc-encoding", "snappy")]), unimplemented(text));
+        assert_eq!(rejection(RANGE, &[GRPC, ("grpc-timeout", "1x")]).0, 400);
         let mut head = Head::clone(&head(RANGE, &[GRPC]));
         head.authority = Bytes::new();
         let refused = Request::parse(Rc::new(head)).kind;
-        assert!(matches!(refused, Kind::Refused { http: 400, .. }), "{refused:?}");
+        assert!(matches!(refused, Kind::Rejected { http: 400, .. }), "{refused:?}");
     }
 
     /// The version a client names is counted, so it has to be text.
     #[test]
-    fn a_client_version_that_is_no_text_is_refused() {
+    fn a_non_utf8_client_version_is_rejected() {
         let kind = |version: &'static [u8]| {
             let mut head = Head::clone(&head(RANGE, &[GRPC]));
             head.fields.push((Bytes::from_static(b"client-api-version"), version.into()));
             Request::parse(Rc::new(head)).kind
         };
         assert!(matches!(kind(b"3.7"), Kind::Call { .. }));
-        let Kind::Refused { http: 200, status } = kind(b"\xff\xfe") else { panic!("served") };
+        let Kind::Rejected { http: 200, status } = kind(b"\xff\xfe") else { panic!("served") };
         let text = "code = InvalidArgument desc = etcdserver: invalid client api version";
         assert_eq!(status.to_string(), format!("rpc error: {text}"));
     }
@@ -273,9 +273,9 @@ mod tests {
     /// A few bytes name a long path again and again. Each time it was sent back whole, and every
     /// byte of it as nine.
     #[test]
-    fn a_refusal_repeats_little_of_a_long_text() {
-        let (_, told) = refusal(&format!("/{}", "\u{1}".repeat(4000)), &[GRPC]);
-        assert!(told.len() < 8 * ECHOED_BYTES_MAX, "{} bytes", told.len());
+    fn a_rejection_truncates_echoed_text() {
+        let (_, text) = rejection(&format!("/{}", "\u{1}".repeat(4000)), &[GRPC]);
+        assert!(text.len() < 8 * ECHOED_BYTES_MAX, "{} bytes", text.len());
         let long = format!("application/grpc+{}", "x".repeat(4000));
         let request = Request::parse(head(RANGE, &[("content-type", &long)]));
         assert!(matches!(request.kind, Kind::Call { content_type: None, .. }));

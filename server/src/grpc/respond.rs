@@ -57,7 +57,7 @@ mod tests {
 
     /// The blocks that are spelled out are what the encoder would give.
     #[test]
-    fn constants_are_right() {
+    fn precomputed_blocks_match_the_encoder() {
         let mut out = BytesMut::new();
         put_status(&mut out, 200);
         put_content_type(&mut out, b"application/grpc");

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use ringbolt_io::Io;
 
-use super::answer::{Answer, PLAIN};
 use super::parse::Request;
-use super::probe::{Alarm, Probe};
+use super::response::{PLAIN, Response};
+use super::status::{Alarm, StatusSource};
 use crate::log;
 
 const LIVEZ: &[&str] = &["serializable_read"];
@@ -18,62 +18,70 @@ const READYZ: &[&str] =
 const TIMED_OUT: &str = "etcdserver: request timed out";
 
 /// Answers `/health`.
-pub async fn health(io: &Io, probe: &dyn Probe, limit: Duration, request: &Request) -> Answer {
+pub async fn health(
+    io: &Io,
+    source: &dyn StatusSource,
+    limit: Duration,
+    request: &Request,
+) -> Response {
     if request.method != "GET" {
         log::warn("/health error", vec![("status-code", 405.into())]);
-        return Answer::wrong_method("GET");
+        return Response::wrong_method("GET");
     }
     let values = |name: &str| -> Vec<String> {
         request.query().filter(|(key, _)| key == name).map(|(_, value)| value).collect()
     };
     let serializable = values("serializable").first().is_some_and(|value| value == "true");
-    let outcome = examine(io, probe, limit, serializable, &values("exclude")).await;
-    probe.count_health(outcome.is_ok());
+    let outcome = check_health(io, source, limit, serializable, &values("exclude")).await;
+    source.count_health(outcome.is_ok());
     match outcome {
-        Ok(()) => Answer::new(200, PLAIN, r#"{"health":"true","reason":""}"#),
+        Ok(()) => Response::new(200, PLAIN, r#"{"health":"true","reason":""}"#),
         Err(reason) => {
             let reason = serde_json::Value::from(reason);
             let text = format!("{{\"health\":\"false\",\"reason\":{reason}}}");
             let fields = vec![("output", text.clone().into()), ("status-code", 503.into())];
             log::warn("/health error", fields);
-            Answer::plain(503, format!("{text}\n"))
+            Response::plain(503, format!("{text}\n"))
         }
     }
 }
 
-async fn examine(
+async fn check_health(
     io: &Io,
-    probe: &dyn Probe,
+    source: &dyn StatusSource,
     limit: Duration,
     serializable: bool,
     excluded: &[String],
 ) -> Result<(), String> {
     let alarm =
-        probe.alarms().into_iter().find(|alarm| !excluded.iter().any(|name| name == alarm.name()));
+        source.alarms().into_iter().find(|alarm| !excluded.iter().any(|name| name == alarm.name()));
     if let Some(alarm) = alarm {
         return Err(format!("ALARM {}", alarm.name()));
     }
-    if !serializable && !probe.has_leader() {
+    if !serializable && !source.has_leader() {
         return Err("RAFT NO LEADER".to_owned());
     }
-    let read =
-        if serializable { probe.read_serializable() } else { linearizable(io, probe, limit).await };
+    let read = if serializable {
+        source.read_serializable()
+    } else {
+        linearizable(io, source, limit).await
+    };
     read.map_err(|error| format!("RANGE ERROR:{error}"))
 }
 
-async fn linearizable(io: &Io, probe: &dyn Probe, limit: Duration) -> Result<(), String> {
+async fn linearizable(io: &Io, source: &dyn StatusSource, limit: Duration) -> Result<(), String> {
     // Receipt: the read point is known.
-    let read = io.timeout(limit, probe.read_linearizable()).await;
+    let read = io.timeout(limit, source.read_linearizable()).await;
     read.unwrap_or_else(|| Err(TIMED_OUT.to_owned()))
 }
 
 /// Answers `/livez`, `/readyz` and the paths of their single checks; `None`: no such check.
 pub async fn checks(
     io: &Io,
-    probe: &dyn Probe,
+    source: &dyn StatusSource,
     limit: Duration,
     request: &Request,
-) -> Option<Answer> {
+) -> Option<Response> {
     let path = request.path.clone();
     let (kind, rest, all) = match path.strip_prefix("/livez") {
         Some(rest) => ("livez", rest, LIVEZ),
@@ -90,7 +98,7 @@ pub async fn checks(
     if request.method != "GET" {
         let fields = vec![("path", path.into()), ("status-code", 405.into())];
         log::warn("Health request error", fields);
-        return Some(Answer::wrong_method("GET"));
+        return Some(Response::wrong_method("GET"));
     }
     // A single check is made whatever is excluded.
     let wanted = if rest.is_empty() { without_excluded(request, wanted) } else { wanted };
@@ -98,8 +106,8 @@ pub async fn checks(
     let mut lines = String::new();
     let mut failures = Vec::new();
     for name in wanted {
-        let outcome = check(io, probe, limit, name).await;
-        probe.count_check(kind, name, outcome.is_ok());
+        let outcome = check(io, source, limit, name).await;
+        source.count_check(kind, name, outcome.is_ok());
         match outcome {
             Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
             Err(error) => {
@@ -115,10 +123,10 @@ pub async fn checks(
             ("status-code", 503.into()),
         ];
         log::error("Health check error", fields);
-        return Some(Answer::plain(503, format!("{lines}\n")));
+        return Some(Response::plain(503, format!("{lines}\n")));
     }
     let shown = if verbose { lines.as_str() } else { "" };
-    Some(Answer::plain(200, format!("{shown}ok\n")))
+    Some(Response::plain(200, format!("{shown}ok\n")))
 }
 
 fn without_excluded(request: &Request, wanted: Vec<&'static str>) -> Vec<&'static str> {
@@ -136,14 +144,19 @@ fn without_excluded(request: &Request, wanted: Vec<&'static str>) -> Vec<&'stati
     wanted.into_iter().filter(|name| !excluded.iter().any(|other| other == name)).collect()
 }
 
-async fn check(io: &Io, probe: &dyn Probe, limit: Duration, name: &str) -> Result<(), String> {
+async fn check(
+    io: &Io,
+    source: &dyn StatusSource,
+    limit: Duration,
+    name: &str,
+) -> Result<(), String> {
     match name {
-        "data_corruption" if probe.alarms().contains(&Alarm::Corrupt) => {
+        "data_corruption" if source.alarms().contains(&Alarm::Corrupt) => {
             Err("alarm activated: CORRUPT".to_owned())
         }
-        "serializable_read" => probe.read_serializable(),
-        "linearizable_read" => linearizable(io, probe, limit).await,
-        "non_learner" if probe.is_learner() => Err("not supported for learner".to_owned()),
+        "serializable_read" => source.read_serializable(),
+        "linearizable_read" => linearizable(io, source, limit).await,
+        "non_learner" if source.is_learner() => Err("not supported for learner".to_owned()),
         _ => Ok(()),
     }
 }

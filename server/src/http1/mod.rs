@@ -5,10 +5,10 @@
 //! pipelines is slowed down by its own socket. What is held for a request and its answer is charged
 //! to the memory budget.
 
-pub mod answer;
 pub mod limits;
 pub mod parse;
-pub mod probe;
+pub mod response;
+pub mod status;
 pub mod target;
 
 mod health;
@@ -22,14 +22,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use ringbolt_io::{Io, Stream};
 
-use crate::budget::{Charge, Owner, Pressure, Share};
-use crate::connection::relay::Edge;
-use crate::connection::{LINGER, LocalFuture, Web, WebCall, linger};
-use crate::limits::LEAVE_TIME_MAX;
-use answer::Answer;
+use crate::budget::{BudgetShare, Charge, Owner, Pressure};
+use crate::connection::relay::Proxy;
+use crate::connection::{HttpCall, HttpService, LINGER, LocalFuture, linger};
+use crate::limits::CLOSE_TIME_MAX;
 use limits::{IDLE_TIME_MAX, REQUEST_TIME_MAX, WRITE_TIME_MAX};
 use parse::{Parser, Progress, Request};
-use probe::Probe;
+use response::Response;
+use status::StatusSource;
 
 /// Which set of paths a listener has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,84 +58,89 @@ pub struct Settings {
 }
 
 /// Answers the requests of one kind of port of one keyspace. It lives on the keyspace's shard.
-pub struct Desk {
+pub struct Router {
     io: Io,
     port: Port,
-    probe: Rc<dyn Probe>,
+    source: Rc<dyn StatusSource>,
     settings: Rc<Settings>,
 }
 
-impl Desk {
+impl Router {
     /// A desk over the facts of a keyspace.
     #[must_use]
-    pub fn new(io: &Io, port: Port, probe: Rc<dyn Probe>, settings: Rc<Settings>) -> Rc<Desk> {
-        Rc::new(Desk { io: io.clone(), port, probe, settings })
+    pub fn new(
+        io: &Io,
+        port: Port,
+        source: Rc<dyn StatusSource>,
+        settings: Rc<Settings>,
+    ) -> Rc<Router> {
+        Rc::new(Router { io: io.clone(), port, source, settings })
     }
 
     /// Answers one request.
-    pub async fn answer(&self, request: &Request) -> Answer {
-        routes::answer(self, request).await
+    pub async fn handle(&self, request: &Request) -> Response {
+        routes::handle(self, request).await
     }
 }
 
 /// The connections of one kind of port of one keyspace, on one shard.
-pub struct Front {
+pub struct HttpServer {
     io: Io,
-    desk: At,
+    backend: At,
 }
 
 /// Where the desk of a front is.
 enum At {
     /// On this shard.
-    Here(Rc<Desk>),
+    Here(Rc<Router>),
     /// On another one.
-    Away(Rc<Edge>),
+    Away(Rc<Proxy>),
 }
 
-impl Front {
+impl HttpServer {
     /// Connections whose requests are answered on this shard.
     #[must_use]
-    pub fn new(io: &Io, desk: Rc<Desk>) -> Rc<Front> {
-        Rc::new(Front { io: io.clone(), desk: At::Here(desk) })
+    pub fn new(io: &Io, router: Rc<Router>) -> Rc<HttpServer> {
+        Rc::new(HttpServer { io: io.clone(), backend: At::Here(router) })
     }
 
     /// Connections whose requests are answered on another shard.
     #[must_use]
-    pub fn away(io: &Io, edge: Rc<Edge>) -> Rc<Front> {
-        Rc::new(Front { io: io.clone(), desk: At::Away(edge) })
+    pub fn away(io: &Io, edge: Rc<Proxy>) -> Rc<HttpServer> {
+        Rc::new(HttpServer { io: io.clone(), backend: At::Away(edge) })
     }
 
-    async fn answer(&self, request: &Request) -> Answer {
-        match &self.desk {
-            At::Here(desk) => desk.answer(request).await,
+    async fn handle(&self, request: &Request) -> Response {
+        match &self.backend {
+            At::Here(router) => router.handle(request).await,
             // Receipt: the answer of the other shard; none when it is full or gone.
-            At::Away(edge) => match edge.web(request.clone()).await {
-                Some(answer) => answer,
-                None => Answer::plain(503, "Service Unavailable\n"),
+            At::Away(edge) => match edge.forward_http(request.clone()).await {
+                Some(response) => response,
+                None => Response::plain(503, "Service Unavailable\n"),
             },
         }
     }
 
     /// Serves a connection until it ends. `received` holds what was already read; what its client
     /// makes it hold beside the connection itself is charged to `share`.
-    pub async fn serve(&self, stream: &Stream, mut received: Vec<u8>, share: &Rc<Share>) {
-        let mut held = Charge::new(share, Owner::Connections, 0);
+    pub async fn serve(&self, stream: &Stream, mut received: Vec<u8>, share: &Rc<BudgetShare>) {
+        let mut charge = Charge::new(share, Owner::Connections, 0);
         let mut continued = false;
         // When the first byte of a head was there.
         let mut began = None;
         let mut parser = Parser::default();
         loop {
             match parser.parse(&mut received) {
-                Progress::Whole(request) => {
+                Progress::Complete(request) => {
                     (continued, began, parser) = (false, None, Parser::default());
-                    held.set(received.capacity() + request.held_bytes());
+                    charge.set(received.capacity() + request.memory_bytes());
                     if !self.respond(stream, &request, share).await {
                         return;
                     }
                 }
-                Progress::Bad(refusal) => {
+                Progress::Invalid(refusal) => {
                     let has_more = matches!(refusal.status, 413 | 431);
-                    let refusal = vec![answer::refusal(refusal)];
+                    let refusal = vec![response::encode_error(refusal)];
                     // Bytes: the last words; the connection ends either way.
                     let _ = self.io.timeout(WRITE_TIME_MAX, stream.write(refusal)).await;
                     if has_more {
@@ -144,16 +149,16 @@ impl Front {
                     }
                     return;
                 }
-                Progress::More(waits) => {
-                    if waits && !std::mem::replace(&mut continued, true) {
+                Progress::Incomplete(expects_continue) => {
+                    if expects_continue && !std::mem::replace(&mut continued, true) {
                         let go_on = vec![Bytes::from_static(b"HTTP/1.1 100 Continue\r\n\r\n")];
                         let sent = self.io.timeout(WRITE_TIME_MAX, stream.write(go_on)).await;
                         if !matches!(sent, Some(Ok(()))) {
                             return;
                         }
                     }
-                    held.set(received.capacity() + parser.held_bytes());
-                    if held.bytes() > 0 && share.pressure() >= Pressure::Over {
+                    charge.set(received.capacity() + parser.memory_bytes());
+                    if charge.bytes() > 0 && share.pressure() >= Pressure::RejectConnections {
                         // As new connections: there is no room for what does not come whole.
                         return;
                     }
@@ -179,17 +184,17 @@ impl Front {
     }
 
     /// Answers one request; false when the connection ends with it.
-    async fn respond(&self, stream: &Stream, request: &Request, share: &Rc<Share>) -> bool {
-        let answer = match (request.method.as_str(), request.path.as_str()) {
+    async fn respond(&self, stream: &Stream, request: &Request, share: &Rc<BudgetShare>) -> bool {
+        let response = match (request.method.as_str(), request.path.as_str()) {
             // About the server, not about one of its paths.
-            ("OPTIONS", "*") => Answer::empty(200),
-            _ => self.answer(request).await,
+            ("OPTIONS", "*") => Response::empty(200),
+            _ => self.handle(request).await,
         };
-        let mut parts = answer.encode(self.io.wall(), request);
-        let _held = Charge::new(share, Owner::Output, parts.iter().map(Bytes::len).sum());
+        let mut parts = response.encode(self.io.wall(), request);
+        let _charge = Charge::new(share, Owner::Output, parts.iter().map(Bytes::len).sum());
         // Where there is no memory it is not left for long to a client that does not read.
-        let is_over = share.pressure() >= Pressure::Over;
-        let limit = if is_over { LEAVE_TIME_MAX } else { WRITE_TIME_MAX };
+        let is_over = share.pressure() >= Pressure::RejectConnections;
+        let limit = if is_over { CLOSE_TIME_MAX } else { WRITE_TIME_MAX };
         while !parts.is_empty() {
             let rest = parts.split_off(parts.len().min(ringbolt_io::limits::SEND_SLICES_MAX));
             // Bytes: a client that does not take its answer is left.
@@ -199,11 +204,11 @@ impl Front {
             }
             parts = rest;
         }
-        answer.keeps_alive(request)
+        response.keeps_alive(request)
     }
 
     /// The answer to a request of HTTP/2.
-    async fn respond_http2(&self, call: WebCall) {
+    async fn respond_http2(&self, call: HttpCall) {
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let head = &call.head;
         let (method, target) = (text(&head.method), text(&head.path));
@@ -215,15 +220,15 @@ impl Front {
             host: text(&head.authority),
             fields: head.fields.iter().map(|(name, value)| (text(name), text(value))).collect(),
             keep_alive: true,
-            old: false,
+            is_http10: false,
         };
-        let answer = match path {
-            Some(_) => self.answer(&request).await,
-            None => Answer::plain(400, "400 Bad Request"),
+        let response = match path {
+            Some(_) => self.handle(&request).await,
+            None => Response::plain(400, "400 Bad Request"),
         };
-        let Answer { status, fields, body, .. } = answer;
+        let Response { status, fields, body, .. } = response;
         let names: Vec<String> = fields.iter().map(|(name, _)| name.to_ascii_lowercase()).collect();
-        let date = answer::date(self.io.wall());
+        let date = response::date(self.io.wall());
         let size = body.len().to_string();
         let mut pairs: Vec<(&str, &str)> =
             names.iter().zip(&fields).map(|(name, (_, value))| (&**name, &**value)).collect();
@@ -234,12 +239,17 @@ impl Front {
     }
 }
 
-impl Web for Front {
-    fn http1(self: Rc<Self>, stream: Stream, received: Vec<u8>, share: Rc<Share>) -> LocalFuture {
+impl HttpService for HttpServer {
+    fn http1(
+        self: Rc<Self>,
+        stream: Stream,
+        received: Vec<u8>,
+        share: Rc<BudgetShare>,
+    ) -> LocalFuture {
         Box::pin(async move { self.serve(&stream, received, &share).await })
     }
 
-    fn call(self: Rc<Self>, call: WebCall) {
+    fn call(self: Rc<Self>, call: HttpCall) {
         let io = self.io.clone();
         io.spawn("http2 request", async move { self.respond_http2(call).await });
     }

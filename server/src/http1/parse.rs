@@ -23,7 +23,7 @@ pub struct Request {
     /// Whether the connection goes on after the answer.
     pub keep_alive: bool,
     /// HTTP/1.0: no chunks, and a connection that goes on is said.
-    pub old: bool,
+    pub is_http10: bool,
 }
 
 impl Request {
@@ -35,7 +35,7 @@ impl Request {
 
     /// Memory it holds, about.
     #[must_use]
-    pub fn held_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         let fields = self.fields.iter().flat_map(|(name, value)| [name, value]);
         let texts = [&self.method, &self.target, &self.path, &self.host].into_iter().chain(fields);
         texts.map(String::len).sum::<usize>() + self.fields.len() * size_of::<(String, String)>()
@@ -67,31 +67,31 @@ impl Request {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Progress {
     /// A request, its body over.
-    Whole(Request),
+    Complete(Request),
     /// More bytes are needed. True when the client waits for `100 Continue` before it sends them.
-    More(bool),
+    Incomplete(bool),
     /// No request: what to answer before closing.
-    Bad(Refusal),
+    Invalid(ParseError),
 }
 
 /// Why there is no request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct ParseError {
     /// Status code.
     pub status: u16,
     /// What is wrong, where clients know a text for it.
     pub detail: Option<&'static str>,
 }
 
-impl From<u16> for Refusal {
-    fn from(status: u16) -> Refusal {
-        Refusal { status, detail: None }
+impl From<u16> for ParseError {
+    fn from(status: u16) -> ParseError {
+        ParseError { status, detail: None }
     }
 }
 
-impl From<&'static str> for Refusal {
-    fn from(detail: &'static str) -> Refusal {
-        Refusal { status: 400, detail: Some(detail) }
+impl From<&'static str> for ParseError {
+    fn from(detail: &'static str) -> ParseError {
+        ParseError { status: 400, detail: Some(detail) }
     }
 }
 
@@ -99,7 +99,7 @@ impl From<&'static str> for Refusal {
 #[derive(Debug, Default)]
 pub struct Parser {
     /// The head, and what of the body is still to come.
-    begun: Option<(Request, Body)>,
+    pending: Option<(Request, Body)>,
 }
 
 impl Parser {
@@ -108,7 +108,7 @@ impl Parser {
     /// is over.
     pub fn parse(&mut self, received: &mut Vec<u8>) -> Progress {
         let mut rest = &received[..];
-        let progress = self.read_on(&mut rest).unwrap_or_else(Progress::Bad);
+        let progress = self.advance(&mut rest).unwrap_or_else(Progress::Invalid);
         let taken = received.len() - rest.len();
         if taken > 0 {
             received.drain(..taken);
@@ -120,17 +120,17 @@ impl Parser {
     /// Whether the whole head is there.
     #[must_use]
     pub fn has_head(&self) -> bool {
-        self.begun.is_some()
+        self.pending.is_some()
     }
 
     /// Memory held for a request whose body is still to come.
     #[must_use]
-    pub fn held_bytes(&self) -> usize {
-        self.begun.as_ref().map_or(0, |(request, _)| request.held_bytes())
+    pub fn memory_bytes(&self) -> usize {
+        self.pending.as_ref().map_or(0, |(request, _)| request.memory_bytes())
     }
 
-    fn read_on(&mut self, bytes: &mut &[u8]) -> Result<Progress, Refusal> {
-        let (request, mut body) = match self.begun.take() {
+    fn advance(&mut self, bytes: &mut &[u8]) -> Result<Progress, ParseError> {
+        let (request, mut body) = match self.pending.take() {
             Some(begun) => begun,
             None => {
                 // A client may send empty lines before a request.
@@ -140,7 +140,7 @@ impl Parser {
                 if size.unwrap_or(bytes.len()) > HEAD_BYTES_MAX {
                     return Err(431.into());
                 }
-                let Some(size) = size else { return Ok(Progress::More(false)) };
+                let Some(size) = size else { return Ok(Progress::Incomplete(false)) };
                 let (head, rest) = bytes.split_at(size);
                 let request = parse_head(&String::from_utf8_lossy(head))?;
                 let body = Body::of(&request)?;
@@ -149,11 +149,11 @@ impl Parser {
             }
         };
         if body.skip(bytes)? {
-            return Ok(Progress::Whole(request));
+            return Ok(Progress::Complete(request));
         }
-        let waits = request.field("expect") == Some("100-continue");
-        self.begun = Some((request, body));
-        Ok(Progress::More(waits))
+        let expects_continue = request.field("expect") == Some("100-continue");
+        self.pending = Some((request, body));
+        Ok(Progress::Incomplete(expects_continue))
     }
 }
 
@@ -170,17 +170,17 @@ fn head_end(bytes: &[u8]) -> Option<usize> {
     None
 }
 
-fn parse_head(head: &str) -> Result<Request, Refusal> {
+fn parse_head(head: &str) -> Result<Request, ParseError> {
     let mut lines = head.split('\n').map(|line| line.strip_suffix('\r').unwrap_or(line));
-    let mut request = first_line(lines.next().unwrap_or_default())?;
+    let mut request = parse_request_line(lines.next().unwrap_or_default())?;
     let mut hosts = 0;
-    let mut is_sound = true;
+    let mut is_valid = true;
     for line in lines.filter(|line| !line.is_empty()) {
         let (name, value) = line.split_once(':').ok_or(400)?;
         if value.bytes().any(|b| (b < b' ' && b != b'\t') || b == 0x7f) {
             return Err(400.into());
         }
-        is_sound &= is_token(name);
+        is_valid &= is_token(name);
         if request.fields.len() == FIELDS_MAX {
             return Err(431.into());
         }
@@ -195,39 +195,40 @@ fn parse_head(head: &str) -> Result<Request, Refusal> {
     if hosts > 1 {
         return Err(400.into());
     }
-    if !request.old && hosts == 0 && request.method != "CONNECT" {
+    if !request.is_http10 && hosts == 0 && request.method != "CONNECT" {
         return Err("missing required Host header".into());
     }
-    if !request.host.bytes().all(|b| b.is_ascii_alphanumeric() || HOST_MARKS.contains(&b)) {
+    if !request.host.bytes().all(|b| b.is_ascii_alphanumeric() || HOST_PUNCTUATION.contains(&b)) {
         return Err("malformed Host header".into());
     }
-    if !is_sound {
+    if !is_valid {
         return Err("invalid header name".into());
     }
     let connection = request.field("connection").unwrap_or_default().to_ascii_lowercase();
-    let says = |word: &str| connection.split(',').any(|part| part.trim() == word);
-    request.keep_alive = if request.old { says("keep-alive") } else { !says("close") };
+    let has_token = |word: &str| connection.split(',').any(|part| part.trim() == word);
+    request.keep_alive =
+        if request.is_http10 { has_token("keep-alive") } else { !has_token("close") };
     Ok(request)
 }
 
 /// What a host may hold beside letters and digits. Source: RFC 3986, 3.2.2.
-const HOST_MARKS: &[u8] = b"!$%&'()*+,-.:;=[]_~";
+const HOST_PUNCTUATION: &[u8] = b"!$%&'()*+,-.:;=[]_~";
 
 fn is_token(text: &str) -> bool {
-    let sound = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
-    !text.is_empty() && text.bytes().all(sound)
+    let valid = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
+    !text.is_empty() && text.bytes().all(valid)
 }
 
-fn first_line(line: &str) -> Result<Request, Refusal> {
+fn parse_request_line(line: &str) -> Result<Request, ParseError> {
     let mut words = line.split(' ');
     let (method, target, version) = (words.next(), words.next(), words.next());
     let (Some(method), Some(target), Some(version), None) = (method, target, version, words.next())
     else {
         return Err(400.into());
     };
-    let old = match version.strip_prefix("HTTP/") {
+    let is_http10 = match version.strip_prefix("HTTP/") {
         Some("1.0") => true,
-        Some(number) if target::is_one_dot(number) => false,
+        Some(number) if target::is_http1_version(number) => false,
         Some(_) => return Err(505.into()),
         None => return Err(400.into()),
     };
@@ -236,7 +237,7 @@ fn first_line(line: &str) -> Result<Request, Refusal> {
     }
     let target = target::without_origin(target);
     let path = target::path(method, &target).ok_or(400)?;
-    Ok(Request { method: method.to_owned(), target, path, old, ..Request::default() })
+    Ok(Request { method: method.to_owned(), target, path, is_http10, ..Request::default() })
 }
 
 /// What of a body is still to come.
@@ -291,7 +292,7 @@ impl Body {
 /// How far a chunked body has come.
 #[derive(Debug, Default)]
 struct Chunks {
-    next: Next,
+    next: ChunkState,
     /// Bytes of all chunks so far.
     body_bytes: usize,
     /// Bytes of what is around them: their sizes and the trailing fields.
@@ -300,7 +301,7 @@ struct Chunks {
 
 /// What a chunked body goes on with.
 #[derive(Clone, Copy, Debug, Default)]
-enum Next {
+enum ChunkState {
     /// The size of a chunk.
     #[default]
     Size,
@@ -314,16 +315,17 @@ impl Chunks {
     fn skip(&mut self, bytes: &mut &[u8]) -> Result<bool, u16> {
         loop {
             match &mut self.next {
-                Next::Size => {
+                ChunkState::Size => {
                     let Some(line) = self.line(bytes)? else { return Ok(false) };
                     let size = chunk_size(line).ok_or(400u16)?;
                     if size > BODY_BYTES_MAX - self.body_bytes {
                         return Err(413);
                     }
                     self.body_bytes += size;
-                    self.next = if size == 0 { Next::Fields } else { Next::Chunk(size) };
+                    self.next =
+                        if size == 0 { ChunkState::Fields } else { ChunkState::Chunk(size) };
                 }
-                Next::Chunk(left) => {
+                ChunkState::Chunk(left) => {
                     skip(bytes, left);
                     if *left > 0 {
                         return Ok(false);
@@ -333,9 +335,9 @@ impl Chunks {
                         [] | [b'\r'] => return Ok(false),
                         _ => return Err(400),
                     };
-                    self.next = Next::Size;
+                    self.next = ChunkState::Size;
                 }
-                Next::Fields => match self.line(bytes)? {
+                ChunkState::Fields => match self.line(bytes)? {
                     Some([]) => return Ok(true),
                     Some(_) => {}
                     None => return Ok(false),
@@ -369,8 +371,8 @@ fn skip(bytes: &mut &[u8], left: &mut usize) {
 /// The size of a chunk, from a line that may say more.
 fn chunk_size(line: &[u8]) -> Option<usize> {
     let digits = std::str::from_utf8(line).ok()?.split(';').next()?.trim();
-    let is_sound = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_hexdigit());
-    usize::from_str_radix(digits, 16).ok().filter(|_| is_sound)
+    let is_valid = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_hexdigit());
+    usize::from_str_radix(digits, 16).ok().filter(|_| is_valid)
 }
 
 #[cfg(test)]
@@ -384,14 +386,14 @@ mod tests {
 
     fn whole(text: &str) -> Request {
         match parse(text.as_bytes()) {
-            Progress::Whole(request) => request,
+            Progress::Complete(request) => request,
             other => panic!("{text:?} gave {other:?}"),
         }
     }
 
     /// Every prefix of a request asks for more, and the rest stays for the next one.
     #[test]
-    fn pieces() {
+    fn incremental_parsing() {
         let texts = [
             "GET /health?x=%41+b&exclude=NOSPACE HTTP/1.1\r\nHost: a:1\r\nX-Y: z \r\n\r\n",
             "POST /v3/kv/put HTTP/1.1\nhost: a\ncontent-length: 3\n\nabc",
@@ -401,12 +403,12 @@ mod tests {
         for text in texts {
             let (mut parser, mut received) = (Parser::default(), Vec::new());
             for (size, byte) in text.bytes().enumerate() {
-                assert_eq!(parse(&text.as_bytes()[..size]), Progress::More(false), "{size}");
-                assert_eq!(parser.parse(&mut received), Progress::More(false), "{size}");
+                assert_eq!(parse(&text.as_bytes()[..size]), Progress::Incomplete(false), "{size}");
+                assert_eq!(parser.parse(&mut received), Progress::Incomplete(false), "{size}");
                 received.push(byte);
             }
             received.extend_from_slice(b"GET");
-            assert_eq!(parser.parse(&mut received), Progress::Whole(whole(text)));
+            assert_eq!(parser.parse(&mut received), Progress::Complete(whole(text)));
             assert_eq!(received, b"GET");
         }
         let request = whole(texts[0]);
@@ -420,25 +422,25 @@ mod tests {
     /// A body was kept until all of it was there, and its request with it: a quarter of a megabyte
     /// for each client that held back the last byte.
     #[test]
-    fn what_is_understood_is_not_kept() {
-        for (fields, piece) in [
+    fn parsed_bytes_are_released() {
+        for (fields, chunk) in [
             (format!("Content-Length: {BODY_BYTES_MAX}"), vec![7; 1000]),
             ("Transfer-Encoding: chunked".to_owned(), b"5;x=y\r\nhello\r\n".repeat(10)),
         ] {
             let head = format!("POST / HTTP/1.1\r\nHost: a\r\n{fields}\r\n\r\n");
             let (mut parser, mut received) = (Parser::default(), head.into_bytes());
             for _ in 0..100 {
-                received.extend_from_slice(&piece);
-                assert_eq!(parser.parse(&mut received), Progress::More(false), "{fields}");
+                received.extend_from_slice(&chunk);
+                assert_eq!(parser.parse(&mut received), Progress::Incomplete(false), "{fields}");
                 assert_eq!(received.capacity(), 0, "{fields}");
             }
-            assert!((50..500).contains(&parser.held_bytes()), "{}", parser.held_bytes());
+            assert!((50..500).contains(&parser.memory_bytes()), "{}", parser.memory_bytes());
         }
     }
 
     /// What ends a connection, and with which status.
     #[test]
-    fn refusals() {
+    fn parse_errors() {
         let long = format!("GET / HTTP/1.1\r\nX: {}", "x".repeat(HEAD_BYTES_MAX));
         let many = "X: 1\r\n".repeat(FIELDS_MAX + 1);
         let many = format!("GET / HTTP/1.1\r\nHost: a\r\n{many}\r\n");
@@ -471,7 +473,7 @@ mod tests {
         ];
         for (text, status) in rows {
             match parse(text.as_bytes()) {
-                Progress::Bad(refusal) => assert_eq!(refusal.status, status, "{text:.80}"),
+                Progress::Invalid(refusal) => assert_eq!(refusal.status, status, "{text:.80}"),
                 other => panic!("{text:.80} gave {other:?}"),
             }
         }
@@ -479,7 +481,7 @@ mod tests {
 
     /// What Go's server says about a head, this one says too.
     #[test]
-    fn refusals_with_a_text() {
+    fn parse_errors_with_detail() {
         let rows = [
             ("\r\n", "missing required Host header"),
             ("Host : a\r\n\r\n", "missing required Host header"),
@@ -488,7 +490,7 @@ mod tests {
         ];
         for (fields, detail) in rows {
             let text = format!("GET / HTTP/1.1\r\n{fields}");
-            assert_eq!(parse(text.as_bytes()), Progress::Bad(detail.into()), "{text}");
+            assert_eq!(parse(text.as_bytes()), Progress::Invalid(detail.into()), "{text}");
         }
     }
 
@@ -499,9 +501,9 @@ mod tests {
         assert!(!whole("GET / HTTP/1.1\r\nHost: a\r\nConnection: x, Close\r\n\r\n").keep_alive);
         assert!(!whole("GET / HTTP/1.0\r\n\r\n").keep_alive);
         assert!(whole("GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n").keep_alive);
-        let waits =
+        let expects_continue =
             "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nExpect: 100-continue\r\n\r\n";
-        assert_eq!(parse(waits.as_bytes()), Progress::More(true));
+        assert_eq!(parse(expects_continue.as_bytes()), Progress::Incomplete(true));
     }
 
     proptest::proptest! {

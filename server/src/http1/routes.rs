@@ -11,10 +11,10 @@
 
 use serde_json::{Value, json};
 
-use super::answer::{Answer, PLAIN};
 use super::parse::Request;
-use super::probe::{Member, Probe};
-use super::{Desk, Port, health, target};
+use super::response::{PLAIN, Response};
+use super::status::{Member, StatusSource};
+use super::{Port, Router, health, target};
 use crate::log;
 use crate::log::line::timestamp;
 
@@ -77,29 +77,32 @@ const GATEWAY: &[&str] = &[
 ];
 
 /// Answers one request.
-pub async fn answer(desk: &Desk, request: &Request) -> Answer {
-    if desk.port != Port::Client {
-        return route(desk, request).await;
+pub async fn handle(router: &Router, request: &Request) -> Response {
+    if router.port != Port::Client {
+        return route(router, request).await;
     }
-    if let Some(refusal) = foreign_host(desk, request) {
+    if let Some(refusal) = check_host(router, request) {
         return refusal;
     }
-    let mut answer =
-        if request.method == "OPTIONS" { Answer::empty(200) } else { route(desk, request).await };
-    if let Some(origin) = allowed_origin(desk, request) {
+    let mut response = if request.method == "OPTIONS" {
+        Response::empty(200)
+    } else {
+        route(router, request).await
+    };
+    if let Some(origin) = allowed_origin(router, request) {
         let cors = [
             ("Access-Control-Allow-Headers", "accept, content-type, authorization".to_owned()),
             ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE".to_owned()),
             ("Access-Control-Allow-Origin", origin),
         ];
-        answer.fields.splice(0..0, cors);
+        response.fields.splice(0..0, cors);
     }
-    answer
+    response
 }
 
 /// A Host field nobody listed: a page in a browser may have been led here by a forged name.
-fn foreign_host(desk: &Desk, request: &Request) -> Option<Answer> {
-    let known = &desk.settings.host_whitelist;
+fn check_host(router: &Router, request: &Request) -> Option<Response> {
+    let known = &router.settings.host_whitelist;
     let host = match request.host.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or(rest),
         None => request.host.split(':').next().unwrap_or_default(),
@@ -115,11 +118,11 @@ fn foreign_host(desk: &Desk, request: &Request) -> Option<Answer> {
         "The Host field {host:?} is not one this server answers to (CVE-2018-5702).\n\
          Add it to the list: --host-whitelist {host:?}, or use TLS.\n"
     );
-    Some(Answer::plain(421, text))
+    Some(Response::plain(421, text))
 }
 
-fn allowed_origin(desk: &Desk, request: &Request) -> Option<String> {
-    let known = &desk.settings.cors;
+fn allowed_origin(router: &Router, request: &Request) -> Option<String> {
+    let known = &router.settings.cors;
     if known.is_empty() || known.iter().any(|origin| origin == "*") {
         return Some("*".to_owned());
     }
@@ -127,69 +130,69 @@ fn allowed_origin(desk: &Desk, request: &Request) -> Option<String> {
     known.iter().any(|known| known == origin).then(|| origin.to_owned())
 }
 
-async fn route(desk: &Desk, request: &Request) -> Answer {
-    let (io, probe) = (&desk.io, &*desk.probe);
-    let limit = desk.settings.read_time_max;
+async fn route(router: &Router, request: &Request) -> Response {
+    let (io, source) = (&router.io, &*router.source);
+    let limit = router.settings.read_time_max;
     let path = request.path.as_str();
     // As it was sent: Go's mux does not look behind escapes here, and escapes them once more.
     let sent = request.raw_path();
-    let proper = target::clean(sent);
-    if proper != sent && request.method != "CONNECT" {
-        return redirect(request, &target::url(&proper, request.raw_query()));
+    let canonical = target::clean(sent);
+    if canonical != sent && request.method != "CONNECT" {
+        return redirect(request, &target::url(&canonical, request.raw_query()));
     }
-    match (desk.port, path) {
+    match (router.port, path) {
         (Port::Client | Port::Metrics, "/health") => {
-            health::health(io, probe, limit, request).await
+            health::health(io, source, limit, request).await
         }
         (Port::Client | Port::Metrics, "/metrics") => {
             // Receipt: what other shards have counted.
-            probe.gather().await;
-            metrics(probe, request)
+            source.collect_counts().await;
+            metrics(source, request)
         }
         (Port::Client | Port::Metrics, _)
             if path.starts_with("/livez") || path.starts_with("/readyz") =>
         {
-            let checked = health::checks(io, probe, limit, request).await;
-            checked.unwrap_or_else(Answer::not_found)
+            let checked = health::checks(io, source, limit, request).await;
+            checked.unwrap_or_else(Response::not_found)
         }
-        (Port::Client | Port::Peer, "/version") => only_get(request, || version(probe)),
-        (Port::Client, "/debug/vars") => only_get(request, || variables(desk)),
-        (Port::Client, "/v3") if desk.settings.gateway => {
+        (Port::Client | Port::Peer, "/version") => only_get(request, || version(source)),
+        (Port::Client, "/debug/vars") => only_get(request, || debug_vars(router)),
+        (Port::Client, "/v3") if router.settings.gateway => {
             redirect(request, &target::url("/v3/", request.raw_query()))
         }
-        (Port::Client, _) if desk.settings.gateway => gateway(request),
-        (Port::Peer, "/members") => only_get(request, || members(probe)),
+        (Port::Client, _) if router.settings.gateway => gateway(request),
+        (Port::Peer, "/members") => only_get(request, || members(source)),
         (Port::Peer, "/downgrade/enabled") => {
-            only_get(request, || Answer::new(200, PLAIN, "false"))
+            only_get(request, || Response::new(200, PLAIN, "false"))
         }
         (Port::Peer, "/raft/probing") => {
             let now = timestamp(io.wall());
-            Answer::new(200, PLAIN, format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n"))
+            Response::new(200, PLAIN, format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n"))
         }
-        _ => Answer::not_found(),
+        _ => Response::not_found(),
     }
 }
 
-fn only_get(request: &Request, answer: impl FnOnce() -> Answer) -> Answer {
-    if request.method == "GET" { answer() } else { Answer::wrong_method("GET") }
+fn only_get(request: &Request, response: impl FnOnce() -> Response) -> Response {
+    if request.method == "GET" { response() } else { Response::wrong_method("GET") }
 }
 
 /// Sends a client to the one proper spelling of a path. Only who reads pages is told in one.
-fn redirect(request: &Request, to: &str) -> Answer {
+fn redirect(request: &Request, to: &str) -> Response {
     let signs = [('&', "&amp;"), ('<', "&lt;"), ('>', "&gt;"), ('"', "&#34;"), ('\'', "&#39;")];
     let shown = signs.iter().fold(to.to_owned(), |text, (sign, name)| text.replace(*sign, name));
     let body = format!("<a href=\"{shown}\">Temporary Redirect</a>.\n\n");
-    let mut answer = match request.method.as_str() {
-        "GET" | "HEAD" => Answer::new(307, "text/html; charset=utf-8", body),
-        _ => Answer::empty(307),
+    let mut response = match request.method.as_str() {
+        "GET" | "HEAD" => Response::new(307, "text/html; charset=utf-8", body),
+        _ => Response::empty(307),
     };
-    answer.fields.push(("Location", to.to_owned()));
-    answer
+    response.fields.push(("Location", to.to_owned()));
+    response
 }
 
 /// Any method is answered. The Prometheus text format is the only one there is.
-fn metrics(probe: &dyn Probe, request: &Request) -> Answer {
-    let mut answer = Answer::new(200, METRICS_TYPE, probe.metrics());
+fn metrics(source: &dyn StatusSource, request: &Request) -> Response {
+    let mut response = Response::new(200, METRICS_TYPE, source.metrics());
     let accepted = request.field("accept-encoding").unwrap_or_default();
     let takes_gzip = accepted.split(',').any(|coding| {
         let mut parts = coding.split(';').map(str::trim);
@@ -198,14 +201,14 @@ fn metrics(probe: &dyn Probe, request: &Request) -> Answer {
         matches!(name, "gzip" | "*") && !refused
     });
     if takes_gzip {
-        answer = answer.gzip();
+        response = response.gzip();
     }
-    answer.chunked = true;
-    answer
+    response.chunked = true;
+    response
 }
 
-fn version(probe: &dyn Probe) -> Answer {
-    let versions = probe.versions();
+fn version(source: &dyn StatusSource) -> Response {
+    let versions = source.versions();
     let (cluster, storage) = match versions.cluster {
         Some(cluster) => (cluster, versions.storage),
         None => ("not_decided".to_owned(), "3.5.0".to_owned()),
@@ -214,30 +217,30 @@ fn version(probe: &dyn Probe) -> Answer {
     let body = format!(
         "{{\"etcdserver\":\"{server}\",\"etcdcluster\":\"{cluster}\",\"storage\":\"{storage}\"}}"
     );
-    Answer::new(200, JSON, body)
+    Response::new(200, JSON, body)
 }
 
 /// The JSON gateway is not part of this build: a known path is told so, an unknown one as by etcd.
-fn gateway(request: &Request) -> Answer {
+fn gateway(request: &Request) -> Response {
     let path = request.path.as_str();
     let below = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"));
-    let Some(below) = below else { return Answer::not_found() };
+    let Some(below) = below else { return Response::not_found() };
     let body = |code: u16, text: &str| format!("{{\"code\":{code}, \"message\":\"{text}\"}}");
     if !GATEWAY.contains(&below) {
-        return Answer::new(404, JSON, body(5, "Not Found"));
+        return Response::new(404, JSON, body(5, "Not Found"));
     }
     let text = match request.method.as_str() {
         "POST" => "the JSON gateway is not part of this build; use gRPC",
         _ => "Method Not Allowed",
     };
-    Answer::new(501, JSON, body(12, text))
+    Response::new(501, JSON, body(12, text))
 }
 
-fn members(probe: &dyn Probe) -> Answer {
-    let rows: Vec<String> = probe.members().iter().map(member).collect();
-    let mut answer = Answer::new(200, JSON, format!("[{}]\n", rows.join(",")));
-    answer.fields.push(("X-Etcd-Cluster-Id", format!("{:x}", probe.cluster_id())));
-    answer
+fn members(source: &dyn StatusSource) -> Response {
+    let rows: Vec<String> = source.members().iter().map(member).collect();
+    let mut response = Response::new(200, JSON, format!("[{}]\n", rows.join(",")));
+    response.fields.push(("X-Etcd-Cluster-Id", format!("{:x}", source.cluster_id())));
+    response
 }
 
 /// Written by hand: the order of the keys is part of what peers have always seen.
@@ -256,8 +259,8 @@ fn member(member: &Member) -> String {
     text
 }
 
-fn variables(desk: &Desk) -> Answer {
-    let raft = desk.probe.raft();
+fn debug_vars(router: &Router) -> Response {
+    let raft = router.source.raft();
     let leads = raft.leader == raft.id;
     let hex = |id: u64| format!("{id:x}");
     let progress = if leads {
@@ -278,7 +281,7 @@ fn variables(desk: &Desk) -> Answer {
         "progress": progress,
         "leadtransferee": "0",
     });
-    let figures = ringbolt_io::process::figures();
+    let figures = ringbolt_io::process::stats();
     // The keys of Go's allocator exist, so that readers find them; most have no meaning here.
     let memory = json!({
         "Alloc": figures.resident_bytes,
@@ -290,10 +293,10 @@ fn variables(desk: &Desk) -> Answer {
     let body = format!(
         "{{\n\"cmdline\": {},\n\"file_descriptor_limit\": {},\n\"memstats\": {memory},\n\
          \"raft.status\": {status}\n}}\n",
-        json!(desk.settings.command_line),
+        json!(router.settings.command_line),
         figures.open_files_limit,
     );
-    let mut answer = Answer::new(200, "application/json; charset=utf-8", body);
-    answer.chunked = true;
-    answer
+    let mut response = Response::new(200, "application/json; charset=utf-8", body);
+    response.chunked = true;
+    response
 }

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 /// Whether a version is `1.` and a digit.
 #[must_use]
-pub fn is_one_dot(number: &str) -> bool {
+pub fn is_http1_version(number: &str) -> bool {
     matches!(number.as_bytes(), [b'1', b'.', digit] if digit.is_ascii_digit())
 }
 
@@ -22,11 +22,11 @@ pub fn without_origin(target: &str) -> String {
 pub fn path(method: &str, target: &str) -> Option<String> {
     let path = target.split_once('?').map_or(target, |(path, _)| path);
     let rooted = path.starts_with('/') || method == "CONNECT" || path == "*";
-    let escapes_are_sound = path.match_indices('%').all(|(at, _)| escape_at(path, at).is_some());
+    let escapes_are_valid = path.match_indices('%').all(|(at, _)| escape_at(path, at).is_some());
     // The query is repeated in a redirect's field.
     let is_plain = !path.contains(' ') && !target.bytes().any(|b| b.is_ascii_control());
-    let sound = rooted && escapes_are_sound && is_plain;
-    sound.then(|| decode(path, false))
+    let valid = rooted && escapes_are_valid && is_plain;
+    valid.then(|| decode(path, false))
 }
 
 /// Undoes `+` and `%xx` in a query; what is no escape stays as it is.
@@ -118,7 +118,7 @@ mod tests {
 
     /// One spelling of a path, and the URL of it.
     #[test]
-    fn spellings() {
+    fn canonical_paths() {
         let rows = [
             ("/health", "/health"),
             ("//health", "/health"),

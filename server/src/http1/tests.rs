@@ -2,24 +2,24 @@
 //! comes back.
 
 mod memory;
-mod times;
+mod timeouts;
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use bytes::Bytes;
 use ringbolt_io::Io;
-use ringbolt_io::net::ListenHow;
+use ringbolt_io::net::ListenOptions;
 use ringbolt_io::sim::{SimConfig, World};
 
-use super::probe::{Alarm, Gathering, Member, RaftFacts, Reading, Versions};
+use super::status::{Alarm, CollectFuture, Member, RaftStatus, ReadFuture, Versions};
 use super::*;
 
 /// A keyspace in the state a test wants.
 #[derive(Default)]
-struct Fake {
+struct FakeStatus {
     alarms: Vec<Alarm>,
-    headless: bool,
+    no_leader: bool,
     learner: bool,
     failing: bool,
     silent: bool,
@@ -27,12 +27,12 @@ struct Fake {
     scrapes: Cell<u32>,
 }
 
-impl Probe for Fake {
+impl StatusSource for FakeStatus {
     fn alarms(&self) -> Vec<Alarm> {
         self.alarms.clone()
     }
     fn has_leader(&self) -> bool {
-        !self.headless
+        !self.no_leader
     }
     fn is_learner(&self) -> bool {
         self.learner
@@ -40,7 +40,7 @@ impl Probe for Fake {
     fn read_serializable(&self) -> Result<(), String> {
         if self.failing { Err("etcdserver: \"x\"".to_owned()) } else { Ok(()) }
     }
-    fn read_linearizable(&self) -> Reading {
+    fn read_linearizable(&self) -> ReadFuture {
         if self.silent {
             return Box::pin(std::future::pending());
         }
@@ -48,18 +48,18 @@ impl Probe for Fake {
         Box::pin(std::future::ready(outcome))
     }
     fn versions(&self) -> Versions {
-        let cluster = (!self.headless).then(|| "3.7.0".to_owned());
+        let cluster = (!self.no_leader).then(|| "3.7.0".to_owned());
         Versions { server: "3.7.3".to_owned(), cluster, storage: "3.7.0".to_owned() }
     }
-    fn gather(&self) -> Gathering {
+    fn collect_counts(&self) -> CollectFuture {
         Box::pin(std::future::ready(()))
     }
     fn metrics(&self) -> String {
         self.scrapes.set(self.scrapes.get() + 1);
         "a_metric 1\n".repeat(10)
     }
-    fn raft(&self) -> RaftFacts {
-        RaftFacts { id: 0x10, term: 2, vote: 0x10, commit: 4, leader: 0x10, applied: 4 }
+    fn raft(&self) -> RaftStatus {
+        RaftStatus { id: 0x10, term: 2, vote: 0x10, commit: 4, leader: 0x10, applied: 4 }
     }
     fn cluster_id(&self) -> u64 {
         0x0abc
@@ -93,22 +93,23 @@ fn settings() -> Settings {
 }
 
 /// Sends `bytes` to a server and returns all it answers until it closes or falls silent.
-fn exchange(port: Port, fake: Fake, settings: Settings, bytes: &str) -> String {
+fn exchange(port: Port, fake: FakeStatus, settings: Settings, bytes: &str) -> String {
     let mut world = World::new(1, SimConfig::default());
     let (server, client) = (world.add_machine(), world.add_machine());
     let address = world.address(server, 2379);
     let here = address.clone();
     world.start(server, move |io: &Io| {
-        let front = Front::new(io, Desk::new(io, port, Rc::new(fake), Rc::new(settings)));
-        let listener = io.listen(&here, &ListenHow::default()).expect("the port is free");
+        let http_server =
+            HttpServer::new(io, Router::new(io, port, Rc::new(fake), Rc::new(settings)));
+        let listener = io.listen(&here, &ListenOptions::default()).expect("the port is free");
         io.spawn("server", async move {
             let (stream, _) = listener.accept().await.expect("a client comes");
-            front.serve(&stream, Vec::new(), &Share::new(1 << 20)).await;
+            http_server.serve(&stream, Vec::new(), &BudgetShare::new(1 << 20)).await;
             stream.shutdown();
         });
     });
-    let answer = Rc::new(RefCell::new(Vec::new()));
-    let taken = answer.clone();
+    let response = Rc::new(RefCell::new(Vec::new()));
+    let taken = response.clone();
     let bytes = Bytes::copy_from_slice(bytes.as_bytes());
     world.start(client, move |io: &Io| {
         let io = io.clone();
@@ -125,22 +126,22 @@ fn exchange(port: Port, fake: Fake, settings: Settings, bytes: &str) -> String {
         });
     });
     world.run_for(Duration::from_secs(20));
-    let answer = answer.borrow().clone();
-    String::from_utf8_lossy(&answer).into_owned()
+    let response = response.borrow().clone();
+    String::from_utf8_lossy(&response).into_owned()
 }
 
-fn get(port: Port, fake: Fake, path: &str) -> String {
-    ask(port, fake, "GET", path)
+fn get(port: Port, fake: FakeStatus, path: &str) -> String {
+    send_request(port, fake, "GET", path)
 }
 
-fn ask(port: Port, fake: Fake, method: &str, path: &str) -> String {
+fn send_request(port: Port, fake: FakeStatus, method: &str, path: &str) -> String {
     let request = format!("{method} {path} HTTP/1.1\r\nHost: h:1\r\nConnection: close\r\n\r\n");
     exchange(port, fake, settings(), &request)
 }
 
 /// Status and body.
-fn short(answer: &str) -> (u16, &str) {
-    let (head, body) = answer.split_once("\r\n\r\n").expect("an answer has a head");
+fn status_and_body(response: &str) -> (u16, &str) {
+    let (head, body) = response.split_once("\r\n\r\n").expect("an answer has a head");
     let status = head.split(' ').nth(1).expect("a status").parse().expect("a number");
     (status, body)
 }
@@ -170,9 +171,9 @@ fn ports() {
     ];
     for (path, expected) in rows {
         for (port, status) in [Port::Client, Port::Metrics, Port::Peer].into_iter().zip(expected) {
-            let answer = get(port, Fake::default(), path);
-            assert_eq!(short(&answer).0, status, "{port:?} {path}");
-            let has_cors = answer.contains("Access-Control-Allow-Origin: *\r\n");
+            let response = get(port, FakeStatus::default(), path);
+            assert_eq!(status_and_body(&response).0, status, "{port:?} {path}");
+            let has_cors = response.contains("Access-Control-Allow-Origin: *\r\n");
             assert_eq!(has_cors, port == Port::Client, "{path}");
         }
     }
@@ -181,114 +182,123 @@ fn ports() {
 /// `/health` in every state.
 #[test]
 fn health_table() {
-    let no_space = || Fake { alarms: vec![Alarm::NoSpace], ..Fake::default() };
+    let no_space = || FakeStatus { alarms: vec![Alarm::NoSpace], ..FakeStatus::default() };
     let ok = (200, "{\"health\":\"true\",\"reason\":\"\"}");
     let sick = |reason: &str| (503, format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n"));
-    let healthy = |fake: Fake, path: &str| {
-        let answer = get(Port::Metrics, fake, path);
-        assert_eq!(short(&answer), ok);
-        assert!(!answer.contains("nosniff"));
+    let healthy = |fake: FakeStatus, path: &str| {
+        let response = get(Port::Metrics, fake, path);
+        assert_eq!(status_and_body(&response), ok);
+        assert!(!response.contains("nosniff"));
     };
-    let ill = |fake: Fake, path: &str, reason: &str| {
-        let answer = get(Port::Metrics, fake, path);
-        let (status, body) = short(&answer);
+    let ill = |fake: FakeStatus, path: &str, reason: &str| {
+        let response = get(Port::Metrics, fake, path);
+        let (status, body) = status_and_body(&response);
         assert_eq!((status, body.to_owned()), sick(reason));
-        assert!(answer.contains("X-Content-Type-Options: nosniff"));
+        assert!(response.contains("X-Content-Type-Options: nosniff"));
     };
-    healthy(Fake::default(), "/health");
-    healthy(Fake { learner: true, ..Fake::default() }, "/health");
+    healthy(FakeStatus::default(), "/health");
+    healthy(FakeStatus { learner: true, ..FakeStatus::default() }, "/health");
     ill(no_space(), "/health", "ALARM NOSPACE");
     healthy(no_space(), "/health?exclude=NOSPACE&exclude=nothing");
-    let both = Fake { alarms: vec![Alarm::NoSpace, Alarm::Corrupt], ..Fake::default() };
+    let both = FakeStatus { alarms: vec![Alarm::NoSpace, Alarm::Corrupt], ..FakeStatus::default() };
     ill(both, "/health?exclude=NOSPACE", "ALARM CORRUPT");
-    let headless = || Fake { headless: true, ..Fake::default() };
+    let headless = || FakeStatus { no_leader: true, ..FakeStatus::default() };
     ill(headless(), "/health", "RAFT NO LEADER");
     ill(headless(), "/health?serializable=1", "RAFT NO LEADER");
     healthy(headless(), "/health?serializable=true");
-    let failing = Fake { failing: true, ..Fake::default() };
+    let failing = FakeStatus { failing: true, ..FakeStatus::default() };
     ill(failing, "/health", "RANGE ERROR:etcdserver: \\\"x\\\"");
-    let silent = Fake { silent: true, ..Fake::default() };
+    let silent = FakeStatus { silent: true, ..FakeStatus::default() };
     ill(silent, "/health", "RANGE ERROR:etcdserver: request timed out");
 }
 
 /// `/livez` and `/readyz` in every state.
 #[test]
 fn check_table() {
-    let answer = get(Port::Client, Fake::default(), "/readyz?verbose");
+    let response = get(Port::Client, FakeStatus::default(), "/readyz?verbose");
     let all = "[+]data_corruption ok\n[+]serializable_read ok\n\
          [+]linearizable_read ok\n[+]non_learner ok\nok\n";
-    assert_eq!(short(&answer), (200, all));
-    assert!(answer.contains("X-Content-Type-Options: nosniff"));
-    assert_eq!(short(&get(Port::Client, Fake::default(), "/readyz")), (200, "ok\n"));
-    let corrupt = || Fake { alarms: vec![Alarm::Corrupt], ..Fake::default() };
+    assert_eq!(status_and_body(&response), (200, all));
+    assert!(response.contains("X-Content-Type-Options: nosniff"));
+    assert_eq!(
+        status_and_body(&get(Port::Client, FakeStatus::default(), "/readyz")),
+        (200, "ok\n")
+    );
+    let corrupt = || FakeStatus { alarms: vec![Alarm::Corrupt], ..FakeStatus::default() };
     let failed = "[-]data_corruption failed: alarm activated: CORRUPT\n\n";
-    let answer = get(Port::Client, corrupt(), "/readyz/data_corruption");
-    assert_eq!(short(&answer), (503, failed));
-    assert_eq!(short(&get(Port::Client, corrupt(), "/livez")), (200, "ok\n"));
-    let answer = get(Port::Client, corrupt(), "/readyz?exclude=data_corruption");
-    assert_eq!(short(&answer), (200, "ok\n"));
-    let learner = Fake { learner: true, ..Fake::default() };
-    let answer = get(Port::Client, learner, "/readyz/non_learner");
-    assert_eq!(short(&answer), (503, "[-]non_learner failed: not supported for learner\n\n"));
-    let silent = Fake { silent: true, ..Fake::default() };
-    let answer = get(Port::Client, silent, "/readyz/linearizable_read?allowlist=x");
+    let response = get(Port::Client, corrupt(), "/readyz/data_corruption");
+    assert_eq!(status_and_body(&response), (503, failed));
+    assert_eq!(status_and_body(&get(Port::Client, corrupt(), "/livez")), (200, "ok\n"));
+    let response = get(Port::Client, corrupt(), "/readyz?exclude=data_corruption");
+    assert_eq!(status_and_body(&response), (200, "ok\n"));
+    let learner = FakeStatus { learner: true, ..FakeStatus::default() };
+    let response = get(Port::Client, learner, "/readyz/non_learner");
+    assert_eq!(
+        status_and_body(&response),
+        (503, "[-]non_learner failed: not supported for learner\n\n")
+    );
+    let silent = FakeStatus { silent: true, ..FakeStatus::default() };
+    let response = get(Port::Client, silent, "/readyz/linearizable_read?allowlist=x");
     let failed = "[-]linearizable_read failed: etcdserver: request timed out\n\n";
-    assert_eq!(short(&answer), (503, failed));
-    let no_space = Fake { alarms: vec![Alarm::NoSpace], ..Fake::default() };
-    assert_eq!(short(&get(Port::Client, no_space, "/readyz")), (200, "ok\n"));
+    assert_eq!(status_and_body(&response), (503, failed));
+    let no_space = FakeStatus { alarms: vec![Alarm::NoSpace], ..FakeStatus::default() };
+    assert_eq!(status_and_body(&get(Port::Client, no_space, "/readyz")), (200, "ok\n"));
 }
 
 /// Methods: 405 with Allow, HEAD without a body, OPTIONS on the client port only.
 #[test]
 fn methods() {
     for path in ["/health", "/livez", "/version", "/debug/vars"] {
-        let answer = ask(Port::Client, Fake::default(), "POST", path);
-        assert_eq!(short(&answer), (405, "Method Not Allowed\n"), "{path}");
-        assert!(answer.contains("Allow: GET\r\n"));
-        let answer = ask(Port::Client, Fake::default(), "HEAD", path);
-        assert_eq!(short(&answer), (405, ""));
-        assert!(answer.contains("Content-Length: 19\r\n"));
+        let response = send_request(Port::Client, FakeStatus::default(), "POST", path);
+        assert_eq!(status_and_body(&response), (405, "Method Not Allowed\n"), "{path}");
+        assert!(response.contains("Allow: GET\r\n"));
+        let response = send_request(Port::Client, FakeStatus::default(), "HEAD", path);
+        assert_eq!(status_and_body(&response), (405, ""));
+        assert!(response.contains("Content-Length: 19\r\n"));
     }
-    let answer = ask(Port::Client, Fake::default(), "OPTIONS", "/health");
-    assert_eq!(short(&answer), (200, ""));
-    assert_eq!(short(&ask(Port::Client, Fake::default(), "PUT", "/metrics")).0, 200);
-    let gone = ask(Port::Client, Fake::default(), "POST", "/v3/kv/put");
-    assert_eq!(short(&gone).0, 501);
-    let answer = get(Port::Client, Fake::default(), "/v3/kv/put");
-    assert_eq!(short(&answer).1, "{\"code\":12, \"message\":\"Method Not Allowed\"}");
+    let response = send_request(Port::Client, FakeStatus::default(), "OPTIONS", "/health");
+    assert_eq!(status_and_body(&response), (200, ""));
+    assert_eq!(
+        status_and_body(&send_request(Port::Client, FakeStatus::default(), "PUT", "/metrics")).0,
+        200
+    );
+    let gone = send_request(Port::Client, FakeStatus::default(), "POST", "/v3/kv/put");
+    assert_eq!(status_and_body(&gone).0, 501);
+    let response = get(Port::Client, FakeStatus::default(), "/v3/kv/put");
+    assert_eq!(status_and_body(&response).1, "{\"code\":12, \"message\":\"Method Not Allowed\"}");
 }
 
 /// Bodies of the small paths.
 #[test]
 fn bodies() {
     let version = "{\"etcdserver\":\"3.7.3\",\"etcdcluster\":\"3.7.0\",\"storage\":\"3.7.0\"}";
-    assert_eq!(short(&get(Port::Client, Fake::default(), "/version")).1, version);
-    let early = Fake { headless: true, ..Fake::default() };
+    assert_eq!(status_and_body(&get(Port::Client, FakeStatus::default(), "/version")).1, version);
+    let early = FakeStatus { no_leader: true, ..FakeStatus::default() };
     let version =
         "{\"etcdserver\":\"3.7.3\",\"etcdcluster\":\"not_decided\",\"storage\":\"3.5.0\"}";
-    assert_eq!(short(&get(Port::Peer, early, "/version")).1, version);
-    let answer = get(Port::Peer, Fake::default(), "/members");
+    assert_eq!(status_and_body(&get(Port::Peer, early, "/version")).1, version);
+    let response = get(Port::Peer, FakeStatus::default(), "/members");
     let members = "[{\"id\":16,\"peerURLs\":[\"http://127.0.0.1:1\"],\"name\":\"n1\",\
          \"clientURLs\":[\"http://127.0.0.1:2\"]}]\n";
-    assert_eq!(short(&answer).1, members);
-    assert!(answer.contains("X-Etcd-Cluster-Id: abc\r\n"));
-    let answer = get(Port::Client, Fake::default(), "/debug/vars");
-    assert!(answer.contains("{\n\"cmdline\": [\"etcd\"],\n\"file_descriptor_limit\": "));
-    assert!(answer.contains("\"raftState\":\"StateLeader\""));
+    assert_eq!(status_and_body(&response).1, members);
+    assert!(response.contains("X-Etcd-Cluster-Id: abc\r\n"));
+    let response = get(Port::Client, FakeStatus::default(), "/debug/vars");
+    assert!(response.contains("{\n\"cmdline\": [\"etcd\"],\n\"file_descriptor_limit\": "));
+    assert!(response.contains("\"raftState\":\"StateLeader\""));
 }
 
 /// Metrics come in chunks, compressed where the client takes it.
 #[test]
 fn metrics_encoding() {
-    let answer = get(Port::Metrics, Fake::default(), "/metrics");
-    assert!(answer.contains("Transfer-Encoding: chunked\r\n"));
-    assert!(answer.contains(&format!("Content-Type: {}\r\n", routes::METRICS_TYPE)));
-    assert!(answer.ends_with("\r\n0\r\n\r\n"));
+    let response = get(Port::Metrics, FakeStatus::default(), "/metrics");
+    assert!(response.contains("Transfer-Encoding: chunked\r\n"));
+    assert!(response.contains(&format!("Content-Type: {}\r\n", routes::METRICS_TYPE)));
+    assert!(response.ends_with("\r\n0\r\n\r\n"));
     let fields = "Host: h\r\nConnection: close\r\nAccept-Encoding: br, gzip;q=0.5\r\n";
     let request = format!("GET /metrics HTTP/1.1\r\n{fields}\r\n");
-    let answer = exchange(Port::Metrics, Fake::default(), settings(), &request);
-    assert!(answer.contains("Content-Encoding: gzip\r\n"));
-    assert!(!answer.contains("a_metric"));
+    let response = exchange(Port::Metrics, FakeStatus::default(), settings(), &request);
+    assert!(response.contains("Content-Encoding: gzip\r\n"));
+    assert!(!response.contains("a_metric"));
 }
 
 /// Hosts and origins that were listed, and others.
@@ -302,52 +312,55 @@ fn hosts_and_origins() {
     let call = |host: &str, origin: &str| {
         let fields = format!("Host: {host}\r\nOrigin: {origin}\r\nConnection: close\r\n");
         let request = format!("GET /health HTTP/1.1\r\n{fields}\r\n");
-        exchange(Port::Client, Fake::default(), strict(), &request)
+        exchange(Port::Client, FakeStatus::default(), strict(), &request)
     };
-    let answer = call("good:2379", "http://a.b:80");
-    assert_eq!(short(&answer).0, 200);
-    assert!(answer.contains("Access-Control-Allow-Origin: http://a.b:80\r\n"));
-    let answer = call("good", "http://x");
-    assert!(short(&answer).0 == 200 && !answer.contains("Access-Control"));
-    let answer = call("127.0.0.1:1", "http://a.b:80");
-    assert!(short(&answer).0 == 421 && !answer.contains("Access-Control"));
+    let response = call("good:2379", "http://a.b:80");
+    assert_eq!(status_and_body(&response).0, 200);
+    assert!(response.contains("Access-Control-Allow-Origin: http://a.b:80\r\n"));
+    let response = call("good", "http://x");
+    assert!(status_and_body(&response).0 == 200 && !response.contains("Access-Control"));
+    let response = call("127.0.0.1:1", "http://a.b:80");
+    assert!(status_and_body(&response).0 == 421 && !response.contains("Access-Control"));
 }
 
 /// A path has one proper spelling; escapes are undone before it is looked up.
 #[test]
-fn spellings() {
-    let get = |path: &str| get(Port::Client, Fake::default(), path);
-    assert_eq!(short(&get("/%68ealth")).0, 200);
+fn canonical_paths() {
+    let get = |path: &str| get(Port::Client, FakeStatus::default(), path);
+    assert_eq!(status_and_body(&get("/%68ealth")).0, 200);
     for path in ["//health?a=b", "/./health?a=b", "/x/../health?a=b"] {
-        let answer = get(path);
-        assert!(answer.contains("\r\nLocation: /health?a=b\r\n"), "{path}: {answer}");
+        let response = get(path);
+        assert!(response.contains("\r\nLocation: /health?a=b\r\n"), "{path}: {response}");
         let page = "<a href=\"/health?a=b\">Temporary Redirect</a>.\n\n";
-        assert_eq!(short(&answer), (307, page), "{path}");
+        assert_eq!(status_and_body(&response), (307, page), "{path}");
     }
     assert!(get("//a%20b").contains("\r\nLocation: /a%2520b\r\n"));
-    assert_eq!(short(&get("/x/%2e%2e/health")).0, 404);
-    let posted = ask(Port::Client, Fake::default(), "POST", "//health");
-    assert!(short(&posted) == (307, "") && !posted.contains("Content-Type"));
-    let about_the_server = ask(Port::Client, Fake::default(), "OPTIONS", "*");
-    assert!(short(&about_the_server) == (200, "") && !about_the_server.contains("Access-Control"));
+    assert_eq!(status_and_body(&get("/x/%2e%2e/health")).0, 404);
+    let posted = send_request(Port::Client, FakeStatus::default(), "POST", "//health");
+    assert!(status_and_body(&posted) == (307, "") && !posted.contains("Content-Type"));
+    let about_the_server = send_request(Port::Client, FakeStatus::default(), "OPTIONS", "*");
+    assert!(
+        status_and_body(&about_the_server) == (200, "")
+            && !about_the_server.contains("Access-Control")
+    );
 }
 
 /// Requests sent ahead are answered in order on one connection; nonsense ends it.
 #[test]
-fn one_connection() {
+fn pipelining() {
     let one = "GET /version HTTP/1.1\r\nHost: h\r\n\r\n";
     let last = "GET /nope HTTP/1.0\r\n\r\n";
     let bytes = format!("{one}{one}{last}{one}");
-    let answer = exchange(Port::Client, Fake::default(), settings(), &bytes);
+    let response = exchange(Port::Client, FakeStatus::default(), settings(), &bytes);
     let statuses: Vec<&str> =
-        answer.match_indices("HTTP/1.").map(|(at, _)| &answer[at..at + 12]).collect();
+        response.match_indices("HTTP/1.").map(|(at, _)| &response[at..at + 12]).collect();
     assert_eq!(statuses, ["HTTP/1.1 200", "HTTP/1.1 200", "HTTP/1.0 404"]);
-    let answer = exchange(Port::Client, Fake::default(), settings(), "FOO\r\n\r\n");
+    let response = exchange(Port::Client, FakeStatus::default(), settings(), "FOO\r\n\r\n");
     let refusal = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\n\
          Connection: close\r\n\r\n400 Bad Request";
-    assert_eq!(answer, refusal);
-    let waits = "POST /nope HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\
+    assert_eq!(response, refusal);
+    let expects_continue = "POST /nope HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\
          Expect: 100-continue\r\n\r\n";
-    let answer = exchange(Port::Client, Fake::default(), settings(), waits);
-    assert_eq!(answer, "HTTP/1.1 100 Continue\r\n\r\n");
+    let response = exchange(Port::Client, FakeStatus::default(), settings(), expects_continue);
+    assert_eq!(response, "HTTP/1.1 100 Continue\r\n\r\n");
 }

@@ -8,18 +8,18 @@ use crate::limits::{
 
 /// What a client may still do before it is told to calm down.
 #[derive(Debug)]
-pub struct Flood {
-    resets: Bucket,
-    idle_frames: Bucket,
+pub struct FloodGuard {
+    resets: TokenBucket,
+    idle_frames: TokenBucket,
 }
 
-impl Flood {
+impl FloodGuard {
     /// Full buckets.
     #[must_use]
-    pub fn new(now: MonoTime) -> Flood {
-        Flood {
-            resets: Bucket { left: RESETS_BURST, filled: now },
-            idle_frames: Bucket { left: IDLE_FRAMES_BURST, filled: now },
+    pub fn new(now: MonoTime) -> FloodGuard {
+        FloodGuard {
+            resets: TokenBucket { tokens: RESETS_BURST, refilled_at: now },
+            idle_frames: TokenBucket { tokens: IDLE_FRAMES_BURST, refilled_at: now },
         }
     }
 
@@ -37,30 +37,30 @@ impl Flood {
 
     /// We sent a frame, to which window updates and bandwidth pings are a fair answer.
     pub fn sent_frame(&mut self) {
-        let left = self.idle_frames.left + IDLE_FRAMES_PER_SENT_FRAME;
-        self.idle_frames.left = left.min(IDLE_FRAMES_BURST);
+        let left = self.idle_frames.tokens + IDLE_FRAMES_PER_SENT_FRAME;
+        self.idle_frames.tokens = left.min(IDLE_FRAMES_BURST);
     }
 }
 
 #[derive(Debug)]
-struct Bucket {
-    left: u32,
-    filled: MonoTime,
+struct TokenBucket {
+    tokens: u32,
+    refilled_at: MonoTime,
 }
 
-impl Bucket {
+impl TokenBucket {
     /// The clock is looked at only when the bucket is empty.
     fn take(&mut self, now: MonoTime, burst: u32, per_s: u32) -> bool {
-        if self.left == 0 {
-            let ns = (now - self.filled).as_nanos();
+        if self.tokens == 0 {
+            let ns = (now - self.refilled_at).as_nanos();
             let earned = ns.saturating_mul(u128::from(per_s)) / 1_000_000_000;
-            self.left = u32::try_from(earned).unwrap_or(u32::MAX).min(burst);
-            if self.left == 0 {
+            self.tokens = u32::try_from(earned).unwrap_or(u32::MAX).min(burst);
+            if self.tokens == 0 {
                 return false;
             }
-            self.filled = now;
+            self.refilled_at = now;
         }
-        self.left -= 1;
+        self.tokens -= 1;
         true
     }
 }
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn burst_then_rate() {
         let start = MonoTime(5);
-        let mut flood = Flood::new(start);
+        let mut flood = FloodGuard::new(start);
         for _ in 0..RESETS_BURST {
             assert!(flood.reset(start));
         }
@@ -89,9 +89,9 @@ mod tests {
 
     /// Frames we send pay for frames that answer them.
     #[test]
-    fn answers_are_free() {
+    fn sent_frames_earn_tokens() {
         let start = MonoTime(0);
-        let mut flood = Flood::new(start);
+        let mut flood = FloodGuard::new(start);
         for _ in 0..3 * IDLE_FRAMES_BURST {
             flood.sent_frame();
             for _ in 0..IDLE_FRAMES_PER_SENT_FRAME {

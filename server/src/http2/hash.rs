@@ -4,7 +4,7 @@ use std::hash::{BuildHasher, Hash, Hasher};
 
 use hashbrown::HashMap;
 
-use crate::limits::TABLE_ROOM_MIN;
+use crate::limits::TABLE_CAPACITY_MIN;
 
 /// Multiplies by an odd constant. Ids of one connection are odd and rise by two, so a client that
 /// chooses them badly gains nothing but the collisions of its own map.
@@ -24,7 +24,7 @@ impl BuildHasher for FixedHash {
 
 /// Gives back the room of a map that was far larger once. Cheap enough behind each removal.
 pub fn trim<K: Eq + Hash, V>(map: &mut HashMap<K, V, FixedHash>) {
-    if map.capacity() > TABLE_ROOM_MIN && map.len() < map.capacity() / 8 {
+    if map.capacity() > TABLE_CAPACITY_MIN && map.len() < map.capacity() / 8 {
         map.shrink_to(2 * map.len());
     }
 }

@@ -48,17 +48,17 @@ impl Head {
             }
             if name.first() == Some(&b':') {
                 let in_order = head.fields.is_empty();
-                let place = match &name[..] {
-                    b":method" => pseudo.method.place(&mut head.method),
-                    b":scheme" => pseudo.scheme.place(&mut head.scheme),
-                    b":authority" => pseudo.authority.place(&mut head.authority),
-                    b":path" => pseudo.path.place(&mut head.path),
+                let slot = match &name[..] {
+                    b":method" => pseudo.method.claim(&mut head.method),
+                    b":scheme" => pseudo.scheme.claim(&mut head.scheme),
+                    b":authority" => pseudo.authority.claim(&mut head.authority),
+                    b":path" => pseudo.path.claim(&mut head.path),
                     _ => None,
                 };
                 if !in_order {
                     return None;
                 }
-                *place? = value;
+                *slot? = value;
                 continue;
             }
             if !name_is_valid(&name) || !field_is_allowed(&name, &value) {
@@ -81,18 +81,18 @@ impl Head {
 /// Which pseudo-header fields came.
 #[derive(Default)]
 struct Pseudo {
-    method: Once,
-    scheme: Once,
-    authority: Once,
-    path: Once,
+    method: Seen,
+    scheme: Seen,
+    authority: Seen,
+    path: Seen,
 }
 
 #[derive(Default)]
-struct Once(bool);
+struct Seen(bool);
 
-impl Once {
+impl Seen {
     /// Where the value goes the first time; a second one is malformed.
-    fn place<'a>(&mut self, target: &'a mut Bytes) -> Option<&'a mut Bytes> {
+    fn claim<'a>(&mut self, target: &'a mut Bytes) -> Option<&'a mut Bytes> {
         (!std::mem::replace(&mut self.0, true)).then_some(target)
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ringbolt_io::MonoTime;
 
 use super::Limits;
-use crate::limits::{LEAVING_SILENCE_MAX, PING_INTERVAL_WITHOUT_STREAM_MIN, PING_STRIKES_MAX};
+use crate::limits::{GOAWAY_IDLE_TIME_MAX, PING_INTERVAL_WITHOUT_STREAM_MIN, PING_STRIKES_MAX};
 
 #[derive(Debug)]
 pub(super) struct Keepalive {
@@ -18,19 +18,19 @@ pub(super) struct Keepalive {
     ping_interval_min: Duration,
     last_ping: Option<MonoTime>,
     strikes: u32,
-    forgiven: bool,
+    reset_strikes: bool,
     last_received: MonoTime,
-    asked: Option<MonoTime>,
+    ping_sent_at: Option<MonoTime>,
     /// The client said that it goes.
-    leaves: bool,
+    goaway_received: bool,
 }
 
 /// What to do now about a silent client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Due {
+pub(super) enum Action {
     Nothing,
     Ping,
-    GiveUp,
+    Close,
 }
 
 impl Keepalive {
@@ -41,64 +41,66 @@ impl Keepalive {
             ping_interval_min: limits.ping_interval_min,
             last_ping: None,
             strikes: 0,
-            forgiven: false,
+            reset_strikes: false,
             last_received: now,
-            asked: None,
-            leaves: false,
+            ping_sent_at: None,
+            goaway_received: false,
         }
     }
 
     /// The client said that it goes. Most close at once, which some kernels do not tell of (Linux
     /// 6.17 to 6.18.19, on Unix sockets): so it is asked soon, and again while it is silent.
-    pub(super) fn leaves(&mut self) {
-        self.leaves = true;
+    pub(super) fn received_goaway(&mut self) {
+        self.goaway_received = true;
     }
 
     /// Headers or payload were sent.
     pub(super) fn sent_payload(&mut self) {
-        self.forgiven = true;
+        self.reset_strikes = true;
     }
 
     /// Bytes were received.
     pub(super) fn received(&mut self, now: MonoTime) {
         self.last_received = now;
-        self.asked = None;
+        self.ping_sent_at = None;
     }
 
     /// A ping came. False: one strike too many.
-    pub(super) fn pinged(&mut self, now: MonoTime, streams_open: bool) -> bool {
+    pub(super) fn received_ping(&mut self, now: MonoTime, streams_open: bool) -> bool {
         let last = self.last_ping.replace(now);
-        if std::mem::take(&mut self.forgiven) {
+        if std::mem::take(&mut self.reset_strikes) {
             self.strikes = 0;
             return true;
         }
-        let least =
+        let interval_min =
             if streams_open { self.ping_interval_min } else { PING_INTERVAL_WITHOUT_STREAM_MIN };
-        if last.is_some_and(|last| last + least > now) {
+        if last.is_some_and(|last| last + interval_min > now) {
             self.strikes += 1;
         }
         self.strikes <= PING_STRIKES_MAX
     }
 
     /// When [`Keepalive::due`] should be asked next.
-    pub(super) fn next(&self) -> MonoTime {
-        match self.asked {
-            Some(asked) => asked + self.timeout,
-            None if self.leaves => self.last_received + self.interval.min(LEAVING_SILENCE_MAX),
+    pub(super) fn next_deadline(&self) -> MonoTime {
+        match self.ping_sent_at {
+            Some(ping_sent_at) => ping_sent_at + self.timeout,
+            None if self.goaway_received => {
+                self.last_received + self.interval.min(GOAWAY_IDLE_TIME_MAX)
+            }
             None => self.last_received + self.interval,
         }
     }
 
     /// Looks at the silence; after `Ping` the answer is awaited.
-    pub(super) fn due(&mut self, now: MonoTime) -> Due {
-        if now < self.next() {
-            return Due::Nothing;
+    pub(super) fn poll(&mut self, now: MonoTime) -> Action {
+        if now < self.next_deadline() {
+            return Action::Nothing;
         }
-        if self.asked.is_some() {
-            return Due::GiveUp;
+        if self.ping_sent_at.is_some() {
+            return Action::Close;
         }
-        self.asked = Some(now);
-        Due::Ping
+        self.ping_sent_at = Some(now);
+        Action::Ping
     }
 }
 
@@ -114,56 +116,59 @@ mod tests {
         let start = MonoTime(0);
         let mut keepalive = Keepalive::new(&Limits::default(), start);
         for second in 0..3 {
-            assert!(keepalive.pinged(start + SECOND * second, true), "ping {second}");
+            assert!(keepalive.received_ping(start + SECOND * second, true), "ping {second}");
         }
-        assert!(!keepalive.pinged(start + SECOND * 3, true));
+        assert!(!keepalive.received_ping(start + SECOND * 3, true));
         let mut keepalive = Keepalive::new(&Limits::default(), start);
         for count in 0..100 {
-            assert!(keepalive.pinged(start + SECOND * 5 * count, true));
+            assert!(keepalive.received_ping(start + SECOND * 5 * count, true));
         }
     }
 
     /// Without streams even a slow ping is a strike, and sending anything forgives.
     #[test]
-    fn strikes_without_streams_and_forgiveness() {
+    fn strikes_without_streams_are_reset_by_sending() {
         let start = MonoTime(0);
         let mut keepalive = Keepalive::new(&Limits::default(), start);
         for count in 0..3 {
-            assert!(keepalive.pinged(start + SECOND * 30 * count, false));
+            assert!(keepalive.received_ping(start + SECOND * 30 * count, false));
         }
         keepalive.sent_payload();
         for count in 3..6 {
-            assert!(keepalive.pinged(start + SECOND * 30 * count, false));
+            assert!(keepalive.received_ping(start + SECOND * 30 * count, false));
         }
-        assert!(!keepalive.pinged(start + SECOND * 180, false));
+        assert!(!keepalive.received_ping(start + SECOND * 180, false));
     }
 
     /// One that said goodbye and is still there is no longer waited for as long as others.
     #[test]
-    fn a_client_that_leaves_is_asked_soon() {
+    fn a_client_is_pinged_soon_after_its_goaway() {
         let start = MonoTime(0);
         let mut keepalive = Keepalive::new(&Limits::default(), start);
-        keepalive.leaves();
-        let asked = start + LEAVING_SILENCE_MAX;
-        assert_eq!((keepalive.next(), keepalive.due(asked)), (asked, Due::Ping));
-        keepalive.received(asked);
-        assert_eq!(keepalive.next(), asked + LEAVING_SILENCE_MAX);
+        keepalive.received_goaway();
+        let ping_sent_at = start + GOAWAY_IDLE_TIME_MAX;
+        assert_eq!(
+            (keepalive.next_deadline(), keepalive.poll(ping_sent_at)),
+            (ping_sent_at, Action::Ping)
+        );
+        keepalive.received(ping_sent_at);
+        assert_eq!(keepalive.next_deadline(), ping_sent_at + GOAWAY_IDLE_TIME_MAX);
     }
 
     /// A silent client is asked once and then given up; any byte is an answer.
     #[test]
-    fn silence() {
+    fn a_silent_client_is_pinged_then_closed() {
         let start = MonoTime(0);
         let limits = Limits::default();
         let mut keepalive = Keepalive::new(&limits, start);
-        let asked = start + limits.keepalive_interval;
-        assert_eq!(keepalive.due(start), Due::Nothing);
-        assert_eq!(keepalive.due(asked), Due::Ping);
-        assert_eq!(keepalive.due(asked + SECOND), Due::Nothing);
-        keepalive.received(asked + SECOND);
-        assert_eq!(keepalive.due(asked + SECOND * 60), Due::Nothing);
-        let again = asked + SECOND + limits.keepalive_interval;
-        assert_eq!(keepalive.due(again), Due::Ping);
-        assert_eq!(keepalive.due(again + limits.keepalive_timeout), Due::GiveUp);
+        let ping_sent_at = start + limits.keepalive_interval;
+        assert_eq!(keepalive.poll(start), Action::Nothing);
+        assert_eq!(keepalive.poll(ping_sent_at), Action::Ping);
+        assert_eq!(keepalive.poll(ping_sent_at + SECOND), Action::Nothing);
+        keepalive.received(ping_sent_at + SECOND);
+        assert_eq!(keepalive.poll(ping_sent_at + SECOND * 60), Action::Nothing);
+        let again = ping_sent_at + SECOND + limits.keepalive_interval;
+        assert_eq!(keepalive.poll(again), Action::Ping);
+        assert_eq!(keepalive.poll(again + limits.keepalive_timeout), Action::Close);
     }
 }

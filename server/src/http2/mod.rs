@@ -6,7 +6,7 @@
 //!
 //! - H1 Output that waits for the socket stays below `OUTPUT_PENDING_BYTES_MAX` plus one frame and
 //!   the answers to control frames. The client is no longer read from when those and the streams
-//!   that wait for their turn come to `OUTPUT_STOPS_READING_BYTES`.
+//!   that wait for their turn come to `OUTPUT_BACKPRESSURE_BYTES`.
 //! - H2 Payload is encoded only when the windows of its stream and of the connection let it.
 //! - H3 Streams that can send take turns, a frame each.
 //! - H4 The same bytes give the same events, however they were split.
@@ -33,16 +33,16 @@ use ringbolt_io::MonoTime;
 
 pub use self::frame::{ErrorCode, StreamId};
 pub use self::head::Head;
-pub use self::send::Gone;
+pub use self::send::StreamClosed;
 
-use self::flood::Flood;
+use self::flood::FloodGuard;
 use self::hash::FixedHash;
 use self::hpack::BlockCache;
 use self::keepalive::Keepalive;
 use self::output::Output;
 use self::receive::Inbound;
-use self::stream::{Closed, Ending, Piece, Stream};
-use crate::limits::{CLOSED_REMEMBERED_MAX, FIRST_BYTES_TIME_MAX, READY_STREAM_BYTES};
+use self::stream::{CloseReason, RecentlyClosed, SendItem, Stream};
+use crate::limits::{CLOSED_STREAMS_TRACKED_MAX, HANDSHAKE_TIME_MAX, READY_STREAM_BYTES};
 
 /// What an operator may set. Shape: copied into each connection.
 #[derive(Clone, Debug)]
@@ -112,49 +112,49 @@ pub struct Http2 {
     limits: Limits,
     inbound: Inbound,
     cache: BlockCache,
-    flood: Flood,
+    flood: FloodGuard,
     keepalive: Keepalive,
     streams: HashMap<StreamId, Stream, FixedHash>,
-    closed: Closed,
+    closed: RecentlyClosed,
     /// The greatest stream id the client used.
     last_stream: StreamId,
     /// Streams that can send, in the order of their turns.
     ready: VecDeque<StreamId>,
     /// Streams that could send if the connection's window were open.
-    starved: VecDeque<StreamId>,
+    window_blocked: VecDeque<StreamId>,
     output: Output,
     /// Payload bytes in the queues of all streams.
     queued_bytes: usize,
     /// What that keeps in memory: of a payload that is sent in part, all.
-    kept_bytes: usize,
+    retained_bytes: usize,
     /// Bytes of header blocks in them. They wait for no window.
     blocks_bytes: usize,
     send_window: i64,
     receive_window: i64,
-    unreturned: u32,
-    peer: PeerSettings,
-    life: Life,
+    unreturned_credit: u32,
+    client: ClientSettings,
+    lifecycle: Lifecycle,
     /// By when the preface and the first SETTINGS must be there.
-    greeting_until: MonoTime,
+    handshake_deadline: MonoTime,
 }
 
 /// What the client's SETTINGS say that matters to us.
 #[derive(Debug)]
-struct PeerSettings {
+struct ClientSettings {
     initial_window: i64,
     frame_bytes_max: usize,
     /// What it believes of the table that we do not have. It must be told once it wants less.
     table_bytes: u32,
-    table_news: bool,
+    table_update_pending: bool,
 }
 
 /// How far the end of the connection has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Life {
+enum Lifecycle {
     /// Streams are accepted.
     Open,
     /// GOAWAY with the greatest id and a PING were sent.
-    Warned,
+    GoawaySent,
     /// The final GOAWAY was sent; streams above this id are ignored.
     Draining { last: StreamId },
     /// Nothing more is received or sent but what is already encoded.
@@ -170,29 +170,29 @@ impl Http2 {
             limits,
             inbound: Inbound::default(),
             cache: BlockCache::default(),
-            flood: Flood::new(now),
+            flood: FloodGuard::new(now),
             streams: HashMap::with_hasher(FixedHash),
-            closed: Closed::default(),
+            closed: RecentlyClosed::default(),
             last_stream: StreamId::CONNECTION,
             ready: VecDeque::new(),
-            starved: VecDeque::new(),
+            window_blocked: VecDeque::new(),
             output: Output::default(),
             queued_bytes: 0,
-            kept_bytes: 0,
+            retained_bytes: 0,
             blocks_bytes: 0,
             send_window: 65_535,
             receive_window: 65_535,
-            unreturned: 0,
-            peer: PeerSettings {
+            unreturned_credit: 0,
+            client: ClientSettings {
                 initial_window: 65_535,
                 frame_bytes_max: 16_384,
                 table_bytes: 4096,
-                table_news: false,
+                table_update_pending: false,
             },
-            life: Life::Open,
-            greeting_until: now + FIRST_BYTES_TIME_MAX,
+            lifecycle: Lifecycle::Open,
+            handshake_deadline: now + HANDSHAKE_TIME_MAX,
         };
-        http.greet();
+        http.send_server_preface();
         http
     }
 
@@ -205,18 +205,18 @@ impl Http2 {
     /// True when nothing more will be exchanged: close the socket once the output is written.
     #[must_use]
     pub fn is_finished(&self) -> bool {
-        match self.life {
-            Life::Ended(_) => true,
-            Life::Draining { .. } => self.streams.is_empty(),
-            Life::Open | Life::Warned => false,
+        match self.lifecycle {
+            Lifecycle::Ended(_) => true,
+            Lifecycle::Draining { .. } => self.streams.is_empty(),
+            Lifecycle::Open | Lifecycle::GoawaySent => false,
         }
     }
 
     /// Why the connection was ended, when it was because of an error.
     #[must_use]
     pub fn ended_by(&self) -> Option<ErrorCode> {
-        match self.life {
-            Life::Ended(code) => Some(code),
+        match self.lifecycle {
+            Lifecycle::Ended(code) => Some(code),
             _ => None,
         }
     }
@@ -225,7 +225,7 @@ impl Http2 {
     /// has not come. Above a limit the owner stops reading: the client does not read either.
     #[must_use]
     pub fn waiting_bytes(&self) -> usize {
-        self.output.size() + self.turns() * READY_STREAM_BYTES
+        self.output.size() + self.sendable_streams() * READY_STREAM_BYTES
     }
 
     /// Bytes of frames and header blocks whose end has not come.
@@ -234,21 +234,21 @@ impl Http2 {
     /// `FRAME_BYTES_MAX` and `HEADER_BLOCK_BYTES_MAX`, and the owner charges it.
     #[must_use]
     pub fn unfinished_bytes(&self) -> usize {
-        self.inbound.held_bytes()
+        self.inbound.buffered_bytes()
     }
 
     /// Bytes that are held to be written, encoded or not.
     #[must_use]
-    pub fn held_bytes(&self) -> usize {
-        self.output.size() + self.queued_bytes.max(self.kept_bytes) + self.blocks_bytes
+    pub fn buffered_bytes(&self) -> usize {
+        self.output.size() + self.queued_bytes.max(self.retained_bytes) + self.blocks_bytes
     }
 
-    fn close(&mut self, id: StreamId, ending: Ending) {
+    fn close(&mut self, id: StreamId, reason: CloseReason) {
         if let Some(stream) = self.streams.remove(&id) {
             self.queued_bytes -= stream.queued_bytes;
-            self.blocks_bytes -= stream.queue.iter().map(Piece::block_bytes).sum::<usize>();
-            self.kept_bytes -= stream.queue.iter().map(Piece::kept_bytes).sum::<usize>();
-            self.closed.remember(id, ending, CLOSED_REMEMBERED_MAX);
+            self.blocks_bytes -= stream.queue.iter().map(SendItem::block_bytes).sum::<usize>();
+            self.retained_bytes -= stream.queue.iter().map(SendItem::retained_bytes).sum::<usize>();
+            self.closed.remember(id, reason, CLOSED_STREAMS_TRACKED_MAX);
             hash::trim(&mut self.streams);
         }
     }

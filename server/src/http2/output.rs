@@ -15,7 +15,7 @@ const SMALL_BYTES: usize = 256;
 /// Encoded output, in order.
 #[derive(Debug, Default)]
 pub struct Output {
-    whole: VecDeque<Bytes>,
+    slices: VecDeque<Bytes>,
     tail: BytesMut,
     size: usize,
 }
@@ -27,15 +27,15 @@ impl Output {
     }
 
     /// Appends small pieces: `write` puts them at the end of the buffer it is given.
-    pub fn small(&mut self, write: impl FnOnce(&mut BytesMut)) {
-        self.sized(SMALL_BYTES, write);
+    pub fn write_small(&mut self, write: impl FnOnce(&mut BytesMut)) {
+        self.write_sized(SMALL_BYTES, write);
     }
 
     /// As `small`, of about so many bytes.
-    pub fn sized(&mut self, size: usize, write: impl FnOnce(&mut BytesMut)) {
+    pub fn write_sized(&mut self, size: usize, write: impl FnOnce(&mut BytesMut)) {
         if self.tail.capacity() - self.tail.len() < size {
             if self.tail.len() >= OUTPUT_TAIL_BYTES_MAX {
-                self.whole.push_back(self.tail.split().freeze());
+                self.slices.push_back(self.tail.split().freeze());
             }
             self.tail.reserve(TAIL_BYTES);
         }
@@ -45,19 +45,19 @@ impl Output {
     }
 
     /// Appends payload, copying it only when it is small.
-    pub fn payload(&mut self, bytes: Bytes) {
+    pub fn write_payload(&mut self, bytes: Bytes) {
         if bytes.len() <= COPIED_PAYLOAD_BYTES_MAX {
-            return self.copied(&bytes);
+            return self.write_copy(&bytes);
         }
         self.size += bytes.len();
         if !self.tail.is_empty() {
-            self.whole.push_back(self.tail.split().freeze());
+            self.slices.push_back(self.tail.split().freeze());
         }
-        self.whole.push_back(bytes);
+        self.slices.push_back(bytes);
     }
 
     /// Appends a copy of payload.
-    pub fn copied(&mut self, bytes: &[u8]) {
+    pub fn write_copy(&mut self, bytes: &[u8]) {
         self.size += bytes.len();
         self.tail.extend_from_slice(bytes);
     }
@@ -65,7 +65,7 @@ impl Output {
     /// Moves what one gathered write takes into `into`.
     pub fn take(&mut self, into: &mut Vec<Bytes>) {
         while into.len() < OUTPUT_SLICES_MAX {
-            let next = match self.whole.pop_front() {
+            let next = match self.slices.pop_front() {
                 Some(next) => next,
                 None if self.tail.is_empty() => return,
                 None => self.tail.split().freeze(),
@@ -84,11 +84,11 @@ mod tests {
     #[test]
     fn joins_small_and_passes_large() {
         let mut output = Output::default();
-        output.small(|tail| tail.extend_from_slice(b"ab"));
-        output.payload(Bytes::from_static(b"cd"));
+        output.write_small(|tail| tail.extend_from_slice(b"ab"));
+        output.write_payload(Bytes::from_static(b"cd"));
         let large = Bytes::from(vec![7_u8; COPIED_PAYLOAD_BYTES_MAX + 1]);
-        output.payload(large.clone());
-        output.small(|tail| tail.extend_from_slice(b"ef"));
+        output.write_payload(large.clone());
+        output.write_small(|tail| tail.extend_from_slice(b"ef"));
         assert_eq!(output.size(), 4 + large.len() + 2);
         let mut taken = Vec::new();
         output.take(&mut taken);

@@ -8,11 +8,11 @@ use ringbolt_io::MonoTime;
 use super::frame::{self, ErrorCode, FrameHeader, HEADER_BYTES, PREFACE, StreamId};
 use super::frame::{flag, kind, setting};
 use super::hpack::Decoder;
-use super::keepalive::Due;
-use super::stream::{Ending, Stream};
-use super::{Event, Head, Http2, Life};
+use super::keepalive::Action;
+use super::stream::{CloseReason, Stream};
+use super::{Event, Head, Http2, Lifecycle};
 use crate::limits::{
-    CLOSED_REMEMBERED_MAX, CONTINUATIONS_MAX, FRAME_BYTES_MAX, HEADER_BLOCK_BYTES_MAX,
+    CLOSED_STREAMS_TRACKED_MAX, CONTINUATIONS_MAX, FRAME_BYTES_MAX, HEADER_BLOCK_BYTES_MAX,
     OVERSIZE_HEADERS_IN_RESETS, RESET_FREE_AFTER, STREAM_WINDOW_BYTES, STREAMS_PER_CONNECTION_MAX,
     WINDOW_CHANGES_PER_IDLE_FRAME,
 };
@@ -41,32 +41,32 @@ struct Block {
 }
 
 impl Inbound {
-    pub(super) fn held_bytes(&self) -> usize {
+    pub(super) fn buffered_bytes(&self) -> usize {
         self.partial.capacity() + self.block.as_ref().map_or(0, |block| block.bytes.capacity())
     }
 }
 
 /// A rule was broken. Source: RFC 9113 5.4.
 #[derive(Debug)]
-enum Fault {
+enum Violation {
     Connection(ErrorCode, &'static str),
     Stream(StreamId, ErrorCode),
 }
 
-use Fault::Connection;
+use Violation::Connection;
 
-type Checked = Result<(), Fault>;
+type Checked = Result<(), Violation>;
 
 /// A frame whose payload is `whole[start..]`.
 struct Frame<'a> {
     header: FrameHeader,
-    whole: &'a Bytes,
+    buffer: &'a Bytes,
     start: usize,
 }
 
 impl Frame<'_> {
     fn payload(&self) -> &[u8] {
-        &self.whole[self.start..self.start + self.header.length]
+        &self.buffer[self.start..self.start + self.header.length]
     }
 }
 
@@ -79,23 +79,23 @@ impl Http2 {
         self.keepalive.received(now);
         let mut at = match self.match_preface(bytes) {
             Ok(at) => at,
-            Err(fault) => return self.blame(now, fault, events),
+            Err(violation) => return self.handle_violation(now, violation, events),
         };
-        while !matches!(self.life, Life::Ended(_)) {
+        while !matches!(self.lifecycle, Lifecycle::Ended(_)) {
             if !self.inbound.partial.is_empty() {
-                let missing = self.missing();
+                let missing = self.missing_bytes();
                 let taken = missing.min(bytes.len() - at);
                 self.inbound.partial.extend_from_slice(&bytes[at..at + taken]);
                 at += taken;
                 if taken < missing {
                     return;
                 }
-                if self.missing() > 0 {
+                if self.missing_bytes() > 0 {
                     continue;
                 }
                 let whole = Bytes::from(std::mem::take(&mut self.inbound.partial));
                 let header = FrameHeader::parse(&whole).expect("a whole frame has its header");
-                self.frame(now, &Frame { header, whole: &whole, start: HEADER_BYTES }, events);
+                self.frame(now, &Frame { header, buffer: &whole, start: HEADER_BYTES }, events);
                 continue;
             }
             let Some(header) = FrameHeader::parse(&bytes[at..]) else {
@@ -107,7 +107,7 @@ impl Http2 {
                 self.inbound.partial.extend_from_slice(&bytes[at..]);
                 return;
             }
-            self.frame(now, &Frame { header, whole: bytes, start: at + HEADER_BYTES }, events);
+            self.frame(now, &Frame { header, buffer: bytes, start: at + HEADER_BYTES }, events);
             at = end;
         }
     }
@@ -115,27 +115,29 @@ impl Http2 {
     /// Does what time demands and says when to ask again.
     pub fn tick(&mut self, now: MonoTime) -> MonoTime {
         if !self.inbound.settings_seen {
-            if now >= self.greeting_until {
+            if now >= self.handshake_deadline {
                 self.fail(ErrorCode::NO_ERROR, "no SETTINGS in time");
             }
-            return self.greeting_until;
+            return self.handshake_deadline;
         }
-        match self.keepalive.due(now) {
-            Due::Nothing => {}
-            Due::Ping => self.output.small(|out| frame::put_ping(out, false, *b"keepaliv")),
-            Due::GiveUp => self.fail(ErrorCode::NO_ERROR, "keepalive timeout"),
+        match self.keepalive.poll(now) {
+            Action::Nothing => {}
+            Action::Ping => {
+                self.output.write_small(|out| frame::put_ping(out, false, *b"keepaliv"))
+            }
+            Action::Close => self.fail(ErrorCode::NO_ERROR, "keepalive timeout"),
         }
-        self.keepalive.next()
+        self.keepalive.next_deadline()
     }
 
     /// Whether the client has said that it speaks HTTP/2.
     #[must_use]
-    pub fn has_greeted(&self) -> bool {
+    pub fn is_handshake_done(&self) -> bool {
         self.inbound.settings_seen
     }
 
     /// How many bytes the partial frame still needs: first its header, then its payload.
-    fn missing(&self) -> usize {
+    fn missing_bytes(&self) -> usize {
         let partial = &self.inbound.partial;
         match FrameHeader::parse(partial) {
             None => HEADER_BYTES - partial.len(),
@@ -145,7 +147,7 @@ impl Http2 {
         }
     }
 
-    fn match_preface(&mut self, bytes: &[u8]) -> Result<usize, Fault> {
+    fn match_preface(&mut self, bytes: &[u8]) -> Result<usize, Violation> {
         let expected = &PREFACE[self.inbound.preface_matched..];
         let size = expected.len().min(bytes.len());
         if expected[..size] != bytes[..size] {
@@ -156,22 +158,22 @@ impl Http2 {
     }
 
     fn frame(&mut self, now: MonoTime, frame: &Frame<'_>, events: &mut Vec<Event>) {
-        if let Err(fault) = self.check_frame(now, frame, events) {
-            self.blame(now, fault, events);
+        if let Err(violation) = self.check_frame(now, frame, events) {
+            self.handle_violation(now, violation, events);
         }
     }
 
-    fn blame(&mut self, now: MonoTime, fault: Fault, events: &mut Vec<Event>) {
-        match fault {
+    fn handle_violation(&mut self, now: MonoTime, violation: Violation, events: &mut Vec<Event>) {
+        match violation {
             Connection(code, text) => self.fail(code, text),
-            Fault::Stream(stream, code) => {
-                self.output.small(|out| frame::put_reset(out, stream, code));
+            Violation::Stream(stream, code) => {
+                self.output.write_small(|out| frame::put_reset(out, stream, code));
                 if self.streams.contains_key(&stream) {
-                    self.close(stream, Ending::ResetByUs);
+                    self.close(stream, CloseReason::ResetByUs);
                     events.push(Event::Reset { stream, code });
                 } else {
-                    let most = CLOSED_REMEMBERED_MAX;
-                    self.closed.remember(stream, Ending::ResetByUs, most);
+                    let limit = CLOSED_STREAMS_TRACKED_MAX;
+                    self.closed.remember(stream, CloseReason::ResetByUs, limit);
                 }
                 if !self.flood.reset(now) {
                     self.fail(ErrorCode::ENHANCE_YOUR_CALM, "too many resets");
@@ -208,7 +210,7 @@ impl Http2 {
             kind::RST_STREAM => self.reset_received(now, header, frame.payload(), events),
             kind::PRIORITY => self.priority(now, header, frame.payload()),
             kind::GOAWAY => {
-                self.keepalive.leaves();
+                self.keepalive.received_goaway();
                 goaway(header, frame.payload(), events)
             }
             kind::PUSH_PROMISE => Err(Connection(ErrorCode::PROTOCOL, "push from a client")),
@@ -242,25 +244,27 @@ impl Http2 {
         }
         self.receive_window -= signed;
         let Some(stream) = self.streams.get_mut(&id) else {
-            self.returned_to_connection(length);
+            self.return_connection_credit(length);
             return match self.closed.find(id) {
-                Some(Ending::Known) => Err(Fault::Stream(id, ErrorCode::STREAM_CLOSED)),
+                Some(CloseReason::SeenByClient) => {
+                    Err(Violation::Stream(id, ErrorCode::STREAM_CLOSED))
+                }
                 // Whoever is answered before it has sent its END_STREAM sends it late; with many
                 // calls at once the stream is forgotten by then.
-                Some(Ending::ResetByUs) | None => self.idle_frame(now),
+                Some(CloseReason::ResetByUs) | None => self.idle_frame(now),
             };
         };
-        let fault = stream.take_data(signed, size, end).err();
-        if let Some(code) = fault {
-            self.returned_to_connection(length);
-            return Err(Fault::Stream(id, code));
+        let violation = stream.take_data(signed, size, end).err();
+        if let Some(code) = violation {
+            self.return_connection_credit(length);
+            return Err(Violation::Stream(id, code));
         }
         if length > size {
             self.consumed(id, length - size);
         }
         if size > 0 {
             let start = frame.start + start;
-            let bytes = frame.whole.slice(start..start + size);
+            let bytes = frame.buffer.slice(start..start + size);
             events.push(Event::Data { stream: id, bytes });
         } else if !end {
             self.idle_frame(now)?;
@@ -357,7 +361,7 @@ impl Http2 {
         }
         self.last_stream = id;
         if block.depends_on_itself {
-            return Err(Fault::Stream(id, ErrorCode::PROTOCOL));
+            return Err(Violation::Stream(id, ErrorCode::PROTOCOL));
         }
         if !fits {
             for _ in 0..OVERSIZE_HEADERS_IN_RESETS {
@@ -365,10 +369,10 @@ impl Http2 {
                     return Err(Connection(ErrorCode::ENHANCE_YOUR_CALM, "header list too large"));
                 }
             }
-            return Err(Fault::Stream(id, ErrorCode::ENHANCE_YOUR_CALM));
+            return Err(Violation::Stream(id, ErrorCode::ENHANCE_YOUR_CALM));
         }
         let Some(head) = Head::request(fields) else {
-            return Err(Fault::Stream(id, ErrorCode::PROTOCOL));
+            return Err(Violation::Stream(id, ErrorCode::PROTOCOL));
         };
         let head = Rc::new(head);
         if self.inbound.decoder.changes() == before {
@@ -387,19 +391,19 @@ impl Http2 {
         let id = block.stream;
         self.last_stream = id;
         let limit = usize::try_from(self.limits.concurrent_streams_max).unwrap_or(usize::MAX);
-        if matches!(self.life, Life::Draining { last } if id > last) {
-            self.closed.remember(id, Ending::ResetByUs, CLOSED_REMEMBERED_MAX);
+        if matches!(self.lifecycle, Lifecycle::Draining { last } if id > last) {
+            self.closed.remember(id, CloseReason::ResetByUs, CLOSED_STREAMS_TRACKED_MAX);
             return self.idle_frame(now);
         }
         if self.streams.len() >= limit.min(STREAMS_PER_CONNECTION_MAX) {
-            return Err(Fault::Stream(id, ErrorCode::REFUSED_STREAM));
+            return Err(Violation::Stream(id, ErrorCode::REFUSED_STREAM));
         }
         let end = block.end_stream;
         if end && head.content_length.is_some_and(|length| length > 0) {
-            return Err(Fault::Stream(id, ErrorCode::PROTOCOL));
+            return Err(Violation::Stream(id, ErrorCode::PROTOCOL));
         }
         let window = i64::from(STREAM_WINDOW_BYTES);
-        let mut stream = Stream::open(now, !end, self.peer.initial_window, window);
+        let mut stream = Stream::open(now, !end, self.client.initial_window, window);
         stream.content_length = head.content_length;
         self.streams.insert(id, stream);
         events.push(Event::Request { stream: id, head, end });
@@ -415,22 +419,22 @@ impl Http2 {
         let id = block.stream;
         let Some(stream) = self.streams.get_mut(&id) else {
             return match self.closed.find(id) {
-                Some(Ending::ResetByUs) => Ok(()),
-                Some(Ending::Known) => {
+                Some(CloseReason::ResetByUs) => Ok(()),
+                Some(CloseReason::SeenByClient) => {
                     Err(Connection(ErrorCode::STREAM_CLOSED, "HEADERS on a closed stream"))
                 }
                 None => Err(Connection(ErrorCode::PROTOCOL, "stream ids must rise")),
             };
         };
         if !stream.remote_open {
-            return Err(Fault::Stream(id, ErrorCode::STREAM_CLOSED));
+            return Err(Violation::Stream(id, ErrorCode::STREAM_CLOSED));
         }
         let pseudo = fields.iter().any(|(name, _)| name.first() == Some(&b':'));
         if !block.end_stream || pseudo || block.depends_on_itself {
-            return Err(Fault::Stream(id, ErrorCode::PROTOCOL));
+            return Err(Violation::Stream(id, ErrorCode::PROTOCOL));
         }
         if let Err(code) = stream.take_data(0, 0, true) {
-            return Err(Fault::Stream(id, code));
+            return Err(Violation::Stream(id, code));
         }
         events.push(Event::End { stream: id });
         Ok(())
@@ -458,13 +462,13 @@ impl Http2 {
         }
         let Some(stream) = self.streams.get_mut(&id) else { return Ok(()) };
         if increment == 0 {
-            return Err(Fault::Stream(id, ErrorCode::PROTOCOL));
+            return Err(Violation::Stream(id, ErrorCode::PROTOCOL));
         }
         stream.send_window += increment;
         if stream.send_window > WINDOW_MAX {
-            return Err(Fault::Stream(id, ErrorCode::FLOW_CONTROL));
+            return Err(Violation::Stream(id, ErrorCode::FLOW_CONTROL));
         }
-        self.list(id);
+        self.schedule(id);
         Ok(())
     }
 
@@ -477,11 +481,11 @@ impl Http2 {
         }
         self.idle_frame(now)?;
         if header.has(flag::ACK) {
-            self.pong(payload);
+            self.received_ping_ack(payload);
             return Ok(());
         }
-        self.output.small(|out| frame::put_ping(out, true, payload));
-        if !self.keepalive.pinged(now, !self.streams.is_empty()) {
+        self.output.write_small(|out| frame::put_ping(out, true, payload));
+        if !self.keepalive.received_ping(now, !self.streams.is_empty()) {
             return Err(Connection(ErrorCode::ENHANCE_YOUR_CALM, "too_many_pings"));
         }
         Ok(())
@@ -520,7 +524,7 @@ impl Http2 {
         if let Some(window) = window {
             self.initial_window(now, window)?;
         }
-        self.output.small(frame::put_settings_ack);
+        self.output.write_small(frame::put_settings_ack);
         Ok(())
     }
 
@@ -533,12 +537,12 @@ impl Http2 {
                 if !(0x4000..=0x00ff_ffff).contains(&value) {
                     return Err(Connection(ErrorCode::PROTOCOL, "MAX_FRAME_SIZE out of range"));
                 }
-                self.peer.frame_bytes_max = usize::try_from(value).unwrap_or(usize::MAX);
+                self.client.frame_bytes_max = usize::try_from(value).unwrap_or(usize::MAX);
                 Ok(())
             }
             // Our encoder uses no table, which the next header block says. Source: RFC 7541 4.2.
-            setting::HEADER_TABLE_SIZE if value < self.peer.table_bytes => {
-                (self.peer.table_bytes, self.peer.table_news) = (0, true);
+            setting::HEADER_TABLE_SIZE if value < self.client.table_bytes => {
+                (self.client.table_bytes, self.client.table_update_pending) = (0, true);
                 Ok(())
             }
             // We never push, and we open no streams.
@@ -547,7 +551,7 @@ impl Http2 {
     }
 
     fn initial_window(&mut self, now: MonoTime, window: i64) -> Checked {
-        let change = window - std::mem::replace(&mut self.peer.initial_window, window);
+        let change = window - std::mem::replace(&mut self.client.initial_window, window);
         if change == 0 {
             return Ok(());
         }
@@ -566,7 +570,7 @@ impl Http2 {
         }
         waiting.sort_unstable();
         for id in waiting {
-            self.list(id);
+            self.schedule(id);
         }
         Ok(())
     }
@@ -586,8 +590,8 @@ impl Http2 {
             return Err(Connection(ErrorCode::PROTOCOL, "RST_STREAM on an idle stream"));
         }
         let Some(stream) = self.streams.get(&id) else { return self.idle_frame(now) };
-        let is_free = stream.answered || now.since(stream.opened) >= RESET_FREE_AFTER;
-        self.close(id, Ending::Known);
+        let is_free = stream.responded || now.since(stream.opened) >= RESET_FREE_AFTER;
+        self.close(id, CloseReason::SeenByClient);
         let code = ErrorCode(u32::from_be_bytes(payload));
         events.push(Event::Reset { stream: id, code });
         if is_free || self.flood.reset(now) {
@@ -635,7 +639,7 @@ impl Stream {
 }
 
 /// Where the payload of a padded frame begins, and its size.
-fn unpad(header: FrameHeader, payload: &[u8]) -> Result<(usize, usize), Fault> {
+fn unpad(header: FrameHeader, payload: &[u8]) -> Result<(usize, usize), Violation> {
     if !header.has(flag::PADDED) {
         return Ok((0, payload.len()));
     }

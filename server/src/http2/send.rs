@@ -3,35 +3,35 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::frame::{self, ErrorCode, FrameHeader, HEADER_BYTES, StreamId, flag, kind, setting};
-use super::stream::{Ending, Piece, Stream};
-use super::{Http2, Life};
+use super::stream::{CloseReason, SendItem, Stream};
+use super::{Http2, Lifecycle};
 use crate::limits::{
-    CONNECTION_WINDOW_BYTES, COPIED_PAYLOAD_BYTES_MAX, FRAME_BYTES_MAX, FRAME_SENT_BYTES_MAX,
-    OUTPUT_PENDING_BYTES_MAX, STARVED_MIN, STREAM_AHEAD_BYTES_MAX,
+    BLOCKED_STREAMS_SLACK, CONNECTION_WINDOW_BYTES, COPIED_PAYLOAD_BYTES_MAX, FRAME_BYTES_MAX,
+    FRAME_SENT_BYTES_MAX, OUTPUT_PENDING_BYTES_MAX, STREAM_QUEUE_BYTES_MAX,
 };
 
 /// The stream is closed: nobody will read what is sent on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Gone;
+pub struct StreamClosed;
 
 /// A dynamic table of no bytes, at the beginning of a header block. Source: RFC 7541 6.3.
-const NO_TABLE: u8 = 0x20;
+const TABLE_SIZE_ZERO: u8 = 0x20;
 /// The payload of the PING that follows the first GOAWAY of a graceful end.
-const FAREWELL: [u8; 8] = *b"farewell";
+const SHUTDOWN_PING: [u8; 8] = *b"farewell";
 
 impl Http2 {
     /// SETTINGS as a plaintext etcd sends them, and a wider connection window.
-    pub(super) fn greet(&mut self) {
+    pub(super) fn send_server_preface(&mut self) {
         let frame_bytes = u32::try_from(FRAME_BYTES_MAX).expect("a frame size has 24 bits");
         let streams = self.limits.concurrent_streams_max;
         let widened = CONNECTION_WINDOW_BYTES - 65_535;
-        self.output.small(|out| {
+        self.output.write_small(|out| {
             let all = [
                 (setting::MAX_FRAME_SIZE, frame_bytes),
                 (setting::MAX_CONCURRENT_STREAMS, streams),
             ];
-            let told = if streams == u32::MAX { &all[..1] } else { &all[..] };
-            frame::put_settings(out, told);
+            let advertised = if streams == u32::MAX { &all[..1] } else { &all[..] };
+            frame::put_settings(out, advertised);
             frame::put_window_update(out, StreamId::CONNECTION, widened);
         });
         self.receive_window = i64::from(CONNECTION_WINDOW_BYTES);
@@ -41,18 +41,23 @@ impl Http2 {
     ///
     /// # Errors
     /// The stream is closed.
-    pub fn send_block(&mut self, id: StreamId, block: Bytes, end: bool) -> Result<(), Gone> {
+    pub fn send_block(
+        &mut self,
+        id: StreamId,
+        block: Bytes,
+        end: bool,
+    ) -> Result<(), StreamClosed> {
         let frame_bytes_max = self.frame_sent_max();
-        let stream = self.streams.get_mut(&id).ok_or(Gone)?;
-        stream.answered = true;
+        let stream = self.streams.get_mut(&id).ok_or(StreamClosed)?;
+        stream.responded = true;
         let fits = block.len() <= frame_bytes_max;
         if fits && stream.queue.is_empty() && self.output.size() < OUTPUT_PENDING_BYTES_MAX {
             self.emit_block(id, &block, end);
             return Ok(());
         }
         self.blocks_bytes += block.len();
-        stream.queue.push_back(Piece::Block { block, end });
-        self.list(id);
+        stream.queue.push_back(SendItem::Block { block, end });
+        self.schedule(id);
         Ok(())
     }
 
@@ -65,28 +70,28 @@ impl Http2 {
     pub fn send_data(
         &mut self,
         id: StreamId,
-        head: &[u8],
+        prefix: &[u8],
         bytes: Bytes,
         end: bool,
-    ) -> Result<(), Gone> {
-        let size = head.len() + bytes.len();
+    ) -> Result<(), StreamClosed> {
+        let size = prefix.len() + bytes.len();
         if size == 0 && !end {
-            return if self.streams.contains_key(&id) { Ok(()) } else { Err(Gone) };
+            return if self.streams.contains_key(&id) { Ok(()) } else { Err(StreamClosed) };
         }
-        if self.begins_at_once(id, head, size, end)? {
-            self.output.payload(bytes);
+        if self.try_begin_data_frame(id, prefix, size, end)? {
+            self.output.write_payload(bytes);
             if end {
                 self.sent_end(id);
             }
             return Ok(());
         }
-        let stream = self.streams.get_mut(&id).ok_or(Gone)?;
+        let stream = self.streams.get_mut(&id).ok_or(StreamClosed)?;
         stream.queued_bytes += size;
         self.queued_bytes += size;
-        let (head, kept) = (Bytes::copy_from_slice(head), bytes.len());
-        self.kept_bytes += kept;
-        stream.queue.push_back(Piece::Data { head, bytes, end, kept });
-        self.list(id);
+        let (prefix, retained) = (Bytes::copy_from_slice(prefix), bytes.len());
+        self.retained_bytes += retained;
+        stream.queue.push_back(SendItem::Data { prefix, bytes, end, retained });
+        self.schedule(id);
         Ok(())
     }
 
@@ -95,19 +100,24 @@ impl Http2 {
     ///
     /// # Errors
     /// The stream is closed.
-    pub fn send_shared(&mut self, id: StreamId, head: &[u8], bytes: &Bytes) -> Result<(), Gone> {
+    pub fn send_shared(
+        &mut self,
+        id: StreamId,
+        prefix: &[u8],
+        bytes: &Bytes,
+    ) -> Result<(), StreamClosed> {
         let small = bytes.len() <= COPIED_PAYLOAD_BYTES_MAX;
-        if small && self.begins_at_once(id, head, head.len() + bytes.len(), false)? {
-            self.output.copied(bytes);
+        if small && self.try_begin_data_frame(id, prefix, prefix.len() + bytes.len(), false)? {
+            self.output.write_copy(bytes);
             return Ok(());
         }
-        self.send_data(id, head, bytes.clone(), false)
+        self.send_data(id, prefix, bytes.clone(), false)
     }
 
     /// Sends a small answer at once and whole: response headers, payload, trailers. Most calls have
     /// no other, and the three frames cost a third of what they do one by one. False when it has to
     /// go the longer way; nothing was sent then.
-    pub fn sends_whole(
+    pub fn try_send_unary(
         &mut self,
         id: StreamId,
         headers: &[u8],
@@ -120,12 +130,16 @@ impl Http2 {
         let fits = size <= COPIED_PAYLOAD_BYTES_MAX
             && signed <= stream.send_window.min(self.send_window)
             && self.output.size() < OUTPUT_PENDING_BYTES_MAX;
-        if !fits || stream.remote_open || !stream.queue.is_empty() || self.peer.table_news {
+        if !fits
+            || stream.remote_open
+            || !stream.queue.is_empty()
+            || self.client.table_update_pending
+        {
             return false;
         }
         let frame = |kind, flags, length| FrameHeader { length, kind, flags, stream: id };
         let whole = 3 * HEADER_BYTES + headers.len() + size + trailers.len();
-        self.output.sized(whole, |out| {
+        self.output.write_sized(whole, |out| {
             frame(kind::HEADERS, flag::END_HEADERS, headers.len()).put(out);
             out.put_slice(headers);
             frame(kind::DATA, 0, size).put(out);
@@ -136,21 +150,21 @@ impl Http2 {
         self.send_window -= signed;
         (0..3).for_each(|_| self.flood.sent_frame());
         self.keepalive.sent_payload();
-        self.close(id, Ending::Known);
+        self.close(id, CloseReason::SeenByClient);
         true
     }
 
     /// Emits the begin of a frame of `size` bytes, `head` included, when all of it may leave now;
     /// the caller emits the rest.
-    fn begins_at_once(
+    fn try_begin_data_frame(
         &mut self,
         id: StreamId,
-        head: &[u8],
+        prefix: &[u8],
         size: usize,
         end: bool,
-    ) -> Result<bool, Gone> {
+    ) -> Result<bool, StreamClosed> {
         let frame_bytes_max = self.frame_sent_max();
-        let stream = self.streams.get_mut(&id).ok_or(Gone)?;
+        let stream = self.streams.get_mut(&id).ok_or(StreamClosed)?;
         let signed = i64::try_from(size).unwrap_or(i64::MAX);
         let at_once = stream.queue.is_empty()
             && size <= frame_bytes_max
@@ -161,7 +175,7 @@ impl Http2 {
             stream.send_window -= signed;
             self.send_window -= signed;
             self.emit_data_header(id, size, end);
-            self.output.small(|out| out.put_slice(head));
+            self.output.write_small(|out| out.put_slice(prefix));
         }
         Ok(at_once)
     }
@@ -169,8 +183,8 @@ impl Http2 {
     /// Ends a stream at once; what waits to be sent on it is dropped.
     pub fn reset(&mut self, id: StreamId, code: ErrorCode) {
         if self.streams.contains_key(&id) {
-            self.output.small(|out| frame::put_reset(out, id, code));
-            self.close(id, Ending::ResetByUs);
+            self.output.write_small(|out| frame::put_reset(out, id, code));
+            self.close(id, CloseReason::ResetByUs);
         }
     }
 
@@ -180,13 +194,13 @@ impl Http2 {
         self.streams.get(&id).is_none_or(|stream| stream.queue.is_empty())
     }
 
-    /// Whether a producer may queue more on this stream, whose queue is to stay below `ahead_max`
+    /// Whether a producer may queue more on this stream, whose queue is to stay below `queue_bytes_max`
     /// bytes; when not, the stream is named by a later [`Http2::poll_output`]. A closed stream has
     /// room: sending on it says that it is gone.
-    pub fn has_room(&mut self, id: StreamId, ahead_max: usize) -> bool {
+    pub fn has_capacity(&mut self, id: StreamId, ahead_max: usize) -> bool {
         match self.streams.get_mut(&id) {
             Some(stream) if stream.queued_bytes >= ahead_max => {
-                stream.wants_room = true;
+                stream.wants_capacity = true;
                 false
             }
             _ => true,
@@ -195,88 +209,89 @@ impl Http2 {
 
     /// Says that `size` payload bytes of a stream were consumed: the client may send as many more.
     pub fn consumed(&mut self, id: StreamId, size: usize) {
-        self.returned_to_connection(size);
-        self.returned_to_stream(id, size);
+        self.return_connection_credit(size);
+        self.return_stream_credit(id, size);
     }
 
     /// As [`Http2::consumed`], for bytes that the connection was given back before.
-    pub fn returned_to_stream(&mut self, id: StreamId, size: usize) {
+    pub fn return_stream_credit(&mut self, id: StreamId, size: usize) {
         let size = u32::try_from(size).expect("no more is consumed than a window holds");
         let Some(stream) = self.streams.get_mut(&id) else { return };
-        stream.unreturned += size;
+        stream.unreturned_credit += size;
         let quarter = i64::from(crate::limits::STREAM_WINDOW_BYTES / 4);
-        if stream.remote_open && i64::from(stream.unreturned) >= quarter {
-            let increment = std::mem::take(&mut stream.unreturned);
+        if stream.remote_open && i64::from(stream.unreturned_credit) >= quarter {
+            let increment = std::mem::take(&mut stream.unreturned_credit);
             stream.receive_window += i64::from(increment);
-            self.output.small(|out| frame::put_window_update(out, id, increment));
+            self.output.write_small(|out| frame::put_window_update(out, id, increment));
         }
     }
 
     /// As [`Http2::consumed`], but the client is not told to go on with this stream before that is
     /// called again.
-    pub fn hold_back(&mut self, id: StreamId, size: usize) {
-        self.returned_to_connection(size);
+    pub fn withhold_stream_credit(&mut self, id: StreamId, size: usize) {
+        self.return_connection_credit(size);
         let size = u32::try_from(size).expect("no more is consumed than a window holds");
         if let Some(stream) = self.streams.get_mut(&id) {
-            stream.unreturned += size;
+            stream.unreturned_credit += size;
         }
     }
 
     /// Gives bytes back to the connection's window only: other streams may go on.
-    pub fn returned_to_connection(&mut self, size: usize) {
+    pub fn return_connection_credit(&mut self, size: usize) {
         let size = u32::try_from(size).expect("no more is consumed than a window holds");
-        self.unreturned += size;
-        if self.unreturned >= CONNECTION_WINDOW_BYTES / 4 {
-            let increment = std::mem::take(&mut self.unreturned);
+        self.unreturned_credit += size;
+        if self.unreturned_credit >= CONNECTION_WINDOW_BYTES / 4 {
+            let increment = std::mem::take(&mut self.unreturned_credit);
             self.receive_window += i64::from(increment);
-            self.output.small(|out| frame::put_window_update(out, StreamId::CONNECTION, increment));
+            self.output
+                .write_small(|out| frame::put_window_update(out, StreamId::CONNECTION, increment));
         }
     }
 
     /// Begins a graceful end: the client is told to open no more streams, and those that it opened
     /// before it heard are served.
     pub fn shut_down(&mut self) {
-        if self.life == Life::Open {
-            self.life = Life::Warned;
-            self.output.small(|out| {
+        if self.lifecycle == Lifecycle::Open {
+            self.lifecycle = Lifecycle::GoawaySent;
+            self.output.write_small(|out| {
                 frame::put_goaway(out, StreamId::MAX, ErrorCode::NO_ERROR, "graceful_stop");
-                frame::put_ping(out, false, FAREWELL);
+                frame::put_ping(out, false, SHUTDOWN_PING);
             });
         }
     }
 
     /// Ends the connection because of an error.
     pub fn fail(&mut self, code: ErrorCode, text: &str) {
-        if matches!(self.life, Life::Ended(_)) {
+        if matches!(self.lifecycle, Lifecycle::Ended(_)) {
             return;
         }
         let last = self.last_stream;
-        self.output.small(|out| frame::put_goaway(out, last, code, text));
-        self.life = Life::Ended(code);
+        self.output.write_small(|out| frame::put_goaway(out, last, code, text));
+        self.lifecycle = Lifecycle::Ended(code);
         self.streams.clear();
-        (self.queued_bytes, self.kept_bytes) = (0, 0);
+        (self.queued_bytes, self.retained_bytes) = (0, 0);
         self.blocks_bytes = 0;
         self.ready.clear();
-        self.starved.clear();
+        self.window_blocked.clear();
     }
 
     /// The client has answered a ping of ours.
-    pub(super) fn pong(&mut self, payload: [u8; 8]) {
-        if payload == FAREWELL && self.life == Life::Warned {
+    pub(super) fn received_ping_ack(&mut self, payload: [u8; 8]) {
+        if payload == SHUTDOWN_PING && self.lifecycle == Lifecycle::GoawaySent {
             let last = self.last_stream;
-            self.life = Life::Draining { last };
-            self.output.small(|out| frame::put_goaway(out, last, ErrorCode::NO_ERROR, ""));
+            self.lifecycle = Lifecycle::Draining { last };
+            self.output.write_small(|out| frame::put_goaway(out, last, ErrorCode::NO_ERROR, ""));
         }
     }
 
     /// Encodes what windows and limits allow and moves it to `into`, in the order it must be
     /// written; at most one gathered write. Streams whose producers may go on are added to `room`.
-    pub fn poll_output(&mut self, into: &mut Vec<Bytes>, room: &mut Vec<StreamId>) {
+    pub fn poll_output(&mut self, into: &mut Vec<Bytes>, writable: &mut Vec<StreamId>) {
         while self.output.size() < OUTPUT_PENDING_BYTES_MAX {
             // Who waited for the connection's window comes first: its turn was before the others'.
-            let starved = if self.send_window > 0 { self.starved.pop_front() } else { None };
-            let Some(id) = starved.or_else(|| self.ready.pop_front()) else { break };
-            self.take_turn(id, room);
+            let blocked = if self.send_window > 0 { self.window_blocked.pop_front() } else { None };
+            let Some(id) = blocked.or_else(|| self.ready.pop_front()) else { break };
+            self.send_next_frame(id, writable);
         }
         self.output.take(into);
     }
@@ -284,33 +299,33 @@ impl Http2 {
     /// Whether [`Http2::poll_output`] would give anything.
     #[must_use]
     pub fn has_output(&self) -> bool {
-        self.output.size() > 0 || self.turns() > 0
+        self.output.size() > 0 || self.sendable_streams() > 0
     }
 
     /// Streams that [`Http2::poll_output`] would give a turn.
-    pub(super) fn turns(&self) -> usize {
-        self.ready.len() + if self.send_window > 0 { self.starved.len() } else { 0 }
+    pub(super) fn sendable_streams(&self) -> usize {
+        self.ready.len() + if self.send_window > 0 { self.window_blocked.len() } else { 0 }
     }
 
     /// One frame of one stream.
-    fn take_turn(&mut self, id: StreamId, room: &mut Vec<StreamId>) {
+    fn send_next_frame(&mut self, id: StreamId, writable: &mut Vec<StreamId>) {
         let frame_bytes_max = self.frame_sent_max();
         let Some(stream) = self.streams.get_mut(&id) else { return };
-        stream.listed = false;
+        stream.scheduled = false;
         match stream.queue.front() {
             None => {}
-            Some(Piece::Block { .. }) => {
-                let Some(Piece::Block { block, end }) = stream.queue.pop_front() else { return };
+            Some(SendItem::Block { .. }) => {
+                let Some(SendItem::Block { block, end }) = stream.queue.pop_front() else { return };
                 self.blocks_bytes -= block.len();
                 self.emit_block(id, &block, end);
             }
-            Some(Piece::Data { .. }) => {
+            Some(SendItem::Data { .. }) => {
                 let (size, end) = next_frame(stream, frame_bytes_max, self.send_window);
                 if size == 0 && !end {
-                    self.kept_bytes -= stream.let_go_of_what_was_sent();
+                    self.retained_bytes -= stream.release_sent_bytes();
                     if stream.send_window > 0 {
-                        stream.listed = true;
-                        self.starve(id);
+                        stream.scheduled = true;
+                        self.block_on_connection_window(id);
                     }
                     return;
                 }
@@ -318,23 +333,23 @@ impl Http2 {
             }
         }
         if let Some(stream) = self.streams.get_mut(&id)
-            && stream.wants_room
-            && stream.queued_bytes < STREAM_AHEAD_BYTES_MAX
+            && stream.wants_capacity
+            && stream.queued_bytes < STREAM_QUEUE_BYTES_MAX
         {
-            stream.wants_room = false;
-            room.push(id);
+            stream.wants_capacity = false;
+            writable.push(id);
         }
-        self.list(id);
+        self.schedule(id);
     }
 
     /// Keeps a stream for when the window of the connection grows. Those that were closed since
     /// stay in the list, but no more of them than there are others.
-    fn starve(&mut self, id: StreamId) {
-        if self.starved.len() > 2 * self.streams.len() + STARVED_MIN {
+    fn block_on_connection_window(&mut self, id: StreamId) {
+        if self.window_blocked.len() > 2 * self.streams.len() + BLOCKED_STREAMS_SLACK {
             let streams = &self.streams;
-            self.starved.retain(|id| streams.contains_key(id));
+            self.window_blocked.retain(|id| streams.contains_key(id));
         }
-        self.starved.push_back(id);
+        self.window_blocked.push_back(id);
     }
 
     /// Sends `size` bytes off the front of a stream's queue as one frame.
@@ -347,19 +362,19 @@ impl Http2 {
         self.queued_bytes -= size;
         self.send_window -= signed;
         let mut left = size;
-        while let Some(Piece::Data { head, bytes, .. }) = stream.queue.front_mut() {
-            let from_head = left.min(head.len());
+        while let Some(SendItem::Data { prefix, bytes, .. }) = stream.queue.front_mut() {
+            let from_head = left.min(prefix.len());
             let from_bytes = (left - from_head).min(bytes.len());
-            self.output.small(|out| out.put_slice(&head[..from_head]));
-            head.advance(from_head);
+            self.output.write_small(|out| out.put_slice(&prefix[..from_head]));
+            prefix.advance(from_head);
             if from_bytes > 0 {
-                self.output.payload(bytes.split_to(from_bytes));
+                self.output.write_payload(bytes.split_to(from_bytes));
             }
             left -= from_head + from_bytes;
-            if !head.is_empty() || !bytes.is_empty() {
+            if !prefix.is_empty() || !bytes.is_empty() {
                 break;
             }
-            self.kept_bytes -= stream.queue.pop_front().map_or(0, |piece| piece.kept_bytes());
+            self.retained_bytes -= stream.queue.pop_front().map_or(0, |item| item.retained_bytes());
             if left == 0 {
                 break;
             }
@@ -367,7 +382,7 @@ impl Http2 {
         assert_eq!(left, 0, "a frame is cut to what is queued");
         if stream.send_window <= 0 || self.send_window <= 0 {
             // It may stay for as long as its client likes.
-            self.kept_bytes -= stream.let_go_of_what_was_sent();
+            self.retained_bytes -= stream.release_sent_bytes();
         }
         if end {
             self.sent_end(id);
@@ -377,30 +392,33 @@ impl Http2 {
     fn emit_data_header(&mut self, id: StreamId, length: usize, end: bool) {
         let flags = if end { flag::END_STREAM } else { 0 };
         let header = FrameHeader { length, kind: kind::DATA, flags, stream: id };
-        self.output.small(|out| header.put(out));
+        self.output.write_small(|out| header.put(out));
         self.flood.sent_frame();
         self.keepalive.sent_payload();
     }
 
     /// A header block, cut into HEADERS and CONTINUATION frames where it is larger than one.
     fn emit_block(&mut self, id: StreamId, block: &Bytes, end: bool) {
-        let most = self.frame_sent_max();
-        let mut news: &[u8] =
-            if std::mem::take(&mut self.peer.table_news) { &[NO_TABLE] } else { &[] };
+        let limit = self.frame_sent_max();
+        let mut table_update: &[u8] = if std::mem::take(&mut self.client.table_update_pending) {
+            &[TABLE_SIZE_ZERO]
+        } else {
+            &[]
+        };
         let mut rest = &block[..];
         let mut first = true;
         while first || !rest.is_empty() {
-            let (now, later) = rest.split_at(rest.len().min(most - news.len()));
+            let (now, later) = rest.split_at(rest.len().min(limit - table_update.len()));
             let mut flags = if later.is_empty() { flag::END_HEADERS } else { 0 };
             let kind = if first { kind::HEADERS } else { kind::CONTINUATION };
             if first && end {
                 flags |= flag::END_STREAM;
             }
-            let length = news.len() + now.len();
+            let length = table_update.len() + now.len();
             let header = FrameHeader { length, kind, flags, stream: id };
-            self.output.small(|out| {
+            self.output.write_small(|out| {
                 header.put(out);
-                out.put_slice(std::mem::take(&mut news));
+                out.put_slice(std::mem::take(&mut table_update));
                 out.put_slice(now);
             });
             rest = later;
@@ -417,31 +435,31 @@ impl Http2 {
     fn sent_end(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get(&id) else { return };
         if stream.remote_open {
-            self.output.small(|out| frame::put_reset(out, id, ErrorCode::NO_ERROR));
-            self.close(id, Ending::ResetByUs);
+            self.output.write_small(|out| frame::put_reset(out, id, ErrorCode::NO_ERROR));
+            self.close(id, CloseReason::ResetByUs);
         } else {
-            self.close(id, Ending::Known);
+            self.close(id, CloseReason::SeenByClient);
         }
     }
 
     /// Gives a stream a place in the order of turns if it has something to send.
-    pub(super) fn list(&mut self, id: StreamId) {
+    pub(super) fn schedule(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         let blocked = match stream.queue.front() {
             None => true,
-            Some(Piece::Block { .. }) => false,
-            Some(Piece::Data { head, bytes, .. }) => {
-                stream.send_window <= 0 && !(head.is_empty() && bytes.is_empty())
+            Some(SendItem::Block { .. }) => false,
+            Some(SendItem::Data { prefix, bytes, .. }) => {
+                stream.send_window <= 0 && !(prefix.is_empty() && bytes.is_empty())
             }
         };
-        if !blocked && !stream.listed {
-            stream.listed = true;
+        if !blocked && !stream.scheduled {
+            stream.scheduled = true;
             self.ready.push_back(id);
         }
     }
 
     fn frame_sent_max(&self) -> usize {
-        self.peer.frame_bytes_max.min(FRAME_SENT_BYTES_MAX)
+        self.client.frame_bytes_max.min(FRAME_SENT_BYTES_MAX)
     }
 }
 
@@ -449,13 +467,13 @@ impl Http2 {
 /// Consecutive pieces share a frame.
 fn next_frame(stream: &Stream, frame_bytes_max: usize, connection_window: i64) -> (usize, bool) {
     let window = stream.send_window.min(connection_window).max(0);
-    let most = frame_bytes_max.min(usize::try_from(window).unwrap_or(usize::MAX));
+    let limit = frame_bytes_max.min(usize::try_from(window).unwrap_or(usize::MAX));
     let mut size = 0;
-    for piece in &stream.queue {
-        let Piece::Data { head, bytes, end, .. } = piece else { break };
-        let whole = size + head.len() + bytes.len();
-        if whole > most {
-            return (most, false);
+    for item in &stream.queue {
+        let SendItem::Data { prefix, bytes, end, .. } = item else { break };
+        let whole = size + prefix.len() + bytes.len();
+        if whole > limit {
+            return (limit, false);
         }
         size = whole;
         if *end {

@@ -16,34 +16,34 @@ use super::frame::StreamId;
 
 /// Something to send on a stream.
 #[derive(Debug)]
-pub(super) enum Piece {
+pub(super) enum SendItem {
     /// A header block: response headers or trailers.
     Block { block: Bytes, end: bool },
     /// Payload: `head` goes before `bytes`; what is sent is cut off their fronts. `kept` is what
     /// `bytes` keeps in memory all the same.
-    Data { head: Bytes, bytes: Bytes, end: bool, kept: usize },
+    Data { prefix: Bytes, bytes: Bytes, end: bool, retained: usize },
 }
 
-impl Piece {
+impl SendItem {
     /// Its size, if it is a block.
     pub fn block_bytes(&self) -> usize {
         match self {
-            Piece::Block { block, .. } => block.len(),
-            Piece::Data { .. } => 0,
+            SendItem::Block { block, .. } => block.len(),
+            SendItem::Data { .. } => 0,
         }
     }
 
     /// What its payload keeps in memory.
-    pub fn kept_bytes(&self) -> usize {
+    pub fn retained_bytes(&self) -> usize {
         match self {
-            Piece::Block { .. } => 0,
-            Piece::Data { kept, .. } => *kept,
+            SendItem::Block { .. } => 0,
+            SendItem::Data { retained, .. } => *retained,
         }
     }
 }
 
 /// What is left of a payload keeps all of it in memory until it is less than this part.
-const KEPT_PART: usize = 4;
+const RETAINED_RATIO_MAX: usize = 4;
 
 /// A stream that is not closed.
 #[derive(Debug)]
@@ -57,21 +57,21 @@ pub(super) struct Stream {
     /// How much we let the client send.
     pub receive_window: i64,
     /// Received bytes that were consumed but not yet given back to the client.
-    pub unreturned: u32,
+    pub unreturned_credit: u32,
     /// Payload bytes received, to hold against `content-length`.
     pub received: u64,
     /// `content-length` of the request.
     pub content_length: Option<u64>,
     /// What waits to be sent, in order.
-    pub queue: VecDeque<Piece>,
+    pub queue: VecDeque<SendItem>,
     /// Payload bytes in `queue`.
     pub queued_bytes: usize,
     /// The stream's id is in the ready or the starved list.
-    pub listed: bool,
+    pub scheduled: bool,
     /// Its producer waits for room.
-    pub wants_room: bool,
+    pub wants_capacity: bool,
     /// It was sent something.
-    pub answered: bool,
+    pub responded: bool,
 }
 
 impl Stream {
@@ -86,24 +86,26 @@ impl Stream {
             remote_open,
             send_window,
             receive_window,
-            unreturned: 0,
+            unreturned_credit: 0,
             received: 0,
             content_length: None,
             queue: VecDeque::new(),
             queued_bytes: 0,
-            listed: false,
-            wants_room: false,
-            answered: false,
+            scheduled: false,
+            wants_capacity: false,
+            responded: false,
         }
     }
 
     /// Copies what is left of the first payload where that is little of what it keeps in memory;
     /// gives the bytes that are free then.
-    pub(super) fn let_go_of_what_was_sent(&mut self) -> usize {
+    pub(super) fn release_sent_bytes(&mut self) -> usize {
         match self.queue.front_mut() {
-            Some(Piece::Data { bytes, kept, .. }) if bytes.len() < *kept / KEPT_PART => {
+            Some(SendItem::Data { bytes, retained, .. })
+                if bytes.len() < *retained / RETAINED_RATIO_MAX =>
+            {
                 *bytes = Bytes::copy_from_slice(bytes);
-                std::mem::replace(kept, bytes.len()) - bytes.len()
+                std::mem::replace(retained, bytes.len()) - bytes.len()
             }
             _ => 0,
         }
@@ -112,28 +114,28 @@ impl Stream {
 
 /// Streams that closed lately, oldest forgotten first.
 #[derive(Debug, Default)]
-pub(super) struct Closed {
-    ring: VecDeque<(StreamId, Ending)>,
+pub(super) struct RecentlyClosed {
+    ring: VecDeque<(StreamId, CloseReason)>,
 }
 
 /// How a stream closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum CloseReason {
     /// Both sides ended it, or the client reset it: a later frame on it is wrong.
-    Known,
+    SeenByClient,
     /// We reset it: frames the client sent before it heard of that may still come.
     ResetByUs,
 }
 
-impl Closed {
-    pub(super) fn remember(&mut self, stream: StreamId, ending: Ending, most: usize) {
-        if self.ring.len() == most {
+impl RecentlyClosed {
+    pub(super) fn remember(&mut self, stream: StreamId, reason: CloseReason, limit: usize) {
+        if self.ring.len() == limit {
             self.ring.pop_front();
         }
-        self.ring.push_back((stream, ending));
+        self.ring.push_back((stream, reason));
     }
 
-    pub(super) fn find(&self, stream: StreamId) -> Option<Ending> {
-        self.ring.iter().rev().find(|(id, _)| *id == stream).map(|(_, ending)| *ending)
+    pub(super) fn find(&self, stream: StreamId) -> Option<CloseReason> {
+        self.ring.iter().rev().find(|(id, _)| *id == stream).map(|(_, reason)| *reason)
     }
 }

@@ -79,7 +79,7 @@ fn server() -> Http2 {
 }
 
 /// A server that has greeted and been greeted.
-fn greeted() -> (Http2, Client) {
+fn connected() -> (Http2, Client) {
     let mut http = server();
     let mut client = Client::hello();
     assert_eq!(client.send(&mut http, MonoTime(0)), []);
@@ -91,8 +91,8 @@ fn greeted() -> (Http2, Client) {
 fn output(http: &mut Http2) -> Bytes {
     let mut all = BytesMut::new();
     loop {
-        let (mut batch, mut room) = (Vec::new(), Vec::new());
-        http.poll_output(&mut batch, &mut room);
+        let (mut batch, mut writable) = (Vec::new(), Vec::new());
+        http.poll_output(&mut batch, &mut writable);
         if batch.is_empty() {
             return all.freeze();
         }
@@ -143,20 +143,20 @@ fn number(payload: &[u8]) -> u32 {
 
 /// The first frames are etcd's SETTINGS and a wider window; the client's are acknowledged.
 #[test]
-fn greeting() {
+fn handshake() {
     let mut http = server();
-    let greeting = frames(&mut http);
-    assert_eq!(&greeting[0].1[..], [0, 5, 0, 0, 0x40, 0]);
-    assert_eq!(number(&greeting[1].1), (1 << 20) - 65_535);
-    assert_eq!(greeting.len(), 2);
+    let preface = frames(&mut http);
+    assert_eq!(&preface[0].1[..], [0, 5, 0, 0, 0x40, 0]);
+    assert_eq!(number(&preface[1].1), (1 << 20) - 65_535);
+    assert_eq!(preface.len(), 2);
     Client::hello().send(&mut http, MonoTime(0));
     assert_eq!(summary(&mut http), ["settings ack"]);
 }
 
 /// A request with payload in padded frames, and its answer with trailers.
 #[test]
-fn request_and_answer() {
-    let (mut http, mut client) = greeted();
+fn request_and_response() {
+    let (mut http, mut client) = connected();
     client.post(1);
     client.frame(kind::DATA, flag::PADDED, 1, b"\x03abcdef\0\0\0");
     client.data(1, b"gh", true);
@@ -178,8 +178,8 @@ fn request_and_answer() {
 /// A client that is still sending when it is answered is told to stop, and what it had sent by
 /// then is no error.
 #[test]
-fn early_answer() {
-    let (mut http, mut client) = greeted();
+fn early_response() {
+    let (mut http, mut client) = connected();
     client.post(1);
     client.send(&mut http, MonoTime(0));
     http.send_block(StreamId(1), Bytes::from_static(&[0x88]), true).unwrap();
@@ -193,7 +193,7 @@ fn early_answer() {
 /// decoded again and mean what they mean then.
 #[test]
 fn repeated_blocks_share_their_head() {
-    let (mut http, mut client) = greeted();
+    let (mut http, mut client) = connected();
     let request = |client: &mut Client, stream, block: &[u8]| {
         client.frame(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, stream, block);
     };
@@ -221,8 +221,8 @@ fn repeated_blocks_share_their_head() {
 /// A graceful end: warned, streams opened before the client heard are served, the last id is told
 /// once the client has answered, and with the last stream the connection is finished.
 #[test]
-fn graceful_end() {
-    let (mut http, mut client) = greeted();
+fn graceful_shutdown() {
+    let (mut http, mut client) = connected();
     client.get(1);
     client.send(&mut http, MonoTime(0));
     http.shut_down();
@@ -244,7 +244,7 @@ fn graceful_end() {
 /// After a broken rule nothing is received or sent any more but the GOAWAY that names it.
 #[test]
 fn connection_error_ends_everything() {
-    let (mut http, mut client) = greeted();
+    let (mut http, mut client) = connected();
     client.get(1);
     client.data(9, b"", false);
     client.get(3);

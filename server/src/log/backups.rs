@@ -95,8 +95,8 @@ impl Backups {
             } else {
                 Ok(())
             };
-            outcome = outcome.and(done.map_err(|why| {
-                format!("{}: {}", self.path(stamp, "").display(), ringbolt_io::plain(&why))
+            outcome = outcome.and(done.map_err(|error| {
+                format!("{}: {}", self.path(stamp, "").display(), ringbolt_io::error_text(&error))
             }));
         }
         outcome

@@ -36,7 +36,7 @@ impl Line<'_> {
     pub fn json(&self) -> String {
         let mut text = String::with_capacity(256);
         text.push_str("{\"level\":\"");
-        text.push_str(self.level.word());
+        text.push_str(self.level.as_str());
         text.push_str("\",\"ts\":\"");
         text.push_str(&timestamp(self.time));
         text.push('"');
@@ -59,7 +59,7 @@ impl Line<'_> {
     #[must_use]
     pub fn console(&self) -> String {
         let mut text = timestamp(self.time);
-        for part in [self.level.word(), self.logger, self.caller, self.message] {
+        for part in [self.level.as_str(), self.logger, self.caller, self.message] {
             if !part.is_empty() {
                 text.push('\t');
                 text.push_str(part);

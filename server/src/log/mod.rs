@@ -28,17 +28,17 @@ use tracing::{Event, Metadata, Subscriber};
 use crate::config::LogConfig;
 use crate::config::notice::{Fields, Level, Notice};
 use crate::config::number::GoDuration;
-use crate::limits::{LOG_FLUSH_TIME_MAX, LOG_WAITING_BYTES_MAX};
+use crate::limits::{LOG_FLUSH_TIME_MAX, LOG_QUEUE_BYTES_MAX};
 use line::Line;
 use output::Output;
 use rotation::Rotation;
 use sampler::Sampler;
 
 /// The open log.
-struct Log {
+struct Logger {
     level: Level,
     console: bool,
-    waiting: Mutex<Waiting>,
+    queue: Mutex<Queue>,
     /// Lines came, or have been written.
     changed: Condvar,
     outputs: Mutex<Vec<Output>>,
@@ -48,17 +48,17 @@ struct Log {
 
 /// Lines that are not written yet.
 #[derive(Default)]
-struct Waiting {
+struct Queue {
     sampler: Sampler,
     lines: Vec<String>,
     bytes: usize,
     /// Lines that found no room.
-    lost: u64,
+    dropped: u64,
     /// Some were taken and are on their way.
     is_writing: bool,
 }
 
-static LOG: OnceLock<Log> = OnceLock::new();
+static LOGGER: OnceLock<Logger> = OnceLock::new();
 
 /// Opens the log of the process. A second call changes nothing.
 ///
@@ -74,19 +74,20 @@ pub fn open(config: &LogConfig) -> Result<(), String> {
         .into_iter()
         .map(|name| Output::open(name, rotation.as_ref(), &mut warnings))
         .collect();
-    let log = Log {
+    let log = Logger {
         level: config.level,
         console: config.console,
-        waiting: Mutex::default(),
+        queue: Mutex::default(),
         changed: Condvar::new(),
         outputs: Mutex::new(outputs?),
         writer: OnceLock::new(),
     };
-    if LOG.set(log).is_ok() {
-        let _the_first_subscriber_stays = tracing::subscriber::set_global_default(Events);
-        let log = LOG.get().expect("it was set in the line above");
+    if LOGGER.set(log).is_ok() {
+        let _the_first_subscriber_stays =
+            tracing::subscriber::set_global_default(TracingSubscriber);
+        let log = LOGGER.get().expect("it was set in the line above");
         let thread = std::thread::Builder::new().name("log".to_owned());
-        if thread.spawn(|| log.serve()).is_ok() {
+        if thread.spawn(|| log.run_writer()).is_ok() {
             let _only_here = log.writer.set(());
         }
     }
@@ -99,46 +100,46 @@ pub fn open(config: &LogConfig) -> Result<(), String> {
 /// Waits until every line is written, though not for ever: the end of the process takes the rest
 /// with it.
 pub fn flush() {
-    let Some(log) = LOG.get() else { return };
-    let busy = |waiting: &mut Waiting| waiting.is_writing || !waiting.lines.is_empty();
-    let waited = log.changed.wait_timeout_while(log.waiting(), LOG_FLUSH_TIME_MAX, busy);
+    let Some(log) = LOGGER.get() else { return };
+    let busy = |queue: &mut Queue| queue.is_writing || !queue.lines.is_empty();
+    let waited = log.changed.wait_timeout_while(log.queue(), LOG_FLUSH_TIME_MAX, busy);
     drop(waited.unwrap_or_else(PoisonError::into_inner));
 }
 
-impl Log {
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+impl Logger {
+    fn queue(&self) -> MutexGuard<'_, Queue> {
         // A thread that panicked left whole lines behind.
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn text(&self, line: &Line<'_>) -> String {
+    fn format(&self, line: &Line<'_>) -> String {
         if self.console { line.console() } else { line.json() }
     }
 
     /// Writes lines as they come, for ever.
-    fn serve(&self) {
-        let idle = |waiting: &mut Waiting| waiting.lines.is_empty();
+    fn run_writer(&self) {
+        let idle = |queue: &mut Queue| queue.lines.is_empty();
         loop {
-            let woken = self.changed.wait_while(self.waiting(), idle);
+            let woken = self.changed.wait_while(self.queue(), idle);
             drop(woken.unwrap_or_else(PoisonError::into_inner));
-            self.write_out();
+            self.write_queued();
         }
     }
 
     /// Writes what waits.
-    fn write_out(&self) {
-        let (mut lines, lost) = {
-            let mut waiting = self.waiting();
-            (waiting.bytes, waiting.is_writing) = (0, true);
-            (std::mem::take(&mut waiting.lines), std::mem::take(&mut waiting.lost))
+    fn write_queued(&self) {
+        let (mut lines, dropped) = {
+            let mut queue = self.queue();
+            (queue.bytes, queue.is_writing) = (0, true);
+            (std::mem::take(&mut queue.lines), std::mem::take(&mut queue.dropped))
         };
-        if lost > 0 {
-            let fields = vec![("lines", lost.into())];
-            lines.push(self.text(&Line {
+        if dropped > 0 {
+            let fields = vec![("lines", dropped.into())];
+            lines.push(self.format(&Line {
                 level: Level::Warn,
                 time: wall_now(),
                 logger: "",
-                caller: &place(file!(), line!()),
+                caller: &short_caller(file!(), line!()),
                 module: module_path!(),
                 message: "log lines were lost: an output took no more",
                 fields: &fields,
@@ -149,7 +150,7 @@ impl Log {
             outputs.iter_mut().for_each(|output| output.write(line));
         }
         drop(outputs);
-        self.waiting().is_writing = false;
+        self.queue().is_writing = false;
         self.changed.notify_all();
     }
 }
@@ -159,8 +160,8 @@ impl Log {
 pub fn write(notice: &Notice) {
     let caller = Location::caller();
     let module = "ringbolt_server";
-    let caller = place(caller.file(), caller.line());
-    put(notice.level, "", &caller, module, &notice.message, &notice.fields);
+    let caller = short_caller(caller.file(), caller.line());
+    enqueue(notice.level, "", &caller, module, &notice.message, &notice.fields);
 }
 
 /// What happens.
@@ -173,8 +174,8 @@ pub fn info(message: &str, fields: Fields) {
 #[track_caller]
 pub fn raft(message: &str) {
     let caller = Location::caller();
-    let caller = place(caller.file(), caller.line());
-    put(Level::Info, "raft", &caller, "ringbolt_server", message, &Vec::new());
+    let caller = short_caller(caller.file(), caller.line());
+    enqueue(Level::Info, "raft", &caller, "ringbolt_server", message, &Vec::new());
 }
 
 /// What should not happen.
@@ -197,37 +198,37 @@ pub fn fatal(message: &str, fields: Fields) {
 
 /// The fields of a line about what took longer than it should.
 #[must_use]
-pub fn late(took: Duration, expected: Duration) -> Fields {
-    let text = |time| GoDuration::of(time).to_string().into();
+pub fn slow_fields(took: Duration, expected: Duration) -> Fields {
+    let text = |time| GoDuration::from_std(time).to_string().into();
     vec![("took", text(took)), ("expected-duration", text(expected))]
 }
 
-fn put(level: Level, logger: &str, caller: &str, module: &str, message: &str, fields: &Fields) {
-    let Some(log) = LOG.get() else { return };
+fn enqueue(level: Level, logger: &str, caller: &str, module: &str, message: &str, fields: &Fields) {
+    let Some(log) = LOGGER.get() else { return };
     if level < log.level {
         return;
     }
     let time = wall_now();
-    let mut waiting = log.waiting();
-    if !waiting.sampler.admits(time, level, message) {
+    let mut queue = log.queue();
+    if !queue.sampler.admits(time, level, message) {
         return;
     }
-    let text = log.text(&Line { level, time, logger, caller, module, message, fields });
-    if waiting.bytes + text.len() > LOG_WAITING_BYTES_MAX {
-        waiting.lost += 1;
+    let text = log.format(&Line { level, time, logger, caller, module, message, fields });
+    if queue.bytes + text.len() > LOG_QUEUE_BYTES_MAX {
+        queue.dropped += 1;
         return;
     }
-    waiting.bytes += text.len();
-    waiting.lines.push(text);
-    drop(waiting);
+    queue.bytes += text.len();
+    queue.lines.push(text);
+    drop(queue);
     match log.writer.get() {
         Some(()) => log.changed.notify_all(),
-        None => log.write_out(),
+        None => log.write_queued(),
     }
 }
 
 /// Directory, file and line, as zap writes a caller.
-fn place(file: &str, line: u32) -> String {
+fn short_caller(file: &str, line: u32) -> String {
     let mut parts = file.rsplit('/');
     let name = parts.next().unwrap_or(file);
     match parts.next() {
@@ -237,12 +238,12 @@ fn place(file: &str, line: u32) -> String {
 }
 
 /// Takes the events of the crates below. Spans are not used.
-struct Events;
+struct TracingSubscriber;
 
-impl Subscriber for Events {
+impl Subscriber for TracingSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         let known = metadata.target().starts_with("ringbolt") || metadata.target() == "raft";
-        known && LOG.get().is_some_and(|log| level_of(metadata) >= log.level)
+        known && LOGGER.get().is_some_and(|log| level_of(metadata) >= log.level)
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -255,12 +256,12 @@ impl Subscriber for Events {
 
     fn event(&self, event: &Event<'_>) {
         let metadata = event.metadata();
-        let mut taken = Taken::default();
-        event.record(&mut taken);
+        let mut visitor = EventFields::default();
+        event.record(&mut visitor);
         let logger = if metadata.target() == "raft" { "raft" } else { "" };
-        let caller = place(metadata.file().unwrap_or("?"), metadata.line().unwrap_or(0));
+        let caller = short_caller(metadata.file().unwrap_or("?"), metadata.line().unwrap_or(0));
         let module = metadata.module_path().unwrap_or("ringbolt");
-        put(level_of(metadata), logger, &caller, module, &taken.message, &taken.fields);
+        enqueue(level_of(metadata), logger, &caller, module, &visitor.message, &visitor.fields);
     }
 
     fn enter(&self, _: &Id) {}
@@ -279,13 +280,13 @@ fn level_of(metadata: &Metadata<'_>) -> Level {
 
 /// Message and fields of an event.
 #[derive(Default)]
-struct Taken {
+struct EventFields {
     message: String,
     fields: Fields,
 }
 
-impl Taken {
-    fn take(&mut self, field: &Field, value: Value) {
+impl EventFields {
+    fn add(&mut self, field: &Field, value: Value) {
         match (field.name(), value) {
             ("message", Value::String(text)) => self.message = text,
             (name, value) => self.fields.push((name, value)),
@@ -293,29 +294,29 @@ impl Taken {
     }
 }
 
-impl Visit for Taken {
+impl Visit for EventFields {
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
-        self.take(field, format!("{value:?}").into());
+        self.add(field, format!("{value:?}").into());
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.take(field, value.into());
+        self.add(field, value.into());
     }
 
     fn record_i64(&mut self, field: &Field, value: i64) {
-        self.take(field, value.into());
+        self.add(field, value.into());
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.take(field, value.into());
+        self.add(field, value.into());
     }
 
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.take(field, value.into());
+        self.add(field, value.into());
     }
 
     fn record_f64(&mut self, field: &Field, value: f64) {
-        self.take(field, value.into());
+        self.add(field, value.into());
     }
 }
 
@@ -326,7 +327,7 @@ mod tests {
     /// zap keeps the last directory of a path.
     #[test]
     fn callers() {
-        assert_eq!(place("server/src/start/mod.rs", 7), "start/mod.rs:7");
-        assert_eq!(place("main.rs", 7), "main.rs:7");
+        assert_eq!(short_caller("server/src/start/mod.rs", 7), "start/mod.rs:7");
+        assert_eq!(short_caller("main.rs", 7), "main.rs:7");
     }
 }

@@ -40,17 +40,21 @@ impl Output {
             "stdout" => return Ok(Output::Stdout),
             _ => {}
         }
-        let path = file_path(name).map_err(|why| format!("open sink {name:?}: {why}"))?;
-        let failed = |why: std::io::Error| {
-            format!("open sink {name:?}: open {}: {}", path.display(), ringbolt_io::plain(&why))
+        let path = file_path(name).map_err(|error| format!("open sink {name:?}: {error}"))?;
+        let failed = |error: std::io::Error| {
+            format!(
+                "open sink {name:?}: open {}: {}",
+                path.display(),
+                ringbolt_io::error_text(&error)
+            )
         };
         let Some(rotation) = rotation else {
             return AppendFile::open(&path, 0o666).map(Output::File).map_err(failed);
         };
         // etcd opens a rotated file at its first line, so it starts even if that fails.
-        Ok(RotatingFile::open(&path, rotation).map(Output::Rotating).unwrap_or_else(|why| {
+        Ok(RotatingFile::open(&path, rotation).map(Output::Rotating).unwrap_or_else(|error| {
             let message = "the log file cannot be opened; logging to standard error instead";
-            warnings.push(Notice::warn(message, vec![("error", failed(why).into())]));
+            warnings.push(Notice::warn(message, vec![("error", failed(error).into())]));
             Output::Stderr
         }))
     }
@@ -86,8 +90,8 @@ fn file_path(name: &str) -> Result<PathBuf, String> {
     let path = path.strip_suffix('#').unwrap_or(path);
     let path = path.strip_suffix('?').unwrap_or(path);
     if path.contains(['?', '#']) {
-        let why = "query parameters and fragments are not allowed with file URLs";
-        return Err(format!("{why}: got {name}; write ? as %3F and # as %23"));
+        let error = "query parameters and fragments are not allowed with file URLs";
+        return Err(format!("{error}: got {name}; write ? as %3F and # as %23"));
     }
     Ok(PathBuf::from(OsString::from_vec(percent_decode_str(path).collect())))
 }

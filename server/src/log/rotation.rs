@@ -40,9 +40,9 @@ impl Rotation {
     /// # Errors
     /// A text for the user.
     pub fn parse(text: &str, warnings: &mut Vec<Notice>) -> Result<Rotation, String> {
-        let invalid = |why: String| format!("invalid log rotation configuration {text}: {why}");
-        let object: Option<Map<String, Value>> = serde_json::from_str(text).map_err(|why| {
-            invalid(format!("{why}; write a JSON object, as {{\"maxsize\": 100}}"))
+        let invalid = |error: String| format!("invalid log rotation configuration {text}: {error}");
+        let object: Option<Map<String, Value>> = serde_json::from_str(text).map_err(|error| {
+            invalid(format!("{error}; write a JSON object, as {{\"maxsize\": 100}}"))
         })?;
         let mut rotation = Rotation::default();
         let mut ignored = Vec::new();
@@ -146,9 +146,9 @@ impl Drop for RotatingFile {
 }
 
 fn sweep(backups: &Backups) {
-    if let Err(why) = backups.sweep(wall_now()) {
+    if let Err(error) = backups.sweep(wall_now()) {
         let message = "failed to remove or compress an old log file; the next rotation tries again";
-        super::warn(message, vec![("error", why.into())]);
+        super::warn(message, vec![("error", error.into())]);
     }
 }
 

@@ -32,7 +32,7 @@ impl Sampler {
             self.counts.clear();
         }
         let mut hasher = DefaultHasher::new();
-        (level.word(), message).hash(&mut hasher);
+        (level.as_str(), message).hash(&mut hasher);
         let count = self.counts.entry(hasher.finish()).or_insert(0);
         *count = count.saturating_add(1);
         *count <= FIRST || (*count - FIRST).is_multiple_of(ONE_IN)
@@ -45,7 +45,7 @@ mod tests {
 
     /// A storm of one message leaves the others alone, and is over with its second.
     #[test]
-    fn a_storm_of_equal_lines_is_thinned_out() {
+    fn a_burst_of_equal_lines_is_sampled() {
         let at = |second: u64| WallTime(second * 1_000_000_000);
         let mut sampler = Sampler::default();
         let mut written = |second, count: u32, message: &str| {

@@ -52,7 +52,7 @@ pub(super) fn recover() -> Command {
 }
 
 fn argument(flag: &Flag) -> Arg {
-    let summary = format!("{}{}", flag.help, help::lack(flag).replace("\n    ", " "));
+    let summary = format!("{}{}", flag.help, help::support_note(flag).replace("\n    ", " "));
     let argument = Arg::new(flag.name)
         .long(flag.name)
         .help_heading(heading(flag.group))
@@ -80,7 +80,7 @@ fn details(flag: &Flag, summary: &str) -> String {
     } else if flag.yaml != flag.name {
         text.push_str(&format!(" YAML key: {}.", flag.yaml));
     }
-    let default = help::shown(flag, Personality::Ringbolt);
+    let default = help::displayed_default(flag, Personality::Ringbolt);
     if !default.is_empty() {
         text.push_str(&format!(" Default: {default}"));
     }

@@ -10,7 +10,7 @@ use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
 
 use clap_complete::Shell;
-use ringbolt_io::plain;
+use ringbolt_io::error_text;
 
 /// The lines that `--help` adds to the usage text.
 pub const USAGE: &str = "  ringbolt completion bash|zsh|fish
@@ -36,7 +36,7 @@ pub fn run(arguments: &[String]) -> ExitCode {
     let text = shell.map_or_else(page::render, |shell| completion(*shell));
     match std::io::stdout().write_all(&text) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            eprintln!("ringbolt: cannot write to standard output: {}", plain(&error));
+            eprintln!("ringbolt: cannot write to standard output: {}", error_text(&error));
             ExitCode::FAILURE
         }
         _ => ExitCode::SUCCESS,

@@ -5,11 +5,11 @@
 
 use ringbolt_engine::replica::{Replica, Status};
 use ringbolt_engine::watch::Hub;
-use ringbolt_io::process::{self, Figures};
+use ringbolt_io::process::{self, ProcessStats};
 use ringbolt_proto::etcdserverpb::AlarmType;
 
 use super::Metrics;
-use super::count::Histogram;
+use super::counter::Histogram;
 use super::text::{Exposition, Kind, float};
 use crate::budget::OWNERS;
 use crate::config::gates::GATES;
@@ -34,8 +34,8 @@ pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
     leases(&mut out, metrics);
     health(&mut out, metrics);
     metrics.rpcs.write(&mut out);
-    machine(&mut out, metrics, &process::figures());
-    ours(&mut out, metrics, &status);
+    process_figures(&mut out, metrics, &process::stats());
+    ringbolt_families(&mut out, metrics, &status);
     out.text()
 }
 
@@ -53,7 +53,7 @@ fn histogram(out: &mut Exposition, name: &'static str, help: &'static str, from:
 }
 
 /// A family of etcd that never sees an observation here.
-fn silent(
+fn empty_histogram(
     out: &mut Exposition,
     name: &'static str,
     help: &'static str,
@@ -86,17 +86,17 @@ fn server(out: &mut Exposition, metrics: &Metrics, replica: &Replica, status: &S
     out.value(Kind::Gauge, "etcd_server_go_version", help, &labels, 1.0);
     let help = "The id of this member, as a label.";
     out.value(Kind::Gauge, "etcd_server_id", help, &[("server_id", &id)], 1.0);
-    let leads = status.leader == Some(status.member_id);
+    let is_leader = status.leader == Some(status.member_id);
     gauge(
         out,
         "etcd_server_has_leader",
         "1 when a leader is known.",
         flag(status.leader.is_some()),
     );
-    gauge(out, "etcd_server_is_leader", "1 when this member leads.", flag(leads));
+    gauge(out, "etcd_server_is_leader", "1 when this member leads.", flag(is_leader));
     let own = state.members.get(status.member_id);
-    let learns = own.is_some_and(|member| member.is_learner);
-    gauge(out, "etcd_server_is_learner", "1 when this member has no vote.", flag(learns));
+    let is_learner = own.is_some_and(|member| member.is_learner);
+    gauge(out, "etcd_server_is_learner", "1 when this member has no vote.", flag(is_learner));
     for (alarm, member) in state.alarms.iter() {
         let kind = AlarmType::try_from(alarm)
             .map_or(alarm.to_string(), |kind| kind.as_str_name().to_owned());
@@ -113,12 +113,12 @@ fn server(out: &mut Exposition, metrics: &Metrics, replica: &Replica, status: &S
     }
     for (name, stage, _) in GATES {
         let labels = [("name", *name), ("stage", stage.label())];
-        let open = flag(metrics.about.gates.is_open(name));
+        let open = flag(metrics.info.gates.is_enabled(name));
         let help = "1 for each feature gate that is open.";
         out.value(Kind::Gauge, "etcd_server_feature_enabled", help, &labels, open);
     }
     // As etcd's: a zero would be a store that is infinitely full to whoever divides by it.
-    let quota = metrics.about.quota_bytes.map_or(-1.0, float);
+    let quota = metrics.info.quota_bytes.map_or(-1.0, float);
     let help = "The space quota in force; -1 without one.";
     gauge(out, "etcd_server_quota_backend_bytes", help, quota);
 }
@@ -179,20 +179,20 @@ fn store(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let live = float(status.keys_count);
     gauge(out, "etcd_debugging_mvcc_keys_total", "Keys that exist.", live);
     let name = "etcd_mvcc_hash_duration_seconds";
-    silent(out, name, "Time of a Hash.", (0.01, 15));
+    empty_histogram(out, name, "Time of a Hash.", (0.01, 15));
     let name = "etcd_mvcc_hash_rev_duration_seconds";
-    silent(out, name, "Time of a HashKV.", (0.01, 15));
+    empty_histogram(out, name, "Time of a HashKV.", (0.01, 15));
 }
 
 fn disk(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let stages = &metrics.stages;
     let name = "etcd_disk_wal_fsync_duration_seconds";
     let help = "Time from a log write's submission to its durability as the mode says.";
-    histogram(out, name, help, &stages.log_write);
+    histogram(out, name, help, &stages.wal_write);
     // One durable write does what etcd does as a write and a sync.
     let name = "etcd_disk_wal_write_duration_seconds";
-    histogram(out, name, help, &stages.log_write);
-    let written = status.log.written_bytes.saturating_sub(metrics.log_bytes_before.get());
+    histogram(out, name, help, &stages.wal_write);
+    let written = status.wal.written_bytes.saturating_sub(metrics.wal_bytes_at_open.get());
     let written = float(written);
     gauge(out, "etcd_disk_wal_write_bytes_total", "Bytes written to the log.", written);
     let name = "etcd_disk_backend_commit_duration_seconds";
@@ -200,22 +200,22 @@ fn disk(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let name = "etcd_disk_backend_snapshot_duration_seconds";
     histogram(out, name, "Time of a checkpoint.", &stages.checkpoint);
     let name = "etcd_disk_backend_defrag_duration_seconds";
-    silent(out, name, "Time of a defrag; nothing here needs one.", (0.1, 13));
+    empty_histogram(out, name, "Time of a defrag; nothing here needs one.", (0.1, 13));
     gauge(out, "etcd_disk_defrag_inflight", "1 during a defrag.", 0.0);
     let name = "etcd_snap_db_fsync_duration_seconds";
-    silent(out, name, "Time to sync a received snapshot.", (0.001, 14));
+    empty_histogram(out, name, "Time to sync a received snapshot.", (0.001, 14));
     let name = "etcd_snap_db_save_total_duration_seconds";
-    silent(out, name, "Time to store a received snapshot.", (0.1, 10));
+    empty_histogram(out, name, "Time to store a received snapshot.", (0.1, 10));
     let name = "etcd_snap_fsync_duration_seconds";
-    silent(out, name, "Time to sync a snapshot file.", (0.001, 14));
+    empty_histogram(out, name, "Time to sync a snapshot file.", (0.001, 14));
     let bytes = stages.checkpoint_bytes.get();
     counter(out, "ringbolt_checkpoint_bytes_total", "Bytes of checkpoints written.", bytes);
-    log(out, status);
+    wal(out, status);
 }
 
-fn log(out: &mut Exposition, status: &Status) {
+fn wal(out: &mut Exposition, status: &Status) {
     let count = |number: usize| float(u64::try_from(number).unwrap_or(0));
-    let log = &status.log;
+    let log = &status.wal;
     let rows = [
         (
             "ringbolt_log_writes_in_flight",
@@ -307,7 +307,7 @@ fn health(out: &mut Exposition, metrics: &Metrics) {
     }
 }
 
-fn machine(out: &mut Exposition, metrics: &Metrics, figures: &Figures) {
+fn process_figures(out: &mut Exposition, metrics: &Metrics, figures: &ProcessStats) {
     let used = float(figures.open_files);
     let limit = float(figures.open_files_limit);
     gauge(out, "os_fd_limit", "Limit of open files.", limit);
@@ -337,7 +337,7 @@ fn machine(out: &mut Exposition, metrics: &Metrics, figures: &Figures) {
 }
 
 /// What etcd does not have: where a write spends its time, and how this process runs.
-fn ours(out: &mut Exposition, metrics: &Metrics, status: &Status) {
+fn ringbolt_families(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let stages = &metrics.stages;
     let rows =
         [("queued", &stages.queued), ("durable", &stages.durable), ("applied", &stages.applied)];
@@ -347,39 +347,38 @@ fn ours(out: &mut Exposition, metrics: &Metrics, status: &Status) {
         let name = "ringbolt_stage_duration_seconds";
         out.histogram(name, help, &[("stage", stage)], (bounds, &counts, sum));
     }
-    let about = &metrics.about;
-    let labels = [("fsync", about.fsync.word()), ("keyspace", about.keyspace.as_str())];
+    let info = &metrics.info;
+    let labels = [("fsync", info.fsync.as_str()), ("keyspace", info.keyspace.as_str())];
     let help = "The keyspace these figures are of, as labels.";
     out.value(Kind::Gauge, "ringbolt_keyspace_info", help, &labels, 1.0);
     let help = "1 for the io engine in use.";
-    let labels = [("engine", about.io_engine)];
+    let labels = [("engine", info.io_engine)];
     out.value(Kind::Gauge, "ringbolt_io_engine", help, &labels, 1.0);
-    population(out, metrics);
+    client_usage(out, metrics);
     let help = "1 when acknowledged writes survive loss of power.";
-    let safe = flag(about.fsync == Fsync::Safe);
+    let safe = flag(info.fsync == Fsync::Safe);
     gauge(out, "ringbolt_writes_are_durable", help, safe);
     let failed = flag(status.failure.is_some());
     gauge(out, "ringbolt_log_failed", "1 once a log write has failed.", failed);
 }
 
 /// Who is connected, where that lives, and what clients make the process hold.
-fn population(out: &mut Exposition, metrics: &Metrics) {
-    let population = metrics.census.borrow().as_ref().map(|census| census()).unwrap_or_default();
+fn client_usage(out: &mut Exposition, metrics: &Metrics) {
+    let usage = metrics.usage_source.borrow().as_ref().map(|source| source()).unwrap_or_default();
     let size = |number: usize| float(u64::try_from(number).unwrap_or(u64::MAX));
-    let rows =
-        [("home", population.connections_home), ("other shards", population.connections_away)];
+    let rows = [("home", usage.connections_home), ("other shards", usage.connections_remote)];
     for (place, number) in rows {
         let help = "Connections of the keyspace, by where they live.";
         let labels = [("place", place)];
         out.value(Kind::Gauge, "ringbolt_connections", help, &labels, size(number));
     }
     let help = "The keyspace's part of the memory budget.";
-    gauge(out, "ringbolt_memory_budget_bytes", help, size(population.budget_bytes));
+    gauge(out, "ringbolt_memory_budget_bytes", help, size(usage.budget_bytes));
     let help = "How full the fullest shard's part of that is: calls are refused from 0.75 on.";
-    gauge(out, "ringbolt_memory_fullest_ratio", help, population.fullest);
+    gauge(out, "ringbolt_memory_fullest_ratio", help, usage.fill_ratio_max);
     for (owner, name) in OWNERS {
         let help = "What clients make the process hold beside the store, by owner.";
-        let held = size(population.held[owner as usize]);
+        let held = size(usage.held[owner as usize]);
         out.value(Kind::Gauge, "ringbolt_memory_held_bytes", help, &[("owner", name)], held);
     }
 }

@@ -3,7 +3,7 @@
 //! Everything here lives on the keyspace's shard as plain cells. Gauges are read from the replica
 //! when somebody scrapes, so the path of a request touches nothing but a few counters.
 
-pub mod count;
+pub mod counter;
 pub mod rpc;
 pub mod text;
 
@@ -21,14 +21,14 @@ use ringbolt_engine::watch::Hub;
 use ringbolt_proto::etcdserverpb::TxnResponse;
 use ringbolt_proto::etcdserverpb::response_op::Response;
 
-use crate::budget::Held;
+use crate::budget::Usage;
 use crate::config::Config;
 use crate::config::gates::Gates;
 use crate::config::keyspace::{Fsync, Keyspace};
-use crate::limits::SLOW_LOG_WRITE;
+use crate::limits::SLOW_WAL_WRITE;
 use crate::log;
-use count::{Counter, Histogram};
-use rpc::Rpcs;
+use counter::{Counter, Histogram};
+use rpc::RpcMetrics;
 
 /// Operations on keys.
 #[derive(Debug, Default)]
@@ -70,7 +70,7 @@ impl KeyCounts {
 }
 
 /// What is known of the keyspace before it is open.
-struct About {
+struct KeyspaceInfo {
     keyspace: String,
     fsync: Fsync,
     quota_bytes: Option<u64>,
@@ -83,9 +83,9 @@ type CheckName = (&'static str, &'static str);
 
 /// Counters of one keyspace. They live on its shard.
 pub struct Metrics {
-    about: About,
+    info: KeyspaceInfo,
     /// gRPC calls.
-    pub rpcs: Rc<Rpcs>,
+    pub rpcs: Rc<RpcMetrics>,
     /// Operations on keys.
     pub keys: Rc<KeyCounts>,
     stages: Stages,
@@ -93,33 +93,33 @@ pub struct Metrics {
     /// By kind and name: failures, successes, whether the last one succeeded.
     checks: RefCell<BTreeMap<CheckName, (u64, u64, bool)>>,
     scrapes: Counter,
-    census: RefCell<Option<Census>>,
+    usage_source: RefCell<Option<UsageSource>>,
     /// What the log held when it was opened.
-    log_bytes_before: Cell<u64>,
+    wal_bytes_at_open: Cell<u64>,
 }
 
 /// Gauges that others keep, looked at when somebody scrapes.
-pub type Census = Box<dyn Fn() -> Population>;
+pub type UsageSource = Box<dyn Fn() -> ClientUsage>;
 
 /// How many of what there are now.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Population {
+pub struct ClientUsage {
     /// Connections on the home shard of the keyspace.
     pub connections_home: usize,
     /// Its connections on other shards.
-    pub connections_away: usize,
+    pub connections_remote: usize,
     /// Its part of the memory budget, on all shards.
     pub budget_bytes: usize,
     /// What its clients make the process hold.
-    pub held: Held,
+    pub held: Usage,
     /// How full the fullest shard's part of that budget is, from 0 to 1: calls are refused by that.
-    pub fullest: f64,
+    pub fill_ratio_max: f64,
 }
 
 /// Source: etcd, which tells of a log write that takes longer than a second.
 fn warn_if_slow_disk(took: Duration) {
-    if took > SLOW_LOG_WRITE {
-        log::warn("slow fdatasync", log::late(took, SLOW_LOG_WRITE));
+    if took > SLOW_WAL_WRITE {
+        log::warn("slow fdatasync", log::slow_fields(took, SLOW_WAL_WRITE));
     }
 }
 
@@ -128,7 +128,7 @@ struct Stages {
     queued: Histogram,
     durable: Histogram,
     applied: Histogram,
-    log_write: Histogram,
+    wal_write: Histogram,
     turn_apply: Histogram,
     checkpoint: Histogram,
     checkpoint_bytes: Counter,
@@ -141,7 +141,7 @@ impl Metrics {
     /// Counters at zero.
     #[must_use]
     pub fn new(config: &Config, keyspace: &Keyspace, io_engine: &'static str) -> Rc<Metrics> {
-        let about = About {
+        let info = KeyspaceInfo {
             keyspace: keyspace.name.clone(),
             fsync: keyspace.fsync,
             quota_bytes: keyspace.quota_bytes,
@@ -154,7 +154,7 @@ impl Metrics {
             queued: stage(),
             durable: stage(),
             applied: stage(),
-            log_write: disk(),
+            wal_write: disk(),
             turn_apply: disk(),
             checkpoint: Histogram::exponential(0.01, 2.0, 17),
             checkpoint_bytes: Counter::default(),
@@ -162,26 +162,26 @@ impl Metrics {
             entries: RefCell::default(),
         };
         Rc::new(Metrics {
-            about,
-            rpcs: Rc::new(Rpcs::new(config.metrics_extensive)),
+            info,
+            rpcs: Rc::new(RpcMetrics::new(config.metrics_extensive)),
             keys: Rc::new(KeyCounts::default()),
             stages,
             health: Default::default(),
             checks: RefCell::default(),
             scrapes: Counter::default(),
-            census: RefCell::default(),
-            log_bytes_before: Cell::new(0),
+            usage_source: RefCell::default(),
+            wal_bytes_at_open: Cell::new(0),
         })
     }
 
     /// From now on gauges of connections come from `census`.
-    pub fn look_at(&self, census: Census) {
-        *self.census.borrow_mut() = Some(census);
+    pub fn set_usage_source(&self, source: UsageSource) {
+        *self.usage_source.borrow_mut() = Some(source);
     }
 
     /// Takes what the replica's stage clock tells. An apply slower than `slow` is counted.
     pub fn observe(self: &Rc<Self>, replica: &Replica, slow: Duration) {
-        self.log_bytes_before.set(replica.status().log.written_bytes);
+        self.wal_bytes_at_open.set(replica.status().wal.written_bytes);
         let metrics = Rc::downgrade(self);
         replica.on_observe(move |observation| {
             let Some(metrics) = metrics.upgrade() else { return };
@@ -199,14 +199,14 @@ impl Metrics {
                     entries.entry((name, *success)).or_insert_with(fresh).observe_time(*took);
                 }
                 Observation::Durable(took) => {
-                    stages.log_write.observe_time(*took);
+                    stages.wal_write.observe_time(*took);
                     warn_if_slow_disk(*took);
                 }
                 Observation::Applied { took, count } => {
                     stages.turn_apply.observe_time(*took);
                     if *took > slow {
                         stages.slow_applies.increment();
-                        let mut fields = log::late(*took, slow);
+                        let mut fields = log::slow_fields(*took, slow);
                         fields.push(("entries", (*count).into()));
                         log::warn("apply request took too long", fields);
                     }

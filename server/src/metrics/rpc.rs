@@ -8,7 +8,7 @@ use std::time::Duration;
 use ringbolt_proto::method::{METHODS, Method, Mode};
 
 use super::Metrics;
-use super::count::{Counter, Histogram};
+use super::counter::{Counter, Histogram};
 use super::text::{Exposition, Kind, float};
 use crate::config::number::GoDuration;
 use crate::connection::{Call, CallEvent, Service};
@@ -40,8 +40,8 @@ const UNKNOWN_VERSION: &str = "unknown";
 const HANDLING_BOUNDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// Counters of all methods.
-pub struct Rpcs {
-    methods: Vec<Rpc>,
+pub struct RpcMetrics {
+    methods: Vec<MethodMetrics>,
     /// By client version: unary calls, streams.
     clients: RefCell<BTreeMap<String, (u64, u64)>>,
     /// Payload bytes from clients.
@@ -53,7 +53,7 @@ pub struct Rpcs {
     extensive: bool,
 }
 
-struct Rpc {
+struct MethodMetrics {
     started: Counter,
     received: Counter,
     sent: Counter,
@@ -64,8 +64,8 @@ struct Rpc {
     request: Option<[Histogram; 2]>,
 }
 
-impl Rpc {
-    fn absorb(&self, other: &Rpc) {
+impl MethodMetrics {
+    fn merge(&self, other: &MethodMetrics) {
         let pairs = [
             (&self.started, &other.started),
             (&self.received, &other.received),
@@ -77,19 +77,19 @@ impl Rpc {
         let handling = self.handling.iter().zip(&other.handling);
         let request = self.request.iter().flatten().zip(other.request.iter().flatten());
         for (own, other) in handling.chain(request) {
-            own.absorb(other);
+            own.merge(other);
         }
     }
 }
 
-impl Rpcs {
+impl RpcMetrics {
     /// Counters at zero.
     #[must_use]
-    pub fn new(extensive: bool) -> Rpcs {
+    pub fn new(extensive: bool) -> RpcMetrics {
         let pair = |first: f64, count: usize| {
             [Histogram::exponential(first, 2.0, count), Histogram::exponential(first, 2.0, count)]
         };
-        let rpc = |method: &Method| Rpc {
+        let rpc = |method: &Method| MethodMetrics {
             started: Counter::default(),
             received: Counter::default(),
             sent: Counter::default(),
@@ -97,7 +97,7 @@ impl Rpcs {
             handling: extensive.then(|| Histogram::new(HANDLING_BOUNDS.to_vec())),
             request: request_type(method).map(|_| pair(0.001, 14)),
         };
-        Rpcs {
+        RpcMetrics {
             methods: METHODS.iter().map(rpc).collect(),
             clients: RefCell::default(),
             received_bytes: Counter::default(),
@@ -109,29 +109,29 @@ impl Rpcs {
 
     /// Everything counted here, which begins again at zero.
     #[must_use]
-    pub fn take(&self) -> Rpcs {
-        let taken = Rpcs::new(self.extensive);
-        taken.absorb(self);
+    pub fn take(&self) -> RpcMetrics {
+        let taken = RpcMetrics::new(self.extensive);
+        taken.merge(self);
         self.reset();
         taken
     }
 
     /// Adds what was counted elsewhere.
-    pub fn absorb(&self, other: &Rpcs) {
+    pub fn merge(&self, other: &RpcMetrics) {
         for (own, other) in self.methods.iter().zip(&other.methods) {
-            own.absorb(other);
+            own.merge(other);
         }
         let mut clients = self.clients.borrow_mut();
         for (version, (unary, streams)) in other.clients.borrow().iter() {
-            let room = clients.len() < CLIENT_VERSIONS_MAX || clients.contains_key(version);
-            let name = if room { version.as_str() } else { UNKNOWN_VERSION };
+            let has_capacity = clients.len() < CLIENT_VERSIONS_MAX || clients.contains_key(version);
+            let name = if has_capacity { version.as_str() } else { UNKNOWN_VERSION };
             let counts = clients.entry(name.to_owned()).or_default();
             *counts = (counts.0 + unary, counts.1 + streams);
         }
         self.received_bytes.add(other.received_bytes.get());
         self.sent_bytes.add(other.sent_bytes.get());
         for (own, other) in self.range.iter().zip(&other.range) {
-            own.absorb(other);
+            own.merge(other);
         }
     }
 
@@ -152,19 +152,19 @@ impl Rpcs {
     pub fn observe(&self, event: &CallEvent<'_>) {
         match event {
             CallEvent::Started { method, client_version } => {
-                self.of(method).started.increment();
+                self.method_metrics(method).started.increment();
                 self.count_client(method.mode, *client_version);
             }
             CallEvent::Received { method, bytes } => {
-                self.of(method).received.increment();
+                self.method_metrics(method).received.increment();
                 self.received_bytes.add(u64::try_from(*bytes).unwrap_or(0));
             }
             CallEvent::Sent { method, messages, bytes } => {
-                self.of(method).sent.add(u64::try_from(*messages).unwrap_or(0));
+                self.method_metrics(method).sent.add(u64::try_from(*messages).unwrap_or(0));
                 self.sent_bytes.add(u64::try_from(*bytes).unwrap_or(0));
             }
             CallEvent::Ended { method, code, took } => {
-                let rpc = self.of(method);
+                let rpc = self.method_metrics(method);
                 rpc.handled[usize::from(code.number())].increment();
                 let succeeded = usize::from(*code == Code::Ok);
                 if let Some(handling) = &rpc.handling {
@@ -180,7 +180,7 @@ impl Rpcs {
         }
     }
 
-    fn of(&self, method: &Method) -> &Rpc {
+    fn method_metrics(&self, method: &Method) -> &MethodMetrics {
         &self.methods[method.name as usize]
     }
 
@@ -189,11 +189,11 @@ impl Rpcs {
         let version = version.and_then(|bytes| std::str::from_utf8(bytes).ok());
         let mut clients = self.clients.borrow_mut();
         let version = version.unwrap_or(UNKNOWN_VERSION);
-        let has_room = clients.len() < CLIENT_VERSIONS_MAX;
+        let has_capacity = clients.len() < CLIENT_VERSIONS_MAX;
         let counts = match clients.get_mut(version) {
             Some(counts) => counts,
             None => {
-                let name = if has_room { version } else { UNKNOWN_VERSION };
+                let name = if has_capacity { version } else { UNKNOWN_VERSION };
                 clients.entry(name.to_owned()).or_default()
             }
         };
@@ -224,7 +224,7 @@ impl Rpcs {
         })
     }
 
-    fn find(&self, service: &str, method: &str) -> Option<&Rpc> {
+    fn find(&self, service: &str, method: &str) -> Option<&MethodMetrics> {
         let index =
             METHODS.iter().position(|row| row.service == service && row.method == method)?;
         self.methods.get(index)
@@ -233,9 +233,9 @@ impl Rpcs {
     /// Adds everything that is known of calls.
     pub fn write(&self, out: &mut Exposition) {
         for (method, rpc) in METHODS.iter().zip(&self.methods) {
-            let late = late(method);
-            if !late || rpc.started.get() > 0 {
-                write_rpc(out, method, rpc, late);
+            let lazy = is_lazy(method);
+            if !lazy || rpc.started.get() > 0 {
+                write_rpc(out, method, rpc, lazy);
             }
             if let Some((kind, request)) = request_type(method).zip(rpc.request.as_ref()) {
                 let help = "Time from a request's arrival to its answer, by type.";
@@ -277,7 +277,7 @@ fn labels(method: &Method) -> [(&'static str, &'static str); 3] {
     [("grpc_method", method.method), ("grpc_service", method.service), ("grpc_type", mode)]
 }
 
-fn write_rpc(out: &mut Exposition, method: &Method, rpc: &Rpc, late: bool) {
+fn write_rpc(out: &mut Exposition, method: &Method, rpc: &MethodMetrics, lazy: bool) {
     let labels = labels(method);
     let rows = [
         ("grpc_server_started_total", "Calls that began.", &rpc.started),
@@ -288,7 +288,7 @@ fn write_rpc(out: &mut Exposition, method: &Method, rpc: &Rpc, late: bool) {
         out.value(Kind::Counter, name, help, &labels, float(counter.get()));
     }
     for (code, counter) in CODES.iter().zip(&rpc.handled) {
-        if late && counter.get() == 0 {
+        if lazy && counter.get() == 0 {
             continue;
         }
         let [method, service, mode] = labels;
@@ -300,14 +300,14 @@ fn write_rpc(out: &mut Exposition, method: &Method, rpc: &Rpc, late: bool) {
 }
 
 /// These two services exist in etcd's text only once somebody has called them.
-fn late(method: &Method) -> bool {
+fn is_lazy(method: &Method) -> bool {
     matches!(method.service, "v3lockpb.Lock" | "v3electionpb.Election")
 }
 
-fn write_handling(out: &mut Exposition, method: &Method, rpc: &Rpc) {
+fn write_handling(out: &mut Exposition, method: &Method, rpc: &MethodMetrics) {
     let Some(handling) = &rpc.handling else { return };
     let (bounds, counts, sum) = handling.snapshot();
-    if !late(method) || counts.iter().any(|count| *count > 0) {
+    if !is_lazy(method) || counts.iter().any(|count| *count > 0) {
         let help = "Time from a call's arrival to its end.";
         let name = "grpc_server_handling_seconds";
         out.histogram(name, help, &labels(method), (bounds, &counts, sum));
@@ -349,21 +349,25 @@ fn request_type(method: &Method) -> Option<&'static str> {
 }
 
 /// Counts the calls of a service, and logs the slow ones.
-pub struct Counted {
+pub struct InstrumentedService {
     inner: Rc<dyn Service>,
     metrics: Rc<Metrics>,
     slow: Duration,
 }
 
-impl Counted {
+impl InstrumentedService {
     /// Counts what passes through `inner`. A unary call that takes longer than `slow` is logged.
     #[must_use]
-    pub fn new(inner: Rc<dyn Service>, metrics: Rc<Metrics>, slow: Duration) -> Rc<Counted> {
-        Rc::new(Counted { inner, metrics, slow })
+    pub fn new(
+        inner: Rc<dyn Service>,
+        metrics: Rc<Metrics>,
+        slow: Duration,
+    ) -> Rc<InstrumentedService> {
+        Rc::new(InstrumentedService { inner, metrics, slow })
     }
 }
 
-impl Service for Counted {
+impl Service for InstrumentedService {
     fn call(self: Rc<Self>, call: Call) {
         self.inner.clone().call(call);
     }
@@ -379,7 +383,7 @@ pub fn warn_if_slow(event: &CallEvent<'_>, slow: Duration) {
     if let CallEvent::Ended { method, code, took } = event {
         if method.mode == Mode::Unary && *took > slow {
             let fields = vec![
-                ("time spent", GoDuration::of(*took).to_string().into()),
+                ("time spent", GoDuration::from_std(*took).to_string().into()),
                 ("response type", method.path.into()),
                 ("code", code.name().into()),
             ];

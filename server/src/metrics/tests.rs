@@ -12,7 +12,7 @@ use ringbolt_io::sim::{SimConfig, World};
 use ringbolt_proto::etcdserverpb::{ResponseOp, TxnResponse, response_op};
 use ringbolt_proto::method::METHODS;
 
-use super::rpc::Counted;
+use super::rpc::InstrumentedService;
 use super::*;
 use crate::config::{Input, Outcome, load};
 use crate::connection::{CallEvent, Service};
@@ -99,7 +99,7 @@ fn config(arguments: &[&str]) -> Config {
     };
     match load(&input) {
         Outcome::Run(config, _) => *config,
-        Outcome::Stop(stop) => panic!("{stop:?}"),
+        Outcome::Exit(stop) => panic!("{stop:?}"),
     }
 }
 
@@ -223,13 +223,14 @@ fn a_long_client_version_is_no_label() {
 
 /// What calls and checks leave behind.
 #[test]
-fn use_is_counted() {
+fn calls_and_checks_are_counted() {
     struct Nothing;
     impl Service for Nothing {
         fn call(self: Rc<Self>, _: crate::connection::Call) {}
     }
     let text = scrape(&["--metrics=extensive"], |metrics| {
-        let counted = Counted::new(Rc::new(Nothing), metrics.clone(), Duration::from_secs(1));
+        let counted =
+            InstrumentedService::new(Rc::new(Nothing), metrics.clone(), Duration::from_secs(1));
         let method = |name: &str| {
             METHODS.iter().find(|method| method.method == name).expect("a method of the table")
         };

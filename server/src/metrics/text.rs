@@ -21,7 +21,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Kind::Counter => "counter",
             Kind::Gauge => "gauge",
@@ -90,7 +90,7 @@ impl Exposition {
     pub fn text(&self) -> String {
         let mut text = String::with_capacity(64 * 1024);
         for (name, family) in &self.families {
-            let (help, kind) = (family.help, family.kind.word());
+            let (help, kind) = (family.help, family.kind.as_str());
             text.push_str(&format!("# HELP {name} {help}\n# TYPE {name} {kind}\n"));
             text.push_str(&family.lines);
         }

@@ -11,12 +11,12 @@ use crate::start::pairing::{DATA_RECORD, Listing, WAL_RECORD};
 /// # Errors
 /// What the directory is instead, and the command to run.
 pub(super) fn wal_directory(directory: &Path) -> Result<Option<PathBuf>, String> {
-    let place = directory.display();
+    let shown = directory.display();
     if !directory.is_dir() {
         return Err(match directory.try_exists() {
-            Ok(true) => format!("{place} is not a directory; {}", general_hint()),
-            Ok(false) => format!("{place} does not exist; {}", general_hint()),
-            Err(error) => crate::start::failure::system(directory, &error),
+            Ok(true) => format!("{shown} is not a directory; {}", general_hint()),
+            Ok(false) => format!("{shown} does not exist; {}", general_hint()),
+            Err(error) => crate::start::failure::io_error_text(directory, &error),
         });
     }
     let found = Listing::of(directory)?;
@@ -30,12 +30,12 @@ pub(super) fn wal_directory(directory: &Path) -> Result<Option<PathBuf>, String>
     let start = "start the server with its --wal-dir: it checks and records where the WAL is, and \
                  says what to do next";
     let Some(ours) = found.record(WAL_RECORD)? else {
-        return Err(format!("{place}: the file {WAL_RECORD} is damaged; {start}"));
+        return Err(format!("{shown}: the file {WAL_RECORD} is damaged; {start}"));
     };
     match Listing::of(&ours.path)?.record(DATA_RECORD)? {
-        Some(theirs) if theirs.id == ours.id && theirs.names(directory) => Ok(Some(ours.path)),
+        Some(theirs) if theirs.id == ours.id && theirs.points_to(directory) => Ok(Some(ours.path)),
         _ => Err(format!(
-            "{place}: its WAL was in {}, which is missing or paired with another directory; \
+            "{shown}: its WAL was in {}, which is missing or paired with another directory; \
              {start}",
             ours.path.display()
         )),
@@ -51,7 +51,7 @@ fn general_hint() -> String {
 
 /// Says what a directory is that is not a keyspace's.
 fn explain(found: &Listing) -> String {
-    let place = found.path.display();
+    let shown = found.path.display();
     let owner = |wal: &Listing| Some(wal.record(DATA_RECORD).ok()??.path);
     let keyspaces = |parent: &Path| -> Vec<PathBuf> {
         let below = Listing::below(parent).into_iter();
@@ -67,18 +67,18 @@ fn explain(found: &Listing) -> String {
     } else if below.iter().any(|wal| wal.has(DATA_RECORD)) {
         ("is a WAL directory", below.iter().filter_map(owner).collect())
     } else if belongs_to_etcd(&found.path) || found.has_etcd_wal() {
-        return format!("{place} belongs to etcd; its files are not read here, use etcdutl");
+        return format!("{shown} belongs to etcd; its files are not read here, use etcdutl");
     } else if found.names.is_empty() {
         ("is empty", Vec::new())
     } else {
         ("holds no WAL and no checkpoint", Vec::new())
     };
     if directories.is_empty() {
-        return format!("{place} {what}; nothing was changed; {}", general_hint());
+        return format!("{shown} {what}; nothing was changed; {}", general_hint());
     }
     let commands: Vec<String> = directories.iter().map(|path| recover_command(path)).collect();
     format!(
-        "{place} {what}; nothing was changed; name the directory of the keyspace that does not \
+        "{shown} {what}; nothing was changed; name the directory of the keyspace that does not \
          start:\n  {}",
         commands.join("\n  ")
     )

@@ -9,8 +9,8 @@ use ringbolt_proto::etcdserverpb::{
     AuthStatusRequest, AuthStatusResponse, AuthenticateRequest, AuthenticateResponse,
 };
 
-use super::kv::barrier;
-use super::{Keyspace, answer, request};
+use super::kv::read_barrier;
+use super::{Keyspace, decode_request, respond};
 use crate::connection::Call;
 use crate::grpc::{Code, Status};
 
@@ -20,20 +20,20 @@ const AUTH_REVISION_FIRST: u64 = 1;
 /// `Auth/Authenticate`
 pub(super) async fn authenticate(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
-        let _: AuthenticateRequest = request(&mut call)?;
-        barrier(&keyspace).await?;
+        let _: AuthenticateRequest = decode_request(&mut call)?;
+        read_barrier(&keyspace).await?;
         let text = "etcdserver: authentication is not enabled";
         Err::<AuthenticateResponse, Status>(Status::new(Code::FailedPrecondition, text))
     };
     let result = result.await;
-    answer(call, result);
+    respond(call, result);
 }
 
 /// `Auth/AuthStatus`
 pub(super) async fn status(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
-        let _: AuthStatusRequest = request(&mut call)?;
-        barrier(&keyspace).await?;
+        let _: AuthStatusRequest = decode_request(&mut call)?;
+        read_barrier(&keyspace).await?;
         Ok::<_, Status>(AuthStatusResponse {
             header: Some(keyspace.header()),
             enabled: false,
@@ -41,5 +41,5 @@ pub(super) async fn status(keyspace: Rc<Keyspace>, mut call: Call) {
         })
     };
     let result = result.await;
-    answer(call, result);
+    respond(call, result);
 }

@@ -9,7 +9,7 @@ use ringbolt_proto::health::{
     health_check_response::ServingStatus,
 };
 
-use super::{answer, request};
+use super::{decode_request, respond};
 use crate::connection::Call;
 use crate::grpc::{Code, Status};
 
@@ -17,33 +17,33 @@ fn serving(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
 }
 
-/// `Health/Check`
+/// `Health/Validator`
 pub(super) async fn check(mut call: Call) {
-    let result = match request::<HealthCheckRequest>(&mut call) {
+    let result = match decode_request::<HealthCheckRequest>(&mut call) {
         Ok(asked) if asked.service.is_empty() => Ok(serving(ServingStatus::Serving)),
         Ok(_) => Err(Status::new(Code::NotFound, "unknown service")),
         Err(status) => Err(status),
     };
-    answer(call, result);
+    respond(call, result);
 }
 
 /// `Health/Watch`: the status now, then silence until the client or the server goes.
 pub(super) async fn watch(mut call: Call) {
-    let status = match request::<HealthCheckRequest>(&mut call) {
+    let status = match decode_request::<HealthCheckRequest>(&mut call) {
         Ok(asked) if asked.service.is_empty() => ServingStatus::Serving,
         Ok(_) => ServingStatus::ServiceUnknown,
         Err(status) => return call.responder.finish(status),
     };
     let message = Bytes::from(serving(status).encode_to_vec());
     if call.responder.send(message).await.is_ok() {
-        call.responder.gone().await;
+        call.responder.closed().await;
     }
 }
 
 /// `Health/List`
 pub(super) async fn list(mut call: Call) {
-    let result = request::<HealthListRequest>(&mut call).map(|_| HealthListResponse {
+    let result = decode_request::<HealthListRequest>(&mut call).map(|_| HealthListResponse {
         statuses: BTreeMap::from([(String::new(), serving(ServingStatus::Serving))]),
     });
-    answer(call, result);
+    respond(call, result);
 }

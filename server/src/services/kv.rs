@@ -11,14 +11,14 @@ use ringbolt_proto::etcdserverpb::{
     TxnResponse,
 };
 
-use super::list::{self, Listed};
-use super::pieces::{Held, range_cost};
-use super::writes::Large;
-use super::{Keyspace, answer, request, run, slow, while_awaited, writes};
+use super::encoder::{Held, range_cost};
+use super::range::{self, RangeResult};
+use super::writes::LargeResponse;
+use super::{Keyspace, decode_request, respond, run, slow_log, until_client_gone, writes};
 use crate::connection::Call;
 use crate::error;
 use crate::grpc::Status;
-use crate::limits::{ANSWER_LOOK_PAUSE, LIST_PIN_TIME_MAX, QUICK_READ_TIME};
+use crate::limits::{COMPACTION_CHECK_INTERVAL, LIST_PIN_TIME_MAX, QUICK_READ_TIME};
 
 /// Asks the replica. A write whose deadline passes before it is proposed is dropped; once proposed
 /// it happens, whatever the client does.
@@ -28,11 +28,11 @@ pub(super) async fn propose(
     command: Command,
 ) -> Result<Reply, Status> {
     let proposed = keyspace.replica.propose_before(command, call.deadline);
-    while_awaited(call, proposed).await?.map_err(|error| error::status(&error))
+    until_client_gone(call, proposed).await?.map_err(|error| error::status(&error))
 }
 
 /// Waits until a linearizable read may be answered.
-pub(super) async fn barrier(keyspace: &Keyspace) -> Result<(), Status> {
+pub(super) async fn read_barrier(keyspace: &Keyspace) -> Result<(), Status> {
     keyspace.replica.read_barrier().await.map_err(|error| error::status(&error))
 }
 
@@ -41,19 +41,28 @@ fn refused(reason: Reason) -> Status {
 }
 
 /// `KV/Txn` without a write.
-pub(super) async fn read_txn(keyspace: Rc<Keyspace>, call: Call, txn: TxnRequest, large: Large) {
+pub(super) async fn read_txn(
+    keyspace: Rc<Keyspace>,
+    call: Call,
+    txn: TxnRequest,
+    large: LargeResponse,
+) {
     if !validate::is_serializable(&txn)
-        && let Err(status) = barrier(&keyspace).await
+        && let Err(status) = read_barrier(&keyspace).await
     {
         return call.responder.finish(status);
     }
-    let since = keyspace.io.now();
-    let response = read_in_steps(&keyspace, &txn, &|| call.responder.is_gone()).await;
-    slow::tell_if_slow(&keyspace, since, &response, |response| {
-        ("read-only txn ", slow::txn(&txn), response.map(slow::txn_response).unwrap_or_default())
+    let started = keyspace.io.now();
+    let response = read_in_steps(&keyspace, &txn, &|| call.responder.is_closed()).await;
+    slow_log::warn_if_slow(&keyspace, started, &response, |response| {
+        (
+            "read-only txn ",
+            slow_log::txn(&txn),
+            response.map(slow_log::txn_response).unwrap_or_default(),
+        )
     });
     match response {
-        Ok(response) => writes::answer_txn(&keyspace, call, response, Some(large)),
+        Ok(response) => writes::respond_txn(&keyspace, call, response, Some(large)),
         Err(status) => call.responder.finish(status),
     }
 }
@@ -71,69 +80,70 @@ async fn read_in_steps(
         if let Some(response) = step.map_err(refused)? {
             return Ok(response);
         }
-        keyspace.io.yield_now().await;
-        list::check_gone(is_gone)?;
+        keyspace.io.yield_background().await;
+        range::check_gone(is_gone)?;
     }
 }
 
 /// `KV/Compact`
 pub(super) async fn compact(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
-        let compaction: CompactionRequest = request(&mut call)?;
+        let compaction: CompactionRequest = decode_request(&mut call)?;
         match propose(&keyspace, &call, Command::Compact(compaction)).await? {
             Reply::Compact(mut response) => {
-                keyspace.complete(&mut response.header);
+                keyspace.fill_header(&mut response.header);
                 Ok::<CompactionResponse, Status>(response)
             }
             other => unreachable!("a compaction is answered as one, not {other:?}"),
         }
     };
     let result = result.await;
-    answer(call, result);
+    respond(call, result);
 }
 
 /// `KV/Range`. Most reads ask for one key as it is now, which costs less than a task would carry.
 /// Whoever wants to be told of reads that take less than `QUICK_READ_TIME` is told of each.
 pub(super) fn range(keyspace: &Rc<Keyspace>, mut call: Call) {
-    let range: RangeRequest = match request(&mut call) {
+    let range: RangeRequest = match decode_request(&mut call) {
         Ok(range) => range,
         Err(status) => return call.responder.finish(status),
     };
     let may_read_now = keyspace.settings.slow_read >= QUICK_READ_TIME
         && validate::range(&range, &keyspace.settings.limits).is_ok()
-        && (range.serializable || keyspace.replica.shows_all());
-    let newest = may_read_now.then(|| list::newest(&keyspace.replica.state(), &range)).flatten();
-    match newest {
-        Some(mut response) if !list::is_large(&response) => {
+        && (range.serializable || keyspace.replica.can_read_locally());
+    let latest =
+        may_read_now.then(|| range::read_latest_key(&keyspace.replica.state(), &range)).flatten();
+    match latest {
+        Some(mut response) if !range::is_large(&response) => {
             keyspace.counts.ranges.increment();
-            keyspace.complete(&mut response.header);
-            answer(call, Ok(response));
+            keyspace.fill_header(&mut response.header);
+            respond(call, Ok(response));
         }
         _ => run(keyspace, "range", read_range(keyspace.clone(), call, range)),
     }
 }
 
-async fn read_range(keyspace: Rc<Keyspace>, call: Call, range: RangeRequest) {
-    let since = keyspace.io.now();
-    let listed = async {
-        validate::range(&range, &keyspace.settings.limits).map_err(refused)?;
-        if !range.serializable {
-            barrier(&keyspace).await?;
+async fn read_range(keyspace: Rc<Keyspace>, call: Call, request: RangeRequest) {
+    let started = keyspace.io.now();
+    let result = async {
+        validate::range(&request, &keyspace.settings.limits).map_err(refused)?;
+        if !request.serializable {
+            read_barrier(&keyspace).await?;
         }
-        let mut listed = list::read(&keyspace, &range, &|| call.responder.is_gone()).await?;
+        let mut result = range::read(&keyspace, &request, &|| call.responder.is_closed()).await?;
         keyspace.counts.ranges.increment();
-        keyspace.complete(&mut listed.response.header);
-        Ok::<Listed, Status>(listed)
+        keyspace.fill_header(&mut result.response.header);
+        Ok::<RangeResult, Status>(result)
     };
-    let listed = listed.await;
-    slow::tell_if_slow(&keyspace, since, &listed, |listed| {
-        let told = listed.map(|listed| slow::range_response(listed.extent()));
-        ("read-only range ", slow::range(&range), told.unwrap_or_default())
+    let result = result.await;
+    slow_log::warn_if_slow(&keyspace, started, &result, |result| {
+        let summary = result.map(|result| slow_log::range_response(result.count_and_size()));
+        ("read-only range ", slow_log::range(&request), summary.unwrap_or_default())
     });
     // It may hold much that was read with it.
-    drop(range);
-    match listed {
-        Ok(listed) => list::answer(&keyspace, call, listed).await,
+    drop(request);
+    match result {
+        Ok(result) => range::respond(&keyspace, call, result).await,
         Err(status) => call.responder.finish(status),
     }
 }
@@ -141,15 +151,15 @@ async fn read_range(keyspace: Rc<Keyspace>, call: Call, range: RangeRequest) {
 /// `KV/RangeStream`
 pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
     let opened = async {
-        let range: RangeRequest = request(&mut call)?;
+        let range: RangeRequest = decode_request(&mut call)?;
         validate::range_stream(&range, &keyspace.settings.limits).map_err(refused)?;
         if !range.serializable {
-            barrier(&keyspace).await?;
+            read_barrier(&keyspace).await?;
         }
         let state = keyspace.replica.state();
         let stream = read::RangeStream::open(&state, &range).map_err(refused)?;
         // A sorted range is held whole, so it is charged as a unary one is.
-        let sorted = (!list::is_in_key_order(&range))
+        let sorted = (!range::is_in_key_order(&range))
             .then(|| Held::afford(&keyspace, range_cost(&state, &range)));
         Ok((stream, sorted.transpose()?))
     };
@@ -157,12 +167,12 @@ pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
         Ok(opened) => opened,
         Err(status) => return call.responder.finish(status),
     };
-    let mut held = Held::charge(&keyspace.share, 0);
+    let mut charge = Held::charge(&keyspace.share, 0);
     loop {
         // Receipt: room in the stream's queue. What is read before would be held meanwhile.
         let ready = match sorted {
             None => Some(call.responder.ready().await),
-            Some(_) => keyspace.io.timeout(ANSWER_LOOK_PAUSE, call.responder.ready()).await,
+            Some(_) => keyspace.io.timeout(COMPACTION_CHECK_INTERVAL, call.responder.ready()).await,
         };
         match ready {
             Some(Ok(())) => {}
@@ -174,15 +184,15 @@ pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
             None => continue,
         }
         let step = stream.step(&keyspace.replica.state());
-        held.set(stream.held_bytes());
+        charge.set(stream.buffered_bytes());
         let (chunk, is_last) = match step {
             Ok(read::StreamStep::Working) => {
-                keyspace.io.yield_now().await;
+                keyspace.io.yield_background().await;
                 continue;
             }
             Ok(read::StreamStep::Chunk(chunk)) => (chunk, false),
             Ok(read::StreamStep::Last(mut last)) => {
-                keyspace.complete(&mut last.header);
+                keyspace.fill_header(&mut last.header);
                 (last, true)
             }
             Err(reason) => return call.responder.finish(refused(reason)),
@@ -195,6 +205,6 @@ pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
         if is_last {
             return call.responder.finish(Status::OK);
         }
-        keyspace.io.yield_now().await;
+        keyspace.io.yield_background().await;
     }
 }

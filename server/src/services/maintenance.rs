@@ -10,27 +10,27 @@ use ringbolt_proto::etcdserverpb::{
 };
 
 use super::kv::propose;
-use super::{Keyspace, answer, request, while_awaited};
+use super::{Keyspace, decode_request, respond, until_client_gone};
 use crate::connection::Call;
 use crate::error;
 use crate::grpc::Status;
-use crate::limits::HASHES_AT_ONCE_MAX;
+use crate::limits::CONCURRENT_HASHES_MAX;
 use crate::version::{SERVER_VERSION, STORAGE_VERSION};
 
 /// `Maintenance/Alarm`. A GET goes through consensus too, as in etcd.
 pub(super) async fn alarm(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
-        let asked: AlarmRequest = request(&mut call)?;
+        let asked: AlarmRequest = decode_request(&mut call)?;
         match propose(&keyspace, &call, Command::Alarm(asked)).await? {
             Reply::Alarm(mut response) => {
-                keyspace.complete(&mut response.header);
+                keyspace.fill_header(&mut response.header);
                 Ok::<AlarmResponse, Status>(response)
             }
             other => unreachable!("an alarm is answered as an alarm, not {other:?}"),
         }
     };
     let result = result.await;
-    answer(call, result);
+    respond(call, result);
 }
 
 /// An alarm as `Status` names it.
@@ -47,7 +47,7 @@ fn alarm_text((alarm, member): (i32, MemberId)) -> String {
 /// `Maintenance/Status`: what this member knows of itself, without asking anybody.
 pub(super) async fn status(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
-        let _: StatusRequest = request(&mut call)?;
+        let _: StatusRequest = decode_request(&mut call)?;
         let status = keyspace.replica.status();
         let state = keyspace.replica.state();
         let mut errors: Vec<String> = state.alarms.iter().map(alarm_text).collect();
@@ -72,54 +72,54 @@ pub(super) async fn status(keyspace: Rc<Keyspace>, mut call: Call) {
         })
     };
     let result = result.await;
-    answer(call, result);
+    respond(call, result);
 }
 
 /// `Maintenance/Defragment`: there is nothing to defragment, but whoever asks counts on the space
 /// of the compaction before. No header.
 pub(super) async fn defragment(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
-        let _: DefragmentRequest = request(&mut call)?;
-        while_awaited(&call, keyspace.replica.history_removed()).await?;
+        let _: DefragmentRequest = decode_request(&mut call)?;
+        until_client_gone(&call, keyspace.replica.history_removed()).await?;
         Ok::<_, Status>(DefragmentResponse { header: None })
     };
     let result = result.await;
-    answer(call, result);
+    respond(call, result);
 }
 
 /// `Maintenance/Hash`: the rolling hash over everything applied, equal on members that applied the
 /// same. It equals no etcd's, whose value depends on its file format.
 pub(super) async fn hash(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
-        let _: HashRequest = request(&mut call)?;
-        let rolling = keyspace.replica.state().rolling().value();
+        let _: HashRequest = decode_request(&mut call)?;
+        let rolling = keyspace.replica.state().rolling_hash().value();
         let hash = u32::try_from(rolling & u64::from(u32::MAX)).expect("32 bits are left");
         Ok::<_, Status>(HashResponse { header: Some(keyspace.header()), hash })
     };
     let result = result.await;
-    answer(call, result);
+    respond(call, result);
 }
 
 /// `Maintenance/HashKV`
 pub(super) async fn hash_kv(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
-        let asked: HashKvRequest = request(&mut call)?;
-        let place = keyspace.hashing.clone();
-        if Rc::strong_count(&place) > HASHES_AT_ONCE_MAX + 1 {
+        let asked: HashKvRequest = decode_request(&mut call)?;
+        let permit = keyspace.hashes_running.clone();
+        if Rc::strong_count(&permit) > CONCURRENT_HASHES_MAX + 1 {
             return Err(error::status_of(Reason::TooManyRequests));
         }
         // The store may go on while it is hashed.
-        let begun = keyspace.header().revision;
-        let hashed = while_awaited(&call, keyspace.replica.hash_kv(asked.revision)).await?;
-        drop(place);
+        let start_revision = keyspace.header().revision;
+        let hashed = until_client_gone(&call, keyspace.replica.hash_kv(asked.revision)).await?;
+        drop(permit);
         let hashed = hashed.map_err(error::status_of)?;
         Ok::<_, Status>(HashKvResponse {
-            header: Some(keyspace.header_at(begun.max(hashed.hash_revision))),
+            header: Some(keyspace.header_at(start_revision.max(hashed.hash_revision))),
             hash: hashed.hash,
             compact_revision: hashed.compact_revision,
             hash_revision: hashed.hash_revision,
         })
     };
     let result = result.await;
-    answer(call, result);
+    respond(call, result);
 }

@@ -5,14 +5,14 @@
 
 mod auth;
 mod cluster;
+mod encoder;
 mod health;
 mod kv;
 mod lease;
-mod list;
 mod maintenance;
-mod pieces;
-mod slow;
-mod unheld;
+mod range;
+mod slow_log;
+mod streamed_events;
 mod watch;
 mod writes;
 
@@ -25,19 +25,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::lease::choose_id;
-use ringbolt_engine::replica::{Answer, Replica};
+use ringbolt_engine::replica::{ProposalResult, Replica};
 use ringbolt_engine::state::Limits;
 use ringbolt_engine::watch::Hub;
 use ringbolt_engine::{LeaseId, Reason, Revision};
 use ringbolt_io::Io;
-use ringbolt_io::local::{Tray, unless};
+use ringbolt_io::local::{CompletionQueue, until_cancelled};
 use ringbolt_proto::etcdserverpb::ResponseHeader;
 use ringbolt_proto::method::Name;
 use ringbolt_proto::schema::Described;
 
-use self::writes::Proposed;
-use crate::budget::{Charge, Owner, Pressure, Share};
-use crate::connection::{Call, Service, no_room, refusal};
+use self::writes::PendingWrite;
+use crate::budget::{BudgetShare, Charge, Owner, Pressure};
+use crate::connection::{Call, Service, admission_error, overload_status};
 use crate::grpc::{Code, Status, unmarshal};
 use crate::limits::TASK_BYTES;
 use crate::metrics::KeyCounts;
@@ -55,13 +55,13 @@ pub struct Keyspace {
     /// Operations done for clients.
     pub counts: Rc<KeyCounts>,
     /// What clients make this shard hold for the keyspace.
-    pub share: Rc<Share>,
+    pub share: Rc<BudgetShare>,
     /// Held by each hash of the history that is being taken.
-    hashing: Rc<()>,
+    hashes_running: Rc<()>,
     /// The ticket of the last lease id that was chosen here.
     lease_ticket: Cell<u64>,
     /// Calls whose writes are on their way.
-    answers: Rc<Tray<Proposed, Answer>>,
+    completions: Rc<CompletionQueue<PendingWrite, ProposalResult>>,
 }
 
 /// Settings of the services, from flags.
@@ -87,14 +87,14 @@ impl Keyspace {
         replica: Rc<Replica>,
         settings: Settings,
         counts: Rc<KeyCounts>,
-        share: Rc<Share>,
+        share: Rc<BudgetShare>,
     ) -> Rc<Keyspace> {
         let hub = Hub::new(replica.state().mvcc.revision(), io.random_u64());
         let hub = Rc::new(RefCell::new(hub));
-        let (shown, source) = (hub.clone(), Rc::downgrade(&replica));
+        let (subscriber, source) = (hub.clone(), Rc::downgrade(&replica));
         replica.on_publish(move |_, _| {
             if let Some(replica) = source.upgrade() {
-                shown.borrow_mut().publish(&replica.state().mvcc);
+                subscriber.borrow_mut().publish(&replica.state().mvcc);
             }
         });
         let keyspace = Rc::new(Keyspace {
@@ -104,17 +104,17 @@ impl Keyspace {
             settings,
             counts,
             share,
-            hashing: Rc::default(),
+            hashes_running: Rc::default(),
             lease_ticket: Cell::new(0),
-            answers: Rc::default(),
+            completions: Rc::default(),
         });
-        keyspace.io.spawn("answers", answer_writes(&keyspace));
+        keyspace.io.spawn("answers", respond_to_writes(&keyspace));
         keyspace
     }
 
     /// Whether clients hold so much that less should be handed out at once.
-    fn is_tight(&self) -> bool {
-        self.share.pressure() >= Pressure::Tight
+    fn is_under_pressure(&self) -> bool {
+        self.share.pressure() >= Pressure::ShrinkBuffers
     }
 
     /// The current revision of the store.
@@ -152,23 +152,23 @@ impl Keyspace {
     }
 
     /// Completes the header a reply came with: a revision it left open is the current one.
-    fn complete(&self, header: &mut Option<ResponseHeader>) {
+    fn fill_header(&self, header: &mut Option<ResponseHeader>) {
         let revision = header.as_ref().map_or(0, |header| header.revision);
         *header = Some(if revision == 0 { self.header() } else { self.header_at(revision) });
     }
 }
 
 /// Answers the writes of a keyspace as the log has them.
-fn answer_writes(keyspace: &Rc<Keyspace>) -> impl Future<Output = ()> + use<> {
-    let (io, answers) = (keyspace.io.clone(), keyspace.answers.clone());
+fn respond_to_writes(keyspace: &Rc<Keyspace>) -> impl Future<Output = ()> + use<> {
+    let (io, completions) = (keyspace.io.clone(), keyspace.completions.clone());
     let keyspace = Rc::downgrade(keyspace);
     async move {
-        let answered = |proposed, reply| {
+        let on_completion = |proposed, reply| {
             if let Some(keyspace) = keyspace.upgrade() {
-                writes::answered(&keyspace, proposed, reply);
+                writes::complete(&keyspace, proposed, reply);
             }
         };
-        answers.serve(&io, answered).await;
+        completions.serve(&io, on_completion).await;
     }
 }
 
@@ -189,12 +189,12 @@ impl Service for Dispatcher {
     fn call(self: Rc<Self>, call: Call) {
         tracing::trace!(target: "path", "Dispatcher::call");
         let (home, keyspace) = (&self.keyspace, self.keyspace.clone());
-        if home.io.is_crowded() {
-            let status = no_room(Reason::TooManyRequests, call.method);
+        if home.io.is_near_task_limit() {
+            let status = overload_status(Reason::TooManyRequests, call.method);
             return call.responder.finish(status);
         }
         // One of another shard was asked for by what that shard holds, not by what there is here.
-        if let Some(status) = refusal(&keyspace.share, call.method) {
+        if let Some(status) = admission_error(&keyspace.share, call.method) {
             return call.responder.finish(status);
         }
         match call.method.name {
@@ -221,16 +221,16 @@ impl Service for Dispatcher {
             Name::HealthCheck => run(home, "health-check", health::check(call)),
             Name::HealthWatch => run(home, "health-watch", health::watch(call)),
             Name::HealthList => run(home, "health-list", health::list(call)),
-            _ => refuse_unserved(call),
+            _ => reject_unimplemented(call),
         }
     }
 }
 
 /// Methods of the contract this server does not serve answer as a server that never had them.
-fn refuse_unserved(call: Call) {
+fn reject_unimplemented(call: Call) {
     let (service, method) = (call.method.service, call.method.method);
-    let served = !matches!(service, "v3lockpb.Lock" | "v3electionpb.Election");
-    let text = if served {
+    let is_known_service = !matches!(service, "v3lockpb.Lock" | "v3electionpb.Election");
+    let text = if is_known_service {
         format!("unknown method {method} for service {service}")
     } else {
         format!("unknown service {service}")
@@ -253,27 +253,27 @@ fn run_as(
     let mut handler = Box::pin(handler);
     let mut context = Context::from_waker(Waker::noop());
     if handler.as_mut().poll(&mut context).is_pending() {
-        let held = Charge::new(&keyspace.share, owner, size_of_val(&*handler) + TASK_BYTES);
+        let charge = Charge::new(&keyspace.share, owner, size_of_val(&*handler) + TASK_BYTES);
         keyspace.io.spawn(name, async move {
             handler.await;
-            drop(held);
+            drop(charge);
         });
     }
 }
 
 /// The one message of a call, decoded: it is there, whole, before the call is served.
-fn request<M: Message + Described + Default>(call: &mut Call) -> Result<M, Status> {
+fn decode_request<M: Message + Described + Default>(call: &mut Call) -> Result<M, Status> {
     let bytes = call.requests.try_next().unwrap_or(Err(Status::new(Code::Internal, "EOF")))?;
     unmarshal(bytes, call.method.mode)
 }
 
 /// What `future` gives, as long as the client of `call` waits for it. One that gives up asks again,
 /// and what it waited for must not go on beside that.
-async fn while_awaited<T>(call: &Call, future: impl Future<Output = T>) -> Result<T, Status> {
-    unless(call.responder.gone(), future).await.ok_or_else(Status::canceled)
+async fn until_client_gone<T>(call: &Call, future: impl Future<Output = T>) -> Result<T, Status> {
+    until_cancelled(call.responder.closed(), future).await.ok_or_else(Status::canceled)
 }
 
 /// Answers a unary call.
-fn answer<M: Message>(call: Call, result: Result<M, Status>) {
+fn respond<M: Message>(call: Call, result: Result<M, Status>) {
     call.responder.unary(result.map(|message| Bytes::from(message.encode_to_vec())));
 }

@@ -14,7 +14,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::mvcc::KeyRange;
-use ringbolt_engine::watch::{Batch, Extent, Hub, Pull, Spec, StreamEnd, WatcherKey, watch_id};
+use ringbolt_engine::watch::{
+    Batch, DirtyQueue, EventsSize, Hub, Pull, Spec, WatcherKey, watch_id,
+};
 use ringbolt_engine::{Reason, Revision};
 use ringbolt_io::MonoTime;
 use ringbolt_proto::etcdserverpb::{
@@ -24,21 +26,21 @@ use ringbolt_proto::etcdserverpb::{
 use ringbolt_proto::method::Mode;
 
 use super::Keyspace;
-use super::unheld::Pinned;
-use crate::budget::{Owner, Share};
-use crate::connection::{Bundle, Call, Cut, Requests, Responder};
+use super::streamed_events::PinnedEvents;
+use crate::budget::{BudgetShare, Owner};
+use crate::connection::{Bundle, Call, Requests, Responder, SendError};
 use crate::error::status_of;
 use crate::grpc::{Code, Status, unmarshal};
 use crate::limits::{
-    COPIED_PAYLOAD_BYTES_MAX, ENDED_WATCHERS_MAX, FORGOTTEN_STREAM_TIME_MAX, WATCH_RESPONSE_BYTES,
-    WATCH_RESPONSE_TIGHT_BYTES, WATCHER_BYTES, WATCHERS_PER_STREAM_MAX,
+    ABANDONED_STREAM_TIME_MAX, COPIED_PAYLOAD_BYTES_MAX, ENDED_WATCHERS_MAX, WATCH_RESPONSE_BYTES,
+    WATCH_RESPONSE_LOW_MEMORY_BYTES, WATCHER_BYTES, WATCHERS_PER_STREAM_MAX,
 };
 
-const NO_RANGE: &str = "mvcc: watcher range is empty";
+const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const CANCELED: &str = "etcdserver: watch canceled";
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
-const TOO_MANY: &str = "ringbolt: too many watchers on one stream";
+const TOO_MANY_WATCHERS: &str = "ringbolt: too many watchers on one stream";
 
 const NO_MEMORY: &str = "ringbolt: memory budget of the server is used up";
 
@@ -52,7 +54,7 @@ pub(super) async fn watch(keyspace: Rc<Keyspace>, call: Call) {
     let Call { requests, responder, .. } = call;
     let interval = keyspace.settings.progress_interval;
     let jitter = keyspace.io.random_u64() % (jitter_max_ns(interval) + 1);
-    let end = Rc::<StreamEnd>::default();
+    let end = Rc::<DirtyQueue>::default();
     let mut stream = WatchStream {
         end: end.clone(),
         watchers: Watchers {
@@ -62,20 +64,20 @@ pub(super) async fn watch(keyspace: Rc<Keyspace>, call: Call) {
             by_key: BTreeMap::new(),
         },
         ids: BTreeMap::new(),
-        ended: BTreeSet::new(),
+        compacted_ids: BTreeSet::new(),
         next_id: 0,
-        progress_asked: false,
-        heads: Heads::default(),
+        progress_requested: false,
+        prefixes: PrefixCache::default(),
         bundle: Bundle::default(),
-        tick_every: interval + Duration::from_nanos(jitter),
+        tick_interval: interval + Duration::from_nanos(jitter),
         tick_at: keyspace.io.now() + interval + Duration::from_nanos(jitter),
         keyspace,
         responder,
     };
     // However the stream ends, there is nobody left to tell but the client.
     match stream.serve(requests).await {
-        Ok(status) | Err(Cut::Status(status)) => stream.responder.finish(status),
-        Err(Cut::Gone) => {}
+        Ok(status) | Err(SendError::Status(status)) => stream.responder.finish(status),
+        Err(SendError::Gone) => {}
     }
 }
 
@@ -94,8 +96,8 @@ struct Watcher {
 /// The watchers of a stream. However its task ends, they leave the hub with it.
 struct Watchers {
     hub: Rc<RefCell<Hub>>,
-    share: Rc<Share>,
-    end: Rc<StreamEnd>,
+    share: Rc<BudgetShare>,
+    end: Rc<DirtyQueue>,
     by_key: BTreeMap<WatcherKey, Watcher>,
 }
 
@@ -126,14 +128,14 @@ impl Watchers {
 /// What comes before the events of a response. The header is the same for all watchers that get a
 /// revision: it is encoded once.
 #[derive(Default)]
-struct Heads {
+struct PrefixCache {
     header: Option<ResponseHeader>,
     /// The encoded header, and behind it the rest of the last response.
     bytes: Vec<u8>,
     header_bytes: usize,
 }
 
-impl Heads {
+impl PrefixCache {
     /// The encoded header.
     fn header(&mut self, header: ResponseHeader) -> &[u8] {
         if self.header != Some(header) {
@@ -146,10 +148,10 @@ impl Heads {
     }
 
     /// The encoded fields of a response with this header; `rest` has none, and no events.
-    fn before_events(&mut self, header: ResponseHeader, rest: &WatchResponse) -> &[u8] {
+    fn prefix(&mut self, header: ResponseHeader, fields: &WatchResponse) -> &[u8] {
         let size = self.header(header).len();
         self.bytes.truncate(size);
-        rest.encode_raw(&mut self.bytes);
+        fields.encode_raw(&mut self.bytes);
         &self.bytes
     }
 }
@@ -157,24 +159,24 @@ impl Heads {
 struct WatchStream {
     keyspace: Rc<Keyspace>,
     responder: Responder,
-    end: Rc<StreamEnd>,
+    end: Rc<DirtyQueue>,
     watchers: Watchers,
     ids: BTreeMap<i64, WatcherKey>,
     /// Watchers that a compaction ended. Their ids are taken until the client cancels them.
-    ended: BTreeSet<i64>,
+    compacted_ids: BTreeSet<i64>,
     next_id: i64,
-    progress_asked: bool,
-    heads: Heads,
+    progress_requested: bool,
+    prefixes: PrefixCache,
     bundle: Bundle,
-    tick_every: Duration,
+    tick_interval: Duration,
     tick_at: MonoTime,
 }
 
 /// What leaves alone.
-enum Left {
+enum Standalone {
     Nothing,
     Events(Revision, Rc<Batch>),
-    Unheld(Revision, Pinned, Option<Extent>),
+    Streamed(Revision, PinnedEvents, Option<EventsSize>),
     Compacted(Revision),
 }
 
@@ -189,38 +191,38 @@ enum Wake {
 impl WatchStream {
     /// Serves until the client is gone. A client that has only ended its side stays a watcher, as
     /// long as it has one.
-    async fn serve(&mut self, mut requests: Requests) -> Result<Status, Cut> {
+    async fn serve(&mut self, mut requests: Requests) -> Result<Status, SendError> {
         let mut half_closed = false;
         loop {
-            let wake = match self.at_once(&mut requests) {
+            let wake = match self.next_without_waiting(&mut requests) {
                 Some(wake) => wake,
                 None => self.wait(&mut requests, half_closed).await,
             };
             match wake {
-                Wake::Gone => return Err(Cut::Gone),
+                Wake::Gone => return Err(SendError::Gone),
                 Wake::Request(None) => half_closed = true,
                 Wake::Request(Some(message)) => {
                     let request = message.and_then(|bytes| unmarshal(bytes, Mode::Bidi));
-                    let request: WatchRequest = request.map_err(Cut::Status)?;
+                    let request: WatchRequest = request.map_err(SendError::Status)?;
                     self.handle(request).await?;
-                    if requests.must_pause() {
-                        self.keyspace.io.yield_now().await;
+                    if requests.must_yield() {
+                        self.keyspace.io.yield_background().await;
                     }
                 }
                 Wake::Dirty => self.deliver().await?,
                 Wake::Tick => self.tick().await?,
             }
-            if self.progress_asked && !self.end.has_dirty() {
-                self.progress_asked = false;
-                self.answer_progress().await?;
+            if self.progress_requested && !self.end.has_dirty() {
+                self.progress_requested = false;
+                self.respond_to_progress_request().await?;
             }
             if half_closed && self.watchers.by_key.is_empty() {
                 // Nothing can come of it. Some clients end a watcher so, and forget its stream.
-                let gone = self.responder.gone();
+                let gone = self.responder.closed();
                 return Err(
-                    match self.keyspace.io.timeout(FORGOTTEN_STREAM_TIME_MAX, gone).await {
-                        Some(()) => Cut::Gone,
-                        None => Cut::Status(Status::new(Code::Canceled, CANCELED)),
+                    match self.keyspace.io.timeout(ABANDONED_STREAM_TIME_MAX, gone).await {
+                        Some(()) => SendError::Gone,
+                        None => SendError::Status(Status::new(Code::Canceled, CANCELED)),
                     },
                 );
             }
@@ -230,8 +232,8 @@ impl WatchStream {
     /// What there is to do without waiting, while events are due: thousands of watchers of one
     /// stream have theirs one after the other, and a wait costs more than a delivery. The periodic
     /// progress goes first, since a stream may never have caught up with all of its events.
-    fn at_once(&self, requests: &mut Requests) -> Option<Wake> {
-        if !self.end.has_dirty() || self.responder.is_gone() {
+    fn next_without_waiting(&self, requests: &mut Requests) -> Option<Wake> {
+        if !self.end.has_dirty() || self.responder.is_closed() {
             return None;
         }
         if self.keyspace.io.now() >= self.tick_at {
@@ -243,7 +245,7 @@ impl WatchStream {
     /// Waits for the next thing to do. A request goes before events, so that a cancel is not held
     /// up by the very stream of events it is to end.
     async fn wait(&mut self, requests: &mut Requests, half_closed: bool) -> Wake {
-        let mut gone = pin!(self.responder.gone());
+        let mut gone = pin!(self.responder.closed());
         let mut sleep = pin!(self.keyspace.io.sleep_until(self.tick_at));
         let mut request = pin!(async {
             if half_closed { std::future::pending().await } else { requests.next().await }
@@ -259,37 +261,37 @@ impl WatchStream {
             if end.has_dirty() {
                 return Poll::Ready(Wake::Dirty);
             }
-            if end.bell.poll_heard(context).is_ready() {
+            if end.notify.poll_notified(context).is_ready() {
                 // The bell only says "look": with nothing to pull, wait on.
                 if end.has_dirty() {
                     return Poll::Ready(Wake::Dirty);
                 }
-                let _ = end.bell.poll_heard(context);
+                let _ = end.notify.poll_notified(context);
             }
             sleep.as_mut().poll(context).map(|()| Wake::Tick)
         })
         .await
     }
 
-    async fn handle(&mut self, request: WatchRequest) -> Result<(), Cut> {
+    async fn handle(&mut self, request: WatchRequest) -> Result<(), SendError> {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id).await,
             Some(RequestUnion::ProgressRequest(_)) => {
-                self.progress_asked = true;
+                self.progress_requested = true;
                 Ok(())
             }
             None => Ok(()),
         }
     }
 
-    async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Cut> {
+    async fn create(&mut self, create: WatchCreateRequest) -> Result<(), SendError> {
         let header = self.keyspace.header_at(self.keyspace.hub.borrow().published().0);
         let range = match self.check(&create) {
             Ok(range) => range,
-            Err(reason) => return self.refuse(header, reason).await,
+            Err(reason) => return self.reject_create(header, reason).await,
         };
-        let id = if create.watch_id == 0 { self.free_id() } else { create.watch_id };
+        let id = if create.watch_id == 0 { self.next_free_id() } else { create.watch_id };
         let wants = |kind: FilterType| create.filters.contains(&i32::from(kind));
         let spec = Spec {
             range,
@@ -332,21 +334,25 @@ impl WatchStream {
             return Err(COMPACTED);
         }
         if range.is_empty_interval() {
-            return Err(NO_RANGE);
+            return Err(EMPTY_RANGE);
         }
         if create.watch_id != 0 && self.is_taken(create.watch_id) {
             return Err(DUPLICATE_ID);
         }
         if self.watchers.by_key.len() >= WATCHERS_PER_STREAM_MAX {
-            return Err(TOO_MANY);
+            return Err(TOO_MANY_WATCHERS);
         }
-        if !self.keyspace.share.has_room_for_watcher() {
+        if !self.keyspace.share.admits_watcher() {
             return Err(NO_MEMORY);
         }
         Ok(range)
     }
 
-    async fn refuse(&mut self, header: ResponseHeader, reason: &str) -> Result<(), Cut> {
+    async fn reject_create(
+        &mut self,
+        header: ResponseHeader,
+        reason: &str,
+    ) -> Result<(), SendError> {
         let refused = WatchResponse {
             header: Some(header),
             watch_id: NO_WATCH_ID,
@@ -359,7 +365,7 @@ impl WatchStream {
     }
 
     /// Ids go up from 0 and skip those in use; a freed one is not given again.
-    fn free_id(&mut self) -> i64 {
+    fn next_free_id(&mut self) -> i64 {
         while self.is_taken(self.next_id) {
             self.next_id += 1;
         }
@@ -368,16 +374,16 @@ impl WatchStream {
     }
 
     fn is_taken(&self, id: i64) -> bool {
-        self.ids.contains_key(&id) || self.ended.contains(&id)
+        self.ids.contains_key(&id) || self.compacted_ids.contains(&id)
     }
 
-    async fn cancel(&mut self, id: i64) -> Result<(), Cut> {
+    async fn cancel(&mut self, id: i64) -> Result<(), SendError> {
         match self.ids.remove(&id) {
             Some(key) => {
                 self.watchers.remove(key);
                 self.keyspace.hub.borrow_mut().cancel(key);
             }
-            None if self.ended.remove(&id) => {}
+            None if self.compacted_ids.remove(&id) => {}
             None => return Ok(()),
         }
         let canceled = WatchResponse {
@@ -390,24 +396,24 @@ impl WatchStream {
     }
 
     /// Pulls and sends for the watchers that have waited longest.
-    async fn deliver(&mut self) -> Result<(), Cut> {
+    async fn deliver(&mut self) -> Result<(), SendError> {
         // Room first: what is pulled before would wait for the client where no account sees it.
         self.responder.ready().await?;
-        let left = self.gather();
+        let standalone = self.fill_bundle();
         // Before anybody else looks: it is one flag for all streams.
-        let has_searched = self.keyspace.hub.borrow_mut().take_searched();
+        let has_searched = self.keyspace.hub.borrow_mut().take_read_history();
         if !self.bundle.is_empty() {
             self.responder.send_bundle(&mut self.bundle).await?;
         }
-        match left {
-            None | Some((_, Left::Nothing)) => {}
-            Some((key, Left::Events(header, batch))) => {
+        match standalone {
+            None | Some((_, Standalone::Nothing)) => {}
+            Some((key, Standalone::Events(header, batch))) => {
                 self.send_events(key, header, &batch).await?;
             }
-            Some((key, Left::Unheld(header, events, all))) => {
-                Box::pin(self.send_unheld(key, header, events, all)).await?;
+            Some((key, Standalone::Streamed(header, events, all))) => {
+                Box::pin(self.send_streamed(key, header, events, all)).await?;
             }
-            Some((key, Left::Compacted(revision))) => {
+            Some((key, Standalone::Compacted(revision))) => {
                 let watcher = self.watchers.remove(key).expect("only live watchers are pulled");
                 self.ids.remove(&watcher.id);
                 self.keyspace.hub.borrow_mut().cancel(key);
@@ -415,37 +421,38 @@ impl WatchStream {
             }
         }
         if has_searched {
-            self.keyspace.io.yield_now().await;
+            self.keyspace.io.yield_background().await;
         }
         Ok(())
     }
 
     /// Puts small responses together, in the order in which their watchers became dirty; gives what
     /// has to leave behind them and alone.
-    fn gather(&mut self) -> Option<(WatcherKey, Left)> {
-        let tight = self.keyspace.is_tight();
-        let most = if tight { WATCH_RESPONSE_TIGHT_BYTES } else { WATCH_RESPONSE_BYTES };
+    fn fill_bundle(&mut self) -> Option<(WatcherKey, Standalone)> {
+        let under_pressure = self.keyspace.is_under_pressure();
+        let bytes_max =
+            if under_pressure { WATCH_RESPONSE_LOW_MEMORY_BYTES } else { WATCH_RESPONSE_BYTES };
         let state = self.keyspace.replica.state();
         let mut hub = self.keyspace.hub.borrow_mut();
         let mut searched = false;
-        while self.bundle.has_room() && self.bundle.size() < most && !searched {
+        while self.bundle.has_capacity() && self.bundle.size() < bytes_max && !searched {
             let key = self.end.next_dirty()?;
-            let (id, header, batch, stood) = match hub.pull(key, &state.mvcc, most) {
-                Pull::Events { id, header, batch, stood } => (id, header, batch, stood),
-                Pull::Unheld { header, events, all } => {
-                    let events = Pinned::new(&self.keyspace, events);
-                    return Some((key, Left::Unheld(header, events, all)));
+            let (id, header, batch, position) = match hub.pull(key, &state.mvcc, bytes_max) {
+                Pull::Events { id, header, batch, position } => (id, header, batch, position),
+                Pull::Streamed { header, events, size: all } => {
+                    let events = PinnedEvents::new(&self.keyspace, events);
+                    return Some((key, Standalone::Streamed(header, events, all)));
                 }
-                Pull::Nothing => return Some((key, Left::Nothing)),
-                Pull::Compacted(revision) => return Some((key, Left::Compacted(revision))),
+                Pull::Nothing => return Some((key, Standalone::Nothing)),
+                Pull::Compacted(revision) => return Some((key, Standalone::Compacted(revision))),
             };
             if batch.events.len() > COPIED_PAYLOAD_BYTES_MAX {
-                return Some((key, Left::Events(header, batch)));
+                return Some((key, Standalone::Events(header, batch)));
             }
-            let header = self.heads.header(self.keyspace.header_at(header.0));
+            let header = self.prefixes.header(self.keyspace.header_at(header.0));
             if self.bundle.is_empty() {
                 let size = header.len() + WATCH_ID_BYTES_MAX + batch.events.len();
-                self.bundle.expect(1 + self.end.dirty_count(), size);
+                self.bundle.reserve(1 + self.end.dirty_count(), size);
             }
             let mut next = Some(id);
             while let Some(id) = next {
@@ -454,39 +461,41 @@ impl WatchStream {
                     watch_id(id, out);
                     out.extend_from_slice(&batch.events);
                 });
-                let stood = stood.filter(|_| self.bundle.has_room() && self.bundle.size() < most);
-                let alike = stood.and_then(|stood| hub.pull_alike(&self.end, stood, &batch));
-                next = alike.map(|(_, id)| id);
+                let position = position
+                    .filter(|_| self.bundle.has_capacity() && self.bundle.size() < bytes_max);
+                let same_position = position
+                    .and_then(|position| hub.pull_same_position(&self.end, position, &batch));
+                next = same_position.map(|(_, id)| id);
             }
-            searched = hub.has_searched();
+            searched = hub.has_read_history();
         }
         None
     }
 
     /// Sends a revision that is not held, in fragments where the watcher wants them.
-    async fn send_unheld(
+    async fn send_streamed(
         &mut self,
         key: WatcherKey,
         header: Revision,
-        mut events: Pinned,
-        all: Option<Extent>,
-    ) -> Result<(), Cut> {
+        mut events: PinnedEvents,
+        all: Option<EventsSize>,
+    ) -> Result<(), SendError> {
         let header = self.keyspace.header_at(header.0);
         let watcher = self.watchers.by_key.get(&key).expect("only live watchers are pulled");
         let bytes_max = if watcher.fragment { self.fragment_bytes_max() } else { usize::MAX };
-        let mut rest = WatchResponse { watch_id: watcher.id, ..WatchResponse::default() };
+        let mut fields = WatchResponse { watch_id: watcher.id, ..WatchResponse::default() };
         loop {
             let (extent, has_more) = match all {
                 Some(all) if all.bytes < bytes_max => (all, false),
-                _ => events.measure(&self.keyspace, bytes_max).await.map_err(Cut::Status)?,
+                _ => events.measure(&self.keyspace, bytes_max).await.map_err(SendError::Status)?,
             };
             if extent.events == 0 {
                 return Ok(());
             }
             self.keyspace.hub.borrow_mut().count_sent(extent.events);
-            rest.fragment = has_more;
-            let head = self.heads.before_events(header, &rest);
-            events.send(&self.keyspace, &self.responder, head, extent).await?;
+            fields.fragment = has_more;
+            let prefix = self.prefixes.prefix(header, &fields);
+            events.send(&self.keyspace, &self.responder, prefix, extent).await?;
             if !has_more {
                 return Ok(());
             }
@@ -503,38 +512,38 @@ impl WatchStream {
         key: WatcherKey,
         header: Revision,
         batch: &Batch,
-    ) -> Result<(), Cut> {
+    ) -> Result<(), SendError> {
         let header = self.keyspace.header_at(header.0);
         let watcher = self.watchers.by_key.get(&key).expect("only live watchers are pulled");
-        let mut rest = WatchResponse { watch_id: watcher.id, ..WatchResponse::default() };
+        let mut fields = WatchResponse { watch_id: watcher.id, ..WatchResponse::default() };
         let count = batch.ends.len();
         let limit = self.fragment_bytes_max();
-        if !self.keyspace.share.has_room(batch.events.len()) {
+        if !self.keyspace.share.has_capacity(batch.events.len()) {
             // Compacted already, so it cannot wait in the store. The code for which clients open
             // the stream again instead of ending its watchers.
             let status = status_of(Reason::MemoryBudget);
-            return Err(Cut::Status(Status { code: Code::Unavailable, ..status }));
+            return Err(SendError::Status(Status { code: Code::Unavailable, ..status }));
         }
         if !watcher.fragment || batch.events.len() < limit || count < 2 {
-            let head = self.heads.before_events(header, &rest);
-            return Ok(self.responder.send_joined(head, &batch.events).await?);
+            let prefix = self.prefixes.prefix(header, &fields);
+            return Ok(self.responder.send_joined(prefix, &batch.events).await?);
         }
         let mut from = 0;
         while from < count {
             let to = fragment_end(batch, from, limit);
-            rest.fragment = to < count;
-            let head = self.heads.before_events(header, &rest);
-            self.responder.send_joined(head, &batch.encoded(from, to)).await?;
+            fields.fragment = to < count;
+            let prefix = self.prefixes.prefix(header, &fields);
+            self.responder.send_joined(prefix, &batch.encoded(from, to)).await?;
             from = to;
         }
         Ok(())
     }
 
     /// Says that what a watcher waits for was compacted away: nothing more comes for it.
-    async fn send_compacted(&mut self, watch_id: i64, revision: Revision) -> Result<(), Cut> {
-        self.ended.insert(watch_id);
-        if self.ended.len() > ENDED_WATCHERS_MAX {
-            self.ended.pop_first();
+    async fn send_compacted(&mut self, watch_id: i64, revision: Revision) -> Result<(), SendError> {
+        self.compacted_ids.insert(watch_id);
+        if self.compacted_ids.len() > ENDED_WATCHERS_MAX {
+            self.compacted_ids.pop_first();
         }
         let compacted = WatchResponse {
             header: Some(self.keyspace.header_at(0)),
@@ -547,40 +556,40 @@ impl WatchStream {
     }
 
     /// The periodic progress of every watcher that asked for it and has been quiet.
-    async fn tick(&mut self) -> Result<(), Cut> {
-        let mut quiet = Vec::new();
+    async fn tick(&mut self) -> Result<(), SendError> {
+        let mut idle = Vec::new();
         {
             let mut hub = self.keyspace.hub.borrow_mut();
             for (key, watcher) in &self.watchers.by_key {
                 let progress = hub.periodic_progress(*key);
                 let progress = progress.filter(|_| watcher.progress_notify);
-                quiet.extend(progress.map(|revision| (watcher.id, revision)));
+                idle.extend(progress.map(|revision| (watcher.id, revision)));
             }
         }
-        for (id, revision) in quiet {
+        for (id, revision) in idle {
             self.send_progress(id, revision).await?;
         }
         // A client may take longer to read it than one round is apart: events have their turn too.
-        self.tick_at = self.keyspace.io.now() + self.tick_every;
+        self.tick_at = self.keyspace.io.now() + self.tick_interval;
         Ok(())
     }
 
     /// The answer to a progress request: true for every watcher of the stream, or silence.
-    async fn answer_progress(&mut self) -> Result<(), Cut> {
+    async fn respond_to_progress_request(&mut self) -> Result<(), SendError> {
         let keys = self.watchers.by_key.keys().copied();
-        let progress = self.keyspace.hub.borrow().asked_progress(keys);
+        let progress = self.keyspace.hub.borrow().requested_progress(keys);
         match progress {
             Some(revision) => self.send_progress(NO_WATCH_ID, revision).await,
             None => Ok(()),
         }
     }
 
-    async fn send_progress(&mut self, watch_id: i64, revision: Revision) -> Result<(), Cut> {
+    async fn send_progress(&mut self, watch_id: i64, revision: Revision) -> Result<(), SendError> {
         let header = Some(self.keyspace.header_at(revision.0));
         self.send(&WatchResponse { header, watch_id, ..WatchResponse::default() }).await
     }
 
-    async fn send(&mut self, message: &WatchResponse) -> Result<(), Cut> {
+    async fn send(&mut self, message: &WatchResponse) -> Result<(), SendError> {
         Ok(self.responder.send(Bytes::from(message.encode_to_vec())).await?)
     }
 }

@@ -17,12 +17,12 @@ use ringbolt_proto::etcdserverpb::CompactionRequest;
 
 use super::limits::COMPACTION_PAUSE_MIN;
 use crate::config::number::GoDuration;
-use crate::limits::COMPACTION_NOTES_MAX;
+use crate::limits::COMPACTION_SAMPLES_MAX;
 use crate::log;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
-const NOTES_PER_INTERVAL: u32 = 10;
+const SAMPLES_PER_INTERVAL: u32 = 10;
 
 /// When to compact to which revision. Pure: time and revision are arguments.
 #[derive(Debug)]
@@ -32,20 +32,20 @@ pub enum Schedule {
         /// How long history is kept.
         period: Duration,
         /// Revisions noted, oldest first.
-        notes: VecDeque<i64>,
+        samples: VecDeque<i64>,
         /// The last compaction, or the start.
         last: MonoTime,
         /// Time until the next compaction, counted from `last`.
         wait: Duration,
         /// The revision of the last compaction.
-        done: i64,
+        compacted: i64,
     },
     /// By count.
     Revision {
         /// How many revisions are kept.
         kept: i64,
         /// The revision of the last compaction.
-        done: i64,
+        compacted: i64,
     },
 }
 
@@ -57,11 +57,11 @@ impl Schedule {
             return None;
         }
         Some(match mode {
-            "revision" => Schedule::Revision { kept: retention, done: 0 },
+            "revision" => Schedule::Revision { kept: retention, compacted: 0 },
             _ => {
                 let period = GoDuration(retention).to_std();
-                let notes = VecDeque::new();
-                Schedule::Periodic { period, notes, last: now, wait: period, done: 0 }
+                let samples = VecDeque::new();
+                Schedule::Periodic { period, samples, last: now, wait: period, compacted: 0 }
             }
         })
     }
@@ -70,21 +70,21 @@ impl Schedule {
     #[must_use]
     pub fn interval(&self) -> Duration {
         match self {
-            Schedule::Periodic { period, .. } => (*period).min(HOUR) / NOTES_PER_INTERVAL,
+            Schedule::Periodic { period, .. } => (*period).min(HOUR) / SAMPLES_PER_INTERVAL,
             Schedule::Revision { .. } => REVISION_INTERVAL,
         }
     }
 
     /// Notes the revision as it is when an interval begins.
-    pub fn note(&mut self, revision: i64) {
+    pub fn sample(&mut self, revision: i64) {
         let interval = self.interval();
-        if let Schedule::Periodic { period, notes, .. } = self {
-            notes.push_back(revision);
+        if let Schedule::Periodic { period, samples, .. } = self {
+            samples.push_back(revision);
             let kept = period.as_nanos() / interval.as_nanos().max(1) + 1;
             let kept =
-                usize::try_from(kept).unwrap_or(COMPACTION_NOTES_MAX).min(COMPACTION_NOTES_MAX);
-            while notes.len() > kept {
-                notes.pop_front();
+                usize::try_from(kept).unwrap_or(COMPACTION_SAMPLES_MAX).min(COMPACTION_SAMPLES_MAX);
+            while samples.len() > kept {
+                samples.pop_front();
             }
         }
     }
@@ -93,13 +93,13 @@ impl Schedule {
     #[must_use]
     pub fn due(&self, now: MonoTime, revision: i64) -> Option<i64> {
         match self {
-            Schedule::Periodic { notes, last, wait, done, .. } => {
-                let target = notes.front().copied().filter(|target| target != done)?;
+            Schedule::Periodic { samples, last, wait, compacted, .. } => {
+                let target = samples.front().copied().filter(|target| target != compacted)?;
                 (now.since(*last) >= *wait).then_some(target)
             }
-            Schedule::Revision { kept, done } => {
+            Schedule::Revision { kept, compacted } => {
                 let target = revision - kept;
-                (target > 0 && target != *done).then_some(target)
+                (target > 0 && target != *compacted).then_some(target)
             }
         }
     }
@@ -107,12 +107,12 @@ impl Schedule {
     /// History up to `revision` is gone.
     pub fn finished(&mut self, now: MonoTime, revision: i64) {
         match self {
-            Schedule::Periodic { period, last, wait, done, .. } => {
+            Schedule::Periodic { period, last, wait, compacted, .. } => {
                 *last = now;
                 *wait = (*period).min(HOUR);
-                *done = revision;
+                *compacted = revision;
             }
-            Schedule::Revision { done, .. } => *done = revision,
+            Schedule::Revision { compacted, .. } => *compacted = revision,
         }
     }
 
@@ -126,7 +126,7 @@ impl Schedule {
     fn retention(&self) -> (&'static str, serde_json::Value) {
         match self {
             Schedule::Periodic { period, .. } => {
-                ("compact-period", GoDuration::of(*period).to_string().into())
+                ("compact-period", GoDuration::from_std(*period).to_string().into())
             }
             Schedule::Revision { kept, .. } => ("revision-compaction-retention", (*kept).into()),
         }
@@ -137,9 +137,9 @@ impl Schedule {
 pub async fn run(io: Io, replica: Rc<Replica>, mut schedule: Schedule) {
     let revision = || replica.state().mvcc.revision().0;
     loop {
-        schedule.note(revision());
+        schedule.sample(revision());
         io.sleep(schedule.interval().max(COMPACTION_PAUSE_MIN)).await;
-        if !replica.status().leads {
+        if !replica.status().is_leader {
             continue;
         }
         let Some(target) = schedule.due(io.now(), revision()) else { continue };
@@ -150,7 +150,7 @@ pub async fn run(io: Io, replica: Rc<Replica>, mut schedule: Schedule) {
         let request = CompactionRequest { revision: target, physical: false };
         // Receipt: the compaction is applied.
         let outcome = replica.propose(Command::Compact(request)).await;
-        let took = ("took", GoDuration::of(io.now().since(began)).to_string().into());
+        let took = ("took", GoDuration::from_std(io.now().since(began)).to_string().into());
         match outcome {
             Ok(_) | Err(Error::Refuse(Reason::Compacted)) => {
                 let fields = [fields(), vec![took]].concat();
@@ -174,12 +174,12 @@ mod tests {
 
     /// Runs a schedule for some intervals, one revision written in each, and notes (minute,
     /// target) of every compaction.
-    fn play(mut schedule: Schedule, intervals: u64) -> Vec<(u64, i64)> {
+    fn simulate(mut schedule: Schedule, intervals: u64) -> Vec<(u64, i64)> {
         let mut compactions = Vec::new();
         let mut revision = 1;
         let mut now = MonoTime(0);
         for _ in 0..intervals {
-            schedule.note(revision);
+            schedule.sample(revision);
             now = now + schedule.interval();
             revision += 1;
             if let Some(target) = schedule.due(now, revision) {
@@ -195,18 +195,18 @@ mod tests {
     fn periodic() {
         let long = Schedule::new("periodic", 3 * 3_600_000_000_000, MonoTime(0)).expect("on");
         assert_eq!(long.interval(), Duration::from_secs(360));
-        let compactions = play(long, 52);
+        let compactions = simulate(long, 52);
         assert_eq!(compactions, [(180, 1), (240, 10), (300, 20)]);
         let short = Schedule::new("periodic", 600_000_000_000, MonoTime(0)).expect("on");
         assert_eq!(short.interval(), Duration::from_secs(60));
-        assert_eq!(play(short, 30), [(10, 1), (20, 10), (30, 20)]);
+        assert_eq!(simulate(short, 30), [(10, 1), (20, 10), (30, 20)]);
     }
 
     /// Nothing goes before there is more than is kept, and nothing twice.
     #[test]
     fn by_revision() {
         let schedule = Schedule::new("revision", 3, MonoTime(0)).expect("on");
-        assert_eq!(play(schedule, 5), [(15, 1), (20, 2), (25, 3)]);
+        assert_eq!(simulate(schedule, 5), [(15, 1), (20, 2), (25, 3)]);
         let mut schedule = Schedule::new("revision", 3, MonoTime(0)).expect("on");
         assert_eq!(schedule.due(MonoTime(0), 10), Some(7));
         schedule.finished(MonoTime(0), 7);

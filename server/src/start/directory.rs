@@ -12,10 +12,10 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use ringbolt_io::{is_full, plain, process};
+use ringbolt_io::{error_text, is_disk_full, process};
 
-use super::failure::{Refusal, Step, next_step, system};
-use super::limits::{IN_USE_TIME_MAX, MEMBER_DEPTH_MAX};
+use super::failure::{FatalError, Step, io_error_text, next_step};
+use super::limits::{LOCK_TIME_MAX, MEMBER_DEPTH_MAX};
 use super::pairing::{ADOPT, PENDING, UNFINISHED, WAL_RECORD, resolve};
 use crate::config::keyspace::{self, DEFAULT_NAME};
 use crate::config::notice::Notice;
@@ -23,7 +23,7 @@ use crate::limits::MARKER_BYTES_MAX;
 
 /// The file that tells whose a data directory is.
 pub const MARKER: &str = "ringbolt";
-const MARKER_HEAD: &str = "ringbolt data ";
+const MARKER_PREFIX: &str = "ringbolt data ";
 /// The folder that holds the directories of the keyspaces.
 pub const KEYSPACES: &str = "keyspaces";
 /// An empty folder in `keyspaces/` that keeps the layout at 2; see `raise_layout`.
@@ -37,20 +37,20 @@ const KNOWN: [&str; 4] = [MARKER, KEYSPACES, "client.sock", "lost+found"];
 
 /// What a data directory was before the start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum DirectoryState {
     /// No store of ours; perhaps its marker, where an earlier start ended before it made one.
     Empty,
     /// A store of ours.
     Member,
 }
 
-impl Found {
+impl DirectoryState {
     /// etcd's word for it.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
-            Found::Empty => "empty",
-            Found::Member => "member",
+            DirectoryState::Empty => "empty",
+            DirectoryState::Member => "member",
         }
     }
 }
@@ -64,13 +64,13 @@ pub fn identify(
     path: &Path,
     wals: &[PathBuf],
     notices: &mut Vec<Notice>,
-) -> Result<Found, Refusal> {
+) -> Result<DirectoryState, FatalError> {
     let failed = |error: String| Step::DataDirectory.failed(error);
-    let place = path.display();
+    let shown = path.display();
     let names = match process::list(path) {
         Ok(names) => names.unwrap_or_default(),
         Err(error) => {
-            let error = format!("readdirent {}", system(path, &error));
+            let error = format!("readdirent {}", io_error_text(path, &error));
             return Err(Step::ListDataDirectory.failed(error));
         }
     };
@@ -78,7 +78,7 @@ pub fn identify(
     let is_etcds = has("member") && belongs_to_etcd(path);
     if is_etcds && !has(MARKER) {
         return Err(failed(format!(
-            "data directory {place} belongs to etcd (it holds member/); its files are not read \
+            "data directory {shown} belongs to etcd (it holds member/); its files are not read \
              here. Start with another --data-dir, leave etcd running on this one, and copy the \
              keys with: etcdctl make-mirror <address of this server>"
         )));
@@ -89,52 +89,52 @@ pub fn identify(
     };
     for name in names.iter().filter(|name| !is_known(name)) {
         let fields =
-            vec![("filename", name.as_str().into()), ("data-dir", place.to_string().into())];
+            vec![("filename", name.as_str().into()), ("data-dir", shown.to_string().into())];
         notices.push(Notice::warn("found invalid file under data directory", fields));
     }
     if !has(MARKER) {
-        return Ok(Found::Empty);
+        return Ok(DirectoryState::Empty);
     }
     let text = match process::read_text(&path.join(MARKER), MARKER_BYTES_MAX) {
         Ok(text) => text,
         // No text at all: damaged, as below.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => "binary data".to_owned(),
         Err(error) => {
-            return Err(failed(system(&path.join(MARKER), &error)));
+            return Err(failed(io_error_text(&path.join(MARKER), &error)));
         }
     };
     match layout_of(&text) {
         // This release creates the folder before it writes that layout.
         Some(LAYOUT_SEPARATE_WAL) if !has(KEYSPACES) => Err(failed(format!(
-            "data directory {place}: the file {MARKER} says layout {LAYOUT_SEPARATE_WAL}, but \
+            "data directory {shown}: the file {MARKER} says layout {LAYOUT_SEPARATE_WAL}, but \
              {KEYSPACES}/ is missing. Restore it from a copy, or start with another --data-dir; if \
              a later release wrote this directory, start that release"
         ))),
         // What the flags say of the cluster is checked until there is a store to go on from.
         Some(LAYOUT | LAYOUT_SEPARATE_WAL) => Ok(default_store(path)),
         // The first start ended before it was written: there was no space, for example.
-        None if text.is_empty() && !has(KEYSPACES) => Ok(Found::Empty),
+        None if text.is_empty() && !has(KEYSPACES) => Ok(DirectoryState::Empty),
         Some(later) if later > LAYOUT_SEPARATE_WAL => Err(failed(format!(
-            "data directory {place}: the file {MARKER} says layout {later}, which a later release \
+            "data directory {shown}: the file {MARKER} says layout {later}, which a later release \
              wrote; this one knows up to {LAYOUT_SEPARATE_WAL}. Start that release, or another \
              --data-dir. {}",
-            way_out(path)
+            repair_hint(path)
         ))),
         _ => Err(failed(format!(
-            "data directory {place}: the file {MARKER} is damaged (expected \
-             \"{MARKER_HEAD}{LAYOUT}\", found {text:?}). {}",
-            way_out(path)
+            "data directory {shown}: the file {MARKER} is damaged (expected \
+             \"{MARKER_PREFIX}{LAYOUT}\", found {text:?}). {}",
+            repair_hint(path)
         ))),
     }
 }
 
 /// Whether the default keyspace has a store.
-fn default_store(path: &Path) -> Found {
+fn default_store(path: &Path) -> DirectoryState {
     let is_preliminary = |name: &String| [PENDING, UNFINISHED].contains(&name.as_str());
     match process::list(&keyspace::directory(path, DEFAULT_NAME)) {
-        Ok(names) if names.iter().flatten().all(is_preliminary) => Found::Empty,
+        Ok(names) if names.iter().flatten().all(is_preliminary) => DirectoryState::Empty,
         // What is wrong with it the store itself says.
-        _ => Found::Member,
+        _ => DirectoryState::Member,
     }
 }
 
@@ -170,13 +170,13 @@ fn has_separate_wal(path: &Path) -> bool {
 ///
 /// # Errors
 /// The system's error and the next step.
-pub fn raise_layout(path: &Path, is_outside: bool) -> Result<(), Refusal> {
+pub fn raise_layout(path: &Path, is_outside: bool) -> Result<(), FatalError> {
     let keyspaces = path.join(KEYSPACES);
     let mut made = process::create_private_dir(&keyspaces);
     if is_outside {
         made = made.and_then(|()| process::create_private_dir(&keyspaces.join(OUTSIDE)));
     }
-    made.map_err(|error| Step::DataDirectory.failed(system(&keyspaces, &error)))?;
+    made.map_err(|error| Step::DataDirectory.failed(io_error_text(&keyspaces, &error)))?;
     change_layout(path, LAYOUT, LAYOUT_SEPARATE_WAL)
 }
 
@@ -184,13 +184,13 @@ pub fn raise_layout(path: &Path, is_outside: bool) -> Result<(), Refusal> {
 ///
 /// # Errors
 /// The system's error and the next step.
-pub fn lower_layout(path: &Path) -> Result<(), Refusal> {
+pub fn lower_layout(path: &Path) -> Result<(), FatalError> {
     if has_separate_wal(path) { Ok(()) } else { change_layout(path, LAYOUT_SEPARATE_WAL, LAYOUT) }
 }
 
 /// Overwrites the marker in place: a rename would drop its lock, and a truncation could leave it
 /// empty after a crash.
-fn change_layout(path: &Path, from: u32, to: u32) -> Result<(), Refusal> {
+fn change_layout(path: &Path, from: u32, to: u32) -> Result<(), FatalError> {
     let (marker, text) = (path.join(MARKER), marker_text(to));
     let change = || {
         if layout_of(&process::read_text(&marker, MARKER_BYTES_MAX)?) != Some(from) {
@@ -201,26 +201,26 @@ fn change_layout(path: &Path, from: u32, to: u32) -> Result<(), Refusal> {
         file.set_len(text.len() as u64)?;
         file.sync_all()
     };
-    change().map_err(|error| Step::DataDirectory.failed(system(&marker, &error)))
+    change().map_err(|error| Step::DataDirectory.failed(io_error_text(&marker, &error)))
 }
 
 fn marker_text(layout: u32) -> String {
-    format!("{MARKER_HEAD}{layout}\n")
+    format!("{MARKER_PREFIX}{layout}\n")
 }
 
 fn layout_of(text: &str) -> Option<u32> {
-    text.strip_prefix(MARKER_HEAD)?.trim().parse().ok()
+    text.strip_prefix(MARKER_PREFIX)?.trim().parse().ok()
 }
 
 /// What mends a marker. One flipped bit makes it that of another layout; everything else in the
 /// directory has checksums of its own. Without a character that a line of the log would escape.
-fn way_out(path: &Path) -> String {
+fn repair_hint(path: &Path) -> String {
     let layout = if has_separate_wal(path) { LAYOUT_SEPARATE_WAL } else { LAYOUT };
     // In quotes, or a path with a space names another file.
     let marker = path.join(MARKER).display().to_string().replace('\'', r"'\''");
     format!(
         "If no later release ever ran here, only the file {MARKER} is damaged; write it anew with: \
-         echo {MARKER_HEAD}{layout} > '{marker}'"
+         echo {MARKER_PREFIX}{layout} > '{marker}'"
     )
 }
 
@@ -228,23 +228,23 @@ fn way_out(path: &Path) -> String {
 ///
 /// # Errors
 /// etcd's text: it cannot be made or written.
-pub fn claim(path: &Path, found: Found) -> Result<(), String> {
+pub fn claim(path: &Path, state: DirectoryState) -> Result<(), String> {
     let failed = |what: &str, at: &Path, error: &io::Error| {
         let (next, at) = (next_step(error, at), at.display());
-        format!("cannot access data directory: {what} {at}: {}; {next}", plain(error))
+        format!("cannot access data directory: {what} {at}: {}; {next}", error_text(error))
     };
     process::create_private_dir(path).map_err(|error| failed("mkdir", path, &error))?;
     let touched = path.join(".touch");
-    match process::touch(&touched) {
+    match process::check_writable(&touched) {
         // A member that is there has space of its own set aside.
-        Err(error) if found == Found::Member && is_full(&error) => {}
+        Err(error) if state == DirectoryState::Member && is_disk_full(&error) => {}
         tried => tried.map_err(|error| failed("open", &touched, &error))?,
     }
     let (marker, text) = (path.join(MARKER), marker_text(LAYOUT));
     // One that is whole is let be: written anew it could be lost.
-    let is_whole = |old: String| old == text || old == marker_text(LAYOUT_SEPARATE_WAL);
-    let is_there = process::read_text(&marker, MARKER_BYTES_MAX).is_ok_and(is_whole);
-    if found == Found::Empty && !is_there {
+    let is_intact = |old: String| old == text || old == marker_text(LAYOUT_SEPARATE_WAL);
+    let has_marker = process::read_text(&marker, MARKER_BYTES_MAX).is_ok_and(is_intact);
+    if state == DirectoryState::Empty && !has_marker {
         process::write_text(&marker, &text).map_err(|error| failed("open", &marker, &error))?;
     }
     Ok(())
@@ -255,15 +255,15 @@ pub fn claim(path: &Path, found: Found) -> Result<(), String> {
 ///
 /// # Errors
 /// Another process has it.
-pub fn hold(path: &Path) -> Result<(), String> {
+pub fn lock(path: &Path) -> Result<(), String> {
     let marker = path.join(MARKER);
-    match process::hold(&marker, IN_USE_TIME_MAX) {
+    match process::lock_until_exit(&marker, LOCK_TIME_MAX) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(format!(
             "data directory {} is in use by another process; stop that, or start with another \
              --data-dir",
             path.display()
         )),
-        held => held.map_err(|error| format!("lock {}", system(&marker, &error))),
+        held => held.map_err(|error| format!("lock {}", io_error_text(&marker, &error))),
     }
 }
 
@@ -281,31 +281,39 @@ mod tests {
 
     /// Empty, ours, etcd's, later and damaged directories.
     #[test]
-    fn owners() {
+    fn identifies_empty_own_newer_and_damaged_directories() {
         let path = fresh("owners");
         let mut notices = Vec::new();
-        assert_eq!(identify(&path, &[], &mut notices), Ok(Found::Empty));
-        assert_eq!(claim(&path, Found::Empty), Ok(()));
+        assert_eq!(identify(&path, &[], &mut notices), Ok(DirectoryState::Empty));
+        assert_eq!(claim(&path, DirectoryState::Empty), Ok(()));
         put(&path.join(MARKER), "");
-        assert_eq!(identify(&path, &[], &mut notices), Ok(Found::Empty), "its disk was full");
-        assert_eq!(claim(&path, Found::Empty), Ok(()));
-        assert_eq!(identify(&path, &[], &mut notices), Ok(Found::Empty), "its port was busy");
+        assert_eq!(
+            identify(&path, &[], &mut notices),
+            Ok(DirectoryState::Empty),
+            "its disk was full"
+        );
+        assert_eq!(claim(&path, DirectoryState::Empty), Ok(()));
+        assert_eq!(
+            identify(&path, &[], &mut notices),
+            Ok(DirectoryState::Empty),
+            "its port was busy"
+        );
         let store = keyspace::directory(&path, DEFAULT_NAME);
         process::create_private_dir(&store).expect("a temporary directory");
         assert_eq!(
             identify(&path, &[], &mut notices),
-            Ok(Found::Empty),
+            Ok(DirectoryState::Empty),
             "it was killed soon after"
         );
         put(&store.join("mark"), "");
-        assert_eq!(identify(&path, &[], &mut notices), Ok(Found::Member));
-        assert_eq!(claim(&path, Found::Member), Ok(()));
+        assert_eq!(identify(&path, &[], &mut notices), Ok(DirectoryState::Member));
+        assert_eq!(claim(&path, DirectoryState::Member), Ok(()));
         assert!(notices.is_empty());
         put(&path.join("stranger"), "");
-        assert_eq!(identify(&path, &[], &mut notices), Ok(Found::Member));
+        assert_eq!(identify(&path, &[], &mut notices), Ok(DirectoryState::Member));
         assert_eq!(notices.len(), 1);
         put(&path.join(MARKER), "ringbolt data 2\n");
-        assert_eq!(identify(&path, &[], &mut notices), Ok(Found::Member));
+        assert_eq!(identify(&path, &[], &mut notices), Ok(DirectoryState::Member));
         put(&path.join(MARKER), "ringbolt data 4\n");
         let refusal = identify(&path, &[], &mut notices).expect_err("a later layout");
         assert!(refusal.error.contains("a later release"), "{refusal:?}");
@@ -320,10 +328,10 @@ mod tests {
 
     /// An etcd directory is left alone, with a way out in the text.
     #[test]
-    fn directory_of_etcd() {
+    fn an_etcd_directory_is_refused() {
         let path = fresh("etcd");
         process::create_private_dir(&path.join("member/snap")).expect("a temporary directory");
-        assert_eq!(identify(&path, &[], &mut Vec::new()), Ok(Found::Empty));
+        assert_eq!(identify(&path, &[], &mut Vec::new()), Ok(DirectoryState::Empty));
         put(&path.join("member/snap/db"), "");
         let refusal = identify(&path, &[], &mut Vec::new()).expect_err("it is etcd's");
         assert_eq!(refusal.step, Step::DataDirectory);
@@ -332,14 +340,14 @@ mod tests {
 
     /// A file is no directory, in etcd's words.
     #[test]
-    fn no_directory() {
+    fn a_file_is_refused_with_etcds_text() {
         let path = fresh("file");
         put(&path, "");
         let refusal = identify(&path, &[], &mut Vec::new()).expect_err("it is a file");
         assert_eq!(refusal.step.message(), "failed to list data directory");
         let cause = format!("readdirent {}: not a directory; see what", path.display());
         assert!(refusal.error.starts_with(&cause), "{refusal:?}");
-        let error = claim(&path.join("below"), Found::Empty).expect_err("no directory");
+        let error = claim(&path.join("below"), DirectoryState::Empty).expect_err("no directory");
         assert!(error.starts_with("cannot access data directory: mkdir "), "{error}");
     }
 }

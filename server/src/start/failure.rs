@@ -8,8 +8,8 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use ringbolt_engine::replica::{OpenError, ReplicaConfig};
-use ringbolt_engine::{snapshot, wal};
-use ringbolt_io::plain;
+use ringbolt_engine::{checkpoint, wal};
+use ringbolt_io::error_text;
 
 use crate::config::notice::Fields;
 
@@ -58,21 +58,21 @@ impl Step {
 
     /// A failure of this step.
     #[must_use]
-    pub fn failed(self, error: String) -> Refusal {
-        Refusal { step: self, error }
+    pub fn failed(self, error: String) -> FatalError {
+        FatalError { step: self, error }
     }
 }
 
 /// Why the server cannot start or go on.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct FatalError {
     /// What failed.
     pub step: Step,
     /// The cause and the next step.
     pub error: String,
 }
 
-impl Refusal {
+impl FatalError {
     /// The fields of the log line.
     #[must_use]
     pub fn fields(self, data_dir: &Path) -> Fields {
@@ -97,30 +97,32 @@ pub fn quoted(path: &Path) -> String {
 #[must_use]
 pub fn next_step(error: &io::Error, path: &Path) -> String {
     let nearest = path.ancestors().find(|path| path.is_dir());
-    let place = quoted(nearest.unwrap_or(Path::new(".")));
+    let directory = quoted(nearest.unwrap_or(Path::new(".")));
     match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-            format!("see its space with: df -h {place}, free some and start again")
+            format!("see its space with: df -h {directory}, free some and start again")
         }
         ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
-            format!("see who may write there with: ls -la {place}")
+            format!("see who may write there with: ls -la {directory}")
         }
         ErrorKind::NotADirectory | ErrorKind::AlreadyExists | ErrorKind::IsADirectory => {
-            format!("see what is in the way with: ls -la {place}; move it, or choose another path")
+            format!(
+                "see what is in the way with: ls -la {directory}; move it, or choose another path"
+            )
         }
-        _ => format!("check {place} and the kernel log (dmesg), then start again"),
+        _ => format!("check {directory} and the kernel log (dmesg), then start again"),
     }
 }
 
 /// A system error on `path` with its next step.
 #[must_use]
-pub fn system(path: &Path, error: &io::Error) -> String {
-    format!("{}: {}; {}", path.display(), plain(error), next_step(error, path))
+pub fn io_error_text(path: &Path, error: &io::Error) -> String {
+    format!("{}: {}; {}", path.display(), error_text(error), next_step(error, path))
 }
 
 /// A setting that etcd refuses at start. etcd's text stays in front.
 #[must_use]
-pub fn setting(error: String) -> Refusal {
+pub fn setting(error: String) -> FatalError {
     const NEXT_STEPS: [(&str, &str); 6] = [
         ("auth: ", "correct or remove --auth-token"),
         ("unexpected TLS cipher suite", "correct or remove --cipher-suites"),
@@ -139,15 +141,17 @@ pub fn setting(error: String) -> Refusal {
 
 /// A keyspace that does not open.
 #[must_use]
-pub fn keyspace(name: &str, config: &ReplicaConfig, error: &OpenError) -> Refusal {
+pub fn keyspace(name: &str, config: &ReplicaConfig, error: &OpenError) -> FatalError {
     let text = match error {
-        OpenError::Log(wal::OpenError::Io { file, source })
-        | OpenError::Checkpoint(snapshot::LoadError::Io { file, source }) => system(file, source),
-        OpenError::Log(wal::OpenError::Busy(_)) => {
+        OpenError::Wal(wal::OpenError::Io { file, source })
+        | OpenError::Checkpoint(checkpoint::LoadError::Io { file, source }) => {
+            io_error_text(file, source)
+        }
+        OpenError::Wal(wal::OpenError::Busy(_)) => {
             format!("{error}; stop that process, or start with another --data-dir")
         }
         // `recover` takes the keyspace's directory, which need not be that of the damaged file.
-        OpenError::Log(wal::OpenError::Corrupt(corruption)) => {
+        OpenError::Wal(wal::OpenError::Corrupt(corruption)) => {
             let restore = match config.wal_directory {
                 Some(_) => "this directory and the keyspace's from the same copy",
                 None => "this directory from a copy",
@@ -166,7 +170,7 @@ pub fn keyspace(name: &str, config: &ReplicaConfig, error: &OpenError) -> Refusa
         }
         _ => error.to_string(),
     };
-    let is_wal = matches!(error, OpenError::Log(_) | OpenError::StaleWal { .. });
+    let is_wal = matches!(error, OpenError::Wal(_) | OpenError::StaleWal { .. });
     let step = if is_wal { Step::OpenWal } else { Step::OpenKeyspace };
     step.failed(format!("keyspace {name}: {text}"))
 }

@@ -6,9 +6,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::rc::Rc;
 
-use ringbolt_io::local::Bell;
-use ringbolt_io::net::ListenHow;
-use ringbolt_io::{Address, Io, Listener, plain};
+use ringbolt_io::local::Notify;
+use ringbolt_io::net::ListenOptions;
+use ringbolt_io::{Address, Io, Listener, error_text};
 use slab::Slab;
 
 use super::limits::{
@@ -16,12 +16,12 @@ use super::limits::{
 };
 use super::spread::Placement;
 use crate::config::SocketConfig;
-use crate::config::url::{Place, Url};
-use crate::connection::{Connection, Parts, PeerInfo};
+use crate::config::url::{BindAddress, Url};
+use crate::connection::{ClientInfo, Connection, ListenerContext};
 use crate::log;
 
 /// A bound socket and what is served on it.
-pub struct Bound {
+pub struct BoundListener {
     /// The URL it was asked for with.
     pub url: Url,
     listener: Listener,
@@ -33,15 +33,20 @@ pub struct Bound {
 /// # Errors
 /// Go's text, `listen tcp 127.0.0.1:2379: bind: address already in use`, and behind it what to do:
 /// `flag` is where the URL was asked for.
-pub async fn bind(io: &Io, url: &Url, sockets: &SocketConfig, flag: &str) -> Result<Bound, String> {
-    let how = ListenHow {
+pub async fn bind(
+    io: &Io,
+    url: &Url,
+    sockets: &SocketConfig,
+    flag: &str,
+) -> Result<BoundListener, String> {
+    let options = ListenOptions {
         reuse_port: sockets.reuse_port,
         reuse_address: sockets.reuse_address,
         socket_mode: Some(sockets.unix_mode),
         socket_owner: sockets.unix_owner,
     };
-    let (address, network, shown) = match url.place() {
-        Place::Tcp(host, port) => {
+    let (address, network, shown) = match url.bind_address() {
+        BindAddress::Tcp(host, port) => {
             let ip = if host == "localhost" {
                 IpAddr::V4(Ipv4Addr::LOCALHOST)
             } else {
@@ -59,32 +64,35 @@ pub async fn bind(io: &Io, url: &Url, sockets: &SocketConfig, flag: &str) -> Res
             let address = SocketAddr::new(ip, port);
             (Address::Tcp(address), "tcp", address.to_string())
         }
-        Place::Unix(path) => {
+        BindAddress::Unix(path) => {
             let shown = path.display().to_string();
             (Address::Unix(path), "unix", shown)
         }
-        Place::Abstract(name) => {
+        BindAddress::Abstract(name) => {
             let shown = format!("@{name}");
             (Address::Abstract(name.into_bytes()), "unix", shown)
         }
     };
-    let give_up = io.now() + BIND_TIME_MAX;
+    let deadline = io.now() + BIND_TIME_MAX;
     loop {
-        match io.listen(&address, &how) {
-            Ok(listener) => return Ok(Bound { url: url.clone(), listener }),
-            Err(error) if error.kind() == ErrorKind::AddrInUse && io.now() < give_up => {
+        match io.listen(&address, &options) {
+            Ok(listener) => return Ok(BoundListener { url: url.clone(), listener }),
+            Err(error) if error.kind() == ErrorKind::AddrInUse && io.now() < deadline => {
                 io.sleep(BIND_PAUSE).await;
             }
             Err(error) => {
-                let next = next(&error, &address, &shown, flag);
-                return Err(format!("listen {network} {shown}: bind: {}{next}", plain(&error)));
+                let next = bind_hint(&error, &address, &shown, flag);
+                return Err(format!(
+                    "listen {network} {shown}: bind: {}{next}",
+                    error_text(&error)
+                ));
             }
         }
     }
 }
 
 /// What to do about an address that cannot be had: the command that shows why, and the way round.
-fn next(error: &io::Error, address: &Address, shown: &str, flag: &str) -> String {
+fn bind_hint(error: &io::Error, address: &Address, shown: &str, flag: &str) -> String {
     let why = match (error.kind(), address) {
         // Not the system's text but one of our own: the file is there, its owner was refused.
         (ErrorKind::PermissionDenied, Address::Unix(_)) if error.get_ref().is_some() => {
@@ -124,13 +132,13 @@ fn next(error: &io::Error, address: &Address, shown: &str, flag: &str) -> String
 pub struct Connections {
     open: RefCell<Slab<Connection>>,
     /// Rung when one ends.
-    freed: Bell,
+    freed: Notify,
 }
 
 impl Connections {
     /// How many are open.
     #[must_use]
-    pub fn open(&self) -> usize {
+    pub fn open_count(&self) -> usize {
         self.open.borrow().len()
     }
 
@@ -140,7 +148,7 @@ impl Connections {
         io.spawn("connection", async move {
             connection.serve().await;
             self.open.borrow_mut().remove(key);
-            self.freed.ring();
+            self.freed.notify();
             ended();
         });
     }
@@ -154,14 +162,14 @@ impl Connections {
 
     /// Whether a call that has one answer waits for it. Watches never end by themselves.
     #[must_use]
-    pub fn awaits_answers(&self) -> bool {
-        self.open.borrow().iter().any(|(_, connection)| connection.awaits_answers())
+    pub fn has_pending_responses(&self) -> bool {
+        self.open.borrow().iter().any(|(_, connection)| connection.has_pending_responses())
     }
 
     /// Whether some client that was asked to go is about to.
     #[must_use]
-    pub fn are_leaving(&self) -> bool {
-        self.open.borrow().iter().any(|(_, connection)| connection.is_leaving())
+    pub fn any_closing(&self) -> bool {
+        self.open.borrow().iter().any(|(_, connection)| connection.is_draining())
     }
 
     /// Ends every connection now.
@@ -179,18 +187,18 @@ impl Connections {
 #[must_use]
 pub fn connections_max(files: u64, keyspaces: usize, shards: usize) -> usize {
     let files = usize::try_from(files).unwrap_or(usize::MAX);
-    let own = FILES_RESERVED + shards * SHARD_FILES + keyspaces * KEYSPACE_FILES;
+    let reserved = FILES_RESERVED + shards * SHARD_FILES + keyspaces * KEYSPACE_FILES;
     // Where there are few, clients have half: most logs never have all their segments.
-    let left = files.saturating_sub(own.min(files / 2).max(FILES_RESERVED));
+    let left = files.saturating_sub(reserved.min(files / 2).max(FILES_RESERVED));
     (left / keyspaces.max(1)).max(1)
 }
 
 /// Accepts until the task is dropped, which closes the listener.
-pub async fn accept(io: Io, bound: Bound, parts: Parts, placement: Placement) {
-    let mut is_told = false;
+pub async fn accept(io: Io, bound: BoundListener, context: ListenerContext, placement: Placement) {
+    let mut has_warned = false;
     loop {
-        is_told &= placement.open() > placement.open_max / 8 * 7;
-        if placement.open() >= placement.open_max && !std::mem::replace(&mut is_told, true) {
+        has_warned &= placement.open() > placement.open_max / 8 * 7;
+        if placement.open() >= placement.open_max && !std::mem::replace(&mut has_warned, true) {
             let fields = vec![
                 ("address", bound.url.address().into()),
                 ("connections", placement.open_max.into()),
@@ -201,19 +209,21 @@ pub async fn accept(io: Io, bound: Bound, parts: Parts, placement: Placement) {
         }
         while placement.open() >= placement.open_max {
             // Receipt: a connection has ended. Those of other shards ring no bell here.
-            let _ended_or_not = io.timeout(ACCEPT_PAUSE, placement.here.freed.heard()).await;
+            let _ended_or_not = io.timeout(ACCEPT_PAUSE, placement.local.freed.notified()).await;
         }
         // Bytes: a client comes.
         match bound.listener.accept().await {
-            Ok((stream, peer)) => {
-                if let Some((stream, peer)) = placement.place(stream, PeerInfo::from(peer)) {
-                    let connection = Connection::new(&io, stream, peer, parts.clone());
-                    placement.here.clone().serve(&io, connection, || ());
+            Ok((stream, client)) => {
+                if let Some((stream, client)) = placement.place(stream, ClientInfo::from(client)) {
+                    let connection = Connection::new(&io, stream, client, context.clone());
+                    placement.local.clone().serve(&io, connection, || ());
                 }
             }
             Err(error) => {
-                let fields =
-                    vec![("address", bound.url.address().into()), ("error", plain(&error).into())];
+                let fields = vec![
+                    ("address", bound.url.address().into()),
+                    ("error", error_text(&error).into()),
+                ];
                 log::warn("could not accept a connection", fields);
                 io.sleep(ACCEPT_PAUSE).await;
             }
@@ -230,7 +240,7 @@ mod tests {
     /// Clients that only stayed connected took the last files: a log that grew had none for its
     /// next segment, and every write waited for as long as they stayed.
     #[test]
-    fn connections_leave_files_to_the_log() {
+    fn connections_leave_file_descriptors_for_the_wal() {
         for (files, keyspaces, shards) in [(1024, 1, 1), (20_000, 1, 2), (65_536, 9, 8)] {
             let most = connections_max(files, keyspaces, shards) * keyspaces;
             let left = usize::try_from(files).unwrap() - most;
@@ -242,12 +252,12 @@ mod tests {
 
     /// A group that the process is not in was answered with a look at the socket's directory.
     #[test]
-    fn a_refused_owner_is_told_from_a_refused_directory() {
+    fn a_denied_owner_and_a_denied_directory_get_different_hints() {
         let address = Address::Unix("/run/s".into());
-        let next = |error| next(&error, &address, "/run/s", "--listen-client-urls");
+        let next = |error| bind_hint(&error, &address, "/run/s", "--listen-client-urls");
         let directory = next(io::Error::from(ErrorKind::PermissionDenied));
-        let look = "; see its directory with: ls -ld /run; or choose another address with ";
-        assert_eq!(directory, format!("{look}--listen-client-urls"));
+        let hint = "; see its directory with: ls -ld /run; or choose another address with ";
+        assert_eq!(directory, format!("{hint}--listen-client-urls"));
         let owner = next(io::Error::new(ErrorKind::PermissionDenied, "cannot give the socket"));
         assert!(owner.ends_with("another owner with --unix-socket-owner"), "{owner}");
     }

@@ -12,7 +12,6 @@
 
 mod compaction;
 pub mod directory;
-mod facts;
 pub mod failure;
 mod limits;
 mod listen;
@@ -20,37 +19,38 @@ pub mod pairing;
 mod shard;
 mod signals;
 mod spread;
+mod startup_log;
+mod status;
 mod unused;
 pub mod wal_dir;
-mod words;
 
-pub use signals::ignore_what_go_ignores;
+pub use signals::ignore_like_go;
 
 use std::process::ExitCode;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 
-use ringbolt_io::{mailbox, plain, process};
+use ringbolt_io::{error_text, mailbox, process};
 
 use crate::config::keyspace::Fsync;
 use crate::config::notice::Notice;
-use crate::config::{Config, check};
+use crate::config::{Config, validate};
 use crate::limits::{MESSAGE_SLACK_BYTES, SHARE_REQUESTS_MIN};
 use crate::{budget, log};
-use directory::Found;
-use failure::{Refusal, Step};
+use directory::DirectoryState;
+use failure::{FatalError, Step};
 use limits::{RESOLVE_TIME_MAX, STOP_TIME_MAX};
-use spread::Arrival;
+use spread::Handoff;
 
 /// What a shard or the signal thread tells the coordinator.
 enum Report {
     /// All listeners of a shard are bound; it waits for orders.
-    Bound(Bound),
+    Bound(ShardHandle),
     /// All keyspaces of a shard serve.
     Ready,
     /// The start failed.
-    Failed(Refusal),
+    Failed(FatalError),
     /// A log failed (W7): the cause.
-    LogFailed(String),
+    WalFailed(String),
     /// A shard broke an invariant: its thread is gone, and the process goes with it.
     Panicked,
     /// A shard's thread has ended, whatever it had closed.
@@ -60,19 +60,19 @@ enum Report {
 }
 
 /// A shard that waits for orders.
-struct Bound {
+struct ShardHandle {
     /// Its number.
     shard: usize,
     /// Where orders go.
-    orders: mailbox::Sender<Order>,
+    commands: mailbox::Sender<ShardCommand>,
     /// Where connections from other shards go.
-    arrivals: mailbox::Sender<Arrival>,
+    arrivals: mailbox::Sender<Handoff>,
 }
 
 /// What the coordinator tells a shard.
-enum Order {
+enum ShardCommand {
     /// Open the keyspaces and serve. These are the other shards' places for connections.
-    Open(Vec<mailbox::Sender<Arrival>>),
+    Open(Vec<mailbox::Sender<Handoff>>),
     /// Stop serving and close.
     Stop,
 }
@@ -86,59 +86,59 @@ pub fn run(config: Config, notices: &[Notice], command_line: Vec<String>) -> Exi
     match serve(&config, command_line) {
         Ok(signal) => {
             log::flush();
-            signals::die(signal);
+            signals::reraise(signal);
             ExitCode::SUCCESS
         }
-        Err(refusal) => {
-            log::fatal(refusal.step.message(), refusal.fields(&config.data_dir));
+        Err(error) => {
+            log::fatal(error.step.message(), error.fields(&config.data_dir));
             ExitCode::FAILURE
         }
     }
 }
 
 /// The signal that ended it.
-fn serve(config: &Config, command_line: Vec<String>) -> Result<i32, Refusal> {
+fn serve(config: &Config, command_line: Vec<String>) -> Result<i32, FatalError> {
     let exhausted = |error: String| {
         let next = "check the limits on threads, memory and open files with: ulimit -a";
         Step::Resources.failed(format!("{error}; {next}"))
     };
     let unusable = |error| Step::DataDirectory.failed(error);
     let (sender, reports) = channel();
-    signals::watch(sender.clone())
-        .map_err(|error| exhausted(format!("signals: {}", plain(&error))))?;
+    signals::spawn_listener(sender.clone())
+        .map_err(|error| exhausted(format!("signals: {}", error_text(&error))))?;
     let found = prepare(config)?;
     process::raise_open_files_limit();
-    words::starting(config, found == Found::Member);
-    check::start(config).map_err(failure::setting)?;
-    if found == Found::Empty {
-        let tell = |host: &str| {
+    startup_log::starting(config, found == DirectoryState::Member);
+    validate::start(config).map_err(failure::setting)?;
+    if found == DirectoryState::Empty {
+        let on_failure = |host: &str| {
             log::warn("failed to resolve URL Host", vec![("host", host.into())]);
         };
-        let resolve = process::patient_resolver(RESOLVE_TIME_MAX, tell);
-        check::bootstrap(config, &resolve)
+        let resolve = process::retrying_resolver(RESOLVE_TIME_MAX, on_failure);
+        validate::bootstrap(config, &resolve)
             .map_err(failure::setting)
             .inspect_err(bootstrap_failed)?;
     }
     wal_dir::check(config)?;
     directory::claim(&config.data_dir, found).map_err(unusable).inspect_err(bootstrap_failed)?;
-    directory::hold(&config.data_dir).map_err(unusable)?;
+    directory::lock(&config.data_dir).map_err(unusable)?;
     wal_dir::claim(config)?;
     unused::notices(config).iter().for_each(log::write);
-    signals::coordinated();
-    let shards = make_shards(config, &command_line, &sender).map_err(exhausted)?;
+    signals::hand_over_to_coordinator();
+    let shards = spawn_shards(config, &command_line, &sender).map_err(exhausted)?;
     // Without it the shards give memory back themselves.
     let _no_thread = process::purge_in_background();
     let outcome = coordinate(config, shards, &reports);
-    log::info("closed etcd server", words::closing(config));
+    log::info("closed etcd server", startup_log::closing(config));
     outcome
 }
 
-fn bootstrap_failed(refusal: &Refusal) {
-    log::error("bootstrap failed", vec![("error", refusal.error.as_str().into())]);
+fn bootstrap_failed(error: &FatalError) {
+    log::error("bootstrap failed", vec![("error", error.error.as_str().into())]);
 }
 
 /// Looks at the data directory and says what was found.
-fn prepare(config: &Config) -> Result<Found, Refusal> {
+fn prepare(config: &Config) -> Result<DirectoryState, FatalError> {
     let directory = config.data_dir.display().to_string();
     let fields = || vec![("data-dir", directory.as_str().into())];
     if config.data_dir_is_default {
@@ -152,10 +152,10 @@ fn prepare(config: &Config) -> Result<Found, Refusal> {
         log::write(notice);
     }
     let mut fields = fields();
-    fields.push(("dir-type", found.word().into()));
+    fields.push(("dir-type", found.as_str().into()));
     match found {
-        Found::Empty => log::info("Initialize and start etcd server", fields),
-        Found::Member => log::info("server has already been initialized", fields),
+        DirectoryState::Empty => log::info("Initialize and start etcd server", fields),
+        DirectoryState::Member => log::info("server has already been initialized", fields),
     }
     for keyspace in config.keyspaces.iter().filter(|keyspace| keyspace.fsync != Fsync::Safe) {
         let lost = match keyspace.fsync {
@@ -164,7 +164,7 @@ fn prepare(config: &Config) -> Result<Found, Refusal> {
         };
         let fields = vec![
             ("keyspace", keyspace.name.as_str().into()),
-            ("fsync", keyspace.fsync.word().into()),
+            ("fsync", keyspace.fsync.as_str().into()),
             ("can-be-lost", lost.into()),
         ];
         log::warn("acknowledged writes can be lost", fields);
@@ -178,7 +178,7 @@ fn shard_count(config: &Config) -> usize {
         // One core is left to the clients and to the kernel, unless a keyspace needs it.
         (0, cores @ ..=2) => cores.min(config.keyspaces.len()).max(1),
         (0, cores) => cores,
-        (asked, _) => asked,
+        (configured, _) => configured,
     }
 }
 
@@ -188,18 +188,18 @@ fn share_bytes(config: &Config) -> (usize, usize) {
     let memory = process::memory_bytes().unwrap_or(0);
     let all = budget::process_bytes(config.memory_budget_bytes, memory);
     let request = usize::try_from(config.limits.max_request_bytes).unwrap_or(usize::MAX);
-    let least = SHARE_REQUESTS_MIN.saturating_mul(request.saturating_add(MESSAGE_SLACK_BYTES));
+    let bytes_min = SHARE_REQUESTS_MIN.saturating_mul(request.saturating_add(MESSAGE_SLACK_BYTES));
     let keyspace = all / config.keyspaces.len();
-    let (home, away) = match shard_count(config) - 1 {
+    let (home, remote) = match shard_count(config) - 1 {
         0 => (keyspace, 0),
         others => (keyspace / 2, keyspace / 2 / others),
     };
     // However many cores there are, the largest request finds room.
-    (home.max(least), away.max(least))
+    (home.max(bytes_min), remote.max(bytes_min))
 }
 
 /// Starts the threads; returns how many.
-fn make_shards(
+fn spawn_shards(
     config: &Config,
     command_line: &[String],
     reports: &Sender<Report>,
@@ -207,7 +207,7 @@ fn make_shards(
     let count = shard_count(config);
     for shard in 0..count {
         let keyspaces = (0..config.keyspaces.len()).filter(|index| index % count == shard);
-        let plan = shard::Plan {
+        let plan = shard::ShardConfig {
             shard,
             config: config.clone(),
             keyspaces: keyspaces.collect(),
@@ -218,52 +218,56 @@ fn make_shards(
         std::thread::Builder::new()
             .name(format!("shard-{shard}"))
             .spawn(move || {
-                let _guard = Guard { reports: reports.clone() };
+                let _guard = ExitGuard { reports: reports.clone() };
                 shard::run(plan, reports);
             })
-            .map_err(|error| format!("shard {shard}: {}", plain(&error)))?;
+            .map_err(|error| format!("shard {shard}: {}", error_text(&error)))?;
     }
     Ok(count)
 }
 
 /// Lives as long as a shard's thread, and tells when and how that ends.
-struct Guard {
+struct ExitGuard {
     reports: Sender<Report>,
 }
 
-impl Drop for Guard {
+impl Drop for ExitGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let _nobody_listens_at_the_end = self.reports.send(Report::Panicked);
+            let _coordinator_may_be_gone = self.reports.send(Report::Panicked);
         }
-        let _nobody_listens_at_the_end = self.reports.send(Report::Ended);
+        let _coordinator_may_be_gone = self.reports.send(Report::Ended);
     }
 }
 
 /// Hears reports from the start to the end; gives the signal that ended it.
-fn coordinate(config: &Config, shards: usize, reports: &Receiver<Report>) -> Result<i32, Refusal> {
-    let mut crew = Crew { bound: Vec::new(), alive: shards };
+fn coordinate(
+    config: &Config,
+    shards: usize,
+    reports: &Receiver<Report>,
+) -> Result<i32, FatalError> {
+    let mut group = Shards { bound: Vec::new(), alive: shards };
     let mut ready = 0;
     loop {
         match reports.recv().expect("the coordinator holds a sender of its own") {
             Report::Bound(bound) => {
-                crew.bound.push(bound);
-                if crew.bound.len() == shards {
-                    crew.open();
+                group.bound.push(bound);
+                if group.bound.len() == shards {
+                    group.open();
                 }
             }
             Report::Ready => {
                 ready += 1;
                 if ready == shards {
-                    signals::ready();
+                    signals::notify_ready();
                 }
             }
-            Report::Ended => crew.alive -= 1,
+            Report::Ended => group.alive -= 1,
             Report::Failed(refusal) => {
-                crew.stop(config, reports);
+                group.stop(config, reports);
                 return Err(refusal);
             }
-            Report::LogFailed(cause) => {
+            Report::WalFailed(cause) => {
                 // W7: what the file holds is unknown, so nothing more is written, not even a mark.
                 let next = "what was not flushed to the disk may be lost; check it, then start \
                             again";
@@ -275,15 +279,15 @@ fn coordinate(config: &Config, shards: usize, reports: &Receiver<Report>) -> Res
                 return Err(Step::Serve.failed(error));
             }
             Report::Signal(signal) => {
-                let fields = vec![("signal", signals::word(signal).into())];
+                let fields = vec![("signal", signals::name(signal).into())];
                 log::info("received signal; shutting down", fields);
-                signals::stopping();
-                if crew.bound.len() < shards || (ready < shards && config.keyspaces.len() == 1) {
+                signals::notify_stopping();
+                if group.bound.len() < shards || (ready < shards && config.keyspaces.len() == 1) {
                     // Nobody is served yet. What is being read may take long, and nothing is lost
                     // if it is left at once.
                     return Ok(signal);
                 }
-                crew.stop(config, reports);
+                group.stop(config, reports);
                 return Ok(signal);
             }
         }
@@ -291,37 +295,37 @@ fn coordinate(config: &Config, shards: usize, reports: &Receiver<Report>) -> Res
 }
 
 /// The shards, as the coordinator sees them.
-struct Crew {
+struct Shards {
     /// Those that are bound.
-    bound: Vec<Bound>,
+    bound: Vec<ShardHandle>,
     /// Threads that have not ended.
     alive: usize,
 }
 
-impl Crew {
+impl Shards {
     /// Tells every shard to open its keyspaces, and where the others are.
     fn open(&self) {
-        for one in &self.bound {
-            let others = self.bound.iter().filter(|other| other.shard != one.shard);
-            let places = others.map(|other| other.arrivals.clone()).collect();
+        for handle in &self.bound {
+            let others = self.bound.iter().filter(|other| other.shard != handle.shard);
+            let others_arrivals = others.map(|other| other.arrivals.clone()).collect();
             // A shard that is gone needs no order; its mailbox is never full of two.
-            let _gone = one.orders.try_send(Order::Open(places));
+            let _gone = handle.commands.try_send(ShardCommand::Open(others_arrivals));
         }
     }
 
     /// Stops the shards and waits until they have closed.
     fn stop(&mut self, config: &Config, reports: &Receiver<Report>) {
-        log::info("closing etcd server", words::closing(config));
+        log::info("closing etcd server", startup_log::closing(config));
         log::info("skipped leadership transfer for single voting member cluster", vec![]);
-        for one in &self.bound {
+        for handle in &self.bound {
             // As in `open`.
-            let _gone = one.orders.try_send(Order::Stop);
+            let _gone = handle.commands.try_send(ShardCommand::Stop);
         }
         while self.alive > 0 {
             match reports.recv_timeout(STOP_TIME_MAX) {
                 Ok(Report::Ended) => self.alive -= 1,
                 Ok(Report::Bound(late)) => {
-                    let _gone = late.orders.try_send(Order::Stop);
+                    let _gone = late.commands.try_send(ShardCommand::Stop);
                 }
                 Ok(_) => {}
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {

@@ -17,11 +17,11 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
 
-use ringbolt_engine::{snapshot, wal};
+use ringbolt_engine::{checkpoint, wal};
 use ringbolt_io::process;
 use serde_json::{Value, json};
 
-use super::failure::system;
+use super::failure::io_error_text;
 use super::limits::RECORD_BYTES_MAX;
 
 /// The record in a keyspace's directory.
@@ -60,7 +60,7 @@ impl Record {
 
     /// Whether the other side was at `path`.
     #[must_use]
-    pub fn names(&self, path: &Path) -> bool {
+    pub fn points_to(&self, path: &Path) -> bool {
         self.path.to_string_lossy() == resolve(path).to_string_lossy()
     }
 
@@ -72,7 +72,7 @@ impl Record {
         let (id, path) = (format!("{:016x}", self.id), self.path.to_string_lossy());
         let text = format!("{}\n", json!({"id": id, "generation": self.generation, "path": path}));
         let file = directory.join(UNFINISHED);
-        process::write_text(&file, &text).map_err(|error| system(&file, &error))?;
+        process::write_text(&file, &text).map_err(|error| io_error_text(&file, &error))?;
         rename(directory, UNFINISHED, name)
     }
 }
@@ -91,7 +91,7 @@ impl Listing {
     /// # Errors
     /// The system's error and the next step.
     pub fn of(path: &Path) -> Result<Listing, String> {
-        let names = process::list(path).map_err(|error| system(path, &error))?;
+        let names = process::list(path).map_err(|error| io_error_text(path, &error))?;
         Ok(Listing { path: path.to_path_buf(), names: names.unwrap_or_default() })
     }
 
@@ -117,13 +117,13 @@ impl Listing {
     /// Whether it holds a WAL segment or a manifest.
     #[must_use]
     pub fn has_wal(&self) -> bool {
-        self.has(wal::MARK_FILE) || self.has_segments()
+        self.has(wal::MANIFEST_FILE) || self.has_segments()
     }
 
     /// Whether it holds a checkpoint.
     #[must_use]
     pub fn has_checkpoint(&self) -> bool {
-        self.names.iter().any(|name| snapshot::is_checkpoint(name))
+        self.names.iter().any(|name| checkpoint::is_checkpoint(name))
     }
 
     /// Whether it is the directory of a keyspace that has data, here or in a WAL directory.
@@ -153,7 +153,7 @@ impl Listing {
         match process::read_text(&file, RECORD_BYTES_MAX) {
             Ok(text) => Ok(Record::parse(&text)),
             Err(error) if error.kind() == ErrorKind::InvalidData => Ok(None),
-            Err(error) => Err(system(&file, &error)),
+            Err(error) => Err(io_error_text(&file, &error)),
         }
     }
 }
@@ -180,7 +180,7 @@ fn sync_after(change: io::Result<()>, directory: &Path) -> Result<(), String> {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => File::open(directory).and_then(|directory| directory.sync_all()),
     }
-    .map_err(|error| system(directory, &error))
+    .map_err(|error| io_error_text(directory, &error))
 }
 
 /// The absolute form of a path that need not exist, without links and `..`.

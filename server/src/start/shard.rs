@@ -13,35 +13,35 @@ use std::time::Duration;
 
 use ringbolt_engine::replica::{Mode, Replica, ReplicaConfig};
 use ringbolt_engine::state::Limits;
-use ringbolt_io::local::unless;
+use ringbolt_io::local::until_cancelled;
 use ringbolt_io::{Executor, Io, TaskHandle, mailbox, make_driver, process};
 
 use super::compaction::{self, Schedule};
-use super::facts::Facts;
-use super::failure::{self, Refusal, Step};
+use super::failure::{self, FatalError, Step};
 use super::limits::{
-    ANSWER_TIME_MAX, ARRIVALS_MAX, ASIDE_BYTES, ASIDE_CONNECTIONS_MAX, DRAIN_STEP, DRAIN_TIME_MAX,
-    ORDERS_WAITING_MAX,
+    ADMIN_BUDGET_BYTES, ADMIN_CONNECTIONS_MAX, ARRIVALS_MAX, DRAIN_POLL_INTERVAL, DRAIN_TIME_MAX,
+    RESPONSE_TIME_MAX, SHARD_COMMANDS_MAX,
 };
-use super::listen::{Bound, Connections, accept, bind, connections_max};
-use super::spread::{Arrival, Guests, Place, Placement};
-use super::{Order, Report, wal_dir};
-use crate::budget::Share;
+use super::listen::{BoundListener, Connections, accept, bind, connections_max};
+use super::spread::{Handoff, Placement, RemoteKeyspaces, RemoteShard};
+use super::status::KeyspaceStatus;
+use super::{Report, ShardCommand, wal_dir};
+use crate::budget::BudgetShare;
 use crate::config::keyspace::{DEFAULT_NAME, Fsync, Keyspace};
 use crate::config::url::Url;
-use crate::config::{Config, check};
+use crate::config::{Config, validate};
 use crate::connection::relay::Home;
-use crate::connection::{Call, Parts, Service, Web, message_bytes_max};
+use crate::connection::{Call, HttpService, ListenerContext, Service, message_bytes_max};
 use crate::grpc::{Code, Status};
-use crate::http1::{Desk, Front, Port, Settings as WebSettings};
-use crate::limits::LEAVE_TIME_MAX;
-use crate::metrics::rpc::Counted;
-use crate::metrics::{Metrics, Population};
+use crate::http1::{HttpServer, Port, Router, Settings as WebSettings};
+use crate::limits::CLOSE_TIME_MAX;
+use crate::metrics::rpc::InstrumentedService;
+use crate::metrics::{ClientUsage, Metrics};
 use crate::version::CLUSTER_VERSION;
 use crate::{http2, log, services};
 
 /// What a shard is told when it is made.
-pub struct Plan {
+pub struct ShardConfig {
     /// Its number.
     pub shard: usize,
     /// All settings.
@@ -55,7 +55,7 @@ pub struct Plan {
 }
 
 /// Everything of one keyspace that stops with it.
-struct Running {
+struct RunningKeyspace {
     name: String,
     replica: Rc<Replica>,
     connections: Rc<Connections>,
@@ -65,109 +65,115 @@ struct Running {
 
 /// Sockets of one keyspace, by what is served on them.
 struct Sockets {
-    client: Vec<Bound>,
-    http: Vec<Bound>,
-    metrics: Vec<Bound>,
-    peer: Vec<Bound>,
+    client: Vec<BoundListener>,
+    http: Vec<BoundListener>,
+    metrics: Vec<BoundListener>,
+    peer: Vec<BoundListener>,
 }
 
 /// The body of the shard's thread.
-pub fn run(plan: Plan, reports: Sender<Report>) {
-    let engine = match plan.config.io_engine {
+pub fn run(shard_config: ShardConfig, reports: Sender<Report>) {
+    let engine = match shard_config.config.io_engine {
         crate::config::IoEngine::Auto => ringbolt_io::Engine::Auto,
         crate::config::IoEngine::Uring => ringbolt_io::Engine::Uring,
         crate::config::IoEngine::Epoll => ringbolt_io::Engine::Epoll,
     };
-    let (driver, why) = match make_driver(engine, plan.seed) {
+    let (driver, reason) = match make_driver(engine, shard_config.seed) {
         Ok(made) => made,
         Err(error) => {
             let next = match engine {
                 ringbolt_io::Engine::Uring => "allow io_uring, or start with --io-engine=auto",
                 _ => "check the limits on memory and open files with: ulimit -a",
             };
-            let refusal = Step::Resources.failed(format!("{error}; {next}"));
-            let _nobody_listens_at_the_end = reports.send(Report::Failed(refusal));
+            let fatal = Step::Resources.failed(format!("{error}; {next}"));
+            let _coordinator_may_be_gone = reports.send(Report::Failed(fatal));
             return;
         }
     };
-    if plan.shard == 0 {
+    if shard_config.shard == 0 {
         let fields = vec![
             ("io-engine", driver.name().into()),
-            ("reason", why.into()),
-            ("spin", format!("{}us", plan.config.spin.as_micros()).into()),
+            ("reason", reason.into()),
+            ("spin", format!("{}us", shard_config.config.spin.as_micros()).into()),
         ];
         log::info("chose io engine", fields);
     }
     let executor = Executor::new(driver);
-    executor.set_spin(plan.config.spin);
+    executor.set_spin(shard_config.config.spin);
     let io = executor.io();
-    executor.run(serve(io, plan, reports));
+    executor.run(serve(io, shard_config, reports));
 }
 
 /// The root task: from bind to close.
-async fn serve(io: Io, plan: Plan, reports: Sender<Report>) {
-    let tell = |report: Report| {
-        let _nobody_listens_at_the_end = reports.send(report);
+async fn serve(io: Io, shard_config: ShardConfig, reports: Sender<Report>) {
+    let send_report = |report: Report| {
+        let _coordinator_may_be_gone = reports.send(report);
     };
     let mut bound = Vec::new();
-    for &index in &plan.keyspaces {
-        match bind_all(&io, &plan.config, index).await {
+    for &index in &shard_config.keyspaces {
+        match bind_all(&io, &shard_config.config, index).await {
             Ok(sockets) => bound.push((index, sockets)),
-            Err(error) => return tell(Report::Failed(Step::Listen.failed(error))),
+            Err(error) => return send_report(Report::Failed(Step::Listen.failed(error))),
         }
     }
-    let (orders, mail) = mailbox::mailbox(&io, ORDERS_WAITING_MAX);
+    let (commands, inbox) = mailbox::mailbox(&io, SHARD_COMMANDS_MAX);
     let (arrivals, arriving) = mailbox::mailbox(&io, ARRIVALS_MAX);
-    tell(Report::Bound(super::Bound { shard: plan.shard, orders, arrivals }));
+    send_report(Report::Bound(super::ShardHandle {
+        shard: shard_config.shard,
+        commands,
+        arrivals,
+    }));
     // Receipt: every shard has its sockets, or the start is given up.
-    let Some(Order::Open(places)) = mail.receive().await else { return };
-    let guests = Rc::new(Guests::default());
-    let receiving = guests.clone().receive(io.clone(), plan.config.clone(), arriving);
+    let Some(ShardCommand::Open(other_shards)) = inbox.receive().await else { return };
+    let remote_connections = Rc::new(RemoteKeyspaces::default());
+    let receiving =
+        remote_connections.clone().receive(io.clone(), shard_config.config.clone(), arriving);
     let receiving = io.spawn("arrivals", receiving);
-    let mut opening = Opening::begin(&io, plan, bound, places, &reports);
-    let mut order = pin!(mail.receive());
+    let mut opening = Opening::begin(&io, shard_config, bound, other_shards, &reports);
+    let mut command = pin!(inbox.receive());
     // Receipt: all are open or cannot be, or the order to stop; one may still read then.
-    let opened = unless(order.as_mut(), opening.done()).await;
+    let opened = until_cancelled(command.as_mut(), opening.wait()).await;
     match opened {
         // First, so that the other shards are told to stop: to close waits for them.
-        Some(Some(error)) => tell(Report::Failed(error)),
+        Some(Some(error)) => send_report(Report::Failed(error)),
         Some(None) => {
-            tell(Report::Ready);
+            send_report(Report::Ready);
             // Receipt: the order to stop, or the coordinator is gone.
-            let _stop_either_way = order.await;
+            let _stop_either_way = command.await;
         }
         None => {}
     }
     receiving.abort();
-    close(&io, opening.leave(), &guests).await;
+    close(&io, opening.abort_pending(), &remote_connections).await;
 }
 
 /// Keyspaces that are opened side by side: a long recovery of one does not hold up the others.
 struct Opening {
     tasks: Vec<TaskHandle>,
-    running: Rc<RefCell<Vec<Running>>>,
-    failure: Rc<RefCell<Option<Refusal>>>,
+    running: Rc<RefCell<Vec<RunningKeyspace>>>,
+    failure: Rc<RefCell<Option<FatalError>>>,
 }
 
 impl Opening {
     fn begin(
         io: &Io,
-        plan: Plan,
+        shard_config: ShardConfig,
         bound: Vec<(usize, Sockets)>,
-        places: Vec<mailbox::Sender<Arrival>>,
+        other_shards: Vec<mailbox::Sender<Handoff>>,
         reports: &Sender<Report>,
     ) -> Opening {
-        let (plan, places) = (Rc::new(plan), Rc::new(places));
-        let running: Rc<RefCell<Vec<Running>>> = Rc::default();
-        let failure: Rc<RefCell<Option<Refusal>>> = Rc::default();
+        let (shard_config, other_shards) = (Rc::new(shard_config), Rc::new(other_shards));
+        let running: Rc<RefCell<Vec<RunningKeyspace>>> = Rc::default();
+        let failure: Rc<RefCell<Option<FatalError>>> = Rc::default();
         let mut tasks = Vec::new();
         for (index, sockets) in bound {
             let (running, failure) = (running.clone(), failure.clone());
-            let (near, reports) = (io.clone(), reports.clone());
-            let (plan, places) = (plan.clone(), places.clone());
+            let (task_io, reports) = (io.clone(), reports.clone());
+            let (shard_config, other_shards) = (shard_config.clone(), other_shards.clone());
             tasks.push(io.spawn("open", async move {
-                match open(&near, &plan, index, sockets, (&places, &reports)).await {
-                    Ok(one) => running.borrow_mut().push(one),
+                match open(&task_io, &shard_config, index, sockets, (&other_shards, &reports)).await
+                {
+                    Ok(keyspace) => running.borrow_mut().push(keyspace),
                     Err(error) => {
                         // The others may take long.
                         log::error(
@@ -183,7 +189,7 @@ impl Opening {
     }
 
     /// Waits until each is open or cannot be; why, if one cannot.
-    async fn done(&mut self) -> Option<Refusal> {
+    async fn wait(&mut self) -> Option<FatalError> {
         for task in &mut self.tasks {
             task.await;
         }
@@ -191,7 +197,7 @@ impl Opening {
     }
 
     /// Gives up those that are not open yet; the others.
-    fn leave(&self) -> Vec<Running> {
+    fn abort_pending(&self) -> Vec<RunningKeyspace> {
         self.tasks.iter().for_each(TaskHandle::abort);
         self.running.take()
     }
@@ -214,10 +220,10 @@ async fn bind_all(io: &Io, config: &Config, index: usize) -> Result<Sockets, Str
     })?;
     let http = shared(&config.listen_client_http_urls);
     let metrics = shared(&config.listen_metrics_urls);
-    let spare = keyspace.spare_url.as_slice();
-    let asked: Vec<Url> =
+    let spare = keyspace.optional_url.as_slice();
+    let required: Vec<Url> =
         keyspace.listen_client_urls.iter().filter(|url| !spare.contains(url)).cloned().collect();
-    let mut client = bind_each(io, config, &asked, &client_flag).await?;
+    let mut client = bind_each(io, config, &required, &client_flag).await?;
     match bind_each(io, config, spare, &client_flag).await {
         Ok(spare) => client.extend(spare),
         Err(error) => log::warn("there is no Unix socket", vec![("error", error.into())]),
@@ -235,7 +241,7 @@ async fn bind_each(
     config: &Config,
     urls: &[Url],
     flag: &str,
-) -> Result<Vec<Bound>, String> {
+) -> Result<Vec<BoundListener>, String> {
     let mut bound = Vec::with_capacity(urls.len());
     for url in urls {
         bound.push(bind(io, url, &config.sockets, flag).await?);
@@ -250,7 +256,7 @@ fn replica_config(config: &Config, keyspace: &Keyspace) -> ReplicaConfig {
         Fsync::Memory => Mode::Memory,
     };
     let cluster = &config.cluster;
-    let texts = crate::config::url::texts;
+    let texts = crate::config::url::to_strings;
     let token = &cluster.initial_cluster_token;
     let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
     let ticks = cluster.election_timeout.as_millis() / cluster.heartbeat_interval.as_millis();
@@ -284,16 +290,16 @@ async fn open_replica(
     io: &Io,
     config: &Config,
     keyspace: &Keyspace,
-) -> Result<Rc<Replica>, Refusal> {
+) -> Result<Rc<Replica>, FatalError> {
     let settings = replica_config(config, keyspace);
     let opened = Replica::open(io.clone(), settings.clone()).await;
     let replica = opened.map_err(|error| failure::keyspace(&keyspace.name, &settings, &error))?;
     // Blocks the shard for a few syncs, once per start.
     if let Some(wal) = &settings.wal_directory
-        && let Err(refusal) = wal_dir::confirm(keyspace, &wal.path)
+        && let Err(fatal) = wal_dir::confirm(keyspace, &wal.path)
     {
         replica.close().await;
-        return Err(refusal);
+        return Err(fatal);
     }
     Ok(replica)
 }
@@ -301,19 +307,19 @@ async fn open_replica(
 /// Opens a keyspace and serves it.
 async fn open(
     io: &Io,
-    plan: &Plan,
+    shard_config: &ShardConfig,
     index: usize,
     sockets: Sockets,
-    (places, reports): (&[mailbox::Sender<Arrival>], &Sender<Report>),
-) -> Result<Running, Refusal> {
-    let config = &plan.config;
+    (other_shards, reports): (&[mailbox::Sender<Handoff>], &Sender<Report>),
+) -> Result<RunningKeyspace, FatalError> {
+    let config = &shard_config.config;
     let keyspace = &config.keyspaces[index];
     let replica = open_replica(io, config, keyspace).await?;
     let metrics = Metrics::new(config, keyspace, io.engine_name());
     metrics.observe(&replica, config.warning_apply_duration);
-    super::words::opened(config, keyspace, &replica);
-    let mut tasks = vec![io.spawn("failure", tell_failure(replica.clone(), reports.clone()))];
-    let retention = check::compaction_retention(
+    super::startup_log::opened(config, keyspace, &replica);
+    let mut tasks = vec![io.spawn("failure", report_wal_failure(replica.clone(), reports.clone()))];
+    let retention = validate::compaction_retention(
         &config.compaction.auto_mode,
         &config.compaction.auto_retention,
     )
@@ -323,82 +329,90 @@ async fn open(
         tasks.push(io.spawn("auto-compaction", compaction));
     }
     let connections = Rc::new(Connections::default());
-    let parts = parts(io, plan, keyspace, &replica, &metrics);
-    let mut away = Vec::new();
-    for place in places {
-        away.push(join(io, &parts, index, place).await);
+    let contexts = port_contexts(io, shard_config, keyspace, &replica, &metrics);
+    let mut remote = Vec::new();
+    for arrivals in other_shards {
+        remote.push(connect_shard(io, &contexts, index, arrivals).await);
     }
-    let (here, home) = (connections.clone(), parts.home.clone());
-    let (share, away_count) = (parts.client.share.clone(), away.len());
-    let (_, away_bytes) = super::share_bytes(config);
-    metrics.look_at(Box::new(move || {
-        let (held, held_away) = (share.held(), home.held());
-        Population {
-            connections_home: here.open(),
-            connections_away: home.connections_open(),
-            budget_bytes: share.bytes() + away_count * away_bytes,
-            held: std::array::from_fn(|owner| held[owner] + held_away[owner]),
-            fullest: part(held.iter().sum(), share.bytes()).max(part(home.held_most(), away_bytes)),
+    let (local, home) = (connections.clone(), contexts.home.clone());
+    let (share, remote_count) = (contexts.client.share.clone(), remote.len());
+    let (_, remote_bytes) = super::share_bytes(config);
+    metrics.set_usage_source(Box::new(move || {
+        let (held, held_remote) = (share.usage(), home.usage());
+        ClientUsage {
+            connections_home: local.open_count(),
+            connections_remote: home.connections_open(),
+            budget_bytes: share.bytes() + remote_count * remote_bytes,
+            held: std::array::from_fn(|owner| held[owner] + held_remote[owner]),
+            fill_ratio_max: ratio(held.iter().sum(), share.bytes())
+                .max(ratio(home.usage_max(), remote_bytes)),
         }
     }));
-    super::words::ready(&sockets.client, config);
+    super::startup_log::ready(&sockets.client, config);
     let files = process::open_files_limit();
     let open_max = connections_max(files, config.keyspaces.len(), super::shard_count(config));
-    let aside_max = open_max.saturating_add(ASIDE_CONNECTIONS_MAX);
-    for (list, served, away, open_max) in [
-        (sockets.client, &parts.client, &away[..], open_max),
-        (sockets.http, &parts.http, &[], open_max),
-        (sockets.metrics, &parts.metrics, &[], aside_max),
-        (sockets.peer, &parts.peer, &[], aside_max),
+    let admin_max = open_max.saturating_add(ADMIN_CONNECTIONS_MAX);
+    for (list, context, remote, open_max) in [
+        (sockets.client, &contexts.client, &remote[..], open_max),
+        (sockets.http, &contexts.http, &[], open_max),
+        (sockets.metrics, &contexts.metrics, &[], admin_max),
+        (sockets.peer, &contexts.peer, &[], admin_max),
     ] {
         for bound in list {
-            let (here, away) = (connections.clone(), away.to_vec());
+            let (local, remote) = (connections.clone(), remote.to_vec());
             let home_min = config.home_connections;
             let next = Cell::new(0);
-            let home = parts.home.clone();
-            let placement =
-                Placement { keyspace: index, open_max, here, home, home_min, away, next };
-            let task = accept(io.clone(), bound, served.clone(), placement);
+            let home = contexts.home.clone();
+            let placement = Placement {
+                keyspace: index,
+                open_max,
+                local,
+                home,
+                home_min,
+                remote_shards: remote,
+                next,
+            };
+            let task = accept(io.clone(), bound, context.clone(), placement);
             tasks.push(io.spawn("listener", task));
         }
     }
     let name = keyspace.name.clone();
-    Ok(Running { name, replica, connections, home: parts.home, tasks })
+    Ok(RunningKeyspace { name, replica, connections, home: contexts.home, tasks })
 }
 
 /// Opens the way to another shard.
-async fn join(
+async fn connect_shard(
     io: &Io,
-    parts: &PortParts,
+    contexts: &PortContexts,
     keyspace: usize,
-    arrivals: &mailbox::Sender<Arrival>,
-) -> Place {
-    let (lane, asked) = parts.home.open(parts.desk.clone());
+    arrivals: &mailbox::Sender<Handoff>,
+) -> RemoteShard {
+    let (lane, required) = contexts.home.open(contexts.router.clone());
     // Room: the lane must be there before its connections. A shard that is stopping takes none.
-    let _gone = arrivals.send(io, Arrival::Lane { keyspace, asked }).await;
-    Place { arrivals: arrivals.clone(), lane }
+    let _gone = arrivals.send(io, Handoff::Channel { keyspace, to_home: required }).await;
+    RemoteShard { handoffs: arrivals.clone(), channel: lane }
 }
 
 /// What is served on each kind of port.
-struct PortParts {
+struct PortContexts {
     /// Serves connections of the client port that live on other shards.
     home: Rc<Home>,
     /// And their requests that are not gRPC.
-    desk: Option<Rc<Desk>>,
-    client: Parts,
-    http: Parts,
-    metrics: Parts,
-    peer: Parts,
+    router: Option<Rc<Router>>,
+    client: ListenerContext,
+    http: ListenerContext,
+    metrics: ListenerContext,
+    peer: ListenerContext,
 }
 
-fn parts(
+fn port_contexts(
     io: &Io,
-    plan: &Plan,
+    shard_config: &ShardConfig,
     keyspace: &Keyspace,
     replica: &Rc<Replica>,
     metrics: &Rc<Metrics>,
-) -> PortParts {
-    let config = &plan.config;
+) -> PortContexts {
+    let config = &shard_config.config;
     let settings = services::Settings {
         limits: Limits {
             max_txn_ops: replica.config().max_txn_ops,
@@ -410,41 +424,46 @@ fn parts(
         slow_read: config.warning_apply_duration,
     };
     let counts = metrics.keys.clone();
-    let share = Share::new(super::share_bytes(config).0);
+    let share = BudgetShare::new(super::share_bytes(config).0);
     let store =
         services::Keyspace::new(io.clone(), replica.clone(), settings, counts, share.clone());
     let hub = store.hub.clone();
     let dispatcher = services::Dispatcher::new(store);
     let slow = config.warning_unary_request_duration;
-    let service = Counted::new(dispatcher, metrics.clone(), slow);
+    let service = InstrumentedService::new(dispatcher, metrics.clone(), slow);
     let web_settings = Rc::new(WebSettings {
         cors: config.cors.clone(),
         host_whitelist: config.host_whitelist.clone(),
         gateway: config.enable_grpc_gateway,
         read_time_max: Duration::from_secs(5) + 2 * config.cluster.election_timeout,
-        command_line: plan.command_line.clone(),
+        command_line: shard_config.command_line.clone(),
     });
     let home = Home::new(io, service.clone(), metrics.rpcs.clone());
-    let facts = Facts::new(replica.clone(), hub, metrics.clone(), home.clone());
-    let desk = |port: Port| Desk::new(io, port, facts.clone(), web_settings.clone());
-    let web = |port: Port| -> Option<Rc<dyn Web>> { Some(Front::new(io, desk(port))) };
+    let status = KeyspaceStatus::new(replica.clone(), hub, metrics.clone(), home.clone());
+    let router = |port: Port| Router::new(io, port, status.clone(), web_settings.clone());
+    let web =
+        |port: Port| -> Option<Rc<dyn HttpService>> { Some(HttpServer::new(io, router(port))) };
     let with_web = config.listen_client_http_urls.is_empty();
-    let client = Parts {
+    let client = ListenerContext {
         service,
         web: if with_web { web(Port::Client) } else { None },
         http2: http2_limits(config),
         share,
         message_bytes_max: message_bytes_max(replica.config().max_request_bytes),
     };
-    let plain = |port: Port| Parts { service: Rc::new(NoGrpc), web: web(port), ..client.clone() };
+    let http_only =
+        |port: Port| ListenerContext { service: Rc::new(NoGrpc), web: web(port), ..client.clone() };
     // Silent connections to one of these ports shut nobody out of the other.
-    let aside = |port: Port| Parts { share: Share::new(ASIDE_BYTES), ..plain(port) };
-    PortParts {
+    let admin = |port: Port| ListenerContext {
+        share: BudgetShare::new(ADMIN_BUDGET_BYTES),
+        ..http_only(port)
+    };
+    PortContexts {
         home,
-        desk: with_web.then(|| desk(Port::Client)),
-        http: plain(Port::Client),
-        metrics: aside(Port::Metrics),
-        peer: aside(Port::Peer),
+        router: with_web.then(|| router(Port::Client)),
+        http: http_only(Port::Client),
+        metrics: admin(Port::Metrics),
+        peer: admin(Port::Peer),
         client,
     }
 }
@@ -476,51 +495,56 @@ impl Service for NoGrpc {
 }
 
 #[allow(clippy::cast_precision_loss, reason = "a ratio for people")]
-fn part(held: usize, of: usize) -> f64 {
+fn ratio(held: usize, of: usize) -> f64 {
     held as f64 / of.max(1) as f64
 }
 
 /// W7: a log that failed ends the process.
-async fn tell_failure(replica: Rc<Replica>, reports: Sender<Report>) {
+async fn report_wal_failure(replica: Rc<Replica>, reports: Sender<Report>) {
     // Receipt: never, unless the log fails.
     let cause = replica.failed().await;
-    let _nobody_listens_at_the_end = reports.send(Report::LogFailed(cause));
+    let _coordinator_may_be_gone = reports.send(Report::WalFailed(cause));
 }
 
 /// Backwards: no more clients, the open calls, their answers, the connections, the replicas.
-async fn close(io: &Io, running: Vec<Running>, guests: &Guests) {
-    for one in &running {
-        for task in &one.tasks {
+async fn close(io: &Io, running: Vec<RunningKeyspace>, remote_connections: &RemoteKeyspaces) {
+    for keyspace in &running {
+        for task in &keyspace.tasks {
             task.abort();
         }
-        one.connections.shut_down();
+        keyspace.connections.shut_down();
     }
-    guests.shut_down();
-    let owes = |one: &Running| one.connections.awaits_answers() || one.home.awaits_answers();
-    until_not(io, DRAIN_TIME_MAX, || running.iter().any(owes) || guests.owe_answers()).await;
+    remote_connections.shut_down();
+    let has_pending = |keyspace: &RunningKeyspace| {
+        keyspace.connections.has_pending_responses() || keyspace.home.has_pending_responses()
+    };
+    wait_while(io, DRAIN_TIME_MAX, || {
+        running.iter().any(has_pending) || remote_connections.has_pending_responses()
+    })
+    .await;
     // Answers may still be on their way. A client that has read them closes by itself.
-    let leaving = || running.iter().any(|one| one.connections.are_leaving());
-    until_not(io, LEAVE_TIME_MAX, || leaving() || guests.are_leaving()).await;
+    let leaving = || running.iter().any(|keyspace| keyspace.connections.any_closing());
+    wait_while(io, CLOSE_TIME_MAX, || leaving() || remote_connections.is_draining()).await;
     // A write that was taken is answered, however long the disk takes.
-    until_not(io, ANSWER_TIME_MAX, || guests.awaits_answers()).await;
-    guests.close();
+    wait_while(io, RESPONSE_TIME_MAX, || remote_connections.awaits_home_responses()).await;
+    remote_connections.close();
     // The other shards stop too: their lanes end once they have answered their clients.
-    let joined = || running.iter().any(|one| one.home.is_joined());
-    until_not(io, DRAIN_TIME_MAX + LEAVE_TIME_MAX + ANSWER_TIME_MAX, joined).await;
-    for one in &running {
+    let joined = || running.iter().any(|keyspace| keyspace.home.is_connected());
+    wait_while(io, DRAIN_TIME_MAX + CLOSE_TIME_MAX + RESPONSE_TIME_MAX, joined).await;
+    for keyspace in &running {
         // Durability: what was taken is logged, and the log says that nothing is missing.
-        one.replica.close().await;
-        one.connections.close();
-        log::info("closed keyspace", vec![("keyspace", one.name.as_str().into())]);
+        keyspace.replica.close().await;
+        keyspace.connections.close();
+        log::info("closed keyspace", vec![("keyspace", keyspace.name.as_str().into())]);
     }
     // The last frames leave before the sockets close.
-    io.sleep(DRAIN_STEP).await;
+    io.sleep(DRAIN_POLL_INTERVAL).await;
 }
 
 /// Waits until something is over, for `time_max` at most.
-async fn until_not(io: &Io, time_max: Duration, busy: impl Fn() -> bool) {
+async fn wait_while(io: &Io, time_max: Duration, busy: impl Fn() -> bool) {
     let until = io.now() + time_max;
     while busy() && io.now() < until {
-        io.sleep(DRAIN_STEP).await;
+        io.sleep(DRAIN_POLL_INTERVAL).await;
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc::Sender;
 
-use ringbolt_io::{plain, process, profile};
+use ringbolt_io::{error_text, process, profile};
 use signal_hook::consts::{
     SIGALRM, SIGINT, SIGTERM, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU, SIGXFSZ,
 };
@@ -20,15 +20,15 @@ use crate::log;
 
 /// Go's word for a signal.
 #[must_use]
-pub fn word(signal: i32) -> &'static str {
+pub fn name(signal: i32) -> &'static str {
     if signal == SIGINT { "interrupt" } else { "terminated" }
 }
 
 /// Signals that end a process unless it says otherwise, and that Go's runtime ignores: a file that
 /// reaches its size limit is an error of its write, not the end of the member.
-pub fn ignore_what_go_ignores() {
+pub fn ignore_like_go() {
     for signal in [SIGXFSZ, SIGXCPU, SIGUSR1, SIGUSR2, SIGALRM, SIGVTALRM] {
-        let _stays_as_it_was = signal_hook::flag::register(signal, Arc::default());
+        let _keeps_default_on_error = signal_hook::flag::register(signal, Arc::default());
     }
 }
 
@@ -45,7 +45,7 @@ fn enter(stage: u8) -> bool {
 }
 
 /// From now on the reports are heard. Does not return once a signal has come.
-pub fn coordinated() {
+pub fn hand_over_to_coordinator() {
     while !enter(COORDINATED) {
         std::thread::park();
     }
@@ -56,18 +56,18 @@ pub fn coordinated() {
 ///
 /// # Errors
 /// The system's.
-pub fn watch(reports: Sender<Report>) -> std::io::Result<()> {
+pub fn spawn_listener(reports: Sender<Report>) -> std::io::Result<()> {
     let mut signals = Signals::new([SIGTERM, SIGINT])?;
     let wait = move || {
         let mut arrived = signals.forever();
         if let Some(signal) = arrived.next() {
             if enter(DYING) {
-                log::info("received signal; shutting down", vec![("signal", word(signal).into())]);
+                log::info("received signal; shutting down", vec![("signal", name(signal).into())]);
                 log::flush();
-                die(signal);
+                reraise(signal);
                 std::process::exit(0);
             }
-            let _nobody_listens_at_the_end = reports.send(Report::Signal(signal));
+            let _coordinator_may_be_gone = reports.send(Report::Signal(signal));
         }
         arrived.for_each(drop);
     };
@@ -76,28 +76,28 @@ pub fn watch(reports: Sender<Report>) -> std::io::Result<()> {
 
 /// Ends the process as the signal would have, so that a parent sees it. Process 1 cannot die of a
 /// signal it does not handle: it exits, which is why this may return.
-pub fn die(signal: i32) {
-    profile::leave();
-    if !process::is_first() {
-        let _we_exit_otherwise = emulate_default_handler(signal);
+pub fn reraise(signal: i32) {
+    profile::write_counters();
+    if !process::is_pid_1() {
+        let _caller_exits_on_error = emulate_default_handler(signal);
     }
 }
 
 /// Tells the init daemon that clients can come.
-pub fn ready() {
+pub fn notify_ready() {
     log::info("notifying init daemon", vec![]);
     match notify(b"READY=1\n") {
         Ok(()) => log::info("successfully notified init daemon", vec![]),
         Err(error) => {
-            let fields = vec![("error", plain(&error).into())];
+            let fields = vec![("error", error_text(&error).into())];
             log::error("failed to notify systemd for readiness", fields);
         }
     }
 }
 
 /// Tells the init daemon that the end has begun.
-pub fn stopping() {
-    let _it_sees_the_end_anyway = notify(b"STOPPING=1\n");
+pub fn notify_stopping() {
+    let _best_effort = notify(b"STOPPING=1\n");
 }
 
 /// Sends to the socket that `NOTIFY_SOCKET` names, if any: a path, or behind `@` an abstract name.
@@ -110,7 +110,7 @@ fn notify(state: &[u8]) -> std::io::Result<()> {
 
 fn address(name: &OsStr) -> std::io::Result<SocketAddr> {
     match name.as_bytes().strip_prefix(b"@") {
-        Some(hidden) => SocketAddr::from_abstract_name(hidden),
+        Some(abstract_name) => SocketAddr::from_abstract_name(abstract_name),
         None => SocketAddr::from_pathname(name),
     }
 }

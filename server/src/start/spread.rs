@@ -9,33 +9,33 @@ use ringbolt_io::mailbox::{self, SendError};
 use ringbolt_io::{Detached, Io, Stream};
 
 use super::listen::Connections;
-use crate::budget::Share;
+use crate::budget::BudgetShare;
 use crate::config::Config;
-use crate::connection::relay::{Asked, ConnectionId, Edge, Home, Lane};
-use crate::connection::{Connection, Parts, PeerInfo, Web, message_bytes_max};
-use crate::http1::Front;
+use crate::connection::relay::{Channel, ConnectionId, Home, Proxy, RelayRequest};
+use crate::connection::{ClientInfo, Connection, HttpService, ListenerContext, message_bytes_max};
+use crate::http1::HttpServer;
 use crate::log;
-use crate::metrics::rpc::Rpcs;
+use crate::metrics::rpc::RpcMetrics;
 
 /// What comes to a shard from the home of a keyspace.
-pub enum Arrival {
+pub enum Handoff {
     /// The way to the home. It comes before the first connection.
-    Lane {
+    Channel {
         /// Which keyspace.
         keyspace: usize,
         /// The home's mailbox.
-        asked: mailbox::Sender<Asked>,
+        to_home: mailbox::Sender<RelayRequest>,
     },
     /// A connection that is to live here.
     Connection {
         /// Of which keyspace.
         keyspace: usize,
         /// Its number on the lane.
-        number: ConnectionId,
+        id: ConnectionId,
         /// The socket.
         socket: Detached,
         /// Who is at the other end.
-        peer: PeerInfo,
+        client: ClientInfo,
     },
 }
 
@@ -46,100 +46,100 @@ pub struct Placement {
     /// Connections of it that may be open: all keyspaces share the files of the process.
     pub open_max: usize,
     /// The connections at home.
-    pub here: Rc<Connections>,
+    pub local: Rc<Connections>,
     /// Knows those on other shards.
     pub home: Rc<Home>,
     /// Below this many connections all stay at home.
     pub home_min: usize,
     /// The other shards.
-    pub away: Vec<Place>,
+    pub remote_shards: Vec<RemoteShard>,
     /// Whose turn it is; the home's comes after all others.
     pub next: Cell<usize>,
 }
 
 /// Another shard, as the home sees it.
 #[derive(Clone)]
-pub struct Place {
+pub struct RemoteShard {
     /// Where connections go.
-    pub arrivals: mailbox::Sender<Arrival>,
+    pub handoffs: mailbox::Sender<Handoff>,
     /// Where their calls come from.
-    pub lane: Rc<Lane>,
+    pub channel: Rc<Channel>,
 }
 
 impl Placement {
     /// Connections of the keyspace on all shards, whichever listener took them.
     #[must_use]
     pub fn open(&self) -> usize {
-        self.here.open() + self.home.connections_open()
+        self.local.open_count() + self.home.connections_open()
     }
 
     /// Sends a connection to the shard it is to live on, or gives it back: it stays at home.
     #[must_use]
-    pub fn place(&self, stream: Stream, peer: PeerInfo) -> Option<(Stream, PeerInfo)> {
-        if self.away.is_empty() || self.open() < self.home_min {
-            return Some((stream, peer));
+    pub fn place(&self, stream: Stream, client: ClientInfo) -> Option<(Stream, ClientInfo)> {
+        if self.remote_shards.is_empty() || self.open() < self.home_min {
+            return Some((stream, client));
         }
         let turn = self.next.get();
-        self.next.set((turn + 1) % (self.away.len() + 1));
-        let Some(place) = self.away.get(turn) else {
-            return Some((stream, peer));
+        self.next.set((turn + 1) % (self.remote_shards.len() + 1));
+        let Some(shard) = self.remote_shards.get(turn) else {
+            return Some((stream, client));
         };
         let socket = match stream.detach() {
             Ok(socket) => socket,
-            Err(stream) => return Some((stream, peer)),
+            Err(stream) => return Some((stream, client)),
         };
         let keyspace = self.keyspace;
-        let number = place.lane.welcome(peer.clone());
-        let arrival = Arrival::Connection { keyspace, number, socket, peer };
-        if let Err(SendError::Full(_) | SendError::Closed(_)) = place.arrivals.try_send(arrival) {
+        let id = shard.channel.register(client.clone());
+        let handoff = Handoff::Connection { keyspace, id, socket, client };
+        if let Err(SendError::Full(_) | SendError::Closed(_)) = shard.handoffs.try_send(handoff) {
             // The shard is far behind, or stopping: its socket closes, and the client tries again.
-            place.lane.farewell(number);
+            shard.channel.unregister(id);
         }
         None
     }
 }
 
 /// A keyspace whose home is elsewhere.
-struct Guest {
-    edge: Rc<Edge>,
+struct RemoteKeyspace {
+    proxy: Rc<Proxy>,
     connections: Rc<Connections>,
-    parts: Parts,
+    context: ListenerContext,
 }
 
 /// The keyspaces this shard has connections of without being their home.
 #[derive(Default)]
-pub struct Guests {
-    guests: RefCell<BTreeMap<usize, Rc<Guest>>>,
+pub struct RemoteKeyspaces {
+    keyspaces: RefCell<BTreeMap<usize, Rc<RemoteKeyspace>>>,
 }
 
-impl Guests {
+impl RemoteKeyspaces {
     /// Takes what arrives, for ever.
     pub async fn receive(
         self: Rc<Self>,
         io: Io,
         config: Config,
-        arrivals: mailbox::Receiver<Arrival>,
+        handoffs: mailbox::Receiver<Handoff>,
     ) {
         // Receipt: a lane or a connection from another shard.
-        while let Some(arrival) = arrivals.receive().await {
-            match arrival {
-                Arrival::Lane { keyspace, asked } => {
-                    let rpcs = Rpcs::new(config.metrics_extensive);
+        while let Some(handoff) = handoffs.receive().await {
+            match handoff {
+                Handoff::Channel { keyspace, to_home } => {
+                    let rpcs = RpcMetrics::new(config.metrics_extensive);
                     let slow = config.warning_unary_request_duration;
-                    let share = Share::new(super::share_bytes(&config).1);
-                    let edge = Edge::open(&io, asked, rpcs, share.clone(), slow);
-                    let parts = guest_parts(&io, &config, &edge, share);
-                    let guest = Guest { edge, connections: Rc::default(), parts };
-                    self.guests.borrow_mut().insert(keyspace, Rc::new(guest));
+                    let share = BudgetShare::new(super::share_bytes(&config).1);
+                    let proxy = Proxy::open(&io, to_home, rpcs, share.clone(), slow);
+                    let context = remote_context(&io, &config, &proxy, share);
+                    let remote = RemoteKeyspace { proxy, connections: Rc::default(), context };
+                    self.keyspaces.borrow_mut().insert(keyspace, Rc::new(remote));
                 }
-                Arrival::Connection { keyspace, number, socket, peer } => {
-                    let guest = self.guests.borrow().get(&keyspace).cloned();
-                    let guest = guest.expect("a lane comes before its connections");
+                Handoff::Connection { keyspace, id, socket, client } => {
+                    let remote = self.keyspaces.borrow().get(&keyspace).cloned();
+                    let remote = remote.expect("a lane comes before its connections");
                     match io.adopt(socket) {
-                        Ok(stream) => guest.serve(&io, number, stream, peer),
+                        Ok(stream) => remote.serve(&io, id, stream, client),
                         Err(error) => {
-                            guest.edge.closed(number);
-                            let fields = vec![("error", ringbolt_io::plain(&error).into())];
+                            remote.proxy.closed(id);
+                            let fields = vec![("error", ringbolt_io::error_text(&error).into())];
                             log::warn("could not take a connection over", fields);
                         }
                     }
@@ -150,51 +150,56 @@ impl Guests {
 
     /// Asks every client to go.
     pub fn shut_down(&self) {
-        self.guests.borrow().values().for_each(|guest| guest.connections.shut_down());
+        self.keyspaces.borrow().values().for_each(|remote| remote.connections.shut_down());
     }
 
     /// Whether a client waits for answers, or for the rest of one.
     #[must_use]
-    pub fn owe_answers(&self) -> bool {
-        self.guests.borrow().values().any(|guest| guest.connections.awaits_answers())
+    pub fn has_pending_responses(&self) -> bool {
+        self.keyspaces.borrow().values().any(|remote| remote.connections.has_pending_responses())
     }
 
     /// Whether a home still has to begin an answer.
     #[must_use]
-    pub fn awaits_answers(&self) -> bool {
-        self.guests.borrow().values().any(|guest| guest.edge.awaits_answers())
+    pub fn awaits_home_responses(&self) -> bool {
+        self.keyspaces.borrow().values().any(|remote| remote.proxy.has_pending_responses())
     }
 
     /// Whether some client that was asked to go is about to.
     #[must_use]
-    pub fn are_leaving(&self) -> bool {
-        self.guests.borrow().values().any(|guest| guest.connections.are_leaving())
+    pub fn is_draining(&self) -> bool {
+        self.keyspaces.borrow().values().any(|remote| remote.connections.any_closing())
     }
 
     /// Ends every connection now and lets the homes go.
     pub fn close(&self) {
-        for guest in self.guests.borrow().values() {
-            guest.connections.close();
-            guest.edge.close();
+        for remote in self.keyspaces.borrow().values() {
+            remote.connections.close();
+            remote.proxy.close();
         }
     }
 }
 
-impl Guest {
-    fn serve(self: Rc<Self>, io: &Io, number: ConnectionId, stream: Stream, peer: PeerInfo) {
-        let parts = Parts { service: self.edge.service(number), ..self.parts.clone() };
-        let connection = Connection::new(io, stream, peer, parts);
+impl RemoteKeyspace {
+    fn serve(self: Rc<Self>, io: &Io, id: ConnectionId, stream: Stream, client: ClientInfo) {
+        let context = ListenerContext { service: self.proxy.service(id), ..self.context.clone() };
+        let connection = Connection::new(io, stream, client, context);
         let connections = self.connections.clone();
-        connections.serve(io, connection, move || self.edge.closed(number));
+        connections.serve(io, connection, move || self.proxy.closed(id));
     }
 }
 
 /// What is served on connections of a keyspace whose home is elsewhere.
-fn guest_parts(io: &Io, config: &Config, edge: &Rc<Edge>, share: Rc<Share>) -> Parts {
-    let web: Rc<dyn Web> = Front::away(io, edge.clone());
+fn remote_context(
+    io: &Io,
+    config: &Config,
+    proxy: &Rc<Proxy>,
+    share: Rc<BudgetShare>,
+) -> ListenerContext {
+    let web: Rc<dyn HttpService> = HttpServer::away(io, proxy.clone());
     let request_bytes = usize::try_from(config.limits.max_request_bytes).unwrap_or(usize::MAX);
-    Parts {
-        service: edge.service(0),
+    ListenerContext {
+        service: proxy.service(0),
         web: config.listen_client_http_urls.is_empty().then_some(web),
         http2: super::shard::http2_limits(config),
         share,

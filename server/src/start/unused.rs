@@ -15,8 +15,8 @@ use crate::config::notice::Notice;
 #[must_use]
 pub fn notices(config: &Config) -> Vec<Notice> {
     let mut notices = Vec::new();
-    let directories = config.keyspaces.iter().map(|one| one.directory.clone());
-    let wals = config.keyspaces.iter().filter_map(|one| wal_dir::path(config, one));
+    let directories = config.keyspaces.iter().map(|keyspace| keyspace.directory.clone());
+    let wals = config.keyspaces.iter().filter_map(|keyspace| wal_dir::path(config, keyspace));
     let mut known: Vec<PathBuf> = directories.chain(wals).map(|path| resolve(&path)).collect();
     for found in Listing::below(&config.data_dir.join(KEYSPACES)) {
         if found.is_keyspace() && !known.contains(&resolve(&found.path)) {
@@ -33,10 +33,10 @@ pub fn notices(config: &Config) -> Vec<Notice> {
             notices.push(Notice::warn("found a WAL directory that no keyspace uses", fields));
         }
     }
-    let is_all_memory = config.keyspaces.iter().all(|one| one.fsync == Fsync::Memory);
-    for one in config.keyspaces.iter().filter(|one| one.fsync == Fsync::Memory) {
-        if one.wal_dir.is_some() || (is_all_memory && config.wal_dir.is_some()) {
-            let fields = vec![("keyspace", one.name.as_str().into())];
+    let is_all_memory = config.keyspaces.iter().all(|keyspace| keyspace.fsync == Fsync::Memory);
+    for keyspace in config.keyspaces.iter().filter(|keyspace| keyspace.fsync == Fsync::Memory) {
+        if keyspace.wal_dir.is_some() || (is_all_memory && config.wal_dir.is_some()) {
+            let fields = vec![("keyspace", keyspace.name.as_str().into())];
             notices.push(Notice::warn("wal-dir has no effect with fsync=memory", fields));
         }
     }
@@ -49,12 +49,12 @@ fn unserved_keyspace(config: &Config, found: &Listing, wal: Option<PathBuf>) -> 
     // If this directory is a copy, the recorded WAL is the original's: do not advise deleting it.
     let wal = wal.filter(|wal| {
         let back = Listing::of(wal).and_then(|wal| wal.record(DATA_RECORD));
-        matches!(back, Ok(Some(back)) if back.names(&found.path))
+        matches!(back, Ok(Some(back)) if back.points_to(&found.path))
     });
     let (part, also) = wal.map_or_else(Default::default, |wal| {
         (format!(",wal-dir={}", quoted(&wal)), format!(" {}", quoted(&wal)))
     });
-    let serve = match config.keyspaces.iter().any(|one| one.name == name) {
+    let serve = match config.keyspaces.iter().any(|keyspace| keyspace.name == name) {
         true => format!("by removing data-dir= from --keyspace {name}"),
         false => format!("with --keyspace={name},listen-client-urls=<URL>{part}"),
     };

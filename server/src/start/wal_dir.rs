@@ -23,12 +23,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use ringbolt_engine::replica::WalDirectory;
-use ringbolt_engine::wal::MARK_FILE;
+use ringbolt_engine::wal::MANIFEST_FILE;
 use ringbolt_io::process;
 
 use super::directory;
-use super::failure::{Refusal, Step, quoted, recover_command, system};
-use super::limits::IN_USE_TIME_MAX;
+use super::failure::{FatalError, Step, io_error_text, quoted, recover_command};
+use super::limits::LOCK_TIME_MAX;
 use super::pairing::{
     self, ADOPT, DATA_RECORD, LOCK, Listing, PENDING, Record, WAL_RECORD, resolve,
 };
@@ -67,7 +67,7 @@ pub fn describe(directory: &Path, path: PathBuf) -> WalDirectory {
 ///
 /// # Errors
 /// The first mismatch and its remedy.
-pub fn check(config: &Config) -> Result<(), Refusal> {
+pub fn check(config: &Config) -> Result<(), FatalError> {
     for_each(config, |keyspace| match path(config, keyspace) {
         Some(wal) => {
             check_overlap(config, keyspace, &wal)?;
@@ -82,7 +82,7 @@ pub fn check(config: &Config) -> Result<(), Refusal> {
 ///
 /// # Errors
 /// As `check`, or a directory is in use or cannot be written.
-pub fn claim(config: &Config) -> Result<(), Refusal> {
+pub fn claim(config: &Config) -> Result<(), FatalError> {
     // Another process may have changed the directories before it gave up the lock.
     check(config)?;
     let separate: Vec<&Keyspace> =
@@ -107,7 +107,7 @@ pub fn claim(config: &Config) -> Result<(), Refusal> {
 ///
 /// # Errors
 /// The system's error and the next step.
-pub fn confirm(keyspace: &Keyspace, wal: &Path) -> Result<(), Refusal> {
+pub fn confirm(keyspace: &Keyspace, wal: &Path) -> Result<(), FatalError> {
     let directory = &keyspace.directory;
     pairing::rename(directory, PENDING, WAL_RECORD)
         .and_then(|()| raise_generation(directory, wal))
@@ -121,7 +121,7 @@ fn raise_generation(data: &Path, wal: &Path) -> Result<(), String> {
     };
     match write_records(data, wal, ours.id, theirs.generation.saturating_add(1)) {
         // A full disk must not prevent a start if neither side has moved.
-        Err(error) if ours.names(wal) && theirs.names(data) => {
+        Err(error) if ours.points_to(wal) && theirs.points_to(data) => {
             let message = "cannot record this start; an earlier copy of the WAL may go unnoticed";
             log::warn(message, vec![("error", error.into())]);
             Ok(())
@@ -141,11 +141,14 @@ fn write_records(data: &Path, wal: &Path, id: u64, generation: u64) -> Result<()
     Record { id, generation, path: resolve(wal) }.write(data, WAL_RECORD)
 }
 
-fn for_each(config: &Config, f: impl Fn(&Keyspace) -> Result<(), String>) -> Result<(), Refusal> {
+fn for_each(
+    config: &Config,
+    f: impl Fn(&Keyspace) -> Result<(), String>,
+) -> Result<(), FatalError> {
     config.keyspaces.iter().try_for_each(|one| f(one).map_err(|error| refusal(one, &error)))
 }
 
-fn refusal(keyspace: &Keyspace, error: &str) -> Refusal {
+fn refusal(keyspace: &Keyspace, error: &str) -> FatalError {
     Step::WalDirectory.failed(format!("keyspace {}: {error}", keyspace.name))
 }
 
@@ -161,7 +164,7 @@ fn flag(keyspace: &Keyspace, wal: &Path) -> String {
 fn move_command(from: &Listing, to: &Path) -> String {
     let source = quoted(&from.path);
     let segments = from.has_segments().then(|| format!("{source}/*.wal "));
-    let manifest = from.has(MARK_FILE).then(|| format!("{source}/{MARK_FILE} "));
+    let manifest = from.has(MANIFEST_FILE).then(|| format!("{source}/{MANIFEST_FILE} "));
     let files = segments.unwrap_or_default() + &manifest.unwrap_or_default();
     format!("mv {files}{}/ && sync", quoted(to))
 }
@@ -194,14 +197,14 @@ fn check_overlap(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<(),
 fn check_not_separate(keyspace: &Keyspace) -> Result<(), String> {
     // The engine reports a directory that cannot be listed.
     let Ok(data) = Listing::of(&keyspace.directory) else { return Ok(()) };
-    let place = data.path.display();
+    let data_path = data.path.display();
     if data.has(DATA_RECORD) {
-        return Err(format!("{place} is a WAL directory; name the keyspace's own directory"));
+        return Err(format!("{data_path} is a WAL directory; name the keyspace's own directory"));
     }
     if data.has(ADOPT) {
         let request = quoted(&data.path.join(ADOPT));
         return Err(format!(
-            "its WAL is being moved out of {place}; start with --wal-dir, or move the files back \
+            "its WAL is being moved out of {data_path}; start with --wal-dir, or move the files back \
              and remove {request}"
         ));
     }
@@ -209,20 +212,22 @@ fn check_not_separate(keyspace: &Keyspace) -> Result<(), String> {
         return Ok(());
     }
     let Some(record) = data.record(WAL_RECORD)? else {
-        return Err(format!("its WAL is not in {place}; start with the --wal-dir that holds it"));
+        return Err(format!(
+            "its WAL is not in {data_path}; start with the --wal-dir that holds it"
+        ));
     };
     let (wal, flag) = (record.path.display(), flag(keyspace, &record.path));
     if keyspace.fsync == Fsync::Memory {
         return Err(format!(
             "it has a WAL in {wal}, which --fsync=memory would abandon; start with another --fsync \
-             and {flag}, or move {place} and {wal} away first"
+             and {flag}, or move {data_path} and {wal} away first"
         ));
     }
     let refusal = format!("its WAL was in {wal}, and no WAL directory is set; start with {flag}");
     let files = Listing::of(&record.path)?;
     // If this directory is a copy, the recorded WAL is the original's and must stay where it is.
     let back = files.record(DATA_RECORD)?;
-    if !back.is_some_and(|back| back.id == record.id && back.names(&data.path)) {
+    if !back.is_some_and(|back| back.id == record.id && back.points_to(&data.path)) {
         return Err(format!("{refusal}, or with the path that the WAL has now"));
     }
     let records = [files.path.join(DATA_RECORD), data.path.join(WAL_RECORD)].map(|f| quoted(&f));
@@ -231,30 +236,32 @@ fn check_not_separate(keyspace: &Keyspace) -> Result<(), String> {
         let moved = move_command(&files, &data.path);
         format!("{refusal}, or move the WAL back with: {moved} && {remove}")
     } else {
-        format!("{refusal}, or, if the WAL was moved back to {place}, finish that with: {remove}")
+        format!(
+            "{refusal}, or, if the WAL was moved back to {data_path}, finish that with: {remove}"
+        )
     })
 }
 
 /// Decides what to do with a keyspace and its separate WAL directory. Changes nothing.
 fn decide(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<Action, String> {
     let (data, wal) = (Listing::of(&keyspace.directory)?, Listing::of(wal)?);
-    let (place, wal_place) = (data.path.display(), wal.path.display());
+    let (data_path, wal_path) = (data.path.display(), wal.path.display());
     let root = config.wal_dir.as_deref().filter(|_| keyspace.wal_dir.is_none());
     let root = root.map(Listing::of).transpose()?;
     if let Some(root) = root.as_ref().filter(|root| root.has(DATA_RECORD) && !wal.has_wal()) {
         return Err(format!(
             "--wal-dir holds one folder per keyspace, but {} is such a folder itself; name its \
-             parent, or move its files to {wal_place}",
+             parent, or move its files to {wal_path}",
             root.path.display()
         ));
     }
     if wal.has_checkpoint() || wal.has(WAL_RECORD) {
-        return Err(format!("{wal_place} is a keyspace's directory; choose another WAL directory"));
+        return Err(format!("{wal_path} is a keyspace's directory; choose another WAL directory"));
     }
     if data.has_wal() && data.has(WAL_RECORD) {
         return Err(format!(
-            "{place} holds WAL files although its WAL is recorded as separate; move them to \
-             {wal_place} if they came from there, otherwise move them away"
+            "{data_path} holds WAL files although its WAL is recorded as separate; move them to \
+             {wal_path} if they came from there, otherwise move them away"
         ));
     }
     if data.has(WAL_RECORD) && !data.has(ADOPT) {
@@ -273,51 +280,51 @@ fn decide(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<Action, St
 
 /// The keyspace has served clients from a separate WAL: this must be that WAL, and its newest copy.
 fn decide_paired(keyspace: &Keyspace, data: &Listing, wal: &Listing) -> Result<Action, String> {
-    let (place, wal_place) = (data.path.display(), wal.path.display());
+    let (data_path, wal_path) = (data.path.display(), wal.path.display());
     let Some(ours) = data.record(WAL_RECORD)? else {
         let file = data.path.join(WAL_RECORD);
         return Err(format!(
-            "{} is damaged; check {wal_place}. {}",
+            "{} is damaged; check {wal_path}. {}",
             file.display(),
             adopt_hint(data)
         ));
     };
     let last = ours.path.display();
-    let remedy = match ours.names(&wal.path) {
+    let remedy = match ours.points_to(&wal.path) {
         true => "mount its disk, name the path that the WAL has now, or restore both from a copy"
             .to_owned(),
         false => format!("start with {}, or move {last} there", flag(keyspace, &ours.path)),
     };
     if !wal.has_wal() {
         return Err(format!(
-            "WAL directory {wal_place} is missing or empty, but {place} has data, and its WAL was \
+            "WAL directory {wal_path} is missing or empty, but {data_path} has data, and its WAL was \
              in {last}; {remedy}"
         ));
     }
     let Some(theirs) = wal.record(DATA_RECORD)? else {
         return Err(format!(
-            "the file {DATA_RECORD} in {wal_place} is missing or damaged, so the WAL may not be \
-             that of {place}. {}",
+            "the file {DATA_RECORD} in {wal_path} is missing or damaged, so the WAL may not be \
+             that of {data_path}. {}",
             adopt_hint(data)
         ));
     };
     // The WAL's record is written first, so a killed start can leave it a generation ahead.
-    let has_another_owner = theirs.generation > ours.generation && !theirs.names(&data.path);
+    let has_another_owner = theirs.generation > ours.generation && !theirs.points_to(&data.path);
     if theirs.id != ours.id || has_another_owner {
         let hint = (theirs.id == ours.id).then(|| format!(". {}", adopt_hint(data)));
         return Err(format!(
-            "WAL directory {wal_place} belongs to another store (last used with {}), not to \
-             {place}; {remedy}{}",
+            "WAL directory {wal_path} belongs to another store (last used with {}), not to \
+             {data_path}; {remedy}{}",
             theirs.path.display(),
             hint.unwrap_or_default()
         ));
     }
     if theirs.generation < ours.generation {
-        return Err(format!("WAL directory {wal_place} is an outdated copy; {remedy}"));
+        return Err(format!("WAL directory {wal_path} is an outdated copy; {remedy}"));
     }
-    if !ours.names(&wal.path) && differs_from_original(&ours, data, wal) {
+    if !ours.points_to(&wal.path) && differs_from_original(&ours, data, wal) {
         return Err(format!(
-            "WAL directory {wal_place} differs from {last}, which this keyspace used last; copy it \
+            "WAL directory {wal_path} differs from {last}, which this keyspace used last; copy it \
              again while the server is stopped, or move {last} away if it is the outdated one"
         ));
     }
@@ -328,29 +335,30 @@ fn decide_paired(keyspace: &Keyspace, data: &Listing, wal: &Listing) -> Result<A
 /// Then `wal` was probably copied before the last writes.
 fn differs_from_original(ours: &Record, data: &Listing, wal: &Listing) -> bool {
     let back = Listing::of(&ours.path).and_then(|original| original.record(DATA_RECORD));
-    let is_ours = matches!(back, Ok(Some(back)) if back.id == ours.id && back.names(&data.path));
-    let manifest = |directory: &Path| fs::read(directory.join(MARK_FILE)).ok();
+    let is_ours =
+        matches!(back, Ok(Some(back)) if back.id == ours.id && back.points_to(&data.path));
+    let manifest = |directory: &Path| fs::read(directory.join(MANIFEST_FILE)).ok();
     is_ours && manifest(&ours.path).is_some_and(|original| Some(original) != manifest(&wal.path))
 }
 
 /// The keyspace has no final record, or the operator asked for a new one.
 fn decide_unpaired(data: &Listing, wal: &Listing) -> Result<Action, String> {
-    let (place, wal_place) = (data.path.display(), wal.path.display());
+    let (data_path, wal_path) = (data.path.display(), wal.path.display());
     let theirs = wal.record(DATA_RECORD)?;
     let id = theirs.as_ref().map(|theirs| theirs.id);
     let resumed = data.record(PENDING)?.map(|pending| pending.id).filter(|ours| Some(*ours) == id);
     let our_id = data.record(WAL_RECORD)?.map(|ours| ours.id);
-    let is_related = |theirs: &Record| theirs.names(&data.path) || Some(theirs.id) == our_id;
+    let is_related = |theirs: &Record| theirs.points_to(&data.path) || Some(theirs.id) == our_id;
     let is_adopted = data.has(ADOPT) && theirs.as_ref().is_none_or(is_related);
     if data.has_wal() {
         if wal.has_wal() && !is_adopted {
             return Err(format!(
-                "both {place} and {wal_place} hold a WAL; start without the WAL directory, or \
+                "both {data_path} and {wal_path} hold a WAL; start without the WAL directory, or \
                  choose an empty one"
             ));
         }
         return Err(format!(
-            "its WAL is in {place}, not in {wal_place}; start without the WAL directory, or move \
+            "its WAL is in {data_path}, not in {wal_path}; start without the WAL directory, or move \
              the WAL while no server runs, with: mkdir -p -m 700 {} && touch {} && {}",
             quoted(&wal.path),
             quoted(&data.path.join(ADOPT)),
@@ -360,7 +368,7 @@ fn decide_unpaired(data: &Listing, wal: &Listing) -> Result<Action, String> {
     if !wal.has_wal() {
         if data.has_checkpoint() || data.has(ADOPT) {
             return Err(format!(
-                "WAL directory {wal_place} is missing or empty, but {place} has data; name the \
+                "WAL directory {wal_path} is missing or empty, but {data_path} has data; name the \
                  directory that holds its WAL, or restore both from a copy"
             ));
         }
@@ -373,15 +381,15 @@ fn decide_unpaired(data: &Listing, wal: &Listing) -> Result<Action, String> {
         return Ok(Action::Create(id));
     }
     let owner = theirs.map(|theirs| format!(" (last used with {})", theirs.path.display()));
-    let found = format!("WAL directory {wal_place} holds a WAL{}", owner.unwrap_or_default());
+    let found = format!("WAL directory {wal_path} holds a WAL{}", owner.unwrap_or_default());
     Err(if data.names.is_empty() {
         format!(
-            "{found}, but {place} is missing or empty; mount or restore the data directory, or \
-             correct --data-dir. To start an empty store, move {wal_place} away or choose another \
+            "{found}, but {data_path} is missing or empty; mount or restore the data directory, or \
+             correct --data-dir. To start an empty store, move {wal_path} away or choose another \
              WAL directory"
         )
     } else {
-        format!("{found} that {place} has no record of; check both paths. {}", adopt_hint(data))
+        format!("{found} that {data_path} has no record of; check both paths. {}", adopt_hint(data))
     })
 }
 
@@ -391,7 +399,7 @@ fn pair(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<(), String> 
     lock(wal)?;
     // Decided again under the lock: a server with another data directory may have come first.
     let action = decide(config, keyspace, wal)?;
-    process::create_private_dir(data).map_err(|error| system(data, &error))?;
+    process::create_private_dir(data).map_err(|error| io_error_text(data, &error))?;
     match action {
         Action::Create(id) => {
             let record = |other: &Path| Record { id, generation: 0, path: resolve(other) };
@@ -409,11 +417,11 @@ fn pair(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<(), String> 
         Action::Keep => {}
     }
     // Without a manifest the engine would take unused segments for an unfinished first start.
-    if !Listing::of(wal)?.has(MARK_FILE) {
+    if !Listing::of(wal)?.has(MANIFEST_FILE) {
         return Err(format!(
             "the manifest {} is missing; restore both directories from the same copy, or rebuild \
              it with `{}`",
-            wal.join(MARK_FILE).display(),
+            wal.join(MANIFEST_FILE).display(),
             recover_command(data)
         ));
     }
@@ -422,16 +430,16 @@ fn pair(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<(), String> 
 
 /// Keeps servers with other data directories out of `wal` while this process lives.
 fn lock(wal: &Path) -> Result<(), String> {
-    process::create_private_dir(wal).map_err(|error| system(wal, &error))?;
+    process::create_private_dir(wal).map_err(|error| io_error_text(wal, &error))?;
     let file = wal.join(LOCK);
     if !file.exists() {
-        process::write_text(&file, "").map_err(|error| system(&file, &error))?;
+        process::write_text(&file, "").map_err(|error| io_error_text(&file, &error))?;
     }
-    process::hold(&file, IN_USE_TIME_MAX).map_err(|error| match error.kind() {
+    process::lock_until_exit(&file, LOCK_TIME_MAX).map_err(|error| match error.kind() {
         ErrorKind::WouldBlock => format!(
             "WAL directory {} is in use by another process; stop that, or choose another one",
             wal.display()
         ),
-        _ => system(&file, &error),
+        _ => io_error_text(&file, &error),
     })
 }

@@ -12,7 +12,7 @@ use ringbolt_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeR
 use serde_json::Value;
 
 /// A working directory that is removed with the test.
-pub struct Site {
+pub struct Harness {
     /// Its path.
     pub path: PathBuf,
 }
@@ -25,12 +25,12 @@ pub struct Server {
     socket: PathBuf,
 }
 
-impl Site {
+impl Harness {
     /// An empty directory; `name` is unique among the tests of one binary.
-    pub fn new(name: &str) -> Site {
+    pub fn new(name: &str) -> Harness {
         let path = std::env::temp_dir().join(format!("ringbolt-{name}-{}", std::process::id()));
         fs::create_dir(&path).expect("a temporary directory");
-        Site { path }
+        Harness { path }
     }
 
     fn program(&self) -> Command {
@@ -119,7 +119,7 @@ fn walk(directory: &Path, all: &mut Vec<(PathBuf, Option<String>)>) {
     }
 }
 
-impl Drop for Site {
+impl Drop for Harness {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.path);
     }
@@ -173,11 +173,11 @@ impl Server {
         socket.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
         socket.write_all(&bytes).expect("the server reads");
         loop {
-            let mut head = [0; 9];
-            socket.read_exact(&mut head).expect("a frame");
-            let mut body = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
+            let mut header = [0; 9];
+            socket.read_exact(&mut header).expect("a frame");
+            let mut body = vec![0; usize::from(u16::from_be_bytes([header[1], header[2]]))];
             socket.read_exact(&mut body).expect("its payload");
-            match (head[3], head[4] & 1) {
+            match (header[3], header[4] & 1) {
                 (0, _) => return R::decode(&body[5..]).expect("a response"),
                 (1, 1) => panic!("{method} failed: {}", String::from_utf8_lossy(&body)),
                 _ => {}

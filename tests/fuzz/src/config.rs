@@ -15,11 +15,11 @@ use ringbolt_server::config::table::flags;
 use ringbolt_server::config::{Input, Outcome, load};
 
 /// Of so many inputs one is taken twice.
-const TWICE: u32 = 8;
+const REPEAT_ONE_IN: u32 = 8;
 
 /// Takes one input.
 pub fn run(input: &[u8]) {
-    let is_twice = crc32fast::hash(input).is_multiple_of(TWICE);
+    let is_twice = crc32fast::hash(input).is_multiple_of(REPEAT_ONE_IN);
     let mut parts = input.splitn(3, |byte| *byte == 0);
     let mut text = || String::from_utf8_lossy(parts.next().unwrap_or_default()).into_owned();
     let (line, environment, file) = (text(), text(), text());
@@ -43,7 +43,7 @@ pub fn run(input: &[u8]) {
             assert!(!config.keyspaces.is_empty(), "C2: {config:?}");
             assert!(!config.data_dir.as_os_str().is_empty(), "C2: {config:?}");
         }
-        Outcome::Stop(stop) => {
+        Outcome::Exit(stop) => {
             let words = stop.stdout.len() + stop.stderr.len() + stop.notices.len();
             assert!(words > 0, "C2: {stop:?}");
         }

@@ -16,76 +16,78 @@
 
 use std::sync::LazyLock;
 
+mod checksums;
 mod forge;
-mod repair;
 
+use ringbolt_engine::checkpoint::LoadError;
 use ringbolt_engine::replica::{OpenError, Replica};
-use ringbolt_engine::snapshot::LoadError;
 use ringbolt_engine::state::{Command, Member, Members};
 use ringbolt_engine::wal;
 use ringbolt_engine::{MemberId, Revision};
 use ringbolt_proto::etcdserverpb::PutRequest;
 
-pub use crate::corrupt::base::Files;
-use crate::corrupt::base::{Base, config, machine_with, open_and_see, run as run_process};
-use crate::corrupt::damage::{Damage, Place};
-use crate::corrupt::judge::judge;
-use crate::script::{Script, put_long_piece};
-use repair::Layout;
+use crate::corrupt::checker::check_start;
+use crate::corrupt::damage::{Damage, Injection};
+pub use crate::corrupt::fixture::Files;
+use crate::corrupt::fixture::{
+    Fixture, config, machine_with, open_and_observe, run as run_process,
+};
+use crate::script::{Script, put_long_slice};
+use checksums::Layout;
 
 /// Seeds of the lives: some short ones, ended in each way; the last one does not flush.
-const LIVES: [u64; 7] = [3, 5, 8, 11, 12, 21, 2];
+const FIXTURE_SEEDS: [u64; 7] = [3, 5, 8, 11, 12, 21, 2];
 const DAMAGES_MAX: usize = 8;
 /// The bit of the first byte that asks for forgeries.
 const FORGED: u8 = 0x80;
 
-static BASES: LazyLock<Vec<(Base, Layout)>> = LazyLock::new(|| {
-    let with_layout = |base: Base| {
-        let layout = Layout::of(&base.files);
-        (base, layout)
+static FIXTURES: LazyLock<Vec<(Fixture, Layout)>> = LazyLock::new(|| {
+    let with_layout = |fixture: Fixture| {
+        let layout = Layout::of(&fixture.files);
+        (fixture, layout)
     };
-    LIVES.map(|seed| with_layout(Base::new(seed))).into()
+    FIXTURE_SEEDS.map(|seed| with_layout(Fixture::new(seed))).into()
 });
 
 /// Takes one input.
 pub fn run(input: &[u8]) {
     let mut script = Script::new(input);
     let first = script.byte();
-    let (base, layout) = &BASES[usize::from(first & !FORGED) % BASES.len()];
+    let (fixture, layout) = &FIXTURES[usize::from(first & !FORGED) % FIXTURES.len()];
     if first & FORGED != 0 {
-        forged(script, base, layout);
+        forged(script, fixture, layout);
         return;
     }
-    let mut places = vec![];
-    while !script.is_over() && places.len() < DAMAGES_MAX {
-        places.push(damage(&mut script, &base.files));
+    let mut injections = vec![];
+    while !script.is_over() && injections.len() < DAMAGES_MAX {
+        injections.push(damage(&mut script, &fixture.files));
     }
-    if let [place] = &places[..] {
-        if let Err(wrong) = judge(base, place) {
-            panic!("D2: life {}, {place}: {wrong}", base.seed);
+    if let [place] = &injections[..] {
+        if let Err(wrong) = check_start(fixture, place) {
+            panic!("D2: life {}, {place}: {wrong}", fixture.seed);
         }
         return;
     }
-    let mut files = base.files.clone();
-    for place in &places {
-        place.hurt(&mut files);
+    let mut files = fixture.files.clone();
+    for place in &injections {
+        place.apply_in_place(&mut files);
     }
-    let (mut world, machine) = machine_with(base.seed, &files);
-    let _ = open_and_see((&mut world, machine), base.mode);
+    let (mut world, machine) = machine_with(fixture.seed, &files);
+    let _ = open_and_observe((&mut world, machine), fixture.mode);
 }
 
 /// D4. Gives the refusal, if there was one.
-fn forged(mut script: Script<'_>, base: &Base, layout: &Layout) -> Option<OpenError> {
-    let mut files = base.files.clone();
+fn forged(mut script: Script<'_>, fixture: &Fixture, layout: &Layout) -> Option<OpenError> {
+    let mut files = fixture.files.clone();
     for _ in 0..DAMAGES_MAX {
         if script.is_over() {
             break;
         }
         forge::forge(&mut script, layout, &mut files);
     }
-    layout.repair(&mut files);
-    let (mut world, machine) = machine_with(base.seed, &files);
-    let mode = base.mode;
+    layout.reseal(&mut files);
+    let (mut world, machine) = machine_with(fixture.seed, &files);
+    let mode = fixture.mode;
     let refused = run_process((&mut world, machine), |io| async move {
         let replica = match Replica::open(io, config(mode)).await {
             Ok(replica) => replica,
@@ -101,16 +103,16 @@ fn forged(mut script: Script<'_>, base: &Base, layout: &Layout) -> Option<OpenEr
     match refused {
         None
         | Some(
-            OpenError::Log(wal::OpenError::Corrupt(_) | wal::OpenError::Version { .. })
+            OpenError::Wal(wal::OpenError::Corrupt(_) | wal::OpenError::Version { .. })
             | OpenError::Checkpoint(LoadError::Corrupt(_) | LoadError::Version { .. })
             | OpenError::Config(_),
         ) => refused,
-        Some(error) => panic!("D4: life {}: refused without a place: {error}", base.seed),
+        Some(error) => panic!("D4: life {}: refused without a place: {error}", fixture.seed),
     }
 }
 
 /// One damage.
-fn damage(script: &mut Script<'_>, files: &Files) -> Place {
+fn damage(script: &mut Script<'_>, files: &Files) -> Injection {
     let which = usize::from(script.byte());
     let name = |number: usize| files.keys().nth(number % files.len()).expect("a life has files");
     let file = name(which).clone();
@@ -123,9 +125,9 @@ fn damage(script: &mut Script<'_>, files: &Files) -> Place {
         // Most of what means something stands at the beginning of a block.
         1 => {
             let at = block * 4096 + at % 160;
-            Damage::Write { at, bytes: script.piece().to_vec() }
+            Damage::Write { at, bytes: script.slice().to_vec() }
         }
-        2 | 3 => Damage::Write { at, bytes: script.piece().to_vec() },
+        2 | 3 => Damage::Write { at, bytes: script.slice().to_vec() },
         4 => Damage::Zero { block },
         5 | 6 => {
             let other = name(usize::from(script.byte())).clone();
@@ -136,38 +138,38 @@ fn damage(script: &mut Script<'_>, files: &Files) -> Place {
                 Damage::Swap { block, other, with: from }
             }
         }
-        7 => Damage::Cut { size: at },
+        7 => Damage::Truncate { size: at },
         8 => Damage::Grow { count: 1 + usize::from(script.short()) },
         _ => Damage::Missing,
     };
-    Place { file, damage }
+    Injection { file, damage }
 }
 
 /// Each kind of damage, alone and together, in each life.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = vec![];
-    for life in 0..u8::try_from(LIVES.len()).expect("few") {
+    for fixture in 0..u8::try_from(FIXTURE_SEEDS.len()).expect("few") {
         for kind in 0..10_u8 {
-            let place = [kind, kind, 0, life, kind * 16, 40, 4, 1, 2, 3, 4];
-            seeds.push([&[life], &place[..]].concat());
-            seeds.push([&[life], &place[..], &[kind + 1], &place[1..]].concat());
+            let place = [kind, kind, 0, fixture, kind * 16, 40, 4, 1, 2, 3, 4];
+            seeds.push([&[fixture], &place[..]].concat());
+            seeds.push([&[fixture], &place[..], &[kind + 1], &place[1..]].concat());
         }
         for kind in 0..forge::KINDS {
             for place in 0..4 {
                 let forgery = [kind, 3 * place, place, 0, 1, 4, 9, 8, 7, 6, 5, 4];
-                seeds.push([&[FORGED | life], &forgery[..]].concat());
+                seeds.push([&[FORGED | fixture], &forgery[..]].concat());
             }
         }
         for command in commands() {
             for back in [0, 2] {
-                let mut seed = vec![FORGED | life, 2, back, 0];
-                put_long_piece(&mut seed, &command.encode());
+                let mut seed = vec![FORGED | fixture, 2, back, 0];
+                put_long_slice(&mut seed, &command.encode());
                 seeds.push(seed);
             }
         }
         // A change of raft's own members.
-        seeds.push(vec![FORGED | life, 2, 1, 2, 0, 6, 0x12, 4, 0x08, 0, 0x10, 7]);
+        seeds.push(vec![FORGED | fixture, 2, 1, 2, 0, 6, 0x12, 4, 0x08, 0, 0x10, 7]);
     }
     seeds
 }
@@ -207,19 +209,19 @@ pub fn words() -> Vec<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{BASES, Script, forged, run, seeds};
+    use super::{FIXTURES, Script, forged, run, seeds};
 
     /// Of a checkpoint's head only the cluster was held against what follows it.
     #[test]
-    fn a_head_of_another_state_is_refused() {
+    fn a_checkpoint_header_of_another_state_is_refused() {
         let is_checkpoint = |name: &&String| name.ends_with(".checkpoint");
-        let (base, layout) = BASES
+        let (fixture, layout) = FIXTURES
             .iter()
-            .find(|(base, _)| base.files.keys().filter(is_checkpoint).count() == 1)
+            .find(|(fixture, _)| fixture.files.keys().filter(is_checkpoint).count() == 1)
             .expect("a life with a checkpoint");
         for field in 0..5 {
             let one_more = [5, field, 0, 1];
-            assert!(forged(Script::new(&one_more), base, layout).is_some(), "field {field}");
+            assert!(forged(Script::new(&one_more), fixture, layout).is_some(), "field {field}");
         }
     }
 
@@ -227,7 +229,7 @@ mod tests {
     /// members, or a checkpoint with other voters, ended in "a sole voter has nobody to write to",
     /// a counter at its end in an overflow, a fence behind the store's revision in an assert.
     #[test]
-    fn forged_files_are_refused_not_believed() {
+    fn forged_files_never_cause_a_panic() {
         let mut failed = vec![];
         for seed in seeds() {
             if std::panic::catch_unwind(|| run(&seed)).is_err() {

@@ -25,19 +25,19 @@ pub fn run(input: &[u8]) {
     let encoding = if script.byte() & 1 == 1 { Encoding::Gzip } else { Encoding::Identity };
     let cut = usize::from(script.byte()) + 1;
     let payload = Bytes::copy_from_slice(script.rest());
-    let (mut whole, mut pieces) = (Assembler::default(), Assembler::default());
+    let (mut whole, mut chunked) = (Assembler::default(), Assembler::default());
     let mut messages: Vec<Result<Message, Status>> = vec![];
     whole.feed(payload.clone(), size_max, |message| messages.push(message));
     let mut again = vec![];
-    for piece in payload.chunks(cut) {
-        pieces.feed(Bytes::copy_from_slice(piece), size_max, |message| again.push(message));
-        assert!(pieces.held_bytes() <= 2 * payload.len() + 64, "G3: {}", pieces.held_bytes());
+    for chunk in payload.chunks(cut) {
+        chunked.feed(Bytes::copy_from_slice(chunk), size_max, |message| again.push(message));
+        assert!(chunked.held_bytes() <= 2 * payload.len() + 64, "G3: {}", chunked.held_bytes());
     }
     assert_eq!(messages, again, "G1");
-    assert_eq!(whole.cut_short(), pieces.cut_short(), "G1");
+    assert_eq!(whole.truncation_status(), chunked.truncation_status(), "G1");
     for message in messages.into_iter().flatten() {
         assert!(message.size() <= size_max, "G2: {}", message.size());
-        if let Ok(opened) = message.open(encoding, size_max) {
+        if let Ok(opened) = message.decompress(encoding, size_max) {
             assert!(opened.len() <= size_max, "G2: opened {}", opened.len());
         }
     }
@@ -49,14 +49,14 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let plain = framed(false, b"\x0a\x01k\x12\x01v");
     let packed = framed(true, &gzip(b"\x0a\x01k\x12\x01v"));
     let bomb = framed(true, &gzip(&[0; 60_000]));
-    let head = |gzip: u8, cut: u8| vec![0x40, 0, gzip, cut];
+    let header = |gzip: u8, cut: u8| vec![0x40, 0, gzip, cut];
     vec![
-        [head(0, 3), plain.clone(), framed(false, b""), plain.clone()].concat(),
-        [head(1, 200), packed.clone(), plain.clone()].concat(),
-        [head(0, 1), packed.clone()].concat(),
-        [head(1, 9), bomb].concat(),
-        [head(0, 255), framed(false, &[7; 0x4001])].concat(),
-        [head(1, 20), packed[..packed.len() - 6].to_vec()].concat(),
+        [header(0, 3), plain.clone(), framed(false, b""), plain.clone()].concat(),
+        [header(1, 200), packed.clone(), plain.clone()].concat(),
+        [header(0, 1), packed.clone()].concat(),
+        [header(1, 9), bomb].concat(),
+        [header(0, 255), framed(false, &[7; 0x4001])].concat(),
+        [header(1, 20), packed[..packed.len() - 6].to_vec()].concat(),
         [vec![0, 3, 0, 0], plain].concat(),
     ]
 }

@@ -18,7 +18,7 @@ use ringbolt_server::http2::hpack::encode::put_field;
 use ringbolt_server::http2::hpack::{BlockCache, Decoder};
 use ringbolt_server::limits::HEADER_LIST_BYTES_MAX;
 
-use crate::script::{Script, put_long_piece};
+use crate::script::{Script, put_long_slice};
 
 type Fields = Vec<(Bytes, Bytes)>;
 
@@ -28,7 +28,7 @@ pub fn run(input: &[u8]) {
     let (mut decoder, mut twin) = (Decoder::default(), Decoder::default());
     let mut cache = BlockCache::default();
     while !script.is_over() {
-        let block = script.long_piece();
+        let block = script.long_slice();
         let before = decoder.changes();
         let (mut fields, mut same) = (Fields::new(), Fields::new());
         let outcome = decoder.decode(block, &mut fields);
@@ -40,14 +40,14 @@ pub fn run(input: &[u8]) {
         if !fits {
             continue;
         }
-        again(&fields);
+        check_round_trip(&fields);
         let Some(head) = Head::request(fields) else { continue };
         let head = Rc::new(head);
         if decoder.changes() == before {
             cache.remember(block, before, &head);
             assert!(cache.find(block, before).is_none_or(|found| **found == *head), "P1: cached");
         }
-        if let Kind::Refused { http, status } = Request::parse(head).kind {
+        if let Kind::Rejected { http, status } = Request::parse(head).kind {
             let block = respond::trailers_only(http, None, &status);
             assert_eq!(Decoder::default().decode(&block, &mut Fields::new()), Ok(true), "P4");
         }
@@ -55,7 +55,7 @@ pub fn run(input: &[u8]) {
 }
 
 /// P3. Only names and values that a field may have are encoded.
-fn again(fields: &Fields) {
+fn check_round_trip(fields: &Fields) {
     let mut block = BytesMut::new();
     for (name, value) in fields {
         put_field(&mut block, name, value);
@@ -73,7 +73,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch", "/health"] {
         let mut input = vec![];
         for _ in 0..2 {
-            put_long_piece(&mut input, &request(path));
+            put_long_slice(&mut input, &request(path));
         }
         seeds.push(input);
     }
@@ -83,15 +83,15 @@ pub fn seeds() -> Vec<Vec<u8>> {
     for name in [&b"first-field"[..], b"second-field"] {
         literal(&mut block, 0x40, name, &[b'v'; 40]);
     }
-    put_long_piece(&mut input, &block);
-    put_long_piece(&mut input, &[0xbe]);
-    put_long_piece(&mut input, &[0x20, 0xbf]);
+    put_long_slice(&mut input, &block);
+    put_long_slice(&mut input, &[0xbe]);
+    put_long_slice(&mut input, &[0x20, 0xbf]);
     seeds.push(input);
     // `www.example.com` with Huffman, by an indexed name.
     let huffman = b"\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
     let mut input = vec![];
-    put_long_piece(&mut input, huffman);
-    put_long_piece(&mut input, &[0xbe, 0x1f, 0xff, 0x80, 0x80, 0x01]);
+    put_long_slice(&mut input, huffman);
+    put_long_slice(&mut input, &[0xbe, 0x1f, 0xff, 0x80, 0x80, 0x01]);
     seeds.push(input);
     seeds
 }

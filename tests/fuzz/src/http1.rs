@@ -10,23 +10,23 @@ use ringbolt_server::http1::parse::{Parser, Progress, Request};
 /// Takes one input.
 pub fn run(input: &[u8]) {
     let mut rest = input;
-    while let (Progress::Whole(request), size) = parse(rest) {
+    while let (Progress::Complete(request), size) = parse(rest) {
         assert!(0 < size && size <= rest.len(), "T1: {size} of {}", rest.len());
-        assert_eq!(parse(&rest[..size]), (Progress::Whole(request.clone()), size), "T1");
+        assert_eq!(parse(&rest[..size]), (Progress::Complete(request.clone()), size), "T1");
         let (mut parser, mut received, mut given) = (Parser::default(), Vec::new(), 0);
         for less in [size / 3, size / 2, size - 1] {
             let (fewer, _) = parse(&rest[..less]);
-            assert!(!matches!(fewer, Progress::Whole(_)), "T2: {fewer:?} of {request:?}");
-            if matches!(fewer, Progress::More(_)) {
+            assert!(!matches!(fewer, Progress::Complete(_)), "T2: {fewer:?} of {request:?}");
+            if matches!(fewer, Progress::Incomplete(_)) {
                 received.extend_from_slice(&rest[given..less]);
                 given = less;
                 assert_eq!(parser.parse(&mut received), fewer, "T3");
             }
         }
         received.extend_from_slice(&rest[given..size]);
-        assert_eq!(parser.parse(&mut received), Progress::Whole(request.clone()), "T3");
+        assert_eq!(parser.parse(&mut received), Progress::Complete(request.clone()), "T3");
         assert!(received.is_empty(), "T3: {} bytes are left", received.len());
-        look(&request);
+        check_request(&request);
         rest = &rest[size..];
     }
 }
@@ -38,7 +38,7 @@ fn parse(bytes: &[u8]) -> (Progress, usize) {
     (progress, bytes.len() - received.len())
 }
 
-fn look(request: &Request) {
+fn check_request(request: &Request) {
     assert!(request.raw_path().len() <= request.target.len());
     let pairs = request.query().count();
     assert!(pairs <= request.target.len());

@@ -50,7 +50,7 @@ pub fn run(input: &[u8]) {
     if how & 1 == 0 {
         splits(how, script.rest());
     } else {
-        life(script);
+        run_script(script);
     }
 }
 
@@ -59,17 +59,17 @@ fn splits(how: u8, bytes: &[u8]) {
     all.extend(bytes);
     let mut whole = Connection::new();
     whole.receive(&all);
-    let mut pieces = Connection::new();
+    let mut chunks = Connection::new();
     let mut cut = usize::from(how >> 2) + 1;
     let mut rest = &all[..];
     while !rest.is_empty() {
-        let (piece, later) = rest.split_at(cut.min(rest.len()));
-        pieces.receive(piece);
+        let (chunk, later) = rest.split_at(cut.min(rest.len()));
+        chunks.receive(chunk);
         rest = later;
         cut = (cut * 7 + 3) % 61 + 1;
     }
-    assert_eq!(whole.seen, pieces.seen, "F1");
-    assert_eq!(whole.output().concat(), pieces.output().concat(), "F1");
+    assert_eq!(whole.seen, chunks.seen, "F1");
+    assert_eq!(whole.output().concat(), chunks.output().concat(), "F1");
 }
 
 /// A connection and what is known of it.
@@ -82,7 +82,7 @@ struct Connection {
     open: BTreeMap<StreamId, Open>,
     last: StreamId,
     /// Payload that was handed in to be sent.
-    handed: usize,
+    submitted_bytes: usize,
 }
 
 #[derive(Default)]
@@ -90,7 +90,7 @@ struct Open {
     /// The client has sent all.
     ended: bool,
     /// The server has: what it sent last may still wait for a window.
-    answered: bool,
+    responded: bool,
     unconsumed: usize,
 }
 
@@ -104,13 +104,13 @@ impl Connection {
             client: Client::default(),
             open: BTreeMap::new(),
             last: StreamId::CONNECTION,
-            handed: 0,
+            submitted_bytes: 0,
         }
     }
 
     fn receive(&mut self, bytes: &[u8]) {
         let was_finished = self.http.ended_by().is_some();
-        self.client.sends(bytes);
+        self.client.record_sent(bytes);
         let mut events = vec![];
         self.http.receive(self.now, &Bytes::copy_from_slice(bytes), &mut events);
         assert!(!was_finished || events.is_empty(), "F2: after the end: {events:?}");
@@ -122,9 +122,13 @@ impl Connection {
             self.open.clear();
         }
         // Each byte of a client is answered by less than three: a PING of 17 bytes by one.
-        let answers = 3 * self.client.sent_bytes() + 4096;
-        let held = self.http.held_bytes();
-        assert!(held <= self.handed + answers, "F4: {held} of {} and {answers}", self.handed);
+        let control_bytes = 3 * self.client.sent_bytes() + 4096;
+        let held = self.http.buffered_bytes();
+        assert!(
+            held <= self.submitted_bytes + control_bytes,
+            "F4: {held} of {} and {control_bytes}",
+            self.submitted_bytes
+        );
     }
 
     fn check(&mut self, event: &Event) {
@@ -156,17 +160,17 @@ impl Connection {
     fn output(&mut self) -> Vec<Bytes> {
         let mut all = vec![];
         while self.http.has_output() {
-            let (mut pieces, mut room) = (vec![], vec![]);
-            self.http.poll_output(&mut pieces, &mut room);
-            if pieces.is_empty() {
+            let (mut chunks, mut writable) = (vec![], vec![]);
+            self.http.poll_output(&mut chunks, &mut writable);
+            if chunks.is_empty() {
                 break;
             }
-            for piece in &pieces {
-                self.client.hears(piece);
+            for chunk in &chunks {
+                self.client.record_received(chunk);
             }
-            all.append(&mut pieces);
+            all.append(&mut chunks);
         }
-        self.client.heard_whole();
+        self.client.assert_whole_frames();
         all
     }
 
@@ -174,24 +178,24 @@ impl Connection {
     fn choose(&self, number: u8) -> Option<StreamId> {
         let from = StreamId((2 * u32::from(number) + 1) % (self.last.0 + 1));
         let mut around = self.open.range(from..).chain(self.open.range(..from));
-        around.find(|(_, open)| !open.answered).map(|(stream, _)| *stream)
+        around.find(|(_, open)| !open.responded).map(|(stream, _)| *stream)
     }
 
     fn send(&mut self, stream: StreamId, head: &[u8], size: usize, end: bool) {
         let bytes = Bytes::from_static(&PAYLOAD[..size]);
         if self.http.send_data(stream, head, bytes, end).is_ok() {
-            self.handed += head.len() + size;
+            self.submitted_bytes += head.len() + size;
         }
     }
 
     fn done(&mut self, stream: StreamId) {
         let open = self.open.get_mut(&stream).expect("it was chosen");
-        open.answered = true;
+        open.responded = true;
         self.http.consumed(stream, std::mem::take(&mut open.unconsumed));
     }
 }
 
-fn life(mut script: Script<'_>) {
+fn run_script(mut script: Script<'_>) {
     let mut connection = Connection::new();
     connection.receive(&beginning());
     let mut next = 1;
@@ -203,10 +207,10 @@ fn life(mut script: Script<'_>) {
 
 fn act(connection: &mut Connection, script: &mut Script<'_>, next: &mut u32) {
     match script.byte() % 16 {
-        0 => connection.receive(script.piece()),
+        0 => connection.receive(script.slice()),
         1 => {
             let (kind, flags, stream) = (script.byte() % 12, script.byte(), script.byte());
-            connection.receive(&frame(kind, flags, u32::from(stream), script.piece()));
+            connection.receive(&frame(kind, flags, u32::from(stream), script.slice()));
         }
         2 | 3 => {
             let flags = 4 | script.byte() & 1;
@@ -257,7 +261,7 @@ fn serve(connection: &mut Connection, script: &mut Script<'_>, what: u8) {
             let size = usize::from(script.short()).min(20_000);
             let block = Bytes::from(vec![0x88; size.max(1)]);
             if connection.http.send_block(stream, block, false).is_ok() {
-                connection.handed += size + 64;
+                connection.submitted_bytes += size + 64;
             }
         }
         12 | 13 => {
@@ -274,7 +278,7 @@ fn serve(connection: &mut Connection, script: &mut Script<'_>, what: u8) {
             let size = size.min(open.unconsumed);
             open.unconsumed -= size;
             connection.http.consumed(stream, size);
-            let _ = connection.http.has_room(stream, size);
+            let _ = connection.http.has_capacity(stream, size);
         }
         _ => {
             connection.http.reset(stream, ErrorCode::CANCEL);

@@ -22,15 +22,15 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::corrupt::base::{self, config, see};
+use crate::corrupt::fixture::{self, config, observe};
 use ringbolt_engine::replica::{Mode, Replica, ReplicaConfig};
 use ringbolt_engine::state::Limits;
 use ringbolt_engine::watch::Hub;
-use ringbolt_io::net::ListenHow;
+use ringbolt_io::net::ListenOptions;
 use ringbolt_io::sim::{CrashKind, MachineId, SimConfig, World};
 use ringbolt_io::{Address, Io};
-use ringbolt_server::budget::Share;
-use ringbolt_server::connection::{Connection, Parts, PeerInfo};
+use ringbolt_server::budget::BudgetShare;
+use ringbolt_server::connection::{ClientInfo, Connection, ListenerContext};
 use ringbolt_server::metrics::KeyCounts;
 use ringbolt_server::services::{Dispatcher, Keyspace, Settings};
 
@@ -80,7 +80,7 @@ pub fn run(input: &[u8]) {
     let sim = SimConfig { trace_contents: false, ..SimConfig::default() };
     let mut world = World::new(7, sim);
     let (server, client) = (world.add_machine(), world.add_machine());
-    world.make_dir(server, base::DIRECTORY.as_ref());
+    world.make_dir(server, fixture::DIRECTORY.as_ref());
     let address = world.address(server, PORT);
     let slot = Slot::default();
     let (filled, here) = (slot.clone(), address.clone());
@@ -91,12 +91,12 @@ pub fn run(input: &[u8]) {
     assert!(opened, "R1: the member does not open");
     let steps = script.rest().to_vec();
     let outcome = Rc::new(RefCell::new(None));
-    let told = outcome.clone();
+    let result = outcome.clone();
     world.start(client, |io| {
         let inner = io.clone();
         io.spawn("client", async move {
             let session = Session::connect(inner, &address).await;
-            *told.borrow_mut() = Some(session.play(&steps).await);
+            *result.borrow_mut() = Some(session.play(&steps).await);
         });
     });
     let done = world.run_until(SESSION_MAX, |_| outcome.borrow().is_some());
@@ -106,7 +106,7 @@ pub fn run(input: &[u8]) {
     member.replica.state().check();
     member.hub.borrow().check();
     if is_killed {
-        let before = see(&member.replica);
+        let before = observe(&member.replica);
         drop(member);
         let after = reopened(&mut world, server, mode);
         assert!(after.revision >= before.revision, "R5: {before:?}, now {after:?}");
@@ -115,12 +115,12 @@ pub fn run(input: &[u8]) {
     }
 }
 
-fn reopened(world: &mut World, server: MachineId, mode: Mode) -> base::Seen {
+fn reopened(world: &mut World, server: MachineId, mode: Mode) -> fixture::Observed {
     world.crash(server, CrashKind::Process);
-    base::run((world, server), move |io| async move {
+    fixture::run((world, server), move |io| async move {
         let replica = Replica::open(io, config(mode)).await.expect("R5: it opens again");
         replica.state().check();
-        see(&replica)
+        observe(&replica)
     })
 }
 
@@ -135,20 +135,20 @@ pub async fn member(io: Io, address: Address, config: ReplicaConfig, slot: Slot)
         lease_ttl_min_s: 2,
         slow_read: Duration::from_millis(100),
     };
-    let (counts, share) = (Rc::new(KeyCounts::default()), Share::new(64 << 20));
+    let (counts, share) = (Rc::new(KeyCounts::default()), BudgetShare::new(64 << 20));
     let keyspace = Keyspace::new(io.clone(), replica.clone(), settings, counts, share.clone());
     let hub = keyspace.hub.clone();
-    let parts = Parts {
+    let context = ListenerContext {
         service: Dispatcher::new(keyspace),
         web: None,
         http2: ringbolt_server::http2::Limits::default(),
         message_bytes_max: MESSAGE_BYTES_MAX,
         share,
     };
-    let listener = io.listen(&address, &ListenHow::default()).expect("a free port");
+    let listener = io.listen(&address, &ListenOptions::default()).expect("a free port");
     *slot.borrow_mut() = Some(Member { replica, hub });
-    while let Ok((stream, peer)) = listener.accept().await {
-        let connection = Connection::new(&io, stream, PeerInfo::from(peer), parts.clone());
+    while let Ok((stream, client)) = listener.accept().await {
+        let connection = Connection::new(&io, stream, ClientInfo::from(client), context.clone());
         io.spawn("connection", connection.serve());
     }
 }

@@ -43,13 +43,13 @@ impl<'a> Script<'a> {
     }
 
     /// As many bytes as the next byte says.
-    pub fn piece(&mut self) -> &'a [u8] {
+    pub fn slice(&mut self) -> &'a [u8] {
         let count = usize::from(self.byte());
         self.take(count)
     }
 
     /// As many bytes as the next two bytes say.
-    pub fn long_piece(&mut self) -> &'a [u8] {
+    pub fn long_slice(&mut self) -> &'a [u8] {
         let count = usize::from(self.short());
         self.take(count)
     }
@@ -60,12 +60,12 @@ impl<'a> Script<'a> {
     }
 }
 
-/// Appends a piece as [`Script::long_piece`] reads it.
+/// Appends a piece as [`Script::long_slice`] reads it.
 ///
 /// # Panics
 /// It is longer than two bytes can say.
-pub fn put_long_piece(out: &mut Vec<u8>, piece: &[u8]) {
-    let count = u16::try_from(piece.len()).expect("a seed's piece is short");
+pub fn put_long_slice(out: &mut Vec<u8>, slice: &[u8]) {
+    let count = u16::try_from(slice.len()).expect("a seed's piece is short");
     out.extend(count.to_be_bytes());
-    out.extend(piece);
+    out.extend(slice);
 }

@@ -15,8 +15,8 @@ use std::time::Instant;
 use clap::Parser;
 use comfy_table::{ContentArrangement, Table};
 use tests::compare::Outcome;
-use tests::compare::play::Player;
-use tests::compare::script::{self, Act, Step};
+use tests::compare::runner::Runner;
+use tests::compare::script::{self, Action, Step};
 use tests::compare::server::{ARGS, Server};
 
 /// Characters of a text that the table shows at most.
@@ -107,8 +107,8 @@ fn compare(
     let directory = std::env::temp_dir().join(format!("compare-{}-{name}", std::process::id()));
     let etcd = options.peers.join("etcd");
     let (theirs, ours) = std::thread::scope(|scope| {
-        let theirs = scope.spawn(|| play("etcd", &etcd, ARGS, &directory, client, steps));
-        let ours = play("ours", &options.ours, &options.ours_args, &directory, client, steps);
+        let theirs = scope.spawn(|| run_case("etcd", &etcd, ARGS, &directory, client, steps));
+        let ours = run_case("ours", &options.ours, &options.ours_args, &directory, client, steps);
         (theirs.join().expect("the player does not panic"), ours)
     });
     let _ = std::fs::remove_dir_all(&directory);
@@ -125,23 +125,30 @@ fn compare(
         differences += usize::from(!rows.is_empty());
         for (what, theirs, ours) in rows {
             let place = format!("{name}:{}\n{}", step.line, step.section);
-            table.add_row([place, step.text.clone(), what.to_owned(), cut(theirs), cut(ours)]);
+            table.add_row([
+                place,
+                step.text.clone(),
+                what.to_owned(),
+                truncate(theirs),
+                truncate(ours),
+            ]);
         }
     }
     if differences > 0 {
         println!("{table}");
     }
     let old = if is_old { " (etcdctl 3.4)" } else { "" };
-    let played = steps.iter().filter(|step| !matches!(step.act, Act::Pause(_) | Act::Over(_)));
+    let executed =
+        steps.iter().filter(|step| !matches!(step.action, Action::Pause(_) | Action::Over(_)));
     println!(
         "{name}{old}: {} steps, {differences} differences, {:.1} s",
-        played.count(),
+        executed.count(),
         start.elapsed().as_secs_f64(),
     );
     Ok(differences)
 }
 
-fn play(
+fn run_case(
     name: &str,
     binary: &Path,
     args: &str,
@@ -153,12 +160,12 @@ fn play(
     // The version of etcd's store comes seconds late: waited for where it is shown.
     let shows = |step: &Step| ["endpoint status", "/Status"].iter().any(|w| step.text.contains(w));
     let shows_version = steps.iter().any(shows);
-    let outcomes = Player::new(&mut server, client, shows_version)?.play(steps);
+    let outcomes = Runner::new(&mut server, client, shows_version)?.run(steps);
     // What etcd itself does not do would be no difference.
-    let is_played = |outcome: &Outcome| {
+    let has_run = |outcome: &Outcome| {
         !outcome.stderr.starts_with("not played") && !outcome.stderr.starts_with("only ")
     };
-    match steps.iter().zip(&outcomes).find(|(_, outcome)| name == "etcd" && !is_played(outcome)) {
+    match steps.iter().zip(&outcomes).find(|(_, outcome)| name == "etcd" && !has_run(outcome)) {
         Some((step, outcome)) => Err(format!("{}: {}", step.text, outcome.stderr)),
         None => Ok(outcomes),
     }
@@ -176,7 +183,7 @@ fn differing<'a>(theirs: &'a Outcome, ours: &'a Outcome) -> Vec<(&'static str, &
     all.into_iter().filter_map(differs).collect()
 }
 
-fn cut(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.chars().take(SHOWN_CHARS_MAX).collect()
 }
 

@@ -15,20 +15,20 @@ use std::time::Instant;
 
 use clap::Parser;
 use comfy_table::Table;
-use tests::corrupt::base::{Base, Files};
-use tests::corrupt::coverage::{Coverage, wanted};
-use tests::corrupt::damage::{Kind, Place};
-use tests::corrupt::judge::{Verdict, judge, way_out};
+use tests::corrupt::checker::{Verdict, check_accept_loss, check_start};
+use tests::corrupt::coverage::{Coverage, required};
+use tests::corrupt::damage::{Injection, Kind};
+use tests::corrupt::fixture::{Files, Fixture};
 use tests::corrupt::layout::Region;
 use tests::corrupt::rng::Rng;
 
 /// Damages of chance done to the files of one life. The cases behind them are aimed, each at one of
 /// those that are wanted.
-const CASES_PER_BASE: u64 = 100;
+const CASES_PER_FIXTURE: u64 = 100;
 /// Lives that are looked through for what chance has left out: not each has every region.
-const AIMED_BASES_MAX: u64 = 50;
+const TARGETED_FIXTURES_MAX: u64 = 50;
 /// One in so many refused logs is also given up knowingly.
-const WAYS_OUT_ONE_IN: u64 = 10;
+const ACCEPT_LOSS_ONE_IN: u64 = 10;
 
 /// Damages files of a stopped member and judges what a start says of it.
 #[derive(Parser, Clone)]
@@ -85,7 +85,7 @@ fn main() -> ExitCode {
     let next = AtomicU64::new(arguments.seed);
     let end = match arguments.case {
         Some(_) => arguments.seed + 1,
-        None => arguments.seed + arguments.count.div_ceil(CASES_PER_BASE),
+        None => arguments.seed + arguments.count.div_ceil(CASES_PER_FIXTURE),
     };
     thread::scope(|scope| {
         for _ in 0..arguments.threads.max(1) {
@@ -97,15 +97,15 @@ fn main() -> ExitCode {
                     }
                     let cases = match arguments.case {
                         Some(case) => vec![case],
-                        None => (0..CASES_PER_BASE).collect(),
+                        None => (0..CASES_PER_FIXTURE).collect(),
                     };
-                    one_base(seed, cases, &arguments, &total);
+                    run_fixture(seed, cases, &arguments, &total);
                 }
             });
         }
     });
     if arguments.case.is_none() {
-        aim_at_the_rest(end, &arguments, &total);
+        cover_missing(end, &arguments, &total);
     }
     let counts = total.counts.lock().unwrap_or_else(PoisonError::into_inner);
     for (what, count) in counts.iter() {
@@ -115,7 +115,7 @@ fn main() -> ExitCode {
     let missing = total.coverage().missing();
     let stopped = total.stop.load(Ordering::Relaxed);
     if arguments.case.is_none() && !stopped && !missing.is_empty() {
-        let missing: Vec<_> = missing.into_iter().map(|number| wanted()[number]).collect();
+        let missing: Vec<_> = missing.into_iter().map(|number| required()[number]).collect();
         println!("FAILED: never done: {missing:?}");
         return ExitCode::FAILURE;
     }
@@ -123,42 +123,42 @@ fn main() -> ExitCode {
 }
 
 /// Does what is wanted and was not done yet, in the lives from seed `from` on.
-fn aim_at_the_rest(from: u64, arguments: &Arguments, total: &Total) {
-    for seed in from..from + AIMED_BASES_MAX {
+fn cover_missing(from: u64, arguments: &Arguments, total: &Total) {
+    for seed in from..from + TARGETED_FIXTURES_MAX {
         let missing = total.coverage().missing();
         if missing.is_empty() || total.stop.load(Ordering::Relaxed) {
             return;
         }
-        let cases = missing.into_iter().map(|number| CASES_PER_BASE + number as u64);
-        one_base(seed, cases.collect(), arguments, total);
+        let cases = missing.into_iter().map(|number| CASES_PER_FIXTURE + number as u64);
+        run_fixture(seed, cases.collect(), arguments, total);
     }
 }
 
-fn one_base(seed: u64, cases: Vec<u64>, arguments: &Arguments, total: &Total) {
-    let base = Base::new(seed);
+fn run_fixture(seed: u64, cases: Vec<u64>, arguments: &Arguments, total: &Total) {
+    let fixture = Fixture::new(seed);
     for case in cases {
         let mut rng = Rng::new(seed << 20 | case);
-        let Some(place) = place_of(&base.files, case, &mut rng) else { continue };
+        let Some(injection) = injection_for(&fixture.files, case, &mut rng) else { continue };
         if arguments.case.is_some() {
-            println!("{:?}, {place}", base.end);
+            println!("{:?}, {injection}", fixture.end);
         }
-        let judged = judge(&base, &place);
-        total.coverage().count(&base.files, &place, judged.as_ref().ok().copied());
-        match judged {
+        let checked = check_start(&fixture, &injection);
+        total.coverage().count(&fixture.files, &injection, checked.as_ref().ok().copied());
+        match checked {
             Ok(verdict) => {
                 total.count(format!("start: {verdict:?}"));
-                if verdict == Verdict::Refused && rng.below(WAYS_OUT_ONE_IN) == 0 {
-                    match way_out(&base, &place) {
-                        Ok(way) => total.count(format!("loss accepted: {way:?}")),
+                if verdict == Verdict::Refused && rng.below(ACCEPT_LOSS_ONE_IN) == 0 {
+                    match check_accept_loss(&fixture, &injection) {
+                        Ok(repair) => total.count(format!("loss accepted: {repair:?}")),
                         Err(text) => {
-                            let text = format!("{place}: {text}");
+                            let text = format!("{injection}: {text}");
                             total.fail(seed, case, &text, arguments.keep_going);
                         }
                     }
                 }
             }
             Err(text) => {
-                let text = format!("{:?}, {place}: {text}", base.end);
+                let text = format!("{:?}, {injection}: {text}", fixture.end);
                 total.fail(seed, case, &text, arguments.keep_going);
             }
         }
@@ -169,12 +169,12 @@ fn one_base(seed: u64, cases: Vec<u64>, arguments: &Arguments, total: &Total) {
 }
 
 /// The damage of a case; `None` where it is aimed at something that these files do not have.
-fn place_of(files: &Files, case: u64, rng: &mut Rng) -> Option<Place> {
-    let Some(number) = case.checked_sub(CASES_PER_BASE) else {
-        return Some(Place::draw(files, rng));
+fn injection_for(files: &Files, case: u64, rng: &mut Rng) -> Option<Injection> {
+    let Some(number) = case.checked_sub(CASES_PER_FIXTURE) else {
+        return Some(Injection::draw(files, rng));
     };
-    let pair = *wanted().get(usize::try_from(number).ok()?)?;
-    Place::aim(files, pair, rng)
+    let pair = *required().get(usize::try_from(number).ok()?)?;
+    Injection::target(files, pair, rng)
 }
 
 /// A row for each region: how often a start refused, and how often it did not.

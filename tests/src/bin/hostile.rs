@@ -15,19 +15,19 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use comfy_table::Table;
-use tests::hostile::judge::{judge_answers, judge_attack, judge_times};
-use tests::hostile::quiet::{Quiet, Sight};
+use tests::hostile::checker::{check_attack, check_latency, check_responses};
+use tests::hostile::probe::{Probe, ProbeStats};
 use tests::hostile::server::{Server, open_files, resident_bytes};
 use tests::hostile::{Attack, attacks};
 
 /// How long the quiet client is alone first.
-const QUIET_TIME: Duration = Duration::from_secs(2);
+const BASELINE_TIME: Duration = Duration::from_secs(2);
 /// How long the quiet client goes on after an attack.
 const AFTER_TIME: Duration = Duration::from_millis(300);
 /// How long the server may take to let go of the connections of an attack that is over.
-const LET_GO_TIME: Duration = Duration::from_secs(20);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Files it may have open by then beside those from before: of its own store.
-const FILES_MORE_MAX: usize = 32;
+const EXTRA_FILES_MAX: usize = 32;
 /// How often an attack is made until the quiet client was fast enough: a disk that hangs for a
 /// moment is felt by it too.
 const TRIES: usize = 3;
@@ -72,32 +72,32 @@ fn run(options: &Options) -> Result<bool, String> {
         "attack", "limit", "answer", "grew MiB", "puts", "refused", "anew", "p50 µs", "p99 µs",
         "slowest",
     ]);
-    let alone = look_alone(&server)?;
-    table.add_row(row("(none)", "", "", 0, &alone));
-    let mut failures = judge_answers("(none)", &alone);
-    if alone.times_us.is_empty() {
+    let baseline = measure_baseline(&server)?;
+    table.add_row(row("(none)", "", "", 0, &baseline));
+    let mut failures = check_responses("(none)", &baseline);
+    if baseline.times_us.is_empty() {
         return Err("the quiet client did no put alone".to_owned());
     }
     let files = open_files(server.id());
     for attack in &attacks {
-        let Seen { outcome, grown, sight } = make(attack, &server)?;
-        let answer = outcome.as_ref().unwrap_or_else(|error| error);
-        table.add_row(row(attack.name, attack.limit, answer, grown, &sight));
-        println!("{}: {answer}", attack.name);
-        failures.extend(judge_attack(attack, &outcome, grown));
-        failures.extend(judge_answers(attack.name, &sight));
+        let Measurement { outcome, grown, stats } = run_attack(attack, &server)?;
+        let result = outcome.as_ref().unwrap_or_else(|error| error);
+        table.add_row(row(attack.name, attack.limit, result, grown, &stats));
+        println!("{}: {result}", attack.name);
+        failures.extend(check_attack(attack, &outcome, grown));
+        failures.extend(check_responses(attack.name, &stats));
         let mut late =
-            if options.untimed { Vec::new() } else { judge_times(attack, &alone, &sight) };
+            if options.untimed { Vec::new() } else { check_latency(attack, &baseline, &stats) };
         for _ in 1..TRIES {
             if late.is_empty() || !server.is_alive() {
                 break;
             }
             println!("{}: once more, for the times alone: {}", attack.name, late.join("; "));
-            let _counted_below = await_let_go(&server, files + FILES_MORE_MAX);
+            let _counted_below = await_connections_closed(&server, files + EXTRA_FILES_MAX);
             late = try_again(attack, &server, &mut failures)?;
         }
         failures.extend(late);
-        if let Err(left) = await_let_go(&server, files + FILES_MORE_MAX) {
+        if let Err(left) = await_connections_closed(&server, files + EXTRA_FILES_MAX) {
             failures.push(format!("{}: {left} files stay open after it", attack.name));
         }
         if !server.is_alive() {
@@ -124,11 +124,11 @@ fn chosen(names: &[String]) -> Result<Vec<Attack>, String> {
 }
 
 /// Waits until the connections of an attack are gone: they would count against the next one.
-fn await_let_go(server: &Server, most: usize) -> Result<(), usize> {
-    let until = Instant::now() + LET_GO_TIME;
+fn await_connections_closed(server: &Server, files_max: usize) -> Result<(), usize> {
+    let until = Instant::now() + CLOSE_TIMEOUT;
     loop {
         let open = open_files(server.id());
-        if open <= most {
+        if open <= files_max {
             return Ok(());
         }
         if Instant::now() > until {
@@ -139,29 +139,29 @@ fn await_let_go(server: &Server, most: usize) -> Result<(), usize> {
 }
 
 /// The quiet client without an attack.
-fn look_alone(server: &Server) -> Result<Sight, String> {
-    let quiet = Quiet::start(server)?;
-    sleep(QUIET_TIME);
-    quiet.stop()
+fn measure_baseline(server: &Server) -> Result<ProbeStats, String> {
+    let probe = Probe::start(server)?;
+    sleep(BASELINE_TIME);
+    probe.stop()
 }
 
 /// What was seen of an attack.
-struct Seen {
+struct Measurement {
     outcome: Result<String, String>,
     /// Bytes of memory that the server took for it.
     grown: u64,
-    sight: Sight,
+    stats: ProbeStats,
 }
 
-fn make(attack: &Attack, server: &Server) -> Result<Seen, String> {
+fn run_attack(attack: &Attack, server: &Server) -> Result<Measurement, String> {
     let before = resident_bytes(server.id());
-    let quiet = Quiet::start(server)?;
+    let probe = Probe::start(server)?;
     let outcome = (attack.run)(server);
     // What an attack leaves behind may be felt after it.
     sleep(AFTER_TIME);
-    let sight = quiet.stop()?;
-    let grown = sight.resident_bytes_max.saturating_sub(before);
-    Ok(Seen { outcome, grown, sight })
+    let stats = probe.stop()?;
+    let grown = stats.resident_bytes_max.saturating_sub(before);
+    Ok(Measurement { outcome, grown, stats })
 }
 
 /// The same attack against the machine as it is now: another moment of it may have been to blame
@@ -172,26 +172,26 @@ fn try_again(
     server: &Server,
     failures: &mut Vec<String>,
 ) -> Result<Vec<String>, String> {
-    let alone = look_alone(server)?;
-    let Seen { outcome, grown, sight } = make(attack, server)?;
-    failures.extend(judge_answers("(none)", &alone));
-    failures.extend(judge_attack(attack, &outcome, grown));
-    failures.extend(judge_answers(attack.name, &sight));
-    Ok(judge_times(attack, &alone, &sight))
+    let baseline = measure_baseline(server)?;
+    let Measurement { outcome, grown, stats } = run_attack(attack, server)?;
+    failures.extend(check_responses("(none)", &baseline));
+    failures.extend(check_attack(attack, &outcome, grown));
+    failures.extend(check_responses(attack.name, &stats));
+    Ok(check_latency(attack, &baseline, &stats))
 }
 
-fn row(name: &str, limit: &str, answer: &str, grown: u64, sight: &Sight) -> Vec<String> {
-    let slowest = sight.times_us.last().copied().unwrap_or(0);
+fn row(name: &str, limit: &str, result: &str, grown: u64, stats: &ProbeStats) -> Vec<String> {
+    let slowest = stats.times_us.last().copied().unwrap_or(0);
     vec![
         name.to_owned(),
         limit.to_owned(),
-        answer.chars().take(90).collect(),
+        result.chars().take(90).collect(),
         (grown >> 20).to_string(),
-        sight.times_us.len().to_string(),
-        sight.turned_away.to_string(),
-        sight.reconnects.to_string(),
-        sight.percentile(0.5).to_string(),
-        sight.percentile(0.99).to_string(),
+        stats.times_us.len().to_string(),
+        stats.rejected.to_string(),
+        stats.reconnects.to_string(),
+        stats.percentile(0.5).to_string(),
+        stats.percentile(0.99).to_string(),
         slowest.to_string(),
     ]
 }

@@ -16,9 +16,9 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use ringbolt_io::planted::{NAMES, Planted, plant};
-use tests::sim::control::{Found, look_for};
+use tests::sim::control::{Found, search};
 use tests::sim::faults::FaultSet;
-use tests::sim::replica::Ours;
+use tests::sim::replica::ReplicaStore;
 use tests::sim::run::{Options, simulate};
 
 /// The worlds live on what they allocate.
@@ -26,7 +26,7 @@ use tests::sim::run::{Options, simulate};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Letters of what a checker said that the table shows.
-const SAID_MAX: usize = 110;
+const MESSAGE_CHARS_MAX: usize = 110;
 
 /// Looks for each planted mistake and shows which checker found it, and after how many seeds.
 #[derive(Parser)]
@@ -74,13 +74,13 @@ fn main() -> ExitCode {
                 let seeds = (seed - arguments.from + 1).to_string();
                 let seconds = format!("{:.1}", took.as_secs_f64());
                 let line = first_line(control.as_ref().unwrap_or(failure));
-                let (checker, said) = line.split_once(": ").unwrap_or(("nobody", line));
+                let (checker, message) = line.split_once(": ").unwrap_or(("nobody", line));
                 let checker = match control {
                     Some(_) => format!("FAILS WITHOUT IT TOO: {checker}"),
                     None => checker.to_owned(),
                 };
-                let said = said.chars().take(SAID_MAX).collect();
-                table.add_row([name.to_owned(), seeds, seconds, checker, said])
+                let message = message.chars().take(MESSAGE_CHARS_MAX).collect();
+                table.add_row([name.to_owned(), seeds, seconds, checker, message])
             }
             None => table.add_row([name, "-", "-", "NOT FOUND", ""]),
         };
@@ -95,9 +95,9 @@ fn main() -> ExitCode {
 }
 
 /// The kinds of faults a mistake is looked for with; `None` draws them, as `sim` does.
-fn settings(mistake: Planted) -> Option<FaultSet> {
+fn faults_for(bug: Planted) -> Option<FaultSet> {
     // The watermark tells a hole where a write landed elsewhere from one that never landed.
-    let names = match mistake {
+    let names = match bug {
         Planted::WatermarkNotAdvanced => "kill,misdirected",
         _ => return None,
     };
@@ -105,14 +105,14 @@ fn settings(mistake: Planted) -> Option<FaultSet> {
 }
 
 /// Looks for one mistake; gives how long it took, too.
-fn find(mistake: Planted, arguments: &Arguments) -> Option<(Found, Duration)> {
+fn find(bug: Planted, arguments: &Arguments) -> Option<(Found, Duration)> {
     let (begin, from) = (Instant::now(), arguments.from);
-    let found = look_for(from..from + arguments.seeds, |seed, planted| {
+    let found = search(from..from + arguments.seeds, |seed, planted| {
         let span = Duration::from_secs(arguments.span_s);
-        let faults = settings(mistake);
+        let faults = faults_for(bug);
         let options = Options { seed, span, modes: None, faults, pace: None };
-        assert!(plant(planted.then_some(mistake)), "this program is built with the feature");
-        let failure = simulate::<Ours>(&options).failure;
+        assert!(plant(planted.then_some(bug)), "this program is built with the feature");
+        let failure = simulate::<ReplicaStore>(&options).failure;
         plant(None);
         failure
     })?;

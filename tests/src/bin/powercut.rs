@@ -18,13 +18,13 @@ use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use tests::disk::cycle::{Chain, End, Life, Plan, Planted};
+use tests::disk::cycle::{Cycle, Cycler, End, Plan, Planted};
 use tests::disk::rig::{BootId, Kind, enter_namespace};
 
 /// Lives on one disk before a new one is made: long enough for a log to be recycled.
-const LIVES_PER_DISK: u64 = 40;
+const CYCLES_PER_DISK: u64 = 40;
 /// No life may take longer, whatever the kernel does.
-const LIFE_S_MAX: u64 = 400;
+const CYCLE_S_MAX: u64 = 400;
 
 #[derive(Debug, Parser)]
 #[command(about = "Cuts the power under a server on a real file system")]
@@ -69,25 +69,25 @@ fn main() -> ExitCode {
     }
     match run(&options) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Trouble::Wrong(error)) => {
+        Err(RunError::Violation(error)) => {
             println!("FAILED {error}");
             ExitCode::from(1)
         }
-        Err(Trouble::Unable(error)) => {
+        Err(RunError::Setup(error)) => {
             eprintln!("{error}");
             ExitCode::from(2)
         }
     }
 }
 
-enum Trouble {
+enum RunError {
     /// The server did something wrong.
-    Wrong(String),
+    Violation(String),
     /// There was no way to tell.
-    Unable(String),
+    Setup(String),
 }
 
-fn run(options: &Options) -> Result<(), Trouble> {
+fn run(options: &Options) -> Result<(), RunError> {
     let plan = Plan {
         binary: options.server.clone(),
         directory: options.directory.clone(),
@@ -98,45 +98,45 @@ fn run(options: &Options) -> Result<(), Trouble> {
         seed: options.seed,
         port: options.port,
     };
-    std::fs::create_dir_all(&plan.directory).map_err(|error| Trouble::Unable(error.to_string()))?;
-    let mut boot = BootId::new(&plan.directory).map_err(Trouble::Unable)?;
-    let (mut sums, began) = (Sums::default(), Instant::now());
-    let beat = watch_over();
+    std::fs::create_dir_all(&plan.directory).map_err(|error| RunError::Setup(error.to_string()))?;
+    let mut boot = BootId::new(&plan.directory).map_err(RunError::Setup)?;
+    let (mut totals, began) = (Totals::default(), Instant::now());
+    let heartbeat = start_watchdog();
     let mut number = 0;
     while number < options.lives {
-        let mut chain = Chain::new(&plan, boot, number).map_err(Trouble::Unable)?;
-        for _ in 0..LIVES_PER_DISK.min(options.lives - number) {
+        let mut cycler = Cycler::new(&plan, boot, number).map_err(RunError::Setup)?;
+        for _ in 0..CYCLES_PER_DISK.min(options.lives - number) {
             number += 1;
-            beat.fetch_add(1, Ordering::Relaxed);
-            match chain.life() {
-                Ok(life) => sums.add(&life),
+            heartbeat.fetch_add(1, Ordering::Relaxed);
+            match cycler.run_cycle() {
+                Ok(cycle) => totals.add(&cycle),
                 Err(error) => {
-                    if let Some(Err(error)) = options.keep.as_ref().map(|path| chain.save(path)) {
+                    if let Some(Err(error)) = options.keep.as_ref().map(|path| cycler.save(path)) {
                         eprintln!("the disk is not kept: {error}");
                     }
-                    return Err(Trouble::Wrong(told(options, number, &error)));
+                    return Err(RunError::Violation(failure_report(options, number, &error)));
                 }
             }
             if number.is_multiple_of(50) {
-                println!("{number} lives in {} s, {}", began.elapsed().as_secs(), sums.line());
+                println!("{number} lives in {} s, {}", began.elapsed().as_secs(), totals.line());
             }
         }
-        let closed = chain.close();
+        let closed = cycler.close();
         let (found, checkpoints, again) =
-            closed.map_err(|error| Trouble::Wrong(told(options, number, &error)))?;
-        sums.compared += found.compared;
-        sums.checkpoints += checkpoints;
+            closed.map_err(|error| RunError::Violation(failure_report(options, number, &error)))?;
+        totals.compared += found.compared;
+        totals.checkpoints += checkpoints;
         boot = again;
     }
     let name = plan.kind.name();
     let (mode, engine, seed) = (&plan.mode, &plan.engine, plan.seed);
-    println!("{name}, {mode}, {engine}, seed {seed}: {number} lives, {}", sums.line());
-    println!("    ends: {}", sums.ends());
+    println!("{name}, {mode}, {engine}, seed {seed}: {number} lives, {}", totals.line());
+    println!("    ends: {}", totals.ends());
     Ok(())
 }
 
 /// A failure with the command that tries it again.
-fn told(options: &Options, number: u64, error: &str) -> String {
+fn failure_report(options: &Options, number: u64, error: &str) -> String {
     let Options { file_system, fsync, io_engine, seed, .. } = options;
     let name = file_system.name();
     format!(
@@ -147,9 +147,9 @@ fn told(options: &Options, number: u64, error: &str) -> String {
 }
 
 /// Ends the process if no life begins for too long: whatever hangs then ends with it.
-fn watch_over() -> Arc<AtomicU64> {
-    let beat = Arc::new(AtomicU64::new(0));
-    let watched = beat.clone();
+fn start_watchdog() -> Arc<AtomicU64> {
+    let heartbeat = Arc::new(AtomicU64::new(0));
+    let watched = heartbeat.clone();
     spawn(move || {
         let (mut seen, mut since) = (0, Instant::now());
         loop {
@@ -157,18 +157,18 @@ fn watch_over() -> Arc<AtomicU64> {
             let now = watched.load(Ordering::Relaxed);
             if now != seen {
                 (seen, since) = (now, Instant::now());
-            } else if since.elapsed() > Duration::from_secs(LIFE_S_MAX) {
-                println!("FAILED life {now} hangs for {LIFE_S_MAX} s");
+            } else if since.elapsed() > Duration::from_secs(CYCLE_S_MAX) {
+                println!("FAILED life {now} hangs for {CYCLE_S_MAX} s");
                 exit(1);
             }
         }
     });
-    beat
+    heartbeat
 }
 
 /// What all lives did.
 #[derive(Default)]
-struct Sums {
+struct Totals {
     ends: BTreeMap<End, u64>,
     losses: BTreeMap<String, u64>,
     cuts: u64,
@@ -182,17 +182,17 @@ struct Sums {
     lost_age_max: Duration,
 }
 
-impl Sums {
-    fn add(&mut self, life: &Life) {
-        *self.ends.entry(life.end).or_default() += 1;
-        self.acknowledged += life.acknowledged;
-        if let Some(cut) = &life.cut {
+impl Totals {
+    fn add(&mut self, cycle: &Cycle) {
+        *self.ends.entry(cycle.end).or_default() += 1;
+        self.acknowledged += cycle.acknowledged;
+        if let Some(cut) = &cycle.cut {
             self.cuts += 1;
             *self.losses.entry(format!("{:?}", cut.loss)).or_default() += 1;
             self.sectors += cut.sectors;
             self.sectors_lost += cut.sectors_lost;
         }
-        if let Some(found) = &life.found {
+        if let Some(found) = &cycle.found {
             self.compared += found.compared;
             self.lost += found.lost;
             self.tails += u64::from(found.lost > 0);

@@ -25,10 +25,10 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 use ringbolt_io::sim::CrashKind;
+use tests::sim::crash_points::{Point, crash_at};
 use tests::sim::faults::{Coverage, FaultSet};
 use tests::sim::pace::Pace;
-use tests::sim::points::{Point, crash_at};
-use tests::sim::replica::Ours;
+use tests::sim::replica::ReplicaStore;
 use tests::sim::run::{KEYSPACES_MAX, Options, Report, simulate};
 use tests::sim::shrink::shrink;
 use tests::sim::store::Mode;
@@ -277,9 +277,9 @@ fn modes(arguments: &Arguments) -> Option<Vec<Mode>> {
 
 /// Runs a seed, under `--twice` again: two runs of it must be the same.
 fn run(options: &Options, twice: bool) -> Report {
-    let mut report = simulate::<Ours>(options);
+    let mut report = simulate::<ReplicaStore>(options);
     if twice && report.failure.is_none() {
-        let again = simulate::<Ours>(options).trace_hash;
+        let again = simulate::<ReplicaStore>(options).trace_hash;
         if again != report.trace_hash {
             let first = report.trace_hash;
             report.failure = Some(format!("two runs, two traces: {first:016x}, {again:016x}"));
@@ -355,7 +355,7 @@ fn enumerate(seed: u64, wanted: u64, arguments: &Arguments, total: &Total) -> bo
 
 /// False when the life ended before the point.
 fn point(point: Point, arguments: &Arguments, total: &Total) -> bool {
-    let (report, reached) = crash_at::<Ours>(point);
+    let (report, reached) = crash_at::<ReplicaStore>(point);
     let Point { seed, at, kind, mode } = point;
     let kind = if kind == CrashKind::Power { "power" } else { "process" };
     let mode = name_of(mode);

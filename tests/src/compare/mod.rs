@@ -5,9 +5,9 @@
 //! (ids, sizes, times, raft positions) is written over by the rules of [`normal`] first.
 
 pub mod http;
-pub mod normal;
-pub mod play;
+pub mod normalize;
 pub mod raw;
+pub mod runner;
 pub mod script;
 pub mod server;
 

@@ -22,12 +22,12 @@ use super::server::Server;
 /// Seconds after which a stream that does not end is cut.
 const STREAM_SECONDS: &str = "1";
 /// Seconds that any other call may take, on a slow day too.
-const ANSWER_SECONDS: &str = "30";
+const RESPONSE_SECONDS: &str = "30";
 
 /// curl's exit code when the server reset the stream.
 const CURL_STREAM_RESET: i32 = 92;
 /// curl's exit code when the time was over.
-const CURL_CUT: i32 = 28;
+const CURL_TIMEOUT: i32 = 28;
 /// How often a call that was reset without an answer is made again, and after which pause: on a
 /// busy machine curl loses the same race several times.
 const RESET_RETRIES: u32 = 20;
@@ -68,7 +68,7 @@ pub fn call(
     std::fs::write(&request, &body).map_err(|error| error.to_string())?;
     let _ = std::fs::remove_file(&headers);
     let stays_open = method.ends_with("/Watch") || method.ends_with("/LeaseKeepAlive");
-    let seconds = if stays_open { STREAM_SECONDS } else { ANSWER_SECONDS };
+    let seconds = if stays_open { STREAM_SECONDS } else { RESPONSE_SECONDS };
     let mut command = Command::new("curl");
     command.args(["-s", "--http2-prior-knowledge", "--max-time", seconds, "-X", "POST"]);
     command.args(["-H", "content-type: application/grpc", "-H", "te: trailers"]);
@@ -93,12 +93,12 @@ pub fn call(
         output = command.output().map_err(|error| format!("curl: {error}"))?;
     }
     Ok(Outcome {
-        stdout: show_answers(method, output.stdout.into()),
+        stdout: show_responses(method, output.stdout.into()),
         stderr: status_of(&headers),
         exit: match output.status.code() {
             None => "signal".to_owned(),
             Some(0 | CURL_STREAM_RESET) => "answered".to_owned(),
-            Some(CURL_CUT) => "cut".to_owned(),
+            Some(CURL_TIMEOUT) => "cut".to_owned(),
             Some(code) => format!("curl {code}"),
         },
     })
@@ -221,7 +221,7 @@ fn varint(mut value: u64, out: &mut Vec<u8>) {
 }
 
 /// Splits a body into messages and shows each on a line of its own.
-fn show_answers(method: &str, mut body: Bytes) -> String {
+fn show_responses(method: &str, mut body: Bytes) -> String {
     let mut lines = Vec::new();
     while body.len() >= 5 {
         let size = u32::from_be_bytes([body[1], body[2], body[3], body[4]]);

@@ -34,12 +34,12 @@ pub struct Step {
     /// The line itself.
     pub text: String,
     /// What to do.
-    pub act: Act,
+    pub action: Action,
 }
 
 /// What a step does.
 #[derive(Clone, Debug)]
-pub enum Act {
+pub enum Action {
     /// Use this endpoint from now on.
     Over(Endpoint),
     /// Run etcdctl.
@@ -101,19 +101,20 @@ pub fn read(path: &Path) -> Result<Vec<Step>, String> {
             title.clone_into(&mut section);
             continue;
         }
-        if let Some(Step { act: Act::Ctl(ctl) | Act::Start(_, ctl), .. }) = steps.last_mut()
-            && decorate(ctl, line)
+        if let Some(Step { action: Action::Ctl(ctl) | Action::Start(_, ctl), .. }) =
+            steps.last_mut()
+            && apply_modifier(ctl, line)
         {
             continue;
         }
-        let act = parse(line).map_err(|why| place(&why))?;
-        steps.push(Step { line: number, section: section.clone(), text: line.to_owned(), act });
+        let action = parse(line).map_err(|why| place(&why))?;
+        steps.push(Step { line: number, section: section.clone(), text: line.to_owned(), action });
     }
     Ok(steps)
 }
 
 /// Whether the line belongs to the command above it.
-fn decorate(ctl: &mut Ctl, line: &str) -> bool {
+fn apply_modifier(ctl: &mut Ctl, line: &str) -> bool {
     if let Some((count, text)) = line.strip_prefix("<@ ").and_then(|rest| rest.split_once(' ')) {
         ctl.stdin.push(text.repeat(count.parse().unwrap_or(0)));
     } else if let Some(text) = line.strip_prefix('<') {
@@ -128,37 +129,37 @@ fn decorate(ctl: &mut Ctl, line: &str) -> bool {
     true
 }
 
-fn parse(line: &str) -> Result<Act, String> {
+fn parse(line: &str) -> Result<Action, String> {
     let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
     let name_and = |rest: &str| {
         let (name, tail) = rest.split_once(' ').ok_or("a name and more is needed")?;
         Ok::<_, String>((name.to_owned(), tail.to_owned()))
     };
     match word {
-        "over" if rest == "unix" => Ok(Act::Over(Endpoint::Unix)),
-        "over" if rest == "tcp" => Ok(Act::Over(Endpoint::Tcp)),
-        "ctl" => Ok(Act::Ctl(Ctl { args: words(rest)?, ..Ctl::default() })),
+        "over" if rest == "unix" => Ok(Action::Over(Endpoint::Unix)),
+        "over" if rest == "tcp" => Ok(Action::Over(Endpoint::Tcp)),
+        "ctl" => Ok(Action::Ctl(Ctl { args: words(rest)?, ..Ctl::default() })),
         "raw" => {
             let (method, messages) = rest.split_once(' ').unwrap_or((rest, ""));
-            Ok(Act::Raw(method.to_owned(), messages.to_owned()))
+            Ok(Action::Raw(method.to_owned(), messages.to_owned()))
         }
         "http" => match words(rest)?.as_slice() {
-            [text] => Ok(Act::Http(request_bytes(text))),
+            [text] => Ok(Action::Http(request_bytes(text))),
             _ => Err("one text in quotes is needed".to_owned()),
         },
         "start" => {
             let (name, tail) = name_and(rest)?;
             let args = tail.strip_prefix("ctl ").ok_or("only ctl runs in the background")?;
-            Ok(Act::Start(name, Ctl { args: words(args)?, ..Ctl::default() }))
+            Ok(Action::Start(name, Ctl { args: words(args)?, ..Ctl::default() }))
         }
-        "send" => name_and(rest).map(|(name, line)| Act::Send(name, line)),
+        "send" => name_and(rest).map(|(name, line)| Action::Send(name, line)),
         "stop" => {
             let (name, count) = name_and(rest)?;
-            Ok(Act::Stop(name, count.parse().map_err(|_| "a count of lines is needed")?))
+            Ok(Action::Stop(name, count.parse().map_err(|_| "a count of lines is needed")?))
         }
-        "wait" => Ok(Act::Wait(rest.to_owned())),
-        "pause" => Ok(Act::Pause(rest.parse().map_err(|_| "a number is needed")?)),
-        "restart" => Ok(Act::Restart),
+        "wait" => Ok(Action::Wait(rest.to_owned())),
+        "pause" => Ok(Action::Pause(rest.parse().map_err(|_| "a number is needed")?)),
+        "restart" => Ok(Action::Restart),
         _ => Err("no such step".to_owned()),
     }
 }

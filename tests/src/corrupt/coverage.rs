@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use super::base::Files;
-use super::damage::{Kind, Place};
-use super::judge::Verdict;
+use super::checker::Verdict;
+use super::damage::{Injection, Kind};
+use super::fixture::Files;
 use super::layout::Region;
 
 /// What a disk does to any part of a file. The other kinds change bytes as these do.
-const WANTED: [Kind; 5] = [Kind::Flip, Kind::Zero, Kind::Swap, Kind::Cut, Kind::Missing];
+const REQUIRED_KINDS: [Kind; 5] =
+    [Kind::Flip, Kind::Zero, Kind::Swap, Kind::Truncate, Kind::Missing];
 
 /// What every run must have done: each of these kinds to each region that a start reads.
 #[must_use]
-pub fn wanted() -> Vec<(Region, Kind)> {
-    let all = Region::READ.into_iter().flat_map(|region| WANTED.map(|kind| (region, kind)));
+pub fn required() -> Vec<(Region, Kind)> {
+    let all = Region::READ.into_iter().flat_map(|region| REQUIRED_KINDS.map(|kind| (region, kind)));
     // Padding is zeros already.
     all.filter(|pair| *pair != (Region::BatchPadding, Kind::Zero)).collect()
 }
@@ -26,9 +27,9 @@ pub struct Coverage(BTreeMap<(Region, Kind), (u64, u64)>);
 impl Coverage {
     /// Counts a damage of undamaged `files` for every region that it changed a byte of. One that
     /// was a failure, and so has no verdict, was done too.
-    pub fn count(&mut self, files: &Files, place: &Place, verdict: Option<Verdict>) {
-        for region in place.regions(files) {
-            let (refused, started) = self.0.entry((region, place.damage.kind())).or_default();
+    pub fn count(&mut self, files: &Files, injection: &Injection, verdict: Option<Verdict>) {
+        for region in injection.regions(files) {
+            let (refused, started) = self.0.entry((region, injection.damage.kind())).or_default();
             match verdict {
                 Some(Verdict::Refused) => *refused += 1,
                 Some(_) => *started += 1,
@@ -40,7 +41,7 @@ impl Coverage {
     /// What is wanted and was not done: places in [`wanted`].
     #[must_use]
     pub fn missing(&self) -> Vec<usize> {
-        let all = wanted().into_iter().enumerate();
+        let all = required().into_iter().enumerate();
         all.filter(|(_, pair)| !self.0.contains_key(pair)).map(|(number, _)| number).collect()
     }
 
@@ -56,27 +57,29 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::corrupt::base::Base;
     use crate::corrupt::damage::Damage;
+    use crate::corrupt::fixture::Fixture;
     use crate::corrupt::rng::Rng;
 
     /// One damage of any kind was enough for a region, and only its first byte counted: nothing
     /// said that a checkpoint was ever cut within its head. Whatever is wanted can be aimed at in
     /// one of a few lives.
     #[test]
-    fn everything_that_is_wanted_can_be_done() {
+    fn every_required_pair_can_be_targeted() {
         let mut coverage = Coverage::default();
-        assert_eq!(coverage.missing().len(), wanted().len());
+        assert_eq!(coverage.missing().len(), required().len());
         for seed in 1..50 {
             let missing = coverage.missing();
             if missing.is_empty() {
                 return;
             }
-            let base = Base::new(seed);
+            let fixture = Fixture::new(seed);
             for number in missing {
                 let mut rng = Rng::new(seed);
-                if let Some(place) = Place::aim(&base.files, wanted()[number], &mut rng) {
-                    coverage.count(&base.files, &place, None);
+                if let Some(injection) =
+                    Injection::target(&fixture.files, required()[number], &mut rng)
+                {
+                    coverage.count(&fixture.files, &injection, None);
                 }
             }
         }
@@ -86,10 +89,11 @@ mod tests {
     /// A lost block counts for the header in it and for the records behind that; a damage that
     /// changes no byte counts for nothing.
     #[test]
-    fn a_damage_counts_for_all_that_it_changes() {
-        let base = Base::new(1);
-        let (file, _) = base.files.iter().find(|(name, _)| name.ends_with(".wal")).expect("a log");
-        let regions = |damage| Place { file: file.clone(), damage }.regions(&base.files);
+    fn damage_counts_for_every_region_it_changes() {
+        let fixture = Fixture::new(1);
+        let (file, _) =
+            fixture.files.iter().find(|(name, _)| name.ends_with(".wal")).expect("a log");
+        let regions = |damage| Injection { file: file.clone(), damage }.regions(&fixture.files);
         let zeroed = regions(Damage::Zero { block: 0 });
         assert_eq!(zeroed, BTreeSet::from([Region::BatchHeader, Region::BatchRecords]));
         let itself = Damage::Swap { block: 0, other: file.clone(), with: 0 };

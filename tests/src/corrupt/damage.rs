@@ -5,12 +5,12 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::base::Files;
+use super::fixture::Files;
 use super::layout::{BLOCK_BYTES, Region, regions};
 use super::rng::Rng;
 
 /// Places of chance that are looked at for a damage that changes a byte of what is aimed at.
-const AIM_TRIES: usize = 64;
+const TARGET_TRIES: usize = 64;
 
 /// One wrong place.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ pub enum Damage {
         from: usize,
     },
     /// The file ends too early.
-    Cut {
+    Truncate {
         /// Its size.
         size: usize,
     },
@@ -84,7 +84,7 @@ pub enum Kind {
     Zero,
     Swap,
     Copy,
-    Cut,
+    Truncate,
     Grow,
     Missing,
 }
@@ -97,7 +97,7 @@ impl Kind {
         Kind::Zero,
         Kind::Swap,
         Kind::Copy,
-        Kind::Cut,
+        Kind::Truncate,
         Kind::Grow,
         Kind::Missing,
     ];
@@ -113,7 +113,7 @@ impl Damage {
             Damage::Zero { .. } => Kind::Zero,
             Damage::Swap { .. } => Kind::Swap,
             Damage::Copy { .. } => Kind::Copy,
-            Damage::Cut { .. } => Kind::Cut,
+            Damage::Truncate { .. } => Kind::Truncate,
             Damage::Grow { .. } => Kind::Grow,
             Damage::Missing => Kind::Missing,
         }
@@ -122,24 +122,24 @@ impl Damage {
 
 /// A damage and the file it is done to.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct Injection {
     /// The file.
     pub file: String,
     /// What is done to it.
     pub damage: Damage,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Injection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {:?}", self.file, self.damage)
     }
 }
 
-impl Place {
+impl Injection {
     /// A place of chance: each file as often as each other, regions that hold something more often
     /// than those that do not.
     #[must_use]
-    pub fn draw(files: &Files, rng: &mut Rng) -> Place {
+    pub fn draw(files: &Files, rng: &mut Rng) -> Injection {
         let names: Vec<&String> = files.keys().collect();
         let file = names[index(rng, names.len())].clone();
         let bytes = &files[&file];
@@ -150,10 +150,10 @@ impl Place {
             false => used[index(rng, used.len())],
         };
         let from = (block * BLOCK_BYTES).min(bytes.len().saturating_sub(1));
-        let room = BLOCK_BYTES.min(bytes.len() - from).max(1);
+        let span = BLOCK_BYTES.min(bytes.len() - from).max(1);
         // Headers are small: half of all flips hit the first bytes of a block.
-        let room = if rng.below(2) == 0 { room.min(160) } else { room };
-        let at = from + index(rng, room);
+        let span = if rng.below(2) == 0 { span.min(160) } else { span };
+        let at = from + index(rng, span);
         let damage = match rng.below(20) {
             0..8 => Damage::Flip { at, bit: u8::try_from(rng.below(8)).expect("small") },
             8 | 9 => Damage::Scribble { at, count: 1 + index(rng, 600), seed: rng.next_u64() },
@@ -166,24 +166,28 @@ impl Place {
                     _ => Damage::Copy { block, other, from: with },
                 }
             }
-            16 | 17 => Damage::Cut { size: index(rng, bytes.len().max(1)) },
+            16 | 17 => Damage::Truncate { size: index(rng, bytes.len().max(1)) },
             18 => Damage::Grow { count: 1 + index(rng, 10_000) },
             _ => Damage::Missing,
         };
-        Place { file, damage }
+        Injection { file, damage }
     }
 
     /// A damage of one kind at a place of chance that changes bytes of one region; `None` where
     /// these files have no such place.
     #[must_use]
-    pub fn aim(files: &Files, (region, kind): (Region, Kind), rng: &mut Rng) -> Option<Place> {
+    pub fn target(
+        files: &Files,
+        (region, kind): (Region, Kind),
+        rng: &mut Rng,
+    ) -> Option<Injection> {
         let all = files.iter().flat_map(|(name, bytes)| {
             let there = regions(name, bytes).into_iter().filter(|(_, one)| *one == region);
             there.map(move |(place, _)| (name, place))
         });
         let all: Vec<_> = all.collect();
         let names: Vec<&String> = files.keys().collect();
-        let tries = if all.is_empty() { 0 } else { AIM_TRIES };
+        let tries = if all.is_empty() { 0 } else { TARGET_TRIES };
         (0..tries).find_map(|_| {
             let (file, within) = &all[index(rng, all.len())];
             let at = within.start + index(rng, within.len());
@@ -196,11 +200,11 @@ impl Place {
                 Kind::Zero => Damage::Zero { block },
                 Kind::Swap => Damage::Swap { block, other, with: from },
                 Kind::Copy => Damage::Copy { block, other, from },
-                Kind::Cut => Damage::Cut { size: at },
+                Kind::Truncate => Damage::Truncate { size: at },
                 Kind::Grow => Damage::Grow { count: 1 },
                 Kind::Missing => Damage::Missing,
             };
-            let place = Place { file: (*file).clone(), damage };
+            let place = Injection { file: (*file).clone(), damage };
             place.regions(files).contains(&region).then_some(place)
         })
     }
@@ -219,8 +223,8 @@ impl Place {
             let last = all.last().filter(|_| after.len() > before.len()).cloned();
             let differs =
                 |place: &Range<usize>| after.get(place.clone()) != before.get(place.clone());
-            let hurt = all.into_iter().filter(|(place, _)| differs(place));
-            touched.extend(hurt.chain(last).map(|(_, region)| region));
+            let damaged = all.into_iter().filter(|(place, _)| differs(place));
+            touched.extend(damaged.chain(last).map(|(_, region)| region));
         }
         touched
     }
@@ -228,13 +232,13 @@ impl Place {
     /// Does it. The files that are different afterwards.
     pub fn apply(&self, files: &mut Files) -> Vec<String> {
         let before = files.clone();
-        self.hurt(files);
+        self.apply_in_place(files);
         let changed = before.iter().filter(|(name, bytes)| files.get(*name) != Some(*bytes));
         changed.map(|(name, _)| name.clone()).collect()
     }
 
     /// Does it, whatever comes of it.
-    pub fn hurt(&self, files: &mut Files) {
+    pub fn apply_in_place(&self, files: &mut Files) {
         let theirs = match &self.damage {
             Damage::Swap { other, with, .. } => block_in(files, other, *with),
             Damage::Copy { other, from, .. } => block_in(files, other, *from),
@@ -270,7 +274,7 @@ impl Place {
                 }
             }
             Damage::Copy { block, .. } => put_block(bytes, *block, &theirs),
-            Damage::Cut { size } => bytes.truncate(*size),
+            Damage::Truncate { size } => bytes.truncate(*size),
             Damage::Grow { count } => bytes.extend(std::iter::repeat_n(7, *count)),
         }
         files.insert(self.file.clone(), file);

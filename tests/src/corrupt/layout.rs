@@ -4,24 +4,24 @@
 use std::fmt;
 use std::ops::Range;
 
-use super::base::Files;
+use super::fixture::Files;
 
 /// Bytes of a block of a log, and of a slot of the mark file.
 pub const BLOCK_BYTES: usize = 4096;
 /// Bytes of a batch's header.
 pub const BATCH_HEADER: usize = 128;
 /// Bytes of a record before its fields, and the kind of one that is an entry.
-const RECORD_HEAD: usize = 8;
+const RECORD_HEADER: usize = 8;
 const RECORD_ENTRY: u8 = 1;
 /// Where the head of a checkpoint holds its index.
 const CHECKPOINT_INDEX: usize = 24;
 /// Bytes of a checkpoint's head.
-pub const CHECKPOINT_HEAD: usize = 64;
+pub const CHECKPOINT_HEADER: usize = 64;
 /// Bytes of a chunk before its data.
-pub const CHUNK_HEAD: usize = 12;
+pub const CHUNK_HEADER: usize = 12;
 const SLOT_FIELDS: usize = 128;
 /// Where a slot of the mark file holds the watermark.
-const MARK_WATERMARK: usize = 88;
+const MANIFEST_WATERMARK: usize = 88;
 
 /// A part of a file that means something of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,19 +33,19 @@ pub enum Region {
     /// Zeros behind the records, to the end of the block.
     BatchPadding,
     /// Blocks of a segment behind its last batch: zeros, or batches of its earlier life.
-    SegmentRest,
+    SegmentUnused,
     /// The head of a checkpoint.
-    CheckpointHead,
+    CheckpointHeader,
     /// The head of a chunk.
-    ChunkHead,
+    ChunkHeader,
     /// The data of a chunk.
     ChunkData,
     /// The last chunk.
     CheckpointEnd,
     /// The fields of a slot of the mark file.
-    MarkFields,
+    ManifestFields,
     /// The segments that a slot lists, and zeros.
-    MarkList,
+    ManifestList,
     /// A file that no start reads.
     Leftover,
 }
@@ -56,13 +56,13 @@ impl Region {
         Region::BatchHeader,
         Region::BatchRecords,
         Region::BatchPadding,
-        Region::SegmentRest,
-        Region::CheckpointHead,
-        Region::ChunkHead,
+        Region::SegmentUnused,
+        Region::CheckpointHeader,
+        Region::ChunkHeader,
         Region::ChunkData,
         Region::CheckpointEnd,
-        Region::MarkFields,
-        Region::MarkList,
+        Region::ManifestFields,
+        Region::ManifestList,
     ];
 }
 
@@ -76,53 +76,53 @@ impl fmt::Display for Region {
 #[must_use]
 pub fn regions(file: &str, bytes: &[u8]) -> Vec<(Range<usize>, Region)> {
     let mut all = match file.rsplit('.').next() {
-        Some("mark") => in_mark(bytes),
+        Some("mark") => in_manifest(bytes),
         Some("wal") => in_segment(bytes),
         Some("checkpoint") => in_checkpoint(bytes),
         _ => vec![(0..bytes.len(), Region::Leftover)],
     };
-    all.retain(|(place, _)| !place.is_empty());
+    all.retain(|(range, _)| !range.is_empty());
     all
 }
 
-fn in_mark(bytes: &[u8]) -> Vec<(Range<usize>, Region)> {
+fn in_manifest(bytes: &[u8]) -> Vec<(Range<usize>, Region)> {
     let slots = (0..bytes.len()).step_by(BLOCK_BYTES);
     let parts = slots.flat_map(|slot| {
         let end = (slot + BLOCK_BYTES).min(bytes.len());
         let list = (slot + SLOT_FIELDS).min(end);
-        [(slot..list, Region::MarkFields), (list..end, Region::MarkList)]
+        [(slot..list, Region::ManifestFields), (list..end, Region::ManifestList)]
     });
     parts.collect()
 }
 
 fn in_segment(bytes: &[u8]) -> Vec<(Range<usize>, Region)> {
-    let life = batches(bytes).next().map(|first| first.salt);
+    let current_salt = batches(bytes).next().map(|first| first.salt);
     let (mut all, mut end) = (Vec::new(), 0);
-    for batch in batches(bytes).filter(|batch| Some(batch.salt) == life) {
-        let Range { start, end: next } = batch.place;
+    for batch in batches(bytes).filter(|batch| Some(batch.salt) == current_salt) {
+        let Range { start, end: next } = batch.range;
         let records = start + BATCH_HEADER;
         all.extend([
-            (end..start, Region::SegmentRest),
+            (end..start, Region::SegmentUnused),
             (start..records, Region::BatchHeader),
             (records..batch.records_end, Region::BatchRecords),
             (batch.records_end..next, Region::BatchPadding),
         ]);
         end = next;
     }
-    all.push((end..bytes.len(), Region::SegmentRest));
+    all.push((end..bytes.len(), Region::SegmentUnused));
     all
 }
 
 fn in_checkpoint(bytes: &[u8]) -> Vec<(Range<usize>, Region)> {
-    let mut chunk = CHECKPOINT_HEAD.min(bytes.len());
-    let mut all = vec![(0..chunk, Region::CheckpointHead)];
-    while chunk + CHUNK_HEAD < bytes.len() {
-        let data = chunk + CHUNK_HEAD;
-        let end = data + size(bytes, chunk + 4);
+    let mut chunk = CHECKPOINT_HEADER.min(bytes.len());
+    let mut all = vec![(0..chunk, Region::CheckpointHeader)];
+    while chunk + CHUNK_HEADER < bytes.len() {
+        let data = chunk + CHUNK_HEADER;
+        let end = data + read_size(bytes, chunk + 4);
         if end >= bytes.len() {
             break;
         }
-        all.extend([(chunk..data, Region::ChunkHead), (data..end, Region::ChunkData)]);
+        all.extend([(chunk..data, Region::ChunkHeader), (data..end, Region::ChunkData)]);
         chunk = end;
     }
     all.push((chunk..bytes.len(), Region::CheckpointEnd));
@@ -132,7 +132,7 @@ fn in_checkpoint(bytes: &[u8]) -> Vec<(Range<usize>, Region)> {
 /// A batch of an undamaged segment.
 struct Batch {
     /// Its blocks.
-    place: Range<usize>,
+    range: Range<usize>,
     records_end: usize,
     sequence: u64,
     epoch: u64,
@@ -152,15 +152,15 @@ fn batches(bytes: &[u8]) -> impl Iterator<Item = Batch> {
         if at + BLOCK_BYTES > bytes.len() {
             return None;
         }
-        let records_end = at + BATCH_HEADER + size(bytes, at + 96);
+        let records_end = at + BATCH_HEADER + read_size(bytes, at + 96);
         let end = records_end.next_multiple_of(BLOCK_BYTES).min(bytes.len());
         let batch = Batch {
-            place: at..end,
+            range: at..end,
             records_end,
-            sequence: number(bytes, at + 24),
-            epoch: number(bytes, at + 32),
-            salt: number(bytes, at + 40),
-            watermark: number(bytes, at + 64),
+            sequence: read_u64(bytes, at + 24),
+            epoch: read_u64(bytes, at + 32),
+            salt: read_u64(bytes, at + 40),
+            watermark: read_u64(bytes, at + 64),
         };
         at = end;
         Some(batch)
@@ -169,7 +169,7 @@ fn batches(bytes: &[u8]) -> impl Iterator<Item = Batch> {
 
 /// Where the batches of an undamaged log stand that only now-lost headers or nothing vouched for,
 /// once its files are `damaged`: they may be taken for a torn tail.
-pub fn unvouched<'a>(
+pub fn unconfirmed_batches<'a>(
     files: &'a Files,
     damaged: &'a Files,
 ) -> impl Iterator<Item = (&'a str, Range<usize>)> {
@@ -177,36 +177,37 @@ pub fn unvouched<'a>(
         let segments = files.iter().filter(|(name, _)| name.ends_with(".wal"));
         segments.flat_map(|(name, bytes)| batches(bytes).map(move |batch| (name, batch)))
     };
-    let is_kept = move |name: &str, place: Range<usize>| {
-        damaged.get(name).and_then(|bytes| bytes.get(place.clone())) == files[name].get(place)
+    let is_kept = move |name: &str, range: Range<usize>| {
+        damaged.get(name).and_then(|bytes| bytes.get(range.clone())) == files[name].get(range)
     };
     let kept = all().filter(|(name, batch)| {
-        let start = batch.place.start;
+        let start = batch.range.start;
         is_kept(name, start..start + BATCH_HEADER)
     });
     let slots = [0, BLOCK_BYTES].map(|start| start..start + BLOCK_BYTES);
-    let marked = slots.into_iter().filter(|slot| is_kept("mark", slot.clone()));
-    let marked = marked.map(|slot| number(&files["mark"], slot.start + MARK_WATERMARK));
-    let vouched = kept.map(|(_, batch)| batch.watermark).chain(marked).max().unwrap_or(0);
+    let from_manifest = slots.into_iter().filter(|slot| is_kept("mark", slot.clone()));
+    let from_manifest =
+        from_manifest.map(|slot| read_u64(&files["mark"], slot.start + MANIFEST_WATERMARK));
+    let watermark = kept.map(|(_, batch)| batch.watermark).chain(from_manifest).max().unwrap_or(0);
     // What an earlier open wrote behind a cut has greater sequences and a smaller epoch.
     let epoch = all().map(|(_, batch)| batch.epoch).max().unwrap_or(0);
-    let open = all().filter(move |(_, batch)| batch.epoch == epoch && batch.sequence > vouched);
-    open.map(|(name, batch)| (name.as_str(), batch.place))
+    let open = all().filter(move |(_, batch)| batch.epoch == epoch && batch.sequence > watermark);
+    open.map(|(name, batch)| (name.as_str(), batch.range))
 }
 
 /// Whether the newest checkpoint of `files`, and every entry that it does not cover, is as it was
 /// once they are `damaged`: then nothing has to be lost.
 #[must_use]
-pub fn holds_all(files: &Files, damaged: &Files) -> bool {
+pub fn is_fully_recoverable(files: &Files, damaged: &Files) -> bool {
     // The names begin with the index.
     let newest = files.keys().filter(|name| name.ends_with(".checkpoint")).max();
-    let covered = newest.map_or(0, |name| number(&files[name], CHECKPOINT_INDEX));
+    let covered = newest.map_or(0, |name| read_u64(&files[name], CHECKPOINT_INDEX));
     let mut segments = files.iter().filter(|(name, _)| name.ends_with(".wal"));
     newest.is_none_or(|name| files.get(name) == damaged.get(name))
         && segments.all(|(name, bytes)| {
             batches(bytes).all(|batch| {
-                let now = damaged.get(name).and_then(|bytes| bytes.get(batch.place.clone()));
-                now == bytes.get(batch.place.clone())
+                let now = damaged.get(name).and_then(|bytes| bytes.get(batch.range.clone()));
+                now == bytes.get(batch.range.clone())
                     || entries(bytes, &batch).all(|index| index <= covered)
             })
         })
@@ -214,13 +215,13 @@ pub fn holds_all(files: &Files, damaged: &Files) -> bool {
 
 /// The indexes of the entries of a batch.
 fn entries(bytes: &[u8], batch: &Batch) -> impl Iterator<Item = u64> {
-    let (mut at, end) = (batch.place.start + BATCH_HEADER, batch.records_end);
+    let (mut at, end) = (batch.range.start + BATCH_HEADER, batch.records_end);
     std::iter::from_fn(move || {
         while at < end {
             let record = at;
-            at += RECORD_HEAD + size(bytes, record + 4);
+            at += RECORD_HEADER + read_size(bytes, record + 4);
             if bytes[record] == RECORD_ENTRY {
-                return Some(number(bytes, record + RECORD_HEAD));
+                return Some(read_u64(bytes, record + RECORD_HEADER));
             }
         }
         None
@@ -232,7 +233,7 @@ fn entries(bytes: &[u8], batch: &Batch) -> impl Iterator<Item = u64> {
 /// # Panics
 /// It is not whole.
 #[must_use]
-pub fn number(bytes: &[u8], at: usize) -> u64 {
+pub fn read_u64(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
@@ -241,13 +242,13 @@ pub fn number(bytes: &[u8], at: usize) -> u64 {
 /// # Panics
 /// It is not whole.
 #[must_use]
-pub fn small(bytes: &[u8], at: usize) -> u32 {
+pub fn read_u32(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }
 
 /// As `small`, of bytes.
-fn size(bytes: &[u8], at: usize) -> usize {
-    usize::try_from(small(bytes, at)).expect("32 bits")
+fn read_size(bytes: &[u8], at: usize) -> usize {
+    usize::try_from(read_u32(bytes, at)).expect("32 bits")
 }
 
 #[cfg(test)]
@@ -255,30 +256,30 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::corrupt::base::{Base, End, OPEN_BATCHES_MAX};
+    use crate::corrupt::fixture::{End, Fixture, UNCONFIRMED_BATCHES_MAX};
 
     /// Every region that a start reads is somewhere in the first lives; only the last few batches
     /// of a life that was cut off are vouched for by nothing, and none of one that ended in order.
     #[test]
-    fn lives_have_every_region() {
+    fn fixtures_cover_every_region() {
         let mut found = BTreeSet::new();
         let lacks = |found: &BTreeSet<Region>| !Region::READ.iter().all(|one| found.contains(one));
         for seed in 1..30 {
             if !lacks(&found) {
                 break;
             }
-            let base = Base::new(seed);
-            for (name, bytes) in &base.files {
+            let fixture = Fixture::new(seed);
+            for (name, bytes) in &fixture.files {
                 let regions = regions(name, bytes);
-                let ends = regions.iter().map(|(place, _)| place.end);
-                let starts = regions.iter().map(|(place, _)| place.start);
+                let ends = regions.iter().map(|(range, _)| range.end);
+                let starts = regions.iter().map(|(range, _)| range.start);
                 assert!([0].into_iter().chain(ends).eq(starts.chain([bytes.len()])), "{name}");
                 found.extend(regions.into_iter().map(|(_, region)| region));
             }
-            let open: Vec<_> = unvouched(&base.files, &base.files).collect();
-            match base.end {
+            let open: Vec<_> = unconfirmed_batches(&fixture.files, &fixture.files).collect();
+            match fixture.end {
                 End::Busy(_) => {
-                    let few = 1..=usize::try_from(OPEN_BATCHES_MAX).expect("few");
+                    let few = 1..=usize::try_from(UNCONFIRMED_BATCHES_MAX).expect("few");
                     assert!(few.contains(&open.len()), "seed {seed}: {open:?}");
                 }
                 _ => assert_eq!(open, [], "seed {seed}"),

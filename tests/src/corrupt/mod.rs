@@ -11,9 +11,9 @@
 //! One exception is in the model: the last batch of a member that crashed before anything behind it
 //! said that it was durable. It may be taken for a torn tail; then exactly its write is missing.
 
-pub mod base;
+pub mod checker;
 pub mod coverage;
 pub mod damage;
-pub mod judge;
+pub mod fixture;
 pub mod layout;
 pub mod rng;

@@ -11,11 +11,11 @@ use crate::hostile::wire::{End, Wire, flag, kind};
 /// Flow control of a connection before the server widens it. Source: RFC 9113 6.9.2.
 const WINDOW_BYTES: i64 = 65_535;
 /// How long a call may wait for room in the connection's window.
-const ROOM_TIME: Duration = Duration::from_secs(5);
+const WINDOW_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What came of a call.
 #[derive(Debug)]
-pub enum Answer {
+pub enum Received {
     /// A message.
     Message(u32, Vec<u8>),
     /// Its end: `0` or a status and its text.
@@ -29,7 +29,7 @@ pub struct Client {
     window: i64,
     bodies: HashMap<u32, Vec<u8>>,
     /// What came while room was waited for.
-    early: Vec<Answer>,
+    early: Vec<Received>,
 }
 
 impl Client {
@@ -71,13 +71,13 @@ impl Client {
         self.next += 2;
         let message = message.encode_to_vec();
         self.window -= i64::try_from(message.len() + 5).unwrap_or(i64::MAX);
-        let until = Instant::now() + ROOM_TIME;
+        let until = Instant::now() + WINDOW_TIMEOUT;
         while self.window < 0 {
             if Instant::now() > until {
                 return Err("the connection's window stays shut".to_owned());
             }
-            if let Some(answer) = self.take(ROOM_TIME)? {
-                self.early.push(answer);
+            if let Some(received) = self.take(WINDOW_TIMEOUT)? {
+                self.early.push(received);
             }
         }
         self.wire.call(stream, method, &[]);
@@ -90,14 +90,14 @@ impl Client {
     ///
     /// # Errors
     /// The connection has ended.
-    pub fn answer(&mut self, time: Duration) -> Result<Option<Answer>, String> {
+    pub fn receive(&mut self, time: Duration) -> Result<Option<Received>, String> {
         if !self.early.is_empty() {
             return Ok(Some(self.early.remove(0)));
         }
         let until = Instant::now() + time;
         loop {
-            if let Some(answer) = self.take(until.saturating_duration_since(Instant::now()))? {
-                return Ok(Some(answer));
+            if let Some(received) = self.take(until.saturating_duration_since(Instant::now()))? {
+                return Ok(Some(received));
             }
             if Instant::now() >= until {
                 return Ok(None);
@@ -109,7 +109,7 @@ impl Client {
     ///
     /// # Errors
     /// Its status, or the connection has ended, or it took too long.
-    pub fn ask<T: Message + Default>(
+    pub fn call<T: Message + Default>(
         &mut self,
         method: &str,
         message: &impl Message,
@@ -118,12 +118,12 @@ impl Client {
         let (stream, until) = (self.send(method, message, true)?, Instant::now() + time);
         let mut body = Vec::new();
         loop {
-            match self.answer(until.saturating_duration_since(Instant::now()))? {
-                Some(Answer::Message(of, message)) if of == stream => body = message,
-                Some(Answer::End(of, status)) if of == stream && status == "0" => {
+            match self.receive(until.saturating_duration_since(Instant::now()))? {
+                Some(Received::Message(of, message)) if of == stream => body = message,
+                Some(Received::End(of, status)) if of == stream && status == "0" => {
                     return T::decode(&body[..]).map_err(|error| error.to_string());
                 }
-                Some(Answer::End(of, status)) if of == stream => return Err(status),
+                Some(Received::End(of, status)) if of == stream => return Err(status),
                 Some(_) => {}
                 None => return Err(format!("{method} is not answered in {time:?}")),
             }
@@ -131,9 +131,9 @@ impl Client {
     }
 
     /// One frame, if it came; what it completes.
-    fn take(&mut self, time: Duration) -> Result<Option<Answer>, String> {
-        if let Some(answer) = self.complete(None) {
-            return Ok(Some(answer));
+    fn take(&mut self, time: Duration) -> Result<Option<Received>, String> {
+        if let Some(received) = self.complete(None) {
+            return Ok(Some(received));
         }
         let frame = match self.wire.next(time) {
             Ok(frame) => frame,
@@ -150,11 +150,11 @@ impl Client {
                 self.bodies.remove(&stream);
                 let field = |name: &str| frame.field(name).unwrap_or_default();
                 let status = format!("{} {}", field("grpc-status"), field("grpc-message"));
-                Ok(Some(Answer::End(stream, status.trim().to_owned())))
+                Ok(Some(Received::End(stream, status.trim().to_owned())))
             }
             kind::RST_STREAM => {
                 self.bodies.remove(&stream);
-                Ok(Some(Answer::End(stream, format!("reset {}", frame.number(0)))))
+                Ok(Some(Received::End(stream, format!("reset {}", frame.number(0)))))
             }
             kind::WINDOW_UPDATE if stream == 0 => {
                 self.window += i64::from(frame.number(0));
@@ -166,7 +166,7 @@ impl Client {
     }
 
     /// The next whole message, of one stream or of any.
-    fn complete(&mut self, of: Option<u32>) -> Option<Answer> {
+    fn complete(&mut self, of: Option<u32>) -> Option<Received> {
         let streams: Vec<u32> = match of {
             Some(stream) => vec![stream],
             None => self.bodies.keys().copied().collect(),
@@ -178,7 +178,7 @@ impl Client {
             if body.len() >= 5 + size {
                 let message = body[5..5 + size].to_vec();
                 body.drain(..5 + size);
-                return Some(Answer::Message(stream, message));
+                return Some(Received::Message(stream, message));
             }
         }
         None

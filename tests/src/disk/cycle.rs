@@ -13,22 +13,22 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::fuse::{Disk, Pace};
-use super::judge::{Fence, Found, judge};
-use super::load::{Doors, Load};
+use super::checker::{Fence, Findings, check};
+use super::fuse::{Disk, Latency};
+use super::ledger::{Baseline, Ledger};
+use super::load::{Endpoints, Load};
 use super::medium::{Cut, Fault, Medium, pick};
-use super::process::{Process, Recipe};
-use super::record::{Known, Record};
+use super::process::{Launcher, Process};
 use super::rig::{BootId, Kind, Rig};
 use crate::corrupt::rng::Rng;
 
 /// Size of a disk: xfs wants no less than 300 MiB.
 const DISK_BYTES: u64 = 640 << 20;
 /// How long a start, a stop or an end may take.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How many lives before it a failure tells of.
-const STORY_LIVES: usize = 4;
+const REPORTED_CYCLES: usize = 4;
 /// How old what a cut takes may be: the server's flush interval, and a flush on the slowest disk.
 const TAIL_AGE_MAX: Duration = Duration::from_secs(1);
 /// How often one flush is to fail, and how long the server may take to end for it.
@@ -38,12 +38,12 @@ const FLUSH_TIME: Duration = Duration::from_secs(5);
 const FIRST_REVISION: i64 = 1;
 
 /// How slow a disk is. While a flush lasts, writes gather that a cut may take.
-const PACES: [Pace; 5] = [
-    Pace { write_us_max: 0, flush_us_max: 0 },
-    Pace { write_us_max: 0, flush_us_max: 0 },
-    Pace { write_us_max: 0, flush_us_max: 6000 },
-    Pace { write_us_max: 500, flush_us_max: 6000 },
-    Pace { write_us_max: 3000, flush_us_max: 20_000 },
+const LATENCIES: [Latency; 5] = [
+    Latency { write_us_max: 0, flush_us_max: 0 },
+    Latency { write_us_max: 0, flush_us_max: 0 },
+    Latency { write_us_max: 0, flush_us_max: 6000 },
+    Latency { write_us_max: 500, flush_us_max: 6000 },
+    Latency { write_us_max: 3000, flush_us_max: 20_000 },
 ];
 
 /// How a life ends.
@@ -127,47 +127,47 @@ pub struct Plan {
 
 /// What a life did.
 #[derive(Clone, Debug)]
-pub struct Life {
+pub struct Cycle {
     /// How it ended.
     pub end: End,
     /// What the cut took, if there was one.
     pub cut: Option<Cut>,
     /// What the comparison at its start found.
-    pub found: Option<Found>,
+    pub found: Option<Findings>,
     /// Calls that were answered.
     pub acknowledged: u64,
 }
 
 /// A disk and what is known of it.
-pub struct Chain {
+pub struct Cycler {
     plan: Plan,
     rig: Rig,
-    recipe: Recipe,
+    launcher: Launcher,
     boot: BootId,
     boots: u64,
     number: u64,
     device: Option<String>,
-    record: Arc<Record>,
-    base: Known,
+    ledger: Arc<Ledger>,
+    base: Baseline,
     checkpoints: BTreeSet<String>,
     fence: Fence,
     /// How the lives so far ended.
-    story: Vec<String>,
+    recent: Vec<String>,
     /// What went wrong in the life that goes on.
     fault: Option<Fault>,
     /// Of the first cut since the last comparison: when the last flush before it began, and when
     /// it came.
     times: Option<(Option<Instant>, Instant)>,
     /// Until that cut the disk did what it was asked to.
-    was_well: bool,
+    was_healthy: bool,
 }
 
-impl Chain {
+impl Cycler {
     /// A new disk with an empty file system. `number` is that of its first life.
     ///
     /// # Errors
     /// There is no FUSE, no loop device or no such file system here.
-    pub fn new(plan: &Plan, boot: BootId, number: u64) -> Result<Chain, String> {
+    pub fn new(plan: &Plan, boot: BootId, number: u64) -> Result<Cycler, String> {
         let mut rng = Rng::new(plan.seed ^ number.wrapping_mul(0x5851_f42d));
         let sector_bytes = pick(&[512, 4096], &mut rng);
         let mut medium = Medium::new(DISK_BYTES, sector_bytes);
@@ -176,32 +176,34 @@ impl Chain {
         let directory = plan.directory.join(format!("disk-{number}"));
         let rig = Rig::new(disk, plan.kind, sector_bytes, &directory)?;
         rig.format()?;
-        let doors =
-            Doors { address: format!("127.0.0.1:{}", plan.port), socket: directory.join("socket") };
-        let recipe = Recipe {
+        let endpoints = Endpoints {
+            address: format!("127.0.0.1:{}", plan.port),
+            socket: directory.join("socket"),
+        };
+        let launcher = Launcher {
             binary: plan.binary.clone(),
             data: rig.mounted.join("data"),
             log: directory.join("log"),
-            doors,
+            endpoints,
             peer: format!("127.0.0.1:{}", plan.port + 1),
             flags: vec![format!("--fsync={}", plan.mode), format!("--io-engine={}", plan.engine)],
         };
-        Ok(Chain {
+        Ok(Cycler {
             plan: plan.clone(),
             rig,
-            recipe,
+            launcher,
             boot,
             boots: number << 8,
             number,
             device: None,
-            record: Arc::default(),
-            base: Known { revision: FIRST_REVISION, ..Known::default() },
+            ledger: Arc::default(),
+            base: Baseline { revision: FIRST_REVISION, ..Baseline::default() },
             checkpoints: BTreeSet::new(),
             fence: Fence::MustNot,
-            story: Vec::new(),
+            recent: Vec::new(),
             fault: None,
             times: None,
-            was_well: true,
+            was_healthy: true,
         })
     }
 
@@ -209,32 +211,32 @@ impl Chain {
     ///
     /// # Errors
     /// What is wrong with what the server did, or with the disk.
-    pub fn life(&mut self) -> Result<Life, String> {
+    pub fn run_cycle(&mut self) -> Result<Cycle, String> {
         let mut rng = Rng::new(self.plan.seed.wrapping_add(self.number.wrapping_mul(0x9e37_79b9)));
         self.number += 1;
         let end = End::draw(&mut rng);
-        let lived = self.live(end, &mut rng);
-        let story = self.story.split_off(self.story.len().saturating_sub(STORY_LIVES));
-        let told = |error: String| {
-            format!("a life that was to end by {end:?}, after {}: {error}", story.join("; "))
+        let outcome = self.run_until_end(end, &mut rng);
+        let recent = self.recent.split_off(self.recent.len().saturating_sub(REPORTED_CYCLES));
+        let with_context = |error: String| {
+            format!("a life that was to end by {end:?}, after {}: {error}", recent.join("; "))
         };
-        let life = lived.map_err(told)?;
-        let cut = life.cut.map(|cut| format!(" that took {:?}", cut.loss)).unwrap_or_default();
+        let cycle = outcome.map_err(with_context)?;
+        let cut = cycle.cut.map(|cut| format!(" that took {:?}", cut.loss)).unwrap_or_default();
         let fault = self.fault.take().map(|fault| format!(" of {fault:?}")).unwrap_or_default();
-        self.story = story;
-        self.story.push(format!("{end:?}{fault}{cut}"));
-        Ok(life)
+        self.recent = recent;
+        self.recent.push(format!("{end:?}{fault}{cut}"));
+        Ok(cycle)
     }
 
     /// Starts once more, compares, and stops in order; gives the checkpoints that were seen too.
     ///
     /// # Errors
     /// As `life`.
-    pub fn close(mut self) -> Result<(Found, usize, BootId), String> {
+    pub fn close(mut self) -> Result<(Findings, usize, BootId), String> {
         self.attach()?;
-        let mut server = self.recipe.start()?;
+        let mut server = self.launcher.start()?;
         let found = self.ready(&mut server)?;
-        server.stop(PATIENCE)?;
+        server.stop(TIMEOUT)?;
         self.detach()?;
         Ok((found, self.checkpoints.len(), self.boot))
     }
@@ -251,10 +253,10 @@ impl Chain {
         medium.durable().try_for_each(|(offset, data)| file.write_all_at(data, offset))
     }
 
-    fn live(&mut self, end: End, rng: &mut Rng) -> Result<Life, String> {
+    fn run_until_end(&mut self, end: End, rng: &mut Rng) -> Result<Cycle, String> {
         self.attach()?;
-        self.rig.disk.set_pace(pick(&PACES, rng), rng.next_u64());
-        let mut server = self.recipe.start()?;
+        self.rig.disk.set_latency(pick(&LATENCIES, rng), rng.next_u64());
+        let mut server = self.launcher.start()?;
         if matches!(end, End::CutAtStart | End::KillAtStart) {
             sleep(Duration::from_micros(rng.below(120_000)));
             let before = self.fence;
@@ -262,25 +264,25 @@ impl Chain {
             // It may have come before the server said anywhere that it runs again.
             let either = cut.is_some() && before != Fence::Must && self.plan.mode != "safe";
             self.fence = if either { Fence::May } else { before };
-            server.kill(PATIENCE)?;
+            server.kill(TIMEOUT)?;
             self.power_on(cut)?;
-            return Ok(Life { end, cut, found: None, acknowledged: 0 });
+            return Ok(Cycle { end, cut, found: None, acknowledged: 0 });
         }
         let found = self.ready(&mut server)?;
-        let life = format!("{}", self.number);
-        let load = Load::start(&self.recipe.doors, &self.record, &life, rng.next_u64());
+        let cycle = format!("{}", self.number);
+        let load = Load::start(&self.launcher.endpoints, &self.ledger, &cycle, rng.next_u64());
         let long = rng.below(16) == 0;
         sleep(Duration::from_millis(if long { 1500 } else { 20 + rng.below(250) }));
         let ended = self.end(end, &mut server, rng);
         // Killed already, unless something went wrong: the clients must end.
-        let killed = server.kill(PATIENCE);
-        let acknowledged = load.stop(&self.record);
+        let killed = server.kill(TIMEOUT);
+        let acknowledged = load.stop(&self.ledger);
         let cut = ended?;
         killed?;
         self.power_on(cut)?;
-        match self.record.failure() {
+        match self.ledger.failure() {
             Some(failure) => Err(failure),
-            None => Ok(Life { end, cut, found: Some(found), acknowledged }),
+            None => Ok(Cycle { end, cut, found: Some(found), acknowledged }),
         }
     }
 
@@ -299,17 +301,17 @@ impl Chain {
                 let cut = self.cut(false, rng);
                 // It goes on for a moment with a disk that has failed.
                 sleep(Duration::from_millis(rng.below(20)));
-                server.kill(PATIENCE)?;
+                server.kill(TIMEOUT)?;
                 Ok(Some(cut))
             }
             End::KillThenCut => {
-                server.kill(PATIENCE)?;
+                server.kill(TIMEOUT)?;
                 sleep(Duration::from_micros(rng.below(3000)));
                 Ok(Some(self.cut(false, rng)))
             }
-            End::Kill => server.kill(PATIENCE).map(|()| None),
+            End::Kill => server.kill(TIMEOUT).map(|()| None),
             End::StopThenCut => {
-                server.stop(PATIENCE)?;
+                server.stop(TIMEOUT)?;
                 Ok(Some(self.cut(true, rng)))
             }
             End::FaultThenCut => {
@@ -317,7 +319,7 @@ impl Chain {
                 Ok(Some(self.cut(false, rng)))
             }
             End::FaultOnce => {
-                let faults = [Fault::FlushOnce, Fault::FlushesForget, Fault::LogWriteOnce];
+                let faults = [Fault::FlushOnce, Fault::FlushesForget, Fault::WalWriteOnce];
                 self.fault(pick(&faults, rng), server, rng)?;
                 // The same boot, but the file system may have given up too.
                 self.rig.disk.medium().heal();
@@ -338,7 +340,7 @@ impl Chain {
     fn fault(&mut self, fault: Fault, server: &mut Process, rng: &mut Rng) -> Result<(), String> {
         self.fault = Some(fault);
         let tries = if fault == Fault::FlushOnce { FLUSH_TRIES } else { 1 };
-        let time = if fault == Fault::FlushOnce { FLUSH_TIME } else { PATIENCE };
+        let time = if fault == Fault::FlushOnce { FLUSH_TIME } else { TIMEOUT };
         for left in (0..tries).rev() {
             self.rig.disk.medium().set_fault(fault, rng.below(60));
             // One that took long to end for the flush before never meets this one.
@@ -359,7 +361,7 @@ impl Chain {
     }
 
     fn until_fault(&self, fault: Fault, server: &mut Process) -> Result<(), String> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let ended = server.ended().is_some();
             if self.rig.disk.medium().fault_fired() {
@@ -373,15 +375,15 @@ impl Chain {
     }
 
     /// Waits until the server serves, and compares.
-    fn ready(&mut self, server: &mut Process) -> Result<Found, String> {
-        server.ready(PATIENCE).map_err(|error| match error.contains("--accept-loss") {
+    fn ready(&mut self, server: &mut Process) -> Result<Findings, String> {
+        server.ready(TIMEOUT).map_err(|error| match error.contains("--accept-loss") {
             true => format!("D2: the log misses what was marked durable: {error}"),
             false => error,
         })?;
         let times = self.times.unwrap_or((None, Instant::now()));
-        let judged = judge(&self.recipe.doors, &self.record, &self.base, self.fence, times);
-        let (now, found) = judged.map_err(|error| format!("{error}\n{}", server.tail()))?;
-        judge_age(found.lost_age, self.was_well)?;
+        let checked = check(&self.launcher.endpoints, &self.ledger, &self.base, self.fence, times);
+        let (now, found) = checked.map_err(|error| format!("{error}\n{}", server.tail()))?;
+        check_lost_age(found.lost_age, self.was_healthy)?;
         let names = self.rig.names()?;
         self.checkpoints.extend(names.into_iter().filter(|name| name.ends_with(".checkpoint")));
         self.base = now;
@@ -395,7 +397,7 @@ impl Chain {
         let at = Instant::now();
         let cut = self.rig.disk.medium().cut(rng);
         if self.times.is_none() {
-            (self.times, self.was_well) = (Some((cut.flushed, at)), self.fault.is_none());
+            (self.times, self.was_healthy) = (Some((cut.flushed, at)), self.fault.is_none());
         }
         if self.plan.mode != "safe" && !stopped {
             self.fence = Fence::Must;
@@ -431,8 +433,8 @@ impl Chain {
 }
 
 /// What a cut took was no older than a flush may be late, unless the disk failed before.
-fn judge_age(lost_age: Duration, was_well: bool) -> Result<(), String> {
-    if lost_age > TAIL_AGE_MAX && was_well {
+fn check_lost_age(lost_age: Duration, was_healthy: bool) -> Result<(), String> {
+    if lost_age > TAIL_AGE_MAX && was_healthy {
         return Err(format!("D3: {} ms old when the power went, and gone", lost_age.as_millis()));
     }
     Ok(())
@@ -445,9 +447,9 @@ mod tests {
     /// A server that never flushed in the background passed: only what a flush had covered was
     /// looked for.
     #[test]
-    fn a_lost_tail_is_young() {
-        judge_age(TAIL_AGE_MAX, true).expect("a flush may be late");
-        judge_age(2 * TAIL_AGE_MAX, true).expect_err("it should have been flushed");
-        judge_age(2 * TAIL_AGE_MAX, false).expect("no flush succeeded");
+    fn lost_writes_must_be_recent() {
+        check_lost_age(TAIL_AGE_MAX, true).expect("a flush may be late");
+        check_lost_age(2 * TAIL_AGE_MAX, true).expect_err("it should have been flushed");
+        check_lost_age(2 * TAIL_AGE_MAX, false).expect("no flush succeeded");
     }
 }

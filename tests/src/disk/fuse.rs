@@ -13,7 +13,7 @@ use fuser::{
     ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyWrite, Request, WriteFlags,
 };
 
-use super::medium::{Medium, Refusal};
+use super::medium::{DiskError, Medium};
 use crate::corrupt::rng::Rng;
 
 /// The name of the file.
@@ -26,41 +26,41 @@ const THREADS: usize = 4;
 
 /// How slow the disk is.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Pace {
+pub struct Latency {
     /// The longest time a write takes, in microseconds.
     pub write_us_max: u64,
     /// The longest time a flush takes, in microseconds.
     pub flush_us_max: u64,
 }
 
-struct Inside {
+struct Shared {
     medium: Mutex<Medium>,
-    pace: Mutex<(Pace, Rng)>,
+    latency: Mutex<(Latency, Rng)>,
 }
 
 /// A disk in use. Clones are the same disk; the file system and the one who cuts share it.
 #[derive(Clone)]
 pub struct Disk {
-    inside: Arc<Inside>,
+    shared: Arc<Shared>,
 }
 
 impl Disk {
     /// Over a medium, as fast as it can.
     #[must_use]
     pub fn new(medium: Medium) -> Disk {
-        let pace = Mutex::new((Pace::default(), Rng::new(0)));
-        Disk { inside: Arc::new(Inside { medium: Mutex::new(medium), pace }) }
+        let latency = Mutex::new((Latency::default(), Rng::new(0)));
+        Disk { shared: Arc::new(Shared { medium: Mutex::new(medium), latency }) }
     }
 
     /// The medium, held by nobody else meanwhile.
     pub fn medium(&self) -> MutexGuard<'_, Medium> {
-        self.inside.medium.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.medium.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Makes it slow, or fast again.
-    pub fn set_pace(&self, pace: Pace, seed: u64) {
-        let mut inside = self.inside.pace.lock().unwrap_or_else(PoisonError::into_inner);
-        *inside = (pace, Rng::new(seed));
+    pub fn set_latency(&self, latency: Latency, seed: u64) {
+        let mut guard = self.shared.latency.lock().unwrap_or_else(PoisonError::into_inner);
+        *guard = (latency, Rng::new(seed));
     }
 
     /// Shows it as the file `disk` in a directory, until the session is dropped.
@@ -74,11 +74,11 @@ impl Disk {
         fuser::spawn_mount(Files { disk: self.clone() }, directory, &config)
     }
 
-    fn wait(&self, longest: impl Fn(Pace) -> u64) {
-        let mut inside = self.inside.pace.lock().unwrap_or_else(PoisonError::into_inner);
-        let longest = longest(inside.0);
-        let time = if longest == 0 { 0 } else { inside.1.below(longest) };
-        drop(inside);
+    fn wait(&self, longest: impl Fn(Latency) -> u64) {
+        let mut guard = self.shared.latency.lock().unwrap_or_else(PoisonError::into_inner);
+        let longest = longest(guard.0);
+        let time = if longest == 0 { 0 } else { guard.1.below(longest) };
+        drop(guard);
         if time > 0 {
             sleep(Duration::from_micros(time));
         }
@@ -115,10 +115,10 @@ impl Files {
     }
 }
 
-fn errno(refusal: Refusal) -> Errno {
-    match refusal {
-        Refusal::Broken => Errno::EIO,
-        Refusal::Full => Errno::ENOSPC,
+fn errno(error: DiskError) -> Errno {
+    match error {
+        DiskError::Io => Errno::EIO,
+        DiskError::NoSpace => Errno::ENOSPC,
     }
 }
 
@@ -163,7 +163,7 @@ impl Filesystem for Files {
         let read = self.disk.medium().read(offset, size);
         match read {
             Ok(data) => reply.data(&data),
-            Err(refusal) => reply.error(errno(refusal)),
+            Err(error) => reply.error(errno(error)),
         }
     }
 
@@ -179,21 +179,21 @@ impl Filesystem for Files {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        self.disk.wait(|pace| pace.write_us_max);
+        self.disk.wait(|latency| latency.write_us_max);
         let written = self.disk.medium().write(offset, data);
         match written {
             Ok(size) => reply.written(u32::try_from(size).unwrap_or(u32::MAX)),
-            Err(refusal) => reply.error(errno(refusal)),
+            Err(error) => reply.error(errno(error)),
         }
     }
 
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
         let flush = self.disk.medium().flush_begins();
-        self.disk.wait(|pace| pace.flush_us_max);
+        self.disk.wait(|latency| latency.flush_us_max);
         let ended = self.disk.medium().flush_ends(&flush);
         match ended {
             Ok(()) => reply.ok(),
-            Err(refusal) => reply.error(errno(refusal)),
+            Err(error) => reply.error(errno(error)),
         }
     }
 }

@@ -17,9 +17,9 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_proto::mvccpb::event::EventType;
 
-use super::client::{Answer, Client};
+use super::client::{Client, Received};
+use super::ledger::{Change, Ledger, PREFIX, PREFIX_END, change_of, value_of};
 use super::medium::pick;
-use super::record::{Change, PREFIX, PREFIX_END, Record, change_of, value_of};
 use crate::corrupt::rng::Rng;
 
 /// Connections that write, half of them over TCP.
@@ -33,22 +33,22 @@ const SIZES: [usize; 8] = [24, 64, 256, 256, 256, 1024, 6000, 24_000];
 /// Sizes of a heavy load: with it segments are used up and checkpoints come due.
 const SIZES_HEAVY: [usize; 3] = [10_000, 30_000, 55_000];
 /// One load of so many is heavy.
-const HEAVY: u64 = 5;
+const HEAVY_ONE_IN: u64 = 5;
 /// Revisions that stay behind a compaction.
 const KEPT_REVISIONS: i64 = 300;
 /// How long a client waits for bytes before it looks whether it should end.
-const LOOK_TIME: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Where the server listens.
 #[derive(Clone)]
-pub struct Doors {
+pub struct Endpoints {
     /// TCP.
     pub address: String,
     /// A Unix socket.
     pub socket: PathBuf,
 }
 
-impl Doors {
+impl Endpoints {
     /// A connection by one of them.
     ///
     /// # Errors
@@ -68,31 +68,31 @@ pub struct Load {
 impl Load {
     /// Begins. `life` is new each time, so that no value is ever written twice.
     #[must_use]
-    pub fn start(doors: &Doors, record: &Arc<Record>, life: &str, seed: u64) -> Load {
-        let sizes = if seed.is_multiple_of(HEAVY) { &SIZES_HEAVY[..] } else { &SIZES[..] };
+    pub fn start(endpoints: &Endpoints, ledger: &Arc<Ledger>, cycle: &str, seed: u64) -> Load {
+        let sizes = if seed.is_multiple_of(HEAVY_ONE_IN) { &SIZES_HEAVY[..] } else { &SIZES[..] };
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledged = Arc::new(AtomicU64::new(0));
         let mut threads = Vec::new();
         for id in 0..WRITERS {
             let writer = Writer {
                 id,
-                record: record.clone(),
+                ledger: ledger.clone(),
                 rng: Rng::new(seed ^ (id + 1)),
                 sizes,
-                tag: format!("{life}-{id}"),
+                tag: format!("{cycle}-{id}"),
                 number: 0,
                 waiting: HashMap::new(),
                 acknowledged: acknowledged.clone(),
             };
-            let (doors, stop) = (doors.clone(), stop.clone());
+            let (endpoints, stop) = (endpoints.clone(), stop.clone());
             threads.push(spawn(move || {
                 // The connection ends with the server; what was acknowledged by then counts.
-                let _ended = writer.run(&doors, &stop);
+                let _ended = writer.run(&endpoints, &stop);
             }));
         }
-        let (at, with, until) = (doors.clone(), record.clone(), stop.clone());
+        let (at, with, until) = (endpoints.clone(), ledger.clone(), stop.clone());
         threads.push(spawn(move || drop(read(&at, &with, &until, seed))));
-        let (at, with, until) = (doors.clone(), record.clone(), stop.clone());
+        let (at, with, until) = (endpoints.clone(), ledger.clone(), stop.clone());
         threads.push(spawn(move || drop(watch(&at, &with, &until))));
         Load { stop, acknowledged, threads }
     }
@@ -104,11 +104,11 @@ impl Load {
     }
 
     /// Ends, at the latest when the server is gone; gives the calls that were answered.
-    pub fn stop(self, record: &Record) -> u64 {
+    pub fn stop(self, ledger: &Ledger) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads {
             if thread.join().is_err() {
-                record.fail("a client panicked".to_owned());
+                ledger.fail("a client panicked".to_owned());
             }
         }
         self.acknowledged.load(Ordering::Relaxed)
@@ -116,7 +116,7 @@ impl Load {
 }
 
 /// What a call will have done if it is answered.
-enum Wish {
+enum Intent {
     Put(Vec<(String, String)>, bool),
     Delete(String),
     Compact,
@@ -124,18 +124,18 @@ enum Wish {
 
 struct Writer {
     id: u64,
-    record: Arc<Record>,
+    ledger: Arc<Ledger>,
     rng: Rng,
     sizes: &'static [usize],
     tag: String,
     number: u64,
-    waiting: HashMap<u32, (Wish, i64, Option<Vec<u8>>)>,
+    waiting: HashMap<u32, (Intent, i64, Option<Vec<u8>>)>,
     acknowledged: Arc<AtomicU64>,
 }
 
 impl Writer {
-    fn run(mut self, doors: &Doors, stop: &AtomicBool) -> Result<(), String> {
-        let mut client = doors.connect(self.id.is_multiple_of(2))?;
+    fn run(mut self, endpoints: &Endpoints, stop: &AtomicBool) -> Result<(), String> {
+        let mut client = endpoints.connect(self.id.is_multiple_of(2))?;
         loop {
             while self.waiting.len() < IN_FLIGHT && !stop.load(Ordering::Relaxed) {
                 self.send(&mut client)?;
@@ -143,13 +143,13 @@ impl Writer {
             if self.waiting.is_empty() {
                 return Ok(());
             }
-            match client.answer(LOOK_TIME)? {
-                Some(Answer::Message(stream, message)) => {
+            match client.receive(POLL_INTERVAL)? {
+                Some(Received::Message(stream, message)) => {
                     if let Some(waiting) = self.waiting.get_mut(&stream) {
                         waiting.2 = Some(message);
                     }
                 }
-                Some(Answer::End(stream, status)) => self.end(stream, &status)?,
+                Some(Received::End(stream, status)) => self.end(stream, &status)?,
                 // A server that was stopped or has failed may never answer.
                 None if stop.load(Ordering::Relaxed) => return Ok(()),
                 None => {}
@@ -158,43 +158,43 @@ impl Writer {
     }
 
     fn send(&mut self, client: &mut Client) -> Result<(), String> {
-        let before = self.record.highest();
-        let (stream, wish) = match self.rng.below(100) {
+        let before = self.ledger.highest();
+        let (stream, intent) = match self.rng.below(100) {
             0 => {
-                let revision = (self.record.highest() - KEPT_REVISIONS).max(1);
-                self.record.compacts(revision);
+                let revision = (self.ledger.highest() - KEPT_REVISIONS).max(1);
+                self.ledger.record_compact(revision);
                 let request = CompactionRequest { revision, ..CompactionRequest::default() };
-                (client.send("etcdserverpb.KV/Compact", &request, true)?, Wish::Compact)
+                (client.send("etcdserverpb.KV/Compact", &request, true)?, Intent::Compact)
             }
             1..=10 => {
                 let key = self.key();
-                self.record.deletes(&key);
+                self.ledger.record_delete(&key);
                 let request =
                     DeleteRangeRequest { key: key.clone().into(), ..DeleteRangeRequest::default() };
-                (client.send("etcdserverpb.KV/DeleteRange", &request, true)?, Wish::Delete(key))
+                (client.send("etcdserverpb.KV/DeleteRange", &request, true)?, Intent::Delete(key))
             }
             11..=25 => {
                 let puts: Vec<_> = (0..3).map(|_| self.put()).collect();
-                let mut wishes: Vec<(String, String)> = Vec::new();
+                let mut intents: Vec<(String, String)> = Vec::new();
                 let mut success = Vec::new();
                 for (request, key, tag) in puts {
                     // A transaction puts a key once.
-                    if wishes.iter().any(|(of, _)| *of == key) {
+                    if intents.iter().any(|(of, _)| *of == key) {
                         continue;
                     }
                     success.push(RequestOp { request: Some(Request::RequestPut(request)) });
-                    wishes.push((key, tag));
+                    intents.push((key, tag));
                 }
                 let request = TxnRequest { success, ..TxnRequest::default() };
-                (client.send("etcdserverpb.KV/Txn", &request, true)?, Wish::Put(wishes, true))
+                (client.send("etcdserverpb.KV/Txn", &request, true)?, Intent::Put(intents, true))
             }
             _ => {
                 let (request, key, tag) = self.put();
-                let wish = Wish::Put(vec![(key, tag)], false);
-                (client.send("etcdserverpb.KV/Put", &request, true)?, wish)
+                let intent = Intent::Put(vec![(key, tag)], false);
+                (client.send("etcdserverpb.KV/Put", &request, true)?, intent)
             }
         };
-        self.waiting.insert(stream, (wish, before, None));
+        self.waiting.insert(stream, (intent, before, None));
         Ok(())
     }
 
@@ -206,14 +206,14 @@ impl Writer {
         let key = self.key();
         let tag = format!("{}-{}", self.tag, self.number);
         self.number += 1;
-        self.record.puts(&key, &tag);
+        self.ledger.record_put(&key, &tag);
         let value = value_of(&tag, pick(self.sizes, &mut self.rng)).into();
         let request = PutRequest { key: key.clone().into(), value, ..PutRequest::default() };
         (request, key, tag)
     }
 
     fn end(&mut self, stream: u32, status: &str) -> Result<(), String> {
-        let Some((wish, before, message)) = self.waiting.remove(&stream) else { return Ok(()) };
+        let Some((intent, before, message)) = self.waiting.remove(&stream) else { return Ok(()) };
         if status != "0" {
             // A compaction below another's is refused; everything else is just not known.
             return Ok(());
@@ -221,11 +221,11 @@ impl Writer {
         let message = message.ok_or("an answer without a message")?;
         let bytes = &message[..];
         let wrong = |error: prost::DecodeError| error.to_string();
-        let header = match &wish {
-            Wish::Put(_, false) => PutResponse::decode(bytes).map_err(wrong)?.header,
-            Wish::Put(_, true) => TxnResponse::decode(bytes).map_err(wrong)?.header,
-            Wish::Compact => CompactionResponse::decode(bytes).map_err(wrong)?.header,
-            Wish::Delete(_) => {
+        let header = match &intent {
+            Intent::Put(_, false) => PutResponse::decode(bytes).map_err(wrong)?.header,
+            Intent::Put(_, true) => TxnResponse::decode(bytes).map_err(wrong)?.header,
+            Intent::Compact => CompactionResponse::decode(bytes).map_err(wrong)?.header,
+            Intent::Delete(_) => {
                 let response = DeleteRangeResponse::decode(bytes).map_err(wrong)?;
                 if response.deleted == 0 {
                     self.acknowledged.fetch_add(1, Ordering::Relaxed);
@@ -235,38 +235,43 @@ impl Writer {
             }
         };
         let revision = header.ok_or("an answer without a header")?.revision;
-        self.record.observe(before, revision);
+        self.ledger.observe(before, revision);
         let changed = |key: String, tag| Change { revision, key, tag };
-        let changes: Vec<Change> = match wish {
-            Wish::Put(puts, _) => {
+        let changes: Vec<Change> = match intent {
+            Intent::Put(puts, _) => {
                 puts.into_iter().map(|(key, tag)| changed(key, Some(tag))).collect()
             }
-            Wish::Delete(key) => {
-                self.record.deleted(&key);
+            Intent::Delete(key) => {
+                self.ledger.delete_acknowledged(&key);
                 vec![changed(key, None)]
             }
-            Wish::Compact => Vec::new(),
+            Intent::Compact => Vec::new(),
         };
-        self.record.tell("an answer", changes);
+        self.ledger.record_changes("an answer", changes);
         self.acknowledged.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 }
 
 /// Reads single keys; what a read shows is as good as acknowledged.
-fn read(doors: &Doors, record: &Record, stop: &AtomicBool, seed: u64) -> Result<(), String> {
-    let (mut client, mut rng) = (doors.connect(false)?, Rng::new(seed ^ 0x4ead));
+fn read(
+    endpoints: &Endpoints,
+    ledger: &Ledger,
+    stop: &AtomicBool,
+    seed: u64,
+) -> Result<(), String> {
+    let (mut client, mut rng) = (endpoints.connect(false)?, Rng::new(seed ^ 0x4ead));
     while !stop.load(Ordering::Relaxed) {
         let key = format!("{PREFIX}{}/{}", rng.below(WRITERS), rng.below(KEYS));
         let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
-        let before = record.highest();
+        let before = ledger.highest();
         let time = Duration::from_secs(5);
-        let response: RangeResponse = client.ask("etcdserverpb.KV/Range", &request, time)?;
-        record.observe(before, response.header.ok_or("no header")?.revision);
+        let response: RangeResponse = client.call("etcdserverpb.KV/Range", &request, time)?;
+        ledger.observe(before, response.header.ok_or("no header")?.revision);
         for pair in &response.kvs {
             match change_of(pair, false) {
-                Ok(change) => record.tell("a read", [change]),
-                Err(error) => record.fail(error),
+                Ok(change) => ledger.record_changes("a read", [change]),
+                Err(error) => ledger.fail(error),
             }
         }
     }
@@ -274,20 +279,20 @@ fn read(doors: &Doors, record: &Record, stop: &AtomicBool, seed: u64) -> Result<
 }
 
 /// Watches everything from now on.
-fn watch(doors: &Doors, record: &Record, stop: &AtomicBool) -> Result<(), String> {
-    let mut client = doors.connect(true)?;
+fn watch(endpoints: &Endpoints, ledger: &Ledger, stop: &AtomicBool) -> Result<(), String> {
+    let mut client = endpoints.connect(true)?;
     client.send("etcdserverpb.Watch/Watch", &watch_from(0), false)?;
     while !stop.load(Ordering::Relaxed) {
-        match client.answer(LOOK_TIME)? {
-            Some(Answer::Message(_, message)) => {
+        match client.receive(POLL_INTERVAL)? {
+            Some(Received::Message(_, message)) => {
                 let response =
                     WatchResponse::decode(&message[..]).map_err(|error| error.to_string())?;
                 for change in changes_of(&response)? {
-                    record.observe(0, change.revision);
-                    record.tell("a watch", [change]);
+                    ledger.observe(0, change.revision);
+                    ledger.record_changes("a watch", [change]);
                 }
             }
-            Some(Answer::End(_, status)) => return Err(status),
+            Some(Received::End(_, status)) => return Err(status),
             None => {}
         }
     }
@@ -325,13 +330,18 @@ pub enum History {
 ///
 /// # Errors
 /// The server does not tell.
-pub fn history(doors: &Doors, from: i64, to: i64, time: Duration) -> Result<History, String> {
-    let mut client = doors.connect(false)?;
+pub fn history(
+    endpoints: &Endpoints,
+    from: i64,
+    to: i64,
+    time: Duration,
+) -> Result<History, String> {
+    let mut client = endpoints.connect(false)?;
     client.send("etcdserverpb.Watch/Watch", &watch_from(from), false)?;
     let (until, mut changes) = (Instant::now() + time, Vec::new());
     while changes.last().map_or(from - 1, |change: &Change| change.revision) < to {
-        match client.answer(until.saturating_duration_since(Instant::now()))? {
-            Some(Answer::Message(_, message)) => {
+        match client.receive(until.saturating_duration_since(Instant::now()))? {
+            Some(Received::Message(_, message)) => {
                 let response =
                     WatchResponse::decode(&message[..]).map_err(|error| error.to_string())?;
                 if response.compact_revision > 0 {
@@ -342,7 +352,7 @@ pub fn history(doors: &Doors, from: i64, to: i64, time: Duration) -> Result<Hist
                 }
                 changes.extend(changes_of(&response)?);
             }
-            Some(Answer::End(_, status)) => return Err(format!("a watch ended: {status}")),
+            Some(Received::End(_, status)) => return Err(format!("a watch ended: {status}")),
             None => return Err(format!("the history from {from} does not reach {to}")),
         }
     }

@@ -17,24 +17,24 @@ use crate::corrupt::rng::Rng;
 const BLOCK_BYTES: usize = 4096;
 /// What the log's batches begin with. Only a write that does may fail alone: a file system whose
 /// own writes were lost one by one could not come back.
-const LOG_MAGIC: &[u8] = b"RBWB";
+const WAL_MAGIC: &[u8] = b"RBWB";
 /// What else of the server's begins with: marks and checkpoints. Only its own writes are torn
 /// inside a block: xfs takes a block of a directory for whole when it finds a new number at its
 /// begin, and ext4 a superblock.
 const OTHER_MAGIC: [&[u8]; 2] = [b"RBMK", b"RBCP"];
 
 /// Writes of the log that a lying disk has not made durable.
-const LIES: usize = 8;
+const UNFLUSHED_WRITES: usize = 8;
 
 type Blocks = HashMap<u64, Arc<[u8; BLOCK_BYTES]>>;
 
 /// Why the disk refuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum DiskError {
     /// `EIO`
-    Broken,
+    Io,
     /// `ENOSPC`, as of thin storage that ran out.
-    Full,
+    NoSpace,
 }
 
 /// What may go wrong while the power is on.
@@ -49,7 +49,7 @@ pub enum Fault {
     /// Every flush fails.
     Flushes,
     /// One write of the log fails and does nothing.
-    LogWriteOnce,
+    WalWriteOnce,
     /// Every write fails.
     Writes,
     /// Blocks that were never written cannot be.
@@ -116,7 +116,7 @@ pub struct Medium {
     forgot: bool,
     /// No flush covers the newest of the log's writes.
     lying: bool,
-    on: bool,
+    is_powered: bool,
     /// The fault, and how many operations of its kind pass before it.
     fault: Option<(Fault, u64)>,
     fault_fired: bool,
@@ -136,7 +136,7 @@ impl Medium {
             flushed: None,
             forgot: false,
             lying: false,
-            on: true,
+            is_powered: true,
             fault: None,
             fault_fired: false,
         }
@@ -152,9 +152,9 @@ impl Medium {
     ///
     /// # Errors
     /// The power is off.
-    pub fn read(&self, offset: u64, size: usize) -> Result<Vec<u8>, Refusal> {
-        if !self.on {
-            return Err(Refusal::Broken);
+    pub fn read(&self, offset: u64, size: usize) -> Result<Vec<u8>, DiskError> {
+        if !self.is_powered {
+            return Err(DiskError::Io);
         }
         Ok(read(&self.current, offset, size.min(left(self.size, offset))))
     }
@@ -163,10 +163,10 @@ impl Medium {
     ///
     /// # Errors
     /// The power is off, or a fault.
-    pub fn write(&mut self, offset: u64, data: &[u8]) -> Result<usize, Refusal> {
+    pub fn write(&mut self, offset: u64, data: &[u8]) -> Result<usize, DiskError> {
         let data = &data[..data.len().min(left(self.size, offset))];
-        if !self.on {
-            return Err(Refusal::Broken);
+        if !self.is_powered {
+            return Err(DiskError::Io);
         }
         self.fail_write(offset, data)?;
         store(&mut self.current, offset, data);
@@ -175,14 +175,14 @@ impl Medium {
         Ok(data.len())
     }
 
-    fn fail_write(&mut self, offset: u64, data: &[u8]) -> Result<(), Refusal> {
-        let refusal = match self.fault {
-            Some((Fault::LogWriteOnce, _)) if data.starts_with(LOG_MAGIC) => Refusal::Broken,
-            Some((Fault::Writes, _)) => Refusal::Broken,
-            Some((Fault::Full, _)) if !self.has_blocks(offset, data.len()) => Refusal::Full,
+    fn fail_write(&mut self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
+        let error = match self.fault {
+            Some((Fault::WalWriteOnce, _)) if data.starts_with(WAL_MAGIC) => DiskError::Io,
+            Some((Fault::Writes, _)) => DiskError::Io,
+            Some((Fault::Full, _)) if !self.has_blocks(offset, data.len()) => DiskError::NoSpace,
             _ => return Ok(()),
         };
-        if self.fires() { Err(refusal) } else { Ok(()) }
+        if self.fires() { Err(error) } else { Ok(()) }
     }
 
     fn has_blocks(&self, offset: u64, size: usize) -> bool {
@@ -197,7 +197,7 @@ impl Medium {
             *passes -= 1;
             return false;
         }
-        let once = matches!(fault, Fault::FlushOnce | Fault::LogWriteOnce);
+        let once = matches!(fault, Fault::FlushOnce | Fault::WalWriteOnce);
         self.fault_fired = true;
         if once {
             self.fault = None;
@@ -215,9 +215,9 @@ impl Medium {
     ///
     /// # Errors
     /// The power is off, or a fault.
-    pub fn flush_ends(&mut self, flush: &Flush) -> Result<(), Refusal> {
-        if !self.on {
-            return Err(Refusal::Broken);
+    pub fn flush_ends(&mut self, flush: &Flush) -> Result<(), DiskError> {
+        if !self.is_powered {
+            return Err(DiskError::Io);
         }
         let fault = self.fault.map(|(fault, _)| fault);
         let of_flushes =
@@ -225,19 +225,19 @@ impl Medium {
         if of_flushes && self.fires() {
             if fault == Some(Fault::FlushesForget) {
                 let covers = |write: &Pending| write.serial <= flush.before;
-                self.pending.retain(|write| !covers(write) || !write.data.starts_with(LOG_MAGIC));
+                self.pending.retain(|write| !covers(write) || !write.data.starts_with(WAL_MAGIC));
                 self.forgot = true;
             }
-            return Err(Refusal::Broken);
+            return Err(DiskError::Io);
         }
         let covered = self.pending.partition_point(|write| write.serial <= flush.before);
         let later = self.pending.split_off(covered);
-        let kept = if self.lying { LIES } else { 0 };
-        let of_log = |write: &&Pending| write.data.starts_with(LOG_MAGIC);
-        let newest = self.pending.iter().filter(of_log).rev().nth(kept).map(|write| write.serial);
+        let kept = if self.lying { UNFLUSHED_WRITES } else { 0 };
+        let is_wal = |write: &&Pending| write.data.starts_with(WAL_MAGIC);
+        let newest = self.pending.iter().filter(is_wal).rev().nth(kept).map(|write| write.serial);
         let mut stay = Vec::new();
         for write in std::mem::replace(&mut self.pending, later) {
-            if kept > 0 && of_log(&&write) && newest.is_none_or(|last| write.serial > last) {
+            if kept > 0 && is_wal(&&write) && newest.is_none_or(|last| write.serial > last) {
                 stay.push(write);
             } else {
                 store(&mut self.durable, write.offset, &write.data);
@@ -274,20 +274,20 @@ impl Medium {
 
     /// The power goes: from now on everything fails, and a part of what was pending is lost.
     pub fn cut(&mut self, rng: &mut Rng) -> Cut {
-        self.on = false;
+        self.is_powered = false;
         let pending = std::mem::take(&mut self.pending);
         let loss = pick(&LOSSES, rng);
-        let lots = draw(loss, pending.len() as u64, rng);
+        let plan = draw(loss, pending.len() as u64, rng);
         let (mut sectors, mut sectors_lost) = (0, 0);
         for (index, write) in pending.iter().enumerate() {
             let index = index as u64;
             let size = if is_ours(&write.data) { self.sector_bytes } else { BLOCK_BYTES };
             let count = write.data.chunks(size).count() as u64;
-            let border = lots.border(count);
+            let tear_point = plan.tear_point(count);
             for (number, sector) in write.data.chunks(size).enumerate() {
                 let number = number as u64;
                 sectors += 1;
-                if lots.keep(index, number, border, rng) {
+                if plan.keep(index, number, tear_point, rng) {
                     store(&mut self.durable, write.offset + number * size as u64, sector);
                 } else {
                     sectors_lost += 1;
@@ -304,7 +304,7 @@ impl Medium {
         self.flushed = None;
         self.forgot = false;
         self.fault = None;
-        self.on = true;
+        self.is_powered = true;
     }
 
     /// Everything that is durable: pieces and where they lie.
@@ -314,12 +314,12 @@ impl Medium {
 }
 
 /// What a cut decided before it looks at any write.
-struct Lots {
+struct LossPlan {
     loss: Loss,
     /// The write that matters: the first lost, or the torn.
     at: u64,
     /// Of a torn write: the part kept is its beginning, its end, or any sectors.
-    way: u64,
+    kept_part: u64,
     /// The writes before or after a torn one are kept.
     before: bool,
     after: bool,
@@ -327,26 +327,26 @@ struct Lots {
     kept_percent: u64,
 }
 
-fn draw(loss: Loss, writes: u64, rng: &mut Rng) -> Lots {
+fn draw(loss: Loss, writes: u64, rng: &mut Rng) -> LossPlan {
     // The newest writes are the interesting ones: half of the draws fall on the last few.
     let back = if rng.below(2) == 0 { rng.below(writes.clamp(1, 6)) } else { rng.below(writes) };
-    Lots {
+    LossPlan {
         loss,
         at: writes.saturating_sub(1 + back),
-        way: rng.below(3),
+        kept_part: rng.below(3),
         before: rng.below(3) > 0,
         after: rng.below(3) == 0,
         kept_percent: [5, 50, 95][usize::try_from(rng.below(3)).unwrap_or(0)],
     }
 }
 
-impl Lots {
+impl LossPlan {
     /// Where a torn write of so many sectors is torn: a number that only they decide.
-    fn border(&self, sectors: u64) -> u64 {
+    fn tear_point(&self, sectors: u64) -> u64 {
         sectors * (1 + self.kept_percent % 7) / 8
     }
 
-    fn keep(&self, write: u64, sector: u64, border: u64, rng: &mut Rng) -> bool {
+    fn keep(&self, write: u64, sector: u64, tear_point: u64, rng: &mut Rng) -> bool {
         let drawn = |rng: &mut Rng| rng.below(100) < self.kept_percent;
         match self.loss {
             Loss::Everything => false,
@@ -360,9 +360,9 @@ impl Lots {
             Loss::Sectors => drawn(rng),
             Loss::Torn if write < self.at => self.before,
             Loss::Torn if write > self.at => self.after,
-            Loss::Torn => match self.way {
-                0 => sector < border,
-                1 => sector >= border,
+            Loss::Torn => match self.kept_part {
+                0 => sector < tear_point,
+                1 => sector >= tear_point,
                 _ => drawn(rng),
             },
         }
@@ -370,7 +370,7 @@ impl Lots {
 }
 
 fn is_ours(data: &[u8]) -> bool {
-    data.starts_with(LOG_MAGIC) || OTHER_MAGIC.iter().any(|magic| data.starts_with(magic))
+    data.starts_with(WAL_MAGIC) || OTHER_MAGIC.iter().any(|magic| data.starts_with(magic))
 }
 
 /// One of several.
@@ -421,7 +421,7 @@ mod tests {
         assert_eq!(medium.write(offset, &vec![byte; size]), Ok(size));
     }
 
-    fn flush(medium: &mut Medium) -> Result<(), Refusal> {
+    fn flush(medium: &mut Medium) -> Result<(), DiskError> {
         let flush = medium.flush_begins();
         medium.flush_ends(&flush)
     }
@@ -429,18 +429,18 @@ mod tests {
     /// What was flushed is there after any cut, and what a cut keeps of the rest is what was
     /// written: no sector holds anything else.
     #[test]
-    fn a_cut_takes_only_what_was_not_flushed() {
+    fn a_cut_loses_only_unflushed_writes() {
         let mut losses = Vec::new();
         for seed in 0..200 {
             let (mut medium, mut rng) = (Medium::new(SIZE, 512), Rng::new(seed));
             write(&mut medium, 8192, 1, 8192);
             flush(&mut medium).expect("the power is on");
             write(&mut medium, 12_288, 2, 8192);
-            medium.write(40_960, &[LOG_MAGIC, &[3; 4092]].concat()).expect("the power is on");
+            medium.write(40_960, &[WAL_MAGIC, &[3; 4092]].concat()).expect("the power is on");
             let cut = medium.cut(&mut rng);
             losses.push(cut.loss);
-            assert_eq!(medium.read(0, 1), Err(Refusal::Broken));
-            assert_eq!(medium.write(0, &[1]), Err(Refusal::Broken));
+            assert_eq!(medium.read(0, 1), Err(DiskError::Io));
+            assert_eq!(medium.write(0, &[1]), Err(DiskError::Io));
             medium.restart();
             assert_eq!(medium.read(8192, 4096), Ok(vec![1; 4096]));
             let mut lost = 0;
@@ -452,7 +452,7 @@ mod tests {
             }
             for sector in 0..8 {
                 let bytes = medium.read(40_960 + sector * 512, 512).expect("the power is on");
-                let bytes = bytes.strip_prefix(LOG_MAGIC).unwrap_or(&bytes);
+                let bytes = bytes.strip_prefix(WAL_MAGIC).unwrap_or(&bytes);
                 assert!(bytes.iter().all(|byte| *byte == bytes[0]), "a torn sector");
                 assert!([0, 3].contains(&bytes[0]));
                 lost += usize::from(bytes[0] == 0);
@@ -482,7 +482,7 @@ mod tests {
 
     /// A lying disk has made all but the newest writes of the log durable.
     #[test]
-    fn a_lying_disk_loses_what_it_said_was_durable() {
+    fn a_lying_disk_loses_flushed_writes() {
         let mut lost_most = 0;
         for seed in 0..20 {
             let mut medium = Medium::new(SIZE, 512);
@@ -494,25 +494,25 @@ mod tests {
             medium.cut(&mut Rng::new(seed));
             medium.restart();
             let is_there = |number: &u64| medium.read(number * 4096, 4) == Ok(b"RBWB".to_vec());
-            let first = 20 - LIES as u64;
+            let first = 20 - UNFLUSHED_WRITES as u64;
             assert!((0..first).all(|number| is_there(&number)));
             lost_most = lost_most.max((first..20).filter(|number| !is_there(number)).count());
         }
-        assert_eq!(lost_most, LIES);
+        assert_eq!(lost_most, UNFLUSHED_WRITES);
     }
 
     /// Two flushes at a time: a write that only the second covers is not durable by it when the
     /// first has just failed and forgotten, unless the disk still holds it.
     #[test]
-    fn a_flush_that_forgets_makes_no_later_one_a_lie() {
+    fn flushes_keep_failing_after_one_drops_writes() {
         let mut medium = Medium::new(SIZE, 512);
         medium.set_fault(Fault::FlushesForget, 0);
         medium.write(4096, b"RBWB one").expect("no fault of writes");
         let first = medium.flush_begins();
         medium.write(8192, b"RBWB two").expect("no fault of writes");
         let second = medium.flush_begins();
-        assert_eq!(medium.flush_ends(&first), Err(Refusal::Broken));
-        assert_eq!(medium.flush_ends(&second), Err(Refusal::Broken), "it covers the first too");
+        assert_eq!(medium.flush_ends(&first), Err(DiskError::Io));
+        assert_eq!(medium.flush_ends(&second), Err(DiskError::Io), "it covers the first too");
         medium.heal();
         medium.write(12_288, b"RBWB three").expect("no fault of writes");
         assert_eq!(flush(&mut medium), Ok(()));
@@ -530,15 +530,15 @@ mod tests {
         medium.set_fault(Fault::FlushOnce, 1);
         assert_eq!(flush(&mut medium), Ok(()));
         assert!(!medium.fault_fired());
-        assert_eq!(flush(&mut medium), Err(Refusal::Broken));
+        assert_eq!(flush(&mut medium), Err(DiskError::Io));
         assert!(medium.fault_fired());
         assert_eq!(flush(&mut medium), Ok(()));
 
         medium.set_fault(Fault::FlushesForget, 0);
         write(&mut medium, 0, 7, 512);
         medium.write(4096, b"RBWB of the log").expect("no fault of writes");
-        assert_eq!(flush(&mut medium), Err(Refusal::Broken));
-        assert_eq!(flush(&mut medium), Err(Refusal::Broken), "for as long as it lasts");
+        assert_eq!(flush(&mut medium), Err(DiskError::Io));
+        assert_eq!(flush(&mut medium), Err(DiskError::Io), "for as long as it lasts");
         medium.heal();
         assert_eq!(flush(&mut medium), Ok(()));
         assert_eq!(medium.read(4096, 4), Ok(b"RBWB".to_vec()));
@@ -547,18 +547,18 @@ mod tests {
         assert_eq!(medium.read(0, 1), Ok(vec![7]));
         assert_eq!(medium.read(4096, 4), Ok(vec![0; 4]), "forgotten");
 
-        medium.set_fault(Fault::LogWriteOnce, 0);
+        medium.set_fault(Fault::WalWriteOnce, 0);
         write(&mut medium, 0, 8, 512);
-        assert_eq!(medium.write(8192, b"RBWB"), Err(Refusal::Broken));
+        assert_eq!(medium.write(8192, b"RBWB"), Err(DiskError::Io));
         assert_eq!(medium.write(8192, b"RBWB"), Ok(4));
 
         medium.set_fault(Fault::Full, 0);
         write(&mut medium, 0, 9, 512);
-        assert_eq!(medium.write(65_536, &[1]), Err(Refusal::Full));
+        assert_eq!(medium.write(65_536, &[1]), Err(DiskError::NoSpace));
         medium.heal();
         write(&mut medium, 65_536, 1, 1);
         medium.set_fault(Fault::Writes, 0);
-        assert_eq!(medium.write(0, &[1]), Err(Refusal::Broken));
-        assert_eq!(medium.write(0, &[1]), Err(Refusal::Broken));
+        assert_eq!(medium.write(0, &[1]), Err(DiskError::Io));
+        assert_eq!(medium.write(0, &[1]), Err(DiskError::Io));
     }
 }

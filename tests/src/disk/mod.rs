@@ -22,12 +22,12 @@
 //!
 //! A cut shows itself to the server as a device that fails from then on, or comes after a kill.
 
+pub mod checker;
 pub mod client;
 pub mod cycle;
 pub mod fuse;
-pub mod judge;
+pub mod ledger;
 pub mod load;
 pub mod medium;
 pub mod process;
-pub mod record;
 pub mod rig;

@@ -6,13 +6,13 @@ use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::load::Doors;
+use super::load::Endpoints;
 
 /// How often something is looked at that has no bell.
-const LOOK_TIME: Duration = Duration::from_millis(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
 /// How to start it.
-pub struct Recipe {
+pub struct Launcher {
     /// The binary.
     pub binary: PathBuf,
     /// Its data directory.
@@ -20,7 +20,7 @@ pub struct Recipe {
     /// Its log.
     pub log: PathBuf,
     /// Where it listens.
-    pub doors: Doors,
+    pub endpoints: Endpoints,
     /// Where it would listen for peers.
     pub peer: String,
     /// Mode and io engine.
@@ -33,7 +33,7 @@ pub struct Process {
     log: PathBuf,
 }
 
-impl Recipe {
+impl Launcher {
     /// Starts it; it is not ready yet.
     ///
     /// # Errors
@@ -42,12 +42,15 @@ impl Recipe {
         let text = |error: std::io::Error| format!("starting the server: {error}");
         let log = fs::File::create(&self.log).map_err(text)?;
         let (client, peer) =
-            (format!("http://{}", self.doors.address), format!("http://{}", self.peer));
+            (format!("http://{}", self.endpoints.address), format!("http://{}", self.peer));
         let child = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", "--"])
             .arg(&self.binary)
             .arg(format!("--data-dir={}", self.data.display()))
-            .arg(format!("--listen-client-urls={client},unix://{}", self.doors.socket.display()))
+            .arg(format!(
+                "--listen-client-urls={client},unix://{}",
+                self.endpoints.socket.display()
+            ))
             .arg(format!("--advertise-client-urls={client}"))
             .arg(format!("--listen-peer-urls={peer}"))
             .arg(format!("--initial-advertise-peer-urls={peer}"))
@@ -77,7 +80,7 @@ impl Process {
                 let (threads, tail) = (self.threads(), self.tail());
                 return Err(format!("the server is not ready in {time:?}:\n{threads}\n{tail}"));
             }
-            sleep(LOOK_TIME);
+            sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -101,7 +104,7 @@ impl Process {
                 let (threads, tail) = (self.threads(), self.tail());
                 return Err(format!("the server has not ended in {time:?}:\n{threads}\n{tail}"));
             }
-            sleep(LOOK_TIME);
+            sleep(POLL_INTERVAL);
         }
     }
 

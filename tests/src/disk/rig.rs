@@ -22,7 +22,7 @@ const COMMAND_S_MAX: &str = "30";
 /// How long a file system may be busy after its last process has ended: the kernel still finishes
 /// what that process had begun.
 const BUSY_TIME_MAX: Duration = Duration::from_secs(90);
-const BUSY_LOOK_TIME: Duration = Duration::from_millis(5);
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Where Linux tells which boot this is.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// Set once we are in a namespace of our own.
@@ -149,7 +149,7 @@ impl Rig {
             if Instant::now() > until {
                 return Err(error);
             }
-            sleep(BUSY_LOOK_TIME);
+            sleep(BUSY_POLL_INTERVAL);
         }
         self.wait_until_free(device)
     }
@@ -173,7 +173,7 @@ impl Rig {
             match output(&attach, &[&text_of(&file)]) {
                 Ok(device) => return Ok(device.trim().to_owned()),
                 Err(error) if Instant::now() > until => return Err(error),
-                Err(_) => sleep(BUSY_LOOK_TIME),
+                Err(_) => sleep(BUSY_POLL_INTERVAL),
             }
         }
     }
@@ -187,7 +187,7 @@ impl Rig {
             if Instant::now() > until {
                 return Err(format!("{device} stays in use"));
             }
-            sleep(BUSY_LOOK_TIME);
+            sleep(BUSY_POLL_INTERVAL);
         }
         Ok(())
     }
@@ -243,12 +243,12 @@ fn output(words: &[&str], more: &[&str]) -> Result<String, String> {
         .args(more)
         .output()
         .map_err(|error| format!("{}: {error}", line()))?;
-    let said = |status: ExitStatus| {
-        let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-        format!("{}: {status}: {said}", line())
+    let stderr = |status: ExitStatus| {
+        let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        format!("{}: {status}: {stderr}", line())
     };
     match output.status.success() {
         true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(said(output.status)),
+        false => Err(stderr(output.status)),
     }
 }

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use super::Attack;
 use super::server::Server;
 use super::streams::{STREAM_BYTES_MAX, UNCHARGED_BYTES_MAX};
-use super::wire::{CALM, End, Frame, REFUSED_STREAM, Wire, block, flag, kind, put_field, put_text};
+use super::wire::{
+    ENHANCE_YOUR_CALM, End, Frame, REFUSED_STREAM, Wire, block, flag, kind, put_field, put_text,
+};
 
 const END_TIME: Duration = Duration::from_secs(10);
 /// Frames of a flood at most: far more than any limit.
@@ -14,7 +16,7 @@ const FRAMES: usize = 200_000;
 /// Frames sent between two looks whether the server still takes them.
 const BATCH: usize = 1000;
 /// Heads of 12 kB at most: an order more than `HEADS_PER_CONNECTION_BYTES_MAX` has room for.
-const HEADS: usize = 20_000;
+const HEADER_BLOCKS: usize = 20_000;
 /// Watch streams whose windows are changed. They take their room before the flood begins.
 const WINDOWS: u16 = 10_000;
 
@@ -48,16 +50,18 @@ fn flood(wire: &mut Wire, mut frame: impl FnMut(&mut Wire, usize)) -> Result<Str
         frame(wire, index);
         // A server that has closed does not take the rest.
         if index % BATCH == BATCH - 1 && wire.flush().is_err() {
-            return calm(wire, index, began);
+            return expect_goaway(wire, index, began);
         }
     }
     let _closed_already = wire.flush();
-    calm(wire, FRAMES, began)
+    expect_goaway(wire, FRAMES, began)
 }
 
-fn calm(wire: &mut Wire, sent: usize, began: Instant) -> Result<String, String> {
+fn expect_goaway(wire: &mut Wire, sent: usize, began: Instant) -> Result<String, String> {
     match wire.end(END_TIME) {
-        End::Goaway(CALM, text) => Ok(format!("GOAWAY {CALM} {text:?} after {sent} frames")),
+        End::Goaway(ENHANCE_YOUR_CALM, text) => {
+            Ok(format!("GOAWAY {ENHANCE_YOUR_CALM} {text:?} after {sent} frames"))
+        }
         // What it said is lost where the socket was closed with our frames unread.
         End::Closed if sent < FRAMES => Ok(format!("closed after {sent} frames")),
         end => Err(format!("{end:?} after {sent} frames in {:?}", began.elapsed())),
@@ -177,7 +181,7 @@ fn hpack_bomb(server: &Server) -> Result<String, String> {
 fn open_streams(server: &Server) -> Result<String, String> {
     let mut wire = Wire::hello(server)?;
     let (mut opened, mut refused) = (0, 0);
-    while opened < HEADS {
+    while opened < HEADER_BLOCKS {
         let value = format!("{opened:012000}");
         wire.call(odd(opened), "etcdserverpb.KV/Range", &[("x-large", value.as_bytes())]);
         opened += 1;
@@ -190,7 +194,11 @@ fn open_streams(server: &Server) -> Result<String, String> {
         }
         while let Ok(frame) = wire.next(Duration::from_millis(1)) {
             if frame.kind == kind::GOAWAY {
-                return held_off(opened, refused, &format!(", then GOAWAY {}", frame.number(4)));
+                return check_refusals(
+                    opened,
+                    refused,
+                    &format!(", then GOAWAY {}", frame.number(4)),
+                );
             }
             refused += usize::from(is_refusal(&frame));
         }
@@ -201,10 +209,14 @@ fn open_streams(server: &Server) -> Result<String, String> {
     loop {
         match wire.next(END_TIME) {
             Ok(frame) if frame.kind == kind::GOAWAY => {
-                return held_off(opened, refused, &format!(", then GOAWAY {}", frame.number(4)));
+                return check_refusals(
+                    opened,
+                    refused,
+                    &format!(", then GOAWAY {}", frame.number(4)),
+                );
             }
             Ok(frame) if frame.kind == kind::PING && frame.flags & flag::ACK != 0 => {
-                return held_off(opened, refused, "");
+                return check_refusals(opened, refused, "");
             }
             Ok(frame) => refused += usize::from(is_refusal(&frame)),
             Err(end) => return Err(format!("{end:?} after {refused} refusals, no last word")),
@@ -214,12 +226,12 @@ fn open_streams(server: &Server) -> Result<String, String> {
 
 /// Too much of it (`ENHANCE_YOUR_CALM`), or too many (`REFUSED_STREAM`).
 fn is_refusal(frame: &Frame) -> bool {
-    frame.kind == kind::RST_STREAM && matches!(frame.number(0), CALM | REFUSED_STREAM)
+    frame.kind == kind::RST_STREAM && matches!(frame.number(0), ENHANCE_YOUR_CALM | REFUSED_STREAM)
 }
 
 /// At least one refusal was seen, and not every head was refused.
-fn held_off(opened: usize, refused: usize, end: &str) -> Result<String, String> {
-    let told = format!("{refused} of {opened} heads of 12 kB reset{end}");
+fn check_refusals(opened: usize, refused: usize, end: &str) -> Result<String, String> {
+    let summary = format!("{refused} of {opened} heads of 12 kB reset{end}");
     let ended = !end.is_empty();
-    if (refused > 0 || ended) && refused < opened { Ok(told) } else { Err(told) }
+    if (refused > 0 || ended) && refused < opened { Ok(summary) } else { Err(summary) }
 }

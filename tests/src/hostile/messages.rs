@@ -27,7 +27,7 @@ pub fn attacks() -> Vec<Attack> {
         name,
         limit,
         growth_bytes_max,
-        quiet: Latency::SHORT,
+        latency: Latency::SHORT,
         run,
     };
     vec![
@@ -36,7 +36,7 @@ pub fn attacks() -> Vec<Attack> {
         attack("gzip-bomb", "--max-request-bytes, unpacked", GROWTH_BYTES, gzip_bomb),
         Attack {
             // At its end some 80 000 watchers go at once.
-            quiet: Latency { slowest_us_max: 1_200_000, ..Latency::SHORT },
+            latency: Latency { slowest_us_max: 1_200_000, ..Latency::SHORT },
             ..attack("many-watches", "--memory-budget", 256 << 20, many_watches)
         },
         attack("small-change", "a message that waits is alone in memory", 32 << 20, small_change),
@@ -92,7 +92,7 @@ fn nested_txn(server: &Server) -> Result<String, String> {
 
 fn huge_keys(server: &Server) -> Result<String, String> {
     let mut wire = Wire::hello(server)?;
-    let mut told = Vec::new();
+    let mut summary = Vec::new();
     // Messages that only announce their size: refused by the announcement alone.
     for (index, megabytes) in [3_u32, 64, 2_000].into_iter().enumerate() {
         let stream = u32::try_from(index).unwrap_or(0) * 2 + 1;
@@ -115,20 +115,20 @@ fn huge_keys(server: &Server) -> Result<String, String> {
         if outcome != expected {
             return Err(format!("a key of {bytes} bytes got {outcome:?}, not {expected:?}"));
         }
-        told.push(format!("{bytes}: {outcome}"));
+        summary.push(format!("{bytes}: {outcome}"));
     }
-    Ok(told.join("; "))
+    Ok(summary.join("; "))
 }
 
 /// Sends a message as its windows open.
 pub(super) fn send_paced(
     wire: &mut Wire,
     stream: u32,
-    packed: bool,
+    compressed: bool,
     message: &[u8],
 ) -> Result<(), String> {
     let size = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();
-    let all = [&[u8::from(packed)][..], &size, message].concat();
+    let all = [&[u8::from(compressed)][..], &size, message].concat();
     let (mut sent, mut window) = (0, 65_535_usize);
     while sent < all.len() {
         let next = (all.len() - sent).min(window).min(16_384);
@@ -159,13 +159,13 @@ fn gzip_bomb(server: &Server) -> Result<String, String> {
     for _ in 0..1024 {
         encoder.write_all(&zeros).map_err(|error| error.to_string())?;
     }
-    let packed = encoder.finish().map_err(|error| error.to_string())?;
+    let compressed = encoder.finish().map_err(|error| error.to_string())?;
     let mut wire = Wire::hello(server)?;
     wire.call(1, "etcdserverpb.KV/Put", &[("grpc-encoding", b"gzip")]);
-    send_paced(&mut wire, 1, true, &packed)?;
+    send_paced(&mut wire, 1, true, &compressed)?;
     let outcome = wire.outcome(1)?;
     if outcome.starts_with("8 ") {
-        Ok(format!("{} bytes for a gigabyte: {outcome}", packed.len()))
+        Ok(format!("{} bytes for a gigabyte: {outcome}", compressed.len()))
     } else {
         Err(format!("a gzip bomb got {outcome:?}"))
     }
@@ -173,21 +173,21 @@ fn gzip_bomb(server: &Server) -> Result<String, String> {
 
 /// Watchers on one stream until the server has enough.
 fn many_watches(server: &Server) -> Result<String, String> {
-    let mut wire = Wire::wide(server)?;
+    let mut wire = Wire::with_max_windows(server)?;
     wire.call(1, "etcdserverpb.Watch/Watch", &[]);
     let (mut created, mut payload) = (0, Vec::new());
-    let mut asked = 0;
-    while asked < WATCHES {
+    let mut requested = 0;
+    while requested < WATCHES {
         for _ in 0..20 {
             let mut key = vec![b'w'; KEY_BYTES];
-            key.extend(asked.to_be_bytes());
+            key.extend(requested.to_be_bytes());
             let create = WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() };
             let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
             wire.message(1, &request.encode_to_vec(), false);
-            asked += 1;
+            requested += 1;
         }
         wire.flush()?;
-        while created < asked {
+        while created < requested {
             let frame = wire.next(Duration::from_secs(10)).map_err(|end| format!("{end:?}"))?;
             if frame.kind == kind::DATA && frame.stream == 1 {
                 payload.extend(frame.payload);
@@ -200,8 +200,8 @@ fn many_watches(server: &Server) -> Result<String, String> {
                 if response.canceled {
                     let reason = response.cancel_reason;
                     let is_right = created >= WATCHES_MIN && reason.contains("memory budget");
-                    let told = format!("refused at {created} watchers: {reason}");
-                    return if is_right { Ok(told) } else { Err(told) };
+                    let summary = format!("refused at {created} watchers: {reason}");
+                    return if is_right { Ok(summary) } else { Err(summary) };
                 }
                 created += 1;
             }

@@ -1,14 +1,14 @@
 //! Hostile clients against the release binary, from outside: what each sends, what must come back,
 //! and what the server may grow by meanwhile, while a quiet client goes on.
 
-pub mod crowds;
+pub mod checker;
 pub mod floods;
-pub mod judge;
+pub mod many_clients;
 pub mod messages;
-pub mod plain;
-pub mod quiet;
+pub mod probe;
 pub mod server;
 pub mod streams;
+pub mod transport;
 pub mod wire;
 
 use server::Server;
@@ -22,7 +22,7 @@ pub struct Attack {
     /// The most the server may grow by while it lasts.
     pub growth_bytes_max: u64,
     /// How long the quiet client's puts may take meanwhile. All of them are answered.
-    pub quiet: Latency,
+    pub latency: Latency,
     /// Does it; gives one line of what came back, or what should have.
     pub run: fn(&Server) -> Result<String, String>,
 }
@@ -56,7 +56,7 @@ impl Attack {
         limit: &'static str,
         run: fn(&Server) -> Result<String, String>,
     ) -> Attack {
-        Attack { name, limit, growth_bytes_max: SMALL_GROWTH_BYTES, quiet: Latency::SHORT, run }
+        Attack { name, limit, growth_bytes_max: SMALL_GROWTH_BYTES, latency: Latency::SHORT, run }
     }
 }
 
@@ -65,9 +65,9 @@ impl Attack {
 pub fn attacks() -> Vec<Attack> {
     [
         floods::attacks(),
-        plain::attacks(),
+        transport::attacks(),
         messages::attacks(),
-        crowds::attacks(),
+        many_clients::attacks(),
         streams::attacks(),
     ]
     .into_iter()

@@ -5,9 +5,9 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use super::Attack;
-use super::crowds::{CROWDED, ask_for_watch};
-use super::plain::until_closed;
+use super::many_clients::{MANY_CONNECTIONS, request_watch};
 use super::server::{Server, resident_bytes};
+use super::transport::until_closed;
 use super::wire::Wire;
 
 /// What an open stream may make the server grow by.
@@ -39,7 +39,7 @@ pub fn attacks() -> Vec<Attack> {
     let streams: u64 = KINDS.iter().map(|_| CONNECTIONS * u64::from(STREAMS)).sum();
     let many = Attack {
         growth_bytes_max: SMALL_BUDGET_BYTES,
-        quiet: CROWDED,
+        latency: MANY_CONNECTIONS,
         ..Attack::small("many-streams", "--memory-budget", watch_streams_stay_within_the_budget)
     };
     let idle = Attack {
@@ -61,7 +61,7 @@ fn watch_streams_stay_within_the_budget(server: &Server) -> Result<String, Strin
 
 fn idle_streams_are_charged_what_they_take(server: &Server) -> Result<String, String> {
     // All stay open: a later kind would hide in the memory that an earlier one has freed.
-    let (mut wires, mut told) = (Vec::new(), Vec::new());
+    let (mut wires, mut summary) = (Vec::new(), Vec::new());
     for (method, with_watcher) in KINDS {
         let before = (resident_bytes(server.id()), charged_bytes(server)?);
         for _ in 0..CONNECTIONS {
@@ -76,16 +76,16 @@ fn idle_streams_are_charged_what_they_take(server: &Server) -> Result<String, St
         if taken > charged + UNCHARGED_BYTES_MAX {
             return Err(format!("streams of {method} take {taken} bytes, {charged} are charged"));
         }
-        told.push(format!("{} of {}", taken >> 20, charged >> 20));
+        summary.push(format!("{} of {}", taken >> 20, charged >> 20));
     }
-    Ok(format!("MiB taken of those charged: {}", told.join(", ")))
+    Ok(format!("MiB taken of those charged: {}", summary.join(", ")))
 }
 
 fn open_streams(server: &Server, method: &str, with_watcher: bool) -> Result<Wire, String> {
     let mut wire = Wire::hello(server)?;
     for stream in (0..STREAMS).map(|index| 2 * index + 1) {
         if with_watcher {
-            ask_for_watch(&mut wire, stream, "idle", "");
+            request_watch(&mut wire, stream, "idle", "");
         } else {
             wire.call(stream, method, &[]);
         }

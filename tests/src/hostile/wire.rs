@@ -33,7 +33,7 @@ pub mod flag {
 /// `REFUSED_STREAM`
 pub const REFUSED_STREAM: u32 = 7;
 /// `ENHANCE_YOUR_CALM`
-pub const CALM: u32 = 11;
+pub const ENHANCE_YOUR_CALM: u32 = 11;
 const READ_TIME: Duration = Duration::from_secs(10);
 
 /// A frame that came.
@@ -154,7 +154,7 @@ impl Wire {
     ///
     /// # Errors
     /// The system's.
-    pub fn write_time(&mut self, time: Duration) -> Result<(), String> {
+    pub fn set_write_timeout(&mut self, time: Duration) -> Result<(), String> {
         let set = match &self.socket {
             Socket::Unix(socket) => socket.set_write_timeout(Some(time)),
             Socket::Tcp(socket) => socket.set_write_timeout(Some(time)),
@@ -166,15 +166,15 @@ impl Wire {
     ///
     /// # Errors
     /// The system's.
-    pub fn wide(server: &Server) -> Result<Wire, String> {
-        Wire::wide_to(&server.socket())
+    pub fn with_max_windows(server: &Server) -> Result<Wire, String> {
+        Wire::dial_with_max_windows(&server.socket())
     }
 
     /// As `wide`, by the path of the socket.
     ///
     /// # Errors
     /// The system's.
-    pub fn wide_to(path: &Path) -> Result<Wire, String> {
+    pub fn dial_with_max_windows(path: &Path) -> Result<Wire, String> {
         let mut wire = Wire::dial(path)?;
         wire.greet(&[(4, 0x7fff_ffff)]);
         wire.frame(kind::WINDOW_UPDATE, 0, 0, &0x7fff_0000_u32.to_be_bytes());

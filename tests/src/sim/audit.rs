@@ -4,19 +4,22 @@
 
 use std::collections::BTreeMap;
 
+use ringbolt_engine::checkpoint::{self, Section};
 use ringbolt_engine::mvcc::Importer;
-use ringbolt_engine::snapshot::{self, Section};
 use ringbolt_engine::state::{Command, State, StateConfig};
 use ringbolt_engine::wal::{Recovered, Wal, WalConfig};
 use ringbolt_io::Io;
 
-use super::store::Place;
+use super::store::Setup;
 
 /// A store that may have lost nothing was opened at an index, with this hash.
 ///
 /// # Errors
 /// Another hash was seen there, or one at a later index.
-pub(super) fn opened((index, hash): (u64, u64), seen: &BTreeMap<u64, u64>) -> Result<(), String> {
+pub(super) fn check_opened(
+    (index, hash): (u64, u64),
+    seen: &BTreeMap<u64, u64>,
+) -> Result<(), String> {
     match seen.range(index..).next_back() {
         Some((last, _)) if *last > index => {
             Err(format!("opened at index {index}, and {last} was applied"))
@@ -35,45 +38,51 @@ pub(super) fn opened((index, hash): (u64, u64), seen: &BTreeMap<u64, u64>) -> Re
 /// The first index with another hash, hashes that are not met, or what cannot be read.
 pub(super) async fn replay(
     io: &Io,
-    place: &Place,
+    setup: &Setup,
     config: (WalConfig, StateConfig),
     seen: &BTreeMap<u64, u64>,
 ) -> Result<(), String> {
     let (wal, recovered) =
-        Wal::open(io, &place.directory, config.0).await.map_err(|error| error.to_string())?;
-    let mut state = stored_state(io, place, &recovered, config.1).await?;
-    let mut met = 0;
-    meet(&state, seen, &mut met)?;
+        Wal::open(io, &setup.directory, config.0).await.map_err(|error| error.to_string())?;
+    let mut state = stored_state(io, setup, &recovered, config.1).await?;
+    let mut compared = 0;
+    compare_hash(&state, seen, &mut compared)?;
     let base = state.applied();
     for entry in recovered.entries.iter().filter(|entry| entry.index > base) {
         let command = Command::decode(entry.data.clone())?;
         // Refused or not: so it was then, too.
         let _ = state.apply(entry.index, entry.term, &command);
-        meet(&state, seen, &mut met)?;
+        compare_hash(&state, seen, &mut compared)?;
     }
     state.check();
     wal.close().await.map_err(|failure| failure.to_string())?;
-    all_met(met, base.0, seen)
+    check_all_compared(compared, base.0, seen)
 }
 
 /// A replay that meets no hash has shown nothing.
-fn all_met(met: u64, base: u64, seen: &BTreeMap<u64, u64>) -> Result<(), String> {
-    let due = seen.range(base..).count() as u64;
-    if met != due {
-        return Err(format!("{due} hashes were seen from index {base} on, and {met} were met"));
+fn check_all_compared(compared: u64, base: u64, seen: &BTreeMap<u64, u64>) -> Result<(), String> {
+    let expected = seen.range(base..).count() as u64;
+    if compared != expected {
+        return Err(format!(
+            "{expected} hashes were seen from index {base} on, and {compared} were met"
+        ));
     }
     Ok(())
 }
 
-fn meet(state: &State, seen: &BTreeMap<u64, u64>, met: &mut u64) -> Result<(), String> {
+fn compare_hash(
+    state: &State,
+    seen: &BTreeMap<u64, u64>,
+    compared: &mut u64,
+) -> Result<(), String> {
     let index = state.applied().0;
-    let hash = state.rolling().value();
+    let hash = state.rolling_hash().value();
     match seen.get(&index) {
         Some(then) if *then != hash => {
             Err(format!("index {index} comes to the hash {hash:016x} and came to {then:016x}"))
         }
         Some(_) => {
-            *met += 1;
+            *compared += 1;
             Ok(())
         }
         None => Ok(()),
@@ -82,24 +91,24 @@ fn meet(state: &State, seen: &BTreeMap<u64, u64>, met: &mut u64) -> Result<(), S
 
 async fn stored_state(
     io: &Io,
-    place: &Place,
+    setup: &Setup,
     recovered: &Recovered,
     config: StateConfig,
 ) -> Result<State, String> {
     let Some(named) = &recovered.checkpoint else { return Ok(State::new(config)) };
     let mut importer = Importer::new();
-    let mut rest = Vec::new();
-    let consume = |section, piece: &[u8]| match section {
-        Section::Mvcc => importer.feed(piece),
-        Section::Rest => {
-            rest = piece.to_vec();
+    let mut metadata = Vec::new();
+    let consume = |section, chunk: &[u8]| match section {
+        Section::Mvcc => importer.feed(chunk),
+        Section::Metadata => {
+            metadata = chunk.to_vec();
             Ok(())
         }
     };
-    snapshot::load(io, &place.directory, &named.file, Some(named.root), consume)
+    checkpoint::load(io, &setup.directory, &named.file, Some(named.root), consume)
         .await
         .map_err(|error| error.to_string())?;
-    State::import_rest(config, importer.finish()?, &rest)
+    State::import_metadata(config, importer.finish()?, &metadata)
 }
 
 #[cfg(test)]
@@ -108,21 +117,21 @@ mod tests {
 
     /// A replay that came by none of the hashes passed for one that had compared them all.
     #[test]
-    fn a_replay_that_compares_nothing() {
+    fn a_replay_must_compare_every_hash() {
         let seen = BTreeMap::from([(3, 30), (5, 50), (6, 60)]);
-        all_met(2, 4, &seen).expect("both behind the checkpoint");
-        all_met(0, 7, &seen).expect("there is none");
-        all_met(0, 4, &seen).expect_err("none of two");
+        check_all_compared(2, 4, &seen).expect("both behind the checkpoint");
+        check_all_compared(0, 7, &seen).expect("there is none");
+        check_all_compared(0, 4, &seen).expect_err("none of two");
     }
 
     /// A hash that changes over a restart was found at the end of a run alone, and only where the
     /// log still reached back to it.
     #[test]
-    fn a_hash_that_changes_over_a_restart() {
+    fn detects_a_hash_that_changes_across_a_restart() {
         let seen = BTreeMap::from([(3, 30), (5, 50)]);
-        opened((5, 50), &seen).expect("as it was");
-        opened((6, 1), &seen).expect("nobody saw that one");
-        opened((5, 51), &seen).expect_err("another hash");
-        opened((4, 40), &seen).expect_err("5 is lost");
+        check_opened((5, 50), &seen).expect("as it was");
+        check_opened((6, 1), &seen).expect("nobody saw that one");
+        check_opened((5, 51), &seen).expect_err("another hash");
+        check_opened((4, 40), &seen).expect_err("5 is lost");
     }
 }

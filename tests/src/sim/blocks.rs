@@ -12,12 +12,12 @@ const BLOCK_BYTES: usize = 4096;
 
 /// What the blocks of every segment were last given.
 #[derive(Default)]
-pub struct Blocks {
+pub struct OverwriteChecker {
     segments: BTreeMap<PathBuf, BTreeMap<u64, u64>>,
-    wrong: Option<String>,
+    violation: Option<String>,
 }
 
-impl Blocks {
+impl OverwriteChecker {
     /// A write is asked for.
     pub fn write(&mut self, path: &Path, offset: u64, bytes: &[u8]) {
         if path.extension().is_none_or(|end| end != "wal") {
@@ -33,9 +33,9 @@ impl Blocks {
         for (number, block) in (offset / BLOCK_BYTES as u64..).zip(bytes.chunks(BLOCK_BYTES)) {
             let sum = sum_of(block);
             let before = *blocks.entry(number).or_insert(sum);
-            if before != sum && self.wrong.is_none() {
+            if before != sum && self.violation.is_none() {
                 let path = path.display();
-                self.wrong = Some(format!("W4: block {number} of {path} is written over"));
+                self.violation = Some(format!("W4: block {number} of {path} is written over"));
             }
         }
     }
@@ -47,8 +47,8 @@ impl Blocks {
 
     /// What was wrong first.
     #[must_use]
-    pub fn wrong(&self) -> Option<String> {
-        self.wrong.clone()
+    pub fn violation(&self) -> Option<String> {
+        self.violation.clone()
     }
 }
 
@@ -72,22 +72,22 @@ mod tests {
 
     /// The same bytes again and a life that begins anew are right; other bytes are not.
     #[test]
-    fn sees_what_is_written_over() {
-        let (segment, mark) = (Path::new("/log/00000001.wal"), Path::new("/log/mark"));
+    fn detects_overwritten_blocks() {
+        let (segment, manifest) = (Path::new("/log/00000001.wal"), Path::new("/log/mark"));
         let (ones, twos) = ([1; 2 * BLOCK_BYTES], [2; BLOCK_BYTES]);
-        let mut blocks = Blocks::default();
+        let mut blocks = OverwriteChecker::default();
         blocks.write(segment, 0, &twos);
         blocks.write(segment, 4096, &ones);
         blocks.write(segment, 8192, &ones[..BLOCK_BYTES]);
-        blocks.write(mark, 4096, &ones);
-        blocks.write(mark, 4096, &twos);
+        blocks.write(manifest, 4096, &ones);
+        blocks.write(manifest, 4096, &twos);
         blocks.write(segment, 0, &ones[..BLOCK_BYTES]);
         blocks.write(segment, 8192, &twos);
-        assert_eq!(blocks.wrong(), None);
+        assert_eq!(blocks.violation(), None);
         blocks.forget(Path::new("/log"));
         blocks.write(segment, 8192, &ones[..BLOCK_BYTES]);
-        assert_eq!(blocks.wrong(), None);
+        assert_eq!(blocks.violation(), None);
         blocks.write(segment, 8192, &twos);
-        assert!(blocks.wrong().expect("it saw that").contains("block 2 of"));
+        assert!(blocks.violation().expect("it saw that").contains("block 2 of"));
     }
 }

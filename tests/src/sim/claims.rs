@@ -15,8 +15,8 @@ pub(super) fn settle(oracle: &mut Oracle) -> Verdict {
         let owners = oracle.owners(revision);
         match oracle.lease_end(revision, at) {
             Some(Ok(())) => {}
-            Some(Err(wrong)) if owners.is_empty() => {
-                return Err(format!("{wrong}, by revision {revision}"));
+            Some(Err(violation)) if owners.is_empty() => {
+                return Err(format!("{violation}, by revision {revision}"));
             }
             _ if owners.is_empty() => {
                 let events = oracle.model().events(revision);

@@ -16,7 +16,7 @@ pub struct Found {
 
 /// Runs one seed after the other with a mistake until one fails, and that one without it. `run`
 /// takes a seed and whether the mistake is made, and gives what went wrong.
-pub fn look_for(
+pub fn search(
     seeds: Range<u64>,
     mut run: impl FnMut(u64, bool) -> Option<String>,
 ) -> Option<Found> {
@@ -32,12 +32,12 @@ mod tests {
 
     /// Any failure counted as the catch of the mistake, one of the engine or of a checker too.
     #[test]
-    fn a_run_that_fails_anyway_is_no_catch() {
-        let found = look_for(1..9, |seed, planted| (planted && seed == 7).then(|| "lost".into()));
+    fn a_failure_without_the_bug_does_not_count() {
+        let found = search(1..9, |seed, planted| (planted && seed == 7).then(|| "lost".into()));
         let expected = Found { seed: 7, failure: "lost".into(), control: None };
         assert_eq!(found, Some(expected));
-        let found = look_for(1..9, |seed, _| (seed == 3).then(|| "always".into()));
+        let found = search(1..9, |seed, _| (seed == 3).then(|| "always".into()));
         assert_eq!(found.expect("it fails").control, Some("always".into()));
-        assert_eq!(look_for(1..9, |_, _| None), None);
+        assert_eq!(search(1..9, |_, _| None), None);
     }
 }

@@ -45,7 +45,7 @@ struct View<'a> {
 pub fn evaluate(model: &Model, at: i64, request: &Request) -> Result<Effect, Reason> {
     let mut view = View { model, at, changed: BTreeMap::new(), events: Vec::new() };
     let response = match request {
-        Request::Range(request) => Response::Range(model.answer_range(request, at)),
+        Request::Range(request) => Response::Range(model.range_response(request, at)),
         Request::Put(request) => Response::Put(view.put(request)?),
         Request::Delete(request) => Response::Delete(view.delete(request)),
         Request::Txn(request) => Response::Txn(view.txn(request)?),
@@ -134,12 +134,12 @@ impl View<'_> {
     }
 
     fn delete(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
-        let doomed = self.range(&request.key, &request.range_end);
-        self.remove(&doomed);
+        let deleted = self.range(&request.key, &request.range_end);
+        self.remove(&deleted);
         DeleteRangeResponse {
             header: header(self.revision()),
-            deleted: i64::try_from(doomed.len()).expect("few keys"),
-            prev_kvs: if request.prev_kv { doomed } else { Vec::new() },
+            deleted: i64::try_from(deleted.len()).expect("few keys"),
+            prev_kvs: if request.prev_kv { deleted } else { Vec::new() },
         }
     }
 
@@ -148,8 +148,8 @@ impl View<'_> {
         self.remove(&self.model.leased(lease, self.at));
     }
 
-    fn remove(&mut self, doomed: &[KeyValue]) {
-        for kv in doomed {
+    fn remove(&mut self, deleted: &[KeyValue]) {
+        for kv in deleted {
             self.changed.insert(kv.key.clone(), None);
             let bare =
                 KeyValue { key: kv.key.clone(), mod_revision: self.at + 1, ..KeyValue::default() };
@@ -220,19 +220,19 @@ impl View<'_> {
         let succeeded = path.as_slice().first().copied().unwrap_or(false);
         let mut responses = Vec::new();
         for op in taken(request, path) {
-            let answer = match op.request.as_ref().expect("the workload sets every operation") {
+            let response = match op.request.as_ref().expect("the workload sets every operation") {
                 Op::RequestRange(range) => OpAnswer::ResponseRange(self.op_range(range)),
                 Op::RequestPut(put) => OpAnswer::ResponsePut(self.put(put)?),
                 Op::RequestDeleteRange(delete) => {
                     OpAnswer::ResponseDeleteRange(self.delete(delete))
                 }
                 Op::RequestTxn(inner) => {
-                    let mut answer = self.run(inner, path)?;
-                    answer.header = Some(ResponseHeader::default());
-                    OpAnswer::ResponseTxn(answer)
+                    let mut response = self.run(inner, path)?;
+                    response.header = Some(ResponseHeader::default());
+                    OpAnswer::ResponseTxn(response)
                 }
             };
-            responses.push(ResponseOp { response: Some(answer) });
+            responses.push(ResponseOp { response: Some(response) });
         }
         Ok(TxnResponse { header: None, succeeded, responses })
     }

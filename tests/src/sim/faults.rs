@@ -203,7 +203,12 @@ impl Coverage {
 
     /// Counts the kinds among `drawn` that a disk counts, where it did something in a life that
     /// began `before` and ends `after`.
-    pub fn count_of_disk(&mut self, drawn: FaultSet, before: &FaultCounts, after: &FaultCounts) {
+    pub fn count_disk_faults(
+        &mut self,
+        drawn: FaultSet,
+        before: &FaultCounts,
+        after: &FaultCounts,
+    ) {
         for (fault, grew) in [
             (LateWrites, after.late > before.late),
             (Slow, after.slow > before.slow),
@@ -237,7 +242,7 @@ mod tests {
 
     /// What is printed is what is read; every seed can end a process.
     #[test]
-    fn names_go_both_ways() {
+    fn names_round_trip() {
         for seed in 0..200 {
             let set = FaultSet::draw(seed);
             assert_eq!(FaultSet::parse(&set.to_string()), Ok(set));
@@ -258,7 +263,7 @@ mod tests {
         drawn.insert(FullDisk);
         let before = FaultCounts { slow: 3, full: 1, ..FaultCounts::default() };
         let after = FaultCounts { slow: 3, full: 2, failed_reads: 1, ..before };
-        coverage.count_of_disk(drawn, &before, &after);
+        coverage.count_disk_faults(drawn, &before, &after);
         let missing = coverage.missing();
         assert!(missing.contains(&"slow") && missing.contains(&"failed-read"), "{missing:?}");
         assert!(!missing.contains(&"full-disk"), "{missing:?}");

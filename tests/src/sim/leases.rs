@@ -25,7 +25,7 @@ struct Lease {
     /// A grant was acknowledged, or the store showed it at a restart.
     certain: bool,
     /// It was there when this life began.
-    carried: bool,
+    recovered: bool,
     /// Somebody asked to renew it in this life: the extra time of a restart may be gone.
     renew_called: bool,
     /// Requests to revoke it whose end nobody knows: it may go at any time.
@@ -68,7 +68,7 @@ impl Lease {
 
 /// What was certain of a lease when a request about it was made.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Known {
+pub struct LeaseKnowledge {
     generation: u64,
     sure: bool,
     dead: bool,
@@ -76,7 +76,7 @@ pub struct Known {
 
 /// Every lease of one keyspace.
 #[derive(Clone, Debug, Default)]
-pub struct LeaseBook {
+pub struct LeaseChecker {
     leases: BTreeMap<i64, Lease>,
     /// Those that may be there.
     alive: BTreeSet<i64>,
@@ -84,30 +84,30 @@ pub struct LeaseBook {
     election: Duration,
     /// Time of this life in which no lease could be ended: the process stood still, a clock jumped,
     /// or nothing could be written.
-    held: Duration,
+    stalled: Duration,
 }
 
-impl LeaseBook {
+impl LeaseChecker {
     /// What is certain of `id` at `now`.
     #[must_use]
-    pub fn known(&self, id: i64, now: MonoTime) -> Known {
+    pub fn known(&self, id: i64, now: MonoTime) -> LeaseKnowledge {
         let generation = self.leases.get(&id).map_or(0, |lease| lease.generation);
-        Known { generation, sure: self.surely_alive(id, now), dead: self.is_dead(id) }
+        LeaseKnowledge { generation, sure: self.surely_alive(id, now), dead: self.is_dead(id) }
     }
 
     /// Whether it was there from a call made when `known` was known until `now`.
     #[must_use]
-    pub fn was_alive(&self, id: i64, known: Known, now: MonoTime) -> bool {
+    pub fn was_alive(&self, id: i64, known: LeaseKnowledge, now: MonoTime) -> bool {
         known.sure && self.is_same(id, known) && self.surely_alive(id, now)
     }
 
     /// Whether it was not there from a call made when `known` was known until now.
     #[must_use]
-    pub fn was_dead(&self, id: i64, known: Known) -> bool {
+    pub fn was_dead(&self, id: i64, known: LeaseKnowledge) -> bool {
         known.dead && self.is_same(id, known) && self.is_dead(id)
     }
 
-    fn is_same(&self, id: i64, known: Known) -> bool {
+    fn is_same(&self, id: i64, known: LeaseKnowledge) -> bool {
         self.leases.get(&id).map_or(0, |lease| lease.generation) == known.generation
     }
 
@@ -130,7 +130,7 @@ impl LeaseBook {
         let lease = self.leases.entry(id).or_default();
         lease.grants_open = lease.grants_open.saturating_sub(1);
         lease.generation += 1;
-        (lease.certain, lease.carried, lease.dead) = (!lease.unclear, false, false);
+        (lease.certain, lease.recovered, lease.dead) = (!lease.unclear, false, false);
         lease.unclear &= lease.grants_open > 0;
         lease.renew(called, now);
         lease.began_by(now);
@@ -139,7 +139,7 @@ impl LeaseBook {
 
     /// Whether the grant that was made when `known` was known is the only one since.
     #[must_use]
-    pub fn is_only_grant(&self, id: i64, known: Known) -> bool {
+    pub fn is_only_grant(&self, id: i64, known: LeaseKnowledge) -> bool {
         let alone = self.leases.get(&id).is_some_and(|lease| lease.grants_open == 1);
         alone && self.is_same(id, known)
     }
@@ -160,7 +160,7 @@ impl LeaseBook {
     }
 
     /// A request to renew it is over; it did something no later than `now`, if anything.
-    pub fn renew_over(&mut self, id: i64, now: Option<MonoTime>) {
+    pub fn renew_finished(&mut self, id: i64, now: Option<MonoTime>) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.renews_open = lease.renews_open.saturating_sub(1);
             if let Some(now) = now {
@@ -170,22 +170,22 @@ impl LeaseBook {
     }
 
     /// No lease could be ended for so long.
-    pub fn held(&mut self, span: Duration) {
-        self.held += span;
+    pub fn stalled(&mut self, span: Duration) {
+        self.stalled += span;
     }
 
     /// Somebody who asked at `called` was shown that it is there.
     ///
     /// # Errors
     /// When its time had been over for longer than it may take to end it.
-    pub fn seen(&self, id: i64, called: MonoTime) -> Result<(), String> {
+    pub fn check_seen(&self, id: i64, called: MonoTime) -> Result<(), String> {
         let Some(lease) = self.leases.get(&id) else { return Ok(()) };
         let Some(began) = lease.began.filter(|_| lease.grants_open + lease.renews_open == 0) else {
             return Ok(());
         };
         let ttl = Duration::from_secs(u64::try_from(lease.ttl_s).unwrap_or(0));
-        let end = began + ttl + if lease.carried { self.election } else { Duration::ZERO };
-        if called > end + self.held + LATE_MAX {
+        let end = began + ttl + if lease.recovered { self.election } else { Duration::ZERO };
+        if called > end + self.stalled + LATE_MAX {
             let late = called.since(end);
             return Err(format!(
                 "lease {id} of {} s was there {late:?} after its end",
@@ -196,11 +196,11 @@ impl LeaseBook {
     }
 
     /// The store that was opened serves: from here on at the latest every lease has its full time.
-    pub fn serves(&mut self, now: MonoTime) {
-        self.held = Duration::ZERO;
+    pub fn serving_started(&mut self, now: MonoTime) {
+        self.stalled = Duration::ZERO;
         self.leases
             .values_mut()
-            .filter(|lease| lease.carried)
+            .filter(|lease| lease.recovered)
             .for_each(|lease| lease.began_by(now));
     }
 
@@ -212,10 +212,10 @@ impl LeaseBook {
         &mut self,
         id: i64,
         ttl_s: i64,
-        (called, known): (MonoTime, Known),
+        (called, known): (MonoTime, LeaseKnowledge),
         now: MonoTime,
     ) -> Result<(), String> {
-        self.renew_over(id, (ttl_s > 0).then_some(now));
+        self.renew_finished(id, (ttl_s > 0).then_some(now));
         if ttl_s == 0 {
             if self.was_alive(id, known, now) {
                 return Err(format!("lease {id} was called gone within its time"));
@@ -242,11 +242,11 @@ impl LeaseBook {
     ///
     /// # Errors
     /// What cannot be.
-    pub fn told_left(
+    pub fn check_time_to_live(
         &self,
         id: i64,
         (left_s, granted_s): (i64, i64),
-        known: Known,
+        known: LeaseKnowledge,
         now: MonoTime,
     ) -> Result<(), String> {
         let Some(lease) = self.leases.get(&id) else {
@@ -283,7 +283,7 @@ impl LeaseBook {
     }
 
     /// It was revoked by a request that was made when `known` was known.
-    pub fn revoked(&mut self, id: i64, known: Known) {
+    pub fn revoked(&mut self, id: i64, known: LeaseKnowledge) {
         let same = self.is_same(id, known);
         let Some(lease) = self.leases.get_mut(&id) else { return };
         lease.revokes_open = lease.revokes_open.saturating_sub(1);
@@ -314,7 +314,7 @@ impl LeaseBook {
     fn guaranteed(&self, lease: &Lease, now: MonoTime) -> MonoTime {
         let ttl = Duration::from_secs(u64::try_from(lease.ttl_s).unwrap_or(0));
         let renewed = lease.renewed(now).map(|called| called + ttl).unwrap_or_default();
-        let opened = self.opened.filter(|_| lease.carried).map(|opened| opened + ttl);
+        let opened = self.opened.filter(|_| lease.recovered).map(|opened| opened + ttl);
         let extra = if lease.renew_called { Duration::ZERO } else { self.election };
         renewed.max(opened.map(|until| until + extra).unwrap_or_default())
     }
@@ -374,7 +374,8 @@ impl LeaseBook {
             let generation = lease.generation + 1;
             let (certain, carried, dead) = (there, there, !there);
             let ttl_s = lease.ttl_s;
-            *lease = Lease { ttl_s, certain, carried, dead, generation, ..Lease::default() };
+            *lease =
+                Lease { ttl_s, certain, recovered: carried, dead, generation, ..Lease::default() };
         }
         self.opened = Some(now);
         self.election = election;
@@ -407,43 +408,43 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// Lease 7 of 5 s, granted by second 1.
-    fn book() -> LeaseBook {
-        let mut book = LeaseBook::default();
-        book.grant_called(7, 5);
-        book.granted(7, MonoTime(0), MonoTime(0) + SECOND);
-        book
+    fn checker() -> LeaseChecker {
+        let mut checker = LeaseChecker::default();
+        checker.grant_called(7, 5);
+        checker.granted(7, MonoTime(0), MonoTime(0) + SECOND);
+        checker
     }
 
     /// A lease that is shown after its time and the bound is late; within them it is not.
     #[test]
     fn a_lease_seen_after_its_bound() {
         let end = MonoTime(0) + 6 * SECOND + LATE_MAX;
-        let mut book = book();
-        book.seen(7, end).expect("within the bound");
-        let wrong = book.seen(7, end + SECOND).expect_err("too late");
-        assert!(wrong.starts_with("lease 7 of 5 s was there"), "{wrong}");
-        book.held(SECOND);
-        book.seen(7, end + SECOND).expect("for a second nothing could end it");
+        let mut checker = checker();
+        checker.check_seen(7, end).expect("within the bound");
+        let violation = checker.check_seen(7, end + SECOND).expect_err("too late");
+        assert!(violation.starts_with("lease 7 of 5 s was there"), "{violation}");
+        checker.stalled(SECOND);
+        checker.check_seen(7, end + SECOND).expect("for a second nothing could end it");
     }
 
     /// A renewal moves the bound; one that nobody has an answer to may move it at any time.
     #[test]
     fn a_renewed_lease_seen_after_its_bound() {
-        let (mut book, at) = (book(), MonoTime(0) + 4 * SECOND);
-        book.renew_called(7);
-        book.seen(7, at + 100 * SECOND).expect("it may be renewed right now");
-        book.renewed(7, 5, (at, book.known(7, at)), at).expect("renewed");
-        book.seen(7, at + 5 * SECOND + LATE_MAX).expect("within the bound");
-        book.seen(7, at + 6 * SECOND + LATE_MAX).expect_err("too late");
+        let (mut checker, at) = (checker(), MonoTime(0) + 4 * SECOND);
+        checker.renew_called(7);
+        checker.check_seen(7, at + 100 * SECOND).expect("it may be renewed right now");
+        checker.renewed(7, 5, (at, checker.known(7, at)), at).expect("renewed");
+        checker.check_seen(7, at + 5 * SECOND + LATE_MAX).expect("within the bound");
+        checker.check_seen(7, at + 6 * SECOND + LATE_MAX).expect_err("too late");
     }
 
     /// A restart gives a lease its full time and one election timeout again, and no more.
     #[test]
-    fn a_carried_lease_seen_after_its_bound() {
-        let (mut book, at) = (book(), MonoTime(0) + SECOND);
-        book.recovered(&[(7, 5)], MonoTime(0), true, SECOND).expect("it is there");
-        book.serves(at);
-        book.seen(7, at + 6 * SECOND + LATE_MAX).expect("within the bound");
-        book.seen(7, at + 7 * SECOND + LATE_MAX).expect_err("too late");
+    fn a_recovered_lease_seen_after_its_bound() {
+        let (mut checker, at) = (checker(), MonoTime(0) + SECOND);
+        checker.recovered(&[(7, 5)], MonoTime(0), true, SECOND).expect("it is there");
+        checker.serving_started(at);
+        checker.check_seen(7, at + 6 * SECOND + LATE_MAX).expect("within the bound");
+        checker.check_seen(7, at + 7 * SECOND + LATE_MAX).expect_err("too late");
     }
 }

@@ -147,7 +147,7 @@ impl Model {
 
     /// The answer to a range request by a store that stands at revision `at`.
     #[must_use]
-    pub fn answer_range(&self, request: &RangeRequest, at: i64) -> RangeResponse {
+    pub fn range_response(&self, request: &RangeRequest, at: i64) -> RangeResponse {
         let read_at = if request.revision > 0 { request.revision } else { at };
         let kvs = self.range(&request.key, &request.range_end, read_at);
         page(kvs, request, at)

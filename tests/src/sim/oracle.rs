@@ -19,7 +19,7 @@ use ringbolt_proto::mvccpb::{Event, KeyValue};
 
 use super::evaluate::{Effect, evaluate};
 use super::hashes::hash_kv;
-use super::leases::{Known, LeaseBook};
+use super::leases::{LeaseChecker, LeaseKnowledge};
 use super::model::{Model, strip};
 use super::recovery::Fence;
 use super::request::{Failure, Outcome, Request, Response};
@@ -27,14 +27,14 @@ use super::store::Mode;
 
 /// A request that is no larger than this is never too large. The limit itself counts the encoding
 /// of the store.
-const REQUEST_BYTES_SURE: usize = 55 * 1024;
+const REQUEST_BYTES_ALWAYS_ACCEPTED: usize = 55 * 1024;
 
 /// What a version or a lease costs at most beside its bytes.
-const RECORD_BYTES_SURE: u64 = 512;
+const RECORD_OVERHEAD_BYTES_MAX: u64 = 512;
 
 /// How long a store may take to forget what was compacted: a checkpoint that is being written, on a
 /// disk that may be slow, holds it.
-pub(super) const FORGET_TIME_MAX: Duration = Duration::from_secs(10);
+pub(super) const RECLAIM_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A verdict: what cannot be.
 pub type Verdict = Result<(), String>;
@@ -47,14 +47,14 @@ pub(super) struct Call {
     floor: i64,
     compacted_floor: i64,
     at: MonoTime,
-    lease: Known,
+    lease: LeaseKnowledge,
     /// A grant of a lease that nobody can have.
     fresh: bool,
 }
 
 /// What the store says of itself at one moment.
 #[derive(Clone, Debug, Default)]
-pub struct Sight {
+pub struct Status {
     /// Its revision.
     pub revision: i64,
     /// Its compacted revision.
@@ -69,7 +69,7 @@ pub struct Oracle {
     pub(super) flush_bound: Duration,
     pub(super) election: Duration,
     pub(super) model: Model,
-    pub(super) leases: LeaseBook,
+    pub(super) leases: LeaseChecker,
     next_call: u64,
     pending: BTreeMap<u64, Call>,
     /// Calls whose end nobody knows: they may still happen in this life.
@@ -84,14 +84,14 @@ pub struct Oracle {
     pub(super) compacted_floor: i64,
     pub(super) compactions: BTreeSet<i64>,
     /// When compactions of this life were acknowledged: a store may take its time to forget.
-    pub(super) forgets: Vec<(MonoTime, i64)>,
+    pub(super) compaction_times: Vec<(MonoTime, i64)>,
     /// It has served before.
     pub(super) opened: bool,
     /// The highest revision of the life before: nothing may be below it.
     pub(super) highest: i64,
     pub(super) fence: Fence,
     /// In this life the disk was full, slow or failing: its store may have had no space.
-    pub(super) is_disk_ill: bool,
+    pub(super) is_disk_faulty: bool,
     /// When the store stopped in this life.
     pub(super) stopped: Option<MonoTime>,
     checks: u64,
@@ -107,7 +107,7 @@ impl Oracle {
             flush_bound,
             election,
             model: Model::new(),
-            leases: LeaseBook::default(),
+            leases: LeaseChecker::default(),
             next_call: 0,
             pending: BTreeMap::new(),
             unknown: BTreeMap::new(),
@@ -117,11 +117,11 @@ impl Oracle {
             floor: 0,
             compacted_floor: -1,
             compactions: BTreeSet::from([-1]),
-            forgets: vec![(MonoTime(0), -1)],
+            compaction_times: vec![(MonoTime(0), -1)],
             opened: false,
             highest: 0,
             fence: Fence::default(),
-            is_disk_ill: false,
+            is_disk_faulty: false,
             stopped: None,
             checks: 0,
         }
@@ -144,20 +144,23 @@ impl Oracle {
     ///
     /// # Errors
     /// When it takes more.
-    pub fn judge_bytes(&self, bytes: u64, now: MonoTime) -> Verdict {
-        let old = self.forgets.iter().rfind(|(at, _)| at.0 == 0 || *at + FORGET_TIME_MAX <= now);
-        self.judge_bytes_since(bytes, old.map_or(-1, |(_, compacted)| *compacted))
+    pub fn check_bytes(&self, bytes: u64, now: MonoTime) -> Verdict {
+        let old = self
+            .compaction_times
+            .iter()
+            .rfind(|(at, _)| at.0 == 0 || *at + RECLAIM_TIME_MAX <= now);
+        self.check_bytes_since(bytes, old.map_or(-1, |(_, compacted)| *compacted))
     }
 
     /// Judges what an idle store takes.
     ///
     /// # Errors
     /// When it takes more than what it has to keep.
-    pub fn judge_bytes_idle(&self, bytes: u64) -> Verdict {
-        self.judge_bytes_since(bytes, self.compacted_floor)
+    pub fn check_bytes_idle(&self, bytes: u64) -> Verdict {
+        self.check_bytes_since(bytes, self.compacted_floor)
     }
 
-    fn judge_bytes_since(&self, bytes: u64, compacted: i64) -> Verdict {
+    fn check_bytes_since(&self, bytes: u64, compacted: i64) -> Verdict {
         let bound = self.bytes_bound(compacted);
         if bytes > bound {
             return Err(format!("{bytes} accounted bytes for what takes {bound} at most"));
@@ -168,18 +171,19 @@ impl Oracle {
     /// Bytes a store may take at most for what it has to keep: history since a compaction, live
     /// keys, leases, and what each costs beside its bytes.
     fn bytes_bound(&self, compacted: i64) -> u64 {
-        let cost = |kv: &KeyValue| (kv.key.len() + kv.value.len()) as u64 + RECORD_BYTES_SURE;
+        let cost =
+            |kv: &KeyValue| (kv.key.len() + kv.value.len()) as u64 + RECORD_OVERHEAD_BYTES_MAX;
         let history = self.model.log(compacted).flat_map(|(_, events)| events);
         let history: u64 = history.filter_map(|event| event.kv.as_ref()).map(cost).sum();
         // A read at the compacted revision itself is answered, too.
         let live = |at: i64| self.model.state(at).iter().map(cost).sum::<u64>();
         let live = live(compacted) + live(self.model.revision());
-        let leases = self.leases.maybe_alive().count() as u64 * RECORD_BYTES_SURE;
-        history + live + leases + 64 * RECORD_BYTES_SURE
+        let leases = self.leases.maybe_alive().count() as u64 * RECORD_OVERHEAD_BYTES_MAX;
+        history + live + leases + 64 * RECORD_OVERHEAD_BYTES_MAX
     }
 
     /// Somebody was told that the store is at `revision`: no later request is answered from before.
-    pub fn heard(&mut self, revision: i64) {
+    pub fn observe_revision(&mut self, revision: i64) {
         self.floor = self.floor.max(revision);
     }
 
@@ -192,8 +196,8 @@ impl Oracle {
     /// The compacted revision as the store says it, where somebody asked for it: only that excuses
     /// what is missing.
     #[must_use]
-    pub fn compacted_as_asked(&self, said: i64) -> i64 {
-        if self.compactions.contains(&said) { said } else { self.compacted_floor }
+    pub fn requested_compaction(&self, reported: i64) -> i64 {
+        if self.compactions.contains(&reported) { reported } else { self.compacted_floor }
     }
 
     /// What is known of the state.
@@ -238,20 +242,20 @@ impl Oracle {
     ///
     /// # Errors
     /// What cannot be.
-    pub fn published(&mut self, sight: &Sight, events: Vec<(i64, Vec<Event>)>) -> Verdict {
+    pub fn published(&mut self, status: &Status, events: Vec<(i64, Vec<Event>)>) -> Verdict {
         for (revision, events) in events {
             self.model.push(revision, events)?;
-            self.unclaimed.insert(revision, sight.now);
+            self.unclaimed.insert(revision, status.now);
         }
         let known = self.model.revision();
-        if known != sight.revision {
-            return Err(format!("events up to {known}, but the revision is {}", sight.revision));
+        if known != status.revision {
+            return Err(format!("events up to {known}, but the revision is {}", status.revision));
         }
-        self.published.push((sight.now, sight.revision));
-        self.see_compaction(sight.compacted)
+        self.published.push((status.now, status.revision));
+        self.check_compaction(status.compacted)
     }
 
-    pub(super) fn see_compaction(&mut self, compacted: i64) -> Verdict {
+    pub(super) fn check_compaction(&mut self, compacted: i64) -> Verdict {
         if compacted < self.compacted_floor {
             let floor = self.compacted_floor;
             return Err(format!("compacted went back from {floor} to {compacted}"));
@@ -266,40 +270,43 @@ impl Oracle {
     ///
     /// # Errors
     /// What cannot be.
-    pub fn returned(&mut self, id: u64, outcome: &Outcome, sight: &Sight) -> Verdict {
+    pub fn returned(&mut self, id: u64, outcome: &Outcome, status: &Status) -> Verdict {
         let call = self.pending.remove(&id).expect("a call returns once");
         self.checks += 1;
         let verdict = match outcome {
-            Ok(response) => self.judge(&call, response, sight),
-            Err(Failure::Refused(reason)) => self.judge_refusal(&call, *reason, sight),
+            Ok(response) => self.check_response(&call, response, status),
+            Err(Failure::Refused(reason)) => self.check_refusal(&call, *reason, status),
             Err(Failure::Unknown | Failure::Stopped) => {
                 self.unknown.insert(id, call.clone());
                 Ok(())
             }
         };
-        verdict.map_err(|wrong| {
-            format!("{wrong}\n  request: {:?}\n  floor {}: {outcome:?}", call.request, call.floor)
+        verdict.map_err(|violation| {
+            format!(
+                "{violation}\n  request: {:?}\n  floor {}: {outcome:?}",
+                call.request, call.floor
+            )
         })
     }
 
-    fn judge(&mut self, call: &Call, response: &Response, sight: &Sight) -> Verdict {
+    fn check_response(&mut self, call: &Call, response: &Response, status: &Status) -> Verdict {
         if let (Request::Renew(id), Response::Renew(ttl)) = (&call.request, response) {
-            return self.leases.renewed(*id, *ttl, (call.at, call.lease), sight.now);
+            return self.leases.renewed(*id, *ttl, (call.at, call.lease), status.now);
         }
         let revision = response.revision().ok_or("an answer without a revision")?;
-        if revision < call.floor || revision > sight.revision {
-            let (low, high) = (call.floor, sight.revision);
+        if revision < call.floor || revision > status.revision {
+            let (low, high) = (call.floor, status.revision);
             return Err(format!("revision {revision} is not in {low}..={high}"));
         }
         match response {
-            Response::TimeToLive(told) => return self.judge_left(call, told, sight),
-            Response::HashKv(told) => return self.judge_hash(call, told, sight),
+            Response::TimeToLive(told) => return self.check_time_to_live(call, told, status),
+            Response::HashKv(told) => return self.check_hash(call, told, status),
             _ => {}
         }
         let request = &call.request;
         let changing = self.change_at(call, revision);
-        let right = match &changing {
-            Some(effect) if same_answer(request, &effect.response, response) => {
+        let expected = match &changing {
+            Some(effect) if same_response(request, &effect.response, response) => {
                 self.claim(revision)?;
                 if matches!(request, Request::Revoke(_)) {
                     // Its answer does not tell whether the lease had keys still: another client may
@@ -310,26 +317,26 @@ impl Oracle {
             }
             _ => match evaluate(&self.model, revision, request) {
                 Ok(still) => {
-                    still.events.is_empty() && same_answer(request, &still.response, response)
+                    still.events.is_empty() && same_response(request, &still.response, response)
                 }
                 Err(_) => false,
             },
         };
-        if !right {
+        if !expected {
             let still = evaluate(&self.model, revision, request);
             return Err(format!("right would be {changing:?} or unchanged {still:?}"));
         }
         self.floor = self.floor.max(revision);
-        self.judge_shown(call, response)?;
-        self.judge_side(call, response, sight)
+        self.check_leased_keys(call, response)?;
+        self.check_side_effects(call, response, status)
     }
 
     /// Keys that a read of the present shows: their leases must not have ended long ago.
-    fn judge_shown(&self, call: &Call, response: &Response) -> Verdict {
+    fn check_leased_keys(&self, call: &Call, response: &Response) -> Verdict {
         match (&call.request, response) {
-            (Request::Range(asked), Response::Range(shown)) if asked.revision == 0 => {
+            (Request::Range(requested), Response::Range(shown)) if requested.revision == 0 => {
                 let held = shown.kvs.iter().filter(|kv| kv.lease != 0);
-                held.map(|kv| kv.lease).try_for_each(|id| self.leases.seen(id, call.at))
+                held.map(|kv| kv.lease).try_for_each(|id| self.leases.check_seen(id, call.at))
             }
             _ => Ok(()),
         }
@@ -355,13 +362,13 @@ impl Oracle {
     }
 
     /// Leases and compactions: what an answer says beyond the keys.
-    fn judge_side(&mut self, call: &Call, response: &Response, sight: &Sight) -> Verdict {
+    fn check_side_effects(&mut self, call: &Call, response: &Response, status: &Status) -> Verdict {
         match (&call.request, response) {
             (Request::Grant(request), _) => {
-                if self.leases.was_alive(request.id, call.lease, sight.now) {
+                if self.leases.was_alive(request.id, call.lease, status.now) {
                     return Err(format!("lease {} was granted while it lives", request.id));
                 }
-                self.leases.granted(request.id, call.at, sight.now);
+                self.leases.granted(request.id, call.at, status.now);
             }
             (Request::Revoke(request), _) => {
                 if self.leases.was_dead(request.id, call.lease) {
@@ -370,11 +377,11 @@ impl Oracle {
                 self.leases.revoked(request.id, call.lease);
             }
             (Request::Compact(request), _) => {
-                if request.revision <= call.compacted_floor || sight.compacted < request.revision {
+                if request.revision <= call.compacted_floor || status.compacted < request.revision {
                     return Err("a compaction that is none".to_owned());
                 }
                 self.compacted_floor = self.compacted_floor.max(request.revision);
-                self.forgets.push((sight.now, self.compacted_floor));
+                self.compaction_times.push((status.now, self.compacted_floor));
             }
             (Request::Range(request), _)
                 if request.revision > 0 && request.revision < call.compacted_floor =>
@@ -391,80 +398,94 @@ impl Oracle {
         Ok(())
     }
 
-    fn judge_refusal(&mut self, call: &Call, reason: Reason, sight: &Sight) -> Verdict {
+    fn check_refusal(&mut self, call: &Call, reason: Reason, status: &Status) -> Verdict {
         let possible = match (reason, &call.request) {
             (Reason::Compacted, Request::Range(request)) => {
-                request.revision > 0 && request.revision < sight.compacted
+                request.revision > 0 && request.revision < status.compacted
             }
-            (Reason::Compacted, Request::Compact(request)) => request.revision <= sight.compacted,
-            (Reason::Compacted, Request::HashKv(revision)) => *revision < sight.compacted,
+            (Reason::Compacted, Request::Compact(request)) => request.revision <= status.compacted,
+            (Reason::Compacted, Request::HashKv(revision)) => *revision < status.compacted,
             (Reason::FutureRevision, Request::HashKv(revision)) => *revision > call.floor,
             (Reason::FutureRevision, Request::Range(request)) => request.revision > call.floor,
             (Reason::FutureRevision, Request::Compact(request)) => request.revision > call.floor,
             (Reason::LeaseNotFound, request) => {
                 let id = lease_of(request);
-                id.is_some_and(|id| !self.leases.was_alive(id, call.lease, sight.now))
+                id.is_some_and(|id| !self.leases.was_alive(id, call.lease, status.now))
             }
             (Reason::LeaseExists, Request::Grant(request)) => {
                 !(call.fresh && self.leases.is_only_grant(request.id, call.lease))
             }
-            (Reason::KeyNotFound, request) => (call.floor..=sight.revision)
+            (Reason::KeyNotFound, request) => (call.floor..=status.revision)
                 .any(|at| evaluate(&self.model, at, request).err() == Some(reason)),
-            (Reason::RequestTooLarge, request) => request.encoded_len() > REQUEST_BYTES_SURE,
+            (Reason::RequestTooLarge, request) => {
+                request.encoded_len() > REQUEST_BYTES_ALWAYS_ACCEPTED
+            }
             (Reason::NoSpace, Request::Range(_) | Request::Renew(_) | Request::HashKv(_)) => false,
             // What gives space back finds no place in a full log, and nothing happened.
-            (Reason::NoSpace, _) => self.is_disk_ill,
+            (Reason::NoSpace, _) => self.is_disk_faulty,
             _ => false,
         };
         match &call.request {
             Request::Grant(request) => self.leases.grant_refused(request.id),
             Request::Revoke(request) => self.leases.revoke_refused(request.id),
-            Request::Renew(id) => self.leases.renew_over(*id, None),
+            Request::Renew(id) => self.leases.renew_finished(*id, None),
             _ => {}
         }
         if let (Reason::LeaseExists, Request::Grant(request)) = (reason, &call.request) {
-            self.leases.seen(request.id, call.at)?;
+            self.leases.check_seen(request.id, call.at)?;
         }
         if possible { Ok(()) } else { Err(format!("no reason for {reason:?}")) }
     }
 
-    fn judge_left(&self, call: &Call, told: &LeaseTimeToLiveResponse, sight: &Sight) -> Verdict {
-        let id = told.id;
-        if told.ttl < 0 {
-            return match self.leases.was_alive(id, call.lease, sight.now) {
+    fn check_time_to_live(
+        &self,
+        call: &Call,
+        response: &LeaseTimeToLiveResponse,
+        status: &Status,
+    ) -> Verdict {
+        let id = response.id;
+        if response.ttl < 0 {
+            return match self.leases.was_alive(id, call.lease, status.now) {
                 true => Err(format!("lease {id} was called gone within its time")),
                 false => Ok(()),
             };
         }
-        self.leases.seen(id, call.at)?;
-        let mut keys = told.keys.clone();
+        self.leases.check_seen(id, call.at)?;
+        let mut keys = response.keys.clone();
         keys.sort();
-        let at = told.header.as_ref().map_or(0, |header| header.revision);
+        let at = response.header.as_ref().map_or(0, |header| header.revision);
         let mut due = self.model.state(at);
         due.retain(|kv| kv.lease == id);
         if !due.iter().map(|kv| &kv.key).eq(keys.iter()) {
             return Err(format!("lease {id} has the keys {due:?}"));
         }
-        self.leases.told_left(id, (told.ttl, told.granted_ttl), call.lease, sight.now)
+        self.leases.check_time_to_live(
+            id,
+            (response.ttl, response.granted_ttl),
+            call.lease,
+            status.now,
+        )
     }
 
-    fn judge_hash(&self, call: &Call, told: &HashKvResponse, sight: &Sight) -> Verdict {
-        let asked = match call.request {
-            Request::HashKv(asked) if asked != 0 => asked,
-            _ => told.header.as_ref().map_or(0, |header| header.revision),
+    fn check_hash(&self, call: &Call, response: &HashKvResponse, status: &Status) -> Verdict {
+        let requested = match call.request {
+            Request::HashKv(requested) if requested != 0 => requested,
+            _ => response.header.as_ref().map_or(0, |header| header.revision),
         };
-        let compacted = told.compact_revision;
-        let now = (call.compacted_floor..=sight.compacted).contains(&compacted);
-        let remembered = !now && compacted < asked && self.compactions.contains(&asked);
-        if told.hash_revision != asked || !(now || remembered) {
-            return Err(format!("a hash of {asked} compacted at up to {}", sight.compacted));
+        let compacted = response.compact_revision;
+        let now = (call.compacted_floor..=status.compacted).contains(&compacted);
+        let remembered = !now && compacted < requested && self.compactions.contains(&requested);
+        if response.hash_revision != requested || !(now || remembered) {
+            return Err(format!("a hash of {requested} compacted at up to {}", status.compacted));
         }
         // A compaction remembers the hash it took; the answer does not say which of both it is.
-        let right = hash_kv(&self.model, asked, compacted, remembered);
-        if told.hash == right || told.hash == hash_kv(&self.model, asked, compacted, true) {
+        let expected = hash_kv(&self.model, requested, compacted, remembered);
+        if response.hash == expected
+            || response.hash == hash_kv(&self.model, requested, compacted, true)
+        {
             return Ok(());
         }
-        Err(format!("the hash is {right}"))
+        Err(format!("the hash is {expected}"))
     }
 
     /// The clock went on by `span` in which the store had no time to do anything: it jumped, or the
@@ -472,19 +493,19 @@ impl Oracle {
     pub fn skipped(&mut self, span: Duration) {
         let known = self.published.iter_mut().filter(|(at, _)| at.0 > 0);
         known.for_each(|(at, _)| *at = *at + span);
-        let forgets = self.forgets.iter_mut().filter(|(at, _)| at.0 > 0);
-        forgets.for_each(|(at, _)| *at = *at + span);
-        self.leases.held(span);
+        let times = self.compaction_times.iter_mut().filter(|(at, _)| at.0 > 0);
+        times.for_each(|(at, _)| *at = *at + span);
+        self.leases.stalled(span);
     }
 
     /// For so long nothing could be written: no lease could be ended.
     pub fn unwritable(&mut self, span: Duration) {
-        self.leases.held(span);
+        self.leases.stalled(span);
     }
 
     /// From now on to the end of this life the store may have no space.
-    pub fn disk_is_ill(&mut self) {
-        self.is_disk_ill = true;
+    pub fn set_disk_faulty(&mut self) {
+        self.is_disk_faulty = true;
     }
 
     /// The store stopped at `now`: from then on nothing is flushed.
@@ -495,7 +516,7 @@ impl Oracle {
     /// The process is gone. `now` is its clock at that moment.
     pub fn crashed(&mut self, now: MonoTime) {
         self.unknown.append(&mut self.pending);
-        self.is_disk_ill = false;
+        self.is_disk_faulty = false;
         self.leases.crashed(now);
         self.highest = self.highest.max(self.model.revision());
     }
@@ -534,7 +555,7 @@ impl Oracle {
     ///
     /// # Errors
     /// What is left.
-    pub fn leases_over(&self, left: &[(i64, i64)]) -> Verdict {
+    pub fn check_leases_expired(&self, left: &[(i64, i64)]) -> Verdict {
         let keys = self.model.state(self.model.revision());
         match keys.iter().find(|kv| kv.lease != 0) {
             Some(kv) => Err(format!("{kv:?} outlived its lease")),
@@ -563,16 +584,16 @@ pub(super) fn lease_of(request: &Request) -> Option<i64> {
     }
 }
 
-fn same_answer(request: &Request, right: &Response, given: &Response) -> bool {
-    match (request, right, given) {
-        (Request::Range(request), Response::Range(right), Response::Range(given))
+fn same_response(request: &Request, expected: &Response, given: &Response) -> bool {
+    match (request, expected, given) {
+        (Request::Range(request), Response::Range(expected), Response::Range(given))
             if request.keys_only =>
         {
             let mut given = given.clone();
             given.kvs.iter_mut().for_each(strip);
-            *right == given
+            *expected == given
         }
-        _ => right == given,
+        _ => expected == given,
     }
 }
 
@@ -586,7 +607,7 @@ mod tests {
     /// A store that still holds what was compacted long ago takes too much, under load, too; one
     /// that was asked to just now does not.
     #[test]
-    fn memory_that_a_compaction_does_not_give_back() {
+    fn detects_memory_not_reclaimed_after_compaction() {
         let mut oracle = Oracle::new(Mode::Safe, Duration::ZERO, Duration::ZERO);
         let put = |revision: i64| {
             let kv = KeyValue {
@@ -599,14 +620,14 @@ mod tests {
             };
             (revision, vec![Event { r#type: EventType::Put.into(), kv: Some(kv), prev_kv: None }])
         };
-        let sight = Sight { revision: 101, compacted: -1, ..Sight::default() };
-        oracle.published(&sight, (2..=101).map(put).collect()).expect("they follow");
+        let status = Status { revision: 101, compacted: -1, ..Status::default() };
+        oracle.published(&status, (2..=101).map(put).collect()).expect("they follow");
         let at = MonoTime(0) + Duration::from_secs(1);
-        oracle.forgets.push((at, 101));
-        oracle.judge_bytes(1_000_000, at).expect("it was compacted just now");
-        oracle.judge_bytes(30_000, at + FORGET_TIME_MAX).expect("history is forgotten");
-        oracle.judge_bytes(1_000_000, at + FORGET_TIME_MAX).expect_err("it is held");
-        oracle.skipped(FORGET_TIME_MAX);
-        oracle.judge_bytes(1_000_000, at + FORGET_TIME_MAX).expect("the store stood still");
+        oracle.compaction_times.push((at, 101));
+        oracle.check_bytes(1_000_000, at).expect("it was compacted just now");
+        oracle.check_bytes(30_000, at + RECLAIM_TIME_MAX).expect("history is forgotten");
+        oracle.check_bytes(1_000_000, at + RECLAIM_TIME_MAX).expect_err("it is held");
+        oracle.skipped(RECLAIM_TIME_MAX);
+        oracle.check_bytes(1_000_000, at + RECLAIM_TIME_MAX).expect("the store stood still");
     }
 }

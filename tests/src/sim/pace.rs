@@ -40,7 +40,7 @@ impl Pace {
     /// How long a life is before it is disturbed or ended. Most are short: beginnings and ends are
     /// where things go wrong.
     #[must_use]
-    pub fn life(self, rng: &mut Rng, busy: bool) -> Duration {
+    pub fn incarnation_span(self, rng: &mut Rng, busy: bool) -> Duration {
         let span = match self {
             Pace::Dense => Duration::from_millis(5 << rng.below(if busy { 9 } else { 13 })),
             Pace::Sparse => Duration::from_millis(500 << rng.below(10)),
@@ -60,7 +60,7 @@ impl Pace {
 
     /// How long to wait for something that comes with the load.
     #[must_use]
-    pub fn patience(self) -> Duration {
+    pub fn load_timeout(self) -> Duration {
         match self {
             Pace::Dense => Duration::from_secs(2),
             Pace::Sparse => Duration::from_secs(60),

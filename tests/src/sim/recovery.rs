@@ -16,14 +16,14 @@ use ringbolt_io::MonoTime;
 use ringbolt_proto::mvccpb::event::EventType;
 use ringbolt_proto::mvccpb::{Event, KeyValue};
 
-use super::oracle::{Oracle, Sight, Verdict};
+use super::oracle::{Oracle, Status, Verdict};
 use super::store::Mode;
 
 /// What a store found when it was opened, before it did anything of its own.
 #[derive(Clone, Debug, Default)]
 pub struct Stored {
     /// Itself.
-    pub sight: Sight,
+    pub sight: Status,
     /// Events from its compacted revision on.
     pub events: Vec<(i64, Vec<Event>)>,
     /// Every live key.
@@ -36,9 +36,9 @@ pub struct Stored {
 #[derive(Clone, Debug, Default)]
 pub struct Recovery {
     /// Itself.
-    pub sight: Sight,
+    pub sight: Status,
     /// When it was asked to open.
-    pub asked_at: MonoTime,
+    pub open_called_at: MonoTime,
     /// Every live key.
     pub state: Vec<KeyValue>,
     /// Every lease.
@@ -72,7 +72,7 @@ impl Oracle {
     ///
     /// # Errors
     /// What cannot be.
-    pub fn stored(&mut self, shown: &Stored, before: Ending, ended: MonoTime) -> Verdict {
+    pub fn check_stored(&mut self, shown: &Stored, before: Ending, ended: MonoTime) -> Verdict {
         // What was shown before the crash has its owners; only the rest may have come after.
         self.settle()?;
         let lossless = Oracle::is_lossless(self.mode, before);
@@ -93,7 +93,7 @@ impl Oracle {
             return Err(difference(&state, &shown.state));
         }
         self.compacted_floor = shown.sight.compacted;
-        self.see_compaction(shown.sight.compacted)?;
+        self.check_compaction(shown.sight.compacted)?;
         self.settle()?;
         self.unknown.clear();
         // What a recovery shows, it has made durable.
@@ -107,8 +107,8 @@ impl Oracle {
     ///
     /// # Errors
     /// What cannot be.
-    pub fn recovered(&mut self, shown: &Recovery, before: Ending) -> Verdict {
-        let Sight { revision, compacted, .. } = shown.sight;
+    pub fn check_recovered(&mut self, shown: &Recovery, before: Ending) -> Verdict {
+        let Status { revision, compacted, .. } = shown.sight;
         let known = self.model.revision();
         if self.is_fenced(&shown.sight) {
             self.jump(&shown.sight)?;
@@ -119,18 +119,18 @@ impl Oracle {
         }
         self.fence = Fence::default();
         self.opened = true;
-        self.see_compaction(compacted)?;
+        self.check_compaction(compacted)?;
         self.compacted_floor = compacted;
         // What its log brought back of before a compaction has still to go.
-        self.forgets = vec![(MonoTime(0), -1), (shown.sight.now, compacted)];
+        self.compaction_times = vec![(MonoTime(0), -1), (shown.sight.now, compacted)];
         let state = self.model.state(revision);
         if state != shown.state {
             return Err(difference(&state, &shown.state));
         }
         self.floor = self.floor.max(revision);
         let lossless = Oracle::is_lossless(self.mode, before);
-        self.leases.recovered(&shown.leases, shown.asked_at, lossless, self.election)?;
-        self.leases.serves(shown.sight.now);
+        self.leases.recovered(&shown.leases, shown.open_called_at, lossless, self.election)?;
+        self.leases.serving_started(shown.sight.now);
         // A fence is a write like any other: lost, it is made again.
         self.published.push((shown.sight.now, revision));
         match state.iter().find(|kv| kv.lease != 0 && self.leases.is_dead(kv.lease)) {
@@ -179,16 +179,16 @@ impl Oracle {
 
     /// Everything up to `known` is there as it was; what follows becomes known.
     fn extend(&mut self, shown: &Stored, known: i64, ended: MonoTime) -> Verdict {
-        let Sight { revision, compacted, .. } = shown.sight;
+        let Status { revision, compacted, .. } = shown.sight;
         if revision < known {
             return Err(format!("revision {revision} after {known} was shown"));
         }
-        let right = visible(self.model.log(compacted), compacted, known);
-        let given = shown.events.iter().map(|(at, events)| (*at, events.as_slice()));
-        let given = visible(given, compacted, known);
-        if right != given {
-            let lost = right.iter().find(|due| !given.contains(due));
-            let extra = given.iter().find(|due| !right.contains(due));
+        let expected = visible(self.model.log(compacted), compacted, known);
+        let actual = shown.events.iter().map(|(at, events)| (*at, events.as_slice()));
+        let actual = visible(actual, compacted, known);
+        if expected != actual {
+            let lost = expected.iter().find(|due| !actual.contains(due));
+            let extra = actual.iter().find(|due| !expected.contains(due));
             return Err(format!("first event lost: {lost:?}, first one too many: {extra:?}"));
         }
         for (at, events) in shown.events.iter().filter(|(at, _)| *at > known) {
@@ -203,12 +203,12 @@ impl Oracle {
     }
 
     /// Whether history ends at a revision that nobody asked to compact at.
-    fn is_fenced(&self, sight: &Sight) -> bool {
-        sight.compacted == sight.revision && !self.compactions.contains(&sight.compacted)
+    fn is_fenced(&self, status: &Status) -> bool {
+        status.compacted == status.revision && !self.compactions.contains(&status.compacted)
     }
 
-    fn jump(&mut self, sight: &Sight) -> Verdict {
-        let Sight { revision, compacted, .. } = *sight;
+    fn jump(&mut self, status: &Status) -> Verdict {
+        let Status { revision, compacted, .. } = *status;
         let highest = self.highest.max(self.floor);
         if !self.fence.allowed {
             return Err(format!("a fence to {revision}, and nothing can be missing"));
@@ -238,13 +238,13 @@ fn visible<'a>(
 }
 
 /// The first way in which two states differ.
-pub(super) fn difference(right: &[KeyValue], given: &[KeyValue]) -> String {
-    let missing = right.iter().find(|kv| !given.contains(kv));
-    let extra = given.iter().find(|kv| !right.contains(kv));
+pub(super) fn difference(expected: &[KeyValue], actual: &[KeyValue]) -> String {
+    let missing = expected.iter().find(|kv| !actual.contains(kv));
+    let extra = actual.iter().find(|kv| !expected.contains(kv));
     format!(
         "{} keys instead of {}; first missing {missing:?}, first wrong {extra:?}",
-        given.len(),
-        right.len()
+        actual.len(),
+        expected.len()
     )
 }
 
@@ -254,13 +254,13 @@ mod tests {
 
     use bytes::Bytes;
 
-    use super::super::oracle::FORGET_TIME_MAX;
+    use super::super::oracle::RECLAIM_TIME_MAX;
     use super::*;
 
     /// The log of a store that was killed just after a compaction brings back what it removed: the
     /// next life takes its time to forget it, too.
     #[test]
-    fn what_a_log_brings_back_of_before_a_compaction() {
+    fn replayed_history_gets_time_to_be_reclaimed() {
         let mut oracle = Oracle::new(Mode::Safe, Duration::ZERO, Duration::ZERO);
         let kv = |revision: i64| KeyValue {
             key: Bytes::from_static(b"a"),
@@ -273,14 +273,19 @@ mod tests {
         let put =
             |at: i64| Event { r#type: EventType::Put.into(), kv: Some(kv(at)), prev_kv: None };
         let now = MonoTime(0) + Duration::from_secs(1);
-        let sight = Sight { revision: 101, compacted: 101, now };
+        let status = Status { revision: 101, compacted: 101, now };
         let written = (2..=101).map(|revision| (revision, vec![put(revision)])).collect();
         oracle.compactions.insert(101);
-        oracle.published(&sight, written).expect("they follow");
-        let shown = Recovery { sight, asked_at: now, state: vec![kv(101)], leases: Vec::new() };
-        oracle.recovered(&shown, Ending::Killed).expect("nothing is missing");
-        oracle.judge_bytes(1_000_000, now).expect("it begins just now");
-        oracle.judge_bytes(1_000_000, now + FORGET_TIME_MAX).expect_err("it is held");
-        oracle.judge_bytes_idle(1_000_000).expect_err("it is held by an idle store");
+        oracle.published(&status, written).expect("they follow");
+        let shown = Recovery {
+            sight: status,
+            open_called_at: now,
+            state: vec![kv(101)],
+            leases: Vec::new(),
+        };
+        oracle.check_recovered(&shown, Ending::Killed).expect("nothing is missing");
+        oracle.check_bytes(1_000_000, now).expect("it begins just now");
+        oracle.check_bytes(1_000_000, now + RECLAIM_TIME_MAX).expect_err("it is held");
+        oracle.check_bytes_idle(1_000_000).expect_err("it is held by an idle store");
     }
 }

@@ -11,7 +11,7 @@ use ringbolt_engine::replica::{self, Replica, ReplicaConfig};
 use ringbolt_engine::state::read::{Budget, RangeCursor, Step};
 use ringbolt_engine::state::{Command, Pin, Reply, State, StateConfig, read, validate};
 use ringbolt_engine::wal::WalConfig;
-use ringbolt_engine::watch::{Hub, Pull, Spec, StreamEnd, Unheld, WatcherKey};
+use ringbolt_engine::watch::{DirtyQueue, Hub, Pull, Spec, StreamedEvents, WatcherKey};
 use ringbolt_engine::{Error, LeaseId, Reason, Revision};
 use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::etcdserverpb::{
@@ -21,10 +21,10 @@ use ringbolt_proto::mvccpb::event::EventType;
 use ringbolt_proto::mvccpb::{Event, KeyValue};
 
 use super::audit;
-use super::oracle::Sight;
+use super::oracle::Status;
 use super::recovery::Stored;
 use super::request::{Failure, Outcome, Request, Response, header};
-use super::store::{Message, Mode, Place, Store, WatchSpec};
+use super::store::{Message, Mode, Setup, Store, WatchSpec};
 
 /// Bytes of events a watcher pulls at once: few, so that batches are cut often.
 const PULL_BYTES: usize = 2_000;
@@ -36,7 +36,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 const SEGMENT_BYTES: u64 = 160 * 1024;
 
 /// A replica and its watchers.
-pub struct Ours {
+pub struct ReplicaStore {
     io: Io,
     replica: Rc<Replica>,
     hub: Rc<RefCell<Hub>>,
@@ -44,61 +44,61 @@ pub struct Ours {
 }
 
 /// One watcher of a hub, on a stream of its own.
-pub struct OurWatch {
+pub struct ReplicaWatch {
     io: Io,
     replica: Rc<Replica>,
     hub: Rc<RefCell<Hub>>,
-    end: Rc<StreamEnd>,
+    end: Rc<DirtyQueue>,
     key: WatcherKey,
-    asks_progress: bool,
+    requests_progress: bool,
     /// The last progress that its client asked for.
     progress: Cell<i64>,
 }
 
 /// What a watcher finds.
-enum Looked {
+enum Polled {
     Message(Message),
     /// A revision to be read, and what keeps it.
-    Unheld(Revision, (Unheld, Pin)),
+    Streamed(Revision, (StreamedEvents, Pin)),
 }
 
-impl Drop for OurWatch {
+impl Drop for ReplicaWatch {
     fn drop(&mut self) {
         self.hub.borrow_mut().cancel(self.key);
     }
 }
 
-fn config(place: &Place) -> ReplicaConfig {
-    let mode = match place.mode {
+fn config(setup: &Setup) -> ReplicaConfig {
+    let mode = match setup.mode {
         Mode::Safe => replica::Mode::Safe,
         Mode::NoFsync => replica::Mode::NoFsync,
         Mode::Memory => replica::Mode::Memory,
     };
-    let mut config = ReplicaConfig::new("sim", place.directory.clone(), mode);
-    config.flush_interval = place.flush_interval;
+    let mut config = ReplicaConfig::new("sim", setup.directory.clone(), mode);
+    config.flush_interval = setup.flush_interval;
     config.election_ticks = 10;
-    config.heartbeat_interval = place.election_timeout / 10;
+    config.heartbeat_interval = setup.election_timeout / 10;
     config.max_request_bytes = 60 * 1024;
-    config.checkpoint_log_bytes_min = place.checkpoint_bytes;
+    config.checkpoint_log_bytes_min = setup.checkpoint_bytes;
     let mut wal = WalConfig::new(mode);
     wal.segment_bytes_first = SEGMENT_BYTES;
     wal.segment_bytes_max = 2 * SEGMENT_BYTES;
     wal.batch_bytes_max = 64 * 1024;
     wal.entry_bytes_max = 128 * 1024;
-    wal.flush_interval = place.flush_interval;
+    wal.flush_interval = setup.flush_interval;
     config.wal = Some(wal);
     config
 }
 
 /// How the log at a place is opened without its replica; a store in memory has none.
-fn log_config(place: &Place) -> Option<WalConfig> {
-    let config = config(place);
-    let mut wal = config.wal.filter(|_| place.mode != Mode::Memory)?;
+fn wal_config(setup: &Setup) -> Option<WalConfig> {
+    let config = config(setup);
+    let mut wal = config.wal.filter(|_| setup.mode != Mode::Memory)?;
     wal.entry_bytes_max = wal.entry_bytes_max.max(2 * config.max_request_bytes);
     Some(wal)
 }
 
-impl Ours {
+impl ReplicaStore {
     async fn propose(&self, command: Command) -> Result<Reply, Failure> {
         self.replica.propose(command).await.map_err(failure)
     }
@@ -118,7 +118,7 @@ impl Ours {
                     return Ok(RangeResponse { kvs, ..last });
                 }
             }
-            self.io.yield_now().await;
+            self.io.yield_background().await;
         }
     }
 
@@ -172,18 +172,18 @@ fn failure(error: Error) -> Failure {
     }
 }
 
-impl Store for Ours {
-    type Watch = OurWatch;
+impl Store for ReplicaStore {
+    type Watch = ReplicaWatch;
 
-    async fn open(io: &Io, place: &Place, stored: impl FnOnce(Stored)) -> Result<Rc<Self>, String> {
-        let config = config(place);
+    async fn open(io: &Io, setup: &Setup, stored: impl FnOnce(Stored)) -> Result<Rc<Self>, String> {
+        let config = config(setup);
         let limits = validate::Limits {
             max_txn_ops: config.max_txn_ops,
             max_request_bytes: config.max_request_bytes,
         };
         let now = io.now();
-        let show = |state: &State| stored(shown(state, now));
-        let opened = Replica::open_shown(io.clone(), config, show).await;
+        let show = |state: &State| stored(to_stored(state, now));
+        let opened = Replica::open_inspecting(io.clone(), config, show).await;
         let replica = opened.map_err(|error| error.to_string())?;
         let revision = replica.state().mvcc.revision();
         let hub = Rc::new(RefCell::new(Hub::new(revision, io.random_u64())));
@@ -193,10 +193,10 @@ impl Store for Ours {
                 shown.borrow_mut().publish(&replica.state().mvcc);
             }
         });
-        Ok(Rc::new(Ours { io: io.clone(), replica, hub, limits }))
+        Ok(Rc::new(ReplicaStore { io: io.clone(), replica, hub, limits }))
     }
 
-    async fn ask(&self, request: Request) -> Outcome {
+    async fn execute(&self, request: Request) -> Outcome {
         match request {
             Request::Range(range) => self.range(&range).await.map(Response::Range),
             Request::Renew(id) => {
@@ -208,8 +208,8 @@ impl Store for Ours {
                 let now = self.replica.lease_now();
                 let deadlines = self.replica.deadlines().map_err(failure)?;
                 let state = self.replica.state();
-                let told = read::lease_time_to_live(&state, &deadlines, &request, now);
-                Ok(Response::TimeToLive(told))
+                let response = read::lease_time_to_live(&state, &deadlines, &request, now);
+                Ok(Response::TimeToLive(response))
             }
             Request::HashKv(revision) => {
                 let state = self.replica.state();
@@ -250,30 +250,33 @@ impl Store for Ours {
     }
 
     fn watch(self: &Rc<Self>, spec: &WatchSpec, start: Option<i64>) -> (i64, Self::Watch) {
-        let end = Rc::new(StreamEnd::default());
+        let end = Rc::new(DirtyQueue::default());
         let range = KeyRange::from_wire(&spec.key, &spec.range_end);
-        let asks_progress = spec.asks_progress;
+        let requests_progress = spec.requests_progress;
         let spec =
             Spec { range, no_put: spec.no_put, no_delete: spec.no_delete, prev_kv: spec.prev_kv };
         let header = self.hub.borrow().published().0;
         let key = self.hub.borrow_mut().create(&end, 0, spec, start.map(Revision));
         let (replica, hub) = (self.replica.clone(), self.hub.clone());
         let io = self.io.clone();
-        (header, OurWatch { io, replica, hub, end, key, asks_progress, progress: Cell::new(0) })
+        (
+            header,
+            ReplicaWatch { io, replica, hub, end, key, requests_progress, progress: Cell::new(0) },
+        )
     }
 
     async fn next(watch: &Self::Watch) -> Message {
         loop {
-            match watch.look() {
-                Some(Looked::Message(message)) => return message,
-                Some(Looked::Unheld(header, events)) => match watch.read(header, events).await {
+            match watch.poll() {
+                Some(Polled::Message(message)) => return message,
+                Some(Polled::Streamed(header, events)) => match watch.read(header, events).await {
                     Message::Events { events, .. } if events.is_empty() => continue,
                     message => return message,
                 },
                 None => {}
             }
-            let rung = watch.io.timeout(PROGRESS_EVERY, watch.end.bell.heard()).await;
-            if rung.is_some() {
+            let notified = watch.io.timeout(PROGRESS_EVERY, watch.end.notify.notified()).await;
+            if notified.is_some() {
                 continue;
             }
             assert!(!watch.end.has_dirty(), "there are events, and no bell rang");
@@ -286,7 +289,7 @@ impl Store for Ours {
 
     fn hash(&self) -> Option<(u64, u64)> {
         let state = self.replica.state();
-        Some((state.applied().0, state.rolling().value()))
+        Some((state.applied().0, state.rolling_hash().value()))
     }
 
     fn bytes(&self) -> u64 {
@@ -297,9 +300,9 @@ impl Store for Ours {
         self.hub.borrow().watchers_count()
     }
 
-    async fn audit(io: &Io, place: &Place, seen: &BTreeMap<u64, u64>) -> Result<(), String> {
-        let Some(wal) = log_config(place) else { return Ok(()) };
-        let config = config(place);
+    async fn audit(io: &Io, setup: &Setup, seen: &BTreeMap<u64, u64>) -> Result<(), String> {
+        let Some(wal) = wal_config(setup) else { return Ok(()) };
+        let config = config(setup);
         let state = StateConfig {
             max_txn_ops: config.max_txn_ops,
             max_request_bytes: config.max_request_bytes,
@@ -307,14 +310,14 @@ impl Store for Ours {
             min_lease_ttl_s: config.lease_ttl_min_s(),
             ..StateConfig::default()
         };
-        audit::replay(io, place, (wal, state), seen).await
+        audit::replay(io, setup, (wal, state), seen).await
     }
 
-    async fn accept_loss(io: &Io, place: &Place) -> Result<(), String> {
-        let config = log_config(place).ok_or("a store in memory has no log")?;
-        let accepted = replica::accept_loss(io, &place.directory, config).await;
-        let (log, _) = accepted.map_err(|error| error.to_string())?;
-        log.close().await.map_err(|failure| failure.to_string())
+    async fn accept_loss(io: &Io, setup: &Setup) -> Result<(), String> {
+        let config = wal_config(setup).ok_or("a store in memory has no log")?;
+        let accepted = replica::accept_loss(io, &setup.directory, config).await;
+        let (wal, _) = accepted.map_err(|error| error.to_string())?;
+        wal.close().await.map_err(|failure| failure.to_string())
     }
 
     async fn failed(&self) -> String {
@@ -332,13 +335,13 @@ impl Store for Ours {
 }
 
 /// What a state shows of itself.
-fn shown(state: &State, now: MonoTime) -> Stored {
+fn to_stored(state: &State, now: MonoTime) -> Stored {
     let (revision, compacted) = (state.mvcc.revision().0, state.mvcc.compacted().0);
     Stored {
-        sight: Sight { revision, compacted, now },
+        sight: Status { revision, compacted, now },
         events: events(state, compacted.max(0)),
         state: keys(state),
-        hash: Some((state.applied().0, state.rolling().value())),
+        hash: Some((state.applied().0, state.rolling_hash().value())),
     }
 }
 
@@ -363,10 +366,10 @@ fn events(state: &State, from: i64) -> Vec<(i64, Vec<Event>)> {
     all
 }
 
-impl OurWatch {
+impl ReplicaWatch {
     /// What there is now: events while there are any, then progress, for which a client that asks
     /// does so until it has heard of every revision.
-    fn look(&self) -> Option<Looked> {
+    fn poll(&self) -> Option<Polled> {
         while let Some(key) = self.end.next_dirty() {
             let state = self.replica.state();
             match self.hub.borrow_mut().pull(key, &state.mvcc, PULL_BYTES) {
@@ -375,33 +378,33 @@ impl OurWatch {
                     let bytes = batch.encoded(0, batch.ends.len());
                     let decoded = WatchResponse::decode(bytes).expect("it was encoded by us");
                     let events = decoded.events;
-                    return Some(Looked::Message(Message::Events { header: header.0, events }));
+                    return Some(Polled::Message(Message::Events { header: header.0, events }));
                 }
-                Pull::Unheld { header, events, .. } => {
-                    let pin = state.pin(events.floor(), MonoTime(u64::MAX));
-                    return Some(Looked::Unheld(header, (events, pin)));
+                Pull::Streamed { header, events, .. } => {
+                    let pin = state.pin(events.pin_revision(), MonoTime(u64::MAX));
+                    return Some(Polled::Streamed(header, (events, pin)));
                 }
                 Pull::Compacted(revision) => {
-                    return Some(Looked::Message(Message::Compacted(revision.0)));
+                    return Some(Polled::Message(Message::Compacted(revision.0)));
                 }
             }
         }
-        if !self.asks_progress {
+        if !self.requests_progress {
             return None;
         }
-        let revision = self.hub.borrow().asked_progress([self.key].into_iter())?.0;
+        let revision = self.hub.borrow().requested_progress([self.key].into_iter())?.0;
         let is_news = self.progress.replace(revision) < revision;
-        is_news.then_some(Looked::Message(Message::Progress(revision)))
+        is_news.then_some(Polled::Message(Message::Progress(revision)))
     }
 
     /// Reads a large revision event by event, as a server does while its client takes them.
-    async fn read(&self, header: Revision, (mut events, _pin): (Unheld, Pin)) -> Message {
+    async fn read(&self, header: Revision, (mut events, _pin): (StreamedEvents, Pin)) -> Message {
         let mut all = Vec::new();
         loop {
             let next = events.next(&self.replica.state().mvcc);
             let Some(event) = next else { break };
             all.push(event);
-            self.io.yield_now().await;
+            self.io.yield_background().await;
         }
         Message::Events { header: header.0, events: all }
     }

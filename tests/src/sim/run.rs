@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use ringbolt_io::sim::{CrashKind, DiskFaults, MachineId, Rng, SimConfig, World};
 
-use super::blocks::Blocks;
+use super::blocks::OverwriteChecker;
 use super::faults::{Coverage, Fault, FaultSet};
+use super::harness::{CHECKPOINT_BYTES, Harness, Load, Stage};
 use super::pace::Pace;
 use super::recovery::Ending;
-use super::site::{CHECKPOINT_BYTES, Load, Site, Stage};
-use super::store::{Mode, Place, Store};
+use super::store::{Mode, Setup, Store};
 use super::workload::Mix;
 
 /// What a run is made of, all drawn from its seed.
@@ -100,7 +100,7 @@ impl Drawn {
 pub(super) struct Run<S: Store> {
     pub(super) world: World,
     pub(super) machine: MachineId,
-    pub(super) sites: Vec<Rc<Site<S>>>,
+    pub(super) harnesses: Vec<Rc<Harness<S>>>,
     pub(super) rng: Rng,
     pub(super) shards: usize,
     pub(super) crashes: u64,
@@ -111,7 +111,7 @@ pub(super) struct Run<S: Store> {
     pub(super) drawn: FaultSet,
     /// The process stands still until then.
     pub(super) paused_until: Duration,
-    pub(super) blocks: Rc<RefCell<Blocks>>,
+    pub(super) blocks: Rc<RefCell<OverwriteChecker>>,
 }
 
 /// Keyspaces of one machine, at most.
@@ -120,18 +120,18 @@ const ELECTION: Duration = Duration::from_secs(1);
 /// A shard may work for so long between two looks at the clock.
 const WORK_NS: u64 = 1_000_000;
 /// Longer than a store may take to open, close or stop, and than a process is paused.
-pub(super) const PATIENCE: Duration = Duration::from_secs(600);
+pub(super) const STAGE_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long clients go on without faults before the quiet: longer than the slowest one thinks.
 const PROGRESS_SPAN: Duration = Duration::from_secs(2);
 /// Times that span until somebody must have asked for a write.
 const PROGRESS_TRIES: u32 = 5;
 /// Reads one after the other that may be left without an answer.
-const UNREAD_MAX: u64 = 8;
+const FAILED_READS_MAX: u64 = 8;
 
 impl<S: Store> Run<S> {
     /// An empty machine and its keyspaces.
     pub(super) fn new(options: &Options, load: Option<Load>) -> Run<S> {
-        super::plain::empty_vault();
+        super::mock::clear_persisted();
         let (seed, faults, pace) = (options.seed, options.faults(), options.pace());
         let Drawn { mut rng, sector_bytes, modes } = Drawn::of(seed);
         let config = SimConfig { sector_bytes, work_ns: WORK_NS, ..SimConfig::default() };
@@ -139,23 +139,23 @@ impl<S: Store> Run<S> {
         let machine = world.add_machine();
         world.make_dir(machine, "/data".as_ref());
         let modes = options.modes.as_deref().unwrap_or(&modes);
-        let mut sites = Vec::new();
+        let mut harnesses = Vec::new();
         for (number, mode) in modes.iter().enumerate() {
             let name = ["default", "events", "third"][number];
             let flush_interval = Duration::from_millis(rng.between((20, 300)));
             let load = load.clone().unwrap_or_else(|| draw_load(&mut rng, faults, pace));
-            let place = Place {
+            let setup = Setup {
                 directory: format!("/data/{name}").into(),
                 mode: *mode,
                 flush_interval,
                 election_timeout: ELECTION,
                 checkpoint_bytes: load.checkpoint_bytes,
             };
-            sites.push(Site::new(name, place, load, rng.fork()));
+            harnesses.push(Harness::new(name, setup, load, rng.fork()));
         }
-        let shards = if rng.coin() { 1 } else { sites.len() };
+        let shards = if rng.coin() { 1 } else { harnesses.len() };
         let coverage = Coverage::default();
-        let blocks = Rc::new(RefCell::new(Blocks::default()));
+        let blocks = Rc::new(RefCell::new(OverwriteChecker::default()));
         let seen = blocks.clone();
         let see = move |path: &Path, at, bytes: &[u8]| seen.borrow_mut().write(path, at, bytes);
         world.on_write(machine, Rc::new(see));
@@ -163,7 +163,7 @@ impl<S: Store> Run<S> {
         Run {
             world,
             machine,
-            sites,
+            harnesses,
             rng,
             shards,
             crashes: 0,
@@ -178,10 +178,11 @@ impl<S: Store> Run<S> {
 
     /// Starts the process: every keyspace on its home shard.
     pub(super) fn start(&mut self) {
-        let (sites, shards) = (&self.sites, self.shards);
+        let (harnesses, shards) = (&self.harnesses, self.shards);
         self.world.start_shards(self.machine, shards, |shard, io| {
-            for (_, site) in sites.iter().enumerate().filter(|(at, _)| at % shards == shard) {
-                io.spawn("keyspace", site.clone().live(io.clone()));
+            for (_, harness) in harnesses.iter().enumerate().filter(|(at, _)| at % shards == shard)
+            {
+                io.spawn("keyspace", harness.clone().run(io.clone()));
             }
         });
     }
@@ -197,49 +198,52 @@ impl<S: Store> Run<S> {
             CrashKind::Power => Ending::PowerLost,
         };
         let now = self.world.ended_at(self.machine);
-        for site in &self.sites {
+        for harness in &self.harnesses {
             // A keyspace that was closed first has nothing in flight to lose.
-            let closed = site.stage.get() == Stage::Closed;
-            site.ended(if closed { Ending::Closed } else { ending }, now);
+            let closed = harness.stage.get() == Stage::Closed;
+            harness.ended(if closed { Ending::Closed } else { ending }, now);
         }
     }
 
     pub(super) fn failure(&self) -> Option<String> {
-        let wrong = self.sites.iter().find_map(|site| site.failure());
-        wrong.or_else(|| self.blocks.borrow().wrong().map(|wrong| format!("blocks: {wrong}")))
+        let violation = self.harnesses.iter().find_map(|harness| harness.failure());
+        violation.or_else(|| {
+            self.blocks.borrow().violation().map(|violation| format!("blocks: {violation}"))
+        })
     }
 
     /// Runs until every keyspace is at one of these stages.
     pub(super) fn run_to(&mut self, stages: &[Stage]) -> Result<(), String> {
-        let sites = self.sites.clone();
+        let harnesses = self.harnesses.clone();
         let machine = self.machine;
-        let mut wrong = None;
-        let there = self.world.run_until(PATIENCE, |world| {
-            wrong = sites.iter().find_map(|site| site.wrong_at(stages));
-            wrong.is_some()
+        let mut violation = None;
+        let there = self.world.run_until(STAGE_TIMEOUT, |world| {
+            violation = harnesses.iter().find_map(|harness| harness.failure_awaiting(stages));
+            violation.is_some()
                 || !world.is_running(machine)
-                || sites.iter().all(|site| stages.contains(&site.stage.get()))
+                || harnesses.iter().all(|harness| stages.contains(&harness.stage.get()))
         });
-        match wrong {
-            Some(wrong) => Err(wrong),
+        match violation {
+            Some(violation) => Err(violation),
             None if there => Ok(()),
             None => {
-                let stages: Vec<Stage> = sites.iter().map(|site| site.stage.get()).collect();
+                let stages: Vec<Stage> =
+                    harnesses.iter().map(|harness| harness.stage.get()).collect();
                 let tasks = self.world.tasks_alive(machine);
                 let refused: Vec<_> =
-                    sites.iter().map(|site| site.refused.borrow().clone()).collect();
+                    harnesses.iter().map(|harness| harness.refused.borrow().clone()).collect();
                 Err(format!(
-                    "progress: none in {PATIENCE:?}: {stages:?}, {refused:?}, tasks {tasks:?}"
+                    "progress: none in {STAGE_TIMEOUT:?}: {stages:?}, {refused:?}, tasks {tasks:?}"
                 ))
             }
         }
     }
 
     /// The store must not have refused or stopped.
-    pub(super) fn no_refusal(&self) -> Result<(), String> {
-        for site in &self.sites {
-            if let Some(why) = &*site.refused.borrow() {
-                return Err(format!("refusal: keyspace {} says {why}", site.name));
+    pub(super) fn check_not_refused(&self) -> Result<(), String> {
+        for harness in &self.harnesses {
+            if let Some(why) = &*harness.refused.borrow() {
+                return Err(format!("refusal: keyspace {} says {why}", harness.name));
             }
         }
         Ok(())
@@ -247,10 +251,11 @@ impl<S: Store> Run<S> {
 
     /// Runs for a while, or until the process is dead.
     pub(super) fn run_for(&mut self, span: Duration) -> Result<(), String> {
-        let sites = self.sites.clone();
+        let harnesses = self.harnesses.clone();
         let machine = self.machine;
         self.world.run_until(span, |world| {
-            !world.is_running(machine) || sites.iter().any(|site| site.failure().is_some())
+            !world.is_running(machine)
+                || harnesses.iter().any(|harness| harness.failure().is_some())
         });
         self.failure().map_or(Ok(()), Err)
     }
@@ -258,100 +263,105 @@ impl<S: Store> Run<S> {
     /// Lets clients finish and closes the stores.
     pub(super) fn close(&mut self) -> Result<(), String> {
         self.run_to(&[Stage::Serving, Stage::Idle, Stage::Refused])?;
-        self.sites.iter().for_each(|site| site.stop());
+        self.harnesses.iter().for_each(|harness| harness.stop());
         self.run_to(&[Stage::Closed])
     }
 
     /// No clients any more: every lease ends, every watcher gets the rest, and a last restart shows
     /// the same.
-    fn quiet(&mut self) -> Result<(), String> {
+    fn quiesce(&mut self) -> Result<(), String> {
         self.start();
         self.run_to(&[Stage::Serving, Stage::Idle])?;
-        self.progress()?;
-        self.sites.iter().for_each(|site| site.quiet());
-        let ttl = self.sites.iter().map(|site| site.load.mix.lease_ttl_s.1).max().unwrap_or(0);
+        self.check_progress()?;
+        self.harnesses.iter().for_each(|harness| harness.stop_clients());
+        let ttl =
+            self.harnesses.iter().map(|harness| harness.load.mix.lease_ttl_s.1).max().unwrap_or(0);
         let thought = Duration::from_micros(self.think_us());
         self.run_for(Duration::from_secs(ttl + 4) + thought + 2 * ELECTION)?;
-        self.no_refusal()?;
-        self.sites.iter().for_each(|site| site.judge_quiet());
+        self.check_not_refused()?;
+        self.harnesses.iter().for_each(|harness| harness.check_quiesced());
         self.close()?;
         self.end(CrashKind::Power);
         self.start();
         self.close()?;
-        self.no_refusal()?;
+        self.check_not_refused()?;
         self.end(CrashKind::Process);
         self.audit()
     }
 
-    fn counts(&self, of: fn(&Site<S>) -> u64) -> Vec<u64> {
-        self.sites.iter().map(|site| of(site)).collect()
+    fn counts(&self, of: fn(&Harness<S>) -> u64) -> Vec<u64> {
+        self.harnesses.iter().map(|harness| of(harness)).collect()
     }
 
     /// How long the slowest client thinks, at most.
     fn think_us(&self) -> u64 {
-        self.sites.iter().map(|site| site.load.think_us).max().unwrap_or(0)
+        self.harnesses.iter().map(|harness| harness.load.think_us).max().unwrap_or(0)
     }
 
     /// Without a fault every keyspace does what clients ask and tells its watchers what happens:
     /// after a start, and in the same life once a fault is over.
-    pub(super) fn progress(&mut self) -> Result<(), String> {
-        let written = |site: &Site<S>| site.written.get();
-        let turned_away = |site: &Site<S>| site.turned_away.get();
+    pub(super) fn check_progress(&mut self) -> Result<(), String> {
+        let written = |harness: &Harness<S>| harness.written.get();
+        let rejected = |harness: &Harness<S>| harness.rejected.get();
         self.run_for(self.paused_until.saturating_sub(self.world.now()))?;
         let before = self.counts(written);
-        let shown: Vec<i64> = self.sites.iter().map(|site| site.shown()).collect();
-        self.sites.iter().for_each(|site| site.unread.set(0));
-        self.sites.iter().for_each(|site| site.attend(true));
-        let mut wrong = None;
+        let shown: Vec<i64> =
+            self.harnesses.iter().map(|harness| harness.published_revision()).collect();
+        self.harnesses.iter().for_each(|harness| harness.failed_reads.set(0));
+        self.harnesses.iter().for_each(|harness| harness.set_reads_promptly(true));
+        let mut violation = None;
         for _ in 0..PROGRESS_TRIES {
-            let away = self.counts(turned_away);
+            let rejected_before = self.counts(rejected);
             self.run_for(PROGRESS_SPAN + 8 * Duration::from_micros(self.think_us()))?;
             let idle = stuck(&before, &self.counts(written)).map(|at| (at, "writes nothing"));
-            let unread = self.sites.iter().position(|site| site.unread.get() > UNREAD_MAX);
-            let mut told = self.sites.iter().zip(&shown);
-            let silent = told.position(|(site, shown)| !site.has_told(*shown));
-            let found = idle.or(unread.map(|at| (at, "reads nothing")));
+            let failing_reads = self
+                .harnesses
+                .iter()
+                .position(|harness| harness.failed_reads.get() > FAILED_READS_MAX);
+            let mut expected = self.harnesses.iter().zip(&shown);
+            let silent = expected.position(|(harness, shown)| !harness.watchers_reached(*shown));
+            let found = idle.or(failing_reads.map(|at| (at, "reads nothing")));
             let found = found.or(silent.map(|at| (at, "tells a watcher nothing")));
             // Nothing is wrong any more that would excuse it.
-            let refuses = (0..).zip(away.iter().zip(self.counts(turned_away)));
+            let refuses = (0..).zip(rejected_before.iter().zip(self.counts(rejected)));
             let refuses = refuses.filter(|(_, (before, after))| *before < after);
-            wrong = found.or(refuses.map(|(at, _)| (at, "turns clients away")).next());
-            if wrong.is_none() {
+            violation = found.or(refuses.map(|(at, _)| (at, "turns clients away")).next());
+            if violation.is_none() {
                 break;
             }
         }
-        self.sites.iter().for_each(|site| site.attend(false));
-        wrong.map_or(Ok(()), |(at, what)| {
-            Err(format!("progress: keyspace {} {what}", self.sites[at].name))
+        self.harnesses.iter().for_each(|harness| harness.set_reads_promptly(false));
+        violation.map_or(Ok(()), |(at, what)| {
+            Err(format!("progress: keyspace {} {what}", self.harnesses[at].name))
         })
     }
 
     /// Replays what is stored: at every index it must come to the hash that was seen there.
     fn audit(&mut self) -> Result<(), String> {
-        let sites = &self.sites;
+        let harnesses = &self.harnesses;
         self.world.start_shards(self.machine, 1, |_, io| {
-            for site in sites {
-                io.spawn("audit", site.clone().audit(io.clone()));
+            for harness in harnesses {
+                io.spawn("audit", harness.clone().audit(io.clone()));
             }
         });
         self.run_to(&[Stage::Closed])?;
         self.failure().map_or(Ok(()), Err)
     }
 
-    fn whole(&mut self, options: &Options) -> Result<(), String> {
+    fn run_to_end(&mut self, options: &Options) -> Result<(), String> {
         while self.world.now() < self.pace.stretch(options.span) {
-            if !self.life()? {
+            if !self.run_incarnation()? {
                 return self.failure().map_or(Ok(()), Err);
             }
         }
         self.world.disk_faults(self.machine, |disk| *disk = DiskFaults::default());
-        self.quiet()?;
+        self.quiesce()?;
         self.failure().map_or(Ok(()), Err)
     }
 
     pub(super) fn report(&self, outcome: Result<(), String>) -> Report {
         let mut coverage = self.coverage;
-        self.sites.iter().for_each(|site| coverage.add(&site.coverage.borrow()));
+        self.harnesses.iter().for_each(|harness| coverage.add(&harness.coverage.borrow()));
         coverage.disk = self.world.fault_counts(self.machine);
         Report {
             checkpoints: 0,
@@ -359,9 +369,9 @@ impl<S: Store> Run<S> {
             failure: outcome.err(),
             span: self.world.now(),
             ops: self.world.ops(),
-            requests: self.sites.iter().map(|site| site.requests.get()).sum(),
-            events: self.sites.iter().map(|site| site.events_count()).sum(),
-            checks: self.sites.iter().map(|site| site.oracle.borrow().checks()).sum(),
+            requests: self.harnesses.iter().map(|harness| harness.requests.get()).sum(),
+            events: self.harnesses.iter().map(|harness| harness.events_count()).sum(),
+            checks: self.harnesses.iter().map(|harness| harness.oracle.borrow().checks()).sum(),
             crashes: self.crashes,
             coverage,
         }
@@ -397,7 +407,7 @@ fn draw_load(rng: &mut Rng, faults: FaultSet, pace: Pace) -> Load {
 pub fn simulate<S: Store>(options: &Options) -> Report {
     guarded(|| {
         let mut run = Run::<S>::new(options, None);
-        let outcome = run.whole(options);
+        let outcome = run.run_to_end(options);
         run.report(outcome)
     })
 }
@@ -413,8 +423,8 @@ fn note_panics() {
     ONCE.call_once(|| {
         let before = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
-            let place = info.location().map(|at| format!("{}:{}", at.file(), at.line()));
-            PANICKED_AT.with(|at| at.replace(place.unwrap_or_default()));
+            let setup = info.location().map(|at| format!("{}:{}", at.file(), at.line()));
+            PANICKED_AT.with(|at| at.replace(setup.unwrap_or_default()));
             before(info);
         }));
     });
@@ -426,9 +436,9 @@ pub(super) fn guarded(act: impl FnOnce() -> Report) -> Report {
     catch_unwind(AssertUnwindSafe(act)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        let place = PANICKED_AT.with(RefCell::take);
-        let what = if place.contains("engine/src") { "engine assert" } else { "panic" };
-        let failure = Some(format!("{what} at {place}: {}", text.unwrap_or_default()));
+        let setup = PANICKED_AT.with(RefCell::take);
+        let what = if setup.contains("engine/src") { "engine assert" } else { "panic" };
+        let failure = Some(format!("{what} at {setup}: {}", text.unwrap_or_default()));
         Report { failure, ..Report::default() }
     })
 }

@@ -29,7 +29,7 @@ pub enum Mode {
 
 /// Where and how a store is kept.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct Setup {
     /// A directory of its own. Its parent exists and is durable.
     pub directory: PathBuf,
     /// Its mode.
@@ -56,7 +56,7 @@ pub struct WatchSpec {
     /// Drops deletions.
     pub no_delete: bool,
     /// Its client asks for progress; else it waits until it is told.
-    pub asks_progress: bool,
+    pub requests_progress: bool,
 }
 
 impl WatchSpec {
@@ -111,11 +111,11 @@ pub trait Store: Sized + 'static {
     /// Why it refuses.
     fn open(
         io: &Io,
-        place: &Place,
+        setup: &Setup,
         stored: impl FnOnce(Stored),
     ) -> impl Future<Output = Result<Rc<Self>, String>>;
     /// Does a request.
-    fn ask(&self, request: Request) -> impl Future<Output = Outcome>;
+    fn execute(&self, request: Request) -> impl Future<Output = Outcome>;
     /// The revision right now.
     fn revision(&self) -> i64;
     /// The compacted revision right now, -1 before the first compaction.
@@ -144,14 +144,14 @@ pub trait Store: Sized + 'static {
     /// Where they differ.
     fn audit(
         io: &Io,
-        place: &Place,
+        setup: &Setup,
         seen: &BTreeMap<u64, u64>,
     ) -> impl Future<Output = Result<(), String>>;
     /// Gives up what a damaged store at `place` cannot keep, as its operator may.
     ///
     /// # Errors
     /// Why that does not help.
-    fn accept_loss(io: &Io, place: &Place) -> impl Future<Output = Result<(), String>>;
+    fn accept_loss(io: &Io, setup: &Setup) -> impl Future<Output = Result<(), String>>;
     /// Ready when the store stops by itself, with the cause.
     fn failed(&self) -> impl Future<Output = String>;
     /// Checks its own structure whole.

@@ -5,11 +5,11 @@ use std::time::Duration;
 use ringbolt_io::sim::CrashKind;
 
 use super::faults::FaultSet;
+use super::mock::{DEFECTS, MockStore};
 use super::pace::Pace;
-use super::plain::{Plain, WRONGS};
 
-use super::points::{Point, crash_at};
-use super::replica::Ours;
+use super::crash_points::{Point, crash_at};
+use super::replica::ReplicaStore;
 use super::run::{Options, Report, simulate};
 use super::store::Mode;
 
@@ -33,31 +33,32 @@ fn options(seed: u64, modes: &[Mode]) -> Options {
 
 /// The right store passes in every mode, and a seed repeats exactly.
 #[test]
-fn a_right_store_passes_and_repeats() {
-    let mut whole = Report::default();
+fn a_correct_store_passes_deterministically() {
+    let mut total = Report::default();
     for seed in 0..8 {
         let other = if seed % 2 == 0 { Mode::NoFsync } else { Mode::Memory };
         let options = options(seed, &[Mode::Safe, other]);
-        let report = simulate::<Plain<0>>(&options);
+        let report = simulate::<MockStore<0>>(&options);
         assert_eq!(report.failure, None, "seed {seed}");
-        assert_eq!(report.trace_hash, simulate::<Plain<0>>(&options).trace_hash, "seed {seed}");
-        whole.checks += report.checks;
-        whole.events += report.events;
-        whole.crashes += report.crashes;
+        assert_eq!(report.trace_hash, simulate::<MockStore<0>>(&options).trace_hash, "seed {seed}");
+        total.checks += report.checks;
+        total.events += report.events;
+        total.crashes += report.crashes;
     }
-    assert!(whole.checks > 3_000 && whole.events > 500 && whole.crashes > 30, "{whole:?}");
+    assert!(total.checks > 3_000 && total.events > 500 && total.crashes > 30, "{total:?}");
 }
 
 fn caught<const WRONG: usize>() {
     let modes = [Mode::Safe, Mode::NoFsync];
-    let found = (0..60).find_map(|seed| simulate::<Plain<WRONG>>(&options(seed, &modes)).failure);
-    let wrong = WRONGS[WRONG];
-    let text = found.unwrap_or_else(|| panic!("{wrong:?} was never caught"));
-    assert!(!text.starts_with("panic"), "{wrong:?} was caught by a panic only: {text}");
+    let found =
+        (0..60).find_map(|seed| simulate::<MockStore<WRONG>>(&options(seed, &modes)).failure);
+    let defect = DEFECTS[WRONG];
+    let text = found.unwrap_or_else(|| panic!("{defect:?} was never caught"));
+    assert!(!text.starts_with("panic"), "{defect:?} was caught by a panic only: {text}");
     let (checker, _) = text.split_once(": keyspace ").expect("a checker signs what it says");
     let known = ["oracle", "recovery", "watches", "leases", "progress", "audit"];
     assert!(known.contains(&checker), "{text}");
-    println!("{wrong:?}: {}", text.lines().next().unwrap_or_default());
+    println!("{defect:?}: {}", text.lines().next().unwrap_or_default());
 }
 
 macro_rules! catches {
@@ -73,7 +74,7 @@ macro_rules! catches {
         #[test]
         fn every_wrong_store_has_a_test() {
             let numbers = [0usize, $($number),*];
-            assert!(numbers.iter().copied().eq(0..WRONGS.len()));
+            assert!(numbers.iter().copied().eq(0..DEFECTS.len()));
         }
     };
 }
@@ -110,12 +111,12 @@ catches! {
 fn enumeration_ends_and_catches() {
     let point = |at| Point { seed: 3, at, kind: CrashKind::Power, mode: Mode::Safe };
     let mut at = 1;
-    while let (report, true) = crash_at::<Plain<0>>(point(at)) {
+    while let (report, true) = crash_at::<MockStore<0>>(point(at)) {
         assert_eq!(report.failure, None, "point {at}");
         at += 1;
     }
     assert!(at > 2);
-    let lost = (1..at).any(|at| crash_at::<Plain<1>>(point(at)).0.failure.is_some());
+    let lost = (1..at).any(|at| crash_at::<MockStore<1>>(point(at)).0.failure.is_some());
     assert!(lost);
 }
 
@@ -130,13 +131,13 @@ fn the_engine_passes_a_short_run() {
             faults: None,
             pace: None,
         };
-        let report = simulate::<Ours>(&options);
+        let report = simulate::<ReplicaStore>(&options);
         assert_eq!(report.failure, None, "seed {seed}");
-        assert_eq!(report.trace_hash, simulate::<Ours>(&options).trace_hash, "seed {seed}");
+        assert_eq!(report.trace_hash, simulate::<ReplicaStore>(&options).trace_hash, "seed {seed}");
     }
     for at in (1..200).step_by(20) {
         let point = Point { seed: 2, at, kind: CrashKind::Power, mode: Mode::Safe };
-        let (report, _) = crash_at::<Ours>(point);
+        let (report, _) = crash_at::<ReplicaStore>(point);
         assert_eq!(report.failure, None, "{point:?}");
     }
 }

@@ -11,7 +11,7 @@ use super::store::{Message, WatchSpec};
 
 /// One watcher of a client, over all its resumptions.
 #[derive(Clone, Debug)]
-pub struct WatchLog {
+pub struct WatchChecker {
     /// What it wants.
     pub spec: WatchSpec,
     /// The first revision it has not been given; `None` before its first creation was answered.
@@ -20,11 +20,11 @@ pub struct WatchLog {
     pub events_count: u64,
 }
 
-impl WatchLog {
+impl WatchChecker {
     /// A watcher that begins at `start`, or with the present.
     #[must_use]
-    pub fn new(spec: WatchSpec, start: Option<i64>) -> WatchLog {
-        WatchLog { spec, next: start, events_count: 0 }
+    pub fn new(spec: WatchSpec, start: Option<i64>) -> WatchChecker {
+        WatchChecker { spec, next: start, events_count: 0 }
     }
 
     /// Its creation was answered with a header of `revision`, asked for when `floor` was known.
@@ -40,14 +40,19 @@ impl WatchLog {
         Ok(())
     }
 
-    /// It was told something, while the store is `compacted` as [`Oracle::compacted_as_asked`] has
+    /// It was told something, while the store is `compacted` as [`Oracle::requested_compaction`] has
     /// it.
     ///
-    /// [`Oracle::compacted_as_asked`]: super::oracle::Oracle::compacted_as_asked
+    /// [`Oracle::requested_compaction`]: super::oracle::Oracle::compacted_as_asked
     ///
     /// # Errors
     /// What is wrong with it.
-    pub fn told(&mut self, message: &Message, model: &Model, compacted: i64) -> Result<(), String> {
+    pub fn received(
+        &mut self,
+        message: &Message,
+        model: &Model,
+        compacted: i64,
+    ) -> Result<(), String> {
         let next = self.next.ok_or("a message before the creation was answered")?;
         match message {
             Message::Events { header, events } => {
@@ -102,10 +107,11 @@ impl WatchLog {
         model: &Model,
         compacted: i64,
     ) -> Result<(), String> {
-        let due = model.log(from).take_while(|(revision, _)| *revision <= to);
-        let due = due.flat_map(|(_, events)| events).filter(|event| self.spec.wants(event));
+        let expected = model.log(from).take_while(|(revision, _)| *revision <= to);
+        let expected =
+            expected.flat_map(|(_, events)| events).filter(|event| self.spec.wants(event));
         let mut got = got.iter();
-        for event in due {
+        for event in expected {
             let Some(shown) = got.next() else {
                 return Err(format!("{event:?} is missing, {from}..={to}"));
             };
@@ -125,12 +131,12 @@ impl WatchLog {
         let kv = event.kv.as_ref().ok_or("an event without a key-value")?;
         let before = model.get(&kv.key, kv.mod_revision - 1);
         let creation = kv.create_revision == kv.mod_revision;
-        let due = before.filter(|_| self.spec.prev_kv && !creation);
+        let expected = before.filter(|_| self.spec.prev_kv && !creation);
         let gone = kv.mod_revision - 1 < compacted && event.prev_kv.is_none();
-        if event.prev_kv.as_ref() == due || gone {
+        if event.prev_kv.as_ref() == expected || gone {
             return Ok(());
         }
-        Err(format!("previous value {:?} instead of {due:?} in {event:?}", event.prev_kv))
+        Err(format!("previous value {:?} instead of {expected:?} in {event:?}", event.prev_kv))
     }
 }
 
@@ -146,7 +152,7 @@ mod tests {
     use ringbolt_proto::mvccpb::KeyValue;
     use ringbolt_proto::mvccpb::event::EventType;
 
-    use super::super::oracle::{Oracle, Sight};
+    use super::super::oracle::{Oracle, Status};
     use super::super::store::Mode;
     use super::*;
 
@@ -163,11 +169,11 @@ mod tests {
     }
 
     /// A store that was never asked to compact, up to revision 5, and a watcher from 2 on.
-    fn watched() -> (Oracle, WatchLog) {
+    fn watched() -> (Oracle, WatchChecker) {
         let mut oracle = Oracle::new(Mode::Safe, Duration::ZERO, Duration::ZERO);
-        let sight = Sight { revision: 5, compacted: -1, ..Sight::default() };
+        let status = Status { revision: 5, compacted: -1, ..Status::default() };
         let events = (2..=5).map(|revision| (revision, vec![put(revision)])).collect();
-        oracle.published(&sight, events).expect("it follows");
+        oracle.published(&status, events).expect("it follows");
         let all = Bytes::from_static(&[0]);
         let spec = WatchSpec {
             key: all.clone(),
@@ -175,29 +181,32 @@ mod tests {
             prev_kv: true,
             no_put: false,
             no_delete: false,
-            asks_progress: true,
+            requests_progress: true,
         };
-        (oracle, WatchLog::new(spec, Some(2)))
+        (oracle, WatchChecker::new(spec, Some(2)))
     }
 
     /// A watch that ends by a compaction which nobody asked for is wrong, whatever the store calls
     /// its compacted revision.
     #[test]
-    fn a_cancellation_by_a_compaction_nobody_asked_for() {
-        let (oracle, mut log) = watched();
-        let compacted = oracle.compacted_as_asked(4);
-        log.told(&Message::Compacted(4), oracle.model(), compacted).expect_err("nobody asked");
-        log.told(&Message::Compacted(4), oracle.model(), 4).expect("somebody asked for 4");
+    fn an_unrequested_compaction_does_not_excuse_a_cancellation() {
+        let (oracle, mut checker) = watched();
+        let compacted = oracle.requested_compaction(4);
+        checker
+            .received(&Message::Compacted(4), oracle.model(), compacted)
+            .expect_err("nobody asked");
+        checker.received(&Message::Compacted(4), oracle.model(), 4).expect("somebody asked for 4");
     }
 
     /// A previous value that is missing is not excused by such a compaction either.
     #[test]
-    fn a_previous_value_missing_by_a_compaction_nobody_asked_for() {
-        let (oracle, mut log) = watched();
+    fn an_unrequested_compaction_does_not_excuse_a_missing_prev_kv() {
+        let (oracle, mut checker) = watched();
         let message = Message::Events { header: 5, events: (2..=5).map(put).collect() };
-        let compacted = oracle.compacted_as_asked(5);
-        let wrong = log.told(&message, oracle.model(), compacted).expect_err("it is missing");
-        assert!(wrong.starts_with("previous value"), "{wrong}");
-        log.told(&message, oracle.model(), 5).expect("compacted, it may be gone");
+        let compacted = oracle.requested_compaction(5);
+        let violation =
+            checker.received(&message, oracle.model(), compacted).expect_err("it is missing");
+        assert!(violation.starts_with("previous value"), "{violation}");
+        checker.received(&message, oracle.model(), 5).expect("compacted, it may be gone");
     }
 }

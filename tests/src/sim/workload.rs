@@ -39,7 +39,7 @@ impl Mix {
 }
 
 /// Writes requests for one client.
-pub struct Writer {
+pub struct Generator {
     rng: Rng,
     name: String,
     count: u64,
@@ -47,11 +47,11 @@ pub struct Writer {
     mix: Mix,
 }
 
-impl Writer {
+impl Generator {
     /// A client's writer; `name` makes its values and lease ids its own.
     #[must_use]
-    pub fn new(rng: Rng, name: String, mix: Mix) -> Writer {
-        Writer { rng, name, count: 0, leases: Vec::new(), mix }
+    pub fn new(rng: Rng, name: String, mix: Mix) -> Generator {
+        Generator { rng, name, count: 0, leases: Vec::new(), mix }
     }
 
     /// Numbers of the client itself: thinking times.
@@ -326,7 +326,7 @@ impl Writer {
             prev_kv: self.rng.coin(),
             no_put: self.rng.below(8) == 0,
             no_delete: self.rng.below(8) == 0,
-            asks_progress: self.rng.coin(),
+            requests_progress: self.rng.coin(),
         }
     }
 

@@ -45,8 +45,8 @@ impl Run {
     fn note(&mut self) {
         for member in self.group.members.values() {
             for entry in &member.applied {
-                let place = usize::try_from(entry.index - 2).expect("small");
-                match self.committed.get(place) {
+                let position = usize::try_from(entry.index - 2).expect("small");
+                match self.committed.get(position) {
                     Some(known) => assert_eq!(known, entry, "two truths at one index"),
                     None => self.committed.push(entry.clone()),
                 }

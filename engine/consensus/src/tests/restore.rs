@@ -1,7 +1,7 @@
 //! A follower that is too far behind: it is told of a checkpoint, and goes on from there.
 
 use super::world::{Group, data, node};
-use crate::{Effects, HardState, Inputs, SnapshotMark};
+use crate::{Effects, HardState, Inputs, SnapshotMetadata};
 
 /// The leader forgets what a cut-off follower lacks. The follower is told to install the checkpoint
 /// (metadata only: the bytes travel elsewhere), answers when that is durable, and gets the rest of
@@ -20,15 +20,19 @@ fn a_follower_far_behind_installs_a_checkpoint() {
     let source = group.members.get_mut(&leader).expect("the leader");
     let term = source.applied.last().expect("applied").term;
     let membership = source.node.membership().clone();
-    source.node.set_checkpoint(SnapshotMark { index: at, term, membership: membership.clone() });
+    source.node.set_checkpoint(SnapshotMetadata {
+        index: at,
+        term,
+        membership: membership.clone(),
+    });
     source.node.compact(at);
     group.step(leader, Inputs { proposals: vec![data("d")], ..Inputs::default() });
     group.settle();
     group.cut.clear();
 
     let restore = deliver_until_restore(&mut group, leader, behind);
-    let mark = restore.restore.clone().expect("a checkpoint");
-    assert_eq!((mark.index, mark.term, &mark.membership), (at, term, &membership));
+    let metadata = restore.restore.clone().expect("a checkpoint");
+    assert_eq!((metadata.index, metadata.term, &metadata.membership), (at, term, &membership));
     assert!(restore.must_write && restore.committed.is_empty());
     assert!(restore.send.is_empty(), "it answers when the checkpoint is durable");
     // Installed: written, applied, reported.
@@ -39,9 +43,9 @@ fn a_follower_far_behind_installs_a_checkpoint() {
     let effects = member.node.step(inputs);
     assert_eq!(member.node.status().commit, at);
     assert!(restore.send_after_durable.after <= number);
-    let answers = restore.send_after_durable.messages.into_iter().chain(effects.send);
+    let responses = restore.send_after_durable.messages.into_iter().chain(effects.send);
     let mut appended = Vec::new();
-    for message in answers {
+    for message in responses {
         let inputs = Inputs { messages: vec![message.data], ..Inputs::default() };
         let effects = group.step(message.to, inputs);
         assert!(effects.restore.is_none());

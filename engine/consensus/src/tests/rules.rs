@@ -12,8 +12,8 @@ fn propose(texts: &[&str]) -> Inputs {
     Inputs { proposals: texts.iter().map(|text| data(text)).collect(), ..Inputs::default() }
 }
 
-fn read(name: u64) -> Inputs {
-    Inputs { reads: vec![name], ..Inputs::default() }
+fn read(id: u64) -> Inputs {
+    Inputs { reads: vec![id], ..Inputs::default() }
 }
 
 /// A sole voter leads in the step that opens it, and C1: it commits only what is durable.
@@ -44,7 +44,7 @@ fn sole_voter_leads_at_once_and_commits_when_durable() {
 /// L3: raft is not told what a member proposes while it is alone. Whoever joins gets it all the
 /// same, and what was proposed between the wish for that and its commit.
 #[test]
-fn who_joins_gets_what_was_proposed_alone() {
+fn a_new_member_receives_payloads_proposed_before_it_joined() {
     let mut group = Group::new(&[1], 9);
     group.members.insert(2, Member::new(2, &[1], 5));
     assert_eq!(group.elect(), 1);
@@ -58,8 +58,8 @@ fn who_joins_gets_what_was_proposed_alone() {
     assert_eq!(group.members[&1].node.membership().voters, [1, 2]);
     for member in group.members.values() {
         let commands = member.applied.iter().filter(|entry| entry.kind == EntryKind::Command);
-        let told: Vec<_> = commands.map(|entry| &entry.data[..]).collect();
-        assert_eq!(told, [&b""[..], b"a", b"b", b"c", b"d"]);
+        let payloads: Vec<_> = commands.map(|entry| &entry.data[..]).collect();
+        assert_eq!(payloads, [&b""[..], b"a", b"b", b"c", b"d"]);
     }
 }
 
@@ -113,7 +113,7 @@ fn stored_change_bars_a_sole_voter() {
     let steps = vec![(ChangeKind::AddVoter, 2)];
     let change = Some(Change { steps, context: data("two") });
     let taken = group.step(1, Inputs { change, ..Inputs::default() });
-    assert!(taken.change_taken);
+    assert!(taken.change_accepted);
     let member = group.members.get_mut(&1).expect("the member");
     assert_eq!(taken.append[0].kind, EntryKind::Membership);
     assert_eq!(Node::membership_context(&taken.append[0]), Ok(data("two")));
@@ -146,7 +146,7 @@ fn sole_voter_reads_wait_for_the_first_commit_only() {
 /// C5: a question that is lost is asked again under a new number, and the late answer to the
 /// first one answers nobody.
 #[test]
-fn lost_read_question_is_asked_again() {
+fn a_lost_read_index_request_is_retried() {
     let mut group = Group::new(&[1, 2, 3], 5);
     let leader = group.elect();
     let follower = if leader == 1 { 2 } else { 1 };
@@ -164,7 +164,7 @@ fn lost_read_question_is_asked_again() {
 
 /// A stored commit beyond the last entry is cut, a term below the last entry's is raised.
 #[test]
-fn stored_hard_state_is_made_to_fit() {
+fn stored_hard_state_is_clamped_to_the_log() {
     let entry = |index, term| Entry { index, term, kind: EntryKind::Command, data: data("x") };
     let disk = super::world::Disk {
         entries: vec![entry(2, 2), entry(3, 4)],

@@ -18,7 +18,7 @@ pub(super) struct Member {
     pub(super) writes: VecDeque<Write>,
     pub(super) applied: Vec<Entry>,
     pub(super) reads: Vec<(u64, u64)>,
-    held: Vec<(u64, Message)>,
+    deferred: Vec<(u64, Message)>,
 }
 
 #[derive(Clone, Default)]
@@ -65,7 +65,7 @@ impl Member {
             writes: VecDeque::new(),
             applied: Vec::new(),
             reads: Vec::new(),
-            held: Vec::new(),
+            deferred: Vec::new(),
         }
     }
 
@@ -78,7 +78,8 @@ impl Member {
             self.writes.push_back(Write { number: effects.number, append, hard_state });
         }
         let after = effects.send_after_durable.after;
-        self.held.extend(effects.send_after_durable.messages.iter().map(|m| (after, m.clone())));
+        self.deferred
+            .extend(effects.send_after_durable.messages.iter().map(|m| (after, m.clone())));
         for entry in &effects.committed {
             let last = self.applied.last().map_or(1, |entry| entry.index);
             assert_eq!(entry.index, last + 1, "entries are applied in order, once");
@@ -101,7 +102,7 @@ impl Member {
             self.disk.write(write);
         }
         let Some(reached) = number else { return (None, Vec::new()) };
-        let free = self.held.extract_if(.., |(after, _)| *after <= reached);
+        let free = self.deferred.extract_if(.., |(after, _)| *after <= reached);
         let free = free.map(|(_, message)| message).collect();
         (number, free)
     }
@@ -113,7 +114,7 @@ impl Member {
         self.writes.clear();
         self.applied.clear();
         self.reads.clear();
-        self.held.clear();
+        self.deferred.clear();
     }
 
     pub(super) fn applied_index(&self) -> Option<u64> {

@@ -37,15 +37,16 @@ fn try_make() -> Result<LocalExecutor, (String, String)> {
     if let Some(limit) = getrlimit(Resource::Memlock).current
         && limit < BULK_MEMLOCK_BYTES_MIN
     {
-        let (limit, least) = (limit / 1024, BULK_MEMLOCK_BYTES_MIN / 1024);
-        let cause = format!("the memlock limit (RLIMIT_MEMLOCK) is {limit} KiB, below {least} KiB");
+        let (limit, minimum) = (limit / 1024, BULK_MEMLOCK_BYTES_MIN / 1024);
+        let cause =
+            format!("the memlock limit (RLIMIT_MEMLOCK) is {limit} KiB, below {minimum} KiB");
         return Err((cause, RAISE_MEMLOCK.to_owned()));
     }
     // glommio panics, and from then on each time, when its first ring of a process is refused.
     let made = std::panic::catch_unwind(|| {
         let builder = LocalExecutorBuilder::new(Placement::Unbound).name("ringbolt-bulk");
         let made = builder.io_memory(REGISTERED_BYTES).ring_depth(RING_ENTRIES).make();
-        made.map_err(|error| crate::plain(&error))
+        made.map_err(|error| crate::error_text(&error))
     });
     made.unwrap_or_else(|_| Err("the kernel refused it".to_owned())).map_err(|error| {
         // Rings count against the memlock limit, summed over all processes of the user.

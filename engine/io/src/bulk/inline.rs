@@ -4,9 +4,9 @@ use crate::planted::{self, Planted};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{directory, temporary};
+use super::{parent_directory, temporary_path};
 use crate::buffer::AlignedBuffer;
-use crate::disk::{Durability, File, OpenHow};
+use crate::disk::{Durability, File, OpenFlags};
 use crate::exec::Io;
 use crate::limits::{BULK_CHUNK_BYTES, BULK_SYNC_BYTES, DIRECT_ALIGN_BYTES};
 
@@ -28,12 +28,12 @@ impl InlineWriter {
     pub(super) async fn create(
         io: &Io,
         target: &Path,
-        room: Option<&Path>,
+        reserve: Option<&Path>,
     ) -> io::Result<InlineWriter> {
-        let temporary = temporary(target);
-        let how = OpenHow { create: true, exclusive: false, write: true, direct: true };
-        let taken = match room {
-            Some(room) => io.disk().rename(room, &temporary).await.is_ok(),
+        let temporary = temporary_path(target);
+        let how = OpenFlags { create: true, exclusive: false, write: true, direct: true };
+        let taken = match reserve {
+            Some(reserve) => io.disk().rename(reserve, &temporary).await.is_ok(),
             None => false,
         };
         let file = match io.disk().open(&temporary, how).await {
@@ -62,7 +62,7 @@ impl InlineWriter {
     pub(super) async fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let take = bytes.len().min(BULK_CHUNK_BYTES - self.filled);
-            let buffer = self.room(take);
+            let buffer = self.next_slice(take);
             buffer.copy_from_slice(&bytes[..take]);
             self.filled += take;
             bytes = &bytes[take..];
@@ -74,7 +74,7 @@ impl InlineWriter {
     }
 
     /// Where the next `size` bytes go. Most files are far smaller than a chunk.
-    fn room(&mut self, size: usize) -> &mut [u8] {
+    fn next_slice(&mut self, size: usize) -> &mut [u8] {
         let (filled, needed) = (self.filled, self.filled + size);
         let fits = |buffer: &AlignedBuffer| buffer.capacity() >= needed;
         if !self.buffer.as_ref().is_some_and(fits) {
@@ -112,7 +112,7 @@ impl InlineWriter {
     /// Ends the file: cut to its real size, synced, renamed, directory synced. Durable when it
     /// returns. Gives the size in bytes.
     pub(super) async fn finish(mut self) -> io::Result<u64> {
-        let ended = self.end().await;
+        let ended = self.commit().await;
         if ended.is_err() {
             let _ = self.io.disk().remove(&self.target).await;
             let _ = self.discard().await;
@@ -120,7 +120,7 @@ impl InlineWriter {
         ended
     }
 
-    async fn end(&mut self) -> io::Result<u64> {
+    async fn commit(&mut self) -> io::Result<u64> {
         self.flush().await?;
         self.file.truncate(self.written).await?;
         let is_checkpoint = self.target.extension().is_some_and(|ending| ending == "checkpoint");
@@ -128,7 +128,7 @@ impl InlineWriter {
             self.file.sync().await?;
         }
         self.io.disk().rename(&self.temporary, &self.target).await?;
-        self.io.disk().sync_dir(directory(&self.target)).await?;
+        self.io.disk().sync_dir(parent_directory(&self.target)).await?;
         Ok(self.written)
     }
 
@@ -150,7 +150,7 @@ pub(super) struct InlineReader {
 impl InlineReader {
     /// Opens a file.
     pub(super) async fn open(io: &Io, path: &Path) -> io::Result<InlineReader> {
-        let file = io.disk().open(path, OpenHow { direct: true, ..OpenHow::READ }).await?;
+        let file = io.disk().open(path, OpenFlags { direct: true, ..OpenFlags::READ }).await?;
         let size = file.size_at_open();
         Ok(InlineReader { file, position: 0, size })
     }
@@ -163,13 +163,13 @@ impl InlineReader {
     /// The next chunk, `None` at the end.
     pub(super) async fn next(
         &mut self,
-        spent: Option<AlignedBuffer>,
+        recycled: Option<AlignedBuffer>,
     ) -> io::Result<Option<AlignedBuffer>> {
         if self.position >= self.size {
             return Ok(None);
         }
-        let room = super::room(spent, self.size - self.position);
-        let (result, mut buffer) = self.file.read_at(room, self.position).await;
+        let reserve = super::read_buffer(recycled, self.size - self.position);
+        let (result, mut buffer) = self.file.read_at(reserve, self.position).await;
         let count = result?;
         if count == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());

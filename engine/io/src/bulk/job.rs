@@ -13,13 +13,13 @@ use crate::mailbox::Sender;
 /// One job, as its thread gets it.
 pub(super) struct Job {
     pub(super) kind: Kind,
-    pub(super) requests: Arc<Requests>,
-    pub(super) replies: Sender<Reply>,
+    pub(super) requests: Arc<RequestQueue>,
+    pub(super) responses: Sender<Response>,
 }
 
 pub(super) enum Kind {
     /// Writes a new file, in the space of `room` if there is one, chunk by chunk as requested.
-    Write { target: PathBuf, room: Option<PathBuf> },
+    Write { target: PathBuf, reserve: Option<PathBuf> },
     /// Reads a file, chunk by chunk as requested.
     Read { path: PathBuf },
     /// Makes a file of zeros. It takes no requests.
@@ -39,18 +39,18 @@ pub(super) enum Request {
 }
 
 /// From the job's thread, one for each request, in their order.
-pub(super) enum Reply {
+pub(super) enum Response {
     /// Of the job itself: the file is open, and this is its size.
     Opened(io::Result<u64>),
     /// Of `Write` and `Read`: the chunk comes back, `Read`'s with the bytes that there are.
     Chunk(io::Result<AlignedBuffer>),
     /// Of `Finish`, `Discard`, and of a zeroing job: the size of the file.
-    Ended(io::Result<u64>),
+    Finished(io::Result<u64>),
 }
 
 /// Requests on their way. Bounded by the shard, which counts the replies that it waits for.
 #[derive(Default)]
-pub(super) struct Requests {
+pub(super) struct RequestQueue {
     state: Mutex<State>,
 }
 
@@ -61,7 +61,7 @@ struct State {
     closed: bool,
 }
 
-impl Requests {
+impl RequestQueue {
     /// Hands a request over. On the shard.
     pub(super) fn push(&self, request: Request) {
         let waker = {

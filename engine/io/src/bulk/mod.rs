@@ -12,8 +12,8 @@
 mod executor;
 mod inline;
 mod job;
-mod plane;
-mod remote;
+mod threaded;
+mod worker;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,16 +24,16 @@ use crate::exec::Io;
 use crate::limits::{BULK_CHUNK_BYTES, DIRECT_ALIGN_BYTES};
 
 use inline::{InlineReader, InlineWriter};
-use remote::{RemoteReader, RemoteWriter};
+use threaded::{ThreadedReader, ThreadedWriter};
 
 /// Writes one new file front to back.
 pub struct BulkWriter {
-    way: Writer,
+    backend: Writer,
 }
 
 enum Writer {
     Inline(InlineWriter),
-    Remote(RemoteWriter),
+    Threaded(ThreadedWriter),
 }
 
 impl BulkWriter {
@@ -42,7 +42,7 @@ impl BulkWriter {
     /// # Errors
     /// The system's; [`is_full`](crate::is_full) tells a full disk.
     pub async fn create(io: &Io, target: &Path) -> io::Result<BulkWriter> {
-        BulkWriter::create_in(io, target, None).await
+        BulkWriter::create_from_reserve(io, target, None).await
     }
 
     /// As `create`, in the space of `room`, a file that nobody else uses: it becomes the new one.
@@ -50,12 +50,16 @@ impl BulkWriter {
     ///
     /// # Errors
     /// As `create`.
-    pub async fn create_in(io: &Io, target: &Path, room: Option<&Path>) -> io::Result<BulkWriter> {
-        let way = match io.driver().bulk_plane() {
-            BulkPlane::Inline => Writer::Inline(InlineWriter::create(io, target, room).await?),
-            plane => Writer::Remote(RemoteWriter::create(io, plane, target, room).await?),
+    pub async fn create_from_reserve(
+        io: &Io,
+        target: &Path,
+        reserve: Option<&Path>,
+    ) -> io::Result<BulkWriter> {
+        let backend = match io.driver().bulk_plane() {
+            BulkPlane::Inline => Writer::Inline(InlineWriter::create(io, target, reserve).await?),
+            plane => Writer::Threaded(ThreadedWriter::create(io, plane, target, reserve).await?),
         };
-        Ok(BulkWriter { way })
+        Ok(BulkWriter { backend })
     }
 
     /// Appends bytes. They are on their way when it returns, not yet durable.
@@ -63,9 +67,9 @@ impl BulkWriter {
     /// # Errors
     /// The system's, also of earlier bytes. The file is then removed by `discard`.
     pub async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        match &mut self.way {
+        match &mut self.backend {
             Writer::Inline(writer) => writer.write(bytes).await,
-            Writer::Remote(writer) => writer.write(bytes).await,
+            Writer::Threaded(writer) => writer.write(bytes).await,
         }
     }
 
@@ -75,9 +79,9 @@ impl BulkWriter {
     /// # Errors
     /// The system's. Nothing is left of the file then, as far as the disk allows.
     pub async fn finish(self) -> io::Result<u64> {
-        match self.way {
+        match self.backend {
             Writer::Inline(writer) => writer.finish().await,
-            Writer::Remote(writer) => writer.finish().await,
+            Writer::Threaded(writer) => writer.finish().await,
         }
     }
 
@@ -86,21 +90,21 @@ impl BulkWriter {
     /// # Errors
     /// The system's.
     pub async fn discard(self) -> io::Result<()> {
-        match self.way {
+        match self.backend {
             Writer::Inline(writer) => writer.discard().await,
-            Writer::Remote(writer) => writer.discard().await,
+            Writer::Threaded(writer) => writer.discard().await,
         }
     }
 }
 
 /// Reads one file front to back.
 pub struct BulkReader {
-    way: Reader,
+    backend: Reader,
 }
 
 enum Reader {
     Inline(InlineReader),
-    Remote(RemoteReader),
+    Threaded(ThreadedReader),
 }
 
 impl BulkReader {
@@ -109,19 +113,19 @@ impl BulkReader {
     /// # Errors
     /// The system's.
     pub async fn open(io: &Io, path: &Path) -> io::Result<BulkReader> {
-        let way = match io.driver().bulk_plane() {
+        let backend = match io.driver().bulk_plane() {
             BulkPlane::Inline => Reader::Inline(InlineReader::open(io, path).await?),
-            plane => Reader::Remote(RemoteReader::open(io, plane, path).await?),
+            plane => Reader::Threaded(ThreadedReader::open(io, plane, path).await?),
         };
-        Ok(BulkReader { way })
+        Ok(BulkReader { backend })
     }
 
     /// Size of the file in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
-        match &self.way {
+        match &self.backend {
             Reader::Inline(reader) => reader.size(),
-            Reader::Remote(reader) => reader.size(),
+            Reader::Threaded(reader) => reader.size(),
         }
     }
 
@@ -132,11 +136,11 @@ impl BulkReader {
     /// The system's; `UnexpectedEof` when the file became shorter.
     pub async fn next(
         &mut self,
-        spent: Option<AlignedBuffer>,
+        recycled: Option<AlignedBuffer>,
     ) -> io::Result<Option<AlignedBuffer>> {
-        match &mut self.way {
-            Reader::Inline(reader) => reader.next(spent).await,
-            Reader::Remote(reader) => reader.next(spent).await,
+        match &mut self.backend {
+            Reader::Inline(reader) => reader.next(recycled).await,
+            Reader::Threaded(reader) => reader.next(recycled).await,
         }
     }
 }
@@ -149,13 +153,13 @@ impl BulkReader {
 pub async fn zero_file(io: &Io, target: &Path, size: u64) -> io::Result<()> {
     match io.driver().bulk_plane() {
         BulkPlane::Inline => {}
-        plane => return remote::zero_file(io, plane, target, size).await,
+        plane => return threaded::zero_file(io, plane, target, size).await,
     }
     let mut writer = InlineWriter::create(io, target, None).await?;
-    let zeros = vec![0u8; chunk_of(size)];
+    let zeros = vec![0u8; chunk_bytes(size)];
     let mut left = size;
     while left > 0 {
-        let take = chunk_of(left);
+        let take = chunk_bytes(left);
         if let Err(error) = writer.write(&zeros[..take]).await {
             let _ = writer.discard().await;
             return Err(error);
@@ -166,28 +170,28 @@ pub async fn zero_file(io: &Io, target: &Path, size: u64) -> io::Result<()> {
 }
 
 /// Bytes of the next chunk where so many are left.
-fn chunk_of(left: u64) -> usize {
+fn chunk_bytes(left: u64) -> usize {
     usize::try_from(left).unwrap_or(usize::MAX).min(BULK_CHUNK_BYTES)
 }
 
 /// Room for the next chunk where so many bytes are left.
-fn room(spent: Option<AlignedBuffer>, left: u64) -> AlignedBuffer {
-    let size = chunk_of(left).next_multiple_of(DIRECT_ALIGN_BYTES);
-    let spent = spent.filter(|buffer| buffer.capacity() >= size);
-    let mut buffer = spent.unwrap_or_else(|| AlignedBuffer::zeroed(size));
+fn read_buffer(recycled: Option<AlignedBuffer>, left: u64) -> AlignedBuffer {
+    let size = chunk_bytes(left).next_multiple_of(DIRECT_ALIGN_BYTES);
+    let recycled = recycled.filter(|buffer| buffer.capacity() >= size);
+    let mut buffer = recycled.unwrap_or_else(|| AlignedBuffer::zeroed(size));
     buffer.set_len(size);
     buffer
 }
 
 /// The name of a file until it is whole.
-fn temporary(target: &Path) -> PathBuf {
+fn temporary_path(target: &Path) -> PathBuf {
     let mut name = target.as_os_str().to_owned();
     name.push(".partial");
     PathBuf::from(name)
 }
 
 /// The directory whose names must be durable for `target` to be.
-fn directory(target: &Path) -> &Path {
+fn parent_directory(target: &Path) -> &Path {
     match target.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),

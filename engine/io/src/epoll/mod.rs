@@ -18,30 +18,30 @@ use std::sync::Arc;
 use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;
 
-use crate::driver::{BulkPlane, Call, Done, Driver, HandleId, Op, RemoteWaker, Token};
+use crate::driver::{BulkPlane, Done, Driver, FsCall, HandleId, Op, RemoteWaker, Token};
 use crate::limits::{CONNECT_RETRY, DISK_THREADS_MAX, EPOLL_EVENTS_MAX};
-use crate::net::{Address, ListenHow};
-use crate::system::clock::{self, Seeded};
+use crate::net::{Address, ListenOptions};
+use crate::system::clock::{self, SeededRng};
+use crate::system::cpu_yield::CpuYield;
 use crate::system::files::{self, SharedFile};
 use crate::system::handles::Handles;
-use crate::system::pool::{Answer, Answers, Pool};
-use crate::system::sockets::{Waits, listen, unknown};
-use crate::system::wake::WakeLine;
-use crate::system::way::Way;
+use crate::system::pool::{Completions, JobOutput, Pool};
+use crate::system::sockets::{Blocking, bad_handle, listen};
+use crate::system::wake::Wakeup;
 use crate::time::{MonoTime, WallTime};
 
-use sockets::{Connecting, Listening, Streaming};
+use sockets::{ConnectState, ListenerState, StreamState};
 
 /// Marks the event of the wake line; no handle has it, their indexes are smaller.
 const WAKE_DATA: u64 = u64::MAX;
 
 /// The driver. Lives on its shard's thread.
 pub struct Epoll {
-    line: Arc<WakeLine>,
+    wakeup: Arc<Wakeup>,
     waker: RemoteWaker,
-    answers: Arc<Answers>,
-    random: Seeded,
-    way: Way,
+    completions: Arc<Completions>,
+    random: SeededRng,
+    cpu_yield: CpuYield,
     state: RefCell<State>,
 }
 
@@ -64,9 +64,9 @@ struct State {
 
 enum Entry {
     File(SharedFile),
-    Stream(Streaming),
-    Listener(Listening),
-    Connecting(Connecting),
+    Stream(StreamState),
+    Listener(ListenerState),
+    Connecting(ConnectState),
 }
 
 impl Epoll {
@@ -75,12 +75,12 @@ impl Epoll {
     /// # Errors
     /// The system's: out of file descriptors or memory.
     pub fn new(seed: u64) -> io::Result<Epoll> {
-        let line = WakeLine::new()?;
+        let wakeup = Wakeup::new()?;
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let data = epoll::EventData::new_u64(WAKE_DATA);
-        epoll::add(&epoll, line.event(), data, epoll::EventFlags::IN | epoll::EventFlags::ET)?;
-        let answers = Answers::new(line.clone());
-        let ring = line.clone();
+        epoll::add(&epoll, wakeup.event(), data, epoll::EventFlags::IN | epoll::EventFlags::ET)?;
+        let completions = Completions::new(wakeup.clone());
+        let ring = wakeup.clone();
         let state = State {
             epoll,
             handles: Handles::new(),
@@ -91,15 +91,15 @@ impl Epoll {
             events: Vec::with_capacity(EPOLL_EVENTS_MAX),
             scratch: vec![0; crate::limits::READ_BYTES_MAX],
             fine_timeouts: true,
-            disk: Pool::new("ringbolt-disk", DISK_THREADS_MAX, answers.clone()),
-            control: Pool::new("ringbolt-file", 1, answers.clone()),
+            disk: Pool::new("ringbolt-disk", DISK_THREADS_MAX, completions.clone()),
+            control: Pool::new("ringbolt-file", 1, completions.clone()),
         };
         Ok(Epoll {
-            line,
-            waker: Arc::new(move || ring.ring()),
-            answers,
-            random: Seeded::new(seed),
-            way: Way::new(),
+            wakeup,
+            waker: Arc::new(move || ring.notify()),
+            completions,
+            random: SeededRng::new(seed),
+            cpu_yield: CpuYield::new(),
             state: RefCell::new(state),
         })
     }
@@ -107,10 +107,10 @@ impl Epoll {
     /// Moves every answer there is into `done`.
     fn collect(&self, state: &mut State, done: &mut Vec<(Token, Done)>) {
         done.append(&mut state.ready);
-        for (token, answer) in self.answers.take() {
-            done.push((token, state.finish(answer)));
+        for (token, output) in self.completions.take() {
+            done.push((token, state.finish(output)));
         }
-        if state.await_wake.is_some() && self.line.take() {
+        if state.await_wake.is_some() && self.wakeup.take() {
             let token = state.await_wake.take().expect("looked at in the line above");
             done.push((token, Done::Woken));
         }
@@ -133,18 +133,18 @@ impl Driver for Epoll {
     fn park(&self, until: Option<MonoTime>, done: &mut Vec<(Token, Done)>) {
         let state = &mut *self.state.borrow_mut();
         self.collect(state, done);
-        let mut wait = state.wait_at_most(until);
+        let mut wait = state.wait_timeout(until);
         if !done.is_empty() {
-            wait = Some(ZERO);
+            wait = Some(NO_WAIT);
         }
-        if wait != Some(ZERO) {
-            self.line.fall_asleep();
-            if self.line.is_rung() || !self.answers.is_empty() {
-                wait = Some(ZERO);
+        if wait != Some(NO_WAIT) {
+            self.wakeup.begin_park();
+            if self.wakeup.is_notified() || !self.completions.is_empty() {
+                wait = Some(NO_WAIT);
             }
         }
         state.wait(wait);
-        self.line.awaken();
+        self.wakeup.end_park();
         state.drive_events();
         state.retry_connects();
         self.collect(state, done);
@@ -166,8 +166,8 @@ impl Driver for Epoll {
         self.state.borrow_mut().adopt(socket.into())
     }
 
-    fn listen(&self, address: &Address, how: &ListenHow) -> io::Result<(HandleId, Address)> {
-        let bound = listen(address, how, Waits::No)?;
+    fn listen(&self, address: &Address, how: &ListenOptions) -> io::Result<(HandleId, Address)> {
+        let bound = listen(address, how, Blocking::No)?;
         let address = bound.address.clone();
         let handle = self.state.borrow_mut().add_listener(bound)?;
         Ok((handle, address))
@@ -189,8 +189,8 @@ impl Driver for Epoll {
         self.waker.clone()
     }
 
-    fn give_way(&self) {
-        self.way.give();
+    fn yield_cpu(&self) {
+        self.cpu_yield.yield_if_due();
     }
 
     fn bulk_plane(&self) -> BulkPlane {
@@ -198,39 +198,39 @@ impl Driver for Epoll {
     }
 }
 
-const ZERO: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
+const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 
 impl State {
     fn submit(&mut self, token: Token, op: Op) {
         match op {
             Op::Write { file, buffer, offset, durability } => {
                 let Some(file) = self.file(file) else {
-                    return self.answer(token, Done::Written(Err(unknown()), buffer));
+                    return self.complete(token, Done::Written(Err(bad_handle()), buffer));
                 };
                 self.disk.run(Box::new(move || {
                     let result = files::write(&file, &buffer, offset, durability);
-                    Some((token, Answer::Done(Done::Written(result, buffer))))
+                    Some((token, JobOutput::Done(Done::Written(result, buffer))))
                 }));
             }
             Op::Read { file, mut buffer, offset } => {
                 let Some(file) = self.file(file) else {
-                    return self.answer(token, Done::Read(Err(unknown()), buffer));
+                    return self.complete(token, Done::Read(Err(bad_handle()), buffer));
                 };
                 self.disk.run(Box::new(move || {
                     let result = files::read(&file, &mut buffer, offset);
-                    Some((token, Answer::Done(Done::Read(result, buffer))))
+                    Some((token, JobOutput::Done(Done::Read(result, buffer))))
                 }));
             }
             Op::Sync { file } => {
                 let Some(file) = self.file(file) else {
-                    return self.answer(token, Done::Synced(Err(unknown())));
+                    return self.complete(token, Done::Synced(Err(bad_handle())));
                 };
                 self.disk.run(Box::new(move || {
                     let result = rustix::fs::fdatasync(&file).map_err(io::Error::from);
-                    Some((token, Answer::Done(Done::Synced(result))))
+                    Some((token, JobOutput::Done(Done::Synced(result))))
                 }));
             }
-            Op::Call(call) => self.call(token, call),
+            Op::Fs(call) => self.call(token, call),
             Op::Accept { listener } => self.accept(token, listener),
             Op::Connect { address } => self.connect(token, &address),
             Op::Receive { stream, into } => self.receive(token, stream, into),
@@ -242,15 +242,15 @@ impl State {
         }
     }
 
-    fn call(&mut self, token: Token, call: Call) {
+    fn call(&mut self, token: Token, call: FsCall) {
         let file = match &call {
-            Call::Lock(file) | Call::Truncate { file, .. } | Call::Allocate { file, .. } => {
+            FsCall::Lock(file) | FsCall::Truncate { file, .. } | FsCall::Allocate { file, .. } => {
                 self.file(*file)
             }
             _ => None,
         };
         self.control.run(Box::new(move || {
-            Some((token, Answer::Called(files::execute(&call, file.as_ref()))))
+            Some((token, JobOutput::Fs(files::execute(&call, file.as_ref()))))
         }));
     }
 
@@ -262,16 +262,16 @@ impl State {
     }
 
     /// Makes an answer of what a helper thread gave.
-    fn finish(&mut self, answer: Answer) -> Done {
-        let outcome = match answer {
-            Answer::Done(done) => return done,
-            Answer::Called(outcome) => outcome,
+    fn finish(&mut self, output: JobOutput) -> Done {
+        let outcome = match output {
+            JobOutput::Done(done) => return done,
+            JobOutput::Fs(outcome) => outcome,
         };
         let keep = |file| self.handles.insert(Entry::File(file));
-        Done::Called(outcome.map(|outcome| outcome.into_reply(keep)))
+        Done::Fs(outcome.map(|outcome| outcome.into_result(keep)))
     }
 
-    fn answer(&mut self, token: Token, done: Done) {
+    fn complete(&mut self, token: Token, done: Done) {
         self.ready.push((token, done));
     }
 
@@ -282,14 +282,14 @@ impl State {
                 drop(file);
                 None
             })),
-            Some(Entry::Stream(stream)) => self.end_stream(stream),
-            Some(Entry::Listener(listener)) => self.end_listener(listener),
-            Some(Entry::Connecting(connecting)) => self.end_connecting(connecting),
+            Some(Entry::Stream(stream)) => self.close_stream(stream),
+            Some(Entry::Listener(listener)) => self.close_listener(listener),
+            Some(Entry::Connecting(connecting)) => self.abort_connect(connecting),
             None => {}
         }
     }
 
-    fn wait_at_most(&self, until: Option<MonoTime>) -> Option<Timespec> {
+    fn wait_timeout(&self, until: Option<MonoTime>) -> Option<Timespec> {
         let now = clock::now();
         let retry = (!self.retries.is_empty()).then(|| now + CONNECT_RETRY);
         let until = match (until, retry) {

@@ -18,30 +18,30 @@ use socket2::Socket;
 use super::{Entry, State, WAKE_DATA};
 use crate::driver::{Done, HandleId, Token};
 use crate::limits::SEND_SLICES_MAX;
-use crate::net::{Address, Peer};
+use crate::net::{Address, ClientAddress};
 use crate::system::sockets::{
-    Bound, SocketFile, Waits, cancelled, is_of_one_connection, new_socket, socket_address, unknown,
-    welcome,
+    Blocking, Bound, SocketFile, bad_handle, cancelled, is_transient_accept_error, new_socket,
+    prepare_accepted, socket_address,
 };
 
 /// A connected socket.
-pub(super) struct Streaming {
+pub(super) struct StreamState {
     socket: Socket,
     readable: bool,
     writable: bool,
     /// The peer sends no more, or the connection failed: every read answers at once.
     ended: bool,
     receives: VecDeque<(Token, Vec<u8>)>,
-    sends: VecDeque<Sending>,
+    sends: VecDeque<PendingSend>,
 }
 
-struct Sending {
+struct PendingSend {
     token: Token,
     buffers: VecDeque<Bytes>,
 }
 
 /// A bound socket.
-pub(super) struct Listening {
+pub(super) struct ListenerState {
     socket: Socket,
     address: Address,
     file: Option<SocketFile>,
@@ -50,7 +50,7 @@ pub(super) struct Listening {
 }
 
 /// A socket on its way.
-pub(super) struct Connecting {
+pub(super) struct ConnectState {
     socket: Socket,
     address: Address,
     token: Token,
@@ -98,7 +98,7 @@ impl State {
     }
 
     fn add_stream(&mut self, socket: Socket) -> io::Result<HandleId> {
-        let handle = self.handles.insert(Entry::Stream(Streaming::new(socket)));
+        let handle = self.handles.insert(Entry::Stream(StreamState::new(socket)));
         let Some(Entry::Stream(stream)) = self.handles.get(handle) else {
             unreachable!("inserted in the line above")
         };
@@ -116,7 +116,7 @@ impl State {
     pub(super) fn add_listener(&mut self, bound: Bound) -> io::Result<HandleId> {
         let Bound { socket, address, file } = bound;
         let listening =
-            Listening { socket, address, file, readable: true, accepts: VecDeque::new() };
+            ListenerState { socket, address, file, readable: true, accepts: VecDeque::new() };
         let handle = self.handles.insert(Entry::Listener(listening));
         let Some(Entry::Listener(listener)) = self.handles.get(handle) else {
             unreachable!("inserted in the line above")
@@ -130,7 +130,7 @@ impl State {
 
     pub(super) fn accept(&mut self, token: Token, handle: HandleId) {
         let Some(Entry::Listener(listener)) = self.handles.get_mut(handle) else {
-            return self.answer(token, Done::Accepted(Err(unknown())));
+            return self.complete(token, Done::Accepted(Err(bad_handle())));
         };
         listener.accepts.push_back(token);
         self.waiting.insert(token, handle);
@@ -148,34 +148,34 @@ impl State {
                     listener.readable = false;
                     return;
                 }
-                Err(error) if is_of_one_connection(&error) => continue,
+                Err(error) if is_transient_accept_error(&error) => continue,
                 other => other,
             };
             let token = listener.accepts.pop_front().expect("looked at above");
             self.waiting.remove(&token);
-            let result = result.and_then(|(socket, peer)| Ok((self.add_stream(socket)?, peer)));
-            self.answer(token, Done::Accepted(result));
+            let result = result.and_then(|(socket, client)| Ok((self.add_stream(socket)?, client)));
+            self.complete(token, Done::Accepted(result));
         }
     }
 
-    pub(super) fn end_listener(&mut self, listener: Listening) {
+    pub(super) fn close_listener(&mut self, listener: ListenerState) {
         if let Some(file) = &listener.file {
             file.remove();
         }
         for token in listener.accepts {
             self.waiting.remove(&token);
-            self.answer(token, Done::Accepted(Err(cancelled())));
+            self.complete(token, Done::Accepted(Err(cancelled())));
         }
     }
 
     // ---- connecting ----
 
     pub(super) fn connect(&mut self, token: Token, address: &Address) {
-        let socket = match new_socket(address, Waits::No) {
+        let socket = match new_socket(address, Blocking::No) {
             Ok(socket) => socket,
-            Err(error) => return self.answer(token, Done::Connected(Err(error))),
+            Err(error) => return self.complete(token, Done::Connected(Err(error))),
         };
-        let connecting = Connecting { socket, address: address.clone(), token };
+        let connecting = ConnectState { socket, address: address.clone(), token };
         let handle = self.handles.insert(Entry::Connecting(connecting));
         self.waiting.insert(token, handle);
         self.try_connect(handle);
@@ -186,14 +186,14 @@ impl State {
         let socket = &connecting.socket;
         let tried = socket_address(&connecting.address).and_then(|target| socket.connect(&target));
         match tried {
-            Ok(()) => self.end_connect(handle, Ok(())),
+            Ok(()) => self.finish_connect(handle, Ok(())),
             Err(error) if error.raw_os_error() == Some(libc::EINPROGRESS) => {
                 if let Err(error) = self.register(socket, handle) {
-                    self.end_connect(handle, Err(error));
+                    self.finish_connect(handle, Err(error));
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.retries.push(handle),
-            Err(error) => self.end_connect(handle, Err(error)),
+            Err(error) => self.finish_connect(handle, Err(error)),
         }
     }
 
@@ -213,11 +213,12 @@ impl State {
             Ok(None) => Ok(()),
             Ok(Some(error)) | Err(error) => Err(error),
         };
-        self.end_connect(handle, result);
+        self.finish_connect(handle, result);
     }
 
-    fn end_connect(&mut self, handle: HandleId, result: io::Result<()>) {
-        let Some(Entry::Connecting(Connecting { socket, token, .. })) = self.handles.remove(handle)
+    fn finish_connect(&mut self, handle: HandleId, result: io::Result<()>) {
+        let Some(Entry::Connecting(ConnectState { socket, token, .. })) =
+            self.handles.remove(handle)
         else {
             return;
         };
@@ -225,12 +226,12 @@ impl State {
         // Registered anew: the stream has a handle of its own.
         let _ = epoll::delete(&self.epoll, socket.as_fd());
         let result = result.and_then(|()| self.add_stream(socket));
-        self.answer(token, Done::Connected(result));
+        self.complete(token, Done::Connected(result));
     }
 
-    pub(super) fn end_connecting(&mut self, connecting: Connecting) {
+    pub(super) fn abort_connect(&mut self, connecting: ConnectState) {
         self.waiting.remove(&connecting.token);
-        self.answer(connecting.token, Done::Connected(Err(cancelled())));
+        self.complete(connecting.token, Done::Connected(Err(cancelled())));
     }
 
     // ---- streams ----
@@ -257,7 +258,7 @@ impl State {
 
     pub(super) fn receive(&mut self, token: Token, handle: HandleId, into: Vec<u8>) {
         let Some(Entry::Stream(stream)) = self.handles.get_mut(handle) else {
-            return self.answer(token, Done::Received(Err(unknown()), into));
+            return self.complete(token, Done::Received(Err(bad_handle()), into));
         };
         stream.receives.push_back((token, into));
         self.waiting.insert(token, handle);
@@ -295,9 +296,9 @@ impl State {
 
     pub(super) fn send(&mut self, token: Token, handle: HandleId, buffers: Vec<Bytes>) {
         let Some(Entry::Stream(stream)) = self.handles.get_mut(handle) else {
-            return self.answer(token, Done::Sent(Err(unknown())));
+            return self.complete(token, Done::Sent(Err(bad_handle())));
         };
-        stream.sends.push_back(Sending { token, buffers: buffers.into() });
+        stream.sends.push_back(PendingSend { token, buffers: buffers.into() });
         if stream.sends.len() == 1 {
             self.drive_sends(handle);
         }
@@ -307,7 +308,7 @@ impl State {
         let Some(Entry::Stream(stream)) = self.handles.get_mut(handle) else { return };
         while stream.writable {
             let Some(sending) = stream.sends.front_mut() else { return };
-            let result = match sending.step(&stream.socket) {
+            let result = match sending.send_once(&stream.socket) {
                 Ok(true) => Ok(()),
                 Ok(false) => continue,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -329,13 +330,13 @@ impl State {
         }
     }
 
-    pub(super) fn end_stream(&mut self, stream: Streaming) {
+    pub(super) fn close_stream(&mut self, stream: StreamState) {
         for (token, into) in stream.receives {
             self.waiting.remove(&token);
-            self.answer(token, Done::Received(Err(cancelled()), into));
+            self.complete(token, Done::Received(Err(cancelled()), into));
         }
         for sending in stream.sends {
-            self.answer(sending.token, Done::Sent(Err(cancelled())));
+            self.complete(sending.token, Done::Sent(Err(cancelled())));
         }
     }
 
@@ -345,13 +346,13 @@ impl State {
         match self.handles.get_mut(handle) {
             Some(Entry::Listener(listener)) => {
                 listener.accepts.retain(|waiting| *waiting != token);
-                self.answer(token, Done::Accepted(Err(cancelled())));
+                self.complete(token, Done::Accepted(Err(cancelled())));
             }
             Some(Entry::Stream(stream)) => {
                 let at = stream.receives.iter().position(|(waiting, _)| *waiting == token);
                 let at = at.expect("what waits on a stream is in its queue");
                 let (_, into) = stream.receives.remove(at).expect("found in the line above");
-                self.answer(token, Done::Received(Err(cancelled()), into));
+                self.complete(token, Done::Received(Err(cancelled()), into));
             }
             Some(Entry::Connecting(_)) => self.close(handle),
             Some(Entry::File(_)) | None => unreachable!("only sockets are waited on"),
@@ -359,9 +360,9 @@ impl State {
     }
 }
 
-impl Streaming {
-    fn new(socket: Socket) -> Streaming {
-        Streaming {
+impl StreamState {
+    fn new(socket: Socket) -> StreamState {
+        StreamState {
             socket,
             // Registration gives an event for what is there already.
             readable: false,
@@ -373,9 +374,9 @@ impl Streaming {
     }
 }
 
-impl Sending {
+impl PendingSend {
     /// Sends once; true when nothing is left.
-    fn step(&mut self, socket: &Socket) -> io::Result<bool> {
+    fn send_once(&mut self, socket: &Socket) -> io::Result<bool> {
         while self.buffers.front().is_some_and(Bytes::is_empty) {
             self.buffers.pop_front();
         }
@@ -397,9 +398,9 @@ impl Sending {
     }
 }
 
-fn accept_once(listener: &Listening) -> io::Result<(Socket, Peer)> {
+fn accept_once(listener: &ListenerState) -> io::Result<(Socket, ClientAddress)> {
     let flags = libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC;
     let (socket, _) = listener.socket.accept4(flags)?;
-    let peer = welcome(&socket, &listener.address);
-    Ok((socket, peer))
+    let client = prepare_accepted(&socket, &listener.address);
+    Ok((socket, client))
 }

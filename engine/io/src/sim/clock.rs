@@ -38,7 +38,7 @@ impl Clock {
     }
 
     /// The earliest world time, `now` or later, at which this clock shows `when`.
-    pub(super) fn world(&self, when: MonoTime, now: u64) -> u64 {
+    pub(super) fn world_time(&self, when: MonoTime, now: u64) -> u64 {
         let start = self.at.max(self.frozen_until);
         let left = i128::from(when.0.saturating_sub(self.mono));
         let rate = MILLION + i128::from(self.drift_ppm);
@@ -97,7 +97,7 @@ mod tests {
             let mut clock = Clock::new(5_000);
             clock.set_drift(9_000, drift);
             for when in [4_002, 4_010, 1_000_000, 77_777_777] {
-                let world = clock.world(MonoTime(when), 9_000);
+                let world = clock.world_time(MonoTime(when), 9_000);
                 assert!(clock.mono(world).0 >= when);
                 assert!(world == 9_000 || clock.mono(world - 1).0 < when);
             }
@@ -113,7 +113,7 @@ mod tests {
         assert_eq!(clock.mono(10).0, 111);
         clock.freeze(20, 50);
         assert_eq!([clock.mono(20).0, clock.mono(69).0, clock.mono(75).0], [121, 121, 126]);
-        assert_eq!(clock.world(MonoTime(122), 30), 71);
+        assert_eq!(clock.world_time(MonoTime(122), 30), 71);
         let before = clock.wall(80);
         clock.jump_wall(-1_000_000_000);
         assert_eq!(clock.wall(80).as_secs(), before.as_secs() - 1);

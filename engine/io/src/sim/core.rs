@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::clock::Clock;
-use super::disk::{Fate, FileSystem, Loss};
-use super::limits::{LOOKS_PER_LONG_WORK, SHORT_WORK_NS};
+use super::disk::{FileSystem, Injection, Loss};
+use super::limits::{CLOCK_READS_PER_LONG_WORK, SHORT_WORK_NS};
 use super::net::{NetEvent, Network};
 use super::rng::Rng;
 use super::trace::Trace;
 use super::{CrashKind, SimConfig};
 use crate::disk::Durability;
-use crate::driver::{Call, Done, HandleId, Op, Token};
+use crate::driver::{Done, FsCall, HandleId, Op, Token};
 use crate::time::MonoTime;
 
 pub(super) type Shared = Rc<RefCell<Core>>;
@@ -26,11 +26,11 @@ pub(super) type Shared = Rc<RefCell<Core>>;
 pub(super) struct ShardRef {
     pub(super) machine: usize,
     pub(super) shard: usize,
-    pub(super) life: u64,
+    pub(super) run: u64,
 }
 
 /// Where the answers for a shard wait until its next turn.
-pub(super) struct Port {
+pub(super) struct ShardPort {
     done: Vec<(Token, Done)>,
     await_wake: Option<Token>,
     pub(super) woken: Arc<AtomicBool>,
@@ -38,14 +38,14 @@ pub(super) struct Port {
 }
 
 /// A disk operation between submission and completion.
-struct Flight {
+struct DiskOp {
     from: ShardRef,
     token: Token,
     op: Op,
-    fate: Fate,
+    injection: Injection,
     /// What a sync covers: the changes completed when it was submitted.
     covers: u64,
-    fresh: HandleId,
+    new_handle: HandleId,
 }
 
 /// Sees the path, the offset and the bytes of a write.
@@ -55,7 +55,7 @@ pub type WriteHook = Rc<dyn Fn(&Path, u64, &[u8])>;
 #[derive(Clone, Copy)]
 pub(super) struct CrashAtWrite {
     pub(super) bytes_min: usize,
-    pub(super) others: u64,
+    pub(super) skip: u64,
     pub(super) kind: CrashKind,
 }
 
@@ -63,7 +63,7 @@ pub(super) struct Machine {
     pub(super) clock: Clock,
     pub(super) files: FileSystem,
     pub(super) alive: bool,
-    pub(super) life: u64,
+    pub(super) run: u64,
     pub(super) ended_at: MonoTime,
     pub(super) ops: u64,
     pub(super) crash_at: Option<(u64, CrashKind)>,
@@ -71,12 +71,12 @@ pub(super) struct Machine {
     /// Shown each write when it is asked for.
     pub(super) on_write: Option<WriteHook>,
     pub(super) crash_due: Option<CrashKind>,
-    pub(super) ports: Vec<Port>,
-    flights: BTreeMap<u64, Flight>,
+    pub(super) ports: Vec<ShardPort>,
+    in_flight: BTreeMap<u64, DiskOp>,
 }
 
 pub(super) enum Event {
-    Disk { machine: usize, flight: u64 },
+    Disk { machine: usize, disk_op: u64 },
     Net(NetEvent),
 }
 
@@ -97,10 +97,10 @@ pub(super) struct Core {
 
 impl Core {
     /// The time that a shard sees within its turn, a little later at each look.
-    pub(super) fn look(&mut self) -> u64 {
+    pub(super) fn read_clock(&mut self) -> u64 {
         let most = self.config.work_ns;
         if most > 0 {
-            let is_long = self.rng.below(LOOKS_PER_LONG_WORK) == 0;
+            let is_long = self.rng.below(CLOCK_READS_PER_LONG_WORK) == 0;
             let most = if is_long { most } else { most.min(SHORT_WORK_NS) };
             self.spent += self.rng.below(most);
         }
@@ -128,7 +128,7 @@ impl Core {
             clock: Clock::new(self.now),
             files: FileSystem::new(&mut self.rng),
             alive: false,
-            life: 0,
+            run: 0,
             ended_at: MonoTime(0),
             ops: 0,
             crash_at: None,
@@ -136,21 +136,21 @@ impl Core {
             on_write: None,
             crash_due: None,
             ports: Vec::new(),
-            flights: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
         };
         self.machines.push(machine);
         self.machines.len() - 1
     }
 
-    pub(super) fn begin_life(&mut self, machine: usize, shards: usize) -> u64 {
+    pub(super) fn begin_run(&mut self, machine: usize, shards: usize) -> u64 {
         let rngs: Vec<Rng> = (0..shards).map(|_| self.rng.fork()).collect();
         let machine = &mut self.machines[machine];
         assert!(!machine.alive, "a machine runs one process at a time");
         machine.alive = true;
-        machine.life += 1;
+        machine.run += 1;
         machine.crash_due = None;
-        machine.ports = rngs.into_iter().map(Port::new).collect();
-        machine.life
+        machine.ports = rngs.into_iter().map(ShardPort::new).collect();
+        machine.run
     }
 
     pub(super) fn fresh_handle(&mut self) -> HandleId {
@@ -160,10 +160,10 @@ impl Core {
 
     pub(super) fn is_current(&self, shard: ShardRef) -> bool {
         let machine = &self.machines[shard.machine];
-        machine.alive && machine.life == shard.life
+        machine.alive && machine.run == shard.run
     }
 
-    pub(super) fn port(&mut self, shard: ShardRef) -> Option<&mut Port> {
+    pub(super) fn port(&mut self, shard: ShardRef) -> Option<&mut ShardPort> {
         if !self.is_current(shard) {
             return None;
         }
@@ -180,23 +180,23 @@ impl Core {
     }
 
     /// Lets the earliest event happen.
-    pub(super) fn happen(&mut self) {
+    pub(super) fn process_next_event(&mut self) {
         let Some(((time, sequence), event)) = self.events.pop_first() else { return };
         assert!(time >= self.now, "time never goes back");
         self.now = time;
         self.trace.fold_all(&[time, sequence]);
         match event {
-            Event::Disk { machine, flight } => self.land(machine, flight),
+            Event::Disk { machine, disk_op } => self.complete_disk_op(machine, disk_op),
             Event::Net(event) => self.net_event(event),
         }
     }
 
     /// Gives an answer to a shard, if the process that asked still lives.
-    pub(super) fn answer(&mut self, shard: ShardRef, token: Token, done: Done) {
-        let facts = [self.now, shard.machine as u64, token.0, outcome_of(&done)];
+    pub(super) fn complete(&mut self, shard: ShardRef, token: Token, done: Done) {
+        let fields = [self.now, shard.machine as u64, token.0, outcome_of(&done)];
         if let Some(port) = self.port(shard) {
             port.done.push((token, done));
-            self.trace.fold_all(&facts);
+            self.trace.fold_all(&fields);
         }
     }
 
@@ -207,24 +207,24 @@ impl Core {
             }
             return;
         }
-        if !self.is_current(shard) || !self.count(shard) {
+        if !self.is_current(shard) || !self.count_op(shard) {
             return;
         }
         self.trace.fold_all(&[self.now, shard.machine as u64, shard.shard as u64, token.0]);
         if let Op::Write { file, buffer, offset, .. } = &op {
-            self.see_write(shard.machine, *file, (*offset, buffer));
+            self.observe_write(shard.machine, *file, (*offset, buffer));
         }
         match op {
             Op::Accept { listener } => self.accept(shard, token, listener),
             Op::Connect { address } => self.connect(shard, token, address),
             Op::Receive { stream, into } => self.receive(shard, token, stream, into),
             Op::Send { stream, buffers } => self.send(shard, token, stream, buffers),
-            op => self.take_off(shard, token, op),
+            op => self.submit_disk_op(shard, token, op),
         }
     }
 
     /// Counts an operation; false when the machine died at an earlier one of this turn.
-    fn count(&mut self, shard: ShardRef) -> bool {
+    fn count_op(&mut self, shard: ShardRef) -> bool {
         let machine = &mut self.machines[shard.machine];
         if machine.crash_due.is_some() {
             return false;
@@ -239,7 +239,7 @@ impl Core {
     }
 
     /// Shows a write to who watches, and ends the process with it in flight when that is due.
-    fn see_write(&mut self, machine: usize, file: HandleId, (offset, bytes): (u64, &[u8])) {
+    fn observe_write(&mut self, machine: usize, file: HandleId, (offset, bytes): (u64, &[u8])) {
         let machine = &mut self.machines[machine];
         if let (Some(hook), Some(path)) = (&machine.on_write, machine.files.path_of(file)) {
             hook(path, offset, bytes);
@@ -247,8 +247,8 @@ impl Core {
         let Some(due) = machine.crash_at_write.filter(|due| bytes.len() >= due.bytes_min) else {
             return;
         };
-        machine.crash_at_write = match due.others.checked_sub(1) {
-            Some(others) => Some(CrashAtWrite { others, ..due }),
+        machine.crash_at_write = match due.skip.checked_sub(1) {
+            Some(others) => Some(CrashAtWrite { skip: others, ..due }),
             None => {
                 machine.crash_due = Some(due.kind);
                 None
@@ -257,7 +257,7 @@ impl Core {
     }
 
     /// Submission of a disk operation: its time and its fate are drawn here.
-    fn take_off(&mut self, from: ShardRef, token: Token, op: Op) {
+    fn submit_disk_op(&mut self, from: ShardRef, token: Token, op: Op) {
         let config = self.config.clone();
         let files = &mut self.machines[from.machine].files;
         let usual = match &op {
@@ -285,14 +285,14 @@ impl Core {
             _ => {}
         }
         let faults = &mut files.faults;
-        let fate = fate_of(&op, faults, &mut self.rng);
+        let injection = draw_injection(&op, faults, &mut self.rng);
         let counts = &mut files.counts;
-        match (&op, fate) {
-            (_, Fate::Right) => {}
-            (_, Fate::Misdirect) => counts.misdirected += 1,
-            (Op::Read { .. }, Fate::Fail) => counts.failed_reads += 1,
-            (Op::Write { .. }, Fate::Fail) => counts.failed_writes += 1,
-            (_, Fate::Fail) => counts.failed_syncs += 1,
+        match (&op, injection) {
+            (_, Injection::None) => {}
+            (_, Injection::Misdirect) => counts.misdirected += 1,
+            (Op::Read { .. }, Injection::Fail) => counts.failed_reads += 1,
+            (Op::Write { .. }, Injection::Fail) => counts.failed_writes += 1,
+            (_, Injection::Fail) => counts.failed_syncs += 1,
         }
         let faults = &files.faults;
         let wait = if self.rng.chance(faults.slow_ppm) {
@@ -302,28 +302,28 @@ impl Core {
             self.rng.between(usual)
         };
         let covers = files.sequence();
-        let fresh = self.fresh_handle();
-        self.put_in_flight(wait, Flight { from, token, op, fate, covers, fresh });
+        let new_handle = self.fresh_handle();
+        self.put_in_flight(wait, DiskOp { from, token, op, injection, covers, new_handle });
     }
 
-    fn put_in_flight(&mut self, wait: u64, flight: Flight) {
-        let machine = flight.from.machine;
+    fn put_in_flight(&mut self, wait: u64, disk_op: DiskOp) {
+        let machine = disk_op.from.machine;
         let id = self.sequence + 1;
-        self.machines[machine].flights.insert(id, flight);
-        self.schedule(wait, Event::Disk { machine, flight: id });
+        self.machines[machine].in_flight.insert(id, disk_op);
+        self.schedule(wait, Event::Disk { machine, disk_op: id });
     }
 
     /// Completion of a disk operation: it takes effect now, and is answered.
-    fn land(&mut self, machine: usize, flight: u64) {
-        let Some(flight) = self.machines[machine].flights.remove(&flight) else { return };
-        let handle = handle_of(&flight.op);
+    fn complete_disk_op(&mut self, machine: usize, disk_op: u64) {
+        let Some(disk_op) = self.machines[machine].in_flight.remove(&disk_op) else { return };
+        let handle = handle_of(&disk_op.op);
         let files = &mut self.machines[machine].files;
-        let (from, token) = (flight.from, flight.token);
-        let done = flight.carry_out(files, &mut self.rng);
+        let (from, token) = (disk_op.from, disk_op.token);
+        let done = disk_op.execute(files, &mut self.rng);
         if let Some(handle) = handle {
             files.end(handle);
         }
-        self.answer(from, token, done);
+        self.complete(from, token, done);
     }
 
     /// The process dies. Its operations in flight may still land for a while; until they have, the
@@ -334,16 +334,16 @@ impl Core {
         machine.ports.clear();
         (machine.crash_at, machine.crash_at_write) = (None, None);
         machine.crash_due = None;
-        let flights = std::mem::take(&mut machine.flights);
+        let in_flight = std::mem::take(&mut machine.in_flight);
         machine.files.close_all();
-        for (_, flight) in flights {
+        for (_, disk_op) in in_flight {
             let files = &self.machines[index].files;
             let late = (files.faults.late_us.0 * 1000, files.faults.late_us.1 * 1000);
-            if flight.changes_disk() && self.rng.coin() {
+            if disk_op.changes_disk() && self.rng.coin() {
                 let wait = self.rng.between(late);
                 self.machines[index].files.counts.late += 1;
-                self.put_in_flight(wait, flight);
-            } else if let Some(handle) = handle_of(&flight.op) {
+                self.put_in_flight(wait, disk_op);
+            } else if let Some(handle) = handle_of(&disk_op.op) {
                 self.machines[index].files.end(handle);
             }
         }
@@ -357,32 +357,37 @@ impl Core {
         machine.ports.clear();
         (machine.crash_at, machine.crash_at_write) = (None, None);
         machine.crash_due = None;
-        let flights = std::mem::take(&mut machine.flights);
-        for (_, mut flight) in flights {
-            if flight.changes_disk() && self.rng.coin() {
-                if let Op::Write { durability, .. } = &mut flight.op {
+        let in_flight = std::mem::take(&mut machine.in_flight);
+        for (_, mut disk_op) in in_flight {
+            if disk_op.changes_disk() && self.rng.coin() {
+                if let Op::Write { durability, .. } = &mut disk_op.op {
                     *durability = Durability::System;
                 }
-                flight.carry_out(&mut machine.files, &mut self.rng);
+                disk_op.execute(&mut machine.files, &mut self.rng);
             }
         }
         let loss = match self.rng.below(4) {
             0 => Loss::Everything,
             1 => Loss::Nothing,
-            _ => Loss::Sectors,
+            _ => Loss::PerSector,
         };
         machine.files.lose_power(loss, sector_bytes, &mut self.rng);
         machine.clock.reboot(self.now);
     }
 }
 
-impl Port {
-    fn new(rng: Rng) -> Port {
-        Port { done: Vec::new(), await_wake: None, woken: Arc::new(AtomicBool::new(false)), rng }
+impl ShardPort {
+    fn new(rng: Rng) -> ShardPort {
+        ShardPort {
+            done: Vec::new(),
+            await_wake: None,
+            woken: Arc::new(AtomicBool::new(false)),
+            rng,
+        }
     }
 
     /// Whether a turn of the shard would find something.
-    pub(super) fn has_news(&self) -> bool {
+    pub(super) fn has_events(&self) -> bool {
         !self.done.is_empty() || self.woken.load(Ordering::Relaxed)
     }
 
@@ -394,30 +399,30 @@ impl Port {
     }
 }
 
-impl Flight {
+impl DiskOp {
     fn changes_disk(&self) -> bool {
         match &self.op {
             Op::Write { .. } | Op::Sync { .. } => true,
-            Op::Call(call) => !matches!(
+            Op::Fs(call) => !matches!(
                 call,
-                Call::Open { .. }
-                    | Call::ReadDir(_)
-                    | Call::Size(_)
-                    | Call::IsOnlyName(_)
-                    | Call::FreeBytes(_)
-                    | Call::FileSystem(_)
-                    | Call::Lock(_)
+                FsCall::Open { .. }
+                    | FsCall::ReadDir(_)
+                    | FsCall::Size(_)
+                    | FsCall::IsOnlyName(_)
+                    | FsCall::FreeBytes(_)
+                    | FsCall::FileSystem(_)
+                    | FsCall::Lock(_)
             ),
             _ => false,
         }
     }
 
-    fn carry_out(self, files: &mut FileSystem, rng: &mut Rng) -> Done {
-        let failed = self.fate == Fate::Fail;
+    fn execute(self, files: &mut FileSystem, rng: &mut Rng) -> Done {
+        let failed = self.injection == Injection::Fail;
         match self.op {
             Op::Write { file, buffer, offset, durability } => {
                 let place = (offset, &buffer[..]);
-                let result = files.write(file, place, durability, self.fate, rng);
+                let result = files.write(file, place, durability, self.injection, rng);
                 Done::Written(result, buffer)
             }
             Op::Read { buffer, .. } if failed => {
@@ -427,11 +432,11 @@ impl Flight {
                 let result = files.read(file, offset, &mut buffer);
                 Done::Read(result, buffer)
             }
-            Op::Sync { file } => Done::Synced(files.sync(file, self.covers, self.fate, rng)),
-            Op::Call(Call::SyncDir(_)) if failed => {
-                Done::Called(Err(io::Error::other("simulated sync error")))
+            Op::Sync { file } => Done::Synced(files.sync(file, self.covers, self.injection, rng)),
+            Op::Fs(FsCall::SyncDir(_)) if failed => {
+                Done::Fs(Err(io::Error::other("simulated sync error")))
             }
-            Op::Call(call) => Done::Called(files.call(&call, self.covers, self.fresh)),
+            Op::Fs(call) => Done::Fs(files.call(&call, self.covers, self.new_handle)),
             other => unreachable!("{other:?} does not go to the disk"),
         }
     }
@@ -441,36 +446,36 @@ impl Flight {
 fn handle_of(op: &Op) -> Option<HandleId> {
     match op {
         Op::Write { file, .. } | Op::Read { file, .. } | Op::Sync { file } => Some(*file),
-        Op::Call(Call::Lock(file) | Call::Truncate { file, .. } | Call::Allocate { file, .. }) => {
-            Some(*file)
-        }
+        Op::Fs(
+            FsCall::Lock(file) | FsCall::Truncate { file, .. } | FsCall::Allocate { file, .. },
+        ) => Some(*file),
         _ => None,
     }
 }
 
-fn fate_of(op: &Op, faults: &mut super::DiskFaults, rng: &mut Rng) -> Fate {
+fn draw_injection(op: &Op, faults: &mut super::DiskFaults, rng: &mut Rng) -> Injection {
     let (ppm, misdirect) = match op {
         Op::Write { .. } => (faults.write_error_ppm, faults.misdirect_ppm),
         Op::Read { .. } => (faults.read_error_ppm, 0),
-        Op::Sync { .. } | Op::Call(Call::SyncDir(_)) => (faults.sync_error_ppm, 0),
-        _ => return Fate::Right,
+        Op::Sync { .. } | Op::Fs(FsCall::SyncDir(_)) => (faults.sync_error_ppm, 0),
+        _ => return Injection::None,
     };
     if !matches!(op, Op::Read { .. }) {
         match faults.fail_after {
             Some(0) => {
                 faults.fail_after = None;
-                return Fate::Fail;
+                return Injection::Fail;
             }
             Some(left) => faults.fail_after = Some(left - 1),
             None => {}
         }
     }
     if rng.chance(ppm) {
-        Fate::Fail
+        Injection::Fail
     } else if rng.chance(misdirect) {
-        Fate::Misdirect
+        Injection::Misdirect
     } else {
-        Fate::Right
+        Injection::None
     }
 }
 
@@ -481,7 +486,7 @@ fn outcome_of(done: &Done) -> u64 {
         Done::Written(result, _) => of(result.is_err(), 1),
         Done::Read(result, _) => of(result.is_err(), *result.as_ref().unwrap_or(&0)),
         Done::Synced(result) => of(result.is_err(), 2),
-        Done::Called(result) => of(result.is_err(), 3),
+        Done::Fs(result) => of(result.is_err(), 3),
         Done::Accepted(result) => of(result.is_err(), 4),
         Done::Connected(result) => of(result.is_err(), 5),
         Done::Received(result, _) => of(result.is_err(), *result.as_ref().unwrap_or(&0)),

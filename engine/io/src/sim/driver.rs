@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use super::core::{ShardRef, Shared};
 use crate::driver::{Done, Driver, HandleId, Op, RemoteWaker, Token};
-use crate::net::{Address, ListenHow};
+use crate::net::{Address, ListenOptions};
 use crate::time::{MonoTime, WallTime};
 
 /// One shard's door to the simulated world. It outlives a crash as a door to nowhere: what a dying
@@ -59,7 +59,7 @@ impl Driver for SimDriver {
         }
     }
 
-    fn listen(&self, address: &Address, _how: &ListenHow) -> io::Result<(HandleId, Address)> {
+    fn listen(&self, address: &Address, _how: &ListenOptions) -> io::Result<(HandleId, Address)> {
         let mut core = self.core.borrow_mut();
         if !core.is_current(self.shard) {
             return Err(io::ErrorKind::Other.into());
@@ -69,7 +69,7 @@ impl Driver for SimDriver {
 
     fn now(&self) -> MonoTime {
         let mut core = self.core.borrow_mut();
-        let now = core.look();
+        let now = core.read_clock();
         core.machines[self.shard.machine].clock.mono(now)
     }
 

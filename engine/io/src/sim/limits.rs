@@ -13,6 +13,6 @@ pub const TURNS_WITHOUT_TIME_MAX: u64 = 1_000_000;
 
 const _: () = assert!(BLOCK_BYTES == crate::limits::DIRECT_ALIGN_BYTES);
 /// Of so many looks at the clock one comes after long work.
-pub(super) const LOOKS_PER_LONG_WORK: u64 = 64;
+pub(super) const CLOCK_READS_PER_LONG_WORK: u64 = 64;
 /// What passes between the others at most.
 pub(super) const SHORT_WORK_NS: u64 = 2_000;

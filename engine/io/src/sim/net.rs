@@ -14,7 +14,7 @@ use super::core::{Core, Event, ShardRef};
 use super::limits::{BACKLOG_MAX, WINDOW_BYTES};
 use crate::driver::{Done, HandleId, Token};
 use crate::limits::READ_BYTES_MAX;
-use crate::net::{Address, Peer};
+use crate::net::{Address, ClientAddress};
 
 #[derive(Default)]
 pub(super) struct Network {
@@ -49,29 +49,29 @@ struct End {
     handle: Option<HandleId>,
     closed: bool,
     inbox: VecDeque<u8>,
-    over: Option<Over>,
+    termination: Option<Termination>,
     receive: Option<(Token, Vec<u8>)>,
     sends: VecDeque<(Token, Vec<Bytes>)>,
     /// What is on its way to this end.
-    pipeline: VecDeque<Item>,
-    coming_bytes: usize,
+    pipeline: VecDeque<Packet>,
+    unread_bytes: usize,
     last_arrival: u64,
     stalled: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Over {
+enum Termination {
     Eof,
     Reset,
 }
 
-enum Item {
+enum Packet {
     Bytes(Vec<Bytes>),
-    Over(Over),
+    Close(Termination),
     /// The first item towards end 1: somebody wants to connect.
     Syn,
     /// The first item towards end 0: accepted by the system, or refused.
-    Answer(bool),
+    SynAck(bool),
 }
 
 /// The next item of one end's pipeline arrives.
@@ -111,7 +111,7 @@ impl Core {
 
     pub(super) fn accept(&mut self, shard: ShardRef, token: Token, listener: HandleId) {
         let Some(known) = self.net.listeners.get_mut(&listener) else {
-            return self.answer(shard, token, Done::Accepted(Err(gone())));
+            return self.complete(shard, token, Done::Accepted(Err(not_connected())));
         };
         known.accepts.push_back(token);
         self.match_accepts(listener);
@@ -132,8 +132,8 @@ impl Core {
         connection.ends[1].handle = Some(handle);
         connection.ends[1].shard = shard;
         let name = format!("10.0.0.{}:{}", connection.ends[0].machine + 1, 50_000 + id % 10_000);
-        let peer = Peer { name, credentials: None };
-        self.answer(shard, token, Done::Accepted(Ok((handle, peer))));
+        let client = ClientAddress { name, credentials: None };
+        self.complete(shard, token, Done::Accepted(Ok((handle, client))));
     }
 
     pub(super) fn connect(&mut self, shard: ShardRef, token: Token, address: Address) {
@@ -143,7 +143,7 @@ impl Core {
         let ends = [End::new(shard.machine, shard), End::new(target, shard)];
         let connection = Connection { address, connecting: Some((shard, token)), ends };
         self.net.connections.insert(id, connection);
-        self.dispatch(id, 1, Item::Syn);
+        self.dispatch(id, 1, Packet::Syn);
     }
 
     fn target_machine(&self, from: usize, address: &Address) -> usize {
@@ -174,15 +174,15 @@ impl Core {
     }
 
     /// Puts an item on its way to an end.
-    fn dispatch(&mut self, id: u64, end: usize, item: Item) {
+    fn dispatch(&mut self, id: u64, end: usize, packet: Packet) {
         let latency = self.rng.between(self.config.net_ns);
         let now = self.now;
         let Some(connection) = self.net.connections.get_mut(&id) else { return };
         let target = &mut connection.ends[end];
-        if let Item::Bytes(buffers) = &item {
-            target.coming_bytes += buffers.iter().map(Bytes::len).sum::<usize>();
+        if let Packet::Bytes(buffers) = &packet {
+            target.unread_bytes += buffers.iter().map(Bytes::len).sum::<usize>();
         }
-        target.pipeline.push_back(item);
+        target.pipeline.push_back(packet);
         target.last_arrival = target.last_arrival.max(now + latency);
         let wait = target.last_arrival - now;
         self.schedule(wait, Event::Net(NetEvent { connection: id, end }));
@@ -197,23 +197,23 @@ impl Core {
             target.stalled += 1;
             return;
         }
-        let Some(item) = target.pipeline.pop_front() else { return };
-        match item {
-            Item::Syn => self.knock(id),
-            Item::Answer(accepted) => self.connected(id, accepted),
-            Item::Over(over) => {
-                if target.over != Some(Over::Reset) {
-                    target.over = Some(over);
+        let Some(packet) = target.pipeline.pop_front() else { return };
+        match packet {
+            Packet::Syn => self.handle_syn(id),
+            Packet::SynAck(accepted) => self.connected(id, accepted),
+            Packet::Close(termination) => {
+                if target.termination != Some(Termination::Reset) {
+                    target.termination = Some(termination);
                 }
                 self.serve_receive(id, end);
                 self.serve_sends(id, 1 - end);
                 self.serve_sends(id, end);
             }
-            Item::Bytes(buffers) => self.arrive(id, end, &buffers),
+            Packet::Bytes(buffers) => self.arrive(id, end, &buffers),
         }
     }
 
-    fn knock(&mut self, id: u64) {
+    fn handle_syn(&mut self, id: u64) {
         let connection = &self.net.connections[&id];
         let (from, machine) = (connection.ends[0].machine, connection.ends[1].machine);
         let listener = self.find_listener(machine, from, &connection.address);
@@ -225,7 +225,7 @@ impl Core {
             }
             _ => false,
         };
-        self.dispatch(id, 0, Item::Answer(accepted));
+        self.dispatch(id, 0, Packet::SynAck(accepted));
         if let (true, Some(listener)) = (accepted, listener) {
             self.match_accepts(listener);
         }
@@ -237,27 +237,27 @@ impl Core {
         let Some((shard, token)) = connection.connecting.take() else {
             // Nobody waits any more: the other side sees the connection end at once.
             connection.ends[0].closed = true;
-            return self.dispatch(id, 1, Item::Over(Over::Eof));
+            return self.dispatch(id, 1, Packet::Close(Termination::Eof));
         };
         if !accepted {
             self.net.connections.remove(&id);
             let refused = io::ErrorKind::ConnectionRefused.into();
-            return self.answer(shard, token, Done::Connected(Err(refused)));
+            return self.complete(shard, token, Done::Connected(Err(refused)));
         }
         connection.ends[0].handle = Some(handle);
         self.net.streams.insert(handle, (id, 0));
-        self.answer(shard, token, Done::Connected(Ok(handle)));
+        self.complete(shard, token, Done::Connected(Ok(handle)));
     }
 
     fn arrive(&mut self, id: u64, end: usize, buffers: &[Bytes]) {
         let connection = self.net.connections.get_mut(&id).expect("checked by the caller");
         let target = &mut connection.ends[end];
         let count: usize = buffers.iter().map(Bytes::len).sum();
-        if target.closed || target.over.is_some() {
-            target.coming_bytes -= count;
+        if target.closed || target.termination.is_some() {
+            target.unread_bytes -= count;
             // A machine without power says nothing; any other tells that nobody listens.
             if self.machines[connection.ends[end].machine].alive {
-                self.dispatch(id, 1 - end, Item::Over(Over::Reset));
+                self.dispatch(id, 1 - end, Packet::Close(Termination::Reset));
             }
             return;
         }
@@ -273,7 +273,7 @@ impl Core {
         into: Vec<u8>,
     ) {
         let Some((id, end)) = self.net.streams.get(&stream).copied() else {
-            return self.answer(shard, token, Done::Received(Err(gone()), into));
+            return self.complete(shard, token, Done::Received(Err(not_connected()), into));
         };
         let target = &mut self.net.connections.get_mut(&id).expect("a stream has one").ends[end];
         assert!(target.receive.is_none(), "two receives wait on one stream");
@@ -283,14 +283,14 @@ impl Core {
 
     fn serve_receive(&mut self, id: u64, end: usize) {
         let target = &mut self.net.connections.get_mut(&id).expect("known").ends[end];
-        if target.inbox.is_empty() && target.over.is_none() {
+        if target.inbox.is_empty() && target.termination.is_none() {
             return;
         }
         let Some((token, mut into)) = target.receive.take() else { return };
         let shard = target.shard;
         let count = target.inbox.len().min(READ_BYTES_MAX);
-        let result = match target.over {
-            Some(Over::Reset) => Err(io::ErrorKind::ConnectionReset.into()),
+        let result = match target.termination {
+            Some(Termination::Reset) => Err(io::ErrorKind::ConnectionReset.into()),
             _ => Ok(count),
         };
         if result.is_ok() {
@@ -299,10 +299,10 @@ impl Core {
             into.extend_from_slice(&front[..from_front]);
             into.extend_from_slice(&back[..count - from_front]);
             target.inbox.drain(..count);
-            target.coming_bytes -= count;
+            target.unread_bytes -= count;
             self.trace.fold_bytes(&into[into.len() - count..]);
         }
-        self.answer(shard, token, Done::Received(result, into));
+        self.complete(shard, token, Done::Received(result, into));
         self.serve_sends(id, 1 - end);
     }
 
@@ -314,7 +314,7 @@ impl Core {
         buffers: Vec<Bytes>,
     ) {
         let Some((id, end)) = self.net.streams.get(&stream).copied() else {
-            return self.answer(shard, token, Done::Sent(Err(gone())));
+            return self.complete(shard, token, Done::Sent(Err(not_connected())));
         };
         if self.rng.chance(self.net.reset_ppm) {
             self.break_connection(id);
@@ -328,19 +328,19 @@ impl Core {
     fn serve_sends(&mut self, id: u64, end: usize) {
         loop {
             let Some(connection) = self.net.connections.get_mut(&id) else { return };
-            let room = connection.ends[1 - end].coming_bytes < WINDOW_BYTES;
+            let window_open = connection.ends[1 - end].unread_bytes < WINDOW_BYTES;
             let source = &mut connection.ends[end];
-            let broken = source.over == Some(Over::Reset) || source.closed;
-            if !room && !broken {
+            let broken = source.termination == Some(Termination::Reset) || source.closed;
+            if !window_open && !broken {
                 return;
             }
             let Some((token, buffers)) = source.sends.pop_front() else { return };
             let shard = source.shard;
             if broken {
-                self.answer(shard, token, Done::Sent(Err(io::ErrorKind::BrokenPipe.into())));
+                self.complete(shard, token, Done::Sent(Err(io::ErrorKind::BrokenPipe.into())));
             } else {
-                self.dispatch(id, 1 - end, Item::Bytes(buffers));
-                self.answer(shard, token, Done::Sent(Ok(())));
+                self.dispatch(id, 1 - end, Packet::Bytes(buffers));
+                self.complete(shard, token, Done::Sent(Ok(())));
             }
         }
     }
@@ -350,19 +350,19 @@ impl Core {
         for listener in self.net.listeners.values_mut() {
             if listener.shard == shard && listener.accepts.contains(&token) {
                 listener.accepts.retain(|waiting| *waiting != token);
-                return self.answer(shard, token, Done::Accepted(Err(interrupted())));
+                return self.complete(shard, token, Done::Accepted(Err(interrupted())));
             }
         }
         for connection in self.net.connections.values_mut() {
             if connection.connecting == Some((shard, token)) {
                 connection.connecting = None;
-                return self.answer(shard, token, Done::Connected(Err(interrupted())));
+                return self.complete(shard, token, Done::Connected(Err(interrupted())));
             }
             for end in &mut connection.ends {
                 let waits = end.receive.as_ref().is_some_and(|(waiting, _)| *waiting == token);
                 if waits && end.shard == shard {
                     let (_, into) = end.receive.take().expect("it waits");
-                    return self.answer(shard, token, Done::Received(Err(interrupted()), into));
+                    return self.complete(shard, token, Done::Received(Err(interrupted()), into));
                 }
             }
         }
@@ -375,19 +375,19 @@ impl Core {
             return;
         }
         own.closed = true;
-        own.over = Some(own.over.unwrap_or(Over::Eof));
+        own.termination = Some(own.termination.unwrap_or(Termination::Eof));
         self.serve_receive(id, end);
         self.serve_sends(id, end);
-        self.dispatch(id, 1 - end, Item::Over(Over::Eof));
+        self.dispatch(id, 1 - end, Packet::Close(Termination::Eof));
     }
 
     pub(super) fn close_socket(&mut self, handle: HandleId) {
         if let Some(listener) = self.net.listeners.remove(&handle) {
             for token in listener.accepts {
-                self.answer(listener.shard, token, Done::Accepted(Err(gone())));
+                self.complete(listener.shard, token, Done::Accepted(Err(not_connected())));
             }
             for id in listener.backlog {
-                self.dispatch(id, 0, Item::Over(Over::Reset));
+                self.dispatch(id, 0, Packet::Close(Termination::Reset));
             }
             return;
         }
@@ -403,7 +403,7 @@ impl Core {
     fn break_connection(&mut self, id: u64) {
         for end in 0..2 {
             let Some(connection) = self.net.connections.get_mut(&id) else { return };
-            connection.ends[end].over = Some(Over::Reset);
+            connection.ends[end].termination = Some(Termination::Reset);
             connection.ends[end].inbox.clear();
             self.serve_receive(id, end);
             self.serve_sends(id, end);
@@ -441,7 +441,7 @@ impl Core {
     }
 
     /// The sockets of a dead process. Its peers hear of it, unless the whole machine went dark.
-    pub(super) fn drop_sockets(&mut self, machine: usize, tell: bool) {
+    pub(super) fn drop_sockets(&mut self, machine: usize, notify_remote: bool) {
         self.net.listeners.retain(|_, listener| listener.shard.machine != machine);
         let mut orphans = Vec::new();
         for (id, connection) in &mut self.net.connections {
@@ -457,9 +457,10 @@ impl Core {
             }
         }
         for (id, end) in orphans {
-            if tell {
-                let over = if self.rng.coin() { Over::Eof } else { Over::Reset };
-                self.dispatch(id, end, Item::Over(over));
+            if notify_remote {
+                let termination =
+                    if self.rng.coin() { Termination::Eof } else { Termination::Reset };
+                self.dispatch(id, end, Packet::Close(termination));
             }
         }
         let dead = |end: &End| end.closed && end.handle.is_none();
@@ -475,18 +476,18 @@ impl End {
             handle: None,
             closed: false,
             inbox: VecDeque::new(),
-            over: None,
+            termination: None,
             receive: None,
             sends: VecDeque::new(),
             pipeline: VecDeque::new(),
-            coming_bytes: 0,
+            unread_bytes: 0,
             last_arrival: 0,
             stalled: 0,
         }
     }
 }
 
-fn gone() -> io::Error {
+fn not_connected() -> io::Error {
     io::ErrorKind::NotConnected.into()
 }
 

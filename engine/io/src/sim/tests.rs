@@ -9,10 +9,10 @@ use bytes::Bytes;
 
 use super::{CrashKind, MachineId, SimConfig, World};
 use crate::buffer::AlignedBuffer;
-use crate::disk::{Durability, OpenHow};
+use crate::disk::{Durability, OpenFlags};
 use crate::exec::Io;
 use crate::mailbox::mailbox;
-use crate::net::{Address, ListenHow, Stream};
+use crate::net::{Address, ListenOptions, Stream};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -27,7 +27,7 @@ fn busy(io: &Io) {
     let inner = io.clone();
     io.spawn("busy", async move {
         inner.disk().create_dir_all("/d".as_ref()).await.expect("made");
-        let file = inner.disk().open("/d/f".as_ref(), OpenHow::CREATE).await.expect("opens");
+        let file = inner.disk().open("/d/f".as_ref(), OpenFlags::CREATE).await.expect("opens");
         for round in 0u64.. {
             let mut buffer = AlignedBuffer::zeroed(4096);
             buffer[..8].copy_from_slice(&inner.random_u64().to_le_bytes());
@@ -198,7 +198,7 @@ fn shards_share_mailboxes() {
 fn echo(io: &Io, address: Address) {
     let inner = io.clone();
     io.spawn("echo", async move {
-        let listener = inner.listen(&address, &ListenHow::default()).expect("free");
+        let listener = inner.listen(&address, &ListenOptions::default()).expect("free");
         while let Ok((stream, _)) = listener.accept().await {
             inner.spawn("connection", serve(stream));
         }
@@ -215,9 +215,14 @@ async fn serve(stream: Stream) {
 }
 
 /// Sends `rounds` messages and hears each again; the count it got through.
-fn caller(world: &mut World, machine: MachineId, address: Address, rounds: u32) -> Rc<Cell<i64>> {
-    let heard = Rc::new(Cell::new(-1));
-    let count = heard.clone();
+fn echo_client(
+    world: &mut World,
+    machine: MachineId,
+    address: Address,
+    rounds: u32,
+) -> Rc<Cell<i64>> {
+    let echoed = Rc::new(Cell::new(-1));
+    let count = echoed.clone();
     world.start(machine, |io| {
         let inner = io.clone();
         io.spawn("caller", async move {
@@ -237,7 +242,7 @@ fn caller(world: &mut World, machine: MachineId, address: Address, rounds: u32) 
             }
         });
     });
-    heard
+    echoed
 }
 
 /// Bytes arrive whole and in order; more than the window waits for the reader.
@@ -251,7 +256,7 @@ fn streams_carry_bytes_in_order() {
     world.start(machines[1], |io| {
         let inner = io.clone();
         io.spawn("slow reader", async move {
-            let listener = inner.listen(&any, &ListenHow::default()).expect("free");
+            let listener = inner.listen(&any, &ListenOptions::default()).expect("free");
             let (stream, _) = listener.accept().await.expect("somebody comes");
             let mut all = Vec::new();
             loop {
@@ -289,7 +294,7 @@ fn streams_carry_bytes_in_order() {
 fn links_cut_heal_and_break() {
     let (mut world, machines) = world_of(6, 2);
     let address = world.address(machines[1], 2379);
-    let refused = caller(&mut world, machines[0], address.clone(), 1);
+    let refused = echo_client(&mut world, machines[0], address.clone(), 1);
     world.run_for(Duration::from_secs(1));
     assert_eq!(refused.get(), -2);
 
@@ -297,22 +302,22 @@ fn links_cut_heal_and_break() {
     let bound = address.clone();
     world.start(machines[1], |io| echo(io, bound));
     world.run_for(Duration::from_millis(1));
-    let heard = caller(&mut world, machines[0], address, 1_000_000);
+    let echoed = echo_client(&mut world, machines[0], address, 1_000_000);
     world.run_for(Duration::from_secs(1));
-    assert!(heard.get() > 100);
+    assert!(echoed.get() > 100);
 
     world.cut_link(machines[1], machines[0]);
     world.run_for(Duration::from_millis(10));
-    let before = heard.get();
+    let before = echoed.get();
     world.run_for(Duration::from_secs(1));
-    assert_eq!(heard.get(), before);
+    assert_eq!(echoed.get(), before);
     world.heal_link(machines[1], machines[0]);
     world.run_for(Duration::from_secs(1));
-    assert!(heard.get() > before + 100);
+    assert!(echoed.get() > before + 100);
 
     world.crash(machines[1], CrashKind::Process);
     world.run_for(Duration::from_secs(1));
-    assert_eq!(heard.get(), -3);
+    assert_eq!(echoed.get(), -3);
 }
 
 /// A connection may break under its users' hands; a wait for bytes can be given up.
@@ -323,11 +328,11 @@ fn connections_break_and_waits_end() {
     let bound = address.clone();
     world.start(machines[1], |io| echo(io, bound));
     world.run_for(Duration::from_millis(1));
-    let heard = caller(&mut world, machines[0], address.clone(), 1_000_000);
+    let echoed = echo_client(&mut world, machines[0], address.clone(), 1_000_000);
     world.run_for(Duration::from_secs(1));
     world.break_connections(machines[0], machines[1]);
     world.run_for(Duration::from_secs(1));
-    assert_eq!(heard.get(), -3);
+    assert_eq!(echoed.get(), -3);
 
     world.crash(machines[0], CrashKind::Process);
     let ended = Rc::new(Cell::new(false));

@@ -68,9 +68,9 @@ impl World {
         count: usize,
         mut main: impl FnMut(usize, &Io),
     ) {
-        let life = self.core.borrow_mut().begin_life(machine.0, count);
+        let run = self.core.borrow_mut().begin_run(machine.0, count);
         for shard in 0..count {
-            let at = ShardRef { machine: machine.0, shard, life };
+            let at = ShardRef { machine: machine.0, shard, run };
             let driver = SimDriver { core: self.core.clone(), shard: at };
             let executor = Executor::new(Rc::new(driver));
             main(shard, &executor.io());
@@ -94,9 +94,9 @@ impl World {
     pub fn crash(&mut self, machine: MachineId, kind: CrashKind) {
         {
             let mut core = self.core.borrow_mut();
-            let life = core.machines[machine.0].life;
-            let facts = [core.now, machine.0 as u64, life, kind as u64];
-            core.trace.fold_all(&facts);
+            let run = core.machines[machine.0].run;
+            let fields = [core.now, machine.0 as u64, run, kind as u64];
+            core.trace.fold_all(&fields);
             let now = core.now;
             let state = &mut core.machines[machine.0];
             state.ended_at = state.clock.mono(now);
@@ -133,7 +133,7 @@ impl World {
         (bytes_min, others): (usize, u64),
         kind: CrashKind,
     ) {
-        let due = CrashAtWrite { bytes_min, others, kind };
+        let due = CrashAtWrite { bytes_min, skip: others, kind };
         self.core.borrow_mut().machines[machine.0].crash_at_write = Some(due);
     }
 
@@ -180,7 +180,7 @@ impl World {
         assert!(self.turns < TURNS_WITHOUT_TIME_MAX, "the world stands still at {now} ns");
         match turn {
             Some((_, machine, shard)) if turn_first => self.turn(machine, shard, due),
-            _ => self.core.borrow_mut().happen(),
+            _ => self.core.borrow_mut().process_next_event(),
         }
         true
     }
@@ -192,10 +192,10 @@ impl World {
         for (machine, shards) in self.machines.iter().enumerate() {
             let state = &core.machines[machine];
             for (index, shard) in shards.iter().enumerate() {
-                let due = if shard.more || state.ports[index].has_news() {
+                let due = if shard.more || state.ports[index].has_events() {
                     Some(core.now)
                 } else {
-                    shard.executor.next_timer().map(|when| state.clock.world(when, core.now))
+                    shard.executor.next_timer().map(|when| state.clock.world_time(when, core.now))
                 };
                 let due = due.map(|due| (due.max(shard.busy_until), machine, index));
                 first = match (first, due) {
@@ -278,24 +278,24 @@ impl World {
 
     /// Makes or replaces a file, durable at once; as `make_dir`.
     pub fn make_file(&mut self, machine: MachineId, path: &Path, bytes: &[u8]) {
-        self.lay_file(machine, path, &FileBytes::from(bytes));
+        self.install_file(machine, path, &FileBytes::from(bytes));
     }
 
     /// As `make_file`, of bytes that many disks begin with.
-    pub fn lay_file(&mut self, machine: MachineId, path: &Path, bytes: &FileBytes) {
-        self.core.borrow_mut().machines[machine.0].files.lay_file(path, bytes);
+    pub fn install_file(&mut self, machine: MachineId, path: &Path, bytes: &FileBytes) {
+        self.core.borrow_mut().machines[machine.0].files.install_file(path, bytes);
     }
 
     /// What a reader of the file would see now.
     #[must_use]
-    pub fn look(&self, machine: MachineId, path: &Path) -> Option<Vec<u8>> {
-        self.core.borrow().machines[machine.0].files.look(path)
+    pub fn read_file(&self, machine: MachineId, path: &Path) -> Option<Vec<u8>> {
+        self.core.borrow().machines[machine.0].files.read_file(path)
     }
 
     /// Whether a reader of the file would see exactly these bytes now.
     #[must_use]
-    pub fn holds(&self, machine: MachineId, path: &Path, bytes: &[u8]) -> bool {
-        self.core.borrow().machines[machine.0].files.holds(path, bytes)
+    pub fn has_content(&self, machine: MachineId, path: &Path, bytes: &[u8]) -> bool {
+        self.core.borrow().machines[machine.0].files.has_content(path, bytes)
     }
 
     /// The names in a directory, sorted; none when there is no such directory.
@@ -382,9 +382,9 @@ impl Drop for World {
     /// Tasks go first, while the core they reach through their drivers is still whole.
     fn drop(&mut self) {
         for machine in 0..self.machines.len() {
-            let life_over =
+            let mark_dead =
                 |at: &ShardRef| self.core.borrow_mut().machines[at.machine].alive = false;
-            self.machines[machine].iter().for_each(|shard| life_over(&shard.at));
+            self.machines[machine].iter().for_each(|shard| mark_dead(&shard.at));
             drop(std::mem::take(&mut self.machines[machine]));
         }
     }

@@ -39,13 +39,13 @@ pub(crate) fn timespec_until(now: MonoTime, until: MonoTime) -> Timespec {
 
 /// A seeded generator (SplitMix64, Steele, Lea, Flood 2014): election timeouts and tokens, never
 /// secrets.
-pub(crate) struct Seeded {
+pub(crate) struct SeededRng {
     state: Cell<u64>,
 }
 
-impl Seeded {
-    pub(crate) fn new(seed: u64) -> Seeded {
-        Seeded { state: Cell::new(seed) }
+impl SeededRng {
+    pub(crate) fn new(seed: u64) -> SeededRng {
+        SeededRng { state: Cell::new(seed) }
     }
 
     pub(crate) fn next(&self) -> u64 {
@@ -71,8 +71,8 @@ mod tests {
     /// The generator repeats from its seed, and gives the published first number of seed 0.
     #[test]
     fn seeded_numbers_repeat() {
-        let (one, two) = (Seeded::new(7), Seeded::new(7));
+        let (one, two) = (SeededRng::new(7), SeededRng::new(7));
         assert!((0..100).all(|_| one.next() == two.next()));
-        assert_eq!(Seeded::new(0).next(), 0xe220_a839_7b1d_cdaf);
+        assert_eq!(SeededRng::new(0).next(), 0xe220_a839_7b1d_cdaf);
     }
 }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use rustix::fs::{AtFlags, FlockOperation, Mode, OFlags, StatxFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
-use crate::disk::{Durability, FileSystemKind, OpenHow};
-use crate::driver::{Call, HandleId, Reply};
+use crate::disk::{Durability, FileSystemKind, OpenFlags};
+use crate::driver::{FsCall, FsResult, HandleId};
 use crate::limits::{DIRECT_ALIGN_BYTES, FREE_BYTES_UNKNOWN};
 
 /// Permission bits of new files: nobody but the owner, as etcd's data files.
@@ -22,9 +22,9 @@ const DIRECTORY_MODE: u32 = 0o700;
 pub(crate) type SharedFile = Arc<OwnedFd>;
 
 /// What an executed control call gives, before handles are made of it.
-pub(crate) enum Outcome {
+pub(crate) enum FsOutcome {
     Unit,
-    Truth(bool),
+    Bool(bool),
     File { file: SharedFile, size: u64, direct: bool },
     Names(Vec<String>),
     Size(Option<u64>),
@@ -32,62 +32,66 @@ pub(crate) enum Outcome {
     FileSystem(FileSystemKind),
 }
 
-impl Outcome {
+impl FsOutcome {
     /// As a driver answers it; `keep` makes the handle of an opened file.
-    pub(crate) fn into_reply(self, keep: impl FnOnce(SharedFile) -> HandleId) -> Reply {
+    pub(crate) fn into_result(self, register: impl FnOnce(SharedFile) -> HandleId) -> FsResult {
         match self {
-            Outcome::Unit => Reply::Unit,
-            Outcome::Truth(is) => Reply::Truth(is),
-            Outcome::File { file, size, direct } => Reply::File { file: keep(file), size, direct },
-            Outcome::Names(names) => Reply::Names(names),
-            Outcome::Size(size) => Reply::Size(size),
-            Outcome::Bytes(bytes) => Reply::Bytes(bytes),
-            Outcome::FileSystem(kind) => Reply::FileSystem(kind),
+            FsOutcome::Unit => FsResult::Unit,
+            FsOutcome::Bool(is) => FsResult::Bool(is),
+            FsOutcome::File { file, size, direct } => {
+                FsResult::File { file: register(file), size, direct }
+            }
+            FsOutcome::Names(names) => FsResult::Names(names),
+            FsOutcome::Size(size) => FsResult::Size(size),
+            FsOutcome::Bytes(bytes) => FsResult::Bytes(bytes),
+            FsOutcome::FileSystem(kind) => FsResult::FileSystem(kind),
         }
     }
 }
 
 /// Executes a control call on the calling thread. `file` is the open file that `Lock`,
 /// `Truncate` and `Allocate` name; without it they answer EBADF.
-pub(crate) fn execute(call: &Call, file: Option<&SharedFile>) -> io::Result<Outcome> {
+pub(crate) fn execute(call: &FsCall, file: Option<&SharedFile>) -> io::Result<FsOutcome> {
     match call {
-        Call::Open { path, how } => open(path, *how),
-        Call::CreateDirAll(path) => {
+        FsCall::Open { path, how } => open(path, *how),
+        FsCall::CreateDirAll(path) => {
             use std::os::unix::fs::DirBuilderExt;
             fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)?;
-            Ok(Outcome::Unit)
+            Ok(FsOutcome::Unit)
         }
-        Call::ReadDir(path) => read_dir(path).map(Outcome::Names),
-        Call::Rename { from, to } => fs::rename(from, to).map(|()| Outcome::Unit),
-        Call::Remove(path) => fs::remove_file(path).map(|()| Outcome::Unit),
-        Call::SyncDir(path) => sync_dir(path).map(|()| Outcome::Unit),
-        Call::Size(path) => size(path).map(Outcome::Size),
-        Call::IsOnlyName(path) => {
+        FsCall::ReadDir(path) => read_dir(path).map(FsOutcome::Names),
+        FsCall::Rename { from, to } => fs::rename(from, to).map(|()| FsOutcome::Unit),
+        FsCall::Remove(path) => fs::remove_file(path).map(|()| FsOutcome::Unit),
+        FsCall::SyncDir(path) => sync_dir(path).map(|()| FsOutcome::Unit),
+        FsCall::Size(path) => size(path).map(FsOutcome::Size),
+        FsCall::IsOnlyName(path) => {
             use std::os::unix::fs::MetadataExt;
             let found = fs::symlink_metadata(path)?;
-            Ok(Outcome::Truth(found.is_file() && found.nlink() == 1))
+            Ok(FsOutcome::Bool(found.is_file() && found.nlink() == 1))
         }
-        Call::FreeBytes(path) => free_bytes(path).map(Outcome::Bytes),
-        Call::FileSystem(path) => file_system(path).map(Outcome::FileSystem),
-        Call::Lock(_) => {
-            rustix::fs::flock(known(file)?, FlockOperation::NonBlockingLockExclusive)?;
-            Ok(Outcome::Unit)
+        FsCall::FreeBytes(path) => free_bytes(path).map(FsOutcome::Bytes),
+        FsCall::FileSystem(path) => file_system(path).map(FsOutcome::FileSystem),
+        FsCall::Lock(_) => {
+            rustix::fs::flock(require_file(file)?, FlockOperation::NonBlockingLockExclusive)?;
+            Ok(FsOutcome::Unit)
         }
-        Call::Truncate { size, .. } => {
-            rustix::fs::ftruncate(known(file)?, *size)?;
-            Ok(Outcome::Unit)
+        FsCall::Truncate { size, .. } => {
+            rustix::fs::ftruncate(require_file(file)?, *size)?;
+            Ok(FsOutcome::Unit)
         }
-        Call::Allocate { size, .. } => allocate(known(file)?, *size).map(|()| Outcome::Unit),
+        FsCall::Allocate { size, .. } => {
+            allocate(require_file(file)?, *size).map(|()| FsOutcome::Unit)
+        }
     }
 }
 
-fn known(file: Option<&SharedFile>) -> io::Result<&SharedFile> {
+fn require_file(file: Option<&SharedFile>) -> io::Result<&SharedFile> {
     file.ok_or_else(|| Errno::BADF.into())
 }
 
 /// Opens a file. Where direct I/O is asked for and the file system refuses it (EINVAL at open, or
 /// statx(2) STATX_DIOALIGN says no or wants more than our block), it is opened buffered.
-fn open(path: &Path, how: OpenHow) -> io::Result<Outcome> {
+fn open(path: &Path, how: OpenFlags) -> io::Result<FsOutcome> {
     let mut flags = OFlags::CLOEXEC | if how.write { OFlags::RDWR } else { OFlags::RDONLY };
     if how.create {
         flags |= OFlags::CREATE;
@@ -98,7 +102,7 @@ fn open(path: &Path, how: OpenHow) -> io::Result<Outcome> {
     let (file, direct) = open_flags(path, flags, how.direct)?;
     let size = rustix::fs::fstat(&file)?.st_size;
     let size = u64::try_from(size).map_err(|_| io::Error::from(Errno::OVERFLOW))?;
-    Ok(Outcome::File { file: Arc::new(file), size, direct })
+    Ok(FsOutcome::File { file: Arc::new(file), size, direct })
 }
 
 fn open_flags(path: &Path, flags: OFlags, direct: bool) -> io::Result<(OwnedFd, bool)> {
@@ -276,9 +280,9 @@ pub(crate) fn read(file: &OwnedFd, bytes: &mut [u8], offset: u64) -> io::Result<
     let mut filled = 0;
     while filled < bytes.len() {
         let from = offset.saturating_add(u64::try_from(filled).unwrap_or(u64::MAX));
-        let room = &mut bytes[filled..];
+        let unfilled = &mut bytes[filled..];
         let count = rustix::io::retry_on_intr(|| {
-            rustix::io::preadv(file.as_fd(), &mut [IoSliceMut::new(room)], from)
+            rustix::io::preadv(file.as_fd(), &mut [IoSliceMut::new(unfilled)], from)
         })?;
         filled += count;
         // A count off the block is the end: a direct read could not go on from there anyhow.

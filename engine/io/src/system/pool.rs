@@ -7,43 +7,43 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 
 use crate::driver::{Done, Token};
-use crate::system::files::Outcome;
-use crate::system::wake::WakeLine;
+use crate::system::files::FsOutcome;
+use crate::system::wake::Wakeup;
 
 /// What a job gives.
-pub(crate) enum Answer {
+pub(crate) enum JobOutput {
     /// The answer itself.
     Done(Done),
     /// Of a control call: the shard still makes a handle of an opened file.
-    Called(io::Result<Outcome>),
+    Fs(io::Result<FsOutcome>),
 }
 
 /// Work for a helper thread. It owns all that it touches (D1).
-pub(crate) type Job = Box<dyn FnOnce() -> Option<(Token, Answer)> + Send>;
+pub(crate) type Job = Box<dyn FnOnce() -> Option<(Token, JobOutput)> + Send>;
 
 /// Answers of helper threads that the shard has not taken yet.
-pub(crate) struct Answers {
-    list: Mutex<Vec<(Token, Answer)>>,
-    line: Arc<WakeLine>,
+pub(crate) struct Completions {
+    list: Mutex<Vec<(Token, JobOutput)>>,
+    wakeup: Arc<Wakeup>,
 }
 
-impl Answers {
-    pub(crate) fn new(line: Arc<WakeLine>) -> Arc<Answers> {
-        Arc::new(Answers { list: Mutex::default(), line })
+impl Completions {
+    pub(crate) fn new(wakeup: Arc<Wakeup>) -> Arc<Completions> {
+        Arc::new(Completions { list: Mutex::default(), wakeup })
     }
 
     /// Takes all answers. On the shard.
-    pub(crate) fn take(&self) -> Vec<(Token, Answer)> {
-        std::mem::take(&mut *held(&self.list))
+    pub(crate) fn take(&self) -> Vec<(Token, JobOutput)> {
+        std::mem::take(&mut *lock(&self.list))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        held(&self.list).is_empty()
+        lock(&self.list).is_empty()
     }
 
-    fn give(&self, token: Token, answer: Answer) {
-        held(&self.list).push((token, answer));
-        self.line.interrupt();
+    fn push(&self, token: Token, output: JobOutput) {
+        lock(&self.list).push((token, output));
+        self.wakeup.interrupt();
     }
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct Pool {
 struct Shared {
     state: Mutex<State>,
     work: Condvar,
-    answers: Arc<Answers>,
+    completions: Arc<Completions>,
 }
 
 #[derive(Default)]
@@ -70,9 +70,13 @@ struct State {
 }
 
 impl Pool {
-    pub(crate) fn new(name: &'static str, threads_max: usize, answers: Arc<Answers>) -> Pool {
+    pub(crate) fn new(
+        name: &'static str,
+        threads_max: usize,
+        completions: Arc<Completions>,
+    ) -> Pool {
         assert!(threads_max > 0, "a pool without threads does nothing");
-        let shared = Shared { state: Mutex::default(), work: Condvar::new(), answers };
+        let shared = Shared { state: Mutex::default(), work: Condvar::new(), completions };
         Pool { name, threads_max, shared: Arc::new(shared), threads: Vec::new() }
     }
 
@@ -80,7 +84,7 @@ impl Pool {
     /// slow is better than never.
     pub(crate) fn run(&mut self, job: Job) {
         let short = {
-            let mut state = held(&self.shared.state);
+            let mut state = lock(&self.shared.state);
             state.jobs.push_back(job);
             state.jobs.len() > state.idle
         };
@@ -91,7 +95,7 @@ impl Pool {
             match started {
                 Ok(thread) => self.threads.push(thread),
                 Err(error) if self.threads.is_empty() => {
-                    let error = crate::plain(&error);
+                    let error = crate::error_text(&error);
                     tracing::warn!(%error, name = self.name, "no helper thread");
                     drain(&self.shared);
                     return;
@@ -105,7 +109,7 @@ impl Pool {
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        held(&self.shared.state).closing = true;
+        lock(&self.shared.state).closing = true;
         self.shared.work.notify_all();
         for thread in self.threads.drain(..) {
             let _ = thread.join();
@@ -116,7 +120,7 @@ impl Drop for Pool {
 fn serve(shared: &Shared) {
     loop {
         let job = {
-            let mut state = held(&shared.state);
+            let mut state = lock(&shared.state);
             loop {
                 if let Some(job) = state.jobs.pop_front() {
                     break job;
@@ -129,23 +133,23 @@ fn serve(shared: &Shared) {
                 state.idle -= 1;
             }
         };
-        if let Some((token, answer)) = job() {
-            shared.answers.give(token, answer);
+        if let Some((token, output)) = job() {
+            shared.completions.push(token, output);
         }
     }
 }
 
 fn drain(shared: &Shared) {
     loop {
-        let Some(job) = held(&shared.state).jobs.pop_front() else { return };
-        if let Some((token, answer)) = job() {
-            shared.answers.give(token, answer);
+        let Some(job) = lock(&shared.state).jobs.pop_front() else { return };
+        if let Some((token, output)) = job() {
+            shared.completions.push(token, output);
         }
     }
 }
 
 /// No critical section here can panic, so a poisoned lock still guards sound data.
-fn held<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -156,22 +160,22 @@ mod tests {
     /// One thread keeps the order of its jobs, and a dropped pool has finished them all.
     #[test]
     fn one_thread_keeps_order_and_drop_finishes() {
-        let answers = Answers::new(WakeLine::new().unwrap());
-        let mut pool = Pool::new("test", 1, answers.clone());
+        let completions = Completions::new(Wakeup::new().unwrap());
+        let mut pool = Pool::new("test", 1, completions.clone());
         for number in 0..100 {
-            pool.run(Box::new(move || Some((Token(number), Answer::Done(Done::Woken)))));
+            pool.run(Box::new(move || Some((Token(number), JobOutput::Done(Done::Woken)))));
         }
         drop(pool);
-        let order: Vec<u64> = answers.take().iter().map(|(token, _)| token.0).collect();
+        let order: Vec<u64> = completions.take().iter().map(|(token, _)| token.0).collect();
         assert_eq!(order, (0..100).collect::<Vec<_>>());
-        assert!(answers.is_empty());
+        assert!(completions.is_empty());
     }
 
     /// Four jobs that wait for each other finish only when they run at the same time.
     #[test]
     fn jobs_overlap_up_to_the_thread_count() {
-        let answers = Answers::new(WakeLine::new().unwrap());
-        let mut pool = Pool::new("test", 4, answers);
+        let completions = Completions::new(Wakeup::new().unwrap());
+        let mut pool = Pool::new("test", 4, completions);
         let barrier = Arc::new(std::sync::Barrier::new(4));
         for _ in 0..4 {
             let barrier = barrier.clone();

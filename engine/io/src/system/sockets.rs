@@ -13,18 +13,18 @@ use std::path::{Path, PathBuf};
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 
 use crate::limits::{LISTEN_BACKLOG, TCP_KEEPALIVE, UNIX_SEND_BUFFER_BYTES};
-use crate::net::{Address, ListenHow, Peer};
+use crate::net::{Address, ClientAddress, ListenOptions};
 
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE);
 
 /// A congestion control that sends as soon as it may.
-const PLAIN_CONGESTION_CONTROL: &[u8] = b"reno";
+const UNPACED_CONGESTION_CONTROL: &[u8] = b"reno";
 
 /// Whether system calls on a socket may wait. Under epoll they must not; io_uring waits by itself,
 /// and gives up at once (EAGAIN) where a socket says that it must not wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Waits {
+pub(crate) enum Blocking {
     Yes,
     No,
 }
@@ -59,18 +59,22 @@ impl SocketFile {
             .is_ok_and(|now| (now.dev(), now.ino()) == (self.device, self.inode));
         if ours && let Err(error) = fs::remove_file(&self.path) {
             let path = self.path.display();
-            let error = crate::plain(&error);
+            let error = crate::error_text(&error);
             tracing::warn!(%error, %path, "failed to remove a socket file");
         }
     }
 }
 
 /// Binds a listener.
-pub(crate) fn listen(address: &Address, how: &ListenHow, waits: Waits) -> io::Result<Bound> {
-    let (socket, target) = listening_socket(address, waits)?;
+pub(crate) fn listen(
+    address: &Address,
+    options: &ListenOptions,
+    blocking: Blocking,
+) -> io::Result<Bound> {
+    let (socket, target) = listening_socket(address, blocking)?;
     match address {
         Address::Tcp(_) => {
-            if how.reuse_port {
+            if options.reuse_port {
                 socket.set_reuse_port(true)?;
             }
             // Always, whatever was asked: otherwise the connections of the last run, which wait out
@@ -86,7 +90,7 @@ pub(crate) fn listen(address: &Address, how: &ListenHow, waits: Waits) -> io::Re
         Address::Unix(path) => Some(SocketFile::of(path)?),
         _ => None,
     };
-    let ready = dress(address, how).and_then(|()| socket.listen(LISTEN_BACKLOG));
+    let ready = set_owner_and_mode(address, options).and_then(|()| socket.listen(LISTEN_BACKLOG));
     if let Err(error) = ready {
         if let Some(file) = file {
             file.remove();
@@ -105,33 +109,33 @@ pub(crate) fn listen(address: &Address, how: &ListenHow, waits: Waits) -> io::Re
 
 /// The socket of a listener, and where to bind it. The wildcard of either family means both, as in
 /// Go's net package and so in etcd; a system without IPv6 has IPv4 alone.
-fn listening_socket(address: &Address, waits: Waits) -> io::Result<(Socket, SockAddr)> {
-    if let Address::Tcp(asked) = address
-        && asked.ip().is_unspecified()
+fn listening_socket(address: &Address, blocking: Blocking) -> io::Result<(Socket, SockAddr)> {
+    if let Address::Tcp(requested) = address
+        && requested.ip().is_unspecified()
     {
-        let both = SocketAddr::from((Ipv6Addr::UNSPECIFIED, asked.port()));
-        if let Ok(socket) = new_socket(&Address::Tcp(both), waits)
+        let both = SocketAddr::from((Ipv6Addr::UNSPECIFIED, requested.port()));
+        if let Ok(socket) = new_socket(&Address::Tcp(both), blocking)
             && socket.set_only_v6(false).is_ok()
         {
             return Ok((socket, both.into()));
         }
     }
-    Ok((new_socket(address, waits)?, socket_address(address)?))
+    Ok((new_socket(address, blocking)?, socket_address(address)?))
 }
 
 /// Mode and owner of a socket file, before anybody can connect.
-fn dress(address: &Address, how: &ListenHow) -> io::Result<()> {
+fn set_owner_and_mode(address: &Address, options: &ListenOptions) -> io::Result<()> {
     let Address::Unix(path) = address else { return Ok(()) };
-    if let Some((user, group)) = how.socket_owner {
+    if let Some((user, group)) = options.socket_owner {
         std::os::unix::fs::lchown(path, user, group).map_err(|error| {
             let user = user.map_or_else(String::new, |id| id.to_string());
             let group = group.map_or_else(String::new, |id| format!(":{id}"));
-            let why = crate::plain(&error);
+            let why = crate::error_text(&error);
             let text = format!("cannot give the socket file to {user}{group}: {why}");
             io::Error::new(error.kind(), text)
         })?;
     }
-    if let Some(mode) = how.socket_mode {
+    if let Some(mode) = options.socket_mode {
         fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
     }
     Ok(())
@@ -167,14 +171,14 @@ fn is_stale(target: &SockAddr) -> bool {
 /// A stream socket for `address`: close-on-exec, without Nagle's delay and with
 /// keep-alive probes (15 s, as Go's net package, so as etcd). A listener passes both on to what it
 /// accepts (`tcp(7)`).
-pub(crate) fn new_socket(address: &Address, waits: Waits) -> io::Result<Socket> {
+pub(crate) fn new_socket(address: &Address, blocking: Blocking) -> io::Result<Socket> {
     let domain = match address {
         Address::Tcp(address) => Domain::for_address(*address),
         Address::Unix(_) | Address::Abstract(_) => Domain::UNIX,
     };
-    let kind = match waits {
-        Waits::Yes => Type::STREAM,
-        Waits::No => Type::STREAM.nonblocking(),
+    let kind = match blocking {
+        Blocking::Yes => Type::STREAM,
+        Blocking::No => Type::STREAM.nonblocking(),
     };
     let socket = Socket::new(domain, kind, None)?;
     if let Address::Tcp(_) = address {
@@ -205,13 +209,13 @@ pub(crate) fn socket_address(address: &Address) -> io::Result<SockAddr> {
 }
 
 /// Says who is at the other end of an accepted socket, and makes it ready for them.
-pub(crate) fn welcome(socket: &Socket, listener: &Address) -> Peer {
+pub(crate) fn prepare_accepted(socket: &Socket, listener: &Address) -> ClientAddress {
     match listener {
         Address::Tcp(_) => {
             let name = match socket.peer_addr().ok().and_then(|address| address.as_socket()) {
                 Some(address) => {
                     let ip = address.ip().to_canonical();
-                    leave_unpaced_within_host(socket, ip);
+                    disable_pacing_if_local(socket, ip);
                     match ip {
                         // Whoever comes over IPv4 has an IPv4 address, whatever the listener is.
                         IpAddr::V4(_) => SocketAddr::from((ip, address.port())).to_string(),
@@ -220,7 +224,7 @@ pub(crate) fn welcome(socket: &Socket, listener: &Address) -> Peer {
                 }
                 None => "gone".to_owned(),
             };
-            Peer { name, credentials: None }
+            ClientAddress { name, credentials: None }
         }
         Address::Unix(_) | Address::Abstract(_) => {
             // A refusal costs only speed.
@@ -230,7 +234,7 @@ pub(crate) fn welcome(socket: &Socket, listener: &Address) -> Peer {
                 Some((process, user, _)) => format!("{listener} (pid {process}, uid {user})"),
                 None => listener.to_string(),
             };
-            Peer { name, credentials }
+            ClientAddress { name, credentials }
         }
     }
 }
@@ -238,10 +242,10 @@ pub(crate) fn welcome(socket: &Socket, listener: &Address) -> Peer {
 /// Takes the plain congestion control for a peer on this host: there is no congestion to control,
 /// and where the system's choice paces what is sent (BBR), the timers cost more than the sending.
 /// Reno is part of every kernel and open to every process; a refusal costs only speed.
-fn leave_unpaced_within_host(socket: &Socket, peer: IpAddr) {
+fn disable_pacing_if_local(socket: &Socket, client_ip: IpAddr) {
     let own = socket.local_addr().ok().and_then(|address| address.as_socket());
-    if peer.is_loopback() || own.is_some_and(|own| own.ip().to_canonical() == peer) {
-        let _ = socket.set_tcp_congestion(PLAIN_CONGESTION_CONTROL);
+    if client_ip.is_loopback() || own.is_some_and(|own| own.ip().to_canonical() == client_ip) {
+        let _ = socket.set_tcp_congestion(UNPACED_CONGESTION_CONTROL);
     }
 }
 
@@ -266,7 +270,7 @@ fn credentials(socket: BorrowedFd<'_>) -> Option<(i32, u32, u32)> {
 }
 
 /// Errors that concern a connection that has gone before it was accepted (`accept(2)`).
-pub(crate) fn is_of_one_connection(error: &io::Error) -> bool {
+pub(crate) fn is_transient_accept_error(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ECONNABORTED | libc::EINTR | libc::EPROTO))
 }
 
@@ -276,7 +280,7 @@ pub(crate) fn cancelled() -> io::Error {
 }
 
 /// The error of an op on a handle that is not open.
-pub(crate) fn unknown() -> io::Error {
+pub(crate) fn bad_handle() -> io::Error {
     io::Error::from_raw_os_error(libc::EBADF)
 }
 
@@ -290,20 +294,22 @@ mod tests {
     #[test]
     fn connections_within_the_host_are_not_paced() {
         let any = Address::Tcp(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-        let listener = listen(&any, &ListenHow::default(), Waits::Yes).expect("a free port");
+        let listener = listen(&any, &ListenOptions::default(), Blocking::Yes).expect("a free port");
         let Address::Tcp(address) = listener.address else { panic!("{:?}", listener.address) };
         let _client = TcpStream::connect(address).expect("it listens");
         let (accepted, _) = listener.socket.accept().expect("one client");
-        welcome(&accepted, &any);
+        prepare_accepted(&accepted, &any);
         let name = accepted.tcp_congestion().expect("a TCP socket");
-        assert!(name.starts_with(PLAIN_CONGESTION_CONTROL), "{name:?}");
+        assert!(name.starts_with(UNPACED_CONGESTION_CONTROL), "{name:?}");
     }
 
     /// A change of owner that fails is told as that, not as an address that cannot be had.
     #[test]
-    fn a_refused_owner_is_named() {
-        let how = ListenHow { socket_owner: Some((None, Some(7))), ..ListenHow::default() };
-        let error = dress(&Address::Unix("/nowhere/s".into()), &how).expect_err("there is no file");
+    fn a_failed_chown_names_the_owner() {
+        let options =
+            ListenOptions { socket_owner: Some((None, Some(7))), ..ListenOptions::default() };
+        let error = set_owner_and_mode(&Address::Unix("/nowhere/s".into()), &options)
+            .expect_err("there is no file");
         let text = "cannot give the socket file to :7: no such file or directory";
         assert_eq!((error.kind(), error.to_string().as_str()), (io::ErrorKind::NotFound, text));
     }
@@ -317,13 +323,14 @@ mod tests {
         let there: Vec<IpAddr> = there.collect();
         for wildcard in ["0.0.0.0:0", "[::]:0"] {
             let any = Address::Tcp(wildcard.parse().expect("an address"));
-            let listener = listen(&any, &ListenHow::default(), Waits::Yes).expect("a free port");
+            let listener =
+                listen(&any, &ListenOptions::default(), Blocking::Yes).expect("a free port");
             let Address::Tcp(bound) = listener.address else { panic!("{:?}", listener.address) };
             for ip in &there {
                 let client = TcpStream::connect((*ip, bound.port())).expect("it listens");
                 let (accepted, _) = listener.socket.accept().expect("one client");
                 let name = client.local_addr().expect("it is connected").to_string();
-                assert_eq!(welcome(&accepted, &any).name, name);
+                assert_eq!(prepare_accepted(&accepted, &any).name, name);
             }
         }
     }
@@ -331,18 +338,18 @@ mod tests {
     /// The server's side of a connection that it closed first waits for a minute (TIME_WAIT). The
     /// port can be bound again all the same, but not while a listener lives.
     #[test]
-    fn a_port_with_waiting_connections_can_be_bound_again() {
+    fn a_port_in_time_wait_can_be_bound_again() {
         let any = Address::Tcp(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-        let how = ListenHow::default();
-        let first = listen(&any, &how, Waits::Yes).expect("a free port");
+        let options = ListenOptions::default();
+        let first = listen(&any, &options, Blocking::Yes).expect("a free port");
         let Address::Tcp(address) = first.address else { panic!("{:?}", first.address) };
         let client = TcpStream::connect(address).expect("it listens");
         let (accepted, _) = first.socket.accept().expect("one client");
         drop(accepted);
-        let second = listen(&Address::Tcp(address), &how, Waits::Yes);
+        let second = listen(&Address::Tcp(address), &options, Blocking::Yes);
         assert_eq!(second.err().map(|error| error.kind()), Some(io::ErrorKind::AddrInUse));
         drop(first.socket);
         drop(client);
-        listen(&Address::Tcp(address), &how, Waits::Yes).expect("the port is free again");
+        listen(&Address::Tcp(address), &options, Blocking::Yes).expect("the port is free again");
     }
 }

@@ -16,19 +16,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::event::{EventfdFlags, eventfd};
 
 /// The line between one shard and all other threads.
-pub(crate) struct WakeLine {
-    rung: AtomicBool,
-    asleep: AtomicBool,
+pub(crate) struct Wakeup {
+    notified: AtomicBool,
+    parked: AtomicBool,
     event: OwnedFd,
 }
 
-impl WakeLine {
+impl Wakeup {
     /// A line that nobody has rung. Its eventfd is never read: each write is an edge.
-    pub(crate) fn new() -> io::Result<Arc<WakeLine>> {
+    pub(crate) fn new() -> io::Result<Arc<Wakeup>> {
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        Ok(Arc::new(WakeLine {
-            rung: AtomicBool::new(false),
-            asleep: AtomicBool::new(false),
+        Ok(Arc::new(Wakeup {
+            notified: AtomicBool::new(false),
+            parked: AtomicBool::new(false),
             event,
         }))
     }
@@ -39,15 +39,15 @@ impl WakeLine {
     }
 
     /// Wakes the shard: remembers the ring, and interrupts its sleep. From any thread.
-    pub(crate) fn ring(&self) {
-        self.rung.store(true, Ordering::SeqCst);
+    pub(crate) fn notify(&self) {
+        self.notified.store(true, Ordering::SeqCst);
         self.interrupt();
     }
 
     /// Ends the shard's sleep without a ring: something else waits for it.
     pub(crate) fn interrupt(&self) {
         std::sync::atomic::fence(Ordering::SeqCst);
-        if self.asleep.load(Ordering::SeqCst) && self.asleep.swap(false, Ordering::SeqCst) {
+        if self.parked.load(Ordering::SeqCst) && self.parked.swap(false, Ordering::SeqCst) {
             // A full counter (EAGAIN) is readable already, which is all that is wanted.
             let _ = rustix::io::write(&self.event, &1u64.to_ne_bytes());
         }
@@ -55,23 +55,23 @@ impl WakeLine {
 
     /// Takes the ring, if there was one. On the shard.
     pub(crate) fn take(&self) -> bool {
-        self.rung.load(Ordering::SeqCst) && self.rung.swap(false, Ordering::SeqCst)
+        self.notified.load(Ordering::SeqCst) && self.notified.swap(false, Ordering::SeqCst)
     }
 
     /// Whether there is a ring to take. On the shard.
-    pub(crate) fn is_rung(&self) -> bool {
-        self.rung.load(Ordering::SeqCst)
+    pub(crate) fn is_notified(&self) -> bool {
+        self.notified.load(Ordering::SeqCst)
     }
 
     /// Says that the shard is about to wait. It must look at everything a waker may have left
     /// after this, and must not wait when it finds something.
-    pub(crate) fn fall_asleep(&self) {
-        self.asleep.store(true, Ordering::SeqCst);
+    pub(crate) fn begin_park(&self) {
+        self.parked.store(true, Ordering::SeqCst);
         std::sync::atomic::fence(Ordering::SeqCst);
     }
 
     /// Says that the shard runs again.
-    pub(crate) fn awaken(&self) {
-        self.asleep.store(false, Ordering::SeqCst);
+    pub(crate) fn end_park(&self) {
+        self.parked.store(false, Ordering::SeqCst);
     }
 }

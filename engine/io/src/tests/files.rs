@@ -4,14 +4,14 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Directory, over_each};
+use super::{Directory, on_each_driver};
 use crate::buffer::AlignedBuffer;
 use crate::bulk::{BulkReader, BulkWriter, zero_file};
-use crate::disk::{Durability, OpenHow};
+use crate::disk::{Durability, OpenFlags};
 use crate::limits::{BULK_CHUNK_BYTES, DIRECT_ALIGN_BYTES};
 
 const BLOCK: usize = DIRECT_ALIGN_BYTES;
-const FRESH: OpenHow = OpenHow { create: true, exclusive: true, write: true, direct: true };
+const FRESH: OpenFlags = OpenFlags { create: true, exclusive: true, write: true, direct: true };
 
 fn filled(len: usize, byte: u8) -> AlignedBuffer {
     let mut buffer = AlignedBuffer::zeroed(len);
@@ -22,7 +22,7 @@ fn filled(len: usize, byte: u8) -> AlignedBuffer {
 /// Four durable direct writes in flight at once are all read back, whatever order they end in.
 #[test]
 fn durable_direct_writes_overlap_and_read_back() {
-    over_each(|io, directory| async move {
+    on_each_driver(|io, directory| async move {
         let file = io.disk().open(&directory.join("log"), FRESH).await.unwrap();
         assert_eq!(file.size_at_open(), 0);
         let writes: Vec<_> = (0u8..4)
@@ -46,7 +46,7 @@ fn durable_direct_writes_overlap_and_read_back() {
 /// A read past the end gives what there is; a read at the end gives nothing.
 #[test]
 fn reads_are_short_at_the_end() {
-    over_each(|io, directory| async move {
+    on_each_driver(|io, directory| async move {
         let file = io.disk().open(&directory.join("f"), FRESH).await.unwrap();
         file.write_at(filled(2 * BLOCK, 7), 0, Durability::System).await.0.unwrap();
         file.truncate(BLOCK as u64 + 10).await.unwrap();
@@ -61,15 +61,15 @@ fn reads_are_short_at_the_end() {
 
 /// Writes of any length work in a buffered file, and dropping the future does not stop the write.
 #[test]
-fn a_forgotten_write_still_happens() {
-    over_each(|io, directory| async move {
+fn a_write_completes_after_its_future_is_dropped() {
+    on_each_driver(|io, directory| async move {
         let path = directory.join("f");
-        let file = io.disk().open(&path, OpenHow::CREATE).await.unwrap();
+        let file = io.disk().open(&path, OpenFlags::CREATE).await.unwrap();
         assert!(!file.is_direct());
         drop(file.write_at(filled(5000, 3), 0, Durability::Disk));
         drop(file);
         loop {
-            let file = io.disk().open(&path, OpenHow::READ).await.unwrap();
+            let file = io.disk().open(&path, OpenFlags::READ).await.unwrap();
             let (count, buffer) = file.read_at(AlignedBuffer::zeroed(6000), 0).await;
             if count.unwrap() == 5000 {
                 assert!(buffer[..5000].iter().all(|byte| *byte == 3));
@@ -82,17 +82,17 @@ fn a_forgotten_write_still_happens() {
 /// The errors of the system come through with their kinds and numbers.
 #[test]
 fn errors_keep_their_numbers() {
-    over_each(|io, directory| async move {
+    on_each_driver(|io, directory| async move {
         let disk = io.disk();
         let missing = directory.join("missing");
-        let error = disk.open(&missing, OpenHow::LOG).await.err().unwrap();
+        let error = disk.open(&missing, OpenFlags::WAL).await.err().unwrap();
         assert_eq!(error.raw_os_error(), Some(libc::ENOENT));
-        let error = disk.open(&directory, OpenHow::LOG).await.err().unwrap();
+        let error = disk.open(&directory, OpenFlags::WAL).await.err().unwrap();
         assert_eq!(error.raw_os_error(), Some(libc::EISDIR));
         let file = disk.open(&directory.join("f"), FRESH).await.unwrap();
         let error = disk.open(&directory.join("f"), FRESH).await.err().unwrap();
         assert_eq!(error.raw_os_error(), Some(libc::EEXIST));
-        let reader = disk.open(&directory.join("f"), OpenHow::READ).await.unwrap();
+        let reader = disk.open(&directory.join("f"), OpenFlags::READ).await.unwrap();
         let (result, _) = reader.write_at(filled(BLOCK, 1), 0, Durability::Disk).await;
         assert_eq!(result.unwrap_err().raw_os_error(), Some(libc::EBADF));
         if file.is_direct() {
@@ -107,13 +107,13 @@ fn errors_keep_their_numbers() {
 /// Names are made, listed in order, moved, removed; free space is told.
 #[test]
 fn names_and_space() {
-    over_each(|io, directory| async move {
+    on_each_driver(|io, directory| async move {
         let disk = io.disk();
         let deep = directory.join("a/b/c");
         disk.create_dir_all(&deep).await.unwrap();
         disk.create_dir_all(&deep).await.unwrap();
         for name in ["two", "one", "three"] {
-            disk.open(&deep.join(name), OpenHow::CREATE).await.unwrap();
+            disk.open(&deep.join(name), OpenFlags::CREATE).await.unwrap();
         }
         assert_eq!(disk.read_dir(&deep).await.unwrap(), ["one", "three", "two"]);
         disk.rename(&deep.join("one"), &deep.join("two")).await.unwrap();
@@ -127,11 +127,11 @@ fn names_and_space() {
 /// A lock keeps others out until its file is closed.
 #[test]
 fn locks_exclude_until_closed() {
-    over_each(|io, directory| async move {
+    on_each_driver(|io, directory| async move {
         let path = directory.join("lock");
-        let first = io.disk().open(&path, OpenHow::CREATE).await.unwrap();
+        let first = io.disk().open(&path, OpenFlags::CREATE).await.unwrap();
         first.lock().await.unwrap();
-        let second = io.disk().open(&path, OpenHow::CREATE).await.unwrap();
+        let second = io.disk().open(&path, OpenFlags::CREATE).await.unwrap();
         assert_eq!(second.lock().await.unwrap_err().kind(), ErrorKind::WouldBlock);
         drop(first);
         // The child of another test has it too until it runs its own program.
@@ -148,7 +148,7 @@ fn locks_exclude_until_closed() {
 /// Bulk files: whole and durable under their final name, read back in chunks, removable half-way.
 #[test]
 fn bulk_files_round_trip() {
-    over_each(|io, directory| async move {
+    on_each_driver(|io, directory| async move {
         let target = directory.join("7.checkpoint");
         let bytes: Vec<u8> = (0u32..900_001).map(|number| (number % 251) as u8).collect();
         let mut writer = BulkWriter::create(&io, &target).await.unwrap();
@@ -180,7 +180,7 @@ fn bulk_files_round_trip() {
 /// that was cut says so.
 #[test]
 fn bulk_jobs_end_half_way() {
-    over_each(|io, directory| async move {
+    on_each_driver(|io, directory| async move {
         let target = directory.join("9.checkpoint");
         let bytes = vec![5u8; 10 * BULK_CHUNK_BYTES];
         let mut writer = BulkWriter::create(&io, &target).await.unwrap();
@@ -192,7 +192,7 @@ fn bulk_jobs_end_half_way() {
         writer.finish().await.unwrap();
         let mut reader = BulkReader::open(&io, &target).await.unwrap();
         assert_eq!(reader.next(None).await.unwrap().unwrap().len(), BULK_CHUNK_BYTES);
-        let file = io.disk().open(&target, OpenHow::CREATE).await.unwrap();
+        let file = io.disk().open(&target, OpenFlags::CREATE).await.unwrap();
         file.truncate(7 * BULK_CHUNK_BYTES as u64 + 1).await.unwrap();
         let error = loop {
             match reader.next(None).await {
@@ -210,7 +210,7 @@ fn bulk_jobs_end_half_way() {
 /// A zeroed file has its exact size and nothing but zeros, over an older one of that name too.
 #[test]
 fn zero_file_is_exact() {
-    over_each(|io, directory| async move {
+    on_each_driver(|io, directory| async move {
         let target = directory.join("0001.wal");
         std::fs::write(&target, [1u8; 10]).unwrap();
         let size = 3 * BULK_CHUNK_BYTES as u64 + BLOCK as u64;
@@ -250,7 +250,7 @@ impl Drop for Tmpfs {
 /// and for a bulk job; what was there stays readable.
 #[test]
 fn a_full_disk_is_storage_full() {
-    over_each(|io, _| async move {
+    on_each_driver(|io, _| async move {
         let Some(mount) = Tmpfs::mount("1m") else { return };
         let file = io.disk().open(&mount.path().join("f"), FRESH).await.unwrap();
         let (result, _) = file.write_at(filled(1 << 19, 1), 0, Durability::Disk).await;
@@ -282,7 +282,7 @@ fn a_full_disk_is_storage_full() {
 /// mount.
 #[test]
 fn a_size_of_zero_is_unknown_not_full() {
-    over_each(|io, directory| async move {
+    on_each_driver(|io, directory| async move {
         let unknown = crate::limits::FREE_BYTES_UNKNOWN;
         assert_eq!(rustix::fs::statvfs("/proc").unwrap().f_blocks, 0);
         assert_eq!(io.disk().free_bytes("/proc".as_ref()).await.unwrap(), unknown);

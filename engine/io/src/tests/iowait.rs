@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use io_uring::{EnterFlags, IoUring};
 
-use super::on;
-use super::refusal::{install_filter, step};
+use super::on_driver;
+use super::seccomp::{install_filter, instruction};
 use crate::select::Engine;
 
 /// Makes each `io_uring_enter` of the calling thread fail that waits without `NO_IOWAIT`.
@@ -18,14 +18,14 @@ fn refuse_waits_as_iowait() {
     let argument = |index: u32| 16 + 8 * index + if cfg!(target_endian = "big") { 4 } else { 0 };
     let (min_complete, flags) = (argument(2), argument(3));
     install_filter(&[
-        step(LOAD, (0, 0), 0),
-        step(IS, (0, 5), u32::try_from(libc::SYS_io_uring_enter).unwrap()),
-        step(LOAD, (0, 0), min_complete),
-        step(IS, (3, 0), 0),
-        step(LOAD, (0, 0), flags),
-        step(HAS, (1, 0), EnterFlags::NO_IOWAIT.bits()),
-        step(RETURN, (0, 0), libc::SECCOMP_RET_ERRNO | libc::EPERM.unsigned_abs()),
-        step(RETURN, (0, 0), libc::SECCOMP_RET_ALLOW),
+        instruction(LOAD, (0, 0), 0),
+        instruction(IS, (0, 5), u32::try_from(libc::SYS_io_uring_enter).unwrap()),
+        instruction(LOAD, (0, 0), min_complete),
+        instruction(IS, (3, 0), 0),
+        instruction(LOAD, (0, 0), flags),
+        instruction(HAS, (1, 0), EnterFlags::NO_IOWAIT.bits()),
+        instruction(RETURN, (0, 0), libc::SECCOMP_RET_ERRNO | libc::EPERM.unsigned_abs()),
+        instruction(RETURN, (0, 0), libc::SECCOMP_RET_ALLOW),
     ]);
 }
 
@@ -41,7 +41,7 @@ fn no_ring_wait_counts_as_iowait() {
             let refused = ring.submit_and_wait(1).unwrap_err();
             assert_eq!(refused.raw_os_error(), Some(libc::EPERM), "the filter works");
         }
-        on(Engine::Uring, |io, directory| async move {
+        on_driver(Engine::Uring, |io, directory| async move {
             io.sleep(Duration::from_millis(5)).await;
             // A helper thread answers these, and no timer is pending meanwhile.
             for _ in 0..20 {

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Directory, SEED, engines, on, over_each};
+use super::{Directory, SEED, engines, on_driver, on_each_driver};
 use crate::buffer::AlignedBuffer;
-use crate::disk::{Durability, OpenHow};
+use crate::disk::{Durability, OpenFlags};
 use crate::exec::Executor;
 use crate::limits::{DIRECT_ALIGN_BYTES, RING_BUFFERS, RING_COMPLETIONS};
-use crate::net::{Address, ListenHow, Stream};
+use crate::net::{Address, ListenOptions, Stream};
 use crate::select::{self, Engine};
 
 const BLOCK: usize = DIRECT_ALIGN_BYTES;
@@ -23,8 +23,8 @@ const BLOCK: usize = DIRECT_ALIGN_BYTES;
 #[test]
 fn more_reads_at_once_than_a_ring_holds() {
     const BLOCKS: u64 = 16;
-    over_each(|io, directory| async move {
-        let file = io.disk().open(&directory.join("f"), OpenHow::CREATE).await.unwrap();
+    on_each_driver(|io, directory| async move {
+        let file = io.disk().open(&directory.join("f"), OpenFlags::CREATE).await.unwrap();
         for number in 0..BLOCKS {
             let mut buffer = AlignedBuffer::zeroed(BLOCK);
             buffer.fill(u8::try_from(number).unwrap());
@@ -56,12 +56,12 @@ fn more_reads_at_once_than_a_ring_holds() {
 /// More streams that have something to read at once than there are lent buffers all get their
 /// bytes.
 #[test]
-fn more_streams_at_once_than_lent_buffers() {
+fn more_readable_streams_than_provided_buffers() {
     crate::process::raise_open_files_limit();
-    over_each(|io, directory| async move {
+    on_each_driver(|io, directory| async move {
         let count = usize::from(RING_BUFFERS) * 3;
         let address = Address::Unix(directory.join("s"));
-        let listener = io.listen(&address, &ListenHow::default()).unwrap();
+        let listener = io.listen(&address, &ListenOptions::default()).unwrap();
         let mut pairs: Vec<(Stream, Stream)> = Vec::new();
         for _ in 0..count {
             let client = io.connect(&address).await.unwrap();
@@ -118,10 +118,10 @@ fn accept_out_of_descriptors() {
 }
 
 fn accept_without_descriptors(engine: Engine) {
-    on(engine, |io, directory| async move {
+    on_driver(engine, |io, directory| async move {
         let path = directory.join("s");
         let address = Address::Unix(path.clone());
-        let listener = io.listen(&address, &ListenHow::default()).unwrap();
+        let listener = io.listen(&address, &ListenOptions::default()).unwrap();
         let clients: Vec<_> = (0..3).map(|_| UnixStream::connect(&path).unwrap()).collect();
         let highest = std::fs::read_dir("/proc/self/fd").unwrap().count() as u64;
         let mut fillers = Vec::new();
@@ -153,8 +153,8 @@ fn a_shard_that_ends_early_leaves_nothing_behind() {
         let executor = Executor::new(select::driver(engine, SEED).unwrap().0);
         let (io, path) = (executor.io(), log.clone());
         let address = Address::Unix(socket.clone());
-        let peer = executor.run(async move {
-            let listener = io.listen(&address, &ListenHow::default()).unwrap();
+        let remote = executor.run(async move {
+            let listener = io.listen(&address, &ListenOptions::default()).unwrap();
             let client = UnixStream::connect(match &address {
                 Address::Unix(path) => path,
                 _ => unreachable!(),
@@ -174,7 +174,7 @@ fn a_shard_that_ends_early_leaves_nothing_behind() {
             let handle = io.clone();
             io.spawn("sleeps for ever", async move { handle.sleep(Duration::MAX).await });
             io.sleep(Duration::from_millis(5)).await;
-            let file = io.disk().open(&path, OpenHow::CREATE).await.unwrap();
+            let file = io.disk().open(&path, OpenFlags::CREATE).await.unwrap();
             for number in 0..8u64 {
                 let mut buffer = AlignedBuffer::zeroed(BLOCK);
                 buffer.fill(9);
@@ -188,9 +188,9 @@ fn a_shard_that_ends_early_leaves_nothing_behind() {
         assert!(written.iter().all(|byte| *byte == 9));
         assert!(!socket.exists());
         // The other end finds what was sent, and then the end or a reset.
-        let mut peer = peer;
+        let mut remote = remote;
         let mut sink = Vec::new();
-        let ended = std::io::Read::read_to_end(&mut peer, &mut sink);
+        let ended = std::io::Read::read_to_end(&mut remote, &mut sink);
         assert!(ended.is_ok_and(|count| count > 0) || !sink.is_empty());
         let refused = UnixStream::connect(&socket).unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::NotFound);

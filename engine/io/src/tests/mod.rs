@@ -3,7 +3,7 @@
 mod files;
 mod iowait;
 mod limits;
-mod refusal;
+mod seccomp;
 mod shards;
 mod sockets;
 
@@ -23,19 +23,19 @@ fn engines() -> Vec<Engine> {
 }
 
 /// Runs a test once over each driver, each on a thread of its own with a directory of its own.
-fn over_each<F, T>(test: F)
+fn on_each_driver<F, T>(test: F)
 where
     F: Fn(Io, Rc<PathBuf>) -> T + Clone + Send + 'static,
     T: Future<Output = ()> + 'static,
 {
     for engine in engines() {
         let test = test.clone();
-        std::thread::spawn(move || on(engine, test)).join().expect("the test passes");
+        std::thread::spawn(move || on_driver(engine, test)).join().expect("the test passes");
     }
 }
 
 /// Runs a test over one driver on the calling thread.
-fn on<F, T>(engine: Engine, test: F)
+fn on_driver<F, T>(engine: Engine, test: F)
 where
     F: Fn(Io, Rc<PathBuf>) -> T,
     T: Future<Output = ()> + 'static,

@@ -4,17 +4,17 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use super::{SEED, engines, over_each};
+use super::{SEED, engines, on_each_driver};
 use crate::exec::Executor;
-use crate::local::Bell;
+use crate::local::Notify;
 use crate::mailbox::{SendError, Sender, mailbox};
-use crate::net::{Address, Detached, ListenHow};
+use crate::net::{Address, Detached, ListenOptions};
 use crate::select;
 
 /// Timers fire in their order, none early, and a dropped one not at all.
 #[test]
 fn timers_fire_in_order_and_not_early() {
-    over_each(|io, _| async move {
+    on_each_driver(|io, _| async move {
         let start = io.now();
         let last = Rc::new(Cell::new(0u64));
         let tasks: Vec<_> = [7u64, 1, 3, 2, 5]
@@ -39,20 +39,20 @@ fn timers_fire_in_order_and_not_early() {
 
 /// A task that does a long job in pieces does not go on before answers and timers had their turn.
 #[test]
-fn between_two_pieces_the_driver_is_visited() {
-    over_each(|io, _| async move {
+fn a_background_yield_polls_the_driver() {
+    on_each_driver(|io, _| async move {
         let done = Rc::new(Cell::new(false));
         let (set, clock) = (done.clone(), io.clone());
         let task = io.spawn("waits for a moment", async move {
             clock.sleep(Duration::from_nanos(1)).await;
             set.set(true);
         });
-        let mut pieces = 0;
+        let mut slices = 0;
         while !done.get() {
-            io.yield_now().await;
-            pieces += 1;
+            io.yield_background().await;
+            slices += 1;
         }
-        assert!(pieces < 10, "{pieces} pieces before a timer that was due");
+        assert!(slices < 10, "{slices} pieces before a timer that was due");
         task.await;
     });
 }
@@ -64,38 +64,38 @@ fn burn(time: Duration) {
 
 /// Whoever is woken waited for a piece of every long job, at each step of its way.
 #[test]
-fn many_long_jobs_hold_nobody_up() {
+fn background_tasks_do_not_delay_foreground_tasks() {
     const JOBS: usize = 60;
     const ROUNDS: usize = 50;
-    over_each(|io, _| async move {
-        let (pieces, over) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
+    on_each_driver(|io, _| async move {
+        let (slices, stop) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
         let jobs: Vec<_> = (0..JOBS)
             .map(|_| {
-                let (inner, pieces, over) = (io.clone(), pieces.clone(), over.clone());
+                let (inner, slices, stop) = (io.clone(), slices.clone(), stop.clone());
                 io.spawn("long job", async move {
-                    while !over.get() {
+                    while !stop.get() {
                         burn(Duration::from_micros(100));
-                        pieces.set(pieces.get() + 1);
-                        inner.yield_now().await;
+                        slices.set(slices.get() + 1);
+                        inner.yield_background().await;
                     }
                 })
             })
             .collect();
-        let (there, back) = (Rc::new(Bell::default()), Rc::new(Bell::default()));
-        let (heard, answer) = (there.clone(), back.clone());
+        let (there, back) = (Rc::new(Notify::default()), Rc::new(Notify::default()));
+        let (ping, answer) = (there.clone(), back.clone());
         let echo = io.spawn("echo", async move {
             for _ in 0..ROUNDS {
-                heard.heard().await;
-                answer.ring();
+                ping.notified().await;
+                answer.notify();
             }
         });
         for _ in 0..ROUNDS {
-            there.ring();
-            back.heard().await;
+            there.notify();
+            back.notified().await;
         }
-        over.set(true);
-        let pieces = pieces.get();
-        assert!(pieces < 2 * ROUNDS * JOBS / 4, "{pieces} pieces in {ROUNDS} rounds");
+        stop.set(true);
+        let slices = slices.get();
+        assert!(slices < 2 * ROUNDS * JOBS / 4, "{slices} pieces in {ROUNDS} rounds");
         echo.await;
         for job in jobs {
             job.await;
@@ -105,19 +105,19 @@ fn many_long_jobs_hold_nobody_up() {
 
 /// A shard that always had something else to do gave all long jobs together one piece in a turn.
 #[test]
-fn long_jobs_have_half_of_a_busy_shard() {
+fn background_tasks_get_half_of_a_busy_shard() {
     const JOBS: usize = 20;
-    const PIECES: usize = 20;
-    over_each(|io, _| async move {
-        let (polls, over) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
+    const SLICES: usize = 20;
+    on_each_driver(|io, _| async move {
+        let (polls, stop) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
         let busy: Vec<_> = (0..8)
             .map(|_| {
-                let (inner, polls, over) = (io.clone(), polls.clone(), over.clone());
+                let (inner, polls, stop) = (io.clone(), polls.clone(), stop.clone());
                 io.spawn("busy", async move {
-                    while !over.get() {
+                    while !stop.get() {
                         burn(Duration::from_micros(500));
                         polls.set(polls.get() + 1);
-                        inner.let_driver_run().await;
+                        inner.yield_foreground().await;
                     }
                 })
             })
@@ -126,9 +126,9 @@ fn long_jobs_have_half_of_a_busy_shard() {
             .map(|_| {
                 let inner = io.clone();
                 io.spawn("long job", async move {
-                    for _ in 0..PIECES {
+                    for _ in 0..SLICES {
                         burn(Duration::from_micros(50));
-                        inner.yield_now().await;
+                        inner.yield_background().await;
                     }
                 })
             })
@@ -136,10 +136,10 @@ fn long_jobs_have_half_of_a_busy_shard() {
         for job in jobs {
             job.await;
         }
-        over.set(true);
+        stop.set(true);
         // Each turn has about five polls of the others.
         let polls = polls.get();
-        assert!(polls < 5 * JOBS * PIECES / 2, "{polls} polls of the others meanwhile");
+        assert!(polls < 5 * JOBS * SLICES / 2, "{polls} polls of the others meanwhile");
         for one in busy {
             one.await;
         }
@@ -149,14 +149,14 @@ fn long_jobs_have_half_of_a_busy_shard() {
 /// 10 000 tasks that sleep, yield and end are all run, and leave nothing behind.
 #[test]
 fn ten_thousand_tasks() {
-    over_each(|io, _| async move {
+    on_each_driver(|io, _| async move {
         let count = Rc::new(Cell::new(0));
         let tasks: Vec<_> = (0..10_000u64)
             .map(|number| {
                 let (io, count) = (io.clone(), count.clone());
                 io.clone().spawn("one of many", async move {
                     io.sleep(Duration::from_micros(number % 977)).await;
-                    io.yield_now().await;
+                    io.yield_background().await;
                     count.set(count.get() + 1);
                 })
             })
@@ -171,7 +171,7 @@ fn ten_thousand_tasks() {
 /// 100 000 values go to another thread and come back through mailboxes of four, in order: a full
 /// mailbox makes the sender wait, and no wake-up is lost whichever side sleeps.
 #[test]
-fn mailboxes_between_threads_keep_order_under_back_pressure() {
+fn mailboxes_between_threads_keep_order_under_backpressure() {
     const COUNT: u64 = 100_000;
     for engine in engines() {
         let (post, posted) = std::sync::mpsc::channel();
@@ -215,7 +215,7 @@ fn mailboxes_between_threads_keep_order_under_back_pressure() {
 /// A full mailbox gives the value back; one whose receiver has gone says so.
 #[test]
 fn full_and_closed_mailboxes() {
-    over_each(|io, _| async move {
+    on_each_driver(|io, _| async move {
         let (sender, receiver) = mailbox::<u32>(&io, 1);
         sender.try_send(1).unwrap();
         assert_eq!(sender.try_send(2), Err(SendError::Full(2)));
@@ -229,7 +229,7 @@ fn full_and_closed_mailboxes() {
 /// A shard that waits for nothing but mail is woken by a thread that is no shard.
 #[test]
 fn a_plain_thread_wakes_a_parked_shard() {
-    over_each(|io, _| async move {
+    on_each_driver(|io, _| async move {
         let (sender, receiver) = mailbox::<u32>(&io, 1);
         let (tell, told) = std::sync::mpsc::channel();
         let thread = std::thread::spawn(move || {
@@ -311,7 +311,7 @@ fn an_untouched_stream_moves_to_another_shard() {
         let io = executor.io();
         executor.run(async move {
             let any = Address::Tcp("127.0.0.1:0".parse().unwrap());
-            let listener = io.listen(&any, &ListenHow::default()).unwrap();
+            let listener = io.listen(&any, &ListenOptions::default()).unwrap();
             let client = io.connect(listener.address()).await.unwrap();
             client.write(vec![bytes::Bytes::from_static(b"echo")]).await.unwrap();
             let (stream, _) = listener.accept().await.unwrap();

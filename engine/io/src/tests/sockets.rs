@@ -7,22 +7,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::over_each;
+use super::on_each_driver;
 use crate::exec::Io;
-use crate::net::{Address, ListenHow, Stream};
+use crate::net::{Address, ListenOptions, Stream};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn local() -> Address {
     Address::Tcp("127.0.0.1:0".parse().unwrap())
 }
 
-fn plain() -> ListenHow {
-    ListenHow::default()
+fn default_options() -> ListenOptions {
+    ListenOptions::default()
 }
 
 async fn pair(io: &Io, address: &Address) -> (Stream, Stream) {
-    let listener = io.listen(address, &plain()).unwrap();
+    let listener = io.listen(address, &default_options()).unwrap();
     let client = io.connect(listener.address()).await.unwrap();
     let (server, _) = listener.accept().await.unwrap();
     (client, server)
@@ -44,7 +44,7 @@ fn pattern(seed: u32, len: usize) -> Vec<u8> {
 }
 
 /// Writes `bytes` in slices of odd sizes, several per send.
-async fn write_pieces(stream: &Stream, bytes: &Bytes) {
+async fn write_in_slices(stream: &Stream, bytes: &Bytes) {
     for part in bytes.chunks(777_777) {
         let slices = part.chunks(4_099).map(|slice| bytes.slice_ref(slice)).collect();
         stream.write(slices).await.unwrap();
@@ -54,7 +54,7 @@ async fn write_pieces(stream: &Stream, bytes: &Bytes) {
 /// 20 MB each way at the same time arrive whole and in order, over each kind of socket.
 #[test]
 fn big_transfers_both_ways() {
-    over_each(|io, directory| async move {
+    on_each_driver(|io, directory| async move {
         let name = format!("ringbolt-test-{}-{:?}", std::process::id(), io.engine_name());
         let kinds =
             [local(), Address::Unix(directory.join("s")), Address::Abstract(name.into_bytes())];
@@ -75,7 +75,7 @@ fn big_transfers_both_ways() {
                 assert!(all == expected);
             });
             let writing = writers.map(|(stream, bytes)| {
-                io.spawn("writer", async move { write_pieces(&stream, &bytes).await })
+                io.spawn("writer", async move { write_in_slices(&stream, &bytes).await })
             });
             let mut all = Vec::new();
             while all.len() < down.len() {
@@ -94,11 +94,11 @@ fn big_transfers_both_ways() {
 
 /// After the peer has closed its sending half we read the end, and it still hears us.
 #[test]
-fn half_closed_peer_still_hears() {
-    over_each(|io, directory| async move {
+fn a_half_closed_client_still_receives() {
+    on_each_driver(|io, directory| async move {
         let path = directory.join("s");
-        let listener = io.listen(&Address::Unix(path.clone()), &plain()).unwrap();
-        let peer = std::thread::spawn(move || {
+        let listener = io.listen(&Address::Unix(path.clone()), &default_options()).unwrap();
+        let remote = std::thread::spawn(move || {
             let mut stream = UnixStream::connect(path).unwrap();
             stream.write_all(b"question").unwrap();
             stream.shutdown(std::net::Shutdown::Write).unwrap();
@@ -106,22 +106,22 @@ fn half_closed_peer_still_hears() {
             stream.read_to_string(&mut answer).unwrap();
             answer
         });
-        let (stream, peer_info) = listener.accept().await.unwrap();
-        let (process, user, group) = peer_info.credentials.unwrap();
+        let (stream, client) = listener.accept().await.unwrap();
+        let (process, user, group) = client.credentials.unwrap();
         assert_eq!(u32::try_from(process).unwrap(), std::process::id());
         assert_eq!(user, rustix::process::getuid().as_raw());
         assert_eq!(group, rustix::process::getgid().as_raw());
         assert_eq!(read_all(&stream).await, b"question");
         stream.write(vec![Bytes::from_static(b"ans"), Bytes::from_static(b"wer")]).await.unwrap();
         drop(stream);
-        assert_eq!(peer.join().unwrap(), "answer");
+        assert_eq!(remote.join().unwrap(), "answer");
     });
 }
 
 /// A peer that resets ends the read with an error or the end, and writes fail soon.
 #[test]
-fn reset_peers_are_noticed() {
-    over_each(|io, _| async move {
+fn a_connection_reset_is_reported() {
+    on_each_driver(|io, _| async move {
         let (client, server) = pair(&io, &local()).await;
         // Unread bytes at close make the kernel send a reset.
         server.write(vec![Bytes::from_static(b"unread")]).await.unwrap();
@@ -144,7 +144,7 @@ fn reset_peers_are_noticed() {
 /// A read that was given up does not swallow the bytes that come later.
 #[test]
 fn a_cancelled_read_loses_nothing() {
-    over_each(|io, _| async move {
+    on_each_driver(|io, _| async move {
         let (client, server) = pair(&io, &local()).await;
         for round in 0..50u32 {
             let wait = Duration::from_micros(u64::from(round) * 20);
@@ -175,7 +175,7 @@ fn a_cancelled_read_loses_nothing() {
 /// Our own shutdown ends a pending read, and the peer sees the end.
 #[test]
 fn shutdown_ends_both_sides() {
-    over_each(|io, directory| async move {
+    on_each_driver(|io, directory| async move {
         let (client, server) = pair(&io, &Address::Unix(directory.join("s"))).await;
         let ender = client.clone();
         let handle = io.clone();
@@ -192,8 +192,8 @@ fn shutdown_ends_both_sides() {
 
 /// A receiver that does not read stops the sender; when it reads everything arrives.
 #[test]
-fn a_slow_reader_holds_the_writer() {
-    over_each(|io, directory| async move {
+fn a_slow_reader_blocks_the_writer() {
+    on_each_driver(|io, directory| async move {
         let (client, server) = pair(&io, &Address::Unix(directory.join("s"))).await;
         let bytes = Bytes::from(pattern(4, 8 << 20));
         let sent = bytes.clone();
@@ -209,12 +209,15 @@ fn a_slow_reader_holds_the_writer() {
 
 /// A socket file is made with the mode asked for, and removed with its listener.
 #[test]
-fn socket_files_have_modes_and_go() {
-    over_each(|io, directory| async move {
+fn socket_files_get_their_mode_and_are_removed() {
+    on_each_driver(|io, directory| async move {
         let path = directory.join("s");
         let owner = Some(rustix::process::getuid().as_raw());
-        let how =
-            ListenHow { socket_mode: Some(0o640), socket_owner: Some((owner, None)), ..plain() };
+        let how = ListenOptions {
+            socket_mode: Some(0o640),
+            socket_owner: Some((owner, None)),
+            ..default_options()
+        };
         let listener = io.listen(&Address::Unix(path.clone()), &how).unwrap();
         let metadata = std::fs::metadata(&path).unwrap();
         assert!(metadata.file_type().is_socket());
@@ -228,13 +231,13 @@ fn socket_files_have_modes_and_go() {
 /// kind; a file that somebody else put in our place stays when we close.
 #[test]
 fn stale_sockets_are_replaced_live_ones_not() {
-    over_each(|io, directory| async move {
+    on_each_driver(|io, directory| async move {
         let path = directory.join("s");
         let address = Address::Unix(path.clone());
         drop(UnixListener::bind(&path).unwrap());
         assert!(path.exists());
-        let listener = io.listen(&address, &plain()).unwrap();
-        let error = io.listen(&address, &plain()).err().unwrap();
+        let listener = io.listen(&address, &default_options()).unwrap();
+        let error = io.listen(&address, &default_options()).err().unwrap();
         assert_eq!(error.kind(), ErrorKind::AddrInUse);
         io.connect(&address).await.unwrap();
         std::fs::remove_file(&path).unwrap();
@@ -244,7 +247,7 @@ fn stale_sockets_are_replaced_live_ones_not() {
         drop(other);
         std::fs::remove_file(&path).unwrap();
         std::fs::write(&path, "precious").unwrap();
-        let error = io.listen(&address, &plain()).err().unwrap();
+        let error = io.listen(&address, &default_options()).err().unwrap();
         assert_eq!(error.kind(), ErrorKind::AddrInUse);
         assert_eq!(std::fs::read(&path).unwrap(), b"precious");
     });
@@ -253,11 +256,11 @@ fn stale_sockets_are_replaced_live_ones_not() {
 /// A port in use is an error, unless both sides share it; nobody there is a refusal.
 #[test]
 fn ports_in_use_and_refused() {
-    over_each(|io, directory| async move {
-        let first = io.listen(&local(), &plain()).unwrap();
-        let error = io.listen(first.address(), &plain()).err().unwrap();
+    on_each_driver(|io, directory| async move {
+        let first = io.listen(&local(), &default_options()).unwrap();
+        let error = io.listen(first.address(), &default_options()).err().unwrap();
         assert_eq!(error.kind(), ErrorKind::AddrInUse);
-        let shared = ListenHow { reuse_port: true, ..plain() };
+        let shared = ListenOptions { reuse_port: true, ..default_options() };
         let one = io.listen(&local(), &shared).unwrap();
         let _two = io.listen(one.address(), &shared).unwrap();
         let address = first.address().clone();
@@ -272,8 +275,8 @@ fn ports_in_use_and_refused() {
 /// An accept that was given up takes no connection with it.
 #[test]
 fn a_cancelled_accept_loses_no_connection() {
-    over_each(|io, directory| async move {
-        let listener = io.listen(&Address::Unix(directory.join("s")), &plain()).unwrap();
+    on_each_driver(|io, directory| async move {
+        let listener = io.listen(&Address::Unix(directory.join("s")), &default_options()).unwrap();
         assert!(io.timeout(Duration::from_millis(5), listener.accept()).await.is_none());
         let address = listener.address().clone();
         let clients: Vec<_> = (0..200)
@@ -288,7 +291,7 @@ fn a_cancelled_accept_loses_no_connection() {
             })
             .collect();
         for _ in 0..200 {
-            let (stream, _) = io.timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
+            let (stream, _) = io.timeout(TIMEOUT, listener.accept()).await.unwrap().unwrap();
             let (count, bytes) = stream.read(Vec::new()).await;
             assert_eq!(count.unwrap(), 4);
             stream.write(vec![Bytes::from(bytes)]).await.unwrap();

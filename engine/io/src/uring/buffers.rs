@@ -20,7 +20,7 @@ pub(super) const GROUP: u16 = 0;
 const RING_BYTES: usize = RING_BUFFERS as usize * size_of::<BufRingEntry>();
 
 /// The lent buffers. Dropped after the ring they are registered with.
-pub(super) struct Buffers {
+pub(super) struct BufferRing {
     /// Longer than the ring by a page: the ring begins at the first border of one.
     ring: AlignedBuffer,
     start: usize,
@@ -28,9 +28,9 @@ pub(super) struct Buffers {
     tail: u16,
 }
 
-impl Buffers {
+impl BufferRing {
     /// Registers the buffers and lends them all.
-    pub(super) fn register(uring: &IoUring) -> io::Result<Buffers> {
+    pub(super) fn register(uring: &IoUring) -> io::Result<BufferRing> {
         // 4 KiB, or 16 or 64 on ARM: the kernel takes no other address.
         let page_bytes = rustix::param::page_size();
         let ring = AlignedBuffer::zeroed(RING_BYTES + page_bytes);
@@ -43,9 +43,9 @@ impl Buffers {
         unsafe {
             uring.submitter().register_buf_ring_with_flags(address, RING_BUFFERS, GROUP, 0)?;
         }
-        let mut buffers = Buffers { ring, start, memory, tail: 0 };
+        let mut buffers = BufferRing { ring, start, memory, tail: 0 };
         for id in 0..RING_BUFFERS {
-            buffers.lend(id);
+            buffers.provide(id);
         }
         buffers.publish();
         Ok(buffers)
@@ -59,7 +59,7 @@ impl Buffers {
     }
 
     /// Lends a buffer again. The kernel sees it after `publish`.
-    pub(super) fn lend(&mut self, id: u16) {
+    pub(super) fn provide(&mut self, id: u16) {
         assert!(id < RING_BUFFERS, "buffer {id} is none of ours");
         let place = usize::from(self.tail & (RING_BUFFERS - 1));
         let start = usize::from(id) * RING_BUFFER_BYTES;

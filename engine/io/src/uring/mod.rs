@@ -11,7 +11,7 @@
 //! receives, rings of lent buffers.
 
 mod buffers;
-mod flight;
+mod request;
 mod ring;
 mod sockets;
 
@@ -24,40 +24,40 @@ use std::sync::Arc;
 use rustix::event::Timespec;
 
 use crate::disk::Durability;
-use crate::driver::{BulkPlane, Call, Done, Driver, HandleId, Op, RemoteWaker, Token};
+use crate::driver::{BulkPlane, Done, Driver, FsCall, HandleId, Op, RemoteWaker, Token};
 use crate::limits::DIRECT_ALIGN_BYTES;
-use crate::net::{Address, ListenHow};
-use crate::system::clock::{self, Seeded};
+use crate::net::{Address, ListenOptions};
+use crate::system::clock::{self, SeededRng};
+use crate::system::cpu_yield::CpuYield;
 use crate::system::files::{self, SharedFile, short_write};
 use crate::system::handles::Handles;
-use crate::system::pool::{Answer, Answers, Pool};
-use crate::system::sockets::{Waits, listen, unknown};
-use crate::system::wake::WakeLine;
-use crate::system::way::Way;
+use crate::system::pool::{Completions, JobOutput, Pool};
+use crate::system::sockets::{Blocking, bad_handle, listen};
+use crate::system::wake::Wakeup;
 use crate::time::{MonoTime, WallTime};
 
-use buffers::Buffers;
-use flight::{Flight, Parcel, Reading, Writing};
-pub(crate) use ring::Refused;
+use buffers::BufferRing;
+use request::{ReadRequest, Request, SendBatch, WriteRequest};
+pub(crate) use ring::SetupError;
 use ring::{Completion, Ring};
-use sockets::{Connecting, Listening, Streaming};
+use sockets::{ConnectState, ListenerState, StreamState};
 
-const ZERO: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
+const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 
 /// The driver. Lives on its shard's thread.
 pub struct Uring {
-    line: Arc<WakeLine>,
+    wakeup: Arc<Wakeup>,
     waker: RemoteWaker,
-    answers: Arc<Answers>,
-    random: Seeded,
-    way: Way,
+    completions: Arc<Completions>,
+    random: SeededRng,
+    cpu_yield: CpuYield,
     state: RefCell<State>,
 }
 
 struct State {
     /// Dropped first: it drains what is in flight. The lent buffers follow.
     ring: Ring,
-    buffers: Buffers,
+    buffers: BufferRing,
     handles: Handles<Entry>,
     /// Where the ops wait that `cancel` may name.
     waiting: HashMap<Token, HandleId>,
@@ -66,7 +66,7 @@ struct State {
     /// Sockets whose completions this visit has seen.
     touched: Vec<HandleId>,
     /// Empty parcels with their allocations.
-    parcels: Vec<Parcel>,
+    spare_batches: Vec<SendBatch>,
     reaped: Vec<Completion>,
     ready: Vec<(Token, Done)>,
     await_wake: Option<Token>,
@@ -75,21 +75,21 @@ struct State {
 
 enum Entry {
     File(SharedFile),
-    Stream(Streaming),
-    Listener(Listening),
-    Connecting(Connecting),
+    Stream(StreamState),
+    Listener(ListenerState),
+    Connecting(ConnectState),
 }
 
 impl Uring {
     /// A driver on the calling thread; only this thread may use it.
-    pub(crate) fn new(seed: u64) -> Result<Uring, Refused> {
-        let refused = |step| move |error| Refused { step, error };
+    pub(crate) fn new(seed: u64) -> Result<Uring, SetupError> {
+        let refused = |step| move |error| SetupError { step, error };
         let mut ring = Ring::new()?;
-        let buffers = Buffers::register(ring.uring())
+        let buffers = BufferRing::register(ring.uring())
             .map_err(refused("io_uring_register of a buffer ring"))?;
-        let line = WakeLine::new().map_err(refused("eventfd"))?;
-        ring.launch(Flight::Wake { line: line.clone() });
-        let answers = Answers::new(line.clone());
+        let wakeup = Wakeup::new().map_err(refused("eventfd"))?;
+        ring.queue(Request::Wake { wakeup: wakeup.clone() });
+        let completions = Completions::new(wakeup.clone());
         let state = State {
             ring,
             buffers,
@@ -97,19 +97,19 @@ impl Uring {
             waiting: HashMap::new(),
             senders: Vec::new(),
             touched: Vec::new(),
-            parcels: Vec::new(),
+            spare_batches: Vec::new(),
             reaped: Vec::new(),
             ready: Vec::new(),
             await_wake: None,
-            control: Pool::new("ringbolt-file", 1, answers.clone()),
+            control: Pool::new("ringbolt-file", 1, completions.clone()),
         };
-        let bell = line.clone();
+        let remote_wakeup = wakeup.clone();
         Ok(Uring {
-            line,
-            waker: Arc::new(move || bell.ring()),
-            answers,
-            random: Seeded::new(seed),
-            way: Way::new(),
+            wakeup,
+            waker: Arc::new(move || remote_wakeup.notify()),
+            completions,
+            random: SeededRng::new(seed),
+            cpu_yield: CpuYield::new(),
             state: RefCell::new(state),
         })
     }
@@ -117,10 +117,10 @@ impl Uring {
     /// Moves every answer there is into `done`.
     fn collect(&self, state: &mut State, done: &mut Vec<(Token, Done)>) {
         done.append(&mut state.ready);
-        for (token, answer) in self.answers.take() {
-            done.push((token, state.finish(answer)));
+        for (token, output) in self.completions.take() {
+            done.push((token, state.finish(output)));
         }
-        if state.await_wake.is_some() && self.line.take() {
+        if state.await_wake.is_some() && self.wakeup.take() {
             let token = state.await_wake.take().expect("looked at in the line above");
             done.push((token, Done::Woken));
         }
@@ -142,21 +142,21 @@ impl Driver for Uring {
 
     fn park(&self, until: Option<MonoTime>, done: &mut Vec<(Token, Done)>) {
         let state = &mut *self.state.borrow_mut();
-        state.send_parcels();
+        state.submit_send_batches();
         self.collect(state, done);
         let mut wait = until.map(|until| clock::timespec_until(clock::now(), until));
         if !done.is_empty() {
-            wait = Some(ZERO);
+            wait = Some(NO_WAIT);
         }
-        if wait != Some(ZERO) {
-            self.line.fall_asleep();
-            if self.line.is_rung() || !self.answers.is_empty() {
-                wait = Some(ZERO);
+        if wait != Some(NO_WAIT) {
+            self.wakeup.begin_park();
+            if self.wakeup.is_notified() || !self.completions.is_empty() {
+                wait = Some(NO_WAIT);
             }
         }
         state.ring.enter(wait);
-        self.line.awaken();
-        state.land_all();
+        self.wakeup.end_park();
+        state.process_completions();
         self.collect(state, done);
     }
 
@@ -176,10 +176,10 @@ impl Driver for Uring {
         self.state.borrow_mut().adopt(socket.into())
     }
 
-    fn listen(&self, address: &Address, how: &ListenHow) -> io::Result<(HandleId, Address)> {
-        let bound = listen(address, how, Waits::Yes)?;
+    fn listen(&self, address: &Address, how: &ListenOptions) -> io::Result<(HandleId, Address)> {
+        let bound = listen(address, how, Blocking::Yes)?;
         let address = bound.address.clone();
-        let listener = Entry::Listener(Listening::new(bound));
+        let listener = Entry::Listener(ListenerState::new(bound));
         Ok((self.state.borrow_mut().handles.insert(listener), address))
     }
 
@@ -201,12 +201,12 @@ impl Driver for Uring {
 
     fn flush(&self) {
         let state = &mut *self.state.borrow_mut();
-        state.send_parcels();
+        state.submit_send_batches();
         state.ring.submit();
     }
 
-    fn give_way(&self) {
-        self.way.give();
+    fn yield_cpu(&self) {
+        self.cpu_yield.yield_if_due();
     }
 
     fn bulk_plane(&self) -> BulkPlane {
@@ -219,29 +219,30 @@ impl State {
         match op {
             Op::Write { file, buffer, offset, durability } => match self.file(file) {
                 Some(file) => {
-                    let writing = Writing { token, file, buffer, offset, durability, written: 0 };
-                    self.ring.launch(Flight::Write(writing));
+                    let writing =
+                        WriteRequest { token, file, buffer, offset, durability, written: 0 };
+                    self.ring.queue(Request::Write(writing));
                     if durability == Durability::Disk {
                         // The device works while the rest of the turn does.
                         self.ring.submit();
                     }
                 }
-                None => self.answer(token, Done::Written(Err(unknown()), buffer)),
+                None => self.complete(token, Done::Written(Err(bad_handle()), buffer)),
             },
             Op::Read { file, buffer, offset } => match self.file(file) {
                 Some(file) => {
-                    let reading = Reading { token, file, buffer, offset, filled: 0 };
-                    self.ring.launch(Flight::Read(reading));
+                    let reading = ReadRequest { token, file, buffer, offset, filled: 0 };
+                    self.ring.queue(Request::Read(reading));
                 }
-                None => self.answer(token, Done::Read(Err(unknown()), buffer)),
+                None => self.complete(token, Done::Read(Err(bad_handle()), buffer)),
             },
             Op::Sync { file } => match self.file(file) {
                 Some(file) => {
-                    self.ring.launch(Flight::Sync { token, file });
+                    self.ring.queue(Request::Sync { token, file });
                 }
-                None => self.answer(token, Done::Synced(Err(unknown()))),
+                None => self.complete(token, Done::Synced(Err(bad_handle()))),
             },
-            Op::Call(call) => self.call(token, call),
+            Op::Fs(call) => self.call(token, call),
             Op::Accept { listener } => self.accept(token, listener),
             Op::Connect { address } => self.connect(token, &address),
             Op::Receive { stream, into } => self.receive(token, stream, into),
@@ -253,15 +254,15 @@ impl State {
         }
     }
 
-    fn call(&mut self, token: Token, call: Call) {
+    fn call(&mut self, token: Token, call: FsCall) {
         let file = match &call {
-            Call::Lock(file) | Call::Truncate { file, .. } | Call::Allocate { file, .. } => {
+            FsCall::Lock(file) | FsCall::Truncate { file, .. } | FsCall::Allocate { file, .. } => {
                 self.file(*file)
             }
             _ => None,
         };
         self.control.run(Box::new(move || {
-            Some((token, Answer::Called(files::execute(&call, file.as_ref()))))
+            Some((token, JobOutput::Fs(files::execute(&call, file.as_ref()))))
         }));
     }
 
@@ -273,16 +274,16 @@ impl State {
     }
 
     /// Makes an answer of what a helper thread gave.
-    fn finish(&mut self, answer: Answer) -> Done {
-        let outcome = match answer {
-            Answer::Done(done) => return done,
-            Answer::Called(outcome) => outcome,
+    fn finish(&mut self, output: JobOutput) -> Done {
+        let outcome = match output {
+            JobOutput::Done(done) => return done,
+            JobOutput::Fs(outcome) => outcome,
         };
         let keep = |file| self.handles.insert(Entry::File(file));
-        Done::Called(outcome.map(|outcome| outcome.into_reply(keep)))
+        Done::Fs(outcome.map(|outcome| outcome.into_result(keep)))
     }
 
-    fn answer(&mut self, token: Token, done: Done) {
+    fn complete(&mut self, token: Token, done: Done) {
         self.ready.push((token, done));
     }
 
@@ -293,15 +294,15 @@ impl State {
                 drop(file);
                 None
             })),
-            Some(Entry::Stream(stream)) => self.end_stream(stream),
-            Some(Entry::Listener(listener)) => self.end_listener(listener),
+            Some(Entry::Stream(stream)) => self.close_stream(stream),
+            Some(Entry::Listener(listener)) => self.close_listener(listener),
             Some(Entry::Connecting(_)) => unreachable!("a connection has no handle before it is"),
             None => {}
         }
     }
 
     /// Takes every completion there is and serves what they touched.
-    fn land_all(&mut self) {
+    fn process_completions(&mut self) {
         loop {
             let mut reaped = std::mem::take(&mut self.reaped);
             self.ring.reap(&mut reaped);
@@ -311,9 +312,9 @@ impl State {
             }
             for completion in reaped.drain(..) {
                 if completion.more() {
-                    self.go_on(&completion);
+                    self.on_multishot_completion(&completion);
                 } else {
-                    self.land(&completion);
+                    self.on_final_completion(&completion);
                 }
             }
             self.reaped = reaped;
@@ -325,66 +326,66 @@ impl State {
     }
 
     /// One of several completions of a multishot flight.
-    fn go_on(&mut self, completion: &Completion) {
-        match self.ring.flight(completion) {
-            Flight::Receive { handle, .. } => {
+    fn on_multishot_completion(&mut self, completion: &Completion) {
+        match self.ring.request(completion) {
+            Request::Receive { handle, .. } => {
                 let handle = *handle;
                 self.received(handle, completion);
             }
-            Flight::Accept { handle, .. } => {
+            Request::Accept { handle, .. } => {
                 let handle = *handle;
                 self.accepted(handle, completion);
             }
-            Flight::Wake { .. } => {}
+            Request::Wake { .. } => {}
             _ => unreachable!("only multishot flights have more completions"),
         }
     }
 
     /// The last completion of a flight.
-    fn land(&mut self, completion: &Completion) {
-        match self.ring.land(completion) {
-            Flight::Write(writing) => self.written(writing, completion.result()),
-            Flight::Read(reading) => self.read(reading, completion.result()),
-            Flight::Sync { token, file } => match completion.result() {
+    fn on_final_completion(&mut self, completion: &Completion) {
+        match self.ring.finish(completion) {
+            Request::Write(writing) => self.written(writing, completion.result()),
+            Request::Read(reading) => self.read(reading, completion.result()),
+            Request::Sync { token, file } => match completion.result() {
                 Err(error) if is_interrupted(&error) => {
-                    self.ring.launch(Flight::Sync { token, file });
+                    self.ring.queue(Request::Sync { token, file });
                 }
-                result => self.answer(token, Done::Synced(result.map(drop))),
+                result => self.complete(token, Done::Synced(result.map(drop))),
             },
-            Flight::Connect { handle, .. } => self.connected(handle, completion.result()),
-            Flight::Accept { handle, .. } => self.accepted(handle, completion),
-            Flight::Receive { handle, .. } => self.received(handle, completion),
-            Flight::Send { handle, parcel, .. } => self.sent(handle, parcel, completion.result()),
-            Flight::Wake { line } => {
-                self.ring.launch(Flight::Wake { line });
+            Request::Connect { handle, .. } => self.connected(handle, completion.result()),
+            Request::Accept { handle, .. } => self.accepted(handle, completion),
+            Request::Receive { handle, .. } => self.received(handle, completion),
+            Request::Send { handle, batch, .. } => self.sent(handle, batch, completion.result()),
+            Request::Wake { wakeup } => {
+                self.ring.queue(Request::Wake { wakeup });
             }
         }
     }
 
     /// After a short write the rest is tried once, only to learn the system's reason (a full disk
     /// is short first); it is an error in any case (D4).
-    fn written(&mut self, mut writing: Writing, result: io::Result<usize>) {
+    fn written(&mut self, mut writing: WriteRequest, result: io::Result<usize>) {
         let wanted = writing.buffer.len();
         let first = writing.written == 0;
         let result = match result {
             Ok(count) if first && count == wanted => Ok(()),
             Ok(count) if first && count > 0 => {
                 writing.written = count;
-                self.ring.launch(Flight::Write(writing));
+                self.ring.queue(Request::Write(writing));
                 return;
             }
             Ok(_) => Err(short_write(writing.written, wanted)),
             Err(error) if is_interrupted(&error) => {
-                self.ring.launch(Flight::Write(writing));
+                self.ring.queue(Request::Write(writing));
                 return;
             }
             Err(error) => Err(error),
         };
-        self.answer(writing.token, Done::Written(result, writing.buffer));
+        self.complete(writing.token, Done::Written(result, writing.buffer));
     }
 
     /// A read goes on until it is full or at the end; a count off the block is the end.
-    fn read(&mut self, mut reading: Reading, result: io::Result<usize>) {
+    fn read(&mut self, mut reading: ReadRequest, result: io::Result<usize>) {
         let again = match result {
             Ok(count) => {
                 reading.filled += count;
@@ -394,11 +395,11 @@ impl State {
             Err(ref error) => is_interrupted(error),
         };
         if again {
-            self.ring.launch(Flight::Read(reading));
+            self.ring.queue(Request::Read(reading));
             return;
         }
         let result = result.map(|_| reading.filled);
-        self.answer(reading.token, Done::Read(result, reading.buffer));
+        self.complete(reading.token, Done::Read(result, reading.buffer));
     }
 }
 

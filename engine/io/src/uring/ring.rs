@@ -15,7 +15,7 @@ use io_uring::{EnterFlags, IoUring, Probe, cqueue, opcode, squeue, types};
 use rustix::event::Timespec;
 use slab::Slab;
 
-use super::flight::Flight;
+use super::request::Request;
 use crate::limits::{RING_COMPLETIONS, RING_SUBMISSIONS};
 
 /// User data of submissions whose completion nobody waits for. No slab index gets there.
@@ -23,7 +23,7 @@ const IGNORED: u64 = u64::MAX;
 
 /// Why a ring could not be had: which step the system refused, and how.
 #[derive(Debug)]
-pub(crate) struct Refused {
+pub(crate) struct SetupError {
     pub(crate) step: &'static str,
     pub(crate) error: io::Error,
 }
@@ -31,7 +31,7 @@ pub(crate) struct Refused {
 /// One completion.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Completion {
-    pub(super) flight: usize,
+    pub(super) request: usize,
     /// What the system call would have returned, or minus the error number.
     result: i32,
     flags: u32,
@@ -60,14 +60,14 @@ impl Completion {
 /// The ring and what is in flight on it.
 pub(super) struct Ring {
     uring: IoUring,
-    flights: Slab<Flight>,
+    requests: Slab<Request>,
     /// Completions taken from the kernel to make room, not handed out yet.
     backlog: Vec<Completion>,
 }
 
 impl Ring {
     /// A ring with the features of Linux 6.1, or which step was refused.
-    pub(super) fn new() -> Result<Ring, Refused> {
+    pub(super) fn new() -> Result<Ring, SetupError> {
         let uring = IoUring::builder()
             .setup_single_issuer()
             .setup_defer_taskrun()
@@ -77,7 +77,7 @@ impl Ring {
             .setup_cqsize(RING_COMPLETIONS)
             .dontfork()
             .build(RING_SUBMISSIONS)
-            .map_err(|error| Refused { step: "io_uring_setup", error })?;
+            .map_err(|error| SetupError { step: "io_uring_setup", error })?;
         let parameters = uring.params();
         let features = parameters.is_feature_nodrop()
             && parameters.is_feature_ext_arg()
@@ -89,7 +89,7 @@ impl Ring {
         uring
             .submitter()
             .register_probe(&mut probe)
-            .map_err(|error| Refused { step: "io_uring_register", error })?;
+            .map_err(|error| SetupError { step: "io_uring_register", error })?;
         let needed = [
             opcode::Write::CODE,
             opcode::Read::CODE,
@@ -106,8 +106,8 @@ impl Ring {
             return Err(missing("one of the operations of Linux 6.1"));
         }
         // Of the three calls this one may be forbidden alone.
-        uring.submit().map_err(|error| Refused { step: "io_uring_enter", error })?;
-        Ok(Ring { uring, flights: Slab::with_capacity(256), backlog: Vec::new() })
+        uring.submit().map_err(|error| SetupError { step: "io_uring_enter", error })?;
+        Ok(Ring { uring, requests: Slab::with_capacity(256), backlog: Vec::new() })
     }
 
     pub(super) fn uring(&self) -> &IoUring {
@@ -115,17 +115,17 @@ impl Ring {
     }
 
     /// Submits a flight with the next `enter`; gives its index.
-    pub(super) fn launch(&mut self, flight: Flight) -> usize {
-        let slot = self.flights.vacant_entry();
+    pub(super) fn queue(&mut self, request: Request) -> usize {
+        let slot = self.requests.vacant_entry();
         let index = slot.key();
-        let entry = slot.insert(flight).entry().user_data(user_data(index));
+        let entry = slot.insert(request).entry().user_data(user_data(index));
         self.push(&entry);
         index
     }
 
     /// Asks the kernel to end a flight early; it lands all the same.
     pub(super) fn cancel(&mut self, index: usize) {
-        assert!(self.flights.contains(index), "only what is in flight is cancelled");
+        assert!(self.requests.contains(index), "only what is in flight is cancelled");
         self.push(&opcode::AsyncCancel::new(user_data(index)).build().user_data(IGNORED));
     }
 
@@ -138,7 +138,7 @@ impl Ring {
             }
             // Full. The kernel takes what is queued; it may first want its completions taken.
             if let Err(error) = self.uring.submit() {
-                assert!(is_passing(&error), "io_uring_enter on a ring of ours: {error}");
+                assert!(is_transient(&error), "io_uring_enter on a ring of ours: {error}");
                 self.take_completions();
             }
         }
@@ -150,7 +150,7 @@ impl Ring {
             return;
         }
         if let Err(error) = self.uring.submit() {
-            assert!(is_passing(&error), "io_uring_enter on a ring of ours: {error}");
+            assert!(is_transient(&error), "io_uring_enter on a ring of ours: {error}");
         }
     }
 
@@ -158,10 +158,10 @@ impl Ring {
     /// the time is over. With a wait of zero it only polls, and makes no call when there is
     /// nothing to submit and nothing to collect.
     pub(super) fn enter(&mut self, wait: Option<Timespec>) {
-        const ZERO: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
-        let wait = if self.backlog.is_empty() { wait } else { Some(ZERO) };
+        const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
+        let wait = if self.backlog.is_empty() { wait } else { Some(NO_WAIT) };
         let result = match wait {
-            Some(ZERO) => {
+            Some(NO_WAIT) => {
                 let submission = self.uring.submission();
                 let idle =
                     submission.is_empty() && !submission.taskrun() && !submission.cq_overflow();
@@ -181,7 +181,7 @@ impl Ring {
             None => self.submit_and_wait(&types::SubmitArgs::new()),
         };
         if let Err(error) = result {
-            assert!(is_passing(&error), "io_uring_enter on a ring of ours: {error}");
+            assert!(is_transient(&error), "io_uring_enter on a ring of ours: {error}");
         }
     }
 
@@ -202,49 +202,49 @@ impl Ring {
 
     fn take_completions(&mut self) {
         for entry in self.uring.completion() {
-            if let Some(flight) = index(entry.user_data()) {
+            if let Some(request) = index(entry.user_data()) {
                 let (result, flags) = (entry.result(), entry.flags());
-                self.backlog.push(Completion { flight, result, flags });
+                self.backlog.push(Completion { request, result, flags });
             }
         }
     }
 
     /// The flight a completion belongs to, while it goes on.
-    pub(super) fn flight(&self, completion: &Completion) -> &Flight {
-        self.flights.get(completion.flight).expect("a completion belongs to a flight")
+    pub(super) fn request(&self, completion: &Completion) -> &Request {
+        self.requests.get(completion.request).expect("a completion belongs to a flight")
     }
 
     /// Takes the flight of a last completion.
-    pub(super) fn land(&mut self, completion: &Completion) -> Flight {
+    pub(super) fn finish(&mut self, completion: &Completion) -> Request {
         assert!(!completion.more(), "a flight lands with its last completion");
-        self.flights.remove(completion.flight)
+        self.requests.remove(completion.request)
     }
 
     /// Ends every flight that waits for the world, waits for those that write or read the disk,
     /// and forgets all results (R3).
     pub(super) fn drain(&mut self) {
         let waiting: Vec<usize> = self
-            .flights
+            .requests
             .iter()
-            .filter_map(|(index, flight)| (!flight.ends_by_itself()).then_some(index))
+            .filter_map(|(index, request)| (!request.is_disk_io()).then_some(index))
             .collect();
         for index in waiting {
             self.cancel(index);
         }
         let mut reaped = Vec::new();
-        while !self.flights.is_empty() {
+        while !self.requests.is_empty() {
             self.reap(&mut reaped);
             if reaped.is_empty() {
                 self.enter(None);
             }
             for completion in reaped.drain(..) {
-                if let (Flight::Accept { .. }, Ok(number)) =
-                    (self.flight(&completion), completion.result())
+                if let (Request::Accept { .. }, Ok(number)) =
+                    (self.request(&completion), completion.result())
                 {
                     drop(adopt(number));
                 }
                 if !completion.more() {
-                    drop(self.land(&completion));
+                    drop(self.finish(&completion));
                 }
             }
         }
@@ -267,14 +267,14 @@ pub(super) fn adopt(number: usize) -> OwnedFd {
 
 /// Errors of `io_uring_enter` that are over by the next call: a signal, the end of the wait, a
 /// full completion queue, a shortage.
-fn is_passing(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     let passing = [libc::EINTR, libc::ETIME, libc::EBUSY, libc::EAGAIN, libc::ENOMEM];
     error.raw_os_error().is_some_and(|number| passing.contains(&number))
 }
 
-fn missing(what: &str) -> Refused {
+fn missing(what: &str) -> SetupError {
     let text = format!("the kernel lacks {what}");
-    Refused { step: "probing io_uring", error: io::Error::new(io::ErrorKind::Unsupported, text) }
+    SetupError { step: "probing io_uring", error: io::Error::new(io::ErrorKind::Unsupported, text) }
 }
 
 fn user_data(index: usize) -> u64 {

@@ -17,18 +17,18 @@ use std::rc::Rc;
 use bytes::Bytes;
 use socket2::Socket;
 
-use super::flight::{Flight, Parcel, Sending};
+use super::request::{PendingSend, Request, SendBatch};
 use super::ring::{Completion, adopt};
-use super::{Entry, State, ZERO};
+use super::{Entry, NO_WAIT, State};
 use crate::driver::{Done, HandleId, Token};
 use crate::limits::{
-    INBOX_BYTES_MAX, PARCELS_KEPT_MAX, READ_BYTES_MAX, RING_BUFFER_BYTES, SEND_AT_ONCE_BYTES,
-    SEND_SLICES_MAX,
+    INBOX_BYTES_MAX, READ_BYTES_MAX, RING_BUFFER_BYTES, SEND_IMMEDIATE_BYTES, SEND_SLICES_MAX,
+    SPARE_SEND_BATCHES_MAX,
 };
 use crate::net::Address;
 use crate::system::sockets::{
-    Bound, SocketFile, Waits, cancelled, is_of_one_connection, new_socket, socket_address, unknown,
-    welcome,
+    Blocking, Bound, SocketFile, bad_handle, cancelled, is_transient_accept_error, new_socket,
+    prepare_accepted, socket_address,
 };
 
 /// The multishot flight of a socket.
@@ -40,7 +40,7 @@ enum Arm {
 }
 
 /// A connected socket.
-pub(super) struct Streaming {
+pub(super) struct StreamState {
     socket: Rc<Socket>,
     arm: Arm,
     /// Bytes that came and were not asked for yet.
@@ -49,7 +49,7 @@ pub(super) struct Streaming {
     ended: Option<io::Result<()>>,
     touched: bool,
     receives: VecDeque<(Token, Vec<u8>)>,
-    sends: VecDeque<Sending>,
+    sends: VecDeque<PendingSend>,
     /// The flight that sends.
     sending: Option<usize>,
     /// Whether it stands in `State::senders`.
@@ -57,7 +57,7 @@ pub(super) struct Streaming {
 }
 
 /// A bound socket.
-pub(super) struct Listening {
+pub(super) struct ListenerState {
     socket: Rc<Socket>,
     address: Address,
     file: Option<SocketFile>,
@@ -68,10 +68,10 @@ pub(super) struct Listening {
 }
 
 /// A socket on its way.
-pub(super) struct Connecting {
+pub(super) struct ConnectState {
     socket: Rc<Socket>,
     token: Token,
-    flight: Option<usize>,
+    request: Option<usize>,
 }
 
 impl State {
@@ -93,17 +93,17 @@ impl State {
         match self.handles.get_mut(handle) {
             Some(Entry::Listener(listener)) => {
                 listener.accepts.retain(|waiting| *waiting != token);
-                self.answer(token, Done::Accepted(Err(cancelled())));
+                self.complete(token, Done::Accepted(Err(cancelled())));
             }
             Some(Entry::Stream(stream)) => {
                 let at = stream.receives.iter().position(|(waiting, _)| *waiting == token);
                 let at = at.expect("what waits on a stream is in its queue");
                 let (_, into) = stream.receives.remove(at).expect("found in the line above");
-                self.answer(token, Done::Received(Err(cancelled()), into));
+                self.complete(token, Done::Received(Err(cancelled()), into));
             }
             Some(Entry::Connecting(connecting)) => {
-                let flight = connecting.flight.expect("what waits to connect is in flight");
-                self.ring.cancel(flight);
+                let request = connecting.request.expect("what waits to connect is in flight");
+                self.ring.cancel(request);
             }
             Some(Entry::File(_)) | None => unreachable!("only sockets are waited on"),
         }
@@ -113,7 +113,7 @@ impl State {
 
     pub(super) fn accept(&mut self, token: Token, handle: HandleId) {
         let Some(Entry::Listener(listener)) = self.handles.get_mut(handle) else {
-            return self.answer(token, Done::Accepted(Err(unknown())));
+            return self.complete(token, Done::Accepted(Err(bad_handle())));
         };
         listener.accepts.push_back(token);
         self.waiting.insert(token, handle);
@@ -129,7 +129,7 @@ impl State {
         match result {
             Ok(socket) => listener.arrived.push_back(socket),
             Err(error) if error.raw_os_error() == Some(libc::ECANCELED) => {}
-            Err(error) if is_of_one_connection(&error) => {}
+            Err(error) if is_transient_accept_error(&error) => {}
             Err(error) => listener.failed = Some(error),
         }
         self.touched.push(handle);
@@ -140,51 +140,51 @@ impl State {
             let Some(Entry::Listener(listener)) = self.handles.get_mut(handle) else { return };
             let Some(token) = listener.accepts.front().copied() else { return };
             let result = if let Some(socket) = listener.arrived.pop_front() {
-                let peer = welcome(&socket, &listener.address);
-                Ok((socket, peer))
+                let client = prepare_accepted(&socket, &listener.address);
+                Ok((socket, client))
             } else if let Some(error) = listener.failed.take() {
                 Err(error)
             } else {
                 if listener.arm == Arm::Idle {
                     let socket = listener.socket.clone();
-                    listener.arm = Arm::Armed(self.ring.launch(Flight::Accept { handle, socket }));
+                    listener.arm = Arm::Armed(self.ring.queue(Request::Accept { handle, socket }));
                 }
                 return;
             };
             listener.accepts.pop_front();
             self.waiting.remove(&token);
-            let result = result.map(|(socket, peer)| (self.add_stream(Rc::new(socket)), peer));
-            self.answer(token, Done::Accepted(result));
+            let result = result.map(|(socket, client)| (self.add_stream(Rc::new(socket)), client));
+            self.complete(token, Done::Accepted(result));
         }
     }
 
-    pub(super) fn end_listener(&mut self, listener: Listening) {
+    pub(super) fn close_listener(&mut self, listener: ListenerState) {
         if let Some(file) = &listener.file {
             file.remove();
         }
-        if let Arm::Armed(flight) = listener.arm {
-            self.ring.cancel(flight);
+        if let Arm::Armed(request) = listener.arm {
+            self.ring.cancel(request);
         }
         for token in listener.accepts {
             self.waiting.remove(&token);
-            self.answer(token, Done::Accepted(Err(cancelled())));
+            self.complete(token, Done::Accepted(Err(cancelled())));
         }
     }
 
     // ---- connecting ----
 
     pub(super) fn connect(&mut self, token: Token, address: &Address) {
-        let made = new_socket(address, Waits::Yes)
+        let made = new_socket(address, Blocking::Yes)
             .and_then(|socket| Ok((Rc::new(socket), Box::new(socket_address(address)?))));
         let (socket, target) = match made {
             Ok(made) => made,
-            Err(error) => return self.answer(token, Done::Connected(Err(error))),
+            Err(error) => return self.complete(token, Done::Connected(Err(error))),
         };
-        let connecting = Connecting { socket: socket.clone(), token, flight: None };
+        let connecting = ConnectState { socket: socket.clone(), token, request: None };
         let handle = self.handles.insert(Entry::Connecting(connecting));
-        let flight = self.ring.launch(Flight::Connect { handle, socket, target });
+        let request = self.ring.queue(Request::Connect { handle, socket, target });
         if let Some(Entry::Connecting(connecting)) = self.handles.get_mut(handle) {
-            connecting.flight = Some(flight);
+            connecting.request = Some(request);
         }
         self.waiting.insert(token, handle);
     }
@@ -193,10 +193,10 @@ impl State {
         let Some(Entry::Connecting(connecting)) = self.handles.remove(handle) else {
             unreachable!("a connection is kept until its flight lands")
         };
-        let Connecting { socket, token, .. } = connecting;
+        let ConnectState { socket, token, .. } = connecting;
         self.waiting.remove(&token);
         let result = result.map(|_| self.add_stream(socket));
-        self.answer(token, Done::Connected(result));
+        self.complete(token, Done::Connected(result));
     }
 
     // ---- streams: moving ----
@@ -229,7 +229,7 @@ impl State {
     // ---- streams: receiving ----
 
     fn add_stream(&mut self, socket: Rc<Socket>) -> HandleId {
-        self.handles.insert(Entry::Stream(Streaming {
+        self.handles.insert(Entry::Stream(StreamState {
             socket,
             arm: Arm::Idle,
             inbox: Vec::new(),
@@ -244,7 +244,7 @@ impl State {
 
     pub(super) fn receive(&mut self, token: Token, handle: HandleId, into: Vec<u8>) {
         let Some(Entry::Stream(stream)) = self.handles.get_mut(handle) else {
-            return self.answer(token, Done::Received(Err(unknown()), into));
+            return self.complete(token, Done::Received(Err(bad_handle()), into));
         };
         stream.receives.push_back((token, into));
         self.waiting.insert(token, handle);
@@ -274,17 +274,17 @@ impl State {
             }
             // What nobody has asked for is in nobody's account.
             let is_awaited = !stream.receives.is_empty();
-            let most = if is_awaited { INBOX_BYTES_MAX } else { RING_BUFFER_BYTES };
-            if let (Arm::Armed(flight), true) = (stream.arm, stream.inbox.len() >= most) {
+            let limit = if is_awaited { INBOX_BYTES_MAX } else { RING_BUFFER_BYTES };
+            if let (Arm::Armed(request), true) = (stream.arm, stream.inbox.len() >= limit) {
                 stream.arm = Arm::Stopping;
-                self.ring.cancel(flight);
+                self.ring.cancel(request);
             }
             if !std::mem::replace(&mut stream.touched, true) {
                 self.touched.push(handle);
             }
         }
         if let Some(id) = completion.buffer() {
-            self.buffers.lend(id);
+            self.buffers.provide(id);
         }
     }
 
@@ -299,13 +299,13 @@ impl State {
             } else {
                 if stream.arm == Arm::Idle {
                     let socket = stream.socket.clone();
-                    stream.arm = Arm::Armed(self.ring.launch(Flight::Receive { handle, socket }));
+                    stream.arm = Arm::Armed(self.ring.queue(Request::Receive { handle, socket }));
                 }
                 return;
             };
             let (token, mut into) = stream.receives.pop_front().expect("looked at above");
             if let Ok(count) = result {
-                stream.hand_over(count, &mut into);
+                stream.drain_inbox(count, &mut into);
             }
             self.waiting.remove(&token);
             self.ready.push((token, Done::Received(result, into)));
@@ -316,18 +316,18 @@ impl State {
 
     pub(super) fn send(&mut self, token: Token, handle: HandleId, mut buffers: Vec<Bytes>) {
         let Some(Entry::Stream(stream)) = self.handles.get_mut(handle) else {
-            return self.answer(token, Done::Sent(Err(unknown())));
+            return self.complete(token, Done::Sent(Err(bad_handle())));
         };
         buffers.retain(|bytes| !bytes.is_empty());
         let bytes: usize = buffers.iter().map(Bytes::len).sum();
-        stream.sends.push_back(Sending { token, buffers: buffers.into() });
+        stream.sends.push_back(PendingSend { token, buffers: buffers.into() });
         self.queue_sender(handle);
-        if bytes >= SEND_AT_ONCE_BYTES {
+        if bytes >= SEND_IMMEDIATE_BYTES {
             // The peer reads while the turn goes on, and the next sender finds this memory free
             // again, and still in the processor's cache.
-            self.send_parcels();
-            self.ring.enter(Some(ZERO));
-            self.land_all();
+            self.submit_send_batches();
+            self.ring.enter(Some(NO_WAIT));
+            self.process_completions();
         }
     }
 
@@ -340,59 +340,64 @@ impl State {
     }
 
     /// Launches one message for each stream that has something to send.
-    pub(super) fn send_parcels(&mut self) {
+    pub(super) fn submit_send_batches(&mut self) {
         for handle in std::mem::take(&mut self.senders) {
             let Some(Entry::Stream(stream)) = self.handles.get_mut(handle) else { continue };
             stream.queued = false;
-            let mut parcel = self.parcels.pop().unwrap_or_default();
+            let mut batch = self.spare_batches.pop().unwrap_or_default();
             let mut slices = 0;
             while let Some(send) = stream.sends.front() {
                 if slices > 0 && slices + send.buffers.len() > SEND_SLICES_MAX {
                     break;
                 }
                 slices += send.buffers.len();
-                parcel.sends.extend(stream.sends.pop_front());
+                batch.sends.extend(stream.sends.pop_front());
             }
             if slices == 0 {
-                self.sent(handle, parcel, Ok(0));
+                self.sent(handle, batch, Ok(0));
                 continue;
             }
             let socket = stream.socket.clone();
-            let flight = self.ring.launch(Flight::Send { handle, socket, parcel });
-            stream.sending = Some(flight);
+            let request = self.ring.queue(Request::Send { handle, socket, batch });
+            stream.sending = Some(request);
         }
     }
 
-    pub(super) fn sent(&mut self, handle: HandleId, mut parcel: Parcel, result: io::Result<usize>) {
+    pub(super) fn sent(
+        &mut self,
+        handle: HandleId,
+        mut batch: SendBatch,
+        result: io::Result<usize>,
+    ) {
         match result {
             Ok(count) => {
-                for token in parcel.advance(count) {
+                for token in batch.advance(count) {
                     self.ready.push((token, Done::Sent(Ok(()))));
                 }
             }
             Err(error) if super::is_interrupted(&error) => {}
             Err(error) => {
-                for send in parcel.sends.drain(..) {
-                    self.ready.push((send.token, Done::Sent(Err(same(&error)))));
+                for send in batch.sends.drain(..) {
+                    self.ready.push((send.token, Done::Sent(Err(clone_error(&error)))));
                 }
             }
         }
         match self.handles.get_mut(handle) {
             Some(Entry::Stream(stream)) => {
                 stream.sending = None;
-                while let Some(send) = parcel.sends.pop_back() {
+                while let Some(send) = batch.sends.pop_back() {
                     stream.sends.push_front(send);
                 }
                 self.queue_sender(handle);
             }
             _ => {
-                for send in parcel.sends.drain(..) {
+                for send in batch.sends.drain(..) {
                     self.ready.push((send.token, Done::Sent(Err(cancelled()))));
                 }
             }
         }
-        if self.parcels.len() < PARCELS_KEPT_MAX {
-            self.parcels.push(parcel);
+        if self.spare_batches.len() < SPARE_SEND_BATCHES_MAX {
+            self.spare_batches.push(batch);
         }
     }
 
@@ -403,27 +408,27 @@ impl State {
         }
     }
 
-    pub(super) fn end_stream(&mut self, stream: Streaming) {
-        if let Arm::Armed(flight) = stream.arm {
-            self.ring.cancel(flight);
+    pub(super) fn close_stream(&mut self, stream: StreamState) {
+        if let Arm::Armed(request) = stream.arm {
+            self.ring.cancel(request);
         }
-        if let Some(flight) = stream.sending {
-            self.ring.cancel(flight);
+        if let Some(request) = stream.sending {
+            self.ring.cancel(request);
         }
         for (token, into) in stream.receives {
             self.waiting.remove(&token);
-            self.answer(token, Done::Received(Err(cancelled()), into));
+            self.complete(token, Done::Received(Err(cancelled()), into));
         }
         for send in stream.sends {
-            self.answer(send.token, Done::Sent(Err(cancelled())));
+            self.complete(send.token, Done::Sent(Err(cancelled())));
         }
     }
 }
 
-impl Streaming {
+impl StreamState {
     /// Moves the first `count` bytes of the inbox to the end of `into`; the whole of it without a
     /// copy where that is possible.
-    fn hand_over(&mut self, count: usize, into: &mut Vec<u8>) {
+    fn drain_inbox(&mut self, count: usize, into: &mut Vec<u8>) {
         if count == self.inbox.len() {
             // A request may keep the memory it came in for long: none that was made for a burst.
             let is_fitting = self.inbox.capacity() <= 4 * count.max(RING_BUFFER_BYTES);
@@ -440,10 +445,10 @@ impl Streaming {
     }
 }
 
-impl Listening {
-    pub(super) fn new(bound: Bound) -> Listening {
+impl ListenerState {
+    pub(super) fn new(bound: Bound) -> ListenerState {
         let Bound { socket, address, file } = bound;
-        Listening {
+        ListenerState {
             socket: Rc::new(socket),
             address,
             file,
@@ -456,7 +461,7 @@ impl Listening {
 }
 
 /// One error for several sends.
-fn same(error: &io::Error) -> io::Error {
+fn clone_error(error: &io::Error) -> io::Error {
     match error.raw_os_error() {
         Some(number) => io::Error::from_raw_os_error(number),
         None => error.kind().into(),

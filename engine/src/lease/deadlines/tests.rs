@@ -15,20 +15,20 @@ fn at(seconds: u64) -> MonoTime {
 enum Step {
     Grant(i64, i64),
     Renew(i64),
-    Forget(i64),
+    Remove(i64),
     Wait(u64),
     Due(usize),
-    Lead(u64),
+    Promote(u64),
 }
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         4 => (0_i64..12, 1_i64..9).prop_map(|(id, ttl_s)| Step::Grant(id, ttl_s)),
         4 => (0_i64..12).prop_map(Step::Renew),
-        1 => (0_i64..12).prop_map(Step::Forget),
+        1 => (0_i64..12).prop_map(Step::Remove),
         3 => (0_u64..6).prop_map(Step::Wait),
         3 => (0_usize..5).prop_map(Step::Due),
-        1 => (0_u64..3).prop_map(Step::Lead),
+        1 => (0_u64..3).prop_map(Step::Promote),
     ]
 }
 
@@ -40,10 +40,10 @@ struct Model {
 
 #[derive(Clone, Copy)]
 struct Row {
-    act: MonoTime,
+    due_at: MonoTime,
     id: LeaseId,
     ttl_s: i64,
-    end: MonoTime,
+    expiry: MonoTime,
     revoking: bool,
 }
 
@@ -52,15 +52,15 @@ impl Model {
         self.rows.iter_mut().find(|row| row.id == id)
     }
 
-    fn put(&mut self, id: LeaseId, ttl_s: i64, end: MonoTime) {
+    fn put(&mut self, id: LeaseId, ttl_s: i64, expiry: MonoTime) {
         self.rows.retain(|row| row.id != id);
-        self.rows.push(Row { act: end, id, ttl_s, end, revoking: false });
+        self.rows.push(Row { due_at: expiry, id, ttl_s, expiry, revoking: false });
     }
 
     fn renew(&mut self, id: LeaseId, now: MonoTime) -> Renewal {
         let Some(row) = self.row(id) else { return Renewal::Unknown };
-        if row.revoking || row.end <= now {
-            return Renewal::Ended;
+        if row.revoking || row.expiry <= now {
+            return Renewal::Expired;
         }
         let ttl_s = row.ttl_s;
         self.put(id, ttl_s, now + seconds(ttl_s));
@@ -68,10 +68,10 @@ impl Model {
     }
 
     fn due(&mut self, now: MonoTime, count_max: usize) -> Vec<LeaseId> {
-        self.rows.sort_by_key(|row| (row.act, row.id));
+        self.rows.sort_by_key(|row| (row.due_at, row.id));
         let mut due = Vec::new();
-        for row in self.rows.iter_mut().filter(|row| row.act <= now).take(count_max) {
-            row.act = now + RETRY;
+        for row in self.rows.iter_mut().filter(|row| row.due_at <= now).take(count_max) {
+            row.due_at = now + RETRY;
             row.revoking = true;
             due.push(row.id);
         }
@@ -96,18 +96,18 @@ proptest! {
                     let id = LeaseId(id);
                     prop_assert_eq!(deadlines.renew(id, now), model.renew(id, now));
                 }
-                Step::Forget(id) => {
-                    deadlines.forget(LeaseId(id));
+                Step::Remove(id) => {
+                    deadlines.remove(LeaseId(id));
                     model.rows.retain(|row| row.id != LeaseId(id));
                 }
                 Step::Wait(wait_s) => now = now + Duration::from_secs(wait_s),
                 Step::Due(count_max) => {
                     prop_assert_eq!(deadlines.due(now, count_max), model.due(now, count_max));
                 }
-                Step::Lead(grace_s) => {
+                Step::Promote(grace_s) => {
                     let grace = Duration::from_secs(grace_s);
                     let leases: Vec<_> = model.rows.iter().map(|row| (row.id, row.ttl_s)).collect();
-                    deadlines.lead(leases.iter().copied(), now, grace);
+                    deadlines.promote(leases.iter().copied(), now, grace);
                     for (id, ttl_s) in leases {
                         model.put(id, ttl_s, now + seconds(ttl_s) + grace);
                     }
@@ -115,10 +115,10 @@ proptest! {
             }
             deadlines.check();
             for id in 0..12 {
-                let expected = model.row(LeaseId(id)).map(|row| row.end.since(now));
+                let expected = model.row(LeaseId(id)).map(|row| row.expiry.since(now));
                 prop_assert_eq!(deadlines.remaining(LeaseId(id), now), expected);
             }
-            prop_assert_eq!(deadlines.next(), model.rows.iter().map(|row| row.act).min());
+            prop_assert_eq!(deadlines.next(), model.rows.iter().map(|row| row.due_at).min());
             prop_assert_eq!(deadlines.len(), model.rows.len());
         }
     }
@@ -127,16 +127,16 @@ proptest! {
 /// Rules 8.7 and 8.8: a renewal gives the whole time again; once the time has passed, or the
 /// lease was handed out, it is never renewed, though it still exists.
 #[test]
-fn a_lease_whose_time_has_passed_is_not_renewed() {
+fn an_expired_lease_is_not_renewed() {
     let mut deadlines = Deadlines::new(RETRY);
     deadlines.grant(LeaseId(1), 10, at(0));
     assert_eq!(deadlines.renew(LeaseId(1), at(9)), Renewal::Renewed { ttl_s: 10 });
     assert_eq!(deadlines.remaining(LeaseId(1), at(9)), Some(Duration::from_secs(10)));
-    assert_eq!(deadlines.renew(LeaseId(1), at(19)), Renewal::Ended);
+    assert_eq!(deadlines.renew(LeaseId(1), at(19)), Renewal::Expired);
     assert_eq!(deadlines.due(at(19), 100), [LeaseId(1)]);
-    assert_eq!(deadlines.renew(LeaseId(1), at(19)), Renewal::Ended);
+    assert_eq!(deadlines.renew(LeaseId(1), at(19)), Renewal::Expired);
     assert_eq!(deadlines.remaining(LeaseId(1), at(20)), Some(Duration::ZERO));
-    deadlines.forget(LeaseId(1));
+    deadlines.remove(LeaseId(1));
     assert_eq!(deadlines.renew(LeaseId(1), at(19)), Renewal::Unknown);
     assert_eq!(deadlines.remaining(LeaseId(1), at(20)), None);
 }
@@ -153,11 +153,15 @@ fn a_lost_revocation_is_repeated() {
 
 /// Rule 8.13: after a restart every lease has its full time to live and one election timeout.
 #[test]
-fn a_leader_starts_with_full_times() {
+fn a_new_leader_resets_every_ttl() {
     let mut deadlines = Deadlines::new(RETRY);
     deadlines.grant(LeaseId(1), 10, at(0));
     deadlines.due(at(10), 100);
-    deadlines.lead([(LeaseId(1), 10), (LeaseId(2), 5)].into_iter(), at(50), Duration::from_secs(1));
+    deadlines.promote(
+        [(LeaseId(1), 10), (LeaseId(2), 5)].into_iter(),
+        at(50),
+        Duration::from_secs(1),
+    );
     assert_eq!(deadlines.remaining(LeaseId(1), at(50)), Some(Duration::from_secs(11)));
     assert_eq!(deadlines.next(), Some(at(56)));
     assert_eq!(deadlines.renew(LeaseId(1), at(50)), Renewal::Renewed { ttl_s: 10 });
@@ -167,7 +171,7 @@ fn a_leader_starts_with_full_times() {
 /// A hundred thousand leases that end together leave in portions, in the order of their ids, and
 /// each portion costs only its own size.
 #[test]
-fn a_hundred_thousand_end_together() {
+fn mass_expiry_is_handed_out_in_batches() {
     let mut deadlines = Deadlines::new(RETRY);
     for id in (1..=100_000).rev() {
         deadlines.grant(LeaseId(id), 60, at(0));
@@ -180,7 +184,7 @@ fn a_hundred_thousand_end_together() {
         for id in due {
             seen += 1;
             assert_eq!(id, LeaseId(seen));
-            deadlines.forget(id);
+            deadlines.remove(id);
         }
     }
     assert!(deadlines.is_empty());
@@ -188,7 +192,7 @@ fn a_hundred_thousand_end_together() {
 
 /// A time to live near the largest number of seconds does not overflow the clock.
 #[test]
-fn a_huge_time_to_live_is_far_away() {
+fn a_huge_ttl_does_not_overflow() {
     let mut deadlines = Deadlines::new(RETRY);
     deadlines.grant(LeaseId(1), crate::limits::LEASE_TTL_S_MAX, at(1));
     assert_eq!(deadlines.due(at(1_000_000), 10), []);

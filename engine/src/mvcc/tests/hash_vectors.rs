@@ -12,15 +12,15 @@ fn hashes_are_those_of_etcd() {
     let mut mvcc = Mvcc::new();
     let mut hashes = 0;
     for (line, text) in (1..).zip(VECTORS.lines()) {
-        let (ask, answer) = text.split_once(" -> ").unwrap_or((text, ""));
-        let (verb, rest) = ask.split_once(' ').expect("a verb and its argument");
+        let (request, response) = text.split_once(" -> ").unwrap_or((text, ""));
+        let (verb, rest) = request.split_once(' ').expect("a verb and its argument");
         match verb {
             "#" => continue,
             "store" => mvcc = Mvcc::new(),
-            "txn" => assert_eq!(txn(&mut mvcc, rest), answer, "line {line}: {text}"),
-            "compact" => assert_eq!(compact(&mut mvcc, rest), answer, "line {line}: {text}"),
+            "txn" => assert_eq!(txn(&mut mvcc, rest), response, "line {line}: {text}"),
+            "compact" => assert_eq!(compact(&mut mvcc, rest), response, "line {line}: {text}"),
             "hash" => {
-                assert_eq!(hash(&mvcc, rest), answer, "line {line}: {text}");
+                assert_eq!(hash(&mvcc, rest), response, "line {line}: {text}");
                 hashes += 1;
             }
             _ => panic!("line {line}: {text}"),
@@ -54,17 +54,17 @@ fn txn(mvcc: &mut Mvcc, ops: &str) -> String {
 fn compact(mvcc: &mut Mvcc, revision: &str) -> String {
     let done = mvcc.compact(Revision(revision.parse().expect("a number")));
     while mvcc.compact_slice(3) {}
-    done.map_or_else(refusal, |()| "ok".into())
+    done.map_or_else(error_name, |()| "ok".into())
 }
 
 fn hash(mvcc: &Mvcc, revision: &str) -> String {
-    let answer = mvcc.hash_kv(revision.parse().expect("a number"));
-    answer.map_or_else(refusal, |HashKv { hash, compact_revision, hash_revision }| {
+    let response = mvcc.hash_kv(revision.parse().expect("a number"));
+    response.map_or_else(error_name, |HashKv { hash, compact_revision, hash_revision }| {
         format!("{hash} {compact_revision} {hash_revision}")
     })
 }
 
-fn refusal(reason: Reason) -> String {
+fn error_name(reason: Reason) -> String {
     match reason {
         Reason::Compacted => "compacted".into(),
         Reason::FutureRevision => "future".into(),

@@ -1,13 +1,13 @@
 //! The contract's rules of revisions, versions and compaction on small stores.
 
 mod hash_vectors;
-mod pieces;
+mod incremental;
 mod random;
 
 use bytes::Bytes;
 
 use super::*;
-use crate::limits::EXPORT_LOOKS_MAX;
+use crate::limits::EXPORT_SCAN_VERSIONS_MAX;
 use crate::{LeaseId, Reason, Revision};
 
 const NO_LEASE: LeaseId = LeaseId(0);
@@ -116,9 +116,9 @@ fn a_compaction_at_revision_0_does_not_hide_what_is_stored() {
 /// A checkpoint that begins before removal has ended passes over all that is compacted. It did so
 /// in one go, and a million versions held up everybody else.
 #[test]
-fn an_export_passes_needless_versions_in_pieces() {
+fn export_skips_compacted_versions_in_bounded_steps() {
     let mut mvcc = Mvcc::new();
-    for _ in 0..5 * EXPORT_LOOKS_MAX {
+    for _ in 0..5 * EXPORT_SCAN_VERSIONS_MAX {
         put(&mut mvcc, b"hot", b"1");
     }
     let last = mvcc.revision();

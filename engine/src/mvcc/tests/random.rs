@@ -31,7 +31,7 @@ enum Step {
 
 /// What is looked at after a step.
 #[derive(Clone, Debug)]
-struct Look {
+struct Query {
     range: KeyRange,
     /// The revision, as a part of those that are left.
     at: u8,
@@ -83,8 +83,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn look() -> impl Strategy<Value = Look> {
-    (range(), any::<u8>(), 0..6usize, key()).prop_map(|(range, at, limit, key)| Look {
+fn query() -> impl Strategy<Value = Query> {
+    (range(), any::<u8>(), 0..6usize, key()).prop_map(|(range, at, limit, key)| Query {
         range,
         at,
         limit,
@@ -100,13 +100,13 @@ proptest! {
     })]
 
     #[test]
-    fn behaves_as_the_model(steps in prop::collection::vec((step(), look()), 1..60)) {
+    fn behaves_as_the_model(steps in prop::collection::vec((step(), query()), 1..60)) {
         let mut mvcc = Mvcc::new();
         let mut model = Model::new();
-        for (step, look) in steps {
-            take(&mut mvcc, &mut model, step);
+        for (step, query) in steps {
+            run_step(&mut mvcc, &mut model, step);
             mvcc.check();
-            compare(&mvcc, &model, &look);
+            compare(&mvcc, &model, &query);
         }
         mvcc.pause_removal(false);
         while mvcc.compact_slice(7) {
@@ -127,7 +127,7 @@ proptest! {
     ) {
         let mut mvcc = Mvcc::new();
         let mut model = Model::new();
-        take(&mut mvcc, &mut model, Step::Txn(changes));
+        run_step(&mut mvcc, &mut model, Step::Txn(changes));
         let mut chunk = mvcc.export(&mut ExportCursor::new(&mvcc), usize::MAX).expect("one chunk");
         for (index, byte) in damage {
             let index = index.index(chunk.len());
@@ -145,11 +145,11 @@ proptest! {
     }
 }
 
-fn take(mvcc: &mut Mvcc, model: &mut Model, step: Step) {
+fn run_step(mvcc: &mut Mvcc, model: &mut Model, step: Step) {
     match step {
         Step::Txn(changes) => txn(mvcc, model, changes),
-        Step::Compact(part) => {
-            let at = part_of(model, part);
+        Step::Compact(fraction) => {
+            let at = revision_at_fraction(model, fraction);
             assert_eq!(mvcc.compact(at), model.compact(at));
         }
         Step::Slice(steps) => {
@@ -164,7 +164,7 @@ fn take(mvcc: &mut Mvcc, model: &mut Model, step: Step) {
         }
         Step::Reload(max_bytes) => {
             *mvcc = reload(mvcc, max_bytes);
-            model.remembered.clear();
+            model.compaction_hashes.clear();
         }
     }
 }
@@ -210,24 +210,24 @@ fn reload(mvcc: &mut Mvcc, max_bytes: usize) -> Mvcc {
 }
 
 /// A revision that can be read, or one to three ahead.
-fn part_of(model: &Model, part: u8) -> Revision {
+fn revision_at_fraction(model: &Model, fraction: u8) -> Revision {
     let lowest = model.compacted.0.max(1);
-    Revision(lowest + (model.revision.0 + 3 - lowest) * i64::from(part) / 255)
+    Revision(lowest + (model.revision.0 + 3 - lowest) * i64::from(fraction) / 255)
 }
 
-fn compare(mvcc: &Mvcc, model: &Model, look: &Look) {
+fn compare(mvcc: &Mvcc, model: &Model, query: &Query) {
     assert_eq!(mvcc.revision(), model.revision);
     assert_eq!(mvcc.compacted(), model.compacted);
-    let at = part_of(model, look.at).min(model.revision);
-    let want = model.range(&look.range, at);
-    assert_eq!(mvcc.count(&look.range, at), want.len() as u64, "count at {at}");
-    let cut = if look.limit == 0 { want.len() } else { want.len().min(look.limit) };
-    assert_eq!(mvcc.range(&look.range, at, look.limit, Values::Full), want[..cut]);
-    assert_eq!(mvcc.get(&look.key, at).as_ref(), model.state(at).get(look.key.as_slice()));
+    let at = revision_at_fraction(model, query.at).min(model.revision);
+    let want = model.range(&query.range, at);
+    assert_eq!(mvcc.count(&query.range, at), want.len() as u64, "count at {at}");
+    let cut = if query.limit == 0 { want.len() } else { want.len().min(query.limit) };
+    assert_eq!(mvcc.range(&query.range, at, query.limit, Values::Full), want[..cut]);
+    assert_eq!(mvcc.get(&query.key, at).as_ref(), model.state(at).get(query.key.as_slice()));
     let now = model.state(model.revision).len() as u64;
     assert_eq!(mvcc.keys_count(), now);
     assert_eq!(mvcc.count(&KeyRange::everything(), model.revision), now);
-    compare_pages(mvcc, &look.range, at, &want);
+    compare_pages(mvcc, &query.range, at, &want);
     compare_events(mvcc, model, at.next());
 }
 
@@ -283,8 +283,9 @@ fn compare_stored(mvcc: &Mvcc, model: &Model) {
 
 fn compare_hashes(mvcc: &Mvcc, model: &Model) {
     let lowest = (model.compacted.0 - 2).max(-3);
-    let near = (lowest..=lowest + 40).chain(model.revision.0 - 20..=model.revision.0 + 2);
-    for revision in near.chain(model.remembered.iter().map(|hash| hash.hash_revision)) {
+    let prefetched = (lowest..=lowest + 40).chain(model.revision.0 - 20..=model.revision.0 + 2);
+    for revision in prefetched.chain(model.compaction_hashes.iter().map(|hash| hash.hash_revision))
+    {
         let want = model.hash_kv(revision);
         assert_eq!(mvcc.hash_kv(revision), want, "hash at {revision}");
         let Ok(mut walk) = mvcc.hash_walk(revision) else { continue };

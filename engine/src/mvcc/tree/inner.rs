@@ -2,21 +2,21 @@
 //!
 //! Parting key `i` is above every key of child `i` and at or below every key of child `i + 1`.
 
-use super::heads::Heads;
+use super::abbreviated::AbbreviatedKeys;
 use ringbolt_io::planted::{self, Planted};
 
 /// Children of an inner node at most. Few in tests, so that small trees grow high.
 pub(super) const CHILDREN_MAX: usize = if cfg!(test) { 6 } else { 64 };
 /// Below this an inner node joins a neighbour if both fit into one.
-pub(super) const CHILDREN_LOW: usize = CHILDREN_MAX / 3;
+pub(super) const CHILDREN_MERGE_THRESHOLD: usize = CHILDREN_MAX / 3;
 
-const _: () = assert!(CHILDREN_LOW < CHILDREN_MAX / 2);
+const _: () = assert!(CHILDREN_MERGE_THRESHOLD < CHILDREN_MAX / 2);
 
 /// An inner node of the tree.
 #[derive(Debug, Default)]
 pub(super) struct Inner {
-    heads: Heads,
-    partings: Vec<Box<[u8]>>,
+    abbreviated: AbbreviatedKeys,
+    separators: Vec<Box<[u8]>>,
     children: Vec<u32>,
     counts: Vec<u32>,
 }
@@ -37,7 +37,7 @@ impl Inner {
 
     /// The child below which `key` belongs.
     pub(super) fn search(&self, key: &[u8]) -> usize {
-        match self.heads.search(key, |index| &self.partings[index]) {
+        match self.abbreviated.search(key, |index| &self.separators[index]) {
             Ok(index) => index + 1,
             Err(index) => index,
         }
@@ -65,11 +65,11 @@ impl Inner {
     }
 
     /// Puts a child to the right of child `left`.
-    pub(super) fn insert(&mut self, left: usize, parting: Box<[u8]>, child: u32, count: u32) {
+    pub(super) fn insert(&mut self, left: usize, separator: Box<[u8]>, child: u32, count: u32) {
         assert!(self.len() < CHILDREN_MAX, "a full node is split first");
-        self.partings.insert(left, parting);
-        let partings = &self.partings;
-        self.heads.insert(left, |index| &partings[index]);
+        self.separators.insert(left, separator);
+        let separators = &self.separators;
+        self.abbreviated.insert(left, |index| &separators[index]);
         self.children.insert(left + 1, child);
         self.counts.insert(left + 1, count);
     }
@@ -78,10 +78,10 @@ impl Inner {
     pub(super) fn remove(&mut self, index: usize) {
         self.children.remove(index);
         self.counts.remove(index);
-        if !self.partings.is_empty() {
-            let parting = index.saturating_sub(1);
-            self.partings.remove(parting);
-            self.heads.remove(parting);
+        if !self.separators.is_empty() {
+            let separator = index.saturating_sub(1);
+            self.separators.remove(separator);
+            self.abbreviated.remove(separator);
         }
     }
 
@@ -89,40 +89,40 @@ impl Inner {
     /// parts the two.
     pub(super) fn split(&mut self, index: usize) -> (Inner, Box<[u8]>) {
         let mut right = Inner {
-            heads: Heads::default(),
-            partings: self.partings.split_off(index),
+            abbreviated: AbbreviatedKeys::default(),
+            separators: self.separators.split_off(index),
             children: self.children.split_off(index),
             counts: self.counts.split_off(index),
         };
         right.rebuild();
-        let parting = self.partings.pop().expect("a split leaves a child on the left");
+        let separator = self.separators.pop().expect("a split leaves a child on the left");
         self.rebuild();
-        (right, parting)
+        (right, separator)
     }
 
     /// Takes over the children of the node to the right, parted from ours by `parting`.
-    pub(super) fn join(&mut self, parting: Box<[u8]>, right: Inner) {
-        self.partings.push(parting);
-        self.partings.extend(right.partings);
+    pub(super) fn merge(&mut self, separator: Box<[u8]>, right: Inner) {
+        self.separators.push(separator);
+        self.separators.extend(right.separators);
         self.children.extend(right.children);
         self.counts.extend(right.counts);
         self.rebuild();
     }
 
     /// The key that parts child `left` from the next one.
-    pub(super) fn parting(&self, left: usize) -> &[u8] {
-        &self.partings[left]
+    pub(super) fn separator(&self, left: usize) -> &[u8] {
+        &self.separators[left]
     }
 
     pub(super) fn check(&self) {
-        assert_eq!(self.partings.len() + 1, self.children.len());
+        assert_eq!(self.separators.len() + 1, self.children.len());
         assert_eq!(self.counts.len(), self.children.len());
         assert!(self.children.len() <= CHILDREN_MAX);
-        self.heads.check(self.partings.len(), |index| &self.partings[index]);
+        self.abbreviated.check(self.separators.len(), |index| &self.separators[index]);
     }
 
     fn rebuild(&mut self) {
-        let partings = &self.partings;
-        self.heads.rebuild(partings.len(), |index| &partings[index]);
+        let separators = &self.separators;
+        self.abbreviated.rebuild(separators.len(), |index| &separators[index]);
     }
 }

@@ -1,23 +1,23 @@
 //! A leaf: up to 128 keys, one bit each for "live".
 
 use super::super::keys::{KeyId, Keys};
-use super::heads::{Heads, common};
+use super::abbreviated::{AbbreviatedKeys, common_prefix_len};
 
 /// Keys of a leaf at most: one bit each in a `u128`. Few in tests, so that small ones split too.
 pub(super) const LEAF_KEYS_MAX: usize = if cfg!(test) { 8 } else { 128 };
 /// Below this a leaf joins a neighbour if both fit well into one.
-pub(super) const LEAF_KEYS_LOW: usize = LEAF_KEYS_MAX / 4;
+pub(super) const LEAF_KEYS_MERGE_THRESHOLD: usize = LEAF_KEYS_MAX / 4;
 /// Keys of two leaves that may be joined, at most: room for growth stays.
-pub(super) const LEAF_KEYS_JOINED_MAX: usize = LEAF_KEYS_MAX / 4 * 3;
+pub(super) const LEAF_KEYS_MERGED_MAX: usize = LEAF_KEYS_MAX / 4 * 3;
 
 const _: () = assert!(LEAF_KEYS_MAX <= u128::BITS as usize);
-const _: () = assert!(LEAF_KEYS_LOW < LEAF_KEYS_JOINED_MAX);
-const _: () = assert!(LEAF_KEYS_JOINED_MAX < LEAF_KEYS_MAX);
+const _: () = assert!(LEAF_KEYS_MERGE_THRESHOLD < LEAF_KEYS_MERGED_MAX);
+const _: () = assert!(LEAF_KEYS_MERGED_MAX < LEAF_KEYS_MAX);
 
 /// A leaf of the tree.
 #[derive(Debug, Default)]
 pub(super) struct Leaf {
-    heads: Heads,
+    abbreviated: AbbreviatedKeys,
     ids: Vec<KeyId>,
     live: u128,
 }
@@ -25,7 +25,7 @@ pub(super) struct Leaf {
 impl Leaf {
     pub(super) fn new() -> Leaf {
         Leaf {
-            heads: Heads::with_capacity(LEAF_KEYS_MAX),
+            abbreviated: AbbreviatedKeys::with_capacity(LEAF_KEYS_MAX),
             ids: Vec::with_capacity(LEAF_KEYS_MAX),
             live: 0,
         }
@@ -60,21 +60,21 @@ impl Leaf {
     }
 
     pub(super) fn search(&self, keys: &Keys, key: &[u8]) -> Result<usize, usize> {
-        self.heads.search(key, |index| &keys.get(self.ids[index]).bytes)
+        self.abbreviated.search(key, |index| &keys.get(self.ids[index]).bytes)
     }
 
     pub(super) fn insert(&mut self, keys: &Keys, index: usize, id: KeyId) {
         assert!(self.len() < LEAF_KEYS_MAX, "a full leaf is split first");
         self.ids.insert(index, id);
         let ids = &self.ids;
-        self.heads.insert(index, |index| &keys.get(ids[index]).bytes);
+        self.abbreviated.insert(index, |index| &keys.get(ids[index]).bytes);
         let low = self.live & low_bits(index);
         self.live = low | (self.live ^ low) << 1 | 1 << index;
     }
 
     pub(super) fn remove(&mut self, index: usize) {
         self.ids.remove(index);
-        self.heads.remove(index);
+        self.abbreviated.remove(index);
         let low = self.live & low_bits(index);
         self.live = low | (self.live >> index >> 1) << index;
     }
@@ -96,23 +96,23 @@ impl Leaf {
         right.rebuild(keys);
         self.ids.truncate(index);
         self.live &= low_bits(index);
-        self.heads.truncate(index);
+        self.abbreviated.truncate(index);
         self.rebuild(keys);
         let last = &keys.get(self.ids[index - 1]).bytes;
         let first = &keys.get(right.ids[0]).bytes;
-        let parting = first[..=common(last, first)].into();
-        (right, parting)
+        let separator = first[..=common_prefix_len(last, first)].into();
+        (right, separator)
     }
 
     /// Takes over the keys of the leaf to the right.
-    pub(super) fn join(&mut self, keys: &Keys, right: &Leaf) {
+    pub(super) fn merge(&mut self, keys: &Keys, right: &Leaf) {
         self.live |= right.live << self.len();
         self.ids.extend_from_slice(&right.ids);
         self.rebuild(keys);
     }
 
     pub(super) fn check(&self, keys: &Keys, low: Option<&[u8]>, high: Option<&[u8]>) {
-        self.heads.check(self.len(), |index| &keys.get(self.ids[index]).bytes);
+        self.abbreviated.check(self.len(), |index| &keys.get(self.ids[index]).bytes);
         assert_eq!(self.live & !low_bits(self.len()), 0, "a live bit without a key");
         for &id in &self.ids {
             let key = keys.get(id).bytes.as_ref();
@@ -123,7 +123,7 @@ impl Leaf {
 
     fn rebuild(&mut self, keys: &Keys) {
         let ids = &self.ids;
-        self.heads.rebuild(ids.len(), |index| &keys.get(ids[index]).bytes);
+        self.abbreviated.rebuild(ids.len(), |index| &keys.get(ids[index]).bytes);
     }
 }
 

@@ -8,7 +8,7 @@
 //!
 //! One writer, no locks; nodes lie in arenas and name each other by number.
 
-mod heads;
+mod abbreviated;
 mod inner;
 mod leaf;
 mod walk;
@@ -19,8 +19,8 @@ use super::arena::Arena;
 use super::keys::{KeyId, Keys};
 use super::range::{End, KeyRange};
 
-use inner::{CHILDREN_LOW, CHILDREN_MAX, Inner};
-use leaf::{LEAF_KEYS_JOINED_MAX, LEAF_KEYS_LOW, LEAF_KEYS_MAX, Leaf};
+use inner::{CHILDREN_MAX, CHILDREN_MERGE_THRESHOLD, Inner};
+use leaf::{LEAF_KEYS_MAX, LEAF_KEYS_MERGE_THRESHOLD, LEAF_KEYS_MERGED_MAX, Leaf};
 pub(super) use walk::Walk;
 
 /// The steps from the root to a leaf: inner node and the child taken.
@@ -38,7 +38,7 @@ pub(super) struct Tree {
 
 /// Where a key is, or where it would be.
 #[derive(Debug)]
-pub(super) struct Spot {
+pub(super) struct Position {
     path: Path,
     leaf: u32,
     found: Result<usize, usize>,
@@ -63,7 +63,7 @@ impl Tree {
     }
 
     /// Where `key` is, for a change there.
-    pub(super) fn locate(&self, keys: &Keys, key: &[u8]) -> Spot {
+    pub(super) fn locate(&self, keys: &Keys, key: &[u8]) -> Position {
         let mut path = Path::new();
         let mut node = self.root;
         for _ in 0..self.height {
@@ -72,59 +72,59 @@ impl Tree {
             path.push((node, index));
             node = inner.child(index);
         }
-        Spot { path, leaf: node, found: self.leaves.get(node).search(keys, key) }
+        Position { path, leaf: node, found: self.leaves.get(node).search(keys, key) }
     }
 
     /// The key at a spot.
-    pub(super) fn at(&self, spot: &Spot) -> Option<KeyId> {
-        spot.found.ok().map(|index| self.leaves.get(spot.leaf).id(index))
+    pub(super) fn key_at(&self, position: &Position) -> Option<KeyId> {
+        position.found.ok().map(|index| self.leaves.get(position.leaf).id(index))
     }
 
     /// Inserts `id`, a live key, at the spot that was located for it.
-    pub(super) fn insert(&mut self, keys: &Keys, spot: Spot, id: KeyId) {
-        let Spot { path, leaf, found } = spot;
+    pub(super) fn insert(&mut self, keys: &Keys, position: Position, id: KeyId) {
+        let Position { path, leaf, found } = position;
         let index = found.expect_err("a key is inserted once");
         if self.leaves.get(leaf).len() < LEAF_KEYS_MAX {
             self.leaves.get_mut(leaf).insert(keys, index, id);
-            self.recount(&path, 1);
+            self.adjust_counts(&path, 1);
             return;
         }
         // Keys that arrive in order fill their leaves: the split is at the new key then.
         let ascending = index == LEAF_KEYS_MAX;
         let middle = if ascending { LEAF_KEYS_MAX - 1 } else { LEAF_KEYS_MAX / 2 };
-        let (right, parting) = self.leaves.get_mut(leaf).split(keys, middle);
+        let (right, separator) = self.leaves.get_mut(leaf).split(keys, middle);
         let right = self.leaves.insert(right);
         // Between the halves the parting key decides: it is shorter than the key it was cut from.
-        let left_half = index < middle || keys.get(id).bytes.as_ref() < parting.as_ref();
+        let left_half = index < middle || keys.get(id).bytes.as_ref() < separator.as_ref();
         if left_half {
             self.leaves.get_mut(leaf).insert(keys, index, id);
         } else {
             self.leaves.get_mut(right).insert(keys, index - middle, id);
         }
-        self.grow(path, parting, leaf, right);
+        self.propagate_split(path, separator, leaf, right);
     }
 
     /// Sets whether the key found at a spot is live.
-    pub(super) fn set_live(&mut self, spot: &Spot, live: bool) {
-        let index = spot.found.expect("only a key of the tree lives or dies");
-        if self.leaves.get_mut(spot.leaf).set_live(index, live) {
-            self.recount(&spot.path, if live { 1 } else { -1 });
+    pub(super) fn set_live(&mut self, position: &Position, live: bool) {
+        let index = position.found.expect("only a key of the tree lives or dies");
+        if self.leaves.get_mut(position.leaf).set_live(index, live) {
+            self.adjust_counts(&position.path, if live { 1 } else { -1 });
         }
     }
 
     /// Removes a key.
     pub(super) fn remove(&mut self, keys: &Keys, key: &[u8]) {
-        let Spot { path, leaf, found } = self.locate(keys, key);
+        let Position { path, leaf, found } = self.locate(keys, key);
         let index = found.expect("a key is removed once");
         let node = self.leaves.get_mut(leaf);
         if node.is_live(index) {
             node.set_live(index, false);
-            self.recount(&path, -1);
+            self.adjust_counts(&path, -1);
         }
         let node = self.leaves.get_mut(leaf);
         node.remove(index);
-        if node.len() < LEAF_KEYS_LOW {
-            self.shrink(keys, path);
+        if node.len() < LEAF_KEYS_MERGE_THRESHOLD {
+            self.rebalance(keys, path);
         }
     }
 
@@ -132,7 +132,7 @@ impl Tree {
     pub(super) fn count(&self, keys: &Keys, range: &KeyRange) -> u64 {
         let total = match &range.end {
             End::Single => {
-                let Spot { leaf, found, .. } = self.locate(keys, &range.start);
+                let Position { leaf, found, .. } = self.locate(keys, &range.start);
                 return found.map_or(0, |index| self.leaves.get(leaf).is_live(index).into());
             }
             End::Before(end) => self.rank(keys, end),
@@ -172,7 +172,7 @@ impl Tree {
     }
 
     /// Adds to the counts on the way to a leaf.
-    fn recount(&mut self, path: &[(u32, usize)], change: i32) {
+    fn adjust_counts(&mut self, path: &[(u32, usize)], change: i32) {
         for &(node, index) in path {
             let inner = self.inners.get_mut(node);
             let count = inner.count(index).checked_add_signed(change);
@@ -182,23 +182,23 @@ impl Tree {
 
     /// Hangs `right` beside `left` after a split, splitting upwards as long as nodes are full, and
     /// brings the counts on the way up to date.
-    fn grow(&mut self, mut path: Path, parting: Box<[u8]>, left: u32, right: u32) {
-        let mut pending = Some((parting, right));
+    fn propagate_split(&mut self, mut path: Path, separator: Box<[u8]>, left: u32, right: u32) {
+        let mut pending = Some((separator, right));
         let mut left = left;
-        let mut below = 0;
+        let mut level = 0;
         while let Some((node, index)) = path.pop() {
-            let left_count = self.live_below(left, below);
+            let left_count = self.live_below(left, level);
             self.inners.get_mut(node).set_count(index, left_count);
-            if let Some((parting, right)) = pending.take() {
-                let count = self.live_below(right, below);
-                pending = self.insert_child(node, index, (parting, right, count));
+            if let Some((separator, right)) = pending.take() {
+                let count = self.live_below(right, level);
+                pending = self.insert_child(node, index, (separator, right, count));
             }
             left = node;
-            below += 1;
+            level += 1;
         }
-        let Some((parting, right)) = pending else { return };
-        let mut root = Inner::new(left, self.live_below(left, below));
-        root.insert(0, parting, right, self.live_below(right, below));
+        let Some((separator, right)) = pending else { return };
+        let mut root = Inner::new(left, self.live_below(left, level));
+        root.insert(0, separator, right, self.live_below(right, level));
         self.root = self.inners.insert(root);
         self.height += 1;
     }
@@ -209,42 +209,44 @@ impl Tree {
         &mut self,
         node: u32,
         left: usize,
-        (parting, child, count): (Box<[u8]>, u32, u32),
+        (separator, child, count): (Box<[u8]>, u32, u32),
     ) -> Option<(Box<[u8]>, u32)> {
         let inner = self.inners.get_mut(node);
         if inner.len() < CHILDREN_MAX {
-            inner.insert(left, parting, child, count);
+            inner.insert(left, separator, child, count);
             return None;
         }
         let ascending = left == CHILDREN_MAX - 1;
         let middle = if ascending { CHILDREN_MAX - 1 } else { CHILDREN_MAX / 2 };
-        let (mut right, up) = inner.split(middle);
+        let (mut right, promoted) = inner.split(middle);
         if left < middle {
-            inner.insert(left, parting, child, count);
+            inner.insert(left, separator, child, count);
         } else {
-            right.insert(left - middle, parting, child, count);
+            right.insert(left - middle, separator, child, count);
         }
-        Some((up, self.inners.insert(right)))
+        Some((promoted, self.inners.insert(right)))
     }
 
     /// Joins nodes on the way that became small with a neighbour, removes empty ones.
-    fn shrink(&mut self, keys: &Keys, mut path: Path) {
-        let mut below = 0;
+    fn rebalance(&mut self, keys: &Keys, mut path: Path) {
+        let mut level = 0;
         while let Some((node, index)) = path.pop() {
             let inner = self.inners.get(node);
             let child = inner.child(index);
-            if self.len_of(child, below) == 0 {
+            if self.len_of(child, level) == 0 {
                 self.inners.get_mut(node).remove(index);
-                self.free(child, below);
-            } else if index + 1 < inner.len() && self.fit(child, inner.child(index + 1), below) {
-                self.join(keys, node, index, below);
-            } else if index > 0 && self.fit(inner.child(index - 1), child, below) {
-                self.join(keys, node, index - 1, below);
+                self.free(child, level);
+            } else if index + 1 < inner.len()
+                && self.can_merge(child, inner.child(index + 1), level)
+            {
+                self.merge(keys, node, index, level);
+            } else if index > 0 && self.can_merge(inner.child(index - 1), child, level) {
+                self.merge(keys, node, index - 1, level);
             }
-            if self.inners.get(node).len() >= CHILDREN_LOW {
+            if self.inners.get(node).len() >= CHILDREN_MERGE_THRESHOLD {
                 return;
             }
-            below += 1;
+            level += 1;
         }
         while self.height > 0 && self.inners.get(self.root).len() == 1 {
             let child = self.inners.remove(self.root).child(0);
@@ -259,38 +261,38 @@ impl Tree {
     }
 
     /// Whether two neighbours would make one good node.
-    fn fit(&self, left: u32, right: u32, below: usize) -> bool {
-        let together = self.len_of(left, below) + self.len_of(right, below);
-        together <= if below == 0 { LEAF_KEYS_JOINED_MAX } else { CHILDREN_MAX }
+    fn can_merge(&self, left: u32, right: u32, level: usize) -> bool {
+        let total = self.len_of(left, level) + self.len_of(right, level);
+        total <= if level == 0 { LEAF_KEYS_MERGED_MAX } else { CHILDREN_MAX }
     }
 
     /// Joins child `left` of `node` and the one to its right.
-    fn join(&mut self, keys: &Keys, node: u32, left: usize, below: usize) {
+    fn merge(&mut self, keys: &Keys, node: u32, left: usize, level: usize) {
         let inner = self.inners.get_mut(node);
         let count = inner.count(left) + inner.count(left + 1);
         let (one, other) = (inner.child(left), inner.child(left + 1));
-        let parting: Box<[u8]> = inner.parting(left).into();
+        let separator: Box<[u8]> = inner.separator(left).into();
         inner.remove(left + 1);
         inner.set_count(left, count);
-        if below == 0 {
+        if level == 0 {
             let right = self.leaves.remove(other);
-            self.leaves.get_mut(one).join(keys, &right);
+            self.leaves.get_mut(one).merge(keys, &right);
         } else {
             let right = self.inners.remove(other);
-            self.inners.get_mut(one).join(parting, right);
+            self.inners.get_mut(one).merge(separator, right);
         }
     }
 
-    fn free(&mut self, node: u32, below: usize) {
-        if below == 0 {
+    fn free(&mut self, node: u32, level: usize) {
+        if level == 0 {
             self.leaves.remove(node);
         } else {
             self.inners.remove(node);
         }
     }
 
-    fn len_of(&self, node: u32, below: usize) -> usize {
-        if below == 0 { self.leaves.get(node).len() } else { self.inners.get(node).len() }
+    fn len_of(&self, node: u32, level: usize) -> usize {
+        if level == 0 { self.leaves.get(node).len() } else { self.inners.get(node).len() }
     }
 
     /// Checks T1, T3 and T4; `seen` is called with each key and its bit, in order.
@@ -320,8 +322,8 @@ impl Tree {
         let inner = self.inners.get(node);
         inner.check();
         for index in 0..inner.len() {
-            let from = if index == 0 { low } else { Some(inner.parting(index - 1)) };
-            let to = if index + 1 == inner.len() { high } else { Some(inner.parting(index)) };
+            let from = if index == 0 { low } else { Some(inner.separator(index - 1)) };
+            let to = if index + 1 == inner.len() { high } else { Some(inner.separator(index)) };
             let child = inner.child(index);
             self.check_below(keys, (child, height - 1), (from, to), nodes, seen);
             assert_eq!(inner.count(index), self.live_below(child, height - 1), "T3");

@@ -2,7 +2,7 @@
 
 use super::super::keys::{KeyId, Keys};
 use super::super::range::{End, KeyRange};
-use super::{Path, Spot, Tree};
+use super::{Path, Position, Tree};
 
 /// The keys of a range, each with its live bit. The end is found once, so that a step compares no
 /// keys.
@@ -22,12 +22,12 @@ pub(in crate::mvcc) struct Walk<'a> {
 
 impl<'a> Walk<'a> {
     pub(super) fn new(tree: &'a Tree, keys: &Keys, range: &KeyRange) -> Walk<'a> {
-        let Spot { path, leaf, found } = tree.locate(keys, &range.start);
+        let Position { path, leaf, found } = tree.locate(keys, &range.start);
         let (Ok(index) | Err(index)) = found;
         let (end, done) = match &range.end {
             End::Single => (Some((path.clone(), index + 1)), found.is_err()),
             End::Before(end) => {
-                let Spot { path, found: Ok(index) | Err(index), .. } = tree.locate(keys, end);
+                let Position { path, found: Ok(index) | Err(index), .. } = tree.locate(keys, end);
                 (Some((path, index)), range.is_empty_interval())
             }
             End::Unbounded => (None, false),

@@ -7,9 +7,9 @@ use std::time::Duration;
 use ringbolt_io::Io;
 use ringbolt_io::sim::{CrashKind, Damage};
 
-use super::bench::{Bench, compact, config, grant, laborious, put, put_with_lease, value};
+use super::harness::{Harness, compact, config, expensive_txn, grant, put, put_with_lease, value};
+use crate::checkpoint;
 use crate::replica::{Mode, Observation, OpenError, Replica, ReplicaConfig};
-use crate::snapshot;
 use crate::types::{LeaseId, RaftIndex, Revision};
 
 fn small(mode: Mode) -> ReplicaConfig {
@@ -54,13 +54,13 @@ async fn churn(io: Io, count: usize, acked: Rc<RefCell<Vec<(String, String)>>>) 
 
 /// Opens and checks that each key holds the last value that was answered, or a later one, and that
 /// the log keeps nothing that its checkpoint covers.
-fn check(bench: &mut Bench, acked: Vec<(String, String)>) -> (Revision, Revision) {
-    bench.run(move |io| async move {
+fn check(harness: &mut Harness, acked: Vec<(String, String)>) -> (Revision, Revision) {
+    harness.run(move |io| async move {
         let replica = Replica::open(io.clone(), small(Mode::Safe)).await.expect("it opens again");
         replica.state().check();
         io.sleep(Duration::from_secs(1)).await;
-        let log = replica.core.borrow().log.clone().expect("it is open");
-        assert_eq!(log.covered_segments(), 0, "a start releases what its checkpoint covers");
+        let wal = replica.core.borrow().wal.clone().expect("it is open");
+        assert_eq!(wal.covered_segments(), 0, "a start releases what its checkpoint covers");
         let mut last = std::collections::BTreeMap::new();
         for (key, filler) in acked {
             last.insert(key, filler);
@@ -82,25 +82,25 @@ fn check(bench: &mut Bench, acked: Vec<(String, String)>) -> (Revision, Revision
 /// Three checkpoints under load, with compaction; the state comes back from the last one and the
 /// log behind it, the log does not grow for ever, and one file is left.
 #[test]
-fn checkpoints_replace_the_log() {
-    let mut bench = Bench::new(1);
+fn checkpoints_truncate_the_wal() {
+    let mut harness = Harness::new(1);
     let acked = Rc::new(RefCell::new(Vec::new()));
     let into = acked.clone();
-    bench.run(move |io| churn(io, 3, into));
-    let names = bench.world.list(bench.machine, "/data".as_ref());
+    harness.run(move |io| churn(io, 3, into));
+    let names = harness.world.list(harness.machine, "/data".as_ref());
     let files = names.iter().filter(|name| name.ends_with(".checkpoint")).count();
     assert_eq!(files, 1, "{names:?}");
     assert!(names.len() < 12, "{names:?}");
     let acked = acked.borrow().clone();
-    let (revision, compacted) = check(&mut bench, acked);
+    let (revision, compacted) = check(&mut harness, acked);
     assert!(revision > compacted && compacted > Revision(1));
 }
 
 /// A log of few but laborious transactions took hours to replay at the next start.
 #[test]
-fn laborious_transactions_call_for_a_checkpoint() {
-    let mut bench = Bench::new(9);
-    bench.run(|io| async move {
+fn expensive_transactions_trigger_a_checkpoint() {
+    let mut harness = Harness::new(9);
+    harness.run(|io| async move {
         let config = ReplicaConfig { checkpoint_log_bytes_min: 1 << 20, ..small(Mode::Safe) };
         let replica = Replica::open(io.clone(), config).await.expect("it opens");
         let written = Rc::new(Cell::new(0));
@@ -114,7 +114,7 @@ fn laborious_transactions_call_for_a_checkpoint() {
         }
         for (count, is_due) in [(3, false), (6, true)] {
             for _ in 0..count {
-                replica.propose(laborious(100)).await.expect("written");
+                replica.propose(expensive_txn(100)).await.expect("written");
             }
             io.sleep(Duration::from_secs(1)).await;
             assert_eq!(written.get() > 0, is_due, "the log is short, but there is much to do");
@@ -126,8 +126,8 @@ fn laborious_transactions_call_for_a_checkpoint() {
 /// made short. Under load each was followed by another at once: twice the writing, for nothing.
 #[test]
 fn a_checkpoint_is_not_followed_by_a_needless_one() {
-    let mut bench = Bench::new(7);
-    let indexes = bench.run(|io| async move {
+    let mut harness = Harness::new(7);
+    let indexes = harness.run(|io| async move {
         let replica = Replica::open(io.clone(), small(Mode::Safe)).await.expect("it opens");
         let mut indexes = vec![RaftIndex(0)];
         let filler = "x".repeat(2000);
@@ -140,7 +140,7 @@ fn a_checkpoint_is_not_followed_by_a_needless_one() {
             for receipt in puts.collect::<Vec<_>>() {
                 receipt.await.expect("an answer").expect("written");
             }
-            let known = snapshot::list(&io, "/data".as_ref()).await.expect("readable");
+            let known = checkpoint::list(&io, "/data".as_ref()).await.expect("readable");
             let newest = known.into_iter().map(|(index, _)| index).max();
             indexes.extend(newest.filter(|newest| indexes.last() < Some(newest)));
         }
@@ -158,23 +158,23 @@ fn a_crash_during_a_checkpoint_loses_nothing() {
     let mut runs = (0, 0);
     for (kind, seed) in [(CrashKind::Process, 100), (CrashKind::Power, 200)] {
         for step in 0..168 {
-            let mut bench = Bench::new(seed + step);
+            let mut harness = Harness::new(seed + step);
             let acked = Rc::new(RefCell::new(Vec::new()));
             let into = acked.clone();
-            let done = bench.start(move |io| churn(io, 2, into));
-            bench.world.crash_after_ops(bench.machine, 40 + step, kind);
-            let machine = bench.machine;
-            bench.world.run_until(Duration::from_secs(60), |world| {
+            let done = harness.start(move |io| churn(io, 2, into));
+            harness.world.crash_after_ops(harness.machine, 40 + step, kind);
+            let machine = harness.machine;
+            harness.world.run_until(Duration::from_secs(60), |world| {
                 done.borrow().is_some() || !world.is_running(machine)
             });
-            bench.world.crash(machine, kind);
-            let names = bench.world.list(machine, "/data".as_ref());
+            harness.world.crash(machine, kind);
+            let names = harness.world.list(machine, "/data".as_ref());
             match names.iter().any(|name| name.ends_with(".checkpoint")) {
                 true => runs.0 += 1,
                 false => runs.1 += 1,
             }
             let acked = acked.borrow().clone();
-            check(&mut bench, acked);
+            check(&mut harness, acked);
         }
     }
     assert!(runs.0 > 5 && runs.1 > 5, "crashes lie on both sides: {runs:?}");
@@ -183,49 +183,49 @@ fn a_crash_during_a_checkpoint_loses_nothing() {
 /// A whole checkpoint that is newer by its name than the one the log names, of an older state: a
 /// start reads it first, and then takes the named one all the same.
 #[test]
-fn a_checkpoint_that_nothing_names_is_no_state() {
-    let checkpoint_of = |bench: &Bench| {
-        let names = bench.world.list(bench.machine, "/data".as_ref());
+fn an_unreferenced_checkpoint_is_ignored() {
+    let checkpoint_of = |harness: &Harness| {
+        let names = harness.world.list(harness.machine, "/data".as_ref());
         let name = names.into_iter().find(|name| name.ends_with(".checkpoint"));
         std::path::Path::new("/data").join(name.expect("one is there"))
     };
-    let (mut older, mut bench) = (Bench::new(5), Bench::new(6));
+    let (mut older, mut harness) = (Harness::new(5), Harness::new(6));
     older.run(|io| churn(io, 1, Rc::default()));
     let acked = Rc::new(RefCell::new(Vec::new()));
     let into = acked.clone();
-    bench.run(move |io| churn(io, 3, into));
-    let other = older.world.look(older.machine, &checkpoint_of(&older)).expect("it is a file");
+    harness.run(move |io| churn(io, 3, into));
+    let other = older.world.read_file(older.machine, &checkpoint_of(&older)).expect("it is a file");
     let name = format!("/data/{:020}-{:016x}.checkpoint", 1u64 << 40, 7);
-    bench.world.make_file(bench.machine, name.as_ref(), &other);
+    harness.world.make_file(harness.machine, name.as_ref(), &other);
     let acked = acked.take();
-    check(&mut bench, acked);
-    assert!(!checkpoint_of(&bench).ends_with(&name), "what nothing names is removed");
+    check(&mut harness, acked);
+    assert!(!checkpoint_of(&harness).ends_with(&name), "what nothing names is removed");
 }
 
 /// Rot in the checkpoint the log names refuses the start, naming the file; nothing is dropped.
 #[test]
-fn a_rotten_checkpoint_refuses_to_open() {
-    let mut bench = Bench::new(3);
+fn a_corrupt_checkpoint_fails_the_open() {
+    let mut harness = Harness::new(3);
     let acked = Rc::new(RefCell::new(Vec::new()));
-    bench.run(move |io| churn(io, 1, acked));
-    let names = bench.world.list(bench.machine, "/data".as_ref());
+    harness.run(move |io| churn(io, 1, acked));
+    let names = harness.world.list(harness.machine, "/data".as_ref());
     let name = names.iter().find(|name| name.ends_with(".checkpoint")).expect("one is there");
     let path = std::path::Path::new("/data").join(name);
-    assert!(bench.world.damage(bench.machine, &path, 5000, Damage::FlipBit(3)));
-    let refused = bench.run(|io| async move { Replica::open(io, small(Mode::Safe)).await.err() });
+    assert!(harness.world.damage(harness.machine, &path, 5000, Damage::FlipBit(3)));
+    let refused = harness.run(|io| async move { Replica::open(io, small(Mode::Safe)).await.err() });
     let Some(OpenError::Checkpoint(error)) = refused else { panic!("{refused:?}") };
     assert!(error.to_string().contains(name), "{error}");
 }
 
 /// Two runs of a seed are the same run, to the last write of the disk.
 #[test]
-fn a_seed_repeats_itself() {
+fn the_same_seed_gives_the_same_trace() {
     let run = |seed| {
-        let mut bench = Bench::new(seed);
+        let mut harness = Harness::new(seed);
         let acked = Rc::new(RefCell::new(Vec::new()));
         let into = acked.clone();
-        bench.run(move |io| churn(io, 2, into));
-        (bench.world.trace_hash(), acked.take().len())
+        harness.run(move |io| churn(io, 2, into));
+        (harness.world.trace_hash(), acked.take().len())
     };
     assert_eq!(run(7), run(7));
     assert_ne!(run(7).0, run(8).0);
@@ -235,11 +235,11 @@ fn a_seed_repeats_itself() {
 /// waited until all that it was about to remove had been written.
 #[test]
 fn a_removal_makes_no_checkpoint_due_before_its_end() {
-    Bench::new(41).run(|io| async move {
+    Harness::new(41).run(|io| async move {
         let replica = Replica::open(io.clone(), small(Mode::Safe)).await.expect("it opens");
-        let log = replica.core.borrow().log.clone().expect("it is open");
+        let wal = replica.core.borrow().wal.clone().expect("it is open");
         let text = "v".repeat(8000);
-        while log.bytes_since_checkpoint() < 1 << 20 || replica.is_checkpoint_due(&log) {
+        while wal.bytes_since_checkpoint() < 1 << 20 || replica.is_checkpoint_due(&wal) {
             replica.propose(put("k", &text)).await.expect("written");
             io.sleep(Duration::from_millis(100)).await;
         }
@@ -248,10 +248,10 @@ fn a_removal_makes_no_checkpoint_due_before_its_end() {
         replica.compaction.pause(true);
         replica.propose(compact(last.0, false)).await.expect("compacted");
         io.sleep(Duration::from_secs(1)).await;
-        assert!(replica.state().size_bytes() < log.bytes_since_checkpoint());
-        assert!(!replica.is_checkpoint_due(&log));
+        assert!(replica.state().size_bytes() < wal.bytes_since_checkpoint());
+        assert!(!replica.is_checkpoint_due(&wal));
         replica.compaction.pause(false);
         io.sleep(Duration::from_secs(1)).await;
-        assert!(log.bytes_since_checkpoint() < 1 << 16, "one follows without another write");
+        assert!(wal.bytes_since_checkpoint() < 1 << 16, "one follows without another write");
     });
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use ringbolt_io::sim::{CrashKind, DiskFaults};
 use ringbolt_proto::etcdserverpb::LeaseTimeToLiveRequest;
 
-use super::bench::{
-    Bench, compact, config, delete, grant, put, put_revision, put_with_lease, revoke, value,
+use super::harness::{
+    Harness, compact, config, delete, grant, put, put_revision, put_with_lease, revoke, value,
 };
 use crate::error::{Error, Reason};
 use crate::limits::{REVISIONS_UNKNOWN_MAX, WAL_SEGMENTS_MAX};
@@ -21,20 +21,24 @@ use crate::types::{LeaseId, Revision};
 async fn write_some(replica: &Replica, acked: &Rc<RefCell<Vec<(String, Revision)>>>) {
     for round in 0..4 {
         let key = format!("one-{round}");
-        let answer = replica.propose(put(&key, "x")).await;
-        acked.borrow_mut().push((key, put_revision(&answer)));
+        let result = replica.propose(put(&key, "x")).await;
+        acked.borrow_mut().push((key, put_revision(&result)));
         let keys = [0, 1, 2].map(|part| format!("many-{round}-{part}"));
         let receipts = keys.clone().map(|key| replica.submit(put(&key, "y"), None).expect("room"));
         for (key, receipt) in keys.into_iter().zip(receipts) {
-            let answer = receipt.await.expect("an answer");
-            acked.borrow_mut().push((key, put_revision(&answer)));
+            let result = receipt.await.expect("an answer");
+            acked.borrow_mut().push((key, put_revision(&result)));
         }
     }
 }
 
 /// Opens after a crash and gives the replica's revisions; every key of `acked` must be there.
-fn reopen(bench: &mut Bench, mode: Mode, acked: Vec<(String, Revision)>) -> (Revision, Revision) {
-    bench.run(move |io| async move {
+fn reopen(
+    harness: &mut Harness,
+    mode: Mode,
+    acked: Vec<(String, Revision)>,
+) -> (Revision, Revision) {
+    harness.run(move |io| async move {
         let replica = Replica::open(io, config(mode)).await.expect("it opens again");
         replica.state().check();
         for (key, revision) in &acked {
@@ -53,20 +57,20 @@ fn reopen(bench: &mut Bench, mode: Mode, acked: Vec<(String, Revision)>) -> (Rev
 #[test]
 fn acknowledged_writes_survive() {
     for (seed, kind) in [(1, CrashKind::Process), (2, CrashKind::Power)] {
-        let mut bench = Bench::new(seed);
+        let mut harness = Harness::new(seed);
         let acked = Rc::new(RefCell::new(Vec::new()));
         let seen = acked.clone();
-        let done = bench.start(move |io| async move {
+        let done = harness.start(move |io| async move {
             let replica = Replica::open(io, config(Mode::Safe)).await.expect("it opens");
             write_some(&replica, &seen).await;
         });
-        assert!(bench.world.run_until(Duration::from_secs(60), |_| done.borrow().is_some()));
-        bench.world.crash(bench.machine, kind);
+        assert!(harness.world.run_until(Duration::from_secs(60), |_| done.borrow().is_some()));
+        harness.world.crash(harness.machine, kind);
         let acked = acked.borrow().clone();
-        let (revision, compacted) = reopen(&mut bench, Mode::Safe, acked.clone());
+        let (revision, compacted) = reopen(&mut harness, Mode::Safe, acked.clone());
         assert_eq!((revision, compacted), (Revision(17), Revision::NEVER));
         // Closed in order this time.
-        let (revision, compacted) = reopen(&mut bench, Mode::Safe, acked);
+        let (revision, compacted) = reopen(&mut harness, Mode::Safe, acked);
         assert_eq!((revision, compacted), (Revision(18), Revision::NEVER));
     }
 }
@@ -75,16 +79,16 @@ fn acknowledged_writes_survive() {
 /// acknowledged is there, and in the modes that may lose it, a fence tells so.
 fn crash_everywhere(mode: Mode, kind: CrashKind, seed: u64) {
     for operations in 1.. {
-        let mut bench = Bench::new(seed + operations);
+        let mut harness = Harness::new(seed + operations);
         let acked = Rc::new(RefCell::new(Vec::new()));
         let seen = acked.clone();
-        let done = bench.start(move |io| async move {
+        let done = harness.start(move |io| async move {
             let replica = Replica::open(io, config(mode)).await.expect("it opens");
             write_some(&replica, &seen).await;
         });
-        bench.world.crash_after_ops(bench.machine, operations, kind);
-        let machine = bench.machine;
-        bench.world.run_until(Duration::from_secs(60), |world| {
+        harness.world.crash_after_ops(harness.machine, operations, kind);
+        let machine = harness.machine;
+        harness.world.run_until(Duration::from_secs(60), |world| {
             done.borrow().is_some() || !world.is_running(machine)
         });
         let finished = done.borrow().is_some();
@@ -96,7 +100,7 @@ fn crash_everywhere(mode: Mode, kind: CrashKind, seed: u64) {
         let highest = acked.iter().map(|(_, revision)| *revision).max();
         let lossless = mode == Mode::Safe || kind == CrashKind::Process;
         let must_hold = if lossless { acked } else { Vec::new() };
-        let (revision, compacted) = reopen(&mut bench, mode, must_hold);
+        let (revision, compacted) = reopen(&mut harness, mode, must_hold);
         assert!(Some(revision) >= highest, "revisions never fall");
         if lossless {
             assert_eq!(compacted, Revision::NEVER, "nothing was lost, nothing is fenced");
@@ -130,14 +134,14 @@ fn no_fsync_is_fenced_after_a_loss_of_power() {
 }
 
 /// Kills the process at its n-th operation from now, or at its end; gives whether it came to that.
-fn crash_after(bench: &mut Bench, operations: u64, done: &RefCell<Option<()>>) -> bool {
-    let machine = bench.machine;
-    bench.world.crash_after_ops(machine, operations, CrashKind::Process);
-    bench.world.run_until(Duration::from_secs(60), |world| {
+fn crash_after(harness: &mut Harness, operations: u64, done: &RefCell<Option<()>>) -> bool {
+    let machine = harness.machine;
+    harness.world.crash_after_ops(machine, operations, CrashKind::Process);
+    harness.world.run_until(Duration::from_secs(60), |world| {
         done.borrow().is_some() || !world.is_running(machine)
     });
     let finished = done.borrow().is_some();
-    bench.world.crash(machine, CrashKind::Process);
+    harness.world.crash(machine, CrashKind::Process);
     finished
 }
 
@@ -145,20 +149,20 @@ fn crash_after(bench: &mut Bench, operations: u64, done: &RefCell<Option<()>>) -
 #[test]
 fn a_fence_survives_a_second_crash() {
     for operations in 1..200 {
-        let mut bench = Bench::new(5000 + operations);
+        let mut harness = Harness::new(5000 + operations);
         let acked = Rc::new(RefCell::new(Vec::new()));
         let seen = acked.clone();
-        let done = bench.start(move |io| async move {
+        let done = harness.start(move |io| async move {
             let replica = Replica::open(io, config(Mode::NoFsync)).await.expect("it opens");
             write_some(&replica, &seen).await;
         });
-        assert!(bench.world.run_until(Duration::from_secs(60), |_| done.borrow().is_some()));
-        bench.world.crash(bench.machine, CrashKind::Power);
-        let again = bench.start(move |io| async move {
+        assert!(harness.world.run_until(Duration::from_secs(60), |_| done.borrow().is_some()));
+        harness.world.crash(harness.machine, CrashKind::Power);
+        let again = harness.start(move |io| async move {
             Replica::open(io, config(Mode::NoFsync)).await.map(|_| ()).expect("it opens");
         });
-        let finished = crash_after(&mut bench, operations, &again);
-        let (revision, compacted) = reopen(&mut bench, Mode::NoFsync, Vec::new());
+        let finished = crash_after(&mut harness, operations, &again);
+        let (revision, compacted) = reopen(&mut harness, Mode::NoFsync, Vec::new());
         assert!(compacted > Revision(17), "fenced after {operations} operations");
         assert_eq!(revision, compacted);
         if finished {
@@ -172,51 +176,51 @@ fn a_fence_survives_a_second_crash() {
 /// and a first start is not fenced.
 #[test]
 fn a_memory_store_that_restarts_is_fenced() {
-    let mut bench = Bench::new(7);
-    let (first, ids) = bench.run(|io| async move {
+    let mut harness = Harness::new(7);
+    let (first, ids) = harness.run(|io| async move {
         let replica = Replica::open(io, config(Mode::Memory)).await.expect("it opens");
         assert_eq!(replica.status().revision, Revision::FIRST);
-        let answer = replica.propose(put("a", "1")).await;
-        (put_revision(&answer), replica.identity())
+        let result = replica.propose(put("a", "1")).await;
+        (put_revision(&result), replica.identity())
     });
-    bench.run(move |io| async move {
+    harness.run(move |io| async move {
         let replica = Replica::open(io, config(Mode::Memory)).await.expect("it opens");
         let status = replica.status();
         assert!(status.revision > first && status.compacted == status.revision);
         assert_eq!(replica.identity(), ids);
         assert_eq!(value(&replica, "a"), None);
-        let answer = replica.propose(put("a", "2")).await;
-        assert_eq!(put_revision(&answer), status.revision.next());
+        let result = replica.propose(put("a", "2")).await;
+        assert_eq!(put_revision(&result), status.revision.next());
     });
 }
 
 /// A store with one key whose mark is lost, and the loss accepted.
-fn without_mark(seed: u64) -> Bench {
-    let mut bench = Bench::new(seed);
-    bench.run(|io| async move {
+fn without_manifest(seed: u64) -> Harness {
+    let mut harness = Harness::new(seed);
+    harness.run(|io| async move {
         let replica = Replica::open(io, config(Mode::Safe)).await.expect("it opens");
         replica.propose(put("a", "1")).await.expect("written");
         replica.close().await;
     });
-    lose_mark(&mut bench);
-    bench
+    lose_manifest(&mut harness);
+    harness
 }
 
-fn lose_mark(bench: &mut Bench) {
+fn lose_manifest(harness: &mut Harness) {
     let directory = config(Mode::Safe).directory;
-    bench.run(|io| async move {
+    harness.run(|io| async move {
         io.disk().remove(&directory.join("mark")).await.expect("it is there");
         let config = config(Mode::Safe).wal.expect("the bench sets it");
-        let (log, _) = accept_loss(&io, &directory, config).await.expect("whole segments");
-        log.close().await.expect("a sound disk");
+        let (wal, _) = accept_loss(&io, &directory, config).await.expect("whole segments");
+        wal.close().await.expect("a sound disk");
     });
 }
 
 /// An older copy of a directory would give out revisions that its clients have seen already. Once
 /// its mark is gone and the loss accepted it keeps every entry, and goes on beyond all of them.
 #[test]
-fn a_copy_without_its_mark_goes_on_far_ahead() {
-    without_mark(14).run(|io| async move {
+fn a_copy_without_its_manifest_is_fenced_far_ahead() {
+    without_manifest(14).run(|io| async move {
         let replica = Replica::open(io, config(Mode::Safe)).await.expect("it opens");
         let status = replica.status();
         assert_eq!(status.revision, Revision(2 + REVISIONS_UNKNOWN_MAX));
@@ -229,16 +233,16 @@ fn a_copy_without_its_mark_goes_on_far_ahead() {
 /// revision below the first one, and did not go beyond it.
 #[test]
 fn a_second_fence_goes_beyond_the_first() {
-    let mut bench = without_mark(18);
+    let mut harness = without_manifest(18);
     let mut before = Revision(0);
     for _ in 0..3 {
-        let now = bench.run(|io| async move {
+        let now = harness.run(|io| async move {
             let replica = Replica::open(io, config(Mode::Safe)).await.expect("it opens");
             replica.status().revision
         });
         assert!(now.0 >= before.0 + REVISIONS_UNKNOWN_MAX, "{now} after {before}");
         before = now;
-        lose_mark(&mut bench);
+        lose_manifest(&mut harness);
     }
 }
 
@@ -247,12 +251,12 @@ fn a_second_fence_goes_beyond_the_first() {
 #[test]
 fn an_unknown_ceiling_stays_unknown_until_the_fence() {
     for operations in 1..200 {
-        let mut bench = without_mark(6000 + operations);
-        let opened = bench.start(|io| async move {
+        let mut harness = without_manifest(6000 + operations);
+        let opened = harness.start(|io| async move {
             Replica::open(io, config(Mode::Safe)).await.map(|_| ()).expect("it opens");
         });
-        let finished = crash_after(&mut bench, operations, &opened);
-        let (revision, compacted) = reopen(&mut bench, Mode::Safe, Vec::new());
+        let finished = crash_after(&mut harness, operations, &opened);
+        let (revision, compacted) = reopen(&mut harness, Mode::Safe, Vec::new());
         assert!(compacted > Revision(REVISIONS_UNKNOWN_MAX), "{compacted}, {operations}");
         assert_eq!(revision, compacted);
         if finished {
@@ -265,12 +269,12 @@ fn an_unknown_ceiling_stays_unknown_until_the_fence() {
 /// Each life that is killed leaves a segment. Lives too short for a checkpoint filled the list of
 /// them, and then no start came to its end; lives without a write did so although there was time.
 #[test]
-fn short_lives_do_not_use_up_the_log() {
-    let mut bench = Bench::new(15);
-    for life in 0..3 * WAL_SEGMENTS_MAX {
-        bench.run(|io| async move {
+fn short_runs_do_not_exhaust_the_segment_list() {
+    let mut harness = Harness::new(15);
+    for run in 0..3 * WAL_SEGMENTS_MAX {
+        harness.run(|io| async move {
             let replica = Replica::open(io, config(Mode::Safe)).await.expect("it opens again");
-            if life < WAL_SEGMENTS_MAX {
+            if run < WAL_SEGMENTS_MAX {
                 replica.propose(put("a", "1")).await.expect("written");
             }
         });
@@ -280,24 +284,24 @@ fn short_lives_do_not_use_up_the_log() {
 /// Lives that end while the checkpoint is written that a crowded log begins with: none of them may
 /// take what is left of the list.
 #[test]
-fn starts_that_are_killed_use_up_nothing() {
-    let mut bench = Bench::new(19);
-    for life in 0..WAL_SEGMENTS_MAX as u64 {
-        let opened = bench.start(|io| async move {
+fn killed_startups_do_not_exhaust_the_segment_list() {
+    let mut harness = Harness::new(19);
+    for run in 0..WAL_SEGMENTS_MAX as u64 {
+        let opened = harness.start(|io| async move {
             let replica = Replica::open(io, config(Mode::Safe)).await.expect("it opens again");
             replica.propose(put("a", "1")).await.map(|_| ()).expect("written");
         });
-        crash_after(&mut bench, 20 + life * 7 % 120, &opened);
+        crash_after(&mut harness, 20 + run * 7 % 120, &opened);
     }
-    reopen(&mut bench, Mode::Safe, Vec::new());
+    reopen(&mut harness, Mode::Safe, Vec::new());
 }
 
 /// On a full disk each start without a segment that is ready makes one where the next checkpoint
 /// was to go, and lives without a write never saw that it was time for one.
 #[test]
-fn kills_on_a_full_disk_leave_room_for_a_checkpoint() {
-    let mut bench = Bench::new(20);
-    bench.run(|io| async move {
+fn kills_on_a_full_disk_leave_space_for_a_checkpoint() {
+    let mut harness = Harness::new(20);
+    harness.run(|io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("it opens");
         for round in 0..100 {
             let text = "x".repeat(10_000);
@@ -305,10 +309,10 @@ fn kills_on_a_full_disk_leave_room_for_a_checkpoint() {
         }
         io.sleep(Duration::from_secs(60)).await;
     });
-    let used = bench.world.used_bytes(bench.machine);
-    bench.world.disk_faults(bench.machine, |faults| faults.capacity_bytes = Some(used));
+    let used = harness.world.used_bytes(harness.machine);
+    harness.world.disk_faults(harness.machine, |faults| faults.capacity_bytes = Some(used));
     for _ in 0..60 {
-        bench.run(|io| async move {
+        harness.run(|io| async move {
             let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("it opens");
             io.sleep(Duration::from_secs(1)).await;
             assert!(value(&replica, "k99").is_some());
@@ -319,20 +323,20 @@ fn kills_on_a_full_disk_leave_room_for_a_checkpoint() {
 /// The file that a checkpoint was being written in, when the member was killed, lay beside a log
 /// that found no space for a segment: each start ended with "no space left", for ever.
 #[test]
-fn an_unfinished_checkpoint_gives_its_space_to_the_log() {
-    let mut bench = Bench::new(21);
+fn a_partial_checkpoint_is_deleted_to_make_space_for_the_wal() {
+    let mut harness = Harness::new(21);
     let partial = Path::new("/data/00000000000000000100-0123456789abcdef.checkpoint.partial");
     let mut capacity = None;
-    for life in 0..8 {
-        bench.run(move |io| async move {
+    for run in 0..8 {
+        harness.run(move |io| async move {
             let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("it opens");
-            replica.propose(put(&format!("k{life}"), "1")).await.map(|_| ()).expect("written");
+            replica.propose(put(&format!("k{run}"), "1")).await.map(|_| ()).expect("written");
         });
-        let used = bench.world.used_bytes(bench.machine);
+        let used = harness.world.used_bytes(harness.machine);
         let capacity = *capacity.get_or_insert(used + 2_000_000);
-        bench.world.disk_faults(bench.machine, |faults| faults.capacity_bytes = Some(capacity));
+        harness.world.disk_faults(harness.machine, |faults| faults.capacity_bytes = Some(capacity));
         let rest = usize::try_from(capacity - used).expect("small") / 4096 * 4096;
-        bench.world.make_file(bench.machine, partial, &vec![7; rest]);
+        harness.world.make_file(harness.machine, partial, &vec![7; rest]);
     }
 }
 
@@ -341,16 +345,16 @@ fn an_unfinished_checkpoint_gives_its_space_to_the_log() {
 /// segments with a few writes each did not count towards one.
 #[test]
 fn a_member_that_is_killed_often_takes_no_more_space() {
-    let mut bench = Bench::new(16);
+    let mut harness = Harness::new(16);
     let mut used = Vec::new();
     for _ in 0..60 {
-        bench.run(|io| async move {
+        harness.run(|io| async move {
             let small = ReplicaConfig { checkpoint_log_bytes_min: 1 << 20, ..config(Mode::Safe) };
             let replica = Replica::open(io.clone(), small).await.expect("it opens again");
             replica.propose(put("a", "1")).await.expect("written");
             io.sleep(Duration::from_secs(1)).await;
         });
-        used.push(bench.world.used_bytes(bench.machine));
+        used.push(harness.world.used_bytes(harness.machine));
     }
     let (early, late) = used.split_at(30);
     assert!(late.iter().max() <= early.iter().max(), "{used:?}");
@@ -360,24 +364,24 @@ fn a_member_that_is_killed_often_takes_no_more_space() {
 /// names the file.
 #[test]
 fn a_failed_write_stops_the_member() {
-    let mut bench = Bench::new(8);
+    let mut harness = Harness::new(8);
     let opened = Rc::new(RefCell::new(None));
     let slot = opened.clone();
-    let done = bench.start(move |io| async move {
+    let done = harness.start(move |io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("it opens");
         replica.propose(put("a", "1")).await.expect("written");
         *slot.borrow_mut() = Some(());
         io.sleep(Duration::from_secs(1)).await;
-        let answer = replica.propose(put("b", "2")).await;
-        assert_eq!(answer, Err(Error::Stop));
+        let result = replica.propose(put("b", "2")).await;
+        assert_eq!(result, Err(Error::Stop));
         assert_eq!(replica.read_barrier().await, Err(Error::Stop));
         replica.failed().await
     });
-    assert!(bench.world.run_until(Duration::from_secs(60), |_| opened.borrow().is_some()));
-    bench.world.disk_faults(bench.machine, |faults: &mut DiskFaults| {
+    assert!(harness.world.run_until(Duration::from_secs(60), |_| opened.borrow().is_some()));
+    harness.world.disk_faults(harness.machine, |faults: &mut DiskFaults| {
         faults.write_error_ppm = 1_000_000;
     });
-    assert!(bench.world.run_until(Duration::from_secs(60), |_| done.borrow().is_some()));
+    assert!(harness.world.run_until(Duration::from_secs(60), |_| done.borrow().is_some()));
     let cause = done.borrow().clone().expect("it failed");
     assert!(cause.contains("/data/"), "{cause}");
 }
@@ -385,40 +389,40 @@ fn a_failed_write_stops_the_member() {
 /// A write that the disk keeps for longer than a request may take is told from an idle log.
 #[test]
 fn a_hanging_disk_is_noticed() {
-    let mut bench = Bench::new(17);
+    let mut harness = Harness::new(17);
     let replica = Rc::new(RefCell::new(None));
     let opened = replica.clone();
-    let done = bench.start(move |io| async move {
+    let done = harness.start(move |io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("it opens");
         *opened.borrow_mut() = Some(replica.clone());
         io.sleep(Duration::from_secs(60)).await;
-        assert!(!replica.is_hanging(), "nothing is written");
-        let answer = replica.propose(put("a", "1")).await;
-        assert_eq!(answer, Err(Error::Retry(Reason::Timeout)));
+        assert!(!replica.is_wal_stalled(), "nothing is written");
+        let result = replica.propose(put("a", "1")).await;
+        assert_eq!(result, Err(Error::Retry(Reason::Timeout)));
         assert_eq!(replica.status().proposals_failed, 1);
         io.sleep(Duration::from_secs(1)).await;
-        assert!(replica.is_hanging());
+        assert!(replica.is_wal_stalled());
     });
-    assert!(bench.world.run_until(Duration::from_secs(30), |_| replica.borrow().is_some()));
-    bench.world.run_for(Duration::from_secs(30));
-    bench.world.disk_faults(bench.machine, |faults: &mut DiskFaults| {
+    assert!(harness.world.run_until(Duration::from_secs(30), |_| replica.borrow().is_some()));
+    harness.world.run_for(Duration::from_secs(30));
+    harness.world.disk_faults(harness.machine, |faults: &mut DiskFaults| {
         (faults.slow_ppm, faults.slow_us) = (1_000_000, (100_000_000, 100_000_001));
     });
-    assert!(bench.world.run_until(Duration::from_secs(60), |_| done.borrow().is_some()));
+    assert!(harness.world.run_until(Duration::from_secs(60), |_| done.borrow().is_some()));
     replica.borrow_mut().take();
 }
 
 /// After a restart a lease has its full time and one election timeout, never less, and its keys.
 #[test]
-fn leases_survive_a_restart_with_their_full_time() {
-    let mut bench = Bench::new(9);
-    bench.run(|io| async move {
+fn leases_survive_a_restart_with_their_full_ttl() {
+    let mut harness = Harness::new(9);
+    harness.run(|io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("it opens");
         replica.propose(grant(5, 10)).await.expect("granted");
         replica.propose(put_with_lease("a", 5)).await.expect("written");
         io.sleep(Duration::from_secs(8)).await;
     });
-    bench.run(|io| async move {
+    harness.run(|io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("it opens");
         let now = replica.lease_now();
         let left = replica.deadlines().expect("it leads").remaining(LeaseId(5), now);
@@ -433,52 +437,52 @@ fn leases_survive_a_restart_with_their_full_time() {
 /// A lease from when the least time to live was shorter ended before its client came to renew it.
 #[test]
 fn a_longer_election_timeout_makes_old_leases_longer() {
-    let mut bench = Bench::new(20);
-    bench.run(|io| async move {
+    let mut harness = Harness::new(20);
+    harness.run(|io| async move {
         let replica = Replica::open(io, config(Mode::Safe)).await.expect("it opens");
         replica.propose(grant(5, 2)).await.expect("granted");
     });
-    bench.run(|io| async move {
-        let mut patient = config(Mode::Safe);
-        patient.election_ticks = 100;
-        let least = patient.lease_ttl_min_s();
-        let replica = Replica::open(io.clone(), patient).await.expect("it opens");
+    harness.run(|io| async move {
+        let mut slow_elections = config(Mode::Safe);
+        slow_elections.election_ticks = 100;
+        let least = slow_elections.lease_ttl_min_s();
+        let replica = Replica::open(io.clone(), slow_elections).await.expect("it opens");
         assert_eq!(replica.lease_renew(LeaseId(5)).await, Ok(least));
         let asked = LeaseTimeToLiveRequest { id: 5, keys: false };
         let now = replica.lease_now();
         let deadlines = replica.deadlines().expect("it leads");
-        let told = lease_time_to_live(&replica.state(), &deadlines, &asked, now);
-        assert_eq!((told.granted_ttl, told.ttl), (least, least));
+        let response = lease_time_to_live(&replica.state(), &deadlines, &asked, now);
+        assert_eq!((response.granted_ttl, response.ttl), (least, least));
     });
 }
 
 /// A store that is opened in memory mode over a log is refused instead of forgotten.
 #[test]
-fn memory_mode_does_not_abandon_a_log() {
-    let mut bench = Bench::new(10);
-    bench.run(|io| async move {
+fn memory_mode_refuses_an_existing_wal() {
+    let mut harness = Harness::new(10);
+    harness.run(|io| async move {
         let replica = Replica::open(io, config(Mode::Safe)).await.expect("it opens");
         replica.propose(put("a", "1")).await.expect("written");
         replica.close().await;
     });
-    bench.run(|io| async move {
+    harness.run(|io| async move {
         let refused = Replica::open(io, config(Mode::Memory)).await.err();
-        assert!(matches!(refused, Some(OpenError::Log(_))));
+        assert!(matches!(refused, Some(OpenError::Wal(_))));
     });
 }
 
 /// The commands that only compact are applied again in a replay, and what they removed stays gone.
 #[test]
 fn compaction_survives_a_restart() {
-    let mut bench = Bench::new(11);
-    bench.run(|io| async move {
+    let mut harness = Harness::new(11);
+    harness.run(|io| async move {
         let replica = Replica::open(io, config(Mode::Safe)).await.expect("it opens");
         for round in 0..20 {
             replica.propose(put("a", &round.to_string())).await.expect("written");
         }
         replica.propose(compact(15, true)).await.expect("compacted");
     });
-    let (revision, compacted) = reopen(&mut bench, Mode::Safe, Vec::new());
+    let (revision, compacted) = reopen(&mut harness, Mode::Safe, Vec::new());
     assert_eq!((revision, compacted), (Revision(21), Revision(15)));
 }
 
@@ -486,16 +490,16 @@ fn compaction_survives_a_restart() {
 /// compactions pass, no alarm is raised, and service resumes by itself when space returns.
 #[test]
 fn a_full_disk_refuses_writes_and_heals() {
-    let mut bench = Bench::new(12);
-    bench.world.disk_faults(bench.machine, |faults| faults.capacity_bytes = Some(1 << 20));
+    let mut harness = Harness::new(12);
+    harness.world.disk_faults(harness.machine, |faults| faults.capacity_bytes = Some(1 << 20));
     let full = Rc::new(RefCell::new(false));
-    let (told, asked) = (full.clone(), full.clone());
-    let done = bench.start(move |io| async move {
+    let (response, asked) = (full.clone(), full.clone());
+    let done = harness.start(move |io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("it opens");
         let mut refused = Ok(());
         for round in 0..1000 {
-            let answer = replica.propose(put(&format!("k{round}"), &"x".repeat(8000))).await;
-            if let Err(error) = answer {
+            let result = replica.propose(put(&format!("k{round}"), &"x".repeat(8000))).await;
+            if let Err(error) = result {
                 refused = Err(error);
                 break;
             }
@@ -507,7 +511,7 @@ fn a_full_disk_refuses_writes_and_heals() {
         }
         let revision = replica.status().revision.0;
         replica.propose(compact(revision, true)).await.expect("a compaction passes");
-        *told.borrow_mut() = true;
+        *response.borrow_mut() = true;
         for _ in 0..100 {
             io.sleep(Duration::from_secs(1)).await;
             if replica.propose(put("again", "x")).await.is_ok() {
@@ -516,21 +520,21 @@ fn a_full_disk_refuses_writes_and_heals() {
         }
         panic!("service never resumes");
     });
-    assert!(bench.world.run_until(Duration::from_secs(60), |_| *asked.borrow()));
-    bench.world.disk_faults(bench.machine, |faults| faults.capacity_bytes = None);
-    assert!(bench.world.run_until(Duration::from_secs(120), |_| done.borrow().is_some()));
+    assert!(harness.world.run_until(Duration::from_secs(60), |_| *asked.borrow()));
+    harness.world.disk_faults(harness.machine, |faults| faults.capacity_bytes = None);
+    assert!(harness.world.run_until(Duration::from_secs(120), |_| done.borrow().is_some()));
 }
 
 /// A store of a later version is not opened by an earlier one.
 #[test]
 fn a_downgrade_is_refused() {
-    let mut bench = Bench::new(13);
-    bench.run(|io| async move {
+    let mut harness = Harness::new(13);
+    harness.run(|io| async move {
         let mut config = config(Mode::Safe);
         config.version = "3.8.0".to_string();
         Replica::open(io, config).await.expect("it opens").close().await;
     });
-    bench.run(|io| async move {
+    harness.run(|io| async move {
         let refused = Replica::open(io, config(Mode::Safe)).await.err();
         assert!(matches!(refused, Some(OpenError::Config(_))), "{refused:?}");
     });
@@ -539,11 +543,11 @@ fn a_downgrade_is_refused() {
 /// A client revoked a lease and granted it again while the old one came due: the end of the old one
 /// was proposed behind the new grant, and ended that.
 #[test]
-fn a_lease_that_is_granted_again_as_it_ends_lives() {
-    let mut bench = Bench::new(56);
+fn a_lease_regranted_as_it_expires_survives() {
+    let mut harness = Harness::new(56);
     let granted: Rc<RefCell<bool>> = Rc::default();
     let now_granted = granted.clone();
-    let done = bench.start(move |io| async move {
+    let done = harness.start(move |io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("it opens");
         replica.propose(grant(7, 2)).await.expect("granted");
         *now_granted.borrow_mut() = true;
@@ -555,10 +559,10 @@ fn a_lease_that_is_granted_again_as_it_ends_lives() {
         io.sleep(Duration::from_secs(10)).await;
         replica.state().leases.get(LeaseId(7)).is_some()
     });
-    assert!(bench.world.run_until(Duration::from_secs(60), |_| *granted.borrow()));
-    bench.world.disk_faults(bench.machine, |faults| {
+    assert!(harness.world.run_until(Duration::from_secs(60), |_| *granted.borrow()));
+    harness.world.disk_faults(harness.machine, |faults| {
         (faults.slow_ppm, faults.slow_us) = (1_000_000, (3_000_000, 3_000_001));
     });
-    assert!(bench.world.run_until(Duration::from_secs(600), |_| done.borrow().is_some()));
+    assert!(harness.world.run_until(Duration::from_secs(600), |_| done.borrow().is_some()));
     assert_eq!(*done.borrow(), Some(true), "the new lease lives");
 }

@@ -4,13 +4,13 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::bench::{
-    Bench, compact, config, delete, grant, laborious, put, put_revision, put_with_lease, revoke,
-    value,
+use super::harness::{
+    Harness, compact, config, delete, expensive_txn, grant, put, put_revision, put_with_lease,
+    revoke, value,
 };
 use crate::error::{Error, Reason};
 use crate::limits::{
-    LEASE_REVOKES_KEYS_MAX, PROPOSALS_LOOKS_MAX, PROPOSALS_WAITING_MAX, TXN_LOOKS_MAX,
+    LEASE_REVOKES_KEYS_MAX, PROPOSALS_SCAN_KEYS_MAX, PROPOSALS_WAITING_MAX, TXN_SCAN_KEYS_MAX,
 };
 use crate::replica::{Mode, Observation, Replica};
 use crate::state::{Command, Reply};
@@ -19,11 +19,11 @@ use crate::types::{LeaseId, Revision};
 /// A fresh store is at revision 1, knows its member and version; puts are answered in order with
 /// rising revisions, seen by a read after the barrier, and published before they are answered.
 #[test]
-fn puts_are_published_answered_and_read() {
-    Bench::new(1).run(|io| async move {
+fn puts_are_published_acknowledged_and_readable() {
+    Harness::new(1).run(|io| async move {
         let replica = Replica::open(io, config(Mode::Memory)).await.expect("it opens");
         let status = replica.status();
-        assert!(status.leads && status.leader == Some(status.member_id));
+        assert!(status.is_leader && status.leader == Some(status.member_id));
         assert_eq!((status.revision, status.compacted), (Revision::FIRST, Revision::NEVER));
         assert_eq!(replica.state().cluster_version, "3.7.0");
         let named = replica.state().members.get(status.member_id).map(|one| one.name.clone());
@@ -38,8 +38,8 @@ fn puts_are_published_answered_and_read() {
         let receipts: Vec<_> =
             ["b", "c", "d"].map(|key| replica.submit(put(key, "x"), None).expect("room")).into();
         for (receipt, revision) in receipts.into_iter().zip(3..) {
-            let answer = receipt.await.expect("an answer");
-            assert_eq!(put_revision(&answer), Revision(revision));
+            let result = receipt.await.expect("an answer");
+            assert_eq!(put_revision(&result), Revision(revision));
         }
         assert_eq!(*published.borrow(), [(1, 2), (2, 5)]);
         replica.read_barrier().await.expect("a sole voter reads");
@@ -52,7 +52,7 @@ fn puts_are_published_answered_and_read() {
 /// What a limit refuses has not happened: size, full queue, deadline, alarm.
 #[test]
 fn limits_refuse_before_anything_happens() {
-    Bench::new(2).run(|io| async move {
+    Harness::new(2).run(|io| async move {
         let mut config = config(Mode::Memory);
         config.max_request_bytes = 4096;
         config.quota_bytes = 20_000;
@@ -77,9 +77,9 @@ fn limits_refuse_before_anything_happens() {
 
         let mut refused = None;
         for round in 0..100 {
-            let answer = replica.propose(put(&format!("k{round}"), &"y".repeat(1000))).await;
-            if answer.is_err() {
-                refused = Some(answer);
+            let result = replica.propose(put(&format!("k{round}"), &"y".repeat(1000))).await;
+            if result.is_err() {
+                refused = Some(result);
                 break;
             }
         }
@@ -95,36 +95,36 @@ fn limits_refuse_before_anything_happens() {
 /// Each transaction was judged alone: thousands that take a second each went into the log at once,
 /// and nobody else's write was applied for hours.
 #[test]
-fn laborious_transactions_are_judged_together() {
+fn expensive_transactions_share_one_scan_limit() {
     const KEYS: usize = 2500;
-    Bench::new(8).run(|io| async move {
+    Harness::new(8).run(|io| async move {
         let replica = Replica::open(io, config(Mode::Memory)).await.expect("it opens");
         for number in 0..KEYS {
             replica.propose(put(&format!("k{number}"), "")).await.expect("written");
         }
-        let times = usize::try_from(TXN_LOOKS_MAX).expect("small") / KEYS / 2;
+        let times = usize::try_from(TXN_SCAN_KEYS_MAX).expect("small") / KEYS / 2;
         let mut receipts = Vec::new();
         let refused = loop {
-            match replica.submit(laborious(times), None) {
+            match replica.submit(expensive_txn(times), None) {
                 Ok(receipt) => receipts.push(receipt),
                 Err(error) => break error,
             }
         };
         assert_eq!(refused, Error::Retry(Reason::TooManyRequests));
         // Each looks at half of what a single one may, and at a little more.
-        assert_eq!(receipts.len() as u64, 2 * PROPOSALS_LOOKS_MAX / TXN_LOOKS_MAX - 1);
+        assert_eq!(receipts.len() as u64, 2 * PROPOSALS_SCAN_KEYS_MAX / TXN_SCAN_KEYS_MAX - 1);
         for receipt in receipts {
             receipt.await.expect("an answer").expect("written");
         }
-        replica.propose(laborious(times)).await.expect("there is room again");
+        replica.propose(expensive_txn(times)).await.expect("there is room again");
     });
 }
 
 /// A lease ends by itself after its time, with its keys, in one revision; a renewed one stays; one
 /// that has ended is not renewed.
 #[test]
-fn leases_end_and_take_their_keys() {
-    Bench::new(3).run(|io| async move {
+fn lease_expiry_deletes_attached_keys() {
+    Harness::new(3).run(|io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Memory)).await.expect("it opens");
         for (id, key) in [(1, "a"), (1, "b"), (2, "c")] {
             let _ = replica.propose(grant(id, 3)).await;
@@ -149,8 +149,8 @@ fn leases_end_and_take_their_keys() {
 
 /// Two thousand leases that end together are all revoked, in order, without starving a write.
 #[test]
-fn many_leases_end_together() {
-    Bench::new(4).run(|io| async move {
+fn many_leases_expire_together() {
+    Harness::new(4).run(|io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Memory)).await.expect("it opens");
         let mut receipts = Vec::new();
         for id in 1..=2000 {
@@ -171,9 +171,9 @@ fn many_leases_end_together() {
 /// An hour after a restart all leases of a cluster's events ended together, a thousand keys on
 /// each, and whoever wrote meanwhile waited for a hundred thousand deletions at a time.
 #[test]
-fn leases_with_many_keys_end_few_at_a_time() {
+fn leases_with_many_keys_are_revoked_in_small_batches() {
     const KEYS: usize = LEASE_REVOKES_KEYS_MAX * 2 / 5;
-    Bench::new(10).run(|io| async move {
+    Harness::new(10).run(|io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("it opens");
         for id in 1..=12 {
             replica.propose(grant(id, 5)).await.expect("granted");
@@ -194,9 +194,9 @@ fn leases_with_many_keys_end_few_at_a_time() {
 /// A lease that a client revokes and grants again under the same id, while its revocation waits for
 /// its turn behind others, is a new lease: it has its whole time.
 #[test]
-fn a_lease_granted_again_is_not_revoked_for_its_past() {
+fn a_regranted_lease_ignores_its_old_expiry() {
     const LEASES: i64 = 2000;
-    Bench::new(6).run(|io| async move {
+    Harness::new(6).run(|io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Memory)).await.expect("it opens");
         let grants = (1..=LEASES).map(|id| replica.submit(grant(id, 2), None).expect("room"));
         for receipt in grants.collect::<Vec<_>>() {
@@ -221,14 +221,14 @@ fn a_lease_granted_again_is_not_revoked_for_its_past() {
 /// A physical compaction is answered when the history is gone, a logical one before.
 #[test]
 fn physical_compaction_waits() {
-    Bench::new(5).run(|io| async move {
+    Harness::new(5).run(|io| async move {
         let replica = Replica::open(io, config(Mode::Memory)).await.expect("it opens");
         for round in 0..300 {
             replica.propose(put("a", &round.to_string())).await.expect("written");
         }
         let size = replica.status().db_size_bytes;
-        let answer = replica.propose(compact(250, true)).await;
-        assert!(matches!(answer, Ok(Reply::Compact(_))));
+        let result = replica.propose(compact(250, true)).await;
+        assert!(matches!(result, Ok(Reply::Compact(_))));
         assert!(replica.status().db_size_bytes < size / 2);
         let again = replica.propose(compact(250, true)).await;
         assert_eq!(again, Err(Error::Refuse(Reason::Compacted)));
@@ -237,18 +237,18 @@ fn physical_compaction_waits() {
             replica.propose(put("a", &round.to_string())).await.expect("written");
         }
         replica.propose(compact(20_000, false)).await.expect("compacted");
-        assert!(replica.state().mvcc.removal_waits());
+        assert!(replica.state().mvcc.has_pending_removal());
         let again = replica.propose(compact(20_000, true)).await;
         assert_eq!(again, Err(Error::Refuse(Reason::Compacted)));
-        assert!(!replica.state().mvcc.removal_waits());
+        assert!(!replica.state().mvcc.has_pending_removal());
         replica.state().check();
     });
 }
 
 /// Keys that go with a lease are deletes that no client asked for.
 #[test]
-fn keys_of_ended_leases_are_counted() {
-    Bench::new(7).run(|io| async move {
+fn keys_of_revoked_leases_are_counted() {
+    Harness::new(7).run(|io| async move {
         let replica = Replica::open(io, config(Mode::Memory)).await.expect("it opens");
         let seen = Rc::new(Cell::new(0));
         let into = seen.clone();
@@ -270,7 +270,7 @@ fn keys_of_ended_leases_are_counted() {
 /// Each stage is reported, in order.
 #[test]
 fn stages_are_observed() {
-    Bench::new(6).run(|io| async move {
+    Harness::new(6).run(|io| async move {
         let replica = Replica::open(io, config(Mode::Memory)).await.expect("it opens");
         let seen = Rc::new(RefCell::new(Vec::new()));
         let into = seen.clone();

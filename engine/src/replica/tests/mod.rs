@@ -1,10 +1,10 @@
 //! A replica over the simulated world: what it promises about answers, reads, leases and modes.
 
-mod bench;
 mod checkpoint;
 mod durable;
-mod foreign;
-mod lives;
+mod forged;
+mod harness;
 mod memory;
+mod restarts;
 mod space;
 mod wal_directory;

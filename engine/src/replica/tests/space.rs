@@ -10,7 +10,7 @@ use ringbolt_io::sim::CrashKind;
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
-use super::bench::{Bench, compact, config, delete, put, value};
+use super::harness::{Harness, compact, config, delete, put, value};
 use crate::error::{Error, Reason};
 use crate::replica::open::remove_compacted;
 use crate::replica::{Mode, Observation, Replica, ReplicaConfig};
@@ -23,7 +23,7 @@ fn small() -> ReplicaConfig {
     config
 }
 
-fn note(revision: &'static str) -> PutRequest {
+fn compact_rev_put(revision: &'static str) -> PutRequest {
     let (key, value) = ("compact_rev_key".into(), revision.into());
     PutRequest { key, value, ..PutRequest::default() }
 }
@@ -42,15 +42,15 @@ async fn open(io: ringbolt_io::Io, written: &Rc<RefCell<u64>>) -> Rc<Replica> {
 
 /// Runs until the store is `filled`, leaves `left_bytes` on the disk, and runs to the end.
 fn end_on_a_full_disk<T>(
-    bench: &mut Bench,
+    harness: &mut Harness,
     filled: &RefCell<bool>,
     left_bytes: u64,
     done: &RefCell<Option<T>>,
 ) {
-    assert!(bench.world.run_until(Duration::from_secs(600), |_| *filled.borrow()));
-    let capacity = bench.world.used_bytes(bench.machine) + left_bytes;
-    bench.world.disk_faults(bench.machine, |faults| faults.capacity_bytes = Some(capacity));
-    assert!(bench.world.run_until(Duration::from_secs(60_000), |_| done.borrow().is_some()));
+    assert!(harness.world.run_until(Duration::from_secs(600), |_| *filled.borrow()));
+    let capacity = harness.world.used_bytes(harness.machine) + left_bytes;
+    harness.world.disk_faults(harness.machine, |faults| faults.capacity_bytes = Some(capacity));
+    assert!(harness.world.run_until(Duration::from_secs(60_000), |_| done.borrow().is_some()));
 }
 
 type Values = Rc<RefCell<BTreeMap<String, String>>>;
@@ -99,17 +99,17 @@ fn a_used_up_quota_is_a_full_disk() {
 }
 
 fn overwrites_go_on_with(seed: u64, left_bytes: u64, is_quota: bool) {
-    let mut bench = Bench::new(seed);
-    bench.world.disk_faults(bench.machine, |faults| faults.is_quota = is_quota);
+    let mut harness = Harness::new(seed);
+    harness.world.disk_faults(harness.machine, |faults| faults.is_quota = is_quota);
     let (written, values): (Rc<RefCell<u64>>, Values) = Default::default();
     let (counted, into) = (written.clone(), values.clone());
     let filled: Rc<RefCell<bool>> = Rc::default();
     let now_full = filled.clone();
-    let done = bench.start(move |io| async move {
+    let done = harness.start(move |io| async move {
         let replica = open(io.clone(), &counted).await;
         overwrite(&replica, &io, 100, &into).await;
         io.sleep(Duration::from_secs(30)).await;
-        let reserve = replica.status().log.reserve_bytes;
+        let reserve = replica.status().wal.reserve_bytes;
         assert!(reserve >= replica.state().checkpoint_bytes(), "{reserve} are kept");
         *now_full.borrow_mut() = true;
         io.sleep(Duration::from_secs(1)).await;
@@ -118,13 +118,13 @@ fn overwrites_go_on_with(seed: u64, left_bytes: u64, is_quota: bool) {
         assert!(replica.status().failure.is_none());
         (refused, *counted.borrow() - before)
     });
-    end_on_a_full_disk(&mut bench, &filled, left_bytes, &done);
+    end_on_a_full_disk(&mut harness, &filled, left_bytes, &done);
     let (refused, checkpoints) = done.borrow().expect("ended");
     assert!(refused > 0, "the disk was felt");
     assert!(checkpoints >= 3, "{checkpoints} checkpoints on a full disk");
-    bench.world.crash(bench.machine, CrashKind::Power);
+    harness.world.crash(harness.machine, CrashKind::Power);
     // It opens again on the same full disk.
-    bench.run(move |io| async move {
+    harness.run(move |io| async move {
         let replica = open(io, &Rc::default()).await;
         for (key, text) in values.borrow().iter() {
             assert_eq!(value(&replica, key).as_ref(), Some(text), "{key}");
@@ -136,29 +136,29 @@ fn overwrites_go_on_with(seed: u64, left_bytes: u64, is_quota: bool) {
 /// full; what gives space back is taken, and makes room.
 #[test]
 fn a_state_beyond_the_reserve_is_refused_until_it_shrinks() {
-    let mut bench = Bench::new(32);
+    let mut harness = Harness::new(32);
     let world_full: Rc<RefCell<bool>> = Rc::default();
     let now_full = world_full.clone();
-    let done = bench.start(move |io| async move {
+    let done = harness.start(move |io| async move {
         let replica = open(io.clone(), &Rc::default()).await;
         io.sleep(Duration::from_secs(5)).await;
         *now_full.borrow_mut() = true;
         io.sleep(Duration::from_secs(1)).await;
         let mut count = 0;
-        while let Ok(answer) = replica.propose(put(&format!("n{count}"), &"v".repeat(8000))).await {
-            drop(answer);
+        while let Ok(result) = replica.propose(put(&format!("n{count}"), &"v".repeat(8000))).await {
+            drop(result);
             count += 1;
             assert!(count < 2000, "a full disk is noticed");
         }
         let refused = replica.propose(put("more", "v")).await;
         assert_eq!(refused.err(), Some(Error::Refuse(Reason::NoSpace)));
         let needed = replica.state().checkpoint_bytes();
-        assert!(replica.status().log.reserve_bytes >= needed, "the next checkpoint fits");
+        assert!(replica.status().wal.reserve_bytes >= needed, "the next checkpoint fits");
         for index in 0..count {
             replica.propose(delete(&format!("n{index}"))).await.expect("deletes are taken");
         }
         // Kubernetes compacts only when this was written.
-        let op = RequestOp { request: Some(Request::RequestPut(note("1"))) };
+        let op = RequestOp { request: Some(Request::RequestPut(compact_rev_put("1"))) };
         let txn = TxnRequest { success: vec![op], ..TxnRequest::default() };
         replica.propose(Command::Txn(txn)).await.expect("the note of a compaction is taken");
         let revision = replica.status().revision.0;
@@ -171,17 +171,17 @@ fn a_state_beyond_the_reserve_is_refused_until_it_shrinks() {
             assert!(waited < 600, "service never resumes: {:?}", replica.status());
         }
     });
-    end_on_a_full_disk(&mut bench, &world_full, 0, &done);
+    end_on_a_full_disk(&mut harness, &world_full, 0, &done);
 }
 
 /// Deletes cost nothing to propose, but blocks of the log: on a full disk they took the last ones
 /// while a checkpoint was written, and its record, which gives space back, found no place for ever.
 #[test]
-fn deletes_on_a_full_disk_leave_room_for_what_frees_it() {
-    let mut bench = Bench::new(37);
+fn deletes_on_a_full_disk_leave_space_for_the_checkpoint_record() {
+    let mut harness = Harness::new(37);
     let (filled, values): (Rc<RefCell<bool>>, Values) = Default::default();
     let now_full = filled.clone();
-    let done = bench.start(move |io| async move {
+    let done = harness.start(move |io| async move {
         let replica = open(io.clone(), &Rc::default()).await;
         overwrite(&replica, &io, 100, &values).await;
         io.sleep(Duration::from_secs(30)).await;
@@ -191,9 +191,9 @@ fn deletes_on_a_full_disk_leave_room_for_what_frees_it() {
             while replica.propose(put("more", &"v".repeat(4000))).await.is_ok() {}
             for _ in 0..5 {
                 let deletes = (0..400).map(|_| replica.submit(delete("gone"), None).expect("room"));
-                for answer in deletes.collect::<Vec<_>>() {
+                for result in deletes.collect::<Vec<_>>() {
                     // Where no checkpoint of this state finds room, some take too long.
-                    let _ = answer.await.expect("an answer");
+                    let _ = result.await.expect("an answer");
                 }
             }
             for _ in 0..200 {
@@ -201,8 +201,8 @@ fn deletes_on_a_full_disk_leave_room_for_what_frees_it() {
             }
             // Each is small, and what the log adds to each is not little together.
             let deletes = (0..4000).map(|_| replica.submit(delete("gone"), None).expect("room"));
-            for answer in deletes.collect::<Vec<_>>() {
-                let _ = answer.await.expect("an answer");
+            for result in deletes.collect::<Vec<_>>() {
+                let _ = result.await.expect("an answer");
             }
             let revision = replica.status().revision.0;
             let compacted = replica.propose(compact(revision, true)).await;
@@ -216,18 +216,18 @@ fn deletes_on_a_full_disk_leave_room_for_what_frees_it() {
             }
         }
     });
-    end_on_a_full_disk(&mut bench, &filled, 0, &done);
+    end_on_a_full_disk(&mut harness, &filled, 0, &done);
 }
 
 /// Each start takes a fresh segment, on a full disk from what is set aside for a checkpoint:
 /// however often a process is killed there, the next one starts, and service goes on.
 #[test]
-fn kills_on_a_full_disk_leave_a_log_that_opens() {
+fn kills_on_a_full_disk_leave_a_wal_that_opens() {
     for seed in 39..45 {
-        let mut bench = Bench::new(seed);
+        let mut harness = Harness::new(seed);
         let filled: Rc<RefCell<bool>> = Rc::default();
         let now_full = filled.clone();
-        let done = bench.start(move |io| async move {
+        let done = harness.start(move |io| async move {
             let replica = open(io.clone(), &Rc::default()).await;
             overwrite(&replica, &io, 100, &Values::default()).await;
             io.sleep(Duration::from_secs(30)).await;
@@ -235,20 +235,20 @@ fn kills_on_a_full_disk_leave_a_log_that_opens() {
             io.sleep(Duration::from_secs(1)).await;
             while replica.propose(put("more", &"v".repeat(4000))).await.is_ok() {}
         });
-        end_on_a_full_disk(&mut bench, &filled, 0, &done);
-        for life in 0..60_u64 {
-            bench.world.crash(bench.machine, CrashKind::Process);
+        end_on_a_full_disk(&mut harness, &filled, 0, &done);
+        for run in 0..60_u64 {
+            harness.world.crash(harness.machine, CrashKind::Process);
             // Some are killed while they start.
-            let time = Duration::from_millis((life % 9).pow(3));
-            bench.run(move |io| async move {
+            let time = Duration::from_millis((run % 9).pow(3));
+            harness.run(move |io| async move {
                 let opened = Replica::open(io.clone(), small());
                 let Some(opened) = io.timeout(time, opened).await else { return };
-                let replica = opened.unwrap_or_else(|error| panic!("life {life}: {error}"));
+                let replica = opened.unwrap_or_else(|error| panic!("life {run}: {error}"));
                 let _ = replica.propose(delete("gone")).await;
             });
         }
-        bench.world.crash(bench.machine, CrashKind::Process);
-        bench.run(move |io| async move {
+        harness.world.crash(harness.machine, CrashKind::Process);
+        harness.run(move |io| async move {
             let replica = open(io.clone(), &Rc::default()).await;
             overwrite(&replica, &io, 100, &Values::default()).await;
         });
@@ -257,7 +257,7 @@ fn kills_on_a_full_disk_leave_a_log_that_opens() {
 
 /// What a large state needed goes back to the disk when the state has become small.
 #[test]
-fn a_log_gives_back_what_a_larger_state_needed() {
+fn disk_use_shrinks_with_the_state() {
     let used = used_while_the_state_shrinks();
     let (large, small) = (used[0], used[used.len() - 1]);
     assert!(small < large / 4, "{large} bytes on the disk, then {small}");
@@ -265,10 +265,10 @@ fn a_log_gives_back_what_a_larger_state_needed() {
 
 /// Bytes on the disk at each step from a large state to a small one.
 fn used_while_the_state_shrinks() -> Vec<u64> {
-    let mut bench = Bench::new(38);
+    let mut harness = Harness::new(38);
     let large: Rc<RefCell<bool>> = Rc::default();
     let now_large = large.clone();
-    let done = bench.start(move |io| async move {
+    let done = harness.start(move |io| async move {
         let replica = open(io.clone(), &Rc::default()).await;
         for key in 0..1500 {
             let text = "v".repeat(8000);
@@ -290,10 +290,10 @@ fn used_while_the_state_shrinks() -> Vec<u64> {
         // Pieces are as small as the segments are here.
         io.sleep(Duration::from_secs(120)).await;
     });
-    assert!(bench.world.run_until(Duration::from_secs(600), |_| *large.borrow()));
+    assert!(harness.world.run_until(Duration::from_secs(600), |_| *large.borrow()));
     let mut used = Vec::new();
-    let machine = bench.machine;
-    assert!(bench.world.run_until(Duration::from_secs(6_000), |world| {
+    let machine = harness.machine;
+    assert!(harness.world.run_until(Duration::from_secs(6_000), |world| {
         used.push(world.used_bytes(machine));
         done.borrow().is_some()
     }));
@@ -302,7 +302,7 @@ fn used_while_the_state_shrinks() -> Vec<u64> {
 
 /// Segments, checkpoints and reserves went back whole, and a put waited 100 ms behind each.
 #[test]
-fn space_goes_back_in_pieces() {
+fn space_is_freed_gradually() {
     let used = used_while_the_state_shrinks();
     let freed = used.windows(2).map(|pair| pair[0].saturating_sub(pair[1]));
     // What a checkpoint leaves of its room is cut off whole where the disk is simulated.
@@ -315,10 +315,10 @@ fn space_goes_back_in_pieces() {
 /// Where the file system cannot promise space, each checkpoint left a file behind, until the disk
 /// was full.
 #[test]
-fn nothing_stays_where_space_cannot_be_promised() {
-    let mut bench = Bench::new(37);
-    bench.world.disk_faults(bench.machine, |faults| faults.no_allocate = true);
-    bench.run(|io| async move {
+fn reserve_files_do_not_leak_without_fallocate() {
+    let mut harness = Harness::new(37);
+    harness.world.disk_faults(harness.machine, |faults| faults.no_allocate = true);
+    harness.run(|io| async move {
         let written = Rc::default();
         let replica = open(io.clone(), &written).await;
         for _ in 0..5 {
@@ -335,23 +335,23 @@ fn nothing_stays_where_space_cannot_be_promised() {
 /// A client that writes little at a time fills a block of the log with each write: the log grew far
 /// beyond its bound before anybody looked.
 #[test]
-fn a_log_of_tiny_writes_keeps_to_its_bound() {
-    Bench::new(38).run(|io| async move {
+fn tiny_writes_trigger_a_checkpoint() {
+    Harness::new(38).run(|io| async move {
         let written = Rc::default();
         let replica = open(io.clone(), &written).await;
         for _ in 0..300 {
             replica.propose(put("k", "")).await.expect("room");
         }
         io.sleep(Duration::from_secs(1)).await;
-        assert!(*written.borrow() > 0, "{:?}", replica.status().log);
+        assert!(*written.borrow() > 0, "{:?}", replica.status().wal);
     });
 }
 
 /// History that was compacted since the last checkpoint counted after a start until it was removed:
 /// the first write to a store far below its quota raised the alarm that refuses all others.
 #[test]
-fn a_start_does_not_count_what_was_compacted() {
-    Bench::new(55).run(|io| async move {
+fn compacted_history_does_not_count_against_the_quota_after_startup() {
+    Harness::new(55).run(|io| async move {
         let mut state = State::new(StateConfig { quota_bytes: 400_000, ..StateConfig::default() });
         let write = put("k", &"v".repeat(8000));
         for index in 1..=200 {

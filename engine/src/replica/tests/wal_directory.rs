@@ -4,10 +4,10 @@
 use std::path::Path;
 
 use ringbolt_io::sim::CrashKind;
-use ringbolt_io::{Io, OpenHow};
+use ringbolt_io::{Io, OpenFlags};
 
-use super::bench::{Bench, config, put, value};
-use crate::replica::log::wal_config;
+use super::harness::{Harness, config, put, value};
+use crate::replica::storage::wal_config;
 use crate::replica::{Mode, OpenError, Replica, ReplicaConfig, WalDirectory};
 use crate::types::MemberId;
 use crate::wal::{Identity, Wal};
@@ -33,11 +33,11 @@ fn text(run: usize) -> String {
 }
 
 #[test]
-fn files_stay_on_their_side_through_power_cuts() {
+fn files_stay_in_their_directories_through_power_cuts() {
     for shares in [true, false] {
-        let mut bench = Bench::new(7);
+        let mut harness = Harness::new(7);
         for run in 0..4 {
-            bench.run(move |io| async move {
+            harness.run(move |io| async move {
                 let replica = Replica::open(io.clone(), separate(shares)).await.unwrap();
                 for key in (0..150).map(|key| format!("k{key}")) {
                     assert_eq!(value(&replica, &key), (run > 0).then(|| text(run - 1)));
@@ -48,20 +48,20 @@ fn files_stay_on_their_side_through_power_cuts() {
                 let wal = ["headroom", "mark", "wal"];
                 assert_eq!(kinds(&io, "/wal").await, wal[usize::from(shares)..]);
             });
-            bench.world.crash(bench.machine, CrashKind::Power);
+            harness.world.crash(harness.machine, CrashKind::Power);
         }
     }
 }
 
 #[test]
 fn a_wal_that_ends_before_a_checkpoint_is_refused() {
-    let mut bench = Bench::new(8);
+    let mut harness = Harness::new(8);
     let later = Path::new("/data/00000000000000009000-0000000000000001.checkpoint");
-    bench.run(move |io| async move {
+    harness.run(move |io| async move {
         Replica::open(io.clone(), separate(true)).await.unwrap().close().await;
-        io.disk().open(later, OpenHow::CREATE).await.unwrap();
+        io.disk().open(later, OpenFlags::CREATE).await.unwrap();
     });
-    bench.run(move |io| async move {
+    harness.run(move |io| async move {
         let error = Replica::open(io.clone(), separate(true)).await.err().unwrap();
         assert!(matches!(&error, OpenError::StaleWal { checkpoint, .. } if checkpoint == later));
         assert_eq!(io.disk().size(later).await.unwrap(), Some(0), "the checkpoint is kept");
@@ -71,17 +71,17 @@ fn a_wal_that_ends_before_a_checkpoint_is_refused() {
 /// The disk holds the first segment and the headroom, but no spare segment and no reserve.
 #[test]
 fn a_start_on_a_full_wal_disk_uses_the_headroom() {
-    let mut bench = Bench::new(9);
-    bench.world.disk_faults(bench.machine, |faults| faults.capacity_bytes = Some(320 * 1024));
+    let mut harness = Harness::new(9);
+    harness.world.disk_faults(harness.machine, |faults| faults.capacity_bytes = Some(320 * 1024));
     let directory = Path::new("/wal");
-    bench.run(move |io| async move {
+    harness.run(move |io| async move {
         let identity = Identity { member_id: MemberId(1), ..Identity::default() };
         let config = wal_config(&separate(false));
         let (wal, _) = Wal::create(&io, directory, identity, config).await.unwrap();
         assert_eq!(wal.gauges().segments_free, 0);
         assert!(kinds(&io, "/wal").await.contains(&"headroom".to_owned()));
     });
-    bench.run(move |io| async move {
+    harness.run(move |io| async move {
         Wal::open(&io, directory, wal_config(&separate(false))).await.unwrap();
         assert_eq!(kinds(&io, "/wal").await, ["mark", "wal"]);
     });

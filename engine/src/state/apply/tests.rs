@@ -56,37 +56,37 @@ proptest! {
     fn the_same_log_gives_the_same_state(
         commands in prop::collection::vec(any_command(), 0..60),
     ) {
-        let mut there = Store::new();
-        let mut back = Store::new();
+        let mut first = Store::new();
+        let mut second = Store::new();
         for command in &commands {
-            let before = (there.state.mvcc.revision(), there.state.export_rest().split_off(28));
-            let reply = there.apply(command);
+            let before = (first.state.mvcc.revision(), first.state.export_metadata().split_off(28));
+            let reply = first.apply(command);
             if reply.is_err() {
-                let after = (there.state.mvcc.revision(), there.state.export_rest().split_off(28));
+                let after = (first.state.mvcc.revision(), first.state.export_metadata().split_off(28));
                 prop_assert_eq!(before, after, "A1: an error changed something");
             }
-            prop_assert_eq!(&reply, &back.apply(command));
-            prop_assert_eq!(there.state.rolling(), back.state.rolling());
+            prop_assert_eq!(&reply, &second.apply(command));
+            prop_assert_eq!(first.state.rolling_hash(), second.state.rolling_hash());
         }
-        prop_assert_eq!(there.state.export_rest(), back.state.export_rest());
+        prop_assert_eq!(first.state.export_metadata(), second.state.export_metadata());
     }
 }
 
 /// A refused command moves the applied index and the rolling hash, nothing else.
 #[test]
-fn a_refused_command_still_counts() {
+fn a_rejected_command_advances_the_applied_index() {
     let mut store = Store::new();
-    let before = store.state.rolling();
+    let before = store.state.rolling_hash();
     assert_eq!(store.apply(&command("put a 1 lease=5")), Err(Reason::LeaseNotFound));
     assert_eq!(store.state.applied(), RaftIndex(1));
-    assert_ne!(store.state.rolling(), before);
+    assert_ne!(store.state.rolling_hash(), before);
     assert_eq!(store.state.mvcc.revision(), Revision(1));
 }
 
 /// A delete "from key on" is not seen by the check for keys written twice; a later put that wants
 /// to keep what was deleted has nothing to keep. etcd 3.7.3 stops the whole server here.
 #[test]
-fn a_put_cannot_keep_what_the_transaction_deleted() {
+fn a_put_cannot_reuse_a_key_the_transaction_deleted() {
     let mut store = Store::new();
     store.apply(&command("put b 1")).expect("a plain put");
     for text in [
@@ -103,7 +103,7 @@ fn a_put_cannot_keep_what_the_transaction_deleted() {
 /// The quota is asked before a proposal: sizes at and below it, commands without cost, and the
 /// alarm that follows.
 #[test]
-fn the_quota() {
+fn quota_is_checked_at_admission() {
     let mut store = Store::new();
     let put = command("put a 1");
     store.apply(&put).expect("no alarm is raised");
@@ -124,7 +124,7 @@ fn the_quota() {
 
 /// What only members send: the member record, their attributes, the version, a fence.
 #[test]
-fn records_and_fences() {
+fn internal_commands() {
     let mut store = Store::new();
     let member = Member { id: MemberId(5), raft_id: 5, ..Member::default() };
     let attributes = Command::MemberAttributes {

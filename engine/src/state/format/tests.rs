@@ -66,7 +66,7 @@ fn hex(bytes: &[u8]) -> String {
 
 /// The golden bytes: a change here is a change of the format and needs a new version number.
 #[test]
-fn commands_have_these_bytes() {
+fn commands_match_golden_bytes() {
     for (command, expected) in examples() {
         let bytes = command.encode();
         assert_eq!(hex(&bytes), expected.replace(' ', ""), "{command:?}");
@@ -77,7 +77,7 @@ fn commands_have_these_bytes() {
 /// Every command cut short anywhere, or with a byte too many, is refused or is another valid
 /// protobuf message; our own kinds always refuse.
 #[test]
-fn a_cut_command_is_refused() {
+fn a_truncated_command_is_rejected() {
     assert_eq!(Command::decode(Bytes::new()), Ok(Command::Nothing));
     for (command, _) in examples() {
         let bytes = command.encode();

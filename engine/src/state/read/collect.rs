@@ -10,7 +10,7 @@ use ringbolt_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use ringbolt_proto::mvccpb::KeyValue;
 
 use super::cursor::Budget;
-use super::encoded::Encoded;
+use super::encoded::EncodedKvs;
 use crate::mvcc::{Values, VersionRef};
 
 /// Takes versions in key order, gives key-values in the order of the request.
@@ -29,34 +29,34 @@ pub(super) struct Collector {
     keys_only: bool,
     hides_lease: bool,
     /// Key-values that passed the filters so far.
-    taken: usize,
+    matched: usize,
     /// Key-values of a sorted range that left so far.
-    given: usize,
+    emitted: usize,
     /// The key behind the limit, where that cut in key order.
     next: Option<Bytes>,
-    kept: Kept,
+    buffer: Buffer,
 }
 
 #[derive(Debug)]
-enum Kept {
+enum Buffer {
     InKeyOrder(Vec<KeyValue>),
-    Encoded(Encoded),
-    Sorted(BTreeMap<(Rank, usize), KeyValue>),
+    Encoded(EncodedKvs),
+    Sorted(BTreeMap<(SortKey, usize), KeyValue>),
 }
 
 /// Where a key-value stands in a sorted range. One range uses one variant.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Rank {
-    Rising(i64),
-    Falling(Reverse<i64>),
-    RisingBytes(Bytes),
-    FallingBytes(Reverse<Bytes>),
+enum SortKey {
+    Ascending(i64),
+    Descending(Reverse<i64>),
+    AscendingBytes(Bytes),
+    DescendingBytes(Reverse<Bytes>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Order {
     Key,
-    By { target: SortTarget, falling: bool },
+    By { target: SortTarget, descending: bool },
 }
 
 /// Inclusive bounds; 0 is no bound. A negative lower bound lets all pass, a negative upper none.
@@ -91,15 +91,17 @@ impl Collector {
         let sort_order = SortOrder::try_from(request.sort_order).unwrap_or(SortOrder::None);
         let order = match (sort_order, target) {
             (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => Order::Key,
-            (SortOrder::None | SortOrder::Ascend, target) => Order::By { target, falling: false },
-            (SortOrder::Descend, target) => Order::By { target, falling: true },
+            (SortOrder::None | SortOrder::Ascend, target) => {
+                Order::By { target, descending: false }
+            }
+            (SortOrder::Descend, target) => Order::By { target, descending: true },
         };
         // The revision and the order of a keys-only range come from the index alone, which knows
         // no leases. Source: etcd 3.7, observed.
         let needs_values = !request.keys_only || target == SortTarget::Value;
-        let kept = match order {
-            Order::Key => Kept::InKeyOrder(Vec::new()),
-            Order::By { .. } => Kept::Sorted(BTreeMap::new()),
+        let buffer = match order {
+            Order::Key => Buffer::InKeyOrder(Vec::new()),
+            Order::By { .. } => Buffer::Sorted(BTreeMap::new()),
         };
         let limit = match usize::try_from(request.limit) {
             Ok(0) | Err(_) => usize::MAX,
@@ -121,33 +123,33 @@ impl Collector {
             stops_early: order == Order::Key || (sort_order == SortOrder::None && !filters.any()),
             keys_only: request.keys_only,
             hides_lease: !needs_values,
-            taken: 0,
-            given: 0,
+            matched: 0,
+            emitted: 0,
             next: None,
-            kept,
+            buffer,
         }
     }
 
-    /// Encodes what it takes, in key order, and holds about `held_max` bytes of it.
-    pub(super) fn encoded(mut self, held_max: usize) -> Collector {
+    /// Encodes what it takes, in key order, and holds about `buffer_bytes_max` bytes of it.
+    pub(super) fn encoded(mut self, buffer_bytes_max: usize) -> Collector {
         assert!(self.is_in_key_order(), "what is sorted is encoded when it is");
-        self.kept = Kept::Encoded(Encoded::new(held_max));
+        self.buffer = Buffer::Encoded(EncodedKvs::new(buffer_bytes_max));
         self
     }
 
     /// What was encoded so far.
-    pub(super) fn encoding(&mut self) -> &mut Encoded {
-        match &mut self.kept {
-            Kept::Encoded(encoded) => encoded,
-            Kept::InKeyOrder(_) | Kept::Sorted(_) => unreachable!("it was told to encode"),
+    pub(super) fn encoding(&mut self) -> &mut EncodedKvs {
+        match &mut self.buffer {
+            Buffer::Encoded(encoded) => encoded,
+            Buffer::InKeyOrder(_) | Buffer::Sorted(_) => unreachable!("it was told to encode"),
         }
     }
 
     /// What was encoded.
-    pub(super) fn into_encoded(self) -> Encoded {
-        match self.kept {
-            Kept::Encoded(encoded) => encoded,
-            Kept::InKeyOrder(_) | Kept::Sorted(_) => unreachable!("it was told to encode"),
+    pub(super) fn into_encoded(self) -> EncodedKvs {
+        match self.buffer {
+            Buffer::Encoded(encoded) => encoded,
+            Buffer::InKeyOrder(_) | Buffer::Sorted(_) => unreachable!("it was told to encode"),
         }
     }
 
@@ -158,7 +160,7 @@ impl Collector {
 
     /// Whether a further key would change nothing but `more`, which is known by now.
     pub(super) fn is_full(&self) -> bool {
-        self.stops_early && self.taken > self.limit
+        self.stops_early && self.matched > self.limit
     }
 
     /// Whether keys leave in the order in which they came: then they can leave at once.
@@ -174,7 +176,7 @@ impl Collector {
 
     /// Whether more keys passed the filters than the limit lets through.
     pub(super) fn more(&self) -> bool {
-        self.taken > self.limit
+        self.matched > self.limit
     }
 
     /// Takes one version. Breaks when no further one is wanted.
@@ -185,30 +187,31 @@ impl Collector {
         if !self.filters.pass(version) {
             return ControlFlow::Continue(());
         }
-        self.taken += 1;
-        match &mut self.kept {
+        self.matched += 1;
+        match &mut self.buffer {
             // The one behind the limit only tells that there is more.
-            Kept::InKeyOrder(kvs) if self.taken <= self.limit => {
+            Buffer::InKeyOrder(kvs) if self.matched <= self.limit => {
                 let mut kv = version.to_kv(self.values);
                 if self.hides_lease {
                     kv.lease = 0;
                 }
                 kvs.push(kv);
             }
-            Kept::InKeyOrder(_) => self.next = Some(version.key.clone()),
-            Kept::Encoded(encoded) if self.taken <= self.limit => {
+            Buffer::InKeyOrder(_) => self.next = Some(version.key.clone()),
+            Buffer::Encoded(encoded) if self.matched <= self.limit => {
                 encoded.push(version, self.values, self.hides_lease);
             }
-            Kept::Encoded(encoded) => {
-                encoded.leave_off(version);
+            Buffer::Encoded(encoded) => {
+                encoded.set_next_key(version);
                 self.next = Some(version.key.clone());
             }
-            Kept::Sorted(sorted) => {
-                let rank = rank(self.order, version);
-                sorted.insert((rank, self.taken), version.to_kv(self.values));
+            Buffer::Sorted(sorted) => {
+                let rank = sort_key(self.order, version);
+                sorted.insert((rank, self.matched), version.to_kv(self.values));
                 // A range that is cut in key order keeps one too many until it is sorted.
-                let room = if self.stops_early { self.limit.saturating_add(1) } else { self.limit };
-                if sorted.len() > room {
+                let capacity =
+                    if self.stops_early { self.limit.saturating_add(1) } else { self.limit };
+                if sorted.len() > capacity {
                     sorted.pop_last();
                 }
             }
@@ -220,12 +223,12 @@ impl Collector {
     /// order the walk has kept to the budget's bytes already.
     pub(super) fn take(&mut self, budget: Budget) -> Vec<KeyValue> {
         let count_max = budget.keys;
-        match &mut self.kept {
-            Kept::InKeyOrder(kvs) if kvs.len() <= count_max => std::mem::take(kvs),
-            Kept::InKeyOrder(kvs) => kvs.drain(..count_max).collect(),
-            Kept::Encoded(_) => Vec::new(),
-            Kept::Sorted(sorted) => {
-                while sorted.len() > self.limit - self.given {
+        match &mut self.buffer {
+            Buffer::InKeyOrder(kvs) if kvs.len() <= count_max => std::mem::take(kvs),
+            Buffer::InKeyOrder(kvs) => kvs.drain(..count_max).collect(),
+            Buffer::Encoded(_) => Vec::new(),
+            Buffer::Sorted(sorted) => {
+                while sorted.len() > self.limit - self.emitted {
                     sorted.pop_last();
                 }
                 let (mut kvs, mut bytes) = (Vec::new(), 0);
@@ -236,7 +239,7 @@ impl Collector {
                     bytes += kv.key.len() + if self.keys_only { 0 } else { kv.value.len() };
                     kvs.push(kv);
                 }
-                self.given += kvs.len();
+                self.emitted += kvs.len();
                 kvs.iter_mut().for_each(|kv| self.hide(kv));
                 kvs
             }
@@ -245,10 +248,10 @@ impl Collector {
 
     /// Whether everything kept has left.
     pub(super) fn is_drained(&self) -> bool {
-        match &self.kept {
-            Kept::InKeyOrder(kvs) => kvs.is_empty(),
-            Kept::Encoded(_) => true,
-            Kept::Sorted(sorted) => sorted.is_empty(),
+        match &self.buffer {
+            Buffer::InKeyOrder(kvs) => kvs.is_empty(),
+            Buffer::Encoded(_) => true,
+            Buffer::Sorted(sorted) => sorted.is_empty(),
         }
     }
 
@@ -262,10 +265,10 @@ impl Collector {
     }
 }
 
-fn rank(order: Order, version: &VersionRef<'_>) -> Rank {
-    let (target, falling) = match order {
+fn sort_key(order: Order, version: &VersionRef<'_>) -> SortKey {
+    let (target, descending) = match order {
         Order::Key => (SortTarget::Key, false),
-        Order::By { target, falling } => (target, falling),
+        Order::By { target, descending } => (target, descending),
     };
     let number = match target {
         SortTarget::Version => version.version,
@@ -273,12 +276,12 @@ fn rank(order: Order, version: &VersionRef<'_>) -> Rank {
         SortTarget::Mod => version.mod_.0,
         SortTarget::Key | SortTarget::Value => {
             let bytes = if target == SortTarget::Key { version.key } else { version.value };
-            return if falling {
-                Rank::FallingBytes(Reverse(bytes.clone()))
+            return if descending {
+                SortKey::DescendingBytes(Reverse(bytes.clone()))
             } else {
-                Rank::RisingBytes(bytes.clone())
+                SortKey::AscendingBytes(bytes.clone())
             };
         }
     };
-    if falling { Rank::Falling(Reverse(number)) } else { Rank::Rising(number) }
+    if descending { SortKey::Descending(Reverse(number)) } else { SortKey::Ascending(number) }
 }

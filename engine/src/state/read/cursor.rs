@@ -15,10 +15,10 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use ringbolt_proto::mvccpb::KeyValue;
 
 use super::collect::Collector;
-use super::encoded::Encoded;
+use super::encoded::EncodedKvs;
 use crate::error::Reason;
 use crate::limits::{RANGE_COUNT_BACK_MAX, RANGE_STEP_BYTES_MAX, RANGE_STEP_KEYS_MAX};
-use crate::mvcc::{End, KeyRange, Mvcc, Next, Rest, Values};
+use crate::mvcc::{End, KeyRange, Mvcc, ScanAction, ScanCursor, Values};
 use crate::state::{Pin, State};
 use crate::types::Revision;
 
@@ -56,7 +56,7 @@ pub struct RangeCursor {
     at: Revision,
     header: Revision,
     /// What is still to be walked.
-    rest: Option<Rest>,
+    scan: Option<ScanCursor>,
     collector: Collector,
     count: u64,
     is_counted: bool,
@@ -65,7 +65,7 @@ pub struct RangeCursor {
     pages_end: Option<End>,
     pin: Option<Rc<Pin>>,
     /// Keys, versions and changes it looked at so far.
-    looks: usize,
+    scanned_keys: usize,
 }
 
 impl RangeCursor {
@@ -101,7 +101,7 @@ impl RangeCursor {
         let mut cursor = RangeCursor::at(&state.mvcc, at, state.mvcc.revision(), request);
         if !cursor.is_counted && !cursor.count_only && cursor.pages_end.is_some() {
             let range = KeyRange::from_wire(&request.key, &request.range_end);
-            if let Some(left) = state.pages.left(&state.mvcc, at, &range) {
+            if let Some(left) = state.page_counts.remaining(&state.mvcc, at, &range) {
                 (cursor.count, cursor.is_counted) = (left, true);
             }
         }
@@ -122,14 +122,14 @@ impl RangeCursor {
         Ok(RangeCursor {
             at: pin.at(),
             header: state.mvcc.revision(),
-            rest: Some(range.into()),
+            scan: Some(range.into()),
             collector: Collector::new(request),
             count: 0,
             is_counted: true,
             count_only: false,
             pages_end: None,
             pin: Some(pin),
-            looks: 0,
+            scanned_keys: 0,
         })
     }
 
@@ -157,13 +157,13 @@ impl RangeCursor {
             at,
             header,
             pages_end: is_page.then(|| range.end.clone()),
-            rest: needs_walk.then(|| range.into()),
+            scan: needs_walk.then(|| range.into()),
             collector: Collector::new(request),
             count,
             is_counted,
             count_only: request.count_only,
             pin: None,
-            looks: if is_counted { since } else { 0 },
+            scanned_keys: if is_counted { since } else { 0 },
         }
     }
 
@@ -173,24 +173,24 @@ impl RangeCursor {
         self
     }
 
-    /// Encodes key-values as it finds them, instead of handing them out, and holds about `held_max`
+    /// Encodes key-values as it finds them, instead of handing them out, and holds about `buffer_bytes_max`
     /// bytes of them. The range is in key order.
     #[must_use]
-    pub fn encoded(mut self, held_max: usize) -> RangeCursor {
-        self.collector = self.collector.encoded(held_max);
+    pub fn encoded(mut self, buffer_bytes_max: usize) -> RangeCursor {
+        self.collector = self.collector.encoded(buffer_bytes_max);
         self
     }
 
     /// How much work it was so far: keys, versions and changes that were looked at.
-    pub(super) fn looks(&self) -> usize {
-        self.looks
+    pub(super) fn scanned_keys(&self) -> usize {
+        self.scanned_keys
     }
 
     /// What was encoded so far.
     ///
     /// # Panics
     /// [`RangeCursor::encoded`] was not asked for.
-    pub fn encoding(&mut self) -> &mut Encoded {
+    pub fn encoding(&mut self) -> &mut EncodedKvs {
         self.collector.encoding()
     }
 
@@ -199,7 +199,7 @@ impl RangeCursor {
     /// # Panics
     /// [`RangeCursor::encoded`] was not asked for.
     #[must_use]
-    pub fn into_encoded(self) -> Encoded {
+    pub fn into_encoded(self) -> EncodedKvs {
         self.collector.into_encoded()
     }
 
@@ -222,9 +222,9 @@ impl RangeCursor {
         {
             match self.collector.next_page() {
                 Some((next, count)) => {
-                    state.pages.remember(self.at, end, next, self.count - count);
+                    state.page_counts.insert(self.at, end, next, self.count - count);
                 }
-                None => state.pages.end(self.at, &end),
+                None => state.page_counts.finish_list(self.at, &end),
             }
         }
         Ok(step)
@@ -232,11 +232,11 @@ impl RangeCursor {
 
     /// As [`RangeCursor::step`], at a revision that cannot go away.
     pub(super) fn walk(&mut self, mvcc: &Mvcc, budget: Budget) -> Step {
-        if let Some(rest) = self.rest.take() {
-            self.rest = self.visit(mvcc, rest, budget);
-            if self.rest.is_some() {
-                let can_leave = self.collector.is_in_key_order();
-                return Step::More(if can_leave {
+        if let Some(scan) = self.scan.take() {
+            self.scan = self.visit(mvcc, scan, budget);
+            if self.scan.is_some() {
+                let can_emit = self.collector.is_in_key_order();
+                return Step::More(if can_emit {
                     self.collector.take(Budget::UNLIMITED)
                 } else {
                     vec![]
@@ -255,39 +255,39 @@ impl RangeCursor {
 
     /// Walks on and gives what is left. Keys that did not exist at the revision and versions that
     /// are newer count as looks, so that a step at an old revision is as short as any.
-    fn visit(&mut self, mvcc: &Mvcc, rest: Rest, budget: Budget) -> Option<Rest> {
+    fn visit(&mut self, mvcc: &Mvcc, scan: ScanCursor, budget: Budget) -> Option<ScanCursor> {
         let mut seen_keys = 0_usize;
         let mut seen_bytes = 0_usize;
-        let looks_max = budget.keys.max(RANGE_STEP_KEYS_MAX);
-        let mut looks = looks_max;
+        let scan_budget_max = budget.keys.max(RANGE_STEP_KEYS_MAX);
+        let mut scan_budget = scan_budget_max;
         let values = match self.count_only || self.collector.is_full() {
             true => Values::KeysOnly,
             false => self.collector.values(),
         };
-        let rest = mvcc.visit_some(rest, self.at, values, &mut looks, &mut |version| {
+        let scan = mvcc.scan_step(scan, self.at, values, &mut scan_budget, &mut |version| {
             if seen_keys == budget.keys || seen_bytes >= budget.bytes {
-                return Next::Pause;
+                return ScanAction::Pause;
             }
             seen_keys += 1;
             if !self.is_counted {
                 self.count += 1;
             }
             if self.count_only || self.collector.is_full() {
-                return self.go_on();
+                return self.action_when_full();
             }
             seen_bytes += version.key.len() + version.value.len();
             match self.collector.push(&version) {
-                ControlFlow::Continue(()) => Next::GoOn,
-                ControlFlow::Break(()) => self.go_on(),
+                ControlFlow::Continue(()) => ScanAction::Continue,
+                ControlFlow::Break(()) => self.action_when_full(),
             }
         });
-        self.looks += looks_max - looks;
-        rest
+        self.scanned_keys += scan_budget_max - scan_budget;
+        scan
     }
 
     /// Nothing more is wanted; the walk goes on only to count.
-    fn go_on(&self) -> Next {
-        if self.is_counted { Next::End } else { Next::GoOn }
+    fn action_when_full(&self) -> ScanAction {
+        if self.is_counted { ScanAction::Stop } else { ScanAction::Continue }
     }
 }
 

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use prost::encoding::encoded_len_varint;
 
-use crate::limits::{RANGE_PIECE_BYTES, RANGE_PIECE_SLACK_BYTES};
+use crate::limits::{RANGE_CHUNK_BYTES, RANGE_CHUNK_SLACK_BYTES};
 use crate::mvcc::{Values, VersionRef};
 
 /// Field number of `RangeResponse.kvs`.
@@ -24,74 +24,74 @@ const LEASE_FIELD: u8 = 6;
 /// Bytes of the tag of any of them.
 const TAG_BYTES: usize = 1;
 /// Room for a tag and a varint of ten bytes at most, in one register.
-const SMALL_BYTES: usize = 16;
+const TAGGED_VARINT_BYTES: usize = 16;
 
 /// Key-values as field 2 of an encoded `RangeResponse`, in key order: the first ones themselves, of
 /// the others the number and the size.
 #[derive(Debug)]
-pub struct Encoded {
+pub struct EncodedKvs {
     /// Some 64 KiB each, cut between key-values.
-    pub pieces: VecDeque<Vec<u8>>,
+    pub chunks: VecDeque<Vec<u8>>,
     /// Bytes of the pieces.
-    pub held_bytes: usize,
+    pub buffered_bytes: usize,
     /// Key-values in the pieces.
-    pub held_count: usize,
+    pub buffered_count: usize,
     /// Bytes of key-values that are not held.
-    pub rest_bytes: usize,
+    pub remaining_bytes: usize,
     /// Key-values that are not held.
-    pub rest_count: usize,
+    pub remaining_count: usize,
     /// The first key that is not held, or would be the next one behind the limit.
     pub next_key: Option<Bytes>,
-    held_max: usize,
+    buffer_bytes_max: usize,
 }
 
-impl Encoded {
-    /// Holds key-values until they are `held_max` bytes or a little more.
-    pub(super) fn new(held_max: usize) -> Encoded {
-        Encoded {
-            pieces: VecDeque::new(),
-            held_bytes: 0,
-            held_count: 0,
-            rest_bytes: 0,
-            rest_count: 0,
+impl EncodedKvs {
+    /// Holds key-values until they are `buffer_bytes_max` bytes or a little more.
+    pub(super) fn new(buffer_bytes_max: usize) -> EncodedKvs {
+        EncodedKvs {
+            chunks: VecDeque::new(),
+            buffered_bytes: 0,
+            buffered_count: 0,
+            remaining_bytes: 0,
+            remaining_count: 0,
             next_key: None,
-            held_max,
+            buffer_bytes_max,
         }
     }
 
     /// Holds no more than so many bytes from now on, or what it holds already.
-    pub fn hold_at_most(&mut self, bytes: usize) {
-        self.held_max = self.held_max.min(bytes);
+    pub fn limit_buffer(&mut self, bytes: usize) {
+        self.buffer_bytes_max = self.buffer_bytes_max.min(bytes);
     }
 
     pub(super) fn push(&mut self, version: &VersionRef<'_>, values: Values, hides_lease: bool) {
         let element = Element::of(version, values, hides_lease);
         let size = element.len();
-        if self.rest_count > 0 || self.held_bytes >= self.held_max {
-            self.leave_off(version);
-            self.rest_count += 1;
-            self.rest_bytes += size;
+        if self.remaining_count > 0 || self.buffered_bytes >= self.buffer_bytes_max {
+            self.set_next_key(version);
+            self.remaining_count += 1;
+            self.remaining_bytes += size;
             return;
         }
-        if self.pieces.back().is_none_or(|piece| piece.len() >= RANGE_PIECE_BYTES) {
-            let room = RANGE_PIECE_BYTES + RANGE_PIECE_SLACK_BYTES;
+        if self.chunks.back().is_none_or(|chunk| chunk.len() >= RANGE_CHUNK_BYTES) {
+            let buffer = RANGE_CHUNK_BYTES + RANGE_CHUNK_SLACK_BYTES;
             // The first piece of what may be a short list grows with it.
-            self.pieces.push_back(match self.pieces.is_empty() {
+            self.chunks.push_back(match self.chunks.is_empty() {
                 true => Vec::new(),
-                false => Vec::with_capacity(room),
+                false => Vec::with_capacity(buffer),
             });
         }
-        let piece = self.pieces.back_mut().expect("there is one now");
-        if size + SMALL_BYTES > RANGE_PIECE_SLACK_BYTES {
-            piece.reserve_exact(size + SMALL_BYTES);
+        let chunk = self.chunks.back_mut().expect("there is one now");
+        if size + TAGGED_VARINT_BYTES > RANGE_CHUNK_SLACK_BYTES {
+            chunk.reserve_exact(size + TAGGED_VARINT_BYTES);
         }
-        element.append_to(piece);
-        self.held_bytes += size;
-        self.held_count += 1;
+        element.append_to(chunk);
+        self.buffered_bytes += size;
+        self.buffered_count += 1;
     }
 
     /// Takes note of where a later walk goes on.
-    pub(super) fn leave_off(&mut self, version: &VersionRef<'_>) {
+    pub(super) fn set_next_key(&mut self, version: &VersionRef<'_>) {
         self.next_key.get_or_insert_with(|| version.key.clone());
     }
 }
@@ -129,13 +129,13 @@ impl<'a> Element<'a> {
     }
 
     fn append_to(&self, out: &mut Vec<u8>) {
-        put_head(out, RANGE_KVS_FIELD, self.body_bytes);
-        put_head(out, KEY_FIELD, self.key.len());
+        put_length_prefix(out, RANGE_KVS_FIELD, self.body_bytes);
+        put_length_prefix(out, KEY_FIELD, self.key.len());
         out.extend_from_slice(self.key);
         for (field, number) in self.numbers {
             put_tagged(out, field << 3, number.cast_unsigned());
         }
-        put_head(out, VALUE_FIELD, self.value.len());
+        put_length_prefix(out, VALUE_FIELD, self.value.len());
         out.extend_from_slice(self.value);
         put_tagged(out, LEASE_FIELD << 3, self.lease.cast_unsigned());
     }
@@ -153,7 +153,7 @@ fn delimited_bytes(len: usize) -> usize {
 
 /// What stands before `len` bytes.
 #[inline]
-fn put_head(out: &mut Vec<u8>, field: u8, len: usize) {
+fn put_length_prefix(out: &mut Vec<u8>, field: u8, len: usize) {
     put_tagged(out, field << 3 | 2, len as u64);
 }
 
@@ -165,14 +165,14 @@ fn put_tagged(out: &mut Vec<u8>, tag: u8, mut number: u64) {
         return;
     }
     let mut last = out.len() + TAG_BYTES;
-    out.extend_from_slice(&[tag; SMALL_BYTES]);
-    let room = out.as_mut_slice();
+    out.extend_from_slice(&[tag; TAGGED_VARINT_BYTES]);
+    let buffer = out.as_mut_slice();
     while number >= 0x80 {
-        room[last] = number.to_le_bytes()[0] | 0x80;
+        buffer[last] = number.to_le_bytes()[0] | 0x80;
         number >>= 7;
         last += 1;
     }
-    room[last] = number.to_le_bytes()[0];
+    buffer[last] = number.to_le_bytes()[0];
     out.truncate(last + 1);
 }
 
@@ -188,7 +188,7 @@ mod tests {
     proptest! {
         /// The bytes are those of the message, and what is not held is measured to the byte.
         #[test]
-        fn bytes_are_those_of_the_message(
+        fn encoding_matches_prost(
             key in proptest::collection::vec(any::<u8>(), 1..200),
             value in proptest::collection::vec(any::<u8>(), 0..200),
             numbers in proptest::array::uniform4(prop_oneof![Just(0_i64), any::<i64>()]),
@@ -210,13 +210,13 @@ mod tests {
                 kv.lease = 0;
             }
             let message = RangeResponse { kvs: vec![kv], ..RangeResponse::default() };
-            let mut encoded = Encoded::new(1);
+            let mut encoded = EncodedKvs::new(1);
             encoded.push(&version, values, hides_lease);
             encoded.push(&version, values, hides_lease);
-            prop_assert_eq!(encoded.pieces.make_contiguous().concat(), message.encode_to_vec());
-            prop_assert_eq!(encoded.held_bytes, message.encoded_len());
-            prop_assert_eq!(encoded.rest_bytes, message.encoded_len());
-            prop_assert_eq!((encoded.held_count, encoded.rest_count), (1, 1));
+            prop_assert_eq!(encoded.chunks.make_contiguous().concat(), message.encode_to_vec());
+            prop_assert_eq!(encoded.buffered_bytes, message.encoded_len());
+            prop_assert_eq!(encoded.remaining_bytes, message.encoded_len());
+            prop_assert_eq!((encoded.buffered_count, encoded.remaining_count), (1, 1));
         }
     }
 }

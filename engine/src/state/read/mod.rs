@@ -21,7 +21,7 @@ use crate::mvcc::Mvcc;
 use crate::types::Revision;
 
 pub use cursor::{Budget, RangeCursor, Step};
-pub use encoded::Encoded;
+pub use encoded::EncodedKvs;
 pub use leases::{lease_leases, lease_time_to_live};
 pub use stream::{RangeStream, StreamStep};
 pub use txn::TxnCursor;

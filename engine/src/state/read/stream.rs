@@ -6,7 +6,7 @@ use ringbolt_proto::mvccpb::KeyValue;
 
 use super::cursor::{Budget, RangeCursor, Step};
 use crate::error::Reason;
-use crate::limits::{RANGE_PIECE_BYTES, RANGE_STEP_KEYS_MAX, RANGE_STREAM_FIRST_KEYS};
+use crate::limits::{RANGE_CHUNK_BYTES, RANGE_STEP_KEYS_MAX, RANGE_STREAM_FIRST_KEYS};
 use crate::state::State;
 
 /// What a step of a stream brought.
@@ -33,7 +33,7 @@ pub struct RangeStream {
     cursor: RangeCursor,
     /// The last key-value that was read: whether it goes into the last message shows only when more
     /// are found, or the end.
-    kept: Option<KeyValue>,
+    lookahead: Option<KeyValue>,
     chunk_keys: usize,
     chunk_bytes: usize,
 }
@@ -46,9 +46,9 @@ impl RangeStream {
         let at = state.mvcc.check_revision(request.revision)?;
         Ok(RangeStream {
             cursor: RangeCursor::page(state, at, request),
-            kept: None,
+            lookahead: None,
             chunk_keys: RANGE_STREAM_FIRST_KEYS,
-            chunk_bytes: state.config.max_request_bytes.min(RANGE_PIECE_BYTES),
+            chunk_bytes: state.config.max_request_bytes.min(RANGE_CHUNK_BYTES),
         })
     }
 
@@ -60,8 +60,8 @@ impl RangeStream {
 
     /// Bytes that are held until the next step, beside the key-values that wait in sorted order.
     #[must_use]
-    pub fn held_bytes(&self) -> usize {
-        self.kept.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len())
+    pub fn buffered_bytes(&self) -> usize {
+        self.lookahead.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len())
     }
 
     /// Reads the next message.
@@ -69,11 +69,11 @@ impl RangeStream {
     /// *Errors*: [`Reason::Compacted`] ends the stream.
     pub fn step(&mut self, state: &State) -> Result<StreamStep, Reason> {
         let budget = Budget {
-            keys: self.chunk_keys + usize::from(self.kept.is_none()),
-            bytes: self.chunk_bytes.saturating_sub(self.held_bytes()).max(1),
+            keys: self.chunk_keys + usize::from(self.lookahead.is_none()),
+            bytes: self.chunk_bytes.saturating_sub(self.buffered_bytes()).max(1),
         };
         let step = self.cursor.step(state, budget)?;
-        let mut kvs = Vec::from_iter(self.kept.take());
+        let mut kvs = Vec::from_iter(self.lookahead.take());
         match step {
             Step::Last(mut last) => {
                 kvs.append(&mut last.kvs);
@@ -84,7 +84,7 @@ impl RangeStream {
                     self.chunk_keys = RANGE_STEP_KEYS_MAX;
                 }
                 kvs.extend(more);
-                self.kept = kvs.pop();
+                self.lookahead = kvs.pop();
                 if kvs.is_empty() {
                     return Ok(StreamStep::Working);
                 }

@@ -15,7 +15,7 @@ use crate::lease::Deadlines;
 use crate::limits::{RANGE_COUNT_BACK_MAX, RANGE_STEP_KEYS_MAX};
 use crate::state::tests::golden::Store;
 use crate::state::tests::script;
-use crate::state::{Command, Removal};
+use crate::state::{Command, RemovalStatus};
 use crate::types::LeaseId;
 
 const NOW: MonoTime = MonoTime(0);
@@ -170,7 +170,7 @@ fn model(state: &State, request: &RangeRequest) -> RangeResponse {
 proptest! {
     /// Any request, read in one go and in steps of any size, is what the plain reading gives.
     #[test]
-    fn steps_add_up(
+    fn stepped_range_matches_the_model(
         request in any_range(),
         keys in 1_usize..50,
         bytes in 1_usize..200,
@@ -191,7 +191,7 @@ proptest! {
 }
 
 /// Walks an encoding cursor to its end, in steps of any size.
-fn encode(mut cursor: RangeCursor, state: &State, budget: Budget) -> (RangeResponse, Encoded) {
+fn encode(mut cursor: RangeCursor, state: &State, budget: Budget) -> (RangeResponse, EncodedKvs) {
     let (last, _) = run(&mut cursor, state, budget);
     assert_eq!(last.kvs, []);
     (last, cursor.into_encoded())
@@ -201,10 +201,10 @@ proptest! {
     /// A list that is encoded while it is walked, whatever part of it is held, and that is then
     /// walked again for the rest, has the bytes of the message.
     #[test]
-    fn encoded_lists_are_the_messages(
+    fn encoded_range_matches_prost(
         request in any_range(),
         keys in 1_usize..50,
-        held_max in 0_usize..600,
+        buffer_bytes_max in 0_usize..600,
         again in 1_i64..9,
     ) {
         let request = RangeRequest { sort_order: 0, sort_target: 0, count_only: false, ..request };
@@ -214,10 +214,10 @@ proptest! {
         let cursor = opened.expect("the revision exists");
         let pin = cursor.pin().expect("it has one");
         let budget = Budget { keys, bytes: 9999 };
-        let (last, mut encoded) = encode(cursor.encoded(held_max), &store.state, budget);
-        let mut pieces = Vec::from(std::mem::take(&mut encoded.pieces));
-        let bytes = encoded.held_bytes + encoded.rest_bytes;
-        let (mut left, mut next) = (encoded.rest_count, encoded.next_key);
+        let (last, mut encoded) = encode(cursor.encoded(buffer_bytes_max), &store.state, budget);
+        let mut chunks = Vec::from(std::mem::take(&mut encoded.chunks));
+        let bytes = encoded.buffered_bytes + encoded.remaining_bytes;
+        let (mut left, mut next) = (encoded.remaining_count, encoded.next_key);
         while left > 0 {
             let limit = again.min(i64::try_from(left).expect("few"));
             let key = next.expect("there is more");
@@ -225,11 +225,11 @@ proptest! {
             let cursor = RangeCursor::continued(&store.state, &rest, pin.clone());
             let cursor = cursor.expect("it is pinned").encoded(usize::MAX);
             let (_, more) = encode(cursor, &store.state, budget);
-            pieces.extend(more.pieces);
-            (left, next) = (left - more.held_count, more.next_key);
+            chunks.extend(more.chunks);
+            (left, next) = (left - more.buffered_count, more.next_key);
         }
-        prop_assert_eq!(pieces.concat().len(), bytes);
-        let kvs = RangeResponse::decode(&pieces.concat()[..]).expect("a message").kvs;
+        prop_assert_eq!(chunks.concat().len(), bytes);
+        let kvs = RangeResponse::decode(&chunks.concat()[..]).expect("a message").kvs;
         prop_assert_eq!(RangeResponse { kvs, ..last }, expected);
     }
 }
@@ -237,7 +237,7 @@ proptest! {
 /// A unary range does not see what is written between its steps, and a compaction does not take
 /// its versions away: removal waits for it.
 #[test]
-fn a_unary_range_is_one_moment() {
+fn a_unary_range_reads_one_revision() {
     let mut store = store();
     let request = parse("get k \\0 limit=35");
     let expected = range(&store.state, &request).expect("the newest revision");
@@ -250,18 +250,18 @@ fn a_unary_range_is_one_moment() {
     store.play("del k \\0");
     let revision = store.state.mvcc.revision().0;
     store.apply(&compact(revision)).expect("the revision exists");
-    assert_eq!(store.state.compact_slice(1000, NOW), Removal::Held);
+    assert_eq!(store.state.compact_slice(1000, NOW), RemovalStatus::Blocked);
     let (mut rest, _) = run(&mut cursor, &store.state, Budget { keys: 10, bytes: 9999 });
     rest.kvs.splice(0..0, first);
     assert_eq!(rest, expected);
     drop(cursor);
-    while store.state.compact_slice(1000, NOW) == Removal::More {}
+    while store.state.compact_slice(1000, NOW) == RemovalStatus::More {}
     store.state.check();
 }
 
 /// A transaction that only reads gives in steps what it gives in one go, and sees one moment.
 #[test]
-fn a_reading_transaction_is_one_moment() {
+fn a_read_only_transaction_reads_one_revision() {
     let mut store = store();
     let revision = store.state.mvcc.revision().0;
     let ranges = [
@@ -278,13 +278,13 @@ fn a_reading_transaction_is_one_moment() {
     for keys in [1, 3, 10, 1000] {
         let budget = Budget { keys, bytes: usize::MAX };
         let mut cursor = TxnCursor::open(&store.state, &request, UNTIL);
-        let mut answer = cursor.step(&store.state, budget).expect("pinned");
+        let mut response = cursor.step(&store.state, budget).expect("pinned");
         store.play("put k05 other");
         store.play("del k \\0");
-        while answer.is_none() {
-            answer = cursor.step(&store.state, budget).expect("pinned");
+        while response.is_none() {
+            response = cursor.step(&store.state, budget).expect("pinned");
         }
-        assert_eq!(answer.as_ref(), Some(&expected), "{keys} keys in a step");
+        assert_eq!(response.as_ref(), Some(&expected), "{keys} keys in a step");
         store = self::store();
     }
 }
@@ -292,7 +292,7 @@ fn a_reading_transaction_is_one_moment() {
 /// The compares of a transaction that only reads go in steps too, by keys and by the bytes of the
 /// values they look at, and see the moment at which it was opened.
 #[test]
-fn compares_of_a_read_give_way() {
+fn read_only_compares_run_in_steps() {
     let text = [
         "txn",
         "  if version k..\\0 > 0",
@@ -314,20 +314,20 @@ fn compares_of_a_read_give_way() {
         store.play("put k05 x");
         store.play("del k \\0");
         let mut steps = 1;
-        let answer = loop {
+        let response = loop {
             match cursor.step(&store.state, budget).expect("pinned") {
-                Some(answer) => break answer,
+                Some(response) => break response,
                 None => steps += 1,
             }
         };
-        assert_eq!(answer, expected);
+        assert_eq!(response, expected);
         assert!(steps >= steps_min, "{budget:?}: {steps} steps");
     }
 }
 
 /// What one revision did to many keys is not undone in one go to count those before it.
 #[test]
-fn a_count_behind_a_large_change_goes_in_steps() {
+fn a_count_before_a_large_change_runs_in_steps() {
     let mut store = Store::new();
     put_many(&mut store, "k", 4 * RANGE_STEP_KEYS_MAX);
     store.play("del k \\0");
@@ -342,7 +342,7 @@ fn a_count_behind_a_large_change_goes_in_steps() {
 /// Removal waits for the reads that were there when the compaction came, not for later ones, and
 /// for none longer than its pin lasts: then the read ends as compacted.
 #[test]
-fn lists_do_not_hold_removal_for_ever() {
+fn an_expired_pin_unblocks_removal() {
     let mut store = store();
     let request = parse("get k \\0");
     let mut early = RangeCursor::unary(&store.state, &request, UNTIL).expect("the newest revision");
@@ -350,12 +350,15 @@ fn lists_do_not_hold_removal_for_ever() {
     let revision = store.state.mvcc.revision().0;
     store.apply(&compact(revision)).expect("the revision exists");
     let late = RangeCursor::unary(&store.state, &request, UNTIL).expect("the newest revision");
-    assert_eq!(store.state.compact_slice(1000, NOW), Removal::Held);
+    assert_eq!(store.state.compact_slice(1000, NOW), RemovalStatus::Blocked);
     let again = RangeCursor::pinned(&store.state, &request, early.pin().expect("unary"));
     let (whole, _) = run(&mut again.expect("pinned"), &store.state, Budget::UNLIMITED);
     assert_eq!(whole.kvs[5].version, 1, "before the last put");
-    while store.state.compact_slice(1000, UNTIL) == Removal::More {}
-    assert!(!store.state.mvcc.removal_waits(), "the later read needs nothing that was removed");
+    while store.state.compact_slice(1000, UNTIL) == RemovalStatus::More {}
+    assert!(
+        !store.state.mvcc.has_pending_removal(),
+        "the later read needs nothing that was removed"
+    );
     assert_eq!(early.step(&store.state, Budget::STEP), Err(Reason::Compacted));
     let again = RangeCursor::pinned(&store.state, &request, early.pin().expect("unary"));
     assert_eq!(again.err(), Some(Reason::Compacted));
@@ -366,7 +369,7 @@ fn lists_do_not_hold_removal_for_ever() {
 /// A long list reads the rest of its keys again, a few at a time, while others write: each time it
 /// looks at those few, not at the whole rest to count it.
 #[test]
-fn a_list_that_goes_on_counts_nothing() {
+fn a_continued_range_does_not_count() {
     let mut store = Store::new();
     for index in 0..4 * RANGE_STEP_KEYS_MAX {
         store.play(&format!("put k{index:05} old"));
@@ -376,9 +379,9 @@ fn a_list_that_goes_on_counts_nothing() {
     put_elsewhere(&mut store);
     let pin = || early.pin().expect("unary");
     let counts = RangeCursor::pinned(&store.state, &request, pin()).expect("pinned");
-    let goes_on = RangeCursor::continued(&store.state, &request, pin()).expect("pinned");
+    let continued = RangeCursor::continued(&store.state, &request, pin()).expect("pinned");
     let [counted, fast] =
-        [counts, goes_on].map(|mut cursor| run(&mut cursor, &store.state, Budget::STEP));
+        [counts, continued].map(|mut cursor| run(&mut cursor, &store.state, Budget::STEP));
     assert_eq!(counted.0.kvs, fast.0.kvs);
     assert_eq!((fast.0.kvs.len(), fast.0.count, fast.1), (10, 0, 1));
     assert!(counted.1 > 3, "the other has looked at all: {} steps", counted.1);
@@ -439,7 +442,7 @@ fn chunks(stream: &mut RangeStream, state: &State) -> Vec<RangeResponse> {
 /// any has: a client may stop once it has as many as it asked for. That holds too where the rest of
 /// the range is only counted, in steps.
 #[test]
-fn a_stream_adds_up_to_the_range() {
+fn stream_chunks_add_up_to_the_unary_range() {
     let mut store = store();
     check_streams(&store.state);
     let mut stream = RangeStream::open(&store.state, &parse("get k \\0")).expect("newest");
@@ -531,7 +534,7 @@ fn a_stream_is_pinned_to_its_revision() {
     store.play("put k05 other");
     store.play("put z 1");
     store.apply(&compact(revision)).expect("the revision exists");
-    while store.state.compact_slice(1000, NOW) == Removal::More {}
+    while store.state.compact_slice(1000, NOW) == RemovalStatus::More {}
     let rest = chunks(&mut stream, &store.state);
     let all: Vec<_> =
         first.kvs.into_iter().chain(rest.iter().flat_map(|c| c.kvs.clone())).collect();
@@ -567,7 +570,7 @@ fn a_stream_of_large_values_has_small_chunks() {
 
 /// Rules 8.11 and 8.12: known, unknown and ended leases, with and without keys.
 #[test]
-fn the_time_a_lease_has_left() {
+fn lease_time_to_live_and_lease_list() {
     let mut store = Store::new();
     let mut deadlines = Deadlines::new(Duration::from_secs(7));
     let start = MonoTime(0);
@@ -578,18 +581,18 @@ fn the_time_a_lease_has_left() {
     store.play("put b 1 lease=7");
     store.play("put a 1 lease=7");
     let now = start + Duration::from_millis(20_500);
-    let ask = |id, keys| {
+    let query = |id, keys| {
         let request = LeaseTimeToLiveRequest { id, keys };
-        let answer = lease_time_to_live(&store.state, &deadlines, &request, now);
-        assert_eq!(answer.header.expect("set").revision, 3);
-        assert_eq!(answer.id, id);
-        (answer.ttl, answer.granted_ttl, answer.keys)
+        let response = lease_time_to_live(&store.state, &deadlines, &request, now);
+        assert_eq!(response.header.expect("set").revision, 3);
+        assert_eq!(response.id, id);
+        (response.ttl, response.granted_ttl, response.keys)
     };
     let keys = vec![bytes::Bytes::from("a"), bytes::Bytes::from("b")];
-    assert_eq!(ask(7, true), (79, 100, keys));
-    assert_eq!(ask(7, false), (79, 100, vec![]));
-    assert_eq!(ask(8, true), (0, 10, vec![]));
-    assert_eq!(ask(5, true), (-1, 0, vec![]));
+    assert_eq!(query(7, true), (79, 100, keys));
+    assert_eq!(query(7, false), (79, 100, vec![]));
+    assert_eq!(query(8, true), (0, 10, vec![]));
+    assert_eq!(query(5, true), (-1, 0, vec![]));
     let listed = lease_leases(&store.state, &deadlines).leases;
     assert_eq!(listed.iter().map(|lease| lease.id).collect::<Vec<_>>(), [8, 9, 7]);
     deadlines.clear();

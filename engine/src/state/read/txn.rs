@@ -17,7 +17,7 @@ use ringbolt_proto::etcdserverpb::{
 use ringbolt_proto::mvccpb::KeyValue;
 
 use super::cursor::{Budget, RangeCursor, Step, check_pin};
-use super::transaction::{Comparing, check_range};
+use super::transaction::{CompareCursor, check_range};
 use crate::error::Reason;
 use crate::state::{Pin, State};
 use crate::types::Revision;
@@ -32,11 +32,11 @@ pub struct TxnCursor<'a> {
     now: Rc<Pin>,
     until: MonoTime,
     /// Compares that are not evaluated yet.
-    compares: VecDeque<Comparing<'a>>,
+    compares: VecDeque<CompareCursor<'a>>,
     /// Whether all of them held, once that is known.
     succeeded: Option<bool>,
     /// Ranges of the chosen branch whose turn has not come, and their revisions.
-    waiting: VecDeque<(&'a RangeRequest, Rc<Pin>)>,
+    pending: VecDeque<(&'a RangeRequest, Rc<Pin>)>,
     /// The one that is being read.
     range: Option<RangeCursor>,
     /// What it gave so far.
@@ -53,9 +53,9 @@ impl<'a> TxnCursor<'a> {
             request,
             now: Rc::new(state.pin(state.mvcc.revision(), until)),
             until,
-            compares: request.compare.iter().map(Comparing::new).collect(),
+            compares: request.compare.iter().map(CompareCursor::new).collect(),
             succeeded: None,
-            waiting: VecDeque::new(),
+            pending: VecDeque::new(),
             range: None,
             kvs: Vec::new(),
             responses: Vec::new(),
@@ -87,7 +87,7 @@ impl<'a> TxnCursor<'a> {
                     return Ok(None);
                 }
                 Step::Last(mut last) => {
-                    left.keys = left.keys.saturating_sub(range.looks() + 1);
+                    left.keys = left.keys.saturating_sub(range.scanned_keys() + 1);
                     self.kvs.append(&mut last.kvs);
                     last.kvs = std::mem::take(&mut self.kvs);
                     let response = Some(Response::ResponseRange(last));
@@ -111,7 +111,7 @@ impl<'a> TxnCursor<'a> {
             if left.keys == 0 {
                 return Ok(None);
             }
-            match compare.go_on(&state.mvcc, self.now.at(), left) {
+            match compare.step(&state.mvcc, self.now.at(), left) {
                 Some(true) => self.compares.pop_front(),
                 Some(false) => return Ok(Some(false)),
                 None => return Ok(None),
@@ -132,7 +132,7 @@ impl<'a> TxnCursor<'a> {
                 at if at.0 > 0 && at < now => Rc::new(state.pin(at, self.until)),
                 _ => self.now.clone(),
             };
-            self.waiting.push_back((range, pin));
+            self.pending.push_back((range, pin));
         }
         self.succeeded = Some(succeeded);
         Ok(())
@@ -140,7 +140,7 @@ impl<'a> TxnCursor<'a> {
 
     /// Opens the next range, if there is one: that counts its keys, and is work as well.
     fn open_next(&mut self, state: &State) -> Result<Option<RangeCursor>, Reason> {
-        let Some((request, pin)) = self.waiting.pop_front() else { return Ok(None) };
+        let Some((request, pin)) = self.pending.pop_front() else { return Ok(None) };
         let range = RangeCursor::pinned(state, request, pin)?;
         Ok(Some(range.with_header(self.now.at())))
     }

@@ -23,7 +23,7 @@ use ringbolt_proto::etcdserverpb::{
 use super::script;
 use crate::error::Reason;
 use crate::lease::effective_ttl_s;
-use crate::state::{Command, Removal, Reply, State, StateConfig, read, validate};
+use crate::state::{Command, RemovalStatus, Reply, State, StateConfig, read, validate};
 use crate::types::{LeaseId, RaftIndex, Term};
 
 /// Plays one file.
@@ -41,8 +41,8 @@ fn play(name: &str) {
         let request: Vec<&str> = rest.into_iter().take_while(|line| *line != "----").collect();
         if !request.is_empty() {
             let request = request.join("\n");
-            let answer = store.play(&request).join("\n");
-            writeln!(played, "{request}\n----\n{answer}").expect("a string takes everything");
+            let response = store.play(&request).join("\n");
+            writeln!(played, "{request}\n----\n{response}").expect("a string takes everything");
         }
         played.push('\n');
     }
@@ -77,7 +77,7 @@ impl Store {
     /// Plays one request and shows its answer.
     pub(crate) fn play(&mut self, text: &str) -> Vec<String> {
         let words: Vec<&str> = text.split_whitespace().collect();
-        let answer = match words[..] {
+        let response = match words[..] {
             ["compact", revision] => self.compact(number(revision)),
             ["grant", id, ttl] => self.grant(number(id), number(ttl)),
             ["revoke", id] => self.revoke(number(id)),
@@ -87,7 +87,7 @@ impl Store {
             ["hash", revision] => self.hash(number(revision)),
             _ => self.request(script::request(text)),
         };
-        answer.unwrap_or_else(|reason| vec![format!("error {reason:?}")])
+        response.unwrap_or_else(|reason| vec![format!("error {reason:?}")])
     }
 
     fn request(&mut self, request: Request) -> Result<Vec<String>, Reason> {
@@ -126,7 +126,7 @@ impl Store {
     fn compact(&mut self, revision: i64) -> Result<Vec<String>, Reason> {
         let request = CompactionRequest { revision, physical: true };
         let Reply::Compact(reply) = self.apply(&Command::Compact(request))? else { panic!() };
-        while self.state.compact_slice(1000, MonoTime(0)) == Removal::More {}
+        while self.state.compact_slice(1000, MonoTime(0)) == RemovalStatus::More {}
         Ok(vec![format!("compacted at {}", reply.header.expect("set").revision)])
     }
 

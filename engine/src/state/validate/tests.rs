@@ -162,7 +162,7 @@ fn read_only_transactions() {
 
 /// Rule 0.9: the limit holds for the proposal with its header, not for the value alone.
 #[test]
-fn proposals_have_a_size() {
+fn size_limit_includes_the_proposal_overhead() {
     let limits = Limits::default();
     let put = |size: usize| PutRequest {
         key: "k".into(),

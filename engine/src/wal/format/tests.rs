@@ -20,7 +20,7 @@ fn header() -> Header {
 }
 
 fn records() -> Vec<Record> {
-    let start = Start { previous: 0x21, salt: 0x22, sequence: 0x23, chain: 0x24 };
+    let start = SegmentStart { previous: 0x21, salt: 0x22, sequence: 0x23, chain: 0x24 };
     let (index, term) = (RaftIndex(0x25), Term(0x26));
     let entry = Entry { index, term, kind: 0x27, data: Bytes::from_static(b"data") };
     let file = "37.checkpoint".to_owned();
@@ -39,33 +39,33 @@ fn batch(header: &Header, records: &[Record]) -> (Vec<u8>, u64) {
 #[test]
 fn golden() {
     let (bytes, chain) = batch(&header(), &records());
-    let mut drawn = b"RBWB\x01\x00\x03\x00".to_vec();
-    drawn.extend_from_slice(&[0x62, 0x39, 0x1d, 0x05]);
-    drawn.extend_from_slice(&[0x82, 0x41, 0x4f, 0xc2]);
+    let mut expected = b"RBWB\x01\x00\x03\x00".to_vec();
+    expected.extend_from_slice(&[0x62, 0x39, 0x1d, 0x05]);
+    expected.extend_from_slice(&[0x82, 0x41, 0x4f, 0xc2]);
     for number in 0x11..=0x1au64 {
-        drawn.extend_from_slice(&number.to_le_bytes());
+        expected.extend_from_slice(&number.to_le_bytes());
     }
-    drawn.extend_from_slice(&(40u32 + 28 + 45).to_le_bytes());
-    drawn.resize(HEADER_BYTES, 0);
-    drawn.extend_from_slice(&[3, 0, 0, 0, 32, 0, 0, 0]);
+    expected.extend_from_slice(&(40u32 + 28 + 45).to_le_bytes());
+    expected.resize(HEADER_BYTES, 0);
+    expected.extend_from_slice(&[3, 0, 0, 0, 32, 0, 0, 0]);
     for number in 0x21..=0x24u64 {
-        drawn.extend_from_slice(&number.to_le_bytes());
+        expected.extend_from_slice(&number.to_le_bytes());
     }
-    drawn.extend_from_slice(&[1, 0x27, 0, 0, 20, 0, 0, 0]);
-    drawn.extend_from_slice(&[0x25, 0, 0, 0, 0, 0, 0, 0, 0x26, 0, 0, 0, 0, 0, 0, 0]);
-    drawn.extend_from_slice(b"data");
-    drawn.extend_from_slice(&[2, 0, 0, 0, 37, 0, 0, 0]);
-    drawn.extend_from_slice(&[0x25, 0, 0, 0, 0, 0, 0, 0, 0x26, 0, 0, 0, 0, 0, 0, 0]);
-    drawn.extend_from_slice(&[0x28, 0, 0, 0, 0, 0, 0, 0]);
-    drawn.extend_from_slice(b"37.checkpoint");
-    drawn.resize(BLOCK_BYTES, 0);
-    assert_eq!(bytes, drawn);
+    expected.extend_from_slice(&[1, 0x27, 0, 0, 20, 0, 0, 0]);
+    expected.extend_from_slice(&[0x25, 0, 0, 0, 0, 0, 0, 0, 0x26, 0, 0, 0, 0, 0, 0, 0]);
+    expected.extend_from_slice(b"data");
+    expected.extend_from_slice(&[2, 0, 0, 0, 37, 0, 0, 0]);
+    expected.extend_from_slice(&[0x25, 0, 0, 0, 0, 0, 0, 0, 0x26, 0, 0, 0, 0, 0, 0, 0]);
+    expected.extend_from_slice(&[0x28, 0, 0, 0, 0, 0, 0, 0]);
+    expected.extend_from_slice(b"37.checkpoint");
+    expected.resize(BLOCK_BYTES, 0);
+    assert_eq!(bytes, expected);
     assert_eq!(chain, 0x051d_3962_c24f_4182, "header's checksum, then the body's");
 }
 
 /// A flipped bit anywhere, padding included, is noticed.
 #[test]
-fn every_bit_counts() {
+fn every_flipped_bit_is_detected() {
     let (bytes, chain) = batch(&header(), &records());
     let read = decode(&bytes).expect("whole");
     assert_eq!((read.header, read.chain, read.records), (header(), chain, records()));
@@ -79,17 +79,17 @@ fn every_bit_counts() {
 
 /// A batch of another version is whole, told apart from rot, and not read.
 #[test]
-fn another_version_is_not_rot() {
+fn another_version_is_not_reported_as_corruption() {
     let (mut bytes, _) = batch(&header(), &records());
     bytes[4] = 2;
     seal(&mut bytes);
     assert_eq!(peek(&bytes).map(|seen| seen.version), Ok(2));
-    assert_eq!(decode(&bytes), Err(Bad("format version 2".into())));
+    assert_eq!(decode(&bytes), Err(DecodeError("format version 2".into())));
 }
 
 /// Lengths and kinds that do not fit are told, never followed, though the checksums hold.
 #[test]
-fn foreign_lengths_are_not_followed() {
+fn invalid_lengths_and_types_are_rejected() {
     for (at, byte) in [(128, 9), (132, 200), (6, 9), (6, 1), (132, 1), (96, 20)] {
         let (mut bytes, _) = batch(&header(), &records());
         bytes[at] = byte;
@@ -137,21 +137,21 @@ proptest! {
 /// Whatever its checksums say, nothing counts to where one more is too many: a sequence, an index
 /// or a term at the end of its numbers ended the start in an overflow.
 #[test]
-fn a_counter_at_its_end_is_no_batch() {
-    let far = COUNTER_MAX + 1;
+fn counters_near_overflow_are_rejected() {
+    let too_large = COUNTER_MAX + 1;
     let state = header().hard_state;
     for header in [
-        Header { sequence: far, ..header() },
+        Header { sequence: too_large, ..header() },
         Header { epoch: u64::MAX, ..header() },
-        Header { watermark: far, ..header() },
-        Header { hard_state: HardState { term: Term(far), ..state }, ..header() },
+        Header { watermark: too_large, ..header() },
+        Header { hard_state: HardState { term: Term(too_large), ..state }, ..header() },
         Header { hard_state: HardState { commit: RaftIndex(u64::MAX), ..state }, ..header() },
     ] {
         let (bytes, _) = batch(&header, &records());
         let bad = peek(&bytes).expect_err("it counts too far");
         assert!(bad.0.starts_with("a counter of "), "{bad:?}");
     }
-    for (index, term) in [(far, 1), (1, far)] {
+    for (index, term) in [(too_large, 1), (1, too_large)] {
         let (index, term) = (RaftIndex(index), Term(term));
         let entry = Entry { index, term, kind: 0, data: Bytes::new() };
         let (bytes, _) = batch(&header(), &[Record::Entry(entry)]);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ringbolt_io::Io;
 use ringbolt_io::sim::{CrashKind, Rng};
 
-use super::history::{Act, History};
+use super::history::{History, Operation};
 use super::{Rig, entry, hard_state, open_or_create, tiny};
 use crate::types::RaftIndex;
 use crate::wal::{Batch, Checkpoint, Failure, Mode, OpenError, Writer};
@@ -16,9 +16,9 @@ use crate::wal::{Batch, Checkpoint, Failure, Mode, OpenError, Writer};
 type Shared = Rc<RefCell<History>>;
 
 /// Prints how to repeat a failing run.
-struct Story(String);
+struct FailureContext(String);
 
-impl Drop for Story {
+impl Drop for FailureContext {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("in the run {}", self.0);
@@ -54,9 +54,9 @@ fn crash_at_every_operation(mode: Mode, kind: CrashKind, seed: u64) {
     let mut reached = 0;
     let mut seen = Seen::default();
     for n in 1.. {
-        let story = Story(format!("{mode:?} {kind:?} seed {seed} operation {n}"));
+        let context = FailureContext(format!("{mode:?} {kind:?} seed {seed} operation {n}"));
         let crashed = crash_at(seed + 16 * n, mode, kind, n, &mut seen);
-        drop(story);
+        drop(context);
         if crashed {
             reached = n;
         } else if n > reached + 8 {
@@ -65,13 +65,13 @@ fn crash_at_every_operation(mode: Mode, kind: CrashKind, seed: u64) {
         }
     }
     assert!(reached > 60, "only {reached} operations were reached");
-    assert!(seen.cuts > 0 && seen.checkpoints > 0 && seen.released > 0, "{seen:?}");
+    assert!(seen.torn_tails > 0 && seen.checkpoints > 0 && seen.released > 0, "{seen:?}");
 }
 
 /// What the runs came across: a suite that never sees a torn tail proves nothing about one.
 #[derive(Debug, Default)]
 struct Seen {
-    cuts: usize,
+    torn_tails: usize,
     checkpoints: usize,
     released: usize,
 }
@@ -81,15 +81,15 @@ struct Seen {
 fn survives_a_failure_of_every_write_and_sync() {
     for (mode, seed) in [(Mode::Safe, 5), (Mode::NoFsync, 6)] {
         for n in 0..120 {
-            let story = Story(format!("{mode:?} seed {seed} write or sync {n}"));
+            let context = FailureContext(format!("{mode:?} seed {seed} write or sync {n}"));
             let mut rig = Rig::new(seed + 16 * n);
             let history = Shared::default();
             rig.world.disk_faults(rig.machine, |faults| faults.fail_after = Some(n));
-            live(&mut rig, mode, &history, 12, End::Kill);
+            run_process(&mut rig, mode, &history, 12, End::Kill);
             rig.world.disk_faults(rig.machine, |faults| faults.fail_after = None);
-            live(&mut rig, mode, &history, 4, End::Kill);
+            run_process(&mut rig, mode, &history, 4, End::Kill);
             finish(&mut rig, mode, &history);
-            drop(story);
+            drop(context);
         }
     }
 }
@@ -97,19 +97,19 @@ fn survives_a_failure_of_every_write_and_sync() {
 /// After a flush that failed the system may hold for clean what is not on the medium; what the next
 /// recovery shows of it survives a loss of power all the same.
 #[test]
-fn what_follows_a_failed_flush_is_durable_once_recovered() {
+fn batches_recovered_after_a_failed_flush_are_durable() {
     for (mode, seed) in [(Mode::Safe, 7), (Mode::NoFsync, 8)] {
         for n in 0..120 {
-            let story = Story(format!("{mode:?} seed {seed} write or sync {n}"));
+            let context = FailureContext(format!("{mode:?} seed {seed} write or sync {n}"));
             let mut rig = Rig::new(seed + 16 * n);
             let history = Shared::default();
-            live(&mut rig, mode, &history, 4, End::Kill);
+            run_process(&mut rig, mode, &history, 4, End::Kill);
             rig.world.disk_faults(rig.machine, |faults| faults.fail_after = Some(n));
-            live(&mut rig, mode, &history, 12, End::Kill);
+            run_process(&mut rig, mode, &history, 12, End::Kill);
             rig.world.disk_faults(rig.machine, |faults| faults.fail_after = None);
-            live(&mut rig, mode, &history, 0, End::Power);
+            run_process(&mut rig, mode, &history, 0, End::Power);
             finish(&mut rig, mode, &history);
-            drop(story);
+            drop(context);
         }
     }
 }
@@ -129,14 +129,14 @@ fn crash_at(seed: u64, mode: Mode, kind: CrashKind, n: u64, seen: &mut Seen) -> 
     let history = Shared::default();
     let end = if kind == CrashKind::Power { End::Power } else { End::Kill };
     rig.world.crash_after_ops(rig.machine, n, kind);
-    let crashed = live(&mut rig, mode, &history, 12, end);
+    let crashed = run_process(&mut rig, mode, &history, 12, end);
     let again = 1 + (n * 7) % 60;
     rig.world.crash_after_ops(rig.machine, again, kind);
-    live(&mut rig, mode, &history, 4, end);
-    live(&mut rig, mode, &history, 4, end);
+    run_process(&mut rig, mode, &history, 4, end);
+    run_process(&mut rig, mode, &history, 4, end);
     finish(&mut rig, mode, &history);
     let history = history.borrow();
-    seen.cuts += history.cuts;
+    seen.torn_tails += history.torn_tails;
     seen.checkpoints += usize::from(history.model.checkpoint.is_some());
     seen.released += history.released;
     crashed
@@ -144,29 +144,29 @@ fn crash_at(seed: u64, mode: Mode, kind: CrashKind, n: u64, seen: &mut Seen) -> 
 
 /// A life without a fault, and a look at what it left.
 fn finish(rig: &mut Rig, mode: Mode, history: &Shared) {
-    live(rig, mode, history, 4, End::Close);
+    run_process(rig, mode, history, 4, End::Close);
     let known = history.clone();
     let opened = rig.run_and_kill(move |io| async move {
-        let (_, found) = open_or_create(&io, tiny(mode)).await.expect("nothing is wrong");
-        assert!(found.clean, "the log was closed");
+        let (_, recovered) = open_or_create(&io, tiny(mode)).await.expect("nothing is wrong");
+        assert!(recovered.clean_shutdown, "the log was closed");
         let mut history = known.borrow_mut();
-        assert_eq!(history.model.state.term, found.hard_state.term);
-        history.recover(&found);
+        assert_eq!(history.model.state.term, recovered.hard_state.term);
+        history.recover(&recovered);
     });
     assert!(opened.is_some(), "nothing crashed it");
 }
 
 /// One process: opens, checks, works, ends. True when a crash ended it.
-fn live(rig: &mut Rig, mode: Mode, history: &Shared, rounds: u64, end: End) -> bool {
+fn run_process(rig: &mut Rig, mode: Mode, history: &Shared, rounds: u64, end: End) -> bool {
     let shared = history.clone();
     let seed = rig.world.random();
     rig.run(move |io| async move {
-        let (writer, found) = match open_or_create(&io, tiny(mode)).await {
+        let (writer, recovered) = match open_or_create(&io, tiny(mode)).await {
             Ok(opened) => opened,
             Err(OpenError::Io { .. }) => return,
             Err(error) => panic!("{error}"),
         };
-        shared.borrow_mut().recover(&found);
+        shared.borrow_mut().recover(&recovered);
         let worked = work(&io, &writer, &shared, &mut Rng::new(seed), rounds).await;
         if end == End::Close {
             worked.expect("nothing fails");
@@ -195,14 +195,14 @@ async fn work(
     rounds: u64,
 ) -> Result<(), Failure> {
     for _ in 0..rounds {
-        let (acts, checkpoint) = draw(&shared.borrow(), rng);
-        let voted = acts.iter().any(|act| matches!(act, Act::State(_)));
-        shared.borrow_mut().ask(acts.clone());
+        let (operations, checkpoint) = random_operations(&shared.borrow(), rng);
+        let voted = operations.iter().any(|operation| matches!(operation, Operation::State(_)));
+        shared.borrow_mut().record(operations.clone());
         let (ticket, must_sync) = match checkpoint {
-            Some(checkpoint) => (writer.mark_snapshot(checkpoint), true),
-            None => (writer.append(batch(acts)), voted),
+            Some(checkpoint) => (writer.append_checkpoint(checkpoint), true),
+            None => (writer.append(batch(operations)), voted),
         };
-        shared.borrow_mut().note(ticket, must_sync);
+        shared.borrow_mut().record_ticket(ticket, must_sync);
         if rng.below(3) == 0 {
             writer.wait_durable(ticket).await?;
         }
@@ -223,11 +223,11 @@ async fn work(
 
 /// The next acts of a run: entries at the end, a new term with or without another suffix, or a
 /// checkpoint.
-fn draw(history: &History, rng: &mut Rng) -> (Vec<Act>, Option<Checkpoint>) {
+fn random_operations(history: &History, rng: &mut Rng) -> (Vec<Operation>, Option<Checkpoint>) {
     let model = &history.model;
     let (last, term) = (model.last_index(), model.state.term.0);
     let named = model.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index.0);
-    let mut acts = Vec::new();
+    let mut operations = Vec::new();
     let mut first = last + 1;
     match rng.below(8) {
         0 if last > named + 2 => {
@@ -238,35 +238,35 @@ fn draw(history: &History, rng: &mut Rng) -> (Vec<Act>, Option<Checkpoint>) {
                 root: index * 3,
                 file: format!("{index}.checkpoint"),
             };
-            return (vec![Act::Checkpoint(checkpoint.clone())], Some(checkpoint));
+            return (vec![Operation::Checkpoint(checkpoint.clone())], Some(checkpoint));
         }
         1 => {
             let term = term + 1 + rng.below(2);
-            acts.push(Act::State(hard_state(term, rng.below(3), last)));
+            operations.push(Operation::State(hard_state(term, rng.below(3), last)));
             first -= rng.below(last - named + 1);
         }
         _ => {}
     }
-    let raised = acts.iter().find_map(|act| match act {
-        Act::State(state) => Some(state.term.0),
+    let raised = operations.iter().find_map(|operation| match operation {
+        Operation::State(state) => Some(state.term.0),
         _ => None,
     });
     let term = raised.unwrap_or(term);
-    let count = if acts.is_empty() { 1 + rng.below(4) } else { rng.below(3) };
+    let count = if operations.is_empty() { 1 + rng.below(4) } else { rng.below(3) };
     for index in first..first + count {
         let size = usize::try_from(rng.below(3_500)).expect("small");
-        acts.push(Act::Entry(entry(index, term, size)));
+        operations.push(Operation::Entry(entry(index, term, size)));
     }
-    (acts, None)
+    (operations, None)
 }
 
-fn batch(acts: Vec<Act>) -> Batch {
+fn batch(operations: Vec<Operation>) -> Batch {
     let mut batch = Batch::default();
-    for act in acts {
-        match act {
-            Act::Entry(entry) => batch.entries.push(entry),
-            Act::State(state) => batch.hard_state = Some(state),
-            Act::Checkpoint(_) => unreachable!("a checkpoint is named by itself"),
+    for operation in operations {
+        match operation {
+            Operation::Entry(entry) => batch.entries.push(entry),
+            Operation::State(state) => batch.hard_state = Some(state),
+            Operation::Checkpoint(_) => unreachable!("a checkpoint is named by itself"),
         }
     }
     batch

@@ -8,7 +8,7 @@ use crate::wal::{Checkpoint, Entry, HardState, Recovered, Ticket};
 
 /// One thing asked of a log.
 #[derive(Clone, Debug)]
-pub(super) enum Act {
+pub(super) enum Operation {
     Entry(Entry),
     State(HardState),
     Checkpoint(Checkpoint),
@@ -24,27 +24,27 @@ pub(super) struct Model {
 
 #[derive(Default)]
 pub(super) struct History {
-    acts: Vec<Act>,
+    operations: Vec<Operation>,
     /// How many acts are acknowledged, and how many by an append that asked for a flush.
     pub acknowledged: usize,
     pub flushed: usize,
     tickets: Vec<(Ticket, usize, bool)>,
     /// Torn tails and logs without their first entries that were met.
-    pub cuts: usize,
+    pub torn_tails: usize,
     pub released: usize,
     /// The state after every act.
     pub model: Model,
 }
 
 impl Model {
-    fn act(&mut self, act: &Act) {
-        match act {
-            Act::Entry(entry) => {
+    fn apply(&mut self, operation: &Operation) {
+        match operation {
+            Operation::Entry(entry) => {
                 self.entries.split_off(&entry.index.0);
                 self.entries.insert(entry.index.0, entry.clone());
             }
-            Act::State(state) => self.state = *state,
-            Act::Checkpoint(checkpoint) => self.checkpoint = Some(checkpoint.clone()),
+            Operation::State(state) => self.state = *state,
+            Operation::Checkpoint(checkpoint) => self.checkpoint = Some(checkpoint.clone()),
         }
     }
 
@@ -54,41 +54,42 @@ impl Model {
 
     /// Entries below the checkpoint may be gone; nothing else may differ but a commit that rose
     /// without a write.
-    fn matches(&self, found: &Recovered) -> bool {
+    fn matches(&self, recovered: &Recovered) -> bool {
         let named = self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index.0);
-        let first = found.entries.first().map_or(named + 1, |entry| entry.index.0);
-        let last = found.entries.last().map_or(named, |entry| entry.index.0);
-        let state = found.hard_state;
+        let first = recovered.entries.first().map_or(named + 1, |entry| entry.index.0);
+        let last = recovered.entries.last().map_or(named, |entry| entry.index.0);
+        let state = recovered.hard_state;
         (state.term, state.vote) == (self.state.term, self.state.vote)
-            && found.checkpoint == self.checkpoint
+            && recovered.checkpoint == self.checkpoint
             && first <= named + 1
             && last == self.last_index()
-            && found.entries.iter().zip(first..).all(|(entry, index)| entry.index.0 == index)
-            && found.entries.iter().all(|entry| self.entries.get(&entry.index.0) == Some(entry))
+            && recovered.entries.iter().zip(first..).all(|(entry, index)| entry.index.0 == index)
+            && recovered.entries.iter().all(|entry| self.entries.get(&entry.index.0) == Some(entry))
             && state.commit.0 <= last
     }
 }
 
 impl History {
     /// Notes acts that are about to be appended.
-    pub fn ask(&mut self, acts: Vec<Act>) {
-        for act in acts {
-            self.model.act(&act);
-            self.acts.push(act);
+    pub fn record(&mut self, operations: Vec<Operation>) {
+        for operation in operations {
+            self.model.apply(&operation);
+            self.operations.push(operation);
         }
     }
 
     /// Notes the ticket of everything asked so far.
-    pub fn note(&mut self, ticket: Ticket, must_sync: bool) {
-        self.tickets.push((ticket, self.acts.len(), must_sync));
+    pub fn record_ticket(&mut self, ticket: Ticket, must_sync: bool) {
+        self.tickets.push((ticket, self.operations.len(), must_sync));
     }
 
     /// Notes that a log acknowledged up to `ticket`.
     pub fn acknowledge(&mut self, ticket: Ticket) {
-        for (_, acts, must_sync) in self.tickets.iter().filter(|(noted, ..)| *noted <= ticket) {
-            self.acknowledged = self.acknowledged.max(*acts);
+        for (_, operations, must_sync) in self.tickets.iter().filter(|(noted, ..)| *noted <= ticket)
+        {
+            self.acknowledged = self.acknowledged.max(*operations);
             if *must_sync {
-                self.flushed = self.flushed.max(*acts);
+                self.flushed = self.flushed.max(*operations);
             }
         }
     }
@@ -99,35 +100,36 @@ impl History {
     }
 
     /// Checks what an open found, and goes on from there.
-    pub fn recover(&mut self, found: &Recovered) {
+    pub fn recover(&mut self, recovered: &Recovered) {
         let mut model = Model::default();
         let mut best = None;
-        for count in 0..=self.acts.len() {
+        for count in 0..=self.operations.len() {
             if count > 0 {
-                model.act(&self.acts[count - 1]);
+                model.apply(&self.operations[count - 1]);
             }
-            if count >= self.acknowledged && model.matches(found) {
+            if count >= self.acknowledged && model.matches(recovered) {
                 best = Some((count, model.clone()));
             }
         }
         let Some((count, model)) = best else {
-            let indexes: Vec<u64> = found.entries.iter().map(|entry| entry.index.0).collect();
+            let indexes: Vec<u64> = recovered.entries.iter().map(|entry| entry.index.0).collect();
             panic!(
                 "no prefix of {} acts from {} on is what was found: {:?}, entries {indexes:?}, \
                  checkpoint {:?}, cut {:?}; the model ends at {:?}, {:?}, {:?}",
-                self.acts.len(),
+                self.operations.len(),
                 self.acknowledged,
-                found.hard_state,
-                found.checkpoint,
-                found.cut,
+                recovered.hard_state,
+                recovered.checkpoint,
+                recovered.torn_tail,
                 self.model.state,
                 self.model.last_index(),
                 self.model.checkpoint
             );
         };
-        self.cuts += usize::from(found.cut.is_some());
-        self.released += usize::from(found.entries.first().is_some_and(|entry| entry.index.0 > 1));
-        self.acts.truncate(count);
+        self.torn_tails += usize::from(recovered.torn_tail.is_some());
+        self.released +=
+            usize::from(recovered.entries.first().is_some_and(|entry| entry.index.0 > 1));
+        self.operations.truncate(count);
         self.acknowledged = count;
         self.flushed = count;
         self.tickets.clear();

@@ -1,9 +1,9 @@
 //! The log against a model, over a simulated disk and over a real one.
 
+mod corruption;
 mod crash;
-mod damage;
 mod history;
-mod life;
+mod lifecycle;
 mod real;
 mod salvage;
 mod space;
@@ -55,13 +55,13 @@ impl Rig {
         let (mut io, inbox) = (None, self.inbox.clone());
         self.world.start(self.machine, |started| {
             io = Some(started.clone());
-            started.spawn("inbox", take_in(started.clone(), inbox));
+            started.spawn("inbox", run_inbox(started.clone(), inbox));
         });
-        self.go_on(&io.expect("started"), main)
+        self.run_more(&io.expect("started"), main)
     }
 
     /// Runs more in a living process.
-    pub fn go_on<T: 'static, F: Future<Output = T> + 'static>(
+    pub fn run_more<T: 'static, F: Future<Output = T> + 'static>(
         &mut self,
         io: &Io,
         main: impl FnOnce(Io) -> F,
@@ -90,8 +90,8 @@ impl Rig {
         value
     }
 
-    pub fn look(&self, name: &str) -> Vec<u8> {
-        self.world.look(self.machine, &directory().join(name)).expect("the file is there")
+    pub fn read_file(&self, name: &str) -> Vec<u8> {
+        self.world.read_file(self.machine, &directory().join(name)).expect("the file is there")
     }
 
     pub fn segments(&self) -> Vec<String> {
@@ -101,7 +101,7 @@ impl Rig {
 }
 
 /// Starts what comes into the inbox: a process that sleeps hears nothing else from outside.
-async fn take_in(io: Io, inbox: Inbox) {
+async fn run_inbox(io: Io, inbox: Inbox) {
     loop {
         let work = std::mem::take(&mut *inbox.borrow_mut());
         for future in work {
@@ -123,7 +123,7 @@ pub(super) fn tiny(mode: Mode) -> WalConfig {
         batch_bytes_max: 6 * 1024,
         entry_bytes_max: 4 * 1024,
         flush_interval: Duration::from_millis(20),
-        mark_idle: Duration::from_millis(50),
+        manifest_idle_interval: Duration::from_millis(50),
         catch_up_entries: 4,
         catch_up_bytes_max: 48 * 1024,
         ..WalConfig::new(mode)

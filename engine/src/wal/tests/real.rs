@@ -34,7 +34,7 @@ fn survives_on_a_real_disk() {
             let (writer, recovered) = opened.expect("the log is sound");
             assert_eq!(recovered.entries, entries(1..=3).entries);
             assert_eq!(recovered.hard_state, hard_state(1, 7, 2));
-            assert!(!recovered.clean && !recovered.may_have_lost());
+            assert!(!recovered.clean_shutdown && !recovered.may_have_lost());
             writer.reserve_revisions(Revision(10)).await.expect("a healthy disk");
             for index in 4..=50 {
                 writer.append(entries(index..=index));
@@ -46,7 +46,7 @@ fn survives_on_a_real_disk() {
             let missing = Writer::open(&io, &home.join("none"), config.clone()).await;
             assert!(matches!(missing, Err(OpenError::Missing(_))));
             let (writer, recovered) = Writer::open(&io, &home, config).await.expect("sound");
-            assert!(recovered.clean);
+            assert!(recovered.clean_shutdown);
             assert_eq!(recovered.entries, entries(1..=50).entries);
             assert_eq!(recovered.revision_ceiling, Revision(1 << 20));
             assert_eq!(writer.gauges().oldest_index, RaftIndex(1));
@@ -74,8 +74,8 @@ fn a_linked_file_is_not_disposed_of() {
             writer.dispose(&home.join(name)).await;
             assert_eq!(home.join(name).exists(), name != "alone", "{name}");
         }
-        writer.room_is_back(Some((&home.join("hard"), 4))).await;
-        assert_eq!(writer.lend_room().await, None, "nor is it the room of the next");
+        writer.return_reserve(Some((&home.join("hard"), 4))).await;
+        assert_eq!(writer.take_reserve().await, None, "nor is it the room of the next");
         writer.close().await.expect("a healthy disk");
     });
     std::fs::remove_dir_all(&directory).expect("it is ours");

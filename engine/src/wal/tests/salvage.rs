@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use ringbolt_io::sim::{CrashKind, Damage};
-use ringbolt_io::{AlignedBuffer, Durability, OpenHow};
+use ringbolt_io::{AlignedBuffer, Durability, OpenFlags};
 
-use super::damage::{ALONE, batches, first_entry, rig_with_log};
+use super::corruption::{NO_CHECKPOINT, batches, first_entry, rig_with_wal};
 use super::{Rig, directory, entries, open_or_create, tiny};
 use crate::types::{RaftIndex, Term};
 use crate::wal::format::BLOCK_BYTES;
-use crate::wal::mark::{MARK_FILE, SLOT_BYTES};
-use crate::wal::{Checkpoint, Known, Mode, OpenError, Recovered, Writer};
+use crate::wal::manifest::{MANIFEST_FILE, SLOT_BYTES};
+use crate::wal::{Checkpoint, Mode, OpenError, Recovered, RepairHints, Writer};
 
 /// What the checkpoint covers.
 const COVERED: u64 = 30;
@@ -30,7 +30,7 @@ fn rig_with_checkpoint() -> Rig {
         for index in 1..=LAST {
             writer.wait_durable(writer.append(entries(index..=index))).await.expect("sound");
             if index == COVERED + 3 {
-                writer.wait_durable(writer.mark_snapshot(checkpoint())).await.expect("sound");
+                writer.wait_durable(writer.append_checkpoint(checkpoint())).await.expect("sound");
                 writer.release_before(RaftIndex(COVERED + 1));
             }
         }
@@ -44,17 +44,17 @@ fn rig_with_checkpoint() -> Rig {
 /// Accepts the loss; what was found, `None` when a crash came between.
 fn accept(rig: &mut Rig) -> Option<Recovered> {
     rig.run_and_kill(|io| async move {
-        let known = Known { checkpoint: Some(checkpoint()), ..ALONE };
+        let known = RepairHints { checkpoint: Some(checkpoint()), ..NO_CHECKPOINT };
         let opened = Writer::accept_loss(&io, &directory(), tiny(Mode::Safe), &known).await;
         opened.expect("accepted").1
     })
 }
 
 /// The checkpoint and every entry above it up to `last` are there.
-fn holds(found: &Recovered, last: u64) {
-    assert_eq!(found.checkpoint, Some(checkpoint()));
-    let above = found.entries.iter().filter(|entry| entry.index.0 > COVERED);
-    assert!(above.eq(&entries(COVERED + 1..=last).entries), "{last}: {:?}", found.entries);
+fn assert_holds(recovered: &Recovered, last: u64) {
+    assert_eq!(recovered.checkpoint, Some(checkpoint()));
+    let above = recovered.entries.iter().filter(|entry| entry.index.0 > COVERED);
+    assert!(above.eq(&entries(COVERED + 1..=last).entries), "{last}: {:?}", recovered.entries);
 }
 
 fn open(rig: &mut Rig) -> Recovered {
@@ -67,21 +67,21 @@ fn open(rig: &mut Rig) -> Recovered {
 /// Rot in an entry that the newest checkpoint covers took every entry above the checkpoint along,
 /// though all of them were whole. Now the first entry lost is the first that is damaged above it.
 #[test]
-fn covered_damage_costs_nothing() {
+fn corruption_below_the_checkpoint_loses_no_entry() {
     for (name, offset, _) in batches(&rig_with_checkpoint()) {
         let mut rig = rig_with_checkpoint();
         let damaged = first_entry(&rig, &name, offset).filter(|index| *index > COVERED);
         let last = damaged.map_or(LAST, |index| index - 1);
         let path = directory().join(name);
         assert!(rig.world.damage(rig.machine, &path, offset + 40, Damage::FlipBit(1)));
-        holds(&accept(&mut rig).expect("nothing crashed it"), last);
-        holds(&open(&mut rig), last);
+        assert_holds(&accept(&mut rig).expect("nothing crashed it"), last);
+        assert_holds(&open(&mut rig), last);
     }
 }
 
 /// The disk wrote an earlier batch over a later one. It does not take back what stands between.
 #[test]
-fn a_batch_in_a_wrong_place_replaces_nothing() {
+fn a_misdirected_write_supersedes_no_entry() {
     let places = batches(&rig_with_checkpoint());
     for three in places.windows(3).filter(|three| three[0].0 == three[2].0 && three[0].1 > 0) {
         let mut rig = rig_with_checkpoint();
@@ -91,15 +91,15 @@ fn a_batch_in_a_wrong_place_replaces_nothing() {
         let lost = first_entry(&rig, &name, to).filter(|index| *index > COVERED);
         let last = lost.map_or(LAST, |index| index - 1);
         let from = usize::try_from(from).expect("small");
-        let bytes = rig.look(&name)[from..from + size].to_vec();
+        let bytes = rig.read_file(&name)[from..from + size].to_vec();
         rig.run_and_kill(move |io| async move {
             let path = directory().join(name);
-            let file = io.disk().open(&path, OpenHow::LOG).await.expect("it is there");
+            let file = io.disk().open(&path, OpenFlags::WAL).await.expect("it is there");
             let mut buffer = AlignedBuffer::zeroed(BLOCK_BYTES);
             buffer.copy_from_slice(&bytes);
             file.write_at(buffer, to, Durability::Disk).await.0.expect("sound");
         });
-        holds(&accept(&mut rig).expect("nothing crashed it"), last);
+        assert_holds(&accept(&mut rig).expect("nothing crashed it"), last);
     }
 }
 
@@ -115,8 +115,8 @@ fn a_salvage_survives_a_crash_at_every_operation() {
             assert!(rig.world.damage(rig.machine, &path, offset + 40, Damage::FlipBit(1)));
             rig.world.crash_after_ops(rig.machine, count, kind);
             let finished = accept(&mut rig).is_some();
-            holds(&accept(&mut rig).expect("nothing crashed it"), LAST);
-            holds(&open(&mut rig), LAST);
+            assert_holds(&accept(&mut rig).expect("nothing crashed it"), LAST);
+            assert_holds(&open(&mut rig), LAST);
             if finished {
                 assert!(count > 60, "only {count} operations");
                 break;
@@ -129,17 +129,17 @@ fn a_salvage_survives_a_crash_at_every_operation() {
 /// accepted the loss zeroed the block and died: the next start took the rest for a torn tail, said
 /// nothing of a loss, and gave the revision of that write out again.
 #[test]
-fn a_loss_is_written_down_before_it_looks_whole() {
+fn the_loss_is_recorded_before_unreadable_blocks_are_zeroed() {
     for count in 1.. {
-        let mut rig = rig_with_log(false);
+        let mut rig = rig_with_wal(false);
         let (name, offset, _) = batches(&rig).pop().expect("a log");
         rig.world.disk_faults(rig.machine, |faults| faults.unreadable = vec![(name, offset)]);
         rig.world.crash_after_ops(rig.machine, count, CrashKind::Process);
         let accepted = rig.run_and_kill(|io| async move {
-            Writer::accept_loss(&io, &directory(), tiny(Mode::Safe), &ALONE).await.map(drop)
+            Writer::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await.map(drop)
         });
         let opened = rig.run_and_kill(|io| async move {
-            open_or_create(&io, tiny(Mode::Safe)).await.map(|(_, found)| found.shortened)
+            open_or_create(&io, tiny(Mode::Safe)).await.map(|(_, recovered)| recovered.shortened)
         });
         match opened.expect("nothing crashed it") {
             Ok(shortened) => assert!(shortened, "after {count} operations"),
@@ -155,16 +155,16 @@ fn a_loss_is_written_down_before_it_looks_whole() {
 /// With the mark lost and the first block of one segment besides, everything before that segment
 /// was taken for free space.
 #[test]
-fn a_mark_made_anew_finds_what_lies_before_a_lost_start() {
+fn a_rebuilt_manifest_lists_segments_before_a_lost_start_record() {
     let places = batches(&rig_with_checkpoint());
     for (name, ..) in places.into_iter().filter(|(_, offset, _)| *offset == 0) {
         let mut rig = rig_with_checkpoint();
-        let mark = directory().join(MARK_FILE);
+        let manifest = directory().join(MANIFEST_FILE);
         for slot in [0, SLOT_BYTES as u64] {
-            assert!(rig.world.damage(rig.machine, &mark, slot + 20, Damage::FlipBit(1)));
+            assert!(rig.world.damage(rig.machine, &manifest, slot + 20, Damage::FlipBit(1)));
         }
         assert!(rig.world.damage(rig.machine, &directory().join(name), 0, Damage::ZeroBlock));
-        holds(&accept(&mut rig).expect("nothing crashed it"), LAST);
-        holds(&open(&mut rig), LAST);
+        assert_holds(&accept(&mut rig).expect("nothing crashed it"), LAST);
+        assert_holds(&open(&mut rig), LAST);
     }
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{Rig, directory, entry, open_or_create, tiny};
-use crate::limits::WAL_END_BYTES_KEPT;
+use crate::limits::WAL_TAIL_RESERVE_BYTES;
 use crate::types::{RaftIndex, Term};
 use crate::wal::{Batch, Checkpoint, Mode, WalConfig, Writer};
 
@@ -16,7 +16,7 @@ fn append(writer: &Writer, index: u64) -> crate::wal::Ticket {
 /// Fills the disk, finds the refusal while the reserve still takes writes, then once gets space by
 /// a checkpoint and once by a larger disk.
 #[test]
-fn refuses_before_the_reserve_is_used_and_resumes() {
+fn writes_are_refused_before_the_spare_segment_is_used_and_resume() {
     for by_release in [true, false] {
         let mut rig = Rig::new(20);
         // The tiny log begins with three segments of 16 KiB and a mark of 8 KiB.
@@ -26,7 +26,7 @@ fn refuses_before_the_reserve_is_used_and_resumes() {
             io.sleep(Duration::from_secs(2)).await;
             assert_eq!(writer.gauges().segments_free, 2, "one to use, one in reserve");
             let mut index = 0;
-            while writer.accepts(3_000) {
+            while writer.admits_write(3_000) {
                 index += 1;
                 writer.wait_durable(append(&writer, index)).await.expect("sound");
                 io.sleep(Duration::from_millis(100)).await;
@@ -37,27 +37,27 @@ fn refuses_before_the_reserve_is_used_and_resumes() {
             // What gives space back, and consensus, may go on.
             index += 1;
             writer.wait_durable(append(&writer, index)).await.expect("the reserve takes it");
-            assert!(!writer.accepts(3_000));
+            assert!(!writer.admits_write(3_000));
             (io, writer, index)
         });
         let (io, writer, index) = filled.expect("nothing crashed it");
         if by_release {
-            rig.go_on(&io, move |io| async move {
+            rig.run_more(&io, move |io| async move {
                 let (at, term) = (RaftIndex(index), Term(1));
                 let file = "checkpoint".to_owned();
                 let named = Checkpoint { index: at, term, root: 1, file };
-                writer.wait_durable(writer.mark_snapshot(named)).await.expect("the reserve");
+                writer.wait_durable(writer.append_checkpoint(named)).await.expect("the reserve");
                 writer.wait_durable(append(&writer, index + 1)).await.expect("the reserve");
                 writer.release_before(RaftIndex(index + 1));
                 io.sleep(Duration::from_secs(3)).await;
-                assert!(writer.accepts(3_000), "{:?}", writer.gauges());
+                assert!(writer.admits_write(3_000), "{:?}", writer.gauges());
                 assert!(writer.gauges().segments_free >= 2, "{:?}", writer.gauges());
             });
         } else {
             rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = None);
-            rig.go_on(&io, move |io| async move {
+            rig.run_more(&io, move |io| async move {
                 io.sleep(Duration::from_secs(3)).await;
-                assert!(writer.accepts(3_000), "{:?}", writer.gauges());
+                assert!(writer.admits_write(3_000), "{:?}", writer.gauges());
                 assert!(writer.gauges().segments_free >= 2, "{:?}", writer.gauges());
             });
         }
@@ -67,52 +67,52 @@ fn refuses_before_the_reserve_is_used_and_resumes() {
 /// A refusal of the disk was remembered after it no longer mattered: when the next checkpoint
 /// needed more, ordinary writes were refused on a disk with room before it was asked.
 #[test]
-fn an_old_refusal_is_forgotten() {
+fn a_stale_allocation_failure_does_not_block_writes() {
     let mut rig = Rig::new(23);
     let opened = rig.run(|io| async move {
         let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
-        writer.keep_room(50_000);
+        writer.reserve_checkpoint_space(50_000);
         io.sleep(Duration::from_secs(5)).await;
-        assert!(writer.accepts(1), "{:?}", writer.gauges());
+        assert!(writer.admits_write(1), "{:?}", writer.gauges());
         (io, writer)
     });
     let (io, writer) = opened.expect("nothing crashed it");
     let used = rig.world.used_bytes(rig.machine);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
-    let refused = rig.go_on(&io, move |io| async move {
-        writer.keep_room(5_000_000);
+    let refused = rig.run_more(&io, move |io| async move {
+        writer.reserve_checkpoint_space(5_000_000);
         io.sleep(Duration::from_secs(5)).await;
-        assert!(!writer.accepts(1), "the next checkpoint has no room");
-        writer.keep_room(50_000);
+        assert!(!writer.admits_write(1), "the next checkpoint has no room");
+        writer.reserve_checkpoint_space(50_000);
         io.sleep(Duration::from_secs(5)).await;
-        assert!(writer.accepts(1), "{:?}", writer.gauges());
+        assert!(writer.admits_write(1), "{:?}", writer.gauges());
         (io, writer)
     });
     let (io, writer) = refused.expect("nothing crashed it");
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = None);
-    rig.go_on(&io, move |_| async move {
-        writer.keep_room(5_000_000);
-        assert!(writer.accepts(1), "there is room, and nobody has asked yet");
+    rig.run_more(&io, move |_| async move {
+        writer.reserve_checkpoint_space(5_000_000);
+        assert!(writer.admits_write(1), "there is room, and nobody has asked yet");
     });
 }
 
 /// After an orderly stop on a full disk the log went on in a segment that was full, without another
 /// one: not even what gives space back found a place, and the start never ended.
 #[test]
-fn a_full_log_on_a_full_disk_has_a_place_after_an_orderly_stop() {
+fn a_full_wal_on_a_full_disk_has_capacity_after_a_clean_shutdown() {
     let mut rig = Rig::new(24);
     let opened = rig.run(|io| async move {
         let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
-        writer.keep_room(50_000);
+        writer.reserve_checkpoint_space(50_000);
         io.sleep(Duration::from_secs(5)).await;
         (io, writer)
     });
     let (io, writer) = opened.expect("nothing crashed it");
     let used = rig.world.used_bytes(rig.machine);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
-    rig.go_on(&io, |io| async move {
+    rig.run_more(&io, |io| async move {
         let mut index = 0;
-        while writer.takes(0, 3_000, 0) {
+        while writer.has_capacity(0, 3_000, 0) {
             index += 1;
             writer.wait_durable(append(&writer, index)).await.expect("sound");
             io.sleep(Duration::from_millis(100)).await;
@@ -124,13 +124,13 @@ fn a_full_log_on_a_full_disk_has_a_place_after_an_orderly_stop() {
     rig.run(|io| async move {
         let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         io.sleep(Duration::from_secs(5)).await;
-        assert!(writer.takes(0, 1, WAL_END_BYTES_KEPT), "{:?}", writer.gauges());
+        assert!(writer.has_capacity(0, 1, WAL_TAIL_RESERVE_BYTES), "{:?}", writer.gauges());
     });
 }
 
 /// With no segment left at all what is appended waits, and is written once there is room.
 #[test]
-fn waits_for_a_segment_when_even_the_reserve_is_full() {
+fn appends_wait_when_no_segment_is_left() {
     let mut rig = Rig::new(21);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(60 * 1024));
     let filled = rig.run(|io| async move {
@@ -143,26 +143,26 @@ fn waits_for_a_segment_when_even_the_reserve_is_full() {
         io.sleep(Duration::from_secs(5)).await;
         assert!(writer.failure().is_none());
         assert!(writer.durable() < last);
-        assert!(!writer.accepts(1));
+        assert!(!writer.admits_write(1));
         (io, writer, last)
     });
     let (io, writer, last) = filled.expect("nothing crashed it");
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = None);
-    rig.go_on(&io, move |_| async move {
+    rig.run_more(&io, move |_| async move {
         writer.wait_durable(last).await.expect("room came back");
         writer.close().await.expect("sound");
     });
     rig.world.crash(rig.machine, ringbolt_io::sim::CrashKind::Power);
     rig.run(|io| async move {
-        let (_, found) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
-        assert_eq!(found.entries.len(), 20);
+        let (_, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        assert_eq!(recovered.entries.len(), 20);
     });
 }
 
 /// A log that has no segment left and cannot make one, for another reason than space, stops (W7).
 /// It happened on a file system that had failed under the zeroing: all who waited, waited for ever.
 #[test]
-fn a_broken_disk_is_not_waited_for() {
+fn a_broken_disk_stops_a_wal_without_segments() {
     let mut rig = Rig::new(22);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(60 * 1024));
     let filled = rig.run(|io| async move {
@@ -179,7 +179,7 @@ fn a_broken_disk_is_not_waited_for() {
         faults.capacity_bytes = None;
         faults.sync_error_ppm = 1_000_000;
     });
-    rig.go_on(&io, move |io| async move {
+    rig.run_more(&io, move |io| async move {
         io.sleep(Duration::from_secs(5)).await;
         let failure = writer.failure().expect("no segment comes: it stops");
         assert!(failure.file.to_string_lossy().ends_with(".wal"), "{failure}");
@@ -190,7 +190,7 @@ fn a_broken_disk_is_not_waited_for() {
 /// A start that finds no room for what its flags ask for takes nothing away: with the flags of
 /// before, and room for a segment, the log opens and holds everything.
 #[test]
-fn a_start_that_fails_for_space_takes_nothing_away() {
+fn an_open_that_fails_with_enospc_loses_nothing() {
     for seed in 0..8 {
         let mut rig = Rig::new(seed);
         rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(60 * 1024));
@@ -222,33 +222,33 @@ fn a_start_that_fails_for_space_takes_nothing_away() {
 /// Ordinary writes end while the list of segments has room for what frees them. All of it could be
 /// taken: the record that names a checkpoint then had nowhere to go.
 #[test]
-fn the_last_segments_of_the_list_are_for_what_frees_them() {
+fn the_last_list_slots_are_kept_for_freeing_space() {
     let mut rig = Rig::new(24);
     rig.run(|io| async move {
         let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         let mut index = 0;
-        while writer.accepts(3_000) {
+        while writer.admits_write(3_000) {
             index += 1;
             writer.wait_durable(append(&writer, index)).await.expect("sound");
         }
-        assert!(writer.is_long(), "a checkpoint was due long before");
+        assert!(writer.has_many_segments(), "a checkpoint was due long before");
         for _ in 0..30 {
             index += 1;
             writer.wait_durable(append(&writer, index)).await.expect("kept for it");
         }
         let (at, term) = (RaftIndex(index), Term(1));
         let named = Checkpoint { index: at, term, root: 1, file: "checkpoint".to_owned() };
-        writer.wait_durable(writer.mark_snapshot(named)).await.expect("kept for it");
+        writer.wait_durable(writer.append_checkpoint(named)).await.expect("kept for it");
         writer.release_before(RaftIndex(index + 1));
         io.sleep(Duration::from_secs(3)).await;
-        assert!(writer.accepts(3_000) && !writer.is_long(), "{:?}", writer.gauges());
+        assert!(writer.admits_write(3_000) && !writer.has_many_segments(), "{:?}", writer.gauges());
     });
 }
 
 /// Segments from before a larger limit of requests counted as spare ones when they were released,
 /// though the largest entry does not fit them: no other was zeroed, and writes waited for ever.
 #[test]
-fn segments_too_small_for_the_largest_entry_are_no_spare_ones() {
+fn undersized_segments_do_not_count_as_spare() {
     let mut rig = Rig::new(25);
     rig.run(|io| async move {
         let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
@@ -263,14 +263,14 @@ fn segments_too_small_for_the_largest_entry_are_no_spare_ones() {
         let (writer, _) = open_or_create(&io, larger).await.expect("sound");
         let (index, term) = (RaftIndex(40), Term(1));
         let named = Checkpoint { index, term, root: 1, file: "checkpoint".to_owned() };
-        writer.wait_durable(writer.mark_snapshot(named)).await.expect("sound");
+        writer.wait_durable(writer.append_checkpoint(named)).await.expect("sound");
         io.sleep(Duration::from_secs(2)).await;
         (io, writer)
     });
     let (io, writer) = opened.expect("nothing crashed it");
     let used = rig.world.used_bytes(rig.machine);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
-    let filled = rig.go_on(&io, |io| async move {
+    let filled = rig.run_more(&io, |io| async move {
         let tickets: Vec<_> = (41..=200).map(|index| append(&writer, index)).collect();
         let last = tickets[tickets.len() - 1];
         io.sleep(Duration::from_secs(5)).await;
@@ -281,7 +281,7 @@ fn segments_too_small_for_the_largest_entry_are_no_spare_ones() {
     });
     let (writer, last) = filled.expect("nothing crashed it");
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = None);
-    rig.go_on(&io, move |_| async move {
+    rig.run_more(&io, move |_| async move {
         writer.wait_durable(last).await.expect("room came back");
     });
 }
@@ -289,7 +289,7 @@ fn segments_too_small_for_the_largest_entry_are_no_spare_ones() {
 /// Unused segments that had grown in a better time kept their space from the next checkpoint: on a
 /// full disk it waited for ever, and every ordinary write with it.
 #[test]
-fn unused_segments_give_way_to_the_next_checkpoint() {
+fn unused_segments_shrink_for_the_checkpoint_reserve() {
     let mut rig = Rig::new(26);
     let config = WalConfig { segment_bytes_max: 512 * 1024, ..tiny(Mode::Safe) };
     let again = config.clone();
@@ -301,7 +301,7 @@ fn unused_segments_give_way_to_the_next_checkpoint() {
         }
         let (index, term) = (RaftIndex(600), Term(1));
         let named = Checkpoint { index, term, root: 1, file: "checkpoint".to_owned() };
-        writer.wait_durable(writer.mark_snapshot(named)).await.expect("sound");
+        writer.wait_durable(writer.append_checkpoint(named)).await.expect("sound");
         writer.release_before(RaftIndex(601));
         io.sleep(Duration::from_secs(2)).await;
         (io, writer)
@@ -309,10 +309,10 @@ fn unused_segments_give_way_to_the_next_checkpoint() {
     let (io, writer) = opened.expect("nothing crashed it");
     let used = rig.world.used_bytes(rig.machine);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
-    rig.go_on(&io, |io| async move {
-        writer.keep_room(500 * 1024);
+    rig.run_more(&io, |io| async move {
+        writer.reserve_checkpoint_space(500 * 1024);
         io.sleep(Duration::from_secs(5)).await;
-        assert!(writer.accepts(3_000), "{:?}", writer.gauges());
+        assert!(writer.admits_write(3_000), "{:?}", writer.gauges());
         assert!(writer.gauges().segments_free >= 2, "{:?}", writer.gauges());
         for index in 601..=603 {
             writer.wait_durable(append(&writer, index)).await.expect("it goes on");
@@ -320,8 +320,8 @@ fn unused_segments_give_way_to_the_next_checkpoint() {
     });
     rig.world.crash(rig.machine, ringbolt_io::sim::CrashKind::Power);
     rig.run(|io| async move {
-        let (_, found) = open_or_create(&io, again).await.expect("sound");
-        assert_eq!(found.entries.last().map(|entry| entry.index.0), Some(603));
+        let (_, recovered) = open_or_create(&io, again).await.expect("sound");
+        assert_eq!(recovered.entries.last().map(|entry| entry.index.0), Some(603));
     });
 }
 
@@ -350,26 +350,26 @@ fn a_full_disk_does_not_wait_for_disposal() {
 /// A start on a full disk was refused while the last write of a killed process still held the
 /// space of its unfinished checkpoint.
 #[test]
-fn a_start_waits_for_the_space_that_a_killed_process_holds() {
+fn an_open_waits_for_space_held_by_a_killed_process() {
     let mut rig = Rig::new(10);
-    let life = |io: ringbolt_io::Io| async move {
-        let (writer, found) = open_or_create(&io, tiny(Mode::Safe)).await.ok()?;
-        writer.wait_durable(append(&writer, found.entries.len() as u64 + 1)).await.ok()
+    let run = |io: ringbolt_io::Io| async move {
+        let (writer, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.ok()?;
+        writer.wait_durable(append(&writer, recovered.entries.len() as u64 + 1)).await.ok()
     };
-    rig.run_and_kill(life).flatten().expect("there is space");
+    rig.run_and_kill(run).flatten().expect("there is space");
     let held = std::path::Path::new("/data/held");
     rig.world.make_file(rig.machine, held, &vec![1; 1 << 16]);
     let used = rig.world.used_bytes(rig.machine);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
-    assert!((0..10).any(|_| rig.run_and_kill(life).flatten().is_none()), "segments are used up");
+    assert!((0..10).any(|_| rig.run_and_kill(run).flatten().is_none()), "segments are used up");
     let lived = rig.run(|io| async move {
-        let file = io.disk().open(held, ringbolt_io::OpenHow::CREATE).await.expect("it is there");
+        let file = io.disk().open(held, ringbolt_io::OpenFlags::CREATE).await.expect("it is there");
         let late = io.clone();
         io.spawn("late", async move {
             late.sleep(Duration::from_secs(1)).await;
             file.truncate(0).await.expect("sound");
         });
-        life(io).await
+        run(io).await
     });
     assert!(lived.flatten().is_some());
 }

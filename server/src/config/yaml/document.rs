@@ -52,7 +52,7 @@ pub struct Document {
 }
 
 /// A sequence or mapping whose end has not been read yet.
-struct Open {
+struct OpenCollection {
     line: usize,
     anchor: usize,
     is_map: bool,
@@ -77,7 +77,7 @@ impl Document {
         let mut events = Parser::new_from_str_with_options(text, options());
         let mut document = Document::default();
         let mut anchors = BTreeMap::new();
-        let mut open: Vec<Open> = Vec::new();
+        let mut open: Vec<OpenCollection> = Vec::new();
         let mut key_budget = YAML_KEY_BYTES_MAX;
         for event in events.by_ref() {
             let (event, span) = event.map_err(|error| syntax_error(&error))?;
@@ -85,7 +85,7 @@ impl Document {
             let (id, anchor) = match event {
                 Event::SequenceStart(_, anchor, _) | Event::MappingStart(_, anchor, _) => {
                     let is_map = matches!(event, Event::MappingStart(..));
-                    open.push(Open { line, anchor, is_map, children: Vec::new() });
+                    open.push(OpenCollection { line, anchor, is_map, children: Vec::new() });
                     continue;
                 }
                 Event::SequenceEnd | Event::MappingEnd => {
@@ -102,7 +102,7 @@ impl Document {
                     let is_missing = value == "~" && span.slice(text) != Some("~");
                     let value = if is_missing && style == ScalarStyle::Plain { "" } else { &value };
                     let content = scalar(value, style, tag.as_deref())
-                        .map_err(|why| format!("line {line}: {why}"))?;
+                        .map_err(|reason| format!("line {line}: {reason}"))?;
                     (document.add(line, content), Some(anchor))
                 }
                 Event::Alias(anchor) => match anchors.get(&anchor) {

@@ -5,10 +5,10 @@
 //! are sequences. Unknown keys have no effect, as in etcd, but a warning names them.
 
 mod document;
-mod mismatch;
 mod scalar;
 #[cfg(test)]
 mod tests;
+mod type_error;
 
 use std::collections::BTreeMap;
 
@@ -19,15 +19,15 @@ use super::number::GoDuration;
 use super::table::{self, Flag, Kind, flags};
 use super::value::{Settings, Source, Value};
 use document::{Content, Document, Node, NodeId};
-use mismatch::shown;
 use scalar::Unit;
+use type_error::truncated;
 
 /// String keys that hold a number: `1.0` and `1e3` stand for their value there.
 const NUMERIC_STRINGS: [&str; 2] = ["auto-compaction-retention", "unix-socket-owner"];
 
 /// Why a file cannot be used.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum FileError {
     /// Told as a log line: exit 1.
     Verify(String),
     /// Told as the only line on standard error: exit 1.
@@ -57,33 +57,34 @@ pub fn parse(
     text: &str,
     holds_store: HoldsStore<'_>,
     notices: &mut Vec<Notice>,
-) -> Result<Settings, Trouble> {
-    let document = Document::parse(text)
-        .map_err(|why| Trouble::Verify(format!("error converting YAML to JSON: yaml: {why}")))?;
+) -> Result<Settings, FileError> {
+    let document = Document::parse(text).map_err(|reason| {
+        FileError::Verify(format!("error converting YAML to JSON: yaml: {reason}"))
+    })?;
     let known: BTreeMap<&str, Flag> =
         flags().filter(|flag| !flag.yaml.is_empty()).map(|flag| (flag.yaml, flag)).collect();
     let mut keys = Keys::default();
     if let Some(root) = document.root {
-        keys.collect(&document, root, "", &known).map_err(Trouble::Verify)?;
+        keys.collect(&document, root, "", &known).map_err(FileError::Verify)?;
     }
     let mut settings = Settings::default();
     let mut bad_urls = None;
     for (key, node) in &keys.values {
         let flag = &known[key];
-        notices.extend(surprise(flag, node));
+        notices.extend(ambiguity_warning(flag, node));
         if matches!(node.content, Content::Null(_)) {
             continue;
         }
         match convert(flag, node, &document) {
             Ok(value) => settings.set(flag, value, Source::File),
-            Err(trouble @ Trouble::Verify(_)) => return Err(trouble),
+            Err(error @ FileError::Verify(_)) => return Err(error),
             Err(other) => bad_urls = bad_urls.or(Some(other)),
         }
     }
-    if let Some(trouble) = bad_urls {
-        return Err(trouble);
+    if let Some(error) = bad_urls {
+        return Err(error);
     }
-    check_store_is_found(&keys, &settings, holds_store).map_err(Trouble::Verify)?;
+    check_store_is_found(&keys, &settings, holds_store).map_err(FileError::Verify)?;
     warn_of_ignored(&document, keys, &known, notices);
     Ok(settings)
 }
@@ -101,21 +102,23 @@ impl<'a> Keys<'a> {
         let map = match &node.content {
             Content::Map(map) => map,
             Content::Null(_) => return Ok(()),
-            _ if section.is_empty() => return Err(mismatch::of_root(node)),
-            _ => return Err(mismatch::of_section(node, section)),
+            _ if section.is_empty() => return Err(type_error::of_root(node)),
+            _ => return Err(type_error::of_section(node, section)),
         };
         let prefix = if section.is_empty() { String::new() } else { format!("{section}.") };
         // Byte order decides between two spellings of a key, as in etcd: the lower case counts.
         for (name, id) in map {
             if self.unknown.len() + self.repeated.len() > YAML_IGNORED_KEYS_MAX {
-                let why = "keys are unknown or repeated; is it a configuration file for etcd?";
-                return Err(format!("more than {YAML_IGNORED_KEYS_MAX} of the file's {why}"));
+                let reason = "keys are unknown or repeated; is it a configuration file for etcd?";
+                return Err(format!("more than {YAML_IGNORED_KEYS_MAX} of the file's {reason}"));
             }
             let key = format!("{prefix}{}", name.to_ascii_lowercase());
             let below = format!("{key}.");
             let value = document.node(*id);
             match known.get(key.as_str()) {
-                _ if name.contains('.') => self.unknown.push(format!("{prefix}{}", shown(name))),
+                _ if name.contains('.') => {
+                    self.unknown.push(format!("{prefix}{}", truncated(name)))
+                }
                 Some(flag) => {
                     if self.values.contains_key(flag.yaml) {
                         if matches!(value.content, Content::Null(_)) {
@@ -132,15 +135,15 @@ impl<'a> Keys<'a> {
                 None if known.keys().any(|other| other.starts_with(&below)) => {
                     self.collect(document, *id, &key, known)?;
                 }
-                None => self.unknown.push(format!("{prefix}{}", shown(name))),
+                None => self.unknown.push(format!("{prefix}{}", truncated(name))),
             }
         }
         Ok(())
     }
 }
 
-fn convert(flag: &Flag, node: &Node, document: &Document) -> Result<Value, Trouble> {
-    let wrong = |node: &Node| Trouble::Verify(mismatch::of_value(node, flag));
+fn convert(flag: &Flag, node: &Node, document: &Document) -> Result<Value, FileError> {
+    let wrong = |node: &Node| FileError::Verify(type_error::of_value(node, flag));
     let default = || Value::parse(flag.kind, flag.default).expect("defaults are sound");
     let value = match (flag.kind, &node.content) {
         (Kind::Bool, Content::Plain(text)) => scalar::boolean(text).map(Value::Bool),
@@ -152,10 +155,10 @@ fn convert(flag: &Flag, node: &Node, document: &Document) -> Result<Value, Troub
         (Kind::List | Kind::Set | Kind::Repeated, Content::List(entries)) => {
             let entries = entries.iter().map(|id| document.node(*id));
             let texts = entries.map(|entry| string(entry).ok_or_else(|| wrong(entry)));
-            let texts = texts.collect::<Result<Vec<&str>, Trouble>>()?;
+            let texts = texts.collect::<Result<Vec<&str>, FileError>>()?;
             if texts.iter().map(|text| text.len()).sum::<usize>() > YAML_LIST_BYTES_MAX {
-                let why = format!("{} is longer than {YAML_LIST_BYTES_MAX} bytes", flag.yaml);
-                return Err(Trouble::Verify(format!("line {}: {why}; shorten it", node.line)));
+                let reason = format!("{} is longer than {YAML_LIST_BYTES_MAX} bytes", flag.yaml);
+                return Err(FileError::Verify(format!("line {}: {reason}; shorten it", node.line)));
             }
             Some(Value::List(texts.into_iter().map(str::to_owned).collect()))
         }
@@ -171,7 +174,7 @@ fn convert(flag: &Flag, node: &Node, document: &Document) -> Result<Value, Troub
             if is_ignored || (text.is_empty() && matches!(kind, Kind::Origins | Kind::Word(_))) {
                 return Ok(default());
             }
-            Some(Value::parse(kind, text).map_err(|why| unreadable(flag, text, why))?)
+            Some(Value::parse(kind, text).map_err(|reason| parse_error(flag, text, reason))?)
         }
     };
     value.ok_or_else(|| wrong(node))
@@ -198,23 +201,25 @@ fn string(node: &Node) -> Option<&str> {
     }
 }
 
-fn unreadable(flag: &Flag, text: &str, why: String) -> Trouble {
+fn parse_error(flag: &Flag, text: &str, reason: String) -> FileError {
     match flag.kind {
-        Kind::Urls => Trouble::Plain(format!("unexpected error setting up {}: {why}", flag.name)),
-        Kind::Origins => Trouble::Panic(format!("new UniqueURLs should never fail: {why}")),
+        Kind::Urls => {
+            FileError::Plain(format!("unexpected error setting up {}: {reason}", flag.name))
+        }
+        Kind::Origins => FileError::Panic(format!("new UniqueURLs should never fail: {reason}")),
         Kind::Word(_) if flag.name == "initial-cluster-state" => {
-            Trouble::Verify(format!("unexpected clusterState {text:?}"))
+            FileError::Verify(format!("unexpected clusterState {text:?}"))
         }
         Kind::Word(words) => {
             let words = words.join(", ");
-            Trouble::Verify(format!("invalid value {text:?} for {}: one of {words}", flag.yaml))
+            FileError::Verify(format!("invalid value {text:?} for {}: one of {words}", flag.yaml))
         }
-        _ => Trouble::Verify(why),
+        _ => FileError::Verify(reason),
     }
 }
 
 /// A warning for a value that YAML, and so etcd, reads otherwise than it may look.
-fn surprise(flag: &Flag, node: &Node) -> Option<Notice> {
+fn ambiguity_warning(flag: &Flag, node: &Node) -> Option<Notice> {
     let is_number = matches!(flag.kind, Kind::Uint | Kind::Uint32 | Kind::Int | Kind::Duration);
     let (message, text) = match &node.content {
         Content::Null(text) if flag.kind == Kind::Text && !text.is_empty() => {
@@ -225,7 +230,7 @@ fn surprise(flag: &Flag, node: &Node) -> Option<Notice> {
         }
         _ => return None,
     };
-    let (key, value) = (flag.yaml.into(), shown(text).into());
+    let (key, value) = (flag.yaml.into(), truncated(text).into());
     Some(Notice::warn(message, vec![("key", key), ("line", node.line.into()), ("value", value)]))
 }
 
@@ -277,7 +282,7 @@ fn warn_of_ignored(
     }
     let duplicates = document.duplicates.iter();
     keys.repeated
-        .extend(duplicates.map(|(key, line)| format!("{} (line {line} counts)", shown(key))));
+        .extend(duplicates.map(|(key, line)| format!("{} (line {line} counts)", truncated(key))));
     if !keys.repeated.is_empty() {
         let message = "keys are repeated in the configuration file";
         notices.push(Notice::warn(message, vec![("keys", keys.repeated.into())]));

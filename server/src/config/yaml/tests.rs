@@ -6,11 +6,11 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::config::notice::Level;
-use crate::config::tests::{call, run, verify_error, world};
-use crate::config::{Config, Input, Outcome, check, load};
+use crate::config::tests::{expect_run, load_args, load_with, verify_error};
+use crate::config::{Config, Input, Outcome, load, validate};
 
 /// Loads `text` on a machine where `stores` are the data directories in use.
-fn load_beside(text: &str, stores: &[&str]) -> Outcome {
+fn load_with_stores(text: &str, stores: &[&str]) -> Outcome {
     let read_file = |path: &Path| match path.to_str() {
         Some("f") => Ok(text.to_owned()),
         _ if stores.iter().any(|store| path.starts_with(store)) => Ok(String::new()),
@@ -22,16 +22,16 @@ fn load_beside(text: &str, stores: &[&str]) -> Outcome {
 }
 
 fn config(text: &str) -> Config {
-    run(load_beside(text, &[])).0
+    expect_run(load_with_stores(text, &[])).0
 }
 
 fn error(text: &str) -> String {
-    verify_error(load_beside(text, &[]))
+    verify_error(load_with_stores(text, &[]))
 }
 
 /// The first field of each warning whose message has `part`.
 fn warned(outcome: Outcome, part: &str) -> Vec<serde_json::Value> {
-    let warnings = run(outcome).1.into_iter().filter(|notice| notice.level == Level::Warn);
+    let warnings = expect_run(outcome).1.into_iter().filter(|notice| notice.level == Level::Warn);
     let matching = warnings.filter(|notice| notice.message.contains(part));
     matching.map(|notice| notice.fields[0].1.clone()).collect()
 }
@@ -54,7 +54,7 @@ fn strings_are_taken_as_typed() {
         assert_eq!(settings.text("discovery-password"), typed);
     }
     let retention = config("auto-compaction-retention: 1e+03").compaction.auto_retention;
-    assert_eq!(check::compaction_retention("revision", &retention), Ok(1000));
+    assert_eq!(validate::compaction_retention("revision", &retention), Ok(1000));
 }
 
 /// Null is no value, as in etcd. A warning says so where it could have been meant as text.
@@ -63,7 +63,7 @@ fn null_leaves_the_default() {
     for (value, warnings) in [("", 0), (" # none", 0), (" ~", 1), (" null", 1)] {
         let text = format!("data-dir:{value}\nsocket-options:\nheartbeat-interval: ~\n");
         assert_eq!(config(&text).data_dir, Path::new("default.etcd"));
-        assert_eq!(warned(load_beside(&text, &[]), "null"), vec![json!("data-dir"); warnings]);
+        assert_eq!(warned(load_with_stores(&text, &[]), "null"), vec![json!("data-dir"); warnings]);
     }
     assert_eq!(config("data-dir: '~'").data_dir, Path::new("~"));
     assert!(error("log-outputs: [~]").contains("log-outputs has an entry without a value"));
@@ -72,21 +72,21 @@ fn null_leaves_the_default() {
 /// A store that was created under the changed spelling is not silently left behind.
 #[test]
 fn a_store_under_the_normalized_name_is_not_abandoned() {
-    let refusal = verify_error(load_beside("data-dir: 3.10", &["3.1"]));
+    let refusal = verify_error(load_with_stores("data-dir: 3.10", &["3.1"]));
     assert!(refusal.contains("write `data-dir: \"3.1\"` to keep that data"), "{refusal}");
-    let refusal = verify_error(load_beside("name: 007", &["7.etcd"]));
+    let refusal = verify_error(load_with_stores("name: 007", &["7.etcd"]));
     assert!(refusal.contains("write `name: \"7\"` to keep that data"), "{refusal}");
     for (typed, read) in [("1234e56", "1.234e+59"), ("1e17", "1e+17"), ("1e3", "1000")] {
-        let refusal = verify_error(load_beside(&format!("data-dir: {typed}"), &[read]));
+        let refusal = verify_error(load_with_stores(&format!("data-dir: {typed}"), &[read]));
         assert!(refusal.contains(&format!("write `data-dir: \"{read}\"`")), "{refusal}");
     }
     for key in ["Data-Dir", "Name"] {
-        let refusal = verify_error(load_beside(&format!("{key}: d"), &["default.etcd"]));
+        let refusal = verify_error(load_with_stores(&format!("{key}: d"), &["default.etcd"]));
         assert!(refusal.contains(&format!("an earlier release ignored `{key}`")), "{refusal}");
     }
     for (text, stores) in [("data-dir: '3.10'", &["3.1"][..]), ("data-dir: 3.10", &["3.1", "3.10"])]
     {
-        assert_eq!(run(load_beside(text, stores)).0.data_dir, Path::new("3.10"));
+        assert_eq!(expect_run(load_with_stores(text, stores)).0.data_dir, Path::new("3.10"));
     }
 }
 
@@ -95,14 +95,14 @@ fn a_store_under_the_normalized_name_is_not_abandoned() {
 fn socket_modes() {
     let sources = |mode: &str| {
         [
-            load_beside(&format!("unix-socket-mode: {mode}"), &[]),
-            load_beside(&format!("unix-socket-mode: \"{mode}\""), &[]),
-            call(&["ringbolt", "--unix-socket-mode", mode]),
-            world(&["ringbolt"], &[("RINGBOLT_UNIX_SOCKET_MODE", mode)], Err("none")),
+            load_with_stores(&format!("unix-socket-mode: {mode}"), &[]),
+            load_with_stores(&format!("unix-socket-mode: \"{mode}\""), &[]),
+            load_args(&["ringbolt", "--unix-socket-mode", mode]),
+            load_with(&["ringbolt"], &[("RINGBOLT_UNIX_SOCKET_MODE", mode)], Err("none")),
         ]
     };
     for (text, mode) in [("0660", 0o660), ("660", 0o660), ("0o660", 0o660), ("0666", 0o666)] {
-        assert_eq!(sources(text).map(|outcome| run(outcome).0.sockets.unix_mode), [mode; 4]);
+        assert_eq!(sources(text).map(|outcome| expect_run(outcome).0.sockets.unix_mode), [mode; 4]);
     }
     let rows = [
         ("432", "octal 0432, which gives others a permission that the owner lacks; write 0600"),
@@ -137,7 +137,7 @@ fn numbers_and_units() {
     assert_eq!(bare.default_keyspace().quota_bytes, Some(8_000_000_000));
     assert_eq!(bare.flush_interval, Duration::from_millis(250));
     assert_eq!(config("max-txn-ops: 0100").limits.max_txn_ops, 64);
-    assert_eq!(warned(load_beside("max-txn-ops: 0100", &[]), "octal"), ["max-txn-ops"]);
+    assert_eq!(warned(load_with_stores("max-txn-ops: 0100", &[]), "octal"), ["max-txn-ops"]);
 }
 
 /// Each layout gives the same settings.
@@ -168,14 +168,14 @@ fn layouts() {
 /// Whatever part of a file has no effect is named.
 #[test]
 fn ignored_parts_are_named() {
-    let told = |text, part| warned(load_beside(text, &[]), part);
+    let told = |text, part| warned(load_with_stores(text, &[]), part);
     assert_eq!(told("name: a\nname: b\n", "repeated"), [json!(["name (line 2 counts)"])]);
     assert_eq!(told("name: a\nName: b\n", "repeated"), [json!(["name (line 1 counts)"])]);
     assert_eq!(told("name: a\n---\nname: b\n", "first YAML document"), [3]);
     assert!(told("---\nname: a\n---\n", "first YAML document").is_empty());
     let hint = "(write client-cert-auth on an indented line below client-transport-security)";
     for key in ["client-cert-auth", "client-transport-security.client-cert-auth"] {
-        let unknown = warned(load_beside(&format!("{key}: true"), &[]), "unknown keys");
+        let unknown = warned(load_with_stores(&format!("{key}: true"), &[]), "unknown keys");
         assert_eq!(unknown, [json!([format!("{key} {hint}")])]);
     }
     let restricts = error("Client-Transport-Security:\n  Client-Cert-Auth: true\n");
@@ -257,12 +257,18 @@ fn malformed_files() {
 #[test]
 fn settings_without_effect_do_not_stop_the_start() {
     let tracing = "enable-distributed-tracing: true\ndistributed-tracing-address: 127.0.0.1:1\n";
-    assert_eq!(warned(load_beside(tracing, &[]), "no effect"), ["--enable-distributed-tracing"]);
-    let srv = load_beside("discovery-srv-name: x", &[]);
+    assert_eq!(
+        warned(load_with_stores(tracing, &[]), "no effect"),
+        ["--enable-distributed-tracing"]
+    );
+    let srv = load_with_stores("discovery-srv-name: x", &[]);
     assert_eq!(warned(srv, "no effect"), ["--discovery-srv-name"]);
-    assert_eq!(warned(call(&["etcd", "--host-whitelist="]), "every host"), ["--host-whitelist"]);
+    assert_eq!(
+        warned(load_args(&["etcd", "--host-whitelist="]), "every host"),
+        ["--host-whitelist"]
+    );
     let large = "max-request-bytes: 1GiB";
-    assert_eq!(warned(load_beside(large, &[]), "above this server's limit"), [1 << 30]);
+    assert_eq!(warned(load_with_stores(large, &[]), "above this server's limit"), [1 << 30]);
     assert_eq!(config(large).limits.max_request_bytes, 256 << 20);
     assert_eq!(config("log-level: dpanic").log.level, Level::Panic);
 }

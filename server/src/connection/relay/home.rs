@@ -11,219 +11,222 @@ use ringbolt_io::{Io, mailbox};
 use ringbolt_proto::method::Mode;
 
 use super::outbox::Outbox;
-use super::{Asked, Asking, CallId, ConnectionId, Pace, Told};
-use crate::budget::Held;
-use crate::connection::link::Waiters;
-use crate::connection::{Call, Gone, Metadata, PeerInfo, Requests, Responder, Service};
+use super::{CallId, CallStart, ConnectionId, RelayRequest, RelayResponse, TimeSlice};
+use crate::budget::Usage;
+use crate::connection::state::Waiters;
+use crate::connection::{Call, ClientInfo, Metadata, Requests, Responder, Service, StreamClosed};
 use crate::grpc::{Code, Status};
-use crate::http1::Desk;
+use crate::http1::Router;
 use crate::limits::{
-    RELAY_MAILBOX_MAX, RELAY_PIECES_MAX, STREAM_AHEAD_BYTES_MAX, STREAM_AHEAD_TIGHT_BYTES,
+    RELAY_CHUNKS_MAX, RELAY_MAILBOX_MAX, STREAM_QUEUE_BYTES_MAX, STREAM_QUEUE_LOW_MEMORY_BYTES,
 };
-use crate::metrics::rpc::Rpcs;
+use crate::metrics::rpc::RpcMetrics;
 
 /// A keyspace that other shards have connections of.
 pub struct Home {
     io: Io,
     service: Rc<dyn Service>,
-    rpcs: Rc<Rpcs>,
-    lanes: RefCell<Vec<Weak<Lane>>>,
+    rpcs: Rc<RpcMetrics>,
+    channels: RefCell<Vec<Weak<Channel>>>,
 }
 
 /// What joins a keyspace to one other shard.
-pub struct Lane {
+pub struct Channel {
     io: Io,
     service: Rc<dyn Service>,
-    rpcs: Rc<Rpcs>,
+    rpcs: Rc<RpcMetrics>,
     /// Known once the other shard has said its first word.
-    out: RefCell<Option<Rc<Outbox<Told>>>>,
-    calls: RefCell<Vec<Option<Rc<FarCall>>>>,
+    out: RefCell<Option<Rc<Outbox<RelayResponse>>>>,
+    calls: RefCell<Vec<Option<Rc<RemoteCall>>>>,
     /// Calls that have one answer and wait for it.
-    answers_owed: Cell<usize>,
-    peers: RefCell<BTreeMap<ConnectionId, Rc<PeerInfo>>>,
+    responses_pending: Cell<usize>,
+    clients: RefCell<BTreeMap<ConnectionId, Rc<ClientInfo>>>,
     next_connection: Cell<ConnectionId>,
-    counting: RefCell<VecDeque<Promise<()>>>,
+    count_requests: RefCell<VecDeque<Promise<()>>>,
     /// Memory is tight on the other shard.
-    tight: Cell<bool>,
+    low_memory: Cell<bool>,
     /// What its share held when it was last counted.
-    held: Cell<Held>,
-    over: Cell<bool>,
+    usage: Cell<Usage>,
+    finished: Cell<bool>,
 }
 
 impl Home {
     /// A home whose calls are answered by `service`; calls of other shards are added to `rpcs`.
     #[must_use]
-    pub fn new(io: &Io, service: Rc<dyn Service>, rpcs: Rc<Rpcs>) -> Rc<Home> {
-        Rc::new(Home { io: io.clone(), service, rpcs, lanes: RefCell::default() })
+    pub fn new(io: &Io, service: Rc<dyn Service>, rpcs: Rc<RpcMetrics>) -> Rc<Home> {
+        Rc::new(Home { io: io.clone(), service, rpcs, channels: RefCell::default() })
     }
 
-    /// Opens a lane; the sender is for the [`super::Edge`] on the other shard. `desk` answers its
+    /// Opens a lane; the sender is for the [`super::Proxy`] on the other shard. `desk` answers its
     /// requests that are not gRPC.
-    pub fn open(&self, desk: Option<Rc<Desk>>) -> (Rc<Lane>, mailbox::Sender<Asked>) {
-        let (sender, mail) = mailbox::mailbox(&self.io, RELAY_MAILBOX_MAX);
-        let lane = Rc::new(Lane {
+    pub fn open(&self, router: Option<Rc<Router>>) -> (Rc<Channel>, mailbox::Sender<RelayRequest>) {
+        let (sender, inbox) = mailbox::mailbox(&self.io, RELAY_MAILBOX_MAX);
+        let channel = Rc::new(Channel {
             io: self.io.clone(),
             service: self.service.clone(),
             rpcs: self.rpcs.clone(),
             out: RefCell::default(),
             calls: RefCell::default(),
-            answers_owed: Cell::new(0),
-            peers: RefCell::default(),
+            responses_pending: Cell::new(0),
+            clients: RefCell::default(),
             next_connection: Cell::new(0),
-            counting: RefCell::default(),
-            tight: Cell::new(false),
-            held: Cell::default(),
-            over: Cell::new(false),
+            count_requests: RefCell::default(),
+            low_memory: Cell::new(false),
+            usage: Cell::default(),
+            finished: Cell::new(false),
         });
-        self.lanes.borrow_mut().push(Rc::downgrade(&lane));
-        self.io.spawn("relay lane", serve(lane.clone(), desk, mail));
-        (lane, sender)
+        self.channels.borrow_mut().push(Rc::downgrade(&channel));
+        self.io.spawn("relay lane", serve(channel.clone(), router, inbox));
+        (channel, sender)
     }
 
     /// Whether a call of another shard that has one answer waits for it.
     #[must_use]
-    pub fn awaits_answers(&self) -> bool {
-        self.lanes().iter().any(|lane| lane.answers_owed.get() > 0)
+    pub fn has_pending_responses(&self) -> bool {
+        self.channels().iter().any(|channel| channel.responses_pending.get() > 0)
     }
 
     /// Connections that live on other shards.
     #[must_use]
     pub fn connections_open(&self) -> usize {
-        self.lanes().iter().map(|lane| lane.connections_open()).sum()
+        self.channels().iter().map(|channel| channel.connections_open()).sum()
     }
 
     /// What the shares of other shards held at the last `gather`.
     #[must_use]
-    pub fn held(&self) -> Held {
-        let lanes = self.lanes();
-        std::array::from_fn(|owner| lanes.iter().map(|lane| lane.held.get()[owner]).sum())
+    pub fn usage(&self) -> Usage {
+        let channels = self.channels();
+        std::array::from_fn(|owner| channels.iter().map(|channel| channel.usage.get()[owner]).sum())
     }
 
     /// The most that one of them held.
     #[must_use]
-    pub fn held_most(&self) -> usize {
-        self.lanes().iter().map(|lane| lane.held.get().iter().sum()).max().unwrap_or(0)
+    pub fn usage_max(&self) -> usize {
+        self.channels().iter().map(|channel| channel.usage.get().iter().sum()).max().unwrap_or(0)
     }
 
     /// Whether a lane still leads somewhere.
     #[must_use]
-    pub fn is_joined(&self) -> bool {
-        self.lanes().iter().any(|lane| !lane.over.get())
+    pub fn is_connected(&self) -> bool {
+        self.channels().iter().any(|channel| !channel.finished.get())
     }
 
     /// Waits until everything the other shards have counted is in `rpcs`.
-    pub async fn gather(&self) {
-        for lane in self.lanes() {
-            let out = lane.out.borrow().clone();
-            let Some(out) = out.filter(|_| !lane.over.get()) else { continue };
+    pub async fn collect_counts(&self) {
+        for channel in self.channels() {
+            let out = channel.out.borrow().clone();
+            let Some(out) = out.filter(|_| !channel.finished.get()) else { continue };
             let (promise, counted) = receipt();
-            lane.counting.borrow_mut().push_back(promise);
-            out.push(Told::Count);
+            channel.count_requests.borrow_mut().push_back(promise);
+            out.push(RelayResponse::CollectCounts);
             // Receipt: the other shard's counts, or its end.
             let _gone_is_counted_too = counted.await;
         }
     }
 
-    fn lanes(&self) -> Vec<Rc<Lane>> {
-        self.lanes.borrow().iter().filter_map(Weak::upgrade).collect()
+    fn channels(&self) -> Vec<Rc<Channel>> {
+        self.channels.borrow().iter().filter_map(Weak::upgrade).collect()
     }
 }
 
-impl Lane {
+impl Channel {
     /// Notes a connection that goes to the other shard; its number goes with it.
-    pub fn welcome(&self, peer: PeerInfo) -> ConnectionId {
-        let number = self.next_connection.get();
-        self.next_connection.set(number + 1);
-        self.peers.borrow_mut().insert(number, Rc::new(peer));
-        number
+    pub fn register(&self, client: ClientInfo) -> ConnectionId {
+        let id = self.next_connection.get();
+        self.next_connection.set(id + 1);
+        self.clients.borrow_mut().insert(id, Rc::new(client));
+        id
     }
 
     /// Forgets a connection that could not go.
-    pub fn farewell(&self, connection: ConnectionId) {
-        self.peers.borrow_mut().remove(&connection);
+    pub fn unregister(&self, connection: ConnectionId) {
+        self.clients.borrow_mut().remove(&connection);
     }
 
     /// Connections that went to the other shard and have not ended.
     #[must_use]
     pub fn connections_open(&self) -> usize {
-        self.peers.borrow().len()
+        self.clients.borrow().len()
     }
 
-    fn tell(&self, told: Told) {
+    fn send(&self, response: RelayResponse) {
         if let Some(out) = &*self.out.borrow() {
-            out.push(told);
+            out.push(response);
         }
     }
 
-    fn call(&self, call: CallId) -> Option<Rc<FarCall>> {
+    fn call(&self, call: CallId) -> Option<Rc<RemoteCall>> {
         self.calls.borrow().get(usize::try_from(call).ok()?)?.clone()
     }
 
-    fn take(self: &Rc<Self>, asked: Asked, desk: Option<&Rc<Desk>>) {
+    fn on_request(self: &Rc<Self>, asked: RelayRequest, router: Option<&Rc<Router>>) {
         match asked {
-            Asked::Here(sender) => *self.out.borrow_mut() = Some(Outbox::new(&self.io, sender)),
-            Asked::Call(asking) => self.begin(asking),
-            Asked::Message(call, message) => {
+            RelayRequest::Connect(sender) => {
+                *self.out.borrow_mut() = Some(Outbox::new(&self.io, sender))
+            }
+            RelayRequest::Call(start) => self.start_call(start),
+            RelayRequest::Message(call, message) => {
                 if let Some(call) = self.call(call) {
                     call.inbox.borrow_mut().push_back(message);
                     call.wake(|waiters| waiters.next.take());
                 }
             }
-            Asked::Ended(call) => {
+            RelayRequest::HalfClose(call) => {
                 if let Some(call) = self.call(call) {
                     call.ended.set(true);
                     call.wake(|waiters| waiters.next.take());
                 }
             }
-            Asked::Gone(call, code) => {
+            RelayRequest::Cancel(call, code) => {
                 if let Some(call) = self.call(call) {
-                    call.leave(code);
+                    call.cancel(code);
                 }
             }
-            Asked::Room(call, bytes, pieces) => {
+            RelayRequest::Credit(call, bytes, chunks) => {
                 if let Some(call) = self.call(call) {
-                    let (ahead, count) = call.ahead.get();
-                    call.ahead.set((ahead.saturating_sub(bytes), count.saturating_sub(pieces)));
-                    call.wake(|waiters| waiters.room.take());
+                    let (in_flight, count) = call.in_flight.get();
+                    call.in_flight
+                        .set((in_flight.saturating_sub(bytes), count.saturating_sub(chunks)));
+                    call.wake(|waiters| waiters.capacity.take());
                 }
             }
-            Asked::Web(call, request) => {
-                let (lane, desk) = (self.clone(), desk.cloned());
+            RelayRequest::Http(call, request) => {
+                let (channel, router) = (self.clone(), router.cloned());
                 self.io.spawn("relay request", async move {
-                    let answer = match desk {
-                        Some(desk) => desk.answer(&request).await,
-                        None => crate::http1::answer::Answer::not_found(),
+                    let response = match router {
+                        Some(router) => router.handle(&request).await,
+                        None => crate::http1::response::Response::not_found(),
                     };
-                    lane.tell(Told::Web(call, Box::new(answer)));
+                    channel.send(RelayResponse::Http(call, Box::new(response)));
                 });
             }
-            Asked::Tight(tight) => self.tight.set(tight),
-            Asked::Counts(counts, held) => {
-                self.rpcs.absorb(&counts);
-                self.held.set(held);
-                let promise = self.counting.borrow_mut().pop_front();
+            RelayRequest::LowMemory(low_memory) => self.low_memory.set(low_memory),
+            RelayRequest::Counts(counts, charge) => {
+                self.rpcs.merge(&counts);
+                self.usage.set(charge);
+                let promise = self.count_requests.borrow_mut().pop_front();
                 if let Some(promise) = promise {
                     promise.fulfil(());
                 }
             }
-            Asked::Closed(connection) => {
-                self.peers.borrow_mut().remove(&connection);
+            RelayRequest::Closed(connection) => {
+                self.clients.borrow_mut().remove(&connection);
             }
         }
     }
 
-    fn begin(self: &Rc<Self>, asking: Asking) {
-        let Asking { call, connection, method, metadata, deadline, request } = asking;
-        let peer = self.peers.borrow().get(&connection).cloned();
-        let far = Rc::new(FarCall {
+    fn start_call(self: &Rc<Self>, start: CallStart) {
+        let CallStart { call, connection, method, metadata, deadline, request } = start;
+        let client = self.clients.borrow().get(&connection).cloned();
+        let remote = Rc::new(RemoteCall {
             id: call,
-            lane: self.clone(),
-            streams: method.mode == Mode::Bidi,
+            channel: self.clone(),
+            is_bidi: method.mode == Mode::Bidi,
             inbox: RefCell::new(request.into_iter().collect()),
             ended: Cell::new(method.mode != Mode::Bidi),
-            gone: Cell::new(None),
-            over: Cell::new(false),
-            ahead: Cell::new((0, 0)),
+            close_code: Cell::new(None),
+            finished: Cell::new(false),
+            in_flight: Cell::new((0, 0)),
             waiters: RefCell::default(),
         });
         let index = usize::try_from(call).expect("a call's number fits an index");
@@ -233,68 +236,72 @@ impl Lane {
                 calls.resize(index + 1, None);
             }
             assert!(calls[index].is_none(), "the number of call {call} is in use");
-            calls[index] = Some(far.clone());
+            calls[index] = Some(remote.clone());
         }
-        self.answers_owed.set(self.answers_owed.get() + usize::from(!far.streams));
+        self.responses_pending.set(self.responses_pending.get() + usize::from(!remote.is_bidi));
         let call = Call {
             method,
-            metadata: Metadata::carried(metadata),
+            metadata: Metadata::forwarded(metadata),
             deadline,
-            peer: peer.expect("a connection has no calls after its end"),
-            requests: Requests::far(far.clone()),
-            responder: Responder::far(far),
+            client: client.expect("a connection has no calls after its end"),
+            requests: Requests::remote(remote.clone()),
+            responder: Responder::remote(remote),
         };
         self.service.clone().call(call);
     }
 }
 
 /// Serves a lane until the other shard has gone.
-async fn serve(lane: Rc<Lane>, desk: Option<Rc<Desk>>, mail: mailbox::Receiver<Asked>) {
+async fn serve(
+    channel: Rc<Channel>,
+    router: Option<Rc<Router>>,
+    inbox: mailbox::Receiver<RelayRequest>,
+) {
     let mut batch = Vec::new();
     // Receipt: the other shard has something to ask.
-    while mail.receive_all(&mut batch).await {
-        let mut pace = Pace::new(&lane.io);
-        for asked in batch.drain(..) {
-            lane.take(asked, desk.as_ref());
-            pace.keep().await;
+    while inbox.receive_all(&mut batch).await {
+        let mut slice = TimeSlice::new(&channel.io);
+        for request in batch.drain(..) {
+            channel.on_request(request, router.as_ref());
+            slice.yield_if_expired().await;
         }
     }
-    lane.over.set(true);
-    lane.counting.borrow_mut().clear();
-    lane.peers.borrow_mut().clear();
-    let left: Vec<_> = lane.calls.borrow().iter().flatten().cloned().collect();
+    channel.finished.set(true);
+    channel.count_requests.borrow_mut().clear();
+    channel.clients.borrow_mut().clear();
+    let left: Vec<_> = channel.calls.borrow().iter().flatten().cloned().collect();
     for call in left {
-        call.leave(Code::Canceled);
+        call.cancel(Code::Canceled);
     }
-    let out = lane.out.borrow_mut().take();
+    let out = channel.out.borrow_mut().take();
     if let Some(out) = out {
         out.close();
     }
 }
 
 /// A call of another shard: the far kind of `Requests` and `Responder`.
-pub(in crate::connection) struct FarCall {
+pub(in crate::connection) struct RemoteCall {
     id: CallId,
-    lane: Rc<Lane>,
+    channel: Rc<Channel>,
     /// The client may send more than one message.
-    streams: bool,
+    is_bidi: bool,
     inbox: RefCell<VecDeque<Result<Bytes, Status>>>,
     /// The client has sent all.
     ended: Cell<bool>,
-    gone: Cell<Option<Code>>,
+    close_code: Cell<Option<Code>>,
     /// The other shard was told the end.
-    over: Cell<bool>,
+    finished: Cell<bool>,
     /// Bytes and pieces on their way or without room.
-    ahead: Cell<(usize, usize)>,
+    in_flight: Cell<(usize, usize)>,
     pub waiters: RefCell<Waiters>,
 }
 
-impl FarCall {
+impl RemoteCall {
     /// The next message of the client if it is here.
-    pub fn take(&self) -> Option<Result<Bytes, Status>> {
+    pub fn take_message(&self) -> Option<Result<Bytes, Status>> {
         let message = self.inbox.borrow_mut().pop_front()?;
-        if self.streams {
-            self.lane.tell(Told::Taken(self.id));
+        if self.is_bidi {
+            self.channel.send(RelayResponse::Consumed(self.id));
         }
         Some(message)
     }
@@ -305,59 +312,59 @@ impl FarCall {
     }
 
     /// Why nobody waits for the answer any more.
-    pub fn gone_because(&self) -> Option<Code> {
-        self.gone.get()
+    pub fn close_code(&self) -> Option<Code> {
+        self.close_code.get()
     }
 
     /// The other shard was told the end.
-    pub fn is_over(&self) -> bool {
-        self.over.get()
+    pub fn is_finished(&self) -> bool {
+        self.finished.get()
     }
 
     /// Whether a piece may be sent now.
-    pub fn has_room(&self) -> bool {
-        let (bytes, pieces) = self.ahead.get();
-        let tight = self.lane.tight.get();
-        let most = if tight { STREAM_AHEAD_TIGHT_BYTES } else { STREAM_AHEAD_BYTES_MAX };
-        bytes < most && pieces < RELAY_PIECES_MAX
+    pub fn has_capacity(&self) -> bool {
+        let (bytes, chunks) = self.in_flight.get();
+        let low_memory = self.channel.low_memory.get();
+        let limit = if low_memory { STREAM_QUEUE_LOW_MEMORY_BYTES } else { STREAM_QUEUE_BYTES_MAX };
+        bytes < limit && chunks < RELAY_CHUNKS_MAX
     }
 
     /// Sends payload; with `total`, the first piece of a message of that size.
-    pub fn send(&self, total: Option<usize>, bytes: Bytes) -> Result<(), Gone> {
-        if self.gone.get().is_some() || self.over.get() {
-            return Err(Gone);
+    pub fn send(&self, total: Option<usize>, bytes: Bytes) -> Result<(), StreamClosed> {
+        if self.close_code.get().is_some() || self.finished.get() {
+            return Err(StreamClosed);
         }
-        let (ahead, pieces) = self.ahead.get();
-        self.ahead.set((ahead + bytes.len(), pieces + 1));
-        self.lane.tell(Told::Piece { call: self.id, total, bytes });
+        let (in_flight, chunks) = self.in_flight.get();
+        self.in_flight.set((in_flight + bytes.len(), chunks + 1));
+        self.channel.send(RelayResponse::Chunk { call: self.id, total, bytes });
         Ok(())
     }
 
     /// Answers a unary call.
-    pub fn answer(&self, answer: Result<Bytes, Status>) {
-        self.close(|call| Told::Answer(call, answer));
+    pub fn respond(&self, response: Result<Bytes, Status>) {
+        self.close(|call| RelayResponse::Unary(call, response));
     }
 
     /// Ends the call.
     pub fn end(&self, status: Status) {
-        self.close(|call| Told::End(call, status));
+        self.close(|call| RelayResponse::End(call, status));
     }
 
-    fn close(&self, told: impl FnOnce(CallId) -> Told) {
-        if self.over.replace(true) {
+    fn close(&self, response: impl FnOnce(CallId) -> RelayResponse) {
+        if self.finished.replace(true) {
             return;
         }
         let index = usize::try_from(self.id).expect("a call's number fits an index");
-        self.lane.calls.borrow_mut()[index] = None;
-        let owed = &self.lane.answers_owed;
-        owed.set(owed.get() - usize::from(!self.streams));
-        self.lane.tell(told(self.id));
+        self.channel.calls.borrow_mut()[index] = None;
+        let owed = &self.channel.responses_pending;
+        owed.set(owed.get() - usize::from(!self.is_bidi));
+        self.channel.send(response(self.id));
     }
 
-    fn leave(&self, code: Code) {
-        self.gone.set(Some(code));
+    fn cancel(&self, code: Code) {
+        self.close_code.set(Some(code));
         let waiters = std::mem::take(&mut *self.waiters.borrow_mut());
-        for waiter in [waiters.next, waiters.room, waiters.gone].into_iter().flatten() {
+        for waiter in [waiters.next, waiters.capacity, waiters.closed].into_iter().flatten() {
             waiter.wake();
         }
     }

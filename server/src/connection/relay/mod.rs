@@ -16,24 +16,24 @@
 //! - R5 What was put into an outbox in one turn leaves in one batch, under one lock and with one
 //!   wake-up.
 
-mod edge;
 mod home;
 mod outbox;
+mod proxy;
 
 use bytes::Bytes;
 use ringbolt_io::{Io, MonoTime, mailbox};
 use ringbolt_proto::method::Method;
 
-pub use self::edge::{Edge, EdgeService};
-pub(super) use self::home::FarCall;
-pub use self::home::{Home, Lane};
+pub(super) use self::home::RemoteCall;
+pub use self::home::{Channel, Home};
+pub use self::proxy::{Proxy, ProxyService};
 
-use crate::budget::Held;
+use crate::budget::Usage;
 use crate::grpc::{Code, Status};
-use crate::http1::answer::Answer;
 use crate::http1::parse::Request;
-use crate::limits::SERVE_TIME_MAX;
-use crate::metrics::rpc::Rpcs;
+use crate::http1::response::Response;
+use crate::limits::DISPATCH_TIME_SLICE;
+use crate::metrics::rpc::RpcMetrics;
 
 /// Names a call of a lane while it lasts.
 pub type CallId = u32;
@@ -41,72 +41,72 @@ pub type CallId = u32;
 pub type ConnectionId = u64;
 
 /// Metadata that the services read, and that therefore crosses.
-pub(super) const CARRIED_FIELDS: [&str; 3] = ["token", "authorization", "hasleader"];
+pub(super) const FORWARDED_FIELDS: [&str; 3] = ["token", "authorization", "hasleader"];
 /// Fields that crossed, with their values.
-pub type Carried = Vec<(&'static str, Bytes)>;
+pub type ForwardedMetadata = Vec<(&'static str, Bytes)>;
 
 /// Lets others have their turn while a large batch from another shard is taken: it may begin
 /// hundreds of lists, or bring the event of ten thousand watchers.
-struct Pace<'a> {
+struct TimeSlice<'a> {
     io: &'a Io,
     begun: MonoTime,
 }
 
-impl Pace<'_> {
-    fn new(io: &Io) -> Pace<'_> {
-        Pace { io, begun: io.now() }
+impl TimeSlice<'_> {
+    fn new(io: &Io) -> TimeSlice<'_> {
+        TimeSlice { io, begun: io.now() }
     }
 
     /// Behind each value.
-    async fn keep(&mut self) {
-        if self.io.now().since(self.begun) > SERVE_TIME_MAX {
-            self.io.let_driver_run().await;
+    async fn yield_if_expired(&mut self) {
+        if self.io.now().since(self.begun) > DISPATCH_TIME_SLICE {
+            self.io.yield_foreground().await;
             self.begun = self.io.now();
         }
     }
 }
 
 /// A call on its way to the home.
-pub struct Asking {
+pub struct CallStart {
     call: CallId,
     connection: ConnectionId,
     method: &'static Method,
-    metadata: Carried,
+    metadata: ForwardedMetadata,
     deadline: Option<MonoTime>,
     /// The one request of a call that has one.
     request: Option<Result<Bytes, Status>>,
 }
 
 /// What the shard of a connection tells the home.
-pub enum Asked {
+pub enum RelayRequest {
     /// The first word: where answers go.
-    Here(mailbox::Sender<Told>),
+    Connect(mailbox::Sender<RelayResponse>),
     /// A call began.
-    Call(Asking),
+    Call(CallStart),
     /// The next message of a stream came.
     Message(CallId, Result<Bytes, Status>),
     /// The client has sent all.
-    Ended(CallId),
+    HalfClose(CallId),
     /// Nobody waits for the answer any more.
-    Gone(CallId, Code),
+    Cancel(CallId, Code),
     /// So many bytes in so many pieces of a streaming answer have found room.
-    Room(CallId, usize, usize),
+    Credit(CallId, usize, usize),
     /// A request that is not gRPC.
-    Web(CallId, Box<Request>),
+    Http(CallId, Box<Request>),
     /// The answer to [`Told::Count`]: everything counted since the last time, and what is held.
-    Counts(Box<Rpcs>, Held),
+    Counts(Box<RpcMetrics>, Usage),
     /// Whether memory has become tight where the connections are.
-    Tight(bool),
+    LowMemory(bool),
     /// A connection has ended.
     Closed(ConnectionId),
 }
 
 /// What the home tells the shard of a connection.
-pub enum Told {
+pub enum RelayResponse {
     /// The answer of a unary call. The call is over.
-    Answer(CallId, Result<Bytes, Status>),
+    Unary(CallId, Result<Bytes, Status>),
     /// Payload of a streaming answer; with `total`, the first piece of a message of that size.
-    Piece {
+    Chunk {
         /// Which call.
         call: CallId,
         /// Size of the message that begins.
@@ -117,9 +117,9 @@ pub enum Told {
     /// The end of any other call. The call is over.
     End(CallId, Status),
     /// A message of the client has been taken.
-    Taken(CallId),
+    Consumed(CallId),
     /// The answer of a request that is not gRPC.
-    Web(CallId, Box<Answer>),
+    Http(CallId, Box<Response>),
     /// Asks for [`Asked::Counts`].
-    Count,
+    CollectCounts,
 }

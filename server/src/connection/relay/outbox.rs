@@ -3,14 +3,14 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use ringbolt_io::local::Bell;
+use ringbolt_io::local::Notify;
 use ringbolt_io::{Io, mailbox};
 
 /// Values for one mailbox of another shard. They leave after the tasks that are ready now, in one
 /// batch.
 pub(super) struct Outbox<T> {
     batch: RefCell<Vec<T>>,
-    bell: Bell,
+    notify: Notify,
     closing: Cell<bool>,
     dead: Cell<bool>,
 }
@@ -20,11 +20,11 @@ impl<T: Send + 'static> Outbox<T> {
     pub fn new(io: &Io, sender: mailbox::Sender<T>) -> Rc<Outbox<T>> {
         let outbox = Rc::new(Outbox {
             batch: RefCell::default(),
-            bell: Bell::default(),
+            notify: Notify::default(),
             closing: Cell::new(false),
             dead: Cell::new(false),
         });
-        io.spawn("relay outbox", bring(io.clone(), outbox.clone(), sender));
+        io.spawn("relay outbox", flush(io.clone(), outbox.clone(), sender));
         outbox
     }
 
@@ -32,27 +32,27 @@ impl<T: Send + 'static> Outbox<T> {
     pub fn push(&self, value: T) {
         if !self.dead.get() {
             self.batch.borrow_mut().push(value);
-            self.bell.ring();
+            self.notify.notify();
         }
     }
 
     /// Lets the mailbox go once everything in here has left.
     pub fn close(&self) {
         self.closing.set(true);
-        self.bell.ring();
+        self.notify.notify();
     }
 }
 
-async fn bring<T: Send>(io: Io, outbox: Rc<Outbox<T>>, sender: mailbox::Sender<T>) {
-    let mut leaving = Vec::new();
+async fn flush<T: Send>(io: Io, outbox: Rc<Outbox<T>>, sender: mailbox::Sender<T>) {
+    let mut batch = Vec::new();
     loop {
         // Receipt: somebody has put something in.
-        outbox.bell.heard().await;
-        std::mem::swap(&mut *outbox.batch.borrow_mut(), &mut leaving);
+        outbox.notify.notified().await;
+        std::mem::swap(&mut *outbox.batch.borrow_mut(), &mut batch);
         let mut gone = false;
-        if sender.try_send_all(&mut leaving).is_err() {
+        if sender.try_send_all(&mut batch).is_err() {
             // Full: the other side is behind, and what may still come here is bounded (R2).
-            for value in leaving.drain(..) {
+            for value in batch.drain(..) {
                 // Receipt: room in the mailbox.
                 gone |= sender.send(&io, value).await.is_err();
             }

@@ -1,8 +1,8 @@
 //! Calls and their answers.
 
-use super::client::{Client, packed};
-use super::{HUGE, MESSAGE_BYTES_MAX, Setting, setting};
-use crate::budget::Share;
+use super::client::{Client, gzipped};
+use super::{Fixture, HUGE, MESSAGE_BYTES_MAX, fixture};
+use crate::budget::BudgetShare;
 use crate::grpc::framing::prefix;
 use crate::http2::StreamId;
 use crate::http2::frame::{flag, kind, put_window_update};
@@ -10,24 +10,24 @@ use crate::http2::frame::{flag, kind, put_window_update};
 /// Unary calls answered at once and later, on one connection, each with its own message.
 #[test]
 fn unary() {
-    setting().run(|client| async move {
-        let mut client = client.hello();
+    fixture().run(|client| async move {
+        let mut client = client.handshake();
         client.call(1, "KV/DeleteRange", &[]);
         client.message(1, b"later", true);
         client.call(3, "KV/Put", &[]);
         client.message(3, b"now", true);
-        let now = client.answer(3).await;
-        assert!(!client.answers.contains_key(&1));
-        let later = client.answer(1).await;
-        for (answer, message) in [(now, &b"now"[..]), (later, b"later")] {
-            assert_eq!(answer.messages(), [message]);
+        let now = client.response(3).await;
+        assert!(!client.responses.contains_key(&1));
+        let later = client.response(1).await;
+        for (response, message) in [(now, &b"now"[..]), (later, b"later")] {
+            assert_eq!(response.messages(), [message]);
             let expected = [
                 ":status: 200",
                 "content-type: application/grpc",
                 "grpc-status: 0",
                 "grpc-message: ",
             ];
-            assert_eq!(answer.fields, expected);
+            assert_eq!(response.fields, expected);
         }
     });
 }
@@ -37,16 +37,19 @@ fn unary() {
 #[test]
 fn large_requests_wait_for_each_other() {
     const CALLS: u32 = 550;
-    let setting = Setting { share: Share::new(1 << 30), ..setting() };
-    setting.run(|client| async move {
-        let mut client = client.hello().wide();
+    let fixture = Fixture { share: BudgetShare::new(1 << 30), ..fixture() };
+    fixture.run(|client| async move {
+        let mut client = client.handshake().with_max_windows();
         let message = vec![7; 95_000];
         let all = [&prefix(message.len())[..], &message].concat();
         let mut calls: Vec<(u32, usize)> = (0..CALLS).map(|index| (1 + 2 * index, 0)).collect();
         calls.iter().for_each(|(stream, _)| client.call(*stream, "KV/Put", &[]));
         // As far as its window allows.
         let next = |client: &Client, stream: u32, sent: usize| {
-            let widened = client.answers.get(&stream).map_or(0, |answer| answer.widened as usize);
+            let widened = client
+                .responses
+                .get(&stream)
+                .map_or(0, |response| response.window_increment as usize);
             (sent + 16_384).min(65_535 + widened).min(all.len())
         };
         while calls.iter().any(|(_, sent)| *sent < all.len()) {
@@ -64,7 +67,7 @@ fn large_requests_wait_for_each_other() {
             client.flush().await;
         }
         for (stream, _) in calls {
-            assert_eq!(client.answer(stream).await.status(), ("0", ""));
+            assert_eq!(client.response(stream).await.status(), ("0", ""));
         }
     });
 }
@@ -72,8 +75,8 @@ fn large_requests_wait_for_each_other() {
 /// Errors are trailers only: one block, percent-encoded, with the code.
 #[test]
 fn errors() {
-    setting().run(|client| async move {
-        let mut client = client.hello();
+    fixture().run(|client| async move {
+        let mut client = client.handshake();
         for (stream, path, code, message) in [
             (1, "KV/Range", "5", "50%25 of it"),
             (3, "KV/Compact", "13", "the call was dropped without an answer"),
@@ -82,42 +85,42 @@ fn errors() {
         ] {
             client.call(stream, path, &[]);
             client.message(stream, b"", true);
-            let answer = client.answer(stream).await;
-            assert_eq!(answer.status(), (code, message));
-            assert_eq!((answer.get(":status"), answer.data.len()), (Some("200"), 0));
+            let response = client.response(stream).await;
+            assert_eq!(response.status(), (code, message));
+            assert_eq!((response.get(":status"), response.data.len()), (Some("200"), 0));
         }
         client.call(9, "KV/Put", &[("grpc-encoding", "snappy")]);
         client.message(9, b"", true);
-        assert_eq!(client.answer(9).await.get("grpc-accept-encoding"), Some("gzip"));
+        assert_eq!(client.response(9).await.get("grpc-accept-encoding"), Some("gzip"));
         for (stream, begun, status) in
             [(11, &b""[..], "13"), (13, b"\0\0", "2"), (15, b"\0\0\0\0\x03ab", "2")]
         {
             client.call(stream, "KV/Put", &[]);
             client.frame(kind::DATA, flag::END_STREAM, stream, begun);
-            assert_eq!(client.answer(stream).await.status().0, status);
+            assert_eq!(client.response(stream).await.status().0, status);
         }
         client.call(17, "KV/RangeStream", &[]);
         client.message(17, b"one", false);
         client.message(17, b"two", true);
-        assert_eq!(client.answer(17).await.status().0, "13");
+        assert_eq!(client.response(17).await.status().0, "13");
     });
 }
 
 /// The content type of the request comes back; the token is found in either field.
 #[test]
 fn metadata() {
-    let setting = setting();
-    let seen = setting.seen.clone();
-    setting.run(|client| async move {
-        let mut client = client.hello();
+    let fixture = fixture();
+    let seen = fixture.seen.clone();
+    fixture.run(|client| async move {
+        let mut client = client.handshake();
         let path = "/etcdserverpb.KV/Put";
         let proto = ("content-type", "application/grpc+proto");
         client.head(1, path, &[proto, ("token", "abc")], false);
         client.message(1, b"x", true);
-        assert_eq!(client.answer(1).await.get("content-type"), Some(proto.1));
+        assert_eq!(client.response(1).await.get("content-type"), Some(proto.1));
         client.head(3, path, &[proto, ("authorization", "Bearer def")], false);
         client.message(3, b"x", true);
-        client.answer(3).await;
+        client.response(3).await;
     });
     assert_eq!(*seen.metadata.borrow(), ["abc", "def"]);
 }
@@ -125,8 +128,8 @@ fn metadata() {
 /// A message at the limit passes, one above it is refused with both numbers before it was sent.
 #[test]
 fn message_limit() {
-    setting().run(|client| async move {
-        let mut client = client.hello().wide();
+    fixture().run(|client| async move {
+        let mut client = client.handshake().with_max_windows();
         client.call(1, "KV/Put", &[]);
         let largest = vec![5; MESSAGE_BYTES_MAX];
         let mut rest = &[&prefix(largest.len())[..], &largest].concat()[..];
@@ -139,56 +142,59 @@ fn message_limit() {
             client.io.sleep(std::time::Duration::from_millis(5)).await;
             rest = later;
         }
-        assert_eq!(client.answer(1).await.messages(), [&largest[..]]);
+        assert_eq!(client.response(1).await.messages(), [&largest[..]]);
         client.call(3, "KV/Put", &[]);
         client.frame(kind::DATA, 0, 3, &prefix(MESSAGE_BYTES_MAX + 1));
-        let answer = client.answer(3).await;
+        let response = client.response(3).await;
         let text = "grpc: received message larger than max (100001 vs. 100000)";
-        assert_eq!(answer.status(), ("8", text));
+        assert_eq!(response.status(), ("8", text));
     });
 }
 
 /// Requests may be compressed; answers are not.
 #[test]
 fn gzip() {
-    setting().run(|client| async move {
-        let packed = packed(&[8; 5_000]);
-        let mut client = client.hello();
+    fixture().run(|client| async move {
+        let packed = gzipped(&[8; 5_000]);
+        let mut client = client.handshake();
         client.call(1, "KV/Put", &[("grpc-encoding", "gzip")]);
         client.payload(1, &packed, true);
-        assert_eq!(client.answer(1).await.messages(), [&[8; 5_000][..]]);
+        assert_eq!(client.response(1).await.messages(), [&[8; 5_000][..]]);
         client.call(3, "KV/Put", &[]);
         client.payload(3, &packed, true);
-        assert_eq!(client.answer(3).await.status().0, "13");
+        assert_eq!(client.response(3).await.status().0, "13");
     });
 }
 
 /// Messages of a stream come back one by one, and half-close ends it well.
 #[test]
 fn stream() {
-    setting().run(|client| async move {
-        let mut client = client.hello();
+    fixture().run(|client| async move {
+        let mut client = client.handshake();
         client.call(1, "Watch/Watch", &[]);
         for index in 0..20_u8 {
             client.message(1, &[index; 300], false);
             let count = usize::from(index) + 1;
             client
                 .until(|client| {
-                    client.answers.get(&1).is_some_and(|answer| answer.data.len() == 305 * count)
+                    client
+                        .responses
+                        .get(&1)
+                        .is_some_and(|response| response.data.len() == 305 * count)
                 })
                 .await;
         }
         client.message(1, b"last", true);
-        let answer = client.answer(1).await;
-        assert_eq!((answer.messages().len(), answer.status().0), (21, "0"));
+        let response = client.response(1).await;
+        assert_eq!((response.messages().len(), response.status().0), (21, "0"));
     });
 }
 
 /// A client that stops reading a stream stops it from being read: nothing piles up.
 #[test]
 fn stream_backpressure() {
-    setting().run(|client| async move {
-        let mut client = client.hello();
+    fixture().run(|client| async move {
+        let mut client = client.handshake();
         client.call(1, "Watch/Watch", &[]);
         // 64 KiB of answers fill the client's window; the rest waits, first in the stream's queue,
         // then unread in the inbox, and the stream's receive window closes.
@@ -199,42 +205,41 @@ fn stream_backpressure() {
         }
         client
             .until(|client| {
-                client
-                    .answers
-                    .get(&1)
-                    .is_some_and(|answer| answer.data.len() == 65_535 || answer.reset.is_some())
+                client.responses.get(&1).is_some_and(|response| {
+                    response.data.len() == 65_535 || response.reset.is_some()
+                })
             })
             .await;
         put_window_update(&mut client.out, StreamId(1), 1_000_000);
         put_window_update(&mut client.out, StreamId(0), 1_000_000);
         client.frame(kind::DATA, flag::END_STREAM, 1, b"");
-        let answer = client.answer(1).await;
-        assert_eq!((answer.messages().len(), answer.status().0), (12, "0"));
+        let response = client.response(1).await;
+        assert_eq!((response.messages().len(), response.status().0), (12, "0"));
     });
 }
 
 /// A huge answer is pulled as the client takes it, and arrives whole.
 #[test]
-fn huge_answer() {
-    let setting = setting();
-    let seen = setting.seen.clone();
-    setting.run(move |client| async move {
-        let mut client = client.hello();
+fn huge_response() {
+    let fixture = fixture();
+    let seen = fixture.seen.clone();
+    fixture.run(move |client| async move {
+        let mut client = client.handshake();
         client.call(1, "KV/RangeStream", &[]);
         client.message(1, b"", true);
         client
             .until(|client| {
-                client.answers.get(&1).is_some_and(|answer| answer.data.len() == 65_535)
+                client.responses.get(&1).is_some_and(|response| response.data.len() == 65_535)
             })
             .await;
         client.io.sleep(std::time::Duration::from_millis(100)).await;
         assert!(seen.pulled.get() < 300_000, "{} bytes pulled ahead", seen.pulled.get());
         put_window_update(&mut client.out, StreamId(1), 0x1000_0000);
         put_window_update(&mut client.out, StreamId(0), 0x1000_0000);
-        let answer = client.answer(1).await;
-        assert_eq!(answer.data.len(), HUGE + 5);
-        assert_eq!(answer.messages().len(), 1);
-        assert_eq!(answer.status().0, "0");
+        let response = client.response(1).await;
+        assert_eq!(response.data.len(), HUGE + 5);
+        assert_eq!(response.messages().len(), 1);
+        assert_eq!(response.status().0, "0");
     });
 }
 
@@ -242,68 +247,68 @@ fn huge_answer() {
 /// before it arrive, and other calls go on.
 #[test]
 fn a_message_that_is_too_large_ends_its_stream_only() {
-    setting().run(|client| async move {
-        let mut client = client.hello();
+    fixture().run(|client| async move {
+        let mut client = client.handshake();
         client.call(1, "Maintenance/Snapshot", &[]);
         client.message(1, b"", true);
-        let answer = client.answer(1).await;
-        assert_eq!(answer.messages(), [b"first"]);
+        let response = client.response(1).await;
+        assert_eq!(response.messages(), [b"first"]);
         let text = "trying to send message larger than max (2147483651 vs. 2147483647)";
-        assert_eq!(answer.status(), ("8", text));
+        assert_eq!(response.status(), ("8", text));
         client.call(3, "KV/Put", &[]);
         client.message(3, b"next", true);
-        assert_eq!(client.answer(3).await.messages(), [b"next"]);
+        assert_eq!(client.response(3).await.messages(), [b"next"]);
     });
 }
 
 /// What is not gRPC goes to the web, with its body.
 #[test]
 fn web_over_http2() {
-    setting().run(|client| async move {
-        let mut client = client.hello();
+    fixture().run(|client| async move {
+        let mut client = client.handshake();
         client.head(1, "/v3/kv/range", &[("content-type", "application/json")], false);
         client.frame(kind::DATA, 0, 1, b"{\"key\"");
         client.frame(kind::DATA, flag::END_STREAM, 1, b":1}");
-        let answer = client.answer(1).await;
-        assert_eq!(answer.fields, [":status: 200", "content-type: text/plain"]);
-        assert_eq!(answer.data, b"{\"key\":1}");
+        let response = client.response(1).await;
+        assert_eq!(response.fields, [":status: 200", "content-type: text/plain"]);
+        assert_eq!(response.data, b"{\"key\":1}");
         client.head(3, "/health", &[], true);
-        assert_eq!(client.answer(3).await.get(":status"), Some("200"));
+        assert_eq!(client.response(3).await.get(":status"), Some("200"));
     });
 }
 
 /// The body of a request is charged while its call is open, and no longer.
 #[test]
-fn the_body_of_a_web_request_is_given_back() {
-    let setting = setting();
-    let connections = setting.connections.clone();
-    setting.run(move |client| async move {
-        let mut client = client.hello().wide();
-        let mut held = Vec::new();
+fn the_body_of_an_http_request_is_released() {
+    let fixture = fixture();
+    let connections = fixture.connections.clone();
+    fixture.run(move |client| async move {
+        let mut client = client.handshake().with_max_windows();
+        let mut charge = Vec::new();
         for stream in [1, 3, 5] {
             client.head(stream, "/v3/kv/range", &[], false);
             client.frame(kind::DATA, 0, stream, &[b' '; 10_000]);
             client.frame(kind::DATA, flag::END_STREAM, stream, b"{}");
-            assert_eq!(client.answer(stream).await.data.len(), 10_002);
+            assert_eq!(client.response(stream).await.data.len(), 10_002);
             client.io.sleep(std::time::Duration::from_millis(10)).await;
-            held.push(connections.borrow()[0].link.parts.share.held());
+            charge.push(connections.borrow()[0].state.context.share.usage());
         }
-        assert_eq!(held[1..], [held[0]; 2]);
-        assert!(held[0].iter().sum::<usize>() < 10_000, "{held:?}");
+        assert_eq!(charge[1..], [charge[0]; 2]);
+        assert!(charge[0].iter().sum::<usize>() < 10_000, "{charge:?}");
     });
 }
 
 /// Where only gRPC is served, anything else is refused as etcd refuses it.
 #[test]
 fn no_web() {
-    let mut setting = setting();
-    setting.with_web = false;
-    setting.run(|client| async move {
-        let mut client = client.hello();
+    let mut fixture = fixture();
+    fixture.with_web = false;
+    fixture.run(|client| async move {
+        let mut client = client.handshake();
         client.head(1, "/health", &[("content-type", "text/plain")], true);
-        let answer = client.answer(1).await;
-        assert_eq!(answer.get(":status"), Some("415"));
+        let response = client.response(1).await;
+        assert_eq!(response.get(":status"), Some("415"));
         let text = "invalid gRPC request content-type \"text/plain\"";
-        assert_eq!(answer.status(), ("3", text));
+        assert_eq!(response.status(), ("3", text));
     });
 }

@@ -16,7 +16,7 @@ use crate::http2::hpack::encode::put_field;
 
 /// What came on one stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Answer {
+pub struct Response {
     /// All fields, as `name: value` lines, headers before trailers.
     pub fields: Vec<String>,
     /// The payload.
@@ -26,10 +26,10 @@ pub struct Answer {
     /// The code of an RST_STREAM.
     pub reset: Option<u32>,
     /// By how much the server widened its window.
-    pub widened: u32,
+    pub window_increment: u32,
 }
 
-impl Answer {
+impl Response {
     /// The value of a field.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.fields.iter().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
@@ -58,7 +58,7 @@ pub struct Client {
     pub io: Io,
     pub stream: Stream,
     pub out: BytesMut,
-    pub answers: BTreeMap<u32, Answer>,
+    pub responses: BTreeMap<u32, Response>,
     /// Error codes of GOAWAY frames.
     pub goaways: Vec<u32>,
     pub closed: bool,
@@ -72,7 +72,7 @@ impl Client {
             io,
             stream,
             out: BytesMut::new(),
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
             goaways: Vec::new(),
             closed: false,
             decoder: Decoder::default(),
@@ -81,14 +81,14 @@ impl Client {
     }
 
     /// Preface and SETTINGS.
-    pub fn hello(mut self) -> Client {
+    pub fn handshake(mut self) -> Client {
         self.out.put_slice(PREFACE);
         put_settings(&mut self.out, &[]);
         self
     }
 
     /// Opens every window wide.
-    pub fn wide(mut self) -> Client {
+    pub fn with_max_windows(mut self) -> Client {
         put_settings(&mut self.out, &[(4, 0x7fff_ffff)]);
         put_window_update(&mut self.out, StreamId(0), 0x7fff_0000);
         self
@@ -140,13 +140,13 @@ impl Client {
     }
 
     /// Sends what was written and reads until the stream has ended or was reset.
-    pub async fn answer(&mut self, stream: u32) -> Answer {
+    pub async fn response(&mut self, stream: u32) -> Response {
         self.until(|client| {
-            let answer = client.answers.get(&stream);
-            answer.is_some_and(|answer| answer.ended || answer.reset.is_some())
+            let response = client.responses.get(&stream);
+            response.is_some_and(|response| response.ended || response.reset.is_some())
         })
         .await;
-        self.answers.remove(&stream).unwrap()
+        self.responses.remove(&stream).unwrap()
     }
 
     /// Sends what was written and reads until something is true or the server closes.
@@ -158,7 +158,7 @@ impl Client {
             self.closed = !matches!(outcome, Ok(size) if size > 0);
             self.take_frames();
         }
-        assert!(done(self), "the server closed: {:?} {:?}", self.goaways, self.answers);
+        assert!(done(self), "the server closed: {:?} {:?}", self.goaways, self.responses);
     }
 
     /// Reads until the server closes.
@@ -180,32 +180,32 @@ impl Client {
 
     fn take_frame(&mut self, header: FrameHeader, payload: &[u8]) {
         let number = |at: usize| u32::from_be_bytes(*payload[at..].first_chunk().unwrap());
-        let mut answer = self.answers.remove(&header.stream.0).unwrap_or_default();
+        let mut response = self.responses.remove(&header.stream.0).unwrap_or_default();
         match header.kind {
             kind::HEADERS => {
                 let mut fields = Vec::new();
                 self.decoder.decode(payload, &mut fields).unwrap();
-                answer.fields.extend(fields.iter().map(|(name, value)| {
+                response.fields.extend(fields.iter().map(|(name, value)| {
                     format!("{}: {}", String::from_utf8_lossy(name), String::from_utf8_lossy(value))
                 }));
             }
-            kind::DATA => answer.data.extend(payload),
-            kind::RST_STREAM => answer.reset = Some(number(0)),
-            kind::WINDOW_UPDATE => answer.widened += number(0),
+            kind::DATA => response.data.extend(payload),
+            kind::RST_STREAM => response.reset = Some(number(0)),
+            kind::WINDOW_UPDATE => response.window_increment += number(0),
             kind::GOAWAY => self.goaways.push(number(4)),
             kind::PING if !header.has(flag::ACK) => {
                 self.frame(kind::PING, flag::ACK, 0, payload);
             }
             _ => {}
         }
-        answer.ended |=
+        response.ended |=
             matches!(header.kind, kind::HEADERS | kind::DATA) && header.has(flag::END_STREAM);
-        self.answers.insert(header.stream.0, answer);
+        self.responses.insert(header.stream.0, response);
     }
 }
 
 /// A message, compressed, with its prefix.
-pub fn packed(message: &[u8]) -> Vec<u8> {
+pub fn gzipped(message: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(message).unwrap();
     let packed = encoder.finish().unwrap();

@@ -11,17 +11,17 @@ use std::time::Duration;
 use prost::Message;
 use ringbolt_engine::replica::{Mode, Replica, ReplicaConfig};
 use ringbolt_engine::state::Limits;
-use ringbolt_io::net::ListenHow;
+use ringbolt_io::net::ListenOptions;
 use ringbolt_io::sim::{SimConfig, World};
 use ringbolt_proto::etcdserverpb::{PutRequest, PutResponse};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-use super::served::{ask, with_client};
+use super::member::{unary, with_client};
 use super::{MESSAGE_BYTES_MAX, PORT};
-use crate::budget::Share;
-use crate::connection::{Connection, Parts, PeerInfo};
+use crate::budget::BudgetShare;
+use crate::connection::{ClientInfo, Connection, ListenerContext};
 use crate::metrics::KeyCounts;
 use crate::services::{Dispatcher, Keyspace, Settings};
 
@@ -40,7 +40,7 @@ impl Path {
     }
 
     /// Begins anew; tells how many steps there were.
-    fn forget(&self) -> usize {
+    fn reset(&self) -> usize {
         std::mem::take(&mut *self.0.lock().expect("no holder panics")).len()
     }
 }
@@ -97,8 +97,8 @@ pub(super) async fn member(
     (config, settings): (ReplicaConfig, Settings),
 ) {
     let replica = Replica::open(io.clone(), config).await.expect("an empty directory");
-    let (counts, share) = (Rc::new(KeyCounts::default()), Share::new(SHARE_BYTES));
-    let parts = Parts {
+    let (counts, share) = (Rc::new(KeyCounts::default()), BudgetShare::new(SHARE_BYTES));
+    let context = ListenerContext {
         service: Dispatcher::new(Keyspace::new(
             io.clone(),
             replica,
@@ -111,9 +111,9 @@ pub(super) async fn member(
         message_bytes_max: MESSAGE_BYTES_MAX,
         share,
     };
-    let listener = io.listen(&address, &ListenHow::default()).expect("a free port");
-    while let Ok((stream, peer)) = listener.accept().await {
-        let connection = Connection::new(&io, stream, PeerInfo::from(peer), parts.clone());
+    let listener = io.listen(&address, &ListenOptions::default()).expect("a free port");
+    while let Ok((stream, client)) = listener.accept().await {
+        let connection = Connection::new(&io, stream, ClientInfo::from(client), context.clone());
         io.spawn("connection", connection.serve());
     }
 }
@@ -122,7 +122,7 @@ pub(super) async fn member(
 fn put(world: &mut World, address: ringbolt_io::Address, revision: i64) {
     with_client(world, address, async move |mut client| {
         let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
-        let answer = ask(&mut client, 1, "KV/Put", &put).await;
+        let answer = unary(&mut client, 1, "KV/Put", &put).await;
         assert_eq!(answer.status().0, "0", "{answer:?}");
         let response = PutResponse::decode(answer.messages()[0]).expect("a response");
         assert_eq!(response.header.expect("a header").revision, revision);
@@ -150,7 +150,7 @@ fn path_of_a_put() {
     let mut revisions = 2..1000;
     for revision in revisions.by_ref() {
         put(&mut world, address.clone(), revision);
-        if path.forget() == golden.len() {
+        if path.reset() == golden.len() {
             break;
         }
         std::thread::yield_now();

@@ -12,10 +12,10 @@ use ringbolt_proto::etcdserverpb::{
 
 use super::client::Client;
 use super::golden::{SHARE_BYTES, config, settings};
-use super::served::with_member;
+use super::member::with_member;
 use crate::http2::StreamId;
 use crate::http2::frame::{flag, kind, put_settings, put_window_update};
-use crate::limits::{WATCHER_BYTES, WATCHERS_PART_OF_SHARE};
+use crate::limits::{WATCHER_BYTES, WATCHERS_SHARE_DIVISOR};
 use crate::services::Settings;
 
 /// The stream of the watchers; unary calls have later ones.
@@ -34,21 +34,21 @@ fn watch(client: &mut Client, create: WatchCreateRequest) {
     client.message(STREAM, &request.encode_to_vec(), false);
 }
 
-async fn ask(client: &mut Client, stream: u32, method: &str, request: &impl Message) {
+async fn unary_ok(client: &mut Client, stream: u32, method: &str, request: &impl Message) {
     client.call(stream, method, &[]);
     client.message(stream, &request.encode_to_vec(), true);
-    assert_eq!(client.answer(stream).await.status().0, "0");
+    assert_eq!(client.response(stream).await.status().0, "0");
 }
 
 async fn put(client: &mut Client, stream: u32, value: &[u8]) {
     let request =
         PutRequest { key: "k".into(), value: value.to_vec().into(), ..PutRequest::default() };
-    ask(client, stream, "KV/Put", &request).await;
+    unary_ok(client, stream, "KV/Put", &request).await;
 }
 
 /// The responses that have come as a whole.
 fn responses(client: &Client) -> Vec<WatchResponse> {
-    let mut rest = client.answers.get(&STREAM).map_or(&[][..], |answer| &answer.data);
+    let mut rest = client.responses.get(&STREAM).map_or(&[][..], |response| &response.data);
     let mut all = Vec::new();
     while let Some(([0, size @ ..], after)) = rest.split_first_chunk::<5>() {
         let size = usize::try_from(u32::from_be_bytes(*size)).expect("64 bits");
@@ -75,19 +75,19 @@ fn a_watch_from_below_the_compacted_revision_is_refused() {
             put(&mut client, stream, b"v").await;
         }
         let compact = CompactionRequest { revision: 4, physical: false };
-        ask(&mut client, 13, "KV/Compact", &compact).await;
+        unary_ok(&mut client, 13, "KV/Compact", &compact).await;
         client.until(|client| responses(client).iter().any(|one| ends_at(one, 6))).await;
         let before = responses(&client).len();
         watch(&mut client, from(3));
         watch(&mut client, from(4));
         client.until(|client| responses(client).len() == before + 4).await;
-        let told: Vec<_> = responses(&client)[before..]
+        let summary: Vec<_> = responses(&client)[before..]
             .iter()
             .map(|one| (one.watch_id, one.created, one.canceled, one.compact_revision))
             .collect();
         let refused = [(1, true, false, 0), (1, false, true, 4)];
-        assert_eq!(told[..2], refused);
-        assert_eq!(told[2..], [(2, true, false, 0), (2, false, false, 0)]);
+        assert_eq!(summary[..2], refused);
+        assert_eq!(summary[2..], [(2, true, false, 0), (2, false, false, 0)]);
     });
 }
 
@@ -98,7 +98,7 @@ fn the_id_of_a_compacted_watcher_is_taken_until_it_is_cancelled() {
         for stream in [3, 5, 7] {
             put(&mut client, stream, b"v").await;
         }
-        ask(&mut client, 9, "KV/Compact", &CompactionRequest { revision: 4, physical: false })
+        unary_ok(&mut client, 9, "KV/Compact", &CompactionRequest { revision: 4, physical: false })
             .await;
         let create = |start_revision| WatchCreateRequest {
             key: "k".into(),
@@ -114,11 +114,12 @@ fn the_id_of_a_compacted_watcher_is_taken_until_it_is_cancelled() {
         client.message(STREAM, &cancel, false);
         watch(&mut client, create(0));
         client.until(|client| responses(client).len() == 5).await;
-        let told = responses(&client).into_iter();
-        let told: Vec<_> = told.map(|one| (one.watch_id, one.created, one.canceled)).collect();
+        let summary = responses(&client).into_iter();
+        let summary: Vec<_> =
+            summary.map(|one| (one.watch_id, one.created, one.canceled)).collect();
         let ended = [(7, true, false), (7, false, true), (-1, true, true), (7, false, true)];
-        assert_eq!(told[..4], ended);
-        assert_eq!(told[4], (7, true, false));
+        assert_eq!(summary[..4], ended);
+        assert_eq!(summary[4], (7, true, false));
     });
 }
 
@@ -141,15 +142,15 @@ fn a_half_closed_stream_still_gets_its_events() {
         }
         let progress = |one: &WatchResponse| !one.created && one.events.is_empty();
         assert!(responses(&client).iter().any(progress), "progress comes too");
-        let answer = &client.answers[&STREAM];
-        assert!(!answer.ended && answer.reset.is_none(), "{answer:?}");
+        let response = &client.responses[&STREAM];
+        assert!(!response.ended && response.reset.is_none(), "{response:?}");
     });
 }
 
 /// Whatever a client had asked for when it ended its side of the stream, with its last request or
 /// after it: each of its watchers gets every event, once.
 #[test]
-fn a_side_may_end_at_any_moment() {
+fn half_close_at_any_point_loses_no_events() {
     const WATCHERS_MAX: u32 = 6;
     let ends = (1..=WATCHERS_MAX).flat_map(|last| [(last, true), (last, false)]);
     for (last, with_request) in ends {
@@ -176,7 +177,7 @@ fn a_side_may_end_at_any_moment() {
             client.until(|client| events(client) >= due).await;
             client.io.sleep(Duration::from_secs(1)).await;
             assert_eq!(events(&client), due, "{last} watchers");
-            assert!(!client.answers[&STREAM].ended, "{last} watchers are still there");
+            assert!(!client.responses[&STREAM].ended, "{last} watchers are still there");
         });
     }
 }
@@ -209,7 +210,7 @@ fn progress_does_not_wait_for_a_watcher_that_is_behind() {
         };
         watch(&mut client, quiet);
         watch(&mut client, behind);
-        let size = |client: &Client| client.answers.get(&STREAM).map_or(0, |one| one.data.len());
+        let size = |client: &Client| client.responses.get(&STREAM).map_or(0, |one| one.data.len());
         let last = 1 + i64::from(PUTS);
         while !responses(&client).iter().any(|one| ends_at(one, last)) {
             let before = size(&client);
@@ -253,7 +254,7 @@ fn progress_does_not_hold_up_events() {
             assert!(client.io.now() < give_up, "no events come");
             for _ in 0..20 {
                 let size =
-                    |client: &Client| client.answers.get(&STREAM).map_or(0, |one| one.data.len());
+                    |client: &Client| client.responses.get(&STREAM).map_or(0, |one| one.data.len());
                 let before = size(&client);
                 put_window_update(&mut client.out, StreamId(STREAM), 5_000);
                 client.until(|client| size(client) > before).await;
@@ -266,7 +267,7 @@ fn progress_does_not_hold_up_events() {
 /// One event for a thousand streams whose clients do not read was charged to the budget a thousand
 /// times, and everybody else's calls were refused. It comes whole once they do read.
 #[test]
-fn a_large_event_for_many_streams_turns_nobody_away() {
+fn a_large_event_for_many_streams_rejects_no_calls() {
     const STREAMS: u32 = 1000;
     with_member((config(), settings()), async |mut client| {
         put_settings(&mut client.out, &[(4, 0)]);
@@ -277,7 +278,7 @@ fn a_large_event_for_many_streams_turns_nobody_away() {
             client.call(stream, "Watch/Watch", &[]);
             client.message(stream, &request.encode_to_vec(), false);
         }
-        client.until(|client| client.answers.len() > STREAMS as usize).await;
+        client.until(|client| client.responses.len() > STREAMS as usize).await;
         let value = vec![7; 90_000];
         for stream in [2 * STREAMS + 1, 2 * STREAMS + 3] {
             let put =
@@ -285,16 +286,16 @@ fn a_large_event_for_many_streams_turns_nobody_away() {
             client.call(stream, "KV/Put", &[]);
             put_window_update(&mut client.out, StreamId(stream), 10_000);
             client.message(stream, &put.encode_to_vec(), true);
-            assert_eq!(client.answer(stream).await.status(), ("0", ""));
+            assert_eq!(client.response(stream).await.status(), ("0", ""));
             client.io.sleep(Duration::from_secs(1)).await;
         }
         for stream in streams {
             put_window_update(&mut client.out, StreamId(stream), 300_000);
-            let came = |client: &Client| client.answers[&stream].data.len();
+            let came = |client: &Client| client.responses[&stream].data.len();
             client.until(|client| came(client) > 2 * value.len()).await;
             client.io.sleep(Duration::from_millis(10)).await;
-            let answer = client.answers.remove(&stream).expect("it came");
-            let events = answer
+            let response = client.responses.remove(&stream).expect("it came");
+            let events = response
                 .messages()
                 .into_iter()
                 .flat_map(|message| WatchResponse::decode(message).expect("a response").events);
@@ -306,7 +307,7 @@ fn a_large_event_for_many_streams_turns_nobody_away() {
 
 /// A revision of more events than one look takes, for a watcher that comes later.
 #[test]
-fn a_deletion_of_many_keys_is_told_afterwards() {
+fn a_large_deletion_is_replayed_from_history() {
     const TXNS: u32 = 20;
     run(settings(), async |mut client| {
         put_settings(&mut client.out, &[(4, 1 << 20)]);
@@ -318,12 +319,12 @@ fn a_deletion_of_many_keys_is_told_afterwards() {
                 })),
             };
             let txn = TxnRequest { success: (0..128).map(put).collect(), ..TxnRequest::default() };
-            ask(&mut client, 2 * number + 3, "KV/Txn", &txn).await;
+            unary_ok(&mut client, 2 * number + 3, "KV/Txn", &txn).await;
         }
         let (key, range_end) = (Bytes::from("many/"), Bytes::from("many0"));
         let (from, to) = (key.clone(), range_end.clone());
         let delete = DeleteRangeRequest { key: from, range_end: to, prev_kv: false };
-        ask(&mut client, 2 * TXNS + 3, "KV/DeleteRange", &delete).await;
+        unary_ok(&mut client, 2 * TXNS + 3, "KV/DeleteRange", &delete).await;
         let start_revision = i64::from(TXNS) + 2;
         let create = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
         watch(&mut client, create);
@@ -342,9 +343,9 @@ fn a_half_closed_stream_ends_with_its_last_watcher() {
         let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 });
         let request = WatchRequest { request_union: Some(cancel) };
         client.message(STREAM, &request.encode_to_vec(), true);
-        let answer = client.answer(STREAM).await;
-        assert_eq!(answer.status(), ("1", "etcdserver: watch canceled"));
-        let last = WatchResponse::decode(answer.messages()[1]).expect("a response");
+        let response = client.response(STREAM).await;
+        assert_eq!(response.status(), ("1", "etcdserver: watch canceled"));
+        let last = WatchResponse::decode(response.messages()[1]).expect("a response");
         assert!(last.canceled);
     });
 }
@@ -370,9 +371,11 @@ fn unread_requests_leave_other_streams_their_window() {
         client.call(last, "KV/Put", &[]);
         put_window_update(&mut client.out, StreamId(last), 10_000);
         client.message(last, &put(vec![7; 90_000].into()).encode_to_vec(), true);
-        assert_eq!(client.answer(last).await.status(), ("0", ""));
+        assert_eq!(client.response(last).await.status(), ("0", ""));
         // Each waits for room for the event, and these requests wait for it.
-        let widened = |client: &Client| client.answers.get(&0).map_or(0, |answer| answer.widened);
+        let widened = |client: &Client| {
+            client.responses.get(&0).map_or(0, |response| response.window_increment)
+        };
         let before = widened(&client);
         for stream in streams {
             // Whole requests wait before the large one, so all of that is held.
@@ -385,19 +388,19 @@ fn unread_requests_leave_other_streams_their_window() {
         client.call(last + 2, "KV/Put", &[]);
         put_window_update(&mut client.out, StreamId(last + 2), 10_000);
         client.message(last + 2, &put("v".into()).encode_to_vec(), true);
-        assert_eq!(client.answer(last + 2).await.status(), ("0", ""));
+        assert_eq!(client.response(last + 2).await.status(), ("0", ""));
     });
 }
 
 /// Whoever kept watchers open could shut everybody else out: they were taken until the budget was
 /// nearly full, and calls are turned away before that.
 #[test]
-fn watchers_leave_room_for_calls() {
+fn watchers_leave_capacity_for_calls() {
     run(settings(), async |mut client| {
         let create = WatchCreateRequest { key: vec![7; 20_000].into(), ..Default::default() };
         let charge = WATCHER_BYTES + create.key.len();
-        let size = |client: &Client| client.answers.get(&STREAM).map_or(0, |one| one.data.len());
-        for _ in 0..=SHARE_BYTES / WATCHERS_PART_OF_SHARE / charge + 1 {
+        let size = |client: &Client| client.responses.get(&STREAM).map_or(0, |one| one.data.len());
+        for _ in 0..=SHARE_BYTES / WATCHERS_SHARE_DIVISOR / charge + 1 {
             let before = size(&client);
             watch(&mut client, create.clone());
             client.until(|client| size(client) > before).await;

@@ -1,7 +1,7 @@
 //! What HTTP/1 holds for its clients: all of it is charged, and nothing is kept for idle ones.
 
 use super::*;
-use crate::budget::{Owner, Share};
+use crate::budget::{BudgetShare, Owner};
 use crate::http1::limits::BODY_BYTES_MAX;
 
 /// Sends the texts one after the other, and gives what connections and output were charged after
@@ -11,16 +11,17 @@ fn charges(others: usize, texts: &[String]) -> Vec<(usize, usize)> {
     let (server, client) = (world.add_machine(), world.add_machine());
     let address = world.address(server, 2379);
     let here = address.clone();
-    let share = Share::new(1 << 20);
+    let share = BudgetShare::new(1 << 20);
     share.recharge(Owner::Watchers, 0, others);
     let charged = share.clone();
     world.start(server, move |io: &Io| {
-        let desk = Desk::new(io, Port::Client, Rc::new(Fake::default()), Rc::new(settings()));
-        let front = Front::new(io, desk);
-        let listener = io.listen(&here, &ListenHow::default()).expect("the port is free");
+        let router =
+            Router::new(io, Port::Client, Rc::new(FakeStatus::default()), Rc::new(settings()));
+        let http_server = HttpServer::new(io, router);
+        let listener = io.listen(&here, &ListenOptions::default()).expect("the port is free");
         io.spawn("server", async move {
             let (stream, _) = listener.accept().await.expect("a client comes");
-            front.serve(&stream, Vec::new(), &charged).await;
+            http_server.serve(&stream, Vec::new(), &charged).await;
             stream.shutdown();
         });
     });
@@ -42,7 +43,7 @@ fn charges(others: usize, texts: &[String]) -> Vec<(usize, usize)> {
     let charge = |text: &String| {
         *next.borrow_mut() = Some(Bytes::from(text.clone()));
         world.run_for(Duration::from_secs(1));
-        let held = share.held();
+        let held = share.usage();
         (held[Owner::Connections as usize], held[Owner::Output as usize])
     };
     texts.iter().map(charge).collect()
@@ -56,7 +57,7 @@ fn post(field_bytes: usize) -> String {
 /// A client that held back the last byte of a body, or had sent a large request and stayed, held a
 /// quarter of a megabyte that was charged to nobody: enough of them ended the process.
 #[test]
-fn a_request_is_charged_and_let_go() {
+fn a_request_is_charged_and_released() {
     const FIELD: usize = 60_000;
     let (head, rest) = (post(FIELD), "b".repeat(BODY_BYTES_MAX - 1));
     let (begin, end) = head.split_at(FIELD / 2);
@@ -71,7 +72,7 @@ fn a_request_is_charged_and_let_go() {
 
 /// Without memory a request that does not come whole is not waited for; others are answered.
 #[test]
-fn without_memory_requests_come_whole() {
+fn partial_requests_are_dropped_when_memory_is_exhausted() {
     let get = "GET /version HTTP/1.1\r\nHost: h\r\n\r\n";
     let begun = format!("{get}GET /version");
     assert_eq!(charges(1 << 20, &[get.to_owned(), begun.clone()]), [(0, 0); 2]);

@@ -17,16 +17,16 @@ fn run(bytes: &Bytes, cuts: &[usize]) -> (Vec<Event>, Bytes) {
         if rest.is_empty() {
             break;
         }
-        let piece = rest.split_to(cut.min(rest.len()));
-        http.receive(MonoTime(1), &piece, &mut all);
+        let chunk = rest.split_to(cut.min(rest.len()));
+        http.receive(MonoTime(1), &chunk, &mut all);
     }
     let sent = output(&mut http);
-    answer(&mut http, &all);
+    respond(&mut http, &all);
     output(&mut http);
     (all, sent)
 }
 
-fn answer(http: &mut Http2, events: &[Event]) {
+fn respond(http: &mut Http2, events: &[Event]) {
     for event in events {
         match event {
             Event::Request { stream, .. } => {

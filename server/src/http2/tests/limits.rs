@@ -7,7 +7,7 @@ use ringbolt_io::MonoTime;
 
 use super::super::frame::{ErrorCode, StreamId, flag, kind, setting};
 use super::super::{Event, Http2, Limits};
-use super::{Client, GET, POST, greeted, server, summary};
+use super::{Client, GET, POST, connected, server, summary};
 use crate::limits::{
     CONTINUATIONS_MAX, HEADER_LIST_BYTES_MAX, IDLE_FRAMES_BURST, RESET_FREE_AFTER, RESETS_BURST,
     STREAM_WINDOW_BYTES,
@@ -20,7 +20,7 @@ const CALM: Option<ErrorCode> = Some(ErrorCode::ENHANCE_YOUR_CALM);
 #[test]
 fn rapid_reset() {
     let run = |pause: Duration| {
-        let (mut http, mut client) = greeted();
+        let (mut http, mut client) = connected();
         let mut now = NOW;
         for index in 0..RESETS_BURST + 10 {
             client.get(1 + 2 * index);
@@ -39,7 +39,7 @@ fn rapid_reset() {
 #[test]
 fn calls_that_were_open_for_some_time_may_end_together() {
     let run = |open: Duration| {
-        let (mut http, mut client) = greeted();
+        let (mut http, mut client) = connected();
         let streams = || (0..3 * RESETS_BURST).map(|index| 1 + 2 * index);
         streams().for_each(|stream| client.post(stream));
         client.send(&mut http, NOW);
@@ -54,8 +54,8 @@ fn calls_that_were_open_for_some_time_may_end_together() {
 /// `clientv3.KeepAliveOnce` opens a stream, hears one answer and cancels it, thousands of times on
 /// one connection. It was taken for a flood, and every watch of that connection was lost.
 #[test]
-fn calls_that_were_answered_may_be_reset() {
-    let (mut http, mut client) = greeted();
+fn calls_with_a_response_may_be_reset() {
+    let (mut http, mut client) = connected();
     for stream in (0..3 * RESETS_BURST).map(|index| StreamId(1 + 2 * index)) {
         client.post(stream.0);
         client.send(&mut http, NOW);
@@ -71,7 +71,7 @@ fn calls_that_were_answered_may_be_reset() {
 #[test]
 fn late_ends_of_forgotten_streams_are_no_error() {
     const CALLS: u32 = 600;
-    let (mut http, mut client) = greeted();
+    let (mut http, mut client) = connected();
     for round in 0..10 {
         let streams = || (0..CALLS).map(|index| 1 + 2 * (round * CALLS + index));
         for stream in streams() {
@@ -96,7 +96,7 @@ fn late_ends_of_forgotten_streams_are_no_error() {
 #[test]
 fn continuation_flood() {
     for payload in [&b""[..], &[0x84; 8000]] {
-        let (mut http, mut client) = greeted();
+        let (mut http, mut client) = connected();
         client.frame(kind::HEADERS, 0, 1, GET);
         for _ in 0..=CONTINUATIONS_MAX {
             client.frame(kind::CONTINUATION, 0, 1, payload);
@@ -117,7 +117,7 @@ fn control_floods() {
         |client| client.frame(99, 0, 1, b"unknown"),
     ];
     for (index, flood) in floods.into_iter().enumerate() {
-        let (mut http, mut client) = greeted();
+        let (mut http, mut client) = connected();
         client.post(1);
         for _ in 0..=IDLE_FRAMES_BURST {
             flood(&mut client);
@@ -131,7 +131,7 @@ fn control_floods() {
 /// of one frame count once, however many it holds.
 #[test]
 fn window_changes_over_many_streams() {
-    let (mut http, mut client) = greeted();
+    let (mut http, mut client) = connected();
     for index in 0..10_000 {
         client.post(1 + 2 * index);
         client.send(&mut http, NOW);
@@ -151,7 +151,7 @@ fn window_changes_over_many_streams() {
 /// Header lists above the limit cost much and are never sent in good faith: few end a connection.
 #[test]
 fn oversize_header_lists() {
-    let (mut http, mut client) = greeted();
+    let (mut http, mut client) = connected();
     let block = [GET, &b"\x00\x01a\x00".repeat(14_000)].concat();
     let mut count = 0;
     while http.ended_by().is_none() && count < 100 {
@@ -172,7 +172,7 @@ fn oversize_header_lists() {
 /// answers are free.
 #[test]
 fn too_many_pings() {
-    let (mut http, mut client) = greeted();
+    let (mut http, mut client) = connected();
     client.post(1);
     for count in 0..20 {
         client.ping([count; 8]);
@@ -191,7 +191,7 @@ fn too_many_pings() {
 /// A header list above the limit resets its stream only, and the table is still right after it.
 #[test]
 fn long_header_list() {
-    let (mut http, mut client) = greeted();
+    let (mut http, mut client) = connected();
     let mut block = GET.to_vec();
     block.extend(b"\x40\x01a\x7f\xa1\x1e");
     block.extend([b'v'; 4000]);
@@ -213,8 +213,8 @@ fn concurrent_streams() {
     let mut client = Client::hello();
     (0..3).for_each(|index| client.get(1 + 2 * index));
     assert_eq!(client.send(&mut http, NOW).len(), 2);
-    let told = summary(&mut http);
-    assert_eq!(told.last().map(String::as_str), Some("reset 5 7"));
+    let sent = summary(&mut http);
+    assert_eq!(sent.last().map(String::as_str), Some("reset 5 7"));
     http.send_block(StreamId(1), Bytes::from_static(&[0x88]), true).unwrap();
     client.get(7);
     assert_eq!(client.send(&mut http, NOW).len(), 1);
@@ -225,7 +225,7 @@ fn concurrent_streams() {
 fn receive_window() {
     let chunk = vec![0; 16_384];
     let run = |consume: bool| {
-        let (mut http, mut client) = greeted();
+        let (mut http, mut client) = connected();
         client.post(1);
         for _ in 0..5 {
             client.data(1, &chunk, false);
@@ -248,7 +248,7 @@ fn receive_window() {
 /// The connection's window is given back for streams that are gone, too.
 #[test]
 fn connection_window_of_closed_streams() {
-    let (mut http, mut client) = greeted();
+    let (mut http, mut client) = connected();
     let chunk = vec![0; 16_000];
     let mut returned = 0;
     for index in 0..200 {
@@ -273,7 +273,7 @@ fn connection_window_of_closed_streams() {
 fn content_length() {
     let block = [POST, b"\x0f\x0d\x013"].concat();
     for (payload, wrong) in [(&b"abc"[..], false), (b"ab", true), (b"abcd", true)] {
-        let (mut http, mut client) = greeted();
+        let (mut http, mut client) = connected();
         client.frame(kind::HEADERS, flag::END_HEADERS, 1, &block);
         client.data(1, payload, true);
         client.send(&mut http, NOW);

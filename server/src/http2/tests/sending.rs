@@ -7,10 +7,10 @@ use proptest::prelude::*;
 use ringbolt_io::MonoTime;
 
 use super::super::frame::{StreamId, kind, setting};
-use super::{Client, Http2, frames, greeted, summary};
+use super::{Client, Http2, connected, frames, summary};
 use crate::limits::{
-    FRAME_SENT_BYTES_MAX, OUTPUT_PENDING_BYTES_MAX, OUTPUT_SLICES_MAX, STARVED_MIN,
-    STREAM_AHEAD_BYTES_MAX,
+    BLOCKED_STREAMS_SLACK, FRAME_SENT_BYTES_MAX, OUTPUT_PENDING_BYTES_MAX, OUTPUT_SLICES_MAX,
+    STREAM_QUEUE_BYTES_MAX,
 };
 
 const NOW: MonoTime = MonoTime(0);
@@ -22,7 +22,7 @@ fn payload(size: usize) -> Bytes {
 /// Payload waits for the stream's window and then for the connection's, to the byte.
 #[test]
 fn waits_for_both_windows() {
-    let (mut http, mut client) = greeted();
+    let (mut http, mut client) = connected();
     client.settings(&[(setting::INITIAL_WINDOW_SIZE, 10)]);
     client.get(1);
     client.send(&mut http, NOW);
@@ -60,15 +60,15 @@ impl AsRef<[u8]> for Shared {
 /// A client that read answers but for their last byte kept them whole in memory, and was charged
 /// for the bytes that were left.
 #[test]
-fn the_rest_of_an_answer_keeps_no_more_than_itself() {
-    let (mut http, mut client) = greeted();
+fn an_unsent_tail_does_not_retain_its_response() {
+    let (mut http, mut client) = connected();
     client.settings(&[(setting::INITIAL_WINDOW_SIZE, 9_999)]);
     client.get(1);
     client.send(&mut http, NOW);
-    let answer = Arc::new(vec![7; 10_000]);
-    http.send_data(StreamId(1), b"", Bytes::from_owner(Shared(answer.clone())), true).unwrap();
+    let response = Arc::new(vec![7; 10_000]);
+    http.send_data(StreamId(1), b"", Bytes::from_owner(Shared(response.clone())), true).unwrap();
     assert_eq!(summary(&mut http), ["settings ack", "data 1 9999"]);
-    assert_eq!(Arc::strong_count(&answer), 1);
+    assert_eq!(Arc::strong_count(&response), 1);
     client.window(1, 1);
     client.send(&mut http, NOW);
     assert_eq!(summary(&mut http), ["data 1 1 end"]);
@@ -77,36 +77,36 @@ fn the_rest_of_an_answer_keeps_no_more_than_itself() {
 /// As above, where the window of the connection ends while several streams take turns; and what a
 /// client that reads no more keeps in memory counts as held.
 #[test]
-fn the_rest_of_each_answer_keeps_no_more_than_itself() {
+fn unsent_tails_of_several_streams_do_not_retain_their_responses() {
     const SIZE: usize = 8 * FRAME_SENT_BYTES_MAX + 1;
-    let (mut http, mut client) = greeted();
+    let (mut http, mut client) = connected();
     client.settings(&[(setting::INITIAL_WINDOW_SIZE, 1 << 30)]);
     let streams = [1, 3, 5];
-    let answers = streams.map(|stream| {
+    let responses = streams.map(|stream| {
         client.get(stream);
         client.send(&mut http, NOW);
-        let answer = Arc::new(vec![7; SIZE]);
-        http.send_data(StreamId(stream), b"", Bytes::from_owner(Shared(answer.clone())), true)
+        let response = Arc::new(vec![7; SIZE]);
+        http.send_data(StreamId(stream), b"", Bytes::from_owner(Shared(response.clone())), true)
             .unwrap();
-        answer
+        response
     });
     let window = u32::try_from(3 * (SIZE - 1) - 65_535).unwrap();
     client.window(0, window);
     client.send(&mut http, NOW);
     let mut sent = 0;
     while sent < 3 * (SIZE - 1) {
-        assert!(http.held_bytes() >= SIZE, "the last one is held whole");
+        assert!(http.buffered_bytes() >= SIZE, "the last one is held whole");
         sent += frames(&mut http).iter().map(|(header, _)| header.length).sum::<usize>();
     }
     assert!(frames(&mut http).is_empty());
-    assert_eq!(answers.map(|answer| Arc::strong_count(&answer)), [1; 3]);
-    assert_eq!(http.held_bytes(), 3);
+    assert_eq!(responses.map(|response| Arc::strong_count(&response)), [1; 3]);
+    assert_eq!(http.buffered_bytes(), 3);
 }
 
 /// A stream whose window shrank below zero waits until it is positive again.
 #[test]
 fn shrunk_window() {
-    let (mut http, mut client) = greeted();
+    let (mut http, mut client) = connected();
     client.get(1);
     client.send(&mut http, NOW);
     http.send_data(StreamId(1), b"", payload(100), false).unwrap();
@@ -125,8 +125,8 @@ fn shrunk_window() {
 
 /// Streams that all have much to send take turns, a frame each; trailers need no window.
 #[test]
-fn turns() {
-    let (mut http, mut client) = greeted();
+fn streams_are_served_round_robin() {
+    let (mut http, mut client) = connected();
     client.settings(&[(setting::INITIAL_WINDOW_SIZE, 40_000)]);
     client.window(0, 1_000_000);
     (0..3).for_each(|index| client.get(1 + 2 * index));
@@ -155,34 +155,34 @@ fn turns() {
 /// producer is told when to go on.
 #[test]
 fn output_is_bounded() {
-    let (mut http, mut client) = greeted();
+    let (mut http, mut client) = connected();
     client.settings(&[(setting::INITIAL_WINDOW_SIZE, 0x7fff_ffff)]);
     client.window(0, 0x7fff_0000);
     client.get(1);
     client.send(&mut http, NOW);
     let (one, mut sent, mut written) = (StreamId(1), 0, 0);
     while written < 50_000_000 {
-        while http.has_room(one, STREAM_AHEAD_BYTES_MAX) {
+        while http.has_capacity(one, STREAM_QUEUE_BYTES_MAX) {
             http.send_data(one, b"", payload(30_000), false).unwrap();
             sent += 30_000;
         }
-        let (mut batch, mut room) = (Vec::new(), Vec::new());
-        http.poll_output(&mut batch, &mut room);
+        let (mut batch, mut writable) = (Vec::new(), Vec::new());
+        http.poll_output(&mut batch, &mut writable);
         assert!(batch.len() <= OUTPUT_SLICES_MAX);
         let size: usize = batch.iter().map(Bytes::len).sum();
         let most = OUTPUT_PENDING_BYTES_MAX + FRAME_SENT_BYTES_MAX + 100;
         assert!(size <= most, "{size} bytes at once");
-        assert!(sent <= written + most + STREAM_AHEAD_BYTES_MAX + 30_000);
+        assert!(sent <= written + most + STREAM_QUEUE_BYTES_MAX + 30_000);
         assert!(size > 0 && !batch.is_empty());
         written += size;
-        assert!(room.is_empty() || room == [one]);
+        assert!(writable.is_empty() || writable == [one]);
     }
 }
 
 /// A header block larger than a frame goes on in CONTINUATION frames.
 #[test]
 fn large_block() {
-    let (mut http, mut client) = greeted();
+    let (mut http, mut client) = connected();
     client.get(1);
     client.send(&mut http, NOW);
     http.send_block(StreamId(1), payload(40_000), true).unwrap();
@@ -198,8 +198,8 @@ fn large_block() {
 /// A client that wants a smaller table than it had must be told that it is: some end the connection
 /// at the first answer that does not say so.
 #[test]
-fn a_client_that_shrinks_the_table_is_told_that_there_is_none() {
-    let (mut http, mut client) = greeted();
+fn a_smaller_header_table_triggers_a_size_update() {
+    let (mut http, mut client) = connected();
     client.settings(&[(setting::HEADER_TABLE_SIZE, 0)]);
     client.settings(&[(setting::HEADER_TABLE_SIZE, 8192)]);
     client.settings(&[(setting::HEADER_TABLE_SIZE, 100)]);
@@ -216,9 +216,9 @@ fn a_client_that_shrinks_the_table_is_told_that_there_is_none() {
 /// Each update of the connection's window gave a turn to every stream that waited for it: one byte
 /// more from the client cost a walk over all of them.
 #[test]
-fn a_little_more_window_is_no_walk_over_all_who_wait() {
+fn a_small_window_update_does_not_scan_all_blocked_streams() {
     const STREAMS: u32 = 1000;
-    let (mut http, mut client) = greeted();
+    let (mut http, mut client) = connected();
     client.settings(&[(setting::INITIAL_WINDOW_SIZE, 1_000_000)]);
     (0..STREAMS).for_each(|index| client.get(1 + 2 * index));
     client.send(&mut http, NOW);
@@ -244,10 +244,10 @@ fn a_little_more_window_is_no_walk_over_all_who_wait() {
 
 /// Calls that are given up while the connection's window is closed leave nothing behind.
 #[test]
-fn closed_streams_do_not_gather_among_those_that_wait() {
-    let (mut http, mut client) = greeted();
+fn closed_streams_do_not_accumulate_in_the_blocked_list() {
+    let (mut http, mut client) = connected();
     client.settings(&[(setting::INITIAL_WINDOW_SIZE, 1_000_000)]);
-    for index in 0..10 * u32::try_from(STARVED_MIN).unwrap() {
+    for index in 0..10 * u32::try_from(BLOCKED_STREAMS_SLACK).unwrap() {
         let stream = 1 + 2 * index;
         client.get(stream);
         client.send(&mut http, NOW);
@@ -257,7 +257,11 @@ fn closed_streams_do_not_gather_among_those_that_wait() {
         client.reset(stream);
         client.send(&mut http, NOW);
     }
-    assert!(http.starved.len() <= STARVED_MIN + 3, "{} wait", http.starved.len());
+    assert!(
+        http.window_blocked.len() <= BLOCKED_STREAMS_SLACK + 3,
+        "{} wait",
+        http.window_blocked.len()
+    );
 }
 
 proptest! {
@@ -269,7 +273,7 @@ proptest! {
     fn payload_arrives_within_windows(
         steps in proptest::collection::vec((0_u32..3, 0_usize..40_000, 1_u32..30_000), 1..60),
     ) {
-        let (mut http, mut client) = greeted();
+        let (mut http, mut client) = connected();
         let mut streams = [(0_usize, 0_usize, 65_535_i64); 3];
         let mut connection = 65_535_i64;
         (0..3).for_each(|index| client.get(1 + 2 * index));

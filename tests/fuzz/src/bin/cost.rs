@@ -29,7 +29,7 @@ const TIME_MAX: Duration = Duration::from_secs(86_400);
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [what, numbers @ ..] = &arguments[..] else { panic!("what is asked for?") };
+    let [operation, numbers @ ..] = &arguments[..] else { panic!("what is asked for?") };
     let numbers: Vec<u32> = numbers.iter().map(|number| number.parse().expect("a count")).collect();
     let [connections, streams, rounds] = numbers[..] else {
         panic!("connections, streams, rounds")
@@ -44,17 +44,23 @@ fn main() {
     world.start(server, |io| drop(io.spawn("member", member(io))));
     assert!(world.run_until(TIME_MAX, |_| slot.borrow().is_some()), "it does not open");
     let left = Rc::new(Cell::new(connections));
-    let what = What::of(what);
+    let operation = Operation::of(operation);
     world.start(machine, |io| {
         let (inner, left) = (io.clone(), left.clone());
         io.spawn("clients", async move {
-            ask(inner.clone(), address.clone(), What::Put, (FILLED_AT_ONCE, KEYS / FILLED_AT_ONCE))
-                .await;
+            run_client(
+                inner.clone(),
+                address.clone(),
+                Operation::Put,
+                (FILLED_AT_ONCE, KEYS / FILLED_AT_ONCE),
+            )
+            .await;
             for _ in 0..connections {
-                let asked = ask(inner.clone(), address.clone(), what, (streams, rounds));
+                let pending =
+                    run_client(inner.clone(), address.clone(), operation, (streams, rounds));
                 let left = left.clone();
                 inner.spawn("client", async move {
-                    asked.await;
+                    pending.await;
                     left.set(left.get() - 1);
                 });
             }
@@ -65,18 +71,18 @@ fn main() {
 
 /// What is asked for.
 #[derive(Clone, Copy)]
-enum What {
+enum Operation {
     Put,
     Get,
     List,
 }
 
-impl What {
-    fn of(name: &str) -> What {
+impl Operation {
+    fn of(name: &str) -> Operation {
         match name {
-            "put" => What::Put,
-            "get" => What::Get,
-            "list" => What::List,
+            "put" => Operation::Put,
+            "get" => Operation::Get,
+            "list" => Operation::List,
             other => panic!("{other}? put, get or list"),
         }
     }
@@ -85,13 +91,13 @@ impl What {
     fn request(self, number: u32) -> (&'static str, Vec<u8>) {
         let key = format!("{PREFIX}/a-key-of-48-bytes-{number:07}").into();
         let range = match self {
-            What::Put => {
+            Operation::Put => {
                 let value = vec![7; VALUE_BYTES].into();
                 let put = PutRequest { key, value, ..PutRequest::default() };
                 return ("/etcdserverpb.KV/Put", put.encode_to_vec());
             }
-            What::Get => RangeRequest { key, ..RangeRequest::default() },
-            What::List => {
+            Operation::Get => RangeRequest { key, ..RangeRequest::default() },
+            Operation::List => {
                 let (key, range_end) = (format!("{PREFIX}/").into(), format!("{PREFIX}0").into());
                 RangeRequest { key, range_end, ..RangeRequest::default() }
             }
@@ -101,22 +107,24 @@ impl What {
 }
 
 /// Asks on so many streams at once, and again when all have their answers.
-async fn ask(io: Io, address: Address, what: What, (streams, rounds): (u32, u32)) {
+async fn run_client(io: Io, address: Address, operation: Operation, (streams, rounds): (u32, u32)) {
     let mut client = Client::connect(&io, &address).await;
     let mut number = 0;
     for _ in 0..rounds {
         let mut next = || {
             number = (number + KEY_STEP) % KEYS;
-            let (path, request) = what.request(number);
+            let (path, request) = operation.request(number);
             let stream = client.call(path);
             client.message(stream, &request, true);
             stream
         };
-        let asked: Vec<u32> = (0..streams).map(|_| next()).collect();
-        client.until(|client| asked.iter().all(|stream| client.answers[stream].over)).await;
-        for stream in asked {
-            let answer = client.answers.remove(&stream).expect("it was asked for");
-            assert_eq!(answer.status(), Some(&b"0"[..]), "{answer:?}");
+        let pending: Vec<u32> = (0..streams).map(|_| next()).collect();
+        client
+            .until(|client| pending.iter().all(|stream| client.responses[stream].is_finished))
+            .await;
+        for stream in pending {
+            let response = client.responses.remove(&stream).expect("it was asked for");
+            assert_eq!(response.status(), Some(&b"0"[..]), "{response:?}");
         }
     }
 }

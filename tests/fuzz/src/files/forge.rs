@@ -16,15 +16,16 @@
 use std::sync::Arc;
 
 use super::Files;
-use super::repair::{
-    BLOCK, CHECKPOINT_HEAD, CHUNK_HEAD, HEADER, Layout, RECORD_HEAD, chunks, number, records,
+use super::checksums::{
+    BLOCK, CHECKPOINT_HEADER, CHUNK_HEADER, HEADER, Layout, RECORD_HEADER, chunks, read_u64,
+    records,
 };
 use crate::script::Script;
 
 /// How many kinds there are.
 pub const KINDS: u8 = 7;
 /// Numbers at which something ends.
-const LARGE: [u64; 10] = [
+const BOUNDARY_VALUES: [u64; 10] = [
     0,
     1,
     1 << 31,
@@ -48,44 +49,45 @@ pub fn forge(script: &mut Script<'_>, layout: &Layout, files: &mut Files) {
         }
         1 => {
             if let Some(bytes) = batch(script, layout, files) {
-                let places = records(bytes);
-                let record = usize::from(script.byte()) % places.len().max(1);
-                let at = places.get(record).copied().unwrap_or(HEADER);
-                put(bytes, at + usize::from(script.byte()), script.piece());
+                let offsets = records(bytes);
+                let record = usize::from(script.byte()) % offsets.len().max(1);
+                let at = offsets.get(record).copied().unwrap_or(HEADER);
+                put(bytes, at + usize::from(script.byte()), script.slice());
             }
         }
         2 => {
             if let Some(bytes) = batch(script, layout, files) {
-                entry(bytes, script.byte(), script.long_piece());
+                entry(bytes, script.byte(), script.long_slice());
             }
         }
         3 => {
             let at = 16 + 8 * (usize::from(script.byte()) % 16);
-            let Some(mark) = mark(files) else { return };
-            put_number(script, mark, at);
+            let Some(manifest) = manifest(files) else { return };
+            put_number(script, manifest, at);
             // The serials differ: one of the slots is the newer one.
             if at != 16 {
-                let value = number(mark, at).to_le_bytes();
-                put(mark, BLOCK + at, &value);
+                let value = read_u64(manifest, at).to_le_bytes();
+                put(manifest, BLOCK + at, &value);
             }
         }
         4 => {
             if let Some(bytes) = checkpoint(files) {
-                let places = chunks(bytes);
-                let chunk = usize::from(script.byte()) % places.len().max(1);
-                let at = places.get(chunk).map_or(0, |at| at + CHUNK_HEAD);
-                put(bytes, at + usize::from(script.short()), script.piece());
+                let offsets = chunks(bytes);
+                let chunk = usize::from(script.byte()) % offsets.len().max(1);
+                let at = offsets.get(chunk).map_or(0, |at| at + CHUNK_HEADER);
+                put(bytes, at + usize::from(script.short()), script.slice());
             }
         }
         5 => {
             let at = 16 + 8 * (usize::from(script.byte()) % 5);
-            if let Some(bytes) = checkpoint(files).filter(|bytes| bytes.len() >= CHECKPOINT_HEAD) {
+            if let Some(bytes) = checkpoint(files).filter(|bytes| bytes.len() >= CHECKPOINT_HEADER)
+            {
                 put_number(script, bytes, at);
             }
         }
         _ => {
             let mode_and_flags = [script.byte() % 4, script.byte()];
-            for slot in mark(files).unwrap_or_default().chunks_exact_mut(BLOCK) {
+            for slot in manifest(files).unwrap_or_default().chunks_exact_mut(BLOCK) {
                 put(slot, 12, &mode_and_flags);
             }
         }
@@ -104,8 +106,8 @@ fn batch<'a>(
     (bytes.len() >= BLOCK).then_some(bytes)
 }
 
-fn mark(files: &mut Files) -> Option<&mut [u8]> {
-    let whole = files.get_mut("mark").filter(|mark| mark.len() >= 2 * BLOCK)?;
+fn manifest(files: &mut Files) -> Option<&mut [u8]> {
+    let whole = files.get_mut("mark").filter(|manifest| manifest.len() >= 2 * BLOCK)?;
     Some(Arc::make_mut(whole).as_mut_slice())
 }
 
@@ -116,21 +118,21 @@ fn checkpoint(files: &mut Files) -> Option<&mut Vec<u8>> {
 
 /// The batch becomes one entry with `data`, at the index and term of its first record.
 fn entry(bytes: &mut [u8], kind: u8, data: &[u8]) {
-    let data = &data[..data.len().min(BLOCK - HEADER - RECORD_HEAD - 16)];
+    let data = &data[..data.len().min(BLOCK - HEADER - RECORD_HEADER - 16)];
     let size = u32::try_from(16 + data.len()).expect("below a block");
     put(bytes, 6, &1_u16.to_le_bytes());
     put(bytes, 96, &(size + 8).to_le_bytes());
     put(bytes, HEADER, &[1, kind, 0, 0]);
     put(bytes, HEADER + 4, &size.to_le_bytes());
-    put(bytes, HEADER + RECORD_HEAD + 16, data);
-    bytes[HEADER + RECORD_HEAD + 16 + data.len()..BLOCK].fill(0);
+    put(bytes, HEADER + RECORD_HEADER + 16, data);
+    bytes[HEADER + RECORD_HEADER + 16 + data.len()..BLOCK].fill(0);
 }
 
 fn put_number(script: &mut Script<'_>, bytes: &mut [u8], at: usize) {
-    let there = number(bytes, at);
+    let there = read_u64(bytes, at);
     let value = match script.byte() % 3 {
         0 => there.wrapping_add_signed(i64::from(script.byte().cast_signed())),
-        1 => LARGE[usize::from(script.byte()) % LARGE.len()],
+        1 => BOUNDARY_VALUES[usize::from(script.byte()) % BOUNDARY_VALUES.len()],
         _ => u64::from(script.word()) << 32 | u64::from(script.word()),
     };
     put(bytes, at, &value.to_le_bytes());

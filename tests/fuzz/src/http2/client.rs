@@ -25,7 +25,7 @@ pub struct Client {
     granted: u64,
     initial_max: u64,
     granted_of: BTreeMap<u32, u64>,
-    heard: Vec<u8>,
+    received: Vec<u8>,
     data: u64,
     data_of: BTreeMap<u32, u64>,
 }
@@ -37,7 +37,7 @@ impl Client {
     }
 
     /// The client sends this.
-    pub fn sends(&mut self, bytes: &[u8]) {
+    pub fn record_sent(&mut self, bytes: &[u8]) {
         self.sent.extend(bytes);
         self.at = self.at.max(PREFACE.len());
         while let Some(header) = self.sent.get(self.at..).and_then(FrameHeader::parse) {
@@ -67,24 +67,24 @@ impl Client {
     }
 
     /// The server sent this.
-    pub fn hears(&mut self, bytes: &[u8]) {
-        self.heard.extend(bytes);
+    pub fn record_received(&mut self, bytes: &[u8]) {
+        self.received.extend(bytes);
         let mut at = 0;
-        while let Some(header) = FrameHeader::parse(&self.heard[at..]) {
+        while let Some(header) = FrameHeader::parse(&self.received[at..]) {
             assert!(header.length <= 16_384, "F3: a frame of {}", header.length);
             assert!(header.kind <= kind::CONTINUATION, "F3: {header:?}");
-            if self.heard.len() < at + HEADER_BYTES + header.length {
+            if self.received.len() < at + HEADER_BYTES + header.length {
                 break;
             }
             if header.kind == kind::DATA {
-                self.hears_data(header);
+                self.check_data(header);
             }
             at += HEADER_BYTES + header.length;
         }
-        self.heard.drain(..at);
+        self.received.drain(..at);
     }
 
-    fn hears_data(&mut self, header: FrameHeader) {
+    fn check_data(&mut self, header: FrameHeader) {
         let size = u64::try_from(header.length).expect("24 bits");
         self.data += size;
         let allowed = 65_535 + self.granted;
@@ -98,7 +98,7 @@ impl Client {
     }
 
     /// Everything that was sent was whole frames.
-    pub fn heard_whole(&self) {
-        assert!(self.heard.is_empty(), "F3: {} bytes of a frame", self.heard.len());
+    pub fn assert_whole_frames(&self) {
+        assert!(self.received.is_empty(), "F3: {} bytes of a frame", self.received.len());
     }
 }

@@ -50,29 +50,29 @@ pub fn seeds() -> Vec<Vec<u8>> {
         [vec![0xfe], control].concat(),
         [vec![0x02], call(1).repeat(3)].concat(),
     ];
-    seeds.extend(lives());
+    seeds.extend(scripts());
     seeds
 }
 
 /// Scripts; see `act`.
-fn lives() -> Vec<Vec<u8>> {
+fn scripts() -> Vec<Vec<u8>> {
     let tenths = u16::try_from(SILENCE.as_secs()).expect("hours").to_be_bytes();
     let silence = [8, tenths[0], tenths[1]];
     let open = [2, 0];
-    let answer = [11, 0, 0, 40, 12, 0, 1, 0, 3];
+    let respond = [11, 0, 0, 40, 12, 0, 1, 0, 3];
     let wide = [6, 0, 0, 16, 0, 0, 6, 1, 0, 16, 0, 0];
     let large = [11, 0, 0, 40, 12, 0, 0xff, 0xff, 0, 12, 0, 0xff, 0xff, 0, 10];
     let narrow = [7, 4, 0, 0, 0, 1];
     let upload = [4, 0, 0, 0x40, 0, 4, 0, 0, 0x40, 0, 14, 0, 0x80, 0, 4, 0, 1, 0, 9];
-    let lives: [Vec<&[u8]>; 6] = [
-        vec![&open, &answer, &[10]],
-        vec![&open, &open, &large, &wide, &[10], &answer, &[10]],
+    let scripts: [Vec<&[u8]>; 6] = [
+        vec![&open, &respond, &[10]],
+        vec![&open, &open, &large, &wide, &[10], &respond, &[10]],
         vec![&narrow, &open, &large, &[7, 4, 0, 1, 0, 0], &[10]],
-        vec![&open, &upload, &answer, &[10]],
-        vec![&open, &[9, 10], &answer, &silence, &[8, 0xff, 0xff], &[10]],
+        vec![&open, &upload, &respond, &[10]],
+        vec![&open, &[9, 10], &respond, &silence, &[8, 0xff, 0xff], &[10]],
         vec![&open, &open, &[15, 1], &large, &[15, 0, 10], &[1, 8, 0, 1, 4, 0, 0, 9, 9]],
     ];
-    lives.iter().map(|life| [&[1][..], &life.concat()].concat()).collect()
+    scripts.iter().map(|script| [&[1][..], &script.concat()].concat()).collect()
 }
 
 /// Frames' heads.

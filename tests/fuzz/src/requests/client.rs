@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use ringbolt_io::local::Bell;
+use ringbolt_io::local::Notify;
 use ringbolt_io::{Io, Stream};
 use ringbolt_server::http2::StreamId;
 use ringbolt_server::http2::frame::put_window_update;
@@ -17,16 +17,16 @@ use crate::grpc::framed;
 
 /// What came on one stream.
 #[derive(Debug, Default)]
-pub struct Answer {
+pub struct Response {
     /// Headers and trailers.
     pub fields: Vec<(Bytes, Bytes)>,
     /// The payload that is not cut into messages yet.
     pub data: BytesMut,
     /// The server is done with it.
-    pub over: bool,
+    pub is_finished: bool,
 }
 
-impl Answer {
+impl Response {
     /// The gRPC status, once it came.
     pub fn status(&self) -> Option<&[u8]> {
         let field = self.fields.iter().find(|(name, _)| name == "grpc-status");
@@ -50,7 +50,7 @@ pub struct Client {
     stream: Stream,
     out: BytesMut,
     /// By stream.
-    pub answers: BTreeMap<u32, Answer>,
+    pub responses: BTreeMap<u32, Response>,
     /// The server closed the connection, or said that it will.
     pub closed: bool,
     decoder: Decoder,
@@ -64,7 +64,7 @@ pub struct Client {
 struct Inbox {
     bytes: RefCell<Vec<u8>>,
     is_over: Cell<bool>,
-    bell: Bell,
+    notify: Notify,
 }
 
 async fn read(stream: Stream, inbox: Rc<Inbox>) {
@@ -72,7 +72,7 @@ async fn read(stream: Stream, inbox: Rc<Inbox>) {
         let (outcome, bytes) = stream.read(Vec::new()).await;
         inbox.is_over.set(!matches!(outcome, Ok(size) if size > 0));
         inbox.bytes.borrow_mut().extend_from_slice(&bytes);
-        inbox.bell.ring();
+        inbox.notify.notify();
     }
 }
 
@@ -85,7 +85,7 @@ impl Client {
         let mut client = Client {
             stream,
             out: BytesMut::new(),
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
             closed: false,
             decoder: Decoder::default(),
             inbox,
@@ -118,7 +118,7 @@ impl Client {
         put_field(&mut block, b":authority", b"member:2379");
         put_field(&mut block, b"content-type", b"application/grpc");
         self.frame(kind::HEADERS, flag::END_HEADERS, stream, &block);
-        self.answers.insert(stream, Answer::default());
+        self.responses.insert(stream, Response::default());
         stream
     }
 
@@ -140,7 +140,7 @@ impl Client {
                 self.closed = true;
                 return;
             }
-            self.inbox.bell.heard().await;
+            self.inbox.notify.notified().await;
             self.take_frames();
             self.closed |= self.inbox.is_over.get();
         }
@@ -170,14 +170,14 @@ impl Client {
             let outcome = self.decoder.decode(payload, &mut fields);
             assert_eq!(outcome, Ok(true), "answers' headers decode");
         }
-        let Some(answer) = self.answers.get_mut(&header.stream.0) else { return };
-        answer.fields.extend(fields);
+        let Some(response) = self.responses.get_mut(&header.stream.0) else { return };
+        response.fields.extend(fields);
         match header.kind {
-            kind::DATA => answer.data.put_slice(payload),
-            kind::RST_STREAM => answer.over = true,
+            kind::DATA => response.data.put_slice(payload),
+            kind::RST_STREAM => response.is_finished = true,
             _ => {}
         }
-        answer.over |=
+        response.is_finished |=
             matches!(header.kind, kind::HEADERS | kind::DATA) && header.has(flag::END_STREAM);
     }
 }

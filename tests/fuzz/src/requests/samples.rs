@@ -8,7 +8,7 @@ use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::watch_request::RequestUnion;
 
 use super::Ending;
-use crate::script::{Script, put_long_piece};
+use crate::script::{Script, put_long_slice};
 
 /// Of the sessions, in turn.
 const ENDINGS: [(Mode, bool); 3] =
@@ -252,7 +252,7 @@ fn put_and_deleted() -> pb::TxnRequest {
 pub fn seeds() -> Vec<Vec<u8>> {
     let raw = |method: u8, message: &[u8]| {
         let mut step = vec![0, method];
-        put_long_piece(&mut step, message);
+        put_long_slice(&mut step, message);
         step
     };
     let puts = [[7, 4, 0, 9], [7, 0, 1, 3], [8, 0, 2, 200], [7, 0, 3, 1]].concat();
@@ -261,7 +261,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let watches = [4, 8, 0, 3, 0, 5, 0x60, 1, 3, 132, 2, 4, 7, 4, 6, 0].to_vec();
     let watch_of_a = [1, 0, 5, 0x0a, 3, 0x0a, 1, b'a'];
     let grants = [14, 0, 1, 5, 14, 0, 2, 30, 7, 1, 0, 4, 1, 7, 1, 3, 4, 2, 6, 1].to_vec();
-    let looks = [14, 7, 1, 2, 0x13, 0x88, 14, 2, 2, 15, 4, 14, 3, 1].to_vec();
+    let lease_queries = [14, 7, 1, 2, 0x13, 0x88, 14, 2, 2, 15, 4, 14, 3, 1].to_vec();
     let txns = [11, 0x15, 1, 0, 4, 9, 3, 0, 0, 0, 2, 2, 0, 0, 12, 5, 4, 1, 1, 0, 5, 9, 0].to_vec();
     let compact = [13, 3, 1, 15, 1, 0, 15, 2, 9, 0, 0, 3, 132, 13, 90, 0].to_vec();
     let messages = [
@@ -275,7 +275,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let sessions = [
         [&puts[..], &reads, &deletes, &reads].concat(),
         [&watches[..], &puts, &deletes, &compact, &watches].concat(),
-        [&grants[..], &looks, &[2, 0x17, 0x70], &looks].concat(),
+        [&grants[..], &lease_queries, &[2, 0x17, 0x70], &lease_queries].concat(),
         [&txns[..], &puts, &txns, &compact].concat(),
         messages,
         [&puts[..], &watch_of_a, &raw(4, &put_and_deleted().encode_to_vec()), &[2, 0, 9]].concat(),

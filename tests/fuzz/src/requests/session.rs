@@ -10,16 +10,16 @@ use ringbolt_proto::etcdserverpb::{CompactionResponse, WatchRequest, WatchRespon
 use ringbolt_proto::method::{METHODS, Mode};
 use ringbolt_proto::mvccpb::event::EventType;
 
-use super::client::{Answer, Client};
+use super::client::{Client, Response};
 use super::samples;
 use crate::script::Script;
 
 /// Steps of one input at most; more would be slow and show nothing that fewer do not.
 const STEPS_MAX: usize = 64;
 /// Virtual time that any call may take.
-const ANSWER_MAX: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The same of one that may be part of another frame: the server gives up those it knows earlier.
-const UNSURE_ANSWER_MAX: Duration = Duration::from_secs(10);
+const UNSURE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Virtual time that one input may sleep in all.
 const SLEEP_MAX: Duration = Duration::from_secs(30);
 
@@ -76,7 +76,7 @@ impl Session {
         match script.byte() % 16 {
             0 => {
                 let method = &METHODS[usize::from(script.byte()) % METHODS.len()];
-                let message = script.long_piece();
+                let message = script.long_slice();
                 // A watch of the server's health has no end.
                 if method.mode == Mode::Bidi || method.path.ends_with("Health/Watch") {
                     self.open_call(method.path, message).await;
@@ -85,7 +85,7 @@ impl Session {
                 }
             }
             1 => {
-                let message = script.long_piece();
+                let message = script.long_slice();
                 self.watch(message).await;
             }
             2 => {
@@ -97,7 +97,7 @@ impl Session {
             }
             3 => {
                 self.any_frames = true;
-                self.client.raw(script.piece());
+                self.client.raw(script.slice());
             }
             4 | 5 => self.watch(&samples::watch(script)).await,
             6 => {
@@ -117,33 +117,33 @@ impl Session {
         self.leases_granted |= path.ends_with("LeaseGrant");
         let stream = self.client.call(path);
         self.client.message(stream, message, true);
-        let answered = self.client.until(|client| client.answers[&stream].over);
+        let finished = self.client.until(|client| client.responses[&stream].is_finished);
         // A frame that any bytes begin may take the call for its payload.
         let is_unsure = self.any_frames;
-        let most = if is_unsure { UNSURE_ANSWER_MAX } else { ANSWER_MAX };
-        let answered = self.io.timeout(most, answered).await;
-        assert!(is_unsure || answered.is_some(), "R1: no answer to {path} {message:02x?}");
-        self.client.closed |= answered.is_none();
-        let mut answer = self.client.answers.remove(&stream).expect("it was called");
+        let most = if is_unsure { UNSURE_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT };
+        let finished = self.io.timeout(most, finished).await;
+        assert!(is_unsure || finished.is_some(), "R1: no answer to {path} {message:02x?}");
+        self.client.closed |= finished.is_none();
+        let mut received = self.client.responses.remove(&stream).expect("it was called");
         if self.client.closed {
             return;
         }
-        let is_ok = answer.status() == Some(b"0");
-        assert!(self.any_frames || answer.status().is_some(), "R1: {path} ends without status");
+        let is_ok = received.status() == Some(b"0");
+        assert!(self.any_frames || received.status().is_some(), "R1: {path} ends without status");
         let owns_header = path.starts_with("/etcdserverpb.") && !path.ends_with("Snapshot");
-        while let Some(message) = answer.message() {
+        while let Some(message) = received.message() {
             // Every answer of etcd's services has its header in field 1.
             if is_ok && owns_header && !path.ends_with("RangeStream") {
                 let header = CompactionResponse::decode(message).expect("an answer decodes").header;
-                self.heard(path, header.map_or(0, |header| header.revision));
+                self.check_revision(path, header.map_or(0, |header| header.revision));
             }
         }
-        assert!(answer.data.is_empty(), "R1: a message of {path} is cut");
-        self.look_at_watch();
+        assert!(received.data.is_empty(), "R1: a message of {path} is cut");
+        self.check_watch();
     }
 
     /// R2.
-    fn heard(&mut self, path: &str, revision: i64) {
+    fn check_revision(&mut self, path: &str, revision: i64) {
         if revision > 0 {
             assert!(revision >= self.revision, "R2: {path}: {revision} after {}", self.revision);
             self.revision = revision;
@@ -154,11 +154,12 @@ impl Session {
         let stream = self.client.call(path);
         self.client.message(stream, message, true);
         self.read_for(Duration::from_millis(5)).await;
-        self.client.answers.remove(&stream);
+        self.client.responses.remove(&stream);
     }
 
     async fn watch(&mut self, message: &[u8]) {
-        let over = |client: &Client, stream| client.answers.get(&stream).is_none_or(|a| a.over);
+        let over =
+            |client: &Client, stream| client.responses.get(&stream).is_none_or(|a| a.is_finished);
         if self.watch.is_none_or(|stream| over(&self.client, stream)) {
             self.watch = Some(self.client.call("/etcdserverpb.Watch/Watch"));
             self.shown.clear();
@@ -175,24 +176,24 @@ impl Session {
 
     async fn read_for(&mut self, wait: Duration) {
         let _ = self.io.timeout(wait, self.client.until(|_| false)).await;
-        self.look_at_watch();
+        self.check_watch();
     }
 
     /// R3.
-    fn look_at_watch(&mut self) {
-        let Some(answer) = self.watch.and_then(|stream| self.client.answers.get_mut(&stream))
+    fn check_watch(&mut self) {
+        let Some(received) = self.watch.and_then(|stream| self.client.responses.get_mut(&stream))
         else {
             return;
         };
-        look(answer, &mut self.shown, self.any_filters || self.any_frames);
+        check_events(received, &mut self.shown, self.any_filters || self.any_frames);
     }
 }
 
 /// A key has one event in a revision, but for what etcd's check of transactions does not see: a put
 /// that a later sibling deletes, and a deletion "from key on" beside a put. A filter may then hide
 /// what stands between two equal ones.
-fn look(answer: &mut Answer, shown: &mut BTreeMap<i64, i64>, any_filters: bool) {
-    while let Some(message) = answer.message() {
+fn check_events(received: &mut Response, shown: &mut BTreeMap<i64, i64>, any_filters: bool) {
+    while let Some(message) = received.message() {
         let response = WatchResponse::decode(message).expect("a response decodes");
         if response.created || response.canceled {
             shown.remove(&response.watch_id);

@@ -23,7 +23,7 @@ const NEVER: u64 = u64::MAX;
 
 #[derive(Clone, Default)]
 struct Block {
-    view: Data,
+    cached: Data,
     allocated: bool,
     dirty: Option<Box<Dirty>>,
 }
@@ -42,7 +42,7 @@ pub(in crate::sim) enum Loss {
     /// Every sector survives, as if the cache had been written back just before.
     Nothing,
     /// Each sector has its own luck: lost, kept, any version between, or torn.
-    Sectors,
+    PerSector,
 }
 
 /// What rots on the medium.
@@ -71,8 +71,8 @@ impl Content {
     }
 
     /// Whether reads see exactly these bytes.
-    pub(super) fn holds(&self, bytes: &[u8]) -> bool {
-        let mut views = self.blocks.iter().map(|block| bytes_in(&block.view));
+    pub(super) fn has_content(&self, bytes: &[u8]) -> bool {
+        let mut views = self.blocks.iter().map(|block| bytes_in(&block.cached));
         self.size == bytes.len() as u64
             && bytes.chunks(BLOCK_BYTES).all(|chunk| {
                 let view = views.next().unwrap_or(&ZEROS);
@@ -97,9 +97,9 @@ impl Content {
         let count = into.len().min(left);
         let mut done = 0;
         while done < count {
-            let (index, start) = place(offset + done as u64);
+            let (index, start) = locate(offset + done as u64);
             let take = (BLOCK_BYTES - start).min(count - done);
-            let data = self.blocks.get(index).and_then(|block| block.view.as_ref());
+            let data = self.blocks.get(index).and_then(|block| block.cached.as_ref());
             let from = data.map_or(&ZEROS[..], |data| &data[..]);
             into[done..done + take].copy_from_slice(&from[start..start + take]);
             done += take;
@@ -118,7 +118,7 @@ impl Content {
         }
         let mut done = 0;
         while done < bytes.len() {
-            let (index, start) = place(offset + done as u64);
+            let (index, start) = locate(offset + done as u64);
             let take = (BLOCK_BYTES - start).min(bytes.len() - done);
             let data = self.blocks[index].merged(start, &bytes[done..done + take]);
             self.blocks[index].allocated = true;
@@ -136,15 +136,15 @@ impl Content {
 
     fn set(&mut self, index: usize, data: Data, sequence: u64, how: Durability) {
         let block = &mut self.blocks[index];
-        let before = std::mem::replace(&mut block.view, data.clone());
+        let before = std::mem::replace(&mut block.cached, data.clone());
         match how {
             Durability::Disk => {
                 block.dirty = None;
                 self.dirty.remove(&index);
             }
             Durability::System => {
-                let fresh = || Box::new(Dirty { stable: before, versions: Vec::new() });
-                block.dirty.get_or_insert_with(fresh).versions.push((sequence, data));
+                let new_handle = || Box::new(Dirty { stable: before, versions: Vec::new() });
+                block.dirty.get_or_insert_with(new_handle).versions.push((sequence, data));
                 self.dirty.insert(index);
             }
         }
@@ -154,7 +154,7 @@ impl Content {
     pub(super) fn truncate(&mut self, size: u64, sequence: u64) {
         assert!(size <= FILE_BYTES_MAX, "a simulated file of {size} bytes");
         if size < self.size {
-            let (first, start) = place(size);
+            let (first, start) = locate(size);
             if start > 0 && first < self.blocks.len() {
                 let data = self.blocks[first].merged(start, &ZEROS[start..]);
                 self.set(first, data, sequence, Durability::System);
@@ -172,9 +172,9 @@ impl Content {
     }
 
     /// A sync: everything that completed up to `sequence` is stable.
-    pub(super) fn cover(&mut self, sequence: u64) {
+    pub(super) fn sync_up_to(&mut self, sequence: u64) {
         let blocks = &mut self.blocks;
-        self.dirty.retain(|index| blocks[*index].cover(sequence));
+        self.dirty.retain(|index| blocks[*index].sync_up_to(sequence));
         let covered = self.sizes.iter().take_while(|(at, _)| *at <= sequence).count();
         if let Some((_, size)) = self.sizes.drain(..covered).next_back() {
             self.stable_size = size;
@@ -183,7 +183,7 @@ impl Content {
 
     /// A sync that failed: the system forgets that these versions are not on the medium, so no
     /// later sync covers them either (as Linux does after an error of write-back).
-    pub(super) fn forsake(&mut self, sequence: u64, rng: &mut Rng) {
+    pub(super) fn fail_sync(&mut self, sequence: u64, rng: &mut Rng) {
         for index in &self.dirty {
             let dirty = self.blocks[*index].dirty.as_mut().expect("C3: the block is dirty");
             if rng.coin() {
@@ -194,7 +194,7 @@ impl Content {
     }
 
     /// The power goes.
-    pub(super) fn lose(
+    pub(super) fn lose_power(
         &mut self,
         loss: Loss,
         sector_bytes: usize,
@@ -204,13 +204,13 @@ impl Content {
         for index in std::mem::take(&mut self.dirty) {
             let block = &mut self.blocks[index];
             let dirty = block.dirty.take().expect("C3: the block is dirty");
-            block.view = match loss {
+            block.cached = match loss {
                 Loss::Everything => {
                     counts.lost += 1;
                     dirty.stable
                 }
-                Loss::Nothing => block.view.take(),
-                Loss::Sectors => dirty.survivors(sector_bytes, rng, counts),
+                Loss::Nothing => block.cached.take(),
+                Loss::PerSector => dirty.survivors(sector_bytes, rng, counts),
             };
         }
         let last = self.size;
@@ -218,7 +218,7 @@ impl Content {
         self.size = match loss {
             Loss::Everything => self.stable_size,
             Loss::Nothing => last,
-            Loss::Sectors => match rng.index(candidates) {
+            Loss::PerSector => match rng.index(candidates) {
                 0 => self.stable_size,
                 index => self.sizes[index - 1].1,
             },
@@ -230,28 +230,28 @@ impl Content {
 
     /// Bytes beyond the size are gone for good.
     fn cut_to_size(&mut self) {
-        let (first, start) = place(self.size);
+        let (first, start) = locate(self.size);
         if start > 0 && first < self.blocks.len() {
             let data = self.blocks[first].merged(start, &ZEROS[start..]);
-            self.blocks[first].view = data;
+            self.blocks[first].cached = data;
         }
         self.blocks.truncate(if start > 0 { first + 1 } else { first });
     }
 
     /// Damages the medium; what is cached of the block is dropped, so that reads see it.
     pub(super) fn damage(&mut self, offset: u64, damage: Damage) {
-        let (index, start) = place(offset);
+        let (index, start) = locate(offset);
         assert!(offset < self.size, "damage at {offset} is behind the end of the file");
         if index >= self.blocks.len() {
             self.blocks.resize(index + 1, Block::default());
         }
         let block = &mut self.blocks[index];
         if let Some(dirty) = block.dirty.take() {
-            block.view = dirty.stable;
+            block.cached = dirty.stable;
             self.dirty.remove(&index);
         }
-        let old = block.view.as_ref().map_or(0, |data| data[start]);
-        block.view = match damage {
+        let old = block.cached.as_ref().map_or(0, |data| data[start]);
+        block.cached = match damage {
             Damage::FlipBit(bit) => block.merged(start, &[old ^ (1 << (bit % 8))]),
             Damage::ZeroBlock => None,
         };
@@ -264,13 +264,13 @@ impl Block {
         if bytes.len() == BLOCK_BYTES {
             return data_of(bytes);
         }
-        let mut whole = self.view.as_ref().map_or(ZEROS, |data| array_of(data));
+        let mut whole = self.cached.as_ref().map_or(ZEROS, |data| array_of(data));
         whole[start..start + bytes.len()].copy_from_slice(bytes);
         data_of(&whole)
     }
 
     /// True when some version is left uncovered.
-    fn cover(&mut self, sequence: u64) -> bool {
+    fn sync_up_to(&mut self, sequence: u64) -> bool {
         let dirty = self.dirty.as_mut().expect("C3: the block is dirty");
         // A forsaken version is covered all the same by a sync of a later one over it.
         let last = dirty.versions.iter().rposition(|(at, _)| *at <= sequence);
@@ -321,7 +321,7 @@ fn array_of(data: &[u8]) -> [u8; BLOCK_BYTES] {
     data.try_into().expect("a block has the size of a block")
 }
 
-fn place(offset: u64) -> (usize, usize) {
+fn locate(offset: u64) -> (usize, usize) {
     let index = usize::try_from(offset / bytes_of(1)).expect("files are bounded");
     let start = usize::try_from(offset % bytes_of(1)).expect("below a block");
     (index, start)
@@ -329,7 +329,7 @@ fn place(offset: u64) -> (usize, usize) {
 
 fn span(offset: u64, len: usize) -> std::ops::Range<usize> {
     let end = offset + len as u64;
-    place(offset).0..usize::try_from(end.div_ceil(bytes_of(1))).expect("files are bounded")
+    locate(offset).0..usize::try_from(end.div_ceil(bytes_of(1))).expect("files are bounded")
 }
 
 fn bytes_of(blocks: usize) -> u64 {

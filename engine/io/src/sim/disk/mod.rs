@@ -7,7 +7,7 @@
 //! - F3 A read or write of a direct file is of whole aligned blocks; anything else is our bug.
 
 mod content;
-mod names;
+mod namespace;
 #[cfg(test)]
 mod tests;
 
@@ -18,12 +18,12 @@ use std::path::{Path, PathBuf};
 use content::Content;
 pub use content::Damage;
 pub(super) use content::Loss;
-use names::{InodeId, Names};
+use namespace::{InodeId, Namespace};
 
 use super::limits::BLOCK_BYTES;
 use super::rng::Rng;
-use crate::disk::{Durability, FileSystemKind, OpenHow};
-use crate::driver::{Call, HandleId, Reply};
+use crate::disk::{Durability, FileSystemKind, OpenFlags};
+use crate::driver::{FsCall, FsResult, HandleId};
 
 /// Where Linux tells which boot this is. A power loss changes it.
 pub const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
@@ -96,7 +96,7 @@ impl From<&[u8]> for FileBytes {
     fn from(bytes: &[u8]) -> FileBytes {
         let mut content = Content::default();
         content.write(0, bytes, 0, Durability::Disk);
-        content.cover(0);
+        content.sync_up_to(0);
         FileBytes(content)
     }
 }
@@ -128,8 +128,8 @@ pub struct FaultCounts {
 
 /// What fate a disk operation was given when it was submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
-    Right,
+pub(super) enum Injection {
+    None,
     Fail,
     Misdirect,
 }
@@ -143,14 +143,14 @@ struct OpenFile {
     inode: InodeId,
     /// The name it was opened by.
     path: PathBuf,
-    how: OpenHow,
+    how: OpenFlags,
     closed: bool,
     in_flight: u64,
 }
 
 /// The disk of one machine.
 pub(super) struct FileSystem {
-    names: Names,
+    namespace: Namespace,
     inodes: BTreeMap<InodeId, Inode>,
     open: BTreeMap<HandleId, OpenFile>,
     next_inode: u64,
@@ -163,7 +163,7 @@ pub(super) struct FileSystem {
 impl FileSystem {
     pub(super) fn new(rng: &mut Rng) -> FileSystem {
         let mut files = FileSystem {
-            names: Names::new(),
+            namespace: Namespace::new(),
             inodes: BTreeMap::new(),
             open: BTreeMap::new(),
             next_inode: 1,
@@ -194,32 +194,32 @@ impl FileSystem {
 
     /// Makes a directory with its parents, durable at once: how a world is set up.
     pub(super) fn make_dir(&mut self, path: &Path) {
-        self.names.create_dir_all(path, 0).expect("a directory can be made here");
-        self.names.settle();
+        self.namespace.create_dir_all(path, 0).expect("a directory can be made here");
+        self.namespace.make_durable();
     }
 
     /// Makes or replaces a file, durable at once.
     pub(super) fn make_file(&mut self, path: &Path, bytes: &[u8]) {
-        self.lay_file(path, &FileBytes::from(bytes));
+        self.install_file(path, &FileBytes::from(bytes));
     }
 
-    pub(super) fn lay_file(&mut self, path: &Path, bytes: &FileBytes) {
-        let inode = self.names.file(path).unwrap_or_else(|_| self.create(path, 0));
-        self.names.settle();
+    pub(super) fn install_file(&mut self, path: &Path, bytes: &FileBytes) {
+        let inode = self.namespace.file(path).unwrap_or_else(|_| self.create(path, 0));
+        self.namespace.make_durable();
         self.inodes.get_mut(&inode).expect("a named inode exists").content = bytes.0.clone();
     }
 
     fn create(&mut self, path: &Path, sequence: u64) -> InodeId {
         let inode = InodeId(self.next_inode);
         self.next_inode += 1;
-        self.names.create(path, inode, sequence).expect("its directory exists");
+        self.namespace.create(path, inode, sequence).expect("its directory exists");
         self.inodes.insert(inode, Inode { content: Content::default(), lock: None });
         inode
     }
 
     /// What a reader of the file sees now, `None` where there is no file.
-    pub(super) fn look(&self, path: &Path) -> Option<Vec<u8>> {
-        let inode = self.names.file(path).ok()?;
+    pub(super) fn read_file(&self, path: &Path) -> Option<Vec<u8>> {
+        let inode = self.namespace.file(path).ok()?;
         let content = &self.inodes[&inode].content;
         let mut bytes = vec![0; usize::try_from(content.size()).expect("files are bounded")];
         content.read(0, &mut bytes);
@@ -227,17 +227,17 @@ impl FileSystem {
     }
 
     /// Whether a reader of the file sees exactly these bytes now.
-    pub(super) fn holds(&self, path: &Path, bytes: &[u8]) -> bool {
-        let inode = self.names.file(path).ok();
-        inode.is_some_and(|inode| self.inodes[&inode].content.holds(bytes))
+    pub(super) fn has_content(&self, path: &Path, bytes: &[u8]) -> bool {
+        let inode = self.namespace.file(path).ok();
+        inode.is_some_and(|inode| self.inodes[&inode].content.has_content(bytes))
     }
 
     pub(super) fn list(&self, path: &Path) -> Vec<String> {
-        self.names.list(path).unwrap_or_default()
+        self.namespace.list(path).unwrap_or_default()
     }
 
     pub(super) fn damage(&mut self, path: &Path, offset: u64, damage: Damage) -> bool {
-        let Ok(inode) = self.names.file(path) else { return false };
+        let Ok(inode) = self.namespace.file(path) else { return false };
         let content = &mut self.inodes.get_mut(&inode).expect("named").content;
         if offset >= content.size() {
             return false;
@@ -278,7 +278,7 @@ impl FileSystem {
     pub(super) fn end(&mut self, handle: HandleId) {
         if let Some(file) = self.open.get_mut(&handle) {
             file.in_flight -= 1;
-            self.forget_if_free(handle);
+            self.release_if_unused(handle);
         }
     }
 
@@ -294,7 +294,7 @@ impl FileSystem {
     pub(super) fn close(&mut self, handle: HandleId) {
         if let Some(file) = self.open.get_mut(&handle) {
             file.closed = true;
-            self.forget_if_free(handle);
+            self.release_if_unused(handle);
         }
     }
 
@@ -304,7 +304,7 @@ impl FileSystem {
         handles.into_iter().for_each(|handle| self.close(handle));
     }
 
-    fn forget_if_free(&mut self, handle: HandleId) {
+    fn release_if_unused(&mut self, handle: HandleId) {
         let file = &self.open[&handle];
         if !file.closed || file.in_flight > 0 {
             return;
@@ -320,7 +320,7 @@ impl FileSystem {
 
     fn collect(&mut self, inode: InodeId) {
         let open = self.open.values().any(|file| file.inode == inode);
-        if !open && !self.names.named().contains(&inode) {
+        if !open && !self.namespace.referenced_inodes().contains(&inode) {
             self.inodes.remove(&inode);
         }
     }
@@ -366,7 +366,7 @@ impl FileSystem {
         handle: HandleId,
         (offset, bytes): (u64, &[u8]),
         durability: Durability,
-        fate: Fate,
+        injection: Injection,
         rng: &mut Rng,
     ) -> io::Result<()> {
         assert!(self.open[&handle].how.write, "a write through a file that was opened to read");
@@ -382,15 +382,15 @@ impl FileSystem {
         self.sequence += 1;
         let sequence = self.sequence;
         let content = self.content(handle);
-        match fate {
-            Fate::Right => content.write(offset, bytes, sequence, durability),
-            Fate::Fail => {
+        match injection {
+            Injection::None => content.write(offset, bytes, sequence, durability),
+            Injection::Fail => {
                 let blocks = bytes.len() / BLOCK_BYTES;
                 let landed = rng.index(blocks + 1) * BLOCK_BYTES;
                 content.write(offset, &bytes[..landed], sequence, Durability::System);
                 return Err(io::Error::other("simulated write error"));
             }
-            Fate::Misdirect => {
+            Injection::Misdirect => {
                 let block = BLOCK_BYTES as u64;
                 let places = (content.size().saturating_sub(bytes.len() as u64) / block).max(1);
                 content.write(rng.below(places) * block, bytes, sequence, durability);
@@ -404,94 +404,99 @@ impl FileSystem {
         &mut self,
         handle: HandleId,
         covers: u64,
-        fate: Fate,
+        injection: Injection,
         rng: &mut Rng,
     ) -> io::Result<()> {
-        if fate == Fate::Fail {
-            self.content(handle).forsake(covers, rng);
+        if injection == Injection::Fail {
+            self.content(handle).fail_sync(covers, rng);
             return Err(io::Error::other("simulated sync error"));
         }
-        self.content(handle).cover(covers);
+        self.content(handle).sync_up_to(covers);
         Ok(())
     }
 
     /// Carries out a control call. `fresh` is the handle an opened file will have.
-    pub(super) fn call(&mut self, call: &Call, covers: u64, fresh: HandleId) -> io::Result<Reply> {
+    pub(super) fn call(
+        &mut self,
+        call: &FsCall,
+        covers: u64,
+        new_handle: HandleId,
+    ) -> io::Result<FsResult> {
         self.sequence += 1;
         let sequence = self.sequence;
         match call {
-            Call::Open { path, how } => self.open(path, *how, fresh),
-            Call::CreateDirAll(path) => {
-                self.names.create_dir_all(path, sequence).map(|()| Reply::Unit)
+            FsCall::Open { path, how } => self.open(path, *how, new_handle),
+            FsCall::CreateDirAll(path) => {
+                self.namespace.create_dir_all(path, sequence).map(|()| FsResult::Unit)
             }
-            Call::ReadDir(path) => self.names.list(path).map(Reply::Names),
-            Call::Rename { from, to } => {
-                self.names.rename(from, to, sequence).map(|()| Reply::Unit)
+            FsCall::ReadDir(path) => self.namespace.list(path).map(FsResult::Names),
+            FsCall::Rename { from, to } => {
+                self.namespace.rename(from, to, sequence).map(|()| FsResult::Unit)
             }
-            Call::Remove(path) => {
-                let inode = self.names.file(path)?;
-                self.names.remove(path, sequence)?;
+            FsCall::Remove(path) => {
+                let inode = self.namespace.file(path)?;
+                self.namespace.remove(path, sequence)?;
                 self.collect(inode);
-                Ok(Reply::Unit)
+                Ok(FsResult::Unit)
             }
-            Call::SyncDir(path) => {
-                self.names.cover(path, covers)?;
+            FsCall::SyncDir(path) => {
+                self.namespace.sync_up_to(path, covers)?;
                 self.collect_all();
-                Ok(Reply::Unit)
+                Ok(FsResult::Unit)
             }
-            Call::Size(path) => match self.names.file(path) {
-                Ok(inode) => Ok(Reply::Size(Some(self.inodes[&inode].content.size()))),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Reply::Size(None)),
+            FsCall::Size(path) => match self.namespace.file(path) {
+                Ok(inode) => Ok(FsResult::Size(Some(self.inodes[&inode].content.size()))),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(FsResult::Size(None)),
                 Err(error) => Err(error),
             },
-            Call::IsOnlyName(path) => self.names.file(path).map(|_| Reply::Truth(true)),
-            Call::FreeBytes(_) => {
+            FsCall::IsOnlyName(path) => self.namespace.file(path).map(|_| FsResult::Bool(true)),
+            FsCall::FreeBytes(_) => {
                 let capacity = self.faults.capacity_bytes.filter(|_| !self.faults.is_quota);
                 let capacity = capacity.unwrap_or(1 << 40);
-                Ok(Reply::Bytes(capacity.saturating_sub(self.used_bytes())))
+                Ok(FsResult::Bytes(capacity.saturating_sub(self.used_bytes())))
             }
-            Call::FileSystem(_) => {
+            FsCall::FileSystem(_) => {
                 let kind = FileSystemKind { name: "simulated", copies_on_write: false };
-                Ok(Reply::FileSystem(kind))
+                Ok(FsResult::FileSystem(kind))
             }
-            Call::Lock(handle) => self.lock(*handle),
-            Call::Truncate { file, size } => {
+            FsCall::Lock(handle) => self.lock(*handle),
+            FsCall::Truncate { file, size } => {
                 assert!(self.open[file].how.write, "a truncate through a file opened to read");
                 self.content(*file).truncate(*size, sequence);
-                Ok(Reply::Unit)
+                Ok(FsResult::Unit)
             }
-            Call::Allocate { file, size } => self.allocate(*file, *size, sequence),
+            FsCall::Allocate { file, size } => self.allocate(*file, *size, sequence),
         }
     }
 
-    fn open(&mut self, path: &Path, how: OpenHow, fresh: HandleId) -> io::Result<Reply> {
-        let inode = match self.names.file(path) {
+    fn open(&mut self, path: &Path, how: OpenFlags, new_handle: HandleId) -> io::Result<FsResult> {
+        let inode = match self.namespace.file(path) {
             Ok(_) if how.create && how.exclusive => {
                 return Err(io::ErrorKind::AlreadyExists.into());
             }
             Ok(inode) => inode,
             Err(error) if error.kind() == io::ErrorKind::NotFound && how.create => {
                 let directory = path.parent().unwrap_or(Path::new("/"));
-                self.names.list(directory)?;
+                self.namespace.list(directory)?;
                 self.create(path, self.sequence)
             }
             Err(error) => return Err(error),
         };
         let refused = |end: &str| path.to_string_lossy().ends_with(end);
         let direct = how.direct && !self.faults.refuse_direct.is_some_and(refused);
-        let how = OpenHow { direct, ..how };
+        let how = OpenFlags { direct, ..how };
         self.open.insert(
-            fresh,
+            new_handle,
             OpenFile { inode, path: path.to_path_buf(), how, closed: false, in_flight: 0 },
         );
         // A file of procfs has no size until it is read.
         let size =
             if path == Path::new(BOOT_ID_PATH) { 0 } else { self.inodes[&inode].content.size() };
-        Ok(Reply::File { file: fresh, size, direct: how.direct })
+        Ok(FsResult::File { file: new_handle, size, direct: how.direct })
     }
 
     /// As `fallocate(2)`: room for all of it or nothing, zeros where nothing was written.
-    fn allocate(&mut self, handle: HandleId, size: u64, sequence: u64) -> io::Result<Reply> {
+    fn allocate(&mut self, handle: HandleId, size: u64, sequence: u64) -> io::Result<FsResult> {
         assert!(self.open[&handle].how.write, "an allocation through a file opened to read");
         if self.faults.no_allocate {
             return Err(io::ErrorKind::Unsupported.into());
@@ -499,27 +504,28 @@ impl FileSystem {
         let from = self.content(handle).size();
         let more = usize::try_from(size.saturating_sub(from)).expect("files are bounded");
         let growth = self.content(handle).growth_bytes(from, more);
-        if self.faults.capacity_bytes.is_some_and(|room| self.used_bytes() + growth > room) {
+        if self.faults.capacity_bytes.is_some_and(|capacity| self.used_bytes() + growth > capacity)
+        {
             return Err(self.faults.full());
         }
         self.content(handle).write(from, &vec![0; more], sequence, Durability::System);
-        Ok(Reply::Unit)
+        Ok(FsResult::Unit)
     }
 
-    fn lock(&mut self, handle: HandleId) -> io::Result<Reply> {
+    fn lock(&mut self, handle: HandleId) -> io::Result<FsResult> {
         let inode = self.open[&handle].inode;
         let file = self.inodes.get_mut(&inode).expect("an open inode exists");
         match file.lock {
             Some(holder) if holder != handle => Err(io::ErrorKind::WouldBlock.into()),
             _ => {
                 file.lock = Some(handle);
-                Ok(Reply::Unit)
+                Ok(FsResult::Unit)
             }
         }
     }
 
     fn collect_all(&mut self) {
-        let named = self.names.named();
+        let named = self.namespace.referenced_inodes();
         let open = &self.open;
         self.inodes.retain(|inode, _| {
             named.contains(inode) || open.values().any(|file| file.inode == *inode)
@@ -532,9 +538,9 @@ impl FileSystem {
         self.open.clear();
         for inode in self.inodes.values_mut() {
             inode.lock = None;
-            inode.content.lose(loss, sector_bytes, rng, &mut self.counts);
+            inode.content.lose_power(loss, sector_bytes, rng, &mut self.counts);
         }
-        self.names.lose(loss, rng);
+        self.namespace.lose_power(loss, rng);
         self.collect_all();
         self.new_boot(rng);
     }

@@ -11,10 +11,10 @@ use std::time::Duration;
 use super::super::{BOOT_ID_PATH, CrashKind, Damage, MachineId, SimConfig, World};
 use super::BLOCK_BYTES;
 use crate::buffer::AlignedBuffer;
-use crate::disk::{Durability, File, OpenHow};
+use crate::disk::{Durability, File, OpenFlags};
 use crate::exec::Io;
 
-const DIRECT: OpenHow = OpenHow { create: true, exclusive: false, write: true, direct: true };
+const DIRECT: OpenFlags = OpenFlags { create: true, exclusive: false, write: true, direct: true };
 const LONG: Duration = Duration::from_secs(60);
 
 fn world(seed: u64) -> (World, MachineId) {
@@ -53,7 +53,7 @@ fn filled(len: usize, byte: u8) -> AlignedBuffer {
     buffer
 }
 
-async fn open(io: &Io, path: &str, how: OpenHow) -> File {
+async fn open(io: &Io, path: &str, how: OpenFlags) -> File {
     io.disk().open(Path::new(path), how).await.expect("it opens")
 }
 
@@ -67,7 +67,7 @@ fn with_file(world: &mut World, machine: MachineId, blocks: usize) {
 }
 
 fn bytes(world: &World, machine: MachineId) -> Vec<u8> {
-    world.look(machine, "/data/f".as_ref()).expect("the file is there")
+    world.read_file(machine, "/data/f".as_ref()).expect("the file is there")
 }
 
 /// M2: a durable write survives every loss of power, and takes no earlier write along.
@@ -180,8 +180,8 @@ fn a_lock_is_exclusive_and_ends_with_its_file() {
     let (mut world, machine) = world(1);
     with_file(&mut world, machine, 1);
     run(&mut world, machine, |io| async move {
-        let one = open(&io, "/data/f", OpenHow::READ).await;
-        let two = open(&io, "/data/f", OpenHow::READ).await;
+        let one = open(&io, "/data/f", OpenFlags::READ).await;
+        let two = open(&io, "/data/f", OpenFlags::READ).await;
         one.lock().await.expect("free");
         one.lock().await.expect("its own");
         assert_eq!(two.lock().await.unwrap_err().kind(), io::ErrorKind::WouldBlock);
@@ -192,7 +192,7 @@ fn a_lock_is_exclusive_and_ends_with_its_file() {
 
 /// M4: sectors of one write are lost, kept and torn each by itself, at the size of a sector.
 #[test]
-fn power_loss_takes_each_sector_by_itself() {
+fn power_loss_affects_sectors_independently() {
     for sector in [512, 4096] {
         let (mut lost, mut kept, mut torn, mut mixed) = (0, 0, 0, 0);
         for seed in 0..200 {
@@ -288,7 +288,7 @@ fn names_are_durable_only_after_sync_dir() {
 /// M5: a rename that is not durable leaves the target as it was or as it will be, never torn, and a
 /// removed file may come back with its content.
 #[test]
-fn renames_are_whole_and_removals_may_come_back() {
+fn renames_are_atomic_and_removals_may_be_undone() {
     let mut seen = BTreeSet::new();
     for seed in 0..100 {
         let (mut world, machine) = world(seed);
@@ -303,7 +303,7 @@ fn renames_are_whole_and_removals_may_come_back() {
         });
         world.crash(machine, CrashKind::Power);
         let first = |name: &str| {
-            let bytes = world.look(machine, &PathBuf::from("/data").join(name));
+            let bytes = world.read_file(machine, &PathBuf::from("/data").join(name));
             bytes.map(|bytes| bytes[0])
         };
         let state = (first("old"), first("new"), first("gone"));
@@ -326,7 +326,7 @@ fn a_directory_without_a_durable_name_is_lost_whole() {
             io.disk().sync_dir("/data/sub".as_ref()).await.expect("synced");
         });
         world.crash(machine, CrashKind::Power);
-        let there = world.look(machine, "/data/sub/f".as_ref()).is_some();
+        let there = world.read_file(machine, "/data/sub/f".as_ref()).is_some();
         lost += usize::from(!there);
         assert_eq!(there, !world.list(machine, "/data".as_ref()).is_empty());
     }
@@ -340,7 +340,7 @@ fn truncate_grow_and_short_reads() {
     let (mut world, machine) = world(3);
     with_file(&mut world, machine, 2);
     run(&mut world, machine, |io| async move {
-        let file = open(&io, "/data/f", OpenHow::CREATE).await;
+        let file = open(&io, "/data/f", OpenFlags::CREATE).await;
         assert_eq!(file.size_at_open(), 8192);
         file.truncate(5000).await.expect("cut");
         let (count, buffer) = file.read_at(AlignedBuffer::zeroed(8192), 4096).await;
@@ -366,7 +366,7 @@ fn a_truncate_is_durable_only_after_a_sync() {
             let (mut world, machine) = world(seed);
             with_file(&mut world, machine, 2);
             run(&mut world, machine, |io| async move {
-                let file = open(&io, "/data/f", OpenHow::CREATE).await;
+                let file = open(&io, "/data/f", OpenFlags::CREATE).await;
                 file.truncate(4096).await.expect("cut");
                 if synced {
                     file.sync().await.expect("synced");
@@ -401,7 +401,7 @@ fn a_full_disk_refuses_growth_only() {
 
 /// M6: what a failed sync should have covered is not made durable by the next sync.
 #[test]
-fn a_failed_sync_is_not_made_good_by_the_next() {
+fn a_later_sync_does_not_repair_a_failed_one() {
     let mut lost = 0;
     for seed in 0..60 {
         let (mut world, machine) = world(seed);
@@ -441,7 +441,7 @@ fn a_failed_write_leaves_any_part_of_itself() {
 
 /// M6: failed reads, slow operations and misdirected writes happen when they are switched on.
 #[test]
-fn reads_fail_operations_crawl_and_writes_go_astray() {
+fn read_errors_slow_operations_and_misdirected_writes() {
     let (mut world, machine) = world(5);
     with_file(&mut world, machine, 64);
     world.disk_faults(machine, |faults| faults.read_error_ppm = 1_000_000);
@@ -468,7 +468,7 @@ fn reads_fail_operations_crawl_and_writes_go_astray() {
 
 /// M6: rot shows in the next read and survives everything.
 #[test]
-fn damage_is_what_reads_see() {
+fn corruption_is_visible_to_reads() {
     let (mut world, machine) = world(6);
     with_file(&mut world, machine, 3);
     let path = Path::new("/data/f");
@@ -497,41 +497,44 @@ fn unaligned_direct_io_panics() {
 /// M8: the boot id stays over a process crash and changes with the power; the file has no size
 /// until it is read, as in procfs.
 #[test]
-fn the_boot_id_tells_boots_apart() {
+fn the_boot_id_changes_only_with_a_power_loss() {
     let (mut world, machine) = world(8);
     let path = Path::new(BOOT_ID_PATH);
     let first = run(&mut world, machine, |io| async move {
-        let file = io.disk().open(path, OpenHow::READ).await.expect("it opens");
+        let file = io.disk().open(path, OpenFlags::READ).await.expect("it opens");
         assert_eq!(file.size_at_open(), 0);
         let (count, buffer) = file.read_at(AlignedBuffer::zeroed(64), 0).await;
         buffer[..count.expect("read")].to_vec()
     });
     assert_eq!((first.len(), first[36]), (37, b'\n'));
     world.crash(machine, CrashKind::Process);
-    assert_eq!(world.look(machine, path).expect("there"), first);
+    assert_eq!(world.read_file(machine, path).expect("there"), first);
     world.crash(machine, CrashKind::Power);
-    assert_ne!(world.look(machine, path).expect("there"), first);
+    assert_ne!(world.read_file(machine, path).expect("there"), first);
 }
 
 /// Opening: what is missing, what is there already, what is a directory.
 #[test]
-fn opening_errors_are_the_systems() {
+fn open_fails_like_a_real_file_system() {
     let (mut world, machine) = world(9);
     with_file(&mut world, machine, 1);
     run(&mut world, machine, |io| async move {
         let disk = io.disk();
         let kind = |result: io::Result<File>| result.map(|_| ()).unwrap_err().kind();
-        let fresh = OpenHow { exclusive: true, ..OpenHow::CREATE };
+        let new_handle = OpenFlags { exclusive: true, ..OpenFlags::CREATE };
         assert_eq!(
-            kind(disk.open("/data/x".as_ref(), OpenHow::READ).await),
+            kind(disk.open("/data/x".as_ref(), OpenFlags::READ).await),
             io::ErrorKind::NotFound
         );
-        assert_eq!(kind(disk.open("/data/f".as_ref(), fresh).await), io::ErrorKind::AlreadyExists);
         assert_eq!(
-            kind(disk.open("/data".as_ref(), OpenHow::READ).await),
+            kind(disk.open("/data/f".as_ref(), new_handle).await),
+            io::ErrorKind::AlreadyExists
+        );
+        assert_eq!(
+            kind(disk.open("/data".as_ref(), OpenFlags::READ).await),
             io::ErrorKind::IsADirectory
         );
-        assert_eq!(kind(disk.open("/no/x".as_ref(), fresh).await), io::ErrorKind::NotFound);
+        assert_eq!(kind(disk.open("/no/x".as_ref(), new_handle).await), io::ErrorKind::NotFound);
         assert_eq!(
             disk.read_dir("/no".as_ref()).await.unwrap_err().kind(),
             io::ErrorKind::NotFound

@@ -1,0 +1,552 @@
+//! Just enough HTTP/2 to ask an etcd server quickly: one header block for all calls of a kind, wide
+//! open receive windows, no HPACK state. About a microsecond of client time per call.
+
+use std::io::{self, Read, Write};
+use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, connect, socket_with};
+
+use crate::limits::{READ_BYTES, RESPONSE_S_MAX};
+
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
+const ACK: u8 = 1;
+const FRAME_HEADER_BYTES: usize = 9;
+/// Bytes before each message.
+const PREFIX_BYTES: usize = 5;
+/// Received bytes after which windows are given back.
+const WINDOW_UPDATE_BYTES: u32 = 64 << 20;
+/// The largest frame every peer must take.
+const FRAME_BYTES_MAX: usize = 16384;
+
+/// Where a server listens.
+#[derive(Clone, Debug)]
+pub enum Endpoint {
+    /// TCP.
+    Tcp(String),
+    /// A Unix socket file.
+    Unix(PathBuf),
+}
+
+impl Endpoint {
+    /// Reads `unix://path` or `host:port`, with or without `http://`.
+    pub fn parse(text: &str) -> Endpoint {
+        match text.strip_prefix("unix://") {
+            Some(path) => Endpoint::Unix(PathBuf::from(path)),
+            None => Endpoint::Tcp(text.trim_start_matches("http://").to_owned()),
+        }
+    }
+}
+
+enum Socket {
+    Tcp(TcpStream),
+    Unix(UnixStream),
+}
+
+impl Socket {
+    fn as_read(&mut self) -> &mut dyn Read {
+        match self {
+            Socket::Tcp(socket) => socket,
+            Socket::Unix(socket) => socket,
+        }
+    }
+
+    fn as_write(&mut self) -> &mut dyn Write {
+        match self {
+            Socket::Tcp(socket) => socket,
+            Socket::Unix(socket) => socket,
+        }
+    }
+}
+
+/// One answered call.
+pub struct Response {
+    /// The stream it ran on.
+    pub stream: u32,
+    /// The message, without its five bytes of prefix; empty when the call failed.
+    pub message: Vec<u8>,
+    /// Why the call failed, as far as that can be read without HPACK tables.
+    pub error: Option<String>,
+}
+
+/// What is kept of the messages that come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReceiveMode {
+    /// The one message of a call, given when the call ends.
+    Unary,
+    /// Every message is an answer at once, not only the last of a call.
+    Streaming,
+    /// How many messages came; what they say is not kept.
+    Count,
+    /// The first bytes, to tell an answer from none: for answers larger than one wants to hold.
+    Truncate,
+}
+
+/// What has come of a stream's messages.
+struct Body {
+    stream: u32,
+    bytes: Vec<u8>,
+    /// Bytes of the only message's prefix that are still to come.
+    prefix_left: usize,
+    /// Bytes of a message that is counted that are still to come; `None` between two.
+    left: Option<usize>,
+}
+
+/// One connection. Calls run on odd streams, upwards.
+pub struct Connection {
+    socket: Socket,
+    next_stream: u32,
+    out: Vec<u8>,
+    /// Received bytes are its first `filled` ones; it never shrinks, so that a read zeroes nothing.
+    input: Vec<u8>,
+    filled: usize,
+    bodies: Vec<Body>,
+    send_window: i64,
+    /// Received bytes the server has not been given back yet.
+    unacknowledged: u32,
+    mode: ReceiveMode,
+    /// Messages that came since they were last asked for.
+    counted: usize,
+}
+
+impl Connection {
+    /// Connects, blocking, with Nagle off.
+    pub fn open(endpoint: &Endpoint) -> io::Result<Connection> {
+        let wait = Some(Duration::from_secs(RESPONSE_S_MAX));
+        let socket = match endpoint {
+            Endpoint::Tcp(address) => {
+                let socket = TcpStream::connect(address)?;
+                socket.set_nodelay(true)?;
+                socket.set_read_timeout(wait)?;
+                Socket::Tcp(socket)
+            }
+            Endpoint::Unix(path) => {
+                let socket = UnixStream::connect(path)?;
+                socket.set_read_timeout(wait)?;
+                Socket::Unix(socket)
+            }
+        };
+        Ok(Connection::from_socket(socket))
+    }
+
+    /// Connects over TCP from one of this machine's addresses.
+    pub fn open_from(source: Ipv4Addr, address: &str) -> io::Result<Connection> {
+        let address: SocketAddrV4 = address.parse().map_err(io::Error::other)?;
+        let flags = SocketFlags::CLOEXEC;
+        let socket = socket_with(AddressFamily::INET, SocketType::STREAM, flags, None)?;
+        bind(&socket, &SocketAddrV4::new(source, 0))?;
+        connect(&socket, &address)?;
+        let socket = TcpStream::from(socket);
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(Duration::from_secs(RESPONSE_S_MAX)))?;
+        Ok(Connection::from_socket(Socket::Tcp(socket)))
+    }
+
+    /// Lets go of everything but the socket, which stays connected.
+    pub fn into_fd(self) -> OwnedFd {
+        match self.socket {
+            Socket::Tcp(socket) => socket.into(),
+            Socket::Unix(socket) => socket.into(),
+        }
+    }
+
+    fn from_socket(socket: Socket) -> Connection {
+        let mut out = PREFACE.to_vec();
+        // SETTINGS_INITIAL_WINDOW_SIZE and the connection's window: as wide as they can be.
+        frame(&mut out, SETTINGS, 0, 0, &[0, 4, 0x7f, 0xff, 0xff, 0xff]);
+        frame(&mut out, WINDOW_UPDATE, 0, 0, &0x7fff_0000u32.to_be_bytes());
+        let (input, bodies) = (vec![0; READ_BYTES], Vec::new());
+        Connection {
+            socket,
+            next_stream: 1,
+            out,
+            input,
+            filled: 0,
+            bodies,
+            send_window: 65535,
+            unacknowledged: 0,
+            mode: ReceiveMode::Unary,
+            counted: 0,
+        }
+    }
+
+    /// From now on each message of a call is an answer of its own: for streams that do not end.
+    pub fn stream_responses(&mut self) {
+        self.mode = ReceiveMode::Streaming;
+    }
+
+    /// From now on messages are counted, not kept: [`Connection::count`] reads them.
+    pub fn count_messages(&mut self) {
+        self.mode = ReceiveMode::Count;
+        self.input = Vec::new();
+    }
+
+    /// Reads once, blocking, through a buffer that many connections share and that so stays in the
+    /// processor's cache, and says how many messages ended with what was read.
+    pub fn count(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        buffer[..self.input.len()].copy_from_slice(&self.input);
+        let count = self.socket.as_read().read(&mut buffer[self.input.len()..])?;
+        if count == 0 {
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server hung up"));
+        }
+        let received = &buffer[..self.input.len() + count];
+        let mut responses = Vec::new();
+        let taken = self.handle_frames(received, &mut responses)?;
+        self.input.clear();
+        self.input.extend_from_slice(&received[taken..]);
+        match responses.pop() {
+            Some(Response { error, .. }) => {
+                let error = error.unwrap_or("the stream ended".to_owned());
+                Err(io::Error::other(error))
+            }
+            None => Ok(std::mem::take(&mut self.counted)),
+        }
+    }
+
+    /// From now on answers are counted, not kept: their messages are cut short.
+    pub fn truncate_responses(&mut self) {
+        self.mode = ReceiveMode::Truncate;
+    }
+
+    /// Sends one more message on a call opened by [`Connection::open_stream`].
+    pub fn send_message(&mut self, stream: u32, message: &[u8]) {
+        let body = prefixed(message);
+        self.send_window -= i64::try_from(body.len()).expect("a body fits");
+        frame(&mut self.out, DATA, 0, stream, &body);
+    }
+
+    /// Opens a call whose messages come later.
+    pub fn open_stream(&mut self, headers: &[u8]) -> u32 {
+        let stream = self.next_stream;
+        self.next_stream += 2;
+        frame(&mut self.out, HEADERS, END_HEADERS, stream, headers);
+        stream
+    }
+
+    /// Queues a call; the answer will name the stream it gives.
+    pub fn call(&mut self, headers: &[u8], message: &[u8]) -> u32 {
+        let stream = self.open_stream(headers);
+        let body = prefixed(message);
+        let last = body.len().div_ceil(FRAME_BYTES_MAX) - 1;
+        for (index, part) in body.chunks(FRAME_BYTES_MAX).enumerate() {
+            frame(&mut self.out, DATA, if index == last { END_STREAM } else { 0 }, stream, part);
+        }
+        self.send_window -= i64::try_from(body.len()).expect("a body fits");
+        stream
+    }
+
+    /// Whether the server has room for `bytes` more without a window update.
+    pub fn has_window(&self, bytes: usize) -> bool {
+        self.send_window > i64::try_from(bytes).unwrap_or(i64::MAX)
+    }
+
+    /// Writes everything that is queued.
+    pub fn flush(&mut self) -> io::Result<()> {
+        if self.out.is_empty() {
+            return Ok(());
+        }
+        let out = std::mem::take(&mut self.out);
+        let result = self.socket.as_write().write_all(&out);
+        self.out = out;
+        self.out.clear();
+        result
+    }
+
+    /// Reads once, blocking, and gives the calls that ended with it.
+    pub fn receive(&mut self, responses: &mut Vec<Response>) -> io::Result<()> {
+        self.receive_at_most(usize::MAX, responses).map(|_| ())
+    }
+
+    /// Reads at most `bytes` bytes once, blocking, gives the calls that ended with them and says
+    /// how many there were.
+    pub fn receive_at_most(
+        &mut self,
+        bytes: usize,
+        responses: &mut Vec<Response>,
+    ) -> io::Result<usize> {
+        if self.filled == self.input.len() {
+            self.input.resize(self.filled * 2, 0);
+        }
+        let end = self.filled.saturating_add(bytes).min(self.input.len());
+        let count = self.socket.as_read().read(&mut self.input[self.filled..end])?;
+        self.filled += count;
+        if count == 0 {
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server hung up"));
+        }
+        let input = std::mem::take(&mut self.input);
+        let taken = self.handle_frames(&input[..self.filled], responses);
+        self.input = input;
+        let taken = taken?;
+        self.input.copy_within(taken..self.filled, 0);
+        self.filled -= taken;
+        Ok(count)
+    }
+
+    /// Takes the whole frames of `input` and says how long they are.
+    fn handle_frames(&mut self, input: &[u8], responses: &mut Vec<Response>) -> io::Result<usize> {
+        let mut at = 0;
+        while let Some((headers, rest)) = input[at..].split_first_chunk::<FRAME_HEADER_BYTES>() {
+            let size = usize::from(headers[0]) << 16
+                | usize::from(headers[1]) << 8
+                | usize::from(headers[2]);
+            let Some(payload) = rest.get(..size) else { break };
+            self.handle_frame(headers, payload, responses)?;
+            at += FRAME_HEADER_BYTES + size;
+        }
+        Ok(at)
+    }
+
+    fn handle_frame(
+        &mut self,
+        headers: &[u8; FRAME_HEADER_BYTES],
+        payload: &[u8],
+        responses: &mut Vec<Response>,
+    ) -> io::Result<()> {
+        let (kind, flags) = (headers[3], headers[4]);
+        let stream = u32::from_be_bytes([headers[5] & 0x7f, headers[6], headers[7], headers[8]]);
+        match kind {
+            DATA => {
+                let index = self.bodies.iter().position(|body| body.stream == stream);
+                let index = index.unwrap_or_else(|| {
+                    self.bodies.push(Body::new(stream));
+                    self.bodies.len() - 1
+                });
+                let body = &mut self.bodies[index];
+                match self.mode {
+                    ReceiveMode::Unary => body.add(payload),
+                    ReceiveMode::Streaming => body.split(payload, responses),
+                    ReceiveMode::Count => self.counted += body.count(payload),
+                    ReceiveMode::Truncate if body.bytes.is_empty() => {
+                        body.bytes
+                            .extend_from_slice(&payload[..payload.len().min(2 * PREFIX_BYTES)]);
+                    }
+                    ReceiveMode::Truncate => {}
+                }
+                self.replenish_window(u32::try_from(payload.len()).expect("a frame has 24 bits"));
+            }
+            RST_STREAM => {
+                let code = payload.try_into().map_or(0, u32::from_be_bytes);
+                let error = format!("the stream was reset with code {code}");
+                self.end(stream, Some(error), responses);
+            }
+            SETTINGS if flags & ACK == 0 => frame(&mut self.out, SETTINGS, ACK, 0, &[]),
+            PING if flags & ACK == 0 => frame(&mut self.out, PING, ACK, 0, payload),
+            WINDOW_UPDATE if stream == 0 => {
+                let grown = payload.try_into().map_or(0, u32::from_be_bytes);
+                self.send_window += i64::from(grown);
+            }
+            GOAWAY => return Err(io::Error::other("the server says goodbye")),
+            _ => {}
+        }
+        if matches!(kind, DATA | HEADERS) && flags & END_STREAM != 0 {
+            let trailers = if kind == HEADERS { payload } else { &[] };
+            self.end(stream, trailer_error(trailers), responses);
+        }
+        Ok(())
+    }
+
+    /// The connection's window is kept wide open, whatever came through it.
+    fn replenish_window(&mut self, bytes: u32) {
+        self.unacknowledged += bytes;
+        if self.unacknowledged >= WINDOW_UPDATE_BYTES {
+            let bytes = std::mem::take(&mut self.unacknowledged);
+            frame(&mut self.out, WINDOW_UPDATE, 0, 0, &bytes.to_be_bytes());
+            if matches!(self.mode, ReceiveMode::Streaming | ReceiveMode::Count) {
+                for body in &self.bodies {
+                    frame(&mut self.out, WINDOW_UPDATE, 0, body.stream, &bytes.to_be_bytes());
+                }
+            }
+        }
+    }
+
+    fn end(&mut self, stream: u32, error: Option<String>, responses: &mut Vec<Response>) {
+        let index = self.bodies.iter().position(|body| body.stream == stream);
+        let body = index.map(|index| self.bodies.swap_remove(index).bytes);
+        responses.push(Response { stream, message: body.unwrap_or_default(), error });
+    }
+
+    /// One call and its answer.
+    pub fn unary(&mut self, headers: &[u8], message: &[u8]) -> io::Result<Vec<u8>> {
+        let stream = self.call(headers, message);
+        self.flush()?;
+        let mut responses = Vec::new();
+        loop {
+            self.receive(&mut responses)?;
+            self.flush()?;
+            if let Some(response) = responses.iter().position(|response| response.stream == stream)
+            {
+                return Ok(responses.swap_remove(response).message);
+            }
+        }
+    }
+}
+
+impl Body {
+    fn new(stream: u32) -> Body {
+        Body { stream, bytes: Vec::new(), prefix_left: PREFIX_BYTES, left: None }
+    }
+
+    /// Adds to the one message of a call. Its prefix stays out, and says how much will come.
+    fn add(&mut self, payload: &[u8]) {
+        if let Some(size) = message_size(payload).filter(|_| self.prefix_left == PREFIX_BYTES) {
+            self.bytes.reserve_exact(size);
+        }
+        let prefix = self.prefix_left.min(payload.len());
+        self.prefix_left -= prefix;
+        self.bytes.extend_from_slice(&payload[prefix..]);
+    }
+
+    /// How many messages end with `payload`; of the next one only a part of its prefix is kept.
+    fn count(&mut self, mut payload: &[u8]) -> usize {
+        let mut count = 0;
+        loop {
+            if let Some(left) = &mut self.left {
+                let taken = payload.len().min(*left);
+                payload = &payload[taken..];
+                *left -= taken;
+                if *left > 0 {
+                    return count;
+                }
+                self.left = None;
+                count += 1;
+            }
+            let prefix = payload.len().min(PREFIX_BYTES - self.bytes.len());
+            self.bytes.extend_from_slice(&payload[..prefix]);
+            payload = &payload[prefix..];
+            let Some(size) = message_size(&self.bytes) else { return count };
+            self.bytes.clear();
+            self.left = Some(size);
+        }
+    }
+
+    /// Takes the whole messages off what came before and `payload`.
+    fn split(&mut self, payload: &[u8], responses: &mut Vec<Response>) {
+        let stream = self.stream;
+        let mut whole = |bytes: &[u8]| {
+            let mut at = 0;
+            while let Some(size) = message_size(&bytes[at..]) {
+                let Some(message) = bytes[at + PREFIX_BYTES..].get(..size) else { break };
+                responses.push(Response { stream, message: message.to_vec(), error: None });
+                at += PREFIX_BYTES + size;
+            }
+            at
+        };
+        if self.bytes.is_empty() {
+            let taken = whole(payload);
+            self.bytes.extend_from_slice(&payload[taken..]);
+        } else {
+            self.bytes.extend_from_slice(payload);
+            let taken = whole(&self.bytes);
+            self.bytes.drain(..taken);
+        }
+    }
+}
+
+/// What trailers say of a failed call, when their fields are literal and not compressed.
+fn trailer_error(trailers: &[u8]) -> Option<String> {
+    const STATUS: &[u8] = b"grpc-status";
+    let at = trailers.windows(STATUS.len()).position(|part| part == STATUS)?;
+    let (&size, rest) = trailers[at + STATUS.len()..].split_first()?;
+    if rest.get(..usize::from(size)) == Some(b"0") {
+        return None;
+    }
+    let text = String::from_utf8_lossy(&trailers[at..]);
+    Some(text.replace(|letter: char| letter.is_control(), " "))
+}
+
+/// The size that a message's prefix tells.
+fn message_size(bytes: &[u8]) -> Option<usize> {
+    let (headers, _) = bytes.split_first_chunk::<PREFIX_BYTES>()?;
+    let size = u32::from_be_bytes([headers[1], headers[2], headers[3], headers[4]]);
+    Some(usize::try_from(size).expect("a size fits"))
+}
+
+impl AsFd for Connection {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match &self.socket {
+            Socket::Tcp(socket) => socket.as_fd(),
+            Socket::Unix(socket) => socket.as_fd(),
+        }
+    }
+}
+
+/// A message behind its five bytes of prefix.
+fn prefixed(message: &[u8]) -> Vec<u8> {
+    let size = u32::try_from(message.len()).expect("messages are below 4 GiB");
+    let mut body = Vec::with_capacity(message.len() + 5);
+    body.push(0);
+    body.extend_from_slice(&size.to_be_bytes());
+    body.extend_from_slice(message);
+    body
+}
+
+fn frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+    let size = u32::try_from(payload.len()).expect("frames are small").to_be_bytes();
+    out.extend_from_slice(&size[1..]);
+    out.extend_from_slice(&[kind, flags]);
+    out.extend_from_slice(&stream.to_be_bytes());
+    out.extend_from_slice(payload);
+}
+
+/// The header block of a call: static table names, literal values, nothing remembered.
+pub fn header_block(path: &str) -> Vec<u8> {
+    let mut block = vec![0x83, 0x86, 0x04];
+    literal(&mut block, path);
+    block.push(0x01);
+    literal(&mut block, "localhost");
+    block.extend_from_slice(&[0x0f, 0x10]);
+    literal(&mut block, "application/grpc");
+    block.push(0x00);
+    literal(&mut block, "te");
+    literal(&mut block, "trailers");
+    block
+}
+
+fn literal(block: &mut Vec<u8>, text: &str) {
+    block.push(u8::try_from(text.len()).expect("short names and values"));
+    block.extend_from_slice(text.as_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Body, prefixed, trailer_error};
+
+    /// However the bytes are cut, each message counts once, and when its last byte is there.
+    #[test]
+    fn messages_are_counted_as_they_end() {
+        let messages: [&[u8]; 4] = [b"first", b"", &[7; 300], b"x"];
+        let stream = messages.iter().flat_map(|message| prefixed(message)).collect::<Vec<_>>();
+        for size in 1..=stream.len() {
+            let (mut counted, mut split) = (Body::new(1), Body::new(1));
+            let (mut count, mut whole) = (0, Vec::new());
+            for part in stream.chunks(size) {
+                count += counted.count(part);
+                split.split(part, &mut whole);
+                assert_eq!(count, whole.len(), "in parts of {size}");
+            }
+            assert_eq!(count, messages.len());
+        }
+    }
+
+    /// Trailers of a good call say nothing, others say their status and text.
+    #[test]
+    fn trailers_give_the_error_of_a_failed_call() {
+        assert_eq!(trailer_error(b"\x00\x0bgrpc-status\x010\x00\x0cgrpc-message\x00"), None);
+        assert_eq!(trailer_error(b""), None);
+        let failed = trailer_error(b"\x00\x0bgrpc-status\x0214\x00\x0cgrpc-message\x04busy");
+        let failed = failed.expect("a complaint");
+        assert!(failed.contains("14") && failed.ends_with("busy"), "{failed}");
+    }
+}

@@ -1,0 +1,158 @@
+//! Very many clients that are connected, watch and hear nothing: what they cost the server's memory
+//! and the client that is busy.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use prost::Message;
+use ringbolt_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fd::OwnedFd;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::client::{Connection, Endpoint, header_block};
+use crate::interference::{BASELINE_S, Figure, Note, baseline_latency, slowdown};
+use crate::limits::{OTHER_OPEN_FILES_MAX, SETTLE_S};
+use crate::measures::megabytes;
+use crate::server::Server;
+use crate::slow_lists::NOT_MEASURED;
+
+/// Each address of the loopback network has ports of its own: with several, those of one do not run
+/// out.
+const SOURCE_ADDRESSES: u8 = 8;
+
+/// Starts the server, connects and looks at both. Half of the clients use TCP, half a Unix socket;
+/// each has one watcher of a key of its own.
+///
+/// *Errors* of the inner kind: what the machine does not allow.
+pub fn measure(server: &mut Server, connections: usize) -> io::Result<Result<Vec<Figure>, Note>> {
+    if let Err(reason) = raise_file_limit(connections) {
+        return Ok(Err((format!("{connections} idle connections, a watcher each"), reason)));
+    }
+    // The server inherits the limit of open files.
+    server.start()?;
+    // The first segments are zeroed after the start.
+    std::thread::sleep(Duration::from_secs(SETTLE_S));
+    let endpoint = server.unix();
+    let mut baseline = baseline_latency(&endpoint, BASELINE_S)?;
+    let began = Instant::now();
+    let clients = connect(server, connections)?;
+    let took = began.elapsed().as_secs_f64();
+    let during = baseline_latency(&endpoint, BASELINE_S)?;
+    let resident = server.resident_bytes()?;
+    let closed = count_readable(&clients)?;
+    if closed > 0 {
+        let message =
+            format!("{closed} of {connections} idle clients were hung up on, or told things");
+        return Err(io::Error::other(message));
+    }
+    drop(clients);
+    std::thread::sleep(Duration::from_secs(1));
+    baseline += baseline_latency(&endpoint, BASELINE_S)?;
+    Ok(Ok(vec![
+        ("idle connections, a watcher each: resident MB", megabytes(resident)),
+        ("idle connections, a watcher each: s to connect them", took),
+        ("idle connections, a watcher each: put p50 ÷ quiet", slowdown(0.5, &baseline, &during)),
+        ("idle connections, a watcher each: put p99 ÷ quiet", slowdown(0.99, &baseline, &during)),
+    ]))
+}
+
+/// Raises the limit of open files as far as it is needed, for this process and the server.
+fn raise_file_limit(connections: usize) -> Result<(), String> {
+    let needed =
+        u64::try_from(connections).unwrap_or(u64::MAX).saturating_add(OTHER_OPEN_FILES_MAX);
+    let limit = getrlimit(Resource::Nofile);
+    let hard = limit.maximum.unwrap_or(u64::MAX);
+    if limit.current.unwrap_or(u64::MAX) >= needed {
+        return Ok(());
+    }
+    let more = Rlimit { current: Some(needed), maximum: Some(hard.max(needed)) };
+    setrlimit(Resource::Nofile, more).map_err(|error| file_limit_advice(needed, hard, &error))
+}
+
+fn file_limit_advice(needed: u64, hard: u64, error: &dyn std::fmt::Display) -> String {
+    format!(
+        "{NOT_MEASURED}: {needed} open files are needed, the hard limit is {hard} ({error}); allow \
+         them with `sudo prlimit --pid $$ --nofile={needed}:{needed}` and measure again from this \
+         shell, or take fewer with `--connections {}`",
+        hard.saturating_sub(OTHER_OPEN_FILES_MAX)
+    )
+}
+
+/// Connects them one after the other; each watcher is there when the next one comes.
+fn connect(server: &Server, connections: usize) -> io::Result<Vec<OwnedFd>> {
+    let Endpoint::Tcp(address) = server.tcp() else { unreachable!("the TCP endpoint") };
+    let headers = header_block("/etcdserverpb.Watch/Watch");
+    (0..connections)
+        .map(|index| {
+            let mut connection = if index % 2 == 0 {
+                Connection::open_from(source(index / 2), &address)?
+            } else {
+                Connection::open(&server.unix())?
+            };
+            watch(&mut connection, &headers, index)?;
+            Ok(connection.into_fd())
+        })
+        .collect()
+}
+
+/// The addresses take turns.
+fn source(index: usize) -> Ipv4Addr {
+    let offset =
+        u8::try_from(index % usize::from(SOURCE_ADDRESSES)).expect("fewer than 256 addresses");
+    Ipv4Addr::new(127, 0, 0, 2 + offset)
+}
+
+fn watch(connection: &mut Connection, headers: &[u8], index: usize) -> io::Result<()> {
+    let key = Bytes::from(format!("/idle/{index:06}"));
+    let create = WatchCreateRequest { key, ..WatchCreateRequest::default() };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    connection.stream_responses();
+    let stream = connection.open_stream(headers);
+    connection.send_message(stream, &request.encode_to_vec());
+    connection.flush()?;
+    let mut responses = Vec::new();
+    while responses.is_empty() {
+        connection.receive(&mut responses)?;
+    }
+    if responses[0].message.is_empty() {
+        return Err(io::Error::other(format!("watcher {index}: {:?}", responses[0].error)));
+    }
+    connection.flush()
+}
+
+/// How many clients were told something since: nobody has reason to.
+fn count_readable(clients: &[OwnedFd]) -> io::Result<usize> {
+    let mut closed = 0;
+    for client in clients {
+        let mut ready = [PollFd::new(client, PollFlags::IN)];
+        closed += poll(&mut ready, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }))?;
+    }
+    Ok(closed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{file_limit_advice, source};
+
+    /// No address has to give a port to more than its share of the clients.
+    #[test]
+    fn clients_are_spread_over_eight_source_addresses() {
+        let mut counts = std::collections::HashMap::new();
+        for index in 0..9500 {
+            *counts.entry(source(index)).or_insert(0) += 1;
+        }
+        assert_eq!(counts.len(), 8);
+        assert!(counts.values().all(|count| *count <= 1188), "{counts:?}");
+        assert!(counts.keys().all(|address| address.is_loopback()));
+    }
+
+    /// Whoever has too few files is told the next command.
+    #[test]
+    fn file_limit_error_suggests_commands() {
+        let text = file_limit_advice(19_768, 4096, &"not permitted");
+        assert!(text.contains("--nofile=19768:19768") && text.contains("--connections 3328"));
+    }
+}

@@ -1,0 +1,288 @@
+//! What large jobs inside the server cost its other clients: leases that expire together,
+//! compaction of a long history; and what an idle server costs.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use hdrhistogram::Histogram;
+use prost::Message;
+use ringbolt_proto::etcdserverpb::{
+    CompactionRequest, LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse,
+};
+
+use crate::bulk::pipeline;
+use crate::client::{Connection, Endpoint, header_block};
+use crate::limits::{EXPIRY_S_MAX, SETTLE_S};
+use crate::load::{self, Shape};
+use crate::measures::{megabytes, to_f64};
+use crate::restart::force_checkpoint;
+use crate::server::Server;
+use crate::workload::{Workload, key, put};
+
+const VALUE_BYTES: usize = 256;
+/// One client in a closed loop: what a job does to its latency is what it does to everybody's.
+const FOREGROUND: Shape = Shape { connections: 1, streams: 1, value_bytes: VALUE_BYTES };
+/// The witness is asked this often how it fares.
+const WINDOW: Duration = Duration::from_millis(250);
+/// Of each window a sparing witness puts for so long: beside a job of minutes the history of all
+/// that it could put would be more than what the job takes.
+const THROTTLED_BURST: Duration = Duration::from_millis(10);
+/// How long the witness is asked before a job, in seconds.
+pub const BASELINE_S: u64 = 3;
+const LEASE_TTL: Duration = Duration::from_secs(30);
+/// What a restart adds to the time of a lease. Source: etcd's default of `--election-timeout`.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// Bytes of a small request at most.
+const SMALL_REQUEST_BYTES: usize = 1024;
+
+/// The witness's latencies, window by window.
+pub type Windows = Vec<(Instant, Histogram<u64>)>;
+
+/// A line for the report.
+pub type Note = (String, String);
+/// A measure of one round, by its name.
+pub type Figure = (&'static str, f64);
+
+/// Puts of the witness while `job` runs, and what the job gives.
+pub fn with_foreground<T>(
+    endpoint: &Endpoint,
+    job: impl FnOnce() -> io::Result<T>,
+) -> io::Result<(Windows, T)> {
+    with_foreground_bursts(WINDOW, endpoint, job)
+}
+
+/// The same of a witness that puts little and rests between.
+pub fn with_throttled_foreground<T>(
+    endpoint: &Endpoint,
+    job: impl FnOnce() -> io::Result<T>,
+) -> io::Result<(Windows, T)> {
+    with_foreground_bursts(THROTTLED_BURST, endpoint, job)
+}
+
+/// The witness puts for `time` of each window.
+fn with_foreground_bursts<T>(
+    time: Duration,
+    endpoint: &Endpoint,
+    job: impl FnOnce() -> io::Result<T>,
+) -> io::Result<(Windows, T)> {
+    let done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let foreground = scope.spawn(|| -> io::Result<_> {
+            let mut windows = Vec::new();
+            while !done.load(Ordering::Relaxed) {
+                let begin = Instant::now();
+                windows.push((begin, foreground_for(endpoint, time)?));
+                std::thread::sleep(WINDOW - time);
+            }
+            Ok(windows)
+        });
+        let outcome = job();
+        done.store(true, Ordering::Relaxed);
+        let windows = foreground.join().expect("the witness does not panic")?;
+        Ok((windows, outcome?))
+    })
+}
+
+/// The windows that touch `from..to`, as one.
+pub fn merged(windows: &[(Instant, Histogram<u64>)], from: Instant, to: Instant) -> Histogram<u64> {
+    let mut all = Histogram::new(3).expect("three digits");
+    for (begin, window) in windows {
+        // It lasts until its last put is answered.
+        let end = *begin + WINDOW + Duration::from_micros(window.max());
+        if *begin < to && end > from {
+            all += window;
+        }
+    }
+    all
+}
+
+/// The witness's latencies beside nothing.
+pub fn baseline_latency(endpoint: &Endpoint, seconds: u64) -> io::Result<Histogram<u64>> {
+    foreground_for(endpoint, Duration::from_secs(seconds))
+}
+
+fn foreground_for(endpoint: &Endpoint, time: Duration) -> io::Result<Histogram<u64>> {
+    foreground_while(endpoint, |ran| ran < time)
+}
+
+/// The witness's latencies; a put that fails is no latency.
+fn foreground_while(
+    endpoint: &Endpoint,
+    should_continue: impl Fn(Duration) -> bool,
+) -> io::Result<Histogram<u64>> {
+    let outcome = load::run_while(endpoint, Workload::Put, FOREGROUND, should_continue)?;
+    match outcome.failure() {
+        Some(reason) => Err(io::Error::other(format!("the puts beside it: {reason}"))),
+        None => Ok(outcome.latency_us),
+    }
+}
+
+/// The witness beside nothing before a job and after it; `job` gives what it was like meanwhile.
+fn with_baseline<T>(
+    server: &Server,
+    job: impl FnOnce() -> io::Result<(Histogram<u64>, T)>,
+) -> io::Result<(Histogram<u64>, Histogram<u64>, T)> {
+    let settled = || server.settle().and_then(|()| baseline_latency(&server.unix(), BASELINE_S));
+    let mut baseline = settled()?;
+    let (during, outcome) = job()?;
+    baseline += settled()?;
+    Ok((baseline, during, outcome))
+}
+
+/// How many times as long as on a quiet server a part of the puts took; no number without puts.
+pub fn slowdown(quantile: f64, baseline: &Histogram<u64>, during: &Histogram<u64>) -> f64 {
+    if baseline.is_empty() || during.is_empty() {
+        return f64::NAN;
+    }
+    let at = |histogram: &Histogram<u64>| to_f64(histogram.value_at_quantile(quantile).max(1));
+    at(during) / at(baseline)
+}
+
+/// A quantile of the witness's puts beside a job against that of a quiet server; and the ratio.
+pub fn slowdown_note(
+    name: &str,
+    (label, quantile): (&str, f64),
+    baseline: &Histogram<u64>,
+    strained: &Histogram<u64>,
+) -> (Note, f64) {
+    let at = |histogram: &Histogram<u64>| histogram.value_at_quantile(quantile);
+    let (before, during, ratio) =
+        (at(baseline), at(strained), slowdown(quantile, baseline, strained));
+    let text = format!(
+        "{ratio:.2} × quiet ({before} µs → {during} µs, slowest {} µs, {} puts)",
+        strained.max(),
+        strained.len()
+    );
+    ((format!("{name}: put {label}, one client"), text), ratio)
+}
+
+/// `count` leases with a key each, which all expire together: a restart gives every lease its
+/// whole time again.
+pub fn leases(server: &mut Server, count: u64) -> io::Result<Vec<Figure>> {
+    let endpoint = server.unix();
+    let id = |number: u64| i64::try_from(number + 1).expect("few leases");
+    let ttl = i64::try_from(LEASE_TTL.as_secs()).expect("some seconds");
+    pipeline(
+        &endpoint,
+        "/etcdserverpb.Lease/LeaseGrant",
+        (count, SMALL_REQUEST_BYTES),
+        |number| LeaseGrantRequest { ttl, id: id(number) }.encode_to_vec(),
+    )?;
+    let value = Bytes::from_static(b"held");
+    pipeline(&endpoint, "/etcdserverpb.KV/Put", (count, SMALL_REQUEST_BYTES), |number| {
+        let put = put(format!("/leased/{number:08}"), &value);
+        PutRequest { lease: id(number), ..put }.encode_to_vec()
+    })?;
+    server.stop()?;
+    server.start()?;
+    // They began when the server did.
+    let due = Instant::now() + LEASE_TTL + ELECTION_TIMEOUT;
+    let leased_keys = count_leased_keys(&endpoint)?;
+    if u64::try_from(leased_keys).ok() != Some(count) {
+        return Err(io::Error::other(format!(
+            "{leased_keys} of {count} leased keys before they expire"
+        )));
+    }
+    std::thread::sleep(Duration::from_secs(SETTLE_S));
+    let (baseline, during, (from, to)) = with_baseline(server, || {
+        let (windows, (from, to)) = with_foreground(&endpoint, || expiry(&endpoint, leased_keys))?;
+        Ok((merged(&windows, from, to), (from, to)))
+    })?;
+    Ok(vec![
+        ("leases that expire together: s from the first to the last", (to - from).as_secs_f64()),
+        (
+            "leases that expire together: s after they were due",
+            to.saturating_duration_since(due).as_secs_f64(),
+        ),
+        ("leases that expire together: put p99 ÷ quiet", slowdown(0.99, &baseline, &during)),
+        ("leases that expire together: slowest put, ms", to_f64(during.max()) / 1e3),
+    ])
+}
+
+/// When the first and the last of the `held` leased keys went.
+fn expiry(endpoint: &Endpoint, leased_keys: i64) -> io::Result<(Instant, Instant)> {
+    let limit = Instant::now() + Duration::from_secs(EXPIRY_S_MAX);
+    let (mut from, mut previous_poll) = (None, Instant::now());
+    while Instant::now() < limit {
+        let this_poll = Instant::now();
+        let left = count_leased_keys(endpoint)?;
+        if left < leased_keys {
+            // The first went after the last look that still saw it.
+            from.get_or_insert(previous_poll);
+        }
+        previous_poll = this_poll;
+        if let (0, Some(from)) = (left, from) {
+            return Ok((from, Instant::now()));
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    Err(io::Error::other("the leases do not expire"))
+}
+
+/// Keys below `/leased/` now.
+fn count_leased_keys(endpoint: &Endpoint) -> io::Result<i64> {
+    let request = RangeRequest {
+        key: Bytes::from_static(b"/leased/"),
+        range_end: Bytes::from_static(b"/leased0"),
+        count_only: true,
+        ..RangeRequest::default()
+    };
+    let response = Connection::open(endpoint)?
+        .unary(&header_block("/etcdserverpb.KV/Range"), &request.encode_to_vec())?;
+    Ok(RangeResponse::decode(&response[..]).map_err(io::Error::other)?.count)
+}
+
+/// Compaction of `revisions` puts over 10 000 keys, to its physical end.
+pub fn compaction(server: &Server, revisions: u64) -> io::Result<Vec<Figure>> {
+    let endpoint = server.unix();
+    let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
+    pipeline(&endpoint, "/etcdserverpb.KV/Put", (revisions, SMALL_REQUEST_BYTES), |number| {
+        put(key(number % 10_000), &value).encode_to_vec()
+    })?;
+    // Or one comes due in the middle of it.
+    force_checkpoint(server)?;
+    let (baseline, during, (took, after)) = with_baseline(server, || {
+        std::thread::scope(|scope| {
+            let job = scope.spawn(|| compact(&endpoint, revisions));
+            let during = foreground_while(&endpoint, |_| !job.is_finished())?;
+            // The smaller state makes a checkpoint due, and space goes back to the disk.
+            let after = foreground_for(&endpoint, Duration::from_secs(1))?;
+            Ok((during, (job.join().expect("asking does not panic")?, after)))
+        })
+    })?;
+    Ok(vec![
+        ("compaction: s", took.as_secs_f64()),
+        ("compaction: put p99 ÷ quiet", slowdown(0.99, &baseline, &during)),
+        ("compaction: the same in the second after it", slowdown(0.99, &baseline, &after)),
+        ("compaction: slowest put of both, ms", to_f64(during.max().max(after.max())) / 1e3),
+    ])
+}
+
+/// How long it takes until the history below `revision` is gone.
+fn compact(endpoint: &Endpoint, revision: u64) -> io::Result<Duration> {
+    let mut connection = Connection::open(endpoint)?;
+    let revision = i64::try_from(revision).expect("few revisions");
+    let request = CompactionRequest { revision, physical: true }.encode_to_vec();
+    let from = Instant::now();
+    if connection.unary(&header_block("/etcdserverpb.KV/Compact"), &request)?.is_empty() {
+        return Err(io::Error::other("the compaction was refused"));
+    }
+    Ok(from.elapsed())
+}
+
+/// A server that nobody asks anything, for `seconds`.
+pub fn idle(server: &Server, seconds: u64) -> io::Result<Vec<Figure>> {
+    // The first segments are zeroed after the start.
+    std::thread::sleep(Duration::from_secs(SETTLE_S));
+    let (cpu, written, flushes) = (server.cpu()?, server.written_bytes()?, server.wal_syncs()?);
+    std::thread::sleep(Duration::from_secs(seconds));
+    let cpu = (server.cpu()? - cpu).as_secs_f64() / Duration::from_secs(seconds).as_secs_f64();
+    Ok(vec![
+        ("idle: % of a core", cpu * 100.0),
+        ("idle: log writes", to_f64(server.wal_syncs()? - flushes)),
+        ("idle: bytes written", to_f64(server.written_bytes()? - written)),
+        ("idle: resident MB", megabytes(server.resident_bytes()?)),
+    ])
+}

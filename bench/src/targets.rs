@@ -1,0 +1,100 @@
+//! What a measure has to reach, and whether it does.
+
+/// A bound of one measure.
+#[derive(Clone, Copy, Debug)]
+pub enum Target {
+    /// Ours is at most so many times etcd's.
+    RatioMax(f64),
+    /// Ours is at least so many times etcd's.
+    RatioMin(f64),
+    /// Ours is at most this.
+    OursMax(f64),
+    /// Ours is at least this.
+    OursMin(f64),
+}
+
+use Target::{OursMax, OursMin, RatioMax, RatioMin};
+
+/// By the names that the report has.
+const TARGETS: &[(&str, Target)] = &[
+    ("put, 1 client, Unix: p50 µs", RatioMax(0.7)),
+    ("put, 1 client, Unix: p50 over the raw probes, µs", OursMax(25.0)),
+    ("put, 1 client, Unix: p99 µs", RatioMax(0.6)),
+    ("put, 1 client, Unix: p99.9 µs", RatioMax(0.4)),
+    ("put, 100 × 1, TCP: calls/s", RatioMin(5.0)),
+    ("put, 8 × 125, TCP: calls/s", RatioMin(6.0)),
+    ("put, 8 × 125, TCP: server CPU µs/call", OursMax(6.0)),
+    ("update, 100 × 1, TCP: calls/s", RatioMin(5.0)),
+    ("update, 100 × 1, TCP: p99 µs", RatioMax(0.3)),
+    ("get, 1 client, Unix: p50 µs", RatioMax(0.6)),
+    ("get, 100 × 1, TCP: calls/s", RatioMin(5.0)),
+    ("put, 64 × 1: Unix ÷ TCP", OursMin(1.2)),
+    ("put, memory ÷ etcd --unsafe-no-fsync, 1 client, Unix: p50 µs", RatioMax(0.5)),
+    (
+        "put, memory ÷ etcd --unsafe-no-fsync, 1 client, Unix: p50 over the raw probes, µs",
+        OursMax(25.0),
+    ),
+    ("event, 1 watcher: p50 µs", RatioMax(0.6)),
+    ("event, 1000 watchers on 10: p50 µs", RatioMax(0.2)),
+    ("event, 1000 watchers on 10: p99 µs", RatioMax(0.1)),
+    ("event, 10000 watchers on 50: p50 µs", RatioMax(0.1)),
+    ("large store: resident MB", OursMax(480.0)),
+    ("large store: list of 10 000 keys, all there are, ms", RatioMax(0.125)),
+    ("large store: the same of the first of all keys ÷ that", OursMax(1.2)),
+    ("restart, all in the checkpoint: ms to the first read", OursMax(1000.0)),
+    ("restart, nearly all in the log: ms to the first read", OursMax(2000.0)),
+    ("idle: % of a core", OursMax(0.1)),
+    ("idle: log writes", OursMax(0.0)),
+    ("idle: bytes written", OursMax(0.0)),
+    ("idle: resident MB", OursMax(20.0)),
+    ("leases that expire together: s after they were due", OursMax(3.0)),
+    ("leases that expire together: put p99 ÷ quiet", OursMax(2.0)),
+    ("compaction: s", OursMax(1.0)),
+    ("compaction: put p99 ÷ quiet", OursMax(1.5)),
+    ("idle connections, a watcher each: resident MB", OursMax(500.0)),
+    ("idle connections, a watcher each: put p50 ÷ quiet", OursMax(1.1)),
+];
+
+/// The floor of a measure, if it has one.
+pub fn of(measure: &str) -> Option<Target> {
+    TARGETS.iter().find(|(name, _)| *name == measure).map(|(_, target)| *target)
+}
+
+impl Target {
+    /// Whether our median and the median ratio keep it. What is no number keeps nothing.
+    pub fn is_met(self, ours: f64, ratio: f64) -> bool {
+        match self {
+            RatioMax(max) => ratio <= max,
+            RatioMin(min) => ratio >= min,
+            OursMax(max) => ours <= max,
+            OursMin(min) => ours >= min,
+        }
+    }
+
+    /// `≤ 0.70 × etcd`.
+    pub fn text(self) -> String {
+        match self {
+            RatioMax(max) => format!("≤ {max} × etcd"),
+            RatioMin(min) => format!("≥ {min} × etcd"),
+            OursMax(max) => format!("≤ {max}"),
+            OursMin(min) => format!("≥ {min}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A measure that was not taken keeps no floor.
+    #[test]
+    fn nan_never_meets_a_target() {
+        let target = of("put, 1 client, Unix: p50 µs").expect("it has one");
+        assert!(
+            target.is_met(300.0, 0.7) && !target.is_met(1.0, 0.71) && !target.is_met(1.0, f64::NAN)
+        );
+        let target = of("idle: log writes").expect("it has one");
+        assert!(target.is_met(0.0, f64::NAN) && !target.is_met(f64::NAN, 0.0));
+        assert!(of("put, 1 client, TCP: p50 µs").is_none());
+    }
+}

@@ -1,0 +1,562 @@
+//! The thread of a bulk job: a glommio executor for what is written; plain calls for what is read,
+//! and where io_uring is refused.
+//!
+//! One with an executor waits for the next job when its own is done: glommio never closes the file
+//! by which an executor is woken, and a member that makes thousands would run out of files. The
+//! others exist as long as their job.
+//!
+//! A job that writes a checkpoint gives way to everything else
+//! (`BULK_NICE`, the lowest best-effort I/O priority), yet is never starved
+//! (`docs/decisions/bulk-threads-give-way-but-never-starve.md`). Jobs that somebody waits for keep
+//! their priority: a start that loads, and the zeroing of segments, without which writes stop.
+
+use std::future::Future;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::mpsc::{SendError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use glommio::GlommioError;
+use glommio::io::{DmaFile, OpenOptions};
+
+use super::job::{Job, Kind, Request, RequestQueue, Response};
+use super::{executor, parent_directory, temporary_path};
+use crate::buffer::AlignedBuffer;
+use crate::disk::{Durability, OpenFlags};
+use crate::driver::{BulkPlane, FsCall};
+use crate::limits::{
+    BULK_BURST, BULK_CHUNK_BYTES, BULK_NICE, BULK_RATE_BYTES_PER_S, BULK_SYNC_BYTES,
+    BULK_TRUNCATE_BYTES, BULK_WRITE_BYTES, DIRECT_ALIGN_BYTES,
+};
+use crate::mailbox::Sender;
+use crate::system::files::{self, FsOutcome, SharedFile, short_write};
+
+/// Threads with an executor that wait for a job: those that give way, and those that do not.
+static IDLE: [Mutex<Vec<SyncSender<Job>>>; 2] = [Mutex::new(Vec::new()), Mutex::new(Vec::new())];
+
+/// Gives a job to a thread.
+pub(super) fn start(plane: BulkPlane, mut job: Job) -> io::Result<()> {
+    let low_priority = matches!(job.kind, Kind::Write { .. });
+    // One read at a time, straight into the buffer that the shard gets: there is nothing to
+    // schedule, and no copy.
+    let use_blocking = plane != BulkPlane::Glommio || matches!(job.kind, Kind::Read { .. });
+    while !use_blocking && let Some(idle) = with_idle_threads(low_priority, Vec::pop) {
+        match idle.send(job) {
+            Ok(()) => return Ok(()),
+            // It has panicked.
+            Err(SendError(unsent)) => job = unsent,
+        }
+    }
+    let thread = thread::Builder::new().name("ringbolt-bulk".into());
+    thread.spawn(move || {
+        if low_priority {
+            lower_priority();
+        }
+        if use_blocking {
+            block_on(serve::<Blocking>(job))
+        } else {
+            run_glommio_thread(job, low_priority)
+        }
+    })?;
+    Ok(())
+}
+
+fn with_idle_threads<T>(low_priority: bool, act: impl FnOnce(&mut Vec<SyncSender<Job>>) -> T) -> T {
+    act(&mut IDLE[usize::from(low_priority)].lock().unwrap_or_else(PoisonError::into_inner))
+}
+
+/// Runs a job, and those that come later.
+fn run_glommio_thread(job: Job, low_priority: bool) {
+    let Some(executor) = executor::make() else { return block_on(serve::<Blocking>(job)) };
+    let (sender, jobs) = sync_channel(1);
+    let mut next = Ok(job);
+    while let Ok(job) = next {
+        if glommio_supports(&job.kind) {
+            executor.run(serve::<Dma>(job));
+        } else {
+            block_on(serve::<Blocking>(job));
+        }
+        with_idle_threads(low_priority, |idle| idle.push(sender.clone()));
+        next = jobs.recv();
+    }
+}
+
+/// Whether the job's file system takes direct I/O, and glommio finds its device. What else is
+/// wrong, opening the file will tell.
+fn glommio_supports(kind: &Kind) -> bool {
+    let (Kind::Write { target, .. } | Kind::Zero { target, .. }) = kind else { return false };
+    match files::execute(
+        &FsCall::Open { path: temporary_path(target), how: Blocking::CREATE },
+        None,
+    ) {
+        Ok(FsOutcome::File { direct, file, .. }) => direct && glommio_finds_device(&file),
+        _ => true,
+    }
+}
+
+/// glommio takes the device with minor number 0 for the disk of a file, and panics where that is a
+/// partition: on a partitioned array of disks, for example.
+fn glommio_finds_device(file: &SharedFile) -> bool {
+    let Ok(stat) = rustix::fs::fstat(file) else { return false };
+    let disk = format!("/sys/dev/block/{}:0", rustix::fs::major(stat.st_dev));
+    match std::fs::canonicalize(disk) {
+        Ok(disk) => std::fs::read_to_string(disk.join("queue/rotational")).is_ok(),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
+}
+
+/// Gives way to every other thread. Failure leaves the job at normal priority.
+fn lower_priority() {
+    const WHO_PROCESS: libc::c_int = 1;
+    const CLASS_SHIFT: libc::c_int = 13;
+    const CLASS_BEST_EFFORT: libc::c_int = 2;
+    const LOWEST: libc::c_int = 7;
+    const NICE_MAX: i32 = 19;
+    // Beside the others of this process, however nice they are.
+    let own = rustix::process::getpriority_process(None).unwrap_or_default();
+    let nice = (own + BULK_NICE).min(NICE_MAX);
+    let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), nice);
+    let priority = (CLASS_BEST_EFFORT << CLASS_SHIFT) | LOWEST;
+    // SAFETY: three plain numbers; 0 names the calling thread.
+    // JUSTIFICATION: neither rustix nor libc wraps ioprio_set.
+    let _ = unsafe { libc::syscall(libc::SYS_ioprio_set, WHO_PROCESS, 0, priority) };
+}
+
+/// A file that is written front to back.
+trait SequentialFile: Sized {
+    /// Makes a file, or takes one over with its content, to write.
+    async fn create(path: &Path) -> io::Result<Self>;
+    /// Writes whole blocks.
+    async fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+    async fn sync(&self) -> io::Result<()>;
+    /// Finds the space of a file that will be `size` bytes long.
+    async fn allocate(&self, size: u64) -> io::Result<()>;
+    async fn truncate(&self, size: u64) -> io::Result<()>;
+    async fn close(self) -> io::Result<()>;
+    async fn sleep(wait: Duration);
+}
+
+async fn serve<F: SequentialFile>(job: Job) {
+    let Job { kind, requests, responses } = job;
+    match kind {
+        Kind::Write { target, reserve } => match OutputFile::<F>::create(target, reserve).await {
+            Ok(output) => {
+                respond(&responses, Response::Opened(Ok(0)));
+                serve_writes(output, &requests, &responses).await;
+            }
+            Err(error) => respond(&responses, Response::Opened(Err(error))),
+        },
+        Kind::Read { path } => match Blocking::open(&path, Blocking::READ) {
+            Ok((blocking, size)) => {
+                respond(&responses, Response::Opened(Ok(size)));
+                serve_reads(&blocking.file, &requests, &responses).await;
+            }
+            Err(error) => respond(&responses, Response::Opened(Err(error))),
+        },
+        Kind::Zero { target, size } => match OutputFile::<F>::create(target, None).await {
+            Ok(output) => {
+                respond(&responses, Response::Opened(Ok(0)));
+                respond(&responses, Response::Finished(zero(output, size).await));
+            }
+            Err(error) => respond(&responses, Response::Opened(Err(error))),
+        },
+    }
+}
+
+/// There is room for every reply that can be outstanding. A shard that is gone needs none.
+fn respond(responses: &Sender<Response>, response: Response) {
+    let _ = responses.try_send(response);
+}
+
+async fn serve_writes<F: SequentialFile>(
+    mut output: OutputFile<F>,
+    requests: &RequestQueue,
+    responses: &Sender<Response>,
+) {
+    // After a failure nothing is written any more: a later chunk must not close the gap.
+    let mut failed: Option<io::ErrorKind> = None;
+    while let Some(request) = requests.next().await {
+        match (request, failed) {
+            (Request::Write { .. }, Some(kind)) => {
+                respond(responses, Response::Chunk(Err(kind.into())))
+            }
+            (Request::Write { buffer, filled }, None) => {
+                let result = output.append(&buffer, filled).await;
+                failed = result.as_ref().err().map(io::Error::kind);
+                respond(responses, Response::Chunk(result.map(|()| buffer)));
+            }
+            (Request::Finish, Some(kind)) => {
+                let _ = output.discard().await;
+                respond(responses, Response::Finished(Err(kind.into())));
+                return;
+            }
+            (Request::Finish, None) => {
+                respond(responses, Response::Finished(output.finish().await));
+                return;
+            }
+            (Request::Discard, _) => {
+                respond(responses, Response::Finished(output.discard().await));
+                return;
+            }
+            (Request::Read(_), _) => unreachable!("a writer does not read"),
+        }
+    }
+    let _ = output.file.close().await;
+}
+
+async fn serve_reads(file: &SharedFile, requests: &RequestQueue, responses: &Sender<Response>) {
+    let mut offset = 0u64;
+    while let Some(request) = requests.next().await {
+        let Request::Read(mut buffer) = request else {
+            unreachable!("a reader only reads");
+        };
+        let result = files::read(file, &mut buffer, offset);
+        offset += BULK_CHUNK_BYTES as u64;
+        respond(
+            responses,
+            Response::Chunk(result.map(|count| {
+                buffer.set_len(count);
+                buffer
+            })),
+        );
+    }
+}
+
+async fn zero<F: SequentialFile>(mut output: OutputFile<F>, size: u64) -> io::Result<u64> {
+    // A disk without room for all of it is found out before any of it is filled.
+    match output.file.allocate(size).await {
+        Err(error) if error.kind() != io::ErrorKind::Unsupported => {
+            let _ = output.discard().await;
+            return Err(error);
+        }
+        _ => {}
+    }
+    let zeros = AlignedBuffer::zeroed(BULK_CHUNK_BYTES);
+    while output.size < size {
+        let left = usize::try_from(size - output.size).unwrap_or(usize::MAX);
+        let filled = left.min(BULK_CHUNK_BYTES);
+        let padded = filled.next_multiple_of(DIRECT_ALIGN_BYTES);
+        if let Err(error) = output.append(&zeros[..padded], filled).await {
+            let _ = output.discard().await;
+            return Err(error);
+        }
+    }
+    output.finish().await
+}
+
+/// A file on its way to its name.
+struct OutputFile<F> {
+    file: F,
+    temporary: PathBuf,
+    target: PathBuf,
+    size: u64,
+    unsynced: u64,
+    limiter: RateLimiter,
+}
+
+impl<F: SequentialFile> OutputFile<F> {
+    async fn create(target: PathBuf, reserve: Option<PathBuf>) -> io::Result<OutputFile<F>> {
+        let temporary = temporary_path(&target);
+        // A fresh file: the thread of a job that was given up may still write to the old one.
+        match files::execute(&FsCall::Remove(temporary.clone()), None) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        if let Some(from) = reserve {
+            // Where it is gone the file finds its own space.
+            let _ = files::execute(&FsCall::Rename { from, to: temporary.clone() }, None);
+        }
+        let file = match F::create(&temporary).await {
+            Ok(file) => file,
+            Err(error) => {
+                // It may hold the space of `room`, which its owner then has to find again.
+                let _ = files::execute(&FsCall::Remove(temporary), None);
+                return Err(error);
+            }
+        };
+        Ok(OutputFile {
+            file,
+            temporary,
+            target,
+            size: 0,
+            unsynced: 0,
+            limiter: RateLimiter::new(),
+        })
+    }
+
+    /// Appends whole blocks of which the first `filled` bytes count.
+    async fn append(&mut self, blocks: &[u8], filled: usize) -> io::Result<()> {
+        assert!(self.size.is_multiple_of(DIRECT_ALIGN_BYTES as u64), "only the last is not full");
+        for (number, piece) in blocks.chunks(BULK_WRITE_BYTES).enumerate() {
+            let offset = self.size + (number * BULK_WRITE_BYTES) as u64;
+            self.file.write(piece, offset).await?;
+            if let Some(wait) = self.limiter.delay_after(piece.len()) {
+                F::sleep(wait).await;
+            }
+        }
+        self.size += filled as u64;
+        self.unsynced += filled as u64;
+        if self.unsynced >= BULK_SYNC_BYTES {
+            self.file.sync().await?;
+            self.unsynced = 0;
+        }
+        Ok(())
+    }
+
+    async fn finish(self) -> io::Result<u64> {
+        let (temporary, target) = (self.temporary.clone(), self.target.clone());
+        let ended = self.commit().await;
+        if ended.is_err() {
+            for path in [target, temporary] {
+                let _ = files::execute(&FsCall::Remove(path), None);
+            }
+        }
+        ended
+    }
+
+    /// Cuts off what its room had beyond it, in pieces, and makes it durable. The file is waited
+    /// for, so the device is left to others only for as long as each piece took.
+    async fn truncate_gradually(&self) -> io::Result<()> {
+        let mut size = std::fs::metadata(&self.temporary)?.len();
+        if files::free_bytes(&self.temporary).is_ok_and(|free| free < size) {
+            // On a disk that is nearly full writes wait for this space.
+            size = self.size;
+        }
+        loop {
+            let start = Instant::now();
+            size = size.saturating_sub(BULK_TRUNCATE_BYTES).max(self.size);
+            self.file.truncate(size).await?;
+            self.file.sync().await?;
+            if size == self.size {
+                return Ok(());
+            }
+            F::sleep(start.elapsed()).await;
+        }
+    }
+
+    async fn commit(self) -> io::Result<u64> {
+        let durable = self.truncate_gradually().await;
+        // In any case: glommio closes no file by itself once its executor ends.
+        let closed = self.file.close().await;
+        durable.and(closed)?;
+        let rename = FsCall::Rename { from: self.temporary, to: self.target.clone() };
+        files::execute(&rename, None)?;
+        files::execute(&FsCall::SyncDir(parent_directory(&self.target).to_path_buf()), None)?;
+        Ok(self.size)
+    }
+
+    async fn discard(self) -> io::Result<u64> {
+        let _ = self.file.close().await;
+        files::execute(&FsCall::Remove(self.temporary), None)?;
+        Ok(self.size)
+    }
+}
+
+/// The rate limit of one job.
+struct RateLimiter {
+    /// When the bytes so far are due.
+    due: Instant,
+}
+
+impl RateLimiter {
+    fn new() -> RateLimiter {
+        RateLimiter { due: Instant::now() }
+    }
+
+    /// How long to wait after `bytes` were written.
+    fn delay_after(&mut self, bytes: usize) -> Option<Duration> {
+        let now = Instant::now();
+        let earliest = now.checked_sub(BULK_BURST).unwrap_or(now);
+        let cost = bytes as u64 * 1_000_000_000 / BULK_RATE_BYTES_PER_S;
+        self.due = self.due.max(earliest) + Duration::from_nanos(cost);
+        self.due.checked_duration_since(now).filter(|wait| !wait.is_zero())
+    }
+}
+
+/// Blocking calls.
+struct Blocking {
+    file: SharedFile,
+}
+
+impl Blocking {
+    const CREATE: OpenFlags =
+        OpenFlags { create: true, exclusive: false, write: true, direct: true };
+    const READ: OpenFlags = OpenFlags { direct: true, ..OpenFlags::READ };
+
+    fn open(path: &Path, how: OpenFlags) -> io::Result<(Blocking, u64)> {
+        match files::execute(&FsCall::Open { path: path.to_path_buf(), how }, None)? {
+            FsOutcome::File { file, size, .. } => Ok((Blocking { file }, size)),
+            _ => unreachable!("an open gives a file"),
+        }
+    }
+}
+
+impl SequentialFile for Blocking {
+    async fn create(path: &Path) -> io::Result<Blocking> {
+        Blocking::open(path, Blocking::CREATE).map(|(blocking, _)| blocking)
+    }
+
+    async fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        files::write(&self.file, bytes, offset, Durability::System)
+    }
+
+    async fn sync(&self) -> io::Result<()> {
+        Ok(rustix::fs::fdatasync(&self.file)?)
+    }
+
+    async fn allocate(&self, size: u64) -> io::Result<()> {
+        files::allocate(&self.file, size)
+    }
+
+    async fn truncate(&self, size: u64) -> io::Result<()> {
+        Ok(rustix::fs::ftruncate(&self.file, size)?)
+    }
+
+    async fn close(self) -> io::Result<()> {
+        Ok(())
+    }
+
+    async fn sleep(wait: Duration) {
+        thread::sleep(wait);
+    }
+}
+
+/// glommio's DMA files.
+struct Dma {
+    file: DmaFile,
+}
+
+impl SequentialFile for Dma {
+    async fn create(path: &Path) -> io::Result<Dma> {
+        // Not to be read: glommio finds out by a read whether it can poll a device for its results,
+        // an empty file lets that pass everywhere, and each write then keeps a core busy.
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).mode(0o600);
+        let file = options.dma_open(path).await.map_err(to_io_error)?;
+        Ok(Dma { file })
+    }
+
+    async fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let mut written = 0;
+        while written < bytes.len() {
+            let rest = &bytes[written..];
+            let mut buffer = self.file.alloc_dma_buffer(rest.len());
+            buffer.as_bytes_mut()[..rest.len()].copy_from_slice(rest);
+            let from = offset + written as u64;
+            let count = self.file.write_at(buffer, from).await.map_err(to_io_error)?;
+            written += count;
+            // A rest that is no whole block could not be written directly.
+            if count == 0 || !written.is_multiple_of(DIRECT_ALIGN_BYTES) {
+                return Err(short_write(written, bytes.len()));
+            }
+        }
+        Ok(())
+    }
+
+    async fn sync(&self) -> io::Result<()> {
+        self.file.fdatasync().await.map_err(to_io_error)
+    }
+
+    async fn allocate(&self, size: u64) -> io::Result<()> {
+        match self.file.pre_allocate(size, false).await.map_err(to_io_error) {
+            Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
+                Err(io::ErrorKind::Unsupported.into())
+            }
+            other => other,
+        }
+    }
+
+    async fn truncate(&self, size: u64) -> io::Result<()> {
+        self.file.truncate(size).await.map_err(to_io_error)
+    }
+
+    async fn close(self) -> io::Result<()> {
+        self.file.close().await.map_err(to_io_error)
+    }
+
+    async fn sleep(wait: Duration) {
+        // Nothing else runs on this thread, and glommio's own timer takes a dozen calls.
+        thread::sleep(wait);
+    }
+}
+
+/// The system's own error, with its number, out of glommio's wrapping.
+fn to_io_error(error: GlommioError<()>) -> io::Error {
+    match error {
+        GlommioError::IoError(source) | GlommioError::EnhancedIoError { source, .. } => source,
+        other => other.into(),
+    }
+}
+
+/// Runs a future on the calling thread.
+fn block_on(future: impl Future<Output = ()>) {
+    struct Unpark(Thread);
+    impl Wake for Unpark {
+        fn wake(self: Arc<Self>) {
+            self.0.unpark();
+        }
+    }
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    let mut future = pin!(future);
+    while future.as_mut().poll(&mut Context::from_waker(&waker)) == Poll::Pending {
+        thread::park();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use glommio::{LocalExecutorBuilder, Placement};
+
+    use super::*;
+
+    /// Times that this thread slept.
+    fn voluntary_switches() -> u64 {
+        let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
+        let count = status.lines().find_map(|job| job.strip_prefix("voluntary_ctxt_switches:"));
+        count.unwrap().trim().parse().unwrap()
+    }
+
+    /// What a checkpoint left of its room was freed in one go, and the log waited behind that.
+    #[test]
+    fn unused_reserve_is_truncated_gradually() {
+        const PIECES: u64 = 16;
+        let target = std::env::current_exe().unwrap().with_extension("bulk-cut");
+        let reserve = target.with_extension("bulk-room");
+        std::fs::File::create(&reserve).unwrap().set_len(PIECES * BULK_TRUNCATE_BYTES).unwrap();
+        block_on(async {
+            let mut output =
+                OutputFile::<Blocking>::create(target.clone(), Some(reserve)).await.unwrap();
+            output.append(&AlignedBuffer::zeroed(DIRECT_ALIGN_BYTES), 7).await.unwrap();
+            let before = voluntary_switches();
+            output.truncate_gradually().await.unwrap();
+            assert!(voluntary_switches() - before >= PIECES / 2);
+            output.finish().await.unwrap();
+        });
+        assert_eq!(std::fs::read(&target).unwrap(), [0; 7]);
+        std::fs::remove_file(target).unwrap();
+    }
+
+    /// A core that polls for the end of a write is taken from the shard.
+    #[test]
+    fn a_bulk_write_sleeps_until_the_device_is_done() {
+        const PIECES: u64 = 32;
+        let path = std::env::current_exe().unwrap().with_extension("bulk-write");
+        let executor = LocalExecutorBuilder::new(Placement::Unbound).make().unwrap();
+        executor.run(async {
+            let file = Dma::create(&path).await.unwrap();
+            let piece = vec![1; BULK_WRITE_BYTES];
+            let before = voluntary_switches();
+            for number in 0..PIECES {
+                file.write(&piece, number * BULK_WRITE_BYTES as u64).await.unwrap();
+            }
+            let slept = voluntary_switches() - before;
+            file.close().await.unwrap();
+            assert!(slept >= PIECES / 2, "slept {slept} times in {PIECES} writes");
+        });
+        std::fs::remove_file(path).unwrap();
+    }
+}

@@ -1,0 +1,244 @@
+//! The names of one machine's files: what the running system sees, and what a power loss leaves.
+//!
+//! A change of a name (create, rename, remove, new directory) is seen at once and becomes durable
+//! when every directory it touches was synced after it. At power loss the changes that are not
+//! durable are cut at a random point of their order (as a journal would) or each kept or lost by
+//! itself (as POSIX allows); a rename is never torn: its target names the old file or the new one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Component, Path, PathBuf};
+
+use super::content::Loss;
+use crate::sim::rng::Rng;
+
+/// Names an inode of one machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct InodeId(pub(super) u64);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Entry {
+    File(InodeId),
+    Directory,
+}
+
+#[derive(Clone)]
+struct Change {
+    sequence: u64,
+    /// Directories whose sync it still waits for.
+    unsynced_directories: BTreeSet<PathBuf>,
+    operation: Operation,
+}
+
+#[derive(Clone)]
+enum Operation {
+    Create(PathBuf, Entry),
+    Remove(PathBuf),
+    Rename(PathBuf, PathBuf, InodeId),
+}
+
+#[derive(Clone)]
+pub(super) struct Namespace {
+    cached: BTreeMap<PathBuf, Entry>,
+    stable: BTreeMap<PathBuf, Entry>,
+    changes: Vec<Change>,
+}
+
+impl Namespace {
+    pub(super) fn new() -> Namespace {
+        let root = BTreeMap::from([(PathBuf::from("/"), Entry::Directory)]);
+        Namespace { cached: root.clone(), stable: root, changes: Vec::new() }
+    }
+
+    pub(super) fn file(&self, path: &Path) -> io::Result<InodeId> {
+        match self.cached.get(&absolute(path)) {
+            Some(Entry::File(inode)) => Ok(*inode),
+            Some(Entry::Directory) => Err(io::ErrorKind::IsADirectory.into()),
+            None => Err(io::ErrorKind::NotFound.into()),
+        }
+    }
+
+    pub(super) fn create(&mut self, path: &Path, inode: InodeId, sequence: u64) -> io::Result<()> {
+        let path = absolute(path);
+        self.directory(&parent(&path))?;
+        self.add(path, Entry::File(inode), sequence);
+        Ok(())
+    }
+
+    pub(super) fn create_dir_all(&mut self, path: &Path, sequence: u64) -> io::Result<()> {
+        let path = absolute(path);
+        let mut missing: Vec<PathBuf> = Vec::new();
+        for place in path.ancestors() {
+            match self.cached.get(place) {
+                Some(Entry::Directory) => break,
+                Some(Entry::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
+                None => missing.push(place.to_path_buf()),
+            }
+        }
+        for place in missing.into_iter().rev() {
+            self.add(place, Entry::Directory, sequence);
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, path: PathBuf, entry: Entry, sequence: u64) {
+        let unsynced_directories = BTreeSet::from([parent(&path)]);
+        self.cached.insert(path.clone(), entry);
+        self.changes.push(Change {
+            sequence,
+            unsynced_directories,
+            operation: Operation::Create(path, entry),
+        });
+    }
+
+    pub(super) fn rename(&mut self, from: &Path, to: &Path, sequence: u64) -> io::Result<()> {
+        let (from, to) = (absolute(from), absolute(to));
+        let inode = self.file(&from)?;
+        self.directory(&parent(&to))?;
+        if self.cached.get(&to) == Some(&Entry::Directory) {
+            return Err(io::ErrorKind::IsADirectory.into());
+        }
+        let unsynced_directories = BTreeSet::from([parent(&from), parent(&to)]);
+        let operation = Operation::Rename(from, to, inode);
+        operation.apply(&mut self.cached);
+        self.changes.push(Change { sequence, unsynced_directories, operation });
+        Ok(())
+    }
+
+    pub(super) fn remove(&mut self, path: &Path, sequence: u64) -> io::Result<()> {
+        let path = absolute(path);
+        self.file(&path)?;
+        let unsynced_directories = BTreeSet::from([parent(&path)]);
+        let operation = Operation::Remove(path);
+        operation.apply(&mut self.cached);
+        self.changes.push(Change { sequence, unsynced_directories, operation });
+        Ok(())
+    }
+
+    pub(super) fn list(&self, path: &Path) -> io::Result<Vec<String>> {
+        let path = absolute(path);
+        self.directory(&path)?;
+        let inside =
+            self.cached.range(path.clone()..).take_while(|(name, _)| name.starts_with(&path));
+        let mut names: Vec<String> = inside
+            .filter(|(name, _)| name.parent() == Some(&path))
+            .filter_map(|(name, _)| name.file_name())
+            .map(|name| name.to_string_lossy().into_owned())
+            .collect();
+        names.sort();
+        Ok(names)
+    }
+
+    /// A sync of one directory covers the changes in it up to `sequence`.
+    pub(super) fn sync_up_to(&mut self, directory: &Path, sequence: u64) -> io::Result<()> {
+        let directory = absolute(directory);
+        self.directory(&directory)?;
+        let stable = &mut self.stable;
+        self.changes.retain_mut(|change| {
+            if change.sequence <= sequence {
+                change.unsynced_directories.remove(&directory);
+            }
+            if change.unsynced_directories.is_empty() {
+                change.operation.apply(stable);
+            }
+            !change.unsynced_directories.is_empty()
+        });
+        Ok(())
+    }
+
+    /// Everything is durable as it is now: how a world is set up.
+    pub(super) fn make_durable(&mut self) {
+        self.changes.clear();
+        self.stable = self.cached.clone();
+    }
+
+    pub(super) fn lose_power(&mut self, loss: Loss, rng: &mut Rng) {
+        let changes = std::mem::take(&mut self.changes);
+        let journal = rng.coin();
+        let cut = rng.index(changes.len() + 1);
+        for (position, change) in changes.iter().enumerate() {
+            let kept = match loss {
+                Loss::Everything => false,
+                Loss::Nothing => true,
+                Loss::PerSector if journal => position < cut,
+                Loss::PerSector => rng.coin(),
+            };
+            if kept {
+                change.operation.apply(&mut self.stable);
+            }
+        }
+        let known = self.stable.clone();
+        let reachable = |path: &Path| {
+            path.ancestors().skip(1).all(|place| known.get(place) == Some(&Entry::Directory))
+        };
+        self.stable.retain(|path, _| reachable(path));
+        self.cached = self.stable.clone();
+    }
+
+    /// Every inode that has a name now or may get one back.
+    pub(super) fn referenced_inodes(&self) -> BTreeSet<InodeId> {
+        let entries = self.cached.values().chain(self.stable.values());
+        let mut inodes: BTreeSet<InodeId> = entries.filter_map(|entry| entry.inode()).collect();
+        inodes.extend(self.changes.iter().filter_map(|change| match &change.operation {
+            Operation::Create(_, entry) => entry.inode(),
+            Operation::Rename(_, _, inode) => Some(*inode),
+            Operation::Remove(_) => None,
+        }));
+        inodes
+    }
+
+    fn directory(&self, path: &Path) -> io::Result<()> {
+        match self.cached.get(path) {
+            Some(Entry::Directory) => Ok(()),
+            Some(Entry::File(_)) => Err(io::ErrorKind::NotADirectory.into()),
+            None => Err(io::ErrorKind::NotFound.into()),
+        }
+    }
+}
+
+impl Entry {
+    fn inode(self) -> Option<InodeId> {
+        match self {
+            Entry::File(inode) => Some(inode),
+            Entry::Directory => None,
+        }
+    }
+}
+
+impl Operation {
+    fn apply(&self, names: &mut BTreeMap<PathBuf, Entry>) {
+        match self {
+            Operation::Create(path, entry) => {
+                names.insert(path.clone(), *entry);
+            }
+            Operation::Remove(path) => {
+                names.remove(path);
+            }
+            Operation::Rename(from, to, inode) => {
+                if names.get(from) == Some(&Entry::File(*inode)) {
+                    names.remove(from);
+                }
+                names.insert(to.clone(), Entry::File(*inode));
+            }
+        }
+    }
+}
+
+/// The path from the root: the working directory of every simulated process is `/`.
+fn absolute(path: &Path) -> PathBuf {
+    let mut whole = PathBuf::from("/");
+    for part in path.components() {
+        match part {
+            Component::Normal(name) => whole.push(name),
+            Component::ParentDir => {
+                whole.pop();
+            }
+            Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
+        }
+    }
+    whole
+}
+
+fn parent(path: &Path) -> PathBuf {
+    path.parent().map_or_else(|| PathBuf::from("/"), Path::to_path_buf)
+}

@@ -1,0 +1,277 @@
+//! Checkpoints over a simulated disk: what is written is read, what is damaged is named, and a
+//! crash at any operation leaves either the old file or a whole new one.
+
+use std::cell::RefCell;
+use std::future::Future;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringbolt_io::Io;
+use ringbolt_io::sim::{CrashKind, Damage, MachineId, SimConfig, World};
+
+use super::format::{Header, Section};
+use super::{LoadError, Writer, Written, list, load, remove_stale};
+use crate::limits::CHECKPOINT_CHUNK_BYTES_MAX;
+use crate::types::{ClusterId, RaftIndex, Revision, Term};
+
+const HEADER: Header = Header {
+    cluster_id: ClusterId(0x11),
+    index: RaftIndex(0x12),
+    term: Term(0x13),
+    revision: Revision(0x14),
+    compacted: Revision::NEVER,
+};
+
+type Payloads = Vec<(Section, Vec<u8>)>;
+
+struct Rig {
+    world: World,
+    machine: MachineId,
+}
+
+impl Rig {
+    fn new(seed: u64) -> Rig {
+        let config = SimConfig { trace_contents: false, ..SimConfig::default() };
+        let mut world = World::new(seed, config);
+        let machine = world.add_machine();
+        world.make_dir(machine, &directory());
+        Rig { world, machine }
+    }
+
+    /// Runs a process until `main` ends or the process crashes (`None`); it is killed then.
+    fn run<T: 'static, F: Future<Output = T> + 'static>(
+        &mut self,
+        main: impl FnOnce(Io) -> F,
+    ) -> Option<T> {
+        let slot = Rc::new(RefCell::new(None));
+        let filled = slot.clone();
+        self.world.start(self.machine, |io| {
+            let future = main(io.clone());
+            io.spawn("test", async move {
+                let value = future.await;
+                *filled.borrow_mut() = Some(value);
+            });
+        });
+        let machine = self.machine;
+        let ended = self.world.run_until(Duration::from_secs(60), |world| {
+            slot.borrow().is_some() || !world.is_running(machine)
+        });
+        assert!(ended, "a process that never ends");
+        if self.world.is_running(machine) {
+            self.world.crash(machine, CrashKind::Process);
+        }
+        slot.borrow_mut().take()
+    }
+}
+
+fn directory() -> PathBuf {
+    PathBuf::from("/data")
+}
+
+fn payloads() -> Payloads {
+    let large = vec![7; 2 * CHECKPOINT_CHUNK_BYTES_MAX + 5];
+    let exact = vec![8; CHECKPOINT_CHUNK_BYTES_MAX];
+    let mvcc = [b"first".to_vec(), Vec::new(), large, exact];
+    let mut payloads: Payloads = mvcc.into_iter().map(|payload| (Section::Mvcc, payload)).collect();
+    payloads.push((Section::Metadata, b"the rest".to_vec()));
+    payloads
+}
+
+fn small_payloads() -> Payloads {
+    vec![(Section::Mvcc, vec![3; 5_000]), (Section::Metadata, b"the rest".to_vec())]
+}
+
+async fn write(io: &Io, header: Header, payloads: &Payloads) -> std::io::Result<Written> {
+    let mut writer = Writer::create(io, &directory(), header, None).await?;
+    for (section, payload) in payloads {
+        writer.write_payload(*section, payload).await?;
+    }
+    writer.finish().await
+}
+
+async fn read(io: &Io, file: &str, root: Option<u64>) -> Result<(Header, Payloads), LoadError> {
+    let mut payloads = Payloads::new();
+    let consume = |section, payload: &[u8]| {
+        payloads.push((section, payload.to_vec()));
+        Ok(())
+    };
+    let header = load(io, &directory(), file, root, consume).await?;
+    Ok((header, payloads))
+}
+
+/// The bytes of a small checkpoint, field by field as they are drawn.
+#[test]
+fn golden() {
+    let mut rig = Rig::new(1);
+    let written = rig.run(|io| async move {
+        write(&io, HEADER, &vec![(Section::Metadata, b"data".to_vec())]).await.expect("room")
+    });
+    let written = written.expect("nothing crashed it");
+    let bytes = rig.world.read_file(rig.machine, &directory().join(&written.file)).expect("there");
+    let mut drawn = b"RBCP\x01\x00\x00\x00".to_vec();
+    drawn.extend_from_slice(&GOLDEN_HEADER_CHECKSUM.to_le_bytes());
+    drawn.extend_from_slice(&[0; 4]);
+    for number in [0x11, 0x12, 0x13, 0x14, u64::MAX, 0] {
+        drawn.extend_from_slice(&number.to_le_bytes());
+    }
+    drawn.extend_from_slice(&[2, 0, 0, 0, 4, 0, 0, 0]);
+    drawn.extend_from_slice(&GOLDEN_CHUNK_CHECKSUM.to_le_bytes());
+    drawn.extend_from_slice(b"data");
+    drawn.extend_from_slice(&[255, 0, 0, 0, 24, 0, 0, 0]);
+    drawn.extend_from_slice(&GOLDEN_FOOTER_CHECKSUM.to_le_bytes());
+    for number in [1, 4, GOLDEN_ROOT] {
+        drawn.extend_from_slice(&number.to_le_bytes());
+    }
+    assert_eq!(bytes, drawn);
+    assert_eq!((written.root, written.bytes), (GOLDEN_ROOT, drawn.len() as u64));
+}
+
+const GOLDEN_HEADER_CHECKSUM: u32 = 0x1b19_1f28;
+const GOLDEN_CHUNK_CHECKSUM: u32 = 0x9f13_7a75;
+const GOLDEN_FOOTER_CHECKSUM: u32 = 0xfefd_335c;
+const GOLDEN_ROOT: u64 = 0xa442_93b6_87ba_67c9;
+
+/// Pieces come back as they went in, however large, whatever crash follows.
+#[test]
+fn payloads_round_trip() {
+    let mut rig = Rig::new(2);
+    let written = rig.run(|io| async move { write(&io, HEADER, &payloads()).await.expect("room") });
+    let written = written.expect("nothing crashed it");
+    rig.world.crash(rig.machine, CrashKind::Power);
+    rig.run(|io| async move {
+        let listed = list(&io, &directory()).await.expect("readable");
+        assert_eq!(listed, vec![(HEADER.index, written.file.clone())]);
+        let (header, read) = read(&io, &written.file, Some(written.root)).await.expect("whole");
+        assert_eq!(header, HEADER);
+        assert!(read == payloads(), "the same pieces");
+    });
+}
+
+/// A flipped bit in every byte of a small file, and a cut at every length, are found; the error
+/// names the chunk, never a place behind the damage. Another root hash than the log's is found too.
+#[test]
+fn every_corruption_is_detected() {
+    let mut rig = Rig::new(3);
+    let small = vec![(Section::Mvcc, b"some".to_vec()), (Section::Metadata, b"data".to_vec())];
+    let written = rig.run(|io| async move { write(&io, HEADER, &small).await.expect("room") });
+    let written = written.expect("nothing crashed it");
+    let path = directory().join(&written.file);
+    let whole = rig.world.read_file(rig.machine, &path).expect("there");
+    let chunk_starts = [0, 64, 80, 96];
+    let bits = (0..whole.len() as u64).flat_map(|at| (0..8).map(move |bit| (at, bit)));
+    for (at, bit) in bits {
+        assert!(rig.world.damage(rig.machine, &path, at, Damage::FlipBit(bit)));
+        let (file, root) = (written.file.clone(), written.root);
+        let error = rig.run(|io| async move { read(&io, &file, Some(root)).await.err() });
+        let error = error.expect("nothing crashed it").expect("noticed");
+        let LoadError::Corrupt(corruption) = error else { panic!("{error}") };
+        let start = chunk_starts.iter().rev().find(|start| **start <= at).expect("the head");
+        assert_eq!(corruption.file, path);
+        assert_eq!(corruption.offset, *start, "bit {bit} of byte {at}: {corruption}");
+        assert!(rig.world.damage(rig.machine, &path, at, Damage::FlipBit(bit)));
+    }
+    for len in [0, 1, 63, 64, 70, 79, 80, 90, 96, 100, whole.len() - 1, whole.len() + 1] {
+        let mut cut = whole.clone();
+        cut.resize(len, 0);
+        rig.world.make_file(rig.machine, &path, &cut);
+        let (file, root) = (written.file.clone(), written.root);
+        let error = rig.run(|io| async move { read(&io, &file, Some(root)).await.err() });
+        let error = error.expect("nothing crashed it");
+        assert!(matches!(error, Some(LoadError::Corrupt(_))), "{len} bytes: {error:?}");
+    }
+    rig.world.make_file(rig.machine, &path, &whole);
+    rig.run(|io| async move {
+        read(&io, &written.file, Some(written.root)).await.expect("whole");
+        read(&io, &written.file, None).await.expect("whole");
+        let other = read(&io, &written.file, Some(written.root ^ 1)).await;
+        assert!(matches!(other, Err(LoadError::Corrupt(_))));
+        let missing = read(&io, "no.checkpoint", None).await;
+        assert!(matches!(missing, Err(LoadError::Corrupt(_))));
+        let refused = load(&io, &directory(), &written.file, None, |_, _| Err("no".into())).await;
+        assert!(refused.expect_err("refused").to_string().contains("no, expected"));
+    });
+}
+
+/// Fails or crashes at the n-th operation, n = 1, 2, 3 …: the checkpoint before stays whole, a new
+/// one that is listed is whole, and what was not finished is cleaned up.
+#[test]
+fn a_crash_at_any_operation_leaves_only_complete_files() {
+    let mut names = std::collections::BTreeSet::new();
+    for n in 1.. {
+        let mut rig = Rig::new(40 + n);
+        let old =
+            rig.run(|io| async move { write(&io, HEADER, &small_payloads()).await.expect("room") });
+        let old = old.expect("nothing crashed it");
+        let kind = if n % 2 == 0 { CrashKind::Power } else { CrashKind::Process };
+        rig.world.crash_after_ops(rig.machine, n, kind);
+        let next = Header { index: RaftIndex(99), ..HEADER };
+        let new =
+            rig.run(|io| async move { write(&io, next, &small_payloads()).await.expect("room") });
+        let known = new.clone();
+        let file = old.file.clone();
+        let listed = rig.run(move |io| async move {
+            let (header, _) = read(&io, &old.file, Some(old.root)).await.expect("the old one");
+            assert_eq!(header, HEADER);
+            let listed = list(&io, &directory()).await.expect("readable");
+            for (index, file) in &listed {
+                let (header, found) = read(&io, file, None).await.expect("listed, so whole");
+                assert_eq!((header.index, found == small_payloads()), (*index, true));
+            }
+            if let Some(new) = &known {
+                read(&io, &new.file, Some(new.root)).await.expect("finished, so durable");
+            }
+            remove_stale(&io, &directory(), Some(&old.file)).await.expect("writable");
+            listed
+        });
+        assert!(listed.expect("nothing crashed it").len() > usize::from(new.is_some()));
+        rig.world.crash(rig.machine, CrashKind::Power);
+        assert_eq!(rig.world.list(rig.machine, Path::new("/data")), vec![file.clone()]);
+        assert!(names.insert(file), "S2: a name is never used twice");
+        if new.is_some() {
+            assert!(n > 4, "only {n} operations");
+            break;
+        }
+    }
+}
+
+/// A failed write gives the checkpoint up and nothing else.
+#[test]
+fn enospc_fails_only_the_new_checkpoint() {
+    let mut rig = Rig::new(5);
+    rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(64 * 1024));
+    rig.run(|io| async move {
+        let kept = write(&io, HEADER, &small_payloads()).await.expect("room");
+        let mut writer =
+            Writer::create(&io, &directory(), HEADER, None).await.expect("room for a head");
+        let full = writer.write_payload(Section::Mvcc, &vec![1; 1 << 20]).await;
+        assert_eq!(full.expect_err("no room").kind(), std::io::ErrorKind::StorageFull);
+        writer.discard().await.expect("it can be removed");
+        assert_eq!(
+            list(&io, &directory()).await.expect("readable"),
+            vec![(HEADER.index, kept.file.clone())]
+        );
+        assert_eq!(remove_stale(&io, &directory(), Some(&kept.file)).await.expect("writable"), 0);
+        read(&io, &kept.file, Some(kept.root)).await.expect("whole");
+    });
+}
+
+/// A checkpoint that fails at its end leaves nothing. It left its file, and each later attempt had
+/// another name: a disk that failed now and then filled up.
+#[test]
+fn a_checkpoint_that_cannot_be_finished_leaves_nothing() {
+    for n in 0.. {
+        let mut rig = Rig::new(60 + n);
+        rig.world.disk_faults(rig.machine, |faults| faults.fail_after = Some(n));
+        let written = rig.run(|io| async move { write(&io, HEADER, &small_payloads()).await.ok() });
+        let left = rig.world.list(rig.machine, &directory());
+        match written.expect("nothing crashed it") {
+            Some(written) => {
+                assert_eq!(left, vec![written.file]);
+                assert!(n > 1, "only {n} operations");
+                break;
+            }
+            None => assert_eq!(left, Vec::<String>::new(), "after {n} operations"),
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! From the bytes of a checkpoint file to its pieces, each verified: pure, so that it may run
+//! beside the shard.
+
+use std::path::PathBuf;
+
+use crate::checkpoint::format::{
+    CHUNK_HEADER_BYTES, ChunkHeader, FOOTER_BYTES, Footer, HEADER_BYTES, Header, Section,
+    chunk_checksum, decode_chunk_header, extend_root, initial_root,
+};
+use crate::checkpoint::load::LoadError;
+use crate::corruption::Corruption;
+use crate::limits::{CHECKPOINT_CHUNK_BYTES_MAX, CHECKPOINT_PIECE_BYTES_MAX};
+
+/// A file that is unpacked front to back.
+pub(super) struct Unpacker {
+    path: PathBuf,
+    /// Size of the file in bytes.
+    size: u64,
+    /// Its root hash as the log names it.
+    root: Option<u64>,
+    /// The beginning of a head or chunk whose rest has not come yet.
+    partial: Vec<u8>,
+    /// Where in the file what comes next begins.
+    position: u64,
+    header: Option<Header>,
+    /// What the end chunk has to say.
+    totals: Footer,
+    /// The chunks so far of a piece that has several.
+    payload: Vec<u8>,
+    /// The section of a piece that is not whole yet.
+    open_section: Option<Section>,
+}
+
+/// What some bytes of the file gave.
+pub(super) struct Unpacked<P> {
+    /// What became of each verified piece, and where its last chunk begins.
+    pub payloads: Vec<(u64, P)>,
+    /// What comes behind them: more; the end, with head and root hash; or what is wrong there.
+    pub outcome: Option<Result<(Header, u64), LoadError>>,
+}
+
+enum Step {
+    /// So many bytes were a head or a chunk.
+    Consumed(usize),
+    /// The head or chunk that begins here has so many bytes, or more.
+    Needs(usize),
+    /// That was the end.
+    End(Header, u64),
+}
+
+impl Unpacker {
+    pub(super) fn new(path: PathBuf, size: u64, root: Option<u64>) -> Unpacker {
+        Unpacker {
+            path,
+            size,
+            root,
+            partial: Vec::new(),
+            position: 0,
+            header: None,
+            totals: Footer::default(),
+            payload: Vec::new(),
+            open_section: None,
+        }
+    }
+
+    /// Takes the next bytes of the file, and hands each verified piece to `prepare`. Nothing more
+    /// may be fed once it told an end.
+    pub(super) fn feed<P>(
+        &mut self,
+        mut bytes: &[u8],
+        prepare: &impl Fn(Section, &[u8]) -> P,
+    ) -> Unpacked<P> {
+        let mut payloads = Vec::new();
+        let mut cut = std::mem::take(&mut self.partial);
+        let outcome = loop {
+            let left = if cut.is_empty() { bytes } else { &cut };
+            let mut keep =
+                |at, section, payload: &[u8]| payloads.push((at, prepare(section, payload)));
+            match self.step(left, &mut keep) {
+                Ok(Step::Consumed(size)) if cut.is_empty() => bytes = &bytes[size..],
+                Ok(Step::Consumed(_)) => cut.clear(),
+                Ok(Step::Needs(_)) if bytes.is_empty() => break None,
+                Ok(Step::Needs(size)) => {
+                    let (now, later) = bytes.split_at(bytes.len().min(size - cut.len()));
+                    cut.extend_from_slice(now);
+                    bytes = later;
+                }
+                Ok(Step::End(header, root)) => break Some(Ok((header, root))),
+                Err(error) => break Some(Err(error)),
+            }
+        };
+        self.partial = cut;
+        Unpacked { payloads, outcome }
+    }
+
+    /// Takes the head or chunk that `left` begins with.
+    fn step(
+        &mut self,
+        left: &[u8],
+        keep: &mut impl FnMut(u64, Section, &[u8]),
+    ) -> Result<Step, LoadError> {
+        let Some(header) = self.header else {
+            let Some(bytes) = left.first_chunk::<HEADER_BYTES>() else {
+                return self.needs(HEADER_BYTES, left, "a head");
+            };
+            self.header = Some(self.decode_header(bytes)?);
+            self.totals.root = initial_root(bytes);
+            self.position += HEADER_BYTES as u64;
+            return Ok(Step::Consumed(HEADER_BYTES));
+        };
+        let Some((chunk_header, data)) = left.split_first_chunk::<CHUNK_HEADER_BYTES>() else {
+            return self.needs(CHUNK_HEADER_BYTES, left, "a chunk");
+        };
+        let chunk = self.decode_chunk_header(chunk_header)?;
+        let size = CHUNK_HEADER_BYTES + chunk.size;
+        let Some(data) = data.get(..chunk.size) else {
+            return self.needs(size, left, "a chunk's data");
+        };
+        let at = self.position;
+        let checksum = chunk_checksum(chunk_header, data);
+        if checksum != chunk.checksum {
+            let expected = format!("checksum {:08x}", chunk.checksum);
+            return Err(self.corrupt(at, expected, format!("checksum {checksum:08x}")));
+        }
+        let follows = self.open_section.is_none_or(|section| chunk.section == Some(section));
+        if !follows || self.payload.len() + data.len() > CHECKPOINT_PIECE_BYTES_MAX {
+            return Err(self.corrupt(at, "the piece's next chunk", "another one"));
+        }
+        let Some(section) = chunk.section else {
+            self.check_footer(data, at + size as u64)?;
+            return Ok(Step::End(header, self.totals.root));
+        };
+        self.totals.chunks += 1;
+        self.totals.bytes += chunk.size as u64;
+        self.totals.root = extend_root(self.totals.root, chunk_header);
+        self.position += size as u64;
+        let is_single_chunk = self.open_section.is_none() && !chunk.more;
+        self.open_section = chunk.more.then_some(section);
+        if is_single_chunk {
+            keep(at, section, data);
+            return Ok(Step::Consumed(size));
+        }
+        self.payload.extend_from_slice(data);
+        if !chunk.more {
+            keep(at, section, &std::mem::take(&mut self.payload));
+        }
+        Ok(Step::Consumed(size))
+    }
+
+    /// `left` is too short for `what`, of `size` bytes. That is so for good when the file ends
+    /// with it.
+    fn needs(&self, size: usize, left: &[u8], what: &str) -> Result<Step, LoadError> {
+        if self.position + (left.len() as u64) < self.size {
+            return Ok(Step::Needs(size));
+        }
+        Err(self.corrupt(self.size, what, "the end of the file"))
+    }
+
+    fn decode_header(&self, bytes: &[u8; HEADER_BYTES]) -> Result<Header, LoadError> {
+        match Header::decode(bytes) {
+            Ok(Ok(header)) => Ok(header),
+            Ok(Err(version)) => Err(LoadError::Version { file: self.path.clone(), version }),
+            Err((expected, found)) => Err(self.corrupt(0, expected, found)),
+        }
+    }
+
+    fn decode_chunk_header(
+        &self,
+        header: &[u8; CHUNK_HEADER_BYTES],
+    ) -> Result<ChunkHeader, LoadError> {
+        let at = self.position;
+        let chunk = match decode_chunk_header(header) {
+            Ok(chunk) if chunk.size <= CHECKPOINT_CHUNK_BYTES_MAX => chunk,
+            Ok(chunk) => return Err(self.corrupt(at, "a chunk", format!("{} bytes", chunk.size))),
+            Err(found) => return Err(self.corrupt(at, "a chunk", found)),
+        };
+        let left = self.size - at - CHUNK_HEADER_BYTES as u64;
+        if chunk.size as u64 > left {
+            let expected = format!("a chunk of {} bytes", chunk.size);
+            return Err(self.corrupt(at, expected, format!("{left} bytes to the file's end")));
+        }
+        Ok(chunk)
+    }
+
+    /// `data` is that of the end chunk, which ends at `behind`.
+    fn check_footer(&self, data: &[u8], behind: u64) -> Result<(), LoadError> {
+        let at = self.position;
+        let Ok(bytes) = <&[u8; FOOTER_BYTES]>::try_from(data) else {
+            let found = format!("an end of {} bytes", data.len());
+            return Err(self.corrupt(at, "the end", found));
+        };
+        let (end, totals) = (Footer::decode(bytes), self.totals);
+        if end != totals {
+            return Err(self.corrupt(at, format!("{end:x?}"), format!("{totals:x?}")));
+        }
+        if let Some(root) = self.root.filter(|root| *root != end.root) {
+            let found = format!("root hash {:016x}", end.root);
+            return Err(self.corrupt(at, format!("root hash {root:016x}"), found));
+        }
+        if behind != self.size {
+            let found = format!("{} bytes", self.size - behind);
+            return Err(self.corrupt(behind, "the end of the file", found));
+        }
+        Ok(())
+    }
+
+    pub(super) fn corrupt(
+        &self,
+        offset: u64,
+        expected: impl Into<String>,
+        found: impl Into<String>,
+    ) -> LoadError {
+        LoadError::Corrupt(Corruption::new(&self.path, offset, expected, found))
+    }
+}

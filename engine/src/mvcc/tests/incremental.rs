@@ -1,0 +1,154 @@
+//! Reads in pieces see what reads in one go see, however small the pieces are and whatever removal
+//! does between them.
+
+use std::ops::ControlFlow;
+
+use super::super::{KeyRange, Mvcc, ScanAction, ScanCursor, Values};
+use crate::limits::HASH_STEP_RECORDS;
+use crate::{LeaseId, Revision};
+
+/// A number of chance.
+fn random_below(state: &mut u64, below: u64) -> u64 {
+    *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+    (*state >> 33) % below
+}
+
+fn random_store(seed: u64) -> Mvcc {
+    let mut mvcc = Mvcc::new();
+    let mut state = seed;
+    for round in 0..600 {
+        // A few keys have long histories, many come late.
+        let key = match random_below(&mut state, 3) {
+            0 => format!("a{}", random_below(&mut state, 3)),
+            _ => format!("k{:03}", random_below(&mut state, 1 + round / 2)),
+        };
+        let mut write = mvcc.begin();
+        if random_below(&mut state, 5) == 0 {
+            write.delete(key.as_bytes());
+        } else {
+            write.put(key.as_bytes(), format!("v{round}").as_bytes(), LeaseId(0));
+        }
+        write.finish();
+    }
+    mvcc
+}
+
+fn read_all(mvcc: &Mvcc, range: &KeyRange, at: Revision) -> Vec<(Vec<u8>, Revision)> {
+    let mut seen = Vec::new();
+    mvcc.visit(range, at, &mut |version| {
+        seen.push((version.key.to_vec(), version.mod_));
+        ControlFlow::Continue(())
+    });
+    seen
+}
+
+/// Pieces of one to seven looks, with pauses by the visitor and removal between them.
+#[test]
+fn incremental_scan_matches_full_scan() {
+    for seed in 1..40 {
+        let mut mvcc = random_store(seed);
+        let mut state = seed;
+        let last = mvcc.revision().0;
+        let compacted = 2 + i64::try_from(random_below(&mut state, 300)).expect("small");
+        mvcc.compact(Revision(compacted)).expect("a revision of the store");
+        for _ in 0..20 {
+            let span = u64::try_from(last - compacted + 1).expect("small");
+            let at =
+                Revision(compacted + i64::try_from(random_below(&mut state, span)).expect("small"));
+            let range = match random_below(&mut state, 3) {
+                0 => KeyRange::everything(),
+                1 => KeyRange::prefix(b"k"),
+                _ => KeyRange { start: "a1".into(), end: super::super::End::Single },
+            };
+            let whole = read_all(&mvcc, &range, at);
+            let mut seen = Vec::new();
+            let mut scan = Some(ScanCursor::from(range));
+            let mut pieces = 0;
+            while let Some(from) = scan.take() {
+                let mut scan_budget =
+                    1 + usize::try_from(random_below(&mut state, 7)).expect("small");
+                let mut left = 1 + random_below(&mut state, 3);
+                scan = mvcc.scan_step(from, at, Values::Full, &mut scan_budget, &mut |version| {
+                    if left == 0 {
+                        return ScanAction::Pause;
+                    }
+                    left -= 1;
+                    seen.push((version.key.to_vec(), version.mod_));
+                    ScanAction::Continue
+                });
+                let steps = usize::try_from(random_below(&mut state, 4)).expect("small");
+                mvcc.compact_slice(steps);
+                pieces += 1;
+                assert!(pieces < 100_000, "seed {seed}: a walk that never ends");
+            }
+            assert_eq!(seen, whole, "seed {seed}, at {at}");
+        }
+        mvcc.check();
+    }
+}
+
+/// A read at an older revision passes newer versions while removal goes on. It began the key again
+/// whenever a record had moved, and came to an end only when removal had.
+#[test]
+fn scan_of_a_hot_key_progresses_during_compaction() {
+    let mut mvcc = Mvcc::new();
+    for round in 0..2000 {
+        let mut write = mvcc.begin();
+        write.put(b"hot", format!("{round}").as_bytes(), LeaseId(0));
+        write.finish();
+    }
+    mvcc.compact(Revision(900)).expect("a revision of the store");
+    let mut scan = Some(ScanCursor::from(KeyRange::everything()));
+    let (mut seen, mut steps) = (None, 0);
+    while let Some(from) = scan.take() {
+        scan = mvcc.scan_step(from, Revision(1000), Values::KeysOnly, &mut 100, &mut |version| {
+            seen = Some(version.mod_);
+            ScanAction::Continue
+        });
+        steps += 1;
+        assert!(steps <= 11, "it begins again");
+        mvcc.compact_slice(20);
+    }
+    assert_eq!(seen, Some(Revision(1000)));
+}
+
+/// Large values make a hash of few records long: it goes in pieces of about a megabyte.
+#[test]
+fn hash_steps_are_bounded_by_value_bytes() {
+    let mut mvcc = Mvcc::new();
+    for _ in 0..20 {
+        let mut write = mvcc.begin();
+        write.put(b"k", &vec![7; 400_000], LeaseId(0));
+        write.finish();
+    }
+    let mut walk = mvcc.hash_walk(0).expect("the newest revision");
+    let mut steps = 1;
+    let hash = loop {
+        match mvcc.hash_step(&mut walk, HASH_STEP_RECORDS).expect("not compacted") {
+            Some(hash) => break hash,
+            None => steps += 1,
+        }
+    };
+    assert_eq!(Ok(hash), mvcc.hash_kv(0));
+    assert_eq!(steps, 7, "of three values each, and a last one of two");
+}
+
+/// A hash in pieces of one record is the hash in one go.
+#[test]
+fn incremental_hash_matches_full_hash() {
+    for seed in 1..20 {
+        let mut mvcc = random_store(seed);
+        mvcc.compact(Revision(100 + i64::try_from(seed).expect("small"))).expect("a revision");
+        while mvcc.compact_slice(3) {}
+        for at in [0, 130, 400] {
+            let whole = mvcc.hash_kv(at).expect("not compacted");
+            let mut walk = mvcc.hash_walk(at).expect("not compacted");
+            let steps = loop {
+                if let Some(hash) = mvcc.hash_step(&mut walk, 1).expect("not compacted") {
+                    break hash;
+                }
+            };
+            assert_eq!(steps, whole, "seed {seed}, at {at}");
+        }
+    }
+}

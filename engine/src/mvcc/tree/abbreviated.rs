@@ -1,0 +1,173 @@
+//! The sorted keys of a node, cut to what tells them apart: the prefix all of them share is kept
+//! once, and the eight bytes behind it as one number. A search compares numbers; only keys whose
+//! numbers are equal are compared in full.
+//!
+//! ```text
+//! keys    /registry/pods/a  /registry/pods/bb  /registry/pods/bbbbbbbbbb
+//! prefix  "/registry/pods/"
+//! heads   0x61000000_00000000  0x62620000_00000000  0x62626262_62626262
+//! ```
+
+use std::cmp::Ordering;
+
+/// Prefix and heads of the keys of a node. The keys themselves are the node's.
+#[derive(Debug, Default)]
+pub(super) struct AbbreviatedKeys {
+    prefix: Box<[u8]>,
+    abbreviations: Vec<u64>,
+}
+
+impl AbbreviatedKeys {
+    pub(super) fn with_capacity(count: usize) -> AbbreviatedKeys {
+        AbbreviatedKeys { prefix: Box::default(), abbreviations: Vec::with_capacity(count) }
+    }
+
+    /// Heads of `count` sorted keys.
+    pub(super) fn rebuild<'a>(&mut self, count: usize, key_at: impl Fn(usize) -> &'a [u8]) {
+        let shared = if count < 2 { 0 } else { common_prefix_len(key_at(0), key_at(count - 1)) };
+        self.prefix = if shared == 0 { Box::default() } else { key_at(0)[..shared].into() };
+        self.refill(count, key_at);
+    }
+
+    /// Where `key` is, or where it would be.
+    pub(super) fn search<'a>(
+        &self,
+        key: &[u8],
+        key_at: impl Fn(usize) -> &'a [u8],
+    ) -> Result<usize, usize> {
+        let shared = self.prefix.len();
+        if key.len() < shared || key[..shared] != *self.prefix {
+            let before = key < &self.prefix[..];
+            return Err(if before { 0 } else { self.abbreviations.len() });
+        }
+        let abbreviation = abbreviate(key, shared);
+        let mut low = self.abbreviations.partition_point(|&other| other < abbreviation);
+        let equal = |other: &u64| *other == abbreviation;
+        // Mostly there is one at most.
+        let mut high = low
+            + match &self.abbreviations[low..] {
+                [one, other, ..] if equal(one) && equal(other) => {
+                    self.abbreviations[low..].partition_point(equal)
+                }
+                others => usize::from(others.first().is_some_and(equal)),
+            };
+        let tail = &key[shared..];
+        while low < high {
+            let middle = low.midpoint(high);
+            match key_at(middle)[shared..].cmp(tail) {
+                Ordering::Less => low = middle + 1,
+                Ordering::Equal => return Ok(middle),
+                Ordering::Greater => high = middle,
+            }
+        }
+        Err(low)
+    }
+
+    /// Notes that the key at `index`, already among the node's keys, is new.
+    pub(super) fn insert<'a>(&mut self, index: usize, key_at: impl Fn(usize) -> &'a [u8]) {
+        if self.abbreviations.len() == 1 {
+            // One key alone has no prefix. Without one the heads of keys that arrive in order are
+            // all equal, and each search compares the keys in full.
+            return self.rebuild(2, key_at);
+        }
+        let key = key_at(index);
+        let shared = common_prefix_len(&self.prefix, key);
+        if shared == self.prefix.len() {
+            self.abbreviations.insert(index, abbreviate(key, shared));
+            return;
+        }
+        self.prefix = key[..shared].into();
+        self.refill(self.abbreviations.len() + 1, key_at);
+    }
+
+    pub(super) fn remove(&mut self, index: usize) {
+        self.abbreviations.remove(index);
+    }
+
+    /// Forgets the keys from `count` on.
+    pub(super) fn truncate(&mut self, count: usize) {
+        self.abbreviations.truncate(count);
+    }
+
+    /// Checks that prefix and heads are those of the node's keys.
+    pub(super) fn check<'a>(&self, count: usize, key_at: impl Fn(usize) -> &'a [u8]) {
+        assert_eq!(self.abbreviations.len(), count);
+        for index in 0..count {
+            let key = key_at(index);
+            assert!(key.starts_with(&self.prefix), "key outside its node's prefix");
+            assert_eq!(self.abbreviations[index], abbreviate(key, self.prefix.len()));
+            assert!(index == 0 || key_at(index - 1) < key, "keys out of order");
+        }
+    }
+
+    fn refill<'a>(&mut self, count: usize, key_at: impl Fn(usize) -> &'a [u8]) {
+        let shared = self.prefix.len();
+        self.abbreviations.clear();
+        self.abbreviations.extend((0..count).map(|index| abbreviate(key_at(index), shared)));
+    }
+}
+
+/// How many leading bytes two keys share.
+pub(super) fn common_prefix_len(one: &[u8], other: &[u8]) -> usize {
+    one.iter().zip(other).take_while(|(a, b)| a == b).count()
+}
+
+/// The eight bytes of `key` behind `skip`, the first the most significant; zeros where it ends.
+fn abbreviate(key: &[u8], skip: usize) -> u64 {
+    let tail = &key[skip..];
+    if let Some(bytes) = tail.first_chunk::<8>() {
+        return u64::from_be_bytes(*bytes);
+    }
+    let mut bytes = [0; 8];
+    bytes[..tail.len()].copy_from_slice(tail);
+    u64::from_be_bytes(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    //! Proves the search on keys whose heads tie: zero bytes, prefixes of one another.
+    use super::*;
+
+    #[test]
+    fn equal_abbreviations_fall_back_to_full_keys() {
+        let keys: [&[u8]; 8] = [
+            b"p",
+            b"p\0",
+            b"p\0\0",
+            b"p\0\0\0\0\0\0\0\0",
+            b"p\0\0\0\0\0\0\0\0\0",
+            b"paaaaaaaa",
+            b"paaaaaaaab",
+            b"p\xff",
+        ];
+        let mut abbreviated = AbbreviatedKeys::default();
+        abbreviated.rebuild(keys.len(), |index| keys[index]);
+        abbreviated.check(keys.len(), |index| keys[index]);
+        for (index, key) in keys.iter().enumerate() {
+            assert_eq!(abbreviated.search(key, |index| keys[index]), Ok(index));
+            let successor = [key, b"\0\0\0\0\0\0\0\0\0\0\0\0".as_slice()].concat();
+            let want = keys.partition_point(|&other| other < successor.as_slice());
+            assert_eq!(abbreviated.search(&successor, |index| keys[index]), Err(want));
+        }
+        assert_eq!(abbreviated.search(b"", |index| keys[index]), Err(0));
+        assert_eq!(abbreviated.search(b"o", |index| keys[index]), Err(0));
+        assert_eq!(abbreviated.search(b"q", |index| keys[index]), Err(keys.len()));
+    }
+
+    /// Keys that arrive in order, as a node that grows at its end sees them: their heads differ, so
+    /// no search compares them in full.
+    #[test]
+    fn ascending_keys_get_distinct_abbreviations() {
+        let keys: Vec<String> = (0..128).map(|number| format!("/registry/{number:013}")).collect();
+        let mut abbreviated = AbbreviatedKeys::default();
+        for index in 0..keys.len() {
+            abbreviated.insert(index, |index| keys[index].as_bytes());
+            abbreviated.check(index + 1, |index| keys[index].as_bytes());
+        }
+        assert!(
+            abbreviated.abbreviations.is_sorted_by(|one, other| one < other),
+            "{:?}",
+            abbreviated.abbreviations
+        );
+    }
+}

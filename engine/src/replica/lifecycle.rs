@@ -1,0 +1,113 @@
+//! Whether a replica runs, closes or has failed.
+//!
+//! ```text
+//! Opening ──serve──► Running ──close──► Closed
+//!    │                  │
+//!    └─────fail─────────┴──► Failed (W7: for good; the process exits)
+//! ```
+
+use std::cell::{Cell, RefCell};
+use std::task::{Poll, Waker};
+
+use crate::error::Error;
+use crate::types::RaftIndex;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Opening,
+    Running,
+    Closed,
+    Failed,
+}
+
+/// The life of one replica.
+pub(super) struct Lifecycle {
+    phase: Cell<Phase>,
+    cause: RefCell<Option<String>>,
+    bad_entry: RefCell<Option<(RaftIndex, String)>>,
+    waiters: RefCell<Vec<Waker>>,
+}
+
+impl Lifecycle {
+    pub(super) fn new() -> Lifecycle {
+        Lifecycle {
+            phase: Cell::new(Phase::Opening),
+            cause: RefCell::default(),
+            bad_entry: RefCell::default(),
+            waiters: RefCell::default(),
+        }
+    }
+
+    /// Clients may be served from now on.
+    pub(super) fn serve(&self) {
+        if self.phase.get() == Phase::Opening {
+            self.phase.set(Phase::Running);
+        }
+    }
+
+    /// No more requests are taken.
+    pub(super) fn close(&self) {
+        if self.phase.get() != Phase::Failed {
+            self.phase.set(Phase::Closed);
+        }
+    }
+
+    /// Stops for good.
+    pub(super) fn fail(&self, cause: String) {
+        if self.phase.replace(Phase::Failed) == Phase::Failed {
+            return;
+        }
+        tracing::error!(cause, "this member stops: what was not flushed to the disk may be lost");
+        *self.cause.borrow_mut() = Some(cause);
+        let waiters = std::mem::take(&mut *self.waiters.borrow_mut());
+        for waiter in waiters {
+            waiter.wake();
+        }
+    }
+
+    /// Stops for good: this entry cannot be applied.
+    pub(super) fn fail_on_entry(&self, index: RaftIndex, found: String) {
+        let cause = format!("log entry {}: {found}", index.0);
+        *self.bad_entry.borrow_mut() = Some((index, found));
+        self.fail(cause);
+    }
+
+    /// The entry that could not be applied.
+    pub(super) fn bad_entry(&self) -> Option<(RaftIndex, String)> {
+        self.bad_entry.borrow().clone()
+    }
+
+    /// Whether a request may be taken.
+    ///
+    /// # Errors
+    /// `Stop`.
+    pub(super) fn check(&self) -> Result<(), Error> {
+        match self.phase.get() {
+            Phase::Running => Ok(()),
+            Phase::Opening | Phase::Closed | Phase::Failed => Err(Error::Stop),
+        }
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.phase.get() == Phase::Failed
+    }
+
+    pub(super) fn failure(&self) -> Option<String> {
+        self.cause.borrow().clone()
+    }
+
+    /// Waits for the cause of a failure.
+    pub(super) async fn failed(&self) -> String {
+        std::future::poll_fn(|context| {
+            if let Some(cause) = self.failure() {
+                return Poll::Ready(cause);
+            }
+            let mut waiters = self.waiters.borrow_mut();
+            if !waiters.iter().any(|known| known.will_wake(context.waker())) {
+                waiters.push(context.waker().clone());
+            }
+            Poll::Pending
+        })
+        .await
+    }
+}

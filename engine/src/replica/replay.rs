@@ -1,0 +1,88 @@
+//! Applying, at open, what the log knows to be committed.
+//!
+//! Consensus has nothing to say about it: what was committed once stays so. (Raft thesis 3.6.2.)
+//! Commands are decoded beside the shard, a few groups ahead of their turn.
+
+use ringbolt_consensus::EntryKind;
+use ringbolt_io::{Io, Offload};
+
+use super::apply::check_stored;
+use super::config::OpenError;
+use crate::limits::{REPLAY_GROUP_BYTES, TURN_CLOCK_ENTRIES, TURN_TIME_MAX};
+use crate::state::{Command, State};
+use crate::types::{RaftIndex, Term};
+use crate::wal::{Entry, Recovered};
+
+/// A stored command, or why it is none.
+type Decoded = (RaftIndex, Term, Result<Command, String>);
+
+/// Applies the committed entries above what `state` holds and takes them out of `recovered`. Others
+/// of the shard run in between.
+///
+/// # Errors
+/// `Log` with the place of an entry that cannot be applied; `Entry` when one is missing.
+pub(super) async fn replay(
+    io: &Io,
+    state: &mut State,
+    recovered: &mut Recovered,
+) -> Result<(), OpenError> {
+    let commit = recovered.hard_state.commit;
+    let mut entries = std::mem::take(&mut recovered.entries);
+    recovered.entries = entries.split_off(entries.partition_point(|entry| entry.index <= commit));
+    let base = state.applied();
+    let mut entries = entries.into_iter().skip_while(|entry| entry.index <= base).peekable();
+    if entries.peek().is_none() {
+        return Ok(());
+    }
+    let decode = |group: Vec<Entry>| group.into_iter().map(decode).collect::<Vec<Decoded>>();
+    let mut decoder = Offload::start(io, decode);
+    let mut slice_start = io.now();
+    loop {
+        while decoder.has_capacity() && entries.peek().is_some() {
+            decoder.submit(next_group(&mut entries));
+        }
+        if decoder.in_flight() == 0 {
+            return Ok(());
+        }
+        for (count, (index, term, command)) in decoder.next_output().await.into_iter().enumerate() {
+            if count % TURN_CLOCK_ENTRIES == 0 && io.now().since(slice_start) > TURN_TIME_MAX {
+                io.yield_foreground().await;
+                slice_start = io.now();
+            }
+            let expected = state.applied().next();
+            if index != expected {
+                let found = format!("entry {} is missing", expected.0);
+                return Err(OpenError::Entry { index: index.0, found });
+            }
+            let checked = command.and_then(|command| {
+                check_stored(state, &command)?;
+                Ok(command)
+            });
+            let command = checked.map_err(|found| {
+                let corruption = recovered.corruption(index, "one that can be applied", &found);
+                OpenError::Wal(corruption.into())
+            })?;
+            // What its proposer was told, if anybody waited for it, is long forgotten.
+            let _ = state.apply(index, term, &command);
+        }
+    }
+}
+
+/// The next entries, of `REPLAY_GROUP_BYTES` unless one alone is larger.
+fn next_group(entries: &mut std::iter::Peekable<impl Iterator<Item = Entry>>) -> Vec<Entry> {
+    let mut bytes = 0;
+    let mut group = Vec::new();
+    while let Some(entry) = entries.next_if(|_| bytes < REPLAY_GROUP_BYTES) {
+        bytes += entry.data.len() + size_of::<Entry>();
+        group.push(entry);
+    }
+    group
+}
+
+fn decode(entry: Entry) -> Decoded {
+    let command = match EntryKind::from_byte(entry.kind) {
+        Some(EntryKind::Command) => Command::decode(entry.data),
+        _ => Err(format!("kind {} is unknown", entry.kind)),
+    };
+    (entry.index, entry.term, command)
+}

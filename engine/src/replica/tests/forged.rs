@@ -1,0 +1,83 @@
+//! Files whose checksums hold, and that no life of this member leaves behind.
+
+use std::path::Path;
+
+use ringbolt_io::sim::Damage;
+
+use super::harness::{Harness, config, put, value};
+use crate::limits::REVISIONS_UNKNOWN_MAX;
+use crate::replica::{Mode, Replica, accept_loss};
+use crate::types::Revision;
+use crate::wal::{self, BLOCK_BYTES};
+
+const MANIFEST: &str = "/data/mark";
+const PUTS: i64 = 5;
+
+/// A member that was stopped after some puts.
+fn stopped() -> Harness {
+    let mut harness = Harness::new(1);
+    harness.run(|io| async move {
+        let replica = Replica::open(io, config(Mode::Safe)).await.expect("it opens");
+        for _ in 0..PUTS {
+            replica.propose(put("a", "1")).await.expect("written");
+        }
+        replica.close().await;
+    });
+    harness
+}
+
+/// Writes into both slots of the mark and sets their checksums right. Layout: `wal/mark.rs`.
+fn forge_manifest(harness: &mut Harness, at: usize, bytes: &[u8]) {
+    let mut manifest =
+        harness.world.read_file(harness.machine, Path::new(MANIFEST)).expect("it is there");
+    for slot in manifest.chunks_exact_mut(BLOCK_BYTES) {
+        slot[at..at + bytes.len()].copy_from_slice(bytes);
+        let checksum = crc32fast::hash(&[&slot[..8], &slot[12..]].concat());
+        slot[8..12].copy_from_slice(&checksum.to_le_bytes());
+    }
+    harness.world.make_file(harness.machine, Path::new(MANIFEST), &manifest);
+}
+
+/// Raft takes the id 0 for nobody, and ended the start with an assert.
+#[test]
+fn a_manifest_with_member_id_zero_is_refused() {
+    let mut harness = stopped();
+    forge_manifest(&mut harness, 48, &[0; 8]);
+    let error = harness.run(|io| async move { Replica::open(io, config(Mode::Safe)).await.err() });
+    let text = error.expect("it is refused").to_string();
+    assert!(text.contains(MANIFEST) && text.contains("the member id 0"), "{text}");
+}
+
+/// A lost mark is made anew for whom the log voted. Where only the first batch was left that was
+/// nobody: the loss was accepted, and every start ended with the assert above.
+#[test]
+fn no_manifest_is_rebuilt_for_member_id_zero() {
+    let mut harness = stopped();
+    let segment = Path::new("/data/00000001.wal");
+    let size = harness.world.read_file(harness.machine, segment).expect("it is there").len();
+    for offset in (BLOCK_BYTES..size).step_by(BLOCK_BYTES) {
+        harness.world.damage(harness.machine, segment, offset as u64, Damage::ZeroBlock);
+    }
+    let error = harness.run(|io| async move {
+        io.disk().remove(Path::new(MANIFEST)).await.expect("it is there");
+        let config = config(Mode::Safe);
+        accept_loss(&io, &config.directory, config.wal.expect("the bench sets it")).await.err()
+    });
+    assert!(matches!(error, Some(wal::OpenError::Unrecoverable(_))), "{error:?}");
+    assert_eq!(harness.world.read_file(harness.machine, Path::new(MANIFEST)), None);
+}
+
+/// A fence was counted from the mark's ceiling even where the store was beyond it, and ended the
+/// start with an assert. Such a ceiling says nothing.
+#[test]
+fn a_ceiling_below_the_store_revision_is_ignored() {
+    const SHORTENED: u8 = 2;
+    let mut harness = stopped();
+    forge_manifest(&mut harness, 13, &[SHORTENED]);
+    forge_manifest(&mut harness, 80, &1_u64.to_le_bytes());
+    harness.run(|io| async move {
+        let replica = Replica::open(io, config(Mode::Safe)).await.expect("it opens");
+        assert_eq!(replica.status().revision, Revision(1 + PUTS + REVISIONS_UNKNOWN_MAX));
+        assert_eq!(value(&replica, "a").as_deref(), Some("1"));
+    });
+}

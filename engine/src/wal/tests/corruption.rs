@@ -1,0 +1,459 @@
+//! Rot in every region of a log: below the watermark it refuses to open, names the place and
+//! changes nothing; above it the tail is cut.
+
+use std::time::Duration;
+
+use ringbolt_io::sim::{CrashKind, Damage};
+
+use super::{IDENTITY, Rig, directory, entries, open_or_create, tiny};
+use crate::types::{RaftIndex, Revision, Term};
+use crate::wal::format::{BLOCK_BYTES, decode, peek};
+use crate::wal::manifest::{MANIFEST_FILE, Manifest, SLOT_BYTES};
+use crate::wal::{Batch, Checkpoint, Identity, Mode, OpenError, Recovered, RepairHints, Writer};
+
+/// A log over several segments. When `idle`, everything in it was marked durable before the power
+/// went; else the last batch was not known durable to anybody.
+pub(super) fn rig_with_wal(idle: bool) -> Rig {
+    let mut rig = Rig::new(30);
+    for (first, last) in [(1, 12), (13, 21)] {
+        rig.run(move |io| async move {
+            let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+            for index in first..=last {
+                let ticket = writer.append(entries(index..=index));
+                writer.wait_durable(ticket).await.expect("sound");
+            }
+            if idle {
+                io.sleep(Duration::from_secs(1)).await;
+            }
+        });
+        rig.world.crash(rig.machine, CrashKind::Power);
+    }
+    rig
+}
+
+fn manifest_of(rig: &Rig) -> Manifest {
+    let bytes = rig.read_file(MANIFEST_FILE);
+    let manifest_file =
+        bytes.chunks(SLOT_BYTES).filter_map(|slot| Manifest::decode(slot).ok()?.ok());
+    manifest_file.max_by_key(|manifest| manifest.serial).expect("one is whole")
+}
+
+/// Name and offset of every batch of the log, in order.
+pub(super) fn batches(rig: &Rig) -> Vec<(String, u64, usize)> {
+    let mut recovered = Vec::new();
+    for listed in manifest_of(rig).segments {
+        let name = format!("{:08}.wal", listed.number);
+        let bytes = rig.read_file(&name);
+        let mut offset = 0;
+        while let Ok(head) = peek(&bytes[offset..]) {
+            if head.header.salt != listed.salt {
+                break;
+            }
+            recovered.push((name.clone(), offset as u64, head.size));
+            offset += head.size;
+            if offset == bytes.len() {
+                break;
+            }
+        }
+    }
+    recovered
+}
+
+/// The first entry of the batch at `offset`.
+pub(super) fn first_entry(rig: &Rig, name: &str, offset: u64) -> Option<u64> {
+    let bytes = &rig.read_file(name)[usize::try_from(offset).expect("small")..];
+    let size = peek(bytes).expect("a batch").size;
+    decode(&bytes[..size]).expect("a whole one").indexes().next()
+}
+
+fn open(rig: &mut Rig) -> Result<Recovered, OpenError> {
+    let opened = rig.run_and_kill(|io| async move {
+        open_or_create(&io, tiny(Mode::Safe)).await.map(|(_, recovered)| recovered)
+    });
+    opened.expect("nothing crashed it")
+}
+
+fn expect_corruption(rig: &mut Rig) -> crate::Corruption {
+    match open(rig) {
+        Err(OpenError::Corrupt(corruption)) => corruption,
+        other => panic!("not refused: {other:?}"),
+    }
+}
+
+/// Every region of every batch, magic, version, both checksums, each header field, the records and
+/// the padding: a flipped bit refuses, with file and offset of the batch, and twice the same way.
+#[test]
+fn corruption_below_the_watermark_fails_the_open() {
+    let mut rig = rig_with_wal(true);
+    let places = batches(&rig);
+    assert!(places.len() > 20, "{places:?}");
+    let regions = [0, 4, 6, 8, 12, 16, 24, 40, 48, 56, 64, 72, 80, 96, 120, 128, 140, 300, 4095];
+    for (count, (name, offset, size)) in places.iter().enumerate() {
+        // Every region of some batches, two regions of the others.
+        let all = count % 7 == 0 || count + 1 == places.len();
+        let from = if all { 0 } else { count % (regions.len() - 1) };
+        for region in &regions[from..if all { regions.len() } else { from + 2 }] {
+            assert!(region < size);
+            let at = offset + *region as u64;
+            let path = directory().join(name);
+            assert!(rig.world.damage(rig.machine, &path, at, Damage::FlipBit(3)));
+            let before: Vec<_> = rig.segments().iter().map(|name| rig.read_file(name)).collect();
+            let corruption = expect_corruption(&mut rig);
+            assert_eq!((&corruption.file, corruption.offset), (&path, *offset), "{corruption}");
+            assert_eq!(expect_corruption(&mut rig), corruption);
+            let after: Vec<_> = rig.segments().iter().map(|name| rig.read_file(name)).collect();
+            assert!(before == after, "nothing was changed");
+            // The same bit turned back makes the log whole again.
+            assert!(rig.world.damage(rig.machine, &path, at, Damage::FlipBit(3)));
+        }
+    }
+    assert_eq!(open(&mut rig).expect("whole again").entries.len(), 21);
+}
+
+/// A batch that reads as zeros is as bad as one with a flipped bit.
+#[test]
+fn zeroed_blocks_below_the_watermark_fail_the_open() {
+    let places = batches(&rig_with_wal(true));
+    for (name, offset, _) in places.iter().step_by(4) {
+        let mut rig = rig_with_wal(true);
+        let path = directory().join(name);
+        assert!(rig.world.damage(rig.machine, &path, *offset, Damage::ZeroBlock));
+        let corruption = expect_corruption(&mut rig);
+        assert_eq!((corruption.file, corruption.offset), (path, *offset));
+    }
+}
+
+/// The last batch, of which nothing says that it was durable, is a torn tail; every other batch is
+/// vouched for by the ones behind it.
+#[test]
+fn corruption_above_the_watermark_is_a_torn_tail() {
+    let mut rig = rig_with_wal(false);
+    let mut places = batches(&rig);
+    let (name, offset, _) = places.pop().expect("a log");
+    assert!(offset > BLOCK_BYTES as u64, "a start would share the write of the last batch");
+    for (name, offset, _) in places {
+        let path = directory().join(name);
+        assert!(rig.world.damage(rig.machine, &path, offset + 40, Damage::FlipBit(0)));
+        assert_eq!(expect_corruption(&mut rig).offset, offset);
+        assert!(rig.world.damage(rig.machine, &path, offset + 40, Damage::FlipBit(0)));
+    }
+    let path = directory().join(name);
+    assert!(rig.world.damage(rig.machine, &path, offset + 40, Damage::FlipBit(0)));
+    let recovered = open(&mut rig).expect("a torn tail");
+    assert_eq!(recovered.entries, entries(1..=20).entries);
+    let cut = recovered.torn_tail.expect("it is told");
+    assert_eq!((cut.file, cut.offset), (path, offset));
+    assert_eq!(open(&mut rig).expect("sound").entries.len(), 20, "and stays cut");
+}
+
+/// The header of a torn last batch still tells what was durable before it: nothing of that is cut.
+#[test]
+fn the_watermark_of_a_torn_batch_still_counts() {
+    let mut rig = rig_with_wal(false);
+    let mut places = batches(&rig);
+    let (name, last, _) = places.pop().expect("a log");
+    let (_, before, _) = places.pop().expect("of many batches");
+    let path = directory().join(name);
+    assert!(rig.world.damage(rig.machine, &path, before + 140, Damage::FlipBit(0)));
+    assert!(rig.world.damage(rig.machine, &path, last + 140, Damage::FlipBit(0)));
+    assert_eq!(expect_corruption(&mut rig).offset, before);
+}
+
+/// A listed segment that is missing or of another size is corruption; so is a log without its mark.
+#[test]
+fn missing_files_fail_the_open() {
+    let names = ["00000001.wal", "00000002.wal", MANIFEST_FILE];
+    for name in names {
+        let mut rig = rig_with_wal(true);
+        let path = directory().join(name);
+        let gone = path.clone();
+        rig.run_and_kill(|io| async move { io.disk().remove(&gone).await.expect("it is there") });
+        let corruption = expect_corruption(&mut rig);
+        assert_eq!(corruption.file, path, "{corruption}");
+        let short = path.clone();
+        let mut rig = rig_with_wal(true);
+        rig.run_and_kill(|io| async move {
+            let file = io.disk().open(&short, ringbolt_io::OpenFlags::WAL).await.expect("there");
+            file.truncate(4096).await.expect("it is ours");
+            file.sync().await.expect("sound");
+        });
+        match name {
+            MANIFEST_FILE => assert_eq!(open(&mut rig).expect("one slot").entries.len(), 21),
+            _ => assert_eq!(expect_corruption(&mut rig).file, path),
+        }
+    }
+}
+
+/// One bad slot of the mark file never loses what a mark promised; two bad slots refuse.
+#[test]
+fn one_manifest_slot_is_enough() {
+    for slot in 0..2u64 {
+        let mut rig = Rig::new(31);
+        rig.run_and_kill(|io| async move {
+            let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+            for index in 1..=15 {
+                let ticket = writer.append(entries(index..=index));
+                writer.wait_durable(ticket).await.expect("sound");
+            }
+            writer.reserve_revisions(Revision(5)).await.expect("sound");
+        });
+        let path = directory().join(MANIFEST_FILE);
+        let offset = slot * SLOT_BYTES as u64 + 30;
+        assert!(rig.world.damage(rig.machine, &path, offset, Damage::FlipBit(1)));
+        let recovered = open(&mut rig).expect("the other slot holds");
+        assert_eq!(recovered.entries.len(), 15);
+        assert_eq!(recovered.revision_ceiling, Revision(1 << 20));
+        for slot in 0..2u64 {
+            let offset = slot * SLOT_BYTES as u64 + 30;
+            assert!(rig.world.damage(rig.machine, &path, offset, Damage::FlipBit(1)));
+        }
+        assert_eq!(expect_corruption(&mut rig).file, path);
+    }
+}
+
+/// What an idle log was marked with does not hang on one slot: with the last batch damaged and
+/// either slot gone, the other one vouches for it.
+#[test]
+fn either_slot_holds_the_watermark_of_an_idle_wal() {
+    let mut rig = rig_with_wal(true);
+    let (name, last, _) = batches(&rig).pop().expect("a log");
+    let (batch, manifest) = (directory().join(name), directory().join(MANIFEST_FILE));
+    assert!(rig.world.damage(rig.machine, &batch, last + 40, Damage::FlipBit(3)));
+    for slot in [0, SLOT_BYTES as u64] {
+        assert!(rig.world.damage(rig.machine, &manifest, slot + 20, Damage::FlipBit(1)));
+        assert_eq!(expect_corruption(&mut rig).offset, last);
+        assert!(rig.world.damage(rig.machine, &manifest, slot + 20, Damage::FlipBit(1)));
+    }
+}
+
+/// A block that the disk does not give back, behind the end of the log, or in one slot of the mark:
+/// the first was a dead end for `recover` too, and the second stopped each start. The refusal said
+/// "input/output error" of a whole segment, and nothing of a way out.
+#[test]
+fn an_unreadable_block_can_be_repaired() {
+    let mut rig = rig_with_wal(true);
+    let (name, last, size) = batches(&rig).pop().expect("a log");
+    let behind = last + size as u64;
+    rig.world.disk_faults(rig.machine, |faults| {
+        faults.unreadable =
+            vec![(name.clone(), behind), (MANIFEST_FILE.to_owned(), SLOT_BYTES as u64)];
+    });
+    let refused = expect_corruption(&mut rig);
+    assert_eq!((refused.file, refused.offset), (directory().join(&name), behind));
+    // And with the whole mark lost besides.
+    for slots in [1..2, 0..2] {
+        rig.world.disk_faults(rig.machine, |faults| {
+            let slots = slots.map(|slot| (MANIFEST_FILE.to_owned(), slot * SLOT_BYTES as u64));
+            faults.unreadable = slots.chain([(name.clone(), behind)]).collect();
+        });
+        rig.run_and_kill(|io| async move {
+            let opened =
+                Writer::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await;
+            let (_, recovered) = opened.expect("a way out");
+            assert_eq!(recovered.entries.len(), 21);
+        });
+        assert_eq!(open(&mut rig).expect("sound").entries.len(), 21);
+    }
+}
+
+/// `accept_loss` gives up the entries from the damaged one on, says so until the fence, and the log
+/// is sound from then on. A damaged start of a segment holds no entry, and took every one behind it
+/// along; that of the first segment left an empty log.
+#[test]
+fn accept_loss_keeps_the_entries_before_the_corruption() {
+    let places = batches(&rig_with_wal(true));
+    for (name, offset, _) in places {
+        let mut rig = rig_with_wal(true);
+        let path = directory().join(&name);
+        let kept = first_entry(&rig, &name, offset).map_or(21, |lost| lost - 1);
+        assert!(rig.world.damage(rig.machine, &path, offset + 8, Damage::FlipBit(1)));
+        expect_corruption(&mut rig);
+        rig.run_and_kill(move |io| async move {
+            let (_, recovered) =
+                Writer::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT)
+                    .await
+                    .expect("accepted");
+            assert!(recovered.shortened && recovered.may_have_lost());
+            assert_eq!(recovered.entries, entries(1..=kept).entries);
+        });
+        rig.run_and_kill(move |io| async move {
+            let (writer, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+            assert!(recovered.shortened, "until the fence");
+            assert_eq!(recovered.entries, entries(1..=kept).entries);
+            let next = kept + 1;
+            writer.wait_durable(writer.append(entries(next..=next + 30))).await.expect("sound");
+            writer.record_fence().await.expect("sound");
+        });
+        let recovered = open(&mut rig).expect("sound");
+        assert!(!recovered.shortened);
+        assert_eq!(recovered.entries, entries(1..=kept + 31).entries);
+    }
+}
+
+/// A record that looks like a batch of this very segment, inside an entry, is not one.
+#[test]
+fn an_entry_that_looks_like_a_batch_is_data() {
+    let mut rig = Rig::new(32);
+    rig.run_and_kill(|io| async move {
+        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        writer.wait_durable(writer.append(entries(1..=1))).await.expect("sound");
+    });
+    let copied = rig.read_file("00000001.wal")[BLOCK_BYTES..2 * BLOCK_BYTES].to_vec();
+    rig.run_and_kill(|io| async move {
+        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        let mut entry = entries(2..=2).entries.remove(0);
+        entry.data = copied[..4_000].to_vec().into();
+        let ticket = writer.append(Batch { entries: vec![entry], ..Batch::default() });
+        writer.wait_durable(ticket).await.expect("sound");
+    });
+    assert_eq!(open(&mut rig).expect("sound").entries.len(), 2);
+}
+
+/// The logs of these tests never vote.
+fn fixed_identity(_voted_for: u64) -> Identity {
+    IDENTITY
+}
+
+/// Nobody knows of a checkpoint.
+pub(super) const NO_CHECKPOINT: RepairHints<'static> =
+    RepairHints { identity: &fixed_identity, checkpoint: None };
+
+/// A log without any whole mark refuses; accepting the loss makes the mark anew from the segments'
+/// headers and loses no entry, also when the oldest segment or a recycled one was damaged besides.
+#[test]
+fn accept_loss_rebuilds_a_lost_manifest() {
+    for gone in [true, false] {
+        let mut rig = rig_with_wal(true);
+        let path = directory().join(MANIFEST_FILE);
+        let place = path.clone();
+        rig.run_and_kill(move |io| async move {
+            if gone {
+                io.disk().remove(&place).await.expect("it is there");
+                io.disk().sync_dir(&directory()).await.expect("sound");
+            }
+        });
+        for slot in [0, SLOT_BYTES as u64].into_iter().filter(|_| !gone) {
+            assert!(rig.world.damage(rig.machine, &path, slot + 20, Damage::FlipBit(1)));
+        }
+        let corruption = expect_corruption(&mut rig);
+        assert_eq!((&corruption.file, corruption.offset), (&path, 0), "{corruption}");
+        rig.run_and_kill(|io| async move {
+            let opened =
+                Writer::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await;
+            let (writer, recovered) = opened.expect("the segments tell everything");
+            assert_eq!(recovered.entries, entries(1..=21).entries);
+            assert!(recovered.shortened && recovered.revision_ceiling == Revision(0));
+            writer.close().await.expect("sound");
+        });
+        let recovered = open(&mut rig).expect("whole again");
+        assert_eq!(recovered.entries.len(), 21);
+        assert!(recovered.shortened, "until the fence");
+    }
+}
+
+/// As above with segments that were released and are used again: their earlier lives are not taken
+/// for the log.
+#[test]
+fn a_lost_manifest_is_rebuilt_over_recycled_segments() {
+    let mut rig = Rig::new(37);
+    let (first, last) = rig
+        .run_and_kill(|io| async move {
+            let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+            for index in 1..=60 {
+                writer.wait_durable(writer.append(entries(index..=index))).await.expect("sound");
+                if index % 10 == 0 {
+                    let (at, file) = (RaftIndex(index), "c".to_owned());
+                    let named = Checkpoint { index: at, term: Term(1), root: 1, file };
+                    let ticket = writer.append_checkpoint(named);
+                    writer.wait_durable(ticket).await.expect("sound");
+                    writer.release_before(RaftIndex(index + 1));
+                    io.sleep(Duration::from_millis(200)).await;
+                }
+            }
+            (writer.gauges().oldest_index, 60)
+        })
+        .expect("nothing crashed it");
+    assert!(first > RaftIndex(10), "segments were released");
+    let path = directory().join(MANIFEST_FILE);
+    for slot in [0, SLOT_BYTES as u64] {
+        assert!(rig.world.damage(rig.machine, &path, slot + 20, Damage::FlipBit(1)));
+    }
+    expect_corruption(&mut rig);
+    rig.run_and_kill(move |io| async move {
+        let opened = Writer::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await;
+        let (_, recovered) = opened.expect("the segments tell everything");
+        assert_eq!(recovered.checkpoint.map(|named| named.index), Some(RaftIndex(60)));
+        assert_eq!(recovered.entries.last().map(|entry| entry.index), Some(RaftIndex(last)));
+    });
+}
+
+/// A log whose start was released, and that lost the only name of its checkpoint, has nothing to
+/// go on from: accepting the loss says so, and does not send its owner round in a circle.
+#[test]
+fn losing_the_only_checkpoint_record_is_unrecoverable() {
+    let mut rig = Rig::new(38);
+    rig.run_and_kill(|io| async move {
+        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        for index in 1..=40 {
+            writer.wait_durable(writer.append(entries(index..=index))).await.expect("sound");
+        }
+        let (index, term, file) = (RaftIndex(40), Term(1), "c".to_owned());
+        let ticket = writer.append_checkpoint(Checkpoint { index, term, root: 1, file });
+        writer.wait_durable(ticket).await.expect("sound");
+        writer.release_before(RaftIndex(41));
+        io.sleep(Duration::from_secs(1)).await;
+        assert!(writer.gauges().oldest_index > RaftIndex(1), "segments were released");
+    });
+    let (name, named, _) = batches(&rig).pop().expect("a log");
+    let path = directory().join(name);
+    assert!(rig.world.damage(rig.machine, &path, named + 140, Damage::FlipBit(3)));
+    assert_eq!(expect_corruption(&mut rig).offset, named);
+    let accepted = rig.run_and_kill(|io| async move {
+        Writer::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await.err()
+    });
+    let error = accepted.expect("nothing crashed it").expect("refused");
+    assert!(matches!(error, OpenError::Unrecoverable(_)), "{error}");
+    assert!(!error.to_string().contains("--accept-loss"), "{error}");
+}
+
+/// A log whose mark file is gone is never taken for an unfinished one, whatever block of it rotted.
+#[test]
+fn a_wal_without_manifest_and_start_record_is_not_overwritten() {
+    let mut rig = Rig::new(38);
+    rig.run_and_kill(|io| async move {
+        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        writer.wait_durable(writer.append(entries(1..=3))).await.expect("sound");
+        io.disk().remove(&directory().join(MANIFEST_FILE)).await.expect("it is there");
+        io.disk().sync_dir(&directory()).await.expect("sound");
+    });
+    let path = directory().join("00000001.wal");
+    assert!(rig.world.damage(rig.machine, &path, 0, Damage::ZeroBlock));
+    rig.world.make_file(rig.machine, &directory().join("00000009.wal.partial"), b"begun");
+    let names = rig.world.list(rig.machine, &directory());
+    let before = rig.read_file("00000001.wal");
+    assert_eq!(expect_corruption(&mut rig).file, directory().join(MANIFEST_FILE));
+    assert!(before == rig.read_file("00000001.wal"), "nothing was changed");
+    assert_eq!(rig.world.list(rig.machine, &directory()), names, "nothing was removed");
+}
+
+/// A file that was cut right behind what a watermark covers lost an acknowledged batch that nothing
+/// vouched for: accepting that is told too, so that no revision is given out twice.
+#[test]
+fn an_accepted_loss_above_the_watermark_is_reported() {
+    let mut rig = rig_with_wal(false);
+    let (name, offset, _) = batches(&rig).pop().expect("a log");
+    let path = directory().join(name);
+    rig.run_and_kill(move |io| async move {
+        let how = ringbolt_io::OpenFlags::WAL;
+        let file = io.disk().open(&path, how).await.expect("it is there");
+        file.truncate(offset).await.expect("it is ours");
+        file.sync().await.expect("sound");
+    });
+    expect_corruption(&mut rig);
+    rig.run_and_kill(|io| async move {
+        let opened = Writer::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await;
+        let (_, recovered) = opened.expect("accepted");
+        assert_eq!(recovered.entries.len(), 20);
+        assert!(recovered.may_have_lost());
+    });
+}

@@ -1,0 +1,119 @@
+//! Who may go on when the requests of a connection that are still incomplete hold much together.
+//!
+//! Each client call sends as much as its window allows, and all of them together could fill memory
+//! with beginnings. So they are served like a queue: one goes on, the others keep what they have
+//! sent until it is their turn. Calls of several clients may share a connection: one that falls
+//! silent in its turn loses it.
+
+use std::collections::BTreeSet;
+
+use ringbolt_io::MonoTime;
+
+use crate::http2::StreamId;
+use crate::limits::{ASSEMBLY_CONCURRENT_BYTES_MAX, ASSEMBLY_IDLE_TIME_MAX};
+
+/// The queue of one connection. It is empty while nobody goes first.
+#[derive(Debug, Default)]
+pub(super) struct ReassemblyQueue {
+    active: Option<StreamId>,
+    /// When the first one last sent something, or began its turn.
+    last_progress: MonoTime,
+    waiting: BTreeSet<StreamId>,
+}
+
+impl ReassemblyQueue {
+    /// Whether a call whose message is incomplete has to wait with the rest of it. All incomplete
+    /// ones hold `held_bytes`.
+    pub fn must_wait(&mut self, now: MonoTime, id: StreamId, held_bytes: usize) -> bool {
+        if held_bytes <= ASSEMBLY_CONCURRENT_BYTES_MAX {
+            return false;
+        }
+        if *self.active.get_or_insert(id) == id {
+            self.last_progress = now;
+            return false;
+        }
+        self.waiting.insert(id);
+        true
+    }
+
+    /// Whether nobody goes first, so nobody waits.
+    pub fn is_idle(&self) -> bool {
+        self.active.is_none()
+    }
+
+    /// The message of a call is whole, or the call has gone: gives those that may go on.
+    pub fn finish(&mut self, now: MonoTime, done: StreamId, held_bytes: usize) -> Vec<StreamId> {
+        if self.is_idle() {
+            return Vec::new();
+        }
+        self.waiting.remove(&done);
+        if held_bytes <= ASSEMBLY_CONCURRENT_BYTES_MAX {
+            self.active = None;
+            return std::mem::take(&mut self.waiting).into_iter().collect();
+        }
+        if self.active == Some(done) { self.activate_next(now) } else { Vec::new() }
+    }
+
+    /// When the turn of the first one ends if it stays silent.
+    pub fn deadline(&self) -> Option<MonoTime> {
+        let is_waited_for = self.active.is_some() && !self.waiting.is_empty();
+        is_waited_for.then(|| self.last_progress + ASSEMBLY_IDLE_TIME_MAX)
+    }
+
+    /// Gives the turn of a silent one to the next.
+    pub fn expire(&mut self, now: MonoTime) -> Vec<StreamId> {
+        if self.deadline().is_some_and(|due| due <= now) {
+            self.activate_next(now)
+        } else {
+            Vec::new()
+        }
+    }
+
+    fn activate_next(&mut self, now: MonoTime) -> Vec<StreamId> {
+        self.last_progress = now;
+        self.active = self.waiting.pop_first();
+        self.active.into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OVER_LIMIT: usize = ASSEMBLY_CONCURRENT_BYTES_MAX + 1;
+    const START: MonoTime = MonoTime(0);
+
+    /// One after the other while much is held, all together when little is.
+    #[test]
+    fn uploads_are_serialized_over_the_limit() {
+        let mut queue = ReassemblyQueue::default();
+        assert!(!queue.must_wait(START, StreamId(1), ASSEMBLY_CONCURRENT_BYTES_MAX));
+        assert!(queue.finish(START, StreamId(1), OVER_LIMIT).is_empty());
+        assert!(!queue.must_wait(START, StreamId(3), OVER_LIMIT));
+        for id in [9, 5, 7, 11] {
+            assert!(queue.must_wait(START, StreamId(id), OVER_LIMIT));
+        }
+        assert!(!queue.must_wait(START, StreamId(3), OVER_LIMIT));
+        assert!(queue.finish(START, StreamId(5), OVER_LIMIT).is_empty(), "its window was enough");
+        assert_eq!(queue.finish(START, StreamId(3), OVER_LIMIT), [StreamId(7)]);
+        assert!(!queue.must_wait(START, StreamId(7), OVER_LIMIT));
+        assert_eq!(queue.finish(START, StreamId(7), 0), [StreamId(9), StreamId(11)]);
+        assert!(!queue.must_wait(START, StreamId(9), OVER_LIMIT));
+    }
+
+    /// An upload whose client had gone silent held up all others of its connection for ever.
+    #[test]
+    fn an_idle_upload_loses_its_place() {
+        let mut queue = ReassemblyQueue::default();
+        assert!(!queue.must_wait(START, StreamId(1), OVER_LIMIT));
+        assert_eq!(queue.deadline(), None, "nobody waits for it");
+        assert!(queue.must_wait(START, StreamId(3), OVER_LIMIT));
+        let notified = START + ASSEMBLY_IDLE_TIME_MAX / 2;
+        assert!(!queue.must_wait(notified, StreamId(1), OVER_LIMIT));
+        assert!(queue.expire(START + ASSEMBLY_IDLE_TIME_MAX).is_empty(), "it has sent something");
+        let late = notified + ASSEMBLY_IDLE_TIME_MAX;
+        assert_eq!((queue.deadline(), queue.expire(late)), (Some(late), vec![StreamId(3)]));
+        assert!(queue.must_wait(late, StreamId(1), OVER_LIMIT));
+        assert_eq!(queue.finish(late, StreamId(3), OVER_LIMIT), [StreamId(1)]);
+    }
+}

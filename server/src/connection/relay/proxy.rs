@@ -1,0 +1,414 @@
+//! The side of the connection: calls go out, answers come back.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::future::Future;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use ringbolt_engine::Reason;
+use ringbolt_io::local::{Promise, receipt};
+use ringbolt_io::{Io, mailbox};
+use ringbolt_proto::method::Mode;
+use slab::Slab;
+
+use super::outbox::Outbox;
+use super::{
+    CallId, CallStart, ConnectionId, FORWARDED_FIELDS, RelayRequest, RelayResponse, TimeSlice,
+};
+use crate::budget::{BudgetShare, Owner, Pressure};
+use crate::connection::{Call, CallEvent, Metadata, Requests, Responder, Service, overload_status};
+use crate::error;
+use crate::grpc::Code;
+use crate::http1::parse::Request;
+use crate::http1::response::Response;
+use crate::limits::{
+    RELAY_CALLS_MAX, RELAY_MAILBOX_MAX, RELAY_MESSAGES_IN_FLIGHT_MAX, STREAM_QUEUE_BYTES_MAX,
+    TASK_BYTES,
+};
+use crate::metrics::rpc::{RpcMetrics, warn_if_slow};
+
+/// One keyspace as seen from a shard that is not its home.
+pub struct Proxy {
+    io: Io,
+    out: Rc<Outbox<RelayRequest>>,
+    calls: RefCell<Slab<Entry>>,
+    rpcs: RpcMetrics,
+    share: Rc<BudgetShare>,
+    /// What the home knows.
+    low_memory: Cell<bool>,
+    slow: Duration,
+    /// The home has gone.
+    home_closed: Cell<bool>,
+}
+
+/// A call that the home has not ended yet.
+enum Entry {
+    /// One answer is awaited.
+    Unary(Responder),
+    /// Messages may go both ways.
+    Stream(Rc<ProxyStream>),
+    /// A request that is not gRPC.
+    Http(Promise<Response>),
+}
+
+/// A call whose messages are on their way in either direction.
+struct ProxyStream {
+    responder: RefCell<Option<Responder>>,
+    /// Bytes and pieces that came and were not given back as credit.
+    credit_owed: Cell<(usize, usize)>,
+    /// Sizes of the messages the home has not taken.
+    in_flight: RefCell<VecDeque<usize>>,
+    in_flight_bytes: Cell<usize>,
+    /// Is charged for them, and for the pump.
+    share: Rc<BudgetShare>,
+    pump: RefCell<Option<Waker>>,
+}
+
+impl Drop for ProxyStream {
+    fn drop(&mut self) {
+        self.share.recharge(Owner::Calls, TASK_BYTES + self.in_flight_bytes.get(), 0);
+    }
+}
+
+impl Proxy {
+    /// Joins a shard to the home of a keyspace, whose mailbox is `asked`.
+    #[must_use]
+    pub fn open(
+        io: &Io,
+        to_home: mailbox::Sender<RelayRequest>,
+        rpcs: RpcMetrics,
+        share: Rc<BudgetShare>,
+        slow: Duration,
+    ) -> Rc<Proxy> {
+        let (sender, inbox) = mailbox::mailbox(io, RELAY_MAILBOX_MAX);
+        let out = Outbox::new(io, to_home);
+        out.push(RelayRequest::Connect(sender));
+        let proxy = Rc::new(Proxy {
+            io: io.clone(),
+            out,
+            calls: RefCell::default(),
+            rpcs,
+            share,
+            low_memory: Cell::new(false),
+            slow,
+            home_closed: Cell::new(false),
+        });
+        io.spawn("relay edge", receive_responses(proxy.clone(), inbox));
+        proxy
+    }
+
+    /// What serves one connection of this shard.
+    #[must_use]
+    pub fn service(self: &Rc<Self>, connection: ConnectionId) -> Rc<ProxyService> {
+        Rc::new(ProxyService { proxy: self.clone(), connection })
+    }
+
+    /// Asks the home to answer a request that is not gRPC; `None` when it cannot.
+    pub fn forward_http(&self, request: Request) -> impl Future<Output = Option<Response>> + use<> {
+        let (promise, response) = receipt();
+        if self.has_capacity(Mode::Unary) {
+            let call = self.insert(Entry::Http(promise));
+            self.out.push(RelayRequest::Http(call, Box::new(request)));
+        }
+        response
+    }
+
+    /// A connection has ended.
+    pub fn closed(&self, connection: ConnectionId) {
+        self.out.push(RelayRequest::Closed(connection));
+    }
+
+    /// Whether a call that has one answer waits for it.
+    #[must_use]
+    pub fn has_pending_responses(&self) -> bool {
+        self.calls.borrow().iter().any(|(_, entry)| matches!(entry, Entry::Unary(_)))
+    }
+
+    /// Ends the calls that are left and lets the home go.
+    pub fn close(&self) {
+        self.send_counts();
+        self.out.close();
+    }
+
+    fn send_counts(&self) {
+        self.out.push(RelayRequest::Counts(Box::new(self.rpcs.take()), self.share.usage()));
+    }
+
+    fn report_pressure(&self) {
+        let low_memory = self.share.pressure() >= Pressure::ShrinkBuffers;
+        if self.low_memory.replace(low_memory) != low_memory {
+            self.out.push(RelayRequest::LowMemory(low_memory));
+        }
+    }
+
+    /// Calls that may stay for ever leave half of the places to the others.
+    fn has_capacity(&self, mode: Mode) -> bool {
+        let limit = if mode == Mode::Unary { RELAY_CALLS_MAX } else { RELAY_CALLS_MAX / 2 };
+        !self.home_closed.get() && self.calls.borrow().len() < limit
+    }
+
+    fn insert(&self, entry: Entry) -> CallId {
+        let call = self.calls.borrow_mut().insert(entry);
+        CallId::try_from(call).expect("RELAY_CALLS_MAX fits a call's number")
+    }
+
+    fn remove(&self, call: CallId) -> Option<Entry> {
+        self.calls.borrow_mut().try_remove(usize::try_from(call).ok()?)
+    }
+
+    fn on_response(self: &Rc<Self>, told: RelayResponse) {
+        match told {
+            RelayResponse::Unary(call, response) => match self.remove(call) {
+                Some(Entry::Unary(responder)) => responder.unary(response),
+                Some(Entry::Stream(stream)) => stream.end(|responder| responder.unary(response)),
+                _ => {}
+            },
+            RelayResponse::Chunk { call, total, bytes } => {
+                if let Some(stream) = self.stream(call) {
+                    stream.forward_chunk(total, bytes);
+                }
+            }
+            RelayResponse::End(call, status) => match self.remove(call) {
+                Some(Entry::Unary(responder)) => responder.finish(status),
+                Some(Entry::Stream(stream)) => stream.end(|responder| responder.finish(status)),
+                _ => {}
+            },
+            RelayResponse::Consumed(call) => {
+                if let Some(stream) = self.stream(call) {
+                    let size = stream.in_flight.borrow_mut().pop_front().unwrap_or(0);
+                    stream.set_in_flight_bytes(stream.in_flight_bytes.get() - size);
+                    stream.wake();
+                }
+            }
+            RelayResponse::Http(call, response) => {
+                if let Some(Entry::Http(promise)) = self.remove(call) {
+                    promise.fulfil(*response);
+                }
+            }
+            RelayResponse::CollectCounts => self.send_counts(),
+        }
+    }
+
+    /// The flow of a call; one that was thought to have a single answer becomes one.
+    fn stream(self: &Rc<Self>, call: CallId) -> Option<Rc<ProxyStream>> {
+        let mut calls = self.calls.borrow_mut();
+        let entry = calls.get_mut(usize::try_from(call).ok()?)?;
+        if let Entry::Stream(stream) = entry {
+            return Some(stream.clone());
+        }
+        let stream = Rc::new(ProxyStream::new(&self.share));
+        match std::mem::replace(entry, Entry::Stream(stream.clone())) {
+            Entry::Unary(responder) => *stream.responder.borrow_mut() = Some(responder),
+            other => {
+                *entry = other;
+                return None;
+            }
+        }
+        drop(calls);
+        self.io.spawn("relay flow", pump(self.clone(), call, stream.clone(), None));
+        Some(stream)
+    }
+}
+
+/// Takes what the home says until it has gone.
+async fn receive_responses(proxy: Rc<Proxy>, inbox: mailbox::Receiver<RelayResponse>) {
+    let mut batch = Vec::new();
+    // Receipt: the home has something to say.
+    while inbox.receive_all(&mut batch).await {
+        let mut slice = TimeSlice::new(&proxy.io);
+        for response in batch.drain(..) {
+            proxy.on_response(response);
+            slice.yield_if_expired().await;
+        }
+        proxy.report_pressure();
+    }
+    proxy.home_closed.set(true);
+    let left: Vec<Entry> = proxy.calls.borrow_mut().drain().collect();
+    for entry in left {
+        match entry {
+            Entry::Unary(responder) => responder.finish(error::status_of(Reason::Stopped)),
+            Entry::Stream(stream) => {
+                stream.end(|responder| responder.finish(error::status_of(Reason::Stopped)))
+            }
+            Entry::Http(promise) => drop(promise),
+        }
+    }
+}
+
+impl ProxyStream {
+    fn new(share: &Rc<BudgetShare>) -> ProxyStream {
+        share.recharge(Owner::Calls, 0, TASK_BYTES);
+        ProxyStream {
+            share: share.clone(),
+            responder: RefCell::default(),
+            credit_owed: Cell::default(),
+            in_flight: RefCell::default(),
+            in_flight_bytes: Cell::default(),
+            pump: RefCell::default(),
+        }
+    }
+
+    fn wake(&self) {
+        let pump = self.pump.borrow_mut().take();
+        if let Some(pump) = pump {
+            pump.wake();
+        }
+    }
+
+    fn forward_chunk(&self, total: Option<usize>, bytes: bytes::Bytes) {
+        let (owed, chunks) = self.credit_owed.get();
+        self.credit_owed.set((owed + bytes.len(), chunks + 1));
+        if let Some(responder) = &*self.responder.borrow() {
+            // A client that has gone is told of by the pump.
+            let _ = responder.send_chunk(total, bytes);
+        }
+        self.wake();
+    }
+
+    fn end(&self, finish: impl FnOnce(Responder)) {
+        let responder = self.responder.borrow_mut().take();
+        if let Some(responder) = responder {
+            finish(responder);
+        }
+        self.wake();
+    }
+
+    fn set_in_flight_bytes(&self, bytes: usize) {
+        self.share.recharge(Owner::Calls, self.in_flight_bytes.replace(bytes), bytes);
+    }
+
+    fn has_credit(&self) -> bool {
+        let count = self.in_flight.borrow().len();
+        count == 0
+            || (count < RELAY_MESSAGES_IN_FLIGHT_MAX
+                && self.in_flight_bytes.get() < STREAM_QUEUE_BYTES_MAX)
+    }
+}
+
+/// Brings the client's messages, its going and its room to the home, until the call is over.
+async fn pump(
+    proxy: Rc<Proxy>,
+    call: CallId,
+    stream: Rc<ProxyStream>,
+    mut requests: Option<Requests>,
+) {
+    // Receipt: whatever comes first.
+    std::future::poll_fn(|context| {
+        *stream.pump.borrow_mut() = Some(context.waker().clone());
+        let responder = stream.responder.borrow();
+        let Some(responder) = &*responder else { return Poll::Ready(()) };
+        if responder.poll_closed(context).is_ready() {
+            let code = responder.close_code().expect("a call that is gone says why");
+            proxy.out.push(RelayRequest::Cancel(call, code));
+            return Poll::Ready(());
+        }
+        forward_messages(&proxy, call, &stream, &mut requests, context);
+        let (bytes, chunks) = stream.credit_owed.get();
+        if chunks > 0 && responder.poll_ready(context).is_ready() {
+            stream.credit_owed.set((0, 0));
+            proxy.out.push(RelayRequest::Credit(call, bytes, chunks));
+        }
+        Poll::Pending
+    })
+    .await;
+}
+
+fn forward_messages(
+    proxy: &Proxy,
+    call: CallId,
+    stream: &ProxyStream,
+    requests: &mut Option<Requests>,
+    context: &mut Context<'_>,
+) {
+    while let Some(source) = requests
+        && stream.has_credit()
+    {
+        match source.poll_next(context) {
+            Poll::Pending => return,
+            Poll::Ready(Some(message)) => {
+                let size = message.as_ref().map_or(0, bytes::Bytes::len);
+                if message.is_err() {
+                    *requests = None;
+                }
+                // Behind another it may wait for long, and is charged for itself only.
+                let waits = !stream.in_flight.borrow().is_empty();
+                let message = message.map(|bytes| match waits {
+                    true => bytes::Bytes::copy_from_slice(&bytes),
+                    false => bytes,
+                });
+                stream.in_flight.borrow_mut().push_back(size);
+                stream.set_in_flight_bytes(stream.in_flight_bytes.get() + size);
+                proxy.out.push(RelayRequest::Message(call, message));
+            }
+            Poll::Ready(None) => {
+                *requests = None;
+                proxy.out.push(RelayRequest::HalfClose(call));
+            }
+        }
+    }
+}
+
+/// The service of one connection whose keyspace lives elsewhere.
+pub struct ProxyService {
+    proxy: Rc<Proxy>,
+    connection: ConnectionId,
+}
+
+impl Service for ProxyService {
+    fn call(self: Rc<Self>, call: Call) {
+        let proxy = &self.proxy;
+        let Call { method, metadata, deadline, mut requests, responder, .. } = call;
+        if !proxy.has_capacity(method.mode) {
+            let orphaned = proxy.home_closed.get();
+            let status = if orphaned {
+                error::status_of(Reason::Stopped)
+            } else {
+                overload_status(Reason::TooManyRequests, method)
+            };
+            return responder.finish(status);
+        }
+        let request = if method.mode == Mode::Bidi { None } else { requests.try_next() };
+        let metadata = forwarded(&metadata);
+        let connection = self.connection;
+        let start = |call| CallStart { call, connection, method, metadata, deadline, request };
+        if method.mode == Mode::Unary {
+            let entry = proxy.calls.borrow().vacant_key();
+            responder.set_tag(CallId::try_from(entry).expect("RELAY_CALLS_MAX fits it"));
+            let call = proxy.insert(Entry::Unary(responder));
+            return proxy.out.push(RelayRequest::Call(start(call)));
+        }
+        let stream = Rc::new(ProxyStream::new(&proxy.share));
+        *stream.responder.borrow_mut() = Some(responder);
+        let call = proxy.insert(Entry::Stream(stream.clone()));
+        proxy.out.push(RelayRequest::Call(start(call)));
+        let requests = (method.mode == Mode::Bidi).then_some(requests);
+        proxy.io.spawn("relay flow", pump(proxy.clone(), call, stream, requests));
+    }
+
+    fn call_closed(&self, call: u32, code: Code) {
+        // One that has its answer is off the table already.
+        let index = usize::try_from(call).expect("a call's number fits an index");
+        let waits = matches!(self.proxy.calls.borrow().get(index), Some(Entry::Unary(_)));
+        if waits {
+            self.proxy.out.push(RelayRequest::Cancel(call, code));
+        }
+    }
+
+    fn observe(&self, event: &CallEvent<'_>) {
+        self.proxy.report_pressure();
+        self.proxy.rpcs.observe(event);
+        warn_if_slow(event, self.proxy.slow);
+    }
+}
+
+fn forwarded(metadata: &Metadata) -> super::ForwardedMetadata {
+    let mut fields = Vec::new();
+    for name in FORWARDED_FIELDS {
+        if let Some(value) = metadata.field(name) {
+            fields.push((name, value.clone()));
+        }
+    }
+    fields
+}

@@ -1,0 +1,133 @@
+//! How long HTTP/1 may take: each limit closes the connection in time and not before.
+
+use super::*;
+use crate::http1::limits::{IDLE_TIME_MAX, REQUEST_TIME_MAX, WRITE_TIME_MAX};
+
+/// What the network takes.
+const SLACK: Duration = Duration::from_secs(1);
+const GET: &str = "GET /version HTTP/1.1\r\nHost: h:1\r\n\r\n";
+
+/// What the client does: waits, and then sends or reads.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Send(&'static str),
+    /// So many requests, whose answers nobody reads yet.
+    Pipeline(usize),
+    Wait(u64),
+    ReadAll,
+}
+
+/// Plays the acts and tells after how long the server left the connection.
+fn play(steps: &'static [Step]) -> Duration {
+    let mut world = World::new(1, SimConfig::default());
+    let (server, client) = (world.add_machine(), world.add_machine());
+    let address = world.address(server, 2379);
+    let here = address.clone();
+    let ended = Rc::new(Cell::new(None));
+    let left = ended.clone();
+    world.start(server, move |io: &Io| {
+        let router =
+            Router::new(io, Port::Client, Rc::new(FakeStatus::default()), Rc::new(settings()));
+        let http_server = HttpServer::new(io, router);
+        let listener = io.listen(&here, &ListenOptions::default()).expect("the port is free");
+        let io = io.clone();
+        io.clone().spawn("server", async move {
+            let (stream, _) = listener.accept().await.expect("a client comes");
+            let start = io.now();
+            http_server.serve(&stream, Vec::new(), &BudgetShare::new(1 << 20)).await;
+            stream.shutdown();
+            left.set(Some(io.now().since(start)));
+        });
+    });
+    world.start(client, move |io: &Io| {
+        let io = io.clone();
+        io.clone().spawn("client", async move {
+            let stream = io.connect(&address).await.expect("the server listens");
+            for step in steps {
+                match step {
+                    Step::Send(text) => {
+                        let _ = stream.write(vec![Bytes::from_static(text.as_bytes())]).await;
+                    }
+                    Step::Pipeline(count) => {
+                        let (asking, text) = (stream.clone(), Bytes::from(GET.repeat(*count)));
+                        io.spawn("asking", async move {
+                            let _ = asking.write(vec![text]).await;
+                        });
+                    }
+                    Step::Wait(seconds) => io.sleep(Duration::from_secs(*seconds)).await,
+                    Step::ReadAll => {
+                        let reading = stream.clone();
+                        io.spawn("reading", async move {
+                            while matches!(reading.read(Vec::new()).await.0, Ok(size) if size > 0) {
+                            }
+                        });
+                    }
+                }
+            }
+            // Nobody closes but the server.
+            std::future::pending::<()>().await;
+            drop(stream);
+        });
+    });
+    assert!(world.run_until(Duration::from_secs(2_000), |_| ended.get().is_some()), "never left");
+    ended.get().expect("it was left")
+}
+
+fn expect(steps: &'static [Step], least: Duration) {
+    let took = play(steps);
+    assert!(took >= least && took < least + SLACK, "{steps:?}: {took:?}, not {least:?}");
+}
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Without a request: `IDLE_TIME_MAX`, anew after each request.
+#[test]
+fn idle() {
+    expect(&[Step::ReadAll], IDLE_TIME_MAX);
+    expect(
+        &[Step::ReadAll, Step::Wait(290), Step::Send(GET), Step::Wait(290), Step::Send(GET)],
+        580 * SECOND + IDLE_TIME_MAX,
+    );
+}
+
+/// A head has `REQUEST_TIME_MAX` from its first byte to its last, however it is spread. (Each byte
+/// once gave it as much again.) Each step of a body has it.
+#[test]
+fn unfinished_request() {
+    expect(&[Step::ReadAll, Step::Send("GET /")], REQUEST_TIME_MAX);
+    expect(
+        &[
+            Step::ReadAll,
+            Step::Wait(100),
+            Step::Send("GET /"),
+            Step::Wait(20),
+            Step::Send("a"),
+            Step::Wait(9),
+            Step::Send("b"),
+            Step::Wait(20),
+            Step::Send("c"),
+        ],
+        100 * SECOND + REQUEST_TIME_MAX,
+    );
+    expect(
+        &[
+            Step::ReadAll,
+            Step::Send("POST /v3/kv/put HTTP/1.1\r\nHost: h:1\r\nContent-Length: 9\r\n\r\n"),
+            Step::Wait(29),
+            Step::Send("a"),
+            Step::Wait(29),
+            Step::Send("b"),
+        ],
+        58 * SECOND + REQUEST_TIME_MAX,
+    );
+}
+
+/// A client that does not take its answers is left after `WRITE_TIME_MAX`; one that takes them
+/// late is not.
+#[test]
+fn unread_responses() {
+    let took = play(&[Step::Pipeline(5_000)]);
+    assert!(took >= WRITE_TIME_MAX && took < WRITE_TIME_MAX + SLACK, "{took:?}");
+    let took = play(&[Step::Pipeline(5_000), Step::Wait(25), Step::ReadAll]);
+    assert!(took >= 25 * SECOND + IDLE_TIME_MAX, "{took:?}");
+}

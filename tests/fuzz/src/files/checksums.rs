@@ -1,0 +1,207 @@
+//! Checksums set right after damage, so that what lies behind them is fuzzed: the files of a member
+//! that somebody else wrote, or of a mistake of ours.
+//!
+//! The chain of a log and the root of a checkpoint are repeated where they are referred to; there
+//! the old value is replaced by the one that holds now. A reference that was itself damaged stays.
+//! Layouts: `wal/format.rs`, `wal/mark.rs`, `snapshot/format.rs` of the engine.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use super::Files;
+pub use crate::corrupt::layout::{
+    BATCH_HEADER as HEADER, BLOCK_BYTES as BLOCK, CHECKPOINT_HEADER, CHUNK_HEADER, read_u32,
+    read_u64,
+};
+
+/// Bytes of a record before its fields.
+pub const RECORD_HEADER: usize = 8;
+/// The section of the last chunk.
+const SECTION_END: u8 = 255;
+
+/// A batch of an undamaged log.
+#[derive(Clone, Debug)]
+pub struct Batch {
+    /// Its file.
+    pub file: String,
+    /// Where it begins.
+    pub offset: usize,
+    sequence: u64,
+    chain: u64,
+}
+
+/// Where things stand in the undamaged files.
+pub struct Layout {
+    /// The batches in the order they were written, those of earlier lives of a segment too.
+    pub batches: Vec<Batch>,
+    roots: HashMap<String, u64>,
+    files: Files,
+}
+
+impl Layout {
+    /// The layout of `files`.
+    pub fn of(files: &Files) -> Layout {
+        let mut batches = Vec::new();
+        for (file, bytes) in files.iter().filter(|(name, _)| name.ends_with(".wal")) {
+            for offset in (0..bytes.len()).step_by(BLOCK) {
+                if is_batch(&bytes[offset..]) {
+                    let sequence = read_u64(bytes, offset + 24);
+                    let chain = chain_of(&bytes[offset..]);
+                    batches.push(Batch { file: file.clone(), offset, sequence, chain });
+                }
+            }
+        }
+        batches.sort_by_key(|batch| batch.sequence);
+        let checkpoints = files.iter().filter(|(name, _)| name.ends_with(".checkpoint"));
+        let roots =
+            checkpoints.map(|(name, bytes)| (name.clone(), seal_checkpoint(&mut bytes.to_vec())));
+        Layout { batches, roots: roots.collect(), files: files.clone() }
+    }
+
+    /// Sets every checksum right, and what refers to one. Files that nobody touched, and that refer
+    /// to nothing new, are not copied for it.
+    pub fn reseal(&self, files: &mut Files) {
+        let mut new = HashMap::new();
+        for (name, file) in files.iter_mut().filter(|(name, file)| !self.is_untouched(name, file)) {
+            if name == "mark" {
+                Arc::make_mut(file).chunks_exact_mut(BLOCK).for_each(seal_around);
+            } else if let Some(root) = self.roots.get(name) {
+                note(&mut new, *root, seal_checkpoint(Arc::make_mut(file).as_mut_slice()));
+            }
+        }
+        for batch in &self.batches {
+            let Some(file) = files.get_mut(&batch.file) else { continue };
+            if new.is_empty() && self.is_untouched(&batch.file, file) {
+                continue;
+            }
+            let bytes = Arc::make_mut(file).get_mut(batch.offset..);
+            let Some(bytes) = bytes.filter(|bytes| is_batch(bytes)) else { continue };
+            let chain = seal_batch(bytes, &new);
+            note(&mut new, batch.chain, chain);
+        }
+    }
+
+    fn is_untouched(&self, name: &str, file: &Arc<Vec<u8>>) -> bool {
+        self.files.get(name).is_some_and(|whole| Arc::ptr_eq(whole, file))
+    }
+}
+
+/// Remembers what stands for `old` now, where that is another value.
+fn note(new: &mut HashMap<u64, u64>, old: u64, now: u64) {
+    if now != old {
+        new.insert(old, now);
+    }
+}
+
+/// Whether something that calls itself a batch begins here.
+fn is_batch(bytes: &[u8]) -> bool {
+    bytes.len() >= BLOCK && bytes.starts_with(b"RBWB")
+}
+
+/// The bytes of the batch that begins here, padding included, as far as the file goes.
+fn extent(bytes: &[u8]) -> usize {
+    let body = usize::try_from(read_u32(bytes, 96)).expect("32 bits");
+    (HEADER + body).next_multiple_of(BLOCK).min(bytes.len() / BLOCK * BLOCK)
+}
+
+/// The records of the batch that begins here: where each begins, with its head.
+pub fn records(batch: &[u8]) -> Vec<usize> {
+    let count = usize::from(u16::from_le_bytes([batch[6], batch[7]]));
+    let (mut offsets, mut at) = (Vec::new(), HEADER);
+    while offsets.len() < count && at + RECORD_HEADER <= extent(batch) {
+        offsets.push(at);
+        at += RECORD_HEADER + usize::try_from(read_u32(batch, at + 4)).expect("32 bits");
+    }
+    offsets
+}
+
+fn seal_batch(bytes: &mut [u8], new: &HashMap<u64, u64>) -> u64 {
+    let size = extent(bytes);
+    replace(&mut bytes[..size], 56, new);
+    for at in records(bytes) {
+        match bytes[at] {
+            2 => replace(&mut bytes[..size], at + RECORD_HEADER + 16, new),
+            3 => replace(&mut bytes[..size], at + RECORD_HEADER + 24, new),
+            _ => {}
+        }
+    }
+    let body = crc32fast::hash(&bytes[HEADER..size]);
+    bytes[12..16].copy_from_slice(&body.to_le_bytes());
+    seal_around(&mut bytes[..HEADER]);
+    chain_of(bytes)
+}
+
+fn chain_of(batch: &[u8]) -> u64 {
+    u64::from(read_u32(batch, 8)) << 32 | u64::from(read_u32(batch, 12))
+}
+
+fn replace(bytes: &mut [u8], at: usize, new: &HashMap<u64, u64>) {
+    if let Some(place) = bytes.get_mut(at..at + 8)
+        && let Some(value) = new.get(&read_u64(place, 0))
+    {
+        place.copy_from_slice(&value.to_le_bytes());
+    }
+}
+
+/// The checksum at 8..12 of everything around it.
+fn seal_around(bytes: &mut [u8]) {
+    let checksum = checksum(&bytes[..8], &bytes[12..]);
+    bytes[8..12].copy_from_slice(&checksum.to_le_bytes());
+}
+
+/// Seals a checkpoint, chunk by chunk as far as they hang together; gives its root.
+fn seal_checkpoint(bytes: &mut [u8]) -> u64 {
+    if bytes.len() < CHECKPOINT_HEADER {
+        return 0;
+    }
+    seal_around(&mut bytes[..CHECKPOINT_HEADER]);
+    let mut root = mix(0x5242_4350_726f_6f74 ^ u64::from(read_u32(bytes, 8)));
+    let (mut count, mut data_bytes) = (0_u64, 0_u64);
+    for at in chunks(bytes) {
+        let size = usize::try_from(read_u32(bytes, at + 4)).expect("32 bits");
+        let from = at + CHUNK_HEADER;
+        if bytes[at] == SECTION_END && size == 24 {
+            for (place, value) in [count, data_bytes, root].into_iter().enumerate() {
+                bytes[from + 8 * place..][..8].copy_from_slice(&value.to_le_bytes());
+            }
+        }
+        let checksum = checksum(&bytes[at..at + 8], &bytes[from..from + size]);
+        bytes[at + 8..at + 12].copy_from_slice(&checksum.to_le_bytes());
+        if bytes[at] == SECTION_END {
+            return root;
+        }
+        count += 1;
+        data_bytes += size as u64;
+        root = mix(mix(root ^ read_u64(bytes, at)) ^ u64::from(checksum));
+    }
+    root
+}
+
+/// Where the chunks of a checkpoint begin, as far as they fit the file.
+pub fn chunks(bytes: &[u8]) -> Vec<usize> {
+    let (mut offsets, mut at) = (Vec::new(), CHECKPOINT_HEADER);
+    while at + CHUNK_HEADER <= bytes.len() {
+        let size = usize::try_from(read_u32(bytes, at + 4)).expect("32 bits");
+        if at + CHUNK_HEADER + size > bytes.len() {
+            break;
+        }
+        offsets.push(at);
+        at += CHUNK_HEADER + size;
+    }
+    offsets
+}
+
+fn checksum(one: &[u8], other: &[u8]) -> u32 {
+    let mut checksum = crc32fast::Hasher::new();
+    checksum.update(one);
+    checksum.update(other);
+    checksum.finalize()
+}
+
+/// The finalizer of SplitMix64.
+fn mix(number: u64) -> u64 {
+    let number = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    number ^ (number >> 31)
+}

@@ -1,0 +1,217 @@
+//! What a start must say of damaged files.
+
+use std::path::Path;
+
+use ringbolt_engine::Corruption;
+use ringbolt_engine::checkpoint::LoadError;
+use ringbolt_engine::replica::{OpenError, Replica, accept_loss};
+use ringbolt_engine::wal::{self, Mode};
+use ringbolt_io::sim::{CrashKind, MachineId, World};
+
+use super::damage::{Injection, Kind};
+use super::fixture::{
+    DIRECTORY, End, Files, Fixture, Observed, config, machine_with, observe, open_and_observe, run,
+};
+use super::layout::{is_fully_recoverable, unconfirmed_batches};
+
+/// Bytes from the place that a refusal names to the end of what is checked as one: a batch of the
+/// log or a chunk of a checkpoint, which has 64 KiB and the rest of one entry.
+const NAMED_BYTES_MAX: u64 = 88 * 1024;
+
+/// What a start did.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Verdict {
+    /// The damage changed no byte.
+    Unchanged,
+    /// It refused, as it should.
+    Refused,
+    /// It started with exactly what was there.
+    Intact,
+    /// It started without the last writes of a member that crashed, which nothing vouched for.
+    TailTruncated,
+}
+
+/// What became of a refused log whose loss was accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Repair {
+    /// It starts, with revisions beyond every one given out, and with all keys if the damage is
+    /// only to what the newest checkpoint covers.
+    Opened,
+    /// It refuses still: what its log needs is in a checkpoint that is gone or damaged.
+    CheckpointGone,
+}
+
+/// Starts `base` with `place` damaged.
+///
+/// # Errors
+/// What is wrong with what the start did.
+pub fn check_start(fixture: &Fixture, place: &Injection) -> Result<Verdict, String> {
+    let mut files = fixture.files.clone();
+    let changed = place.apply(&mut files);
+    if changed.is_empty() {
+        return Ok(Verdict::Unchanged);
+    }
+    let (mut world, machine) = machine_with(fixture.seed, &files);
+    match open_and_observe((&mut world, machine), fixture.mode) {
+        Ok(observed) => check_opened(fixture, &observed, &files),
+        Err(error) => {
+            check_refusal(
+                place,
+                &changed,
+                first_damaged_byte(&fixture.files, &files, &place.file),
+                &error,
+            )?;
+            check_untouched(&error, &files, |name, bytes| {
+                world.has_content(machine, &Path::new(DIRECTORY).join(name), bytes)
+            })?;
+            Ok(Verdict::Refused)
+        }
+    }
+}
+
+fn check_opened(
+    fixture: &Fixture,
+    observed: &Observed,
+    damaged: &Files,
+) -> Result<Verdict, String> {
+    if *observed == fixture.observed {
+        return Ok(Verdict::Intact);
+    }
+    let missing = fixture.before.iter().position(|before| before == observed);
+    if let (End::Busy(_), Some(before)) = (fixture.end, missing) {
+        let (missing, open) = (before + 1, droppable_batches(fixture, damaged));
+        if missing > open {
+            return Err(format!("{missing} writes are missing, {open} unmarked batches are cut"));
+        }
+        return Ok(Verdict::TailTruncated);
+    }
+    Err(format!("wrong data: it was {:?}, a start shows {observed:?}", fixture.observed))
+}
+
+/// How many batches nothing vouches for any more, from the first of them on of which any byte is
+/// another one, or gone.
+fn droppable_batches(fixture: &Fixture, damaged: &Files) -> usize {
+    let is_damaged = |(file, place): &(&str, std::ops::Range<usize>)| {
+        let now = damaged.get(*file).and_then(|bytes| bytes.get(place.clone()));
+        now != fixture.files[*file].get(place.clone())
+    };
+    let open: Vec<_> = unconfirmed_batches(&fixture.files, damaged).collect();
+    open.iter().position(is_damaged).map_or(0, |first| open.len() - first)
+}
+
+/// The first byte of a file that is another one, or gone.
+fn first_damaged_byte(before: &Files, damaged: &Files, file: &str) -> Option<u64> {
+    let (before, damaged) = (before.get(file)?, damaged.get(file)?);
+    let differs = before.iter().zip(damaged.iter()).position(|(before, now)| before != now);
+    differs.or((damaged.len() < before.len()).then_some(damaged.len())).map(|at| at as u64)
+}
+
+/// The refusal names the file, the place, expected, found and the next command. `hurt` is the first
+/// byte that is not what it was.
+fn check_refusal(
+    place: &Injection,
+    changed: &[String],
+    first_damaged: Option<u64>,
+    error: &OpenError,
+) -> Result<(), String> {
+    let text = error.to_string();
+    let Some(corruption) = corruption(error) else {
+        return Err(format!("refused for another reason: {text}"));
+    };
+    let Corruption { file, offset, expected, found } = corruption;
+    let name = file.file_name().map(|name| name.to_string_lossy().into_owned());
+    if !name.as_ref().is_some_and(|name| changed.contains(name)) {
+        return Err(format!("another file is named: {text}"));
+    }
+    let named = Some(&place.file) == name.as_ref();
+    if let (Kind::Flip | Kind::Zero | Kind::Truncate, Some(at)) =
+        (place.damage.kind(), first_damaged)
+        && named
+        && !(*offset..*offset + NAMED_BYTES_MAX).contains(&at)
+    {
+        return Err(format!("byte {at:#x} is damaged, and another place is named: {text}"));
+    }
+    let next = match error {
+        OpenError::Wal(_) => format!("ringbolt recover --accept-loss --directory={DIRECTORY}"),
+        _ => "restore this directory from a copy".to_owned(),
+    };
+    let parts = [format!("@ {offset:#x}"), format!("expected {expected}"), found.clone(), next];
+    match parts.iter().find(|part| part.is_empty() || !text.contains(*part)) {
+        Some(part) => Err(format!("no {part:?} in: {text}")),
+        None => Ok(()),
+    }
+}
+
+fn corruption(error: &OpenError) -> Option<&Corruption> {
+    match error {
+        OpenError::Wal(wal::OpenError::Corrupt(corruption))
+        | OpenError::Checkpoint(LoadError::Corrupt(corruption)) => Some(corruption),
+        _ => None,
+    }
+}
+
+/// A refused log is as it was. A refused checkpoint is too; its log may have begun a segment.
+fn check_untouched(
+    error: &OpenError,
+    before: &Files,
+    holds: impl Fn(&str, &[u8]) -> bool,
+) -> Result<(), String> {
+    for (name, bytes) in before {
+        let kept = holds(name, bytes);
+        let may_change = matches!(error, OpenError::Checkpoint(_)) && !name.ends_with("checkpoint");
+        if !kept && !may_change {
+            return Err(format!("a refused start changed {name}"));
+        }
+    }
+    Ok(())
+}
+
+/// Accepts the loss of a refused `base` and starts it.
+///
+/// # Errors
+/// What is wrong with what that did.
+pub fn check_accept_loss(fixture: &Fixture, place: &Injection) -> Result<Repair, String> {
+    let mut files = fixture.files.clone();
+    place.apply(&mut files);
+    let (mut world, machine) = machine_with(fixture.seed, &files);
+    let first = open_and_observe((&mut world, machine), fixture.mode);
+    if let Err(OpenError::Checkpoint(_)) = first {
+        return Ok(Repair::CheckpointGone);
+    }
+    match accept((&mut world, machine), fixture.mode) {
+        // Not even the name of its checkpoint is left.
+        Err(wal::OpenError::Unrecoverable(_)) => return Ok(Repair::CheckpointGone),
+        accepted => accepted.map_err(|error| format!("loss is not accepted: {error}"))?,
+    }
+    let mode = fixture.mode;
+    let opened = run((&mut world, machine), |io| async move {
+        let replica = Replica::open(io, config(mode)).await?;
+        replica.state().check();
+        Ok(observe(&replica))
+    });
+    match opened {
+        Ok(observed) if observed.revision <= fixture.observed.revision => {
+            Err(format!("not fenced: {observed:?} after {:?}", fixture.observed))
+        }
+        Ok(Observed { live_hash: live, leases, .. })
+            if (live, &leases) != (fixture.observed.live_hash, &fixture.observed.leases)
+                && is_fully_recoverable(&fixture.files, &files) =>
+        {
+            Err("writes are lost that no damage touched".to_owned())
+        }
+        Ok(_) => Ok(Repair::Opened),
+        Err(OpenError::Checkpoint(LoadError::Corrupt(_))) => Ok(Repair::CheckpointGone),
+        Err(error) => Err(format!("the way out leads nowhere: {error}")),
+    }
+}
+
+fn accept((world, machine): (&mut World, MachineId), mode: Mode) -> Result<(), wal::OpenError> {
+    let accepted = run((world, machine), |io| async move {
+        let config = config(mode).wal.unwrap_or_else(|| wal::WalConfig::new(mode));
+        let (writer, _) = accept_loss(&io, Path::new(DIRECTORY), config).await?;
+        writer.close().await.expect("nothing fails here");
+        Ok(())
+    });
+    world.crash(machine, CrashKind::Process);
+    accepted
+}

@@ -1,0 +1,356 @@
+//! Many clients, and clients that do not read: what one holds is small, and so is what all hold.
+
+use std::env;
+use std::io::ErrorKind;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use prost::Message;
+use ringbolt_proto::etcdserverpb::request_op::Request;
+use ringbolt_proto::etcdserverpb::watch_request::RequestUnion;
+use ringbolt_proto::etcdserverpb::{
+    PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
+    WatchResponse,
+};
+
+use super::messages::send_paced;
+use super::server::Server;
+use super::wire::{Wire, kind};
+use super::{Attack, Latency};
+
+/// Keys of the list that nobody reads; `HOSTILE_KEYS` sets another number.
+const KEYS: usize = 100_000;
+const VALUE_BYTES: usize = 256;
+/// Transactions in flight while the list is written.
+const TXNS_AHEAD: u32 = 16;
+/// Puts of one transaction.
+const PUTS: usize = 100;
+const LISTERS: usize = 10;
+/// What a slow lister reads in a second.
+const LISTER_BYTES_PER_S: usize = 1_000_000;
+const LIST_TIME: Duration = Duration::from_secs(8);
+const IDLE: usize = 19_000;
+const IDLE_TIME: Duration = Duration::from_secs(3);
+/// How long the server may take to create a watcher.
+const CREATED_TIME: Duration = Duration::from_secs(10);
+
+/// Transactions of a hundred puts each stand before every quiet put.
+const FILLING: Latency = Latency { p50_us_more: 20_000, ..Latency::SHORT };
+/// A hundred lists of all keys begin at once; each is read up to what it may hold, and a put waits
+/// for the pieces that stand before it.
+const LISTING: Latency = Latency { p50_us_more: 50_000, p99_us_max: 250_000, ..Latency::SHORT };
+/// The same with the four lists of a transaction; most of them are refused.
+const LISTING_IN_TXNS: Latency = Latency { p50_us_more: 25_000, ..LISTING };
+/// Every event is for 10 000 watchers, and a put may wait for a round of them.
+const FAN_OUT: Latency = Latency { p99_us_max: 250_000, ..Latency::SHORT };
+/// Thousands of connections or streams come, and go, all at once.
+pub(super) const MANY_CONNECTIONS: Latency =
+    Latency { slowest_us_max: 1_200_000, ..Latency::SHORT };
+
+/// The attacks of this file.
+#[must_use]
+pub fn attacks() -> Vec<Attack> {
+    let attack = |name, limit, (megabytes, latency): (u64, Latency), run| Attack {
+        name,
+        limit,
+        growth_bytes_max: megabytes << 20,
+        latency,
+        run,
+    };
+    let lists = "LIST_HELD_BYTES_MAX, --memory-budget";
+    vec![
+        // The keys themselves take room too; the growth of the next two is the clients' alone.
+        attack("fill", "none: it writes what is listed next", (1_024, FILLING), fill),
+        attack("slow-listers", lists, (64, Latency::SHORT), slow_listers),
+        attack("silent-listers", lists, (192, LISTING), silent_listers),
+        attack("silent-txns", "--memory-budget", (512, LISTING_IN_TXNS), silent_txns),
+        attack("silent-watchers", "--memory-budget", (256, FAN_OUT), silent_watchers),
+        attack("large-events", "STREAM_AHEAD_BYTES_MAX", (128, FAN_OUT), large_events),
+        attack("large-gets", "STREAM_AHEAD_BYTES_MAX", (128, FAN_OUT), large_gets),
+        attack(
+            "idle-connections",
+            "the limit of open files",
+            (477, MANY_CONNECTIONS),
+            idle_connections,
+        ),
+        attack("idle-watchers", "the limit of open files", (477, MANY_CONNECTIONS), idle_watchers),
+    ]
+}
+
+fn keys() -> usize {
+    env::var("HOSTILE_KEYS").ok().and_then(|text| text.parse().ok()).unwrap_or(KEYS)
+}
+
+fn fill(server: &Server) -> Result<String, String> {
+    let mut wire = Wire::with_max_windows(server)?;
+    let began = Instant::now();
+    let (mut stream, mut done) = (1, 0);
+    let count = keys();
+    let mut open = Vec::new();
+    while done < count || !open.is_empty() {
+        if done < count && open.len() < usize::try_from(TXNS_AHEAD).unwrap_or(1) {
+            let put = |index: usize| RequestOp {
+                request: Some(Request::RequestPut(PutRequest {
+                    key: format!("list/{index:09}").into(),
+                    value: vec![b'v'; VALUE_BYTES].into(),
+                    ..PutRequest::default()
+                })),
+            };
+            let success = (done..(done + PUTS).min(count)).map(put).collect();
+            let txn = TxnRequest { success, ..TxnRequest::default() };
+            wire.call(stream, "etcdserverpb.KV/Txn", &[]);
+            wire.message(stream, &txn.encode_to_vec(), true);
+            wire.flush()?;
+            open.push(stream);
+            done += PUTS;
+            stream += 2;
+            continue;
+        }
+        let outcome = wire.outcome(open.remove(0))?;
+        if !outcome.starts_with("0 ") {
+            return Err(outcome);
+        }
+    }
+    Ok(format!("{count} keys in {:.1} s", began.elapsed().as_secs_f64()))
+}
+
+fn request_list(server: &Server) -> Result<Wire, String> {
+    let mut wire = Wire::with_max_windows(server)?;
+    let range =
+        RangeRequest { key: "list/".into(), range_end: "list0".into(), ..RangeRequest::default() };
+    wire.call(1, "etcdserverpb.KV/Range", &[]);
+    wire.message(1, &range.encode_to_vec(), true);
+    wire.flush()?;
+    Ok(wire)
+}
+
+/// Ten clients that read a list at 1 MB/s each.
+fn slow_listers(server: &Server) -> Result<String, String> {
+    let mut wires =
+        (0..LISTERS).map(|_| request_list(server)).collect::<Result<Vec<_>, String>>()?;
+    let began = Instant::now();
+    let mut read = [0; LISTERS];
+    while began.elapsed() < LIST_TIME {
+        let due = LISTER_BYTES_PER_S * usize::try_from(began.elapsed().as_millis()).unwrap_or(0);
+        for (wire, read) in wires.iter_mut().zip(&mut read) {
+            if *read >= due / 1000 {
+                continue;
+            }
+            match wire.read_some(Duration::from_millis(100)) {
+                Ok(Some(bytes)) => *read += bytes.len(),
+                Err(ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
+                end => return Err(format!("a list ended after {read} bytes: {end:?}")),
+            }
+        }
+        sleep(Duration::from_millis(5));
+    }
+    // A quarter of what is due, or half of a list that is shorter.
+    let seconds = usize::try_from(LIST_TIME.as_secs()).unwrap_or(1);
+    let least = (LISTER_BYTES_PER_S * seconds / 4).min(keys() * VALUE_BYTES / 2);
+    if let Some(least_read) = read.iter().min().filter(|read| **read < least) {
+        return Err(format!("{least_read} bytes read by one client (is the list there, by fill?)"));
+    }
+    Ok(format!("{} MB read by {LISTERS} clients", read.iter().sum::<usize>() / 1_000_000))
+}
+
+/// A hundred clients that ask for the list and never read.
+fn silent_listers(server: &Server) -> Result<String, String> {
+    let mut wires: Vec<Wire> =
+        (0..100).map(|_| request_list(server)).collect::<Result<_, String>>()?;
+    sleep(IDLE_TIME);
+    let pinged = ping_sample(&mut wires, 10)?;
+    Ok(format!("{} lists asked for and never read, {pinged} clients pinged", wires.len()))
+}
+
+/// A hundred clients that ask for the list four times in one transaction, in key order and sorted,
+/// and never read. What the budget has no room for is refused before it is read.
+fn silent_txns(server: &Server) -> Result<String, String> {
+    let mut wires = Vec::new();
+    for index in 0..100 {
+        let mut wire = Wire::with_max_windows(server)?;
+        request_lists(&mut wire, index % 2);
+        wire.flush()?;
+        wires.push(wire);
+    }
+    sleep(IDLE_TIME);
+    let mut last = Wire::with_max_windows(server)?;
+    request_lists(&mut last, 0);
+    let outcome = last.outcome(1)?;
+    if !outcome.starts_with("8 ") {
+        return Err(format!("one more transaction of lists got {outcome:?}"));
+    }
+    Ok(format!("{} transactions of four lists never read, one more got {outcome:?}", wires.len()))
+}
+
+fn request_lists(wire: &mut Wire, sort_target: i32) {
+    let range = RangeRequest {
+        key: "list/".into(),
+        range_end: "list0".into(),
+        sort_target,
+        ..RangeRequest::default()
+    };
+    let list = RequestOp { request: Some(Request::RequestRange(range)) };
+    let txn = TxnRequest { success: vec![list; 4], ..TxnRequest::default() };
+    wire.call(1, "etcdserverpb.KV/Txn", &[]);
+    wire.message(1, &txn.encode_to_vec(), true);
+}
+
+pub(super) fn request_watch(wire: &mut Wire, stream: u32, key: &str, range_end: &str) {
+    let create = WatchCreateRequest {
+        key: key.as_bytes().to_vec().into(),
+        range_end: range_end.as_bytes().to_vec().into(),
+        ..WatchCreateRequest::default()
+    };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    wire.call(stream, "etcdserverpb.Watch/Watch", &[]);
+    wire.message(stream, &request.encode_to_vec(), false);
+}
+
+/// 10 000 watchers, each on a stream of its own, of a key that is written and written.
+fn silent_watchers(server: &Server) -> Result<String, String> {
+    let mut wires = Vec::new();
+    for _ in 0..100 {
+        let mut wire = Wire::with_max_windows(server)?;
+        for index in 0..100 {
+            request_watch(&mut wire, index * 2 + 1, "watched", "");
+        }
+        await_created(&mut wire, 100)?;
+        wires.push(wire);
+    }
+    let mut writer = Wire::with_max_windows(server)?;
+    let puts = 2_000;
+    for index in 0..puts {
+        let value = vec![b'e'; 1024].into();
+        let put = PutRequest { key: "watched".into(), value, ..PutRequest::default() };
+        writer.call(index * 2 + 1, "etcdserverpb.KV/Put", &[]);
+        writer.message(index * 2 + 1, &put.encode_to_vec(), true);
+        let outcome = writer.outcome(index * 2 + 1)?;
+        if outcome != "0 " {
+            return Err(format!("a put of the watched key got {outcome:?}"));
+        }
+    }
+    Ok(format!("{puts} events of 1 KiB for 10 000 watchers that do not read"))
+}
+
+/// 1 000 watchers that do not read, each of a range of its own, and a few events as large as they
+/// may be: the clients were given gigabytes, and all others refused meanwhile.
+fn large_events(server: &Server) -> Result<String, String> {
+    let mut wires = Vec::new();
+    for number in 0..10 {
+        let mut wire = Wire::with_max_windows(server)?;
+        for index in 0..100 {
+            let range_end = format!("large{}", number * 100 + index);
+            request_watch(&mut wire, index * 2 + 1, "large", &range_end);
+        }
+        await_created(&mut wire, 100)?;
+        wires.push(wire);
+    }
+    let mut writer = Wire::with_max_windows(server)?;
+    let puts = 5;
+    for index in 0..puts {
+        let value = vec![b'e'; 1_400_000].into();
+        let put = PutRequest { key: "large".into(), value, ..PutRequest::default() };
+        writer.call(index * 2 + 1, "etcdserverpb.KV/Put", &[]);
+        send_paced(&mut writer, index * 2 + 1, false, &put.encode_to_vec())?;
+        let outcome = writer.outcome(index * 2 + 1)?;
+        if outcome != "0 " {
+            return Err(format!("a put of the watched key got {outcome:?}"));
+        }
+        sleep(Duration::from_secs(1));
+    }
+    Ok(format!("{puts} events of 1.4 MB for 1 000 watchers that do not read"))
+}
+
+/// 1 000 gets of one large value in one go, whose answers nobody reads: each had a copy of its own.
+fn large_gets(server: &Server) -> Result<String, String> {
+    let mut wire = Wire::with_max_windows(server)?;
+    let put = PutRequest {
+        key: "large-get".into(),
+        value: vec![b'g'; 1_400_000].into(),
+        ..PutRequest::default()
+    };
+    wire.call(1, "etcdserverpb.KV/Put", &[]);
+    send_paced(&mut wire, 1, false, &put.encode_to_vec())?;
+    let outcome = wire.outcome(1)?;
+    if outcome != "0 " {
+        return Err(format!("the put got {outcome:?}"));
+    }
+    let range = RangeRequest { key: "large-get".into(), ..RangeRequest::default() };
+    let gets = 1_000;
+    for index in 1..=gets {
+        wire.call(index * 2 + 1, "etcdserverpb.KV/Range", &[]);
+        wire.message(index * 2 + 1, &range.encode_to_vec(), true);
+    }
+    wire.flush()?;
+    sleep(Duration::from_secs(5));
+    Ok(format!("{gets} gets of 1.4 MB that nobody reads"))
+}
+
+/// Sends what was written and reads until so many streams have their watcher.
+fn await_created(wire: &mut Wire, count: usize) -> Result<(), String> {
+    wire.flush()?;
+    let mut created = 0;
+    while created < count {
+        let frame = wire.next(CREATED_TIME).map_err(|end| format!("no watcher: {end:?}"))?;
+        if frame.kind == kind::DATA {
+            // One small message, behind its prefix.
+            let message = frame.payload.get(5..).unwrap_or_default();
+            let response = WatchResponse::decode(message).map_err(|error| error.to_string())?;
+            if !response.created || response.canceled {
+                return Err(format!("instead of a watcher: {response:?}"));
+            }
+            created += 1;
+        } else if matches!(frame.kind, kind::RST_STREAM | kind::GOAWAY) {
+            return Err(format!("instead of a watcher: {frame:?}"));
+        }
+    }
+    Ok(())
+}
+
+/// Asks one connection in `every` whether it still lives; gives how many were asked.
+fn ping_sample(wires: &mut [Wire], every: usize) -> Result<usize, String> {
+    let mut pinged = 0;
+    for (index, wire) in wires.iter_mut().enumerate().step_by(every) {
+        wire.ping().map_err(|error| format!("connection {index}: {error}"))?;
+        pinged += 1;
+    }
+    Ok(pinged)
+}
+
+fn connect_many(server: &Server, mut act: impl FnMut(&mut Wire)) -> Result<Vec<Wire>, String> {
+    let mut wires = Vec::new();
+    for index in 0..IDLE {
+        let mut wire = Wire::connect(server).map_err(|error| format!("{index}: {error}"))?;
+        wire.greet(&[]);
+        act(&mut wire);
+        wire.flush().map_err(|error| format!("{index}: {error}"))?;
+        wires.push(wire);
+    }
+    Ok(wires)
+}
+
+fn idle_connections(server: &Server) -> Result<String, String> {
+    let began = Instant::now();
+    let mut wires = connect_many(server, |_| ())?;
+    let took = began.elapsed().as_secs_f64();
+    sleep(IDLE_TIME);
+    let pinged = ping_sample(&mut wires, 100)?;
+    Ok(format!("{} connections in {took:.1} s, {pinged} pinged", wires.len()))
+}
+
+fn idle_watchers(server: &Server) -> Result<String, String> {
+    let began = Instant::now();
+    let mut index = 0;
+    let mut wires = connect_many(server, |wire| {
+        index += 1;
+        request_watch(wire, 1, &format!("never/{index}"), "");
+    })?;
+    let took = began.elapsed().as_secs_f64();
+    for (index, wire) in wires.iter_mut().enumerate() {
+        await_created(wire, 1).map_err(|error| format!("connection {index}: {error}"))?;
+    }
+    sleep(IDLE_TIME);
+    let pinged = ping_sample(&mut wires, 100)?;
+    let count = wires.len();
+    Ok(format!("{count} connections with a watcher each in {took:.1} s, {pinged} pinged"))
+}

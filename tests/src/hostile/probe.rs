@@ -1,0 +1,138 @@
+//! A quiet client: one put after another, each of which must be answered in time.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{JoinHandle, sleep, spawn};
+use std::time::{Duration, Instant};
+
+use prost::Message;
+use ringbolt_proto::etcdserverpb::PutRequest;
+
+use super::server::{Server, resident_bytes};
+use super::wire::Wire;
+
+/// Time between two puts.
+pub const PAUSE: Duration = Duration::from_millis(2);
+/// Calls of one connection before it is opened anew: stream ids do not last for ever.
+const CALLS_PER_CONNECTION: u32 = 100_000;
+/// Connections that may be lost before the client gives up.
+const RECONNECTS_MAX: usize = 3;
+
+/// What the quiet client saw while an attack went on.
+#[derive(Clone, Debug, Default)]
+pub struct ProbeStats {
+    /// Times of the puts that were done, in microseconds, shortest first.
+    pub times_us: Vec<u64>,
+    /// The first put that failed.
+    pub failure: Option<String>,
+    /// Times the connection had to be opened anew because the server had ended it.
+    pub reconnects: usize,
+    /// How long the client was at work.
+    pub duration: Duration,
+    /// Puts that were turned away because memory was short.
+    pub rejected: usize,
+    /// The most memory the server had.
+    pub resident_bytes_max: u64,
+}
+
+impl ProbeStats {
+    /// The time below which a part of the puts lies.
+    #[must_use]
+    pub fn percentile(&self, part: f64) -> u64 {
+        #[allow(
+            clippy::cast_possible_truncation,
+            clippy::cast_precision_loss,
+            clippy::cast_sign_loss,
+            reason = "an index into a vector, from a part of one"
+        )]
+        let index = (self.times_us.len() as f64 * part) as usize;
+        let last = self.times_us.len().saturating_sub(1);
+        self.times_us.get(index.min(last)).copied().unwrap_or(0)
+    }
+}
+
+/// A quiet client at work.
+pub struct Probe {
+    stop: Arc<AtomicBool>,
+    thread: JoinHandle<ProbeStats>,
+}
+
+impl Probe {
+    /// Begins.
+    ///
+    /// # Errors
+    /// It cannot connect.
+    pub fn start(server: &Server) -> Result<Probe, String> {
+        let stop = Arc::new(AtomicBool::new(false));
+        let (stopped, process) = (stop.clone(), server.id());
+        let worker =
+            Worker { wire: Wire::with_max_windows(server)?, socket: server.socket(), process };
+        let thread = spawn(move || worker.work(&stopped));
+        Ok(Probe { stop, thread })
+    }
+
+    /// Ends, and tells.
+    ///
+    /// # Errors
+    /// The client itself failed.
+    pub fn stop(self) -> Result<ProbeStats, String> {
+        self.stop.store(true, Ordering::Relaxed);
+        self.thread.join().map_err(|_| "the quiet client panicked".to_owned())
+    }
+}
+
+/// What the client's thread has.
+struct Worker {
+    wire: Wire,
+    socket: PathBuf,
+    process: u32,
+}
+
+impl Worker {
+    fn work(mut self, stopped: &AtomicBool) -> ProbeStats {
+        let mut stats = ProbeStats::default();
+        let (mut stream, start) = (1, Instant::now());
+        while !stopped.load(Ordering::Relaxed) {
+            let began = Instant::now();
+            let mut reconnect = false;
+            match put(&mut self.wire, stream) {
+                Ok(()) => {
+                    let took = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+                    stats.times_us.push(took);
+                }
+                Err(error) if error.contains("too many requests") => stats.rejected += 1,
+                Err(error) => {
+                    stats.failure.get_or_insert(error);
+                    stats.reconnects += 1;
+                    reconnect = true;
+                }
+            }
+            stats.resident_bytes_max = stats.resident_bytes_max.max(resident_bytes(self.process));
+            stream += 2;
+            if reconnect || stream > CALLS_PER_CONNECTION * 2 {
+                match Wire::dial_with_max_windows(&self.socket) {
+                    Ok(wire) if stats.reconnects <= RECONNECTS_MAX => self.wire = wire,
+                    Ok(_) => break,
+                    Err(error) => {
+                        stats.failure.get_or_insert(error);
+                        break;
+                    }
+                }
+                stream = 1;
+            }
+            sleep(PAUSE);
+        }
+        stats.duration = start.elapsed();
+        stats.times_us.sort_unstable();
+        stats
+    }
+}
+
+fn put(wire: &mut Wire, stream: u32) -> Result<(), String> {
+    let put = PutRequest { key: "quiet".into(), value: "v".into(), ..PutRequest::default() };
+    wire.call(stream, "etcdserverpb.KV/Put", &[]);
+    wire.message(stream, &put.encode_to_vec(), true);
+    let outcome = wire.outcome(stream)?;
+    if outcome == "0 " { Ok(()) } else { Err(format!("a quiet put got {outcome:?}")) }
+}

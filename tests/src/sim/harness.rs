@@ -1,0 +1,662 @@
+//! One keyspace under test: its store, its clients and watchers, its judge. It outlives processes.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use ringbolt_engine::Reason;
+use ringbolt_io::local::Notify;
+use ringbolt_io::sim::Rng;
+use ringbolt_io::{Io, MonoTime};
+use ringbolt_proto::mvccpb::Event;
+
+use super::audit;
+use super::faults::{Coverage, Fault};
+use super::oracle::{Oracle, Status, Verdict};
+use super::recovery::{Ending, Recovery, Stored};
+use super::request::{Failure, Request};
+use super::store::{Message, Setup, Store, WatchSpec};
+use super::watches::WatchChecker;
+use super::workload::{Generator, Mix};
+
+/// What a flush takes at most on a simulated disk that is slow: so much older than the flush
+/// interval may be what a power loss takes.
+const FLUSH_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// How busy the clients of a keyspace are.
+#[derive(Clone, Debug)]
+pub struct Load {
+    /// Clients at once.
+    pub clients: usize,
+    /// Watchers at once.
+    pub watchers: usize,
+    /// Microseconds a client thinks between two requests, at most.
+    pub think_us: u64,
+    /// Requests of each client in one life; `None` is no end.
+    pub requests: Option<u64>,
+    /// What they ask.
+    pub mix: Mix,
+    /// Clients often go away before their answer comes.
+    pub cancels: bool,
+    /// Watchers often read nothing for a long time.
+    pub slow_readers: bool,
+    /// Watchers that never read anything.
+    pub mute_watchers: usize,
+    /// Bytes of log between two checkpoints, at least.
+    pub checkpoint_bytes: u64,
+}
+
+/// A short life goes through several segments before a checkpoint is due.
+pub const CHECKPOINT_BYTES: u64 = 480 * 1024;
+/// One is due in the middle of a handful of requests.
+pub const CHECKPOINT_BYTES_EARLY: u64 = 48 * 1024;
+
+/// Watchers that come and go at once in a storm.
+const STORM_WATCHERS: usize = 40;
+/// Milliseconds for which a watcher that is not slow reads nothing now and then, at most.
+const READ_PAUSE_MS: u64 = 30;
+/// Requests after which accounted bytes and watchers are judged.
+const LOAD_CHECKED_EVERY: u64 = 500;
+/// Hashes that are kept to be met again.
+const HASHES_MAX: usize = 50_000;
+
+/// One keyspace under test.
+pub struct Harness<S: Store> {
+    pub(super) name: String,
+    pub(super) setup: Setup,
+    pub(super) load: Load,
+    pub(super) oracle: RefCell<Oracle>,
+    rng: RefCell<Rng>,
+    store: RefCell<Weak<S>>,
+    watches: RefCell<Vec<WatchChecker>>,
+    failure: RefCell<Option<String>>,
+    before: Cell<(Ending, MonoTime)>,
+    /// How far this life has come.
+    pub(super) stage: Cell<Stage>,
+    /// This life came to serve.
+    served: Cell<bool>,
+    stopping: Cell<bool>,
+    stop: Notify,
+    clients_alive: Cell<usize>,
+    /// Why the store refused to open or stopped, where a fault allows that.
+    pub(super) refused: RefCell<Option<String>>,
+    pub(super) requests: Cell<u64>,
+    /// Writes that were done: a store that answers reads alone is not well.
+    pub(super) written: Cell<u64>,
+    /// Requests of patient clients that were refused for want of space, or never answered.
+    pub(super) rejected: Cell<u64>,
+    /// Reads without an answer since the last one that had one.
+    pub(super) failed_reads: Cell<u64>,
+    storm: Notify,
+    storms: Cell<u64>,
+    /// Watchers of a storm that are there now.
+    storm_watchers: Cell<usize>,
+    /// No watcher takes its time: each must soon have heard of everything.
+    reads_promptly: Cell<bool>,
+    /// Faults of clients that had an effect.
+    pub(super) coverage: RefCell<Coverage>,
+    /// Mute watchers of this life for which nothing happened yet.
+    mute_idle: RefCell<Vec<WatchSpec>>,
+    /// The rolling hash at indexes at which it was seen.
+    hashes: RefCell<BTreeMap<u64, u64>>,
+}
+
+/// Of one life.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// The store is being opened.
+    Opening,
+    /// Clients are served.
+    Serving,
+    /// Every client has done its requests.
+    Idle,
+    /// Closed in good order.
+    Closed,
+    /// The store refused to open, or stopped.
+    Refused,
+}
+
+impl<S: Store> Harness<S> {
+    /// A keyspace that has not begun yet.
+    #[must_use]
+    pub fn new(name: &str, setup: Setup, load: Load, mut rng: Rng) -> Rc<Harness<S>> {
+        let flush_bound = setup.flush_interval + FLUSH_TIME_MAX;
+        let oracle = Oracle::new(setup.mode, flush_bound, setup.election_timeout);
+        let mut generator = Generator::new(rng.fork(), String::new(), load.mix);
+        let watches = (0..load.watchers).map(|_| WatchChecker::new(generator.watch_spec(), None));
+        let watches = watches.collect();
+        Rc::new(Harness {
+            name: name.to_owned(),
+            setup,
+            load,
+            oracle: RefCell::new(oracle),
+            rng: RefCell::new(rng),
+            store: RefCell::new(Weak::new()),
+            watches: RefCell::new(watches),
+            failure: RefCell::new(None),
+            before: Cell::new((Ending::Fresh, MonoTime(0))),
+            stage: Cell::new(Stage::Opening),
+            served: Cell::new(false),
+            stopping: Cell::new(false),
+            stop: Notify::default(),
+            clients_alive: Cell::new(0),
+            refused: RefCell::new(None),
+            requests: Cell::new(0),
+            written: Cell::new(0),
+            rejected: Cell::new(0),
+            failed_reads: Cell::new(0),
+            storm: Notify::default(),
+            storms: Cell::new(0),
+            storm_watchers: Cell::new(0),
+            reads_promptly: Cell::new(false),
+            coverage: RefCell::default(),
+            mute_idle: RefCell::default(),
+            hashes: RefCell::default(),
+        })
+    }
+
+    /// What went wrong first.
+    pub fn failure(&self) -> Option<String> {
+        self.failure.borrow().clone()
+    }
+
+    /// What is wrong while a run waits for one of these stages: a store that refuses comes to no
+    /// other one.
+    pub(super) fn failure_awaiting(&self, stages: &[Stage]) -> Option<String> {
+        let refuses = self.stage.get() == Stage::Refused && !stages.contains(&Stage::Refused);
+        let why = if refuses { self.refused.borrow().clone() } else { None };
+        self.failure().or(why.map(|why| format!("refusal: keyspace {} says {why}", self.name)))
+    }
+
+    /// Puts a verdict of `checker` on record; the first one that fails counts. What the oracle says
+    /// about a lease, its lease book found.
+    pub(super) fn record(&self, checker: &str, verdict: Verdict) {
+        if let Err(violation) = verdict {
+            let (name, mode) = (&self.name, self.setup.mode);
+            let checker = if violation.starts_with("lease") { "leases" } else { checker };
+            let text = format!("{checker}: keyspace {name} ({mode:?}): {violation}");
+            self.failure.borrow_mut().get_or_insert(text);
+        }
+    }
+
+    fn count(&self, fault: Fault) {
+        self.coverage.borrow_mut().count(fault);
+    }
+
+    /// The process ended at `now` of its clock.
+    pub(super) fn ended(&self, ending: Ending, now: MonoTime) {
+        let (before, ended) = self.before.get();
+        let served = self.served.replace(false);
+        let ending = match before {
+            // It never came to serve: what the life before it may have lost is still to be judged.
+            Ending::PowerLost | Ending::LossAccepted if !served => (before, ended),
+            Ending::Closed | Ending::Killed if !served => (ending, ended),
+            _ => (ending, now),
+        };
+        if served {
+            self.oracle.borrow_mut().crashed(now);
+        }
+        *self.store.borrow_mut() = Weak::new();
+        self.before.set(ending);
+        self.stage.set(Stage::Opening);
+        self.stopping.set(false);
+        self.clients_alive.set(0);
+        self.storm_watchers.set(0);
+        *self.refused.borrow_mut() = None;
+    }
+
+    /// The clock goes on by `span` in which nothing of the process runs.
+    pub(super) fn skipped(&self, span: Duration) {
+        self.oracle.borrow_mut().skipped(span);
+    }
+
+    /// The disk is full, slow or failing in this life.
+    pub(super) fn set_disk_faulty(&self) {
+        self.oracle.borrow_mut().set_disk_faulty();
+    }
+
+    /// Nothing can be written for `span`.
+    pub(super) fn unwritable(&self, span: Duration) {
+        self.oracle.borrow_mut().unwritable(span);
+    }
+
+    /// Every watcher goes away and comes back, and many others with them.
+    pub(super) fn storm(&self) {
+        self.storm.notify();
+    }
+
+    /// Asks clients to finish, and the store to close after them.
+    pub(super) fn stop(&self) {
+        self.stopping.set(true);
+        self.stop.notify();
+    }
+
+    /// Asks clients to finish.
+    pub(super) fn stop_clients(&self) {
+        self.stopping.set(true);
+    }
+
+    /// The store, while a process has it open.
+    pub(super) fn store(&self) -> Option<Rc<S>> {
+        self.store.borrow().upgrade()
+    }
+
+    fn status(store: &S, io: &Io) -> Status {
+        Status { revision: store.revision(), compacted: store.compacted(), now: io.now() }
+    }
+
+    /// The life of the keyspace in one process: open, serve, close.
+    pub(super) async fn run(self: Rc<Self>, io: Io) {
+        let open_called_at = io.now();
+        let (before, ended) = self.before.get();
+        let harness = self.clone();
+        let show = move |stored: Stored| {
+            let mut hashes = harness.hashes.borrow_mut();
+            if !Oracle::is_lossless(harness.setup.mode, before) {
+                hashes.clear();
+            }
+            if let Some(found) = stored.hash {
+                harness.record("audit", audit::check_opened(found, &hashes));
+                hashes.insert(found.0, found.1);
+            }
+            harness.record(
+                "recovery",
+                harness.oracle.borrow_mut().check_stored(&stored, before, ended),
+            );
+        };
+        let store = match S::open(&io, &self.setup, show).await {
+            Ok(store) => store,
+            Err(why) => {
+                *self.refused.borrow_mut() = Some(why);
+                self.stage.set(Stage::Refused);
+                return;
+            }
+        };
+        let status = Self::status(&store, &io);
+        let recovery = Recovery {
+            open_called_at,
+            sight: status,
+            state: store.state(),
+            leases: store.leases(),
+        };
+        self.record("recovery", self.oracle.borrow_mut().check_recovered(&recovery, before));
+        self.subscribe(&store, &io);
+        *self.store.borrow_mut() = Rc::downgrade(&store);
+        self.served.set(true);
+        self.stage.set(Stage::Serving);
+        self.spawn_all(&io, &store);
+        self.stop.notified().await;
+        while self.clients_alive.get() > 0 {
+            io.sleep(Duration::from_millis(1)).await;
+        }
+        store.check();
+        store.close().await;
+        self.hashes.borrow_mut().extend(store.hash());
+        self.stage.set(Stage::Closed);
+    }
+
+    /// Judges what the store publishes from now on.
+    fn subscribe(self: &Rc<Self>, store: &Rc<S>, io: &Io) {
+        let (harness, weak, clock) = (self.clone(), Rc::downgrade(store), io.clone());
+        store.on_publish(Box::new(move || {
+            let Some(store) = weak.upgrade() else { return };
+            let status = Self::status(&store, &clock);
+            let mut oracle = harness.oracle.borrow_mut();
+            let known = oracle.model().revision();
+            harness.record("oracle", oracle.published(&status, store.events(known + 1)));
+            let mut idle = harness.mute_idle.borrow_mut();
+            let shown = oracle.model().log(known + 1).flat_map(|(_, events)| events);
+            shown.for_each(|event| {
+                take_woken(&mut idle, event).for_each(|_| harness.count(Fault::MuteWatchers));
+            });
+            let mut hashes = harness.hashes.borrow_mut();
+            hashes.extend(store.hash());
+            if hashes.len() > HASHES_MAX {
+                hashes.pop_first();
+            }
+        }));
+    }
+
+    fn spawn_all(self: &Rc<Self>, io: &Io, store: &Rc<S>) {
+        for number in 0..self.load.clients {
+            let rng = self.rng.borrow_mut().fork();
+            let name = format!("{number}.{}", self.requests.get());
+            let generator = Generator::new(rng, name, self.load.mix);
+            self.clients_alive.set(self.clients_alive.get() + 1);
+            io.spawn("client", self.clone().client(io.clone(), store.clone(), generator));
+        }
+        let (harness, clock, failing) = (self.clone(), io.clone(), store.clone());
+        io.spawn("end of the store", async move {
+            let cause = failing.failed().await;
+            harness.stopped(&clock, &cause);
+        });
+        io.spawn("storms", self.clone().storms(io.clone(), store.clone()));
+        self.mute_idle.borrow_mut().clear();
+        for _ in 0..self.load.mute_watchers {
+            let mut spec =
+                Generator::new(self.rng.borrow_mut().fork(), String::new(), self.load.mix);
+            let spec = spec.watch_spec();
+            let (_, watch) = store.watch(&spec, None);
+            self.mute_idle.borrow_mut().push(spec);
+            io.spawn("mute watcher", async move {
+                let _held = watch;
+                std::future::pending::<()>().await;
+            });
+        }
+        for number in 0..self.load.watchers {
+            let rng = self.rng.borrow_mut().fork();
+            let generator = Generator::new(rng, String::new(), self.load.mix);
+            io.spawn("watcher", self.clone().watcher(io.clone(), store.clone(), number, generator));
+        }
+    }
+
+    /// In a storm many watchers come at once, read a little from some past revision on, and go.
+    async fn storms(self: Rc<Self>, io: Io, store: Rc<S>) {
+        loop {
+            self.storm.notified().await;
+            self.storms.set(self.storms.get() + 1);
+            self.count(Fault::ReconnectStorm);
+            let mut watchers: Vec<_> =
+                (0..STORM_WATCHERS).map(|_| self.storm_watch(&store)).collect();
+            self.storm_watchers.set(watchers.len());
+            for (checker, watch, span) in &mut watchers {
+                let Some(message) = io.timeout(*span, S::next(watch)).await else { continue };
+                let oracle = self.oracle.borrow();
+                let compacted = oracle.requested_compaction(store.compacted());
+                let verdict = checker.received(&message, oracle.model(), compacted);
+                drop(oracle);
+                self.oracle.borrow_mut().observe_revision(message.revision());
+                let verdict =
+                    verdict.map_err(|violation| format!("watcher in a storm: {violation}"));
+                self.record("watches", verdict);
+            }
+            drop(watchers);
+            self.storm_watchers.set(0);
+        }
+    }
+
+    /// A watcher of a storm, and how long it waits for something to read.
+    fn storm_watch(&self, store: &Rc<S>) -> (WatchChecker, S::Watch, Duration) {
+        let rng = self.rng.borrow_mut().fork();
+        let mut generator = Generator::new(rng, String::new(), self.load.mix);
+        let oracle = self.oracle.borrow();
+        let start = generator.watch_start(&oracle);
+        let mut checker = WatchChecker::new(generator.watch_spec(), start);
+        let (header, watch) = store.watch(&checker.spec, start);
+        self.record("watches", checker.created(header, oracle.floor(), oracle.model()));
+        (checker, watch, Duration::from_micros(generator.rng().below(300)))
+    }
+
+    async fn client(self: Rc<Self>, io: Io, store: Rc<S>, mut generator: Generator) {
+        let mut left = self.load.requests.unwrap_or(u64::MAX);
+        while left > 0 && !self.stopping.get() && self.stage.get() == Stage::Serving {
+            left -= 1;
+            let think = generator.rng().below(self.load.think_us + 1);
+            if !think.is_multiple_of(3) {
+                io.sleep(Duration::from_micros(think)).await;
+            }
+            if !self.request(&io, &store, &mut generator).await {
+                self.stopped(&io, "it stopped");
+            }
+        }
+        self.clients_alive.set(self.clients_alive.get() - 1);
+        if self.clients_alive.get() == 0 && self.stage.get() == Stage::Serving {
+            self.stage.set(Stage::Idle);
+        }
+    }
+
+    /// The store stopped by itself: nobody is served any more.
+    fn stopped(&self, io: &Io, cause: &str) {
+        *self.refused.borrow_mut() = Some(cause.to_owned());
+        self.stage.set(Stage::Refused);
+        self.oracle.borrow_mut().stopped(io.now());
+    }
+
+    /// One request from call to verdict; false when the store has stopped.
+    async fn request(&self, io: &Io, store: &Rc<S>, generator: &mut Generator) -> bool {
+        let (request, id) = {
+            let mut oracle = self.oracle.borrow_mut();
+            let request = generator.request(&oracle);
+            let id = oracle.call(&request, io.now());
+            (request, id)
+        };
+        self.requests.set(self.requests.get() + 1);
+        let (writes, reads) = (request.always_writes(), matches!(request, Request::Range(_)));
+        // Now and then a client goes away before its answer comes.
+        let cancels = self.load.cancels && generator.rng().below(12) == 0;
+        let outcome = if cancels {
+            let timeout = Duration::from_micros(generator.rng().below(2000));
+            io.timeout(timeout, store.execute(request)).await.unwrap_or_else(|| {
+                self.count(Fault::CancelledCalls);
+                Err(Failure::Unknown)
+            })
+        } else {
+            store.execute(request).await
+        };
+        let status = Self::status(store, io);
+        self.written.set(self.written.get() + u64::from(writes && outcome.is_ok()));
+        let is_rejected =
+            matches!(outcome, Err(Failure::Unknown | Failure::Refused(Reason::NoSpace)));
+        self.rejected.set(self.rejected.get() + u64::from(is_rejected && !cancels));
+        if reads && !cancels {
+            let has_response = !matches!(outcome, Err(Failure::Unknown | Failure::Stopped));
+            self.failed_reads.set(if has_response { 0 } else { self.failed_reads.get() + 1 });
+        }
+        self.record("oracle", self.oracle.borrow_mut().returned(id, &outcome, &status));
+        if self.requests.get().is_multiple_of(LOAD_CHECKED_EVERY) {
+            self.check_under_load(store, status.now);
+        }
+        outcome != Err(Failure::Stopped)
+    }
+
+    async fn watcher(
+        self: Rc<Self>,
+        io: Io,
+        store: Rc<S>,
+        number: usize,
+        mut generator: Generator,
+    ) {
+        loop {
+            let (spec, start, floor) = self.watch_position(number, &mut generator);
+            let (header, watch) = store.watch(&spec, start);
+            self.check_watch(number, header, |checker, oracle| {
+                checker.created(header, floor, oracle.model())
+            });
+            // A client that resumes now and then, reads slowly now and then.
+            let messages = generator.rng().between((1, 60));
+            let storms = self.storms.get();
+            for _ in 0..messages {
+                if self.storms.get() != storms {
+                    break;
+                }
+                let pauses = generator.rng().below(10) == 0;
+                if pauses && !self.stopping.get() && !self.reads_promptly.get() {
+                    let longest = if self.load.slow_readers { 3_000 } else { READ_PAUSE_MS };
+                    let pause = generator.rng().below(longest);
+                    io.sleep(Duration::from_millis(pause)).await;
+                    if pause >= READ_PAUSE_MS {
+                        self.count(Fault::SlowReaders);
+                    }
+                }
+                let message = S::next(&watch).await;
+                let reported = store.compacted();
+                let over = matches!(message, Message::Compacted(_));
+                self.check_watch(number, message.revision(), |checker, oracle| {
+                    checker.received(
+                        &message,
+                        oracle.model(),
+                        oracle.requested_compaction(reported),
+                    )
+                });
+                if over {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Where watcher `number` starts or goes on.
+    fn watch_position(
+        &self,
+        number: usize,
+        generator: &mut Generator,
+    ) -> (WatchSpec, Option<i64>, i64) {
+        let oracle = self.oracle.borrow();
+        let mut watches = self.watches.borrow_mut();
+        let checker = &mut watches[number];
+        if checker.next.is_none() {
+            checker.next = generator.watch_start(&oracle);
+        }
+        (checker.spec.clone(), checker.next, oracle.floor())
+    }
+
+    /// Judges what watcher `number` was told, and that the store was at `revision`.
+    fn check_watch(
+        &self,
+        number: usize,
+        revision: i64,
+        act: impl FnOnce(&mut WatchChecker, &Oracle) -> Verdict,
+    ) {
+        let mut oracle = self.oracle.borrow_mut();
+        let mut watches = self.watches.borrow_mut();
+        let checker = &mut watches[number];
+        let verdict = act(checker, &oracle);
+        oracle.observe_revision(revision);
+        let spec = checker.spec.clone();
+        let verdict =
+            verdict.map_err(|violation| format!("watcher {number} {spec:?}: {violation}"));
+        self.record("watches", verdict);
+    }
+
+    /// Has watchers read all that there is at once, or take their time again.
+    pub(super) fn set_reads_promptly(&self, promptly: bool) {
+        self.reads_promptly.set(promptly);
+    }
+
+    /// The revision that everybody was shown.
+    pub(super) fn published_revision(&self) -> i64 {
+        self.oracle.borrow().model().revision()
+    }
+
+    /// Whether every watcher has heard of all that was shown up to a revision, and of the first
+    /// thing after it.
+    pub(super) fn watchers_reached(&self, revision: i64) -> bool {
+        let due = self.published_revision().min(revision + 1);
+        self.watches.borrow().iter().all(|checker| checker.next.is_some_and(|next| next > due))
+    }
+
+    /// In the middle of the load: the store accounts for no more than it has to keep, and keeps no
+    /// watcher that is gone.
+    fn check_under_load(&self, store: &S, now: MonoTime) {
+        let oracle = self.oracle.borrow();
+        if store.revision() == oracle.model().revision() {
+            self.record("accounted bytes", oracle.check_bytes(store.bytes(), now));
+        }
+        let most = self.load.watchers + self.load.mute_watchers + self.storm_watchers.get();
+        self.record("watches", check_watcher_count(store.watchers(), most));
+    }
+
+    /// Everybody has been idle for longer than any lease lives: nothing may be owed to anybody.
+    pub(super) fn check_quiesced(&self) {
+        let Some(store) = self.store() else { return };
+        let mut oracle = self.oracle.borrow_mut();
+        self.record("oracle", oracle.settle());
+        self.record("leases", oracle.check_leases_expired(&store.leases()));
+        for (number, checker) in self.watches.borrow().iter().enumerate() {
+            let verdict = checker.finished(oracle.model());
+            let verdict =
+                verdict.map_err(|violation| format!("watcher {number} at the end: {violation}"));
+            self.record("watches", verdict);
+        }
+        self.record("accounted bytes", oracle.check_bytes_idle(store.bytes()));
+        let state = store.state();
+        if state != oracle.model().state(oracle.model().revision()) {
+            self.record("oracle", Err("the state at the end is another one".to_owned()));
+        }
+        store.check();
+    }
+
+    /// The life of the keyspace in the last process: nothing is served, all is replayed.
+    pub(super) async fn audit(self: Rc<Self>, io: Io) {
+        let hashes = self.hashes.borrow().clone();
+        let verdict = S::audit(&io, &self.setup, &hashes).await;
+        self.record("audit", verdict.map_err(|violation| format!("replayed: {violation}")));
+        self.stage.set(Stage::Closed);
+    }
+
+    /// The life of the keyspace under its operator's hands: what is damaged is given up.
+    pub(super) async fn accept_loss(self: Rc<Self>, io: Io) {
+        match S::accept_loss(&io, &self.setup).await {
+            Ok(()) => {
+                self.before.set((Ending::LossAccepted, io.now()));
+                self.stage.set(Stage::Closed);
+            }
+            Err(why) => {
+                *self.refused.borrow_mut() = Some(why);
+                self.stage.set(Stage::Refused);
+            }
+        }
+    }
+
+    /// Events that watchers were given.
+    pub(super) fn events_count(&self) -> u64 {
+        self.watches.borrow().iter().map(|checker| checker.events_count).sum()
+    }
+}
+
+/// Takes out the watchers that an event is for.
+fn take_woken<'a>(
+    idle: &'a mut Vec<WatchSpec>,
+    event: &'a Event,
+) -> impl Iterator<Item = WatchSpec> + 'a {
+    idle.extract_if(.., |spec| spec.wants(event))
+}
+
+/// No more watchers are kept than there are clients that hold one.
+fn check_watcher_count(kept: usize, most: usize) -> Verdict {
+    if kept > most {
+        return Err(format!("{kept} watchers are kept for {most} at most"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use ringbolt_proto::mvccpb::{Event, KeyValue};
+
+    use super::super::store::WatchSpec;
+    use super::{check_watcher_count, take_woken};
+
+    /// A watcher that never reads was counted as a fault when anything happened, also to keys that
+    /// it does not watch: nothing was left unread then.
+    #[test]
+    fn a_mute_watcher_counts_when_there_is_something_to_read() {
+        let spec = |key: &'static [u8]| WatchSpec {
+            key: Bytes::from_static(key),
+            range_end: Bytes::new(),
+            prev_kv: false,
+            no_put: false,
+            no_delete: false,
+            requests_progress: true,
+        };
+        let mut idle = vec![spec(b"a"), spec(b"b"), spec(b"a")];
+        let put = |key: &'static [u8]| {
+            let kv = KeyValue { key: Bytes::from_static(key), ..KeyValue::default() };
+            Event { kv: Some(kv), ..Event::default() }
+        };
+        assert_eq!(take_woken(&mut idle, &put(b"c")).count(), 0);
+        assert_eq!(take_woken(&mut idle, &put(b"a")).count(), 2);
+        assert_eq!(take_woken(&mut idle, &put(b"a")).count(), 0);
+        assert_eq!(idle, [spec(b"b")]);
+    }
+
+    /// A hub that keeps watchers whose clients are gone is found.
+    #[test]
+    fn detects_leaked_watchers() {
+        check_watcher_count(4, 4).expect("each has its client");
+        let violation = check_watcher_count(5, 4).expect_err("one has none");
+        assert!(violation.contains("5 watchers are kept"), "{violation}");
+    }
+}

@@ -1,0 +1,469 @@
+//! The lives of a run's process: what happens in each, and how it ends.
+//!
+//! Every kind of fault happens only in runs that have it switched on. What a fault allows is said
+//! where it happens: a store may stop when its log fails, refuse when its files rot, and nothing
+//! else.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringbolt_io::sim::{CrashKind, Damage, DiskFaults};
+
+use super::faults::{Fault, FaultSet};
+use super::harness::{Harness, Stage};
+use super::recovery::Ending;
+use super::run::{Run, STAGE_TIMEOUT};
+use super::store::Store;
+
+/// How a life ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum End {
+    Now,
+    Closed,
+    AtOperation,
+    AtWrite,
+    WalFails,
+    FlushFails,
+    Corrupt(Fault),
+    Misdirect,
+}
+
+/// Bytes that a medium loses at once.
+const BLOCK_BYTES: u64 = 4096;
+/// How long after a full disk what could not be written is tried again, at most.
+const WRITABLE_AFTER: Duration = Duration::from_secs(10);
+/// What follows a misdirected write until the log knows that it should be durable.
+const WATERMARK_AFTER: Duration = Duration::from_secs(4);
+
+/// A place of a file that was damaged.
+struct DamagedFile {
+    path: PathBuf,
+    offset: u64,
+    /// What the file held.
+    original: Vec<u8>,
+}
+
+impl fmt::Display for DamagedFile {
+    /// The block, as a refusal names it.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} @ {:#x}", self.path.display(), self.offset / BLOCK_BYTES * BLOCK_BYTES)
+    }
+}
+
+impl<S: Store> Run<S> {
+    /// One life: starts, runs, ends in some way. False when a store rightly refuses a disk that
+    /// nobody can mend: the run is over.
+    pub(super) fn run_incarnation(&mut self) -> Result<bool, String> {
+        self.drawn = FaultSet::NONE;
+        let before = self.world.fault_counts(self.machine);
+        let goes_on = self.run_with_drawn_faults()?;
+        let after = self.world.fault_counts(self.machine);
+        self.coverage.count_disk_faults(self.drawn, &before, &after);
+        Ok(goes_on)
+    }
+
+    fn run_with_drawn_faults(&mut self) -> Result<bool, String> {
+        let kind = self.draw_kind();
+        let busy = self.harnesses.iter().any(|harness| harness.load.think_us <= 10_000);
+        let span = self.pace.incarnation_span(&mut self.rng, busy);
+        self.draw_disk_faults();
+        if self.wants(Fault::CrashInRecovery, 6) {
+            let ops = self.rng.between((1, 60));
+            self.start();
+            self.world.crash_after_ops(self.machine, ops, kind);
+            self.run_for(span)?;
+            self.check_not_refused()?;
+            if self.harnesses.iter().any(|harness| harness.stage.get() == Stage::Opening) {
+                self.count_if_dead(Fault::CrashInRecovery);
+            }
+            return self.finish(kind);
+        }
+        if self.wants(Fault::FailedRead, 8) {
+            return self.fail_reads(kind);
+        }
+        if self.wants(Fault::FailedFlush, 10) {
+            return self.fail_flushes(kind, span);
+        }
+        self.start();
+        self.run_to(&[Stage::Serving, Stage::Idle])?;
+        self.disturb(span)?;
+        self.check_progress_after_faults()?;
+        match self.draw_end() {
+            End::Now => self.run_for(span)?,
+            End::Closed => self.close()?,
+            End::AtOperation => {
+                let ops = self.rng.between((1, 400));
+                self.world.crash_after_ops(self.machine, ops, kind);
+                self.run_for(self.pace.load_timeout())?;
+                self.count_if_dead(Fault::CrashAtOperation);
+            }
+            End::AtWrite => {
+                // Of one block or of several, which can be torn.
+                let bytes_min = if self.rng.below(4) == 0 { 1 } else { 8192 };
+                let others = self.rng.below(12);
+                self.world.crash_at_write(self.machine, (bytes_min, others), kind);
+                self.run_for(self.pace.load_timeout())?;
+                self.count_if_dead(Fault::CrashAtWrite);
+            }
+            End::FlushFails => {
+                self.set_disk_faulty();
+                self.world.disk_faults(self.machine, |disk| disk.sync_error_ppm = 300_000);
+                self.run_for(2 * span)?;
+                return self.finish(kind);
+            }
+            End::WalFails => {
+                self.set_disk_faulty();
+                let after = self.rng.below(100);
+                self.world.disk_faults(self.machine, |disk| disk.fail_after = Some(after));
+                self.run_for(2 * span)?;
+                return self.finish(kind);
+            }
+            End::Corrupt(fault) => return self.corrupt_at_rest(kind, fault),
+            End::Misdirect => return self.misdirect(kind),
+        }
+        self.check_not_refused()?;
+        self.finish(kind)
+    }
+
+    fn finish(&mut self, kind: CrashKind) -> Result<bool, String> {
+        // What was closed or has refused has nothing to lose.
+        let busy = [Stage::Opening, Stage::Serving, Stage::Idle];
+        if self.harnesses.iter().any(|harness| busy.contains(&harness.stage.get())) {
+            self.coverage.count(if kind == CrashKind::Power { Fault::Power } else { Fault::Kill });
+        }
+        self.end(kind);
+        // What is in flight may land late; everything else about the disk is well again.
+        let late_us = if self.faults.has(Fault::LateWrites) { (0, 1_500_000) } else { (0, 50_000) };
+        self.world.disk_faults(self.machine, |disk| *disk = DiskFaults { late_us, ..disk.clone() });
+        let pause = Duration::from_millis(self.rng.between((0, 20)));
+        self.world.run_for(pause);
+        Ok(true)
+    }
+
+    /// Whether a fault is on and it is its turn, once in so many times.
+    fn wants(&mut self, fault: Fault, once_in: u64) -> bool {
+        let now = self.faults.has(fault) && self.rng.below(once_in) == 0;
+        if now {
+            self.drawn.insert(fault);
+        }
+        now
+    }
+
+    /// Counts a way to die when the process died of it.
+    fn count_if_dead(&mut self, fault: Fault) {
+        if !self.world.is_running(self.machine) {
+            self.coverage.count(fault);
+        }
+    }
+
+    fn draw_kind(&mut self) -> CrashKind {
+        match (self.faults.has(Fault::Kill), self.faults.has(Fault::Power)) {
+            (true, true) if self.rng.coin() => CrashKind::Power,
+            (false, true) => CrashKind::Power,
+            _ => CrashKind::Process,
+        }
+    }
+
+    fn draw_end(&mut self) -> End {
+        if self.wants(Fault::Misdirected, 20) {
+            return End::Misdirect;
+        }
+        for (fault, end) in [
+            (Fault::CrashAtOperation, End::AtOperation),
+            (Fault::CrashAtWrite, End::AtWrite),
+            (Fault::FailedWrite, End::WalFails),
+            (Fault::FailedFlush, End::FlushFails),
+            (Fault::RottenBit, End::Corrupt(Fault::RottenBit)),
+            (Fault::ZeroedBlock, End::Corrupt(Fault::ZeroedBlock)),
+            (Fault::LatentSector, End::Corrupt(Fault::LatentSector)),
+        ] {
+            if self.wants(fault, 6) {
+                return end;
+            }
+        }
+        if self.rng.below(5) == 0 { End::Closed } else { End::Now }
+    }
+
+    /// From now on to the end of this life a store may have no space.
+    fn set_disk_faulty(&self) {
+        self.harnesses.iter().for_each(|harness| harness.set_disk_faulty());
+    }
+
+    /// Faults of the disk that last for a life.
+    fn draw_disk_faults(&mut self) {
+        let slow = self.wants(Fault::Slow, 4);
+        if self.faults.has(Fault::LateWrites) {
+            self.drawn.insert(Fault::LateWrites);
+        }
+        let late_us = if self.faults.has(Fault::LateWrites) { (0, 1_500_000) } else { (0, 50_000) };
+        let slow_ppm = if slow { 20_000 } else { 0 };
+        if slow {
+            self.set_disk_faulty();
+        }
+        self.world.disk_faults(self.machine, |disk| {
+            *disk =
+                DiskFaults { slow_ppm, slow_us: (1_000, 60_000), late_us, ..DiskFaults::default() };
+        });
+    }
+
+    /// Up to three things happen while clients are served.
+    fn disturb(&mut self, span: Duration) -> Result<(), String> {
+        for _ in 0..self.rng.below(4) {
+            self.run_for(span / 2)?;
+            let by = self.pace.jump(&mut self.rng);
+            if self.wants(Fault::ClockJump, 4) {
+                self.coverage.count(Fault::ClockJump);
+                self.world.jump_monotonic(self.machine, by);
+                self.harnesses.iter().for_each(|harness| harness.skipped(by));
+            }
+            if self.wants(Fault::WallJump, 4) {
+                let hours = if self.rng.coin() { 3_600_000_000_000 } else { -3_600_000_000_000 };
+                self.coverage.count(Fault::WallJump);
+                self.world.jump_wall(self.machine, hours);
+            }
+            if self.wants(Fault::Drift, 4) {
+                let ppm = i64::try_from(self.rng.below(601)).expect("small") - 300;
+                self.coverage.faults[Fault::Drift as usize] += u64::from(ppm != 0);
+                self.world.set_clock_drift(self.machine, ppm);
+            }
+            if self.wants(Fault::Pause, 4) {
+                self.coverage.count(Fault::Pause);
+                self.world.pause(self.machine, by);
+                self.paused_until = self.paused_until.max(self.world.now() + by);
+                self.harnesses.iter().for_each(|harness| harness.skipped(by));
+            }
+            if self.wants(Fault::ReconnectStorm, 4) {
+                self.harnesses.iter().for_each(|harness| harness.storm());
+            }
+            if self.wants(Fault::FullDisk, 8) {
+                self.fill_disk(span)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The disk is full for a while: writes may be refused, and service goes on by itself.
+    fn fill_disk(&mut self, span: Duration) -> Result<(), String> {
+        let free_bytes = self.rng.below(600_000);
+        let capacity = self.world.used_bytes(self.machine) + free_bytes;
+        self.world.disk_faults(self.machine, |disk| disk.capacity_bytes = Some(capacity));
+        self.set_disk_faulty();
+        self.harnesses.iter().for_each(|harness| harness.unwritable(2 * span + WRITABLE_AFTER));
+        self.run_for(2 * span)?;
+        self.check_not_refused()?;
+        self.world.disk_faults(self.machine, |disk| disk.capacity_bytes = None);
+        self.run_for(Duration::from_secs(3))?;
+        self.check_progress()
+    }
+
+    /// What disturbed a life is over at times, and the disk is well again: everybody is served on,
+    /// in the same life.
+    fn check_progress_after_faults(&mut self) -> Result<(), String> {
+        let transient =
+            [Fault::ClockJump, Fault::WallJump, Fault::Drift, Fault::Pause, Fault::ReconnectStorm];
+        let is_checked = match self.drawn {
+            drawn if drawn.has(Fault::Slow) => self.rng.coin(),
+            // Without a slow disk there is less to see, and it takes the time of many lives.
+            drawn if transient.into_iter().any(|fault| drawn.has(fault)) => self.rng.below(6) == 0,
+            _ => false,
+        };
+        if !is_checked {
+            return Ok(());
+        }
+        self.world.disk_faults(self.machine, |disk| disk.slow_ppm = 0);
+        self.check_progress()
+    }
+
+    /// The disk cannot be read now and then: the store may refuse to open, and opens later.
+    fn fail_reads(&mut self, kind: CrashKind) -> Result<bool, String> {
+        self.world.disk_faults(self.machine, |disk| disk.read_error_ppm = 100_000);
+        self.start();
+        self.run_to(&[Stage::Serving, Stage::Idle, Stage::Refused])?;
+        self.world.disk_faults(self.machine, |disk| disk.read_error_ppm = 0);
+        self.finish(kind)
+    }
+
+    /// Flushes fail now and then, also those of a recovery: the store may refuse to open or stop.
+    fn fail_flushes(&mut self, kind: CrashKind, span: Duration) -> Result<bool, String> {
+        self.set_disk_faulty();
+        self.world.disk_faults(self.machine, |disk| disk.sync_error_ppm = 100_000);
+        self.start();
+        self.run_to(&[Stage::Serving, Stage::Idle, Stage::Refused])?;
+        self.run_for(span)?;
+        self.finish(kind)
+    }
+
+    /// One bit or one block of one file rots while the store is closed: it must refuse to open, or
+    /// show that nothing is missing. Mended, it must open.
+    fn corrupt_at_rest(&mut self, kind: CrashKind, fault: Fault) -> Result<bool, String> {
+        self.close()?;
+        self.finish(kind)?;
+        let harness = self.harnesses[self.rng.index(self.harnesses.len())].clone();
+        let Some(hurt) = self.damage_file(&harness.setup.directory, fault) else { return Ok(true) };
+        self.start();
+        let stages = [Stage::Serving, Stage::Idle, Stage::Refused];
+        self.run_to(&stages)
+            .map_err(|violation| format!("{violation}\n  after {fault:?} of {hurt}"))?;
+        for other in self.harnesses.iter().filter(|other| other.name != harness.name) {
+            if let Some(why) = &*other.refused.borrow() {
+                let (of, damaged) = (&other.name, &harness.name);
+                return Err(format!("refusal: {of} for damage of {damaged}: {why}"));
+            }
+        }
+        let refused = harness.refused.borrow().clone();
+        self.finish(kind)?;
+        let goes_on = match &refused {
+            Some(why) if fault == Fault::LatentSector => {
+                self.check_accept_loss(&harness, &hurt, why)?
+            }
+            refused => refused.is_none(),
+        };
+        self.world.disk_faults(self.machine, |disk| disk.unreadable.clear());
+        if !goes_on {
+            self.world.make_file(self.machine, &hurt.path, &hurt.original);
+        }
+        Ok(true)
+    }
+
+    /// Damages some place of some file there, if there is any.
+    fn damage_file(&mut self, directory: &Path, fault: Fault) -> Option<DamagedFile> {
+        let names = self.world.list(self.machine, directory);
+        if names.is_empty() {
+            return None;
+        }
+        let path = directory.join(&names[self.rng.index(names.len())]);
+        let original =
+            self.world.read_file(self.machine, &path).filter(|original| !original.is_empty())?;
+        let offset = u64::try_from(self.rng.index(original.len())).expect("a file offset");
+        let bit = u8::try_from(self.rng.below(8)).expect("below eight");
+        let damage = match fault {
+            Fault::LatentSector => {
+                let place = (path.to_string_lossy().into_owned(), offset);
+                self.world.disk_faults(self.machine, |disk| disk.unreadable.push(place));
+                return Some(DamagedFile { path, offset, original });
+            }
+            Fault::ZeroedBlock => Damage::ZeroBlock,
+            _ => Damage::FlipBit(bit),
+        };
+        self.world.damage(self.machine, &path, offset, damage);
+        if self.world.read_file(self.machine, &path).unwrap_or_default() != original {
+            self.coverage.count(fault);
+        }
+        Some(DamagedFile { path, offset, original })
+    }
+
+    /// A store refused to open for a block that stays unreadable: it names the place, and of a log
+    /// a way out, which must lead on. False where only a copy of the file helps.
+    fn check_accept_loss(
+        &mut self,
+        harness: &Rc<Harness<S>>,
+        damaged: &DamagedFile,
+        why: &str,
+    ) -> Result<bool, String> {
+        let is_wal = damaged.path.extension().is_some_and(|end| end == "wal");
+        let place = if is_wal { damaged.to_string() } else { damaged.path.display().to_string() };
+        if !why.contains(&place) || (is_wal && !why.contains("--accept-loss")) {
+            return Err(format!(
+                "refusal: {place} cannot be read, and {} says {why}",
+                harness.name
+            ));
+        }
+        if !is_wal {
+            return Ok(false);
+        }
+        self.blocks.borrow_mut().forget(&harness.setup.directory);
+        self.world.start(self.machine, |io| {
+            io.spawn("recover", harness.clone().accept_loss(io.clone()));
+        });
+        self.world.run_until(STAGE_TIMEOUT, |_| harness.stage.get() != Stage::Opening);
+        self.world.crash(self.machine, CrashKind::Process);
+        self.blocks.borrow_mut().forget(&harness.setup.directory);
+        let outcome = (harness.stage.get(), harness.refused.borrow().clone());
+        harness.ended(Ending::Killed, self.world.ended_at(self.machine));
+        match outcome {
+            (Stage::Closed, _) => {}
+            // What is left of the log follows nothing.
+            (_, Some(why)) if why.contains("restore this directory from a copy") => {
+                return Ok(false);
+            }
+            (stage, why) => {
+                return Err(format!("refusal: loss of {place} is not accepted: {stage:?} {why:?}"));
+            }
+        }
+        self.start();
+        self.run_to(&[Stage::Serving, Stage::Idle]).map_err(|violation| {
+            format!("{violation}\n  after the loss of {place} was accepted")
+        })?;
+        self.coverage.accepted += 1;
+        self.finish(CrashKind::Process)
+    }
+
+    /// Some writes land in the wrong place of their file. The store cannot know; when it is opened
+    /// again, it refuses or nothing is missing.
+    fn misdirect(&mut self, kind: CrashKind) -> Result<bool, String> {
+        let before = self.world.fault_counts(self.machine).misdirected;
+        self.world.disk_faults(self.machine, |disk| disk.misdirect_ppm = 50_000);
+        let span = Duration::from_millis(self.rng.between((20, 400)));
+        self.run_for(span)?;
+        self.world.disk_faults(self.machine, |disk| disk.misdirect_ppm = 0);
+        self.run_for(WATERMARK_AFTER)?;
+        self.check_not_refused()?;
+        self.finish(kind)?;
+        if self.world.fault_counts(self.machine).misdirected == before {
+            return Ok(true);
+        }
+        self.start();
+        self.run_to(&[Stage::Serving, Stage::Idle, Stage::Refused])?;
+        let refused = self.harnesses.iter().any(|harness| harness.refused.borrow().is_some());
+        self.coverage.refused += u64::from(refused);
+        self.finish(kind)?;
+        Ok(!refused)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::harness::{CHECKPOINT_BYTES, Load};
+    use super::super::pace::Pace;
+    use super::super::replica::ReplicaStore;
+    use super::super::run::Options;
+    use super::super::store::Mode;
+    use super::super::workload::Mix;
+    use super::*;
+
+    /// No run had blocks that stay unreadable, only reads that failed now and then: that a log goes
+    /// on from the loss of one was never seen with clients and their judge.
+    #[test]
+    fn a_latent_sector_error_is_reported_and_its_loss_accepted() {
+        let load = Load {
+            clients: 2,
+            watchers: 1,
+            think_us: 1_000,
+            requests: Some(60),
+            mix: Mix::SMALL,
+            cancels: false,
+            slow_readers: false,
+            mute_watchers: 0,
+            checkpoint_bytes: CHECKPOINT_BYTES,
+        };
+        let options = Options {
+            seed: 1,
+            span: Duration::ZERO,
+            modes: Some(vec![Mode::Safe, Mode::NoFsync]),
+            faults: Some(FaultSet::NONE),
+            pace: Some(Pace::Dense),
+        };
+        let mut run = Run::<ReplicaStore>::new(&options, Some(load));
+        for round in 0..60 {
+            run.start();
+            let reached = run.run_to(&[Stage::Idle]);
+            let outcome =
+                reached.and_then(|()| run.corrupt_at_rest(CrashKind::Power, Fault::LatentSector));
+            let outcome = outcome.and_then(|_| run.failure().map_or(Ok(()), Err));
+            assert_eq!(outcome, Ok(()), "round {round}");
+        }
+        assert!(run.coverage.accepted > 5, "{}", run.coverage);
+    }
+}
