@@ -6,9 +6,10 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use ringbolt_io::process;
+use ringbolt_server::cli::{manual, recover};
 use ringbolt_server::config::limits::CONFIG_FILE_BYTES_MAX;
 use ringbolt_server::config::{self, Exit, Input, LogConfig, Outcome, Personality, help};
-use ringbolt_server::{log, manual, recover, start};
+use ringbolt_server::{log, start};
 
 /// Small values of one shard come and go by the million: free lists of its own, no lock.
 #[global_allocator]

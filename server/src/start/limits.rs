@@ -30,16 +30,8 @@ pub const STOP_TIME_MAX: Duration = Duration::from_secs(30);
 pub const SHARD_COMMANDS_MAX: usize = 4;
 /// Connections that may be on their way to another shard.
 pub const ARRIVALS_MAX: usize = 1024;
-/// Time a start waits for a data directory that is in use: by a process that ends, maybe.
-pub const LOCK_TIME_MAX: Duration = Duration::from_secs(10);
-/// Bytes of a record that pairs a keyspace with its WAL directory: a path and two numbers.
-pub const RECORD_BYTES_MAX: usize = 32 * 1024;
-/// Levels of empty folders below `member/` that are searched for etcd's files.
-pub const MEMBER_DEPTH_MAX: usize = 8;
 /// Time a first start waits for host names of the cluster. Source: semantics 10.10.
 pub const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
-/// Least pause between two looks whether a compaction is due.
-pub const COMPACTION_PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Time a start waits for an address that is in use.
 pub const BIND_TIME_MAX: Duration = Duration::from_secs(2);
 /// Pause between two tries to bind.

@@ -10,19 +10,12 @@
 //! die by the same signal ◄─ "closed etcd server" ◄─ all closed ◄─ order: stop ◄────────┘
 //! ```
 
-mod compaction;
-pub mod directory;
-pub mod failure;
 mod limits;
 mod listen;
-pub mod pairing;
 mod shard;
 mod signals;
 mod spread;
 mod startup_log;
-mod status;
-mod unused;
-pub mod wal_dir;
 
 pub use signals::ignore_like_go;
 
@@ -34,10 +27,10 @@ use ringbolt_io::{error_text, mailbox, process};
 use crate::config::keyspace::Fsync;
 use crate::config::notice::Notice;
 use crate::config::{Config, validate};
+use crate::data_dir::{self, DirectoryState, unused, wal_dir};
+use crate::fatal::{self, FatalError, Step};
 use crate::limits::{MESSAGE_SLACK_BYTES, SHARE_REQUESTS_MIN};
 use crate::{budget, log};
-use directory::DirectoryState;
-use failure::{FatalError, Step};
 use limits::{RESOLVE_TIME_MAX, STOP_TIME_MAX};
 use spread::Handoff;
 
@@ -109,19 +102,19 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<i32, FatalError> 
     let found = prepare(config)?;
     process::raise_open_files_limit();
     startup_log::starting(config, found == DirectoryState::Member);
-    validate::start(config).map_err(failure::setting)?;
+    validate::start(config).map_err(fatal::setting)?;
     if found == DirectoryState::Empty {
         let on_failure = |host: &str| {
             log::warn("failed to resolve URL Host", vec![("host", host.into())]);
         };
         let resolve = process::retrying_resolver(RESOLVE_TIME_MAX, on_failure);
         validate::bootstrap(config, &resolve)
-            .map_err(failure::setting)
+            .map_err(fatal::setting)
             .inspect_err(bootstrap_failed)?;
     }
     wal_dir::check(config)?;
-    directory::claim(&config.data_dir, found).map_err(unusable).inspect_err(bootstrap_failed)?;
-    directory::lock(&config.data_dir).map_err(unusable)?;
+    data_dir::claim(&config.data_dir, found).map_err(unusable).inspect_err(bootstrap_failed)?;
+    data_dir::lock(&config.data_dir).map_err(unusable)?;
     wal_dir::claim(config)?;
     unused::notices(config).iter().for_each(log::write);
     signals::hand_over_to_coordinator();
@@ -147,7 +140,7 @@ fn prepare(config: &Config) -> Result<DirectoryState, FatalError> {
     let mut notices = Vec::new();
     let wals = config.keyspaces.iter().filter_map(|keyspace| wal_dir::path(config, keyspace));
     let wals: Vec<_> = wals.chain(config.wal_dir.clone()).collect();
-    let found = directory::identify(&config.data_dir, &wals, &mut notices)?;
+    let found = data_dir::identify(&config.data_dir, &wals, &mut notices)?;
     for notice in &notices {
         log::write(notice);
     }

@@ -16,24 +16,25 @@ use ringbolt_engine::state::Limits;
 use ringbolt_io::local::until_cancelled;
 use ringbolt_io::{Executor, Io, TaskHandle, mailbox, make_driver, process};
 
-use super::compaction::{self, Schedule};
-use super::failure::{self, FatalError, Step};
 use super::limits::{
     ADMIN_BUDGET_BYTES, ADMIN_CONNECTIONS_MAX, ARRIVALS_MAX, DRAIN_POLL_INTERVAL, DRAIN_TIME_MAX,
     RESPONSE_TIME_MAX, SHARD_COMMANDS_MAX,
 };
 use super::listen::{BoundListener, Connections, accept, bind, connections_max};
 use super::spread::{Handoff, Placement, RemoteKeyspaces, RemoteShard};
-use super::status::KeyspaceStatus;
-use super::{Report, ShardCommand, wal_dir};
+use super::{Report, ShardCommand};
+use crate::auto_compaction::{self, Schedule};
 use crate::budget::BudgetShare;
 use crate::config::keyspace::{DEFAULT_NAME, Fsync, Keyspace};
 use crate::config::url::Url;
 use crate::config::{Config, validate};
 use crate::connection::relay::Home;
 use crate::connection::{Call, HttpService, ListenerContext, Service, message_bytes_max};
+use crate::data_dir::wal_dir;
+use crate::fatal::{self, FatalError, Step};
 use crate::grpc::{Code, Status};
 use crate::http1::{HttpServer, Port, Router, Settings as WebSettings};
+use crate::keyspace_status::KeyspaceStatus;
 use crate::limits::CLOSE_TIME_MAX;
 use crate::metrics::rpc::InstrumentedService;
 use crate::metrics::{ClientUsage, Metrics};
@@ -293,7 +294,7 @@ async fn open_replica(
 ) -> Result<Rc<Replica>, FatalError> {
     let settings = replica_config(config, keyspace);
     let opened = Replica::open(io.clone(), settings.clone()).await;
-    let replica = opened.map_err(|error| failure::keyspace(&keyspace.name, &settings, &error))?;
+    let replica = opened.map_err(|error| fatal::keyspace(&keyspace.name, &settings, &error))?;
     // Blocks the shard for a few syncs, once per start.
     if let Some(wal) = &settings.wal_directory
         && let Err(fatal) = wal_dir::confirm(keyspace, &wal.path)
@@ -325,7 +326,7 @@ async fn open(
     )
     .expect("checked before the shards were made");
     if let Some(schedule) = Schedule::new(&config.compaction.auto_mode, retention, io.now()) {
-        let compaction = compaction::run(io.clone(), replica.clone(), schedule);
+        let compaction = auto_compaction::run(io.clone(), replica.clone(), schedule);
         tasks.push(io.spawn("auto-compaction", compaction));
     }
     let connections = Rc::new(Connections::default());

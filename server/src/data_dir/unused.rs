@@ -3,13 +3,13 @@
 
 use std::path::PathBuf;
 
-use super::directory::KEYSPACES;
-use super::failure::quoted;
+use super::KEYSPACES;
 use super::pairing::{DATA_RECORD, Listing, WAL_RECORD, resolve};
 use super::wal_dir;
 use crate::config::Config;
 use crate::config::keyspace::Fsync;
 use crate::config::notice::Notice;
+use crate::fatal::quoted;
 
 /// One warning for each finding.
 #[must_use]

@@ -20,8 +20,8 @@ use ringbolt_engine::replica::{WalDirectory, accept_loss, check_entry};
 use ringbolt_engine::wal::{CheckpointDirectory, Mode, OpenError, Recovered, WalConfig, Writer};
 use ringbolt_io::{Executor, Io, error_text, is_media_error, make_driver, process};
 
-use crate::start::directory::MARKER;
-use crate::start::wal_dir;
+use crate::data_dir::MARKER;
+use crate::data_dir::wal_dir;
 
 const USAGE: &str = "usage: ringbolt recover --accept-loss --directory=DIR \
                      [--fsync=safe|unsafe-no-fsync]\n\

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::start::directory::{KEYSPACES, MARKER, belongs_to_etcd};
-use crate::start::failure::recover_command;
-use crate::start::pairing::{DATA_RECORD, Listing, WAL_RECORD};
+use crate::data_dir::pairing::{DATA_RECORD, Listing, WAL_RECORD};
+use crate::data_dir::{KEYSPACES, MARKER, belongs_to_etcd};
+use crate::fatal::recover_command;
 
 /// Checks that `directory` is a keyspace's and returns its separate WAL directory, if it has one.
 ///
@@ -16,7 +16,7 @@ pub(super) fn wal_directory(directory: &Path) -> Result<Option<PathBuf>, String>
         return Err(match directory.try_exists() {
             Ok(true) => format!("{shown} is not a directory; {}", general_hint()),
             Ok(false) => format!("{shown} does not exist; {}", general_hint()),
-            Err(error) => crate::start::failure::io_error_text(directory, &error),
+            Err(error) => crate::fatal::io_error_text(directory, &error),
         });
     }
     let found = Listing::of(directory)?;

@@ -15,7 +15,6 @@ use ringbolt_engine::{Error, Reason};
 use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::etcdserverpb::CompactionRequest;
 
-use super::limits::COMPACTION_PAUSE_MIN;
 use crate::config::number::GoDuration;
 use crate::limits::COMPACTION_SAMPLES_MAX;
 use crate::log;
@@ -23,6 +22,8 @@ use crate::log;
 const HOUR: Duration = Duration::from_secs(3600);
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 const SAMPLES_PER_INTERVAL: u32 = 10;
+/// Lower bound of the time between two checks, however short the retention is.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// When to compact to which revision. Pure: time and revision are arguments.
 #[derive(Debug)]
@@ -138,7 +139,7 @@ pub async fn run(io: Io, replica: Rc<Replica>, mut schedule: Schedule) {
     let revision = || replica.state().mvcc.revision().0;
     loop {
         schedule.sample(revision());
-        io.sleep(schedule.interval().max(COMPACTION_PAUSE_MIN)).await;
+        io.sleep(schedule.interval().max(CHECK_INTERVAL_MIN)).await;
         if !replica.status().is_leader {
             continue;
         }

@@ -26,14 +26,13 @@ use ringbolt_engine::replica::WalDirectory;
 use ringbolt_engine::wal::MANIFEST_FILE;
 use ringbolt_io::process;
 
-use super::directory;
-use super::failure::{FatalError, Step, io_error_text, quoted, recover_command};
 use super::limits::LOCK_TIME_MAX;
 use super::pairing::{
     self, ADOPT, DATA_RECORD, LOCK, Listing, PENDING, Record, WAL_RECORD, resolve,
 };
 use crate::config::Config;
 use crate::config::keyspace::{self, Fsync, Keyspace};
+use crate::fatal::{FatalError, Step, io_error_text, quoted, recover_command};
 use crate::log;
 
 /// What a start has to write for a keyspace with a separate WAL directory.
@@ -90,7 +89,7 @@ pub fn claim(config: &Config) -> Result<(), FatalError> {
     if !separate.is_empty() {
         let is_outside =
             |one: &&Keyspace| one.directory != keyspace::directory(&config.data_dir, &one.name);
-        directory::raise_layout(&config.data_dir, separate.iter().any(is_outside))?;
+        super::raise_layout(&config.data_dir, separate.iter().any(is_outside))?;
     }
     for_each(config, |keyspace| match path(config, keyspace) {
         Some(wal) => pair(config, keyspace, &wal),
@@ -100,7 +99,7 @@ pub fn claim(config: &Config) -> Result<(), FatalError> {
         }
         None => Ok(()),
     })?;
-    if separate.is_empty() { directory::lower_layout(&config.data_dir) } else { Ok(()) }
+    if separate.is_empty() { super::lower_layout(&config.data_dir) } else { Ok(()) }
 }
 
 /// Makes the pair final. Called when the keyspace is open, before it serves a client (D2, D4).

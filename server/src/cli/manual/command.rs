@@ -28,7 +28,7 @@ pub(super) fn server() -> Command {
         .subcommand(Command::new("man").about("Print the man page, as roff."))
 }
 
-/// The arguments that `crate::recover` parses.
+/// The arguments that `cli::recover` parses.
 pub(super) fn recover() -> Command {
     let option = |name: &'static str| Arg::new(name).long(name);
     let accept_loss = option("accept-loss")

@@ -8,17 +8,22 @@
 //! Each keyspace has a directory of its own below `keyspaces/`, with its own lock. Layout 2 differs
 //! from layout 1 only in that some keyspace has a separate WAL directory (see `wal_dir`).
 
+mod limits;
+pub mod pairing;
+pub mod unused;
+pub mod wal_dir;
+
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use ringbolt_io::{error_text, is_disk_full, process};
 
-use super::failure::{FatalError, Step, io_error_text, next_step};
-use super::limits::{LOCK_TIME_MAX, MEMBER_DEPTH_MAX};
-use super::pairing::{ADOPT, PENDING, UNFINISHED, WAL_RECORD, resolve};
+use self::limits::{LOCK_TIME_MAX, MEMBER_DEPTH_MAX};
+use self::pairing::{ADOPT, PENDING, UNFINISHED, WAL_RECORD, resolve};
 use crate::config::keyspace::{self, DEFAULT_NAME};
 use crate::config::notice::Notice;
+use crate::fatal::{FatalError, Step, io_error_text, next_step};
 use crate::limits::MARKER_BYTES_MAX;
 
 /// The file that tells whose a data directory is.

@@ -21,8 +21,8 @@ use ringbolt_engine::{checkpoint, wal};
 use ringbolt_io::process;
 use serde_json::{Value, json};
 
-use super::failure::io_error_text;
 use super::limits::RECORD_BYTES_MAX;
+use crate::fatal::io_error_text;
 
 /// The record in a keyspace's directory.
 pub const WAL_RECORD: &str = "wal-dir";

@@ -1,0 +1,4 @@
+//! The subcommands of the `ringbolt` binary. They run instead of the server.
+
+pub mod manual;
+pub mod recover;

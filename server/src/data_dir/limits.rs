@@ -1,0 +1,10 @@
+//! Limits for inspecting and locking the data and WAL directories.
+
+use std::time::Duration;
+
+/// How long startup waits for a locked directory. The previous process may still be exiting.
+pub const LOCK_TIME_MAX: Duration = Duration::from_secs(10);
+/// Size limit of a record that pairs a keyspace with its WAL directory: a path and two numbers.
+pub const RECORD_BYTES_MAX: usize = 32 * 1024;
+/// Levels of empty folders below `member/` that are searched for etcd's files.
+pub const MEMBER_DEPTH_MAX: usize = 8;
