@@ -4,6 +4,7 @@
 //! `lease` and `watch` do not know each other: `state` joins them. `wal` knows no commands.
 
 pub mod checkpoint;
+mod codec;
 pub mod corruption;
 pub mod error;
 pub mod lease;

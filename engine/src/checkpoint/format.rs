@@ -28,6 +28,7 @@
 //! bytes. The log names it, so a file of another state, however whole, is not taken for this one.
 //! A file that is not whole has no end chunk, or bytes behind it: it is corrupt, never shortened.
 
+use crate::codec::{header_checksum, u16_at, u32_at, u64_at};
 use crate::limits::COUNTER_MAX;
 use crate::types::{ClusterId, RaftIndex, Revision, Term};
 
@@ -121,7 +122,7 @@ impl Header {
         if stored != computed {
             return Err((format!("checksum {stored:08x}"), format!("checksum {computed:08x}")));
         }
-        let version = u16::from_le_bytes([bytes[4], bytes[5]]);
+        let version = u16_at(bytes, 4);
         if version != VERSION {
             return Ok(Err(version));
         }
@@ -138,13 +139,6 @@ impl Header {
             compacted: Revision(u64_at(bytes, 48).cast_signed()),
         }))
     }
-}
-
-fn header_checksum(bytes: &[u8; HEADER_BYTES]) -> u32 {
-    let mut checksum = crc32fast::Hasher::new();
-    checksum.update(&bytes[..8]);
-    checksum.update(&bytes[12..]);
-    checksum.finalize()
 }
 
 /// The head of a chunk with `data`. `section` `None` is the end.
@@ -223,16 +217,4 @@ fn mix(number: u64) -> u64 {
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     number ^ (number >> 31)
-}
-
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    let mut number = [0; 8];
-    number.copy_from_slice(&bytes[at..at + 8]);
-    u64::from_le_bytes(number)
-}
-
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    let mut number = [0; 4];
-    number.copy_from_slice(&bytes[at..at + 4]);
-    u32::from_le_bytes(number)
 }

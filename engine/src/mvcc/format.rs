@@ -29,6 +29,7 @@
 
 use bytes::Bytes;
 
+use crate::codec::Reader;
 use crate::{LeaseId, Revision};
 
 use super::owned::owned;
@@ -106,18 +107,25 @@ pub(super) fn put_record(out: &mut Vec<u8>, event: &EventRef<'_>) {
     out.extend_from_slice(event.value);
 }
 
-/// Reads the head of a chunk; the records are what is left of `chunk`.
-pub(super) fn take_header(chunk: &mut &[u8]) -> Result<ChunkHeader, String> {
-    let [format, flags, zero_low, zero_high] = *take_array::<4>(chunk)?;
+/// A reader for `take_header` and `take_record`.
+pub(super) fn chunk_reader(chunk: &[u8]) -> Reader<'_> {
+    Reader::with_truncation_error(chunk, |needed, left| {
+        format!("checkpoint chunk ends {} bytes early", needed - left)
+    })
+}
+
+/// Reads the chunk header and leaves `reader` at the first record.
+pub(super) fn take_header(reader: &mut Reader<'_>) -> Result<ChunkHeader, String> {
+    let [format, flags, zero_low, zero_high] = reader.array()?;
     if format != FORMAT {
         return Err(format!("checkpoint chunk of format {format}, this version reads {FORMAT}"));
     }
     if flags & !(FLAG_FIRST | FLAG_LAST) != 0 || zero_low != 0 || zero_high != 0 {
         return Err(format!("checkpoint chunk with unknown flags {flags:#x}"));
     }
-    let records = u32::from_le_bytes(*take_array(chunk)?);
-    let revision = Revision(i64::from_le_bytes(*take_array(chunk)?));
-    let compacted = Revision(i64::from_le_bytes(*take_array(chunk)?));
+    let records = reader.u32()?;
+    let revision = Revision(reader.i64()?);
+    let compacted = Revision(reader.i64()?);
     let header = ChunkHeader {
         first: flags & FLAG_FIRST != 0,
         last: flags & FLAG_LAST != 0,
@@ -129,39 +137,22 @@ pub(super) fn take_header(chunk: &mut &[u8]) -> Result<ChunkHeader, String> {
 }
 
 /// Reads the next record of a chunk.
-pub(super) fn take_record(chunk: &mut &[u8]) -> Result<Record, String> {
-    let main = Revision(i64::from_le_bytes(*take_array(chunk)?));
-    let sub = u32::from_le_bytes(*take_array(chunk)?);
-    let kind = match *take_array::<4>(chunk)? {
+pub(super) fn take_record(reader: &mut Reader<'_>) -> Result<Record, String> {
+    let main = Revision(reader.i64()?);
+    let sub = reader.u32()?;
+    let kind = match reader.array()? {
         [0, 0, 0, 0] => Kind::Put,
         [1, 0, 0, 0] => Kind::Delete,
         other => return Err(format!("checkpoint record of kind {other:?}")),
     };
-    let create = Revision(i64::from_le_bytes(*take_array(chunk)?));
-    let version = i64::from_le_bytes(*take_array(chunk)?);
-    let lease = LeaseId(i64::from_le_bytes(*take_array(chunk)?));
-    let key_bytes = u32::from_le_bytes(*take_array(chunk)?);
-    let value_bytes = u32::from_le_bytes(*take_array(chunk)?);
-    let key = owned(take_slice(chunk, key_bytes)?);
-    let value = owned(take_slice(chunk, value_bytes)?);
+    let create = Revision(reader.i64()?);
+    let version = reader.i64()?;
+    let lease = LeaseId(reader.i64()?);
+    let key_bytes = reader.size()?;
+    let value_bytes = reader.size()?;
+    let key = owned(reader.take(key_bytes)?);
+    let value = owned(reader.take(value_bytes)?);
     Ok(Record { main, sub, kind, create, version, lease, key, value })
-}
-
-fn take_array<'a, const N: usize>(from: &mut &'a [u8]) -> Result<&'a [u8; N], String> {
-    let Some((taken, rest)) = from.split_first_chunk::<N>() else {
-        return Err(format!("checkpoint chunk ends {} bytes early", N - from.len()));
-    };
-    *from = rest;
-    Ok(taken)
-}
-
-fn take_slice<'a>(from: &mut &'a [u8], size: u32) -> Result<&'a [u8], String> {
-    let size = usize::try_from(size).map_err(|_| "record above the address space".to_string())?;
-    let Some((taken, rest)) = from.split_at_checked(size) else {
-        return Err(format!("checkpoint chunk ends {} bytes early", size - from.len()));
-    };
-    *from = rest;
-    Ok(taken)
 }
 
 #[cfg(test)]
@@ -204,26 +195,26 @@ mod tests {
     #[test]
     fn round_trips() {
         let bytes = sample();
-        let mut rest = bytes.as_slice();
-        let header = take_header(&mut rest).expect("head");
+        let mut reader = chunk_reader(&bytes);
+        let header = take_header(&mut reader).expect("head");
         assert!(header.first);
         assert!(header.last);
         assert_eq!(
             (header.records, header.revision, header.compacted),
             (1, Revision(7), Revision(3))
         );
-        let record = take_record(&mut rest).expect("record");
+        let record = take_record(&mut reader).expect("record");
         assert_eq!((record.main, record.sub, record.kind), (Revision(5), 2, Kind::Put));
         assert_eq!((&record.key[..], &record.value[..]), (&b"key"[..], &b"v1"[..]));
-        assert!(rest.is_empty());
+        assert!(reader.remaining().is_empty());
     }
 
     #[test]
     fn every_truncation_is_an_error() {
         let bytes = sample();
         for cut in 0..bytes.len() {
-            let mut rest = &bytes[..cut];
-            let read = take_header(&mut rest).and_then(|_| take_record(&mut rest));
+            let mut reader = chunk_reader(&bytes[..cut]);
+            let read = take_header(&mut reader).and_then(|_| take_record(&mut reader));
             assert!(read.is_err(), "cut at {cut}");
         }
     }

@@ -9,8 +9,8 @@ use crate::limits::{COUNTER_MAX, EXPORT_SCAN_VERSIONS_MAX};
 
 use super::Mvcc;
 use super::format::{
-    CHUNK_HEADER_BYTES, ChunkHeader, RECORD_HEADER_BYTES, Record, finish_chunk, put_record,
-    record_bytes, start_chunk, take_header, take_record,
+    CHUNK_HEADER_BYTES, ChunkHeader, RECORD_HEADER_BYTES, Record, chunk_reader, finish_chunk,
+    put_record, record_bytes, start_chunk, take_header, take_record,
 };
 use super::view::Kind;
 
@@ -94,13 +94,15 @@ impl Chunk {
     ///
     /// Errors: what is wrong with the chunk, in words; the source of the bytes is corrupt.
     pub fn read(chunk: &[u8]) -> Result<Chunk, String> {
-        let mut rest = chunk;
-        let header = take_header(&mut rest)?;
+        let mut reader = chunk_reader(chunk);
+        let header = take_header(&mut reader)?;
         let count = usize::try_from(header.records).unwrap_or(usize::MAX);
-        let mut records = Vec::with_capacity(count.min(rest.len() / RECORD_HEADER_BYTES));
+        let mut records =
+            Vec::with_capacity(count.min(reader.remaining().len() / RECORD_HEADER_BYTES));
         for _ in 0..header.records {
-            records.push(take_record(&mut rest)?);
+            records.push(take_record(&mut reader)?);
         }
+        let rest = reader.remaining();
         if !rest.is_empty() {
             return Err(format!("{} bytes behind the last record of a chunk", rest.len()));
         }

@@ -21,6 +21,7 @@ use ringbolt_proto::wire;
 
 use super::command::Command;
 use super::members::{Member, Members};
+use crate::codec::Reader;
 use crate::limits::TXN_MESSAGE_DEPTH_MAX;
 use crate::types::{MemberId, Revision};
 
@@ -164,21 +165,22 @@ fn decode_body(kind: Kind, body: Bytes) -> Result<Command, String> {
         | Kind::MemberAttributes
         | Kind::Membership
         | Kind::ClusterVersion => {
-            let mut fields = Fields::new(&body);
+            let mut reader = Reader::new(&body);
             let command = match kind {
-                Kind::Fence => {
-                    Command::Fence { revision: fields.revision()?, compacted: fields.revision()? }
-                }
-                Kind::MemberAttributes => Command::MemberAttributes {
-                    member: MemberId(fields.u64()?),
-                    name: fields.text()?,
-                    client_urls: fields.texts()?,
+                Kind::Fence => Command::Fence {
+                    revision: Revision(reader.i64()?),
+                    compacted: Revision(reader.i64()?),
                 },
-                Kind::Membership => Command::Membership(fields.members()?),
-                Kind::ClusterVersion => Command::ClusterVersion(fields.text()?),
+                Kind::MemberAttributes => Command::MemberAttributes {
+                    member: MemberId(reader.u64()?),
+                    name: reader.text()?,
+                    client_urls: reader.texts()?,
+                },
+                Kind::Membership => Command::Membership(take_members(&mut reader)?),
+                Kind::ClusterVersion => Command::ClusterVersion(reader.text()?),
                 _ => Command::Nothing,
             };
-            fields.finish()?;
+            reader.finish()?;
             Ok(command)
         }
     }
@@ -232,117 +234,35 @@ pub(super) fn put_members(out: &mut BytesMut, members: &Members) {
     }
 }
 
-/// Reads fields one after another and never past the end.
-pub(super) struct Fields<'a> {
-    left: &'a [u8],
+/// Reads the record that `put_members` writes.
+pub(super) fn take_members(reader: &mut Reader<'_>) -> Result<Members, String> {
+    let mut members = Members::default();
+    for _ in 0..reader.count(29)? {
+        let member = take_member(reader)?;
+        let id = member.id;
+        if !members.insert(member) {
+            return Err(format!("member {id} is listed twice"));
+        }
+    }
+    for _ in 0..reader.count(8)? {
+        members.mark_removed(MemberId(reader.u64()?));
+    }
+    Ok(members)
 }
 
-impl<'a> Fields<'a> {
-    /// Starts at the first byte.
-    pub(super) fn new(bytes: &'a [u8]) -> Fields<'a> {
-        Fields { left: bytes }
-    }
-
-    /// The next `size` bytes.
-    pub(super) fn take(&mut self, size: usize) -> Result<&'a [u8], String> {
-        let Some((taken, left)) = self.left.split_at_checked(size) else {
-            return Err(format!("{size} bytes expected, {} left", self.left.len()));
-        };
-        self.left = left;
-        Ok(taken)
-    }
-
-    fn array<const SIZE: usize>(&mut self) -> Result<[u8; SIZE], String> {
-        Ok(self.take(SIZE)?.try_into().expect("take gives exactly SIZE bytes"))
-    }
-
-    /// One byte.
-    pub(super) fn u8(&mut self) -> Result<u8, String> {
-        Ok(self.array::<1>()?[0])
-    }
-
-    /// A `u32`.
-    pub(super) fn u32(&mut self) -> Result<u32, String> {
-        self.array().map(u32::from_le_bytes)
-    }
-
-    /// An `i32`.
-    pub(super) fn i32(&mut self) -> Result<i32, String> {
-        self.array().map(i32::from_le_bytes)
-    }
-
-    /// A `u64`.
-    pub(super) fn u64(&mut self) -> Result<u64, String> {
-        self.array().map(u64::from_le_bytes)
-    }
-
-    /// An `i64`.
-    pub(super) fn i64(&mut self) -> Result<i64, String> {
-        self.array().map(i64::from_le_bytes)
-    }
-
-    fn revision(&mut self) -> Result<Revision, String> {
-        self.i64().map(Revision)
-    }
-
-    /// A count of things of at least `size_min` bytes each, so that a wrong count cannot ask for
-    /// more memory than there are bytes.
-    pub(super) fn count(&mut self, size_min: usize) -> Result<usize, String> {
-        let count = usize::try_from(self.u32()?).map_err(|error| error.to_string())?;
-        if count.saturating_mul(size_min) > self.left.len() {
-            return Err(format!("count {count} does not fit {} bytes", self.left.len()));
-        }
-        Ok(count)
-    }
-
-    /// A text.
-    pub(super) fn text(&mut self) -> Result<String, String> {
-        let size = self.count(1)?;
-        let bytes = self.take(size)?;
-        std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| error.to_string())
-    }
-
-    /// A list of texts.
-    pub(super) fn texts(&mut self) -> Result<Vec<String>, String> {
-        let count = self.count(4)?;
-        (0..count).map(|_| self.text()).collect()
-    }
-
-    /// A member record.
-    pub(super) fn members(&mut self) -> Result<Members, String> {
-        let mut members = Members::default();
-        for _ in 0..self.count(29)? {
-            let member = self.member()?;
-            let id = member.id;
-            if !members.insert(member) {
-                return Err(format!("member {id} is listed twice"));
-            }
-        }
-        for _ in 0..self.count(8)? {
-            members.mark_removed(MemberId(self.u64()?));
-        }
-        Ok(members)
-    }
-
-    fn member(&mut self) -> Result<Member, String> {
-        Ok(Member {
-            id: MemberId(self.u64()?),
-            raft_id: self.u64()?,
-            name: self.text()?,
-            peer_urls: self.texts()?,
-            client_urls: self.texts()?,
-            is_learner: match self.u8()? {
-                0 => false,
-                1 => true,
-                other => return Err(format!("learner flag {other}")),
-            },
-        })
-    }
-
-    /// Nothing may be left.
-    pub(super) fn finish(self) -> Result<(), String> {
-        if self.left.is_empty() { Ok(()) } else { Err(format!("{} bytes left", self.left.len())) }
-    }
+fn take_member(reader: &mut Reader<'_>) -> Result<Member, String> {
+    Ok(Member {
+        id: MemberId(reader.u64()?),
+        raft_id: reader.u64()?,
+        name: reader.text()?,
+        peer_urls: reader.texts()?,
+        client_urls: reader.texts()?,
+        is_learner: match reader.u8()? {
+            0 => false,
+            1 => true,
+            other => return Err(format!("learner flag {other}")),
+        },
+    })
 }
 
 #[cfg(test)]

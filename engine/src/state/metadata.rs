@@ -22,8 +22,9 @@ use std::ops::ControlFlow;
 
 use bytes::{BufMut, BytesMut};
 
-use super::format::{Fields, put_members, put_text};
+use super::format::{put_members, put_text, take_members};
 use super::{Alarms, Members, RollingHash, State, StateConfig};
+use crate::codec::Reader;
 use crate::lease::LeaseTable;
 use crate::mvcc::{KeyRange, Mvcc};
 use crate::types::{LeaseId, MemberId, RaftIndex, Term};
@@ -60,21 +61,21 @@ impl State {
     /// *Errors*: what does not fit, as a text. The checkpoint is corrupt or of another version; the
     /// caller names the file and does not go on with it.
     pub fn import_metadata(config: StateConfig, mvcc: Mvcc, bytes: &[u8]) -> Result<State, String> {
-        let mut fields = Fields::new(bytes);
-        let version = fields.u32()?;
+        let mut reader = Reader::new(bytes);
+        let version = reader.u32()?;
         if version != METADATA_FORMAT_VERSION {
             return Err(format!(
                 "state format {version}, this build reads {METADATA_FORMAT_VERSION}"
             ));
         }
-        let applied = RaftIndex(fields.u64()?);
-        let applied_term = Term(fields.u64()?);
-        let rolling_hash = RollingHash::resume(fields.u64()?);
-        let cluster_version = fields.text()?;
-        let mut leases = take_leases(&mut fields)?;
-        let alarms = take_alarms(&mut fields)?;
-        let members: Members = fields.members()?;
-        fields.finish()?;
+        let applied = RaftIndex(reader.u64()?);
+        let applied_term = Term(reader.u64()?);
+        let rolling_hash = RollingHash::resume(reader.u64()?);
+        let cluster_version = reader.text()?;
+        let mut leases = take_leases(&mut reader)?;
+        let alarms = take_alarms(&mut reader)?;
+        let members: Members = take_members(&mut reader)?;
+        reader.finish()?;
         attach_keys(&mvcc, &mut leases)?;
         let fresh = State::new(config);
         Ok(State {
@@ -91,10 +92,10 @@ impl State {
     }
 }
 
-fn take_leases(fields: &mut Fields<'_>) -> Result<LeaseTable, String> {
+fn take_leases(reader: &mut Reader<'_>) -> Result<LeaseTable, String> {
     let mut leases = LeaseTable::new();
-    for _ in 0..fields.count(16)? {
-        let (id, ttl_s) = (LeaseId(fields.i64()?), fields.i64()?);
+    for _ in 0..reader.count(16)? {
+        let (id, ttl_s) = (LeaseId(reader.i64()?), reader.i64()?);
         if ttl_s < 1 {
             return Err(format!("lease {:x} of {ttl_s} s", id.0));
         }
@@ -103,10 +104,10 @@ fn take_leases(fields: &mut Fields<'_>) -> Result<LeaseTable, String> {
     Ok(leases)
 }
 
-fn take_alarms(fields: &mut Fields<'_>) -> Result<Alarms, String> {
+fn take_alarms(reader: &mut Reader<'_>) -> Result<Alarms, String> {
     let mut alarms = Alarms::default();
-    for _ in 0..fields.count(12)? {
-        let (alarm, member) = (fields.i32()?, MemberId(fields.u64()?));
+    for _ in 0..reader.count(12)? {
+        let (alarm, member) = (reader.i32()?, MemberId(reader.u64()?));
         if alarm == 0 {
             return Err("an alarm of no kind".to_owned());
         }

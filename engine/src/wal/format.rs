@@ -40,9 +40,10 @@
 //! (nothing arrived), a batch of another salt (an earlier life), or a checksum that does not hold.
 //! Checksums are CRC-32 as `crc32fast` computes it (IEEE polynomial).
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use ringbolt_io::planted::{self, Planted};
 
+use crate::codec::{Reader, header_checksum, u16_at, u32_at, u64_at};
 use crate::limits::{COUNTER_MAX, WAL_RECORD_BYTES_MAX};
 use crate::types::{RaftIndex, Term};
 use crate::wal::types::{Checkpoint, Entry, HardState};
@@ -219,14 +220,6 @@ fn seal(batch: &mut [u8]) -> u64 {
     chain_of(header, body)
 }
 
-/// The checksum of a header of which bytes 8..12 hold the checksum itself.
-pub(super) fn header_checksum(header: &[u8]) -> u32 {
-    let mut checksum = crc32fast::Hasher::new();
-    checksum.update(&header[..8]);
-    checksum.update(&header[12..]);
-    checksum.finalize()
-}
-
 fn chain_of(header: u32, body: u32) -> u64 {
     u64::from(header) << 32 | u64::from(body)
 }
@@ -294,11 +287,12 @@ pub fn peek(block: &[u8]) -> Result<Peek, DecodeError> {
             commit: RaftIndex(u64_at(block, 88)),
         },
     };
-    let version = u16::from_le_bytes([block[4], block[5]]);
+    let version = u16_at(block, 4);
     let Header { sequence, epoch, segment_sequence, watermark, hard_state, .. } = header;
     let HardState { term, commit, .. } = hard_state;
     if version == VERSION {
-        check_counters([sequence, epoch, segment_sequence, watermark, term.0, commit.0])?;
+        check_counters([sequence, epoch, segment_sequence, watermark, term.0, commit.0])
+            .map_err(DecodeError)?;
     }
     Ok(Peek { header, version, size: batch_size(body_bytes) })
 }
@@ -319,69 +313,58 @@ pub fn decode(batch: &[u8]) -> Result<Decoded, DecodeError> {
         return Err(DecodeError(format!("format version {version}")));
     }
     let body_bytes = usize::try_from(u32_at(batch, 96)).expect("32 bits fit");
-    let count = u16::from_le_bytes([batch[6], batch[7]]);
+    let count = u16_at(batch, 6);
     // Entries share one copy: they are read together and, once applied, let go of together.
-    let mut body = Bytes::copy_from_slice(&batch[HEADER_BYTES..HEADER_BYTES + body_bytes]);
+    let body = Bytes::copy_from_slice(&batch[HEADER_BYTES..HEADER_BYTES + body_bytes]);
     let mut records = Vec::with_capacity(usize::from(count).min(body_bytes / RECORD_HEADER_BYTES));
+    let mut reader = record_reader(&body);
     for _ in 0..count {
-        records.push(decode_record(&mut body)?);
+        records.push(decode_record(&mut reader, &body).map_err(DecodeError)?);
     }
-    if !body.is_empty() {
-        return Err(DecodeError(format!("{} bytes after the last record", body.len())));
+    let trailing = reader.remaining().len();
+    if trailing > 0 {
+        return Err(DecodeError(format!("{trailing} bytes after the last record")));
     }
     Ok(Decoded { header, chain: chain_of(u32_at(batch, 8), stored), size, records })
 }
 
-/// Takes the first record off.
-fn decode_record(bytes: &mut Bytes) -> Result<Record, DecodeError> {
-    let short = || DecodeError("a record that ends too early".into());
-    let header = *bytes.first_chunk::<RECORD_HEADER_BYTES>().ok_or_else(short)?;
-    let size = usize::try_from(u32_at(&header, 4)).map_err(|_| short())?;
-    if size > bytes.len() - RECORD_HEADER_BYTES {
-        return Err(short());
+fn record_reader(bytes: &[u8]) -> Reader<'_> {
+    Reader::with_truncation_error(bytes, |_, _| "a record that ends too early".into())
+}
+
+/// Decodes the next record. `reader` reads from `body`; entry data is a zero-copy slice of it.
+fn decode_record(reader: &mut Reader<'_>, body: &Bytes) -> Result<Record, String> {
+    let [record_type, kind, _, _] = reader.array()?;
+    let size = reader.size()?;
+    let mut fields = record_reader(reader.take(size)?);
+    match record_type {
+        TYPE_ENTRY => {
+            let (index, term) = (RaftIndex(fields.u64()?), Term(fields.u64()?));
+            check_counters([index.0, term.0])?;
+            Ok(Record::Entry(Entry { index, term, kind, data: body.slice_ref(fields.remaining()) }))
+        }
+        TYPE_CHECKPOINT => {
+            let (index, term) = (RaftIndex(fields.u64()?), Term(fields.u64()?));
+            let root = fields.u64()?;
+            check_counters([index.0, term.0])?;
+            let file = String::from_utf8(fields.remaining().to_vec())
+                .map_err(|_| "a checkpoint's name that is not text")?;
+            Ok(Record::Checkpoint(Checkpoint { index, term, root, file }))
+        }
+        TYPE_START => Ok(Record::Start(SegmentStart {
+            previous: fields.u64()?,
+            salt: fields.u64()?,
+            sequence: fields.u64()?,
+            chain: fields.u64()?,
+        })),
+        record_type => Err(format!("a record of kind {record_type}")),
     }
-    bytes.advance(RECORD_HEADER_BYTES);
-    let body = bytes.split_to(size);
-    let fixed = match header[0] {
-        TYPE_ENTRY => 16,
-        TYPE_CHECKPOINT => CHECKPOINT_FIXED_BYTES,
-        TYPE_START => START_BYTES,
-        record_type => return Err(DecodeError(format!("a record of kind {record_type}"))),
-    };
-    if body.len() < fixed {
-        return Err(short());
-    }
-    if header[0] != TYPE_START {
-        // Index and term.
-        check_counters([u64_at(&body, 0), u64_at(&body, 8)])?;
-    }
-    Ok(match header[0] {
-        TYPE_ENTRY => Record::Entry(Entry {
-            index: RaftIndex(u64_at(&body, 0)),
-            term: Term(u64_at(&body, 8)),
-            kind: header[1],
-            data: body.slice(16..),
-        }),
-        TYPE_CHECKPOINT => Record::Checkpoint(Checkpoint {
-            index: RaftIndex(u64_at(&body, 0)),
-            term: Term(u64_at(&body, 8)),
-            root: u64_at(&body, 16),
-            file: String::from_utf8(body[CHECKPOINT_FIXED_BYTES..].to_vec())
-                .map_err(|_| DecodeError("a checkpoint's name that is not text".into()))?,
-        }),
-        _ => Record::Start(SegmentStart {
-            previous: u64_at(&body, 0),
-            salt: u64_at(&body, 8),
-            sequence: u64_at(&body, 16),
-            chain: u64_at(&body, 24),
-        }),
-    })
 }
 
 /// Nothing counts as far as that: whoever wrote it was not counting.
-fn check_counters<const COUNT: usize>(counters: [u64; COUNT]) -> Result<(), DecodeError> {
+fn check_counters<const COUNT: usize>(counters: [u64; COUNT]) -> Result<(), String> {
     match counters.iter().find(|counter| **counter > COUNTER_MAX) {
-        Some(counter) => Err(DecodeError(format!("a counter of {counter}"))),
+        Some(counter) => Err(format!("a counter of {counter}")),
         None => Ok(()),
     }
 }
@@ -400,20 +383,6 @@ impl Encoder<'_> {
     fn put_u64(&mut self, number: u64) {
         self.put(&number.to_le_bytes());
     }
-}
-
-/// The little-endian number at `at`; the caller has checked that it is there.
-pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    let mut number = [0; 8];
-    number.copy_from_slice(&bytes[at..at + 8]);
-    u64::from_le_bytes(number)
-}
-
-/// As `u64_at`, of 32 bits.
-pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    let mut number = [0; 4];
-    number.copy_from_slice(&bytes[at..at + 4]);
-    u32::from_le_bytes(number)
 }
 
 #[cfg(test)]

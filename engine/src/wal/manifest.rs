@@ -35,10 +35,11 @@ use std::path::{Path, PathBuf};
 
 use ringbolt_io::{AlignedBuffer, Durability, File, error_text};
 
+use crate::codec::{header_checksum, u16_at, u32_at, u64_at};
 use crate::corruption::Corruption;
 use crate::limits::{COUNTER_MAX, WAL_SEGMENT_NUMBER_MAX, WAL_SEGMENTS_MAX};
 use crate::types::{ClusterId, MemberId, Revision};
-use crate::wal::format::{BLOCK_BYTES, header_checksum, u32_at, u64_at};
+use crate::wal::format::BLOCK_BYTES;
 use crate::wal::types::{Identity, Mode, OpenError};
 
 /// Name of the mark file in the log's directory.
@@ -182,7 +183,7 @@ impl Manifest {
         if stored != computed {
             return Err(format!("checksum {computed:08x} (stored {stored:08x})"));
         }
-        let version = u16::from_le_bytes([slot[4], slot[5]]);
+        let version = u16_at(slot, 4);
         if version != VERSION {
             return Ok(Err(version));
         }
@@ -192,7 +193,7 @@ impl Manifest {
             2 => Mode::Memory,
             mode => return Err(format!("mode {mode}")),
         };
-        let count = usize::from(u16::from_le_bytes([slot[6], slot[7]]));
+        let count = usize::from(u16_at(slot, 6));
         let spare = u32_at(slot, 112);
         if count > WAL_SEGMENTS_MAX || usize::try_from(spare).is_ok_and(|spare| spare > count) {
             return Err(format!("{count} segments, {spare} spare"));
