@@ -14,11 +14,12 @@ use ringbolt_io::select::{Engine, driver};
 use ringbolt_io::{Address, Executor, Io, Stream};
 use ringbolt_proto::method::Mode;
 use ringbolt_server::budget::BudgetShare;
-use ringbolt_server::connection::{
-    Call, ClientInfo, Connection, HttpCall, HttpService, ListenerContext, LocalFuture, Service,
-};
+use ringbolt_server::connection::Connection;
 use ringbolt_server::grpc::Status;
 use ringbolt_server::http2::Limits;
+use ringbolt_server::rpc::{
+    Call, ClientInfo, HttpCall, HttpService, ListenerContext, LocalFuture, Service,
+};
 
 struct Echo {
     io: Io,

@@ -8,13 +8,13 @@ use ringbolt_engine::replica::Replica;
 use ringbolt_engine::watch::Hub;
 use ringbolt_proto::etcdserverpb::AlarmType;
 
-use crate::connection::relay::Home;
 use crate::error;
-use crate::http1::status::{
+use crate::metrics::Metrics;
+use crate::relay::Home;
+use crate::version::{SERVER_VERSION, STORAGE_VERSION};
+use crate::web::status::{
     Alarm, CollectFuture, Member, RaftStatus, ReadFuture, StatusSource, Versions,
 };
-use crate::metrics::Metrics;
-use crate::version::{SERVER_VERSION, STORAGE_VERSION};
 
 /// The facts of one keyspace, on its shard.
 pub struct KeyspaceStatus {

@@ -9,14 +9,14 @@ use ringbolt_engine::Reason;
 use ringbolt_io::{Io, MonoTime, Stream};
 use ringbolt_proto::method::{Method, Mode};
 
-use super::state::{CallState, ConnectionState, admission_error, overload_status};
-use super::{Call, HttpCall};
 use crate::grpc::{Code, Kind, Status, respond};
 use crate::http2::{ErrorCode, Event, Head, StreamId};
 use crate::limits::{
     CALLS_PER_CLOCK_CHECK, CLOSE_TIME_MAX, DISPATCH_TIME_SLICE, EVENTS_CAPACITY,
     READ_THROTTLE_INTERVAL,
 };
+use crate::rpc::state::{CallState, ConnectionState};
+use crate::rpc::{Call, HttpCall, admission_error, overload_status};
 
 /// After an error the client gets this long to read why, before its socket is closed.
 pub const LINGER: Duration = Duration::from_millis(250);

@@ -21,15 +21,14 @@ use ringbolt_io::{Io, Stream};
 use ringbolt_proto::method::Name;
 
 use self::client::Client;
-use super::relay::{Home, Proxy};
-use super::{
-    Call, ClientInfo, Connection, HttpCall, HttpService, ListenerContext, LocalFuture, Service,
-};
+use super::Connection;
 use crate::budget::BudgetShare;
 use crate::grpc::{Code, Status};
 use crate::http2::Limits;
 use crate::limits::RESPONSE_BYTES_MAX;
 use crate::metrics::rpc::RpcMetrics;
+use crate::relay::{Home, Proxy};
+use crate::rpc::{Call, ClientInfo, HttpCall, HttpService, ListenerContext, LocalFuture, Service};
 
 const PORT: u16 = 2379;
 /// Longer than any test waits for something.

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use ringbolt_io::Stream;
 
 use super::reader::LINGER;
-use super::state::ConnectionState;
 use crate::limits::CLOSE_TIME_MAX;
+use crate::rpc::state::ConnectionState;
 
 /// Writes what the connection has to say, everything that is ready in one gathered write.
 ///

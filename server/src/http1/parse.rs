@@ -5,63 +5,7 @@
 //! Source: RFC 9112; texts of refusals as Go's `net/http` has them.
 
 use super::limits::{BODY_BYTES_MAX, FIELDS_MAX, HEAD_BYTES_MAX};
-use super::target;
-
-/// One request.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Request {
-    /// `GET`, `POST` …
-    pub method: String,
-    /// Path and query as they were sent.
-    pub target: String,
-    /// The path, decoded.
-    pub path: String,
-    /// The field of that name, or the authority of HTTP/2.
-    pub host: String,
-    /// The other fields, names in lower case.
-    pub fields: Vec<(String, String)>,
-    /// Whether the connection goes on after the answer.
-    pub keep_alive: bool,
-    /// HTTP/1.0: no chunks, and a connection that goes on is said.
-    pub is_http10: bool,
-}
-
-impl Request {
-    /// The first field of that name (lower case).
-    #[must_use]
-    pub fn field(&self, name: &str) -> Option<&str> {
-        self.fields.iter().find(|(field, _)| field == name).map(|(_, value)| value.as_str())
-    }
-
-    /// Memory it holds, about.
-    #[must_use]
-    pub fn memory_bytes(&self) -> usize {
-        let fields = self.fields.iter().flat_map(|(name, value)| [name, value]);
-        let texts = [&self.method, &self.target, &self.path, &self.host].into_iter().chain(fields);
-        texts.map(String::len).sum::<usize>() + self.fields.len() * size_of::<(String, String)>()
-    }
-
-    /// The path as it was sent.
-    #[must_use]
-    pub fn raw_path(&self) -> &str {
-        self.target.split_once('?').map_or(&self.target, |(path, _)| path)
-    }
-
-    /// The query as it was sent.
-    #[must_use]
-    pub fn raw_query(&self) -> Option<&str> {
-        self.target.split_once('?').map(|(_, query)| query)
-    }
-
-    /// Names and values of the query, decoded.
-    pub fn query(&self) -> impl Iterator<Item = (String, String)> {
-        let query = self.raw_query().unwrap_or_default();
-        query.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            (target::decode_query(name), target::decode_query(value))
-        })
-    }
-}
+use crate::http::{Request, target};
 
 /// What the bytes hold so far.
 #[derive(Debug, PartialEq, Eq)]

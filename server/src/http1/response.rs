@@ -1,80 +1,14 @@
 //! Answers, and their bytes in HTTP/1.1 and 1.0.
 
-use std::io::Write;
-
 use bytes::Bytes;
-use flate2::Compression;
-use flate2::write::GzEncoder;
 use ringbolt_io::WallTime;
 
 use super::limits::CHUNK_BYTES;
-use super::parse::{ParseError, Request};
+use super::parse::ParseError;
+use crate::http::{PLAIN, Request, Response};
 use crate::log::line::civil;
 
-/// The type of plain texts.
-pub const PLAIN: &str = "text/plain; charset=utf-8";
-
-/// One answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Response {
-    /// Status code.
-    pub status: u16,
-    /// Fields, without date and length.
-    pub fields: Vec<(&'static str, String)>,
-    /// The body.
-    pub body: Bytes,
-    /// Sent in chunks, without a length.
-    pub chunked: bool,
-}
-
 impl Response {
-    /// An answer with a content type.
-    #[must_use]
-    pub fn new(status: u16, content_type: &str, body: impl Into<Bytes>) -> Response {
-        let fields = vec![("Content-Type", content_type.to_owned())];
-        Response { status, fields, body: body.into(), chunked: false }
-    }
-
-    /// A status and nothing else.
-    #[must_use]
-    pub fn empty(status: u16) -> Response {
-        Response { status, fields: Vec::new(), body: Bytes::new(), chunked: false }
-    }
-
-    /// A text that browsers must not guess about, as Go's `http.Error` sends it.
-    #[must_use]
-    pub fn plain(status: u16, text: impl Into<Bytes>) -> Response {
-        let mut response = Response::new(status, PLAIN, text);
-        response.fields.push(("X-Content-Type-Options", "nosniff".to_owned()));
-        response
-    }
-
-    /// A path nobody serves.
-    #[must_use]
-    pub fn not_found() -> Response {
-        Response::plain(404, "404 page not found\n")
-    }
-
-    /// A method the path does not take.
-    #[must_use]
-    pub fn wrong_method(allowed: &str) -> Response {
-        let mut response = Response::plain(405, "Method Not Allowed\n");
-        response.fields.insert(0, ("Allow", allowed.to_owned()));
-        response
-    }
-
-    /// The same, compressed and in chunks.
-    #[must_use]
-    pub fn gzip(mut self) -> Response {
-        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-        let written = encoder.write_all(&self.body).and_then(|()| encoder.finish());
-        if let Ok(compressed) = written {
-            self.body = compressed.into();
-            self.fields.insert(0, ("Content-Encoding", "gzip".to_owned()));
-        }
-        self
-    }
-
     /// Whether the connection goes on behind this answer: without chunks only its end can show
     /// where a body of unknown length ends.
     #[must_use]

@@ -11,10 +11,10 @@ use super::Metrics;
 use super::counter::{Counter, Histogram};
 use super::text::{Exposition, Kind, float};
 use crate::config::number::GoDuration;
-use crate::connection::{Call, CallEvent, Service};
 use crate::grpc::Code;
 use crate::limits::{CLIENT_VERSION_BYTES_MAX, CLIENT_VERSIONS_MAX};
 use crate::log;
+use crate::rpc::{Call, CallEvent, Service};
 
 /// Codes by name, in order of their numbers.
 pub const CODES: [&str; 17] = [

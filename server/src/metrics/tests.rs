@@ -15,9 +15,9 @@ use ringbolt_proto::method::METHODS;
 use super::rpc::InstrumentedService;
 use super::*;
 use crate::config::{Input, Outcome, load};
-use crate::connection::{CallEvent, Service};
 use crate::grpc::Code;
 use crate::limits::CLIENT_VERSION_BYTES_MAX;
+use crate::rpc::{CallEvent, Service};
 
 /// Name and type of every family a fresh single member of etcd 3.7 shows and that has a meaning
 /// here. Families of peers, and those that appear with their first series, are not among them.
@@ -226,7 +226,7 @@ fn a_long_client_version_is_no_label() {
 fn calls_and_checks_are_counted() {
     struct Nothing;
     impl Service for Nothing {
-        fn call(self: Rc<Self>, _: crate::connection::Call) {}
+        fn call(self: Rc<Self>, _: crate::rpc::Call) {}
     }
     let text = scrape(&["--metrics=extensive"], |metrics| {
         let counted =

@@ -11,8 +11,8 @@ use ringbolt_proto::etcdserverpb::{
 
 use super::kv::read_barrier;
 use super::{Keyspace, decode_request, respond};
-use crate::connection::Call;
 use crate::grpc::{Code, Status};
+use crate::rpc::Call;
 
 /// The revision of users and roles in a store that never had any. Source: etcd, auth store.
 const AUTH_REVISION_FIRST: u64 = 1;

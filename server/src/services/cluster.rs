@@ -6,8 +6,8 @@ use ringbolt_proto::etcdserverpb::{MemberListRequest, MemberListResponse, Respon
 
 use super::kv::read_barrier;
 use super::{Keyspace, decode_request, respond};
-use crate::connection::Call;
 use crate::grpc::Status;
+use crate::rpc::Call;
 
 /// `Cluster/MemberList`. Cluster answers carry no revision in their header.
 pub(super) async fn member_list(keyspace: Rc<Keyspace>, mut call: Call) {

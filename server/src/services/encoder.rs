@@ -29,12 +29,12 @@ use ringbolt_proto::mvccpb::{Event, KeyValue};
 
 use super::Keyspace;
 use crate::budget::{BudgetShare, Charge, Owner};
-use crate::connection::Call;
 use crate::error::status_of;
 use crate::grpc::Status;
 use crate::limits::{
     CHUNK_SLACK_BYTES, COMPACTION_CHECK_INTERVAL, LIST_PIN_TIME_MAX, RANGE_CHUNK_BYTES,
 };
+use crate::rpc::Call;
 
 /// What a key-value of an answer is charged: its own table, not the bytes it shares with the store.
 pub(super) const KV_BYTES: usize = size_of::<KeyValue>();

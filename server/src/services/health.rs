@@ -10,8 +10,8 @@ use ringbolt_proto::health::{
 };
 
 use super::{decode_request, respond};
-use crate::connection::Call;
 use crate::grpc::{Code, Status};
+use crate::rpc::Call;
 
 fn serving(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }

@@ -15,10 +15,10 @@ use super::encoder::{Held, range_cost};
 use super::range::{self, RangeResult};
 use super::writes::LargeResponse;
 use super::{Keyspace, decode_request, respond, run, slow_log, until_client_gone, writes};
-use crate::connection::Call;
 use crate::error;
 use crate::grpc::Status;
 use crate::limits::{COMPACTION_CHECK_INTERVAL, LIST_PIN_TIME_MAX, QUICK_READ_TIME};
+use crate::rpc::Call;
 
 /// Asks the replica. A write whose deadline passes before it is proposed is dropped; once proposed
 /// it happens, whatever the client does.

@@ -19,10 +19,10 @@ use ringbolt_proto::method::Mode;
 use super::encoder::Held;
 use super::kv::propose;
 use super::{Keyspace, decode_request, respond};
-use crate::connection::Call;
 use crate::error;
 use crate::grpc::{Status, unmarshal};
 use crate::limits::{LEASE_ENTRIES_INLINE_MAX, RANGE_CHUNK_BYTES};
+use crate::rpc::Call;
 
 /// `Lease/LeaseGrant`
 pub(super) async fn grant(keyspace: Rc<Keyspace>, mut call: Call) {

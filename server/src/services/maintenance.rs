@@ -11,10 +11,10 @@ use ringbolt_proto::etcdserverpb::{
 
 use super::kv::propose;
 use super::{Keyspace, decode_request, respond, until_client_gone};
-use crate::connection::Call;
 use crate::error;
 use crate::grpc::Status;
 use crate::limits::CONCURRENT_HASHES_MAX;
+use crate::rpc::Call;
 use crate::version::{SERVER_VERSION, STORAGE_VERSION};
 
 /// `Maintenance/Alarm`. A GET goes through consensus too, as in etcd.

@@ -37,10 +37,10 @@ use ringbolt_proto::schema::Described;
 
 use self::writes::PendingWrite;
 use crate::budget::{BudgetShare, Charge, Owner, Pressure};
-use crate::connection::{Call, Service, admission_error, overload_status};
 use crate::grpc::{Code, Status, unmarshal};
 use crate::limits::TASK_BYTES;
 use crate::metrics::KeyCounts;
+use crate::rpc::{Call, Service, admission_error, overload_status};
 
 /// What the services of one keyspace need to know.
 pub struct Keyspace {

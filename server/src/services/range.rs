@@ -22,13 +22,13 @@ use ringbolt_proto::mvccpb::KeyValue;
 
 use super::encoder::{self, ChunkEncoder, Held, range_cost};
 use super::{Keyspace, respond as answer_whole};
-use crate::connection::Call;
 use crate::error::status_of;
 use crate::grpc::Status;
 use crate::limits::{
     LIST_BUFFER_BYTES_MAX, LIST_BUFFER_LOW_MEMORY_BYTES, LIST_PIN_TIME_MAX, LIST_QUEUE_BYTES,
     LIST_REFILL_KEYS, LIST_STEPS_MAX, LIST_TIME_MAX, RANGE_CHUNK_BYTES,
 };
+use crate::rpc::Call;
 
 /// What a range found.
 pub(super) struct RangeResult {

@@ -18,12 +18,12 @@ use ringbolt_proto::mvccpb::Event;
 
 use super::Keyspace;
 use super::encoder::ChunkEncoder;
-use crate::connection::{Responder, SendError};
 use crate::grpc::{Code, Status};
 use crate::limits::{
     COMPACTION_CHECK_INTERVAL, LIST_PIN_TIME_MAX, WATCH_RESPONSE_BYTES,
     WATCH_RESPONSE_LOW_MEMORY_BYTES,
 };
+use crate::rpc::{Responder, SendError};
 
 const TOO_SLOW: &str = "ringbolt: events were compacted before their client had read them";
 

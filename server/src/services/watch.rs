@@ -28,13 +28,13 @@ use ringbolt_proto::method::Mode;
 use super::Keyspace;
 use super::streamed_events::PinnedEvents;
 use crate::budget::{BudgetShare, Owner};
-use crate::connection::{Bundle, Call, Requests, Responder, SendError};
 use crate::error::status_of;
 use crate::grpc::{Code, Status, unmarshal};
 use crate::limits::{
     ABANDONED_STREAM_TIME_MAX, COPIED_PAYLOAD_BYTES_MAX, ENDED_WATCHERS_MAX, WATCH_RESPONSE_BYTES,
     WATCH_RESPONSE_LOW_MEMORY_BYTES, WATCHER_BYTES, WATCHERS_PER_STREAM_MAX,
 };
+use crate::rpc::{Bundle, Call, Requests, Responder, SendError};
 
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";

@@ -20,10 +20,10 @@ use ringbolt_proto::etcdserverpb::{
 
 use super::encoder::{self, ChunkEncoder, Held};
 use super::{Keyspace, decode_request, kv, respond, run};
-use crate::connection::Call;
 use crate::error;
 use crate::grpc::Status;
 use crate::limits::RANGE_CHUNK_BYTES;
+use crate::rpc::Call;
 
 /// A call whose command is on its way.
 pub(super) struct PendingWrite {

@@ -1,24 +1,21 @@
 //! Listeners: from URLs to bound sockets, and from sockets to connections.
 
-use std::cell::RefCell;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::rc::Rc;
 
-use ringbolt_io::local::Notify;
 use ringbolt_io::net::ListenOptions;
 use ringbolt_io::{Address, Io, Listener, error_text};
-use slab::Slab;
 
 use super::limits::{
     ACCEPT_PAUSE, BIND_PAUSE, BIND_TIME_MAX, FILES_RESERVED, KEYSPACE_FILES, SHARD_FILES,
 };
-use super::spread::Placement;
 use crate::config::SocketConfig;
 use crate::config::url::{BindAddress, Url};
-use crate::connection::{ClientInfo, Connection, ListenerContext};
+use crate::connection::Connection;
 use crate::log;
+use crate::relay::Placement;
+use crate::rpc::{ClientInfo, ListenerContext};
 
 /// A bound socket and what is served on it.
 pub struct BoundListener {
@@ -125,61 +122,6 @@ fn bind_hint(error: &io::Error, address: &Address, shown: &str, flag: &str) -> S
         _ => String::new(),
     };
     format!("{why}; or choose another address with {flag}")
-}
-
-/// The connections of one listener.
-#[derive(Default)]
-pub struct Connections {
-    open: RefCell<Slab<Connection>>,
-    /// Rung when one ends.
-    freed: Notify,
-}
-
-impl Connections {
-    /// How many are open.
-    #[must_use]
-    pub fn open_count(&self) -> usize {
-        self.open.borrow().len()
-    }
-
-    /// Serves a connection as a task of its own, which calls `ended` last.
-    pub fn serve(self: Rc<Self>, io: &Io, connection: Connection, ended: impl FnOnce() + 'static) {
-        let key = self.open.borrow_mut().insert(connection.clone());
-        io.spawn("connection", async move {
-            connection.serve().await;
-            self.open.borrow_mut().remove(key);
-            self.freed.notify();
-            ended();
-        });
-    }
-
-    /// Asks every client to go.
-    pub fn shut_down(&self) {
-        for (_, connection) in self.open.borrow().iter() {
-            connection.shut_down();
-        }
-    }
-
-    /// Whether a call that has one answer waits for it. Watches never end by themselves.
-    #[must_use]
-    pub fn has_pending_responses(&self) -> bool {
-        self.open.borrow().iter().any(|(_, connection)| connection.has_pending_responses())
-    }
-
-    /// Whether some client that was asked to go is about to.
-    #[must_use]
-    pub fn any_closing(&self) -> bool {
-        self.open.borrow().iter().any(|(_, connection)| connection.is_draining())
-    }
-
-    /// Ends every connection now.
-    pub fn close(&self) {
-        let all: Vec<Connection> =
-            self.open.borrow().iter().map(|(_, connection)| connection.clone()).collect();
-        for connection in all {
-            connection.close();
-        }
-    }
 }
 
 /// Connections of one keyspace that may be open, where so many keyspaces and shards share the files

@@ -14,7 +14,6 @@ mod limits;
 mod listen;
 mod shard;
 mod signals;
-mod spread;
 mod startup_log;
 
 pub use signals::ignore_like_go;
@@ -30,9 +29,9 @@ use crate::config::{Config, validate};
 use crate::data_dir::{self, DirectoryState, unused, wal_dir};
 use crate::fatal::{self, FatalError, Step};
 use crate::limits::{MESSAGE_SLACK_BYTES, SHARE_REQUESTS_MIN};
+use crate::relay::Handoff;
 use crate::{budget, log};
 use limits::{RESOLVE_TIME_MAX, STOP_TIME_MAX};
-use spread::Handoff;
 
 /// What a shard or the signal thread tells the coordinator.
 enum Report {

@@ -20,25 +20,25 @@ use super::limits::{
     ADMIN_BUDGET_BYTES, ADMIN_CONNECTIONS_MAX, ARRIVALS_MAX, DRAIN_POLL_INTERVAL, DRAIN_TIME_MAX,
     RESPONSE_TIME_MAX, SHARD_COMMANDS_MAX,
 };
-use super::listen::{BoundListener, Connections, accept, bind, connections_max};
-use super::spread::{Handoff, Placement, RemoteKeyspaces, RemoteShard};
+use super::listen::{BoundListener, accept, bind, connections_max};
 use super::{Report, ShardCommand};
 use crate::auto_compaction::{self, Schedule};
 use crate::budget::BudgetShare;
 use crate::config::keyspace::{DEFAULT_NAME, Fsync, Keyspace};
 use crate::config::url::Url;
 use crate::config::{Config, validate};
-use crate::connection::relay::Home;
-use crate::connection::{Call, HttpService, ListenerContext, Service, message_bytes_max};
+use crate::connection::Connections;
 use crate::data_dir::wal_dir;
 use crate::fatal::{self, FatalError, Step};
 use crate::grpc::{Code, Status};
-use crate::http1::{HttpServer, Port, Router, Settings as WebSettings};
 use crate::keyspace_status::KeyspaceStatus;
 use crate::limits::CLOSE_TIME_MAX;
 use crate::metrics::rpc::InstrumentedService;
 use crate::metrics::{ClientUsage, Metrics};
+use crate::relay::{Handoff, Home, Placement, RemoteKeyspaces, RemoteSettings, RemoteShard};
+use crate::rpc::{Call, HttpService, ListenerContext, Service, message_bytes_max};
 use crate::version::CLUSTER_VERSION;
+use crate::web::{HttpServer, Port, Router, Settings as WebSettings};
 use crate::{http2, log, services};
 
 /// What a shard is told when it is made.
@@ -127,8 +127,11 @@ async fn serve(io: Io, shard_config: ShardConfig, reports: Sender<Report>) {
     // Receipt: every shard has its sockets, or the start is given up.
     let Some(ShardCommand::Open(other_shards)) = inbox.receive().await else { return };
     let remote_connections = Rc::new(RemoteKeyspaces::default());
-    let receiving =
-        remote_connections.clone().receive(io.clone(), shard_config.config.clone(), arriving);
+    let receiving = remote_connections.clone().receive(
+        io.clone(),
+        remote_settings(&shard_config.config),
+        arriving,
+    );
     let receiving = io.spawn("arrivals", receiving);
     let mut opening = Opening::begin(&io, shard_config, bound, other_shards, &reports);
     let mut command = pin!(inbox.receive());
@@ -469,8 +472,21 @@ fn port_contexts(
     }
 }
 
+/// The settings for connections whose keyspace has its home on another shard.
+fn remote_settings(config: &Config) -> RemoteSettings {
+    let request_bytes = usize::try_from(config.limits.max_request_bytes).unwrap_or(usize::MAX);
+    RemoteSettings {
+        share_bytes: super::share_bytes(config).1,
+        message_bytes_max: message_bytes_max(request_bytes),
+        http2: http2_limits(config),
+        serves_http: config.listen_client_http_urls.is_empty(),
+        metrics_extensive: config.metrics_extensive,
+        slow_call: config.warning_unary_request_duration,
+    }
+}
+
 /// The limits of HTTP/2 from flags.
-pub fn http2_limits(config: &Config) -> http2::Limits {
+fn http2_limits(config: &Config) -> http2::Limits {
     let streams = config.limits.max_concurrent_streams;
     http2::Limits {
         // None means no limit, as in grpc-go.

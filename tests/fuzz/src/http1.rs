@@ -5,7 +5,8 @@
 //!   border at different places are what smuggling needs.
 //! - T3 A request that comes in pieces is the one that comes at once.
 
-use ringbolt_server::http1::parse::{Parser, Progress, Request};
+use ringbolt_server::http::Request;
+use ringbolt_server::http1::parse::{Parser, Progress};
 
 /// Takes one input.
 pub fn run(input: &[u8]) {

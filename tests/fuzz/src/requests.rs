@@ -30,8 +30,9 @@ use ringbolt_io::net::ListenOptions;
 use ringbolt_io::sim::{CrashKind, MachineId, SimConfig, World};
 use ringbolt_io::{Address, Io};
 use ringbolt_server::budget::BudgetShare;
-use ringbolt_server::connection::{ClientInfo, Connection, ListenerContext};
+use ringbolt_server::connection::Connection;
 use ringbolt_server::metrics::KeyCounts;
+use ringbolt_server::rpc::{ClientInfo, ListenerContext};
 use ringbolt_server::services::{Dispatcher, Keyspace, Settings};
 
 pub use self::samples::{seeds, words};

@@ -21,8 +21,9 @@ use tracing::{Event, Metadata, Subscriber};
 use super::member::{unary, with_client};
 use super::{MESSAGE_BYTES_MAX, PORT};
 use crate::budget::BudgetShare;
-use crate::connection::{ClientInfo, Connection, ListenerContext};
+use crate::connection::Connection;
 use crate::metrics::KeyCounts;
+use crate::rpc::{ClientInfo, ListenerContext};
 use crate::services::{Dispatcher, Keyspace, Settings};
 
 const GOLDEN: &str = include_str!("testdata/path_of_a_put.txt");

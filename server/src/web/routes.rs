@@ -11,10 +11,9 @@
 
 use serde_json::{Value, json};
 
-use super::parse::Request;
-use super::response::{PLAIN, Response};
 use super::status::{Member, StatusSource};
-use super::{Port, Router, health, target};
+use super::{Port, Router, health};
+use crate::http::{PLAIN, Request, Response, target};
 use crate::log;
 use crate::log::line::timestamp;
 

@@ -14,6 +14,7 @@ use ringbolt_io::sim::{SimConfig, World};
 
 use super::status::{Alarm, CollectFuture, Member, RaftStatus, ReadFuture, Versions};
 use super::*;
+use crate::budget::BudgetShare;
 
 /// A keyspace in the state a test wants.
 #[derive(Default)]

@@ -13,21 +13,20 @@ use ringbolt_io::{Io, mailbox};
 use ringbolt_proto::method::Mode;
 use slab::Slab;
 
-use super::outbox::Outbox;
-use super::{
-    CallId, CallStart, ConnectionId, FORWARDED_FIELDS, RelayRequest, RelayResponse, TimeSlice,
-};
+use super::{CallStart, ConnectionId, FORWARDED_FIELDS, RelayRequest, TimeSlice};
 use crate::budget::{BudgetShare, Owner, Pressure};
-use crate::connection::{Call, CallEvent, Metadata, Requests, Responder, Service, overload_status};
 use crate::error;
 use crate::grpc::Code;
-use crate::http1::parse::Request;
-use crate::http1::response::Response;
+use crate::http::{Request, Response};
 use crate::limits::{
     RELAY_CALLS_MAX, RELAY_MAILBOX_MAX, RELAY_MESSAGES_IN_FLIGHT_MAX, STREAM_QUEUE_BYTES_MAX,
     TASK_BYTES,
 };
 use crate::metrics::rpc::{RpcMetrics, warn_if_slow};
+use crate::rpc::outbox::Outbox;
+use crate::rpc::remote::{CallId, ForwardedMetadata, RelayResponse};
+use crate::rpc::{Call, CallEvent, Metadata, Requests, Responder, Service, overload_status};
+use crate::web::Handler;
 
 /// One keyspace as seen from a shard that is not its home.
 pub struct Proxy {
@@ -106,7 +105,7 @@ impl Proxy {
     }
 
     /// Asks the home to answer a request that is not gRPC; `None` when it cannot.
-    pub fn forward_http(&self, request: Request) -> impl Future<Output = Option<Response>> + use<> {
+    fn forward_http(&self, request: Request) -> impl Future<Output = Option<Response>> + use<> {
         let (promise, response) = receipt();
         if self.has_capacity(Mode::Unary) {
             let call = self.insert(Entry::Http(promise));
@@ -350,6 +349,14 @@ fn forward_messages(
     }
 }
 
+impl Handler for Proxy {
+    async fn handle(&self, request: &Request) -> Response {
+        // Receipt: the home shard's response; `None` if the channel is full or closed.
+        let response = self.forward_http(request.clone()).await;
+        response.unwrap_or_else(|| Response::plain(503, "Service Unavailable\n"))
+    }
+}
+
 /// The service of one connection whose keyspace lives elsewhere.
 pub struct ProxyService {
     proxy: Rc<Proxy>,
@@ -403,7 +410,7 @@ impl Service for ProxyService {
     }
 }
 
-fn forwarded(metadata: &Metadata) -> super::ForwardedMetadata {
+fn forwarded(metadata: &Metadata) -> ForwardedMetadata {
     let mut fields = Vec::new();
     for name in FORWARDED_FIELDS {
         if let Some(value) = metadata.field(name) {

@@ -1,7 +1,7 @@
 //! How long HTTP/1 may take: each limit closes the connection in time and not before.
 
 use super::*;
-use crate::http1::limits::{IDLE_TIME_MAX, REQUEST_TIME_MAX, WRITE_TIME_MAX};
+use crate::web::limits::{IDLE_TIME_MAX, REQUEST_TIME_MAX, WRITE_TIME_MAX};
 
 /// What the network takes.
 const SLACK: Duration = Duration::from_secs(1);

@@ -34,7 +34,7 @@ use crate::limits::{
 };
 
 /// One connection, shared by its tasks and its calls.
-pub(super) struct ConnectionState {
+pub(crate) struct ConnectionState {
     pub io: Io,
     pub client: Rc<ClientInfo>,
     pub context: ListenerContext,
@@ -73,7 +73,7 @@ pub(super) struct ConnectionState {
 }
 
 /// One call, shared by its connection, its `Requests` and its `Responder`.
-pub(super) struct CallState {
+pub(crate) struct CallState {
     pub id: StreamId,
     pub request: Rc<Request>,
     /// Why the call went before it was answered.
@@ -129,7 +129,7 @@ pub fn overload_status(reason: Reason, method: &Method) -> Status {
 
 /// Tasks to wake.
 #[derive(Default)]
-pub(super) struct Waiters {
+pub(crate) struct Waiters {
     pub next: Option<Waker>,
     pub capacity: Option<Waker>,
     pub closed: Option<Waker>,
@@ -137,7 +137,7 @@ pub(super) struct Waiters {
 
 /// What came of a call's payload.
 #[derive(Default)]
-pub(super) struct Inbox {
+pub(crate) struct Inbox {
     /// Whole messages not yet taken.
     pub messages: VecDeque<Result<Message, Status>>,
     /// Body of a request that is not gRPC.
@@ -169,7 +169,7 @@ struct RequestCache {
 }
 
 impl ConnectionState {
-    pub(super) fn new(io: Io, client: ClientInfo, parts: ListenerContext) -> Rc<ConnectionState> {
+    pub(crate) fn new(io: Io, client: ClientInfo, parts: ListenerContext) -> Rc<ConnectionState> {
         let http = Http2::new(parts.http2.clone(), io.now());
         Rc::new(ConnectionState {
             io,
@@ -197,20 +197,20 @@ impl ConnectionState {
         })
     }
 
-    pub(super) fn calls_open(&self) -> usize {
+    pub(crate) fn calls_open(&self) -> usize {
         self.calls.borrow().len()
     }
 
-    pub(super) fn has_pending_responses(&self) -> bool {
+    pub(crate) fn has_pending_responses(&self) -> bool {
         self.calls.borrow().values().any(|call| !call.is_bidi())
     }
 
-    pub(super) fn call(&self, id: StreamId) -> Option<Rc<CallState>> {
+    pub(crate) fn call(&self, id: StreamId) -> Option<Rc<CallState>> {
         self.calls.borrow().get(&id).cloned()
     }
 
     /// Reads a head, or finds what was read before.
-    pub(super) fn parse_request(&self, head: &Rc<Head>) -> Rc<Request> {
+    pub(crate) fn parse_request(&self, head: &Rc<Head>) -> Rc<Request> {
         let mut cache = self.requests.borrow_mut();
         if let Some(known) = cache.entries.iter().find(|known| Rc::ptr_eq(&known.head, head)) {
             return known.clone();
@@ -229,7 +229,7 @@ impl ConnectionState {
         request
     }
 
-    pub(super) fn open(
+    pub(crate) fn open(
         &self,
         id: StreamId,
         request: Rc<Request>,
@@ -269,13 +269,13 @@ impl ConnectionState {
     }
 
     /// Counts a call that was refused before it was opened.
-    pub(super) fn count_rejected(&self, request: &Request, method: &'static Method, code: Code) {
+    pub(crate) fn count_rejected(&self, request: &Request, method: &'static Method, code: Code) {
         self.count_started(request, method);
         self.context.service.observe(&CallEvent::Ended { method, code, took: Duration::ZERO });
     }
 
     /// The deadline of a call that is not answered at once is watched.
-    pub(super) fn track_deadline(&self, call: &CallState) {
+    pub(crate) fn track_deadline(&self, call: &CallState) {
         let Some(deadline) = call.deadline.get() else { return };
         if call.deadline_listed.get() || !self.calls.borrow().contains_key(&call.id) {
             return;
@@ -288,14 +288,14 @@ impl ConnectionState {
     }
 
     /// When there is something to do for [`ConnectionState::expire`].
-    pub(super) fn next_deadline(&self) -> Option<MonoTime> {
+    pub(crate) fn next_deadline(&self) -> Option<MonoTime> {
         let first = self.deadlines.borrow().first().map(|(first, _)| *first);
         let again = self.park_blocked.get().then(|| self.io.now() + PARK_RETRY_INTERVAL);
         [first, self.reassembly.borrow().deadline(), again].into_iter().flatten().min()
     }
 
     /// Ends the calls whose deadline has passed, and the turns of those that do not use them.
-    pub(super) fn expire(&self, now: MonoTime) {
+    pub(crate) fn expire(&self, now: MonoTime) {
         let next = self.reassembly.borrow_mut().expire(now);
         self.resume_streams(next);
         if self.park_blocked.get() {
@@ -313,7 +313,7 @@ impl ConnectionState {
     }
 
     /// Ends a call from our side with an error, whatever it was doing.
-    pub(super) fn fail(&self, call: &CallState, gone: Code, status: &Status) {
+    pub(crate) fn fail(&self, call: &CallState, gone: Code, status: &Status) {
         if self.remove(call, gone) {
             let mut http = self.http.borrow_mut();
             if http.all_sent(call.id) {
@@ -330,7 +330,7 @@ impl ConnectionState {
 
     /// Takes a call off the connection; false when it was off already. What its client sent is
     /// forgotten, whoever waits in it is woken and finds `gone`.
-    pub(super) fn remove(&self, call: &CallState, gone: Code) -> bool {
+    pub(crate) fn remove(&self, call: &CallState, gone: Code) -> bool {
         {
             let mut calls = self.calls.borrow_mut();
             if calls.remove(&call.id).is_none() {
@@ -372,7 +372,7 @@ impl ConnectionState {
     }
 
     /// The connection is over: every call goes, nothing more is written.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         if self.closed.replace(true) {
             return;
         }
@@ -387,7 +387,7 @@ impl ConnectionState {
     }
 
     /// Payload of a gRPC call came.
-    pub(super) fn feed(&self, call: &CallState, bytes: Bytes) {
+    pub(crate) fn feed(&self, call: &CallState, bytes: Bytes) {
         if !call.is_bidi() && call.inbox.borrow().dispatched {
             // Its request was whole. Nobody will ask for more.
             return self.return_credit(call.id, Released { bytes: bytes.len(), parked: 0 });
@@ -435,7 +435,7 @@ impl ConnectionState {
     }
 
     /// Body of a request that is not gRPC came; false when it is too long.
-    pub(super) fn feed_body(&self, call: &CallState, bytes: &Bytes) -> bool {
+    pub(crate) fn feed_body(&self, call: &CallState, bytes: &Bytes) -> bool {
         let size = {
             let mut inbox = call.inbox.borrow_mut();
             let before = inbox.body.capacity();
@@ -449,7 +449,7 @@ impl ConnectionState {
     }
 
     /// Takes the whole body of a request that is not gRPC. It is held until the call has gone.
-    pub(super) fn take_body(&self, call: &CallState) -> Bytes {
+    pub(crate) fn take_body(&self, call: &CallState) -> Bytes {
         let body = std::mem::take(&mut call.inbox.borrow_mut().body);
         self.count_assembling(body.capacity(), 0);
         call.request_bytes.set(call.request_bytes.get() + body.capacity());
@@ -458,7 +458,7 @@ impl ConnectionState {
     }
 
     /// Takes the next message, its compression undone.
-    pub(super) fn take_message(&self, call: &CallState) -> Option<Result<Bytes, Status>> {
+    pub(crate) fn take_message(&self, call: &CallState) -> Option<Result<Bytes, Status>> {
         let (message, released) = {
             let mut inbox = call.inbox.borrow_mut();
             let message = inbox.messages.pop_front()?;
@@ -494,7 +494,7 @@ impl ConnectionState {
     }
 
     /// Whether so much was unpacked that others must have their turn. Whoever asks lets them.
-    pub(super) fn must_yield(&self) -> bool {
+    pub(crate) fn must_yield(&self) -> bool {
         let must = self.decompressed_bytes.get() >= DECOMPRESS_YIELD_BYTES;
         if must {
             self.decompressed_bytes.set(0);
@@ -503,7 +503,7 @@ impl ConnectionState {
     }
 
     /// Brings what the share is charged up to date.
-    pub(super) fn update_charges(&self) {
+    pub(crate) fn update_charges(&self) {
         let share = &self.context.share;
         let (connection, calls, output) = self.charged.get();
         if self.closed.get() {
@@ -529,7 +529,7 @@ impl ConnectionState {
 
     /// Whether memory is short, and the requests of this connection hold much of it. Its answers do
     /// not count: what comes next may be the windows that let them go.
-    pub(super) fn must_throttle_reads(&self) -> bool {
+    pub(crate) fn must_throttle_reads(&self) -> bool {
         let (connection, calls, _) = self.charged.get();
         connection + calls > CONNECTION_THROTTLE_BYTES
             && self.context.share.pressure() >= Pressure::ThrottleReads
@@ -543,7 +543,7 @@ impl ConnectionState {
     }
 
     /// Whether this connection holds much although there is no memory left.
-    pub(super) fn rejects_all_calls(&self) -> bool {
+    pub(crate) fn rejects_all_calls(&self) -> bool {
         // What it let go of with its last bytes is not accounted yet.
         self.is_over_budget() && {
             self.update_charges();
@@ -553,14 +553,14 @@ impl ConnectionState {
 
     /// Whether it has enough requests that are not gRPC: each has a whole answer made, however
     /// little of it the client reads.
-    pub(super) fn is_at_http_limit(&self) -> bool {
+    pub(crate) fn is_at_http_limit(&self) -> bool {
         self.http_calls_open.get() >= HTTP_CALLS_MAX
             || self.http.borrow().buffered_bytes() >= HTTP_RESPONSES_BYTES_MAX
     }
 
     /// Whether so much waits for the socket that the connection is not read: its client does not
     /// read either.
-    pub(super) fn has_output_backpressure(&self) -> bool {
+    pub(crate) fn has_output_backpressure(&self) -> bool {
         let low_memory = self.context.share.pressure() >= Pressure::ShrinkBuffers;
         let limit = if low_memory {
             OUTPUT_BACKPRESSURE_LOW_MEMORY_BYTES
@@ -571,12 +571,12 @@ impl ConnectionState {
     }
 
     /// Whether the header lists of open calls leave no room for more.
-    pub(super) fn is_at_header_limit(&self) -> bool {
+    pub(crate) fn is_at_header_limit(&self) -> bool {
         self.head_bytes.get() > HEADS_PER_CONNECTION_BYTES_MAX
     }
 
     /// Whether a stream may queue more.
-    pub(super) fn has_capacity(&self, call: &CallState) -> bool {
+    pub(crate) fn has_capacity(&self, call: &CallState) -> bool {
         let low_memory = self.context.share.pressure() >= Pressure::ShrinkBuffers;
         let limit =
             if low_memory { STREAM_QUEUE_LOW_MEMORY_BYTES } else { call.queue_bytes_max.get() };
@@ -645,7 +645,7 @@ impl ConnectionState {
 
 impl Inbox {
     /// How a call ends whose single request will never be whole.
-    pub(super) fn truncation_status(&self) -> Status {
+    pub(crate) fn truncation_status(&self) -> Status {
         self.assembler.truncation_status()
     }
 
@@ -661,14 +661,14 @@ impl Inbox {
 }
 
 impl CallState {
-    pub(super) fn wake_receiver(&self) {
+    pub(crate) fn wake_receiver(&self) {
         let waiter = self.waiters.borrow_mut().next.take();
         if let Some(waiter) = waiter {
             waiter.wake();
         }
     }
 
-    pub(super) fn wake_sender(&self) {
+    pub(crate) fn wake_sender(&self) {
         let waiter = self.waiters.borrow_mut().capacity.take();
         if let Some(waiter) = waiter {
             waiter.wake();
@@ -692,7 +692,7 @@ impl Request {
     }
 
     /// The RPC it calls.
-    pub(super) fn method(&self) -> Option<&'static Method> {
+    pub(crate) fn method(&self) -> Option<&'static Method> {
         match &self.kind {
             crate::grpc::Kind::Call { method, .. } => Some(method),
             _ => None,
@@ -700,7 +700,7 @@ impl Request {
     }
 
     /// The content type of the answer, where it is not the plain one.
-    pub(super) fn content_type(&self) -> Option<&Bytes> {
+    pub(crate) fn content_type(&self) -> Option<&Bytes> {
         match &self.kind {
             crate::grpc::Kind::Call { content_type, .. } => content_type.as_ref(),
             _ => None,
@@ -714,7 +714,7 @@ fn charged_bytes(message: &Result<Message, Status>) -> usize {
 }
 
 /// The block that ends a call: trailers, or headers and trailers in one.
-pub(super) fn end_block(call: &CallState, status: &Status) -> Bytes {
+pub(crate) fn end_block(call: &CallState, status: &Status) -> Bytes {
     if call.headers_sent.get() {
         respond::trailers(status)
     } else {

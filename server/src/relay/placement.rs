@@ -4,18 +4,18 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use ringbolt_io::mailbox::{self, SendError};
 use ringbolt_io::{Detached, Io, Stream};
 
-use super::listen::Connections;
+use super::{Channel, ConnectionId, Home, Proxy, RelayRequest};
 use crate::budget::BudgetShare;
-use crate::config::Config;
-use crate::connection::relay::{Channel, ConnectionId, Home, Proxy, RelayRequest};
-use crate::connection::{ClientInfo, Connection, HttpService, ListenerContext, message_bytes_max};
-use crate::http1::HttpServer;
-use crate::log;
+use crate::connection::{Connection, Connections};
 use crate::metrics::rpc::RpcMetrics;
+use crate::rpc::{ClientInfo, HttpService, ListenerContext};
+use crate::web::HttpServer;
+use crate::{http2, log};
 
 /// What comes to a shard from the home of a keyspace.
 pub enum Handoff {
@@ -99,6 +99,22 @@ impl Placement {
     }
 }
 
+/// How a shard serves the connections that other shards hand to it.
+pub struct RemoteSettings {
+    /// Size of each keyspace's share of the memory budget on this shard.
+    pub share_bytes: usize,
+    /// Size of the largest request message.
+    pub message_bytes_max: usize,
+    /// Stream and keepalive limits.
+    pub http2: http2::Limits,
+    /// Whether the client port also serves the HTTP endpoints.
+    pub serves_http: bool,
+    /// `--metrics=extensive`.
+    pub metrics_extensive: bool,
+    /// Unary calls that take longer are logged.
+    pub slow_call: Duration,
+}
+
 /// A keyspace whose home is elsewhere.
 struct RemoteKeyspace {
     proxy: Rc<Proxy>,
@@ -117,18 +133,18 @@ impl RemoteKeyspaces {
     pub async fn receive(
         self: Rc<Self>,
         io: Io,
-        config: Config,
+        settings: RemoteSettings,
         handoffs: mailbox::Receiver<Handoff>,
     ) {
         // Receipt: a lane or a connection from another shard.
         while let Some(handoff) = handoffs.receive().await {
             match handoff {
                 Handoff::Channel { keyspace, to_home } => {
-                    let rpcs = RpcMetrics::new(config.metrics_extensive);
-                    let slow = config.warning_unary_request_duration;
-                    let share = BudgetShare::new(super::share_bytes(&config).1);
+                    let rpcs = RpcMetrics::new(settings.metrics_extensive);
+                    let slow = settings.slow_call;
+                    let share = BudgetShare::new(settings.share_bytes);
                     let proxy = Proxy::open(&io, to_home, rpcs, share.clone(), slow);
-                    let context = remote_context(&io, &config, &proxy, share);
+                    let context = remote_context(&io, &settings, &proxy, share);
                     let remote = RemoteKeyspace { proxy, connections: Rc::default(), context };
                     self.keyspaces.borrow_mut().insert(keyspace, Rc::new(remote));
                 }
@@ -192,17 +208,16 @@ impl RemoteKeyspace {
 /// What is served on connections of a keyspace whose home is elsewhere.
 fn remote_context(
     io: &Io,
-    config: &Config,
+    settings: &RemoteSettings,
     proxy: &Rc<Proxy>,
     share: Rc<BudgetShare>,
 ) -> ListenerContext {
-    let web: Rc<dyn HttpService> = HttpServer::away(io, proxy.clone());
-    let request_bytes = usize::try_from(config.limits.max_request_bytes).unwrap_or(usize::MAX);
+    let web: Rc<dyn HttpService> = HttpServer::new(io, proxy.clone());
     ListenerContext {
         service: proxy.service(0),
-        web: config.listen_client_http_urls.is_empty().then_some(web),
-        http2: super::shard::http2_limits(config),
+        web: settings.serves_http.then_some(web),
+        http2: settings.http2.clone(),
         share,
-        message_bytes_max: message_bytes_max(request_bytes),
+        message_bytes_max: settings.message_bytes_max,
     }
 }

@@ -8,7 +8,7 @@ use ringbolt_io::{Io, mailbox};
 
 /// Values for one mailbox of another shard. They leave after the tasks that are ready now, in one
 /// batch.
-pub(super) struct Outbox<T> {
+pub(crate) struct Outbox<T> {
     batch: RefCell<Vec<T>>,
     notify: Notify,
     closing: Cell<bool>,

@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use ringbolt_io::Io;
 
-use super::parse::Request;
-use super::response::{PLAIN, Response};
 use super::status::{Alarm, StatusSource};
+use crate::http::{PLAIN, Request, Response};
 use crate::log;
 
 const LIVEZ: &[&str] = &["serializable_read"];

@@ -17,34 +17,29 @@
 //!   wake-up.
 
 mod home;
-mod outbox;
+mod placement;
 mod proxy;
 
 use bytes::Bytes;
 use ringbolt_io::{Io, MonoTime, mailbox};
 use ringbolt_proto::method::Method;
 
-pub(super) use self::home::RemoteCall;
 pub use self::home::{Channel, Home};
+pub use self::placement::{Handoff, Placement, RemoteKeyspaces, RemoteSettings, RemoteShard};
 pub use self::proxy::{Proxy, ProxyService};
 
 use crate::budget::Usage;
 use crate::grpc::{Code, Status};
-use crate::http1::parse::Request;
-use crate::http1::response::Response;
+use crate::http::Request;
 use crate::limits::DISPATCH_TIME_SLICE;
 use crate::metrics::rpc::RpcMetrics;
+use crate::rpc::remote::{CallId, ForwardedMetadata, RelayResponse};
 
-/// Names a call of a lane while it lasts.
-pub type CallId = u32;
 /// Names a connection of a lane, and no later one.
 pub type ConnectionId = u64;
 
 /// Metadata that the services read, and that therefore crosses.
-pub(super) const FORWARDED_FIELDS: [&str; 3] = ["token", "authorization", "hasleader"];
-/// Fields that crossed, with their values.
-pub type ForwardedMetadata = Vec<(&'static str, Bytes)>;
-
+const FORWARDED_FIELDS: [&str; 3] = ["token", "authorization", "hasleader"];
 /// Lets others have their turn while a large batch from another shard is taken: it may begin
 /// hundreds of lists, or bring the event of ten thousand watchers.
 struct TimeSlice<'a> {
@@ -99,27 +94,4 @@ pub enum RelayRequest {
     LowMemory(bool),
     /// A connection has ended.
     Closed(ConnectionId),
-}
-
-/// What the home tells the shard of a connection.
-pub enum RelayResponse {
-    /// The answer of a unary call. The call is over.
-    Unary(CallId, Result<Bytes, Status>),
-    /// Payload of a streaming answer; with `total`, the first piece of a message of that size.
-    Chunk {
-        /// Which call.
-        call: CallId,
-        /// Size of the message that begins.
-        total: Option<usize>,
-        /// The payload.
-        bytes: Bytes,
-    },
-    /// The end of any other call. The call is over.
-    End(CallId, Status),
-    /// A message of the client has been taken.
-    Consumed(CallId),
-    /// The answer of a request that is not gRPC.
-    Http(CallId, Box<Response>),
-    /// Asks for [`Asked::Counts`].
-    CollectCounts,
 }

@@ -30,7 +30,7 @@ pub struct HttpResponder {
 }
 
 impl HttpCall {
-    pub(super) fn new(state: &Rc<ConnectionState>, call: &Rc<CallState>) -> HttpCall {
+    pub(crate) fn new(state: &Rc<ConnectionState>, call: &Rc<CallState>) -> HttpCall {
         HttpCall {
             head: call.request.head.clone(),
             body: state.take_body(call),

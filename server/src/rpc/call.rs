@@ -12,7 +12,7 @@ use ringbolt_proto::method::Method;
 use smallvec::SmallVec;
 
 use super::bundle::{self, Bundle};
-use super::relay::{ForwardedMetadata, RemoteCall};
+use super::remote::{ForwardedMetadata, RemoteCall};
 use super::state::{CallState, ConnectionState, Waiters, end_block};
 use super::{CallEvent, ClientInfo};
 use crate::grpc::framing::{PREFIX_BYTES, prefix};
@@ -75,7 +75,7 @@ struct Local {
 }
 
 impl Call {
-    pub(super) fn new(
+    pub(crate) fn new(
         state: &Rc<ConnectionState>,
         call: &Rc<CallState>,
         method: &'static Method,
@@ -104,12 +104,12 @@ impl Metadata {
         self.field(name).map(|value| &value[..])
     }
 
-    pub(super) fn forwarded(fields: ForwardedMetadata) -> Metadata {
+    pub(crate) fn forwarded(fields: ForwardedMetadata) -> Metadata {
         Metadata(MetadataSource::Remote(Rc::new(fields)))
     }
 
     /// The first value of a field as shared bytes.
-    pub(super) fn field(&self, name: &str) -> Option<&Bytes> {
+    pub(crate) fn field(&self, name: &str) -> Option<&Bytes> {
         match &self.0 {
             MetadataSource::Local(request) => request.head.get(name),
             MetadataSource::Remote(forwarded) => {
@@ -142,7 +142,7 @@ impl Metadata {
 }
 
 impl Requests {
-    pub(super) fn remote(call: Rc<RemoteCall>) -> Requests {
+    pub(crate) fn remote(call: Rc<RemoteCall>) -> Requests {
         Requests(Endpoint::Remote(call))
     }
 
@@ -222,7 +222,7 @@ impl From<StreamClosed> for SendError {
 }
 
 impl Responder {
-    pub(super) fn remote(call: Rc<RemoteCall>) -> Responder {
+    pub(crate) fn remote(call: Rc<RemoteCall>) -> Responder {
         Responder(Endpoint::Remote(call))
     }
 
@@ -425,7 +425,7 @@ impl Responder {
 
     /// Has [`super::Service::gone`] called with `mark` when the call is gone: cheaper than a task
     /// that waits for it.
-    pub(super) fn set_tag(&self, tag: u32) {
+    pub(crate) fn set_tag(&self, tag: u32) {
         if let Endpoint::Local(local) = &self.0 {
             local.call.tag.set(Some(tag));
         }
@@ -455,7 +455,7 @@ impl Responder {
     }
 
     /// Sends payload; with `total`, the first piece of a message of that size.
-    pub(super) fn send_chunk(
+    pub(crate) fn send_chunk(
         &self,
         total: Option<usize>,
         bytes: Bytes,

@@ -1,0 +1,223 @@
+//! The side of the keyspace: calls that came from other shards, run by the same handlers.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+
+use ringbolt_io::local::{Promise, receipt};
+use ringbolt_io::{Io, mailbox};
+
+use super::{CallStart, ConnectionId, RelayRequest, TimeSlice};
+use crate::budget::Usage;
+use crate::http::Response;
+use crate::limits::RELAY_MAILBOX_MAX;
+use crate::metrics::rpc::RpcMetrics;
+use crate::rpc::outbox::Outbox;
+use crate::rpc::remote::{RelayResponse, RemoteCalls};
+use crate::rpc::{Call, ClientInfo, Metadata, Requests, Responder, Service};
+use crate::web::{Handler, Router};
+
+/// A keyspace that other shards have connections of.
+pub struct Home {
+    io: Io,
+    service: Rc<dyn Service>,
+    rpcs: Rc<RpcMetrics>,
+    channels: RefCell<Vec<Rc<Channel>>>,
+}
+
+/// What joins a keyspace to one other shard.
+pub struct Channel {
+    io: Io,
+    service: Rc<dyn Service>,
+    rpcs: Rc<RpcMetrics>,
+    calls: Rc<RemoteCalls>,
+    clients: RefCell<BTreeMap<ConnectionId, Rc<ClientInfo>>>,
+    next_connection: Cell<ConnectionId>,
+    count_requests: RefCell<VecDeque<Promise<()>>>,
+    /// What its share held when it was last counted.
+    usage: Cell<Usage>,
+    finished: Cell<bool>,
+}
+
+impl Home {
+    /// A home whose calls are answered by `service`; calls of other shards are added to `rpcs`.
+    #[must_use]
+    pub fn new(io: &Io, service: Rc<dyn Service>, rpcs: Rc<RpcMetrics>) -> Rc<Home> {
+        Rc::new(Home { io: io.clone(), service, rpcs, channels: RefCell::default() })
+    }
+
+    /// Opens a lane; the sender is for the [`super::Proxy`] on the other shard. `desk` answers its
+    /// requests that are not gRPC.
+    pub fn open(&self, router: Option<Rc<Router>>) -> (Rc<Channel>, mailbox::Sender<RelayRequest>) {
+        let (sender, inbox) = mailbox::mailbox(&self.io, RELAY_MAILBOX_MAX);
+        let channel = Rc::new(Channel {
+            io: self.io.clone(),
+            service: self.service.clone(),
+            rpcs: self.rpcs.clone(),
+            calls: Rc::default(),
+            clients: RefCell::default(),
+            next_connection: Cell::new(0),
+            count_requests: RefCell::default(),
+            usage: Cell::default(),
+            finished: Cell::new(false),
+        });
+        self.channels.borrow_mut().push(channel.clone());
+        self.io.spawn("relay lane", serve(channel.clone(), router, inbox));
+        (channel, sender)
+    }
+
+    /// Whether a call of another shard that has one answer waits for it.
+    #[must_use]
+    pub fn has_pending_responses(&self) -> bool {
+        self.channels().iter().any(|channel| channel.calls.has_pending_responses())
+    }
+
+    /// Connections that live on other shards.
+    #[must_use]
+    pub fn connections_open(&self) -> usize {
+        self.channels().iter().map(|channel| channel.connections_open()).sum()
+    }
+
+    /// What the shares of other shards held at the last `gather`.
+    #[must_use]
+    pub fn usage(&self) -> Usage {
+        let channels = self.channels();
+        std::array::from_fn(|owner| channels.iter().map(|channel| channel.usage.get()[owner]).sum())
+    }
+
+    /// The most that one of them held.
+    #[must_use]
+    pub fn usage_max(&self) -> usize {
+        self.channels().iter().map(|channel| channel.usage.get().iter().sum()).max().unwrap_or(0)
+    }
+
+    /// Whether a lane still leads somewhere.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        self.channels().iter().any(|channel| !channel.finished.get())
+    }
+
+    /// Waits until everything the other shards have counted is in `rpcs`.
+    pub async fn collect_counts(&self) {
+        for channel in self.channels() {
+            if !channel.calls.is_connected() {
+                continue;
+            }
+            let (promise, counted) = receipt();
+            channel.count_requests.borrow_mut().push_back(promise);
+            channel.calls.send(RelayResponse::CollectCounts);
+            // Receipt: the other shard's counts, or its end.
+            let _gone_is_counted_too = counted.await;
+        }
+    }
+
+    fn channels(&self) -> Vec<Rc<Channel>> {
+        self.channels.borrow().clone()
+    }
+}
+
+impl Channel {
+    /// Notes a connection that goes to the other shard; its number goes with it.
+    pub fn register(&self, client: ClientInfo) -> ConnectionId {
+        let id = self.next_connection.get();
+        self.next_connection.set(id + 1);
+        self.clients.borrow_mut().insert(id, Rc::new(client));
+        id
+    }
+
+    /// Forgets a connection that could not go.
+    pub fn unregister(&self, connection: ConnectionId) {
+        self.clients.borrow_mut().remove(&connection);
+    }
+
+    /// Connections that went to the other shard and have not ended.
+    #[must_use]
+    pub fn connections_open(&self) -> usize {
+        self.clients.borrow().len()
+    }
+
+    fn on_request(self: &Rc<Self>, request: RelayRequest, router: Option<&Rc<Router>>) {
+        match request {
+            RelayRequest::Connect(sender) => self.calls.connect(Outbox::new(&self.io, sender)),
+            RelayRequest::Call(start) => self.start_call(start),
+            RelayRequest::Message(call, message) => {
+                if let Some(call) = self.calls.get(call) {
+                    call.push_message(message);
+                }
+            }
+            RelayRequest::HalfClose(call) => {
+                if let Some(call) = self.calls.get(call) {
+                    call.half_close();
+                }
+            }
+            RelayRequest::Cancel(call, code) => {
+                if let Some(call) = self.calls.get(call) {
+                    call.cancel(code);
+                }
+            }
+            RelayRequest::Credit(call, bytes, chunks) => {
+                if let Some(call) = self.calls.get(call) {
+                    call.add_credit(bytes, chunks);
+                }
+            }
+            RelayRequest::Http(call, request) => {
+                let (channel, router) = (self.clone(), router.cloned());
+                self.io.spawn("relay request", async move {
+                    let response = match router {
+                        Some(router) => router.handle(&request).await,
+                        None => Response::not_found(),
+                    };
+                    channel.calls.send(RelayResponse::Http(call, Box::new(response)));
+                });
+            }
+            RelayRequest::LowMemory(low_memory) => self.calls.low_memory.set(low_memory),
+            RelayRequest::Counts(counts, usage) => {
+                self.rpcs.merge(&counts);
+                self.usage.set(usage);
+                let promise = self.count_requests.borrow_mut().pop_front();
+                if let Some(promise) = promise {
+                    promise.fulfil(());
+                }
+            }
+            RelayRequest::Closed(connection) => {
+                self.clients.borrow_mut().remove(&connection);
+            }
+        }
+    }
+
+    fn start_call(self: &Rc<Self>, start: CallStart) {
+        let CallStart { call, connection, method, metadata, deadline, request } = start;
+        let client = self.clients.borrow().get(&connection).cloned();
+        let remote = self.calls.open(call, method.mode, request);
+        let call = Call {
+            method,
+            metadata: Metadata::forwarded(metadata),
+            deadline,
+            client: client.expect("a connection has no calls after its end"),
+            requests: Requests::remote(remote.clone()),
+            responder: Responder::remote(remote),
+        };
+        self.service.clone().call(call);
+    }
+}
+
+/// Serves a lane until the other shard has gone.
+async fn serve(
+    channel: Rc<Channel>,
+    router: Option<Rc<Router>>,
+    inbox: mailbox::Receiver<RelayRequest>,
+) {
+    let mut batch = Vec::new();
+    // Receipt: the other shard has something to ask.
+    while inbox.receive_all(&mut batch).await {
+        let mut slice = TimeSlice::new(&channel.io);
+        for request in batch.drain(..) {
+            channel.on_request(request, router.as_ref());
+            slice.yield_if_expired().await;
+        }
+    }
+    channel.finished.set(true);
+    channel.count_requests.borrow_mut().clear();
+    channel.clients.borrow_mut().clear();
+    channel.calls.close();
+}

@@ -1,0 +1,173 @@
+//! HTTP endpoints that are not gRPC, over HTTP/1.1 and HTTP/2.
+//!
+//! One connection is one task: read, parse, answer, write, again. Requests that were sent ahead
+//! wait in the receive buffer, which holds one head and one read at most, so a client that
+//! pipelines is slowed down by its own socket. What is held for a request and its answer is charged
+//! to the memory budget.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use ringbolt_io::{Io, Stream};
+
+use super::limits::{IDLE_TIME_MAX, REQUEST_TIME_MAX, WRITE_TIME_MAX};
+use crate::budget::{BudgetShare, Charge, Owner, Pressure};
+use crate::connection::{LINGER, linger};
+use crate::http::{Request, Response, target};
+use crate::http1::parse::{Parser, Progress};
+use crate::http1::response;
+use crate::limits::CLOSE_TIME_MAX;
+use crate::rpc::{HttpCall, HttpService, LocalFuture};
+
+/// Computes HTTP responses: the router on the home shard, the relay's proxy on any other shard.
+pub trait Handler: 'static {
+    /// Returns the response to `request`. A failure is a response with an error status.
+    fn handle(&self, request: &Request) -> impl Future<Output = Response>;
+}
+
+/// Serves the HTTP connections of one kind of port of one keyspace, on one shard.
+pub struct HttpServer<H> {
+    io: Io,
+    handler: Rc<H>,
+}
+
+impl<H: Handler> HttpServer<H> {
+    /// Creates a server that passes each request to `handler`.
+    #[must_use]
+    pub fn new(io: &Io, handler: Rc<H>) -> Rc<HttpServer<H>> {
+        Rc::new(HttpServer { io: io.clone(), handler })
+    }
+
+    /// Serves a connection until it ends. `received` holds what was already read; what its client
+    /// makes it hold beside the connection itself is charged to `share`.
+    pub async fn serve(&self, stream: &Stream, mut received: Vec<u8>, share: &Rc<BudgetShare>) {
+        let mut charge = Charge::new(share, Owner::Connections, 0);
+        let mut continued = false;
+        // When the first byte of a head was there.
+        let mut began = None;
+        let mut parser = Parser::default();
+        loop {
+            match parser.parse(&mut received) {
+                Progress::Complete(request) => {
+                    (continued, began, parser) = (false, None, Parser::default());
+                    charge.set(received.capacity() + request.memory_bytes());
+                    if !self.respond(stream, &request, share).await {
+                        return;
+                    }
+                }
+                Progress::Invalid(refusal) => {
+                    let has_more = matches!(refusal.status, 413 | 431);
+                    let refusal = vec![response::encode_error(refusal)];
+                    // Bytes: the last words; the connection ends either way.
+                    let _ = self.io.timeout(WRITE_TIME_MAX, stream.write(refusal)).await;
+                    if has_more {
+                        // Closed while the client still sends, it would not hear why.
+                        linger(&self.io, stream, LINGER).await;
+                    }
+                    return;
+                }
+                Progress::Incomplete(expects_continue) => {
+                    if expects_continue && !std::mem::replace(&mut continued, true) {
+                        let go_on = vec![Bytes::from_static(b"HTTP/1.1 100 Continue\r\n\r\n")];
+                        let sent = self.io.timeout(WRITE_TIME_MAX, stream.write(go_on)).await;
+                        if !matches!(sent, Some(Ok(()))) {
+                            return;
+                        }
+                    }
+                    charge.set(received.capacity() + parser.memory_bytes());
+                    if charge.bytes() > 0 && share.pressure() >= Pressure::RejectConnections {
+                        // As new connections: there is no room for what does not come whole.
+                        return;
+                    }
+                    let now = self.io.now();
+                    let limit = if parser.has_head() {
+                        REQUEST_TIME_MAX
+                    } else if received.is_empty() {
+                        IDLE_TIME_MAX
+                    } else {
+                        // The whole head, however many pieces it comes in.
+                        let until = *began.get_or_insert(now) + REQUEST_TIME_MAX;
+                        until.since(now)
+                    };
+                    // Bytes: more of the request.
+                    let read = self.io.timeout(limit, stream.read(received)).await;
+                    match read {
+                        Some((Ok(size), buffer)) if size > 0 => received = buffer,
+                        _ => return,
+                    }
+                }
+            }
+        }
+    }
+
+    /// Answers one request; false when the connection ends with it.
+    async fn respond(&self, stream: &Stream, request: &Request, share: &Rc<BudgetShare>) -> bool {
+        let response = match (request.method.as_str(), request.path.as_str()) {
+            // About the server, not about one of its paths.
+            ("OPTIONS", "*") => Response::empty(200),
+            _ => self.handler.handle(request).await,
+        };
+        let mut parts = response.encode(self.io.wall(), request);
+        let _charge = Charge::new(share, Owner::Output, parts.iter().map(Bytes::len).sum());
+        // Where there is no memory it is not left for long to a client that does not read.
+        let is_over = share.pressure() >= Pressure::RejectConnections;
+        let limit = if is_over { CLOSE_TIME_MAX } else { WRITE_TIME_MAX };
+        while !parts.is_empty() {
+            let rest = parts.split_off(parts.len().min(ringbolt_io::limits::SEND_SLICES_MAX));
+            // Bytes: a client that does not take its answer is left.
+            let sent = self.io.timeout(limit, stream.write(parts)).await;
+            if !matches!(sent, Some(Ok(()))) {
+                return false;
+            }
+            parts = rest;
+        }
+        response.keeps_alive(request)
+    }
+
+    /// The answer to a request of HTTP/2.
+    async fn respond_http2(&self, call: HttpCall) {
+        let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+        let head = &call.head;
+        let (method, target) = (text(&head.method), text(&head.path));
+        let path = target::path(&method, &target);
+        let request = Request {
+            method,
+            target,
+            path: path.clone().unwrap_or_default(),
+            host: text(&head.authority),
+            fields: head.fields.iter().map(|(name, value)| (text(name), text(value))).collect(),
+            keep_alive: true,
+            is_http10: false,
+        };
+        let response = match path {
+            Some(_) => self.handler.handle(&request).await,
+            None => Response::plain(400, "400 Bad Request"),
+        };
+        let Response { status, fields, body, .. } = response;
+        let names: Vec<String> = fields.iter().map(|(name, _)| name.to_ascii_lowercase()).collect();
+        let date = response::date(self.io.wall());
+        let size = body.len().to_string();
+        let mut pairs: Vec<(&str, &str)> =
+            names.iter().zip(&fields).map(|(name, (_, value))| (&**name, &**value)).collect();
+        pairs.push(("date", &date));
+        pairs.push(("content-length", &size));
+        let body = if request.method == "HEAD" { Bytes::new() } else { body };
+        call.responder.respond(status, &pairs, body);
+    }
+}
+
+impl<H: Handler> HttpService for HttpServer<H> {
+    fn http1(
+        self: Rc<Self>,
+        stream: Stream,
+        received: Vec<u8>,
+        share: Rc<BudgetShare>,
+    ) -> LocalFuture {
+        Box::pin(async move { self.serve(&stream, received, &share).await })
+    }
+
+    fn call(self: Rc<Self>, call: HttpCall) {
+        let io = self.io.clone();
+        io.spawn("http2 request", async move { self.respond_http2(call).await });
+    }
+}
