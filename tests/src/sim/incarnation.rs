@@ -103,7 +103,7 @@ impl<S: Store> Run<S> {
                 // Of one block or of several, which can be torn.
                 let bytes_min = if self.rng.below(4) == 0 { 1 } else { 8192 };
                 let others = self.rng.below(12);
-                self.world.crash_at_write(self.machine, (bytes_min, others), kind);
+                self.world.crash_at_write(self.machine, bytes_min, others, kind);
                 self.run_for(self.pace.load_timeout())?;
                 self.count_if_dead(Fault::CrashAtWrite);
             }

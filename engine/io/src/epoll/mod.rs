@@ -13,19 +13,19 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 
 use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;
 
-use crate::driver::{BulkPlane, Done, Driver, FsCall, HandleId, Op, RemoteWaker, Token};
+use crate::driver::{BulkPlane, Done, Driver, HandleId, Op, RemoteWaker, Token};
 use crate::limits::{CONNECT_RETRY, DISK_THREADS_MAX, EPOLL_EVENTS_MAX};
 use crate::net::{Address, ListenOptions};
-use crate::system::clock::{self, SeededRng};
+use crate::system::clock::{self, NO_WAIT, SeededRng};
 use crate::system::cpu_yield::CpuYield;
-use crate::system::files::{self, SharedFile};
-use crate::system::handles::Handles;
-use crate::system::pool::{Completions, JobOutput, Pool};
+use crate::system::files;
+use crate::system::handles::{self, Handles};
+use crate::system::helpers::Helpers;
+use crate::system::pool::{JobOutput, Pool};
 use crate::system::sockets::{Blocking, bad_handle, listen};
 use crate::system::wake::Wakeup;
 use crate::time::{MonoTime, WallTime};
@@ -37,9 +37,7 @@ const WAKE_DATA: u64 = u64::MAX;
 
 /// The driver. Lives on its shard's thread.
 pub struct Epoll {
-    wakeup: Arc<Wakeup>,
     waker: RemoteWaker,
-    completions: Arc<Completions>,
     random: SeededRng,
     cpu_yield: CpuYield,
     state: RefCell<State>,
@@ -53,21 +51,15 @@ struct State {
     /// Connections to full Unix sockets, to be tried again.
     retries: Vec<HandleId>,
     ready: Vec<(Token, Done)>,
-    await_wake: Option<Token>,
     events: Vec<epoll::Event>,
     scratch: Vec<u8>,
     /// False once the system has refused a timeout finer than milliseconds.
     fine_timeouts: bool,
     disk: Pool,
-    control: Pool,
+    helpers: Helpers,
 }
 
-enum Entry {
-    File(SharedFile),
-    Stream(StreamState),
-    Listener(ListenerState),
-    Connecting(ConnectState),
-}
+type Entry = handles::Entry<StreamState, ListenerState, ConnectState>;
 
 impl Epoll {
     /// A driver on the calling thread.
@@ -79,41 +71,26 @@ impl Epoll {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let data = epoll::EventData::new_u64(WAKE_DATA);
         epoll::add(&epoll, wakeup.event(), data, epoll::EventFlags::IN | epoll::EventFlags::ET)?;
-        let completions = Completions::new(wakeup.clone());
-        let ring = wakeup.clone();
+        let helpers = Helpers::new(wakeup);
+        let waker = helpers.remote_waker();
         let state = State {
             epoll,
             handles: Handles::new(),
             waiting: HashMap::new(),
             retries: Vec::new(),
             ready: Vec::new(),
-            await_wake: None,
             events: Vec::with_capacity(EPOLL_EVENTS_MAX),
             scratch: vec![0; crate::limits::READ_BYTES_MAX],
             fine_timeouts: true,
-            disk: Pool::new("ringbolt-disk", DISK_THREADS_MAX, completions.clone()),
-            control: Pool::new("ringbolt-file", 1, completions.clone()),
+            disk: helpers.new_pool("ringbolt-disk", DISK_THREADS_MAX),
+            helpers,
         };
         Ok(Epoll {
-            wakeup,
-            waker: Arc::new(move || ring.notify()),
-            completions,
+            waker,
             random: SeededRng::new(seed),
             cpu_yield: CpuYield::new(),
             state: RefCell::new(state),
         })
-    }
-
-    /// Moves every answer there is into `done`.
-    fn collect(&self, state: &mut State, done: &mut Vec<(Token, Done)>) {
-        done.append(&mut state.ready);
-        for (token, output) in self.completions.take() {
-            done.push((token, state.finish(output)));
-        }
-        if state.await_wake.is_some() && self.wakeup.take() {
-            let token = state.await_wake.take().expect("looked at in the line above");
-            done.push((token, Done::Woken));
-        }
     }
 }
 
@@ -132,22 +109,16 @@ impl Driver for Epoll {
 
     fn park(&self, until: Option<MonoTime>, done: &mut Vec<(Token, Done)>) {
         let state = &mut *self.state.borrow_mut();
-        self.collect(state, done);
+        state.collect(done);
         let mut wait = state.wait_timeout(until);
         if !done.is_empty() {
             wait = Some(NO_WAIT);
         }
-        if wait != Some(NO_WAIT) {
-            self.wakeup.begin_park();
-            if self.wakeup.is_notified() || !self.completions.is_empty() {
-                wait = Some(NO_WAIT);
-            }
-        }
-        state.wait(wait);
-        self.wakeup.end_park();
+        state.wait(state.helpers.begin_park(wait));
+        state.helpers.end_park();
         state.drive_events();
         state.retry_connects();
-        self.collect(state, done);
+        state.collect(done);
     }
 
     fn close(&self, handle: HandleId) {
@@ -166,8 +137,12 @@ impl Driver for Epoll {
         self.state.borrow_mut().adopt(socket.into())
     }
 
-    fn listen(&self, address: &Address, how: &ListenOptions) -> io::Result<(HandleId, Address)> {
-        let bound = listen(address, how, Blocking::No)?;
+    fn listen(
+        &self,
+        address: &Address,
+        options: &ListenOptions,
+    ) -> io::Result<(HandleId, Address)> {
+        let bound = listen(address, options, Blocking::No)?;
         let address = bound.address.clone();
         let handle = self.state.borrow_mut().add_listener(bound)?;
         Ok((handle, address))
@@ -198,13 +173,11 @@ impl Driver for Epoll {
     }
 }
 
-const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
-
 impl State {
     fn submit(&mut self, token: Token, op: Op) {
         match op {
             Op::Write { file, buffer, offset, durability } => {
-                let Some(file) = self.file(file) else {
+                let Some(file) = self.handles.file(file) else {
                     return self.complete(token, Done::Written(Err(bad_handle()), buffer));
                 };
                 self.disk.run(Box::new(move || {
@@ -213,7 +186,7 @@ impl State {
                 }));
             }
             Op::Read { file, mut buffer, offset } => {
-                let Some(file) = self.file(file) else {
+                let Some(file) = self.handles.file(file) else {
                     return self.complete(token, Done::Read(Err(bad_handle()), buffer));
                 };
                 self.disk.run(Box::new(move || {
@@ -222,7 +195,7 @@ impl State {
                 }));
             }
             Op::Sync { file } => {
-                let Some(file) = self.file(file) else {
+                let Some(file) = self.handles.file(file) else {
                     return self.complete(token, Done::Synced(Err(bad_handle())));
                 };
                 self.disk.run(Box::new(move || {
@@ -230,45 +203,19 @@ impl State {
                     Some((token, JobOutput::Done(Done::Synced(result))))
                 }));
             }
-            Op::Fs(call) => self.call(token, call),
+            Op::Fs(call) => self.helpers.fs_call(token, call, &self.handles),
             Op::Accept { listener } => self.accept(token, listener),
             Op::Connect { address } => self.connect(token, &address),
             Op::Receive { stream, into } => self.receive(token, stream, into),
             Op::Send { stream, buffers } => self.send(token, stream, buffers),
-            Op::AwaitWake => {
-                assert!(self.await_wake.is_none(), "one AwaitWake is pending at a time");
-                self.await_wake = Some(token);
-            }
+            Op::AwaitWake => self.helpers.await_wake(token),
         }
     }
 
-    fn call(&mut self, token: Token, call: FsCall) {
-        let file = match &call {
-            FsCall::Lock(file) | FsCall::Truncate { file, .. } | FsCall::Allocate { file, .. } => {
-                self.file(*file)
-            }
-            _ => None,
-        };
-        self.control.run(Box::new(move || {
-            Some((token, JobOutput::Fs(files::execute(&call, file.as_ref()))))
-        }));
-    }
-
-    fn file(&self, handle: HandleId) -> Option<SharedFile> {
-        match self.handles.get(handle)? {
-            Entry::File(file) => Some(file.clone()),
-            _ => None,
-        }
-    }
-
-    /// Makes an answer of what a helper thread gave.
-    fn finish(&mut self, output: JobOutput) -> Done {
-        let outcome = match output {
-            JobOutput::Done(done) => return done,
-            JobOutput::Fs(outcome) => outcome,
-        };
-        let keep = |file| self.handles.insert(Entry::File(file));
-        Done::Fs(outcome.map(|outcome| outcome.into_result(keep)))
+    /// Moves all available completions into `done`.
+    fn collect(&mut self, done: &mut Vec<(Token, Done)>) {
+        done.append(&mut self.ready);
+        self.helpers.collect(&mut self.handles, done);
     }
 
     fn complete(&mut self, token: Token, done: Done) {
@@ -277,11 +224,7 @@ impl State {
 
     fn close(&mut self, handle: HandleId) {
         match self.handles.remove(handle) {
-            // Closing the last name of a removed file frees its blocks, which may take long.
-            Some(Entry::File(file)) => self.control.run(Box::new(move || {
-                drop(file);
-                None
-            })),
+            Some(Entry::File(file)) => self.helpers.close_file(file),
             Some(Entry::Stream(stream)) => self.close_stream(stream),
             Some(Entry::Listener(listener)) => self.close_listener(listener),
             Some(Entry::Connecting(connecting)) => self.abort_connect(connecting),

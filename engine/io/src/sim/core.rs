@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::clock::Clock;
-use super::disk::{FileSystem, Injection, Loss};
+use super::disk::{FileSystem, FileWrite, Injection, Loss};
 use super::limits::{CLOCK_READS_PER_LONG_WORK, SHORT_WORK_NS};
 use super::net::{NetEvent, Network};
 use super::rng::Rng;
@@ -212,7 +212,7 @@ impl Core {
         }
         self.trace.fold_all(&[self.now, shard.machine as u64, shard.shard as u64, token.0]);
         if let Op::Write { file, buffer, offset, .. } = &op {
-            self.observe_write(shard.machine, *file, (*offset, buffer));
+            self.observe_write(shard.machine, *file, *offset, buffer);
         }
         match op {
             Op::Accept { listener } => self.accept(shard, token, listener),
@@ -239,7 +239,7 @@ impl Core {
     }
 
     /// Shows a write to who watches, and ends the process with it in flight when that is due.
-    fn observe_write(&mut self, machine: usize, file: HandleId, (offset, bytes): (u64, &[u8])) {
+    fn observe_write(&mut self, machine: usize, file: HandleId, offset: u64, bytes: &[u8]) {
         let machine = &mut self.machines[machine];
         if let (Some(hook), Some(path)) = (&machine.on_write, machine.files.path_of(file)) {
             hook(path, offset, bytes);
@@ -421,8 +421,8 @@ impl DiskOp {
         let failed = self.injection == Injection::Fail;
         match self.op {
             Op::Write { file, buffer, offset, durability } => {
-                let place = (offset, &buffer[..]);
-                let result = files.write(file, place, durability, self.injection, rng);
+                let write = FileWrite { handle: file, offset, bytes: &buffer, durability };
+                let result = files.write(write, self.injection, rng);
                 Done::Written(result, buffer)
             }
             Op::Read { buffer, .. } if failed => {

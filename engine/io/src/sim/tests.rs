@@ -80,8 +80,8 @@ fn crash_after_ops_counts_operations() {
 /// also the one that never landed.
 #[test]
 fn crash_at_write_counts_writes_of_a_size() {
-    for others in 0..5 {
-        let (mut world, machines) = world_of(others, 1);
+    for skip in 0..5 {
+        let (mut world, machines) = world_of(skip, 1);
         let seen = Rc::new(Cell::new(0));
         let count = seen.clone();
         world.on_write(
@@ -92,13 +92,13 @@ fn crash_at_write_counts_writes_of_a_size() {
             }),
         );
         world.start(machines[0], busy);
-        world.crash_at_write(machines[0], (4097, 0), CrashKind::Power);
+        world.crash_at_write(machines[0], 4097, 0, CrashKind::Power);
         world.run_for(Duration::from_millis(50));
         assert!(world.is_running(machines[0]), "no write is that large");
         let before = seen.get();
-        world.crash_at_write(machines[0], (4096, others), CrashKind::Power);
+        world.crash_at_write(machines[0], 4096, skip, CrashKind::Power);
         assert!(world.run_until(LONG, |world| !world.is_running(machines[0])));
-        assert_eq!(seen.get(), before + others + 1);
+        assert_eq!(seen.get(), before + skip + 1);
     }
 }
 

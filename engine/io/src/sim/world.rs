@@ -130,10 +130,11 @@ impl World {
     pub fn crash_at_write(
         &mut self,
         machine: MachineId,
-        (bytes_min, others): (usize, u64),
+        bytes_min: usize,
+        skip: u64,
         kind: CrashKind,
     ) {
-        let due = CrashAtWrite { bytes_min, skip: others, kind };
+        let due = CrashAtWrite { bytes_min, skip, kind };
         self.core.borrow_mut().machines[machine.0].crash_at_write = Some(due);
     }
 

@@ -7,6 +7,9 @@ use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use crate::time::{MonoTime, WallTime};
 
+/// The timeout of a wait that only polls.
+pub(crate) const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
+
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 

@@ -3,8 +3,17 @@
 use slab::Slab;
 
 use crate::driver::HandleId;
+use crate::system::files::SharedFile;
 
 const INDEX_BITS: u32 = 32;
+
+/// The object behind a handle. Each driver supplies its own types for the socket states.
+pub(crate) enum Entry<S, L, C> {
+    File(SharedFile),
+    Stream(S),
+    Listener(L),
+    Connecting(C),
+}
 
 /// Entries under handles that are never used twice: the upper half of a handle counts insertions,
 /// so that a late event for a closed handle finds nothing.
@@ -39,6 +48,16 @@ impl<T> Handles<T> {
     pub(crate) fn remove(&mut self, handle: HandleId) -> Option<T> {
         self.get(handle)?;
         Some(self.entries.remove(split(handle).0).1)
+    }
+}
+
+impl<S, L, C> Handles<Entry<S, L, C>> {
+    /// Returns the open file behind `handle`, or `None` if it is closed or is a socket.
+    pub(crate) fn file(&self, handle: HandleId) -> Option<SharedFile> {
+        match self.get(handle)? {
+            Entry::File(file) => Some(file.clone()),
+            _ => None,
+        }
     }
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod clock;
 pub(crate) mod cpu_yield;
 pub(crate) mod files;
 pub(crate) mod handles;
+pub(crate) mod helpers;
 pub(crate) mod pool;
 pub(crate) mod purge;
 pub(crate) mod sockets;

@@ -19,19 +19,16 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
-
-use rustix::event::Timespec;
 
 use crate::disk::Durability;
-use crate::driver::{BulkPlane, Done, Driver, FsCall, HandleId, Op, RemoteWaker, Token};
+use crate::driver::{BulkPlane, Done, Driver, HandleId, Op, RemoteWaker, Token};
 use crate::limits::DIRECT_ALIGN_BYTES;
 use crate::net::{Address, ListenOptions};
-use crate::system::clock::{self, SeededRng};
+use crate::system::clock::{self, NO_WAIT, SeededRng};
 use crate::system::cpu_yield::CpuYield;
-use crate::system::files::{self, SharedFile, short_write};
-use crate::system::handles::Handles;
-use crate::system::pool::{Completions, JobOutput, Pool};
+use crate::system::files::short_write;
+use crate::system::handles::{self, Handles};
+use crate::system::helpers::Helpers;
 use crate::system::sockets::{Blocking, bad_handle, listen};
 use crate::system::wake::Wakeup;
 use crate::time::{MonoTime, WallTime};
@@ -42,13 +39,9 @@ pub(crate) use ring::SetupError;
 use ring::{Completion, Ring};
 use sockets::{ConnectState, ListenerState, StreamState};
 
-const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
-
 /// The driver. Lives on its shard's thread.
 pub struct Uring {
-    wakeup: Arc<Wakeup>,
     waker: RemoteWaker,
-    completions: Arc<Completions>,
     random: SeededRng,
     cpu_yield: CpuYield,
     state: RefCell<State>,
@@ -69,16 +62,10 @@ struct State {
     spare_batches: Vec<SendBatch>,
     reaped: Vec<Completion>,
     ready: Vec<(Token, Done)>,
-    await_wake: Option<Token>,
-    control: Pool,
+    helpers: Helpers,
 }
 
-enum Entry {
-    File(SharedFile),
-    Stream(StreamState),
-    Listener(ListenerState),
-    Connecting(ConnectState),
-}
+type Entry = handles::Entry<StreamState, ListenerState, ConnectState>;
 
 impl Uring {
     /// A driver on the calling thread; only this thread may use it.
@@ -89,7 +76,8 @@ impl Uring {
             .map_err(refused("io_uring_register of a buffer ring"))?;
         let wakeup = Wakeup::new().map_err(refused("eventfd"))?;
         ring.queue(Request::Wake { wakeup: wakeup.clone() });
-        let completions = Completions::new(wakeup.clone());
+        let helpers = Helpers::new(wakeup);
+        let waker = helpers.remote_waker();
         let state = State {
             ring,
             buffers,
@@ -100,30 +88,14 @@ impl Uring {
             spare_batches: Vec::new(),
             reaped: Vec::new(),
             ready: Vec::new(),
-            await_wake: None,
-            control: Pool::new("ringbolt-file", 1, completions.clone()),
+            helpers,
         };
-        let remote_wakeup = wakeup.clone();
         Ok(Uring {
-            wakeup,
-            waker: Arc::new(move || remote_wakeup.notify()),
-            completions,
+            waker,
             random: SeededRng::new(seed),
             cpu_yield: CpuYield::new(),
             state: RefCell::new(state),
         })
-    }
-
-    /// Moves every answer there is into `done`.
-    fn collect(&self, state: &mut State, done: &mut Vec<(Token, Done)>) {
-        done.append(&mut state.ready);
-        for (token, output) in self.completions.take() {
-            done.push((token, state.finish(output)));
-        }
-        if state.await_wake.is_some() && self.wakeup.take() {
-            let token = state.await_wake.take().expect("looked at in the line above");
-            done.push((token, Done::Woken));
-        }
     }
 }
 
@@ -143,21 +115,15 @@ impl Driver for Uring {
     fn park(&self, until: Option<MonoTime>, done: &mut Vec<(Token, Done)>) {
         let state = &mut *self.state.borrow_mut();
         state.submit_send_batches();
-        self.collect(state, done);
+        state.collect(done);
         let mut wait = until.map(|until| clock::timespec_until(clock::now(), until));
         if !done.is_empty() {
             wait = Some(NO_WAIT);
         }
-        if wait != Some(NO_WAIT) {
-            self.wakeup.begin_park();
-            if self.wakeup.is_notified() || !self.completions.is_empty() {
-                wait = Some(NO_WAIT);
-            }
-        }
-        state.ring.enter(wait);
-        self.wakeup.end_park();
+        state.ring.enter(state.helpers.begin_park(wait));
+        state.helpers.end_park();
         state.process_completions();
-        self.collect(state, done);
+        state.collect(done);
     }
 
     fn close(&self, handle: HandleId) {
@@ -176,8 +142,12 @@ impl Driver for Uring {
         self.state.borrow_mut().adopt(socket.into())
     }
 
-    fn listen(&self, address: &Address, how: &ListenOptions) -> io::Result<(HandleId, Address)> {
-        let bound = listen(address, how, Blocking::Yes)?;
+    fn listen(
+        &self,
+        address: &Address,
+        options: &ListenOptions,
+    ) -> io::Result<(HandleId, Address)> {
+        let bound = listen(address, options, Blocking::Yes)?;
         let address = bound.address.clone();
         let listener = Entry::Listener(ListenerState::new(bound));
         Ok((self.state.borrow_mut().handles.insert(listener), address))
@@ -217,7 +187,7 @@ impl Driver for Uring {
 impl State {
     fn submit(&mut self, token: Token, op: Op) {
         match op {
-            Op::Write { file, buffer, offset, durability } => match self.file(file) {
+            Op::Write { file, buffer, offset, durability } => match self.handles.file(file) {
                 Some(file) => {
                     let writing =
                         WriteRequest { token, file, buffer, offset, durability, written: 0 };
@@ -229,58 +199,32 @@ impl State {
                 }
                 None => self.complete(token, Done::Written(Err(bad_handle()), buffer)),
             },
-            Op::Read { file, buffer, offset } => match self.file(file) {
+            Op::Read { file, buffer, offset } => match self.handles.file(file) {
                 Some(file) => {
                     let reading = ReadRequest { token, file, buffer, offset, filled: 0 };
                     self.ring.queue(Request::Read(reading));
                 }
                 None => self.complete(token, Done::Read(Err(bad_handle()), buffer)),
             },
-            Op::Sync { file } => match self.file(file) {
+            Op::Sync { file } => match self.handles.file(file) {
                 Some(file) => {
                     self.ring.queue(Request::Sync { token, file });
                 }
                 None => self.complete(token, Done::Synced(Err(bad_handle()))),
             },
-            Op::Fs(call) => self.call(token, call),
+            Op::Fs(call) => self.helpers.fs_call(token, call, &self.handles),
             Op::Accept { listener } => self.accept(token, listener),
             Op::Connect { address } => self.connect(token, &address),
             Op::Receive { stream, into } => self.receive(token, stream, into),
             Op::Send { stream, buffers } => self.send(token, stream, buffers),
-            Op::AwaitWake => {
-                assert!(self.await_wake.is_none(), "one AwaitWake is pending at a time");
-                self.await_wake = Some(token);
-            }
+            Op::AwaitWake => self.helpers.await_wake(token),
         }
     }
 
-    fn call(&mut self, token: Token, call: FsCall) {
-        let file = match &call {
-            FsCall::Lock(file) | FsCall::Truncate { file, .. } | FsCall::Allocate { file, .. } => {
-                self.file(*file)
-            }
-            _ => None,
-        };
-        self.control.run(Box::new(move || {
-            Some((token, JobOutput::Fs(files::execute(&call, file.as_ref()))))
-        }));
-    }
-
-    fn file(&self, handle: HandleId) -> Option<SharedFile> {
-        match self.handles.get(handle)? {
-            Entry::File(file) => Some(file.clone()),
-            _ => None,
-        }
-    }
-
-    /// Makes an answer of what a helper thread gave.
-    fn finish(&mut self, output: JobOutput) -> Done {
-        let outcome = match output {
-            JobOutput::Done(done) => return done,
-            JobOutput::Fs(outcome) => outcome,
-        };
-        let keep = |file| self.handles.insert(Entry::File(file));
-        Done::Fs(outcome.map(|outcome| outcome.into_result(keep)))
+    /// Moves all available completions into `done`.
+    fn collect(&mut self, done: &mut Vec<(Token, Done)>) {
+        done.append(&mut self.ready);
+        self.helpers.collect(&mut self.handles, done);
     }
 
     fn complete(&mut self, token: Token, done: Done) {
@@ -289,11 +233,7 @@ impl State {
 
     fn close(&mut self, handle: HandleId) {
         match self.handles.remove(handle) {
-            // Closing the last name of a removed file frees its blocks, which may take long.
-            Some(Entry::File(file)) => self.control.run(Box::new(move || {
-                drop(file);
-                None
-            })),
+            Some(Entry::File(file)) => self.helpers.close_file(file),
             Some(Entry::Stream(stream)) => self.close_stream(stream),
             Some(Entry::Listener(listener)) => self.close_listener(listener),
             Some(Entry::Connecting(_)) => unreachable!("a connection has no handle before it is"),

@@ -17,6 +17,7 @@ use slab::Slab;
 
 use super::request::Request;
 use crate::limits::{RING_COMPLETIONS, RING_SUBMISSIONS};
+use crate::system::clock::NO_WAIT;
 
 /// User data of submissions whose completion nobody waits for. No slab index gets there.
 const IGNORED: u64 = u64::MAX;
@@ -158,7 +159,6 @@ impl Ring {
     /// the time is over. With a wait of zero it only polls, and makes no call when there is
     /// nothing to submit and nothing to collect.
     pub(super) fn enter(&mut self, wait: Option<Timespec>) {
-        const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
         let wait = if self.backlog.is_empty() { wait } else { Some(NO_WAIT) };
         let result = match wait {
             Some(NO_WAIT) => {

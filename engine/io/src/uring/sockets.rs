@@ -19,13 +19,14 @@ use socket2::Socket;
 
 use super::request::{PendingSend, Request, SendBatch};
 use super::ring::{Completion, adopt};
-use super::{Entry, NO_WAIT, State};
+use super::{Entry, State};
 use crate::driver::{Done, HandleId, Token};
 use crate::limits::{
     INBOX_BYTES_MAX, READ_BYTES_MAX, RING_BUFFER_BYTES, SEND_IMMEDIATE_BYTES, SEND_SLICES_MAX,
     SPARE_SEND_BATCHES_MAX,
 };
 use crate::net::Address;
+use crate::system::clock::NO_WAIT;
 use crate::system::sockets::{
     Blocking, Bound, SocketFile, bad_handle, cancelled, is_transient_accept_error, new_socket,
     prepare_accepted, socket_address,

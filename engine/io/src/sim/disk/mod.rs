@@ -134,6 +134,15 @@ pub(super) enum Injection {
     Misdirect,
 }
 
+/// The arguments of an `Op::Write`, with the buffer borrowed.
+#[derive(Clone, Copy)]
+pub(super) struct FileWrite<'a> {
+    pub(super) handle: HandleId,
+    pub(super) offset: u64,
+    pub(super) bytes: &'a [u8],
+    pub(super) durability: Durability,
+}
+
 struct Inode {
     content: Content,
     lock: Option<HandleId>,
@@ -363,12 +372,11 @@ impl FileSystem {
     /// Carries out a write whose moment has come.
     pub(super) fn write(
         &mut self,
-        handle: HandleId,
-        (offset, bytes): (u64, &[u8]),
-        durability: Durability,
+        write: FileWrite<'_>,
         injection: Injection,
         rng: &mut Rng,
     ) -> io::Result<()> {
+        let FileWrite { handle, offset, bytes, durability } = write;
         assert!(self.open[&handle].how.write, "a write through a file that was opened to read");
         if let Some(capacity) = self.faults.capacity_bytes {
             let growth = self.content(handle).growth_bytes(offset, bytes.len());

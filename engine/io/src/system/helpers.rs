@@ -1,0 +1,115 @@
+//! The part of a driver that deals with other threads: file system calls on a helper thread, the
+//! results of all helper threads, and remote wakeups. The epoll and io_uring drivers both use it.
+
+use std::sync::Arc;
+
+use rustix::event::Timespec;
+
+use crate::driver::{Done, FsCall, RemoteWaker, Token};
+use crate::system::clock::NO_WAIT;
+use crate::system::files::{self, SharedFile};
+use crate::system::handles::{Entry, Handles};
+use crate::system::pool::{Completions, JobOutput, Pool};
+use crate::system::wake::Wakeup;
+
+/// One shard's link to its helper threads and to threads that wake it. Lives on the shard's thread.
+pub(crate) struct Helpers {
+    wakeup: Arc<Wakeup>,
+    completions: Arc<Completions>,
+    /// The pending `Op::AwaitWake`.
+    await_wake: Option<Token>,
+    /// A single thread, so that file system calls and closes run in submission order.
+    fs_calls: Pool,
+}
+
+impl Helpers {
+    /// The driver must include the eventfd of `wakeup` in its waits.
+    pub(crate) fn new(wakeup: Arc<Wakeup>) -> Helpers {
+        let completions = Completions::new(wakeup.clone());
+        let fs_calls = Pool::new("ringbolt-file", 1, completions.clone());
+        Helpers { wakeup, completions, await_wake: None, fs_calls }
+    }
+
+    /// Creates another thread pool whose results are also returned by `collect`.
+    pub(crate) fn new_pool(&self, name: &'static str, threads_max: usize) -> Pool {
+        Pool::new(name, threads_max, self.completions.clone())
+    }
+
+    /// Creates the waker that completes a pending `Op::AwaitWake` from any thread.
+    pub(crate) fn remote_waker(&self) -> RemoteWaker {
+        let wakeup = self.wakeup.clone();
+        Arc::new(move || wakeup.notify())
+    }
+
+    /// Submits an `Op::AwaitWake`.
+    pub(crate) fn await_wake(&mut self, token: Token) {
+        assert!(self.await_wake.is_none(), "one AwaitWake is pending at a time");
+        self.await_wake = Some(token);
+    }
+
+    /// Submits an `Op::Fs`. A call on an open file finds that file in `handles`.
+    pub(crate) fn fs_call<S, L, C>(
+        &mut self,
+        token: Token,
+        call: FsCall,
+        handles: &Handles<Entry<S, L, C>>,
+    ) {
+        let file = match &call {
+            FsCall::Lock(file) | FsCall::Truncate { file, .. } | FsCall::Allocate { file, .. } => {
+                handles.file(*file)
+            }
+            _ => None,
+        };
+        self.fs_calls.run(Box::new(move || {
+            Some((token, JobOutput::Fs(files::execute(&call, file.as_ref()))))
+        }));
+    }
+
+    /// Closes a file on the helper thread: the last close of an unlinked file frees its blocks,
+    /// which can take long.
+    pub(crate) fn close_file(&mut self, file: SharedFile) {
+        self.fs_calls.run(Box::new(move || {
+            drop(file);
+            None
+        }));
+    }
+
+    /// Appends the results of helper threads to `done`, then a pending remote wakeup. Files that
+    /// were opened are registered in `handles`.
+    pub(crate) fn collect<S, L, C>(
+        &mut self,
+        handles: &mut Handles<Entry<S, L, C>>,
+        done: &mut Vec<(Token, Done)>,
+    ) {
+        for (token, output) in self.completions.take() {
+            let register = |file| handles.insert(Entry::File(file));
+            let completion = match output {
+                JobOutput::Done(completion) => completion,
+                JobOutput::Fs(result) => Done::Fs(result.map(|value| value.into_result(register))),
+            };
+            done.push((token, completion));
+        }
+        if let Some(token) = self.await_wake.take_if(|_| self.wakeup.take()) {
+            done.push((token, Done::Woken));
+        }
+    }
+
+    /// Announces that the shard is about to block for `wait` (`None`: indefinitely). Returns the
+    /// timeout to use, which is zero if another thread has already left work for the shard.
+    #[inline]
+    pub(crate) fn begin_park(&self, wait: Option<Timespec>) -> Option<Timespec> {
+        if wait != Some(NO_WAIT) {
+            self.wakeup.begin_park();
+            if self.wakeup.is_notified() || !self.completions.is_empty() {
+                return Some(NO_WAIT);
+            }
+        }
+        wait
+    }
+
+    /// Announces that the shard is running again.
+    #[inline]
+    pub(crate) fn end_park(&self) {
+        self.wakeup.end_park();
+    }
+}
