@@ -1,8 +1,8 @@
-//! What a driver costs over the system calls it makes.
+//! Measures the overhead of each driver over the raw system calls.
 //!
-//! `cargo run --release --example probe DIR [threads|tasks|writes|depth]`: DIR lies on the file
-//! system to measure. Each figure stands beside the same exchange in a bare loop in the same run,
-//! alternating in rounds, so that drift of the machine meets both.
+//! `cargo run --release --example probe DIR [threads|tasks|writes|depth]`, where DIR is on the file
+//! system to measure. Each driver is compared with a bare loop that does the same exchange. They
+//! alternate in rounds, so that changes in machine load affect both.
 
 use std::cell::RefCell;
 use std::io::{Read, Write};
@@ -29,7 +29,7 @@ const BLOCK: usize = 4096;
 const FILE_BLOCKS: usize = 2048;
 const MESSAGE: [u8; 64] = [7; 64];
 
-/// Times of one kind of exchange, over all rounds.
+/// Latency samples of one kind of exchange, over all rounds.
 #[derive(Default)]
 struct Times(Vec<Duration>);
 
@@ -71,7 +71,7 @@ fn main() {
 
 // ---- sockets ----
 
-/// The peer is a thread with blocking calls; each side sleeps while the other works.
+/// The echo side is a thread that uses blocking calls. Each side sleeps while the other works.
 fn ping_pong_across_threads(directory: &Path) {
     let mut rows = [
         ("blocking read and write", Times::default()),
@@ -90,7 +90,8 @@ fn ping_pong_across_threads(directory: &Path) {
     report("Unix socket, 64 bytes there and back, two threads", &mut rows);
 }
 
-/// Both ends are tasks of one shard: no sleep, only the cost of calls and turns.
+/// Both ends are tasks of one shard, which never sleeps. This measures only the cost of system
+/// calls and executor turns.
 fn ping_pong_in_one_thread(directory: &Path) {
     let mut rows = [
         ("blocking read and write", Times::default()),
@@ -139,24 +140,24 @@ fn echo(mut stream: UnixStream) {
 fn bare_blocking(mut stream: UnixStream, times: &mut Times) {
     let mut buffer = MESSAGE;
     timed(EXCHANGES, times, || {
-        stream.write_all(&MESSAGE).expect("the echo lives");
-        stream.read_exact(&mut buffer).expect("the echo lives");
+        stream.write_all(&MESSAGE).expect("the echo side is running");
+        stream.read_exact(&mut buffer).expect("the echo side is running");
     });
 }
 
 fn bare_epoll(mut stream: UnixStream, times: &mut Times) {
-    stream.set_nonblocking(true).expect("a socket of ours");
+    stream.set_nonblocking(true).expect("the socket is valid");
     let poll = epoll::create(epoll::CreateFlags::CLOEXEC).expect("an epoll");
     let flags = epoll::EventFlags::IN | epoll::EventFlags::ET;
-    epoll::add(&poll, &stream, epoll::EventData::new_u64(0), flags).expect("a socket of ours");
+    epoll::add(&poll, &stream, epoll::EventData::new_u64(0), flags).expect("the socket is valid");
     let mut events = Vec::with_capacity(8);
     let mut buffer = MESSAGE;
     timed(EXCHANGES, times, || {
-        stream.write_all(&MESSAGE).expect("the echo lives");
+        stream.write_all(&MESSAGE).expect("the echo side is running");
         events.clear();
         let wait = || epoll::wait(&poll, rustix::buffer::spare_capacity(&mut events), None);
-        rustix::io::retry_on_intr(wait).expect("an epoll of ours");
-        stream.read_exact(&mut buffer).expect("the echo lives");
+        rustix::io::retry_on_intr(wait).expect("the epoll instance is valid");
+        stream.read_exact(&mut buffer).expect("the echo side is running");
     });
 }
 
@@ -175,13 +176,13 @@ fn bare_uring(stream: UnixStream, times: &mut Times) {
     timed(EXCHANGES, times, || {
         let send = opcode::Send::new(fd, MESSAGE.as_ptr(), 64).build();
         let receive = opcode::Recv::new(fd, buffer.as_mut_ptr(), 64).build();
-        // SAFETY: message and room outlive the wait for both completions below.
-        // JUSTIFICATION: the bare loop is the yardstick of the driver.
+        // SAFETY: `MESSAGE` and `buffer` outlive the wait for both completions below.
+        // JUSTIFICATION: the driver is measured against this raw io_uring loop.
         unsafe {
             ring.submission().push(&send).expect("the queue is empty");
-            ring.submission().push(&receive).expect("the queue has room");
+            ring.submission().push(&receive).expect("the queue is not full");
         }
-        ring.submit_and_wait(2).expect("a ring of ours");
+        ring.submit_and_wait(2).expect("the ring is valid");
         assert!(ring.completion().all(|entry| entry.result() == 64));
     });
 }
@@ -200,32 +201,37 @@ fn driven_ping_pong(engine: Engine, directory: &Path, side: EchoSide, times: &mu
         let listener = listener.expect("DIR can be written");
         let thread = (side == EchoSide::Thread).then(|| {
             let path = path.clone();
-            std::thread::spawn(move || echo(UnixStream::connect(path).expect("it listens")))
+            std::thread::spawn(move || {
+                echo(UnixStream::connect(path).expect("the listener is open"))
+            })
         });
         if side == EchoSide::Task {
             let (io, address) = (io.clone(), listener.address().clone());
             io.clone().spawn("echo", async move {
-                let stream = io.connect(&address).await.expect("it listens");
+                let stream = io.connect(&address).await.expect("the listener is open");
                 loop {
                     let (count, bytes) = stream.read(Vec::new()).await;
                     if count.is_err() || bytes.is_empty() {
                         return;
                     }
-                    stream.write(vec![Bytes::from(bytes)]).await.expect("the other end lives");
+                    stream.write(vec![Bytes::from(bytes)]).await.expect("the other end is open");
                 }
             });
         }
-        let (stream, _) = listener.accept().await.expect("the peer comes");
+        let (stream, _) = listener.accept().await.expect("the echo side connects");
         let mut times = taken;
         let mut buffer = Vec::new();
         for _ in 0..EXCHANGES {
             let start = Instant::now();
-            stream.write(vec![Bytes::from_static(&MESSAGE)]).await.expect("the echo lives");
+            stream
+                .write(vec![Bytes::from_static(&MESSAGE)])
+                .await
+                .expect("the echo side is running");
             buffer.clear();
             while buffer.len() < MESSAGE.len() {
                 let (count, back) = stream.read(buffer).await;
                 buffer = back;
-                assert!(count.is_ok_and(|count| count > 0), "the echo lives");
+                assert!(count.is_ok_and(|count| count > 0), "the echo side is running");
             }
             times.0.push(start.elapsed());
         }
@@ -251,11 +257,11 @@ where
 
 // ---- disk ----
 
-/// A file whose blocks have all been written: recycled segments look like this.
+/// Creates a file with all blocks written, like a recycled WAL segment.
 fn zeroed_file(directory: &Path) -> PathBuf {
     let path = directory.join("log");
     if !path.exists() {
-        std::fs::write(&path, vec![0u8; FILE_BLOCKS * BLOCK]).expect("DIR has room");
+        std::fs::write(&path, vec![0u8; FILE_BLOCKS * BLOCK]).expect("DIR has free space");
         std::fs::File::open(&path).and_then(|file| file.sync_all()).expect("DIR can be synced");
     }
     path
@@ -321,9 +327,9 @@ fn bare_uring_writes(path: &Path, times: &mut Times) {
             .rw_flags(libc::RWF_DSYNC)
             .build();
         // SAFETY: the buffer outlives the wait for the completion below.
-        // JUSTIFICATION: the bare loop is the yardstick of the driver.
+        // JUSTIFICATION: the driver is measured against this raw io_uring loop.
         unsafe { ring.submission().push(&write).expect("the queue is empty") };
-        ring.submit_and_wait(1).expect("a ring of ours");
+        ring.submit_and_wait(1).expect("the ring is valid");
         assert!(ring.completion().all(|entry| entry.result() == 4096));
         number += 1;
     });

@@ -1,4 +1,4 @@
-//! Memory for direct I/O.
+//! Aligned buffers for direct I/O.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::fmt;
@@ -7,9 +7,9 @@ use std::ptr::NonNull;
 
 use crate::limits::DIRECT_ALIGN_BYTES;
 
-/// A zeroed, block-aligned byte buffer with a fixed capacity that is a multiple of the block.
+/// An owned, zero-initialized, block-aligned byte buffer, as O_DIRECT requires (`open(2)`).
 ///
-/// Shape: owned bytes, `len <= capacity`. It may cross threads. Source: `open(2)` O_DIRECT.
+/// The capacity is fixed and a multiple of the block size. The buffer can be sent to other threads.
 pub struct AlignedBuffer {
     start: NonNull<u8>,
     len: usize,
@@ -17,7 +17,7 @@ pub struct AlignedBuffer {
 }
 
 impl AlignedBuffer {
-    /// A buffer of `len` zero bytes. The capacity is `len` rounded up to whole blocks.
+    /// Allocates `len` zero bytes. The capacity is `len` rounded up to whole blocks.
     #[must_use]
     pub fn zeroed(len: usize) -> AlignedBuffer {
         let capacity = len.max(1).next_multiple_of(DIRECT_ALIGN_BYTES);
@@ -29,14 +29,13 @@ impl AlignedBuffer {
         AlignedBuffer { start, len, capacity }
     }
 
-    /// How many bytes may be used without a new allocation.
+    /// The largest length that `set_len` accepts, in bytes.
     #[must_use]
     pub fn capacity(&self) -> usize {
         self.capacity
     }
 
-    /// Sets the length. Bytes between the old and the new length keep what they were (zero at
-    /// first).
+    /// Sets the length without changing any byte. Bytes that were never written are zero.
     pub fn set_len(&mut self, len: usize) {
         assert!(len <= self.capacity, "length {len} over capacity {}", self.capacity);
         self.len = len;
@@ -51,7 +50,7 @@ impl Deref for AlignedBuffer {
     type Target = [u8];
     fn deref(&self) -> &[u8] {
         // SAFETY: `start` points to `capacity` initialised bytes owned by self, `len <= capacity`.
-        // JUSTIFICATION: the memory comes from the allocator, no safe type holds it.
+        // JUSTIFICATION: the memory comes directly from the allocator; no safe type owns it.
         unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.len) }
     }
 }
@@ -72,8 +71,8 @@ impl Drop for AlignedBuffer {
     }
 }
 
-// SAFETY: the buffer owns its memory alone; there is no interior mutability.
-// JUSTIFICATION: `NonNull` opts out of Send, yet buffers travel to helper threads.
+// SAFETY: the buffer is the sole owner of its memory and has no interior mutability.
+// JUSTIFICATION: `NonNull` is not `Send`, but buffers are sent to helper threads.
 unsafe impl Send for AlignedBuffer {}
 
 impl fmt::Debug for AlignedBuffer {
@@ -86,7 +85,7 @@ impl fmt::Debug for AlignedBuffer {
 mod tests {
     use super::*;
 
-    /// A buffer is aligned, zero, and keeps what is written into it.
+    /// A new buffer is aligned and zeroed, and `set_len` preserves its contents.
     #[test]
     fn aligned_zeroed_and_writable() {
         let mut buffer = AlignedBuffer::zeroed(5000);

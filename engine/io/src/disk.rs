@@ -1,4 +1,4 @@
-//! Files as tasks see them.
+//! The asynchronous file API for tasks: [`Disk`] and [`File`].
 
 use std::io;
 use std::path::Path;
@@ -8,52 +8,52 @@ use crate::buffer::AlignedBuffer;
 use crate::driver::{Done, FsCall, FsResult, HandleId, Op};
 use crate::exec::Io;
 
-/// What must be true of a write when it is answered.
+/// The guarantee that a write gives when it completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// On stable storage: this write only, not others (`pwritev2(2)` RWF_DSYNC).
+    /// This write is on stable storage; other writes need not be (`pwritev2(2)` RWF_DSYNC).
     Disk,
-    /// Handed to the system: survives the death of this process, not of the machine.
+    /// The kernel has the data. It survives a process crash, but not a power loss.
     System,
 }
 
-/// How a file is opened.
+/// Options for [`Disk::open`]. A file is always opened for reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenFlags {
-    /// Makes the file when it is missing.
+    /// Creates the file if it does not exist.
     pub create: bool,
-    /// With `create`: fails when the file is there already.
+    /// With `create`: fails if the file already exists.
     pub exclusive: bool,
-    /// Opens for writing too.
+    /// Opens the file for writing as well.
     pub write: bool,
-    /// Asks for O_DIRECT. Where the file system refuses it the file is opened buffered, and
-    /// `File::is_direct` says so.
+    /// Requests O_DIRECT. If the file system does not support it, the file is opened buffered and
+    /// `File::is_direct` returns false.
     pub direct: bool,
 }
 
 impl OpenFlags {
-    /// An existing file, to read.
+    /// Opens an existing file read-only.
     pub const READ: OpenFlags =
         OpenFlags { create: false, exclusive: false, write: false, direct: false };
-    /// An existing file, to read and write past the page cache.
+    /// Opens an existing file for reading and writing with direct I/O.
     pub const WAL: OpenFlags =
         OpenFlags { create: false, exclusive: false, write: true, direct: true };
-    /// A fresh or existing file, to read and write.
+    /// Opens or creates a file for buffered reading and writing.
     pub const CREATE: OpenFlags =
         OpenFlags { create: true, exclusive: false, write: true, direct: false };
 }
 
-/// What kind of file system a path lies on.
+/// The type of the file system that holds a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileSystemKind {
-    /// Its name, where it is one worth naming.
+    /// Its name, such as `btrfs`, or `another` for types that need no special mention.
     pub name: &'static str,
-    /// What is written over a block goes to another place of the disk: each write of the log then
-    /// writes metadata too, and space that was set aside is no promise.
+    /// Whether an overwrite goes to a new place on disk (copy-on-write). If so, every WAL write
+    /// also writes metadata, and preallocation does not rule out ENOSPC.
     pub copies_on_write: bool,
 }
 
-/// The file system of a shard.
+/// A shard's handle for file system operations on paths.
 #[derive(Clone)]
 pub struct Disk {
     io: Io,
@@ -64,23 +64,23 @@ impl Disk {
         Disk { io }
     }
 
-    /// Opens a file.
+    /// Opens a file. New files are accessible only to their owner.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     pub async fn open(&self, path: &Path, how: OpenFlags) -> io::Result<File> {
         match self.call(FsCall::Open { path: path.to_path_buf(), how }).await? {
             FsResult::File { file, size, direct } => {
                 Ok(File { inner: Rc::new(Inner { io: self.io.clone(), file, direct }), size })
             }
-            other => unreachable!("open answered {other:?}"),
+            other => unreachable!("open completed with {other:?}"),
         }
     }
 
-    /// Makes a directory and its parents.
+    /// Creates a directory and its missing parents.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     pub async fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         self.call(FsCall::CreateDirAll(path.to_path_buf())).await.map(|_| ())
     }
@@ -88,18 +88,18 @@ impl Disk {
     /// Lists a directory, sorted by name.
     ///
     /// # Errors
-    /// The system's; `NotFound` when there is no such directory.
+    /// Any OS error; `NotFound` if the directory does not exist.
     pub async fn read_dir(&self, path: &Path) -> io::Result<Vec<String>> {
         match self.call(FsCall::ReadDir(path.to_path_buf())).await? {
             FsResult::Names(names) => Ok(names),
-            other => unreachable!("read_dir answered {other:?}"),
+            other => unreachable!("read_dir completed with {other:?}"),
         }
     }
 
-    /// Renames `from` over `to`. Durable only after `sync_dir` of both directories.
+    /// Renames `from` to `to`, replacing it. Durable only after `sync_dir` of both directories.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     pub async fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let call = FsCall::Rename { from: from.to_path_buf(), to: to.to_path_buf() };
         self.call(call).await.map(|_| ())
@@ -108,68 +108,69 @@ impl Disk {
     /// Removes a file. Durable only after `sync_dir`.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     pub async fn remove(&self, path: &Path) -> io::Result<()> {
         self.call(FsCall::Remove(path.to_path_buf())).await.map(|_| ())
     }
 
-    /// Makes the names of a directory durable.
+    /// Syncs a directory, which makes creations, renames and removals in it durable.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     pub async fn sync_dir(&self, path: &Path) -> io::Result<()> {
         self.call(FsCall::SyncDir(path.to_path_buf())).await.map(|_| ())
     }
 
-    /// The size of a file in bytes, `None` when there is none.
+    /// Returns the size of a file in bytes, or `None` if it does not exist.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     pub async fn size(&self, path: &Path) -> io::Result<Option<u64>> {
         match self.call(FsCall::Size(path.to_path_buf())).await? {
             FsResult::Size(size) => Ok(size),
-            other => unreachable!("size answered {other:?}"),
+            other => unreachable!("size completed with {other:?}"),
         }
     }
 
-    /// Whether removing `path` ends its file: it is no symbolic link, and no hard link shares it.
+    /// Whether removing `path` deletes the file's data: it is a regular file, not a symbolic link,
+    /// and has no other hard link.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     pub async fn is_only_name(&self, path: &Path) -> io::Result<bool> {
         match self.call(FsCall::IsOnlyName(path.to_path_buf())).await? {
             FsResult::Bool(is) => Ok(is),
-            other => unreachable!("is_only_name answered {other:?}"),
+            other => unreachable!("is_only_name completed with {other:?}"),
         }
     }
 
-    /// Bytes that are free on the file system that holds `path`; `FREE_BYTES_UNKNOWN` where it
-    /// reports no size.
+    /// Returns the free bytes of the file system that holds `path`, or `FREE_BYTES_UNKNOWN` if the
+    /// file system reports no size.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     pub async fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         match self.call(FsCall::FreeBytes(path.to_path_buf())).await? {
             FsResult::Bytes(bytes) => Ok(bytes),
-            other => unreachable!("free_bytes answered {other:?}"),
+            other => unreachable!("free_bytes completed with {other:?}"),
         }
     }
 
-    /// What kind of file system holds `path`.
+    /// Returns the type of the file system that holds `path`.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     pub async fn file_system(&self, path: &Path) -> io::Result<FileSystemKind> {
         match self.call(FsCall::FileSystem(path.to_path_buf())).await? {
             FsResult::FileSystem(kind) => Ok(kind),
-            other => unreachable!("file_system answered {other:?}"),
+            other => unreachable!("file_system completed with {other:?}"),
         }
     }
 
     async fn call(&self, call: FsCall) -> io::Result<FsResult> {
         match self.io.op(Op::Fs(call)).await {
             Done::Fs(result) => result,
-            other => unreachable!("call answered {other:?}"),
+            other => unreachable!("call completed with {other:?}"),
         }
     }
 }
@@ -194,20 +195,20 @@ pub struct File {
 }
 
 impl File {
-    /// The size when it was opened, in bytes.
+    /// The size of the file when it was opened, in bytes.
     #[must_use]
     pub fn size_at_open(&self) -> u64 {
         self.size
     }
 
-    /// Whether reads and writes bypass the page cache. They must then be whole aligned blocks.
+    /// Whether reads and writes bypass the page cache. If so, they must cover whole aligned blocks.
     #[must_use]
     pub fn is_direct(&self) -> bool {
         self.inner.direct
     }
 
-    /// Writes all of `buffer` at `offset` bytes. The buffer comes back with the answer. Dropping
-    /// the future forgets the answer, never the write.
+    /// Writes all of `buffer` at byte `offset` and returns the buffer with the result. Dropping the
+    /// future discards the result but does not cancel the write.
     pub fn write_at(
         &self,
         buffer: AlignedBuffer,
@@ -221,13 +222,13 @@ impl File {
             let _keep = keep;
             match done.await {
                 Done::Written(result, buffer) => (result, buffer),
-                other => unreachable!("write answered {other:?}"),
+                other => unreachable!("write completed with {other:?}"),
             }
         }
     }
 
-    /// Reads up to `buffer.len()` bytes at `offset`. The read is on its way when this returns, so
-    /// that a reader may have several ahead of it.
+    /// Reads up to `buffer.len()` bytes at `offset`. The read is submitted at once, not on the
+    /// first poll, so a caller can keep several reads in flight (read-ahead).
     pub fn read_at(
         &self,
         buffer: AlignedBuffer,
@@ -239,44 +240,44 @@ impl File {
             let _keep = keep;
             match done.await {
                 Done::Read(result, buffer) => (result, buffer),
-                other => unreachable!("read answered {other:?}"),
+                other => unreachable!("read completed with {other:?}"),
             }
         }
     }
 
-    /// Makes every completed write of this file durable.
+    /// Makes every completed write of this file durable (fdatasync).
     ///
     /// # Errors
-    /// The system's. After an error the state of the file is unknown.
+    /// Any OS error. The state of the file is then unknown.
     pub async fn sync(&self) -> io::Result<()> {
         match self.inner.io.op(Op::Sync { file: self.inner.file }).await {
             Done::Synced(result) => result,
-            other => unreachable!("sync answered {other:?}"),
+            other => unreachable!("sync completed with {other:?}"),
         }
     }
 
-    /// Takes the advisory lock of this file (`flock(2)` LOCK_EX, without waiting).
+    /// Takes an exclusive advisory lock on the file without waiting (`flock(2)` LOCK_EX).
     ///
     /// # Errors
-    /// `WouldBlock` when somebody else holds it.
+    /// `WouldBlock` if the lock is held through another open file.
     pub async fn lock(&self) -> io::Result<()> {
         self.control(FsCall::Lock(self.inner.file)).await
     }
 
-    /// Sets the size of the file.
+    /// Shrinks or extends the file to `size` bytes.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     pub async fn truncate(&self, size: u64) -> io::Result<()> {
         self.control(FsCall::Truncate { file: self.inner.file, size }).await
     }
 
-    /// Makes the file `size` bytes long, at least as long as it is, with room on the disk for all
-    /// of it: later writes within it find their space.
+    /// Extends the file to at least `size` bytes and preallocates their disk space
+    /// (`fallocate(2)`), so that later writes in that range do not hit ENOSPC.
     ///
     /// # Errors
-    /// A full disk ([`crate::is_full`]), `Unsupported` where the file system cannot promise it,
-    /// others of the system's. The file may then be longer than it was.
+    /// ENOSPC ([`crate::is_disk_full`]), `Unsupported` if the file system cannot preallocate, or
+    /// another OS error. The file may have grown even then.
     pub async fn allocate(&self, size: u64) -> io::Result<()> {
         self.control(FsCall::Allocate { file: self.inner.file, size }).await
     }
@@ -284,7 +285,7 @@ impl File {
     async fn control(&self, call: FsCall) -> io::Result<()> {
         match self.inner.io.op(Op::Fs(call)).await {
             Done::Fs(result) => result.map(|_| ()),
-            other => unreachable!("control answered {other:?}"),
+            other => unreachable!("control completed with {other:?}"),
         }
     }
 }

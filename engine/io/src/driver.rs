@@ -1,12 +1,14 @@
-//! The seam itself: what a driver is asked and what it answers.
+//! The driver interface: the operations that a shard submits ([`Op`]) and their completions
+//! ([`Done`]).
 //!
-//! Rules every driver keeps:
-//! - D1 An `Op` is owned by the driver until its `Done` is delivered, even if nobody waits for it
-//!   any more: no memory handed to the kernel is ever freed early.
-//! - D2 Each submitted token is answered exactly once.
-//! - D3 `park` never blocks while an answer is ready, and always makes progress on submitted ops.
-//! - D4 A short write is reported as an error of kind `WriteZero`; a short read is the size read.
-//! - D5 Ops on one stream keep their order per direction. Disk ops may complete in any order.
+//! Invariants of every driver:
+//! - D1 The driver owns an `Op` until it delivers the `Done`, even if the task no longer waits for
+//!   it. Memory that the kernel uses is therefore never freed early.
+//! - D2 Each submitted token is completed exactly once.
+//! - D3 `park` never blocks while a completion is ready, and always makes progress on submitted
+//!   ops.
+//! - D4 A short write is reported as an error of kind `WriteZero`. A short read returns its size.
+//! - D5 Ops on one stream complete in order, per direction. Disk ops may complete in any order.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -20,59 +22,59 @@ use crate::disk::{Durability, FileSystemKind, OpenFlags};
 use crate::net::{Address, ClientAddress, ListenOptions};
 use crate::time::{MonoTime, WallTime};
 
-/// Names one submitted operation on its shard.
+/// Identifies a submitted operation within its shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Token(pub u64);
 
-/// Names an open file, stream or listener inside one driver.
+/// Identifies an open file, stream or listener within its driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct HandleId(pub u64);
 
-/// A request to the world.
+/// An I/O operation. It owns its buffers while it is in flight (D1).
 #[derive(Debug)]
 pub enum Op {
     /// Writes the whole of `buffer` at `offset`.
     Write {
         /// An open file.
         file: HandleId,
-        /// The bytes; its length is what is written.
+        /// The data to write.
         buffer: AlignedBuffer,
-        /// Where, in bytes.
+        /// The file offset, in bytes.
         offset: u64,
-        /// What must be true when the answer comes.
+        /// The guarantee that the completion gives.
         durability: Durability,
     },
     /// Reads up to the length of `buffer` at `offset`.
     Read {
         /// An open file.
         file: HandleId,
-        /// Room for the bytes; its length is how many are wanted.
+        /// The destination. Its length is the number of bytes to read.
         buffer: AlignedBuffer,
-        /// Where, in bytes.
+        /// The file offset, in bytes.
         offset: u64,
     },
-    /// Makes every write of this file that completed before durable (fdatasync).
+    /// Makes all previously completed writes of the file durable (fdatasync).
     Sync {
         /// An open file.
         file: HandleId,
     },
-    /// A control call on the file system.
+    /// Runs a file system call other than a read, write or sync.
     Fs(FsCall),
-    /// Waits for the next connection of a listener.
+    /// Waits for the next connection on a listener.
     Accept {
         /// An open listener.
         listener: HandleId,
     },
     /// Opens a connection.
     Connect {
-        /// Where to.
+        /// The address to connect to.
         address: Address,
     },
     /// Waits for bytes and appends at most `READ_BYTES_MAX` of them to `into`.
     Receive {
         /// An open stream.
         stream: HandleId,
-        /// The caller's vector; an empty one costs an idle connection nothing.
+        /// The caller's buffer. It may be unallocated, so that an idle connection holds no memory.
         into: Vec<u8>,
     },
     /// Sends every byte of `buffers`, in order.
@@ -82,169 +84,170 @@ pub enum Op {
         /// At most `SEND_SLICES_MAX` slices.
         buffers: Vec<Bytes>,
     },
-    /// Reads from a listener's file descriptor of another kind is not offered; waits for nothing
-    /// but the next time `Driver::waker` is called from any thread.
+    /// Waits for the next call of the driver's [`RemoteWaker`], from any thread.
     AwaitWake,
 }
 
-/// A control call on the file system. Executed off the shard's thread by real drivers.
+/// A file system call other than a read, write or sync. The real drivers run it on a helper thread.
 #[derive(Debug)]
 pub enum FsCall {
     /// Opens a file.
     Open {
         /// Path of the file.
         path: PathBuf,
-        /// In which way.
+        /// The access mode and creation flags.
         how: OpenFlags,
     },
-    /// Makes a directory and its missing parents.
+    /// Creates a directory and its missing parents.
     CreateDirAll(PathBuf),
     /// Lists the names in a directory, sorted.
     ReadDir(PathBuf),
-    /// Renames a file over whatever `to` was.
+    /// Renames a file, replacing `to` if it exists.
     Rename {
-        /// Present name.
+        /// The current path.
         from: PathBuf,
-        /// Future name.
+        /// The new path.
         to: PathBuf,
     },
     /// Removes a file.
     Remove(PathBuf),
-    /// Makes the names in a directory durable.
+    /// Syncs a directory, which makes its entries durable.
     SyncDir(PathBuf),
-    /// Size of a file, or `None` where there is none.
+    /// Gets the size of a file, or `None` if it does not exist.
     Size(PathBuf),
-    /// Whether `path` is a plain file with no other name.
+    /// Checks whether the path is a regular file with no other hard link.
     IsOnlyName(PathBuf),
-    /// Free bytes of the file system that holds `path`.
+    /// Gets the free bytes of the file system that holds the path.
     FreeBytes(PathBuf),
-    /// What kind of file system holds `path`.
+    /// Gets the type of the file system that holds the path.
     FileSystem(PathBuf),
-    /// Takes the advisory lock of an open file; `WouldBlock` when another process holds it.
+    /// Takes an exclusive advisory lock on an open file; `WouldBlock` if another process holds it.
     Lock(HandleId),
-    /// Cuts or extends an open file to a size.
+    /// Shrinks or extends an open file.
     Truncate {
         /// An open file.
         file: HandleId,
         /// Its new size in bytes.
         size: u64,
     },
-    /// Makes an open file this long, with room on the disk for all of it.
+    /// Extends an open file and preallocates its disk space.
     Allocate {
         /// An open file.
         file: HandleId,
-        /// Its size in bytes afterwards, not below its present one.
+        /// Its new size in bytes, not less than its current size.
         size: u64,
     },
 }
 
-/// The answer to a control call.
+/// The value returned by a successful [`FsCall`].
 #[derive(Debug)]
 pub enum FsResult {
-    /// Of `IsOnlyName`.
+    /// The result of `IsOnlyName`.
     Bool(bool),
-    /// Nothing more to say.
+    /// The result of a call that returns no value.
     Unit,
-    /// An opened file: its handle, its size, and whether direct I/O is really on.
+    /// The result of `Open`.
     File {
-        /// The handle.
+        /// The handle of the opened file.
         file: HandleId,
-        /// Size in bytes at open.
+        /// Its size in bytes when it was opened.
         size: u64,
         /// True when reads and writes bypass the page cache.
         direct: bool,
     },
-    /// Names in a directory.
+    /// The result of `ReadDir`.
     Names(Vec<String>),
-    /// A size, where there is a file.
+    /// The result of `Size`: `None` if the file does not exist.
     Size(Option<u64>),
-    /// A byte count.
+    /// The result of `FreeBytes`.
     Bytes(u64),
-    /// A kind of file system.
+    /// The result of `FileSystem`.
     FileSystem(FileSystemKind),
 }
 
-/// The answer to an `Op`, with everything the op owned.
+/// The completion of an [`Op`]: its result, and any buffer that the caller can reuse.
 #[derive(Debug)]
 pub enum Done {
-    /// Of `Write`.
+    /// Completes `Write`.
     Written(io::Result<()>, AlignedBuffer),
-    /// Of `Read`: how many bytes.
+    /// Completes `Read`, with the number of bytes read.
     Read(io::Result<usize>, AlignedBuffer),
-    /// Of `Sync`.
+    /// Completes `Sync`.
     Synced(io::Result<()>),
-    /// Of `Call`.
+    /// Completes `Fs`.
     Fs(io::Result<FsResult>),
-    /// Of `Accept`.
+    /// Completes `Accept`, with the new stream.
     Accepted(io::Result<(HandleId, ClientAddress)>),
-    /// Of `Connect`.
+    /// Completes `Connect`, with the new stream.
     Connected(io::Result<HandleId>),
-    /// Of `Receive`: how many bytes were appended; 0 is the end of the stream.
+    /// Completes `Receive`, with the number of bytes appended. 0 means end of stream.
     Received(io::Result<usize>, Vec<u8>),
-    /// Of `Send`.
+    /// Completes `Send`.
     Sent(io::Result<()>),
-    /// Of `AwaitWake`.
+    /// Completes `AwaitWake`.
     Woken,
 }
 
-/// Where bulk jobs of a shard run.
+/// Where the bulk jobs of a shard run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BulkPlane {
-    /// On the shard, by its own operations.
+    /// On the shard itself, through its ordinary disk operations.
     Inline,
-    /// On a plain thread per job.
+    /// On one thread per job, with blocking I/O.
     Thread,
-    /// On a thread per job: what is written by a glommio executor, what is read by plain calls.
+    /// On one thread per job: writes use a glommio executor, reads use blocking I/O.
     Glommio,
 }
 
-/// Wakes a parked driver from any thread; answers its pending `AwaitWake`.
+/// Wakes a parked driver from any thread and completes its pending `AwaitWake`.
 pub type RemoteWaker = Arc<dyn Fn() + Send + Sync>;
 
-/// One way to reach the world. Lives on its shard's thread.
+/// An I/O backend: io_uring, epoll or the simulation. It is used only on its shard's thread.
 pub trait Driver {
     /// Short name for logs: `uring`, `epoll` or `sim`.
     fn name(&self) -> &'static str;
-    /// Takes an op. Its answer comes from a later `park`.
+    /// Submits an op. A later `park` returns its completion.
     fn submit(&self, token: Token, op: Op);
-    /// Asks that a waiting `Accept`, `Receive` or `Connect` end early; it is answered all the same.
+    /// Cancels a waiting `Accept`, `Receive` or `Connect`. The op still gets its completion (D2).
     fn cancel(&self, token: Token);
-    /// Submits what is queued and waits until an answer is ready, `until` has passed or the waker
-    /// is called; appends the answers. `until == Some(now or earlier)` only polls.
+    /// Flushes queued ops, blocks until a completion is ready, `until` has passed or the waker is
+    /// called, and appends the completions to `done`. If `until` is not in the future, only polls.
     fn park(&self, until: Option<MonoTime>, done: &mut Vec<(Token, Done)>);
-    /// Closes a file, stream or listener. Ops in flight on it are answered first or with an error.
+    /// Closes a file, stream or listener. Its ops in flight still complete, possibly with an error.
     fn close(&self, handle: HandleId);
-    /// Ends both directions of a stream; its pending receive answers 0 or an error.
+    /// Shuts down both directions of a stream. A pending receive completes with 0 or an error.
     fn shutdown(&self, stream: HandleId);
-    /// Gives up a stream that nothing was asked of yet; `None` when it cannot leave.
+    /// Removes an unused stream from this driver and returns its socket. Returns `None` if the
+    /// stream cannot be moved.
     fn detach(&self, _stream: HandleId) -> Option<OwnedFd> {
         None
     }
-    /// Takes a socket that another driver gave up.
+    /// Takes over a socket that another driver detached.
     ///
     /// # Errors
-    /// The system's; `Unsupported` where sockets are not the system's.
+    /// Any OS error; `Unsupported` if the driver does not use real sockets.
     fn adopt(&self, _socket: OwnedFd) -> io::Result<HandleId> {
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// Binds a listener.
+    /// Binds a listener. Returns its handle and the address actually bound.
     ///
     /// # Errors
-    /// The system's: address in use, no permission, no such directory.
-    fn listen(&self, address: &Address, how: &ListenOptions) -> io::Result<(HandleId, Address)>;
-    /// Monotonic time.
+    /// Any OS error, such as address in use, permission denied or no such directory.
+    fn listen(&self, address: &Address, options: &ListenOptions)
+    -> io::Result<(HandleId, Address)>;
+    /// Reads the monotonic clock.
     fn now(&self) -> MonoTime;
-    /// Wall-clock time.
+    /// Reads the wall clock.
     fn wall(&self) -> WallTime;
-    /// Next number of this shard's seeded generator.
+    /// Returns the next number from this shard's seeded generator.
     fn random_u64(&self) -> u64;
-    /// A waker that other threads may hold.
+    /// Returns a waker that other threads can use to wake this driver.
     fn waker(&self) -> RemoteWaker;
-    /// Lets what was submitted begin now; `park` does that, too.
+    /// Starts the submitted ops now instead of at the next `park`.
     fn flush(&self) {}
-    /// Lets another thread have this core, if one waits for it.
+    /// Yields the CPU to another thread, if one is waiting for this core.
     fn yield_cpu(&self) {}
-    /// Where bulk jobs run.
+    /// Selects the backend for this shard's bulk jobs.
     fn bulk_plane(&self) -> BulkPlane {
         BulkPlane::Inline
     }

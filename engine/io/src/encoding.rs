@@ -1,9 +1,9 @@
-//! The encodings in which editors save text files.
+//! Decodes text files in the encodings that editors commonly save.
 
-/// Decodes UTF-8, or UTF-16 after its byte order mark, and drops the mark.
+/// Decodes UTF-8, or UTF-16 with a byte order mark (BOM), and strips the BOM.
 ///
 /// # Errors
-/// The cause and the next step, for the user.
+/// A message for the user, with the cause and the remedy.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
     match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
@@ -32,7 +32,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    /// Each encoding gives the same text; damage is refused, never replaced.
+    /// Every supported encoding yields the same text. Invalid bytes are an error, never replaced.
     #[test]
     fn encodings() {
         let text = "name: é𝄞\r\n";

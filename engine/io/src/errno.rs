@@ -1,10 +1,10 @@
-//! The system's errors in words, for whoever reads a log or a refusal.
+//! Classifies OS errors and formats them for logs and error messages.
 
 use std::fmt::Display;
 
-/// An error in words, in Go's shape: without the number the standard library puts behind it, and
-/// lower case where it does not begin with a name. Shape: owned text. Every text of the system that
-/// a user may read comes through here.
+/// Formats an error in Go's style: without Rust's `(os error N)` suffix, and with a lower-case
+/// first letter unless the text starts with an acronym. Every OS error that a user can see goes
+/// through this function.
 ///
 /// `No space left on device (os error 28)` becomes `no space left on device`.
 #[must_use]
@@ -17,7 +17,7 @@ pub fn error_text(error: &impl Display) -> String {
     let mut letters = text.chars();
     let (first, second) = (letters.next(), letters.next());
     match (first, second) {
-        // A word that goes on in lower case; `I/O` does not, nor does a path.
+        // Lower-case only an ordinary capitalized word, not `I/O` or a path.
         (Some(first), Some(second)) if first.is_uppercase() && second.is_lowercase() => {
             let rest = text.chars().skip(1);
             first.to_lowercase().chain(rest).collect()
@@ -26,8 +26,8 @@ pub fn error_text(error: &impl Display) -> String {
     }
 }
 
-/// Whether the system lacks something that it may have again soon: space, memory, descriptors or
-/// threads. Nothing was done, and nothing is broken.
+/// Whether the error is a temporary lack of disk space, memory, file descriptors or threads. The
+/// operation had no effect and can be retried.
 #[must_use]
 pub fn is_resource_shortage(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{OutOfMemory, WouldBlock};
@@ -36,15 +36,15 @@ pub fn is_resource_shortage(error: &std::io::Error) -> bool {
         || matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
-/// Whether the disk, or what the user or the process may have of it, is full.
+/// Whether the error is ENOSPC, an exceeded disk quota or an exceeded file size limit.
 #[must_use]
 pub fn is_disk_full(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
 }
 
-/// Whether the medium does not give back what was written to it. Direct reads tell it by numbers of
-/// their own. Source: Linux, `blk_errors`: critical medium, protection.
+/// Whether the device cannot return data that was written to it. Besides EIO, direct reads report
+/// ENODATA (critical medium error) and EILSEQ (protection error). Source: Linux, `blk_errors`.
 #[must_use]
 pub fn is_media_error(error: &std::io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EIO | libc::ENODATA | libc::EILSEQ))
@@ -56,7 +56,7 @@ mod tests {
 
     use super::{error_text, is_resource_shortage};
 
-    /// The log of a process without descriptors was taken for broken, and the member ended.
+    /// Running out of file descriptors must not count as a disk failure, which stops the member.
     #[test]
     fn exhausted_resources_are_shortages_but_eio_is_not() {
         for number in [libc::ENOSPC, libc::EMFILE, libc::ENFILE, libc::ENOMEM, libc::EAGAIN] {
@@ -65,8 +65,8 @@ mod tests {
         assert!(!is_resource_shortage(&io::Error::from_raw_os_error(libc::EIO)));
     }
 
-    /// A full disk was told as "No space left on device (os error 28)" wherever an error passed on
-    /// as it was.
+    /// No message contains "(os error N)", even when the OS error is nested in another error's
+    /// text.
     #[test]
     fn error_texts_omit_the_errno() {
         let text_of = |number| error_text(&io::Error::from_raw_os_error(number));

@@ -1,11 +1,12 @@
-//! One shard's executor: local tasks, timers and operations over a driver.
+//! The single-threaded executor of a shard: tasks, timers and I/O operations on top of a driver.
 //!
-//! Everything here lives on one thread. Wake-ups are ordered by the ready queue (first woken, first
-//! polled), timers by (time, sequence), so a run over the simulated driver repeats exactly.
+//! Tasks are polled in the order they were woken, and timers fire in (time, sequence) order, so a
+//! run on the simulated driver is deterministic. A task that calls [`Io::yield_background`] is a
+//! background task until it resumes: it runs after the foreground tasks, within a time budget.
 //!
 //! ```text
-//! turn:  run ready tasks ──► some pieces of long jobs ──► park (submit, wait) ──► deliver answers
-//!        ──► fire timers ──► again
+//! turn:  run ready tasks ──► run background time slices ──► park (submit, wait)
+//!        ──► deliver completions ──► fire timers ──► repeat
 //! ```
 
 use std::cell::{Cell, RefCell, UnsafeCell};
@@ -27,13 +28,13 @@ use crate::local::until_cancelled;
 use crate::net::{Address, Detached, ListenOptions, Listener, Stream};
 use crate::time::{MonoTime, WallTime};
 
-/// Runs the tasks of one shard. Dropping it drops every task; operations in flight stay with the
-/// driver.
+/// Runs the tasks of one shard. Dropping it drops every task; the driver keeps the operations that
+/// are in flight.
 pub struct Executor {
     core: Rc<Core>,
 }
 
-/// A task's handle to its shard: clock, disk, network, tasks. Cheap to clone, never crosses cores.
+/// A task's handle to its shard: clock, disk, network and spawning. Cheap to clone; not `Send`.
 #[derive(Clone)]
 pub struct Io {
     core: Rc<Core>,
@@ -48,22 +49,22 @@ struct Core {
     timer_sequence: Cell<u64>,
     generation: Cell<u64>,
     mailbox_waiters: RefCell<Vec<Waker>>,
-    /// Tasks that go on after the next visit to the driver.
+    /// Tasks in `yield_foreground`. They are woken after the next driver poll.
     foreground_yielded: RefCell<Vec<Waker>>,
-    /// The same of those that do a long job.
+    /// Tasks in `yield_background`. They move to `background_ready` after the next driver poll.
     background_yielded: RefCell<Vec<Waker>>,
-    /// They go on behind the others, a few in each turn.
+    /// Runnable background tasks. Each turn runs a few of them, after the foreground tasks.
     background_ready: RefCell<VecDeque<Waker>>,
-    /// Counts visits to the driver.
+    /// Incremented after each driver poll. A yield ends when it changes.
     driver_polls: Cell<u64>,
-    /// Answers of one visit; kept for its memory.
+    /// The completions of one driver poll. The vector is kept to reuse its allocation.
     done: RefCell<Vec<(Token, Done)>>,
     spin: Cell<Duration>,
 }
 
 struct Task {
     name: &'static str,
-    /// Out while it is polled.
+    /// `None` while the task is being polled.
     body: Option<Body>,
     generation: u64,
     join: Rc<JoinState>,
@@ -74,10 +75,9 @@ struct Body {
     waker: Waker,
 }
 
-/// A task's future, on the heap.
 type LocalTask = Pin<Box<dyn Future<Output = ()>>>;
 
-/// What a `TaskHandle` and its task share.
+/// The state shared between a task and its `TaskHandle`.
 #[derive(Default)]
 struct JoinState {
     finished: Cell<bool>,
@@ -90,7 +90,7 @@ enum OpState {
     Abandoned,
 }
 
-/// Tasks to poll, in the order they were woken. Touched only by its owner thread.
+/// Tasks to poll, in the order they were woken. Only the owner thread may access it.
 struct ReadyQueue {
     owner: usize,
     queue: UnsafeCell<VecDeque<Arc<TaskWaker>>>,
@@ -106,13 +106,13 @@ unsafe impl Sync for ReadyQueue {}
 impl ReadyQueue {
     fn with<R>(&self, action: impl FnOnce(&mut VecDeque<Arc<TaskWaker>>) -> R) -> R {
         assert_eq!(self.owner, this_thread(), "a task was woken from another thread");
-        // SAFETY: only the owner thread gets here, and `act` never calls back into `with`.
+        // SAFETY: only the owner thread gets here, and `action` never calls back into `with`.
         // JUSTIFICATION: see the impls above.
         action(unsafe { &mut *self.queue.get() })
     }
 }
 
-/// What tells this thread from every other that lives: the address of a variable of its own.
+/// Returns an id that is unique among live threads: the address of a thread-local variable.
 fn this_thread() -> usize {
     thread_local!(static HERE: u8 = const { 0 });
     HERE.with(|here| std::ptr::from_ref(here).addr())
@@ -140,7 +140,7 @@ impl Wake for TaskWaker {
 }
 
 impl Executor {
-    /// An executor over `driver`, on the calling thread.
+    /// Creates an executor for `driver`, bound to the calling thread.
     #[must_use]
     pub fn new(driver: Rc<dyn Driver>) -> Executor {
         let ready = ReadyQueue {
@@ -168,18 +168,20 @@ impl Executor {
         executor
     }
 
-    /// A handle for tasks.
+    /// Returns the handle through which tasks use this shard.
     #[must_use]
     pub fn io(&self) -> Io {
         Io { core: self.core.clone() }
     }
 
-    /// Polls the driver this long before it parks. Zero by default: right where cores are shared.
+    /// Sets how long to busy-poll the driver before blocking. The default is zero, which suits
+    /// cores that are shared with other processes.
     pub fn set_spin(&self, spin: Duration) {
         self.core.spin.set(spin);
     }
 
-    /// Runs until `root` ends. Other tasks that still live then are dropped with the executor.
+    /// Runs until `root` completes and returns its output. Unfinished tasks are dropped with the
+    /// executor.
     pub fn run<T: 'static>(&self, root: impl Future<Output = T> + 'static) -> T {
         let slot = Rc::new(RefCell::new(None));
         let filled = slot.clone();
@@ -198,9 +200,10 @@ impl Executor {
         }
     }
 
-    /// Polls ready tasks until none is left or the turn's budget is spent, in polls or in time.
-    /// Then those that do long jobs have as much time as the others took: one piece each, as far as
-    /// it lasts. True when some are left or have yielded.
+    /// Polls ready tasks until none is left or the turn's poll or time budget is spent. Background
+    /// tasks then run one time slice each, for as long in total as the foreground tasks took
+    /// (between `BACKGROUND_TIME_MIN` and `TURN_TIME_MAX`). Returns true if any task is still ready
+    /// or has yielded.
     pub fn run_ready(&self) -> bool {
         let core = &self.core;
         let start = core.driver.now();
@@ -214,7 +217,7 @@ impl Executor {
             }
         }
         if !core.background_ready.borrow().is_empty() {
-            // Answers do not wait for the pieces of long jobs.
+            // Send pending responses now, so that they do not wait for the background tasks.
             core.driver.flush();
         }
         let until = now + now.since(start).clamp(BACKGROUND_TIME_MIN, TURN_TIME_MAX);
@@ -231,20 +234,20 @@ impl Executor {
             || !core.background_ready.borrow().is_empty()
     }
 
-    /// One visit to the driver without waiting, then everything that became ready. For simulation.
-    /// True when some task ran out of turn and more is ready.
+    /// Polls the driver without blocking, then runs the ready tasks. The simulation uses this
+    /// instead of `run`. Returns true if tasks remain to be run.
     pub fn turn(&self) -> bool {
         self.poll_driver(Some(self.core.driver.now()));
         self.run_ready()
     }
 
-    /// When the earliest timer is due.
+    /// Returns the deadline of the earliest timer.
     #[must_use]
     pub fn next_timer(&self) -> Option<MonoTime> {
         self.core.timers.borrow().keys().next().map(|(time, _)| *time)
     }
 
-    /// How many tasks are alive, and their names with counts: for tests that look for leaks.
+    /// Counts the live tasks by name. Tests use it to find leaked tasks.
     #[must_use]
     pub fn tasks_alive(&self) -> BTreeMap<&'static str, usize> {
         let mut names = BTreeMap::new();
@@ -268,10 +271,11 @@ impl Executor {
         self.poll_driver(until);
     }
 
-    /// Parks once and delivers; true when anything came of it.
+    /// Parks once, delivers the completions and fires timers. Returns true if there were any.
     fn poll_driver(&self, until: Option<MonoTime>) -> bool {
         if !self.core.background_yielded.borrow().is_empty() {
-            // A long job takes the core from nobody: its clients wait for other threads too.
+            // Background work must not monopolize the core: requests also depend on other threads,
+            // such as the kernel's I/O workers.
             self.core.driver.yield_cpu();
         }
         let mut done = self.core.done.take();
@@ -283,7 +287,7 @@ impl Executor {
         self.core.done.replace(done);
         progress |= self.core.fire_timers();
         self.core.driver_polls.set(self.core.driver_polls.get() + 1);
-        // Behind what the visit brought.
+        // Yielded tasks are queued behind the tasks that this poll has woken.
         for waker in self.core.foreground_yielded.borrow_mut().drain(..) {
             waker.wake();
         }
@@ -297,7 +301,7 @@ impl Executor {
 
 impl Drop for Executor {
     fn drop(&mut self) {
-        // Tasks own handles to the core, so they are taken out before they are dropped.
+        // Tasks hold handles to the core, so drop them outside the borrow.
         let tasks = std::mem::take(&mut *self.core.tasks.borrow_mut());
         drop(tasks);
         self.core.timers.borrow_mut().clear();
@@ -307,13 +311,13 @@ impl Drop for Executor {
 }
 
 impl Core {
-    /// The next task that does a long job and waits for its turn.
+    /// Takes the next runnable background task.
     fn next_background(&self) -> Option<Arc<TaskWaker>> {
         loop {
             let before = self.ready.with(|queue| queue.len());
             let waker = self.background_ready.borrow_mut().pop_front()?;
             waker.wake();
-            // Nothing came of it if the task was woken otherwise, or has ended.
+            // The queue does not grow if the task was already queued or has ended.
             if self.ready.with(|queue| queue.len()) > before {
                 return self.ready.with(VecDeque::pop_back);
             }
@@ -344,7 +348,7 @@ impl Core {
                         task.body = Some(body);
                         return;
                     }
-                    // Aborted by itself while it was polled: its future goes now.
+                    // The task aborted itself during the poll. Its future is dropped below.
                     _ => None,
                 }
             }
@@ -364,7 +368,7 @@ impl Core {
                 _ => None,
             }
         };
-        // The future is dropped here, outside the borrow: its destructor may touch the core.
+        // Drop the future outside the borrow: its destructor may access the core.
         removed.map(|task| task.join.clone())
     }
 
@@ -378,7 +382,7 @@ impl Core {
             return;
         }
         let mut ops = self.ops.borrow_mut();
-        let state = ops.get_mut(key(token)).expect("a driver answers only tokens it was given");
+        let state = ops.get_mut(key(token)).expect("a driver completes only submitted tokens");
         match std::mem::replace(state, OpState::Abandoned) {
             OpState::Pending(waker) => {
                 *state = OpState::Ready(done);
@@ -392,11 +396,11 @@ impl Core {
                 drop(ops);
                 self.close_unclaimed(&done);
             }
-            OpState::Ready(_) => unreachable!("a driver answers each token once"),
+            OpState::Ready(_) => unreachable!("D2: a token is completed only once"),
         }
     }
 
-    /// A handle that arrives after its waiter has gone would never be closed.
+    /// Closes a file or socket that was opened for a dropped future. It would otherwise leak.
     fn close_unclaimed(&self, done: &Done) {
         match done {
             Done::Accepted(Ok((handle, _))) | Done::Connected(Ok(handle)) => {
@@ -450,7 +454,8 @@ fn key(token: Token) -> usize {
 }
 
 impl Io {
-    /// Starts a task. Its owner keeps the handle and waits for its end, or lets it run alone.
+    /// Spawns a task on this shard. The owner can await or abort the handle; dropping it detaches
+    /// the task.
     pub fn spawn(
         &self,
         name: &'static str,
@@ -459,7 +464,7 @@ impl Io {
         self.spawn_boxed(name, Box::pin(future))
     }
 
-    /// The part of `spawn` that is the same for all futures, and so is compiled once.
+    /// The non-generic part of `spawn`, split off so that it is compiled only once.
     fn spawn_boxed(&self, name: &'static str, future: LocalTask) -> TaskHandle {
         let core = &self.core;
         let mut tasks = core.tasks.borrow_mut();
@@ -486,55 +491,56 @@ impl Io {
         TaskHandle { core: Rc::downgrade(core), index, generation, join: end }
     }
 
-    /// Whether so many tasks are there that nobody outside should cause more.
+    /// Whether more than 3/4 of `TASKS_MAX` tasks are alive. Clients must then not be allowed to
+    /// cause more.
     #[must_use]
     pub fn is_near_task_limit(&self) -> bool {
         self.core.tasks.borrow().len() > TASKS_MAX / 4 * 3
     }
 
-    /// Monotonic time of this shard.
+    /// Reads this shard's monotonic clock.
     #[must_use]
     pub fn now(&self) -> MonoTime {
         self.core.driver.now()
     }
 
-    /// Wall-clock time.
+    /// Reads the wall clock, which can jump in either direction.
     #[must_use]
     pub fn wall(&self) -> WallTime {
         self.core.driver.wall()
     }
 
-    /// Next number of the shard's seeded generator.
+    /// Returns the next number from the shard's seeded generator. Not for secrets.
     #[must_use]
     pub fn random_u64(&self) -> u64 {
         self.core.driver.random_u64()
     }
 
-    /// The driver's name.
+    /// The driver's name: `uring`, `epoll` or `sim`.
     #[must_use]
     pub fn engine_name(&self) -> &'static str {
         self.core.driver.name()
     }
 
-    /// Waits until `when`.
+    /// Sleeps until the monotonic clock reaches `when`.
     pub fn sleep_until(&self, when: MonoTime) -> Sleep {
         Sleep { core: self.core.clone(), when, registered: None }
     }
 
-    /// Waits for `wait`.
+    /// Sleeps for `wait`, counted from this call.
     pub fn sleep(&self, wait: Duration) -> Sleep {
         self.sleep_until(self.now() + wait)
     }
 
-    /// Between two pieces of a long job: lets every other ready task run, and what the driver has
-    /// for them meanwhile. Of all long jobs only a few pieces run in one turn, so nobody else waits
-    /// for more than those, however many jobs there are.
+    /// Yields between two time slices of a background job. The task resumes after the next driver
+    /// poll and after the ready foreground tasks. Each turn runs only a few slices of all
+    /// background jobs together, so foreground latency does not grow with the number of jobs.
     pub async fn yield_background(&self) {
         self.wait_for_driver_poll(&self.core.background_yielded).await;
     }
 
-    /// As `yield_background`, for work that clients wait for: it goes on in the next turn, and other
-    /// threads do not get the core.
+    /// Yields during work that a client is waiting for. The task resumes in the next turn, after a
+    /// driver poll. Unlike `yield_background`, this does not yield the CPU to other threads.
     pub async fn yield_foreground(&self) {
         self.wait_for_driver_poll(&self.core.foreground_yielded).await;
     }
@@ -542,7 +548,8 @@ impl Io {
     async fn wait_for_driver_poll(&self, wakers: &RefCell<Vec<Waker>>) {
         let driver_polls = self.core.driver_polls.get();
         std::future::poll_fn(|context| {
-            // Another poll is no visit: a call is polled twice before it is a task.
+            // Being polled again must not end the yield: the server polls a call's future inline
+            // and again as a task, with no driver poll in between.
             if self.core.driver_polls.get() != driver_polls {
                 return Poll::Ready(());
             }
@@ -552,47 +559,47 @@ impl Io {
         .await;
     }
 
-    /// Runs `future` for at most `wait`; `None` when time ran out (the future is dropped).
+    /// Runs `future` for at most `wait`. On timeout, drops the future and returns `None`.
     pub async fn timeout<T>(&self, wait: Duration, future: impl Future<Output = T>) -> Option<T> {
-        // Pinned here: handed on whole, it would be held twice.
+        // Pass it pinned: passed by value, the future would be stored twice in this one's state.
         until_cancelled(self.sleep(wait), std::pin::pin!(future)).await
     }
 
-    /// The file system.
+    /// Returns this shard's handle to the file system.
     #[must_use]
     pub fn disk(&self) -> Disk {
         Disk::new(self.clone())
     }
 
-    /// Binds a listener.
+    /// Binds a socket and starts listening on it.
     ///
     /// # Errors
-    /// The system's.
-    pub fn listen(&self, address: &Address, how: &ListenOptions) -> std::io::Result<Listener> {
-        Listener::bind(self.clone(), address, how)
+    /// Any OS error.
+    pub fn listen(&self, address: &Address, options: &ListenOptions) -> std::io::Result<Listener> {
+        Listener::bind(self.clone(), address, options)
     }
 
-    /// Takes a socket that another shard detached.
+    /// Takes over a socket that another shard detached.
     ///
     /// # Errors
-    /// The system's; the socket is closed then.
+    /// Any OS error. The socket is then closed.
     pub fn adopt(&self, socket: Detached) -> std::io::Result<Stream> {
         let handle = self.core.driver.adopt(socket.0)?;
         Ok(Stream::new(self.clone(), handle))
     }
 
-    /// Opens a connection.
+    /// Opens a stream connection to `address`.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     pub async fn connect(&self, address: &Address) -> std::io::Result<Stream> {
         match self.op(Op::Connect { address: address.clone() }).await {
             Done::Connected(result) => result.map(|stream| Stream::new(self.clone(), stream)),
-            other => unreachable!("connect answered {other:?}"),
+            other => unreachable!("connect completed with {other:?}"),
         }
     }
 
-    /// Submits an operation at once; the future gives its answer.
+    /// Submits an operation immediately. The returned future resolves to its completion.
     pub fn op(&self, op: Op) -> OpFuture {
         let cancellable = matches!(op, Op::Accept { .. } | Op::Connect { .. } | Op::Receive { .. });
         let index = self.core.ops.borrow_mut().insert(OpState::Pending(None));
@@ -604,13 +611,13 @@ impl Io {
         &self.core.driver
     }
 
-    /// Wakes a task of this shard and lets it run before the others that are ready.
+    /// Wakes a task of this shard and puts it at the front of the ready queue.
     pub(crate) fn wake_first(&self, waker: Waker) {
         let ready = &self.core.ready;
         let before = ready.with(|queue| queue.len());
         waker.wake();
         ready.with(|queue| {
-            // A task that was woken already keeps its place.
+            // A task that was already queued keeps its position.
             if queue.len() > before
                 && let Some(woken) = queue.pop_back()
             {
@@ -619,7 +626,7 @@ impl Io {
         });
     }
 
-    /// Wakes `waker` at the next remote wake of this shard.
+    /// Registers `waker` to be woken by the next remote wakeup of this shard.
     pub(crate) fn register_mailbox_waiter(&self, waker: &Waker) {
         let mut waiters = self.core.mailbox_waiters.borrow_mut();
         if !waiters.iter().any(|known| known.will_wake(waker)) {
@@ -628,7 +635,7 @@ impl Io {
     }
 }
 
-/// Waits for a point in time.
+/// A future that completes at a given monotonic time. Dropping it cancels the timer.
 pub struct Sleep {
     core: Rc<Core>,
     when: MonoTime,
@@ -661,8 +668,8 @@ impl Drop for Sleep {
     }
 }
 
-/// The answer to come of one operation. Dropping it forgets the answer, never the act; a waiting
-/// accept, connect or receive is asked to end.
+/// The future of one submitted operation. Dropping it cancels a waiting accept, connect or receive.
+/// Any other operation runs to completion and its result is discarded.
 pub struct OpFuture {
     core: Rc<Core>,
     index: Option<usize>,
@@ -672,10 +679,10 @@ pub struct OpFuture {
 impl Future for OpFuture {
     type Output = Done;
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Done> {
-        let index = self.index.expect("an operation is not polled after its answer");
+        let index = self.index.expect("an operation is not polled after completion");
         let core = self.core.clone();
         let mut ops = core.ops.borrow_mut();
-        let state = ops.get_mut(index).expect("an operation lives until its answer is taken");
+        let state = ops.get_mut(index).expect("an operation is kept until its result is taken");
         if let OpState::Pending(waker) = state {
             *waker = Some(context.waker().clone());
             return Poll::Pending;
@@ -711,7 +718,7 @@ impl Drop for OpFuture {
     }
 }
 
-/// A started task. Awaiting it waits for its end, however it ends.
+/// A handle to a spawned task. Awaiting it waits until the task has completed or was aborted.
 pub struct TaskHandle {
     core: Weak<Core>,
     index: usize,
@@ -720,7 +727,7 @@ pub struct TaskHandle {
 }
 
 impl TaskHandle {
-    /// Drops the task's future at once.
+    /// Cancels the task by dropping its future immediately.
     pub fn abort(&self) {
         let Some(core) = self.core.upgrade() else { return };
         if let Some(end) = core.remove_task(self.index, self.generation) {
@@ -728,7 +735,7 @@ impl TaskHandle {
         }
     }
 
-    /// Whether the task has ended.
+    /// Whether the task has completed or was aborted.
     #[must_use]
     pub fn is_finished(&self) -> bool {
         self.join.finished.get()

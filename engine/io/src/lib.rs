@@ -1,13 +1,14 @@
-//! The only door to the world: clock, disk, network, randomness, tasks, mailboxes and bulk streams.
+//! All access to the operating system: clocks, disk, network, randomness, tasks, mailboxes between
+//! threads and bulk file I/O.
 //!
-//! Nothing outside this crate reads a clock, draws a random number, touches a file or a socket.
-//! A shard is one thread with one [`Executor`] over one [`Driver`]; everything a task does reaches
-//! the world as an owned [`driver::Op`] and comes back as an owned [`driver::Done`]. Three drivers
-//! stand behind the same seam: `uring`, `epoll` and `sim`.
+//! The engine reads clocks, draws random numbers and uses files and sockets only through this
+//! crate, so it can run in a deterministic simulation. A shard is one thread with one [`Executor`]
+//! on one [`Driver`]. A task submits each I/O operation as an owned [`driver::Op`] and receives an
+//! owned [`driver::Done`]. There are three drivers: `uring`, `epoll` and `sim`.
 //!
 //! ```text
 //! task ── io.disk().open / file.write_at / stream.read ──► Op ──► Driver ──► kernel or simulation
-//!      ◄───────────── future resolves ◄── Executor::deliver ◄── Done ◄──┘
+//!      ◄───────────── future resolves ◄──── Core::deliver ◄──── Done ◄──┘
 //! ```
 
 pub mod buffer;

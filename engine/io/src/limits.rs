@@ -1,107 +1,110 @@
-//! Every limit of the io seam.
+//! The limits and tuning constants of this crate.
 
 use std::time::Duration;
 
-/// Pause between two questions for a host name that is not known yet. Source: etcd.
+/// Delay between DNS lookups of a host name that does not resolve yet. Source: etcd.
 pub const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Alignment of direct I/O: memory address, offset and size of every log read and write.
+/// Alignment of direct I/O: applies to the address, offset and size of every WAL read and write.
 pub const DIRECT_ALIGN_BYTES: usize = 4096;
-/// Tasks of one shard that may be alive at once.
+/// Maximum number of live tasks per shard.
 pub const TASKS_MAX: usize = 1 << 20;
-/// Polls between two visits to the driver, so that completions never starve.
+/// Maximum task polls between two driver polls, so that I/O completions are never starved.
 pub const POLLS_PER_TURN_MAX: usize = 1024;
-/// The same in time, as far as one poll allows.
+/// Time budget of the tasks in one executor turn. It is checked between task polls.
 pub const TURN_TIME_MAX: Duration = Duration::from_millis(2);
-/// How long pieces of long jobs may run in one turn, if nothing else took longer.
+/// Minimum time budget of the background tasks in one executor turn.
 pub const BACKGROUND_TIME_MIN: Duration = Duration::from_micros(200);
-/// Bytes one read of a stream hands over at most.
+/// Maximum bytes returned by one read of a stream.
 pub const READ_BYTES_MAX: usize = 64 * 1024;
-/// Slices one gathered send may hold (IOV_MAX is 1024 on Linux).
+/// Maximum slices in one vectored send (IOV_MAX is 1024 on Linux).
 pub const SEND_SLICES_MAX: usize = 1024;
-/// A send of so many bytes does not wait for the end of the turn.
+/// A send of at least this size is submitted immediately, not at the end of the turn.
 pub const SEND_IMMEDIATE_BYTES: usize = 16 * 1024;
 
 const _: () = assert!(DIRECT_ALIGN_BYTES.is_power_of_two());
 const _: () = assert!(SEND_SLICES_MAX <= 1024);
-/// Bytes of one bulk read, and of what a bulk write hands over; below the usual `max_sectors_kb` of
-/// block devices.
+/// Size of the chunks that a shard exchanges with a bulk job, and of one bulk read. It is below the
+/// usual `max_sectors_kb` of block devices.
 pub const BULK_CHUNK_BYTES: usize = 512 * 1024;
-/// Bytes of one bulk write: a durable log write waits for the one before it on the device.
+/// Size of one bulk write to the device. It is small because a durable WAL write can queue behind
+/// it.
 pub const BULK_WRITE_BYTES: usize = 128 * 1024;
-/// Bytes that are cut off a file at a time: a device that is told of them holds the log up.
+/// Bytes truncated from a file per step. Discarding many freed blocks at once stalls WAL writes.
 pub const BULK_TRUNCATE_BYTES: u64 = 4 * 1024 * 1024;
-/// Bytes of bulk writes between two syncs: without FUA each durable log write flushes them too.
+/// Bytes that a bulk job writes between two syncs. On a device without FUA, every durable WAL write
+/// also has to flush the unsynced bulk data.
 pub const BULK_SYNC_BYTES: u64 = 2 * 1024 * 1024;
 
 const _: () = assert!(BULK_CHUNK_BYTES.is_multiple_of(BULK_WRITE_BYTES));
 const _: () = assert!(BULK_WRITE_BYTES.is_multiple_of(DIRECT_ALIGN_BYTES));
 
-/// Disk operations the epoll driver has in the kernel at once: one per batch the log may have in
-/// flight.
+/// Disk threads of the epoll driver: one for each batch that the WAL can have in flight.
 pub const DISK_THREADS_MAX: usize = 4;
-/// Events taken from epoll in one visit.
+/// Maximum events returned by one `epoll_wait`.
 pub const EPOLL_EVENTS_MAX: usize = 256;
-/// Connections that wait to be accepted; the system cuts it to `net.core.somaxconn`.
+/// Length of a listener's accept queue. The kernel caps it at `net.core.somaxconn`.
 pub const LISTEN_BACKLOG: i32 = 4096;
-/// Idle time before, and between, keep-alive probes of TCP connections.
+/// Idle time before the first TCP keepalive probe, and the interval between probes.
 pub const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
-/// Wait before a Unix socket whose backlog was full is tried again: no event tells of room.
+/// Delay before retrying a connect to a Unix socket with a full backlog. No event signals that the
+/// backlog has drained.
 pub const CONNECT_RETRY: Duration = Duration::from_millis(1);
 
-/// A yield that takes as long gave the core to a thread that does not sleep by itself.
+/// A `sched_yield` that takes at least this long gave the core to a CPU-bound thread.
 pub const SLOW_YIELD_TIME: Duration = Duration::from_millis(1);
-/// After such a yield the core is kept for so many times what it took, and no longer than this.
+/// After a slow yield, the shard does not yield again for this multiple of the yield's duration.
 pub const YIELD_BACKOFF_FACTOR: u32 = 20;
-/// See `YIELD_BACKOFF_FACTOR`.
+/// Upper bound of the backoff after a slow yield.
 pub const YIELD_BACKOFF_MAX: Duration = Duration::from_millis(100);
 
-/// Attempts at a ring while the kernel has no memory for one: that of a process that was killed
-/// comes back a moment after its end.
+/// Attempts to set up an io_uring while the kernel returns ENOMEM. The ring memory of a killed
+/// process is released only shortly after its exit.
 pub const RING_SETUP_ATTEMPTS: u32 = 20;
-/// Pause between two of them.
+/// Delay between two attempts to set up an io_uring.
 pub const RING_SETUP_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Submissions a ring takes before it has to enter the kernel in the middle of a turn.
+/// Size of the io_uring submission queue. When it is full, the driver enters the kernel mid-turn.
 pub const RING_SUBMISSIONS: u32 = 1024;
-/// Completions a ring holds before the kernel keeps them on a list of its own.
+/// Size of the io_uring completion queue. Further completions go to the kernel's overflow list.
 pub const RING_COMPLETIONS: u32 = 8192;
-/// How old the number of open files may be where each has to be counted. Source: etcd
-/// `monitorFileDescriptor`.
+/// How long the number of open files is cached when it has to be counted by listing them. Source:
+/// etcd `monitorFileDescriptor`.
 pub const OPEN_FILES_AGE_MAX: Duration = Duration::from_secs(600);
-/// Fewer are counted each time: that takes less than a millisecond.
+/// A smaller number of open files is not cached: counting them takes less than a millisecond.
 pub const OPEN_FILES_CACHED_MIN: u64 = 4096;
-/// Send buffer of an accepted Unix socket. With the system's own size a long answer waits for its
-/// reader a dozen times, for longer than that reads.
+/// Send buffer size of an accepted Unix socket. With the kernel's default, a large response blocks
+/// on its reader a dozen times, and those waits take longer than the reading.
 pub const UNIX_SEND_BUFFER_BYTES: usize = 256 * 1024;
-/// Buffers a ring lends to the kernel for reads of streams; a power of two.
+/// Number of provided buffers that io_uring receives socket data into. A power of two.
 pub const RING_BUFFERS: u16 = 256;
-/// Bytes of each: most requests fit, and a shard's buffers stay within a usual L2 cache.
+/// Size of each provided buffer. Most requests fit in one, and all of a shard's buffers fit in a
+/// typical L2 cache.
 pub const RING_BUFFER_BYTES: usize = 8 * 1024;
-/// Bytes a stream of a ring may hold unread before its reads stop. One turn may exceed it by what
-/// the lent buffers hold.
+/// Unread bytes that the io_uring driver buffers per stream before it stops receiving. One turn can
+/// exceed this by the total size of the provided buffers.
 pub const INBOX_BYTES_MAX: usize = 2 * READ_BYTES_MAX;
 
 const _: () = assert!(RING_BUFFERS.is_power_of_two());
 const _: () = assert!(RING_COMPLETIONS as usize > 4 * RING_BUFFERS as usize);
 
-/// How often freed memory goes back to the system: sooner than mimalloc's own second.
+/// How often freed memory is returned to the OS. Shorter than mimalloc's own delay of one second.
 pub const PURGE_INTERVAL: Duration = Duration::from_millis(800);
 
-/// Chunks of one bulk job that are on their way between the shard and the plane.
+/// Maximum chunks of one bulk job in flight between the shard and the worker thread.
 pub const BULK_CHUNKS_MAX: usize = 4;
-/// Bytes per second that one bulk job writes at most, so that durable log writes find room.
+/// Write rate limit of one bulk job. It leaves device bandwidth for durable WAL writes.
 pub const BULK_RATE_BYTES_PER_S: u64 = 128 * 1024 * 1024;
-/// Nice value of the thread of a bulk job that nobody waits for.
+/// Nice increment of the threads that write checkpoints.
 pub const BULK_NICE: i32 = 5;
-/// Unused rate that a bulk job may catch up with.
+/// Burst allowance of the bulk rate limit: a job can catch up on this much idle time.
 pub const BULK_BURST: Duration = Duration::from_millis(50);
-/// Empty parcels of a ring kept for the next turn.
+/// Maximum number of empty send batches that the io_uring driver keeps for reuse.
 pub const SPARE_SEND_BATCHES_MAX: usize = 64;
-/// Values that a computation beside the shard has been given and not answered, at most.
+/// Maximum inputs of an `Offload` whose outputs have not been taken yet.
 pub const OFFLOAD_INPUTS_MAX: usize = 4;
 
-/// Free bytes of a file system that reports no size: more than any file needs, and small enough
-/// that callers can add file sizes to it.
+/// The free space assumed for a file system that reports no size. It exceeds any file size, but is
+/// small enough that callers can add file sizes to it without overflow.
 pub const FREE_BYTES_UNKNOWN: u64 = 1 << 62;
-/// The lowest memlock limit at which glommio 0.9 makes an executor, whatever the capabilities.
+/// The lowest memlock limit at which glommio 0.9 creates an executor, regardless of capabilities.
 pub const BULK_MEMLOCK_BYTES_MIN: u64 = 512 * 1024;

@@ -1,4 +1,5 @@
-//! Waiting between tasks of one shard.
+//! Synchronization between the tasks of one shard: notifications, oneshot results and completion
+//! queues. None of these types is thread-safe.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -12,7 +13,8 @@ use slab::Slab;
 use crate::exec::Io;
 use crate::limits::POLLS_PER_TURN_MAX;
 
-/// A bell: `ring` is remembered until the one waiter has heard it.
+/// Wakes a single waiting task. A notification is stored until the task consumes it, and repeated
+/// notifications are merged.
 #[derive(Default)]
 pub struct Notify {
     pending: Cell<bool>,
@@ -20,7 +22,7 @@ pub struct Notify {
 }
 
 impl Notify {
-    /// Rings; wakes the waiter.
+    /// Stores a notification and wakes the waiting task, if any.
     pub fn notify(&self) {
         if self.pending.replace(true) {
             return;
@@ -31,7 +33,7 @@ impl Notify {
         }
     }
 
-    /// Rings; the waiter runs next, before every task that is ready already.
+    /// Like `notify`, but the waiting task runs next, ahead of all tasks that are already ready.
     pub fn notify_first(&self, io: &Io) {
         if self.pending.replace(true) {
             return;
@@ -42,12 +44,12 @@ impl Notify {
         }
     }
 
-    /// Waits for a ring since the last one heard.
+    /// Waits for a notification and consumes it. Returns at once if one is stored.
     pub async fn notified(&self) {
         poll_fn(|context| self.poll_notified(context)).await;
     }
 
-    /// As `heard`, for hand-written futures.
+    /// The polling form of `notified`, for hand-written futures.
     pub fn poll_notified(&self, context: &mut Context<'_>) -> Poll<()> {
         if self.pending.replace(false) {
             return Poll::Ready(());
@@ -57,7 +59,8 @@ impl Notify {
     }
 }
 
-/// What `future` gives; `None` when `end` comes before it.
+/// Runs `future` until `cancel` completes. Returns the future's output, or `None` if it was
+/// cancelled. If both are ready, `future` wins.
 pub async fn until_cancelled<T>(cancel: impl Future, future: impl Future<Output = T>) -> Option<T> {
     let (mut cancel, mut future) = (pin!(cancel), pin!(future));
     let first = poll_fn(|context| match future.as_mut().poll(context) {
@@ -73,25 +76,26 @@ struct Slot<T> {
     sender_gone: bool,
 }
 
-/// The promise side of one answer.
+/// The sending half of a oneshot channel. Dropping it unfulfilled delivers `None`.
 pub struct Promise<T> {
-    /// `None` once it was fulfilled.
+    /// `None` once the promise is resolved.
     recipient: Option<Recipient<T>>,
 }
 
 enum Recipient<T> {
-    /// One that waits for it.
+    /// A task that awaits the `Receipt`.
     Receipt(Rc<RefCell<Slot<T>>>),
-    /// A tray, and the place there of what it belongs to.
+    /// A `CompletionQueue`, and the index of this promise's context in it.
     Queue(Rc<dyn Complete<T>>, usize),
 }
 
-/// The waiting side of one answer: `None` when the promise was dropped unfulfilled.
+/// The receiving half of a oneshot channel. Resolves to `None` if the promise was dropped
+/// unfulfilled.
 pub struct Receipt<T> {
     slot: Rc<RefCell<Slot<T>>>,
 }
 
-/// One answer between two tasks of a shard.
+/// Creates a oneshot channel between two tasks of one shard.
 #[must_use]
 pub fn receipt<T>() -> (Promise<T>, Receipt<T>) {
     let slot = Slot { value: None, waiter: None, sender_gone: false };
@@ -100,12 +104,12 @@ pub fn receipt<T>() -> (Promise<T>, Receipt<T>) {
 }
 
 impl<T> Promise<T> {
-    /// Gives the answer. It is dropped when nobody waits any more.
+    /// Delivers the value. It is dropped if the receipt no longer exists.
     pub fn fulfil(mut self, value: T) {
         self.resolve(Some(value));
     }
 
-    /// Whether somebody still waits for the answer.
+    /// Whether the value still has a recipient, that is, the receipt has not been dropped.
     #[must_use]
     pub fn is_awaited(&self) -> bool {
         match &self.recipient {
@@ -155,15 +159,15 @@ impl<T> Future for Receipt<T> {
     }
 }
 
-/// Where many wait for answers of one kind and one task serves them all, which costs less than a
-/// task for each. What each of them left is given back with its answer.
+/// Collects the results of many promises for one serving task, which is cheaper than one task per
+/// promise. Each promise has a context `W`, which is handed back with its result `T`.
 pub struct CompletionQueue<W, T> {
     contexts: RefCell<Slab<W>>,
     completions: RefCell<VecDeque<(usize, Option<T>)>>,
     notify: Notify,
 }
 
-/// Takes the answer to what was left at a place.
+/// Accepts the result for the context at `index`. It hides the context type from `Promise`.
 trait Complete<T> {
     fn complete(&self, index: usize, result: Option<T>);
 }
@@ -186,15 +190,15 @@ impl<W, T> Default for CompletionQueue<W, T> {
 }
 
 impl<W: 'static, T: 'static> CompletionQueue<W, T> {
-    /// Leaves `waiting` here until its answer comes.
+    /// Stores `context` and returns the promise that completes it.
     #[must_use]
     pub fn promise(self: &Rc<Self>, context: W) -> Promise<T> {
         let index = self.contexts.borrow_mut().insert(context);
         Promise { recipient: Some(Recipient::Queue(self.clone(), index)) }
     }
 
-    /// Gives each to `serve` with its answer, in the order of the answers; `None` is a promise that
-    /// was dropped. It never ends; once it is dropped, all that still waits is.
+    /// Calls `serve` with each context and its result, in completion order. The result is `None`
+    /// for a dropped promise. This future never completes; dropping it drops all stored contexts.
     pub async fn serve(&self, io: &Io, mut serve: impl FnMut(W, Option<T>)) {
         let _leaves = ClearOnDrop(&self.contexts);
         loop {
@@ -213,7 +217,8 @@ impl<W: 'static, T: 'static> CompletionQueue<W, T> {
     }
 }
 
-/// Empties a tray when its server goes: what is left there may hold the tray itself.
+/// Drops the stored contexts when the serving task ends. A context may own the queue, which would
+/// otherwise leak as a reference cycle.
 struct ClearOnDrop<'a, W>(&'a RefCell<Slab<W>>);
 
 impl<W> Drop for ClearOnDrop<'_, W> {
@@ -230,8 +235,8 @@ mod tests {
 
     type Completed = (&'static str, Option<u32>);
 
-    /// A tray gives back what was left with each answer, in the order of the answers, tells of
-    /// promises that were dropped, and forgets what is left when its server goes.
+    /// The queue returns each context with its result in completion order, reports dropped
+    /// promises, and drops the remaining contexts when the serving task is aborted.
     #[test]
     fn completion_queue_pairs_each_context_with_its_result() {
         let mut world = World::new(1, SimConfig::default());
@@ -262,6 +267,6 @@ mod tests {
         });
         world.run_for(std::time::Duration::from_secs(1));
         assert_eq!(*seen.borrow(), [("second", Some(2)), ("first", None), ("third", Some(3))]);
-        assert_eq!(Rc::strong_count(&held), 1, "what was left for the last one is gone");
+        assert_eq!(Rc::strong_count(&held), 1, "the last context was dropped");
     }
 }

@@ -1,7 +1,7 @@
-//! Bounded mailboxes between shards: the only way a value crosses cores.
+//! Bounded multi-producer channels between threads: the only way to pass a value between shards.
 //!
-//! A full mailbox is back-pressure: `try_send` gives the value back, `send` waits for room. Order
-//! is kept per sender.
+//! A full mailbox applies backpressure: `try_send` returns the value and `send` waits for capacity.
+//! The values of each sender arrive in order.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,36 +24,36 @@ struct Shared<T> {
 }
 
 impl<T> Shared<T> {
-    /// The critical sections below cannot panic, so a poisoned lock still guards a sound queue.
+    /// Ignores lock poisoning: no critical section can panic, so the queue is always consistent.
     fn state(&self) -> MutexGuard<'_, State<T>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The sending side. It may live on any shard; clones feed the same mailbox.
+/// The sending half of a mailbox. It can be cloned and used on any thread.
 pub struct Sender<T> {
     shared: Arc<Shared<T>>,
 }
 
-/// The receiving side. It stays on the shard that made it.
+/// The receiving half of a mailbox. It stays on the shard that created it.
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
     io: Io,
 }
 
-/// Why a value did not go in; it comes back.
+/// Why a send failed. The error returns the value to the caller.
 #[derive(Debug, PartialEq, Eq)]
 pub enum SendError<T> {
-    /// No room now.
+    /// The mailbox is at capacity.
     Full(T),
-    /// Nobody receives any more.
+    /// The receiver has been dropped.
     Closed(T),
 }
 
-/// A mailbox that holds at most `capacity` values and is emptied on `io`'s shard.
+/// Creates a mailbox for at most `capacity` values, to be received on `io`'s shard.
 #[must_use]
 pub fn mailbox<T: Send>(io: &Io, capacity: usize) -> (Sender<T>, Receiver<T>) {
-    assert!(capacity > 0, "a mailbox without room delivers nothing");
+    assert!(capacity > 0, "mailbox capacity must be positive");
     let state =
         State { queue: VecDeque::new(), waiting: Vec::new(), receiver_gone: false, senders: 1 };
     let shared =
@@ -62,7 +62,7 @@ pub fn mailbox<T: Send>(io: &Io, capacity: usize) -> (Sender<T>, Receiver<T>) {
 }
 
 impl<T: Send> Sender<T> {
-    /// Puts a value in without waiting.
+    /// Sends a value without waiting.
     ///
     /// # Errors
     /// `Full` or `Closed`, with the value.
@@ -84,11 +84,11 @@ impl<T: Send> Sender<T> {
         Ok(())
     }
 
-    /// Puts all of `values` in, in their order, under one lock and with at most one wake-up; what
-    /// did not go in stays in `values`.
+    /// Sends as many of `values` as fit, in order, with one lock acquisition and at most one
+    /// wakeup. The rest stays in `values`.
     ///
     /// # Errors
-    /// `Full` when some did not find room, `Closed` when nobody receives any more.
+    /// `Full` if some values did not fit; `Closed` if the receiver has been dropped.
     pub fn try_send_all(&self, values: &mut Vec<T>) -> Result<(), SendError<()>> {
         let (first, all) = {
             let mut state = self.shared.state();
@@ -107,10 +107,10 @@ impl<T: Send> Sender<T> {
         if all { Ok(()) } else { Err(SendError::Full(())) }
     }
 
-    /// Puts a value in, waiting for room on `io`'s shard (the caller's).
+    /// Sends a value, waiting for capacity if necessary. `io` is the calling task's shard.
     ///
     /// # Errors
-    /// The value, when nobody receives any more.
+    /// Returns the value if the receiver has been dropped.
     pub async fn send(&self, io: &Io, value: T) -> Result<(), T> {
         let mut value = Some(value);
         std::future::poll_fn(|context| {
@@ -157,19 +157,19 @@ impl<T> Drop for Sender<T> {
 }
 
 impl<T: Send> Receiver<T> {
-    /// Waits for the next value; `None` when it is empty and no sender is left.
+    /// Waits for the next value. Returns `None` if the mailbox is empty and no sender is left.
     pub async fn receive(&self) -> Option<T> {
         std::future::poll_fn(|context| self.poll_receive(context)).await
     }
 
-    /// Waits until there is something and moves all of it to the end of `into`; false when it is
-    /// empty and no sender is left.
+    /// Waits for at least one value and appends all queued values to `into`. Returns false if the
+    /// mailbox is empty and no sender is left.
     pub async fn receive_all(&self, into: &mut Vec<T>) -> bool {
         std::future::poll_fn(|context| self.poll_receive_all(context, into)).await
     }
 
     fn poll_receive_all(&self, context: &mut Context<'_>, into: &mut Vec<T>) -> Poll<bool> {
-        // Registered first: a value that comes between the look and the wait is not missed.
+        // Register before checking the queue, so that a concurrent send is not missed.
         self.io.register_mailbox_waiter(context.waker());
         let mut state = self.shared.state();
         if state.queue.is_empty() {
@@ -184,9 +184,9 @@ impl<T: Send> Receiver<T> {
         Poll::Ready(true)
     }
 
-    /// As `receive`, for hand-written futures.
+    /// The polling form of `receive`, for hand-written futures.
     pub fn poll_receive(&self, context: &mut Context<'_>) -> Poll<Option<T>> {
-        // Registered first: a value that comes between the look and the wait is not missed.
+        // Register before checking the queue, so that a concurrent send is not missed.
         self.io.register_mailbox_waiter(context.waker());
         let mut state = self.shared.state();
         let Some(value) = state.queue.pop_front() else {

@@ -1,4 +1,4 @@
-//! Sockets as tasks see them.
+//! The asynchronous socket API for tasks: [`Listener`] and [`Stream`].
 
 use std::fmt;
 use std::io;
@@ -12,14 +12,14 @@ use bytes::Bytes;
 use crate::driver::{Done, HandleId, Op};
 use crate::exec::Io;
 
-/// Where a socket is bound or leads to.
+/// A socket address to bind or connect to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Address {
     /// TCP over IPv4 or IPv6.
     Tcp(SocketAddr),
     /// A Unix socket file.
     Unix(PathBuf),
-    /// A Unix socket in the abstract name space, without the leading zero byte.
+    /// A Unix socket in the abstract namespace. The name excludes the leading zero byte.
     Abstract(Vec<u8>),
 }
 
@@ -33,30 +33,30 @@ impl fmt::Display for Address {
     }
 }
 
-/// How a listener is bound. A stale Unix socket file (nobody accepts on it) is replaced, a live
-/// one is `AddrInUse`.
+/// Options for binding a listener. A stale Unix socket file (one without a listener) is always
+/// replaced; a live one causes `AddrInUse`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListenOptions {
-    /// SO_REUSEPORT.
+    /// Sets SO_REUSEPORT on a TCP listener.
     pub reuse_port: bool,
-    /// SO_REUSEADDR was asked for. TCP listeners have it always, as in Go's net package.
+    /// Whether SO_REUSEADDR was requested. TCP listeners always set it, as Go's net package does.
     pub reuse_address: bool,
     /// Permission bits of a Unix socket file.
     pub socket_mode: Option<u32>,
-    /// Owner and group of a Unix socket file.
+    /// User id and group id of a Unix socket file. `None` leaves that id unchanged.
     pub socket_owner: Option<(Option<u32>, Option<u32>)>,
 }
 
-/// Who is at the other end.
+/// The remote end of an accepted connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientAddress {
-    /// Text for logs.
+    /// A description for logs: `ip:port`, or the Unix socket with the client's pid and uid.
     pub name: String,
-    /// Process, user and group of a Unix peer (`SO_PEERCRED`).
+    /// The pid, uid and gid of a client on a Unix socket (`SO_PEERCRED`).
     pub credentials: Option<(i32, u32, u32)>,
 }
 
-/// A bound socket. Closed, and its socket file removed, when dropped.
+/// A listening socket. Dropping it closes the socket and removes its socket file.
 pub struct Listener {
     io: Io,
     listener: HandleId,
@@ -69,7 +69,7 @@ impl Listener {
         Ok(Listener { io, listener, address })
     }
 
-    /// Where it is really bound (a port of 0 has become a number).
+    /// The address actually bound. If port 0 was requested, it has the assigned port.
     #[must_use]
     pub fn address(&self) -> &Address {
         &self.address
@@ -78,13 +78,13 @@ impl Listener {
     /// Waits for the next connection.
     ///
     /// # Errors
-    /// The system's; out of file descriptors is one the caller waits out.
+    /// Any OS error. If the process is out of file descriptors, the caller should wait and retry.
     pub async fn accept(&self) -> io::Result<(Stream, ClientAddress)> {
         match self.io.op(Op::Accept { listener: self.listener }).await {
             Done::Accepted(result) => {
                 result.map(|(stream, client)| (Stream::new(self.io.clone(), stream), client))
             }
-            other => unreachable!("accept answered {other:?}"),
+            other => unreachable!("accept completed with {other:?}"),
         }
     }
 }
@@ -106,12 +106,12 @@ impl Drop for Inner {
     }
 }
 
-/// A connected socket that belongs to no shard, on its way from one to another. Closed when it is
-/// dropped. See [`Stream::detach`] and [`Io::adopt`].
+/// A connected socket in transit between two shards. Dropping it closes the socket. See
+/// [`Stream::detach`] and [`Io::adopt`].
 #[derive(Debug)]
 pub struct Detached(pub(crate) OwnedFd);
 
-/// A connected socket. Clones share it; closed when the last one is dropped.
+/// A connected socket. Clones share it, and it is closed when the last clone is dropped.
 #[derive(Clone)]
 pub struct Stream {
     inner: Rc<Inner>,
@@ -122,11 +122,11 @@ impl Stream {
         Stream { inner: Rc::new(Inner { io, stream }) }
     }
 
-    /// Takes the socket off this shard, so that another one may adopt it.
+    /// Removes the socket from this shard, so that another shard can adopt it.
     ///
     /// # Errors
-    /// The stream itself: it has clones, it has been read or written, or this driver has no
-    /// sockets that could leave it.
+    /// Returns the stream if it has clones, if the driver cannot release it because it has been
+    /// read or written, or if the driver does not use real sockets.
     pub fn detach(self) -> Result<Detached, Stream> {
         let inner = Rc::try_unwrap(self.inner).map_err(|inner| Stream { inner })?;
         match inner.io.driver().detach(inner.stream) {
@@ -135,26 +135,27 @@ impl Stream {
         }
     }
 
-    /// Waits for bytes and appends them to `into`, which comes back with the count. 0 is the end.
+    /// Waits for data and appends it to `into`. Returns the byte count (0 at end of stream) and the
+    /// buffer.
     pub async fn read(&self, into: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
         match self.inner.io.op(Op::Receive { stream: self.inner.stream, into }).await {
             Done::Received(result, into) => (result, into),
-            other => unreachable!("receive answered {other:?}"),
+            other => unreachable!("receive completed with {other:?}"),
         }
     }
 
-    /// Sends all of `buffers` in order. True when it returns: the kernel has them.
+    /// Sends all of `buffers` in order. On return, the kernel has accepted every byte.
     ///
     /// # Errors
-    /// The system's; the stream is of no more use then.
+    /// Any OS error. The stream is then unusable.
     pub async fn write(&self, buffers: Vec<Bytes>) -> io::Result<()> {
         match self.inner.io.op(Op::Send { stream: self.inner.stream, buffers }).await {
             Done::Sent(result) => result,
-            other => unreachable!("send answered {other:?}"),
+            other => unreachable!("send completed with {other:?}"),
         }
     }
 
-    /// Ends both directions at once.
+    /// Shuts down both directions of the connection immediately.
     pub fn shutdown(&self) {
         self.inner.io.driver().shutdown(self.inner.stream);
     }

@@ -1,8 +1,8 @@
-//! Computations beside the shard: pure work on owned values, on a thread of its own.
+//! Offloads CPU-bound work on owned values from a shard to a worker thread.
 //!
-//! A start has checksums and decoding enough for two cores while the shard applies what was read.
-//! Such work neither waits nor touches the world, so the simulation does it on the shard itself: in
-//! the same order and with the same result.
+//! At startup, checksumming and decoding can keep a second core busy while the shard applies the
+//! results. Such work neither blocks nor does I/O, so the simulation runs it on the shard itself,
+//! in the same order and with the same results.
 
 use std::collections::VecDeque;
 use std::sync::mpsc;
@@ -13,14 +13,15 @@ use crate::exec::Io;
 use crate::limits::OFFLOAD_INPUTS_MAX;
 use crate::mailbox::{Receiver, mailbox};
 
-/// One computation that takes values in order and answers each. Its thread ends when it is dropped.
+/// Applies one function to a sequence of inputs on a worker thread and returns the outputs in
+/// order. Dropping it ends the thread.
 pub struct Offload<I, O> {
     backend: Backend<I, O>,
     in_flight: usize,
 }
 
 enum Backend<I, O> {
-    /// On the shard, when the answer is asked for.
+    /// Runs the function on the shard, when the output is requested.
     Inline {
         work: Box<dyn FnMut(I) -> O>,
         inputs: VecDeque<I>,
@@ -32,8 +33,8 @@ enum Backend<I, O> {
 }
 
 impl<I: Send + 'static, O: Send + 'static> Offload<I, O> {
-    /// Starts `work`, which depends on nothing but what it is given. Where the system refuses a
-    /// thread it is done on the shard.
+    /// Starts a worker thread for `work`, which must depend only on its inputs and its own state.
+    /// If no thread can be created, the work runs on the shard.
     pub fn start(io: &Io, mut work: impl FnMut(I) -> O + Send + 'static) -> Self {
         let Some(thread) = spawn_worker(io) else {
             let backend = Backend::Inline { work: Box::new(work), inputs: VecDeque::new() };
@@ -43,55 +44,57 @@ impl<I: Send + 'static, O: Send + 'static> Offload<I, O> {
         let (results, outputs) = mailbox(io, OFFLOAD_INPUTS_MAX);
         let body = move || {
             while let Ok(input) = input_queue.recv() {
-                // There is room for every answer that is awaited. A shard that is gone needs none.
+                // The mailbox has capacity for all outputs in flight, so this fails only if the
+                // shard has dropped the receiver.
                 if results.try_send(work(input)).is_err() {
                     return;
                 }
             }
         };
-        thread.send(Box::new(body)).expect("it waits for its body");
+        thread.send(Box::new(body)).expect("the thread waits for its closure");
         Offload { backend: Backend::Thread { inputs, outputs }, in_flight: 0 }
     }
 
-    /// Whether one more value may be given before an answer is taken.
+    /// Whether another input can be submitted before an output is taken.
     #[must_use]
     pub fn has_capacity(&self) -> bool {
         self.in_flight < OFFLOAD_INPUTS_MAX
     }
 
-    /// How many answers are still to be taken.
+    /// The number of submitted inputs whose outputs have not been taken yet.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    /// Hands a value over. There must be room.
+    /// Submits an input. Panics unless `has_capacity` is true.
     pub fn submit(&mut self, input: I) {
-        assert!(self.has_capacity(), "{} values under way", self.in_flight);
+        assert!(self.has_capacity(), "{} inputs are already in flight", self.in_flight);
         self.in_flight += 1;
         match &mut self.backend {
             Backend::Inline { inputs, .. } => inputs.push_back(input),
-            // A thread that is gone has panicked: `take` tells.
+            // The send fails only if the thread has panicked, which `next_output` reports.
             Backend::Thread { inputs, .. } => drop(inputs.send(input)),
         }
     }
 
-    /// The answer to the oldest value that has none yet. There must be one under way.
+    /// Waits for the output of the oldest input in flight. Panics if there is none.
     pub async fn next_output(&mut self) -> O {
-        assert!(self.in_flight > 0, "an answer to nothing");
+        assert!(self.in_flight > 0, "no input is in flight");
         self.in_flight -= 1;
         match &mut self.backend {
             Backend::Inline { work, inputs } => {
-                work(inputs.pop_front().expect("it was counted when it was given"))
+                work(inputs.pop_front().expect("an input is in flight"))
             }
             Backend::Thread { outputs, .. } => {
-                outputs.receive().await.expect("a computation ends by a panic only")
+                outputs.receive().await.expect("the worker thread panicked")
             }
         }
     }
 }
 
-/// A thread that runs the body it is sent; `None` where there is none to be had.
+/// Spawns a thread that runs the closure sent to it. Returns `None` in the simulation or if the
+/// spawn fails.
 fn spawn_worker(io: &Io) -> Option<mpsc::Sender<Box<dyn FnOnce() + Send>>> {
     if io.driver().bulk_plane() == BulkPlane::Inline {
         return None;
@@ -102,12 +105,11 @@ fn spawn_worker(io: &Io) -> Option<mpsc::Sender<Box<dyn FnOnce() + Send>>> {
             body();
         }
     };
-    thread::Builder::new().name("ringbolt-aside".into()).spawn(run).ok().map(|_| sender)
+    thread::Builder::new().name("ringbolt-worker".into()).spawn(run).ok().map(|_| sender)
 }
 
 #[cfg(test)]
 mod tests {
-    //! Proves that answers come in order, on a thread and on the shard.
     use super::*;
     use crate::exec::Executor;
     use crate::select::{Engine, driver};

@@ -1,11 +1,12 @@
-//! Mistakes that a test build can switch on one at a time, to show that its checkers find them.
+//! Planted bugs: deliberate defects that a test build enables one at a time, to prove that the
+//! checkers detect them.
 //!
-//! Only a build with the feature `planted` holds them: in any other [`is`] is always false, known
-//! when it is compiled, and what hangs on it is not in the program.
+//! They exist only in builds with the feature `planted`. In other builds [`is`] is a constant
+//! false, and the compiler removes the code that it guards.
 
-/// A mistake, where it would be made, and what it breaks.
+/// Identifies a planted bug. [`NAMES`] describes each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "`NAMES` says it")]
+#[allow(missing_docs, reason = "`NAMES` describes each variant")]
 pub enum Planted {
     AcknowledgedBeforeDurable,
     WatermarkNotAdvanced,
@@ -29,7 +30,7 @@ use Planted::{
     WatermarkNotAdvanced,
 };
 
-/// Every mistake and its name.
+/// Every planted bug, with the name used in reports and on the command line.
 pub const NAMES: [(Planted, &str); 13] = [
     (AcknowledgedBeforeDurable, "acknowledged before durable"),
     (WatermarkNotAdvanced, "watermark not advanced"),
@@ -51,12 +52,12 @@ thread_local! {
     static PLANTED: std::cell::Cell<Option<Planted>> = const { std::cell::Cell::new(None) };
 }
 
-/// Stands in every program that was built with the feature, wherever it asks [`is`]; the suite
-/// `planted` looks for it.
+/// A marker string that ends up in every binary that has the feature and calls [`is`]. The
+/// `planted` suite checks that the release binary does not contain it.
 #[cfg(feature = "planted")]
 const MARK: &str = "this program holds planted mistakes";
 
-/// Whether this mistake is made on this thread.
+/// Whether this bug is enabled on the calling thread.
 #[cfg(feature = "planted")]
 #[must_use]
 pub fn is(mistake: Planted) -> bool {
@@ -64,7 +65,7 @@ pub fn is(mistake: Planted) -> bool {
     PLANTED.get() == Some(mistake)
 }
 
-/// Whether this mistake is made on this thread: never, in this build.
+/// Always false: this build has no planted bugs.
 #[cfg(not(feature = "planted"))]
 #[must_use]
 #[inline(always)]
@@ -72,7 +73,8 @@ pub const fn is(_mistake: Planted) -> bool {
     false
 }
 
-/// Makes one mistake from now on, on this thread. False in a build that holds none.
+/// Enables one bug on the calling thread, or none. Returns false if a bug was requested but this
+/// build has no planted bugs.
 pub fn plant(mistake: Option<Planted>) -> bool {
     #[cfg(feature = "planted")]
     PLANTED.set(mistake);

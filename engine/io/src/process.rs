@@ -1,7 +1,8 @@
-//! This process and its machine, seen from outside a shard: time for log lines, figures of
-//! `/proc`, and the few files that are read or written before or beside the shards.
+//! Process-level services that need no shard: the wall clock for log lines, statistics from
+//! `/proc`, name resolution, and small file operations.
 //!
-//! Everything here blocks and belongs to start, stop, scrapes and the log, never to a request.
+//! All of these block. They are meant for startup, shutdown, metrics scrapes and logging, never for
+//! the request path.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -18,21 +19,21 @@ use crate::limits::{OPEN_FILES_AGE_MAX, OPEN_FILES_CACHED_MIN, RESOLVE_RETRY_INT
 pub use crate::system::purge::purge_in_background;
 use crate::time::WallTime;
 
-/// Wall-clock time, without a shard.
+/// Reads the wall clock without a shard.
 #[must_use]
 pub fn wall_now() -> WallTime {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     WallTime(u64::try_from(since.as_nanos()).unwrap_or(u64::MAX))
 }
 
-/// Whether this is process 1, which no signal ends by itself.
+/// Whether this process is PID 1, for which the kernel ignores signals that have no handler.
 #[must_use]
 pub fn is_pid_1() -> bool {
     std::process::id() == 1
 }
 
-/// A number nobody can foresee, to seed a shard's generator (`/dev/urandom`; the clock and the
-/// process id where there is none).
+/// Returns an unpredictable seed for a shard's generator. It comes from `/dev/urandom`, or from the
+/// clock and the process id if that is unavailable.
 #[must_use]
 pub fn seed() -> u64 {
     let mut bytes = [0u8; 8];
@@ -43,16 +44,16 @@ pub fn seed() -> u64 {
     }
 }
 
-/// The first address of a host name, if the system finds any (`getaddrinfo(3)`).
+/// Resolves a host name to its first address, if it has any (`getaddrinfo(3)`).
 #[must_use]
 pub fn resolve(host: &str) -> Option<IpAddr> {
     let mut addresses = (host, 0).to_socket_addrs().ok()?;
     addresses.next().map(|address| address.ip())
 }
 
-/// As [`resolve`], for names that may only become known while one asks, because the network comes
-/// up later than this process: each is asked for every second, all of them for `patience` together.
-/// `tell` hears of one that has to be waited for.
+/// Returns a [`resolve`] that retries every second, because the network may come up after this
+/// process. All lookups share one deadline, `timeout` from now. `on_wait` is called with each name
+/// whose first lookup fails.
 pub fn retrying_resolver(
     timeout: Duration,
     on_wait: impl Fn(&str),
@@ -71,10 +72,10 @@ pub fn retrying_resolver(
     }
 }
 
-/// The address of this machine on the way to others, if there is a way. Nothing is sent.
+/// Returns the source address of the default IPv4 route, if there is one. No packet is sent.
 #[must_use]
 pub fn default_host() -> Option<Ipv4Addr> {
-    // Any address abroad will do; this one belongs to nobody (RFC 5737).
+    // Any external address will do. This one is reserved for documentation (RFC 5737).
     let external = (Ipv4Addr::new(192, 0, 2, 1), 9);
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect(external).ok()?;
@@ -84,14 +85,14 @@ pub fn default_host() -> Option<Ipv4Addr> {
     }
 }
 
-/// How many threads can run at once here.
+/// The number of CPUs available to this process.
 #[must_use]
 pub fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }
 
-/// The memory this process may use: the machine's, or less where its control group or one around
-/// it says so (`cgroups(7)`, both versions). `None` where the system does not tell.
+/// Returns the memory available to this process: the minimum of physical memory and the limits of
+/// its cgroup and all ancestors (`cgroups(7)`, v1 and v2). Returns `None` if none can be read.
 #[must_use]
 pub fn memory_bytes() -> Option<u64> {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
@@ -100,13 +101,13 @@ pub fn memory_bytes() -> Option<u64> {
     limits.chain(parse_memory(&text("/proc/meminfo"))).min()
 }
 
-/// Where the limits of a process stand, by its `/proc/self/cgroup`: for its own group and for each
-/// one around it. In a container the path may be that of the host, which is not there: the root,
-/// which then is the container's own group, comes last.
+/// Lists the memory limit files of a process's cgroup and its ancestors, given the text of
+/// `/proc/self/cgroup`. In a container that text may name a host path that is not mounted. The last
+/// file listed, the root's, then holds the container's own limit.
 fn memory_limit_files(groups: &str) -> Vec<String> {
     let mut files = Vec::new();
     for line in groups.lines() {
-        // Number of the hierarchy, its controllers, path of the group.
+        // The fields are hierarchy id, controllers and cgroup path.
         let mut parts = line.splitn(3, ':').skip(1);
         let (Some(controllers), Some(group)) = (parts.next(), parts.next()) else { continue };
         let (root, limit) = match controllers {
@@ -130,14 +131,15 @@ fn parse_memory(text: &str) -> Option<u64> {
     kilobytes.checked_mul(1024)
 }
 
-/// The soft limit of open files (`getrlimit(2)` RLIMIT_NOFILE).
+/// Returns the soft limit on open files (`getrlimit(2)` RLIMIT_NOFILE).
 #[must_use]
 pub fn open_files_limit() -> u64 {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     limit.current.unwrap_or(u64::MAX)
 }
 
-/// Raises the soft limit of open files to the hard one, as Go's runtime does. Returns the new one.
+/// Raises the soft limit on open files to the hard limit, as Go's runtime does. Returns the
+/// resulting limit.
 pub fn raise_open_files_limit() -> u64 {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);
@@ -146,59 +148,59 @@ pub fn raise_open_files_limit() -> u64 {
     open_files_limit()
 }
 
-/// Figures of the process at one moment. A figure that cannot be read is zero.
+/// Resource usage of the process at one point in time. Values that cannot be read are zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ProcessStats {
     /// Resident memory in bytes.
     pub resident_bytes: u64,
     /// Virtual memory in bytes.
     pub virtual_bytes: u64,
-    /// Limit of virtual memory in bytes; `u64::MAX` without one.
+    /// Virtual memory limit in bytes; `u64::MAX` if unlimited.
     pub virtual_limit_bytes: u64,
-    /// User and system time in seconds.
+    /// User plus system CPU time in seconds.
     pub cpu_seconds: f64,
     /// Open file descriptors.
     pub open_files: u64,
-    /// Limit of open file descriptors.
+    /// Soft limit on open file descriptors.
     pub open_files_limit: u64,
-    /// Start of the process, in seconds since the Unix epoch.
+    /// Start time of the process, in seconds since the Unix epoch.
     pub start_seconds: f64,
-    /// Bytes received by the network name space.
+    /// Bytes received on all interfaces of the network namespace.
     pub network_received_bytes: u64,
-    /// Bytes sent by the network name space.
+    /// Bytes sent on all interfaces of the network namespace.
     pub network_sent_bytes: u64,
 }
 
-/// When the machine was started, in seconds since the Unix epoch.
+/// The machine's boot time, in seconds since the Unix epoch.
 static BOOT_SECONDS: OnceLock<f64> = OnceLock::new();
-/// The open files that were counted last, and when.
+/// The time and result of the last count of open files.
 static OPEN_FILES: Mutex<Option<(Instant, u64)>> = Mutex::new(None);
 
-/// Reads the figures (`proc(5)`).
+/// Reads the current statistics from `/proc` (`proc(5)`).
 #[must_use]
 pub fn stats() -> ProcessStats {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    // It tells of every interrupt of the machine too, which takes long on a large one.
+    // Read `/proc/stat` only once: it lists every interrupt, which is slow on a large machine.
     let boot_seconds = *BOOT_SECONDS.get_or_init(|| boot_seconds(&text("/proc/stat")));
-    let mut figures = parse_stat(&text("/proc/self/stat"), boot_seconds);
+    let mut usage = parse_stat(&text("/proc/self/stat"), boot_seconds);
     let (received, sent) = parse_network(&text("/proc/self/net/dev"));
-    figures.network_received_bytes = received;
-    figures.network_sent_bytes = sent;
+    usage.network_received_bytes = received;
+    usage.network_sent_bytes = sent;
     let reported = fs::metadata("/proc/self/fd").map_or(0, |directory| directory.len());
-    figures.open_files = open_files(reported, &OPEN_FILES, Instant::now(), || {
-        // The listing itself holds one descriptor.
+    usage.open_files = open_files(reported, &OPEN_FILES, Instant::now(), || {
+        // The directory listing itself uses one descriptor.
         let open = fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count());
         u64::try_from(open.saturating_sub(1)).unwrap_or(0)
     });
-    figures.open_files_limit = open_files_limit();
+    usage.open_files_limit = open_files_limit();
     let limit = rustix::process::getrlimit(rustix::process::Resource::As);
-    figures.virtual_limit_bytes = limit.current.unwrap_or(u64::MAX);
-    figures
+    usage.virtual_limit_bytes = limit.current.unwrap_or(u64::MAX);
+    usage
 }
 
-/// Open files as the system has `told`. Before Linux 6.2 it tells 0, and each has to be counted: a
-/// shard with thousands of connections would stand still for every scrape, so many are `counted`
-/// once in a while.
+/// Returns the number of open files. `reported` is the size of `/proc/self/fd`, which is 0 before
+/// Linux 6.2. The files must then be counted, which would stall a shard with thousands of
+/// connections on every scrape, so a large count is cached in `counted`.
 fn open_files(
     reported: u64,
     counted: &Mutex<Option<(Instant, u64)>>,
@@ -223,11 +225,11 @@ fn open_files(
 fn parse_stat(stat: &str, boot_seconds: f64) -> ProcessStats {
     let ticks_per_second = u32::try_from(rustix::param::clock_ticks_per_second()).unwrap_or(100);
     let page_bytes = u64::try_from(rustix::param::page_size()).unwrap_or(4096);
-    // The second field is the program's name in parentheses and may hold anything.
+    // The second field is the program name in parentheses and can contain any character.
     let rest = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
     let number = |index: usize| -> u64 {
-        // proc(5) counts fields from 1; the state, field 3, is the first one here.
+        // proc(5) numbers the fields from 1, and `fields` starts at field 3, the state.
         fields.get(index - 3).and_then(|field| field.parse().ok()).unwrap_or(0)
     };
     let seconds = |ticks| (Duration::from_secs(ticks) / ticks_per_second).as_secs_f64();
@@ -257,11 +259,11 @@ fn parse_network(text: &str) -> (u64, u64) {
     total
 }
 
-/// Reads a text file of at most `bytes_max`: UTF-8, or UTF-16 after its byte order mark. The mark
-/// is not part of the result.
+/// Reads a text file of at most `bytes_max` bytes, in UTF-8 or in UTF-16 with a byte order mark
+/// (BOM). The BOM is stripped.
 ///
 /// # Errors
-/// The system's; `InvalidData` when it is longer or in another encoding.
+/// Any OS error; `InvalidData` if the file is too long or in another encoding.
 pub fn read_text(path: &Path, bytes_max: usize) -> io::Result<String> {
     let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
     let limit = u64::try_from(bytes_max).unwrap_or(u64::MAX);
@@ -273,10 +275,10 @@ pub fn read_text(path: &Path, bytes_max: usize) -> io::Result<String> {
     crate::encoding::decode(&bytes).map_err(invalid)
 }
 
-/// The names in a directory, sorted; `None` where there is no such directory.
+/// Lists a directory, sorted by name. Returns `None` if it does not exist.
 ///
 /// # Errors
-/// The system's.
+/// Any OS error.
 pub fn list(path: &Path) -> io::Result<Option<Vec<String>>> {
     let entries = match fs::read_dir(path) {
         Ok(entries) => entries,
@@ -291,18 +293,18 @@ pub fn list(path: &Path) -> io::Result<Option<Vec<String>>> {
     Ok(Some(names))
 }
 
-/// Makes a directory and its parents, for its owner only (0700). Their names are durable when it
-/// returns, where the directories that hold them may be read.
+/// Creates a directory and its missing parents with mode 0700. Each new directory entry is durable
+/// on return, provided that its parent directory is readable.
 ///
 /// # Errors
-/// The system's.
+/// Any OS error.
 pub fn create_private_dir(path: &Path) -> io::Result<()> {
     let missing = path.ancestors().take_while(|path| !path.as_os_str().is_empty());
     let missing: Vec<&Path> = missing.take_while(|path| !path.exists()).collect();
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     for parent in missing.iter().filter_map(|path| path.parent()) {
         let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
-        // One that may not be read cannot be synced either.
+        // A directory that cannot be opened for reading cannot be synced.
         if let Ok(parent) = fs::File::open(parent) {
             parent.sync_all()?;
         }
@@ -310,20 +312,20 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes and removes a file of that name: whether a directory takes files.
+/// Checks that a directory is writable by creating and removing the file `path` in it.
 ///
 /// # Errors
-/// The system's.
+/// Any OS error.
 pub fn check_writable(path: &Path) -> io::Result<()> {
     let mut options = fs::OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600).open(path)?;
     fs::remove_file(path)
 }
 
-/// Writes a small text file in one go, for its owner only.
+/// Writes and syncs a small text file. A new file gets mode 0600.
 ///
 /// # Errors
-/// The system's.
+/// Any OS error.
 pub fn write_text(path: &Path, text: &str) -> io::Result<()> {
     let mut options = fs::OpenOptions::new();
     let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(path)?;
@@ -331,19 +333,19 @@ pub fn write_text(path: &Path, text: &str) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Takes the lock of a file (`flock(2)`) and keeps it as long as this process lives. One that has
-/// just been killed may hold it for a moment: it is waited for.
+/// Locks a file (`flock(2)`) until this process exits. Retries for up to `wait`, because a process
+/// that was just killed can hold the lock a little longer.
 ///
 /// # Errors
-/// `WouldBlock` when another process holds it still; the system's.
+/// `WouldBlock` if another process still holds the lock, or any other OS error.
 pub fn lock_until_exit(path: &Path, wait: Duration) -> io::Result<()> {
-    // Opened to write: NFS gives no exclusive lock otherwise.
+    // NFS grants an exclusive lock only on a file that is open for writing.
     let file = fs::OpenOptions::new().read(true).write(true).open(path)?;
     let until = Instant::now() + wait;
     loop {
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {
-                // Closed with the process.
+                // Leak the descriptor, so that the lock lasts until the process exits.
                 std::mem::forget(file);
                 return Ok(());
             }
@@ -355,7 +357,7 @@ pub fn lock_until_exit(path: &Path, wait: Duration) -> io::Result<()> {
     }
 }
 
-/// A log file that lines are appended to.
+/// An append-only file for log lines, with support for rotation.
 #[derive(Debug)]
 pub struct AppendFile {
     path: PathBuf,
@@ -364,37 +366,37 @@ pub struct AppendFile {
 }
 
 impl AppendFile {
-    /// Opens the file, or makes it with `mode` less the process's mask.
+    /// Opens the file, or creates it with `mode` masked by the umask.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     pub fn open(path: &Path, mode: u32) -> io::Result<AppendFile> {
         let file = fs::OpenOptions::new().append(true).create(true).mode(mode).open(path)?;
         let size = file.metadata()?.len();
         Ok(AppendFile { path: path.to_path_buf(), file, size })
     }
 
-    /// Bytes in the file.
+    /// The size at open plus the bytes appended since.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.size
     }
 
-    /// Appends `line` with one write.
+    /// Appends `line`, normally with a single write.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     pub fn append(&mut self, line: &[u8]) -> io::Result<()> {
         self.file.write_all(line)?;
         self.size += u64::try_from(line.len()).unwrap_or(0);
         Ok(())
     }
 
-    /// Moves the file aside to `name` in its directory and begins a fresh one, for those who could
-    /// read it before. One that somebody removed is not missed.
+    /// Renames the file to `name` in the same directory and starts a new file with the same owner
+    /// and permissions. It is not an error if the old file has been removed.
     ///
     /// # Errors
-    /// The system's; the present file then stays in use.
+    /// Any OS error. The current file then stays in use.
     pub fn rotate(&mut self, name: &str) -> io::Result<()> {
         let before = self.file.metadata()?;
         let rotated = self.directory().join(name);
@@ -403,7 +405,7 @@ impl AppendFile {
             renamed => renamed?,
         }
         *self = AppendFile::open(&self.path, 0o600)?;
-        // Only root can give it to another owner; then it stays ours.
+        // Only root can change the owner. Otherwise the file keeps this process's owner.
         let _may_be_refused = fchown(&self.file, Some(before.uid()), Some(before.gid()));
         self.file.set_permissions(before.permissions())
     }
@@ -420,17 +422,17 @@ impl AppendFile {
 mod tests {
     use super::*;
 
-    /// One holder at a time; the second is told.
+    /// A second attempt to take the lock fails with `WouldBlock`.
     #[test]
     fn a_lock_is_held_as_long_as_the_process_lives() {
         let path = std::env::temp_dir().join(format!("ringbolt-hold-{}", std::process::id()));
         write_text(&path, "x").expect("a temporary file");
-        lock_until_exit(&path, Duration::ZERO).expect("nobody has it");
+        lock_until_exit(&path, Duration::ZERO).expect("the lock is free");
         let refused = lock_until_exit(&path, Duration::ZERO).expect_err("it is held");
         assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
     }
 
-    /// A name with parentheses and spaces does not shift the fields.
+    /// A program name with parentheses and spaces does not shift the fields.
     #[test]
     fn stat_fields() {
         let mut fields: Vec<String> = (3..=52).map(|index| index.to_string()).collect();
@@ -438,24 +440,24 @@ mod tests {
         fields[12] = "50".to_owned();
         fields[19] = "200".to_owned();
         let line = format!("7 (a b) c) {}", fields.join(" "));
-        let figures = parse_stat(&line, 1000.0);
+        let usage = parse_stat(&line, 1000.0);
         let ticks = f64::from(u32::try_from(rustix::param::clock_ticks_per_second()).unwrap());
-        assert!((figures.cpu_seconds - 150.0 / ticks).abs() < 1e-9);
-        assert!((figures.start_seconds - (1000.0 + 200.0 / ticks)).abs() < 1e-9);
-        assert_eq!(figures.virtual_bytes, 23);
+        assert!((usage.cpu_seconds - 150.0 / ticks).abs() < 1e-9);
+        assert!((usage.start_seconds - (1000.0 + 200.0 / ticks)).abs() < 1e-9);
+        assert_eq!(usage.virtual_bytes, 23);
     }
 
-    /// After 497 days the ticks since the boot need more than 32 bits: read as fewer they were 0.
+    /// After 497 days of uptime, the start time in clock ticks no longer fits in 32 bits.
     #[test]
     fn a_machine_that_runs_for_years_has_a_start_time() {
         let mut fields = vec!["0".to_owned(); 50];
         fields[19] = "5000000000".to_owned();
-        let figures = parse_stat(&format!("7 (a) {}", fields.join(" ")), 0.0);
+        let usage = parse_stat(&format!("7 (a) {}", fields.join(" ")), 0.0);
         let per_second = u32::try_from(rustix::param::clock_ticks_per_second()).unwrap();
-        assert!((figures.start_seconds - 5e9 / f64::from(per_second)).abs() < 1e-3);
+        assert!((usage.start_seconds - 5e9 / f64::from(per_second)).abs() < 1e-3);
     }
 
-    /// systemd's `MemoryMax=` stands at the group of the unit, not at the root.
+    /// systemd's `MemoryMax=` is set on the unit's cgroup, not on the root.
     #[test]
     fn memory_is_limited_by_each_group_up_to_the_root() {
         let unified = [
@@ -471,18 +473,18 @@ mod tests {
         assert_eq!(memory_limit_files("5:devices:/x\n4:cpu,memory:/a:b\n"), first_version);
     }
 
-    /// The process can be read at all.
+    /// The statistics of the test process itself are plausible.
     #[test]
     fn own_stats_are_readable() {
-        let figures = stats();
-        assert!(figures.resident_bytes > 0);
-        assert!(figures.open_files > 0);
-        assert!(figures.open_files_limit >= figures.open_files);
-        assert!(figures.start_seconds > 1e9);
+        let usage = stats();
+        assert!(usage.resident_bytes > 0);
+        assert!(usage.open_files > 0);
+        assert!(usage.open_files_limit >= usage.open_files);
+        assert!(usage.start_seconds > 1e9);
     }
 
-    /// Every scrape listed each connection of the process on the thread that serves them: now none
-    /// does where the system tells the number, and elsewhere one in ten minutes.
+    /// Scrapes must not list every connection's descriptor on the shard's thread. A count from the
+    /// kernel is used as is; otherwise a large count is refreshed only every ten minutes.
     #[test]
     fn a_large_open_file_count_is_cached() {
         let (counted, start) = (Mutex::new(None), Instant::now());
@@ -494,7 +496,7 @@ mod tests {
         assert_eq!([at(0, 600, 3), at(0, 601, 4), at(0, 602, 5)], [many, 4, 5]);
     }
 
-    /// Received is the first column, sent the ninth.
+    /// Received bytes are the first column and sent bytes the ninth.
     #[test]
     fn network_columns() {
         let text = "h |\n face |\n  lo: 1 2 3 4 5 6 7 8 9 10\n eth0:10 0 0 0 0 0 0 0 20 0\n";

@@ -1,11 +1,13 @@
-//! What a program that was built to count how often its parts run has counted.
+//! Support for builds that are instrumented for profile-guided optimization (PGO).
 
-/// Writes it down. A process that ends by a signal does not do it by itself.
+/// Writes the profile counters to their file, which does not happen automatically when a signal
+/// ends the process. Does nothing in other builds.
 pub fn write_counters() {
     #[cfg(profiled)]
     {
-        // SAFETY: each program that counts has the function; it takes nothing and locks its file.
-        // JUSTIFICATION: nothing else reaches it, and only builds that count have this line.
+        // SAFETY: every instrumented binary links this function; it takes no arguments and locks
+        // its output file.
+        // JUSTIFICATION: there is no safe binding, and only instrumented builds compile this block.
         unsafe extern "C" {
             safe fn __llvm_profile_write_file() -> i32;
         }

@@ -1,4 +1,4 @@
-//! Which driver a shard runs on: `--io-engine=auto|uring|epoll`.
+//! Selects a shard's driver according to `--io-engine=auto|uring|epoll`.
 
 use std::fmt;
 use std::fs;
@@ -11,20 +11,20 @@ use crate::epoll::Epoll;
 use crate::limits::{RING_SETUP_ATTEMPTS, RING_SETUP_RETRY_INTERVAL};
 use crate::uring::{SetupError, Uring};
 
-/// What the operator asked for.
+/// The I/O engine that the operator requested.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Engine {
-    /// io_uring where the system allows it, otherwise epoll.
+    /// io_uring if the system allows it, otherwise epoll.
     #[default]
     Auto,
-    /// io_uring or nothing.
+    /// io_uring; fail if it is unavailable.
     Uring,
-    /// epoll and helper threads.
+    /// epoll, with helper threads for disk I/O.
     Epoll,
 }
 
 impl Engine {
-    /// Every choice by its name on the command line.
+    /// The command-line spelling of each choice.
     pub const NAMES: [(&'static str, Engine); 3] =
         [("auto", Engine::Auto), ("uring", Engine::Uring), ("epoll", Engine::Epoll)];
 }
@@ -39,7 +39,7 @@ impl FromStr for Engine {
     }
 }
 
-/// Why no driver could be made, with the remedy. For the operator.
+/// A message for the operator: why no driver could be created, and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineError(String);
 
@@ -51,26 +51,26 @@ impl fmt::Display for EngineError {
 
 impl std::error::Error for EngineError {}
 
-/// A driver for the calling thread, and one sentence that tells which and why. `seed` is the
-/// shard's own.
+/// Creates a driver for the calling thread, seeded with the shard's `seed`. Also returns a sentence
+/// for the log that says which driver was chosen and why.
 ///
 /// # Errors
-/// `Engine::Uring` where io_uring is refused, with the cause and the remedy; otherwise only when
-/// the system is out of file descriptors or memory.
+/// With `Engine::Uring`, if io_uring is unavailable. Otherwise only if the process is out of file
+/// descriptors or memory.
 pub fn driver(choice: Engine, seed: u64) -> Result<(Rc<dyn Driver>, String), EngineError> {
     if choice == Engine::Epoll {
-        return epoll(seed, "epoll, as asked for".to_owned());
+        return epoll(seed, "epoll, as requested".to_owned());
     }
     match retry_on_enomem(|| Uring::new(seed), || thread::sleep(RING_SETUP_RETRY_INTERVAL)) {
         Ok(driver) if choice == Engine::Uring => {
-            Ok((Rc::new(driver), "io_uring, as asked for".to_owned()))
+            Ok((Rc::new(driver), "io_uring, as requested".to_owned()))
         }
         Ok(driver) => {
-            let why = "io_uring: the kernel offers everything that is needed".to_owned();
+            let why = "io_uring: the kernel has all required features".to_owned();
             Ok((Rc::new(driver), why))
         }
-        Err(refused) => {
-            let cause = cause(&refused, &Environment::detect());
+        Err(failure) => {
+            let cause = cause(&failure, &Environment::detect());
             match choice {
                 Engine::Uring => Err(EngineError(format!(
                     "io_uring is refused: {cause}, or run with --io-engine=epoll"
@@ -81,15 +81,15 @@ pub fn driver(choice: Engine, seed: u64) -> Result<(Rc<dyn Driver>, String), Eng
     }
 }
 
-/// A shortage of memory passes: a member that is started again just after it was killed would else
-/// run without io_uring for the rest of its life, or not at all.
+/// Retries on ENOMEM, which is temporary right after the previous process was killed. Without the
+/// retry, a restarted member would fall back to epoll for its whole run, or fail to start.
 fn retry_on_enomem<T>(
     mut attempt: impl FnMut() -> Result<T, SetupError>,
     mut pause: impl FnMut(),
 ) -> Result<T, SetupError> {
     for _ in 1..RING_SETUP_ATTEMPTS {
         match attempt() {
-            Err(refused) if refused.error.raw_os_error() == Some(libc::ENOMEM) => pause(),
+            Err(failure) if failure.error.raw_os_error() == Some(libc::ENOMEM) => pause(),
             outcome => return outcome,
         }
     }
@@ -105,11 +105,11 @@ fn epoll(seed: u64, why: String) -> Result<(Rc<dyn Driver>, String), EngineError
     }
 }
 
-/// What the process can learn of who refuses.
+/// System settings that can explain why io_uring is unavailable.
 struct Environment {
-    /// `kernel.io_uring_disabled`, where the kernel has it (6.6).
+    /// The sysctl `kernel.io_uring_disabled`, if it exists (Linux 6.6 and later).
     disabled: Option<u8>,
-    /// Whether a seccomp filter is in force.
+    /// Whether a seccomp filter is active.
     seccomp: bool,
     release: String,
 }
@@ -127,9 +127,9 @@ impl Environment {
     }
 }
 
-/// Cause and remedy, as half a sentence.
-fn cause(refused: &SetupError, environment: &Environment) -> String {
-    let SetupError { step, error } = refused;
+/// Describes the likely cause and its remedy, as a clause for a longer message.
+fn cause(failure: &SetupError, environment: &Environment) -> String {
+    let SetupError { step, error } = failure;
     let number = error.raw_os_error();
     let name = match number {
         Some(libc::EPERM) => "EPERM".to_owned(),
@@ -162,7 +162,7 @@ fn cause(refused: &SetupError, environment: &Environment) -> String {
         (Some(libc::EINVAL), _) | (None, _) => {
             format!("kernel {release} is too old ({step}: {name}); run Linux 6.1 or later")
         }
-        _ => format!("{step} failed: {name}; give the process what it lacks"),
+        _ => format!("{step} failed: {name}; check the resource limits of the process"),
     }
 }
 
@@ -172,8 +172,8 @@ mod tests {
 
     use super::*;
 
-    /// A shortage of memory is waited for, and not for ever; any other refusal stands at once. A
-    /// member that was started just after a kill found no memory for its ring and gave up.
+    /// ENOMEM is retried a bounded number of times, so that a restart right after a kill gets its
+    /// ring. Any other error is returned immediately.
     #[test]
     fn only_enomem_is_retried() {
         let tried = |number: i32, refusals: u32| {
@@ -181,8 +181,8 @@ mod tests {
             let attempt = || {
                 attempts += 1;
                 let error = io::Error::from_raw_os_error(number);
-                let refused = SetupError { step: "io_uring_setup", error };
-                if attempts > refusals { Ok(()) } else { Err(refused) }
+                let failure = SetupError { step: "io_uring_setup", error };
+                if attempts > refusals { Ok(()) } else { Err(failure) }
             };
             let outcome = retry_on_enomem(attempt, || pauses += 1);
             (outcome.is_ok(), attempts, pauses)
@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(tried(libc::EPERM, 3), (false, 1, 0));
     }
 
-    /// Each way to be refused is told apart, with its own remedy.
+    /// Each reason for unavailable io_uring gets its own message and remedy.
     #[test]
     fn each_cause_has_its_own_remedy() {
         let cause_of = |number: i32, disabled, seccomp| {

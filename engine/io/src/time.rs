@@ -1,18 +1,18 @@
-//! Points in time as the seam gives them.
+//! The timestamp types that drivers return.
 
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// A monotonic instant of one shard's clock. Unit: nanoseconds since an arbitrary start.
+/// An instant on a shard's monotonic clock, in nanoseconds since an arbitrary start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MonoTime(pub u64);
 
-/// Wall-clock time. Unit: nanoseconds since the Unix epoch. It may jump in either direction.
+/// Wall-clock time, in nanoseconds since the Unix epoch. It can jump in either direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WallTime(pub u64);
 
 impl MonoTime {
-    /// Time since `earlier`; zero when `earlier` is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: MonoTime) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))

@@ -1,4 +1,4 @@
-//! In a process of its own, because it counts the open files of the process.
+//! This test has its own binary because it counts the open files of the whole process.
 
 use std::path::Path;
 
@@ -7,8 +7,8 @@ use ringbolt_io::{Engine, Executor, make_driver};
 
 const ROUNDS: usize = 20;
 
-/// Each checkpoint and each zeroed segment left a file open for ever: after some weeks a member had
-/// none left for its clients and its log.
+/// Bulk jobs must not leak file descriptors. Leaking one per checkpoint or zeroed segment would
+/// leave none for clients and the WAL after a few weeks.
 #[test]
 fn bulk_jobs_leave_no_file_open() {
     let directory = std::env::current_exe().expect("a program has a path").with_extension("jobs");
@@ -25,7 +25,7 @@ fn bulk_jobs_leave_no_file_open() {
             writer.finish().await.expect("finished");
             open.push(Path::new("/proc/self/fd").read_dir().expect("a list").count());
         }
-        // A thread may come to its end a moment late, and another is begun.
+        // Allow some growth: a job starts a new thread if the previous one is not idle yet.
         assert!(open[ROUNDS - 1] < open[0] + ROUNDS / 2, "{open:?}");
     });
     std::fs::remove_dir_all(directory).expect("removed");

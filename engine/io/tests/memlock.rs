@@ -1,4 +1,4 @@
-//! In a process of its own, because it lowers a limit of the process and collects its log.
+//! This test has its own binary because it lowers a process-wide limit and captures the log.
 
 use std::fmt::{Debug, Write};
 use std::sync::Mutex;
@@ -35,8 +35,8 @@ impl Subscriber for Warnings {
     fn exit(&self, _: &Id) {}
 }
 
-/// Under a low memlock limit bulk jobs still write their files, and all of them together log one
-/// warning with cause, consequence and remedy. With epoll the limit does not matter.
+/// Under a low memlock limit, bulk jobs still write their files and together log a single warning
+/// with the cause, consequence and remedy. The epoll driver is not affected by the limit.
 #[test]
 fn a_low_memlock_limit_warns_once_with_a_remedy() {
     tracing::subscriber::set_global_default(Warnings).expect("the only subscriber");

@@ -1,4 +1,4 @@
-//! Makes the glommio executor of a bulk thread, or warns once that there is none.
+//! Creates the glommio executor of a bulk thread, and logs one warning if that fails.
 
 use std::sync::Once;
 
@@ -7,16 +7,17 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::limits::{BULK_CHUNK_BYTES, BULK_MEMLOCK_BYTES_MIN};
 
-/// Memory that glommio registers with its rings: a chunk to write and one to spare.
+/// Memory that glommio registers with its rings: one chunk being written and one spare.
 const REGISTERED_BYTES: usize = 2 * BULK_CHUNK_BYTES;
-/// Entries of its rings: a job has one operation in flight.
+/// Depth of glommio's rings. It is small because a job has only one operation in flight.
 const RING_ENTRIES: usize = 16;
-/// Enough for the rings and buffers of all bulk threads; the default since Linux 5.16.
+/// 8 MiB covers the rings and buffers of all bulk threads, and is the default since Linux 5.16.
 const RAISE_MEMLOCK: &str = "raise the memlock limit to 8 MiB or more: ulimit -l 8192, \
      LimitMEMLOCK=8M in a systemd unit, or --ulimit memlock=8388608 for a container";
 
-/// An executor for the calling thread. Without one the caller uses blocking calls; each job tries
-/// again, since a limit may be raised while the process runs, but only the first failure is logged.
+/// Creates an executor for the calling thread. On `None` the caller falls back to blocking I/O.
+/// Each job tries again, because a limit can be raised while the process runs, but only the first
+/// failure is logged.
 pub(super) fn make() -> Option<LocalExecutor> {
     static WARNING: Once = Once::new();
     let warn = |(cause, remedy): (String, String)| {
@@ -32,7 +33,7 @@ pub(super) fn make() -> Option<LocalExecutor> {
     try_make().map_err(warn).ok()
 }
 
-/// *Errors*: the cause and the remedy, for the operator.
+/// The error holds the cause and the remedy, worded for the operator.
 fn try_make() -> Result<LocalExecutor, (String, String)> {
     if let Some(limit) = getrlimit(Resource::Memlock).current
         && limit < BULK_MEMLOCK_BYTES_MIN
@@ -42,7 +43,8 @@ fn try_make() -> Result<LocalExecutor, (String, String)> {
             format!("the memlock limit (RLIMIT_MEMLOCK) is {limit} KiB, below {minimum} KiB");
         return Err((cause, RAISE_MEMLOCK.to_owned()));
     }
-    // glommio panics, and from then on each time, when its first ring of a process is refused.
+    // If the first ring of the process cannot be set up, glommio panics, now and on every later
+    // attempt.
     let made = std::panic::catch_unwind(|| {
         let builder = LocalExecutorBuilder::new(Placement::Unbound).name("ringbolt-bulk");
         let made = builder.io_memory(REGISTERED_BYTES).ring_depth(RING_ENTRIES).make();

@@ -1,4 +1,5 @@
-//! Bulk jobs over the shard's own operations: the plane of the simulation.
+//! Bulk jobs that run on the shard itself, through its ordinary disk operations. The simulation
+//! uses this backend.
 
 use crate::planted::{self, Planted};
 use std::io;
@@ -10,7 +11,7 @@ use crate::disk::{Durability, File, OpenFlags};
 use crate::exec::Io;
 use crate::limits::{BULK_CHUNK_BYTES, BULK_SYNC_BYTES, DIRECT_ALIGN_BYTES};
 
-/// Writes one new file front to back.
+/// The inline backend of `BulkWriter`.
 pub(super) struct InlineWriter {
     io: Io,
     file: File,
@@ -23,8 +24,8 @@ pub(super) struct InlineWriter {
 }
 
 impl InlineWriter {
-    /// Starts a file that will be named `target`; until `finish` it is `target` with `.partial`.
-    /// It takes over the file `room`, if there is one.
+    /// Creates `<target>.partial`, which `finish` renames to `target`. If the file `reserve`
+    /// exists, it is renamed and overwritten, so that its disk space is reused.
     pub(super) async fn create(
         io: &Io,
         target: &Path,
@@ -58,7 +59,6 @@ impl InlineWriter {
         })
     }
 
-    /// Appends bytes.
     pub(super) async fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let take = bytes.len().min(BULK_CHUNK_BYTES - self.filled);
@@ -73,7 +73,8 @@ impl InlineWriter {
         Ok(())
     }
 
-    /// Where the next `size` bytes go. Most files are far smaller than a chunk.
+    /// Returns the part of the buffer for the next `size` bytes. The buffer grows on demand,
+    /// because most files are far smaller than a chunk.
     fn next_slice(&mut self, size: usize) -> &mut [u8] {
         let (filled, needed) = (self.filled, self.filled + size);
         let fits = |buffer: &AlignedBuffer| buffer.capacity() >= needed;
@@ -85,7 +86,7 @@ impl InlineWriter {
             }
             self.buffer = Some(larger);
         }
-        let buffer = self.buffer.as_mut().expect("made above");
+        let buffer = self.buffer.as_mut().expect("allocated above");
         &mut buffer[filled..needed]
     }
 
@@ -109,8 +110,8 @@ impl InlineWriter {
         Ok(())
     }
 
-    /// Ends the file: cut to its real size, synced, renamed, directory synced. Durable when it
-    /// returns. Gives the size in bytes.
+    /// Truncates the file to its real size, syncs it, renames it and syncs the directory. Returns
+    /// the size in bytes.
     pub(super) async fn finish(mut self) -> io::Result<u64> {
         let ended = self.commit().await;
         if ended.is_err() {
@@ -132,7 +133,7 @@ impl InlineWriter {
         Ok(self.written)
     }
 
-    /// Removes what was written so far.
+    /// Removes the partial file.
     pub(super) async fn discard(self) -> io::Result<()> {
         let InlineWriter { io, file, temporary, .. } = self;
         drop(file);
@@ -140,7 +141,7 @@ impl InlineWriter {
     }
 }
 
-/// Reads one file front to back.
+/// The inline backend of `BulkReader`.
 pub(super) struct InlineReader {
     file: File,
     position: u64,
@@ -148,19 +149,17 @@ pub(super) struct InlineReader {
 }
 
 impl InlineReader {
-    /// Opens a file.
     pub(super) async fn open(io: &Io, path: &Path) -> io::Result<InlineReader> {
         let file = io.disk().open(path, OpenFlags { direct: true, ..OpenFlags::READ }).await?;
         let size = file.size_at_open();
         Ok(InlineReader { file, position: 0, size })
     }
 
-    /// Size of the file in bytes.
     pub(super) fn size(&self) -> u64 {
         self.size
     }
 
-    /// The next chunk, `None` at the end.
+    /// Reads the next chunk. Returns `None` at the end of the file.
     pub(super) async fn next(
         &mut self,
         recycled: Option<AlignedBuffer>,

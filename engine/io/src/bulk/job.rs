@@ -1,4 +1,4 @@
-//! What a shard and the thread of a bulk job say to each other.
+//! The messages between a shard and the worker thread of a bulk job.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -10,7 +10,7 @@ use std::task::{Poll, Waker};
 use crate::buffer::AlignedBuffer;
 use crate::mailbox::Sender;
 
-/// One job, as its thread gets it.
+/// A job with its two channels, as handed to the worker thread.
 pub(super) struct Job {
     pub(super) kind: Kind,
     pub(super) requests: Arc<RequestQueue>,
@@ -18,37 +18,38 @@ pub(super) struct Job {
 }
 
 pub(super) enum Kind {
-    /// Writes a new file, in the space of `room` if there is one, chunk by chunk as requested.
+    /// Writes a new file, one chunk per request. Reuses the space of the file `reserve`, if given.
     Write { target: PathBuf, reserve: Option<PathBuf> },
-    /// Reads a file, chunk by chunk as requested.
+    /// Reads a file, one chunk per request.
     Read { path: PathBuf },
-    /// Makes a file of zeros. It takes no requests.
+    /// Creates a zero-filled file. This job takes no requests.
     Zero { target: PathBuf, size: u64 },
 }
 
-/// From the shard.
+/// A message from the shard to the worker thread.
 pub(super) enum Request {
-    /// Appends the first `filled` bytes. Only the last chunk of a file is not full.
+    /// Appends the first `filled` bytes. Only the last chunk of a file may be partial.
     Write { buffer: AlignedBuffer, filled: usize },
-    /// Reads the next chunk.
+    /// Reads the next chunk into this buffer.
     Read(AlignedBuffer),
-    /// Makes the file whole, durable and final.
+    /// Syncs the file and renames it to its final name.
     Finish,
-    /// Removes the file.
+    /// Removes the partial file.
     Discard,
 }
 
-/// From the job's thread, one for each request, in their order.
+/// A message from the worker thread: `Opened` first, then one per request, in request order.
 pub(super) enum Response {
-    /// Of the job itself: the file is open, and this is its size.
+    /// The result of opening the file: its size for a read job, otherwise 0.
     Opened(io::Result<u64>),
-    /// Of `Write` and `Read`: the chunk comes back, `Read`'s with the bytes that there are.
+    /// Returns the buffer of a `Write` or `Read`. After a `Read`, its length is the bytes read.
     Chunk(io::Result<AlignedBuffer>),
-    /// Of `Finish`, `Discard`, and of a zeroing job: the size of the file.
+    /// The result of `Finish`, `Discard` or a zeroing job: the size of the file.
     Finished(io::Result<u64>),
 }
 
-/// Requests on their way. Bounded by the shard, which counts the replies that it waits for.
+/// Requests that the worker thread has not taken yet. The shard bounds the queue by limiting its
+/// outstanding requests.
 #[derive(Default)]
 pub(super) struct RequestQueue {
     state: Mutex<State>,
@@ -62,7 +63,7 @@ struct State {
 }
 
 impl RequestQueue {
-    /// Hands a request over. On the shard.
+    /// Queues a request and wakes the worker thread. Called on the shard.
     pub(super) fn push(&self, request: Request) {
         let waker = {
             let mut state = self.state();
@@ -74,7 +75,7 @@ impl RequestQueue {
         }
     }
 
-    /// Says that no more requests come. On the shard.
+    /// Signals that no more requests will follow. Called on the shard.
     pub(super) fn close(&self) {
         let waker = {
             let mut state = self.state();
@@ -86,7 +87,8 @@ impl RequestQueue {
         }
     }
 
-    /// The next request; `None` when the shard wants no more. On the job's thread.
+    /// Waits for the next request. Returns `None` once the queue is closed and empty. Called on the
+    /// worker thread.
     pub(super) async fn next(&self) -> Option<Request> {
         poll_fn(|context| {
             let mut state = self.state();
@@ -102,7 +104,7 @@ impl RequestQueue {
         .await
     }
 
-    /// The critical sections cannot panic, so a poisoned lock still guards a sound queue.
+    /// Ignores lock poisoning: no critical section can panic, so the queue is always consistent.
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,12 +1,13 @@
-//! The bulk plane: long sequential streams that must not disturb the shard.
+//! The bulk plane: large sequential file I/O (checkpoints, zeroing of WAL segments) that must not
+//! delay the shard.
 //!
-//! Contract: chunks are written or read in order; a finished writer's file is synced and renamed to
-//! its final name, and the directory is synced. Which plane runs the job is the driver's choice:
-//! a glommio executor, a plain thread, or the shard's own operations (simulation).
+//! Chunks are written and read in order. A finished file has been synced and renamed to its final
+//! name, and its directory has been synced. The driver chooses where a job runs: on a glommio
+//! executor, on a thread with blocking I/O, or on the shard itself (in the simulation).
 //!
 //! ```text
-//! shard: BulkWriter ──requests (at most BULK_CHUNKS_MAX chunks)──► thread of the job
-//!                   ◄──────────── replies by mailbox ─────────────
+//! shard: BulkWriter ──requests (at most BULK_CHUNKS_MAX chunks)──► worker thread
+//!                   ◄─────────── responses by mailbox ────────────
 //! ```
 
 mod executor;
@@ -26,7 +27,7 @@ use crate::limits::{BULK_CHUNK_BYTES, DIRECT_ALIGN_BYTES};
 use inline::{InlineReader, InlineWriter};
 use threaded::{ThreadedReader, ThreadedWriter};
 
-/// Writes one new file front to back.
+/// Writes a new file sequentially. The file appears under its final name only when it is complete.
 pub struct BulkWriter {
     backend: Writer,
 }
@@ -37,19 +38,20 @@ enum Writer {
 }
 
 impl BulkWriter {
-    /// Starts a file that will be named `target`; until `finish` it is `target` with `.partial`.
+    /// Creates `<target>.partial`, which `finish` renames to `target`.
     ///
     /// # Errors
-    /// The system's; [`is_full`](crate::is_full) tells a full disk.
+    /// Any OS error; [`is_disk_full`](crate::is_disk_full) detects ENOSPC.
     pub async fn create(io: &Io, target: &Path) -> io::Result<BulkWriter> {
         BulkWriter::create_from_reserve(io, target, None).await
     }
 
-    /// As `create`, in the space of `room`, a file that nobody else uses: it becomes the new one.
-    /// Without `room`, or when it is gone, the new file finds its own space.
+    /// Like `create`, but reuses the disk space of the preallocated file `reserve`, which is
+    /// renamed and overwritten. The caller must be its only user. If `reserve` is `None` or does
+    /// not exist, the new file allocates its own space.
     ///
     /// # Errors
-    /// As `create`.
+    /// As for `create`.
     pub async fn create_from_reserve(
         io: &Io,
         target: &Path,
@@ -62,10 +64,11 @@ impl BulkWriter {
         Ok(BulkWriter { backend })
     }
 
-    /// Appends bytes. They are on their way when it returns, not yet durable.
+    /// Appends bytes. They may still be buffered on return and are not durable until `finish`.
     ///
     /// # Errors
-    /// The system's, also of earlier bytes. The file is then removed by `discard`.
+    /// Any OS error, possibly from an earlier write. The caller then removes the file with
+    /// `discard`.
     pub async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         match &mut self.backend {
             Writer::Inline(writer) => writer.write(bytes).await,
@@ -73,11 +76,11 @@ impl BulkWriter {
         }
     }
 
-    /// Ends the file: cut to its real size, synced, renamed, directory synced. Durable when it
-    /// returns. Gives the size in bytes.
+    /// Truncates the file to its real size, syncs it, renames it and syncs the directory. The file
+    /// is durable on return. Returns its size in bytes.
     ///
     /// # Errors
-    /// The system's. Nothing is left of the file then, as far as the disk allows.
+    /// Any OS error. The file is then removed, on a best-effort basis.
     pub async fn finish(self) -> io::Result<u64> {
         match self.backend {
             Writer::Inline(writer) => writer.finish().await,
@@ -85,10 +88,10 @@ impl BulkWriter {
         }
     }
 
-    /// Removes what was written so far.
+    /// Abandons the job and removes the partial file.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     pub async fn discard(self) -> io::Result<()> {
         match self.backend {
             Writer::Inline(writer) => writer.discard().await,
@@ -97,7 +100,7 @@ impl BulkWriter {
     }
 }
 
-/// Reads one file front to back.
+/// Reads a file sequentially, in chunks of up to `BULK_CHUNK_BYTES`.
 pub struct BulkReader {
     backend: Reader,
 }
@@ -108,10 +111,10 @@ enum Reader {
 }
 
 impl BulkReader {
-    /// Opens a file.
+    /// Opens a file for reading, with direct I/O if the file system supports it.
     ///
     /// # Errors
-    /// The system's.
+    /// Any OS error.
     pub async fn open(io: &Io, path: &Path) -> io::Result<BulkReader> {
         let backend = match io.driver().bulk_plane() {
             BulkPlane::Inline => Reader::Inline(InlineReader::open(io, path).await?),
@@ -120,7 +123,7 @@ impl BulkReader {
         Ok(BulkReader { backend })
     }
 
-    /// Size of the file in bytes.
+    /// The size of the file when it was opened, in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
         match &self.backend {
@@ -129,11 +132,11 @@ impl BulkReader {
         }
     }
 
-    /// The next chunk, `None` at the end. A chunk of this reader that is `spent` is read into
-    /// again: fresh memory costs a page fault for each of its pages.
+    /// Returns the next chunk, or `None` at the end of the file. Pass an earlier chunk as
+    /// `recycled` to reuse its buffer: newly allocated memory costs one page fault per page.
     ///
     /// # Errors
-    /// The system's; `UnexpectedEof` when the file became shorter.
+    /// Any OS error; `UnexpectedEof` if the file shrank after it was opened.
     pub async fn next(
         &mut self,
         recycled: Option<AlignedBuffer>,
@@ -145,11 +148,11 @@ impl BulkReader {
     }
 }
 
-/// Makes a file of `size` zero bytes under its final name `target`, durable in content and name
-/// when it returns.
+/// Creates the file `target` with `size` zero bytes. Its contents and its directory entry are
+/// durable on return.
 ///
 /// # Errors
-/// The system's; [`is_full`](crate::is_full) tells a full disk.
+/// Any OS error; [`is_disk_full`](crate::is_disk_full) detects ENOSPC.
 pub async fn zero_file(io: &Io, target: &Path, size: u64) -> io::Result<()> {
     match io.driver().bulk_plane() {
         BulkPlane::Inline => {}
@@ -169,12 +172,13 @@ pub async fn zero_file(io: &Io, target: &Path, size: u64) -> io::Result<()> {
     writer.finish().await.map(|_| ())
 }
 
-/// Bytes of the next chunk where so many are left.
+/// The size of the next chunk when `left` bytes remain.
 fn chunk_bytes(left: u64) -> usize {
     usize::try_from(left).unwrap_or(usize::MAX).min(BULK_CHUNK_BYTES)
 }
 
-/// Room for the next chunk where so many bytes are left.
+/// Returns a buffer for the next chunk when `left` bytes remain, reusing `recycled` if it is large
+/// enough.
 fn read_buffer(recycled: Option<AlignedBuffer>, left: u64) -> AlignedBuffer {
     let size = chunk_bytes(left).next_multiple_of(DIRECT_ALIGN_BYTES);
     let recycled = recycled.filter(|buffer| buffer.capacity() >= size);
@@ -183,14 +187,14 @@ fn read_buffer(recycled: Option<AlignedBuffer>, left: u64) -> AlignedBuffer {
     buffer
 }
 
-/// The name of a file until it is whole.
+/// The path that a file has until it is complete.
 fn temporary_path(target: &Path) -> PathBuf {
     let mut name = target.as_os_str().to_owned();
     name.push(".partial");
     PathBuf::from(name)
 }
 
-/// The directory whose names must be durable for `target` to be.
+/// The directory that must be synced to make the name `target` durable.
 fn parent_directory(target: &Path) -> &Path {
     match target.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,

@@ -1,4 +1,4 @@
-//! Bulk jobs on a thread of their own, seen from the shard.
+//! The shard's side of a bulk job that runs on a worker thread.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,10 +12,10 @@ use crate::exec::Io;
 use crate::limits::{BULK_CHUNK_BYTES, BULK_CHUNKS_MAX, DIRECT_ALIGN_BYTES};
 use crate::mailbox::{Receiver, mailbox};
 
-/// Replies that may wait: one for each chunk, of the opening and of the end.
+/// Capacity of the response mailbox: one response per chunk, plus `Opened` and `Finished`.
 const RESPONSES_MAX: usize = BULK_CHUNKS_MAX + 2;
 
-/// The line to a job's thread. The thread ends when it is dropped.
+/// The channels to a job's worker thread. Dropping the handle ends the job.
 struct JobHandle {
     requests: Arc<RequestQueue>,
     responses: Receiver<Response>,
@@ -32,7 +32,7 @@ impl JobHandle {
     async fn opened(&self) -> io::Result<u64> {
         match self.responses.receive().await {
             Some(Response::Opened(result)) => result,
-            Some(_) => unreachable!("a job first says whether its file is open"),
+            Some(_) => unreachable!("a job's first response is Opened"),
             None => Err(thread_died()),
         }
     }
@@ -40,7 +40,7 @@ impl JobHandle {
     async fn chunk(&self) -> io::Result<AlignedBuffer> {
         match self.responses.receive().await {
             Some(Response::Chunk(result)) => result,
-            Some(_) => unreachable!("each chunk is answered by a chunk"),
+            Some(_) => unreachable!("the response to a chunk is Chunk"),
             None => Err(thread_died()),
         }
     }
@@ -48,7 +48,7 @@ impl JobHandle {
     async fn finished(&self) -> io::Result<u64> {
         match self.responses.receive().await {
             Some(Response::Finished(result)) => result,
-            Some(_) => unreachable!("the end is answered last"),
+            Some(_) => unreachable!("a job's last response is Finished"),
             None => Err(thread_died()),
         }
     }
@@ -60,21 +60,21 @@ impl Drop for JobHandle {
     }
 }
 
-/// The thread panicked: for want of a descriptor or of memory, where its executor takes no refusal.
-/// That is a shortage, and the job may be tried again. Whoever tries for ever says so only once, so
-/// each time is told here.
+/// The error for a worker thread that panicked, as glommio does when it cannot get a file
+/// descriptor or memory. It counts as a resource shortage, so the job can be retried. Callers that
+/// retry forever log only the first failure, so every occurrence is logged here.
 fn thread_died() -> io::Error {
-    let error = "the thread of a bulk job ended before its job";
+    let error = "a bulk I/O thread exited before finishing its job";
     tracing::warn!("{error}; see standard error");
     io::Error::new(io::ErrorKind::WouldBlock, error)
 }
 
-/// Writes one file.
+/// The threaded backend of `BulkWriter`.
 pub(super) struct ThreadedWriter {
     job: JobHandle,
-    /// Chunks that the thread has.
+    /// Number of chunks that the worker thread has not returned yet.
     in_flight: usize,
-    /// Chunks that came back.
+    /// Returned chunk buffers, ready for reuse.
     spare: Vec<AlignedBuffer>,
     buffer: Option<AlignedBuffer>,
     filled: usize,
@@ -111,7 +111,8 @@ impl ThreadedWriter {
         Ok(())
     }
 
-    /// Waits for a chunk to come back when all are away.
+    /// Returns a free chunk buffer. Waits for one if `BULK_CHUNKS_MAX` are in flight
+    /// (backpressure).
     async fn empty_chunk(&mut self) -> io::Result<AlignedBuffer> {
         if let Some(buffer) = self.spare.pop() {
             return Ok(buffer);
@@ -120,7 +121,7 @@ impl ThreadedWriter {
             return Ok(AlignedBuffer::zeroed(BULK_CHUNK_BYTES));
         }
         self.reclaim_chunk().await?;
-        Ok(self.spare.pop().expect("it came back in the line above"))
+        Ok(self.spare.pop().expect("a chunk was just reclaimed"))
     }
 
     async fn reclaim_chunk(&mut self) -> io::Result<()> {
@@ -156,7 +157,7 @@ impl ThreadedWriter {
 
     pub(super) async fn discard(mut self) -> io::Result<()> {
         while self.in_flight > 0 {
-            // The file goes; why some of it failed was told before, or is of no more use.
+            // The file is being removed, so write errors no longer matter.
             let _ = self.reclaim_chunk().await;
         }
         self.job.requests.push(Request::Discard);
@@ -164,13 +165,13 @@ impl ThreadedWriter {
     }
 }
 
-/// Reads one file, ahead of its reader.
+/// The threaded backend of `BulkReader`. It reads up to `BULK_CHUNKS_MAX` chunks ahead.
 pub(super) struct ThreadedReader {
     job: JobHandle,
     size: u64,
-    /// Bytes handed out.
+    /// Bytes returned to the caller so far.
     position: u64,
-    /// Bytes asked for.
+    /// Bytes requested from the worker thread so far.
     requested: u64,
 }
 
@@ -205,7 +206,7 @@ impl ThreadedReader {
         }
         let buffer = self.job.chunk().await?;
         self.position += buffer.len() as u64;
-        // A short chunk before the end: the file was cut while it was read.
+        // A short chunk before the expected end means that the file was truncated meanwhile.
         if buffer.is_empty() || (buffer.len() < BULK_CHUNK_BYTES && self.position < self.size) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -230,8 +231,8 @@ pub(super) async fn zero_file(
 mod tests {
     use super::*;
 
-    /// A thread that panicked for want of a descriptor ended the member: the log, which waits for
-    /// what is short, took the disk for broken.
+    /// A worker thread that panics for lack of file descriptors must count as a resource shortage.
+    /// The WAL retries after a shortage, but stops the member on any other error.
     #[test]
     fn a_job_whose_thread_died_can_be_retried() {
         assert!(crate::is_resource_shortage(&thread_died()));

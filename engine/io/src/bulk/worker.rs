@@ -1,14 +1,14 @@
-//! The thread of a bulk job: a glommio executor for what is written; plain calls for what is read,
-//! and where io_uring is refused.
+//! The worker thread of a bulk job. Writes use a glommio executor. Reads use blocking I/O, as do
+//! writes when io_uring is unavailable.
 //!
-//! One with an executor waits for the next job when its own is done: glommio never closes the file
-//! by which an executor is woken, and a member that makes thousands would run out of files. The
-//! others exist as long as their job.
+//! A thread with a glommio executor is kept for later jobs: glommio never closes an executor's
+//! eventfd, so a member that created thousands of executors would run out of file descriptors.
+//! Other threads exit with their job.
 //!
-//! A job that writes a checkpoint gives way to everything else
-//! (`BULK_NICE`, the lowest best-effort I/O priority), yet is never starved
-//! (`docs/decisions/bulk-threads-give-way-but-never-starve.md`). Jobs that somebody waits for keep
-//! their priority: a start that loads, and the zeroing of segments, without which writes stop.
+//! A checkpoint write runs at low priority (`BULK_NICE` and the lowest best-effort I/O priority),
+//! but never in an idle class, where it could starve (`docs/decisions/scheduling.md`). Jobs that
+//! block progress keep normal priority: loading a checkpoint at startup, and zeroing WAL segments,
+//! without which writes stall.
 
 use std::future::Future;
 use std::io;
@@ -35,19 +35,19 @@ use crate::limits::{
 use crate::mailbox::Sender;
 use crate::system::files::{self, FsOutcome, SharedFile, short_write};
 
-/// Threads with an executor that wait for a job: those that give way, and those that do not.
+/// Idle glommio threads. Index 0 holds those of normal priority, index 1 those of low priority.
 static IDLE: [Mutex<Vec<SyncSender<Job>>>; 2] = [Mutex::new(Vec::new()), Mutex::new(Vec::new())];
 
-/// Gives a job to a thread.
+/// Runs a job on an idle glommio thread if it can use one, otherwise on a new thread.
 pub(super) fn start(plane: BulkPlane, mut job: Job) -> io::Result<()> {
     let low_priority = matches!(job.kind, Kind::Write { .. });
-    // One read at a time, straight into the buffer that the shard gets: there is nothing to
-    // schedule, and no copy.
+    // Reads gain nothing from glommio: there is one at a time, and a blocking read fills the
+    // shard's buffer directly, without a copy.
     let use_blocking = plane != BulkPlane::Glommio || matches!(job.kind, Kind::Read { .. });
     while !use_blocking && let Some(idle) = with_idle_threads(low_priority, Vec::pop) {
         match idle.send(job) {
             Ok(()) => return Ok(()),
-            // It has panicked.
+            // That thread has panicked. Try the next one.
             Err(SendError(unsent)) => job = unsent,
         }
     }
@@ -69,7 +69,7 @@ fn with_idle_threads<T>(low_priority: bool, act: impl FnOnce(&mut Vec<SyncSender
     act(&mut IDLE[usize::from(low_priority)].lock().unwrap_or_else(PoisonError::into_inner))
 }
 
-/// Runs a job, and those that come later.
+/// Runs `job`, then registers the thread as idle and runs later jobs.
 fn run_glommio_thread(job: Job, low_priority: bool) {
     let Some(executor) = executor::make() else { return block_on(serve::<Blocking>(job)) };
     let (sender, jobs) = sync_channel(1);
@@ -85,8 +85,8 @@ fn run_glommio_thread(job: Job, low_priority: bool) {
     }
 }
 
-/// Whether the job's file system takes direct I/O, and glommio finds its device. What else is
-/// wrong, opening the file will tell.
+/// Whether the job's file system supports direct I/O and glommio can find its block device. Other
+/// errors are ignored here; they surface when the job opens the file.
 fn glommio_supports(kind: &Kind) -> bool {
     let (Kind::Write { target, .. } | Kind::Zero { target, .. }) = kind else { return false };
     match files::execute(
@@ -98,8 +98,8 @@ fn glommio_supports(kind: &Kind) -> bool {
     }
 }
 
-/// glommio takes the device with minor number 0 for the disk of a file, and panics where that is a
-/// partition: on a partitioned array of disks, for example.
+/// glommio assumes that a file's disk is the device with minor number 0. It panics if that device
+/// is a partition, for example on a partitioned RAID array.
 fn glommio_finds_device(file: &SharedFile) -> bool {
     let Ok(stat) = rustix::fs::fstat(file) else { return false };
     let disk = format!("/sys/dev/block/{}:0", rustix::fs::major(stat.st_dev));
@@ -109,31 +109,31 @@ fn glommio_finds_device(file: &SharedFile) -> bool {
     }
 }
 
-/// Gives way to every other thread. Failure leaves the job at normal priority.
+/// Lowers the CPU and I/O priority of this thread. On failure the job runs at normal priority.
 fn lower_priority() {
     const WHO_PROCESS: libc::c_int = 1;
     const CLASS_SHIFT: libc::c_int = 13;
     const CLASS_BEST_EFFORT: libc::c_int = 2;
     const LOWEST: libc::c_int = 7;
     const NICE_MAX: i32 = 19;
-    // Beside the others of this process, however nice they are.
+    // Relative to the current nice value, since the whole process may already be niced.
     let own = rustix::process::getpriority_process(None).unwrap_or_default();
     let nice = (own + BULK_NICE).min(NICE_MAX);
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), nice);
     let priority = (CLASS_BEST_EFFORT << CLASS_SHIFT) | LOWEST;
-    // SAFETY: three plain numbers; 0 names the calling thread.
+    // SAFETY: the arguments are three integers, no pointers; 0 selects the calling thread.
     // JUSTIFICATION: neither rustix nor libc wraps ioprio_set.
     let _ = unsafe { libc::syscall(libc::SYS_ioprio_set, WHO_PROCESS, 0, priority) };
 }
 
-/// A file that is written front to back.
+/// A sequentially written file, implemented with blocking I/O and with glommio.
 trait SequentialFile: Sized {
-    /// Makes a file, or takes one over with its content, to write.
+    /// Opens a file for writing, creating it if necessary. Existing contents are kept.
     async fn create(path: &Path) -> io::Result<Self>;
-    /// Writes whole blocks.
+    /// Writes `bytes`, which must be whole blocks.
     async fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     async fn sync(&self) -> io::Result<()>;
-    /// Finds the space of a file that will be `size` bytes long.
+    /// Preallocates disk space for `size` bytes.
     async fn allocate(&self, size: u64) -> io::Result<()>;
     async fn truncate(&self, size: u64) -> io::Result<()>;
     async fn close(self) -> io::Result<()>;
@@ -167,7 +167,8 @@ async fn serve<F: SequentialFile>(job: Job) {
     }
 }
 
-/// There is room for every reply that can be outstanding. A shard that is gone needs none.
+/// The mailbox has capacity for all outstanding responses, so a send fails only if the shard has
+/// dropped the job and needs no response.
 fn respond(responses: &Sender<Response>, response: Response) {
     let _ = responses.try_send(response);
 }
@@ -177,7 +178,7 @@ async fn serve_writes<F: SequentialFile>(
     requests: &RequestQueue,
     responses: &Sender<Response>,
 ) {
-    // After a failure nothing is written any more: a later chunk must not close the gap.
+    // After a failed write all later writes fail too, so that the file cannot have a hole.
     let mut failed: Option<io::ErrorKind> = None;
     while let Some(request) = requests.next().await {
         match (request, failed) {
@@ -227,7 +228,7 @@ async fn serve_reads(file: &SharedFile, requests: &RequestQueue, responses: &Sen
 }
 
 async fn zero<F: SequentialFile>(mut output: OutputFile<F>, size: u64) -> io::Result<u64> {
-    // A disk without room for all of it is found out before any of it is filled.
+    // Preallocate, so that ENOSPC is detected before any zeros are written.
     match output.file.allocate(size).await {
         Err(error) if error.kind() != io::ErrorKind::Unsupported => {
             let _ = output.discard().await;
@@ -248,7 +249,7 @@ async fn zero<F: SequentialFile>(mut output: OutputFile<F>, size: u64) -> io::Re
     output.finish().await
 }
 
-/// A file on its way to its name.
+/// A file that is being written under its temporary name.
 struct OutputFile<F> {
     file: F,
     temporary: PathBuf,
@@ -261,19 +262,20 @@ struct OutputFile<F> {
 impl<F: SequentialFile> OutputFile<F> {
     async fn create(target: PathBuf, reserve: Option<PathBuf>) -> io::Result<OutputFile<F>> {
         let temporary = temporary_path(&target);
-        // A fresh file: the thread of a job that was given up may still write to the old one.
+        // Always use a new inode: the thread of an abandoned job may still write to the old one.
         match files::execute(&FsCall::Remove(temporary.clone()), None) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
         if let Some(from) = reserve {
-            // Where it is gone the file finds its own space.
+            // If the reserve file is missing, the new file allocates its own space.
             let _ = files::execute(&FsCall::Rename { from, to: temporary.clone() }, None);
         }
         let file = match F::create(&temporary).await {
             Ok(file) => file,
             Err(error) => {
-                // It may hold the space of `room`, which its owner then has to find again.
+                // The file may be the renamed reserve. Free its space, so that the owner can
+                // reserve it again.
                 let _ = files::execute(&FsCall::Remove(temporary), None);
                 return Err(error);
             }
@@ -288,13 +290,16 @@ impl<F: SequentialFile> OutputFile<F> {
         })
     }
 
-    /// Appends whole blocks of which the first `filled` bytes count.
+    /// Appends `blocks`, of which the first `filled` bytes are data and the rest is padding.
     async fn append(&mut self, blocks: &[u8], filled: usize) -> io::Result<()> {
-        assert!(self.size.is_multiple_of(DIRECT_ALIGN_BYTES as u64), "only the last is not full");
-        for (number, piece) in blocks.chunks(BULK_WRITE_BYTES).enumerate() {
+        assert!(
+            self.size.is_multiple_of(DIRECT_ALIGN_BYTES as u64),
+            "append after a partial block"
+        );
+        for (number, slice) in blocks.chunks(BULK_WRITE_BYTES).enumerate() {
             let offset = self.size + (number * BULK_WRITE_BYTES) as u64;
-            self.file.write(piece, offset).await?;
-            if let Some(wait) = self.limiter.delay_after(piece.len()) {
+            self.file.write(slice, offset).await?;
+            if let Some(wait) = self.limiter.delay_after(slice.len()) {
                 F::sleep(wait).await;
             }
         }
@@ -318,12 +323,13 @@ impl<F: SequentialFile> OutputFile<F> {
         ended
     }
 
-    /// Cuts off what its room had beyond it, in pieces, and makes it durable. The file is waited
-    /// for, so the device is left to others only for as long as each piece took.
+    /// Truncates the unused part of the reserve in steps of `BULK_TRUNCATE_BYTES` and syncs the
+    /// file. The caller is waiting, so the pause that leaves the device to other I/O lasts only as
+    /// long as the preceding step.
     async fn truncate_gradually(&self) -> io::Result<()> {
         let mut size = std::fs::metadata(&self.temporary)?.len();
         if files::free_bytes(&self.temporary).is_ok_and(|free| free < size) {
-            // On a disk that is nearly full writes wait for this space.
+            // The disk is nearly full and writes are waiting for this space: free it in one step.
             size = self.size;
         }
         loop {
@@ -340,7 +346,7 @@ impl<F: SequentialFile> OutputFile<F> {
 
     async fn commit(self) -> io::Result<u64> {
         let durable = self.truncate_gradually().await;
-        // In any case: glommio closes no file by itself once its executor ends.
+        // Close even after an error: glommio does not close files once its executor has ended.
         let closed = self.file.close().await;
         durable.and(closed)?;
         let rename = FsCall::Rename { from: self.temporary, to: self.target.clone() };
@@ -356,9 +362,9 @@ impl<F: SequentialFile> OutputFile<F> {
     }
 }
 
-/// The rate limit of one job.
+/// Limits one job to `BULK_RATE_BYTES_PER_S`, with bursts of up to `BULK_BURST`.
 struct RateLimiter {
-    /// When the bytes so far are due.
+    /// The time at which the bytes written so far are within the rate limit.
     due: Instant,
 }
 
@@ -367,7 +373,7 @@ impl RateLimiter {
         RateLimiter { due: Instant::now() }
     }
 
-    /// How long to wait after `bytes` were written.
+    /// Records a write of `bytes` and returns how long to sleep, if at all.
     fn delay_after(&mut self, bytes: usize) -> Option<Duration> {
         let now = Instant::now();
         let earliest = now.checked_sub(BULK_BURST).unwrap_or(now);
@@ -377,7 +383,7 @@ impl RateLimiter {
     }
 }
 
-/// Blocking calls.
+/// A file accessed with blocking system calls.
 struct Blocking {
     file: SharedFile,
 }
@@ -390,7 +396,7 @@ impl Blocking {
     fn open(path: &Path, how: OpenFlags) -> io::Result<(Blocking, u64)> {
         match files::execute(&FsCall::Open { path: path.to_path_buf(), how }, None)? {
             FsOutcome::File { file, size, .. } => Ok((Blocking { file }, size)),
-            _ => unreachable!("an open gives a file"),
+            _ => unreachable!("Open returns a file"),
         }
     }
 }
@@ -425,15 +431,16 @@ impl SequentialFile for Blocking {
     }
 }
 
-/// glommio's DMA files.
+/// A file accessed with glommio's direct I/O.
 struct Dma {
     file: DmaFile,
 }
 
 impl SequentialFile for Dma {
     async fn create(path: &Path) -> io::Result<Dma> {
-        // Not to be read: glommio finds out by a read whether it can poll a device for its results,
-        // an empty file lets that pass everywhere, and each write then keeps a core busy.
+        // Open write-only. glommio probes with a read whether the device supports polled
+        // completions. On an empty file that probe always succeeds, and every write would then
+        // busy-poll a core.
         let mut options = OpenOptions::new();
         options.write(true).create(true).mode(0o600);
         let file = options.dma_open(path).await.map_err(to_io_error)?;
@@ -449,7 +456,7 @@ impl SequentialFile for Dma {
             let from = offset + written as u64;
             let count = self.file.write_at(buffer, from).await.map_err(to_io_error)?;
             written += count;
-            // A rest that is no whole block could not be written directly.
+            // After an unaligned short write, the remainder cannot be written with direct I/O.
             if count == 0 || !written.is_multiple_of(DIRECT_ALIGN_BYTES) {
                 return Err(short_write(written, bytes.len()));
             }
@@ -479,12 +486,13 @@ impl SequentialFile for Dma {
     }
 
     async fn sleep(wait: Duration) {
-        // Nothing else runs on this thread, and glommio's own timer takes a dozen calls.
+        // A blocking sleep is fine: nothing else runs on this thread, and glommio's timer costs a
+        // dozen system calls.
         thread::sleep(wait);
     }
 }
 
-/// The system's own error, with its number, out of glommio's wrapping.
+/// Unwraps the underlying OS error, so that its errno is preserved.
 fn to_io_error(error: GlommioError<()>) -> io::Error {
     match error {
         GlommioError::IoError(source) | GlommioError::EnhancedIoError { source, .. } => source,
@@ -492,7 +500,7 @@ fn to_io_error(error: GlommioError<()>) -> io::Error {
     }
 }
 
-/// Runs a future on the calling thread.
+/// Runs a future to completion on the calling thread.
 fn block_on(future: impl Future<Output = ()>) {
     struct Unpark(Thread);
     impl Wake for Unpark {
@@ -513,49 +521,50 @@ mod tests {
 
     use super::*;
 
-    /// Times that this thread slept.
+    /// The number of times this thread has slept.
     fn voluntary_switches() -> u64 {
         let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
         let count = status.lines().find_map(|job| job.strip_prefix("voluntary_ctxt_switches:"));
         count.unwrap().trim().parse().unwrap()
     }
 
-    /// What a checkpoint left of its room was freed in one go, and the log waited behind that.
+    /// The unused part of a reserve is freed in steps with pauses. Freeing it all at once would
+    /// stall WAL writes.
     #[test]
     fn unused_reserve_is_truncated_gradually() {
-        const PIECES: u64 = 16;
+        const STEPS: u64 = 16;
         let target = std::env::current_exe().unwrap().with_extension("bulk-cut");
-        let reserve = target.with_extension("bulk-room");
-        std::fs::File::create(&reserve).unwrap().set_len(PIECES * BULK_TRUNCATE_BYTES).unwrap();
+        let reserve = target.with_extension("bulk-reserve");
+        std::fs::File::create(&reserve).unwrap().set_len(STEPS * BULK_TRUNCATE_BYTES).unwrap();
         block_on(async {
             let mut output =
                 OutputFile::<Blocking>::create(target.clone(), Some(reserve)).await.unwrap();
             output.append(&AlignedBuffer::zeroed(DIRECT_ALIGN_BYTES), 7).await.unwrap();
             let before = voluntary_switches();
             output.truncate_gradually().await.unwrap();
-            assert!(voluntary_switches() - before >= PIECES / 2);
+            assert!(voluntary_switches() - before >= STEPS / 2);
             output.finish().await.unwrap();
         });
         assert_eq!(std::fs::read(&target).unwrap(), [0; 7]);
         std::fs::remove_file(target).unwrap();
     }
 
-    /// A core that polls for the end of a write is taken from the shard.
+    /// A bulk write must sleep, not busy-poll: polling would take CPU time from the shard.
     #[test]
     fn a_bulk_write_sleeps_until_the_device_is_done() {
-        const PIECES: u64 = 32;
+        const STEPS: u64 = 32;
         let path = std::env::current_exe().unwrap().with_extension("bulk-write");
         let executor = LocalExecutorBuilder::new(Placement::Unbound).make().unwrap();
         executor.run(async {
             let file = Dma::create(&path).await.unwrap();
-            let piece = vec![1; BULK_WRITE_BYTES];
+            let slice = vec![1; BULK_WRITE_BYTES];
             let before = voluntary_switches();
-            for number in 0..PIECES {
-                file.write(&piece, number * BULK_WRITE_BYTES as u64).await.unwrap();
+            for number in 0..STEPS {
+                file.write(&slice, number * BULK_WRITE_BYTES as u64).await.unwrap();
             }
             let slept = voluntary_switches() - before;
             file.close().await.unwrap();
-            assert!(slept >= PIECES / 2, "slept {slept} times in {PIECES} writes");
+            assert!(slept >= STEPS / 2, "slept {slept} times in {STEPS} writes");
         });
         std::fs::remove_file(path).unwrap();
     }

@@ -1,10 +1,10 @@
-//! The epoll driver: non-blocking sockets under edge-triggered epoll, disk and control calls on
-//! helper threads. For where io_uring is refused.
+//! The epoll driver, used when io_uring is unavailable. Sockets are non-blocking and
+//! edge-triggered. Disk I/O and file system calls run on helper threads.
 //!
 //! ```text
-//! submit ─┬─ socket op ──► tried at once ──► ready, or waits in its stream for an event
-//!         └─ disk, call ─► helper thread ──► answers ──► wake line (eventfd)
-//! park: take ready and answers ──► epoll_wait (0 when there are any) ──► drive what has events
+//! submit ─┬─ socket op ─────► tried at once ──► completes, or waits on its socket for an event
+//!         └─ disk, fs call ─► helper thread ──► completions ──► wakeup (eventfd)
+//! park: collect completions ──► epoll_wait (timeout 0 if there are any) ──► retry ops with events
 //! ```
 
 mod sockets;
@@ -32,10 +32,10 @@ use crate::time::{MonoTime, WallTime};
 
 use sockets::{ConnectState, ListenerState, StreamState};
 
-/// Marks the event of the wake line; no handle has it, their indexes are smaller.
+/// The epoll user data of the wakeup eventfd. No handle has this value: slab indexes are smaller.
 const WAKE_DATA: u64 = u64::MAX;
 
-/// The driver. Lives on its shard's thread.
+/// The epoll implementation of [`Driver`]. It is used only on its shard's thread.
 pub struct Epoll {
     waker: RemoteWaker,
     random: SeededRng,
@@ -46,14 +46,14 @@ pub struct Epoll {
 struct State {
     epoll: OwnedFd,
     handles: Handles<Entry>,
-    /// Where the ops wait that `cancel` may name.
+    /// The socket that each cancellable op is waiting on.
     waiting: HashMap<Token, HandleId>,
-    /// Connections to full Unix sockets, to be tried again.
+    /// Connects to retry, because the backlog of their Unix listener was full.
     retries: Vec<HandleId>,
     ready: Vec<(Token, Done)>,
     events: Vec<epoll::Event>,
     scratch: Vec<u8>,
-    /// False once the system has refused a timeout finer than milliseconds.
+    /// False once the kernel has rejected a timeout with sub-millisecond precision.
     fine_timeouts: bool,
     disk: Pool,
     helpers: Helpers,
@@ -62,10 +62,10 @@ struct State {
 type Entry = handles::Entry<StreamState, ListenerState, ConnectState>;
 
 impl Epoll {
-    /// A driver on the calling thread.
+    /// Creates a driver for the calling thread. `seed` seeds its random number generator.
     ///
     /// # Errors
-    /// The system's: out of file descriptors or memory.
+    /// The process is out of file descriptors or memory.
     pub fn new(seed: u64) -> io::Result<Epoll> {
         let wakeup = Wakeup::new()?;
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
@@ -242,7 +242,7 @@ impl State {
         Some(clock::timespec_until(now, until))
     }
 
-    /// Fills `events`. Signals and refusals leave it empty.
+    /// Waits for events and fills `events`. A signal or a rejected timeout leaves it empty.
     fn wait(&mut self, wait: Option<Timespec>) {
         self.events.clear();
         let wait = match wait {
@@ -253,12 +253,12 @@ impl State {
         match epoll::wait(&self.epoll, events, wait.as_ref()) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(Errno::NOSYS | Errno::PERM) if self.fine_timeouts => self.fine_timeouts = false,
-            Err(error) => panic!("epoll_wait on a descriptor of ours: {error}"),
+            Err(error) => panic!("epoll_wait failed unexpectedly: {error}"),
         }
     }
 }
 
-/// Rounded up, so that a timer never fires early and never spins.
+/// Rounds up, so that the wait neither ends before a timer is due nor becomes a busy loop.
 fn whole_milliseconds(wait: Timespec) -> Timespec {
     let milliseconds = (wait.tv_nsec + 999_999) / 1_000_000;
     Timespec {

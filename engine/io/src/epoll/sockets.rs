@@ -1,9 +1,9 @@
-//! Sockets of the epoll driver.
+//! Socket operations of the epoll driver.
 //!
-//! Each is registered once, edge-triggered, for both directions. `readable` and `writable` hold
-//! what the last event or the last EAGAIN said, so that an op is tried only when it may succeed.
-//! A read that did not fill its room has emptied the socket; unless the peer has ended the stream,
-//! the next edge is waited for without another call.
+//! Each socket is registered once, edge-triggered, for both directions. `readable` and `writable`
+//! track the last event or EAGAIN, so that an op is tried only when it can succeed. A read that
+//! does not fill its buffer has drained the socket. The driver then waits for the next edge without
+//! another system call, unless the remote side has closed the stream.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -29,7 +29,7 @@ pub(super) struct StreamState {
     socket: Socket,
     readable: bool,
     writable: bool,
-    /// The peer sends no more, or the connection failed: every read answers at once.
+    /// The remote side has stopped sending or the connection has failed: reads no longer block.
     ended: bool,
     receives: VecDeque<(Token, Vec<u8>)>,
     sends: VecDeque<PendingSend>,
@@ -40,7 +40,7 @@ struct PendingSend {
     buffers: VecDeque<Bytes>,
 }
 
-/// A bound socket.
+/// A listening socket.
 pub(super) struct ListenerState {
     socket: Socket,
     address: Address,
@@ -49,7 +49,7 @@ pub(super) struct ListenerState {
     accepts: VecDeque<Token>,
 }
 
-/// A socket on its way.
+/// A socket whose connect is in progress.
 pub(super) struct ConnectState {
     socket: Socket,
     address: Address,
@@ -60,7 +60,7 @@ impl State {
     pub(super) fn drive_events(&mut self) {
         let events = std::mem::take(&mut self.events);
         for event in &events {
-            // The event is packed; its fields are copied, never borrowed.
+            // The event struct is packed, so its fields must be copied, not borrowed.
             let (flags, data) = (event.flags, event.data.u64());
             if data != WAKE_DATA {
                 self.drive_event(HandleId(data), flags);
@@ -151,7 +151,7 @@ impl State {
                 Err(error) if is_transient_accept_error(&error) => continue,
                 other => other,
             };
-            let token = listener.accepts.pop_front().expect("looked at above");
+            let token = listener.accepts.pop_front().expect("checked above");
             self.waiting.remove(&token);
             let result = result.and_then(|(socket, client)| Ok((self.add_stream(socket)?, client)));
             self.complete(token, Done::Accepted(result));
@@ -223,7 +223,7 @@ impl State {
             return;
         };
         self.waiting.remove(&token);
-        // Registered anew: the stream has a handle of its own.
+        // Deregister the socket: `add_stream` registers it again under a new handle.
         let _ = epoll::delete(&self.epoll, socket.as_fd());
         let result = result.and_then(|()| self.add_stream(socket));
         self.complete(token, Done::Connected(result));
@@ -236,21 +236,21 @@ impl State {
 
     // ---- streams ----
 
-    /// Gives up a stream that nothing waits on.
+    /// Removes a stream and returns its socket, unless it has pending ops.
     pub(super) fn detach(&mut self, handle: HandleId) -> Option<OwnedFd> {
         let Some(Entry::Stream(stream)) = self.handles.get(handle) else { return None };
         if !stream.receives.is_empty() || !stream.sends.is_empty() {
             return None;
         }
         let Some(Entry::Stream(stream)) = self.handles.remove(handle) else {
-            unreachable!("looked at above")
+            unreachable!("checked above")
         };
-        // It fails only for a socket that is not registered, which is what is wanted.
+        // This fails only if the socket is not registered, which is the goal anyway.
         let _ = epoll::delete(&self.epoll, stream.socket.as_fd());
         Some(stream.socket.into())
     }
 
-    /// Takes a socket that another driver gave up.
+    /// Takes over a socket that another driver detached.
     pub(super) fn adopt(&mut self, socket: Socket) -> io::Result<HandleId> {
         socket.set_nonblocking(true)?;
         self.add_stream(socket)
@@ -285,7 +285,7 @@ impl State {
                 Err(Errno::INTR) => continue,
                 Err(error) => Err(error.into()),
             };
-            let (token, mut into) = stream.receives.pop_front().expect("looked at above");
+            let (token, mut into) = stream.receives.pop_front().expect("checked above");
             if let Ok(count) = result {
                 into.extend_from_slice(&self.scratch[..count]);
             }
@@ -325,7 +325,8 @@ impl State {
 
     pub(super) fn shutdown(&mut self, handle: HandleId) {
         if let Some(Entry::Stream(stream)) = self.handles.get(handle) {
-            // It fails only when the peer has gone already; the next read will tell.
+            // This fails only if the remote side has already disconnected; the next read reports
+            // it.
             let _ = stream.socket.shutdown(std::net::Shutdown::Both);
         }
     }
@@ -340,7 +341,7 @@ impl State {
         }
     }
 
-    /// Ends a waiting accept, connect or receive early.
+    /// Cancels a waiting accept, connect or receive.
     pub(super) fn cancel(&mut self, token: Token) {
         let Some(handle) = self.waiting.remove(&token) else { return };
         match self.handles.get_mut(handle) {
@@ -350,7 +351,7 @@ impl State {
             }
             Some(Entry::Stream(stream)) => {
                 let at = stream.receives.iter().position(|(waiting, _)| *waiting == token);
-                let at = at.expect("what waits on a stream is in its queue");
+                let at = at.expect("a waiting receive is in its stream's queue");
                 let (_, into) = stream.receives.remove(at).expect("found in the line above");
                 self.complete(token, Done::Received(Err(cancelled()), into));
             }
@@ -364,7 +365,7 @@ impl StreamState {
     fn new(socket: Socket) -> StreamState {
         StreamState {
             socket,
-            // Registration gives an event for what is there already.
+            // Registration raises an event if data is already pending.
             readable: false,
             writable: true,
             ended: false,
@@ -375,7 +376,7 @@ impl StreamState {
 }
 
 impl PendingSend {
-    /// Sends once; true when nothing is left.
+    /// Makes at most one send system call. Returns true if all bytes have been sent.
     fn send_once(&mut self, socket: &Socket) -> io::Result<bool> {
         while self.buffers.front().is_some_and(Bytes::is_empty) {
             self.buffers.pop_front();

@@ -1,13 +1,13 @@
-//! The clocks of one machine: they drift, jump and stop, the world's time does not.
+//! The clocks of a simulated machine. They can drift, jump and freeze relative to world time.
 
 use crate::time::{MonoTime, WallTime};
 
-/// Where the wall clock of every machine starts: 2025-01-01 00:00:00 UTC.
+/// The wall-clock time of every machine at world time zero: 2025-01-01 00:00:00 UTC.
 const WALL_START_NS: u64 = 1_735_689_600_000_000_000;
 const MILLION: i128 = 1_000_000;
 
-/// Monotonic time is a line through (`at`, `mono`) with a slope; it stands still until
-/// `frozen_until`.
+/// Monotonic time is linear in world time: it equals `mono` at world time `at` and advances at a
+/// rate set by `drift_ppm`. It does not advance before `frozen_until`.
 #[derive(Clone, Debug)]
 pub(super) struct Clock {
     at: u64,
@@ -19,7 +19,7 @@ pub(super) struct Clock {
 }
 
 impl Clock {
-    /// A right clock, started at world time `now`.
+    /// Creates an accurate clock that starts at world time `now`.
     pub(super) fn new(now: u64) -> Clock {
         let wall_offset = i128::from(WALL_START_NS + now) - 1;
         Clock { at: now, mono: 1, drift_ppm: 0, frozen_until: 0, wall_offset }
@@ -37,12 +37,12 @@ impl Clock {
         WallTime(u64::try_from(wall.max(0)).unwrap_or(u64::MAX))
     }
 
-    /// The earliest world time, `now` or later, at which this clock shows `when`.
+    /// Returns the earliest world time, not before `now`, at which this clock reaches `when`.
     pub(super) fn world_time(&self, when: MonoTime, now: u64) -> u64 {
         let start = self.at.max(self.frozen_until);
         let left = i128::from(when.0.saturating_sub(self.mono));
         let rate = MILLION + i128::from(self.drift_ppm);
-        // Rounded up: at the answer the clock shows `when`, never a nanosecond less.
+        // Round up, so that the clock has really reached `when` at the returned time.
         let scaled = (left * MILLION + rate - 1) / rate;
         if when.0 <= self.mono {
             return now;
@@ -50,31 +50,31 @@ impl Clock {
         start.saturating_add(u64::try_from(scaled).unwrap_or(u64::MAX)).max(now)
     }
 
-    /// Parts per million by which it runs fast (or slow) from now on.
+    /// Makes the clock run fast (or slow, if negative) by `drift_ppm` parts per million.
     pub(super) fn set_drift(&mut self, now: u64, drift_ppm: i64) {
         assert!(drift_ppm > -1_000_000, "a clock never runs backwards");
         self.rebase(now);
         self.drift_ppm = drift_ppm;
     }
 
-    /// Monotonic and wall time go forward at once.
+    /// Advances both monotonic and wall time by `by` nanoseconds.
     pub(super) fn jump_mono(&mut self, now: u64, by: u64) {
         self.rebase(now);
         self.mono += by;
     }
 
-    /// Only the wall clock moves, either way.
+    /// Moves only the wall clock, in either direction.
     pub(super) fn jump_wall(&mut self, by: i64) {
         self.wall_offset += i128::from(by);
     }
 
-    /// Both clocks stand still for `time`.
+    /// Stops both clocks for `time` nanoseconds.
     pub(super) fn freeze(&mut self, now: u64, time: u64) {
         self.rebase(now);
         self.frozen_until = self.frozen_until.max(now + time);
     }
 
-    /// The machine was switched on again: monotonic time starts over, the wall clock runs on.
+    /// Simulates a reboot: monotonic time restarts and the wall clock continues.
     pub(super) fn reboot(&mut self, now: u64) {
         let wall = i128::from(self.wall(now).0);
         *self = Clock { wall_offset: wall - 1, drift_ppm: self.drift_ppm, ..Clock::new(now) };
@@ -90,7 +90,8 @@ impl Clock {
 mod tests {
     use super::*;
 
-    /// The world time of a timer is the first at which the clock shows it, whatever the drift.
+    /// For any drift, `world_time` returns the first instant at which the clock reaches the
+    /// deadline.
     #[test]
     fn world_is_the_inverse_of_mono() {
         for drift in [-300_000, -500, 0, 1, 777, 250_000] {
@@ -104,7 +105,7 @@ mod tests {
         }
     }
 
-    /// Jumps and pauses do what they say, and monotonic time never goes back.
+    /// Jumps, freezes and reboots move each clock by exactly the expected amount.
     #[test]
     fn jumps_and_freezes() {
         let mut clock = Clock::new(0);

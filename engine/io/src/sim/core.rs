@@ -1,4 +1,5 @@
-//! What all drivers of one world share: time, events, machines, and the way of a disk operation.
+//! The state shared by all drivers of a simulated world: virtual time, the event queue, the
+//! machines and their disk operations in flight.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -21,7 +22,7 @@ use crate::time::MonoTime;
 
 pub(super) type Shared = Rc<RefCell<Core>>;
 
-/// One shard of one life of one machine.
+/// Identifies a shard within one process run on one machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ShardRef {
     pub(super) machine: usize,
@@ -29,7 +30,7 @@ pub(super) struct ShardRef {
     pub(super) run: u64,
 }
 
-/// Where the answers for a shard wait until its next turn.
+/// A shard's pending completions and wakeup flag, held until its next turn.
 pub(super) struct ShardPort {
     done: Vec<(Token, Done)>,
     await_wake: Option<Token>,
@@ -43,15 +44,15 @@ struct DiskOp {
     token: Token,
     op: Op,
     injection: Injection,
-    /// What a sync covers: the changes completed when it was submitted.
+    /// The file system's sequence number at submission. A sync covers the changes up to it.
     covers: u64,
     new_handle: HandleId,
 }
 
-/// Sees the path, the offset and the bytes of a write.
+/// A callback that observes the path, offset and data of each write.
 pub type WriteHook = Rc<dyn Fn(&Path, u64, &[u8])>;
 
-/// A crash with a write of at least so many bytes in flight, after so many others of that size.
+/// A scheduled crash during a write of at least `bytes_min` bytes, after `skip` such writes.
 #[derive(Clone, Copy)]
 pub(super) struct CrashAtWrite {
     pub(super) bytes_min: usize,
@@ -68,7 +69,7 @@ pub(super) struct Machine {
     pub(super) ops: u64,
     pub(super) crash_at: Option<(u64, CrashKind)>,
     pub(super) crash_at_write: Option<CrashAtWrite>,
-    /// Shown each write when it is asked for.
+    /// Called for each write when it is submitted.
     pub(super) on_write: Option<WriteHook>,
     pub(super) crash_due: Option<CrashKind>,
     pub(super) ports: Vec<ShardPort>,
@@ -82,7 +83,7 @@ pub(super) enum Event {
 
 pub(super) struct Core {
     pub(super) now: u64,
-    /// Time that the turn has taken so far.
+    /// Virtual nanoseconds that the current turn has consumed so far.
     pub(super) spent: u64,
     pub(super) rng: Rng,
     pub(super) trace: Trace,
@@ -96,13 +97,14 @@ pub(super) struct Core {
 }
 
 impl Core {
-    /// The time that a shard sees within its turn, a little later at each look.
+    /// Returns the world time as seen within a turn. Each read adds a random delay, which simulates
+    /// the CPU time used since the previous read.
     pub(super) fn read_clock(&mut self) -> u64 {
-        let most = self.config.work_ns;
-        if most > 0 {
+        let delay_max = self.config.work_ns;
+        if delay_max > 0 {
             let is_long = self.rng.below(CLOCK_READS_PER_LONG_WORK) == 0;
-            let most = if is_long { most } else { most.min(SHORT_WORK_NS) };
-            self.spent += self.rng.below(most);
+            let delay_max = if is_long { delay_max } else { delay_max.min(SHORT_WORK_NS) };
+            self.spent += self.rng.below(delay_max);
         }
         self.now + self.spent
     }
@@ -179,7 +181,7 @@ impl Core {
         self.events.keys().next().map(|(time, _)| *time)
     }
 
-    /// Lets the earliest event happen.
+    /// Advances virtual time to the earliest event and processes it.
     pub(super) fn process_next_event(&mut self) {
         let Some(((time, sequence), event)) = self.events.pop_first() else { return };
         assert!(time >= self.now, "time never goes back");
@@ -191,7 +193,7 @@ impl Core {
         }
     }
 
-    /// Gives an answer to a shard, if the process that asked still lives.
+    /// Queues a completion for a shard, unless its process has died.
     pub(super) fn complete(&mut self, shard: ShardRef, token: Token, done: Done) {
         let fields = [self.now, shard.machine as u64, token.0, outcome_of(&done)];
         if let Some(port) = self.port(shard) {
@@ -223,7 +225,8 @@ impl Core {
         }
     }
 
-    /// Counts an operation; false when the machine died at an earlier one of this turn.
+    /// Counts an operation and triggers a crash scheduled for it. Returns false if an earlier
+    /// operation of this turn has already triggered one.
     fn count_op(&mut self, shard: ShardRef) -> bool {
         let machine = &mut self.machines[shard.machine];
         if machine.crash_due.is_some() {
@@ -238,7 +241,7 @@ impl Core {
         true
     }
 
-    /// Shows a write to who watches, and ends the process with it in flight when that is due.
+    /// Calls the write hook, and triggers a crash that is scheduled for this write.
     fn observe_write(&mut self, machine: usize, file: HandleId, offset: u64, bytes: &[u8]) {
         let machine = &mut self.machines[machine];
         if let (Some(hook), Some(path)) = (&machine.on_write, machine.files.path_of(file)) {
@@ -256,7 +259,7 @@ impl Core {
         };
     }
 
-    /// Submission of a disk operation: its time and its fate are drawn here.
+    /// Submits a disk operation and draws its latency and injected fault.
     fn submit_disk_op(&mut self, from: ShardRef, token: Token, op: Op) {
         let config = self.config.clone();
         let files = &mut self.machines[from.machine].files;
@@ -313,7 +316,7 @@ impl Core {
         self.schedule(wait, Event::Disk { machine, disk_op: id });
     }
 
-    /// Completion of a disk operation: it takes effect now, and is answered.
+    /// Applies a disk operation to the file system and delivers its completion.
     fn complete_disk_op(&mut self, machine: usize, disk_op: u64) {
         let Some(disk_op) = self.machines[machine].in_flight.remove(&disk_op) else { return };
         let handle = handle_of(&disk_op.op);
@@ -326,8 +329,8 @@ impl Core {
         self.complete(from, token, done);
     }
 
-    /// The process dies. Its operations in flight may still land for a while; until they have, the
-    /// files they go to are not free.
+    /// Kills the process. Each change in flight is either dropped or applied after a delay. Until
+    /// then its file stays open and keeps its lock.
     pub(super) fn kill_process(&mut self, index: usize) {
         let machine = &mut self.machines[index];
         machine.alive = false;
@@ -349,7 +352,8 @@ impl Core {
         }
     }
 
-    /// The power goes: what was in flight happened or not, then the disk loses what is not stable.
+    /// Simulates a power loss. Each change in flight is applied or dropped at random, and then the
+    /// disk may lose any data that is not durable.
     pub(super) fn cut_power(&mut self, index: usize) {
         let sector_bytes = self.config.sector_bytes;
         let machine = &mut self.machines[index];
@@ -386,7 +390,7 @@ impl ShardPort {
         }
     }
 
-    /// Whether a turn of the shard would find something.
+    /// Whether the shard has a pending completion or wakeup.
     pub(super) fn has_events(&self) -> bool {
         !self.done.is_empty() || self.woken.load(Ordering::Relaxed)
     }
@@ -442,7 +446,7 @@ impl DiskOp {
     }
 }
 
-/// The open file an operation works on.
+/// Returns the open file that an operation uses, if any.
 fn handle_of(op: &Op) -> Option<HandleId> {
     match op {
         Op::Write { file, .. } | Op::Read { file, .. } | Op::Sync { file } => Some(*file),
@@ -479,7 +483,7 @@ fn draw_injection(op: &Op, faults: &mut super::DiskFaults, rng: &mut Rng) -> Inj
     }
 }
 
-/// A number that tells answers apart in the trace.
+/// Summarizes a completion as a number for the trace hash.
 fn outcome_of(done: &Done) -> u64 {
     let of = |failed: bool, count: usize| (count as u64) << 1 | u64::from(failed);
     match done {

@@ -1,4 +1,4 @@
-//! The driver a simulated shard sees.
+//! The [`Driver`] implementation of a simulated shard.
 
 use std::io;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use crate::driver::{Done, Driver, HandleId, Op, RemoteWaker, Token};
 use crate::net::{Address, ListenOptions};
 use crate::time::{MonoTime, WallTime};
 
-/// One shard's door to the simulated world. It outlives a crash as a door to nowhere: what a dying
-/// process still does while its tasks are dropped reaches nobody.
+/// Connects one shard to the simulated world. After a crash it ignores all operations, so dropping
+/// the dead process's tasks has no effect on the world.
 pub(super) struct SimDriver {
     pub(super) core: Shared,
     pub(super) shard: ShardRef,
@@ -32,7 +32,7 @@ impl Driver for SimDriver {
         }
     }
 
-    /// Never waits: the world moves time and calls the shard when there is something for it.
+    /// Never blocks: the world advances time and runs the shard when it has work.
     fn park(&self, _until: Option<MonoTime>, done: &mut Vec<(Token, Done)>) {
         if let Some(port) = self.core.borrow_mut().port(self.shard) {
             port.collect(done);
@@ -59,7 +59,11 @@ impl Driver for SimDriver {
         }
     }
 
-    fn listen(&self, address: &Address, _how: &ListenOptions) -> io::Result<(HandleId, Address)> {
+    fn listen(
+        &self,
+        address: &Address,
+        _options: &ListenOptions,
+    ) -> io::Result<(HandleId, Address)> {
         let mut core = self.core.borrow_mut();
         if !core.is_current(self.shard) {
             return Err(io::ErrorKind::Other.into());

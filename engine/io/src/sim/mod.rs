@@ -1,44 +1,44 @@
-//! One seeded world: machines with disks, clocks and a network, all in one thread and virtual time.
+//! Deterministic simulation: machines with disks, clocks and a network, in one thread and in
+//! virtual time.
 //!
-//! A [`World`] holds machines; a machine runs one process of one or more shards, each an
-//! [`crate::Executor`] over a simulated driver. Events happen in the order of (time, sequence);
-//! every number of chance comes from the seed; everything that happens is folded into a hash. Two
-//! runs of one seed are the same run.
+//! A [`World`] holds machines. A machine runs one process with one or more shards, each an
+//! [`crate::Executor`] on a simulated driver. Events are processed in (time, sequence) order, all
+//! randomness derives from the seed, and every event is folded into a trace hash. Two runs with the
+//! same seed are identical.
 //!
 //! # Fault model
 //!
 //! Disk. Each machine has one file system.
-//! - M1 A read sees every completed write. A write, sync or control call takes effect at the moment
-//!   it completes; operations in flight together complete in any order.
-//! - M2 `Durability::Disk` makes that one write durable (as FUA does), and the size of the file if
-//!   this write made it longer; nothing else. `sync` makes durable what completed before it was
-//!   submitted. `Durability::System` writes live in the page cache.
-//! - M3 kill -9 loses no completed write. A write, sync or call in flight may still happen for a
-//!   while after the process is gone; until then its file is not free: a lock on it is held.
-//! - M4 Loss of power: each sector (512 B or 4 KiB) that is not durable is by itself lost, kept,
-//!   any version in between, or torn (the front of one version, the back of another). In some
-//!   losses everything or nothing of it goes. Writes in flight count as not durable.
-//! - M5 Names (create, rename, remove, new directory) are durable only after a `sync_dir` of each
-//!   directory they touch. A rename is never torn. A directory without a durable name takes
-//!   everything in it along. Whether a changed size survives is a matter of luck of its own.
-//! - M6 Switched on by [`DiskFaults`]: a full disk, failed reads, writes and syncs (what a failed
-//!   sync should have covered may never become durable, though later syncs succeed), slow
-//!   operations, misdirected writes. [`World::damage`] rots the medium: a flipped bit, a block of
-//!   zeros.
-//! - M7 Direct I/O that is not of whole aligned blocks is a panic.
-//! - M8 The boot id at [`BOOT_ID_PATH`] changes with each loss of power.
+//! - M1 A read sees every completed write. A write, sync or file system call takes effect when it
+//!   completes. Concurrent operations complete in any order.
+//! - M2 `Durability::Disk` makes only that write durable (like FUA), plus the file size if the
+//!   write extended the file. `sync` makes durable the writes that completed before it was
+//!   submitted. `Durability::System` writes stay in the page cache.
+//! - M3 kill -9 loses no completed write. A write, sync or call in flight can still take effect for
+//!   a while after the process has died. Until then its file stays open and keeps its lock.
+//! - M4 In a power loss, each non-durable sector (512 B or 4 KiB) is independently lost, kept, set
+//!   to an intermediate version, or torn (a prefix of one version and a suffix of another). Some
+//!   power losses lose all such sectors or none. Writes in flight count as not durable.
+//! - M5 Directory changes (create, rename, remove, mkdir) are durable only after a `sync_dir` of
+//!   each directory they touch. A rename is atomic. A directory whose own entry is lost is lost
+//!   with all of its contents. An unsynced change of file size survives or not independently.
+//! - M6 [`DiskFaults`] enables ENOSPC, failed reads, writes and syncs, slow operations and
+//!   misdirected writes. The data of a failed sync may never become durable, even though later
+//!   syncs succeed. [`World::damage`] corrupts the disk by flipping a bit or zeroing a block.
+//! - M7 Direct I/O that does not cover whole aligned blocks panics.
+//! - M8 The boot id at [`BOOT_ID_PATH`] changes with each power loss.
 //!
-//! Network. Machine m is 10.0.0.(m+1). A connection delivers in order or breaks; over a cut link
-//! its bytes wait for the heal, as TCP would repeat them. A dead process ends its connections at
-//! once, a machine without power leaves its peers in the dark until they send after its restart.
-//! To connect to a machine whose process is down is refused.
+//! Network. Machine m has the address 10.0.0.(m+1). A connection delivers in order or breaks. On a
+//! cut link, data waits until the link is healed, as with TCP retransmission. The connections of a
+//! killed process close immediately. After a power loss, the remote ends notice nothing until they
+//! send to the restarted machine. A connect to a machine whose process is down is refused.
 //!
-//! Clocks. Each machine has its own: drift, jumps of either clock, a pause of both. Monotonic time
-//! starts over with a loss of power. Work takes time: after a turn a shard is busy for a moment,
-//! and answers gather meanwhile.
+//! Clocks. Each machine has its own monotonic and wall clock, which can drift, jump or freeze.
+//! Monotonic time restarts after a power loss. Work takes time: a shard is busy for a moment after
+//! each turn, and completions accumulate meanwhile.
 //!
-//! Processes. `crash` kills between two turns; `crash_after_ops(n)` kills with the n-th operation
-//! in flight and every later operation of the same turn not asked for; `pause` stops a process.
+//! Processes. `crash` kills a process between two turns. `crash_after_ops(n)` kills it with the
+//! n-th operation in flight and drops the later operations of that turn. `pause` suspends it.
 //!
 //! # Example
 //!
@@ -75,43 +75,43 @@ pub use disk::{BOOT_ID_PATH, Damage, DiskFaults, FaultCounts, FileBytes};
 pub use rng::Rng;
 pub use world::{MachineId, World};
 
-/// How a process ends without a word.
+/// How a simulated process is terminated, without a chance to clean up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrashKind {
-    /// kill -9: the system lives on, and with it everything that was completed.
+    /// kill -9: the OS keeps running, so every completed write survives.
     Process,
-    /// The machine loses power: only what is durable is sure to be there.
+    /// Power loss: only durable data is guaranteed to survive.
     Power,
 }
 
-/// What kind of world it is. Times are nanoseconds, from and to, both included.
+/// The parameters of a world. Each latency is an inclusive (min, max) range in nanoseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SimConfig {
-    /// Bytes the disk writes as one: 512 or 4096.
+    /// The disk's sector size: 512 or 4096.
     pub sector_bytes: usize,
-    /// A write into the page cache.
+    /// Latency of a write to the page cache.
     pub write_ns: (u64, u64),
-    /// A durable write.
+    /// Latency of a durable write.
     pub durable_write_ns: (u64, u64),
-    /// A sync.
+    /// Latency of a file sync.
     pub sync_ns: (u64, u64),
-    /// A read.
+    /// Latency of a file read.
     pub read_ns: (u64, u64),
-    /// A control call.
+    /// Latency of any other file system call.
     pub call_ns: (u64, u64),
-    /// One way between two machines.
+    /// One-way network latency between two machines.
     pub net_ns: (u64, u64),
     /// How long a turn keeps its shard busy.
     pub turn_ns: (u64, u64),
-    /// How much time passes at most between two looks at the clock within a turn; mostly it is far
-    /// less. 0: none.
+    /// Maximum CPU time simulated between two clock reads within a turn. Most delays are far
+    /// shorter. 0 disables them.
     pub work_ns: u64,
-    /// Folds the bytes of writes into the trace too: finds more, costs time.
+    /// Whether the trace hash includes written data. This finds more nondeterminism but is slower.
     pub trace_contents: bool,
 }
 
 impl Default for SimConfig {
-    /// A quick NVMe disk and a local network.
+    /// Models a fast NVMe disk and a local network.
     fn default() -> SimConfig {
         SimConfig {
             sector_bytes: 512,

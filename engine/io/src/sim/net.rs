@@ -1,8 +1,8 @@
-//! Sockets between simulated machines.
+//! Stream sockets between simulated machines.
 //!
-//! A connection is two ends, each with a pipeline of what is on its way to it. Items of a pipeline
-//! arrive in order, each after its own latency; over a cut link they wait until it heals, as TCP
-//! would send them again. Machine m has the address 10.0.0.(m+1).
+//! A connection has two ends: 0 connects and 1 accepts. Each end has a pipeline of packets in
+//! transit to it, which arrive in order, each with a random latency. On a cut link they wait until
+//! it is healed, as with TCP retransmission. Machine m has the address 10.0.0.(m+1).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -20,12 +20,12 @@ use crate::net::{Address, ClientAddress};
 pub(super) struct Network {
     listeners: BTreeMap<HandleId, Listener>,
     connections: BTreeMap<u64, Connection>,
-    /// Which end of which connection a stream is.
+    /// The connection id and end (0 or 1) of each stream.
     streams: BTreeMap<HandleId, (u64, usize)>,
     pub(super) cut: BTreeSet<(usize, usize)>,
     next_port: u16,
     next_connection: u64,
-    /// Chance of each send that its connection breaks.
+    /// Probability per send, in parts per million, that the connection is reset.
     pub(super) reset_ppm: u32,
 }
 
@@ -45,14 +45,14 @@ struct Connection {
 struct End {
     machine: usize,
     shard: ShardRef,
-    /// `None` before it is accepted and after it is closed.
+    /// `None` before the connection is established or accepted, and after this end is closed.
     handle: Option<HandleId>,
     closed: bool,
     inbox: VecDeque<u8>,
     termination: Option<Termination>,
     receive: Option<(Token, Vec<u8>)>,
     sends: VecDeque<(Token, Vec<Bytes>)>,
-    /// What is on its way to this end.
+    /// Packets in transit to this end.
     pipeline: VecDeque<Packet>,
     unread_bytes: usize,
     last_arrival: u64,
@@ -68,13 +68,13 @@ enum Termination {
 enum Packet {
     Bytes(Vec<Bytes>),
     Close(Termination),
-    /// The first item towards end 1: somebody wants to connect.
+    /// The first packet to end 1: the connection request.
     Syn,
-    /// The first item towards end 0: accepted by the system, or refused.
+    /// The first packet to end 0: whether the connection entered the backlog or was refused.
     SynAck(bool),
 }
 
-/// The next item of one end's pipeline arrives.
+/// The arrival of the next packet in one end's pipeline.
 pub(super) struct NetEvent {
     connection: u64,
     end: usize,
@@ -173,7 +173,7 @@ impl Core {
             .map(|(handle, _)| *handle)
     }
 
-    /// Puts an item on its way to an end.
+    /// Sends a packet to an end and schedules its arrival.
     fn dispatch(&mut self, id: u64, end: usize, packet: Packet) {
         let latency = self.rng.between(self.config.net_ns);
         let now = self.now;
@@ -235,7 +235,7 @@ impl Core {
         let handle = self.fresh_handle();
         let connection = self.net.connections.get_mut(&id).expect("checked by the caller");
         let Some((shard, token)) = connection.connecting.take() else {
-            // Nobody waits any more: the other side sees the connection end at once.
+            // The connect was cancelled, so close the connection right away.
             connection.ends[0].closed = true;
             return self.dispatch(id, 1, Packet::Close(Termination::Eof));
         };
@@ -255,7 +255,7 @@ impl Core {
         let count: usize = buffers.iter().map(Bytes::len).sum();
         if target.closed || target.termination.is_some() {
             target.unread_bytes -= count;
-            // A machine without power says nothing; any other tells that nobody listens.
+            // The data is refused with a reset, unless the receiving machine is down.
             if self.machines[connection.ends[end].machine].alive {
                 self.dispatch(id, 1 - end, Packet::Close(Termination::Reset));
             }
@@ -275,14 +275,16 @@ impl Core {
         let Some((id, end)) = self.net.streams.get(&stream).copied() else {
             return self.complete(shard, token, Done::Received(Err(not_connected()), into));
         };
-        let target = &mut self.net.connections.get_mut(&id).expect("a stream has one").ends[end];
+        let target =
+            &mut self.net.connections.get_mut(&id).expect("a stream has a connection").ends[end];
         assert!(target.receive.is_none(), "two receives wait on one stream");
         target.receive = Some((token, into));
         self.serve_receive(id, end);
     }
 
     fn serve_receive(&mut self, id: u64, end: usize) {
-        let target = &mut self.net.connections.get_mut(&id).expect("known").ends[end];
+        let target =
+            &mut self.net.connections.get_mut(&id).expect("the connection exists").ends[end];
         if target.inbox.is_empty() && target.termination.is_none() {
             return;
         }
@@ -319,12 +321,13 @@ impl Core {
         if self.rng.chance(self.net.reset_ppm) {
             self.break_connection(id);
         }
-        let source = &mut self.net.connections.get_mut(&id).expect("a stream has one").ends[end];
+        let source =
+            &mut self.net.connections.get_mut(&id).expect("a stream has a connection").ends[end];
         source.sends.push_back((token, buffers));
         self.serve_sends(id, end);
     }
 
-    /// Sends what has room, or fails what can never be sent.
+    /// Dispatches queued sends while the window is open, or fails them if the connection is broken.
     fn serve_sends(&mut self, id: u64, end: usize) {
         loop {
             let Some(connection) = self.net.connections.get_mut(&id) else { return };
@@ -361,7 +364,7 @@ impl Core {
             for end in &mut connection.ends {
                 let waits = end.receive.as_ref().is_some_and(|(waiting, _)| *waiting == token);
                 if waits && end.shard == shard {
-                    let (_, into) = end.receive.take().expect("it waits");
+                    let (_, into) = end.receive.take().expect("a receive is pending");
                     return self.complete(shard, token, Done::Received(Err(interrupted()), into));
                 }
             }
@@ -370,7 +373,8 @@ impl Core {
 
     pub(super) fn shutdown(&mut self, stream: HandleId) {
         let Some((id, end)) = self.net.streams.get(&stream).copied() else { return };
-        let own = &mut self.net.connections.get_mut(&id).expect("a stream has one").ends[end];
+        let own =
+            &mut self.net.connections.get_mut(&id).expect("a stream has a connection").ends[end];
         if own.closed {
             return;
         }
@@ -393,7 +397,7 @@ impl Core {
         }
         self.shutdown(handle);
         let Some((id, end)) = self.net.streams.remove(&handle) else { return };
-        let connection = self.net.connections.get_mut(&id).expect("a stream has one");
+        let connection = self.net.connections.get_mut(&id).expect("a stream has a connection");
         connection.ends[end].handle = None;
         if connection.ends.iter().all(|end| end.closed && end.handle.is_none()) {
             self.net.connections.remove(&id);
@@ -410,7 +414,7 @@ impl Core {
         }
     }
 
-    /// Breaks every connection between two machines.
+    /// Resets every connection between two machines.
     pub(super) fn break_connections(&mut self, one: usize, two: usize) {
         let between = |connection: &Connection| {
             let ends = [connection.ends[0].machine, connection.ends[1].machine];
@@ -421,7 +425,7 @@ impl Core {
         ids.into_iter().for_each(|id| self.break_connection(id));
     }
 
-    /// A healed link carries what waited for it.
+    /// Restores a cut link and reschedules the packets that were stalled on it.
     pub(super) fn heal(&mut self, from: usize, to: usize) {
         self.net.cut.remove(&(from, to));
         let mut waiting = Vec::new();
@@ -440,7 +444,8 @@ impl Core {
         }
     }
 
-    /// The sockets of a dead process. Its peers hear of it, unless the whole machine went dark.
+    /// Closes the sockets of a dead process. With `notify_remote` (a kill, not a power loss), the
+    /// remote ends get an EOF or a reset.
     pub(super) fn drop_sockets(&mut self, machine: usize, notify_remote: bool) {
         self.net.listeners.retain(|_, listener| listener.shard.machine != machine);
         let mut orphans = Vec::new();
@@ -450,7 +455,7 @@ impl Core {
                     end.closed = true;
                     end.receive = None;
                     end.sends.clear();
-                    self.net.streams.retain(|_, place| *place != (*id, index));
+                    self.net.streams.retain(|_, location| *location != (*id, index));
                     end.handle = None;
                     orphans.push((*id, 1 - index));
                 }
@@ -491,7 +496,7 @@ fn not_connected() -> io::Error {
     io::ErrorKind::NotConnected.into()
 }
 
-/// The address of a port of a machine.
+/// Returns the TCP address of `port` on a machine.
 pub(super) fn address_of(machine: usize, port: u16) -> Address {
     let last = u8::try_from(machine + 1).expect("at most 255 machines");
     Address::Tcp(SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, last)), port))

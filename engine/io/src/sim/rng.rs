@@ -1,15 +1,15 @@
-//! The world's random numbers: xoshiro256++, seeded by splitmix64.
+//! The simulation's random number generator: xoshiro256++, seeded with splitmix64.
 //!
 //! Source: Blackman and Vigna, "Scrambled linear pseudorandom number generators" (2021).
 
-/// A small seeded generator. Two generators of one seed give the same numbers for ever.
+/// A small deterministic generator: the same seed always yields the same sequence.
 #[derive(Clone, Debug)]
 pub struct Rng {
     state: [u64; 4],
 }
 
 impl Rng {
-    /// A generator from a seed; any seed is good, zero too.
+    /// Creates a generator. Any seed is valid, including zero.
     #[must_use]
     pub fn new(seed: u64) -> Rng {
         let mut mix = seed;
@@ -17,12 +17,12 @@ impl Rng {
         Rng { state }
     }
 
-    /// A generator that goes its own way from here.
+    /// Creates an independent generator, seeded from this one.
     pub fn fork(&mut self) -> Rng {
         Rng::new(self.next_u64())
     }
 
-    /// The next 64 bits.
+    /// Returns 64 uniformly distributed bits.
     pub fn next_u64(&mut self) -> u64 {
         let [a, b, c, d] = self.state;
         let result = a.wrapping_add(d).rotate_left(23).wrapping_add(a);
@@ -31,33 +31,32 @@ impl Rng {
         result
     }
 
-    /// A number below `end`. Every number has the same chance up to a bias below 2^-32 for ends
-    /// that fit 32 bits.
+    /// Returns a uniform number in `0..end`. The bias is below 2^-32 if `end` fits in 32 bits.
     pub fn below(&mut self, end: u64) -> u64 {
-        assert!(end > 0, "no number is below zero");
+        assert!(end > 0, "the range is empty");
         let wide = u128::from(self.next_u64()) * u128::from(end);
         u64::try_from(wide >> 64).expect("the upper half of a product fits 64 bits")
     }
 
-    /// An index below `len`.
+    /// Returns a uniform index in `0..len`.
     pub fn index(&mut self, len: usize) -> usize {
         let end = u64::try_from(len).expect("a length fits 64 bits");
         usize::try_from(self.below(end)).expect("it is below a usize")
     }
 
-    /// A number in `(low, high)`, both included.
+    /// Returns a uniform number in `low..=high`.
     pub fn between(&mut self, (low, high): (u64, u64)) -> u64 {
-        assert!(low <= high, "{low} is over {high}");
+        assert!(low <= high, "{low} is greater than {high}");
         low + self.below(high - low + 1)
     }
 
-    /// True in `ppm` of a million cases. Zero draws nothing, so a fault that is off changes no
-    /// other number of the run.
+    /// Returns true with a probability of `ppm` parts per million. Zero consumes no random number,
+    /// so a disabled fault does not change the rest of the run.
     pub fn chance(&mut self, ppm: u32) -> bool {
         ppm > 0 && self.below(1_000_000) < u64::from(ppm)
     }
 
-    /// True or false, evenly.
+    /// Returns true with probability 1/2.
     pub fn coin(&mut self) -> bool {
         self.next_u64() >> 63 == 1
     }
@@ -75,7 +74,7 @@ fn splitmix(state: &mut u64) -> u64 {
 mod tests {
     use super::*;
 
-    /// One seed, one sequence; a fork does not repeat its parent; bounds hold.
+    /// Equal seeds yield equal sequences and equal forks, and results stay within their bounds.
     #[test]
     fn repeats_and_stays_in_bounds() {
         let (mut one, mut two) = (Rng::new(7), Rng::new(7));

@@ -1,4 +1,4 @@
-//! The world itself: it repeats, its clocks and crashes and links do what they say.
+//! Tests of the simulated world: determinism, clocks, crashes and network links.
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;
@@ -22,7 +22,7 @@ fn world_of(seed: u64, machines: usize) -> (World, Vec<MachineId>) {
     (world, machines)
 }
 
-/// Writes, syncs and sleeps for ever.
+/// Spawns a task that writes, sleeps and syncs in an endless loop.
 fn busy(io: &Io) {
     let inner = io.clone();
     io.spawn("busy", async move {
@@ -31,8 +31,8 @@ fn busy(io: &Io) {
         for round in 0u64.. {
             let mut buffer = AlignedBuffer::zeroed(4096);
             buffer[..8].copy_from_slice(&inner.random_u64().to_le_bytes());
-            let place = round % 16 * 4096;
-            file.write_at(buffer, place, Durability::System).await.0.expect("written");
+            let offset = round % 16 * 4096;
+            file.write_at(buffer, offset, Durability::System).await.0.expect("written");
             inner.sleep(Duration::from_micros(inner.random_u64() % 3000)).await;
             file.sync().await.expect("synced");
         }
@@ -54,14 +54,14 @@ fn crashing_run(seed: u64) -> u64 {
     world.trace_hash()
 }
 
-/// The same seed is the same run, another seed another one.
+/// The same seed yields the same trace hash, and a different seed a different one.
 #[test]
 fn one_seed_one_trace() {
     assert_eq!(crashing_run(11), crashing_run(11));
     assert_ne!(crashing_run(11), crashing_run(12));
 }
 
-/// `crash_after_ops(n)` dies at exactly the n-th operation, and nothing of the process is left.
+/// `crash_after_ops(n)` kills the process at exactly the n-th operation and drops all its tasks.
 #[test]
 fn crash_after_ops_counts_operations() {
     for count in 1..30 {
@@ -76,8 +76,8 @@ fn crash_after_ops_counts_operations() {
     }
 }
 
-/// `crash_at_write` dies with the write of that size in flight, and who watches saw every write,
-/// also the one that never landed.
+/// `crash_at_write` kills the process while the selected write is in flight. The write hook sees
+/// every write, including that last one.
 #[test]
 fn crash_at_write_counts_writes_of_a_size() {
     for skip in 0..5 {
@@ -102,7 +102,7 @@ fn crash_at_write_counts_writes_of_a_size() {
     }
 }
 
-/// Timers follow the machine's own clock: a fast one rings early in world time.
+/// Timers follow the machine's own clock: on a fast clock they fire early in world time.
 #[test]
 fn timers_follow_the_machines_clock() {
     let (mut world, machines) = world_of(1, 3);
@@ -131,7 +131,7 @@ fn timers_follow_the_machines_clock() {
     assert!(ends[2].get());
 }
 
-/// Wall time jumps alone; a paused process does nothing until the pause ends.
+/// A wall-clock jump does not affect timers, and a paused process does not run until resumed.
 #[test]
 fn wall_jumps_and_pauses() {
     let (mut world, machines) = world_of(1, 1);
@@ -163,7 +163,7 @@ fn wall_jumps_and_pauses() {
     assert!(ticks.get() > before);
 }
 
-/// Shards of one process talk through mailboxes.
+/// The shards of one process can communicate through mailboxes.
 #[test]
 fn shards_share_mailboxes() {
     let (mut world, machines) = world_of(1, 1);
@@ -185,7 +185,7 @@ fn shards_share_mailboxes() {
             let send = sender.take().expect("shard 0 came first");
             io.spawn("sender", async move {
                 for value in 0..10 {
-                    send.send(&inner, value).await.expect("somebody receives");
+                    send.send(&inner, value).await.expect("the receiver is alive");
                 }
             });
         }
@@ -194,7 +194,7 @@ fn shards_share_mailboxes() {
     assert_eq!(*got.borrow(), (0..10).collect::<Vec<u32>>());
 }
 
-/// Answers every connection with what it sent, until it ends.
+/// Spawns an echo server on `address`.
 fn echo(io: &Io, address: Address) {
     let inner = io.clone();
     io.spawn("echo", async move {
@@ -214,7 +214,8 @@ async fn serve(stream: Stream) {
     }
 }
 
-/// Sends `rounds` messages and hears each again; the count it got through.
+/// Starts a client that does `rounds` echo round trips. The cell holds the number completed, or -1
+/// while connecting, -2 if the connect failed and -3 if the connection broke.
 fn echo_client(
     world: &mut World,
     machine: MachineId,
@@ -245,7 +246,7 @@ fn echo_client(
     echoed
 }
 
-/// Bytes arrive whole and in order; more than the window waits for the reader.
+/// A transfer larger than the window arrives complete and in order at a slow reader.
 #[test]
 fn streams_carry_bytes_in_order() {
     let (mut world, machines) = world_of(5, 2);
@@ -257,7 +258,7 @@ fn streams_carry_bytes_in_order() {
         let inner = io.clone();
         io.spawn("slow reader", async move {
             let listener = inner.listen(&any, &ListenOptions::default()).expect("free");
-            let (stream, _) = listener.accept().await.expect("somebody comes");
+            let (stream, _) = listener.accept().await.expect("a client connects");
             let mut all = Vec::new();
             loop {
                 inner.sleep(Duration::from_millis(1)).await;
@@ -270,16 +271,22 @@ fn streams_carry_bytes_in_order() {
             assert_eq!(all.len(), 3_000_000);
             let words = all.chunks_exact(4).zip(0u32..);
             assert!(words.into_iter().all(|(part, at)| part == at.to_le_bytes()));
-            stream.write(vec![Bytes::from_static(b"thanks")]).await.expect("the system has it");
+            stream
+                .write(vec![Bytes::from_static(b"thanks")])
+                .await
+                .expect("the first write is buffered");
             inner.sleep(Duration::from_millis(10)).await;
-            stream.write(vec![Bytes::from_static(b"?")]).await.expect_err("nobody listens");
+            stream
+                .write(vec![Bytes::from_static(b"?")])
+                .await
+                .expect_err("the remote end is closed");
             flag.set(true);
         });
     });
     world.start(machines[0], |io| {
         let inner = io.clone();
         io.spawn("sender", async move {
-            let stream = inner.connect(&address).await.expect("somebody listens");
+            let stream = inner.connect(&address).await.expect("the server is listening");
             let all: Vec<u8> = (0..750_000u32).flat_map(u32::to_le_bytes).collect();
             for part in all.chunks(100_000) {
                 stream.write(vec![Bytes::copy_from_slice(part)]).await.expect("sent");
@@ -289,7 +296,8 @@ fn streams_carry_bytes_in_order() {
     assert!(world.run_until(LONG, |_| ended.get()));
 }
 
-/// Nobody there is refused; a cut link delays and a heal delivers; a dead process is noticed.
+/// A connect without a listener is refused, a cut link delays data until it is healed, and the
+/// client notices a killed server.
 #[test]
 fn links_cut_heal_and_break() {
     let (mut world, machines) = world_of(6, 2);
@@ -320,7 +328,7 @@ fn links_cut_heal_and_break() {
     assert_eq!(echoed.get(), -3);
 }
 
-/// A connection may break under its users' hands; a wait for bytes can be given up.
+/// A client notices a connection reset, and a cancelled read leaves its stream usable.
 #[test]
 fn connections_break_and_waits_end() {
     let (mut world, machines) = world_of(7, 2);
@@ -340,7 +348,7 @@ fn connections_break_and_waits_end() {
     world.start(machines[0], |io| {
         let inner = io.clone();
         io.spawn("impatient", async move {
-            let stream = inner.connect(&address).await.expect("somebody listens");
+            let stream = inner.connect(&address).await.expect("the server is listening");
             let nothing = inner.timeout(Duration::from_millis(50), stream.read(Vec::new())).await;
             assert!(nothing.is_none());
             stream.write(vec![Bytes::from_static(b"x")]).await.expect("still good");

@@ -1,7 +1,7 @@
-//! One number that stands for everything that happened.
+//! The trace hash, which detects nondeterminism in the simulation.
 
-/// A running hash of a run: every operation, answer and event with its time goes in. Two runs of
-/// one seed must end with the same number; a run that does not repeat cannot be debugged.
+/// A running hash of every operation, completion and event, with their times. Two runs with the
+/// same seed must end with the same hash, or a failure could not be reproduced from its seed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Trace {
     hash: u64,
@@ -24,7 +24,7 @@ impl Trace {
         }
     }
 
-    /// Four lanes, so that hashing a block costs less than copying it.
+    /// Uses four independent lanes, so that hashing a block is cheaper than copying it.
     pub(super) fn fold_bytes(&mut self, bytes: &[u8]) {
         let mut lanes = [1u64, 2, 3, 4];
         let mut chunks = bytes.chunks_exact(32);
@@ -45,7 +45,7 @@ impl Trace {
 mod tests {
     use super::*;
 
-    /// The hash depends on every byte and on the order.
+    /// The hash depends on every input byte and on the order of the inputs.
     #[test]
     fn sees_every_byte_and_the_order() {
         let hash = |bytes: &[u8]| {

@@ -1,4 +1,4 @@
-//! The world as a test drives it.
+//! [`World`]: the API through which tests run the simulation and inject faults.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -15,11 +15,12 @@ use crate::exec::{Executor, Io};
 use crate::net::Address;
 use crate::time::MonoTime;
 
-/// Names a machine of its world.
+/// Identifies a machine within its world.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct MachineId(pub usize);
 
-/// A seeded world. It lives on the thread that made it; several worlds may run on several threads.
+/// A seeded simulation. It stays on the thread that created it; separate worlds can run on separate
+/// threads.
 pub struct World {
     core: Shared,
     machines: Vec<Vec<Shard>>,
@@ -30,12 +31,12 @@ struct Shard {
     executor: Executor,
     at: ShardRef,
     busy_until: u64,
-    /// The last turn ended with tasks still ready.
+    /// Whether the last turn ended with tasks still ready.
     more: bool,
 }
 
 impl World {
-    /// An empty world at time zero.
+    /// Creates a world without machines, at virtual time zero.
     #[must_use]
     pub fn new(seed: u64, config: SimConfig) -> World {
         let sector = config.sector_bytes;
@@ -44,14 +45,14 @@ impl World {
         World { core, machines: Vec::new(), turns: 0 }
     }
 
-    /// A new machine: an empty disk, right clocks, nothing running.
+    /// Adds a machine with an empty disk, accurate clocks and no process.
     pub fn add_machine(&mut self) -> MachineId {
         self.machines.push(Vec::new());
         MachineId(self.core.borrow_mut().add_machine())
     }
 
-    /// Starts a process of one shard on a machine; `main` spawns its first tasks. The same after a
-    /// crash.
+    /// Starts a single-shard process on a machine, initially or after a crash. `main` spawns its
+    /// first tasks.
     pub fn start(&mut self, machine: MachineId, main: impl FnOnce(&Io)) {
         let mut main = Some(main);
         self.start_shards(machine, 1, |_, io| {
@@ -61,7 +62,7 @@ impl World {
         });
     }
 
-    /// Starts a process of several shards; `main` is called for each with its number.
+    /// Starts a process with `count` shards. `main` is called for each shard with its index.
     pub fn start_shards(
         &mut self,
         machine: MachineId,
@@ -78,19 +79,19 @@ impl World {
         }
     }
 
-    /// As `start`; says that the machine had crashed before.
+    /// Like `start`, for use after a crash. Panics if the machine still has a process.
     pub fn restart(&mut self, machine: MachineId, main: impl FnOnce(&Io)) {
-        assert!(!self.is_running(machine), "it still runs");
+        assert!(!self.is_running(machine), "the machine still has a process");
         self.start(machine, main);
     }
 
-    /// Whether a process runs on the machine.
+    /// Whether the machine has a live process.
     #[must_use]
     pub fn is_running(&self, machine: MachineId) -> bool {
         self.core.borrow().machines[machine.0].alive
     }
 
-    /// Ends the machine's process without a word, now.
+    /// Crashes the machine's process immediately, without any cleanup.
     pub fn crash(&mut self, machine: MachineId, kind: CrashKind) {
         {
             let mut core = self.core.borrow_mut();
@@ -106,18 +107,18 @@ impl World {
                 CrashKind::Power => core.cut_power(machine.0),
             }
         }
-        // Tasks are dropped outside the borrow: their files close through the (dead) driver.
+        // Drop the tasks outside the borrow: closing their files calls into the driver.
         drop(std::mem::take(&mut self.machines[machine.0]));
     }
 
-    /// What the machine's monotonic clock showed when its last process was crashed.
+    /// Returns the machine's monotonic time at its last crash.
     #[must_use]
     pub fn ended_at(&self, machine: MachineId) -> MonoTime {
         self.core.borrow().machines[machine.0].ended_at
     }
 
-    /// Crashes the machine at its `count`-th operation from now (1 is the next one), which is then
-    /// in flight. `is_running` tells when it has happened; a crash before clears it.
+    /// Schedules a crash while the machine's `count`-th operation from now (1 is the next) is in
+    /// flight. Use `is_running` to detect it. An earlier crash cancels the schedule.
     pub fn crash_after_ops(&mut self, machine: MachineId, count: u64, kind: CrashKind) {
         assert!(count > 0, "the next operation is number 1");
         let mut core = self.core.borrow_mut();
@@ -125,8 +126,8 @@ impl World {
         machine.crash_at = Some((machine.ops + count, kind));
     }
 
-    /// Crashes the machine with a write of at least `bytes_min` in flight, after `others` of that
-    /// size. As `crash_after_ops` otherwise.
+    /// Like `crash_after_ops`, but counts only writes of at least `bytes_min` bytes: `skip` of them
+    /// pass, and the crash happens while the next one is in flight.
     pub fn crash_at_write(
         &mut self,
         machine: MachineId,
@@ -138,18 +139,19 @@ impl World {
         self.core.borrow_mut().machines[machine.0].crash_at_write = Some(due);
     }
 
-    /// Shows `hook` each write of the machine from now on, when it is asked for: whether it will
-    /// ever land is not known then. The hook must not touch the world.
+    /// Calls `hook` for each later write on the machine at submission, so the write may never
+    /// complete. The hook must not access the world.
     pub fn on_write(&mut self, machine: MachineId, hook: WriteHook) {
         self.core.borrow_mut().machines[machine.0].on_write = Some(hook);
     }
 
-    /// Lets the world run for a span of virtual time.
+    /// Runs the simulation for `span` of virtual time.
     pub fn run_for(&mut self, span: Duration) {
         self.run_until(span, |_| false);
     }
 
-    /// Runs until `done`, asked after each step, says so (then true) or `span` has passed.
+    /// Runs until `done` returns true, checking it before each step. Returns false if `span` of
+    /// virtual time passes first.
     pub fn run_until(&mut self, span: Duration, mut done: impl FnMut(&World) -> bool) -> bool {
         let end = self.core.borrow().now.saturating_add(nanos(span));
         loop {
@@ -162,8 +164,8 @@ impl World {
         }
     }
 
-    /// One event or one turn, whichever is due first; false when nothing is due before `end`, and
-    /// it is `end` then.
+    /// Processes the next event or shard turn, whichever is due first. If nothing is due by `end`,
+    /// advances the time to `end` and returns false.
     fn step(&mut self, end: u64) -> bool {
         let now = self.core.borrow().now;
         let event = self.core.borrow().next_event();
@@ -178,7 +180,7 @@ impl World {
             return false;
         };
         self.turns = if due > now { 0 } else { self.turns + 1 };
-        assert!(self.turns < TURNS_WITHOUT_TIME_MAX, "the world stands still at {now} ns");
+        assert!(self.turns < TURNS_WITHOUT_TIME_MAX, "livelock: virtual time is stuck at {now} ns");
         match turn {
             Some((_, machine, shard)) if turn_first => self.turn(machine, shard, due),
             _ => self.core.borrow_mut().process_next_event(),
@@ -186,7 +188,7 @@ impl World {
         true
     }
 
-    /// The shard whose turn is due first.
+    /// Returns the earliest due turn, as (time, machine, shard).
     fn next_turn(&self) -> Option<(u64, usize, usize)> {
         let core = self.core.borrow();
         let mut first: Option<(u64, usize, usize)> = None;
@@ -226,7 +228,7 @@ impl World {
         }
     }
 
-    /// Stops the machine's process for a while (SIGSTOP): its clocks run on, its I/O completes.
+    /// Suspends the machine's process for `span`, like SIGSTOP. Its clocks and I/O continue.
     pub fn pause(&mut self, machine: MachineId, span: Duration) {
         let until = self.core.borrow().now + nanos(span);
         for shard in &mut self.machines[machine.0] {
@@ -234,144 +236,144 @@ impl World {
         }
     }
 
-    /// From now on the machine's clocks run fast by so many parts per million (slow if negative).
+    /// Makes the machine's clocks run fast by `ppm` parts per million, or slow if it is negative.
     pub fn set_clock_drift(&mut self, machine: MachineId, ppm: i64) {
         let mut core = self.core.borrow_mut();
         let now = core.now;
         core.machines[machine.0].clock.set_drift(now, ppm);
     }
 
-    /// Both clocks of the machine jump forward.
+    /// Advances both the monotonic and the wall clock of the machine.
     pub fn jump_monotonic(&mut self, machine: MachineId, by: Duration) {
         let mut core = self.core.borrow_mut();
         let now = core.now;
         core.machines[machine.0].clock.jump_mono(now, nanos(by));
     }
 
-    /// The wall clock of the machine moves by so many nanoseconds, either way.
+    /// Moves the machine's wall clock by `by_ns` nanoseconds, in either direction.
     pub fn jump_wall(&mut self, machine: MachineId, by_ns: i64) {
         self.core.borrow_mut().machines[machine.0].clock.jump_wall(by_ns);
     }
 
-    /// Both clocks of the machine stand still for a span of world time; its shards run on.
+    /// Freezes both clocks of the machine for `span` of world time. Its shards keep running.
     pub fn pause_clock(&mut self, machine: MachineId, span: Duration) {
         let mut core = self.core.borrow_mut();
         let now = core.now;
         core.machines[machine.0].clock.freeze(now, nanos(span));
     }
 
-    /// Changes the faults of the machine's disk.
+    /// Edits the fault injection settings of the machine's disk.
     pub fn disk_faults(&mut self, machine: MachineId, change: impl FnOnce(&mut DiskFaults)) {
         change(&mut self.core.borrow_mut().machines[machine.0].files.faults);
     }
 
-    /// How often each fault of the machine's disk happened so far.
+    /// Returns how often each disk fault has occurred on the machine.
     #[must_use]
     pub fn fault_counts(&self, machine: MachineId) -> FaultCounts {
         self.core.borrow().machines[machine.0].files.counts
     }
 
-    /// Makes a directory and its parents, durable at once. Everything else on the disk becomes
-    /// durable too: meant for setting up.
+    /// Creates a directory and its parents, for test setup. This makes the machine's whole
+    /// directory tree durable immediately.
     pub fn make_dir(&mut self, machine: MachineId, path: &Path) {
         self.core.borrow_mut().machines[machine.0].files.make_dir(path);
     }
 
-    /// Makes or replaces a file, durable at once; as `make_dir`.
+    /// Creates or replaces a file with durable contents. Like `make_dir`, it is for test setup.
     pub fn make_file(&mut self, machine: MachineId, path: &Path, bytes: &[u8]) {
         self.install_file(machine, path, &FileBytes::from(bytes));
     }
 
-    /// As `make_file`, of bytes that many disks begin with.
+    /// Like `make_file`, but shares the contents with other disks instead of copying them.
     pub fn install_file(&mut self, machine: MachineId, path: &Path, bytes: &FileBytes) {
         self.core.borrow_mut().machines[machine.0].files.install_file(path, bytes);
     }
 
-    /// What a reader of the file would see now.
+    /// Returns the contents that a read of the file would see now, or `None` if it does not exist.
     #[must_use]
     pub fn read_file(&self, machine: MachineId, path: &Path) -> Option<Vec<u8>> {
         self.core.borrow().machines[machine.0].files.read_file(path)
     }
 
-    /// Whether a reader of the file would see exactly these bytes now.
+    /// Whether a read of the file would return exactly `bytes` now.
     #[must_use]
     pub fn has_content(&self, machine: MachineId, path: &Path, bytes: &[u8]) -> bool {
         self.core.borrow().machines[machine.0].files.has_content(path, bytes)
     }
 
-    /// The names in a directory, sorted; none when there is no such directory.
+    /// Lists a directory, sorted by name. The list is empty if the directory does not exist.
     #[must_use]
     pub fn list(&self, machine: MachineId, path: &Path) -> Vec<String> {
         self.core.borrow().machines[machine.0].files.list(path)
     }
 
-    /// Bytes that are allocated on the machine's disk.
+    /// Returns the bytes allocated on the machine's disk.
     #[must_use]
     pub fn used_bytes(&self, machine: MachineId) -> u64 {
         self.core.borrow().machines[machine.0].files.used_bytes()
     }
 
-    /// Rots the medium under a file; false when the file does not reach to `offset`.
+    /// Corrupts a file on disk at `offset`. Returns false if the file is missing or too short.
     pub fn damage(&mut self, machine: MachineId, path: &Path, offset: u64, how: Damage) -> bool {
         self.core.borrow_mut().machines[machine.0].files.damage(path, offset, how)
     }
 
-    /// The address of a TCP port of a machine.
+    /// Returns the TCP address of `port` on a machine.
     #[must_use]
     pub fn address(&self, machine: MachineId, port: u16) -> Address {
         address_of(machine.0, port)
     }
 
-    /// Cuts the link in one direction: what is sent waits for the heal.
+    /// Cuts the link in one direction. Packets are held until `heal_link`.
     pub fn cut_link(&mut self, from: MachineId, to: MachineId) {
         self.core.borrow_mut().net.cut.insert((from.0, to.0));
     }
 
-    /// Heals a link that was cut.
+    /// Restores a cut link, which then delivers the held packets.
     pub fn heal_link(&mut self, from: MachineId, to: MachineId) {
         self.core.borrow_mut().heal(from.0, to.0);
     }
 
-    /// Breaks every connection between two machines at once.
+    /// Resets every connection between two machines immediately.
     pub fn break_connections(&mut self, one: MachineId, two: MachineId) {
         self.core.borrow_mut().break_connections(one.0, two.0);
     }
 
-    /// Chance, in parts per million, that a send breaks its connection.
+    /// Sets the probability, in parts per million, that a send resets its connection.
     pub fn set_reset_ppm(&mut self, ppm: u32) {
         self.core.borrow_mut().net.reset_ppm = ppm;
     }
 
-    /// Virtual time since the world began.
+    /// Returns the virtual time since the world was created.
     #[must_use]
     pub fn now(&self) -> Duration {
         Duration::from_nanos(self.core.borrow().now)
     }
 
-    /// A number that stands for everything that happened so far.
+    /// Returns the hash of all events so far. Runs with the same seed have the same hash.
     #[must_use]
     pub fn trace_hash(&self) -> u64 {
         self.core.borrow().trace.hash()
     }
 
-    /// Disk and network operations of all machines so far.
+    /// Returns the number of disk and network operations submitted on all machines.
     #[must_use]
     pub fn ops(&self) -> u64 {
         self.core.borrow().ops
     }
 
-    /// Disk and network operations of one machine so far.
+    /// Returns the number of disk and network operations submitted on one machine.
     #[must_use]
     pub fn ops_of(&self, machine: MachineId) -> u64 {
         self.core.borrow().machines[machine.0].ops
     }
 
-    /// A random number of the world, for what a test does to it.
+    /// Draws a number from the world's generator, for a test's own random choices.
     pub fn random(&mut self) -> u64 {
         self.core.borrow_mut().rng.next_u64()
     }
 
-    /// Names and counts of the tasks alive on one shard: for tests that look for leaks.
+    /// Counts the live tasks of each shard of a machine by name. Tests use it to find leaked tasks.
     #[must_use]
     pub fn tasks_alive(&self, machine: MachineId) -> Vec<(&'static str, usize)> {
         let shards = self.machines[machine.0].iter();
@@ -380,7 +382,7 @@ impl World {
 }
 
 impl Drop for World {
-    /// Tasks go first, while the core they reach through their drivers is still whole.
+    /// Drops the tasks first: their destructors access the core through their drivers.
     fn drop(&mut self) {
         for machine in 0..self.machines.len() {
             let mark_dead =

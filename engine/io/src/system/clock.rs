@@ -1,4 +1,4 @@
-//! Clocks and the seeded generator of the real drivers.
+//! The clocks and the seeded random number generator of the real drivers.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -13,25 +13,25 @@ pub(crate) const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// CLOCK_MONOTONIC: every shard of a machine sees the same.
+/// Reads CLOCK_MONOTONIC, which is the same for all shards.
 pub(crate) fn now() -> MonoTime {
     MonoTime(nanos(clock_gettime(ClockId::Monotonic)))
 }
 
-/// CLOCK_REALTIME.
+/// Reads CLOCK_REALTIME.
 pub(crate) fn wall() -> WallTime {
     WallTime(nanos(clock_gettime(ClockId::Realtime)))
 }
 
-/// A clock before its epoch reads as the epoch.
+/// Converts to nanoseconds. A negative number of seconds is treated as 0.
 fn nanos(time: Timespec) -> u64 {
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
     let rest = u64::try_from(time.tv_nsec).unwrap_or(0);
     seconds.saturating_mul(NANOS_PER_SECOND).saturating_add(rest)
 }
 
-/// How long from `now` to `until`, a day at most; zero when that is past. Kernels take no wait of
-/// any length, and one that ends early does no harm.
+/// Returns the timeout from `now` to `until`, or zero if `until` has passed. It is capped at one
+/// day: kernels reject very long timeouts, and waking early is harmless.
 pub(crate) fn timespec_until(now: MonoTime, until: MonoTime) -> Timespec {
     let wait = until.since(now).min(WAIT_MAX);
     Timespec {
@@ -40,8 +40,8 @@ pub(crate) fn timespec_until(now: MonoTime, until: MonoTime) -> Timespec {
     }
 }
 
-/// A seeded generator (SplitMix64, Steele, Lea, Flood 2014): election timeouts and tokens, never
-/// secrets.
+/// A seeded generator (SplitMix64; Steele, Lea and Flood, 2014) for election timeouts and tokens.
+/// It must not be used for secrets.
 pub(crate) struct SeededRng {
     state: Cell<u64>,
 }
@@ -64,14 +64,15 @@ impl SeededRng {
 mod tests {
     use super::*;
 
-    /// A timer of the far future: `epoll_wait` takes 24 days at most, and the shard ended.
+    /// A timer in the far future must not produce a timeout above the 24 days that `epoll_wait`
+    /// accepts, or the shard would panic.
     #[test]
     fn waits_are_bounded() {
         let wait = timespec_until(MonoTime(5), MonoTime(u64::MAX));
         assert_eq!((wait.tv_sec, wait.tv_nsec), (86_400, 0));
     }
 
-    /// The generator repeats from its seed, and gives the published first number of seed 0.
+    /// The sequence is determined by the seed, and seed 0 yields the published first value.
     #[test]
     fn seeded_numbers_repeat() {
         let (one, two) = (SeededRng::new(7), SeededRng::new(7));

@@ -1,10 +1,11 @@
-//! Giving way: a shard with a long job lets other threads have its core.
+//! `sched_yield` with backoff: a shard that runs background work lets other threads use its core.
 //!
-//! A thread that never sleeps is put aside only at a scheduler tick, up to 4 ms later; a client, or
-//! the kernel's worker that ends a write, waits so long. `sched_yield` lets it run at once. Some
-//! kernels take it for a renunciation of the whole time slice, though: beside a thread that never
-//! sleeps either, a shard that yields after each piece would get a hundredth of the core. Such a
-//! neighbour shows in how long a yield takes; then no more is given than a small part of the time.
+//! A thread that never sleeps is preempted only at a scheduler tick, up to 4 ms later. A client, or
+//! the kernel worker that completes a write, has to wait that long; `sched_yield` lets it run at
+//! once. However, some kernels treat a yield as giving up the whole time slice. Next to another
+//! CPU-bound thread, a shard that yielded after every slice of work would get 1 % of the core. A
+//! slow yield reveals such a thread, and the shard then backs off, so that yields cost it only a
+//! small fraction of its time.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use crate::limits::{SLOW_YIELD_TIME, YIELD_BACKOFF_FACTOR, YIELD_BACKOFF_MAX};
 use crate::system::clock;
 use crate::time::MonoTime;
 
-/// When a shard gives way next.
+/// Tracks when the shard may call `sched_yield` again.
 pub(crate) struct CpuYield {
     not_before: Cell<MonoTime>,
 }
@@ -23,7 +24,7 @@ impl CpuYield {
         CpuYield { not_before: Cell::new(MonoTime(0)) }
     }
 
-    /// Lets another thread have this core, if one waits for it and it is not too soon.
+    /// Calls `sched_yield`, unless the backoff after a slow yield is still in effect.
     pub(crate) fn yield_if_due(&self) {
         let before = clock::now();
         if before >= self.not_before.get() {
@@ -34,7 +35,7 @@ impl CpuYield {
     }
 }
 
-/// How long to keep the core once it was away for `away`.
+/// Returns how long not to yield after a yield that took `yield_time`.
 fn backoff_after(yield_time: Duration) -> Duration {
     if yield_time < SLOW_YIELD_TIME {
         Duration::ZERO
@@ -47,8 +48,8 @@ fn backoff_after(yield_time: Duration) -> Duration {
 mod tests {
     use super::*;
 
-    /// Those who use the core for a moment have it whenever they want; one who never sleeps gets a
-    /// small part by yields, and even a stopped machine's time is no reason to keep it for ever.
+    /// Threads that run only briefly cause no backoff, a CPU-bound thread causes a long one, and
+    /// the backoff stays bounded even if the machine was suspended during a yield.
     #[test]
     fn only_slow_yields_cause_a_backoff() {
         assert_eq!(backoff_after(Duration::from_micros(200)), Duration::ZERO);

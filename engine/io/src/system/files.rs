@@ -1,4 +1,4 @@
-//! Files of the real drivers: opening, control calls, and blocking reads and writes.
+//! Blocking file operations, shared by the real drivers and the bulk plane.
 
 use std::fs;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -13,15 +13,15 @@ use crate::disk::{Durability, FileSystemKind, OpenFlags};
 use crate::driver::{FsCall, FsResult, HandleId};
 use crate::limits::{DIRECT_ALIGN_BYTES, FREE_BYTES_UNKNOWN};
 
-/// Permission bits of new files: nobody but the owner, as etcd's data files.
+/// Mode of new files: owner only, like etcd's data files.
 const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
-/// Permission bits of new directories.
+/// Mode of new directories: owner only.
 const DIRECTORY_MODE: u32 = 0o700;
 
-/// An open file. Shared with the operations in flight, so that it is closed after the last one.
+/// An open file. Operations in flight hold a reference, so it is closed only after the last one.
 pub(crate) type SharedFile = Arc<OwnedFd>;
 
-/// What an executed control call gives, before handles are made of it.
+/// The value returned by an `FsCall`. Unlike `FsResult`, it holds an opened file, not a handle.
 pub(crate) enum FsOutcome {
     Unit,
     Bool(bool),
@@ -33,7 +33,7 @@ pub(crate) enum FsOutcome {
 }
 
 impl FsOutcome {
-    /// As a driver answers it; `keep` makes the handle of an opened file.
+    /// Converts to the driver's result. `register` creates the handle of an opened file.
     pub(crate) fn into_result(self, register: impl FnOnce(SharedFile) -> HandleId) -> FsResult {
         match self {
             FsOutcome::Unit => FsResult::Unit,
@@ -49,8 +49,8 @@ impl FsOutcome {
     }
 }
 
-/// Executes a control call on the calling thread. `file` is the open file that `Lock`,
-/// `Truncate` and `Allocate` name; without it they answer EBADF.
+/// Executes a file system call on the calling thread. `file` is the open file that `Lock`,
+/// `Truncate` and `Allocate` refer to; without it they fail with EBADF.
 pub(crate) fn execute(call: &FsCall, file: Option<&SharedFile>) -> io::Result<FsOutcome> {
     match call {
         FsCall::Open { path, how } => open(path, *how),
@@ -89,8 +89,8 @@ fn require_file(file: Option<&SharedFile>) -> io::Result<&SharedFile> {
     file.ok_or_else(|| Errno::BADF.into())
 }
 
-/// Opens a file. Where direct I/O is asked for and the file system refuses it (EINVAL at open, or
-/// statx(2) STATX_DIOALIGN says no or wants more than our block), it is opened buffered.
+/// Opens a file. Falls back to buffered I/O if direct I/O is requested but unusable: `open` fails
+/// with EINVAL, or statx(2) STATX_DIOALIGN reports no support or an alignment above our block size.
 fn open(path: &Path, how: OpenFlags) -> io::Result<FsOutcome> {
     let mut flags = OFlags::CLOEXEC | if how.write { OFlags::RDWR } else { OFlags::RDONLY };
     if how.create {
@@ -110,7 +110,7 @@ fn open_flags(path: &Path, flags: OFlags, direct: bool) -> io::Result<(OwnedFd, 
         match rustix::fs::open(path, flags | OFlags::DIRECT, FILE_MODE) {
             Ok(file) if direct_works(&file) => return Ok((file, true)),
             Ok(file) => {
-                // The same file goes on without O_DIRECT: opening it again could meet EXCL.
+                // Clear O_DIRECT on this descriptor: reopening could fail because of O_EXCL.
                 let now = rustix::fs::fcntl_getfl(&file)?;
                 rustix::fs::fcntl_setfl(&file, now - OFlags::DIRECT)?;
                 return Ok((file, false));
@@ -118,7 +118,8 @@ fn open_flags(path: &Path, flags: OFlags, direct: bool) -> io::Result<(OwnedFd, 
             Err(Errno::INVAL) => {}
             Err(error) => return Err(error.into()),
         }
-        // Before it refuses, a file system may have made the file: EXCL has done its work then.
+        // The file system may have created the file before rejecting O_DIRECT. O_EXCL was satisfied
+        // by that first open.
         return match rustix::fs::open(path, flags, FILE_MODE) {
             Err(Errno::EXIST) if flags.contains(OFlags::EXCL) => {
                 Ok((rustix::fs::open(path, flags - OFlags::EXCL, FILE_MODE)?, false))
@@ -129,8 +130,8 @@ fn open_flags(path: &Path, flags: OFlags, direct: bool) -> io::Result<(OwnedFd, 
     Ok((rustix::fs::open(path, flags, FILE_MODE)?, false))
 }
 
-/// Whether blocks of ours suit the file's direct I/O. A kernel that does not tell is believed by
-/// its answer to open.
+/// Whether `DIRECT_ALIGN_BYTES` satisfies the file's direct I/O alignment. If the kernel does not
+/// report the alignment, the successful open is trusted.
 fn direct_works(file: &OwnedFd) -> bool {
     let Ok(status) = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN) else {
         return true;
@@ -148,7 +149,7 @@ fn direct_works(file: &OwnedFd) -> bool {
 fn read_dir(path: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(path)? {
-        // Another one is none of ours.
+        // Skip names that are not UTF-8: this program never creates them.
         if let Ok(name) = entry?.file_name().into_string() {
             names.push(name);
         }
@@ -158,7 +159,7 @@ fn read_dir(path: &Path) -> io::Result<Vec<String>> {
 }
 
 fn sync_dir(path: &Path) -> io::Result<()> {
-    // The parent of a bare name is the empty path.
+    // `Path::parent` of a bare file name is the empty path.
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let directory = rustix::fs::open(path, flags, Mode::empty())?;
@@ -173,19 +174,19 @@ fn size(path: &Path) -> io::Result<Option<u64>> {
     }
 }
 
-/// Makes a file `size` bytes long, with blocks of its own for all of it; `Unsupported` where the
-/// file system cannot promise that. After a refusal the file may be longer than it was.
+/// Extends a file to `size` bytes and preallocates all its blocks. Fails with `Unsupported` if the
+/// file system cannot preallocate. The file may have grown even after an error.
 pub(crate) fn allocate(file: &OwnedFd, size: u64) -> io::Result<()> {
     let flags = rustix::fs::FallocateFlags::empty();
     match rustix::io::retry_on_intr(|| rustix::fs::fallocate(file, flags, 0, size)) {
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => Err(io::ErrorKind::Unsupported.into()),
-        // XFS refuses on a full disk even where nothing is missing.
+        // On a full disk, XFS returns ENOSPC even if all blocks are already allocated.
         Err(Errno::NOSPC) if has_blocks(file, size) => Ok(()),
         other => Ok(other?),
     }
 }
 
-/// Whether a file is `size` bytes long and has as many bytes of blocks.
+/// Whether both the length and the allocated space of a file are at least `size` bytes.
 fn has_blocks(file: &OwnedFd, size: u64) -> bool {
     let Ok(known) = rustix::fs::fstat(file) else { return false };
     let [length, blocks] =
@@ -193,8 +194,9 @@ fn has_blocks(file: &OwnedFd, size: u64) -> bool {
     length >= size && blocks.saturating_mul(512) >= size
 }
 
-/// A file system that reports a size of 0 does not count its space: ramfs, tmpfs with `size=0`,
-/// FUSE without `statfs`. It is not full; a write will tell when it is.
+/// Returns the free space. A file system that reports a total size of 0 (ramfs, tmpfs with
+/// `size=0`, FUSE without `statfs`) does not track space, so it is assumed not to be full until a
+/// write fails.
 pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
     let status = rustix::fs::statvfs(path)?;
     if status.f_blocks == 0 || status.f_frsize == 0 {
@@ -203,8 +205,8 @@ pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(status.f_bavail.saturating_mul(status.f_frsize))
 }
 
-/// The file systems worth a word, by the magic number that statfs(2) tells. Source:
-/// linux/magic.h and each file system's own.
+/// The file systems that are reported by name, keyed by their statfs(2) magic number. Source:
+/// linux/magic.h and the file systems' own headers.
 const KINDS: [(u64, FileSystemKind); 7] = [
     (0x9123_683e, FileSystemKind { name: "btrfs", copies_on_write: true }),
     (0x2fc1_2fc1, FileSystemKind { name: "zfs", copies_on_write: true }),
@@ -216,14 +218,14 @@ const KINDS: [(u64, FileSystemKind); 7] = [
 ];
 
 fn file_system(path: &Path) -> io::Result<FileSystemKind> {
-    // The field is signed on some machines; the numbers are of 32 bits.
+    // `f_type` is signed on some architectures, and magic numbers have 32 bits.
     let magic = u64::from_le_bytes(rustix::fs::statfs(path)?.f_type.to_le_bytes());
     let known = KINDS.iter().find(|(number, _)| *number == magic & 0xffff_ffff);
     let other = FileSystemKind { name: "another", copies_on_write: false };
     Ok(known.map_or(other, |(_, kind)| *kind))
 }
 
-/// Flags of one write.
+/// The `pwritev2(2)` flags that implement `durability`.
 pub(crate) fn write_flags(durability: Durability) -> ReadWriteFlags {
     match durability {
         Durability::Disk => ReadWriteFlags::DSYNC,
@@ -231,8 +233,8 @@ pub(crate) fn write_flags(durability: Durability) -> ReadWriteFlags {
     }
 }
 
-/// Writes all of `bytes` at `offset`, blocking. After a short write the rest is tried once, only
-/// to learn the system's reason (a full disk is short first); it is an error in any case (D4).
+/// Writes all of `bytes` at `offset`, blocking. A short write is always an error (D4). The
+/// remainder is tried once, only to obtain the errno: a full disk first shows as a short write.
 pub(crate) fn write(
     file: &OwnedFd,
     bytes: &[u8],
@@ -259,7 +261,7 @@ fn write_once(
         rustix::io::pwritev2(file, &[IoSlice::new(bytes)], offset, flags)
     });
     match result {
-        // A kernel or file system that knows no flags: the write, then its flush.
+        // RWF_DSYNC is not supported here. Fall back to a plain write and fdatasync.
         Err(Errno::OPNOTSUPP | Errno::NOSYS) if !flags.is_empty() => {
             let count = rustix::io::retry_on_intr(|| rustix::io::pwrite(file, bytes, offset))?;
             rustix::fs::fdatasync(file)?;
@@ -269,13 +271,13 @@ fn write_once(
     }
 }
 
-/// The error of a write that ended early.
+/// The `WriteZero` error that reports a short write (D4).
 pub(crate) fn short_write(count: usize, wanted: usize) -> io::Error {
     let text = format!("short write: {count} of {wanted} bytes");
     io::Error::new(io::ErrorKind::WriteZero, text)
 }
 
-/// Reads up to `bytes.len()` at `offset`, blocking; less only at the end of the file.
+/// Fills `bytes` from `offset`, blocking. The count is short only at the end of the file.
 pub(crate) fn read(file: &OwnedFd, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
     let mut filled = 0;
     while filled < bytes.len() {
@@ -285,7 +287,7 @@ pub(crate) fn read(file: &OwnedFd, bytes: &mut [u8], offset: u64) -> io::Result<
             rustix::io::preadv(file.as_fd(), &mut [IoSliceMut::new(unfilled)], from)
         })?;
         filled += count;
-        // A count off the block is the end: a direct read could not go on from there anyhow.
+        // An unaligned count means end of file, and a direct read could not continue from there.
         if count == 0 || !count.is_multiple_of(DIRECT_ALIGN_BYTES) {
             break;
         }

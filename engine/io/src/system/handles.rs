@@ -1,4 +1,4 @@
-//! The table of what is open on a shard.
+//! The table of a driver's open files and sockets.
 
 use slab::Slab;
 
@@ -15,8 +15,8 @@ pub(crate) enum Entry<S, L, C> {
     Connecting(C),
 }
 
-/// Entries under handles that are never used twice: the upper half of a handle counts insertions,
-/// so that a late event for a closed handle finds nothing.
+/// Maps handles to entries. The upper 32 bits of a handle are an insertion counter, so a late event
+/// for a closed handle does not match a new entry in the same slot.
 pub(crate) struct Handles<T> {
     entries: Slab<(u64, T)>,
     generation: u64,
@@ -70,7 +70,7 @@ fn split(handle: HandleId) -> (usize, u64) {
 mod tests {
     use super::*;
 
-    /// A handle that was removed finds nothing, even when its place is taken again.
+    /// A removed handle stays invalid even when its slot is reused.
     #[test]
     fn handles_are_not_reused() {
         let mut handles = Handles::new();

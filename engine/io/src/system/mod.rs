@@ -1,4 +1,4 @@
-//! What the drivers of the real world share.
+//! Code shared by the real (io_uring and epoll) drivers.
 
 pub(crate) mod clock;
 pub(crate) mod cpu_yield;

@@ -1,5 +1,4 @@
-//! Helper threads of one shard: what would block runs there, and its answer comes back by the
-//! shard's wake line.
+//! A shard's helper threads. They run blocking calls, queue the results and wake the shard.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,18 +9,18 @@ use crate::driver::{Done, Token};
 use crate::system::files::FsOutcome;
 use crate::system::wake::Wakeup;
 
-/// What a job gives.
+/// The result of a job.
 pub(crate) enum JobOutput {
-    /// The answer itself.
+    /// A finished completion.
     Done(Done),
-    /// Of a control call: the shard still makes a handle of an opened file.
+    /// The result of an `FsCall`. The shard must still register an opened file as a handle.
     Fs(io::Result<FsOutcome>),
 }
 
-/// Work for a helper thread. It owns all that it touches (D1).
+/// A job for a helper thread. It owns all the memory and descriptors that it uses (D1).
 pub(crate) type Job = Box<dyn FnOnce() -> Option<(Token, JobOutput)> + Send>;
 
-/// Answers of helper threads that the shard has not taken yet.
+/// Results from helper threads that the shard has not collected yet.
 pub(crate) struct Completions {
     list: Mutex<Vec<(Token, JobOutput)>>,
     wakeup: Arc<Wakeup>,
@@ -32,7 +31,7 @@ impl Completions {
         Arc::new(Completions { list: Mutex::default(), wakeup })
     }
 
-    /// Takes all answers. On the shard.
+    /// Takes all queued results. Called on the shard.
     pub(crate) fn take(&self) -> Vec<(Token, JobOutput)> {
         std::mem::take(&mut *lock(&self.list))
     }
@@ -47,8 +46,9 @@ impl Completions {
     }
 }
 
-/// Up to `threads_max` threads over one queue, started when first needed. Jobs start in the order
-/// they came; with one thread they also end in it. Dropping the pool finishes every job.
+/// Up to `threads_max` threads that share one job queue and are spawned on demand. Jobs start in
+/// submission order, and with one thread also finish in that order. Dropping the pool waits for all
+/// jobs.
 pub(crate) struct Pool {
     name: &'static str,
     threads_max: usize,
@@ -75,13 +75,13 @@ impl Pool {
         threads_max: usize,
         completions: Arc<Completions>,
     ) -> Pool {
-        assert!(threads_max > 0, "a pool without threads does nothing");
+        assert!(threads_max > 0, "a pool needs at least one thread");
         let shared = Shared { state: Mutex::default(), work: Condvar::new(), completions };
         Pool { name, threads_max, shared: Arc::new(shared), threads: Vec::new() }
     }
 
-    /// Queues a job. When no thread can be started and none runs, the job runs here and now:
-    /// slow is better than never.
+    /// Queues a job. If the pool has no thread and cannot spawn one, the job runs on the calling
+    /// thread: blocking the shard is better than never completing.
     pub(crate) fn run(&mut self, job: Job) {
         let short = {
             let mut state = lock(&self.shared.state);
@@ -96,7 +96,7 @@ impl Pool {
                 Ok(thread) => self.threads.push(thread),
                 Err(error) if self.threads.is_empty() => {
                     let error = crate::error_text(&error);
-                    tracing::warn!(%error, name = self.name, "no helper thread");
+                    tracing::warn!(%error, name = self.name, "failed to start a helper thread");
                     drain(&self.shared);
                     return;
                 }
@@ -148,7 +148,7 @@ fn drain(shared: &Shared) {
     }
 }
 
-/// No critical section here can panic, so a poisoned lock still guards sound data.
+/// Ignores lock poisoning: no critical section can panic, so the data is always consistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -157,7 +157,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     use super::*;
 
-    /// One thread keeps the order of its jobs, and a dropped pool has finished them all.
+    /// A single thread runs jobs in order, and dropping the pool waits for all of them.
     #[test]
     fn one_thread_keeps_order_and_drop_finishes() {
         let completions = Completions::new(Wakeup::new().unwrap());
@@ -171,7 +171,7 @@ mod tests {
         assert!(completions.is_empty());
     }
 
-    /// Four jobs that wait for each other finish only when they run at the same time.
+    /// Four jobs that share a barrier can finish only if they run concurrently.
     #[test]
     fn jobs_overlap_up_to_the_thread_count() {
         let completions = Completions::new(Wakeup::new().unwrap());

@@ -1,25 +1,27 @@
-//! Memory that was freed goes back to the system on a thread of its own.
+//! A background thread that returns freed memory to the OS.
 //!
-//! mimalloc gives back all that a second has freed in one go, on whichever thread next frees a
-//! page: a shard, for 35 ms after a compaction, or nobody in a server that has become idle. This
-//! thread comes sooner, which starts that second anew. Where it is late a shard still does it.
+//! mimalloc purges one second's worth of freed memory at once, on whichever thread next frees a
+//! page. After a compaction that stalls a shard for 35 ms, and in an idle server it never happens.
+//! This thread purges more often than once a second, which resets mimalloc's timer. If the thread
+//! is late, a shard still does the purge.
 
 use std::thread;
 
 use crate::limits::PURGE_INTERVAL;
 
-/// Starts the thread, which lives as long as the process. For programs that allocate with mimalloc.
+/// Spawns the purge thread, which runs until the process exits. Only useful in programs that
+/// allocate with mimalloc.
 ///
 /// # Errors
-/// The system has no thread to give.
+/// The thread cannot be spawned.
 pub fn purge_in_background() -> std::io::Result<()> {
     let purge = || {
-        // mimalloc does nothing for a thread that has never allocated.
+        // `mi_collect` does nothing on a thread that has never allocated.
         drop(std::hint::black_box(Box::new(0_u8)));
         loop {
             thread::sleep(PURGE_INTERVAL);
-            // SAFETY: any thread may call it at any time; it touches only memory that is free.
-            // JUSTIFICATION: the allocator's crate has no safe form of it.
+            // SAFETY: any thread may call `mi_collect` at any time; it touches only free memory.
+            // JUSTIFICATION: the allocator's crate has no safe wrapper for it.
             unsafe { libmimalloc_sys::mi_collect(true) };
         }
     };

@@ -1,4 +1,4 @@
-//! Sockets of the real drivers: binding, the first step of connecting, who the peer is.
+//! Socket setup shared by the real drivers: creating, binding, and identifying accepted clients.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -18,11 +18,11 @@ use crate::net::{Address, ClientAddress, ListenOptions};
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE);
 
-/// A congestion control that sends as soon as it may.
+/// A congestion control algorithm that does not pace its sends.
 const UNPACED_CONGESTION_CONTROL: &[u8] = b"reno";
 
-/// Whether system calls on a socket may wait. Under epoll they must not; io_uring waits by itself,
-/// and gives up at once (EAGAIN) where a socket says that it must not wait.
+/// Whether a socket is in blocking mode. epoll needs non-blocking sockets. io_uring needs blocking
+/// ones: it does the waiting itself, but fails with EAGAIN on a non-blocking socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Blocking {
     Yes,
@@ -33,12 +33,12 @@ pub(crate) enum Blocking {
 pub(crate) struct Bound {
     pub(crate) socket: Socket,
     pub(crate) address: Address,
-    /// The socket file to remove at close, with its device and inode: a file that somebody else
-    /// has put there since stays.
+    /// The socket file to remove on close, for a Unix socket with a path.
     pub(crate) file: Option<SocketFile>,
 }
 
-/// A socket file of ours.
+/// A socket file that this process created. The device and inode distinguish it from a file that
+/// has since replaced it.
 #[derive(Debug)]
 pub(crate) struct SocketFile {
     path: PathBuf,
@@ -53,7 +53,7 @@ impl SocketFile {
         Ok(SocketFile { path: path.to_path_buf(), device, inode })
     }
 
-    /// Removes the file if it is still ours.
+    /// Removes the file, unless another file has replaced it.
     pub(crate) fn remove(&self) {
         let ours = fs::symlink_metadata(&self.path)
             .is_ok_and(|now| (now.dev(), now.ino()) == (self.device, self.inode));
@@ -65,7 +65,7 @@ impl SocketFile {
     }
 }
 
-/// Binds a listener.
+/// Creates, binds and starts a listening socket.
 pub(crate) fn listen(
     address: &Address,
     options: &ListenOptions,
@@ -77,9 +77,8 @@ pub(crate) fn listen(
             if options.reuse_port {
                 socket.set_reuse_port(true)?;
             }
-            // Always, whatever was asked: otherwise the connections of the last run, which wait out
-            // their last minute, would keep a restarted server from its own port. A listener that
-            // lives still refuses a second one.
+            // Always set SO_REUSEADDR. Otherwise the previous run's connections in TIME_WAIT would
+            // keep a restarted server from binding its port. A live listener still blocks the bind.
             socket.set_reuse_address(true)?;
             socket.bind(&target)?;
         }
@@ -107,8 +106,9 @@ pub(crate) fn listen(
     Ok(Bound { socket, address, file })
 }
 
-/// The socket of a listener, and where to bind it. The wildcard of either family means both, as in
-/// Go's net package and so in etcd; a system without IPv6 has IPv4 alone.
+/// Creates a listener's socket and returns the address to bind. An IPv4 or IPv6 wildcard means
+/// dual-stack, as in Go's net package and therefore etcd. Without IPv6 support, `0.0.0.0` binds
+/// IPv4 only.
 fn listening_socket(address: &Address, blocking: Blocking) -> io::Result<(Socket, SockAddr)> {
     if let Address::Tcp(requested) = address
         && requested.ip().is_unspecified()
@@ -123,7 +123,7 @@ fn listening_socket(address: &Address, blocking: Blocking) -> io::Result<(Socket
     Ok((new_socket(address, blocking)?, socket_address(address)?))
 }
 
-/// Mode and owner of a socket file, before anybody can connect.
+/// Sets the owner and mode of a socket file. Called before `listen`, so no client can connect yet.
 fn set_owner_and_mode(address: &Address, options: &ListenOptions) -> io::Result<()> {
     let Address::Unix(path) = address else { return Ok(()) };
     if let Some((user, group)) = options.socket_owner {
@@ -141,12 +141,12 @@ fn set_owner_and_mode(address: &Address, options: &ListenOptions) -> io::Result<
     Ok(())
 }
 
-/// Binds to a path. A socket file that nobody listens on is replaced; a live one, or a file of
-/// another kind, is `AddrInUse`.
+/// Binds to a path, replacing a stale socket file. A socket with a live listener, or a file of
+/// another type, causes `AddrInUse`.
 fn bind_file(socket: &Socket, target: &SockAddr, path: &Path) -> io::Result<()> {
     match socket.bind(target) {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            // Gone meanwhile: whoever held it is just leaving, and the address is free soon.
+            // The file has just been removed: its owner is exiting, and a retry will succeed.
             let Ok(found) = fs::symlink_metadata(path) else { return Err(error) };
             let is_socket = found.file_type().is_socket();
             if !is_socket || !is_stale(target) {
@@ -159,7 +159,8 @@ fn bind_file(socket: &Socket, target: &SockAddr, path: &Path) -> io::Result<()> 
     }
 }
 
-/// Only a refused connection proves that nobody listens. A full backlog (EAGAIN) is a live one.
+/// Only a refused connection proves that there is no listener. EAGAIN means a live listener with a
+/// full backlog.
 fn is_stale(target: &SockAddr) -> bool {
     let Ok(probe) = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None) else {
         return false;
@@ -168,9 +169,9 @@ fn is_stale(target: &SockAddr) -> bool {
     probe.connect(target).is_err_and(|error| error.kind() == refused)
 }
 
-/// A stream socket for `address`: close-on-exec, without Nagle's delay and with
-/// keep-alive probes (15 s, as Go's net package, so as etcd). A listener passes both on to what it
-/// accepts (`tcp(7)`).
+/// Creates a close-on-exec stream socket for `address`. TCP sockets get TCP_NODELAY and keepalive
+/// probes (15 s, as in Go's net package and therefore etcd). Accepted sockets inherit both from
+/// their listener (`tcp(7)`).
 pub(crate) fn new_socket(address: &Address, blocking: Blocking) -> io::Result<Socket> {
     let domain = match address {
         Address::Tcp(address) => Domain::for_address(*address),
@@ -188,7 +189,7 @@ pub(crate) fn new_socket(address: &Address, blocking: Blocking) -> io::Result<So
     Ok(socket)
 }
 
-/// The system's form of an address.
+/// Converts an `Address` to a `sockaddr`.
 pub(crate) fn socket_address(address: &Address) -> io::Result<SockAddr> {
     match address {
         Address::Tcp(address) => Ok(SockAddr::from(*address)),
@@ -208,7 +209,7 @@ pub(crate) fn socket_address(address: &Address) -> io::Result<SockAddr> {
     }
 }
 
-/// Says who is at the other end of an accepted socket, and makes it ready for them.
+/// Tunes an accepted socket and identifies its client.
 pub(crate) fn prepare_accepted(socket: &Socket, listener: &Address) -> ClientAddress {
     match listener {
         Address::Tcp(_) => {
@@ -217,7 +218,7 @@ pub(crate) fn prepare_accepted(socket: &Socket, listener: &Address) -> ClientAdd
                     let ip = address.ip().to_canonical();
                     disable_pacing_if_local(socket, ip);
                     match ip {
-                        // Whoever comes over IPv4 has an IPv4 address, whatever the listener is.
+                        // Show IPv4 clients of a dual-stack listener with a plain IPv4 address.
                         IpAddr::V4(_) => SocketAddr::from((ip, address.port())).to_string(),
                         IpAddr::V6(_) => address.to_string(),
                     }
@@ -227,7 +228,7 @@ pub(crate) fn prepare_accepted(socket: &Socket, listener: &Address) -> ClientAdd
             ClientAddress { name, credentials: None }
         }
         Address::Unix(_) | Address::Abstract(_) => {
-            // A refusal costs only speed.
+            // A failure affects only performance.
             let _ = socket.set_send_buffer_size(UNIX_SEND_BUFFER_BYTES);
             let credentials = credentials(socket.as_fd());
             let name = match credentials {
@@ -239,9 +240,9 @@ pub(crate) fn prepare_accepted(socket: &Socket, listener: &Address) -> ClientAdd
     }
 }
 
-/// Takes the plain congestion control for a peer on this host: there is no congestion to control,
-/// and where the system's choice paces what is sent (BBR), the timers cost more than the sending.
-/// Reno is part of every kernel and open to every process; a refusal costs only speed.
+/// Switches to Reno for a client on this host. There is no congestion to control, and if the
+/// default algorithm paces sends (BBR), its timers cost more than the sends. Every kernel offers
+/// Reno to every process, and a failure affects only performance.
 fn disable_pacing_if_local(socket: &Socket, client_ip: IpAddr) {
     let own = socket.local_addr().ok().and_then(|address| address.as_socket());
     if client_ip.is_loopback() || own.is_some_and(|own| own.ip().to_canonical() == client_ip) {
@@ -249,13 +250,13 @@ fn disable_pacing_if_local(socket: &Socket, client_ip: IpAddr) {
     }
 }
 
-/// Process, user and group of a Unix peer (`unix(7)` SO_PEERCRED). The process id is 0 when it
-/// lives in another PID namespace.
+/// Returns the pid, uid and gid of a Unix socket's client (`unix(7)` SO_PEERCRED). The pid is 0 if
+/// the client is in another PID namespace.
 fn credentials(socket: BorrowedFd<'_>) -> Option<(i32, u32, u32)> {
     let mut found = MaybeUninit::<libc::ucred>::zeroed();
     let mut length = libc::socklen_t::try_from(size_of::<libc::ucred>()).ok()?;
-    // SAFETY: the pointer leads to `length` writable bytes, and any bytes are a valid `ucred`.
-    // JUSTIFICATION: rustix gives the process id as a type that must not be zero, yet it may be.
+    // SAFETY: the pointer refers to `length` writable bytes, and any bytes are a valid `ucred`.
+    // JUSTIFICATION: rustix returns the pid as a non-zero type, but it can be zero here.
     let (code, found) = unsafe {
         let code = libc::getsockopt(
             socket.as_raw_fd(),
@@ -269,17 +270,18 @@ fn credentials(socket: BorrowedFd<'_>) -> Option<(i32, u32, u32)> {
     (code == 0).then_some((found.pid, found.uid, found.gid))
 }
 
-/// Errors that concern a connection that has gone before it was accepted (`accept(2)`).
+/// Whether an accept should simply be retried: it was interrupted, or that one connection failed
+/// before it was accepted (`accept(2)`).
 pub(crate) fn is_transient_accept_error(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ECONNABORTED | libc::EINTR | libc::EPROTO))
 }
 
-/// The error of an op that was asked to end, or whose handle was closed.
+/// The error for an op that was cancelled or whose handle was closed.
 pub(crate) fn cancelled() -> io::Error {
     io::Error::from_raw_os_error(libc::ECANCELED)
 }
 
-/// The error of an op on a handle that is not open.
+/// The error for an op on a handle that is not open.
 pub(crate) fn bad_handle() -> io::Error {
     io::Error::from_raw_os_error(libc::EBADF)
 }
@@ -290,20 +292,20 @@ mod tests {
 
     use super::*;
 
-    /// A connection from this host is not paced, whatever the system's congestion control is.
+    /// A local connection uses Reno, regardless of the system's default congestion control.
     #[test]
     fn connections_within_the_host_are_not_paced() {
         let any = Address::Tcp(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
         let listener = listen(&any, &ListenOptions::default(), Blocking::Yes).expect("a free port");
         let Address::Tcp(address) = listener.address else { panic!("{:?}", listener.address) };
-        let _client = TcpStream::connect(address).expect("it listens");
+        let _client = TcpStream::connect(address).expect("the listener is open");
         let (accepted, _) = listener.socket.accept().expect("one client");
         prepare_accepted(&accepted, &any);
         let name = accepted.tcp_congestion().expect("a TCP socket");
         assert!(name.starts_with(UNPACED_CONGESTION_CONTROL), "{name:?}");
     }
 
-    /// A change of owner that fails is told as that, not as an address that cannot be had.
+    /// A failed chown is reported as such, not as a failure to bind the address.
     #[test]
     fn a_failed_chown_names_the_owner() {
         let options =
@@ -314,8 +316,8 @@ mod tests {
         assert_eq!((error.kind(), error.to_string().as_str()), (io::ErrorKind::NotFound, text));
     }
 
-    /// Who listens on a wildcard of either family is reached over both, and sees an IPv4 client
-    /// under its IPv4 address.
+    /// A listener on either wildcard address accepts both IPv4 and IPv6, and reports an IPv4 client
+    /// with its IPv4 address.
     #[test]
     fn a_wildcard_is_reached_over_both_families() {
         let locals = [IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST)];
@@ -327,7 +329,7 @@ mod tests {
                 listen(&any, &ListenOptions::default(), Blocking::Yes).expect("a free port");
             let Address::Tcp(bound) = listener.address else { panic!("{:?}", listener.address) };
             for ip in &there {
-                let client = TcpStream::connect((*ip, bound.port())).expect("it listens");
+                let client = TcpStream::connect((*ip, bound.port())).expect("the listener is open");
                 let (accepted, _) = listener.socket.accept().expect("one client");
                 let name = client.local_addr().expect("it is connected").to_string();
                 assert_eq!(prepare_accepted(&accepted, &any).name, name);
@@ -335,15 +337,15 @@ mod tests {
         }
     }
 
-    /// The server's side of a connection that it closed first waits for a minute (TIME_WAIT). The
-    /// port can be bound again all the same, but not while a listener lives.
+    /// A connection that the server closed first stays in TIME_WAIT for a minute. The port can
+    /// still be bound again, but not while a listener is open on it.
     #[test]
     fn a_port_in_time_wait_can_be_bound_again() {
         let any = Address::Tcp(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
         let options = ListenOptions::default();
         let first = listen(&any, &options, Blocking::Yes).expect("a free port");
         let Address::Tcp(address) = first.address else { panic!("{:?}", first.address) };
-        let client = TcpStream::connect(address).expect("it listens");
+        let client = TcpStream::connect(address).expect("the listener is open");
         let (accepted, _) = first.socket.accept().expect("one client");
         drop(accepted);
         let second = listen(&Address::Tcp(address), &options, Blocking::Yes);

@@ -1,12 +1,12 @@
-//! How other threads reach a shard that may be parked.
+//! Lets other threads wake a shard that may be parked in the kernel.
 //!
 //! ```text
-//! shard:   asleep = true ─► look at `rung` once more ─► wait on the eventfd ─► asleep = false
-//! others:  rung = true   ─► asleep? then false, and write the eventfd
+//! shard:  parked = true   ─► check `notified` again ─► wait on the eventfd ─► parked = false
+//! waker:  notified = true ─► if parked: clear it and write to the eventfd
 //! ```
-//! Both sides store, fence and then load (sequentially consistent), so that at least one of them
-//! sees the other: a ring is never lost. While the shard is awake a ring is two atomics and no
-//! system call.
+//! Both sides store, fence and then load (sequentially consistent), so at least one of them sees
+//! the other's store and no wakeup is lost. While the shard is running, a notification costs two
+//! atomic operations and no system call.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::event::{EventfdFlags, eventfd};
 
-/// The line between one shard and all other threads.
+/// The wakeup state shared between one shard and all other threads.
 pub(crate) struct Wakeup {
     notified: AtomicBool,
     parked: AtomicBool,
@@ -23,7 +23,7 @@ pub(crate) struct Wakeup {
 }
 
 impl Wakeup {
-    /// A line that nobody has rung. Its eventfd is never read: each write is an edge.
+    /// The eventfd is never read: it is polled edge-triggered, and each write raises a new edge.
     pub(crate) fn new() -> io::Result<Arc<Wakeup>> {
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         Ok(Arc::new(Wakeup {
@@ -33,44 +33,45 @@ impl Wakeup {
         }))
     }
 
-    /// The eventfd that becomes readable.
+    /// The eventfd that the driver must include in its waits.
     pub(crate) fn event(&self) -> BorrowedFd<'_> {
         self.event.as_fd()
     }
 
-    /// Wakes the shard: remembers the ring, and interrupts its sleep. From any thread.
+    /// Stores a notification and unparks the shard. Callable from any thread.
     pub(crate) fn notify(&self) {
         self.notified.store(true, Ordering::SeqCst);
         self.interrupt();
     }
 
-    /// Ends the shard's sleep without a ring: something else waits for it.
+    /// Unparks the shard without storing a notification. Helper threads call it after queuing a
+    /// result.
     pub(crate) fn interrupt(&self) {
         std::sync::atomic::fence(Ordering::SeqCst);
         if self.parked.load(Ordering::SeqCst) && self.parked.swap(false, Ordering::SeqCst) {
-            // A full counter (EAGAIN) is readable already, which is all that is wanted.
+            // EAGAIN means that the counter is full, so the eventfd is already readable.
             let _ = rustix::io::write(&self.event, &1u64.to_ne_bytes());
         }
     }
 
-    /// Takes the ring, if there was one. On the shard.
+    /// Consumes the pending notification and returns whether there was one. Called on the shard.
     pub(crate) fn take(&self) -> bool {
         self.notified.load(Ordering::SeqCst) && self.notified.swap(false, Ordering::SeqCst)
     }
 
-    /// Whether there is a ring to take. On the shard.
+    /// Whether a notification is pending. Called on the shard.
     pub(crate) fn is_notified(&self) -> bool {
         self.notified.load(Ordering::SeqCst)
     }
 
-    /// Says that the shard is about to wait. It must look at everything a waker may have left
-    /// after this, and must not wait when it finds something.
+    /// Announces that the shard is about to block. Afterwards the shard must check again for
+    /// notifications and results, and must not block if it finds any.
     pub(crate) fn begin_park(&self) {
         self.parked.store(true, Ordering::SeqCst);
         std::sync::atomic::fence(Ordering::SeqCst);
     }
 
-    /// Says that the shard runs again.
+    /// Announces that the shard is running again.
     pub(crate) fn end_park(&self) {
         self.parked.store(false, Ordering::SeqCst);
     }

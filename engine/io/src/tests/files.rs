@@ -1,4 +1,4 @@
-//! Files: direct and buffered, durable writes, short reads, full disks, locks, names.
+//! File tests: direct and buffered I/O, durable writes, short reads, ENOSPC, locks and directories.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -19,7 +19,7 @@ fn filled(len: usize, byte: u8) -> AlignedBuffer {
     buffer
 }
 
-/// Four durable direct writes in flight at once are all read back, whatever order they end in.
+/// Four concurrent durable direct writes can all be read back, in whatever order they complete.
 #[test]
 fn durable_direct_writes_overlap_and_read_back() {
     on_each_driver(|io, directory| async move {
@@ -43,7 +43,7 @@ fn durable_direct_writes_overlap_and_read_back() {
     });
 }
 
-/// A read past the end gives what there is; a read at the end gives nothing.
+/// A read across the end of the file is short, and a read beyond the end returns 0 bytes.
 #[test]
 fn reads_are_short_at_the_end() {
     on_each_driver(|io, directory| async move {
@@ -59,7 +59,7 @@ fn reads_are_short_at_the_end() {
     });
 }
 
-/// Writes of any length work in a buffered file, and dropping the future does not stop the write.
+/// A buffered file accepts unaligned writes, and dropping the future does not cancel the write.
 #[test]
 fn a_write_completes_after_its_future_is_dropped() {
     on_each_driver(|io, directory| async move {
@@ -79,7 +79,7 @@ fn a_write_completes_after_its_future_is_dropped() {
     });
 }
 
-/// The errors of the system come through with their kinds and numbers.
+/// OS errors reach the task with their kind and errno intact.
 #[test]
 fn errors_keep_their_numbers() {
     on_each_driver(|io, directory| async move {
@@ -104,7 +104,7 @@ fn errors_keep_their_numbers() {
     });
 }
 
-/// Names are made, listed in order, moved, removed; free space is told.
+/// Files can be created, listed in sorted order, renamed and removed, and free space is reported.
 #[test]
 fn names_and_space() {
     on_each_driver(|io, directory| async move {
@@ -124,7 +124,7 @@ fn names_and_space() {
     });
 }
 
-/// A lock keeps others out until its file is closed.
+/// A lock is exclusive until its file is closed.
 #[test]
 fn locks_exclude_until_closed() {
     on_each_driver(|io, directory| async move {
@@ -134,7 +134,7 @@ fn locks_exclude_until_closed() {
         let second = io.disk().open(&path, OpenFlags::CREATE).await.unwrap();
         assert_eq!(second.lock().await.unwrap_err().kind(), ErrorKind::WouldBlock);
         drop(first);
-        // The child of another test has it too until it runs its own program.
+        // A child process of another test can share the descriptor between fork and exec.
         for _ in 0..5000 {
             if second.lock().await.is_ok() {
                 return;
@@ -145,15 +145,16 @@ fn locks_exclude_until_closed() {
     });
 }
 
-/// Bulk files: whole and durable under their final name, read back in chunks, removable half-way.
+/// A bulk file appears under its final name only after `finish` and reads back intact. A discarded
+/// one leaves nothing behind.
 #[test]
 fn bulk_files_round_trip() {
     on_each_driver(|io, directory| async move {
         let target = directory.join("7.checkpoint");
         let bytes: Vec<u8> = (0u32..900_001).map(|number| (number % 251) as u8).collect();
         let mut writer = BulkWriter::create(&io, &target).await.unwrap();
-        for piece in bytes.chunks(70_001) {
-            writer.write(piece).await.unwrap();
+        for part in bytes.chunks(70_001) {
+            writer.write(part).await.unwrap();
         }
         assert_eq!(io.disk().size(&target).await.unwrap(), None);
         assert_eq!(writer.finish().await.unwrap(), bytes.len() as u64);
@@ -162,10 +163,10 @@ fn bulk_files_round_trip() {
         let mut reader = BulkReader::open(&io, &target).await.unwrap();
         assert_eq!(reader.size(), bytes.len() as u64);
         let mut back = Vec::new();
-        let mut spent = None;
-        while let Some(chunk) = reader.next(spent).await.unwrap() {
+        let mut recycled = None;
+        while let Some(chunk) = reader.next(recycled).await.unwrap() {
             back.extend_from_slice(&chunk);
-            spent = Some(chunk);
+            recycled = Some(chunk);
         }
         assert!(back == bytes);
 
@@ -176,8 +177,8 @@ fn bulk_files_round_trip() {
     });
 }
 
-/// A bulk writer that is dropped half-way leaves only its partial file; a bulk reader of a file
-/// that was cut says so.
+/// A dropped bulk writer leaves only its partial file, and a bulk reader reports a file that was
+/// truncated under it.
 #[test]
 fn bulk_jobs_end_half_way() {
     on_each_driver(|io, directory| async move {
@@ -207,7 +208,7 @@ fn bulk_jobs_end_half_way() {
     });
 }
 
-/// A zeroed file has its exact size and nothing but zeros, over an older one of that name too.
+/// `zero_file` produces exactly the requested number of zeros and replaces an existing file.
 #[test]
 fn zero_file_is_exact() {
     on_each_driver(|io, directory| async move {
@@ -221,7 +222,7 @@ fn zero_file_is_exact() {
     });
 }
 
-/// A small file system of our own; `None` where mounting is not allowed.
+/// A small private tmpfs. `mount` returns `None` if the test is not allowed to mount.
 struct Tmpfs(Directory);
 
 impl Tmpfs {
@@ -246,8 +247,8 @@ impl Drop for Tmpfs {
     }
 }
 
-/// A full disk is `StorageFull` for a write that does not fit at all, for one that fits in part,
-/// and for a bulk job; what was there stays readable.
+/// A full disk yields `StorageFull` for a write that fits partly, a write that does not fit at all,
+/// and a bulk job. Existing data stays readable.
 #[test]
 fn a_full_disk_is_storage_full() {
     on_each_driver(|io, _| async move {
@@ -278,8 +279,8 @@ fn a_full_disk_is_storage_full() {
     });
 }
 
-/// A file system that reports a size of 0 is not full. procfs does so as ramfs does, and needs no
-/// mount.
+/// A file system that reports a size of 0 is not full. The test uses procfs, which behaves like
+/// ramfs here and needs no mount.
 #[test]
 fn a_size_of_zero_is_unknown_not_full() {
     on_each_driver(|io, directory| async move {

@@ -1,4 +1,4 @@
-//! An idle shard is not accounted as waiting for I/O.
+//! Checks that the kernel does not account an idle shard as iowait.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use super::on_driver;
 use super::seccomp::{install_filter, instruction};
 use crate::select::Engine;
 
-/// Makes each `io_uring_enter` of the calling thread fail that waits without `NO_IOWAIT`.
+/// Makes `io_uring_enter` fail on the calling thread whenever it waits without `NO_IOWAIT`.
 fn refuse_waits_as_iowait() {
     const LOAD: u32 = libc::BPF_LD | libc::BPF_W | libc::BPF_ABS;
     const IS: u32 = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
     const HAS: u32 = libc::BPF_JMP | libc::BPF_JSET | libc::BPF_K;
     const RETURN: u32 = libc::BPF_RET | libc::BPF_K;
-    // Offset in seccomp_data of the low half of an argument.
+    // The offset of an argument's low 32 bits in `seccomp_data`.
     let argument = |index: u32| 16 + 8 * index + if cfg!(target_endian = "big") { 4 } else { 0 };
     let (min_complete, flags) = (argument(2), argument(3));
     install_filter(&[
@@ -29,9 +29,9 @@ fn refuse_waits_as_iowait() {
     ]);
 }
 
-/// The kernel shows iowait only for the whole machine, so a filter checks the flag of each wait,
-/// with a timeout and without: the driver panics on a refused one. A kernel before 6.15 refuses the
-/// flag instead, and there the same waits must work without it.
+/// The kernel reports iowait only for the whole machine, so a seccomp filter checks the flag
+/// instead, on waits with and without a timeout. The driver panics if the filter rejects a wait.
+/// Kernels before 6.15 do not know the flag, and the same waits must work there without it.
 #[test]
 fn no_ring_wait_counts_as_iowait() {
     let test = || {
@@ -43,7 +43,8 @@ fn no_ring_wait_counts_as_iowait() {
         }
         on_driver(Engine::Uring, |io, directory| async move {
             io.sleep(Duration::from_millis(5)).await;
-            // A helper thread answers these, and no timer is pending meanwhile.
+            // These run on a helper thread while no timer is pending, so the shard waits without a
+            // timeout.
             for _ in 0..20 {
                 io.disk().sync_dir(&directory).await.unwrap();
             }

@@ -1,4 +1,4 @@
-//! What happens past the limits of rings, buffers and descriptors, and when a shard ends early.
+//! Tests beyond the limits of rings, buffers and file descriptors, and of a shard's early exit.
 
 use std::cell::Cell;
 use std::io::ErrorKind;
@@ -18,8 +18,8 @@ use crate::select::{self, Engine};
 
 const BLOCK: usize = DIRECT_ALIGN_BYTES;
 
-/// More reads in one turn than a ring has places for submissions and completions are all answered,
-/// each with its own bytes.
+/// More reads in one turn than the submission and completion queues hold all complete with the
+/// right data.
 #[test]
 fn more_reads_at_once_than_a_ring_holds() {
     const BLOCKS: u64 = 16;
@@ -53,8 +53,7 @@ fn more_reads_at_once_than_a_ring_holds() {
     });
 }
 
-/// More streams that have something to read at once than there are lent buffers all get their
-/// bytes.
+/// Every stream receives its data, even when more are readable than there are provided buffers.
 #[test]
 fn more_readable_streams_than_provided_buffers() {
     crate::process::raise_open_files_limit();
@@ -94,11 +93,11 @@ fn more_readable_streams_than_provided_buffers() {
     });
 }
 
-/// Names the engine to a copy of this test process that may spoil its own descriptor limit.
+/// Passes the engine name to a child test process, which is free to lower its descriptor limit.
 const CHILD: &str = "RINGBOLT_IO_TEST_DESCRIPTORS";
 
-/// Out of descriptors, accept gives an error; the connection is not lost, and is accepted once
-/// there is room.
+/// Without free descriptors, accept fails with EMFILE. The connection is not lost and is accepted
+/// once descriptors are available.
 #[test]
 fn accept_out_of_descriptors() {
     if let Ok(name) = std::env::var(CHILD) {
@@ -111,8 +110,12 @@ fn accept_out_of_descriptors() {
                 .env(CHILD, name)
                 .output()
                 .unwrap();
-            let told = String::from_utf8_lossy(&child.stdout);
-            assert!(told.contains("1 passed"), "{told}{}", String::from_utf8_lossy(&child.stderr));
+            let stdout = String::from_utf8_lossy(&child.stdout);
+            assert!(
+                stdout.contains("1 passed"),
+                "{stdout}{}",
+                String::from_utf8_lossy(&child.stderr)
+            );
         }
     }
 }
@@ -143,8 +146,8 @@ fn accept_without_descriptors(engine: Engine) {
     });
 }
 
-/// A shard that ends while everything is in flight: writes still reach their file, sockets are
-/// closed, their files removed, and the end does not hang.
+/// A shard can be dropped with operations of every kind in flight. Writes still reach their file,
+/// sockets are closed, socket files are removed, and the drop does not hang.
 #[test]
 fn a_shard_that_ends_early_leaves_nothing_behind() {
     for engine in engines() {
@@ -187,7 +190,7 @@ fn a_shard_that_ends_early_leaves_nothing_behind() {
         assert_eq!(written.len(), 8 * BLOCK);
         assert!(written.iter().all(|byte| *byte == 9));
         assert!(!socket.exists());
-        // The other end finds what was sent, and then the end or a reset.
+        // The remote end reads the data sent so far, then EOF or a reset.
         let mut remote = remote;
         let mut sink = Vec::new();
         let ended = std::io::Read::read_to_end(&mut remote, &mut sink);

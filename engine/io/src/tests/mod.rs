@@ -1,4 +1,4 @@
-//! One suite over every driver of the real world: what a task sees must not depend on the driver.
+//! Tests that run on both real drivers: a task must observe the same behaviour on each.
 
 mod files;
 mod iowait;
@@ -17,12 +17,12 @@ use crate::select::{self, Engine};
 
 const SEED: u64 = 0x5eed;
 
-/// The drivers that run here.
+/// The drivers under test.
 fn engines() -> Vec<Engine> {
     vec![Engine::Epoll, Engine::Uring]
 }
 
-/// Runs a test once over each driver, each on a thread of its own with a directory of its own.
+/// Runs a test once per driver, each time on a new thread and in a new directory.
 fn on_each_driver<F, T>(test: F)
 where
     F: Fn(Io, Rc<PathBuf>) -> T + Clone + Send + 'static,
@@ -34,7 +34,7 @@ where
     }
 }
 
-/// Runs a test over one driver on the calling thread.
+/// Runs a test with one driver on the calling thread.
 fn on_driver<F, T>(engine: Engine, test: F)
 where
     F: Fn(Io, Rc<PathBuf>) -> T,
@@ -47,8 +47,8 @@ where
     executor.run(test(executor.io(), path));
 }
 
-/// A fresh directory that goes with the test. Under the build's target directory: it must lie on
-/// a real file system, which /tmp often is not.
+/// A temporary directory, removed on drop. It is under the build's target directory because the
+/// tests need a disk-backed file system, which /tmp often is not.
 struct Directory(PathBuf);
 
 impl Directory {

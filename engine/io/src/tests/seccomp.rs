@@ -1,4 +1,5 @@
-//! Where io_uring is refused: a seccomp filter on the test's own thread answers for the kernel.
+//! Tests of driver selection when io_uring is unavailable, which a seccomp filter on the test's
+//! thread simulates.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,15 +13,15 @@ use crate::exec::Executor;
 use crate::net::{Address, ListenOptions};
 use crate::select::{self, Engine};
 
-/// One instruction of a seccomp filter.
+/// Builds one BPF instruction of a seccomp filter.
 pub(super) fn instruction(code: u32, jump: (u8, u8), k: u32) -> libc::sock_filter {
     libc::sock_filter { code: u16::try_from(code).unwrap(), jt: jump.0, jf: jump.1, k }
 }
 
-/// Makes `io_uring_setup` of the calling thread, and of threads it starts, fail with `error`.
+/// Makes `io_uring_setup` fail with `error` on the calling thread and the threads it spawns.
 fn refuse_io_uring(error: u16) {
     let number = u32::try_from(libc::SYS_io_uring_setup).unwrap();
-    // The call's number is the first field of seccomp_data.
+    // The system call number is the first field of `seccomp_data`.
     install_filter(&[
         instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, (0, 0), 0),
         instruction(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, (0, 1), number),
@@ -33,15 +34,15 @@ fn refuse_io_uring(error: u16) {
     ]);
 }
 
-/// Puts a seccomp filter on the calling thread and on threads it starts.
+/// Installs a seccomp filter on the calling thread and the threads it spawns.
 pub(super) fn install_filter(program: &[libc::sock_filter]) {
     let filter = libc::sock_fprog {
         len: u16::try_from(program.len()).unwrap(),
         filter: program.as_ptr().cast_mut(),
     };
-    // SAFETY: `filter` and the program it points to live until both calls have returned; the
-    // kernel copies them.
-    // JUSTIFICATION: no safe crate of ours installs seccomp filters.
+    // SAFETY: `filter` and the program it points to live until both calls have returned; the kernel
+    // copies them.
+    // JUSTIFICATION: none of our dependencies has a safe way to install a seccomp filter.
     let codes = unsafe {
         let privileges = libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1u64, 0u64, 0u64, 0u64);
         let mode = u64::from(libc::SECCOMP_MODE_FILTER);
@@ -59,12 +60,12 @@ fn with_io_uring_refused(error: i32, test: fn()) {
     thread.join().expect("the test passes");
 }
 
-/// The filter of this test, or the setting of a machine that refuses it anyway.
+/// Accepts this test's filter as the cause, or the sysctl on a machine that disables io_uring.
 fn names_the_cause(text: &str) -> bool {
     text.contains("seccomp") || text.contains("io_uring_disabled")
 }
 
-/// `auto` falls back to epoll, says why, and everything works: files, bulk, sockets, timers.
+/// `auto` falls back to epoll and gives the reason. Files, bulk jobs, sockets and timers work.
 #[test]
 fn auto_falls_back_to_a_working_epoll() {
     with_io_uring_refused(libc::EPERM, || {
@@ -92,7 +93,7 @@ fn auto_falls_back_to_a_working_epoll() {
     });
 }
 
-/// `uring` is a hard error there, which names the cause and the remedy.
+/// `uring` fails with an error that names the cause and the remedy.
 #[test]
 fn uring_names_cause_and_remedy() {
     for error in [libc::EPERM, libc::ENOSYS] {

@@ -1,4 +1,4 @@
-//! Tasks, timers, and mailboxes between the threads of two shards.
+//! Tests of task scheduling, timers, and mailboxes between shard threads.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -11,7 +11,7 @@ use crate::mailbox::{SendError, Sender, mailbox};
 use crate::net::{Address, Detached, ListenOptions};
 use crate::select;
 
-/// Timers fire in their order, none early, and a dropped one not at all.
+/// Timers fire in deadline order and never early, and a timeout ends a future that stays pending.
 #[test]
 fn timers_fire_in_order_and_not_early() {
     on_each_driver(|io, _| async move {
@@ -37,7 +37,7 @@ fn timers_fire_in_order_and_not_early() {
     });
 }
 
-/// A task that does a long job in pieces does not go on before answers and timers had their turn.
+/// A task that calls `yield_background` resumes only after completions and timers were processed.
 #[test]
 fn a_background_yield_polls_the_driver() {
     on_each_driver(|io, _| async move {
@@ -52,7 +52,7 @@ fn a_background_yield_polls_the_driver() {
             io.yield_background().await;
             slices += 1;
         }
-        assert!(slices < 10, "{slices} pieces before a timer that was due");
+        assert!(slices < 10, "{slices} slices before a timer that was due");
         task.await;
     });
 }
@@ -62,7 +62,7 @@ fn burn(time: Duration) {
     while begun.elapsed() < time {}
 }
 
-/// Whoever is woken waited for a piece of every long job, at each step of its way.
+/// A woken foreground task must not wait for a time slice of every background task.
 #[test]
 fn background_tasks_do_not_delay_foreground_tasks() {
     const JOBS: usize = 60;
@@ -82,11 +82,11 @@ fn background_tasks_do_not_delay_foreground_tasks() {
             })
             .collect();
         let (there, back) = (Rc::new(Notify::default()), Rc::new(Notify::default()));
-        let (ping, answer) = (there.clone(), back.clone());
+        let (ping, pong) = (there.clone(), back.clone());
         let echo = io.spawn("echo", async move {
             for _ in 0..ROUNDS {
                 ping.notified().await;
-                answer.notify();
+                pong.notify();
             }
         });
         for _ in 0..ROUNDS {
@@ -95,7 +95,7 @@ fn background_tasks_do_not_delay_foreground_tasks() {
         }
         stop.set(true);
         let slices = slices.get();
-        assert!(slices < 2 * ROUNDS * JOBS / 4, "{slices} pieces in {ROUNDS} rounds");
+        assert!(slices < 2 * ROUNDS * JOBS / 4, "{slices} slices in {ROUNDS} rounds");
         echo.await;
         for job in jobs {
             job.await;
@@ -103,7 +103,8 @@ fn background_tasks_do_not_delay_foreground_tasks() {
     });
 }
 
-/// A shard that always had something else to do gave all long jobs together one piece in a turn.
+/// On a shard that is always busy, background tasks share CPU time with the foreground tasks
+/// instead of getting only one time slice per turn in total.
 #[test]
 fn background_tasks_get_half_of_a_busy_shard() {
     const JOBS: usize = 20;
@@ -137,16 +138,16 @@ fn background_tasks_get_half_of_a_busy_shard() {
             job.await;
         }
         stop.set(true);
-        // Each turn has about five polls of the others.
+        // Each turn polls the busy tasks about five times.
         let polls = polls.get();
-        assert!(polls < 5 * JOBS * SLICES / 2, "{polls} polls of the others meanwhile");
+        assert!(polls < 5 * JOBS * SLICES / 2, "{polls} foreground polls meanwhile");
         for one in busy {
             one.await;
         }
     });
 }
 
-/// 10 000 tasks that sleep, yield and end are all run, and leave nothing behind.
+/// 10 000 tasks that sleep and yield all run to completion.
 #[test]
 fn ten_thousand_tasks() {
     on_each_driver(|io, _| async move {
@@ -168,8 +169,8 @@ fn ten_thousand_tasks() {
     });
 }
 
-/// 100 000 values go to another thread and come back through mailboxes of four, in order: a full
-/// mailbox makes the sender wait, and no wake-up is lost whichever side sleeps.
+/// 100 000 values make a round trip to another thread through tiny mailboxes and stay in order. A
+/// full mailbox blocks the sender, and no wakeup is lost, whichever side is parked.
 #[test]
 fn mailboxes_between_threads_keep_order_under_backpressure() {
     const COUNT: u64 = 100_000;
@@ -196,7 +197,7 @@ fn mailboxes_between_threads_keep_order_under_backpressure() {
         let executor = Executor::new(select::driver(engine, SEED).unwrap().0);
         let io = executor.io();
         executor.run(async move {
-            let (back, answers) = mailbox::<u64>(&io, 4);
+            let (back, echoes) = mailbox::<u64>(&io, 4);
             let sender = io.clone();
             let sending = io.spawn("sender", async move {
                 for value in 0..COUNT {
@@ -204,7 +205,7 @@ fn mailboxes_between_threads_keep_order_under_backpressure() {
                 }
             });
             for expected in 1..COUNT {
-                assert_eq!(answers.receive().await, Some(expected));
+                assert_eq!(echoes.receive().await, Some(expected));
             }
             sending.await;
         });
@@ -212,7 +213,7 @@ fn mailboxes_between_threads_keep_order_under_backpressure() {
     }
 }
 
-/// A full mailbox gives the value back; one whose receiver has gone says so.
+/// A send to a full or closed mailbox fails and returns the value.
 #[test]
 fn full_and_closed_mailboxes() {
     on_each_driver(|io, _| async move {
@@ -226,31 +227,30 @@ fn full_and_closed_mailboxes() {
     });
 }
 
-/// A shard that waits for nothing but mail is woken by a thread that is no shard.
+/// A thread without an executor can wake a shard that is waiting only on a mailbox.
 #[test]
 fn a_plain_thread_wakes_a_parked_shard() {
     on_each_driver(|io, _| async move {
         let (sender, receiver) = mailbox::<u32>(&io, 1);
-        let (tell, told) = std::sync::mpsc::channel();
+        let (ack, acks) = std::sync::mpsc::channel();
         let thread = std::thread::spawn(move || {
             for value in 0..20 {
                 std::thread::sleep(Duration::from_millis(1));
                 sender.try_send(value).unwrap();
-                // However late this machine runs the shard: it was woken, or it never will be.
-                told.recv_timeout(Duration::from_secs(60)).expect("the shard was woken");
+                // The timeout is long enough that only a lost wakeup, not a slow machine, hits it.
+                acks.recv_timeout(Duration::from_secs(60)).expect("the shard was woken");
             }
         });
         for expected in 0..20 {
             assert_eq!(receiver.receive().await, Some(expected));
-            tell.send(()).unwrap();
+            ack.send(()).unwrap();
         }
         assert_eq!(receiver.receive().await, None);
         thread.join().unwrap();
     });
 }
 
-/// Batches go to another thread and come back whole and in order; what finds no room stays with
-/// its sender.
+/// Batches reach another thread complete and in order. Values that do not fit stay with the sender.
 #[test]
 fn batches_between_threads_keep_order() {
     const COUNT: u64 = 50_000;
@@ -288,7 +288,8 @@ fn batches_between_threads_keep_order() {
     }
 }
 
-/// A connection accepted on one shard is served by another; one that was read from stays.
+/// A connection accepted on one shard can be served by another. With io_uring, a stream that has
+/// been read cannot be detached.
 #[test]
 fn an_untouched_stream_moves_to_another_shard() {
     for (from, to) in engines().into_iter().zip(engines().into_iter().rev()) {
@@ -318,7 +319,7 @@ fn an_untouched_stream_moves_to_another_shard() {
             let shared = stream.clone();
             let stream = stream.detach().expect_err("it has a clone");
             drop(shared);
-            sender.try_send(stream.detach().ok().expect("nobody has used it")).unwrap();
+            sender.try_send(stream.detach().ok().expect("the stream is unused")).unwrap();
             assert_eq!(client.read(Vec::new()).await.1, b"echo");
             let other = io.connect(listener.address()).await.unwrap();
             let (used, _) = listener.accept().await.unwrap();

@@ -1,4 +1,5 @@
-//! Sockets: streams in both directions, ends and resets, cancelled waits, listeners of each kind.
+//! Socket tests: transfers in both directions, EOF and resets, cancellation, and all listener
+//! types.
 
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -51,7 +52,7 @@ async fn write_in_slices(stream: &Stream, bytes: &Bytes) {
     }
 }
 
-/// 20 MB each way at the same time arrive whole and in order, over each kind of socket.
+/// 20 MB sent in each direction at once arrive complete and in order on every type of socket.
 #[test]
 fn big_transfers_both_ways() {
     on_each_driver(|io, directory| async move {
@@ -92,7 +93,7 @@ fn big_transfers_both_ways() {
     });
 }
 
-/// After the peer has closed its sending half we read the end, and it still hears us.
+/// After the client shuts down its sending half, the server reads EOF and can still send to it.
 #[test]
 fn a_half_closed_client_still_receives() {
     on_each_driver(|io, directory| async move {
@@ -102,9 +103,9 @@ fn a_half_closed_client_still_receives() {
             let mut stream = UnixStream::connect(path).unwrap();
             stream.write_all(b"question").unwrap();
             stream.shutdown(std::net::Shutdown::Write).unwrap();
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).unwrap();
-            answer
+            let mut response = String::new();
+            stream.read_to_string(&mut response).unwrap();
+            response
         });
         let (stream, client) = listener.accept().await.unwrap();
         let (process, user, group) = client.credentials.unwrap();
@@ -118,12 +119,12 @@ fn a_half_closed_client_still_receives() {
     });
 }
 
-/// A peer that resets ends the read with an error or the end, and writes fail soon.
+/// After a reset, the read fails with `ConnectionReset` and the next write fails too.
 #[test]
 fn a_connection_reset_is_reported() {
     on_each_driver(|io, _| async move {
         let (client, server) = pair(&io, &local()).await;
-        // Unread bytes at close make the kernel send a reset.
+        // Closing a socket with unread data makes the kernel send a reset.
         server.write(vec![Bytes::from_static(b"unread")]).await.unwrap();
         let (count, _) = client.read(Vec::new()).await;
         assert_eq!(count.unwrap(), 6);
@@ -141,7 +142,7 @@ fn a_connection_reset_is_reported() {
     });
 }
 
-/// A read that was given up does not swallow the bytes that come later.
+/// A cancelled read does not consume data that arrives later.
 #[test]
 fn a_cancelled_read_loses_nothing() {
     on_each_driver(|io, _| async move {
@@ -172,7 +173,7 @@ fn a_cancelled_read_loses_nothing() {
     });
 }
 
-/// Our own shutdown ends a pending read, and the peer sees the end.
+/// A local shutdown ends a pending read, and the remote side reads EOF.
 #[test]
 fn shutdown_ends_both_sides() {
     on_each_driver(|io, directory| async move {
@@ -190,7 +191,7 @@ fn shutdown_ends_both_sides() {
     });
 }
 
-/// A receiver that does not read stops the sender; when it reads everything arrives.
+/// A receiver that does not read blocks the sender. Once it reads, all data arrives.
 #[test]
 fn a_slow_reader_blocks_the_writer() {
     on_each_driver(|io, directory| async move {
@@ -207,7 +208,7 @@ fn a_slow_reader_blocks_the_writer() {
     });
 }
 
-/// A socket file is made with the mode asked for, and removed with its listener.
+/// A socket file gets the requested mode and is removed when its listener is dropped.
 #[test]
 fn socket_files_get_their_mode_and_are_removed() {
     on_each_driver(|io, directory| async move {
@@ -227,8 +228,8 @@ fn socket_files_get_their_mode_and_are_removed() {
     });
 }
 
-/// A socket file that nobody listens on is replaced. A live one is not, nor a file of another
-/// kind; a file that somebody else put in our place stays when we close.
+/// A stale socket file is replaced, but a live socket or a regular file is not. A listener does not
+/// remove a file that has replaced its own.
 #[test]
 fn stale_sockets_are_replaced_live_ones_not() {
     on_each_driver(|io, directory| async move {
@@ -253,7 +254,8 @@ fn stale_sockets_are_replaced_live_ones_not() {
     });
 }
 
-/// A port in use is an error, unless both sides share it; nobody there is a refusal.
+/// Binding a port in use fails unless both listeners set SO_REUSEPORT. Connecting to an address
+/// without a listener fails.
 #[test]
 fn ports_in_use_and_refused() {
     on_each_driver(|io, directory| async move {
@@ -272,7 +274,7 @@ fn ports_in_use_and_refused() {
     });
 }
 
-/// An accept that was given up takes no connection with it.
+/// A cancelled accept does not consume a later connection.
 #[test]
 fn a_cancelled_accept_loses_no_connection() {
     on_each_driver(|io, directory| async move {

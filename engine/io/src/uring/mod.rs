@@ -1,14 +1,15 @@
-//! The io_uring driver: one ring per shard, entered once per turn, and at once for a durable write.
+//! The io_uring driver. Each shard has one ring and enters the kernel once per turn. Durable writes
+//! and large sends are submitted immediately.
 //!
 //! ```text
-//! submit ─┬─ disk op ─────────► flight on the ring
-//!         ├─ send ────────────► its stream; one message per stream and turn
-//!         ├─ receive, accept ─► served from what a flight brought (of receives a multishot one)
-//!         └─ control call ────► helper thread ──► answers ──► wake line (eventfd, polled by ring)
-//! park: parcels ──► enter ──► completions ──► serve what they touched ──► answers
+//! submit ─┬─ disk op ─────────► request on the ring
+//!         ├─ send ────────────► queued on its stream; one batch per stream and turn
+//!         ├─ receive, accept ─► served from the socket's inbox, which a request fills
+//!         └─ fs call ─────────► helper thread ──► completions ──► wakeup (eventfd, ring poll)
+//! park: queue send batches ──► enter ──► reap CQEs ──► serve the affected sockets ──► completions
 //! ```
-//! It needs the features of Linux 6.1, all or nothing: single issuer, deferred task work, multishot
-//! receives, rings of lent buffers.
+//! The driver requires all of these Linux 6.1 features: single issuer, deferred task work,
+//! multishot receive and provided buffer rings.
 
 mod buffers;
 mod request;
@@ -39,7 +40,7 @@ pub(crate) use ring::SetupError;
 use ring::{Completion, Ring};
 use sockets::{ConnectState, ListenerState, StreamState};
 
-/// The driver. Lives on its shard's thread.
+/// The io_uring implementation of [`Driver`]. It is used only on its shard's thread.
 pub struct Uring {
     waker: RemoteWaker,
     random: SeededRng,
@@ -48,17 +49,17 @@ pub struct Uring {
 }
 
 struct State {
-    /// Dropped first: it drains what is in flight. The lent buffers follow.
+    /// Must precede `buffers`: dropping the ring drains the requests that may still use them.
     ring: Ring,
     buffers: BufferRing,
     handles: Handles<Entry>,
-    /// Where the ops wait that `cancel` may name.
+    /// The socket that each cancellable op is waiting on.
     waiting: HashMap<Token, HandleId>,
-    /// Streams that have something to send and nothing in flight.
+    /// Streams that have queued sends and no send in flight.
     senders: Vec<HandleId>,
-    /// Sockets whose completions this visit has seen.
+    /// Sockets that got a completion in the current `process_completions`.
     touched: Vec<HandleId>,
-    /// Empty parcels with their allocations.
+    /// Empty send batches, kept to reuse their allocations.
     spare_batches: Vec<SendBatch>,
     reaped: Vec<Completion>,
     ready: Vec<(Token, Done)>,
@@ -68,13 +69,13 @@ struct State {
 type Entry = handles::Entry<StreamState, ListenerState, ConnectState>;
 
 impl Uring {
-    /// A driver on the calling thread; only this thread may use it.
+    /// Creates a driver that only the calling thread may use.
     pub(crate) fn new(seed: u64) -> Result<Uring, SetupError> {
-        let refused = |step| move |error| SetupError { step, error };
+        let setup_error = |step| move |error| SetupError { step, error };
         let mut ring = Ring::new()?;
         let buffers = BufferRing::register(ring.uring())
-            .map_err(refused("io_uring_register of a buffer ring"))?;
-        let wakeup = Wakeup::new().map_err(refused("eventfd"))?;
+            .map_err(setup_error("io_uring_register of a buffer ring"))?;
+        let wakeup = Wakeup::new().map_err(setup_error("eventfd"))?;
         ring.queue(Request::Wake { wakeup: wakeup.clone() });
         let helpers = Helpers::new(wakeup);
         let waker = helpers.remote_waker();
@@ -193,7 +194,8 @@ impl State {
                         WriteRequest { token, file, buffer, offset, durability, written: 0 };
                     self.ring.queue(Request::Write(writing));
                     if durability == Durability::Disk {
-                        // The device works while the rest of the turn does.
+                        // Submit now, so that the device works in parallel with the rest of the
+                        // turn.
                         self.ring.submit();
                     }
                 }
@@ -236,12 +238,12 @@ impl State {
             Some(Entry::File(file)) => self.helpers.close_file(file),
             Some(Entry::Stream(stream)) => self.close_stream(stream),
             Some(Entry::Listener(listener)) => self.close_listener(listener),
-            Some(Entry::Connecting(_)) => unreachable!("a connection has no handle before it is"),
+            Some(Entry::Connecting(_)) => unreachable!("a connecting socket's handle is private"),
             None => {}
         }
     }
 
-    /// Takes every completion there is and serves what they touched.
+    /// Reaps all available CQEs, then serves the ops that wait on the affected sockets.
     fn process_completions(&mut self) {
         loop {
             let mut reaped = std::mem::take(&mut self.reaped);
@@ -265,7 +267,7 @@ impl State {
         }
     }
 
-    /// One of several completions of a multishot flight.
+    /// Handles a completion of a multishot request that remains active.
     fn on_multishot_completion(&mut self, completion: &Completion) {
         match self.ring.request(completion) {
             Request::Receive { handle, .. } => {
@@ -277,11 +279,11 @@ impl State {
                 self.accepted(handle, completion);
             }
             Request::Wake { .. } => {}
-            _ => unreachable!("only multishot flights have more completions"),
+            _ => unreachable!("only multishot requests have more completions"),
         }
     }
 
-    /// The last completion of a flight.
+    /// Handles the last completion of a request and releases the request.
     fn on_final_completion(&mut self, completion: &Completion) {
         match self.ring.finish(completion) {
             Request::Write(writing) => self.written(writing, completion.result()),
@@ -302,8 +304,8 @@ impl State {
         }
     }
 
-    /// After a short write the rest is tried once, only to learn the system's reason (a full disk
-    /// is short first); it is an error in any case (D4).
+    /// Handles the result of a write. A short write is always an error (D4). The remainder is tried
+    /// once, only to obtain the errno: a full disk first shows as a short write.
     fn written(&mut self, mut writing: WriteRequest, result: io::Result<usize>) {
         let wanted = writing.buffer.len();
         let first = writing.written == 0;
@@ -324,7 +326,8 @@ impl State {
         self.complete(writing.token, Done::Written(result, writing.buffer));
     }
 
-    /// A read goes on until it is full or at the end; a count off the block is the end.
+    /// Handles the result of a read, which continues until the buffer is full or the file ends. An
+    /// unaligned count means end of file.
     fn read(&mut self, mut reading: ReadRequest, result: io::Result<usize>) {
         let again = match result {
             Ok(count) => {
@@ -343,7 +346,7 @@ impl State {
     }
 }
 
-/// A kernel worker was interrupted before it began.
+/// Whether the request was interrupted before it did anything and can be resubmitted.
 fn is_interrupted(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN))
 }

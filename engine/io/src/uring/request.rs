@@ -1,4 +1,4 @@
-//! Operations in the kernel, with all the memory and descriptors they use.
+//! io_uring requests, which own the memory and descriptors that the kernel uses for them.
 
 use std::collections::VecDeque;
 use std::os::fd::AsRawFd;
@@ -18,8 +18,8 @@ use crate::limits::SEND_SLICES_MAX;
 use crate::system::files::{SharedFile, write_flags};
 use crate::system::wake::Wakeup;
 
-/// One operation in the kernel. Everything an SQE points to lies on the heap behind these fields,
-/// so a flight may be moved while it is in the air.
+/// One request in flight. Everything its SQE points to is in heap allocations owned by these
+/// fields, so the value itself can be moved.
 pub(super) enum Request {
     Write(WriteRequest),
     Read(ReadRequest),
@@ -36,7 +36,7 @@ pub(super) enum Request {
         handle: HandleId,
         socket: Rc<Socket>,
     },
-    /// Multishot, into lent buffers.
+    /// A multishot receive into provided buffers.
     Receive {
         handle: HandleId,
         socket: Rc<Socket>,
@@ -46,7 +46,7 @@ pub(super) enum Request {
         socket: Rc<Socket>,
         batch: SendBatch,
     },
-    /// Multishot poll of the wake line.
+    /// A multishot poll of the wakeup eventfd.
     Wake {
         wakeup: Arc<Wakeup>,
     },
@@ -58,7 +58,7 @@ pub(super) struct WriteRequest {
     pub(super) buffer: AlignedBuffer,
     pub(super) offset: u64,
     pub(super) durability: Durability,
-    /// Bytes written by an earlier, short try.
+    /// Bytes written by an earlier short write.
     pub(super) written: usize,
 }
 
@@ -67,17 +67,17 @@ pub(super) struct ReadRequest {
     pub(super) file: SharedFile,
     pub(super) buffer: AlignedBuffer,
     pub(super) offset: u64,
-    /// Bytes read by earlier tries.
+    /// Bytes read by earlier attempts.
     pub(super) filled: usize,
 }
 
-/// Bytes of one send of a task.
+/// The unsent bytes of one `Op::Send`.
 pub(super) struct PendingSend {
     pub(super) token: Token,
     pub(super) buffers: VecDeque<Bytes>,
 }
 
-/// What one stream sends in one turn: the first bytes of its sends, as one message.
+/// The oldest pending sends of one stream, combined into a single system call per turn.
 #[derive(Default)]
 pub(super) struct SendBatch {
     pub(super) sends: VecDeque<PendingSend>,
@@ -86,7 +86,7 @@ pub(super) struct SendBatch {
 }
 
 impl Request {
-    /// The submission of this flight. It points into memory that `self` owns (R1).
+    /// Builds the SQE for this request. It points into memory that `self` owns (R1).
     pub(super) fn entry(&mut self) -> squeue::Entry {
         match self {
             Request::Write(writing) => {
@@ -111,8 +111,8 @@ impl Request {
                 opcode::Connect::new(fd(socket), target.as_ptr().cast(), target.len()).build()
             }
             Request::Accept { socket, .. } => {
-                // One at a time: many at once would take the last descriptors of the process, and
-                // the log could not open its next segment.
+                // Not multishot: a burst of accepts could use up the process's file descriptors,
+                // and the WAL could then not open its next segment.
                 let no_address = ptr::null_mut();
                 let accept = opcode::Accept::new(fd(socket), no_address, ptr::null_mut());
                 accept.flags(libc::SOCK_CLOEXEC).build()
@@ -128,14 +128,15 @@ impl Request {
         }
     }
 
-    /// Whether it ends in bounded time without being cancelled.
+    /// Whether this is disk I/O, which completes in bounded time without being cancelled.
     pub(super) fn is_disk_io(&self) -> bool {
         matches!(self, Request::Write(_) | Request::Read(_) | Request::Sync { .. })
     }
 }
 
 impl SendBatch {
-    /// MSG_WAITALL: the kernel goes on after a partial send, without a turn of ours in between.
+    /// Builds the SQE. With MSG_WAITALL the kernel continues after a partial send by itself,
+    /// without a round trip through the driver.
     fn entry(&mut self, socket: &Rc<Socket>) -> squeue::Entry {
         let flags = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
         let mut slices = self.sends.iter().flat_map(|send| &send.buffers);
@@ -157,7 +158,8 @@ impl SendBatch {
         opcode::SendMsg::new(fd(socket), ptr::from_ref(&**header)).flags(flags).build()
     }
 
-    /// Takes off what was sent; the sends that are whole, in their order.
+    /// Removes the first `sent` bytes. Returns the tokens of the sends that are now complete, in
+    /// order.
     pub(super) fn advance(&mut self, mut sent: usize) -> Vec<Token> {
         let mut whole = Vec::new();
         while let Some(send) = self.sends.front_mut() {
@@ -177,7 +179,7 @@ impl SendBatch {
 }
 
 fn empty_header() -> libc::msghdr {
-    // SAFETY: zero is a valid value of each field: null pointers and counts.
+    // SAFETY: zero is a valid value for every field: they are pointers and integers.
     // JUSTIFICATION: the struct has private padding and no constructor.
     unsafe { std::mem::zeroed() }
 }
@@ -190,7 +192,7 @@ fn offset_after(offset: u64, count: usize) -> u64 {
     offset.saturating_add(u64::try_from(count).unwrap_or(u64::MAX))
 }
 
-/// The system cuts a longer operation at 2 GiB anyhow; it then counts as short.
+/// Saturates: the kernel caps an operation at 2 GiB anyway, and the result then counts as short.
 fn length(len: usize) -> u32 {
     u32::try_from(len).unwrap_or(u32::MAX)
 }
@@ -199,7 +201,8 @@ fn length(len: usize) -> u32 {
 mod tests {
     use super::*;
 
-    /// Partial sends end exactly the sends they cover, inside and between slices.
+    /// A partial send completes exactly the sends it covers, whether it ends inside a slice or
+    /// between two.
     #[test]
     fn a_batch_advances_across_slices_and_sends() {
         let send = |token, parts: &[&'static str]| PendingSend {

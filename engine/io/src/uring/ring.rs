@@ -1,12 +1,12 @@
-//! One io_uring: set-up, submissions that own their memory, completions.
+//! A safe wrapper around one io_uring: setup, submissions that own their memory, and completions.
 //!
 //! ```text
-//! launch(flight) ─► slab + SQE ─► enter ─► CQE ─► reap ─► land(CQE) ─► flight, with its memory
+//! queue(request) ─► slab + SQE ─► enter ─► CQE ─► reap ─► finish(CQE) ─► request and its memory
 //! ```
-//! - R1 An SQE points only into heap memory that its flight owns, and the flight stays in the slab
-//!   until its last CQE: no memory the kernel uses is freed early.
-//! - R2 The descriptor in an SQE stays open until its last CQE, because its flight holds it.
-//! - R3 The ring is dropped only when no flight is left (`drain`).
+//! - R1 An SQE points only into heap memory that its request owns, and the request stays in the
+//!   slab until its last CQE. Memory that the kernel uses is therefore never freed early.
+//! - R2 The descriptor in an SQE stays open until the last CQE, because the request holds it.
+//! - R3 The ring is dropped only when no request is left in flight (`drain`).
 
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
@@ -19,27 +19,27 @@ use super::request::Request;
 use crate::limits::{RING_COMPLETIONS, RING_SUBMISSIONS};
 use crate::system::clock::NO_WAIT;
 
-/// User data of submissions whose completion nobody waits for. No slab index gets there.
+/// The user data of submissions whose completion is ignored. No slab index is this large.
 const IGNORED: u64 = u64::MAX;
 
-/// Why a ring could not be had: which step the system refused, and how.
+/// Why io_uring could not be set up: the step that failed and its error.
 #[derive(Debug)]
 pub(crate) struct SetupError {
     pub(crate) step: &'static str,
     pub(crate) error: io::Error,
 }
 
-/// One completion.
+/// A copy of one CQE.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Completion {
     pub(super) request: usize,
-    /// What the system call would have returned, or minus the error number.
+    /// The return value of the equivalent system call, or the negated errno.
     result: i32,
     flags: u32,
 }
 
 impl Completion {
-    /// The result as the standard library tells it.
+    /// Converts the raw result to an `io::Result`.
     pub(super) fn result(&self) -> io::Result<usize> {
         match usize::try_from(self.result) {
             Ok(count) => Ok(count),
@@ -47,27 +47,27 @@ impl Completion {
         }
     }
 
-    /// Whether the same flight gives more completions.
+    /// Whether the same request will produce more completions (multishot).
     pub(super) fn more(&self) -> bool {
         cqueue::more(self.flags)
     }
 
-    /// The lent buffer that the data is in.
+    /// The id of the provided buffer that holds the received data.
     pub(super) fn buffer(&self) -> Option<u16> {
         cqueue::buffer_select(self.flags)
     }
 }
 
-/// The ring and what is in flight on it.
+/// An io_uring and its requests in flight.
 pub(super) struct Ring {
     uring: IoUring,
     requests: Slab<Request>,
-    /// Completions taken from the kernel to make room, not handed out yet.
+    /// Completions already taken from the completion queue but not yet returned by `reap`.
     backlog: Vec<Completion>,
 }
 
 impl Ring {
-    /// A ring with the features of Linux 6.1, or which step was refused.
+    /// Sets up a ring and checks that it has the required Linux 6.1 features.
     pub(super) fn new() -> Result<Ring, SetupError> {
         let uring = IoUring::builder()
             .setup_single_issuer()
@@ -106,7 +106,7 @@ impl Ring {
         if !needed.iter().all(|code| probe.is_supported(*code)) {
             return Err(missing("one of the operations of Linux 6.1"));
         }
-        // Of the three calls this one may be forbidden alone.
+        // A seccomp filter can forbid `io_uring_enter` while it allows setup and register.
         uring.submit().map_err(|error| SetupError { step: "io_uring_enter", error })?;
         Ok(Ring { uring, requests: Slab::with_capacity(256), backlog: Vec::new() })
     }
@@ -115,7 +115,7 @@ impl Ring {
         &self.uring
     }
 
-    /// Submits a flight with the next `enter`; gives its index.
+    /// Queues a request for the next `enter` and returns its index.
     pub(super) fn queue(&mut self, request: Request) -> usize {
         let slot = self.requests.vacant_entry();
         let index = slot.key();
@@ -124,40 +124,43 @@ impl Ring {
         index
     }
 
-    /// Asks the kernel to end a flight early; it lands all the same.
+    /// Asks the kernel to cancel a request. The request still gets its final completion.
     pub(super) fn cancel(&mut self, index: usize) {
-        assert!(self.requests.contains(index), "only what is in flight is cancelled");
+        assert!(self.requests.contains(index), "only a request in flight can be cancelled");
         self.push(&opcode::AsyncCancel::new(user_data(index)).build().user_data(IGNORED));
     }
 
     fn push(&mut self, entry: &squeue::Entry) {
         loop {
-            // SAFETY: R1 and R2: what the entry points to is owned by its flight.
-            // JUSTIFICATION: the kernel reads the entry's pointers behind the compiler's back.
+            // SAFETY: by R1 and R2, the request owns the memory and descriptor that the entry
+            // refers to.
+            // JUSTIFICATION: the kernel dereferences the entry's pointers, which the compiler
+            // cannot check.
             if unsafe { self.uring.submission().push(entry) }.is_ok() {
                 return;
             }
-            // Full. The kernel takes what is queued; it may first want its completions taken.
+            // The submission queue is full, so submit it. If that fails, the kernel may need the
+            // completion queue drained first.
             if let Err(error) = self.uring.submit() {
-                assert!(is_transient(&error), "io_uring_enter on a ring of ours: {error}");
+                assert!(is_transient(&error), "io_uring_enter failed unexpectedly: {error}");
                 self.take_completions();
             }
         }
     }
 
-    /// Hands over what is queued, before the next `enter` does.
+    /// Submits the queued requests now instead of at the next `enter`.
     pub(super) fn submit(&mut self) {
         if self.uring.submission().is_empty() {
             return;
         }
         if let Err(error) = self.uring.submit() {
-            assert!(is_transient(&error), "io_uring_enter on a ring of ours: {error}");
+            assert!(is_transient(&error), "io_uring_enter failed unexpectedly: {error}");
         }
     }
 
-    /// Enters the kernel once: submits what is queued, and waits until something has completed or
-    /// the time is over. With a wait of zero it only polls, and makes no call when there is
-    /// nothing to submit and nothing to collect.
+    /// Enters the kernel once: submits the queued requests and blocks until a completion arrives or
+    /// `wait` expires. A zero `wait` only polls, and skips the system call if there is nothing to
+    /// submit or collect.
     pub(super) fn enter(&mut self, wait: Option<Timespec>) {
         let wait = if self.backlog.is_empty() { wait } else { Some(NO_WAIT) };
         let result = match wait {
@@ -181,20 +184,20 @@ impl Ring {
             None => self.submit_and_wait(&types::SubmitArgs::new()),
         };
         if let Err(error) = result {
-            assert!(is_transient(&error), "io_uring_enter on a ring of ours: {error}");
+            assert!(is_transient(&error), "io_uring_enter failed unexpectedly: {error}");
         }
     }
 
-    /// Submits, and sleeps until one completion is there. A ring always has requests in flight (an
-    /// accept, the wake line), so without `IORING_ENTER_NO_IOWAIT` (Linux 6.15) the kernel accounts
-    /// an idle shard as waiting for I/O. Source: io_uring_enter(2).
+    /// Submits and blocks until there is a completion. A ring always has requests in flight (an
+    /// accept, the wakeup poll), so without `IORING_ENTER_NO_IOWAIT` (Linux 6.15) the kernel
+    /// accounts an idle shard as iowait. Source: io_uring_enter(2).
     fn submit_and_wait(&self, arguments: &types::SubmitArgs<'_, '_>) -> io::Result<usize> {
         let mut flags = EnterFlags::empty();
         flags.set(EnterFlags::NO_IOWAIT, self.uring.params().is_feature_no_iowait());
         self.uring.submitter().submit_with_args_and_flags(1, arguments, flags)
     }
 
-    /// Moves every completion there is into `reaped`.
+    /// Appends all available completions to `reaped`.
     pub(super) fn reap(&mut self, reaped: &mut Vec<Completion>) {
         self.take_completions();
         reaped.append(&mut self.backlog);
@@ -209,19 +212,19 @@ impl Ring {
         }
     }
 
-    /// The flight a completion belongs to, while it goes on.
+    /// Returns the request that a completion belongs to, leaving it in flight.
     pub(super) fn request(&self, completion: &Completion) -> &Request {
-        self.requests.get(completion.request).expect("a completion belongs to a flight")
+        self.requests.get(completion.request).expect("a completion belongs to a request in flight")
     }
 
-    /// Takes the flight of a last completion.
+    /// Removes and returns a request after its final completion.
     pub(super) fn finish(&mut self, completion: &Completion) -> Request {
-        assert!(!completion.more(), "a flight lands with its last completion");
+        assert!(!completion.more(), "a request finishes with its last completion");
         self.requests.remove(completion.request)
     }
 
-    /// Ends every flight that waits for the world, waits for those that write or read the disk,
-    /// and forgets all results (R3).
+    /// Cancels all requests except disk I/O, waits until every request has completed, and discards
+    /// the results (R3).
     pub(super) fn drain(&mut self) {
         let waiting: Vec<usize> = self
             .requests
@@ -257,19 +260,19 @@ impl Drop for Ring {
     }
 }
 
-/// Takes the descriptor that an accept gave.
+/// Takes ownership of the descriptor that an accept returned.
 pub(super) fn adopt(number: usize) -> OwnedFd {
     let number = RawFd::try_from(number).expect("the kernel gives small descriptors");
-    // SAFETY: the kernel has just made the descriptor for us; nobody else knows it.
-    // JUSTIFICATION: io_uring gives descriptors as plain numbers.
+    // SAFETY: the kernel has just created the descriptor for this accept, so it has no other owner.
+    // JUSTIFICATION: io_uring returns descriptors as plain integers.
     unsafe { OwnedFd::from_raw_fd(number) }
 }
 
-/// Errors of `io_uring_enter` that are over by the next call: a signal, the end of the wait, a
-/// full completion queue, a shortage.
+/// Whether an error of `io_uring_enter` is temporary: a signal, an expired timeout, a full
+/// completion queue or a lack of kernel resources.
 fn is_transient(error: &io::Error) -> bool {
-    let passing = [libc::EINTR, libc::ETIME, libc::EBUSY, libc::EAGAIN, libc::ENOMEM];
-    error.raw_os_error().is_some_and(|number| passing.contains(&number))
+    let transient = [libc::EINTR, libc::ETIME, libc::EBUSY, libc::EAGAIN, libc::ENOMEM];
+    error.raw_os_error().is_some_and(|number| transient.contains(&number))
 }
 
 fn missing(what: &str) -> SetupError {

@@ -1,12 +1,12 @@
-//! Sockets of the io_uring driver.
+//! Socket operations of the io_uring driver.
 //!
-//! A flight fills a stream's inbox (a multishot one) or a listener's list of arrivals; ops are
-//! served from there. Giving up an op therefore loses nothing.
+//! A multishot receive fills a stream's inbox, and an accept fills a listener's queue of arrived
+//! connections. Ops are served from those buffers, so cancelling an op loses no data.
 //!
 //! ```text
-//! arm:  Idle ──launch, somebody waits──► Armed ──inbox full: cancel──► Stopping
-//!        ▲                                 └── end, error, no buffers ──┐   │
-//!        └────────────────────────── last completion ◄─────────────────┴───┘
+//! arm:  Idle ──an op waits: queue──► Armed ──inbox full: cancel──► Stopping
+//!        ▲                             └── EOF, error, no buffers ──┐   │
+//!        └────────────────────── final completion ◄─────────────────┴───┘
 //! ```
 
 use std::collections::VecDeque;
@@ -32,7 +32,7 @@ use crate::system::sockets::{
     prepare_accepted, socket_address,
 };
 
-/// The multishot flight of a socket.
+/// The state of a socket's receive or accept request. `Armed` holds the request's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Arm {
     Idle,
@@ -44,20 +44,20 @@ enum Arm {
 pub(super) struct StreamState {
     socket: Rc<Socket>,
     arm: Arm,
-    /// Bytes that came and were not asked for yet.
+    /// Received bytes that no op has taken yet.
     inbox: Vec<u8>,
-    /// How the incoming direction ended, once it has.
+    /// The EOF or error that ended the receiving direction, if it has ended.
     ended: Option<io::Result<()>>,
     touched: bool,
     receives: VecDeque<(Token, Vec<u8>)>,
     sends: VecDeque<PendingSend>,
-    /// The flight that sends.
+    /// The index of the send request in flight.
     sending: Option<usize>,
-    /// Whether it stands in `State::senders`.
+    /// Whether the stream is listed in `State::senders`.
     queued: bool,
 }
 
-/// A bound socket.
+/// A listening socket.
 pub(super) struct ListenerState {
     socket: Rc<Socket>,
     address: Address,
@@ -68,7 +68,7 @@ pub(super) struct ListenerState {
     accepts: VecDeque<Token>,
 }
 
-/// A socket on its way.
+/// A socket whose connect is in progress.
 pub(super) struct ConnectState {
     socket: Rc<Socket>,
     token: Token,
@@ -76,7 +76,7 @@ pub(super) struct ConnectState {
 }
 
 impl State {
-    /// Serves what waits on a socket, after something has changed there.
+    /// Serves the ops that wait on a socket after it got a completion.
     pub(super) fn serve(&mut self, handle: HandleId) {
         match self.handles.get_mut(handle) {
             Some(Entry::Stream(stream)) => {
@@ -88,7 +88,7 @@ impl State {
         }
     }
 
-    /// Ends a waiting accept, connect or receive early.
+    /// Cancels a waiting accept, connect or receive.
     pub(super) fn cancel(&mut self, token: Token) {
         let Some(handle) = self.waiting.remove(&token) else { return };
         match self.handles.get_mut(handle) {
@@ -98,12 +98,12 @@ impl State {
             }
             Some(Entry::Stream(stream)) => {
                 let at = stream.receives.iter().position(|(waiting, _)| *waiting == token);
-                let at = at.expect("what waits on a stream is in its queue");
+                let at = at.expect("a waiting receive is in its stream's queue");
                 let (_, into) = stream.receives.remove(at).expect("found in the line above");
                 self.complete(token, Done::Received(Err(cancelled()), into));
             }
             Some(Entry::Connecting(connecting)) => {
-                let request = connecting.request.expect("what waits to connect is in flight");
+                let request = connecting.request.expect("a waiting connect has a request");
                 self.ring.cancel(request);
             }
             Some(Entry::File(_)) | None => unreachable!("only sockets are waited on"),
@@ -192,7 +192,7 @@ impl State {
 
     pub(super) fn connected(&mut self, handle: HandleId, result: io::Result<usize>) {
         let Some(Entry::Connecting(connecting)) = self.handles.remove(handle) else {
-            unreachable!("a connection is kept until its flight lands")
+            unreachable!("a connecting socket is kept until its request completes")
         };
         let ConnectState { socket, token, .. } = connecting;
         self.waiting.remove(&token);
@@ -200,9 +200,9 @@ impl State {
         self.complete(token, Done::Connected(result));
     }
 
-    // ---- streams: moving ----
+    // ---- streams: moving between shards ----
 
-    /// Gives up a stream that was never read or written.
+    /// Removes a stream and returns its socket, unless it has requests in flight or buffered data.
     pub(super) fn detach(&mut self, handle: HandleId) -> Option<OwnedFd> {
         let Some(Entry::Stream(stream)) = self.handles.get(handle) else { return None };
         let untouched = stream.arm == Arm::Idle
@@ -215,13 +215,13 @@ impl State {
             return None;
         }
         let Some(Entry::Stream(stream)) = self.handles.remove(handle) else {
-            unreachable!("looked at above")
+            unreachable!("checked above")
         };
-        let socket = Rc::try_unwrap(stream.socket).expect("nothing else holds it");
+        let socket = Rc::try_unwrap(stream.socket).expect("this is the only reference");
         Some(socket.into())
     }
 
-    /// Takes a socket that another driver gave up.
+    /// Takes over a socket that another driver detached.
     pub(super) fn adopt(&mut self, socket: Socket) -> io::Result<HandleId> {
         socket.set_nonblocking(false)?;
         Ok(self.add_stream(Rc::new(socket)))
@@ -268,12 +268,13 @@ impl State {
                 }
                 (Ok(_), _) => stream.ended = Some(Ok(())),
                 (Err(error), _) => match error.raw_os_error() {
-                    // No buffer was left, or we stopped it: it is armed again when asked for.
+                    // Out of buffers, cancelled or interrupted: a waiting receive re-arms it.
                     Some(libc::ENOBUFS | libc::ECANCELED | libc::EINTR | libc::EAGAIN) => {}
                     _ => stream.ended = result.map(drop).err().map(Err),
                 },
             }
-            // What nobody has asked for is in nobody's account.
+            // Bytes in the inbox are not charged to any memory budget, so keep it small while no
+            // receive is waiting.
             let is_awaited = !stream.receives.is_empty();
             let limit = if is_awaited { INBOX_BYTES_MAX } else { RING_BUFFER_BYTES };
             if let (Arm::Armed(request), true) = (stream.arm, stream.inbox.len() >= limit) {
@@ -295,7 +296,7 @@ impl State {
             let result = if !stream.inbox.is_empty() {
                 Ok(stream.inbox.len().min(READ_BYTES_MAX))
             } else if let Some(ended) = &mut stream.ended {
-                // An error is told once; after it the stream is at its end.
+                // An error is reported once. Later receives see EOF.
                 std::mem::replace(ended, Ok(())).map(|()| 0)
             } else {
                 if stream.arm == Arm::Idle {
@@ -304,7 +305,7 @@ impl State {
                 }
                 return;
             };
-            let (token, mut into) = stream.receives.pop_front().expect("looked at above");
+            let (token, mut into) = stream.receives.pop_front().expect("checked above");
             if let Ok(count) = result {
                 stream.drain_inbox(count, &mut into);
             }
@@ -324,8 +325,8 @@ impl State {
         stream.sends.push_back(PendingSend { token, buffers: buffers.into() });
         self.queue_sender(handle);
         if bytes >= SEND_IMMEDIATE_BYTES {
-            // The peer reads while the turn goes on, and the next sender finds this memory free
-            // again, and still in the processor's cache.
+            // Send large data now. The client can read while the turn continues, and the freed
+            // memory is still in the CPU cache when the next response reuses it.
             self.submit_send_batches();
             self.ring.enter(Some(NO_WAIT));
             self.process_completions();
@@ -340,7 +341,7 @@ impl State {
         }
     }
 
-    /// Launches one message for each stream that has something to send.
+    /// Queues one send request for each stream that has pending sends.
     pub(super) fn submit_send_batches(&mut self) {
         for handle in std::mem::take(&mut self.senders) {
             let Some(Entry::Stream(stream)) = self.handles.get_mut(handle) else { continue };
@@ -404,7 +405,8 @@ impl State {
 
     pub(super) fn shutdown(&mut self, handle: HandleId) {
         if let Some(Entry::Stream(stream)) = self.handles.get(handle) {
-            // It fails only when the peer has gone already; the next read will tell.
+            // This fails only if the remote side has already disconnected; the next read reports
+            // it.
             let _ = stream.socket.shutdown(std::net::Shutdown::Both);
         }
     }
@@ -427,11 +429,12 @@ impl State {
 }
 
 impl StreamState {
-    /// Moves the first `count` bytes of the inbox to the end of `into`; the whole of it without a
-    /// copy where that is possible.
+    /// Moves the first `count` bytes of the inbox to the end of `into`. If that is the whole inbox,
+    /// avoids the copy where possible.
     fn drain_inbox(&mut self, count: usize, into: &mut Vec<u8>) {
         if count == self.inbox.len() {
-            // A request may keep the memory it came in for long: none that was made for a burst.
+            // A client request can retain its receive buffer for a long time, so do not hand over
+            // an allocation that grew large during a burst.
             let is_fitting = self.inbox.capacity() <= 4 * count.max(RING_BUFFER_BYTES);
             let whole = std::mem::take(&mut self.inbox);
             if into.is_empty() && is_fitting {
@@ -461,7 +464,7 @@ impl ListenerState {
     }
 }
 
-/// One error for several sends.
+/// Copies an error's errno or kind, since `io::Error` is not `Clone`.
 fn clone_error(error: &io::Error) -> io::Error {
     match error.raw_os_error() {
         Some(number) => io::Error::from_raw_os_error(number),

@@ -1,9 +1,10 @@
-//! The bytes of one file: what reads see, what is stable, and every version in between.
+//! The contents of a simulated file: the cached data that reads see, the durable data, and every
+//! version written in between.
 //!
 //! Invariants:
-//! - C1 A block without `dirty` has the same bytes in the cache and on the medium.
-//! - C2 The last version of a dirty block is what reads see; versions are ordered by sequence.
-//! - C3 `dirty` of the file names exactly the blocks that have a `dirty` of their own.
+//! - C1 A block without `dirty` has the same bytes in the cache and on disk.
+//! - C2 Reads see the last version of a dirty block. Versions are ordered by sequence number.
+//! - C3 `Content::dirty` lists exactly the blocks whose `Block::dirty` is set.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -18,7 +19,7 @@ type Data = Option<Rc<[u8]>>;
 
 static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
-/// A sequence no sync ever covers: what became of a version whose sync failed.
+/// A sequence number that no sync covers. It marks versions whose sync failed.
 const NEVER: u64 = u64::MAX;
 
 #[derive(Clone, Default)]
@@ -34,34 +35,33 @@ struct Dirty {
     versions: Vec<(u64, Data)>,
 }
 
-/// How much of what is not stable a loss of power takes.
+/// How much of the non-durable data a power loss destroys.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::sim) enum Loss {
-    /// Every sector falls back to the medium.
+    /// Every sector reverts to its durable contents.
     Everything,
-    /// Every sector survives, as if the cache had been written back just before.
+    /// Every sector survives, as if the cache had just been written back.
     Nothing,
-    /// Each sector has its own luck: lost, kept, any version between, or torn.
+    /// Each sector is independently lost, kept, set to an intermediate version, or torn.
     PerSector,
 }
 
-/// What rots on the medium.
+/// A kind of on-disk corruption (bit rot).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damage {
-    /// One bit of the byte turns over.
+    /// Flips the given bit (0 to 7) of one byte.
     FlipBit(u8),
     /// The whole block reads as zeros.
     ZeroBlock,
 }
 
-/// The content of one file.
 #[derive(Clone, Default)]
 pub(super) struct Content {
     blocks: Vec<Block>,
     dirty: BTreeSet<usize>,
     size: u64,
     stable_size: u64,
-    /// Sizes that are not durable yet, by sequence.
+    /// File sizes that are not durable yet, as (sequence number, size).
     sizes: Vec<(u64, u64)>,
 }
 
@@ -70,7 +70,7 @@ impl Content {
         self.size
     }
 
-    /// Whether reads see exactly these bytes.
+    /// Whether the cached contents equal `bytes`.
     pub(super) fn has_content(&self, bytes: &[u8]) -> bool {
         let mut views = self.blocks.iter().map(|block| bytes_in(&block.cached));
         self.size == bytes.len() as u64
@@ -85,13 +85,13 @@ impl Content {
         bytes_of(count)
     }
 
-    /// Bytes a write of `len` at `offset` would newly allocate.
+    /// The bytes that a write of `len` bytes at `offset` would newly allocate.
     pub(super) fn growth_bytes(&self, offset: u64, len: usize) -> u64 {
         let known = |index: &usize| self.blocks.get(*index).is_some_and(|block| block.allocated);
         bytes_of(span(offset, len).filter(|index| !known(index)).count())
     }
 
-    /// Reads what is in the cache; gives the count, short at the end of the file.
+    /// Reads from the cache. Returns the byte count, which is short at the end of the file.
     pub(super) fn read(&self, offset: u64, into: &mut [u8]) -> usize {
         let left = usize::try_from(self.size.saturating_sub(offset)).unwrap_or(usize::MAX);
         let count = into.len().min(left);
@@ -107,8 +107,8 @@ impl Content {
         count
     }
 
-    /// Writes into the cache; with `Durability::Disk` the blocks it touches are stable too, and
-    /// the size when this write made the file longer.
+    /// Writes to the cache. With `Durability::Disk`, the touched blocks also become durable, and
+    /// the durable size grows to include them.
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8], sequence: u64, how: Durability) {
         let end = offset + bytes.len() as u64;
         assert!(end <= FILE_BYTES_MAX, "a simulated file of {end} bytes");
@@ -150,7 +150,7 @@ impl Content {
         }
     }
 
-    /// Cuts or extends. What is cut reads as zeros if the file grows again.
+    /// Shrinks or extends the file. Truncated data reads as zeros if the file grows again.
     pub(super) fn truncate(&mut self, size: u64, sequence: u64) {
         assert!(size <= FILE_BYTES_MAX, "a simulated file of {size} bytes");
         if size < self.size {
@@ -171,7 +171,7 @@ impl Content {
         }
     }
 
-    /// A sync: everything that completed up to `sequence` is stable.
+    /// Makes all changes up to `sequence` durable.
     pub(super) fn sync_up_to(&mut self, sequence: u64) {
         let blocks = &mut self.blocks;
         self.dirty.retain(|index| blocks[*index].sync_up_to(sequence));
@@ -181,8 +181,8 @@ impl Content {
         }
     }
 
-    /// A sync that failed: the system forgets that these versions are not on the medium, so no
-    /// later sync covers them either (as Linux does after an error of write-back).
+    /// Simulates a failed sync. For a random subset of the dirty blocks, no later sync writes these
+    /// versions either, as on Linux after a writeback error.
     pub(super) fn fail_sync(&mut self, sequence: u64, rng: &mut Rng) {
         for index in &self.dirty {
             let dirty = self.blocks[*index].dirty.as_mut().expect("C3: the block is dirty");
@@ -193,7 +193,7 @@ impl Content {
         }
     }
 
-    /// The power goes.
+    /// Simulates a power loss: `loss` decides which non-durable blocks and size survive.
     pub(super) fn lose_power(
         &mut self,
         loss: Loss,
@@ -228,7 +228,7 @@ impl Content {
         self.cut_to_size();
     }
 
-    /// Bytes beyond the size are gone for good.
+    /// Permanently discards all data beyond the file size.
     fn cut_to_size(&mut self) {
         let (first, start) = locate(self.size);
         if start > 0 && first < self.blocks.len() {
@@ -238,10 +238,10 @@ impl Content {
         self.blocks.truncate(if start > 0 { first + 1 } else { first });
     }
 
-    /// Damages the medium; what is cached of the block is dropped, so that reads see it.
+    /// Corrupts the durable data and drops the block's cached versions, so that reads see it.
     pub(super) fn damage(&mut self, offset: u64, damage: Damage) {
         let (index, start) = locate(offset);
-        assert!(offset < self.size, "damage at {offset} is behind the end of the file");
+        assert!(offset < self.size, "damage at {offset} is past the end of the file");
         if index >= self.blocks.len() {
             self.blocks.resize(index + 1, Block::default());
         }
@@ -259,7 +259,7 @@ impl Content {
 }
 
 impl Block {
-    /// The block with `bytes` laid over it at `start`.
+    /// Returns a copy of the block's data with `bytes` written at `start`.
     fn merged(&self, start: usize, bytes: &[u8]) -> Data {
         if bytes.len() == BLOCK_BYTES {
             return data_of(bytes);
@@ -269,10 +269,10 @@ impl Block {
         data_of(&whole)
     }
 
-    /// True when some version is left uncovered.
+    /// Makes the versions up to `sequence` durable. Returns true if the block is still dirty.
     fn sync_up_to(&mut self, sequence: u64) -> bool {
         let dirty = self.dirty.as_mut().expect("C3: the block is dirty");
-        // A forsaken version is covered all the same by a sync of a later one over it.
+        // A version whose sync failed is superseded when a later version is synced.
         let last = dirty.versions.iter().rposition(|(at, _)| *at <= sequence);
         if let Some((_, data)) = dirty.versions.drain(..last.map_or(0, |at| at + 1)).next_back() {
             dirty.stable = data;
@@ -285,8 +285,8 @@ impl Block {
 }
 
 impl Dirty {
-    /// What the medium holds of the block after the power went: each sector is any of the versions
-    /// or the stable one, or the front of one and the back of another.
+    /// Returns the block's contents after a power loss. Each sector holds the durable data or any
+    /// later version, or is torn: a prefix of one version and a suffix of another.
     fn survivors(&self, sector_bytes: usize, rng: &mut Rng, counts: &mut FaultCounts) -> Data {
         let versions: Vec<&Data> = std::iter::once(&self.stable)
             .chain(self.versions.iter().map(|(_, data)| data))

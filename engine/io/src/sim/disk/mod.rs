@@ -1,10 +1,10 @@
-//! One machine's file system: names, files, open files, locks and the faults of its disk.
+//! The file system of a simulated machine: namespace, inodes, open files, locks and disk faults.
 //!
 //! Invariants:
-//! - F1 An open file goes away only when it is closed and no operation on it is in flight, and its
-//!   lock only with it: so a process that was killed holds its lock until its last write landed.
-//! - F2 Every change takes effect at the moment its operation completes, never at submission.
-//! - F3 A read or write of a direct file is of whole aligned blocks; anything else is our bug.
+//! - F1 An open file and its lock are released only when the file is closed and has no operation in
+//!   flight. A killed process therefore holds its lock until its last write has completed.
+//! - F2 A change takes effect when its operation completes, never at submission.
+//! - F3 Direct I/O covers whole aligned blocks. Anything else is a bug in the caller and panics.
 
 mod content;
 mod namespace;
@@ -25,38 +25,40 @@ use super::rng::Rng;
 use crate::disk::{Durability, FileSystemKind, OpenFlags};
 use crate::driver::{FsCall, FsResult, HandleId};
 
-/// Where Linux tells which boot this is. A power loss changes it.
+/// The file in which Linux exposes the boot id. A simulated power loss changes its contents.
 pub const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
-/// Faults of one machine's disk. All off by default; chances are in parts per million.
+/// Fault injection settings of one disk. All are off by default. Probabilities are in parts per
+/// million (ppm).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskFaults {
-    /// Bytes the disk holds; a write that needs more is `StorageFull` and changes nothing.
+    /// The disk's capacity. A write that exceeds it fails with `StorageFull` and changes nothing.
     pub capacity_bytes: Option<u64>,
-    /// The capacity is a quota: beyond it is `QuotaExceeded`, and the disk shows free space.
+    /// Treats the capacity as a quota: writes fail with `QuotaExceeded` while free space is
+    /// reported.
     pub is_quota: bool,
-    /// The file system cannot promise space: allocations are `Unsupported`.
+    /// Preallocation fails with `Unsupported`.
     pub no_allocate: bool,
-    /// Files whose names end so take no direct I/O; the empty end is every file's.
+    /// Files whose names end with this suffix do not support direct I/O. `""` matches every file.
     pub refuse_direct: Option<&'static str>,
-    /// A read fails with an I/O error.
+    /// Probability that a read fails with an I/O error.
     pub read_error_ppm: u32,
-    /// Blocks that cannot be read until they are written: how the name of their file ends, and the
-    /// offset.
+    /// Bad blocks, as (file name suffix, byte offset). Reading one fails until it is overwritten.
     pub unreadable: Vec<(String, u64)>,
-    /// A write fails with an I/O error; nothing, the front or all of it is in the cache then.
+    /// Probability that a write fails with an I/O error. Any prefix of its blocks may be in the
+    /// cache.
     pub write_error_ppm: u32,
-    /// A sync fails with an I/O error; what it should have covered may never become durable.
+    /// Probability that a sync fails with an I/O error. Its data may then never become durable.
     pub sync_error_ppm: u32,
-    /// The write or sync after this many more fails, once.
+    /// Lets this many more writes and syncs pass, then fails the next one.
     pub fail_after: Option<u64>,
-    /// A write is acknowledged, yet lands on another block of the same file.
+    /// Probability of a misdirected write: it succeeds, but at a random block of the same file.
     pub misdirect_ppm: u32,
-    /// An operation takes `slow_us` instead of the usual time.
+    /// Probability that an operation takes `slow_us` instead of its normal latency.
     pub slow_ppm: u32,
-    /// Microseconds of a slow operation, from and to.
+    /// Latency range of a slow operation, in microseconds.
     pub slow_us: (u64, u64),
-    /// Microseconds after the death of its process at which a write in flight may still land.
+    /// Range of the delay, in microseconds, with which a killed process's write can still complete.
     pub late_us: (u64, u64),
 }
 
@@ -88,7 +90,7 @@ impl DiskFaults {
     }
 }
 
-/// The bytes of a file, to be laid on any number of disks: they share them until one is written.
+/// File contents that can be installed on many disks, which share them copy-on-write.
 #[derive(Clone)]
 pub struct FileBytes(Content);
 
@@ -101,32 +103,32 @@ impl From<&[u8]> for FileBytes {
     }
 }
 
-/// How often each fault of a disk happened.
+/// How often each kind of fault has occurred on a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FaultCounts {
-    /// Reads that failed.
+    /// Reads that failed with an injected I/O error.
     pub failed_reads: u64,
-    /// Reads of blocks that stay unreadable.
+    /// Reads that hit a bad block.
     pub unreadable: u64,
-    /// Writes that failed.
+    /// Writes that failed with an injected I/O error.
     pub failed_writes: u64,
-    /// Syncs that failed.
+    /// Syncs that failed with an injected I/O error.
     pub failed_syncs: u64,
-    /// Writes that found the disk full.
+    /// Writes that exceeded the disk's capacity.
     pub full: u64,
-    /// Writes that landed on another block.
+    /// Writes that went to a random block.
     pub misdirected: u64,
-    /// Operations that took long.
+    /// Operations that were delayed by `slow_us`.
     pub slow: u64,
-    /// Writes that landed after the death of their process.
+    /// Operations that took effect after their process was killed.
     pub late: u64,
-    /// Blocks that fell back to what was on the medium when power was lost.
+    /// Blocks or sectors that a power loss reverted to their durable contents.
     pub lost: u64,
-    /// Sectors that were torn when power was lost.
+    /// Sectors torn by a power loss.
     pub torn: u64,
 }
 
-/// What fate a disk operation was given when it was submitted.
+/// The fault injected into a disk operation, drawn at submission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Injection {
     None,
@@ -150,20 +152,20 @@ struct Inode {
 
 struct OpenFile {
     inode: InodeId,
-    /// The name it was opened by.
+    /// The path that the file was opened with.
     path: PathBuf,
     how: OpenFlags,
     closed: bool,
     in_flight: u64,
 }
 
-/// The disk of one machine.
 pub(super) struct FileSystem {
     namespace: Namespace,
     inodes: BTreeMap<InodeId, Inode>,
     open: BTreeMap<HandleId, OpenFile>,
     next_inode: u64,
-    /// Counts completed changes: a sync covers those that completed before it was submitted.
+    /// The sequence number of the last completed change. A sync covers the changes that completed
+    /// before it was submitted.
     sequence: u64,
     pub(super) faults: DiskFaults,
     pub(super) counts: FaultCounts,
@@ -187,7 +189,7 @@ impl FileSystem {
         files
     }
 
-    /// Gives this boot its id.
+    /// Writes a new random boot id.
     fn new_boot(&mut self, rng: &mut Rng) {
         let (high, low) = (rng.next_u64(), rng.next_u64());
         let id = format!(
@@ -201,13 +203,13 @@ impl FileSystem {
         self.make_file(Path::new(BOOT_ID_PATH), id.as_bytes());
     }
 
-    /// Makes a directory with its parents, durable at once: how a world is set up.
+    /// Creates a directory and its parents, immediately durable. For test setup.
     pub(super) fn make_dir(&mut self, path: &Path) {
         self.namespace.create_dir_all(path, 0).expect("a directory can be made here");
         self.namespace.make_durable();
     }
 
-    /// Makes or replaces a file, durable at once.
+    /// Creates or replaces a file, immediately durable. For test setup.
     pub(super) fn make_file(&mut self, path: &Path, bytes: &[u8]) {
         self.install_file(path, &FileBytes::from(bytes));
     }
@@ -226,7 +228,7 @@ impl FileSystem {
         inode
     }
 
-    /// What a reader of the file sees now, `None` where there is no file.
+    /// Returns the file's cached contents, or `None` if it does not exist.
     pub(super) fn read_file(&self, path: &Path) -> Option<Vec<u8>> {
         let inode = self.namespace.file(path).ok()?;
         let content = &self.inodes[&inode].content;
@@ -235,7 +237,7 @@ impl FileSystem {
         Some(bytes)
     }
 
-    /// Whether a reader of the file sees exactly these bytes now.
+    /// Whether the file exists and its cached contents equal `bytes`.
     pub(super) fn has_content(&self, path: &Path, bytes: &[u8]) -> bool {
         let inode = self.namespace.file(path).ok();
         inode.is_some_and(|inode| self.inodes[&inode].content.has_content(bytes))
@@ -247,7 +249,7 @@ impl FileSystem {
 
     pub(super) fn damage(&mut self, path: &Path, offset: u64, damage: Damage) -> bool {
         let Ok(inode) = self.namespace.file(path) else { return false };
-        let content = &mut self.inodes.get_mut(&inode).expect("named").content;
+        let content = &mut self.inodes.get_mut(&inode).expect("a named inode exists").content;
         if offset >= content.size() {
             return false;
         }
@@ -255,9 +257,9 @@ impl FileSystem {
         true
     }
 
-    /// An operation on an open file was submitted: gives what a sync submitted now would cover.
+    /// Records that an operation on an open file is in flight (F1).
     pub(super) fn begin(&mut self, handle: HandleId) {
-        let file = self.open.get_mut(&handle).expect("an operation names an open file");
+        let file = self.open.get_mut(&handle).expect("an operation refers to an open file");
         assert!(!file.closed, "an operation on a closed file");
         file.in_flight += 1;
     }
@@ -266,7 +268,7 @@ impl FileSystem {
         self.sequence
     }
 
-    /// F3, checked at submission so that the panic shows the caller.
+    /// Checks F3 at submission, so that the panic's backtrace shows the caller.
     pub(super) fn assert_aligned(
         &self,
         handle: HandleId,
@@ -283,7 +285,7 @@ impl FileSystem {
         assert!(start.align_offset(BLOCK_BYTES) == 0, "direct I/O with unaligned memory");
     }
 
-    /// The operation is over (or will never happen).
+    /// Records that an operation on an open file has completed or was dropped.
     pub(super) fn end(&mut self, handle: HandleId) {
         if let Some(file) = self.open.get_mut(&handle) {
             file.in_flight -= 1;
@@ -291,7 +293,7 @@ impl FileSystem {
         }
     }
 
-    /// The name an open file was opened by.
+    /// Returns the path that an open file was opened with.
     pub(super) fn path_of(&self, handle: HandleId) -> Option<&Path> {
         self.open.get(&handle).map(|file| file.path.as_path())
     }
@@ -307,7 +309,7 @@ impl FileSystem {
         }
     }
 
-    /// Every file of the process is closed by its death; those with I/O in flight live on (F1).
+    /// Closes all files of a killed process. Those with I/O in flight are released later (F1).
     pub(super) fn close_all(&mut self) {
         let handles: Vec<HandleId> = self.open.keys().copied().collect();
         handles.into_iter().for_each(|handle| self.close(handle));
@@ -356,20 +358,20 @@ impl FileSystem {
         Ok(self.content(handle).read(offset, into))
     }
 
-    /// Which of the unreadable blocks lie there.
+    /// Returns the indexes in `DiskFaults::unreadable` of the bad blocks in this byte range.
     fn unreadable(&self, handle: HandleId, from: u64, len: usize) -> impl Iterator<Item = usize> {
         let path = &self.open[&handle].path;
         let blocks = self.faults.unreadable.iter().enumerate();
         let size = BLOCK_BYTES as u64;
-        let place = from / size..(from + len as u64).div_ceil(size);
+        let range = from / size..(from + len as u64).div_ceil(size);
         blocks
             .filter(move |(_, (end, at))| {
-                place.contains(&(at / size)) && path.to_string_lossy().ends_with(end.as_str())
+                range.contains(&(at / size)) && path.to_string_lossy().ends_with(end.as_str())
             })
             .map(|(index, _)| index)
     }
 
-    /// Carries out a write whose moment has come.
+    /// Applies a write at its completion time.
     pub(super) fn write(
         &mut self,
         write: FileWrite<'_>,
@@ -394,20 +396,21 @@ impl FileSystem {
             Injection::None => content.write(offset, bytes, sequence, durability),
             Injection::Fail => {
                 let blocks = bytes.len() / BLOCK_BYTES;
-                let landed = rng.index(blocks + 1) * BLOCK_BYTES;
-                content.write(offset, &bytes[..landed], sequence, Durability::System);
+                let written_bytes = rng.index(blocks + 1) * BLOCK_BYTES;
+                content.write(offset, &bytes[..written_bytes], sequence, Durability::System);
                 return Err(io::Error::other("simulated write error"));
             }
             Injection::Misdirect => {
                 let block = BLOCK_BYTES as u64;
-                let places = (content.size().saturating_sub(bytes.len() as u64) / block).max(1);
-                content.write(rng.below(places) * block, bytes, sequence, durability);
+                let block_count =
+                    (content.size().saturating_sub(bytes.len() as u64) / block).max(1);
+                content.write(rng.below(block_count) * block, bytes, sequence, durability);
             }
         }
         Ok(())
     }
 
-    /// Carries out a sync that covers what completed up to `covers`.
+    /// Applies a sync, which covers the changes up to sequence number `covers`.
     pub(super) fn sync(
         &mut self,
         handle: HandleId,
@@ -423,7 +426,7 @@ impl FileSystem {
         Ok(())
     }
 
-    /// Carries out a control call. `fresh` is the handle an opened file will have.
+    /// Applies a file system call. If it opens a file, that file gets `new_handle`.
     pub(super) fn call(
         &mut self,
         call: &FsCall,
@@ -497,13 +500,13 @@ impl FileSystem {
             new_handle,
             OpenFile { inode, path: path.to_path_buf(), how, closed: false, in_flight: 0 },
         );
-        // A file of procfs has no size until it is read.
+        // Files in procfs report a size of 0.
         let size =
             if path == Path::new(BOOT_ID_PATH) { 0 } else { self.inodes[&inode].content.size() };
         Ok(FsResult::File { file: new_handle, size, direct: how.direct })
     }
 
-    /// As `fallocate(2)`: room for all of it or nothing, zeros where nothing was written.
+    /// Simulates `fallocate(2)`: allocates the whole range or nothing. New space reads as zeros.
     fn allocate(&mut self, handle: HandleId, size: u64, sequence: u64) -> io::Result<FsResult> {
         assert!(self.open[&handle].how.write, "an allocation through a file opened to read");
         if self.faults.no_allocate {
@@ -540,8 +543,8 @@ impl FileSystem {
         });
     }
 
-    /// The power goes: open files and locks are gone, what is not durable has its luck, and the
-    /// next boot has a new id.
+    /// Simulates a power loss: releases all open files and locks, discards non-durable changes
+    /// according to `loss`, and changes the boot id.
     pub(super) fn lose_power(&mut self, loss: Loss, sector_bytes: usize, rng: &mut Rng) {
         self.open.clear();
         for inode in self.inodes.values_mut() {

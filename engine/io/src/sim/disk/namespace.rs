@@ -1,9 +1,9 @@
-//! The names of one machine's files: what the running system sees, and what a power loss leaves.
+//! The directory tree of a simulated machine, in its cached and its durable state.
 //!
-//! A change of a name (create, rename, remove, new directory) is seen at once and becomes durable
-//! when every directory it touches was synced after it. At power loss the changes that are not
-//! durable are cut at a random point of their order (as a journal would) or each kept or lost by
-//! itself (as POSIX allows); a rename is never torn: its target names the old file or the new one.
+//! A change (create, rename, remove, mkdir) is visible immediately. It becomes durable once every
+//! directory that it touches has been synced after it. A power loss keeps either a random prefix of
+//! the non-durable changes, as a journaling file system would, or a random subset, as POSIX allows.
+//! A rename is atomic: its target refers to either the old or the new file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,7 +12,7 @@ use std::path::{Component, Path, PathBuf};
 use super::content::Loss;
 use crate::sim::rng::Rng;
 
-/// Names an inode of one machine.
+/// Identifies an inode within one machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct InodeId(pub(super) u64);
 
@@ -25,7 +25,7 @@ pub(super) enum Entry {
 #[derive(Clone)]
 struct Change {
     sequence: u64,
-    /// Directories whose sync it still waits for.
+    /// Directories that must still be synced for this change to become durable.
     unsynced_directories: BTreeSet<PathBuf>,
     operation: Operation,
 }
@@ -68,15 +68,15 @@ impl Namespace {
     pub(super) fn create_dir_all(&mut self, path: &Path, sequence: u64) -> io::Result<()> {
         let path = absolute(path);
         let mut missing: Vec<PathBuf> = Vec::new();
-        for place in path.ancestors() {
-            match self.cached.get(place) {
+        for ancestor in path.ancestors() {
+            match self.cached.get(ancestor) {
                 Some(Entry::Directory) => break,
                 Some(Entry::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
-                None => missing.push(place.to_path_buf()),
+                None => missing.push(ancestor.to_path_buf()),
             }
         }
-        for place in missing.into_iter().rev() {
-            self.add(place, Entry::Directory, sequence);
+        for ancestor in missing.into_iter().rev() {
+            self.add(ancestor, Entry::Directory, sequence);
         }
         Ok(())
     }
@@ -129,7 +129,7 @@ impl Namespace {
         Ok(names)
     }
 
-    /// A sync of one directory covers the changes in it up to `sequence`.
+    /// Syncs one directory, which covers its changes up to `sequence`.
     pub(super) fn sync_up_to(&mut self, directory: &Path, sequence: u64) -> io::Result<()> {
         let directory = absolute(directory);
         self.directory(&directory)?;
@@ -146,7 +146,7 @@ impl Namespace {
         Ok(())
     }
 
-    /// Everything is durable as it is now: how a world is set up.
+    /// Makes the current tree durable. For test setup.
     pub(super) fn make_durable(&mut self) {
         self.changes.clear();
         self.stable = self.cached.clone();
@@ -169,13 +169,13 @@ impl Namespace {
         }
         let known = self.stable.clone();
         let reachable = |path: &Path| {
-            path.ancestors().skip(1).all(|place| known.get(place) == Some(&Entry::Directory))
+            path.ancestors().skip(1).all(|ancestor| known.get(ancestor) == Some(&Entry::Directory))
         };
         self.stable.retain(|path, _| reachable(path));
         self.cached = self.stable.clone();
     }
 
-    /// Every inode that has a name now or may get one back.
+    /// Returns every inode that has a name now or could regain one after a power loss.
     pub(super) fn referenced_inodes(&self) -> BTreeSet<InodeId> {
         let entries = self.cached.values().chain(self.stable.values());
         let mut inodes: BTreeSet<InodeId> = entries.filter_map(|entry| entry.inode()).collect();
@@ -224,7 +224,7 @@ impl Operation {
     }
 }
 
-/// The path from the root: the working directory of every simulated process is `/`.
+/// Normalizes a path. The working directory of every simulated process is `/`.
 fn absolute(path: &Path) -> PathBuf {
     let mut whole = PathBuf::from("/");
     for part in path.components() {

@@ -1,4 +1,4 @@
-//! Each rule of the disk's fault model, seen through the seam as a replica sees it.
+//! Tests each rule of the disk fault model (M1 to M8 in `sim`) through the public file API.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ fn world(seed: u64) -> (World, MachineId) {
     (world, machine)
 }
 
-/// Runs one task in a fresh process and gives what it gives. The process stays alive.
+/// Runs one task in a new process and returns its output. The process keeps running.
 fn run<T: 'static, F>(world: &mut World, machine: MachineId, act: impl FnOnce(Io) -> F) -> T
 where
     F: Future<Output = T> + 'static,
@@ -61,7 +61,7 @@ async fn write(file: &File, offset: u64, byte: u8, how: Durability) -> io::Resul
     file.write_at(filled(BLOCK_BYTES, byte), offset, how).await.0
 }
 
-/// A durable file `/data/f` of `blocks` blocks of ones.
+/// Creates the durable file `/data/f` with `blocks` blocks in which every byte is 1.
 fn with_file(world: &mut World, machine: MachineId, blocks: usize) {
     world.make_file(machine, "/data/f".as_ref(), &vec![1; blocks * BLOCK_BYTES]);
 }
@@ -70,7 +70,7 @@ fn bytes(world: &World, machine: MachineId) -> Vec<u8> {
     world.read_file(machine, "/data/f".as_ref()).expect("the file is there")
 }
 
-/// M2: a durable write survives every loss of power, and takes no earlier write along.
+/// M2: a durable write survives every power loss, but does not make earlier writes durable.
 #[test]
 fn a_durable_write_makes_only_itself_durable() {
     let mut earlier_lost = 0;
@@ -90,7 +90,7 @@ fn a_durable_write_makes_only_itself_durable() {
     assert!((10..50).contains(&earlier_lost), "lost {earlier_lost} of 50");
 }
 
-/// M2: a sync covers the writes completed before it was submitted, not one in flight beside it.
+/// M2: a sync covers the writes that completed before its submission, not a concurrent write.
 #[test]
 fn a_sync_covers_completed_writes_only() {
     let mut later_lost = false;
@@ -100,9 +100,9 @@ fn a_sync_covers_completed_writes_only() {
         run(&mut world, machine, |io| async move {
             let file = open(&io, "/data/f", DIRECT).await;
             write(&file, 0, 2, Durability::System).await.expect("written");
-            let beside = file.write_at(filled(BLOCK_BYTES, 3), 4096, Durability::System);
+            let concurrent = file.write_at(filled(BLOCK_BYTES, 3), 4096, Durability::System);
             file.sync().await.expect("synced");
-            beside.await.0.expect("written");
+            concurrent.await.0.expect("written");
         });
         world.crash(machine, CrashKind::Power);
         let bytes = bytes(&world, machine);
@@ -112,7 +112,7 @@ fn a_sync_covers_completed_writes_only() {
     assert!(later_lost, "the write beside the sync always survived");
 }
 
-/// M3: kill -9 loses no completed write; one in flight lands, later, or never.
+/// M3: kill -9 loses no completed write. A write in flight takes effect later or never.
 #[test]
 fn a_process_crash_keeps_completed_writes() {
     let mut seen = BTreeSet::new();
@@ -138,7 +138,7 @@ fn a_process_crash_keeps_completed_writes() {
     assert_eq!(seen, BTreeSet::from([1, 3]), "it lands in some runs and not in others");
 }
 
-/// M3: the lock of a killed process is held until its last write to the file has landed.
+/// M3: the lock of a killed process is held until its last write to the file has completed.
 #[test]
 fn a_lock_outlives_its_process_until_the_file_is_free() {
     let (mut held, mut late) = (0, 0);
@@ -149,7 +149,7 @@ fn a_lock_outlives_its_process_until_the_file_is_free() {
             let inner = io.clone();
             io.spawn("holder", async move {
                 let file = open(&inner, "/data/f", DIRECT).await;
-                file.lock().await.expect("nobody else holds it");
+                file.lock().await.expect("the lock is free");
                 let _ = write(&file, 0, 9, Durability::Disk).await;
             });
         });
@@ -174,7 +174,7 @@ fn a_lock_outlives_its_process_until_the_file_is_free() {
     assert!(held > 0 && late > 0 && late < 40, "held {held}, late {late}");
 }
 
-/// A lock belongs to one open file: a second one in the same process is refused.
+/// A lock belongs to one open file: a second open file cannot take it, even in the same process.
 #[test]
 fn a_lock_is_exclusive_and_ends_with_its_file() {
     let (mut world, machine) = world(1);
@@ -190,7 +190,7 @@ fn a_lock_is_exclusive_and_ends_with_its_file() {
     });
 }
 
-/// M4: sectors of one write are lost, kept and torn each by itself, at the size of a sector.
+/// M4: the sectors of one write are lost, kept or torn independently, for both sector sizes.
 #[test]
 fn power_loss_affects_sectors_independently() {
     for sector in [512, 4096] {
@@ -219,7 +219,7 @@ fn power_loss_affects_sectors_independently() {
     }
 }
 
-/// M4: what was overwritten before it was durable may be what is left.
+/// M4: a version that was overwritten before it became durable can be the one that survives.
 #[test]
 fn power_loss_may_leave_a_version_in_between() {
     let mut seen = BTreeSet::new();
@@ -237,7 +237,7 @@ fn power_loss_may_leave_a_version_in_between() {
     assert_eq!(seen, BTreeSet::from([1, 2, 3]));
 }
 
-/// M4: a durable write in flight when the power goes is as uncertain as any other.
+/// M4: a durable write that is in flight during a power loss may or may not survive.
 #[test]
 fn power_loss_catches_a_durable_write_in_flight() {
     let mut seen = BTreeSet::new();
@@ -258,8 +258,8 @@ fn power_loss_catches_a_durable_write_in_flight() {
     assert_eq!(seen, BTreeSet::from([1, 2]));
 }
 
-/// M5: a name is durable after a sync of its directory and not surely before; content that was
-/// made durable does not make the name durable.
+/// M5: a directory entry is guaranteed durable only after a sync of its directory. Making the
+/// file's contents durable is not enough.
 #[test]
 fn names_are_durable_only_after_sync_dir() {
     let (mut lost, mut kept) = (0, 0);
@@ -285,8 +285,8 @@ fn names_are_durable_only_after_sync_dir() {
     assert!(lost > 5 && kept > 5, "lost {lost}, kept {kept}");
 }
 
-/// M5: a rename that is not durable leaves the target as it was or as it will be, never torn, and a
-/// removed file may come back with its content.
+/// M5: after a power loss, the target of an unsynced rename is either the old or the new file, and
+/// a file whose removal was not synced can reappear with its contents.
 #[test]
 fn renames_are_atomic_and_removals_may_be_undone() {
     let mut seen = BTreeSet::new();
@@ -299,7 +299,7 @@ fn renames_are_atomic_and_removals_may_be_undone() {
             let disk = io.disk();
             disk.rename("/data/new".as_ref(), "/data/old".as_ref()).await.expect("renamed");
             disk.remove("/data/gone".as_ref()).await.expect("removed");
-            assert_eq!(disk.size("/data/gone".as_ref()).await.expect("asked"), None);
+            assert_eq!(disk.size("/data/gone".as_ref()).await.expect("the call succeeds"), None);
         });
         world.crash(machine, CrashKind::Power);
         let first = |name: &str| {
@@ -313,7 +313,7 @@ fn renames_are_atomic_and_removals_may_be_undone() {
     assert_eq!(seen.len(), 4, "each of the two changes survives or not: {seen:?}");
 }
 
-/// M5: a directory whose own name was never synced takes everything in it along.
+/// M5: if a directory's own entry was never synced, it can be lost with all of its contents.
 #[test]
 fn a_directory_without_a_durable_name_is_lost_whole() {
     let mut lost = 0;
@@ -333,8 +333,8 @@ fn a_directory_without_a_durable_name_is_lost_whole() {
     assert!((5..40).contains(&lost), "lost {lost} of 40");
 }
 
-/// Sizes: a write behind the end makes the file longer, a truncate cuts what is then read as zeros,
-/// reads are short at the end.
+/// A write past the end extends the file, truncated data reads as zeros after the file grows again,
+/// and reads are short at the end of the file.
 #[test]
 fn truncate_grow_and_short_reads() {
     let (mut world, machine) = world(3);
@@ -351,13 +351,16 @@ fn truncate_grow_and_short_reads() {
         let mut tail = AlignedBuffer::zeroed(10);
         tail.fill(7);
         file.write_at(tail, 9000, Durability::System).await.0.expect("written");
-        assert_eq!(io.disk().size("/data/f".as_ref()).await.expect("asked"), Some(9010));
+        assert_eq!(
+            io.disk().size("/data/f".as_ref()).await.expect("the call succeeds"),
+            Some(9010)
+        );
         let (count, _) = file.read_at(AlignedBuffer::zeroed(100), 9010).await;
         assert_eq!(count.expect("read"), 0);
     });
 }
 
-/// M5: a truncate that was not synced may be undone by a loss of power, with what it had cut.
+/// M5: a power loss can undo a truncate that was not synced.
 #[test]
 fn a_truncate_is_durable_only_after_a_sync() {
     for synced in [false, true] {
@@ -380,7 +383,8 @@ fn a_truncate_is_durable_only_after_a_sync() {
     }
 }
 
-/// M6: a full disk refuses what needs room and still takes what does not; removing gives room back.
+/// M6: a full disk rejects writes that need new blocks but accepts overwrites. Removing a file
+/// frees its space.
 #[test]
 fn a_full_disk_refuses_growth_only() {
     let (mut world, machine) = world(4);
@@ -392,14 +396,14 @@ fn a_full_disk_refuses_growth_only() {
         let full = write(&file, 4096, 1, Durability::Disk).await.unwrap_err();
         assert_eq!(full.kind(), io::ErrorKind::StorageFull);
         write(&file, 0, 2, Durability::Disk).await.expect("no new block");
-        assert_eq!(io.disk().free_bytes("/data".as_ref()).await.expect("asked"), 0);
+        assert_eq!(io.disk().free_bytes("/data".as_ref()).await.expect("the call succeeds"), 0);
         io.disk().remove("/data/f".as_ref()).await.expect("removed");
         io.disk().sync_dir("/data".as_ref()).await.expect("synced");
-        write(&file, 4096, 1, Durability::Disk).await.expect("room again");
+        write(&file, 4096, 1, Durability::Disk).await.expect("space was freed");
     });
 }
 
-/// M6: what a failed sync should have covered is not made durable by the next sync.
+/// M6: after a failed sync, a later successful sync does not make the affected data durable.
 #[test]
 fn a_later_sync_does_not_repair_a_failed_one() {
     let mut lost = 0;
@@ -410,8 +414,8 @@ fn a_later_sync_does_not_repair_a_failed_one() {
         run(&mut world, machine, |io| async move {
             let file = open(&io, "/data/f", DIRECT).await;
             write(&file, 0, 2, Durability::System).await.expect("written");
-            file.sync().await.expect_err("the second change call fails");
-            file.sync().await.expect("and the third says all is well");
+            file.sync().await.expect_err("the injected failure hits this sync");
+            file.sync().await.expect("the next sync succeeds");
         });
         assert!(bytes(&world, machine).iter().all(|byte| *byte == 2), "the cache still shows it");
         world.crash(machine, CrashKind::Power);
@@ -420,7 +424,7 @@ fn a_later_sync_does_not_repair_a_failed_one() {
     assert!((5..60).contains(&lost), "lost {lost} of 60");
 }
 
-/// M6: a failed write says so, and may have changed the front of what it was given.
+/// M6: a failed write returns an error, but any prefix of its blocks may have been written.
 #[test]
 fn a_failed_write_leaves_any_part_of_itself() {
     let mut landed = BTreeSet::new();
@@ -439,7 +443,7 @@ fn a_failed_write_leaves_any_part_of_itself() {
     assert_eq!(landed, BTreeSet::from([0, 4096, 8192]));
 }
 
-/// M6: failed reads, slow operations and misdirected writes happen when they are switched on.
+/// M6: read errors, slow operations and misdirected writes occur when they are enabled.
 #[test]
 fn read_errors_slow_operations_and_misdirected_writes() {
     let (mut world, machine) = world(5);
@@ -459,14 +463,14 @@ fn read_errors_slow_operations_and_misdirected_writes() {
     world.disk_faults(machine, |faults| (faults.slow_ppm, faults.misdirect_ppm) = (0, 1_000_000));
     run(&mut world, machine, |io| async move {
         let file = open(&io, "/data/f", DIRECT).await;
-        write(&file, 0, 9, Durability::Disk).await.expect("so it says");
+        write(&file, 0, 9, Durability::Disk).await.expect("a misdirected write succeeds");
     });
     let bytes = bytes(&world, machine);
-    let place = bytes.iter().position(|byte| *byte == 9).expect("it landed somewhere");
-    assert!(place > 0 && place.is_multiple_of(4096));
+    let offset = bytes.iter().position(|byte| *byte == 9).expect("it landed somewhere");
+    assert!(offset > 0 && offset.is_multiple_of(4096));
 }
 
-/// M6: rot shows in the next read and survives everything.
+/// M6: corruption is visible to reads and persists across a power loss.
 #[test]
 fn corruption_is_visible_to_reads() {
     let (mut world, machine) = world(6);
@@ -482,7 +486,7 @@ fn corruption_is_visible_to_reads() {
     assert!(bytes[8192..].iter().all(|byte| *byte == 1));
 }
 
-/// M7: direct I/O of half a block is our own bug.
+/// M7: unaligned direct I/O is a bug in the caller and panics.
 #[test]
 #[should_panic(expected = "direct I/O")]
 fn unaligned_direct_io_panics() {
@@ -494,8 +498,8 @@ fn unaligned_direct_io_panics() {
     });
 }
 
-/// M8: the boot id stays over a process crash and changes with the power; the file has no size
-/// until it is read, as in procfs.
+/// M8: the boot id survives a process crash and changes after a power loss. Its file reports a size
+/// of 0, as in procfs.
 #[test]
 fn the_boot_id_changes_only_with_a_power_loss() {
     let (mut world, machine) = world(8);
@@ -513,7 +517,7 @@ fn the_boot_id_changes_only_with_a_power_loss() {
     assert_ne!(world.read_file(machine, path).expect("there"), first);
 }
 
-/// Opening: what is missing, what is there already, what is a directory.
+/// `open` returns the usual errors for a missing file, an existing file and a directory.
 #[test]
 fn open_fails_like_a_real_file_system() {
     let (mut world, machine) = world(9);
