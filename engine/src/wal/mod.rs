@@ -33,13 +33,10 @@ mod format;
 mod headroom;
 mod maintenance;
 mod manifest;
-mod rebuild;
 mod recover;
-mod replay;
+mod recovery;
+mod repair;
 mod reservation;
-mod salvage;
-mod scan;
-mod search;
 mod segment;
 mod state;
 #[cfg(test)]

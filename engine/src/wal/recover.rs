@@ -27,12 +27,12 @@ use crate::wal::file_system::warn_if_unsuitable;
 use crate::wal::format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES, Record, SegmentStart, batch_size};
 use crate::wal::headroom;
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, ManifestFile};
-use crate::wal::rebuild::rebuild;
-use crate::wal::replay::{Content, replay};
+use crate::wal::recovery::replay::{Content, replay};
+use crate::wal::recovery::scan::{Scan, Walk, scan, walk};
+use crate::wal::recovery::search::{Search, searcher};
+use crate::wal::repair::rebuild::rebuild;
+use crate::wal::repair::salvage::salvage;
 use crate::wal::reservation::{adopt, is_reserve, release};
-use crate::wal::salvage::salvage;
-use crate::wal::scan::{Scan, Walk, scan, walk};
-use crate::wal::search::{Search, searcher};
 use crate::wal::segment::{
     FreeSegment, Segment, file_name, largest_size_leaving, lock, number_of, open_file,
     zero_largest_fitting,

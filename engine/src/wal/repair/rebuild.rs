@@ -61,7 +61,7 @@ impl FirstBatch {
 /// # Errors
 /// `Corrupt` when no segment holds an intact batch or none tells whose log it is, `Empty` when there
 /// is no segment at all, `Io`.
-pub(super) async fn rebuild(
+pub async fn rebuild(
     io: &Io,
     directory: &Path,
     config: &WalConfig,

@@ -7,12 +7,12 @@ use crate::corruption::Corruption;
 use crate::limits::FILE_NAME_BYTES_MAX;
 use crate::types::{RaftIndex, Term};
 use crate::wal::format::{Decoded, Record};
-use crate::wal::scan::{Scan, Walk};
+use crate::wal::recovery::scan::{Scan, Walk};
 use crate::wal::types::{Checkpoint, Entry, HardState, OpenError};
 
 /// What a log holds.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Content {
+pub struct Content {
     pub hard_state: HardState,
     pub entries: Vec<Entry>,
     pub checkpoint: Option<Checkpoint>,
@@ -22,7 +22,7 @@ pub(super) struct Content {
 
 impl Decoded {
     /// The indexes of its entries, in order.
-    pub(super) fn indexes(&self) -> impl Iterator<Item = u64> + '_ {
+    pub fn indexes(&self) -> impl Iterator<Item = u64> + '_ {
         self.records.iter().filter_map(Record::entry).map(|entry| entry.index.0)
     }
 }
@@ -32,7 +32,7 @@ impl Decoded {
 /// # Errors
 /// `Corrupt` when an entry does not follow from what came before it: its batch is intact, so it was
 /// written so.
-pub(super) fn replay(scans: &[Scan], walk: &Walk) -> Result<Content, OpenError> {
+pub fn replay(scans: &[Scan], walk: &Walk) -> Result<Content, OpenError> {
     let mut content = Content::default();
     let accepted = scans.iter().zip(&walk.accepted);
     let batches =
@@ -85,14 +85,14 @@ pub(super) fn replay(scans: &[Scan], walk: &Walk) -> Result<Content, OpenError> 
 
 impl Content {
     /// The last index the log knows of.
-    pub(super) fn last_index(&self) -> u64 {
+    pub fn last_index(&self) -> u64 {
         let entry = self.entries.last().map_or(0, |entry| entry.index.0);
         let checkpoint = self.checkpoint.as_ref().map_or(RaftIndex(0), |named| named.index);
         entry.max(checkpoint.0)
     }
 
     /// An entry replaces everything at its index and above.
-    pub(super) fn push_entry(&mut self, entry: &Entry) -> Result<(), (String, String)> {
+    pub fn push_entry(&mut self, entry: &Entry) -> Result<(), (String, String)> {
         if let Some(first) = self.entries.first() {
             let kept = entry.index.0.saturating_sub(first.index.0);
             self.entries.truncate(usize::try_from(kept).unwrap_or(usize::MAX));

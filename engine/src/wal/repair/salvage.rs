@@ -22,10 +22,10 @@ use crate::wal::manifest::Manifest;
 use crate::wal::recover::{
     Context, RepairHints, acquire_segment, io_error, listed_free, segment_bytes_min,
 };
-use crate::wal::replay::{Content, replay};
+use crate::wal::recovery::replay::{Content, replay};
+use crate::wal::recovery::scan::{Scan, walk};
+use crate::wal::recovery::search::Validator;
 use crate::wal::reservation::{adopt, is_reserve};
-use crate::wal::scan::{Scan, walk};
-use crate::wal::search::Validator;
 use crate::wal::segment::number_of;
 use crate::wal::state::{Constants, WalState};
 use crate::wal::types::{Batch, Checkpoint, HardState, OpenError, WalConfig};
@@ -35,7 +35,7 @@ use crate::wal::types::{Batch, Checkpoint, HardState, OpenError, WalConfig};
 ///
 /// # Errors
 /// `Io`, `TooManySegments`: the log is as it was.
-pub(super) async fn salvage(
+pub async fn salvage(
     context: &Context<'_>,
     scans: &mut Vec<Scan>,
     manifest: &Manifest,

@@ -11,11 +11,11 @@ use crate::wal::types::{Entry, Identity, OpenError};
 const ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
 /// What the owner of a log says of an entry, and whose log it is.
-pub(super) type Validator = (Identity, fn(Identity, &Entry) -> Result<(), String>);
+pub type Validator = (Identity, fn(Identity, &Entry) -> Result<(), String>);
 
 /// What a segment holds.
 #[derive(Debug, Default)]
-pub(super) struct SegmentContents {
+pub struct SegmentContents {
     /// The intact batches, by offset.
     pub batches: Vec<(u64, Decoded)>,
     /// Whole headers of batches that are not whole: what they say was durable still was.
@@ -29,24 +29,24 @@ pub(super) struct SegmentContents {
 
 /// What is not a batch of this life.
 #[derive(Debug)]
-pub(super) struct Gap {
+pub struct Gap {
     pub found: String,
     /// Zeros or an earlier life: nothing of this life ever arrived there.
     pub unwritten: bool,
 }
 
 /// The next bytes of a segment.
-pub(super) struct Chunk {
+pub struct Chunk {
     /// Where a segment begins: what is looked for in it.
     pub begin: Option<Search>,
     pub bytes: AlignedBuffer,
 }
 
 /// A part that was searched: its buffer, and what the segment holds when that was its last.
-pub(super) type SearchResult = Result<(AlignedBuffer, Option<SegmentContents>), OpenError>;
+pub type SearchResult = Result<(AlignedBuffer, Option<SegmentContents>), OpenError>;
 
 /// Searches segments, one after the other, part by part.
-pub(super) fn searcher() -> impl FnMut(Chunk) -> SearchResult + Send + 'static {
+pub fn searcher() -> impl FnMut(Chunk) -> SearchResult + Send + 'static {
     let mut current: Option<Search> = None;
     move |chunk| {
         if let Some(search) = chunk.begin {
@@ -61,7 +61,7 @@ pub(super) fn searcher() -> impl FnMut(Chunk) -> SearchResult + Send + 'static {
 }
 
 /// A search for every intact batch of one segment.
-pub(super) struct Search {
+pub struct Search {
     pub path: PathBuf,
     /// Bytes to look through, whole blocks.
     pub size: u64,
@@ -88,12 +88,7 @@ enum Probe {
 }
 
 impl Search {
-    pub(super) fn new(
-        path: PathBuf,
-        size: u64,
-        (log_id, salt): (u64, u64),
-        check: Validator,
-    ) -> Self {
+    pub fn new(path: PathBuf, size: u64, (log_id, salt): (u64, u64), check: Validator) -> Self {
         let bytes = Vec::with_capacity(2 * WAL_READ_BYTES);
         let found = SegmentContents::default();
         Search {

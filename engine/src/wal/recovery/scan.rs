@@ -12,12 +12,12 @@ use ringbolt_io::{AlignedBuffer, File, Offload, error_text, is_media_error};
 use crate::corruption::Corruption;
 use crate::limits::{WAL_READ_BYTES, WAL_READS_AHEAD};
 use crate::wal::format::{BLOCK_BYTES, Decoded, Header, Record};
-use crate::wal::manifest::{Manifest, SegmentEntry};
-use crate::wal::search::{Chunk, Gap, Search, SearchResult, SegmentContents};
+use crate::wal::manifest::{MANIFEST_FILE, Manifest, SegmentEntry};
+use crate::wal::recovery::search::{Chunk, Gap, Search, SearchResult, SegmentContents};
 use crate::wal::types::OpenError;
 
 /// A listed segment as it was read.
-pub(super) struct Scan {
+pub struct Scan {
     pub entry: SegmentEntry,
     pub path: PathBuf,
     /// The open, locked file; `None` when it is missing and loss is accepted.
@@ -29,7 +29,7 @@ pub(super) struct Scan {
 
 /// How far the chain goes.
 #[derive(Debug)]
-pub(super) struct Walk {
+pub struct Walk {
     /// How many batches of each segment are part of the log.
     pub accepted: Vec<usize>,
     /// The last batch of the log: its sequence and chain value.
@@ -97,7 +97,7 @@ impl Scan {
 /// # Errors
 /// `Corrupt` for a block that the medium has lost; `Io`; `Version` for a batch of a later release,
 /// which must never be taken for a torn one.
-pub(super) async fn scan(
+pub async fn scan(
     worker: &mut Offload<Chunk, SearchResult>,
     listed: SegmentEntry,
     file: &File,
@@ -185,7 +185,7 @@ async fn complete_read(
 }
 
 /// Follows the chain through the segments.
-pub(super) fn walk(scans: &mut [Scan], manifest: &Manifest) -> Walk {
+pub fn walk(scans: &mut [Scan], manifest: &Manifest) -> Walk {
     drop_truncated_batches(scans);
     let watermark = scans.iter().flat_map(Scan::headers).map(|header| header.watermark);
     let watermark = watermark.fold(manifest.watermark, u64::max);
@@ -226,12 +226,7 @@ pub(super) fn walk(scans: &mut [Scan], manifest: &Manifest) -> Walk {
         }
     }
     let stop = stop.unwrap_or_else(|| {
-        Corruption::new(
-            Path::new(super::manifest::MANIFEST_FILE),
-            0,
-            "a segment",
-            "none in the list",
-        )
+        Corruption::new(Path::new(MANIFEST_FILE), 0, "a segment", "none in the list")
     });
     let torn = accepted.iter().zip(scans.iter()).any(|(count, scan)| {
         scan.contents.batches.len() > *count || !scan.is_unwritten_at(scan.size_of(*count))

@@ -1,0 +1,4 @@
+//! Repairs a corrupt WAL.
+
+pub mod rebuild;
+pub mod salvage;
