@@ -3,6 +3,7 @@
 //! Arrows: this crate knows `consensus`, `io` and `proto`; nothing here knows a server. `mvcc`,
 //! `lease` and `watch` do not know each other: `state` joins them. `wal` knows no commands.
 
+mod background;
 pub mod checkpoint;
 mod codec;
 pub mod corruption;
@@ -11,6 +12,7 @@ pub mod lease;
 pub mod limits;
 pub mod mvcc;
 pub mod replica;
+mod space;
 pub mod state;
 pub mod types;
 pub mod wal;

@@ -10,7 +10,7 @@ source tests/suites/lib.sh
 need valgrind
 BINARY=target/counted/cost
 # What the server's tasks do. The simulated disk and the clients are left out.
-TASKS=('*connection::Connection::serve*' '*connection::writer::write::*' '*Replica>::run::*' '*wal::writer::complete*'
+TASKS=('*connection::Connection::serve*' '*connection::writer::write::*' '*Replica>::run::*' '*wal::group_commit::run_completions*'
     '*answer_writes::*')
 
 count() { # count OUTPUT ROUNDS WHAT CONNECTIONS STREAMS: instructions of so many rounds

@@ -8,15 +8,12 @@ use ringbolt_io::{AlignedBuffer, Io, OpenFlags};
 use crate::corruption::Corruption;
 use crate::limits::WAL_READ_BYTES;
 use crate::types::Revision;
+use crate::wal::files::{
+    CHECKPOINT_SUFFIX, PARTIAL_SUFFIX, exists, io_error, is_unfinished, remove_if_exists,
+};
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, encode_file};
-use crate::wal::recover::{exists, io_error, segment_bytes_min};
-use crate::wal::segment::{FreeSegment, file_name, number_of};
+use crate::wal::segment::{FreeSegment, file_name, number_of, segment_bytes_min};
 use crate::wal::types::{CheckpointDirectory, Identity, Mode, OpenError, WalConfig};
-
-/// End of the name of a file whose writing was not finished.
-pub(super) const PARTIAL_SUFFIX: &str = ".partial";
-/// What the name of a checkpoint holds, which only a log can name.
-pub(super) const CHECKPOINT_SUFFIX: &str = ".checkpoint";
 
 /// Makes an empty log. The mark file comes last and whole: without it there is no log.
 pub(super) async fn create(
@@ -136,18 +133,4 @@ async fn ensure_zeroed(io: &Io, directory: &Path, name: &str) -> Result<(), Open
         }
         offset += buffer.len() as u64;
     }
-}
-
-/// Removes a file that may be gone already, by the hand of a process that died.
-pub(super) async fn remove_if_exists(io: &Io, path: &Path) -> Result<(), OpenError> {
-    match io.disk().remove(path).await {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(io_error(path)(error)),
-        _ => Ok(()),
-    }
-}
-
-/// Whether a file of that name is a segment or a mark that did not get its final name.
-pub(super) fn is_unfinished(name: &str) -> bool {
-    let segment = name.strip_suffix(PARTIAL_SUFFIX).and_then(number_of);
-    segment.is_some() || name.strip_prefix(MANIFEST_FILE).is_some_and(|rest| rest.starts_with('-'))
 }

@@ -27,32 +27,33 @@
 //! The module knows no commands: an entry's data is opaque.
 
 mod create;
-mod disposal;
 mod file_system;
+mod files;
+mod flush;
 mod format;
-mod headroom;
+mod group_commit;
 mod maintenance;
 mod manifest;
-mod recover;
+mod open;
+mod pressure;
 mod recovery;
 mod repair;
-mod reservation;
+mod revisions;
 mod segment;
+mod shared;
 mod state;
 #[cfg(test)]
 mod tests;
 mod types;
 mod writer;
+mod zeroing;
 
 pub use format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES};
 pub use manifest::MANIFEST_FILE;
-pub use recover::{RepairHints, WalLock};
+pub use open::WalLock;
 pub use segment::is_segment;
 pub use types::{
     Batch, Checkpoint, CheckpointDirectory, Entry, Failure, Gauges, HardState, Identity, Mode,
-    OpenError, Recovered, Ticket, TornTail, WalConfig,
+    OpenError, Recovered, RepairHints, Ticket, TornTail, WalConfig,
 };
-pub use writer::Writer;
-
-/// The log as a whole; it has one face.
-pub type Wal = Writer;
+pub use writer::Wal;

@@ -21,9 +21,9 @@ use ringbolt_io::bulk::zero_file;
 use ringbolt_io::{File, Io, MonoTime, OpenFlags, is_disk_full};
 
 use crate::limits::{WAL_LOCK_RETRY_MS, WAL_SEGMENT_NUMBER_MAX};
-use crate::wal::format::BLOCK_BYTES;
+use crate::wal::format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES, batch_size};
 use crate::wal::manifest::SegmentEntry;
-use crate::wal::types::OpenError;
+use crate::wal::types::{OpenError, WalConfig};
 
 /// End of a segment's file name.
 const SUFFIX: &str = ".wal";
@@ -104,6 +104,11 @@ impl Segment {
     }
 }
 
+/// The least size of a segment: its start and the largest entry.
+pub fn segment_bytes_min(config: &WalConfig) -> u64 {
+    (BLOCK_BYTES + batch_size(ENTRY_OVERHEAD_BYTES + config.entry_bytes_max)) as u64
+}
+
 /// A salt for a new life. 0 marks the free segments of a mark's list.
 #[must_use]
 pub fn random_salt(io: &Io) -> u64 {
@@ -145,16 +150,6 @@ pub async fn open_file(io: &Io, path: &Path, direct: bool) -> Result<File, OpenE
     Ok(file)
 }
 
-/// Cuts a file down to `size` bytes. That is durable once the file it gives is synced.
-///
-/// # Errors
-/// The system's; the file is as it was.
-pub async fn shorten(io: &Io, path: &Path, size: u64) -> io::Result<File> {
-    let file = io.disk().open(path, OpenFlags { write: true, ..OpenFlags::READ }).await?;
-    file.truncate(size).await?;
-    Ok(file)
-}
-
 /// Zeroes a segment of the usual size, or of a half, a quarter … of it down to the least, as the
 /// disk has room; gives its size.
 ///
@@ -163,7 +158,8 @@ pub async fn shorten(io: &Io, path: &Path, size: u64) -> io::Result<File> {
 pub async fn zero_largest_fitting(
     io: &Io,
     path: &Path,
-    (preferred, min_size): (u64, u64),
+    preferred: u64,
+    min_size: u64,
 ) -> io::Result<u64> {
     let mut size = preferred;
     loop {
@@ -184,7 +180,8 @@ pub async fn zero_largest_fitting(
 pub async fn largest_size_leaving(
     io: &Io,
     directory: &Path,
-    (preferred, min_size): (u64, u64),
+    preferred: u64,
+    min_size: u64,
     keep_free: u64,
 ) -> io::Result<(u64, bool)> {
     if keep_free == 0 {

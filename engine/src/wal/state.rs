@@ -3,27 +3,29 @@
 //! Plain data and plain functions: nothing here waits. `writer` submits what `form` gives and tells
 //! `complete` what came back; `keeper` looks after segments and marks.
 
-use ringbolt_io::planted::{self, Planted};
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::time::Duration;
 
+use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{AlignedBuffer, File, MonoTime};
 
 use crate::limits::{
-    WAL_BUFFER_KEPT_BYTES_MAX, WAL_BUFFERS_KEPT, WAL_LIST_RESERVE, WAL_LIST_SPARE,
-    WAL_SEGMENT_BYTES_MAX, WAL_SEGMENT_BYTES_SMALL_STATE, WAL_SEGMENTS_DUE, WAL_SEGMENTS_MAX,
-    WAL_SEGMENTS_SPARE,
+    WAL_BUFFER_KEPT_BYTES_MAX, WAL_BUFFERS_KEPT, WAL_SEGMENT_BYTES_MAX,
+    WAL_SEGMENT_BYTES_SMALL_STATE, WAL_SEGMENTS_MAX,
 };
-use crate::types::{RaftIndex, Revision};
+use crate::space::Reservation;
+use crate::types::RaftIndex;
 use crate::wal::format::{
     BATCH_RECORDS_MAX, BLOCK_BYTES, HEADER_BYTES, Header, Record, SegmentStart, batch_size, encode,
 };
 use crate::wal::manifest::{Manifest, SegmentEntry};
-use crate::wal::reservation::Reservation;
+use crate::wal::revisions::RevisionCeiling;
 use crate::wal::segment::{FreeSegment, Segment};
 use crate::wal::types::{
     Batch, Checkpoint, Entry, Failure, Gauges, HardState, Identity, Mode, Ticket, WalConfig,
@@ -81,11 +83,12 @@ pub(super) struct WalState {
     pub next: Option<Segment>,
     pub free: VecDeque<FreeSegment>,
     pub next_number: u32,
-    pub zeroing_failed: bool,
+    /// The last attempt to create a segment failed. Shared with `Disposal`.
+    pub zeroing_failed: Rc<Cell<bool>>,
     /// No segment was ready for this life, which made one in the space of the next checkpoint, or
     /// none is ready for the next one.
     pub started_low_on_space: bool,
-    pub reservation: Reservation,
+    pub reservation: Rc<Reservation>,
     /// Where the next batch begins in the active segment, bytes.
     pub offset: u64,
     /// Bytes of every segment sealed since open: with `offset` the position in the log.
@@ -106,7 +109,7 @@ pub(super) struct WalState {
     pub write_times: Vec<Duration>,
     buffers: Vec<AlignedBuffer>,
     pending: VecDeque<Pending>,
-    pending_bytes: usize,
+    pub pending_bytes: usize,
     /// Sequences that are acknowledged only once flushed.
     must_sync: VecDeque<u64>,
     /// Which append ends with which batch.
@@ -125,9 +128,7 @@ pub(super) struct WalState {
     /// Somebody may still want entries below a checkpoint.
     pub has_followers: bool,
     // Marks.
-    pub revision_ceiling: Revision,
-    /// What the next mark makes of it.
-    pub revision_ceiling_next: Revision,
+    pub revision_ceiling: RevisionCeiling,
     pub shortened: bool,
     pub failure: Option<Failure>,
     pub stopping: bool,
@@ -136,7 +137,9 @@ pub(super) struct WalState {
 impl WalState {
     /// A log that holds nothing yet; recovery fills it.
     pub fn new(config: WalConfig, constants: Constants, manifest: &Manifest) -> WalState {
-        let mut state = WalState {
+        let segment_bytes = config.segment_bytes_first.max(constants.segment_bytes_min);
+        let reservation = Rc::new(Reservation::new(config.segment_bytes_first, segment_bytes));
+        WalState {
             config,
             constants,
             sealed: VecDeque::new(),
@@ -144,9 +147,9 @@ impl WalState {
             next: None,
             free: VecDeque::new(),
             next_number: 1,
-            zeroing_failed: false,
+            zeroing_failed: Rc::default(),
             started_low_on_space: false,
-            reservation: Reservation::default(),
+            reservation,
             offset: 0,
             sealed_bytes: 0,
             samples: VecDeque::new(),
@@ -173,15 +176,11 @@ impl WalState {
             checkpoint_durable: 0,
             released: 0,
             has_followers: true,
-            revision_ceiling: manifest.revision_ceiling,
-            revision_ceiling_next: manifest.revision_ceiling,
+            revision_ceiling: RevisionCeiling::new(manifest.revision_ceiling),
             shortened: manifest.shortened,
             failure: None,
             stopping: false,
-        };
-        state.reservation =
-            Reservation::new(state.config.segment_bytes_first, state.new_segment_bytes_min());
-        state
+        }
     }
 
     /// Sets the content that recovery found, durable all of it.
@@ -509,105 +508,9 @@ impl WalState {
         self.free.iter().map(|free| free.size).chain(next).max().unwrap_or(0)
     }
 
-    /// Whether the free segments are more than twice what the log fills between two checkpoints.
-    pub fn has_surplus(&self) -> bool {
-        let free: u64 = self.free.iter().map(|free| free.size).sum();
-        let filled = self.config.segment_bytes_max.max(self.reservation.checkpoint_bytes());
-        free > 2 * filled
-    }
-
-    /// Bytes that a new segment must leave free for the checkpoint reserve.
-    pub fn bytes_owed_to_reserve(&self) -> u64 {
-        if self.config.shares_file_system() { self.reservation.missing_bytes() } else { 0 }
-    }
-
-    /// Whether the checkpoint reserve lacks space that unused segments can give up.
-    pub fn reserve_needs_segments(&self) -> bool {
-        self.config.shares_file_system() && self.reservation.is_short()
-    }
-
     /// Whether what waits has nowhere to be written: nothing is in flight that could make room.
     pub fn is_stalled(&self) -> bool {
         self.in_flight.is_empty() && self.next.is_none() && self.has_pending()
-    }
-
-    /// Whether the list of segments has no room for one more.
-    pub fn list_is_full(&self) -> bool {
-        !self.list_has_capacity(WAL_LIST_RESERVE)
-    }
-
-    /// Whether what is left of the list is kept for what gives space back.
-    pub fn list_is_nearly_full(&self) -> bool {
-        !self.list_has_capacity(WAL_LIST_RESERVE + WAL_LIST_SPARE)
-    }
-
-    /// Whether the list takes `count` segments beside those in use, the active and the next.
-    pub fn list_has_capacity(&self, count: usize) -> bool {
-        self.sealed.len() + 2 + count <= WAL_SEGMENTS_MAX
-    }
-
-    /// Whether so many segments are in use that a checkpoint must let go of some.
-    pub fn has_many_segments(&self) -> bool {
-        self.sealed.len() > WAL_SEGMENTS_DUE
-    }
-
-    /// Whether an ordinary write of `bytes` may be proposed: the last unused segment is the reserve
-    /// of what gives space back, and the next checkpoint must find its room.
-    pub fn admits_write(&self, bytes: usize) -> bool {
-        let Some(active) = &self.active else { return true };
-        if self.reservation.is_short() {
-            return false;
-        }
-        if !self.is_short_of_space() {
-            return true;
-        }
-        let written = encoded_bytes_max(self.pending_bytes + bytes, self.config.batch_bytes_max);
-        let needed = written + BLOCK_BYTES as u64;
-        self.unused_count() >= WAL_SEGMENTS_SPARE - 1 && self.offset + needed <= active.size
-    }
-
-    /// Whether a proposal of `bytes` may go into the log now, behind `ahead` bytes of others: what
-    /// it would take must be there, and `kept` bytes at the end of the last segment. One that
-    /// nothing is ahead of always finds its place in an unused segment.
-    pub fn has_capacity(&self, ahead: usize, bytes: usize, kept: u64) -> bool {
-        let Some(active) = &self.active else { return true };
-        let before = self.pending_bytes + ahead;
-        let needed = encoded_bytes_max(before + bytes, self.config.batch_bytes_max) + kept;
-        if needed <= active.size - self.offset {
-            return true;
-        }
-        // With a full list none of the free ones is made ready any more.
-        let free = self.free.iter().filter(|_| !self.list_is_full()).map(|free| free.size);
-        let mut unused = self.next.iter().map(|segment| segment.size).chain(free);
-        unused.any(|size| before == 0 || needed <= size)
-    }
-
-    /// Whether the spare segments are not there and do not come by themselves.
-    pub fn is_short_of_space(&self) -> bool {
-        let full = self.zeroing_failed && self.unused_count() < WAL_SEGMENTS_SPARE;
-        full || self.list_is_nearly_full()
-    }
-
-    /// How many of the oldest segments nobody needs any more. Short of space, the reserve for slow
-    /// followers goes too.
-    pub fn releasable_count(&self) -> usize {
-        let below = self.released.min(self.checkpoint_durable + 1);
-        let of =
-            |segment: &&Segment| segment.max_index < below && segment.last_sequence < self.durable;
-        let candidates = self.sealed.iter().take_while(of).count();
-        let mut kept: u64 = self.sealed.iter().take(candidates).map(|segment| segment.size).sum();
-        let mut count = 0;
-        for segment in self.sealed.iter().take(candidates) {
-            let near = segment.max_index + self.config.catch_up_entries >= below;
-            let wanted = self.has_followers && near && segment.max_index > 0;
-            let wanted = wanted && !self.is_short_of_space();
-            if wanted && kept <= self.config.catch_up_bytes_max {
-                break;
-            }
-            kept -= segment.size;
-            count += 1;
-        }
-        count
     }
 
     /// The size of the next segment to zero: they grow as the log does.
@@ -707,7 +610,7 @@ impl WalState {
             mode: self.config.mode,
             clean_shutdown: false,
             shortened: self.shortened,
-            revision_ceiling: self.revision_ceiling_next,
+            revision_ceiling: self.revision_ceiling.requested(),
             watermark: self.watermark(),
             end_sequence: self.last_sequence,
             end_offset: self.offset,
@@ -715,13 +618,6 @@ impl WalState {
             segments,
         }
     }
-}
-
-/// What records of so many bytes take in the log at most, in however many batches they leave.
-fn encoded_bytes_max(records_bytes: usize, batch_bytes_max: usize) -> u64 {
-    // Of two batches in a row the second begins with what the first had no room for.
-    let further = 2 * records_bytes / batch_bytes_max;
-    (batch_size(records_bytes) + further * (HEADER_BYTES + BLOCK_BYTES)) as u64
 }
 
 /// The size of a segment at most for a state of so many bytes: a power of two, so whole blocks.
@@ -735,27 +631,6 @@ const _: () = assert!(WAL_SEGMENT_BYTES_SMALL_STATE.is_power_of_two());
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Many large writes that waited together were counted as one batch and written as many: the
-    /// last segment of a full disk was too small for them, and what frees space found no place.
-    #[test]
-    fn the_size_of_a_backlog_includes_the_overhead_of_every_batch() {
-        const BATCH_BYTES_MAX: usize = 1 << 20;
-        let mut longer = 0;
-        for record in [60, 4_000, 12_290, 65_586, 400_000, 700_000, 1_500_000] {
-            for count in [1, 7, 100, 510] {
-                let in_batch = (BATCH_BYTES_MAX / record).max(1);
-                let full = (count / in_batch) * batch_size(in_batch * record);
-                let written = full + batch_size(count % in_batch * record);
-                assert!(
-                    written as u64
-                        <= encoded_bytes_max(count * record, BATCH_BYTES_MAX) + BLOCK_BYTES as u64
-                );
-                longer += usize::from(written > batch_size(count * record) + BLOCK_BYTES);
-            }
-        }
-        assert!(longer > 5, "one batch would be too little in {longer} cases");
-    }
 
     /// A segment that were no whole number of blocks would have a batch behind its end.
     #[test]

@@ -169,6 +169,14 @@ impl WalConfig {
     }
 }
 
+/// What the owner of a log whose loss is accepted knows beside it.
+pub struct RepairHints<'a> {
+    /// Whose log it is when no mark tells, by the raft id it voted for last; 0 is nobody.
+    pub identity: &'a dyn Fn(u64) -> Identity,
+    /// The newest whole checkpoint that lies in the directory: the log may have lost its name.
+    pub checkpoint: Option<Checkpoint>,
+}
+
 /// A torn tail that recovery cut off. None of it was ever acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TornTail {

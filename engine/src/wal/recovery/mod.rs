@@ -1,5 +1,17 @@
-//! Reads the WAL back at startup.
+//! The steps of crash recovery. `wal::open` runs them in this order:
+//!
+//! - `load` opens the listed segments; `scan` reads them and `search` finds their batches.
+//! - `scan::walk` follows the checksum chain to find the end of the WAL.
+//! - `replay` turns the batches into entries, hard state and a checkpoint record.
+//! - `resume` prepares for appends, with a segment from `allocate`.
+//!
+//! See `docs/decisions/recovery.md`.
 
+pub mod allocate;
+pub mod boot_id;
+pub mod context;
+pub mod load;
 pub mod replay;
+pub mod resume;
 pub mod scan;
 pub mod search;

@@ -88,7 +88,7 @@ enum Probe {
 }
 
 impl Search {
-    pub fn new(path: PathBuf, size: u64, (log_id, salt): (u64, u64), check: Validator) -> Self {
+    pub fn new(path: PathBuf, size: u64, log_id: u64, salt: u64, check: Validator) -> Self {
         let bytes = Vec::with_capacity(2 * WAL_READ_BYTES);
         let found = SegmentContents::default();
         Search {

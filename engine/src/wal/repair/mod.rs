@@ -1,4 +1,75 @@
-//! Repairs a corrupt WAL.
+//! Repair of a corrupt WAL, for `ringbolt recover --accept-loss`.
+//!
+//! `rebuild` reconstructs a lost manifest from the segments. `salvage` rescues intact entries that
+//! follow a corrupt batch. See `docs/decisions/recovery.md`.
 
-pub mod rebuild;
-pub mod salvage;
+mod rebuild;
+mod salvage;
+
+use std::path::Path;
+
+use ringbolt_io::{File, Io, OpenFlags};
+
+use crate::wal::files::{exists, io_error};
+use crate::wal::manifest::{MANIFEST_FILE, Manifest, ManifestFile};
+use crate::wal::recovery::context::{Context, LossPolicy};
+use crate::wal::recovery::load::scan_listed;
+use crate::wal::recovery::scan::Scan;
+use crate::wal::repair::rebuild::rebuild;
+use crate::wal::repair::salvage::salvage;
+use crate::wal::state::WalState;
+use crate::wal::types::{OpenError, RepairHints, WalConfig};
+
+/// Where loss is accepted, an empty mark file stands for the one that is gone, if there is a log.
+pub async fn ensure_manifest_file(
+    io: &Io,
+    directory: &Path,
+    config: &WalConfig,
+    hints: &RepairHints<'_>,
+) -> Result<(), OpenError> {
+    if exists(io, directory).await? {
+        return Ok(());
+    }
+    rebuild(io, directory, config, hints.identity).await?;
+    let path = directory.join(MANIFEST_FILE);
+    io.disk().open(&path, OpenFlags::CREATE).await.map_err(io_error(&path))?;
+    io.disk().sync_dir(directory).await.map_err(io_error(directory))
+}
+
+/// A mark made anew, in both slots of the file.
+pub async fn write_rebuilt_manifest(
+    io: &Io,
+    directory: &Path,
+    config: &WalConfig,
+    file: File,
+    hints: &RepairHints<'_>,
+) -> Result<(ManifestFile, Manifest), OpenError> {
+    let manifest = rebuild(io, directory, config, hints.identity).await?;
+    let path = directory.join(MANIFEST_FILE);
+    let mut manifest_file = ManifestFile::overwrite(file, &path);
+    manifest_file.write_both(&manifest).await.map_err(io_error(&path))?;
+    Ok((manifest_file, manifest))
+}
+
+/// As `scan_listed`, where a loss is accepted. `mark` is the new one of a log that is written anew.
+pub async fn scan_salvaged(
+    context: &Context<'_>,
+    manifest_file: &mut ManifestFile,
+    manifest: &mut Manifest,
+    state: &mut WalState,
+    hints: &RepairHints<'_>,
+) -> Result<Vec<Scan>, OpenError> {
+    let (path, loss) = (manifest_file.path().to_path_buf(), LossPolicy::Accept(hints));
+    // Whatever the watermarks say: the last batch, of which none of them tells, may be gone.
+    // Written down first: what the disk has lost is zeroed next, and looks whole then.
+    (state.shortened, manifest.shortened) = (true, true);
+    manifest_file.sync_slots(manifest).await.map_err(io_error(&path))?;
+    manifest_file.write_both(manifest).await.map_err(io_error(&path))?;
+    let mut scans = scan_listed(context, manifest, state, loss).await?;
+    if let Some(rewritten) = salvage(context, &mut scans, manifest, state, hints).await? {
+        manifest_file.write_both(&rewritten).await.map_err(io_error(&path))?;
+        *manifest = rewritten;
+        scans = scan_listed(context, manifest, state, loss).await?;
+    }
+    Ok(scans)
+}

@@ -21,9 +21,9 @@ use ringbolt_io::{AlignedBuffer, File, Io, OpenFlags, is_media_error};
 use crate::corruption::Corruption;
 use crate::limits::WAL_INCARNATIONS_MAX;
 use crate::types::{MemberId, Revision};
+use crate::wal::files::io_error;
 use crate::wal::format::{BLOCK_BYTES, Decoded, Header, Peek, Record, SegmentStart, decode, peek};
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, SegmentEntry};
-use crate::wal::recover::io_error;
 use crate::wal::segment::{file_name, number_of};
 use crate::wal::types::{Identity, OpenError, WalConfig};
 
@@ -61,7 +61,7 @@ impl FirstBatch {
 /// # Errors
 /// `Corrupt` when no segment holds an intact batch or none tells whose log it is, `Empty` when there
 /// is no segment at all, `Io`.
-pub async fn rebuild(
+pub(super) async fn rebuild(
     io: &Io,
     directory: &Path,
     config: &WalConfig,

@@ -15,27 +15,26 @@ use std::path::{Path, PathBuf};
 
 use ringbolt_io::{AlignedBuffer, Durability, Io};
 
+use crate::space::is_reserve;
 use crate::types::RaftIndex;
-use crate::wal::create::{PARTIAL_SUFFIX, remove_if_exists};
+use crate::wal::files::{PARTIAL_SUFFIX, io_error, remove_if_exists};
 use crate::wal::format::{BLOCK_BYTES, Decoded, Record, SegmentStart};
 use crate::wal::manifest::Manifest;
-use crate::wal::recover::{
-    Context, RepairHints, acquire_segment, io_error, listed_free, segment_bytes_min,
-};
+use crate::wal::recovery::allocate::{acquire_segment, listed_free};
+use crate::wal::recovery::context::Context;
 use crate::wal::recovery::replay::{Content, replay};
 use crate::wal::recovery::scan::{Scan, walk};
 use crate::wal::recovery::search::Validator;
-use crate::wal::reservation::{adopt, is_reserve};
-use crate::wal::segment::number_of;
+use crate::wal::segment::{number_of, segment_bytes_min};
 use crate::wal::state::{Constants, WalState};
-use crate::wal::types::{Batch, Checkpoint, HardState, OpenError, WalConfig};
+use crate::wal::types::{Batch, Checkpoint, HardState, OpenError, RepairHints, WalConfig};
 
 /// Writes anew what `scans` hold, if that is more than their chain leads to; gives the mark that
 /// makes it the log. The scans are used up then.
 ///
 /// # Errors
 /// `Io`, `TooManySegments`: the log is as it was.
-pub async fn salvage(
+pub(super) async fn salvage(
     context: &Context<'_>,
     scans: &mut Vec<Scan>,
     manifest: &Manifest,
@@ -164,7 +163,7 @@ async fn empty_state(
     // On a full disk it gives its space to the segments.
     let reserves = reserves(context).await?;
     let taken_over =
-        adopt(context.io, context.checkpoint_directory, &mut rewritten.reservation, reserves).await;
+        rewritten.reservation.adopt(context.io, context.checkpoint_directory, reserves).await;
     taken_over.map_err(io_error(context.checkpoint_directory))?;
     let covered = content.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index.0);
     rewritten.restore(content.hard_state, content.checkpoint.as_ref(), covered);

@@ -9,7 +9,7 @@ use super::{IDENTITY, Rig, directory, entries, open_or_create, tiny};
 use crate::types::{RaftIndex, Revision, Term};
 use crate::wal::format::{BLOCK_BYTES, decode, peek};
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, SLOT_BYTES};
-use crate::wal::{Batch, Checkpoint, Identity, Mode, OpenError, Recovered, RepairHints, Writer};
+use crate::wal::{Batch, Checkpoint, Identity, Mode, OpenError, Recovered, RepairHints, Wal};
 
 /// A log over several segments. When `idle`, everything in it was marked durable before the power
 /// went; else the last batch was not known durable to anybody.
@@ -17,10 +17,10 @@ pub(super) fn rig_with_wal(idle: bool) -> Rig {
     let mut rig = Rig::new(30);
     for (first, last) in [(1, 12), (13, 21)] {
         rig.run(move |io| async move {
-            let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+            let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
             for index in first..=last {
-                let ticket = writer.append(entries(index..=index));
-                writer.wait_durable(ticket).await.expect("sound");
+                let ticket = wal.append(entries(index..=index));
+                wal.wait_durable(ticket).await.expect("sound");
             }
             if idle {
                 io.sleep(Duration::from_secs(1)).await;
@@ -190,12 +190,12 @@ fn one_manifest_slot_is_enough() {
     for slot in 0..2u64 {
         let mut rig = Rig::new(31);
         rig.run_and_kill(|io| async move {
-            let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+            let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
             for index in 1..=15 {
-                let ticket = writer.append(entries(index..=index));
-                writer.wait_durable(ticket).await.expect("sound");
+                let ticket = wal.append(entries(index..=index));
+                wal.wait_durable(ticket).await.expect("sound");
             }
-            writer.reserve_revisions(Revision(5)).await.expect("sound");
+            wal.reserve_revisions(Revision(5)).await.expect("sound");
         });
         let path = directory().join(MANIFEST_FILE);
         let offset = slot * SLOT_BYTES as u64 + 30;
@@ -248,7 +248,7 @@ fn an_unreadable_block_can_be_repaired() {
         });
         rig.run_and_kill(|io| async move {
             let opened =
-                Writer::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await;
+                Wal::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await;
             let (_, recovered) = opened.expect("a way out");
             assert_eq!(recovered.entries.len(), 21);
         });
@@ -270,19 +270,19 @@ fn accept_loss_keeps_the_entries_before_the_corruption() {
         expect_corruption(&mut rig);
         rig.run_and_kill(move |io| async move {
             let (_, recovered) =
-                Writer::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT)
+                Wal::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT)
                     .await
                     .expect("accepted");
             assert!(recovered.shortened && recovered.may_have_lost());
             assert_eq!(recovered.entries, entries(1..=kept).entries);
         });
         rig.run_and_kill(move |io| async move {
-            let (writer, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+            let (wal, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
             assert!(recovered.shortened, "until the fence");
             assert_eq!(recovered.entries, entries(1..=kept).entries);
             let next = kept + 1;
-            writer.wait_durable(writer.append(entries(next..=next + 30))).await.expect("sound");
-            writer.record_fence().await.expect("sound");
+            wal.wait_durable(wal.append(entries(next..=next + 30))).await.expect("sound");
+            wal.record_fence().await.expect("sound");
         });
         let recovered = open(&mut rig).expect("sound");
         assert!(!recovered.shortened);
@@ -295,16 +295,16 @@ fn accept_loss_keeps_the_entries_before_the_corruption() {
 fn an_entry_that_looks_like_a_batch_is_data() {
     let mut rig = Rig::new(32);
     rig.run_and_kill(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
-        writer.wait_durable(writer.append(entries(1..=1))).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        wal.wait_durable(wal.append(entries(1..=1))).await.expect("sound");
     });
     let copied = rig.read_file("00000001.wal")[BLOCK_BYTES..2 * BLOCK_BYTES].to_vec();
     rig.run_and_kill(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         let mut entry = entries(2..=2).entries.remove(0);
         entry.data = copied[..4_000].to_vec().into();
-        let ticket = writer.append(Batch { entries: vec![entry], ..Batch::default() });
-        writer.wait_durable(ticket).await.expect("sound");
+        let ticket = wal.append(Batch { entries: vec![entry], ..Batch::default() });
+        wal.wait_durable(ticket).await.expect("sound");
     });
     assert_eq!(open(&mut rig).expect("sound").entries.len(), 2);
 }
@@ -339,11 +339,11 @@ fn accept_loss_rebuilds_a_lost_manifest() {
         assert_eq!((&corruption.file, corruption.offset), (&path, 0), "{corruption}");
         rig.run_and_kill(|io| async move {
             let opened =
-                Writer::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await;
-            let (writer, recovered) = opened.expect("the segments tell everything");
+                Wal::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await;
+            let (wal, recovered) = opened.expect("the segments tell everything");
             assert_eq!(recovered.entries, entries(1..=21).entries);
             assert!(recovered.shortened && recovered.revision_ceiling == Revision(0));
-            writer.close().await.expect("sound");
+            wal.close().await.expect("sound");
         });
         let recovered = open(&mut rig).expect("whole again");
         assert_eq!(recovered.entries.len(), 21);
@@ -358,19 +358,19 @@ fn a_lost_manifest_is_rebuilt_over_recycled_segments() {
     let mut rig = Rig::new(37);
     let (first, last) = rig
         .run_and_kill(|io| async move {
-            let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+            let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
             for index in 1..=60 {
-                writer.wait_durable(writer.append(entries(index..=index))).await.expect("sound");
+                wal.wait_durable(wal.append(entries(index..=index))).await.expect("sound");
                 if index % 10 == 0 {
                     let (at, file) = (RaftIndex(index), "c".to_owned());
                     let named = Checkpoint { index: at, term: Term(1), root: 1, file };
-                    let ticket = writer.append_checkpoint(named);
-                    writer.wait_durable(ticket).await.expect("sound");
-                    writer.release_before(RaftIndex(index + 1));
+                    let ticket = wal.append_checkpoint(named);
+                    wal.wait_durable(ticket).await.expect("sound");
+                    wal.release_before(RaftIndex(index + 1));
                     io.sleep(Duration::from_millis(200)).await;
                 }
             }
-            (writer.gauges().oldest_index, 60)
+            (wal.gauges().oldest_index, 60)
         })
         .expect("nothing crashed it");
     assert!(first > RaftIndex(10), "segments were released");
@@ -380,7 +380,7 @@ fn a_lost_manifest_is_rebuilt_over_recycled_segments() {
     }
     expect_corruption(&mut rig);
     rig.run_and_kill(move |io| async move {
-        let opened = Writer::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await;
+        let opened = Wal::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await;
         let (_, recovered) = opened.expect("the segments tell everything");
         assert_eq!(recovered.checkpoint.map(|named| named.index), Some(RaftIndex(60)));
         assert_eq!(recovered.entries.last().map(|entry| entry.index), Some(RaftIndex(last)));
@@ -393,23 +393,23 @@ fn a_lost_manifest_is_rebuilt_over_recycled_segments() {
 fn losing_the_only_checkpoint_record_is_unrecoverable() {
     let mut rig = Rig::new(38);
     rig.run_and_kill(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         for index in 1..=40 {
-            writer.wait_durable(writer.append(entries(index..=index))).await.expect("sound");
+            wal.wait_durable(wal.append(entries(index..=index))).await.expect("sound");
         }
         let (index, term, file) = (RaftIndex(40), Term(1), "c".to_owned());
-        let ticket = writer.append_checkpoint(Checkpoint { index, term, root: 1, file });
-        writer.wait_durable(ticket).await.expect("sound");
-        writer.release_before(RaftIndex(41));
+        let ticket = wal.append_checkpoint(Checkpoint { index, term, root: 1, file });
+        wal.wait_durable(ticket).await.expect("sound");
+        wal.release_before(RaftIndex(41));
         io.sleep(Duration::from_secs(1)).await;
-        assert!(writer.gauges().oldest_index > RaftIndex(1), "segments were released");
+        assert!(wal.gauges().oldest_index > RaftIndex(1), "segments were released");
     });
     let (name, named, _) = batches(&rig).pop().expect("a log");
     let path = directory().join(name);
     assert!(rig.world.damage(rig.machine, &path, named + 140, Damage::FlipBit(3)));
     assert_eq!(expect_corruption(&mut rig).offset, named);
     let accepted = rig.run_and_kill(|io| async move {
-        Writer::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await.err()
+        Wal::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await.err()
     });
     let error = accepted.expect("nothing crashed it").expect("refused");
     assert!(matches!(error, OpenError::Unrecoverable(_)), "{error}");
@@ -421,8 +421,8 @@ fn losing_the_only_checkpoint_record_is_unrecoverable() {
 fn a_wal_without_manifest_and_start_record_is_not_overwritten() {
     let mut rig = Rig::new(38);
     rig.run_and_kill(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
-        writer.wait_durable(writer.append(entries(1..=3))).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        wal.wait_durable(wal.append(entries(1..=3))).await.expect("sound");
         io.disk().remove(&directory().join(MANIFEST_FILE)).await.expect("it is there");
         io.disk().sync_dir(&directory()).await.expect("sound");
     });
@@ -451,7 +451,7 @@ fn an_accepted_loss_above_the_watermark_is_reported() {
     });
     expect_corruption(&mut rig);
     rig.run_and_kill(|io| async move {
-        let opened = Writer::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await;
+        let opened = Wal::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await;
         let (_, recovered) = opened.expect("accepted");
         assert_eq!(recovered.entries.len(), 20);
         assert!(recovered.may_have_lost());

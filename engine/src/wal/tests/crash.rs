@@ -11,7 +11,7 @@ use ringbolt_io::sim::{CrashKind, Rng};
 use super::history::{History, Operation};
 use super::{Rig, entry, hard_state, open_or_create, tiny};
 use crate::types::RaftIndex;
-use crate::wal::{Batch, Checkpoint, Failure, Mode, OpenError, Writer};
+use crate::wal::{Batch, Checkpoint, Failure, Mode, OpenError, Wal};
 
 type Shared = Rc<RefCell<History>>;
 
@@ -161,18 +161,18 @@ fn run_process(rig: &mut Rig, mode: Mode, history: &Shared, rounds: u64, end: En
     let shared = history.clone();
     let seed = rig.world.random();
     rig.run(move |io| async move {
-        let (writer, recovered) = match open_or_create(&io, tiny(mode)).await {
+        let (wal, recovered) = match open_or_create(&io, tiny(mode)).await {
             Ok(opened) => opened,
             Err(OpenError::Io { .. }) => return,
             Err(error) => panic!("{error}"),
         };
         shared.borrow_mut().recover(&recovered);
-        let worked = work(&io, &writer, &shared, &mut Rng::new(seed), rounds).await;
+        let worked = work(&io, &wal, &shared, &mut Rng::new(seed), rounds).await;
         if end == End::Close {
             worked.expect("nothing fails");
-            writer.close().await.expect("nothing fails");
+            wal.close().await.expect("nothing fails");
             let mut history = shared.borrow_mut();
-            history.acknowledge(writer.durable());
+            history.acknowledge(wal.durable());
             history.flushed = history.acknowledged;
         }
     });
@@ -189,7 +189,7 @@ fn run_process(rig: &mut Rig, mode: Mode, history: &Shared, rounds: u64, end: En
 
 async fn work(
     io: &Io,
-    writer: &Writer,
+    wal: &Wal,
     shared: &Shared,
     rng: &mut Rng,
     rounds: u64,
@@ -199,22 +199,22 @@ async fn work(
         let voted = operations.iter().any(|operation| matches!(operation, Operation::State(_)));
         shared.borrow_mut().record(operations.clone());
         let (ticket, must_sync) = match checkpoint {
-            Some(checkpoint) => (writer.append_checkpoint(checkpoint), true),
-            None => (writer.append(batch(operations)), voted),
+            Some(checkpoint) => (wal.append_checkpoint(checkpoint), true),
+            None => (wal.append(batch(operations)), voted),
         };
         shared.borrow_mut().record_ticket(ticket, must_sync);
         if rng.below(3) == 0 {
-            writer.wait_durable(ticket).await?;
+            wal.wait_durable(ticket).await?;
         }
         if rng.below(6) == 0 {
             io.sleep(Duration::from_millis(rng.below(80))).await;
         }
-        shared.borrow_mut().acknowledge(writer.durable());
-        let durable = writer.durable() >= ticket;
+        shared.borrow_mut().acknowledge(wal.durable());
+        let durable = wal.durable() >= ticket;
         if let (Some(named), true) = (&shared.borrow().model.checkpoint, durable) {
-            writer.release_before(named.index);
+            wal.release_before(named.index);
         }
-        if let Some(failure) = writer.failure() {
+        if let Some(failure) = wal.failure() {
             return Err(failure);
         }
     }

@@ -6,7 +6,7 @@ use ringbolt_io::sim::CrashKind;
 
 use super::{IDENTITY, Rig, directory, entries, hard_state, open_or_create, tiny};
 use crate::types::{RaftIndex, Revision, Term};
-use crate::wal::{Batch, Checkpoint, Mode, OpenError, Ticket, WalConfig, Writer};
+use crate::wal::{Batch, Checkpoint, Mode, OpenError, Ticket, Wal, WalConfig};
 
 /// W3: with K batches in flight what comes gathers, and then goes out together.
 #[test]
@@ -14,15 +14,15 @@ fn group_commit_batches_appends_while_writes_are_in_flight() {
     let mut rig = Rig::new(1);
     rig.run(|io| async move {
         let config = WalConfig { batches_in_flight_max: 2, ..tiny(Mode::Safe) };
-        let (writer, _) = open_or_create(&io, config).await.expect("sound");
-        let tickets: Vec<Ticket> = (1..=6).map(|n| writer.append(entries(n..=n))).collect();
+        let (wal, _) = open_or_create(&io, config).await.expect("sound");
+        let tickets: Vec<Ticket> = (1..=6).map(|n| wal.append(entries(n..=n))).collect();
         assert_eq!(tickets, (1..=6).map(Ticket).collect::<Vec<_>>());
-        let gauges = writer.gauges();
+        let gauges = wal.gauges();
         assert_eq!((gauges.batches_in_flight, gauges.durable_lag), (2, 6));
         assert_eq!(gauges.waiting_bytes, 4 * 124, "four entries wait");
-        writer.wait_durable(Ticket(3)).await.expect("sound");
-        assert!(writer.durable() == Ticket(6), "what had gathered went out as one batch");
-        assert_eq!(writer.gauges().durable_lag, 0);
+        wal.wait_durable(Ticket(3)).await.expect("sound");
+        assert!(wal.durable() == Ticket(6), "what had gathered went out as one batch");
+        assert_eq!(wal.gauges().durable_lag, 0);
     });
 }
 
@@ -31,17 +31,17 @@ fn group_commit_batches_appends_while_writes_are_in_flight() {
 fn a_commit_index_alone_causes_no_write() {
     let mut rig = Rig::new(2);
     rig.run_and_kill(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         let state = Some(hard_state(1, 1, 0));
-        let first = writer.append(Batch { hard_state: state, ..entries(1..=2) });
-        writer.wait_durable(first).await.expect("sound");
+        let first = wal.append(Batch { hard_state: state, ..entries(1..=2) });
+        wal.wait_durable(first).await.expect("sound");
         let state = Some(hard_state(1, 1, 2));
-        let again = writer.append(Batch { hard_state: state, ..Batch::default() });
+        let again = wal.append(Batch { hard_state: state, ..Batch::default() });
         assert_eq!(again, first, "nothing of its own to wait for");
-        assert_eq!(writer.gauges().batches_in_flight, 0);
+        assert_eq!(wal.gauges().batches_in_flight, 0);
         let state = Some(hard_state(1, 1, 9));
-        let next = writer.append(Batch { hard_state: state, ..entries(3..=3) });
-        writer.wait_durable(next).await.expect("sound");
+        let next = wal.append(Batch { hard_state: state, ..entries(3..=3) });
+        wal.wait_durable(next).await.expect("sound");
     });
     rig.run(|io| async move {
         let (_, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
@@ -55,25 +55,25 @@ fn a_commit_index_alone_causes_no_write() {
 fn recovery_starts_a_new_segment_unless_shut_down_cleanly() {
     let mut rig = Rig::new(3);
     rig.run_and_kill(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
-        writer.wait_durable(writer.append(entries(1..=3))).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        wal.wait_durable(wal.append(entries(1..=3))).await.expect("sound");
     });
     let before = rig.read_file("00000001.wal");
     rig.run(|io| async move {
-        let (writer, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        let (wal, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         assert_eq!((recovered.clean_shutdown, recovered.incarnation), (false, 2));
-        writer.wait_durable(writer.append(entries(4..=4))).await.expect("sound");
-        assert_eq!(writer.gauges().segments, 2);
-        writer.close().await.expect("sound");
+        wal.wait_durable(wal.append(entries(4..=4))).await.expect("sound");
+        assert_eq!(wal.gauges().segments, 2);
+        wal.close().await.expect("sound");
     });
     assert!(rig.read_file("00000001.wal") == before, "the old segment was not touched");
     rig.world.crash(rig.machine, CrashKind::Power);
     rig.run(|io| async move {
-        let (writer, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        let (wal, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         assert_eq!((recovered.clean_shutdown, recovered.incarnation), (true, 3));
         assert!(!recovered.may_have_lost());
-        writer.wait_durable(writer.append(entries(5..=5))).await.expect("sound");
-        assert_eq!(writer.gauges().segments, 2, "no segment was given away");
+        wal.wait_durable(wal.append(entries(5..=5))).await.expect("sound");
+        assert_eq!(wal.gauges().segments, 2, "no segment was given away");
     });
     rig.world.crash(rig.machine, CrashKind::Power);
     rig.run(|io| async move {
@@ -88,11 +88,11 @@ fn no_fsync_flushes_within_the_interval_and_votes_at_once() {
     for wait_ms in [0, 100] {
         let mut rig = Rig::new(4 + wait_ms);
         rig.run(move |io| async move {
-            let (writer, _) = open_or_create(&io, tiny(Mode::NoFsync)).await.expect("sound");
+            let (wal, _) = open_or_create(&io, tiny(Mode::NoFsync)).await.expect("sound");
             let state = Some(hard_state(3, 2, 0));
-            let vote = writer.append(Batch { hard_state: state, ..entries(1..=1) });
-            writer.wait_durable(vote).await.expect("sound");
-            writer.wait_durable(writer.append(entries(2..=2))).await.expect("sound");
+            let vote = wal.append(Batch { hard_state: state, ..entries(1..=1) });
+            wal.wait_durable(vote).await.expect("sound");
+            wal.wait_durable(wal.append(entries(2..=2))).await.expect("sound");
             io.sleep(Duration::from_millis(wait_ms)).await;
         });
         rig.world.crash(rig.machine, CrashKind::Power);
@@ -113,8 +113,8 @@ fn no_fsync_flushes_within_the_interval_and_votes_at_once() {
 fn no_fsync_loses_nothing_to_a_kill() {
     let mut rig = Rig::new(5);
     rig.run_and_kill(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::NoFsync)).await.expect("sound");
-        writer.wait_durable(writer.append(entries(1..=9))).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::NoFsync)).await.expect("sound");
+        wal.wait_durable(wal.append(entries(1..=9))).await.expect("sound");
     });
     rig.run(|io| async move {
         let (_, recovered) = open_or_create(&io, tiny(Mode::NoFsync)).await.expect("sound");
@@ -131,13 +131,13 @@ fn an_unreadable_boot_id_is_not_taken_for_a_reboot() {
     for seed in 0..60 {
         let mut rig = Rig::new(seed);
         rig.run_and_kill(|io| async move {
-            let (writer, _) = open_or_create(&io, tiny(Mode::NoFsync)).await.expect("sound");
-            writer.wait_durable(writer.append(entries(1..=3))).await.expect("sound");
+            let (wal, _) = open_or_create(&io, tiny(Mode::NoFsync)).await.expect("sound");
+            wal.wait_durable(wal.append(entries(1..=3))).await.expect("sound");
         });
         for ppm in [150_000, 150_000, 0] {
             rig.world.disk_faults(rig.machine, |disk| disk.read_error_ppm = ppm);
             let opened = rig.run(|io| async move {
-                match Writer::open(&io, &directory(), tiny(Mode::NoFsync)).await {
+                match Wal::open(&io, &directory(), tiny(Mode::NoFsync)).await {
                     Ok((_, recovered)) => Ok(recovered.may_have_lost()),
                     Err(OpenError::Io { file, .. }) => Err(file),
                     Err(error) => panic!("{error}"),
@@ -158,11 +158,11 @@ fn an_unreadable_boot_id_is_not_taken_for_a_reboot() {
 fn ceiling_survives_power_loss() {
     let mut rig = Rig::new(6);
     rig.run(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Memory)).await.expect("sound");
-        assert_eq!(writer.revision_ceiling(), Revision(0));
-        writer.reserve_revisions(Revision(1)).await.expect("sound");
-        assert_eq!(writer.revision_ceiling(), Revision(1 << 20));
-        writer.reserve_revisions(Revision((1 << 20) + 1)).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Memory)).await.expect("sound");
+        assert_eq!(wal.revision_ceiling(), Revision(0));
+        wal.reserve_revisions(Revision(1)).await.expect("sound");
+        assert_eq!(wal.revision_ceiling(), Revision(1 << 20));
+        wal.reserve_revisions(Revision((1 << 20) + 1)).await.expect("sound");
     });
     rig.world.crash(rig.machine, CrashKind::Power);
     rig.run(|io| async move {
@@ -178,21 +178,21 @@ fn ceiling_survives_power_loss() {
 fn memory_mode_writes_no_segments() {
     let mut rig = Rig::new(7);
     rig.run_and_kill(|io| async move {
-        let (writer, recovered) = open_or_create(&io, tiny(Mode::Memory)).await.expect("sound");
+        let (wal, recovered) = open_or_create(&io, tiny(Mode::Memory)).await.expect("sound");
         assert!(!recovered.may_have_lost(), "a fresh store has nothing to lose");
-        let ticket = writer.append(entries(1..=2));
-        assert_eq!(writer.durable(), ticket);
-        writer.wait_durable(ticket).await.expect("at once");
-        writer.close().await.expect("sound");
+        let ticket = wal.append(entries(1..=2));
+        assert_eq!(wal.durable(), ticket);
+        wal.wait_durable(ticket).await.expect("at once");
+        wal.close().await.expect("sound");
     });
     assert_eq!(rig.segments(), Vec::<String>::new());
     rig.run(|io| async move {
-        let (writer, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        let (wal, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         assert_eq!(recovered.previous_mode, Mode::Memory);
         assert!(recovered.entries.is_empty() && recovered.may_have_lost());
-        writer.wait_durable(writer.append(entries(1..=1))).await.expect("sound");
-        writer.close().await.expect("sound");
-        let refused = Writer::open(&io, &directory(), tiny(Mode::Memory)).await;
+        wal.wait_durable(wal.append(entries(1..=1))).await.expect("sound");
+        wal.close().await.expect("sound");
+        let refused = Wal::open(&io, &directory(), tiny(Mode::Memory)).await;
         assert!(matches!(refused, Err(OpenError::Mode(_))));
     });
 }
@@ -202,24 +202,24 @@ fn memory_mode_writes_no_segments() {
 fn a_failed_write_stops_the_wal() {
     let mut rig = Rig::new(8);
     let started = rig.run(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
-        writer.wait_durable(writer.append(entries(1..=1))).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        wal.wait_durable(wal.append(entries(1..=1))).await.expect("sound");
         io.sleep(Duration::from_secs(3)).await;
-        (io, writer)
+        (io, wal)
     });
-    let (io, writer) = started.expect("nothing crashed it");
+    let (io, wal) = started.expect("nothing crashed it");
     rig.world.disk_faults(rig.machine, |faults| faults.fail_after = Some(0));
     rig.run_more(&io, move |io| async move {
-        let ticket = writer.append(entries(2..=2));
-        let later = writer.append(entries(3..=3));
-        let failure = writer.wait_durable(later).await.expect_err("the write failed");
+        let ticket = wal.append(entries(2..=2));
+        let later = wal.append(entries(3..=3));
+        let failure = wal.wait_durable(later).await.expect_err("the write failed");
         assert!(failure.to_string().contains("write failed"), "{failure}");
         io.sleep(Duration::from_secs(1)).await;
-        assert!(writer.durable() < ticket);
-        let never = writer.append(entries(4..=4));
-        assert_eq!(writer.wait_durable(never).await, Err(failure.clone()));
-        assert_eq!(writer.reserve_revisions(Revision(1)).await, Err(failure.clone()));
-        assert_eq!(writer.close().await, Err(failure));
+        assert!(wal.durable() < ticket);
+        let never = wal.append(entries(4..=4));
+        assert_eq!(wal.wait_durable(never).await, Err(failure.clone()));
+        assert_eq!(wal.reserve_revisions(Revision(1)).await, Err(failure.clone()));
+        assert_eq!(wal.close().await, Err(failure));
     });
 }
 
@@ -228,17 +228,17 @@ fn a_failed_write_stops_the_wal() {
 fn a_second_open_waits_for_the_lock() {
     let mut rig = Rig::new(9);
     rig.run(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         let before = io.now();
-        let second = Writer::open(&io, &directory(), tiny(Mode::Safe)).await;
+        let second = Wal::open(&io, &directory(), tiny(Mode::Safe)).await;
         assert!(matches!(second, Err(OpenError::Busy(_))));
         let waited = io.now() - before;
         assert!(waited >= Duration::from_secs(10), "{waited:?}");
-        writer.close().await.expect("sound");
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("free again");
-        writer.close().await.expect("sound");
+        wal.close().await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("free again");
+        wal.close().await.expect("sound");
         assert!(matches!(
-            Writer::create(&io, &directory(), IDENTITY, tiny(Mode::Safe)).await,
+            Wal::create(&io, &directory(), IDENTITY, tiny(Mode::Safe)).await,
             Err(OpenError::Exists(_))
         ));
     });
@@ -251,19 +251,19 @@ fn segments_are_recycled() {
     let mut rig = Rig::new(10);
     for run in 0..6u64 {
         rig.run(move |io| async move {
-            let (writer, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+            let (wal, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
             let last = recovered.entries.last().map_or(0, |entry| entry.index.0);
             assert_eq!(last, run * 100);
-            assert!(writer.bytes_since_checkpoint() < 64 * 1024, "{:?}", writer.gauges());
+            assert!(wal.bytes_since_checkpoint() < 64 * 1024, "{:?}", wal.gauges());
             for index in last + 1..=last + 100 {
-                let ticket = writer.append(entries(index..=index));
-                writer.wait_durable(ticket).await.expect("sound");
+                let ticket = wal.append(entries(index..=index));
+                wal.wait_durable(ticket).await.expect("sound");
                 if index % 10 == 0 {
-                    checkpoint(&writer, index).await;
+                    checkpoint(&wal, index).await;
                 }
             }
             io.sleep(Duration::from_secs(2)).await;
-            let gauges = writer.gauges();
+            let gauges = wal.gauges();
             assert!(gauges.oldest_index.0 > last + 70, "{gauges:?}");
             assert!(gauges.bytes_since_checkpoint <= 64 * 1024, "{gauges:?}");
         });
@@ -272,12 +272,12 @@ fn segments_are_recycled() {
     }
 }
 
-async fn checkpoint(writer: &Writer, index: u64) {
+async fn checkpoint(wal: &Wal, index: u64) {
     let file = format!("{index}.checkpoint");
     let (index, term) = (RaftIndex(index), Term(1));
-    let ticket = writer.append_checkpoint(Checkpoint { index, term, root: 5, file });
-    writer.wait_durable(ticket).await.expect("sound");
-    writer.release_before(index);
+    let ticket = wal.append_checkpoint(Checkpoint { index, term, root: 5, file });
+    wal.wait_durable(ticket).await.expect("sound");
+    wal.release_before(index);
 }
 
 /// What has gathered goes out in one batch, the last commit of many with it.
@@ -285,14 +285,14 @@ async fn checkpoint(writer: &Writer, index: u64) {
 fn commit_index_updates_are_coalesced() {
     let mut rig = Rig::new(12);
     rig.run(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         let first = Batch { hard_state: Some(hard_state(1, 1, 0)), ..entries(1..=9) };
-        writer.wait_durable(writer.append(first)).await.expect("sound");
+        wal.wait_durable(wal.append(first)).await.expect("sound");
         for commit in 1..=9 {
             let state = Some(hard_state(1, 1, commit));
-            writer.append(Batch { hard_state: state, ..Batch::default() });
+            wal.append(Batch { hard_state: state, ..Batch::default() });
         }
-        writer.wait_durable(writer.append(entries(10..=10))).await.expect("sound");
+        wal.wait_durable(wal.append(entries(10..=10))).await.expect("sound");
     });
     rig.world.crash(rig.machine, CrashKind::Power);
     rig.run(|io| async move {
@@ -308,9 +308,9 @@ fn restarts_without_appends_use_no_space() {
     let mut sizes = Vec::new();
     for _ in 0..12 {
         rig.run_and_kill(|io| async move {
-            let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+            let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
             io.sleep(Duration::from_secs(1)).await;
-            assert!(writer.gauges().segments <= 2);
+            assert!(wal.gauges().segments <= 2);
         });
         sizes.push(rig.segments().len());
     }
@@ -324,10 +324,10 @@ fn the_wal_is_buffered_where_direct_io_is_unsupported() {
     rig.world.disk_faults(rig.machine, |faults| faults.refuse_direct = Some(""));
     for first in [1, 41] {
         rig.run(move |io| async move {
-            let (writer, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+            let (wal, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
             assert_eq!(recovered.entries.len() as u64, first - 1);
             for index in first..first + 40 {
-                writer.wait_durable(writer.append(entries(index..=index))).await.expect("sound");
+                wal.wait_durable(wal.append(entries(index..=index))).await.expect("sound");
             }
         });
         rig.world.crash(rig.machine, CrashKind::Power);
@@ -347,10 +347,10 @@ fn direct_and_buffered_are_never_mixed() {
     assert!(text.contains(".wal: this file refuses direct I/O"), "{text}");
     rig.world.disk_faults(rig.machine, |faults| faults.refuse_direct = Some("mark"));
     let buffered = rig.run_and_kill(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("all buffered");
-        writer.wait_durable(writer.append(entries(1..=9))).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("all buffered");
+        wal.wait_durable(wal.append(entries(1..=9))).await.expect("sound");
         io.sleep(Duration::from_secs(1)).await;
-        writer.is_direct()
+        wal.is_direct()
     });
     assert_eq!(buffered, Some(false), "every file of the log is opened as the mark is");
 }

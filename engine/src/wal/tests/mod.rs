@@ -20,9 +20,7 @@ use ringbolt_io::Io;
 use ringbolt_io::sim::{CrashKind, MachineId, SimConfig, World};
 
 use crate::types::{ClusterId, MemberId, RaftIndex, Term};
-use crate::wal::{
-    Batch, Entry, HardState, Identity, Mode, OpenError, Recovered, WalConfig, Writer,
-};
+use crate::wal::{Batch, Entry, HardState, Identity, Mode, OpenError, Recovered, Wal, WalConfig};
 
 pub(super) const IDENTITY: Identity =
     Identity { cluster_id: ClusterId(0xc1), member_id: MemberId(0xe1) };
@@ -133,11 +131,11 @@ pub(super) fn tiny(mode: Mode) -> WalConfig {
 pub(super) async fn open_or_create(
     io: &Io,
     config: WalConfig,
-) -> Result<(Writer, Recovered), OpenError> {
-    if Writer::exists(io, &directory()).await? {
-        Writer::open(io, &directory(), config).await
+) -> Result<(Wal, Recovered), OpenError> {
+    if Wal::exists(io, &directory()).await? {
+        Wal::open(io, &directory(), config).await
     } else {
-        Writer::create(io, &directory(), IDENTITY, config).await
+        Wal::create(io, &directory(), IDENTITY, config).await
     }
 }
 

@@ -5,7 +5,7 @@ use ringbolt_io::select::{Engine, driver};
 
 use super::{IDENTITY, entries, hard_state};
 use crate::types::{RaftIndex, Revision};
-use crate::wal::{Batch, Mode, OpenError, Ticket, WalConfig, Writer};
+use crate::wal::{Batch, Mode, OpenError, Ticket, Wal, WalConfig};
 
 /// Append, wait, die; append, close; open. Proves that the simulated disk and the real one agree
 /// about what the log asks of them: direct I/O, locks, names, sizes.
@@ -17,40 +17,40 @@ fn survives_on_a_real_disk() {
         let config = WalConfig { segment_bytes_first: 4 << 20, ..WalConfig::new(mode) };
         let (home, first) = (directory.clone(), config.clone());
         run(move |io| async move {
-            let created = Writer::create(&io, &home, IDENTITY, first).await;
-            let (writer, recovered) = created.expect("a log can be made here");
+            let created = Wal::create(&io, &home, IDENTITY, first).await;
+            let (wal, recovered) = created.expect("a log can be made here");
             assert!(recovered.entries.is_empty());
             let state = Some(hard_state(1, 7, 2));
-            let ticket = writer.append(Batch { hard_state: state, ..entries(1..=3) });
+            let ticket = wal.append(Batch { hard_state: state, ..entries(1..=3) });
             assert_eq!(ticket, Ticket(1));
-            writer.wait_durable(ticket).await.expect("a healthy disk");
-            let busy = Writer::open(&io, &home, WalConfig::new(Mode::Safe));
+            wal.wait_durable(ticket).await.expect("a healthy disk");
+            let busy = Wal::open(&io, &home, WalConfig::new(Mode::Safe));
             let busy = io.timeout(std::time::Duration::from_millis(200), busy).await;
             assert!(busy.is_none(), "the lock is held, and waited for");
         });
         let (home, second) = (directory.clone(), config.clone());
         run(move |io| async move {
-            let opened = Writer::open(&io, &home, second).await;
-            let (writer, recovered) = opened.expect("the log is sound");
+            let opened = Wal::open(&io, &home, second).await;
+            let (wal, recovered) = opened.expect("the log is sound");
             assert_eq!(recovered.entries, entries(1..=3).entries);
             assert_eq!(recovered.hard_state, hard_state(1, 7, 2));
             assert!(!recovered.clean_shutdown && !recovered.may_have_lost());
-            writer.reserve_revisions(Revision(10)).await.expect("a healthy disk");
+            wal.reserve_revisions(Revision(10)).await.expect("a healthy disk");
             for index in 4..=50 {
-                writer.append(entries(index..=index));
+                wal.append(entries(index..=index));
             }
-            writer.close().await.expect("a healthy disk");
+            wal.close().await.expect("a healthy disk");
         });
         let home = directory.clone();
         run(move |io| async move {
-            let missing = Writer::open(&io, &home.join("none"), config.clone()).await;
+            let missing = Wal::open(&io, &home.join("none"), config.clone()).await;
             assert!(matches!(missing, Err(OpenError::Missing(_))));
-            let (writer, recovered) = Writer::open(&io, &home, config).await.expect("sound");
+            let (wal, recovered) = Wal::open(&io, &home, config).await.expect("sound");
             assert!(recovered.clean_shutdown);
             assert_eq!(recovered.entries, entries(1..=50).entries);
             assert_eq!(recovered.revision_ceiling, Revision(1 << 20));
-            assert_eq!(writer.gauges().oldest_index, RaftIndex(1));
-            writer.close().await.expect("a healthy disk");
+            assert_eq!(wal.gauges().oldest_index, RaftIndex(1));
+            wal.close().await.expect("a healthy disk");
         });
         std::fs::remove_dir_all(&directory).expect("it is ours");
     }
@@ -63,20 +63,20 @@ fn a_linked_file_is_not_disposed_of() {
     let _ = std::fs::remove_dir_all(&directory);
     let home = directory.clone();
     run(move |io| async move {
-        let created = Writer::create(&io, &home, IDENTITY, super::tiny(Mode::Safe)).await;
-        let (writer, _) = created.expect("a log can be made here");
+        let created = Wal::create(&io, &home, IDENTITY, super::tiny(Mode::Safe)).await;
+        let (wal, _) = created.expect("a log can be made here");
         for name in ["alone", "copy", "target"] {
             std::fs::write(home.join(name), name).expect("writable");
         }
         std::fs::hard_link(home.join("copy"), home.join("hard")).expect("writable");
         std::os::unix::fs::symlink("target", home.join("soft")).expect("writable");
         for name in ["alone", "hard", "soft"] {
-            writer.dispose(&home.join(name)).await;
+            wal.dispose(&home.join(name)).await;
             assert_eq!(home.join(name).exists(), name != "alone", "{name}");
         }
-        writer.return_reserve(Some((&home.join("hard"), 4))).await;
-        assert_eq!(writer.take_reserve().await, None, "nor is it the room of the next");
-        writer.close().await.expect("a healthy disk");
+        wal.return_reserve(Some((&home.join("hard"), 4))).await;
+        assert_eq!(wal.take_reserve().await, None, "nor is it the room of the next");
+        wal.close().await.expect("a healthy disk");
     });
     std::fs::remove_dir_all(&directory).expect("it is ours");
 }

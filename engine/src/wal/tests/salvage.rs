@@ -10,7 +10,7 @@ use super::{Rig, directory, entries, open_or_create, tiny};
 use crate::types::{RaftIndex, Term};
 use crate::wal::format::BLOCK_BYTES;
 use crate::wal::manifest::{MANIFEST_FILE, SLOT_BYTES};
-use crate::wal::{Checkpoint, Mode, OpenError, Recovered, RepairHints, Writer};
+use crate::wal::{Checkpoint, Mode, OpenError, Recovered, RepairHints, Wal};
 
 /// What the checkpoint covers.
 const COVERED: u64 = 30;
@@ -26,16 +26,16 @@ fn rig_with_checkpoint() -> Rig {
     rig.world.make_dir(rig.machine, &directory());
     rig.world.make_file(rig.machine, &directory().join("c"), b"a checkpoint");
     rig.run_and_kill(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         for index in 1..=LAST {
-            writer.wait_durable(writer.append(entries(index..=index))).await.expect("sound");
+            wal.wait_durable(wal.append(entries(index..=index))).await.expect("sound");
             if index == COVERED + 3 {
-                writer.wait_durable(writer.append_checkpoint(checkpoint())).await.expect("sound");
-                writer.release_before(RaftIndex(COVERED + 1));
+                wal.wait_durable(wal.append_checkpoint(checkpoint())).await.expect("sound");
+                wal.release_before(RaftIndex(COVERED + 1));
             }
         }
         io.sleep(Duration::from_secs(1)).await;
-        let oldest = writer.gauges().oldest_index.0;
+        let oldest = wal.gauges().oldest_index.0;
         assert!((2..COVERED - 3).contains(&oldest), "{oldest}");
     });
     rig
@@ -45,7 +45,7 @@ fn rig_with_checkpoint() -> Rig {
 fn accept(rig: &mut Rig) -> Option<Recovered> {
     rig.run_and_kill(|io| async move {
         let known = RepairHints { checkpoint: Some(checkpoint()), ..NO_CHECKPOINT };
-        let opened = Writer::accept_loss(&io, &directory(), tiny(Mode::Safe), &known).await;
+        let opened = Wal::accept_loss(&io, &directory(), tiny(Mode::Safe), &known).await;
         opened.expect("accepted").1
     })
 }
@@ -136,7 +136,7 @@ fn the_loss_is_recorded_before_unreadable_blocks_are_zeroed() {
         rig.world.disk_faults(rig.machine, |faults| faults.unreadable = vec![(name, offset)]);
         rig.world.crash_after_ops(rig.machine, count, CrashKind::Process);
         let accepted = rig.run_and_kill(|io| async move {
-            Writer::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await.map(drop)
+            Wal::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await.map(drop)
         });
         let opened = rig.run_and_kill(|io| async move {
             open_or_create(&io, tiny(Mode::Safe)).await.map(|(_, recovered)| recovered.shortened)

@@ -6,11 +6,11 @@ use std::time::Duration;
 use super::{Rig, directory, entry, open_or_create, tiny};
 use crate::limits::WAL_TAIL_RESERVE_BYTES;
 use crate::types::{RaftIndex, Term};
-use crate::wal::{Batch, Checkpoint, Mode, WalConfig, Writer};
+use crate::wal::{Batch, Checkpoint, Mode, Wal, WalConfig};
 
-fn append(writer: &Writer, index: u64) -> crate::wal::Ticket {
+fn append(wal: &Wal, index: u64) -> crate::wal::Ticket {
     let entries = vec![entry(index, 1, 3_000)];
-    writer.append(Batch { entries, ..Batch::default() })
+    wal.append(Batch { entries, ..Batch::default() })
 }
 
 /// Fills the disk, finds the refusal while the reserve still takes writes, then once gets space by
@@ -22,43 +22,43 @@ fn writes_are_refused_before_the_spare_segment_is_used_and_resume() {
         // The tiny log begins with three segments of 16 KiB and a mark of 8 KiB.
         rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(60 * 1024));
         let filled = rig.run(|io| async move {
-            let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+            let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
             io.sleep(Duration::from_secs(2)).await;
-            assert_eq!(writer.gauges().segments_free, 2, "one to use, one in reserve");
+            assert_eq!(wal.gauges().segments_free, 2, "one to use, one in reserve");
             let mut index = 0;
-            while writer.admits_write(3_000) {
+            while wal.admits_write(3_000) {
                 index += 1;
-                writer.wait_durable(append(&writer, index)).await.expect("sound");
+                wal.wait_durable(append(&wal, index)).await.expect("sound");
                 io.sleep(Duration::from_millis(100)).await;
                 assert!(index < 100, "a full disk is noticed");
             }
-            assert!(writer.failure().is_none(), "a full disk never stops a log");
-            assert_eq!(writer.gauges().segments_free, 1, "the reserve is untouched");
+            assert!(wal.failure().is_none(), "a full disk never stops a log");
+            assert_eq!(wal.gauges().segments_free, 1, "the reserve is untouched");
             // What gives space back, and consensus, may go on.
             index += 1;
-            writer.wait_durable(append(&writer, index)).await.expect("the reserve takes it");
-            assert!(!writer.admits_write(3_000));
-            (io, writer, index)
+            wal.wait_durable(append(&wal, index)).await.expect("the reserve takes it");
+            assert!(!wal.admits_write(3_000));
+            (io, wal, index)
         });
-        let (io, writer, index) = filled.expect("nothing crashed it");
+        let (io, wal, index) = filled.expect("nothing crashed it");
         if by_release {
             rig.run_more(&io, move |io| async move {
                 let (at, term) = (RaftIndex(index), Term(1));
                 let file = "checkpoint".to_owned();
                 let named = Checkpoint { index: at, term, root: 1, file };
-                writer.wait_durable(writer.append_checkpoint(named)).await.expect("the reserve");
-                writer.wait_durable(append(&writer, index + 1)).await.expect("the reserve");
-                writer.release_before(RaftIndex(index + 1));
+                wal.wait_durable(wal.append_checkpoint(named)).await.expect("the reserve");
+                wal.wait_durable(append(&wal, index + 1)).await.expect("the reserve");
+                wal.release_before(RaftIndex(index + 1));
                 io.sleep(Duration::from_secs(3)).await;
-                assert!(writer.admits_write(3_000), "{:?}", writer.gauges());
-                assert!(writer.gauges().segments_free >= 2, "{:?}", writer.gauges());
+                assert!(wal.admits_write(3_000), "{:?}", wal.gauges());
+                assert!(wal.gauges().segments_free >= 2, "{:?}", wal.gauges());
             });
         } else {
             rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = None);
             rig.run_more(&io, move |io| async move {
                 io.sleep(Duration::from_secs(3)).await;
-                assert!(writer.admits_write(3_000), "{:?}", writer.gauges());
-                assert!(writer.gauges().segments_free >= 2, "{:?}", writer.gauges());
+                assert!(wal.admits_write(3_000), "{:?}", wal.gauges());
+                assert!(wal.gauges().segments_free >= 2, "{:?}", wal.gauges());
             });
         }
     }
@@ -70,29 +70,29 @@ fn writes_are_refused_before_the_spare_segment_is_used_and_resume() {
 fn a_stale_allocation_failure_does_not_block_writes() {
     let mut rig = Rig::new(23);
     let opened = rig.run(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
-        writer.reserve_checkpoint_space(50_000);
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        wal.reserve_checkpoint_space(50_000);
         io.sleep(Duration::from_secs(5)).await;
-        assert!(writer.admits_write(1), "{:?}", writer.gauges());
-        (io, writer)
+        assert!(wal.admits_write(1), "{:?}", wal.gauges());
+        (io, wal)
     });
-    let (io, writer) = opened.expect("nothing crashed it");
+    let (io, wal) = opened.expect("nothing crashed it");
     let used = rig.world.used_bytes(rig.machine);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
     let refused = rig.run_more(&io, move |io| async move {
-        writer.reserve_checkpoint_space(5_000_000);
+        wal.reserve_checkpoint_space(5_000_000);
         io.sleep(Duration::from_secs(5)).await;
-        assert!(!writer.admits_write(1), "the next checkpoint has no room");
-        writer.reserve_checkpoint_space(50_000);
+        assert!(!wal.admits_write(1), "the next checkpoint has no room");
+        wal.reserve_checkpoint_space(50_000);
         io.sleep(Duration::from_secs(5)).await;
-        assert!(writer.admits_write(1), "{:?}", writer.gauges());
-        (io, writer)
+        assert!(wal.admits_write(1), "{:?}", wal.gauges());
+        (io, wal)
     });
-    let (io, writer) = refused.expect("nothing crashed it");
+    let (io, wal) = refused.expect("nothing crashed it");
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = None);
     rig.run_more(&io, move |_| async move {
-        writer.reserve_checkpoint_space(5_000_000);
-        assert!(writer.admits_write(1), "there is room, and nobody has asked yet");
+        wal.reserve_checkpoint_space(5_000_000);
+        assert!(wal.admits_write(1), "there is room, and nobody has asked yet");
     });
 }
 
@@ -102,29 +102,29 @@ fn a_stale_allocation_failure_does_not_block_writes() {
 fn a_full_wal_on_a_full_disk_has_capacity_after_a_clean_shutdown() {
     let mut rig = Rig::new(24);
     let opened = rig.run(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
-        writer.reserve_checkpoint_space(50_000);
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        wal.reserve_checkpoint_space(50_000);
         io.sleep(Duration::from_secs(5)).await;
-        (io, writer)
+        (io, wal)
     });
-    let (io, writer) = opened.expect("nothing crashed it");
+    let (io, wal) = opened.expect("nothing crashed it");
     let used = rig.world.used_bytes(rig.machine);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
     rig.run_more(&io, |io| async move {
         let mut index = 0;
-        while writer.has_capacity(0, 3_000, 0) {
+        while wal.has_capacity(0, 3_000, 0) {
             index += 1;
-            writer.wait_durable(append(&writer, index)).await.expect("sound");
+            wal.wait_durable(append(&wal, index)).await.expect("sound");
             io.sleep(Duration::from_millis(100)).await;
             assert!(index < 100, "a full disk is noticed");
         }
-        writer.close().await.expect("in order");
+        wal.close().await.expect("in order");
     });
     rig.world.crash(rig.machine, ringbolt_io::sim::CrashKind::Process);
     rig.run(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         io.sleep(Duration::from_secs(5)).await;
-        assert!(writer.has_capacity(0, 1, WAL_TAIL_RESERVE_BYTES), "{:?}", writer.gauges());
+        assert!(wal.has_capacity(0, 1, WAL_TAIL_RESERVE_BYTES), "{:?}", wal.gauges());
     });
 }
 
@@ -134,23 +134,23 @@ fn appends_wait_when_no_segment_is_left() {
     let mut rig = Rig::new(21);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(60 * 1024));
     let filled = rig.run(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         io.sleep(Duration::from_secs(2)).await;
-        let mut last = append(&writer, 1);
+        let mut last = append(&wal, 1);
         for index in 2..=20 {
-            last = append(&writer, index);
+            last = append(&wal, index);
         }
         io.sleep(Duration::from_secs(5)).await;
-        assert!(writer.failure().is_none());
-        assert!(writer.durable() < last);
-        assert!(!writer.admits_write(1));
-        (io, writer, last)
+        assert!(wal.failure().is_none());
+        assert!(wal.durable() < last);
+        assert!(!wal.admits_write(1));
+        (io, wal, last)
     });
-    let (io, writer, last) = filled.expect("nothing crashed it");
+    let (io, wal, last) = filled.expect("nothing crashed it");
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = None);
     rig.run_more(&io, move |_| async move {
-        writer.wait_durable(last).await.expect("room came back");
-        writer.close().await.expect("sound");
+        wal.wait_durable(last).await.expect("room came back");
+        wal.close().await.expect("sound");
     });
     rig.world.crash(rig.machine, ringbolt_io::sim::CrashKind::Power);
     rig.run(|io| async move {
@@ -166,24 +166,24 @@ fn a_broken_disk_stops_a_wal_without_segments() {
     let mut rig = Rig::new(22);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(60 * 1024));
     let filled = rig.run(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         io.sleep(Duration::from_secs(2)).await;
-        let tickets: Vec<_> = (1..=20).map(|index| append(&writer, index)).collect();
+        let tickets: Vec<_> = (1..=20).map(|index| append(&wal, index)).collect();
         let last = tickets[19];
         io.sleep(Duration::from_secs(5)).await;
-        assert!(writer.failure().is_none() && writer.durable() < last, "it waits for room");
-        (io, writer, last)
+        assert!(wal.failure().is_none() && wal.durable() < last, "it waits for room");
+        (io, wal, last)
     });
-    let (io, writer, last) = filled.expect("nothing crashed it");
+    let (io, wal, last) = filled.expect("nothing crashed it");
     rig.world.disk_faults(rig.machine, |faults| {
         faults.capacity_bytes = None;
         faults.sync_error_ppm = 1_000_000;
     });
     rig.run_more(&io, move |io| async move {
         io.sleep(Duration::from_secs(5)).await;
-        let failure = writer.failure().expect("no segment comes: it stops");
+        let failure = wal.failure().expect("no segment comes: it stops");
         assert!(failure.file.to_string_lossy().ends_with(".wal"), "{failure}");
-        assert_eq!(writer.wait_durable(last).await, Err(failure));
+        assert_eq!(wal.wait_durable(last).await, Err(failure));
     });
 }
 
@@ -195,10 +195,10 @@ fn an_open_that_fails_with_enospc_loses_nothing() {
         let mut rig = Rig::new(seed);
         rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(60 * 1024));
         let last = rig.run_and_kill(move |io| async move {
-            let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+            let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
             io.sleep(Duration::from_secs(2)).await;
             for index in 1..=seed {
-                writer.wait_durable(append(&writer, index)).await.expect("sound");
+                wal.wait_durable(append(&wal, index)).await.expect("sound");
             }
             seed
         });
@@ -225,23 +225,23 @@ fn an_open_that_fails_with_enospc_loses_nothing() {
 fn the_last_list_slots_are_kept_for_freeing_space() {
     let mut rig = Rig::new(24);
     rig.run(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         let mut index = 0;
-        while writer.admits_write(3_000) {
+        while wal.admits_write(3_000) {
             index += 1;
-            writer.wait_durable(append(&writer, index)).await.expect("sound");
+            wal.wait_durable(append(&wal, index)).await.expect("sound");
         }
-        assert!(writer.has_many_segments(), "a checkpoint was due long before");
+        assert!(wal.has_many_segments(), "a checkpoint was due long before");
         for _ in 0..30 {
             index += 1;
-            writer.wait_durable(append(&writer, index)).await.expect("kept for it");
+            wal.wait_durable(append(&wal, index)).await.expect("kept for it");
         }
         let (at, term) = (RaftIndex(index), Term(1));
         let named = Checkpoint { index: at, term, root: 1, file: "checkpoint".to_owned() };
-        writer.wait_durable(writer.append_checkpoint(named)).await.expect("kept for it");
-        writer.release_before(RaftIndex(index + 1));
+        wal.wait_durable(wal.append_checkpoint(named)).await.expect("kept for it");
+        wal.release_before(RaftIndex(index + 1));
         io.sleep(Duration::from_secs(3)).await;
-        assert!(writer.admits_write(3_000) && !writer.has_many_segments(), "{:?}", writer.gauges());
+        assert!(wal.admits_write(3_000) && !wal.has_many_segments(), "{:?}", wal.gauges());
     });
 }
 
@@ -251,38 +251,38 @@ fn the_last_list_slots_are_kept_for_freeing_space() {
 fn undersized_segments_do_not_count_as_spare() {
     let mut rig = Rig::new(25);
     rig.run(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         for index in 1..=40 {
-            writer.wait_durable(append(&writer, index)).await.expect("sound");
+            wal.wait_durable(append(&wal, index)).await.expect("sound");
         }
-        writer.close().await.expect("sound");
+        wal.close().await.expect("sound");
     });
     rig.world.crash(rig.machine, ringbolt_io::sim::CrashKind::Process);
     let opened = rig.run(|io| async move {
         let larger = WalConfig { entry_bytes_max: 60 * 1024, ..tiny(Mode::Safe) };
-        let (writer, _) = open_or_create(&io, larger).await.expect("sound");
+        let (wal, _) = open_or_create(&io, larger).await.expect("sound");
         let (index, term) = (RaftIndex(40), Term(1));
         let named = Checkpoint { index, term, root: 1, file: "checkpoint".to_owned() };
-        writer.wait_durable(writer.append_checkpoint(named)).await.expect("sound");
+        wal.wait_durable(wal.append_checkpoint(named)).await.expect("sound");
         io.sleep(Duration::from_secs(2)).await;
-        (io, writer)
+        (io, wal)
     });
-    let (io, writer) = opened.expect("nothing crashed it");
+    let (io, wal) = opened.expect("nothing crashed it");
     let used = rig.world.used_bytes(rig.machine);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
     let filled = rig.run_more(&io, |io| async move {
-        let tickets: Vec<_> = (41..=200).map(|index| append(&writer, index)).collect();
+        let tickets: Vec<_> = (41..=200).map(|index| append(&wal, index)).collect();
         let last = tickets[tickets.len() - 1];
         io.sleep(Duration::from_secs(5)).await;
-        assert!(writer.durable() < last, "it waits for room");
-        writer.release_before(RaftIndex(41));
+        assert!(wal.durable() < last, "it waits for room");
+        wal.release_before(RaftIndex(41));
         io.sleep(Duration::from_secs(5)).await;
-        (writer, last)
+        (wal, last)
     });
-    let (writer, last) = filled.expect("nothing crashed it");
+    let (wal, last) = filled.expect("nothing crashed it");
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = None);
     rig.run_more(&io, move |_| async move {
-        writer.wait_durable(last).await.expect("room came back");
+        wal.wait_durable(last).await.expect("room came back");
     });
 }
 
@@ -294,28 +294,28 @@ fn unused_segments_shrink_for_the_checkpoint_reserve() {
     let config = WalConfig { segment_bytes_max: 512 * 1024, ..tiny(Mode::Safe) };
     let again = config.clone();
     let opened = rig.run(|io| async move {
-        let (writer, _) = open_or_create(&io, config).await.expect("sound");
+        let (wal, _) = open_or_create(&io, config).await.expect("sound");
         for index in 1..=600 {
-            writer.wait_durable(append(&writer, index)).await.expect("sound");
+            wal.wait_durable(append(&wal, index)).await.expect("sound");
             io.sleep(Duration::from_millis(1)).await;
         }
         let (index, term) = (RaftIndex(600), Term(1));
         let named = Checkpoint { index, term, root: 1, file: "checkpoint".to_owned() };
-        writer.wait_durable(writer.append_checkpoint(named)).await.expect("sound");
-        writer.release_before(RaftIndex(601));
+        wal.wait_durable(wal.append_checkpoint(named)).await.expect("sound");
+        wal.release_before(RaftIndex(601));
         io.sleep(Duration::from_secs(2)).await;
-        (io, writer)
+        (io, wal)
     });
-    let (io, writer) = opened.expect("nothing crashed it");
+    let (io, wal) = opened.expect("nothing crashed it");
     let used = rig.world.used_bytes(rig.machine);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
     rig.run_more(&io, |io| async move {
-        writer.reserve_checkpoint_space(500 * 1024);
+        wal.reserve_checkpoint_space(500 * 1024);
         io.sleep(Duration::from_secs(5)).await;
-        assert!(writer.admits_write(3_000), "{:?}", writer.gauges());
-        assert!(writer.gauges().segments_free >= 2, "{:?}", writer.gauges());
+        assert!(wal.admits_write(3_000), "{:?}", wal.gauges());
+        assert!(wal.gauges().segments_free >= 2, "{:?}", wal.gauges());
         for index in 601..=603 {
-            writer.wait_durable(append(&writer, index)).await.expect("it goes on");
+            wal.wait_durable(append(&wal, index)).await.expect("it goes on");
         }
     });
     rig.world.crash(rig.machine, ringbolt_io::sim::CrashKind::Power);
@@ -331,15 +331,15 @@ fn a_full_disk_does_not_wait_for_disposal() {
     const BYTES: u64 = 1 << 20;
     let mut rig = Rig::new(9);
     let opened = rig.run(|io| async move {
-        let (writer, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         let path = directory().join("large");
         ringbolt_io::bulk::zero_file(&io, &path, BYTES).await.expect("room");
-        writer.dispose(&path).await;
+        wal.dispose(&path).await;
         assert_eq!(io.disk().size(&path).await.expect("sound"), None);
         io.sleep(Duration::from_secs(1)).await;
-        writer
+        wal
     });
-    let _writer = opened.expect("nothing crashed it");
+    let _wal = opened.expect("nothing crashed it");
     let used = rig.world.used_bytes(rig.machine);
     assert!(used > BYTES / 2, "{used} bytes");
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
@@ -353,8 +353,8 @@ fn a_full_disk_does_not_wait_for_disposal() {
 fn an_open_waits_for_space_held_by_a_killed_process() {
     let mut rig = Rig::new(10);
     let run = |io: ringbolt_io::Io| async move {
-        let (writer, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.ok()?;
-        writer.wait_durable(append(&writer, recovered.entries.len() as u64 + 1)).await.ok()
+        let (wal, recovered) = open_or_create(&io, tiny(Mode::Safe)).await.ok()?;
+        wal.wait_durable(append(&wal, recovered.entries.len() as u64 + 1)).await.ok()
     };
     rig.run_and_kill(run).flatten().expect("there is space");
     let held = std::path::Path::new("/data/held");

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use ringbolt_engine::checkpoint;
 use ringbolt_engine::replica::{WalDirectory, accept_loss, check_entry};
-use ringbolt_engine::wal::{CheckpointDirectory, Mode, OpenError, Recovered, WalConfig, Writer};
+use ringbolt_engine::wal::{CheckpointDirectory, Mode, OpenError, Recovered, Wal, WalConfig};
 use ringbolt_io::{Executor, Io, error_text, is_media_error, make_driver, process};
 
 use crate::data_dir::MARKER;
@@ -109,7 +109,7 @@ fn recover(options: Options) -> Result<String, String> {
     executor.run(async move {
         let place = options.directory.display();
         // To open it here would begin a log that the next start in memory mode refuses.
-        if matches!(Writer::last_mode(&io, &wal).await, Ok(Mode::Memory)) {
+        if matches!(Wal::last_mode(&io, &wal).await, Ok(Mode::Memory)) {
             return Err(format!("{place}: a keyspace of --fsync=memory has no log to recover"));
         }
         open(&io, &wal, config).await.map_err(|error| error.to_string())
@@ -119,7 +119,7 @@ fn recover(options: Options) -> Result<String, String> {
 /// Opens the log as it is, and only if that is refused for its damage, without what is damaged.
 async fn open(io: &Io, wal: &Path, config: WalConfig) -> Result<String, Box<dyn Error>> {
     let place = config.checkpoint_directory(wal);
-    match Writer::open(io, wal, config.clone()).await {
+    match Wal::open(io, wal, config.clone()).await {
         Ok((writer, recovered)) => {
             close(&writer, wal).await?;
             if let Some(checkpoint) = &recovered.checkpoint {
@@ -140,7 +140,7 @@ async fn open(io: &Io, wal: &Path, config: WalConfig) -> Result<String, Box<dyn 
     Ok(outcome(place, &recovered))
 }
 
-async fn close(writer: &Writer, place: &Path) -> Result<(), OpenError> {
+async fn close(writer: &Wal, place: &Path) -> Result<(), OpenError> {
     writer.close().await.map_err(|failure| OpenError::Io {
         file: place.to_path_buf(),
         source: std::io::Error::other(failure.to_string()),

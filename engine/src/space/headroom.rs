@@ -1,6 +1,6 @@
 //! Space for one segment, set aside on a file system that holds the WAL but not the checkpoints.
 //!
-//! A start after a crash needs a fresh segment. On a full disk it takes the space from the
+//! Recovery after a crash needs a new segment. On a full disk it takes the space from the
 //! checkpoint reserve, which does not help if that is on another file system. The WAL directory
 //! then has a preallocated `*.headroom` file for the purpose. The file has no content. Its name is
 //! random, so a removal that a killed process left in flight cannot hit its successor.
@@ -10,20 +10,17 @@ use std::path::{Path, PathBuf};
 
 use ringbolt_io::{Io, OpenFlags};
 
-use crate::wal::state::WalState;
-
 const SUFFIX: &str = ".headroom";
 
-/// Bytes of headroom that `log` needs; 0 if the checkpoint reserve provides it.
-pub(super) fn bytes(state: &WalState) -> u64 {
-    let segment = state.new_segment_bytes_min();
-    // The file system needs some blocks of its own for a segment.
-    if state.config.shares_file_system() { 0 } else { segment + segment / 16 }
+/// The free space that creating a segment of `segment_bytes` takes, with an allowance for the file
+/// system's own metadata blocks.
+pub fn bytes_for(segment_bytes: u64) -> u64 {
+    segment_bytes + segment_bytes / 16
 }
 
 /// Sets `bytes` aside in `directory` if there is space. The WAL works without headroom, so a
 /// failure is not reported; the next new segment tries again.
-pub(super) async fn reserve(io: &Io, directory: &Path, bytes: u64) {
+pub async fn reserve(io: &Io, directory: &Path, bytes: u64) {
     if bytes == 0 {
         return;
     }
@@ -39,7 +36,7 @@ pub(super) async fn reserve(io: &Io, directory: &Path, bytes: u64) {
 }
 
 /// Frees the headroom in `directory`. Returns whether there was any.
-pub(super) async fn release(io: &Io, directory: &Path) -> io::Result<bool> {
+pub async fn release(io: &Io, directory: &Path) -> io::Result<bool> {
     let files = list(io, directory).await?;
     for path in &files {
         match io.disk().remove(path).await {

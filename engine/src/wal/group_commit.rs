@@ -1,0 +1,131 @@
+//! Group commit: submits pending appends as batches and handles their completions.
+//!
+//! ```text
+//! append ─► pending ─► next_batch ─► in flight (at most K) ─► completed ─► durable ─► acknowledged
+//! ```
+//!
+//! K is `WalConfig::batches_in_flight_max`. While fewer than K writes are in flight, an append is
+//! submitted at once (W3). Otherwise appends accumulate, and the next completion submits them
+//! together in one write. No timer is involved.
+
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use ringbolt_io::planted::{self, Planted};
+use ringbolt_io::{Durability, error_text};
+
+use crate::limits::WAL_WRITE_TIMES_MAX;
+use crate::wal::shared::Shared;
+use crate::wal::state::{EncodedBatch, InFlight};
+use crate::wal::types::{Failure, Mode};
+
+impl Shared {
+    /// Forms and submits batches while fewer than K are in flight (W3).
+    pub fn submit(&self) {
+        let mut submitted = false;
+        let mut state = self.state.borrow_mut();
+        assert!(!state.stopping, "nothing is appended to a closed log");
+        while state.in_flight.len() < state.config.batches_in_flight_max {
+            let (sealed, has_pending) = (state.sealed.len(), state.has_pending());
+            let batch = state.next_batch();
+            if state.sealed.len() != sealed || (batch.is_none() && has_pending) {
+                self.wakeups.maintenance.notify();
+            }
+            let Some(EncodedBatch { file, path, buffer, offset, sequence }) = batch else { break };
+            let durability = match state.config.mode {
+                Mode::Safe if planted::is(Planted::AcknowledgedBeforeDurable) => Durability::System,
+                Mode::Safe => Durability::Disk,
+                Mode::NoFsync | Mode::Memory => Durability::System,
+            };
+            let started_at = self.io.now();
+            let future = Box::pin(file.write_at(buffer, offset, durability));
+            let write = InFlight { sequence, offset, path, started_at, future: Some(future) };
+            state.in_flight.push_back(write);
+            submitted = true;
+        }
+        let memory = state.config.mode == Mode::Memory;
+        drop(state);
+        if submitted {
+            self.completion_notify.notify();
+        }
+        if memory {
+            self.wakeups.notify_waiters();
+        }
+    }
+
+    /// Polls every write in flight; true when one came back.
+    fn poll_in_flight(&self, context: &mut Context<'_>) -> bool {
+        let mut state = self.state.borrow_mut();
+        let mut in_flight = std::mem::take(&mut state.in_flight);
+        let mut completed = false;
+        for write in &mut in_flight {
+            let Some(future) = &mut write.future else { continue };
+            let Poll::Ready((result, buffer)) = future.as_mut().poll(context) else { continue };
+            completed = true;
+            match result {
+                Ok(()) => {
+                    write.future = None;
+                    state.recycle_buffer(buffer);
+                    if state.write_times.len() < WAL_WRITE_TIMES_MAX {
+                        state.write_times.push(self.io.now().since(write.started_at));
+                    }
+                }
+                Err(error) => {
+                    // W7: it stays in flight for ever, so nothing behind it is acknowledged.
+                    write.future = Some(Box::pin(std::future::pending()));
+                    if state.failure.is_none() {
+                        let (file, offset) = (write.path.clone(), Some(write.offset));
+                        let (kind, text) = (error.kind(), error_text(&error));
+                        state.failure = Some(Failure { file, offset, kind, text });
+                    }
+                }
+            }
+        }
+        state.in_flight = in_flight;
+        completed
+    }
+
+    fn poll_writes(&self, context: &mut Context<'_>) -> Poll<()> {
+        loop {
+            let notified = self.completion_notify.poll_notified(context).is_ready();
+            if self.poll_in_flight(context) {
+                self.state.borrow_mut().advance_completed();
+                if !self.state.borrow().stopping {
+                    self.submit();
+                }
+                self.wakeups.notify_waiters();
+                self.flush_notify.notify();
+                let state = self.state.borrow();
+                let unpersisted = state.has_unpersisted_watermark() && !self.idle_timer_armed.get();
+                if unpersisted || state.releasable_count() > 0 || state.failure.is_some() {
+                    self.wakeups.maintenance.notify();
+                }
+                continue;
+            }
+            if self.state.borrow().stopping {
+                return Poll::Ready(());
+            }
+            if !notified {
+                return Poll::Pending;
+            }
+        }
+    }
+
+    /// Ready when no write is in flight and every append that can be written has been, or when the
+    /// WAL has stopped.
+    pub fn poll_drained(&self, context: &mut Context<'_>) -> Poll<()> {
+        let state = self.state.borrow();
+        let idle =
+            state.in_flight.is_empty() && (!state.has_pending() || state.is_short_of_space());
+        if idle || state.failure.is_some() || state.stopping {
+            return Poll::Ready(());
+        }
+        self.wakeups.register_waiter(context);
+        Poll::Pending
+    }
+}
+
+/// The task that handles write completions until the WAL is closed.
+pub(super) async fn run_completions(shared: Rc<Shared>) {
+    std::future::poll_fn(|context| shared.poll_writes(context)).await;
+}

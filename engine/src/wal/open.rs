@@ -1,0 +1,193 @@
+//! Opening and repairing a log (W6).
+//!
+//! ```text
+//! lock ─► read the mark ─► scan every listed segment ─► walk the chain
+//!      ─► acknowledged and bad: refuse, nothing changed
+//!      ─► otherwise: flush what was read ─► mark (new epoch, list) ─► start of a fresh segment
+//! ```
+//!
+//! The tail of the old segment is never written again: the start of the fresh one names the last
+//! batch that exists. Only a log that was closed in order goes on in the segment it ended in.
+
+use std::path::Path;
+use std::time::Duration;
+
+use ringbolt_io::planted::{self, Planted};
+use ringbolt_io::{File, Io, MonoTime, OpenFlags, is_media_error};
+
+use crate::limits::WAL_LOCK_WAIT_MS;
+use crate::wal::file_system::warn_if_unsuitable;
+use crate::wal::files::{exists, io_error};
+use crate::wal::manifest::{MANIFEST_FILE, Manifest, ManifestFile};
+use crate::wal::recovery::boot_id::boot_id;
+use crate::wal::recovery::context::{Context, LossPolicy};
+use crate::wal::recovery::load::{make_durable, scan_listed};
+use crate::wal::recovery::replay::{Content, replay};
+use crate::wal::recovery::resume::{Scanned, resume};
+use crate::wal::recovery::scan::{Walk, walk};
+use crate::wal::repair::{scan_salvaged, write_rebuilt_manifest};
+use crate::wal::segment::{lock, segment_bytes_min};
+use crate::wal::state::{Constants, WalState};
+use crate::wal::types::{Mode, OpenError, Recovered, TornTail, WalConfig};
+
+/// An opened log.
+pub(super) struct Opened {
+    pub state: WalState,
+    pub manifest_file: ManifestFile,
+    pub recovered: Recovered,
+}
+
+/// The mode in which the log in `directory` was last opened.
+pub(super) async fn last_mode(io: &Io, directory: &Path) -> Result<Mode, OpenError> {
+    let path = directory.join(MANIFEST_FILE);
+    let file = io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?;
+    Ok(ManifestFile::load(file, &path).await?.1.mode)
+}
+
+/// A log that nobody else opens while this lives: its mark file is locked.
+pub struct WalLock {
+    manifest_file: File,
+    /// Until then the locks of its segments are waited for.
+    deadline: MonoTime,
+}
+
+/// Locks a log that is there.
+pub(super) async fn lock_wal(io: &Io, directory: &Path) -> Result<WalLock, OpenError> {
+    if !exists(io, directory).await? {
+        return Err(OpenError::Missing(directory.to_path_buf()));
+    }
+    let until = io.now() + Duration::from_millis(WAL_LOCK_WAIT_MS);
+    let path = directory.join(MANIFEST_FILE);
+    // The mark file decides for all: direct where the file system takes it, else buffered (W8).
+    let manifest_file = io.disk().open(&path, OpenFlags::WAL).await.map_err(io_error(&path))?;
+    lock(io, &manifest_file, &path, until).await?;
+    Ok(WalLock { manifest_file, deadline: until })
+}
+
+/// Opens a claimed log and recovers what it holds.
+pub(super) async fn open(
+    io: &Io,
+    directory: &Path,
+    config: WalConfig,
+    WalLock { manifest_file: file, deadline: until }: WalLock,
+    loss: LossPolicy<'_>,
+) -> Result<Opened, OpenError> {
+    let path = directory.join(MANIFEST_FILE);
+    let direct = file.is_direct();
+    warn_if_unsuitable(io, directory, direct).await;
+    let (mut manifest_file, mut manifest) =
+        match (ManifestFile::load(file.clone(), &path).await, loss) {
+            (Err(OpenError::Corrupt(_)), LossPolicy::Accept(hints)) => {
+                write_rebuilt_manifest(io, directory, &config, file, hints).await?
+            }
+            (Err(OpenError::Io { source, .. }), LossPolicy::Accept(hints))
+                if is_media_error(&source) =>
+            {
+                write_rebuilt_manifest(io, directory, &config, file, hints).await?
+            }
+            (read, _) => read?,
+        };
+    if config.mode == Mode::Memory && !manifest.segments.is_empty() {
+        return Err(OpenError::Mode(directory.to_path_buf()));
+    }
+    let boot_id = match config.boot_id {
+        Some(boot_id) => boot_id,
+        None => boot_id(io).await?,
+    };
+    let constants = Constants {
+        log_id: manifest.log_id,
+        epoch: manifest.epoch + 1,
+        identity: manifest.identity,
+        incarnation: manifest.incarnation + 1,
+        boot_id,
+        direct,
+        segment_bytes_min: segment_bytes_min(&config),
+    };
+    let mut state = WalState::new(config, constants, &manifest);
+    // Written down at once: a second crash before the fence must not forget the loss.
+    state.shortened |= may_have_lost_writes(&manifest, boot_id);
+    if state.config.mode == Mode::Memory {
+        manifest_file.write_both(&state.manifest(0, None)).await.map_err(io_error(&path))?;
+        let recovered = recovered(&manifest, &state, Content::default(), None);
+        return Ok(Opened { state, manifest_file, recovered });
+    }
+    let checkpoint_directory = &state.config.checkpoint_directory(directory).to_path_buf();
+    let context = Context { io, directory, checkpoint_directory, lock_deadline: until };
+    let mut scans = match loss {
+        LossPolicy::Accept(hints) => {
+            scan_salvaged(&context, &mut manifest_file, &mut manifest, &mut state, hints).await?
+        }
+        LossPolicy::Refuse => scan_listed(&context, &manifest, &state, loss).await?,
+    };
+    let walk = walk(&mut scans, &manifest);
+    refuse_loss(&walk, &manifest, loss)?;
+    state.shortened |= misses_durable_batches(&walk, &manifest);
+    let content = replay(&scans, &walk)?;
+    if !planted::is(Planted::RecoveryWithoutSync) {
+        make_durable(&scans, &walk).await?;
+    }
+    let torn_tail = torn_tail(&manifest, &walk);
+    manifest_file.sync_slots(&manifest).await.map_err(io_error(&path))?;
+    let scanned = Scanned { scans, walk };
+    resume(&context, &mut state, &mut manifest_file, &manifest, scanned, &content).await?;
+    let recovered = recovered(&manifest, &state, content, torn_tail);
+    Ok(Opened { state, manifest_file, recovered })
+}
+
+/// Whether the mode the log was last open in may have lost acknowledged state since. A log that was
+/// made and never opened has acknowledged nothing.
+fn may_have_lost_writes(manifest: &Manifest, boot_id: [u8; 16]) -> bool {
+    match manifest.mode {
+        Mode::Safe => false,
+        Mode::NoFsync => {
+            manifest.incarnation > 0 && !manifest.clean_shutdown && manifest.boot_id != boot_id
+        }
+        Mode::Memory => manifest.incarnation > 0,
+    }
+}
+
+/// Whether acknowledged batches are missing.
+fn misses_durable_batches(walk: &Walk, manifest: &Manifest) -> bool {
+    let last = walk.end.map_or(0, |(sequence, _)| sequence);
+    last < walk.watermark || (manifest.clean_shutdown && last != manifest.end_sequence)
+}
+
+fn refuse_loss(walk: &Walk, manifest: &Manifest, loss: LossPolicy<'_>) -> Result<(), OpenError> {
+    if matches!(loss, LossPolicy::Refuse) && misses_durable_batches(walk, manifest) {
+        return Err(walk.stop.clone().into());
+    }
+    Ok(())
+}
+
+fn torn_tail(manifest: &Manifest, walk: &Walk) -> Option<TornTail> {
+    let gone = walk.torn && !manifest.clean_shutdown;
+    gone.then(|| TornTail {
+        file: walk.stop.file.clone(),
+        offset: walk.stop.offset,
+        sequence: walk.end.map_or(0, |(sequence, _)| sequence),
+        found: walk.stop.found.clone(),
+    })
+}
+
+fn recovered(
+    manifest: &Manifest,
+    state: &WalState,
+    content: Content,
+    torn_tail: Option<TornTail>,
+) -> Recovered {
+    Recovered {
+        hard_state: content.hard_state,
+        entries: content.entries,
+        checkpoint: content.checkpoint,
+        clean_shutdown: manifest.clean_shutdown,
+        boot_id: state.constants.boot_id,
+        previous_boot_id: manifest.boot_id,
+        previous_mode: manifest.mode,
+        revision_ceiling: manifest.revision_ceiling,
+        identity: manifest.identity,
+        incarnation: state.constants.incarnation,
+        shortened: state.shortened,
+        torn_tail,
+        batch_locations: content.batch_locations,
+    }
+}

@@ -1,0 +1,178 @@
+//! The WAL's space policy: when to refuse writes, when to ask for a checkpoint, and which segments
+//! to release.
+//!
+//! Two resources can run out independently: entries in the manifest's segment list
+//! (`SegmentPressure`) and disk space (`zeroing_failed`, `Reservation::is_short`). In both cases
+//! ordinary writes are refused first, so that the operations that free space can still be logged.
+
+use crate::limits::{
+    WAL_LIST_RESERVE, WAL_LIST_SPARE, WAL_SEGMENTS_DUE, WAL_SEGMENTS_MAX, WAL_SEGMENTS_SPARE,
+};
+use crate::space::headroom;
+use crate::wal::format::{BLOCK_BYTES, HEADER_BYTES, batch_size};
+use crate::wal::segment::Segment;
+use crate::wal::state::WalState;
+
+/// How full the manifest's segment list is. Each level implies the ones before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum SegmentPressure {
+    Normal,
+    /// A checkpoint is due, whatever the size of the state.
+    CheckpointDue,
+    /// The remaining entries are kept for consensus and for operations that free space.
+    NearlyFull,
+    /// The remaining entries are kept for recovery; no further segment is prepared.
+    Full,
+}
+
+// `NearlyFull` implies `CheckpointDue`.
+const _: () = assert!(WAL_SEGMENTS_DUE + 2 + WAL_LIST_RESERVE + WAL_LIST_SPARE <= WAL_SEGMENTS_MAX);
+
+impl WalState {
+    /// The level that the number of sealed segments has reached.
+    pub fn segment_pressure(&self) -> SegmentPressure {
+        if self.sealed.len() <= WAL_SEGMENTS_DUE {
+            SegmentPressure::Normal
+        } else if self.list_has_capacity(WAL_LIST_RESERVE + WAL_LIST_SPARE) {
+            SegmentPressure::CheckpointDue
+        } else if self.list_has_capacity(WAL_LIST_RESERVE) {
+            SegmentPressure::NearlyFull
+        } else {
+            SegmentPressure::Full
+        }
+    }
+
+    /// Whether writes are refused until a checkpoint completes, or soon will be.
+    pub fn needs_checkpoint_urgently(&self) -> bool {
+        self.segment_pressure() >= SegmentPressure::CheckpointDue || self.is_short_of_space()
+    }
+
+    /// Whether recovery from another crash might find no list entry or no disk space for a segment.
+    pub fn needs_checkpoint_at_startup(&self) -> bool {
+        self.segment_pressure() >= SegmentPressure::NearlyFull || self.started_low_on_space
+    }
+
+    /// Whether the list takes `count` segments beside those in use, the active and the next.
+    pub fn list_has_capacity(&self, count: usize) -> bool {
+        self.sealed.len() + 2 + count <= WAL_SEGMENTS_MAX
+    }
+
+    /// Whether an ordinary write of `bytes` may be proposed: the last unused segment is the reserve
+    /// of what gives space back, and the next checkpoint must find its room.
+    pub fn admits_write(&self, bytes: usize) -> bool {
+        let Some(active) = &self.active else { return true };
+        if self.reservation.is_short() {
+            return false;
+        }
+        if !self.is_short_of_space() {
+            return true;
+        }
+        let written = encoded_bytes_max(self.pending_bytes + bytes, self.config.batch_bytes_max);
+        let needed = written + BLOCK_BYTES as u64;
+        self.unused_count() >= WAL_SEGMENTS_SPARE - 1 && self.offset + needed <= active.size
+    }
+
+    /// Whether a proposal of `bytes` may go into the log now, behind `ahead` bytes of others: what
+    /// it would take must be there, and `kept` bytes at the end of the last segment. One that
+    /// nothing is ahead of always finds its place in an unused segment.
+    pub fn has_capacity(&self, ahead: usize, bytes: usize, kept: u64) -> bool {
+        let Some(active) = &self.active else { return true };
+        let before = self.pending_bytes + ahead;
+        let needed = encoded_bytes_max(before + bytes, self.config.batch_bytes_max) + kept;
+        if needed <= active.size - self.offset {
+            return true;
+        }
+        // With a full list none of the free ones is made ready any more.
+        let free = self
+            .free
+            .iter()
+            .filter(|_| self.segment_pressure() < SegmentPressure::Full)
+            .map(|free| free.size);
+        let mut unused = self.next.iter().map(|segment| segment.size).chain(free);
+        unused.any(|size| before == 0 || needed <= size)
+    }
+
+    /// Whether the spare segments are not there and do not come by themselves.
+    pub fn is_short_of_space(&self) -> bool {
+        let full = self.zeroing_failed.get() && self.unused_count() < WAL_SEGMENTS_SPARE;
+        full || self.segment_pressure() >= SegmentPressure::NearlyFull
+    }
+
+    /// Whether the free segments are more than twice what the log fills between two checkpoints.
+    pub fn has_surplus(&self) -> bool {
+        let free: u64 = self.free.iter().map(|free| free.size).sum();
+        let filled = self.config.segment_bytes_max.max(self.reservation.checkpoint_bytes());
+        free > 2 * filled
+    }
+
+    /// Bytes that a new segment must leave free for the checkpoint reserve.
+    pub fn bytes_owed_to_reserve(&self) -> u64 {
+        if self.config.shares_file_system() { self.reservation.missing_bytes() } else { 0 }
+    }
+
+    /// Whether the checkpoint reserve lacks space that unused segments can give up.
+    pub fn reserve_needs_segments(&self) -> bool {
+        self.config.shares_file_system() && self.reservation.is_short()
+    }
+
+    /// How many of the oldest segments nobody needs any more. Short of space, the reserve for slow
+    /// followers goes too.
+    pub fn releasable_count(&self) -> usize {
+        let below = self.released.min(self.checkpoint_durable + 1);
+        let of =
+            |segment: &&Segment| segment.max_index < below && segment.last_sequence < self.durable;
+        let candidates = self.sealed.iter().take_while(of).count();
+        let mut kept: u64 = self.sealed.iter().take(candidates).map(|segment| segment.size).sum();
+        let mut count = 0;
+        for segment in self.sealed.iter().take(candidates) {
+            let near = segment.max_index + self.config.catch_up_entries >= below;
+            let wanted = self.has_followers && near && segment.max_index > 0;
+            let wanted = wanted && !self.is_short_of_space();
+            if wanted && kept <= self.config.catch_up_bytes_max {
+                break;
+            }
+            kept -= segment.size;
+            count += 1;
+        }
+        count
+    }
+
+    /// Size of the headroom file; 0 if the checkpoint reserve serves that purpose.
+    pub fn headroom_bytes(&self) -> u64 {
+        let segment_bytes = self.new_segment_bytes_min();
+        if self.config.shares_file_system() { 0 } else { headroom::bytes_for(segment_bytes) }
+    }
+}
+
+/// What records of so many bytes take in the log at most, in however many batches they leave.
+fn encoded_bytes_max(records_bytes: usize, batch_bytes_max: usize) -> u64 {
+    // Of two batches in a row the second begins with what the first had no room for.
+    let further = 2 * records_bytes / batch_bytes_max;
+    (batch_size(records_bytes) + further * (HEADER_BYTES + BLOCK_BYTES)) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Many large writes that waited together were counted as one batch and written as many: the
+    /// last segment of a full disk was too small for them, and what frees space found no place.
+    #[test]
+    fn the_size_of_a_backlog_includes_the_overhead_of_every_batch() {
+        const BATCH_BYTES_MAX: usize = 1 << 20;
+        let mut longer = 0;
+        for record in [60, 4_000, 12_290, 65_586, 400_000, 700_000, 1_500_000] {
+            for count in [1, 7, 100, 510] {
+                let in_batch = (BATCH_BYTES_MAX / record).max(1);
+                let full = (count / in_batch) * batch_size(in_batch * record);
+                let written = full + batch_size(count % in_batch * record);
+                assert!(
+                    written as u64
+                        <= encoded_bytes_max(count * record, BATCH_BYTES_MAX) + BLOCK_BYTES as u64
+                );
+                longer += usize::from(written > batch_size(count * record) + BLOCK_BYTES);
+            }
+        }
+        assert!(longer > 5, "one batch would be too little in {longer} cases");
+    }
+}

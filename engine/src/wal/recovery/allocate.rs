@@ -1,0 +1,184 @@
+//! Disk space during recovery: reclaims the files of earlier runs and obtains a segment to write
+//! to, even on a full disk.
+
+use std::path::PathBuf;
+
+use ringbolt_io::is_disk_full;
+
+use crate::limits::{STARTUP_SPACE_POLL_INTERVAL, STARTUP_SPACE_WAIT_MAX};
+use crate::space::{headroom, is_reserve};
+use crate::wal::files::{
+    CHECKPOINT_SUFFIX, PARTIAL_SUFFIX, io_error, is_unfinished, remove_if_exists,
+};
+use crate::wal::format::BLOCK_BYTES;
+use crate::wal::manifest::Manifest;
+use crate::wal::recovery::context::Context;
+use crate::wal::segment::{
+    FreeSegment, Segment, file_name, largest_size_leaving, lock, number_of, open_file,
+    zero_largest_fitting,
+};
+use crate::wal::state::WalState;
+use crate::wal::types::OpenError;
+
+/// The free segments the mark lists, as far as they are there.
+pub async fn listed_free(
+    context: &Context<'_>,
+    manifest: &Manifest,
+) -> Result<Vec<FreeSegment>, OpenError> {
+    let mut free = Vec::new();
+    for listed in manifest.segments.iter().filter(|listed| listed.salt == 0) {
+        let (number, size) = (listed.number, u64::from(listed.blocks) * BLOCK_BYTES as u64);
+        let path = context.directory.join(file_name(number));
+        let found = context.io.disk().size(&path).await.map_err(io_error(&path))?;
+        if found == Some(size) {
+            free.push(FreeSegment { number, size });
+        }
+    }
+    Ok(free)
+}
+
+/// Takes the unused segments that are large enough, and the reserve of an earlier life; removes
+/// unfinished files (checkpoints too) and segments that no mark lists. Gives those that the mark
+/// lists and nobody needs: they may go only when a mark without them is durable, or a start that
+/// fails would be the last.
+pub async fn reclaim_files(
+    context: &Context<'_>,
+    state: &mut WalState,
+    manifest: &Manifest,
+    unused: Vec<FreeSegment>,
+) -> Result<Vec<PathBuf>, OpenError> {
+    let (mut obsolete, mut is_freed) = (Vec::new(), false);
+    let (io, directory) = (context.io, context.directory);
+    let min_size = state.constants.segment_bytes_min;
+    state.free = unused.into_iter().filter(|free| free.size >= min_size).collect();
+    for name in io.disk().read_dir(directory).await.map_err(io_error(directory))? {
+        let path = directory.join(&name);
+        if is_unfinished(&name) {
+            remove_if_exists(io, &path).await?;
+            is_freed = true;
+        }
+        let Some(number) = number_of(name.strip_suffix(PARTIAL_SUFFIX).unwrap_or(&name)) else {
+            continue;
+        };
+        state.next_number = state.next_number.max(number.saturating_add(1));
+        let in_log = state.sealed.iter().chain(&state.active).any(|kept| kept.number == number);
+        if in_log || state.free.iter().any(|free| free.number == number) {
+            continue;
+        }
+        if manifest.segments.iter().any(|listed| file_name(listed.number) == name) {
+            obsolete.push(path);
+        } else {
+            remove_if_exists(io, &path).await?;
+            is_freed = true;
+        }
+    }
+    let is_reserve_freed = adopt_reserve(context, state).await?;
+    if context.checkpoint_directory == directory {
+        is_freed |= is_reserve_freed;
+    } else if is_reserve_freed {
+        let other = context.checkpoint_directory;
+        io.disk().sync_dir(other).await.map_err(io_error(other))?;
+    }
+    // Where no earlier one tells: the state is not larger than the log that it comes from.
+    state.reservation.set_estimate(state.sealed.iter().map(|segment| segment.size).sum());
+    if is_freed {
+        // A file system may give the space back only then.
+        io.disk().sync_dir(directory).await.map_err(io_error(directory))?;
+    }
+    Ok(obsolete)
+}
+
+/// Takes over the checkpoint reserve of an earlier run and removes unfinished checkpoints. Returns
+/// whether any space was freed.
+async fn adopt_reserve(context: &Context<'_>, state: &WalState) -> Result<bool, OpenError> {
+    let (io, directory) = (context.io, context.checkpoint_directory);
+    let (mut reserves, mut is_freed) = (Vec::new(), false);
+    let names = io.disk().read_dir(directory).await.map_err(io_error(directory))?;
+    for name in names.iter().filter(|name| is_reserve(name) || name.contains(CHECKPOINT_SUFFIX)) {
+        let path = directory.join(name);
+        // The next checkpoint needs as much: no segment takes it meanwhile.
+        let bytes = io.disk().size(&path).await.map_err(io_error(&path))?.unwrap_or(0);
+        if is_reserve(name) {
+            // It grew from run to run, with or without a checkpoint.
+            state.reservation.note_reserve(bytes);
+            reserves.push((bytes, path));
+        } else if name.ends_with(PARTIAL_SUFFIX) {
+            // An unfinished checkpoint is large, and the next segment may need its space.
+            state.reservation.note_reserve(bytes);
+            remove_if_exists(io, &path).await?;
+            is_freed = true;
+        } else {
+            state.reservation.note_checkpoint(bytes);
+        }
+    }
+    let taken_over = state.reservation.adopt(io, directory, reserves).await;
+    Ok(taken_over.map_err(io_error(directory))? || is_freed)
+}
+
+/// The next segment to write to, which no mark names yet: a free one, or one that is made.
+pub async fn acquire_segment(
+    context: &Context<'_>,
+    state: &mut WalState,
+) -> Result<Segment, OpenError> {
+    let (io, directory) = (context.io, context.directory);
+    if !state.list_has_capacity(0) {
+        return Err(OpenError::TooManySegments(directory.to_path_buf()));
+    }
+    let free = match state.free.pop_front() {
+        Some(free) => {
+            let (min_size, kept) = (state.new_segment_bytes_min(), state.bytes_owed_to_reserve());
+            // The next life finds none, and no space for one.
+            state.started_low_on_space = state.free.is_empty() && !state.sealed.is_empty() && {
+                let beside = largest_size_leaving(io, directory, min_size, min_size, kept).await;
+                !beside.map_err(io_error(directory))?.1
+            };
+            free
+        }
+        None => {
+            state.started_low_on_space = !state.sealed.is_empty();
+            create_segment(context, state).await?
+        }
+    };
+    let path = directory.join(file_name(free.number));
+    let file = open_file(io, &path, state.constants.direct).await?;
+    lock(io, &file, &path, context.lock_deadline).await?;
+    Ok(Segment::new_generation(io, free, file, path))
+}
+
+/// Makes a segment in the space that there is, or in what an earlier life had set aside.
+pub async fn create_segment(
+    context: &Context<'_>,
+    state: &mut WalState,
+) -> Result<FreeSegment, OpenError> {
+    let (io, directory) = (context.io, context.directory);
+    let number = state.next_number;
+    state.next_number += 1;
+    let path = directory.join(file_name(number));
+    let (preferred, min_size) = (state.next_segment_bytes(), state.new_segment_bytes_min());
+    // What it leaves is all that the next checkpoint may find on a full disk.
+    let kept = state.bytes_owed_to_reserve();
+    let beside = largest_size_leaving(io, directory, preferred, min_size, kept).await;
+    let (size, _) = beside.map_err(io_error(directory))?;
+    let mut made = zero_largest_fitting(io, &path, size, min_size).await;
+    if made.as_ref().is_err_and(is_disk_full) {
+        let is_released = if state.config.shares_file_system() {
+            // A little more than the segment: the file system has a part of its own.
+            let (reserve_directory, bytes) =
+                (context.checkpoint_directory, headroom::bytes_for(min_size));
+            let released = state.reservation.release(io, reserve_directory, bytes).await;
+            released.map_err(io_error(reserve_directory))?
+        } else {
+            headroom::release(io, directory).await.map_err(io_error(directory))?
+        };
+        if is_released {
+            made = zero_largest_fitting(io, &path, min_size, min_size).await;
+        }
+    }
+    // The files of a process that was killed give their space back when its last write landed.
+    let until = io.now() + STARTUP_SPACE_WAIT_MAX;
+    while made.as_ref().is_err_and(is_disk_full) && !state.sealed.is_empty() && io.now() < until {
+        io.sleep(STARTUP_SPACE_POLL_INTERVAL).await;
+        made = zero_largest_fitting(io, &path, min_size, min_size).await;
+    }
+    Ok(FreeSegment { number, size: made.map_err(io_error(&path))? })
+}

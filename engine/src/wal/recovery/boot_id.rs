@@ -1,0 +1,44 @@
+//! The kernel's boot id. A changed id means that the page cache was lost, and with it any write
+//! that `NoFsync` mode acknowledged but had not flushed.
+
+use std::path::Path;
+
+use ringbolt_io::{AlignedBuffer, Io, OpenFlags};
+
+use crate::wal::files::io_error;
+use crate::wal::format::BLOCK_BYTES;
+use crate::wal::types::OpenError;
+
+/// Where Linux tells which boot this is.
+const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
+
+/// Which boot of the machine this is. Where nobody tells, each open counts as another boot: that
+/// errs on the side of having lost something. A failed read tells nothing, neither this nor that:
+/// it is an error, for a fence that nothing needs makes every client list anew.
+pub async fn boot_id(io: &Io) -> Result<[u8; 16], OpenError> {
+    let path = Path::new(BOOT_ID_FILE);
+    let file = match io.disk().open(path, OpenFlags::READ).await {
+        Ok(file) => file,
+        Err(error) if is_unavailable(&error) => return Ok(random_boot_id(io)),
+        Err(error) => return Err(io_error(path)(error)),
+    };
+    let (result, buffer) = file.read_at(AlignedBuffer::zeroed(BLOCK_BYTES), 0).await;
+    let count = result.map_err(io_error(path))?;
+    Ok(parse_boot_id(&buffer[..count]).unwrap_or_else(|| random_boot_id(io)))
+}
+
+/// Whether a system without this file, or one that hides it, answered so.
+fn is_unavailable(error: &std::io::Error) -> bool {
+    use std::io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
+    matches!(error.kind(), NotFound | NotADirectory | PermissionDenied)
+}
+
+fn random_boot_id(io: &Io) -> [u8; 16] {
+    (u128::from(io.random_u64()) << 64 | u128::from(io.random_u64())).to_le_bytes()
+}
+
+fn parse_boot_id(text: &[u8]) -> Option<[u8; 16]> {
+    let text = std::str::from_utf8(text).ok()?.trim().replace('-', "");
+    let id = u128::from_str_radix(&text, 16).ok()?;
+    (text.len() == 32).then_some(id.to_be_bytes())
+}

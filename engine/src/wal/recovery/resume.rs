@@ -1,0 +1,160 @@
+//! The last step of recovery: rebuilds the segment lists and chooses where appends continue.
+
+use ringbolt_io::planted::{self, Planted};
+use ringbolt_io::{AlignedBuffer, Durability};
+
+use crate::limits::WAL_TAIL_RESERVE_BYTES;
+use crate::space::headroom;
+use crate::wal::files::{io_error, remove_if_exists};
+use crate::wal::format::{BLOCK_BYTES, Record, SegmentStart};
+use crate::wal::manifest::{Manifest, ManifestFile};
+use crate::wal::recovery::allocate::{acquire_segment, create_segment, listed_free, reclaim_files};
+use crate::wal::recovery::context::Context;
+use crate::wal::recovery::replay::Content;
+use crate::wal::recovery::scan::{Scan, Walk};
+use crate::wal::segment::{FreeSegment, Segment};
+use crate::wal::state::WalState;
+use crate::wal::types::OpenError;
+
+/// The scanned segments, and how far the checksum chain reaches through them.
+pub struct Scanned {
+    pub scans: Vec<Scan>,
+    pub walk: Walk,
+}
+
+/// Makes the log ready to append: in place after a clean stop, else in a fresh segment.
+pub async fn resume(
+    context: &Context<'_>,
+    state: &mut WalState,
+    manifest_file: &mut ManifestFile,
+    manifest: &Manifest,
+    Scanned { scans, walk }: Scanned,
+    content: &Content,
+) -> Result<(), OpenError> {
+    let (mut sequence, mut chain) = walk.end.unwrap_or((state.last_sequence, 0));
+    let mut ended_at = walk.accepted.iter().rposition(|count| *count > 0);
+    while let Some(start) =
+        start_of_empty_segment(&scans, &walk, ended_at).filter(|_| !manifest.clean_shutdown)
+    {
+        if state.shortened && ended_at.is_some_and(|end| scans[end - 1].truncated) {
+            break; // It tells where a damaged log was cut.
+        }
+        // A start with nothing behind it: the fresh one says the same, and this segment is free.
+        (sequence, chain) = (start.sequence, start.chain);
+        ended_at = ended_at.map(|end| end - 1);
+    }
+    let last_index = content.last_index();
+    state.restore_end(sequence, chain);
+    let mut unused = listed_free(context, manifest).await?;
+    for (at, scan) in scans.into_iter().enumerate() {
+        let size = scan.size();
+        let (number, count) = (scan.entry.number, walk.accepted[at]);
+        let kept = ended_at.is_some_and(|end| at <= end);
+        if !kept {
+            unused.extend(scan.file.is_some().then_some(FreeSegment { number, size }));
+            continue;
+        }
+        let offset = scan.size_of(count);
+        let segment = restore_segment(scan, count, state);
+        state.sealed_bytes += size;
+        state.offset = offset;
+        state.sealed.push_back(segment);
+    }
+    let is_clean = manifest.clean_shutdown && !state.shortened;
+    let in_place =
+        (is_clean || planted::is(Planted::RecoveryWritesBehindCut)) && !state.sealed.is_empty();
+    if in_place {
+        state.active = state.sealed.pop_back();
+        state.sealed_bytes -= state.active.as_ref().map_or(0, |active| active.size);
+    } else {
+        state.offset = 0;
+    }
+    state.restore(content.hard_state, content.checkpoint.as_ref(), last_index);
+    let obsolete = reclaim_files(context, state, manifest, unused).await?;
+    if in_place && !state.has_capacity(0, BLOCK_BYTES, WAL_TAIL_RESERVE_BYTES) {
+        // On a full disk nothing would find a place, not even what gives space back: what is set
+        // aside for a checkpoint does. Where it is too little, the log can be read all the same.
+        if let Ok(free) = create_segment(context, state).await {
+            state.free.push_back(free);
+            state.started_low_on_space = true;
+        }
+    }
+    if in_place {
+        let path = manifest_file.path().to_path_buf();
+        manifest_file.write_both(&state.manifest(0, None)).await.map_err(io_error(&path))?;
+    } else {
+        start_new_segment(context, state, manifest_file).await?;
+    }
+    for path in obsolete {
+        remove_if_exists(context.io, &path).await?;
+    }
+    headroom::reserve(context.io, context.directory, state.headroom_bytes()).await;
+    state.manifest_watermark = state.durable;
+    Ok(())
+}
+
+/// The start of segment `at` when the log holds nothing else of it, and others before it.
+fn start_of_empty_segment(scans: &[Scan], walk: &Walk, at: Option<usize>) -> Option<SegmentStart> {
+    let at = at.filter(|at| *at > 0 && walk.accepted[*at] == 1)?;
+    let (_, batch) = scans[at].contents.batches.first()?;
+    match batch.records.first() {
+        Some(Record::Start(start)) => Some(*start),
+        _ => None,
+    }
+}
+
+/// A scanned segment of which the first `count` batches are part of the log.
+fn restore_segment(scan: Scan, count: usize, state: &mut WalState) -> Segment {
+    let size = scan.size();
+    let batches = scan.contents.batches.iter().take(count);
+    let mut segment = Segment {
+        number: scan.entry.number,
+        salt: scan.entry.salt,
+        size,
+        file: scan.file.clone().expect("a segment with batches was read"),
+        path: scan.path.clone(),
+        first_sequence: 0,
+        last_sequence: 0,
+        first_index: 0,
+        max_index: 0,
+    };
+    for (offset, batch) in batches {
+        if segment.first_sequence == 0 {
+            segment.first_sequence = batch.header.sequence;
+        }
+        segment.last_sequence = batch.header.sequence;
+        for index in batch.indexes() {
+            segment.note_index(index);
+        }
+        let position = state.sealed_bytes + offset + batch.size as u64;
+        state.sample(segment.max_index, position);
+    }
+    segment
+}
+
+/// Seals what there is and begins a fresh segment. Its start is durable when this returns.
+async fn start_new_segment(
+    context: &Context<'_>,
+    state: &mut WalState,
+    manifest_file: &mut ManifestFile,
+) -> Result<(), OpenError> {
+    let segment = acquire_segment(context, state).await?;
+    let (file, path) = (segment.file.clone(), segment.path.clone());
+    let start = state.sealed.back().map_or(SegmentStart::default(), |before| SegmentStart {
+        previous: u64::from(before.number),
+        salt: before.salt,
+        sequence: state.last_sequence,
+        chain: state.chain,
+    });
+    state.active = Some(segment);
+    state.offset = 0;
+    let manifest_path = manifest_file.path().to_path_buf();
+    manifest_file.write_both(&state.manifest(0, None)).await.map_err(io_error(&manifest_path))?;
+    let mut buffer = AlignedBuffer::zeroed(BLOCK_BYTES);
+    let records = state.start_records(start);
+    state.encode_batch(&records, &mut buffer);
+    file.write_at(buffer, 0, Durability::Disk).await.0.map_err(io_error(&path))?;
+    state.restore_end(state.last_sequence, state.chain);
+    state.offset = BLOCK_BYTES as u64;
+    manifest_file.write_both(&state.manifest(0, None)).await.map_err(io_error(&manifest_path))
+}

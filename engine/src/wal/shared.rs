@@ -1,0 +1,90 @@
+//! The state that the `Wal` handle shares with its background tasks.
+
+use std::cell::{Cell, RefCell};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use ringbolt_io::local::Notify;
+use ringbolt_io::{Io, error_text};
+
+use crate::background::{SingletonTask, Wakeups};
+use crate::space::{Disposal, DisposalConfig, Reserver};
+use crate::wal::manifest::ManifestFile;
+use crate::wal::state::WalState;
+use crate::wal::types::Failure;
+
+pub(super) struct Shared {
+    pub io: Io,
+    pub directory: PathBuf,
+    pub state: RefCell<WalState>,
+    /// `None` while the maintenance task owns it.
+    pub manifest_file: RefCell<Option<ManifestFile>>,
+    /// Counts requests for a manifest write. `manifests_written` is the last request served.
+    pub manifests_requested: Cell<u64>,
+    pub manifests_written: Cell<u64>,
+    /// The maintenance task is sleeping until it persists the watermark, and needs no wakeup for it.
+    pub idle_timer_armed: Cell<bool>,
+    pub zeroing: SingletonTask,
+    pub reserver: Rc<Reserver>,
+    pub disposal: Rc<Disposal>,
+    /// Notified when a write was submitted.
+    pub completion_notify: Notify,
+    /// Notified when the flusher may have work.
+    pub flush_notify: Notify,
+    pub wakeups: Rc<Wakeups>,
+}
+
+impl Shared {
+    /// Wires a recovered WAL to its disk-space managers. Starts no task.
+    pub fn new(io: &Io, directory: &Path, state: WalState, manifest_file: ManifestFile) -> Shared {
+        let wakeups = Rc::new(Wakeups::default());
+        let checkpoint_directory = state.config.checkpoint_directory(directory).to_path_buf();
+        let disposal_config = DisposalConfig {
+            wal_directory: directory.to_path_buf(),
+            checkpoint_directory: checkpoint_directory.clone(),
+            shares_file_system: state.config.shares_file_system(),
+            segment_bytes_max: state.config.segment_bytes_max,
+        };
+        let disposal = Rc::new(Disposal::new(
+            io,
+            disposal_config,
+            state.reservation.clone(),
+            state.zeroing_failed.clone(),
+            wakeups.clone(),
+        ));
+        let reserver = Rc::new(Reserver::new(
+            io,
+            checkpoint_directory,
+            state.config.retry_interval,
+            state.reservation.clone(),
+            disposal.clone(),
+            wakeups.clone(),
+        ));
+        Shared {
+            io: io.clone(),
+            directory: directory.to_path_buf(),
+            state: RefCell::new(state),
+            manifest_file: RefCell::new(Some(manifest_file)),
+            manifests_requested: Cell::new(0),
+            manifests_written: Cell::new(0),
+            idle_timer_armed: Cell::new(false),
+            zeroing: SingletonTask::default(),
+            reserver,
+            disposal,
+            completion_notify: Notify::default(),
+            flush_notify: Notify::default(),
+            wakeups,
+        }
+    }
+
+    /// Stops the WAL (W7). Only the first failure is kept.
+    pub fn fail(&self, file: &Path, error: &std::io::Error) {
+        let mut state = self.state.borrow_mut();
+        if state.failure.is_none() {
+            let (kind, text) = (error.kind(), error_text(error));
+            state.failure = Some(Failure { file: file.to_path_buf(), offset: None, kind, text });
+        }
+        drop(state);
+        self.wakeups.notify_waiters();
+    }
+}
