@@ -1,4 +1,4 @@
-//! What the whole-system suites share.
+//! Shared code of the whole-system test programs in `bin/`.
 
 pub mod compare;
 pub mod corrupt;

@@ -1,12 +1,13 @@
-//! Command line, environment and configuration file.
+//! Fuzzes the command line, the environment and the configuration file.
 //!
 //! ```text
-//! input: arguments, a line each | 0 | variables, a line each | 0 | text of the file
+//! input: arguments, one per line | 0 | variables, one per line | 0 | text of the file
 //! ```
 //!
-//! - C1 The same input gives the same outcome. Looking costs as much as the input itself, so it is
-//!   done for some of them.
-//! - C2 A start that is refused says why; one that is not has a keyspace and a data directory.
+//! - C1 The same input gives the same outcome. This check doubles the cost, so only some inputs get
+//!   it.
+//! - C2 A rejected configuration has an explanation. An accepted one has a keyspace and a data
+//!   directory.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -14,10 +15,10 @@ use std::path::Path;
 use ringbolt_server::config::table::flags;
 use ringbolt_server::config::{Input, Outcome, load};
 
-/// Of so many inputs one is taken twice.
+/// One in this many inputs is loaded twice to check C1.
 const REPEAT_ONE_IN: u32 = 8;
 
-/// Takes one input.
+/// Runs one input and panics if an invariant is violated.
 pub fn run(input: &[u8]) {
     let is_twice = crc32fast::hash(input).is_multiple_of(REPEAT_ONE_IN);
     let mut parts = input.splitn(3, |byte| *byte == 0);
@@ -50,7 +51,7 @@ pub fn run(input: &[u8]) {
     }
 }
 
-/// Starts as people make them: flags, variables, files, mistakes.
+/// The seed corpus: typical flags, variables, files and mistakes.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let cluster = "--name=a\n--data-dir=/d\n--listen-client-urls=http://127.0.0.1:2379,unix:///s\n\
@@ -88,7 +89,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// The names of all flags, in each of their three spellings, and pieces of values.
+/// The dictionary: every flag in its three spellings, and fragments of values.
 #[must_use]
 pub fn words() -> Vec<Vec<u8>> {
     let pieces = ["http://127.0.0.1:2379", "unix://", "1h30m", "-1", "0x7fffffffffffffff", "1e400"];

@@ -1,18 +1,19 @@
-//! The files of a stopped member, damaged, and a start on them.
+//! Fuzzes startup on damaged or forged files of a stopped member.
 //!
 //! ```text
-//! input: | whose files (1), below 128 | damage | damage | …     see `damage`
-//!        | whose files (1), from 128 on | forgery | forgery | …  see `forge`
+//! input: | fixture (1), below 128 | damage | damage | …      see `damage`
+//!        | fixture (1), from 128 on | forgery | forgery | …   see `forge`
 //! ```
 //!
-//! - D1 A start ends, without a panic, whatever the files hold.
-//! - D2 After one damage it shows exactly what was there, or refuses and names the place. The last
-//!   write of a member that crashed may be missing, when nothing vouched for it.
-//! - D3 After several, what it shows holds together.
-//! - D4 Forged files, whose checksums hold, are refused with file, offset, expected and found; or
-//!   they make sense: then what they show holds together, and the member takes a write and stops.
+//! - D1 Startup terminates without a panic, whatever the files contain.
+//! - D2 After one injection the member has exactly its previous state, or refuses to start and
+//!   names the position. A crashed member may lose last writes that no watermark covered.
+//! - D3 After several injections, a member that starts has a consistent state.
+//! - D4 Forged files, which have valid checksums, are refused with file, offset, expected and found
+//!   values. If they are accepted, the state is consistent, and the member handles a write and
+//!   shuts down.
 //!
-//! What is damaged are the lives of `corrupt`, with their small segments.
+//! The files are the fixtures of `corrupt`, which have small segments.
 
 use std::sync::LazyLock;
 
@@ -35,10 +36,10 @@ use crate::corrupt::fixture::{
 use crate::script::{Script, put_long_slice};
 use checksums::Layout;
 
-/// Seeds of the lives: some short ones, ended in each way; the last one does not flush.
+/// Short fixtures that cover each kind of ending. The last one runs in `Mode::NoFsync`.
 const FIXTURE_SEEDS: [u64; 7] = [3, 5, 8, 11, 12, 21, 2];
 const DAMAGES_MAX: usize = 8;
-/// The bit of the first byte that asks for forgeries.
+/// The bit of the first byte that selects forgeries.
 const FORGED: u8 = 0x80;
 
 static FIXTURES: LazyLock<Vec<(Fixture, Layout)>> = LazyLock::new(|| {
@@ -49,7 +50,7 @@ static FIXTURES: LazyLock<Vec<(Fixture, Layout)>> = LazyLock::new(|| {
     FIXTURE_SEEDS.map(|seed| with_layout(Fixture::new(seed))).into()
 });
 
-/// Takes one input.
+/// Runs one input and panics if an invariant is violated.
 pub fn run(input: &[u8]) {
     let mut script = Script::new(input);
     let first = script.byte();
@@ -76,7 +77,7 @@ pub fn run(input: &[u8]) {
     let _ = open_and_observe((&mut world, machine), fixture.mode);
 }
 
-/// D4. Gives the refusal, if there was one.
+/// Checks D4. Returns the startup error, if any.
 fn forged(mut script: Script<'_>, fixture: &Fixture, layout: &Layout) -> Option<OpenError> {
     let mut files = fixture.files.clone();
     for _ in 0..DAMAGES_MAX {
@@ -94,7 +95,7 @@ fn forged(mut script: Script<'_>, fixture: &Fixture, layout: &Layout) -> Option<
             Err(error) => return Some(error),
         };
         let put = PutRequest { key: "after".into(), ..PutRequest::default() };
-        // It may be refused: by an alarm, for example.
+        // The put may be rejected, for example because of an alarm.
         let _ = replica.propose(Command::Put(put)).await;
         replica.state().check();
         replica.close().await;
@@ -111,7 +112,7 @@ fn forged(mut script: Script<'_>, fixture: &Fixture, layout: &Layout) -> Option<
     }
 }
 
-/// One damage.
+/// Decodes one injection from the script.
 fn damage(script: &mut Script<'_>, files: &Files) -> Injection {
     let which = usize::from(script.byte());
     let name = |number: usize| files.keys().nth(number % files.len()).expect("a life has files");
@@ -122,7 +123,7 @@ fn damage(script: &mut Script<'_>, files: &Files) -> Injection {
     let block = at / 4096;
     let damage = match kind % 10 {
         0 => Damage::Flip { at, bit: script.byte() % 8 },
-        // Most of what means something stands at the beginning of a block.
+        // Most significant fields are at the start of a block.
         1 => {
             let at = block * 4096 + at % 160;
             Damage::Write { at, bytes: script.slice().to_vec() }
@@ -145,7 +146,7 @@ fn damage(script: &mut Script<'_>, files: &Files) -> Injection {
     Injection { file, damage }
 }
 
-/// Each kind of damage, alone and together, in each life.
+/// The seed corpus: each kind of damage and forgery in each fixture.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = vec![];
@@ -168,13 +169,13 @@ pub fn seeds() -> Vec<Vec<u8>> {
                 seeds.push(seed);
             }
         }
-        // A change of raft's own members.
+        // A Raft membership change.
         seeds.push(vec![FORGED | fixture, 2, 1, 2, 0, 6, 0x12, 4, 0x08, 0, 0x10, 7]);
     }
     seeds
 }
 
-/// Commands that no request makes, or none at this moment.
+/// Commands that no request produces, or not in the fixture's state.
 fn commands() -> Vec<Command> {
     let member = |id, raft_id, is_learner| Member {
         id: MemberId(id),
@@ -199,7 +200,7 @@ fn commands() -> Vec<Command> {
     ]
 }
 
-/// What the files begin with, and numbers that are large.
+/// The dictionary: the files' magic numbers and large integers.
 #[must_use]
 pub fn words() -> Vec<Vec<u8>> {
     let words: [&[u8]; 6] =
@@ -211,7 +212,7 @@ pub fn words() -> Vec<Vec<u8>> {
 mod tests {
     use super::{FIXTURES, Script, forged, run, seeds};
 
-    /// Of a checkpoint's head only the cluster was held against what follows it.
+    /// Every field of a checkpoint header is validated against the checkpoint's contents.
     #[test]
     fn a_checkpoint_header_of_another_state_is_refused() {
         let is_checkpoint = |name: &&String| name.ends_with(".checkpoint");
@@ -225,9 +226,8 @@ mod tests {
         }
     }
 
-    /// Files whose checksums somebody set right were believed: a log with a change of raft's
-    /// members, or a checkpoint with other voters, ended in "a sole voter has nobody to write to",
-    /// a counter at its end in an overflow, a fence behind the store's revision in an assert.
+    /// Valid checksums do not make a file trustworthy. A Raft membership change, a checkpoint with
+    /// other voters, a counter at its maximum or a fence below the current revision must not panic.
     #[test]
     fn forged_files_never_cause_a_panic() {
         let mut failed = vec![];

@@ -1,12 +1,12 @@
-//! The payload of one stream: cut into messages, their compression undone.
+//! Fuzzes gRPC message framing and decompression on one stream.
 //!
 //! ```text
-//! input: | size limit (2) | 1: gzip announced | cuts (1) | payload …
+//! input: | size limit (2) | 1: gzip announced | chunk size (1) | payload …
 //! ```
 //!
-//! - G1 However the payload is cut, the same messages come out.
-//! - G2 A message is within the limit, opened or not.
-//! - G3 What is held for an incomplete message is not much more than what came.
+//! - G1 The messages do not depend on how the payload is split.
+//! - G2 A message is within the size limit, both before and after decompression.
+//! - G3 The buffer for an incomplete message is not much larger than the bytes received.
 
 use std::io::Write;
 
@@ -18,7 +18,7 @@ use ringbolt_server::grpc::{Assembler, Encoding, Message, Status};
 
 use crate::script::Script;
 
-/// Takes one input.
+/// Runs one input and panics if an invariant is violated.
 pub fn run(input: &[u8]) {
     let mut script = Script::new(input);
     let size_max = usize::from(script.short());
@@ -43,7 +43,8 @@ pub fn run(input: &[u8]) {
     }
 }
 
-/// Messages alone and several, plain and compressed, one too large, one cut, a bomb.
+/// The seed corpus: plain and compressed messages, an oversized one, a truncated one and a gzip
+/// bomb.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let plain = framed(false, b"\x0a\x01k\x12\x01v");
@@ -61,7 +62,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// A message behind its prefix.
+/// Prepends the five-byte gRPC prefix to a message.
 #[must_use]
 pub fn framed(compressed: bool, message: &[u8]) -> Vec<u8> {
     let mut out = prefix(message.len()).to_vec();
@@ -76,7 +77,7 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
     encoder.finish().expect("memory takes everything")
 }
 
-/// What begins a message, and what begins a compressed one.
+/// The dictionary: gRPC prefixes and the gzip magic number.
 #[must_use]
 pub fn words() -> Vec<Vec<u8>> {
     vec![vec![0, 0, 0, 0, 1], vec![1, 0, 0, 0, 30], vec![0x1f, 0x8b, 8], vec![0xff; 4]]

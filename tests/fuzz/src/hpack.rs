@@ -1,13 +1,13 @@
-//! Header blocks of one connection, one after the other, and what a request's head makes of them.
+//! Fuzzes HPACK decoding and request header parsing with the header blocks of one connection.
 //!
 //! ```text
 //! input: | size (2) | block | size (2) | block | …
 //! ```
 //!
-//! - P1 Two decoders of the same blocks give the same.
-//! - P2 A list within its limit is within its limit, and a list beyond it is not handed out.
-//! - P3 What was decoded, encoded again, decodes to the same.
-//! - P4 A head that is refused is refused with a block that decodes.
+//! - P1 Two decoders given the same blocks produce the same fields.
+//! - P2 The decoder never returns a header list above the size limit.
+//! - P3 Decoded fields survive an encode and decode round trip.
+//! - P4 The response to rejected headers is a valid header block.
 
 use std::rc::Rc;
 
@@ -22,7 +22,7 @@ use crate::script::{Script, put_long_slice};
 
 type Fields = Vec<(Bytes, Bytes)>;
 
-/// Takes one input.
+/// Runs one input and panics if an invariant is violated.
 pub fn run(input: &[u8]) {
     let mut script = Script::new(input);
     let (mut decoder, mut twin) = (Decoder::default(), Decoder::default());
@@ -54,7 +54,7 @@ pub fn run(input: &[u8]) {
     }
 }
 
-/// P3. Only names and values that a field may have are encoded.
+/// Checks P3.
 fn check_round_trip(fields: &Fields) {
     let mut block = BytesMut::new();
     for (name, value) in fields {
@@ -65,8 +65,8 @@ fn check_round_trip(fields: &Fields) {
     assert_eq!(&decoded, fields, "P3");
 }
 
-/// Blocks as clients send them, and the appendix of the standard in spirit: indexed fields,
-/// literals with and without indexing, sizes of the table, Huffman.
+/// The seed corpus: typical client blocks, and the features of RFC 7541 appendix C (indexed fields,
+/// literals with and without indexing, table size updates, Huffman coding).
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = vec![];
@@ -78,7 +78,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         seeds.push(input);
     }
     let mut input = vec![];
-    // A table of 100 bytes, two entries that push each other out, then both by index.
+    // A 100-byte table, two entries of which the second evicts the first, then both by index.
     let mut block = vec![0x3f, 0x45];
     for name in [&b"first-field"[..], b"second-field"] {
         literal(&mut block, 0x40, name, &[b'v'; 40]);
@@ -87,7 +87,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     put_long_slice(&mut input, &[0xbe]);
     put_long_slice(&mut input, &[0x20, 0xbf]);
     seeds.push(input);
-    // `www.example.com` with Huffman, by an indexed name.
+    // `www.example.com` Huffman-coded, with an indexed name.
     let huffman = b"\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
     let mut input = vec![];
     put_long_slice(&mut input, huffman);
@@ -96,7 +96,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// The block of a request, its fields left in the table.
+/// The header block of a gRPC request, which adds its fields to the dynamic table.
 #[must_use]
 pub fn request(path: &str) -> Vec<u8> {
     let mut block = vec![0x83, 0x86];
@@ -122,7 +122,7 @@ fn literal(block: &mut Vec<u8>, kind: u8, name: &[u8], value: &[u8]) {
     }
 }
 
-/// Names and values that mean something.
+/// The dictionary: header names and values that the server interprets.
 #[must_use]
 pub fn words() -> Vec<Vec<u8>> {
     let words: [&[u8]; 12] = [

@@ -1,14 +1,15 @@
-//! Requests of HTTP/1.1, one connection's bytes.
+//! Fuzzes the HTTP/1.1 request parser with the bytes of one connection.
 //!
-//! - T1 A request takes as many bytes as there are, and those alone: cut there, it is the same.
-//! - T2 Fewer bytes are no other request: they are incomplete or refused. Two readers that see a
-//!   border at different places are what smuggling needs.
-//! - T3 A request that comes in pieces is the one that comes at once.
+//! - T1 A request depends only on the bytes that it consumes: parsing just those gives the same
+//!   request.
+//! - T2 A strict prefix of a request is incomplete or rejected, never another request. Ambiguous
+//!   request boundaries enable request smuggling.
+//! - T3 Incremental parsing gives the same request as parsing all bytes at once.
 
 use ringbolt_server::http::Request;
 use ringbolt_server::http1::parse::{Parser, Progress};
 
-/// Takes one input.
+/// Runs one input and panics if an invariant is violated.
 pub fn run(input: &[u8]) {
     let mut rest = input;
     while let (Progress::Complete(request), size) = parse(rest) {
@@ -32,7 +33,7 @@ pub fn run(input: &[u8]) {
     }
 }
 
-/// What is at the front of `bytes`, and how many of them it took.
+/// Parses the start of `bytes`. Also returns the number of bytes consumed.
 fn parse(bytes: &[u8]) -> (Progress, usize) {
     let mut received = bytes.to_vec();
     let progress = Parser::default().parse(&mut received);
@@ -46,7 +47,7 @@ fn check_request(request: &Request) {
     assert!(request.fields.iter().all(|(name, _)| !name.is_empty()), "{:?}", request.fields);
 }
 
-/// Requests as clients send them, and two that want to be read twice.
+/// The seed corpus: typical requests and two smuggling attempts.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let texts = [
@@ -64,7 +65,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     texts.iter().map(|text| text.as_bytes().to_vec()).collect()
 }
 
-/// Names that change how a request is read.
+/// The dictionary: headers and tokens that affect parsing.
 #[must_use]
 pub fn words() -> Vec<Vec<u8>> {
     let words = [

@@ -1,18 +1,18 @@
-//! One connection's HTTP/2, all of the server's side: bytes of chance, in pieces of chance, and
-//! between them what a server does.
+//! Fuzzes the server side of one HTTP/2 connection with arbitrary bytes in arbitrary chunks,
+//! interleaved with server actions.
 //!
 //! ```text
-//! input: | how (1) | …
-//!        how even: the bytes of a client; bit 1: behind a whole beginning; the rest: cuts
-//!        how odd:  a script of `act` and what each takes
+//! input: | mode (1) | …
+//!        even mode: client bytes; bit 1 prepends a valid preface; higher bits seed the splits
+//!        odd mode:  a script of `act` steps and their operands
 //! ```
 //!
 //! - F1 The same bytes give the same events and the same output, however they were split.
-//! - F2 Requests have rising odd ids; data and the end of a stream come between its request and
-//!   its end; after the end of the connection comes nothing.
-//! - F3 What is sent is whole frames within the client's frame size, and no more data than the
-//!   client's windows ever allowed.
-//! - F4 What waits is no more than what was handed in and the answers to control frames.
+//! - F2 Requests have increasing odd stream ids. A stream's data and end follow its request, and no
+//!   data follows its end. No event follows the end of the connection.
+//! - F3 The output consists of whole frames within the client's frame size, and never exceeds the
+//!   client's flow-control windows.
+//! - F4 Buffered output is bounded by the submitted data plus the responses to control frames.
 
 mod client;
 mod seeds;
@@ -32,18 +32,18 @@ use self::client::{Client, frame};
 use crate::hpack;
 use crate::script::Script;
 
-/// What data is cut from, in both directions.
+/// Source of DATA payloads in both directions.
 static PAYLOAD: [u8; 1 << 16] = [0xa5; 1 << 16];
-/// The frames of requests differ in their heads alone.
+/// The header block shared by all scripted requests.
 static PUT: LazyLock<Vec<u8>> = LazyLock::new(|| hpack::request("/etcdserverpb.KV/Put"));
 
-/// A whole beginning: the preface and empty SETTINGS.
+/// A valid start of a connection: the preface and empty SETTINGS.
 #[must_use]
 pub fn beginning() -> Vec<u8> {
     [&PREFACE[..], &frame(kind::SETTINGS, 0, 0, &[])].concat()
 }
 
-/// Takes one input.
+/// Runs one input and panics if an invariant is violated.
 pub fn run(input: &[u8]) {
     let mut script = Script::new(input);
     let how = script.byte();
@@ -72,24 +72,24 @@ fn splits(how: u8, bytes: &[u8]) {
     assert_eq!(whole.output().concat(), chunks.output().concat(), "F1");
 }
 
-/// A connection and what is known of it.
+/// The connection under test and the state needed to check it.
 struct Connection {
     http: Http2,
     now: MonoTime,
     seen: Vec<Event>,
     client: Client,
-    /// Streams that have a request and were not reset, with what of their data is not consumed.
+    /// Streams that have a request and were not reset.
     open: BTreeMap<StreamId, Open>,
     last: StreamId,
-    /// Payload that was handed in to be sent.
+    /// Total bytes submitted for sending.
     submitted_bytes: usize,
 }
 
 #[derive(Default)]
 struct Open {
-    /// The client has sent all.
+    /// The client has ended the stream.
     ended: bool,
-    /// The server has: what it sent last may still wait for a window.
+    /// The server has ended the stream. Its last data may still wait for the window.
     responded: bool,
     unconsumed: usize,
 }
@@ -121,7 +121,7 @@ impl Connection {
         if self.http.ended_by().is_some() {
             self.open.clear();
         }
-        // Each byte of a client is answered by less than three: a PING of 17 bytes by one.
+        // Control frames cause under three bytes of output per input byte; a PING causes one.
         let control_bytes = 3 * self.client.sent_bytes() + 4096;
         let held = self.http.buffered_bytes();
         assert!(
@@ -156,7 +156,7 @@ impl Connection {
         }
     }
 
-    /// Everything there is to send now, checked.
+    /// Drains and checks all pending output.
     fn output(&mut self) -> Vec<Bytes> {
         let mut all = vec![];
         while self.http.has_output() {
@@ -174,7 +174,7 @@ impl Connection {
         all
     }
 
-    /// One of the streams that are not answered.
+    /// Picks a stream that the server has not ended yet.
     fn choose(&self, number: u8) -> Option<StreamId> {
         let from = StreamId((2 * u32::from(number) + 1) % (self.last.0 + 1));
         let mut around = self.open.range(from..).chain(self.open.range(..from));
@@ -241,7 +241,7 @@ fn act(connection: &mut Connection, script: &mut Script<'_>, next: &mut u32) {
     }
 }
 
-/// What a server does.
+/// Performs one server action.
 fn serve(connection: &mut Connection, script: &mut Script<'_>, what: u8) {
     if what == 8 {
         connection.now = MonoTime(connection.now.0 + u64::from(script.short()) * 100_000_000);
@@ -287,5 +287,5 @@ fn serve(connection: &mut Connection, script: &mut Script<'_>, what: u8) {
     }
 }
 
-/// Time that a connection may be silent, for the seeds.
+/// An idle time long enough to trigger the connection's timers, for the seeds.
 pub(crate) const SILENCE: Duration = Duration::from_secs(6500);

@@ -1,17 +1,17 @@
-//! Fuzz targets: everything that reads bytes of the world, fed with bytes of chance.
+//! Fuzz targets for all code that parses untrusted bytes.
 //!
 //! ```text
-//! seeds (real frames, requests, files, made here) ─► fuzzer ─► run(input) of one module
-//!     ─► nothing: the input is answered, refused or has no effect
-//!     ─► a panic: a broken promise of the code, or of the invariants that the module checks
+//! seeds (valid frames, requests and files) ─► fuzzer ─► run(input) of one module
+//!     ─► returns: the input was served, rejected or had no effect
+//!     ─► panics: an assertion in the code or an invariant of the module failed
 //! ```
 //!
-//! Each module has `run`, which takes one input and promises to do the same for the same input,
-//! and `seeds`, which makes the inputs to begin with. The fuzzer is linked by the binaries of
-//! `fuzz_targets` alone; here everything is plain, so that tests and lints see it.
+//! Each module has a deterministic `run` function for one input, and `seeds` for the seed corpus.
+//! Only the binaries in `fuzz_targets` link libFuzzer, so tests and lints cover this crate as
+//! ordinary code.
 
-/// Lives, damages and what a start must say of them. By its path, so that not all of `tests` is
-/// built instrumented.
+/// Fixtures, damage and checkers of the corruption tests. Included by path, to avoid instrumenting
+/// the whole `tests` crate.
 #[path = "../../src/corrupt/mod.rs"]
 pub mod corrupt;
 
@@ -25,24 +25,24 @@ pub mod messages;
 pub mod requests;
 pub mod script;
 
-/// The server's own: the free lists of the C library take a seventh of each input's time.
+/// The server's allocator. The C library's would take a seventh of each input's time.
 #[cfg(feature = "libfuzzer")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// One target: its name, what it does with an input, and the inputs to begin with.
+/// The entry points of one fuzz target.
 pub struct Target {
-    /// Its name, as the binary's behind `fuzz-`.
+    /// The name of the target's binary, without the `fuzz-` prefix.
     pub name: &'static str,
-    /// Takes one input; panics where something is wrong.
+    /// Runs one input and panics if an invariant is violated.
     pub run: fn(&[u8]),
-    /// Makes the seeds.
+    /// Builds the seed corpus.
     pub seeds: fn() -> Vec<Vec<u8>>,
-    /// Words that the fuzzer may put anywhere.
+    /// Builds the dictionary of tokens that the fuzzer may insert.
     pub words: fn() -> Vec<Vec<u8>>,
 }
 
-/// Every target.
+/// All fuzz targets.
 #[must_use]
 pub fn targets() -> Vec<Target> {
     macro_rules! all {
@@ -62,7 +62,7 @@ pub fn targets() -> Vec<Target> {
 mod tests {
     use super::targets;
 
-    /// Every seed passes its target, and so does every seed that is cut or has a wrong byte.
+    /// Every seed passes its target, also when truncated or with one byte changed.
     #[test]
     fn seeds_pass() {
         for target in targets() {

@@ -1,13 +1,13 @@
-//! Every request message of the contract, from bytes.
+//! Fuzzes the decoding of etcd request messages and of WAL commands.
 //!
 //! ```text
 //! input: | which message (1) | bytes …
 //! ```
 //!
-//! - M1 Bytes are a message or are refused with one of the texts a client may see.
-//! - M2 A message, encoded again, decodes to itself.
-//! - M3 Fields nobody knows, behind a message, change nothing.
-//! - M4 Bytes are a command of the log, which encoded again decodes to itself, or are refused.
+//! - M1 Input either decodes or is rejected with one of the known client-visible texts.
+//! - M2 A decoded message survives an encode and decode round trip.
+//! - M3 Unknown fields appended to a message do not change it.
+//! - M4 Input is either rejected or decodes to a WAL command that survives a round trip.
 
 use std::fmt::Debug;
 
@@ -20,7 +20,7 @@ use ringbolt_proto::method::Mode;
 use ringbolt_proto::schema::Described;
 use ringbolt_server::grpc::unmarshal;
 
-/// What a refusal may say behind its common beginning.
+/// The allowed error texts, after their common prefix.
 const TEXTS: [&str; 3] = [
     "proto: cannot parse invalid wire-format data",
     "proto: exceeded maximum recursion depth",
@@ -37,7 +37,7 @@ macro_rules! kinds {
             }
         }
 
-        /// How many kinds there are besides `Txn` and commands.
+        /// Number of message kinds besides `Txn` and commands.
         const KINDS: u8 = 27;
         const _: () = assert!([$($number),*].len() == KINDS as usize);
     };
@@ -55,7 +55,7 @@ kinds! {
     25 pb::AuthRoleGrantPermissionRequest, 26 HealthCheckRequest,
 }
 
-/// Takes one input.
+/// Runs one input and panics if an invariant is violated.
 pub fn run(input: &[u8]) {
     let Some((which, bytes)) = input.split_first() else { return };
     decode(which % (KINDS + 2), &Bytes::copy_from_slice(bytes));
@@ -72,7 +72,7 @@ fn txn(bytes: &Bytes) {
     }
 }
 
-/// M4.
+/// Checks M4.
 fn command(bytes: &Bytes) {
     if let Ok(command) = Command::decode(bytes.clone()) {
         assert_eq!(Command::decode(command.encode()), Ok(command), "M4");
@@ -94,7 +94,7 @@ where
     let encoded = message.encode_to_vec();
     let again = unmarshal::<M>(Bytes::from(encoded.clone()), Mode::Unary);
     assert_eq!(again.as_ref(), Ok(&message), "M2");
-    // A field of every wire type, with a number that no message has.
+    // Append a field of every wire type, with a field number that no message uses.
     let mut more = encoded;
     for tag in [0xf8, 0xf9, 0xfa, 0xfb, 0xfc, 0xfd_u8] {
         more.extend([tag, 0x7f]);
@@ -110,13 +110,13 @@ where
     Some(message)
 }
 
-/// A request of every kind, a nested transaction, wrong wire types, groups.
+/// The seed corpus: every kind of request, nested transactions, wrong wire types and groups.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut seeds: Vec<Vec<u8>> = vec![];
     let mut seed = |which: u8, bytes: &[u8]| seeds.push([&[which], bytes].concat());
     for which in 0..KINDS {
-        // Numbers, bytes and messages in the fields that most messages have.
+        // Varints, bytes and submessages in the field numbers that most messages use.
         seed(which, b"\x08\x01\x10\x02\x18\x03");
         seed(which, b"\x0a\x01k\x12\x01v\x18\x07");
         seed(which, b"\x0a\x05\x0a\x01k\x18\x01");
@@ -133,7 +133,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Tags of known fields with every wire type, and long numbers.
+/// The dictionary: tags of known fields with every wire type, and a maximal varint.
 #[must_use]
 pub fn words() -> Vec<Vec<u8>> {
     let mut words: Vec<Vec<u8>> =

@@ -1,18 +1,18 @@
-//! A whole member in a simulated world, and one client that asks it for anything.
+//! Fuzzes a whole simulated member through one client that sends arbitrary requests.
 //!
 //! ```text
 //! input: | salt (1) | step | step | …      see `Ending::of` and `Session::step`
 //!
-//! client ─► network ─► connection ─► http2 ─► grpc ─► handlers ─► replica ─► log ─► state
+//! client ─► network ─► connection ─► http2 ─► grpc ─► handlers ─► replica ─► WAL ─► state
 //! ```
 //!
-//! - R1 Every call is answered, and a connection whose frames are sound is not closed.
-//! - R2 The revision in the headers of answers never goes back.
-//! - R3 A watcher's events come in the order of their revisions, each once.
-//! - R4 The structures hold together: subtree counts, leases and their keys, watchers.
-//! - R5 A member that is killed opens again with everything it acknowledged. A kill and a second
-//!   start cost as much as a session, so most inputs go without: a memory-mode member and no kill.
-//!   The whole input decides it, or the fuzzer would breed from inputs that kill alone.
+//! - R1 Every call gets a response, and a connection with valid frames stays open.
+//! - R2 The revision in response headers never decreases.
+//! - R3 A watcher receives each event once, in revision order.
+//! - R4 Internal invariants hold: subtree counts, leases and their keys, watchers.
+//! - R5 A killed member reopens with every acknowledged write. A kill and restart cost as much as a
+//!   session, so most inputs use memory mode and no kill. A hash of the whole input decides,
+//!   because otherwise the fuzzer would favour inputs that kill.
 
 pub mod client;
 pub mod samples;
@@ -42,20 +42,20 @@ use crate::script::Script;
 
 const PORT: u16 = 2379;
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
-/// Virtual time after which a client that is not done never will be.
+/// Virtual time after which a session counts as hung.
 const SESSION_MAX: Duration = Duration::from_secs(3600);
 
-/// What a member shows of itself.
+/// Handles to a running member's internals, for checking invariants.
 #[derive(Clone)]
 pub struct Member {
     replica: Rc<Replica>,
     hub: Rc<RefCell<Hub>>,
 }
 
-/// Where a member shows itself once it serves.
+/// Receives the [`Member`] once it serves.
 pub type Slot = Rc<RefCell<Option<Member>>>;
 
-/// How the member keeps its data, and whether it is killed in the end.
+/// The member's durability mode, and whether it is killed after the session.
 struct Ending {
     mode: Mode,
     is_killed: bool,
@@ -73,7 +73,7 @@ impl Ending {
     }
 }
 
-/// Takes one input.
+/// Runs one input and panics if an invariant is violated.
 pub fn run(input: &[u8]) {
     let Ending { mode, is_killed } = Ending::of(input);
     let mut script = Script::new(input);
@@ -111,7 +111,7 @@ pub fn run(input: &[u8]) {
         drop(member);
         let after = reopened(&mut world, server, mode);
         assert!(after.revision >= before.revision, "R5: {before:?}, now {after:?}");
-        // A lease may have expired just then; its end was not seen yet.
+        // A lease may have expired just before the kill without being observed.
         assert!(leases_granted || before == after, "R5: {before:?}, now {after:?}");
     }
 }
@@ -125,7 +125,7 @@ fn reopened(world: &mut World, server: MachineId, mode: Mode) -> fixture::Observ
     })
 }
 
-/// A member that serves connections.
+/// Opens a member, stores its handles in `slot` and serves connections on `address`.
 pub async fn member(io: Io, address: Address, config: ReplicaConfig, slot: Slot) {
     let replica = Replica::open(io.clone(), config).await.expect("an empty directory");
     let max_request_bytes = replica.config().max_request_bytes;

@@ -1,18 +1,18 @@
-//! How a structured target reads its input: as a script. What is missing at the end reads as zero,
-//! so that every input is a script.
+//! Reads a fuzz input as a script of operands. Reads past the end return zero, so every input is
+//! valid.
 
-/// The rest of a script.
+/// The unread part of a script.
 #[derive(Clone, Copy, Debug)]
 pub struct Script<'a>(&'a [u8]);
 
 impl<'a> Script<'a> {
-    /// The whole input.
+    /// Starts at the beginning of `input`.
     #[must_use]
     pub fn new(input: &'a [u8]) -> Script<'a> {
         Script(input)
     }
 
-    /// Nothing is left.
+    /// Whether all input has been consumed.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.0.is_empty()
@@ -42,28 +42,28 @@ impl<'a> Script<'a> {
         taken
     }
 
-    /// As many bytes as the next byte says.
+    /// A slice with a one-byte length prefix.
     pub fn slice(&mut self) -> &'a [u8] {
         let count = usize::from(self.byte());
         self.take(count)
     }
 
-    /// As many bytes as the next two bytes say.
+    /// A slice with a two-byte length prefix.
     pub fn long_slice(&mut self) -> &'a [u8] {
         let count = usize::from(self.short());
         self.take(count)
     }
 
-    /// Everything that is left.
+    /// Consumes all remaining bytes.
     pub fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
     }
 }
 
-/// Appends a piece as [`Script::long_slice`] reads it.
+/// Appends a slice in the format that [`Script::long_slice`] reads.
 ///
 /// # Panics
-/// It is longer than two bytes can say.
+/// The slice is longer than 65 535 bytes.
 pub fn put_long_slice(out: &mut Vec<u8>, slice: &[u8]) {
     let count = u16::try_from(slice.len()).expect("a seed's piece is short");
     out.extend(count.to_be_bytes());

@@ -1,12 +1,12 @@
-//! `compare`: plays the case files of `tests/compare` against a real etcd and another server and
-//! shows every difference in what clients see.
+//! `compare`: runs the case files in `tests/compare` against a real etcd and another server, and
+//! reports every difference that a client can see.
 //!
 //! ```text
 //!   cargo run --release --bin compare -- --ours target/server/ringbolt
 //!   cargo run --release --bin compare -- --ours ETCD      etcd against itself
 //! ```
 //!
-//! Exit code 0: no difference; 1: differences; 2: it could not be played.
+//! Exit codes: 0 no differences, 1 differences, 2 the comparison could not be run.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -19,30 +19,30 @@ use tests::compare::runner::Runner;
 use tests::compare::script::{self, Action, Step};
 use tests::compare::server::{ARGS, Server};
 
-/// Characters of a text that the table shows at most.
+/// Output longer than this is truncated in the table.
 const SHOWN_CHARS_MAX: usize = 1200;
 
 #[derive(Debug, Parser)]
 #[command(about = "Plays the same commands against a real etcd and another server")]
 struct Options {
-    /// The server to compare.
+    /// Binary of the server to compare with etcd.
     #[arg(long)]
     ours: PathBuf,
-    /// Its start line, if etcd's flags do not do; {data}, {tcp}, {unix} and {peer} are filled in.
+    /// Its arguments, if etcd's flags do not fit; {data}, {tcp}, {unix} and {peer} are substituted.
     #[arg(long, default_value = ARGS)]
     ours_args: String,
-    /// Where the real etcd and etcdctl are.
+    /// Directory that holds the real etcd and etcdctl.
     #[arg(long, default_value_os_t = peers())]
     peers: PathBuf,
-    /// An etcdctl 3.4, with which everything is played once more.
+    /// Path of an etcdctl 3.4; all cases are run a second time with it.
     #[arg(long)]
     etcdctl34: Option<PathBuf>,
-    /// The case files, all of `tests/compare` if none is named.
+    /// Case files to run; defaults to all files in `tests/compare`.
     cases: Vec<PathBuf>,
-    /// Also play the long checks.
+    /// Also run the slow cases.
     #[arg(long)]
     long: bool,
-    /// Show every step and its outcome.
+    /// Print every step and its outcome.
     #[arg(long)]
     verbose: bool,
 }
@@ -59,7 +59,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Plays everything; gives the number of differences.
+/// Runs all cases and returns the number of differences.
 fn run(options: &Options) -> Result<usize, String> {
     let start = Instant::now();
     let mut clients = vec![options.peers.join("etcdctl")];
@@ -94,7 +94,7 @@ fn cases(options: &Options) -> Result<Vec<PathBuf>, String> {
     Ok(cases)
 }
 
-/// Plays one file on two fresh servers at the same time and shows where they differ.
+/// Runs one case file on two fresh servers concurrently and prints the differences.
 fn compare(
     options: &Options,
     case: &Path,
@@ -157,11 +157,11 @@ fn run_case(
     steps: &[Step],
 ) -> Result<Vec<Outcome>, String> {
     let mut server = Server::start(name, binary, args, directory)?;
-    // The version of etcd's store comes seconds late: waited for where it is shown.
+    // etcd sets its storage version a few seconds after startup. Wait only if a step prints it.
     let shows = |step: &Step| ["endpoint status", "/Status"].iter().any(|w| step.text.contains(w));
     let shows_version = steps.iter().any(shows);
     let outcomes = Runner::new(&mut server, client, shows_version)?.run(steps);
-    // What etcd itself does not do would be no difference.
+    // A step that cannot run against etcd would fail alike on both sides and hide a broken case.
     let has_run = |outcome: &Outcome| {
         !outcome.stderr.starts_with("not played") && !outcome.stderr.starts_with("only ")
     };

@@ -1,10 +1,12 @@
-//! `corrupt`: random damage to the files of a stopped member, and what a start says of it.
+//! `corrupt`: damages the files of a stopped member at random and checks how the next startup
+//! reacts.
 //!
 //! ```text
-//! corrupt --count 100000            so many damages, from seed 1 on
-//! corrupt --seed 17 --case 3        one of them again
+//! corrupt --count 100000            run this many cases, starting at seed 1
+//! corrupt --seed 17 --case 3        replay one case
 //! ```
-//! What chance has left out is aimed at in the end: each kind of damage in each region.
+//! After the random cases, targeted cases cover each required (region, kind of damage) pair that is
+//! still missing.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -22,30 +24,29 @@ use tests::corrupt::fixture::{Files, Fixture};
 use tests::corrupt::layout::Region;
 use tests::corrupt::rng::Rng;
 
-/// Damages of chance done to the files of one life. The cases behind them are aimed, each at one of
-/// those that are wanted.
+/// Random cases per fixture. Case numbers from here on are targeted, one per required pair.
 const CASES_PER_FIXTURE: u64 = 100;
-/// Lives that are looked through for what chance has left out: not each has every region.
+/// Fixtures tried for the targeted cases. Not every fixture has every region.
 const TARGETED_FIXTURES_MAX: u64 = 50;
-/// One in so many refused logs is also given up knowingly.
+/// One in this many refused WALs is also repaired as by `recover --accept-loss`.
 const ACCEPT_LOSS_ONE_IN: u64 = 10;
 
-/// Damages files of a stopped member and judges what a start says of it.
+/// Damages the files of a stopped member and checks how the next startup reacts.
 #[derive(Parser, Clone)]
 struct Arguments {
-    /// Damages in all.
+    /// Total number of random cases.
     #[arg(long, default_value_t = 1000)]
     count: u64,
     /// The first seed, or with --case the only one.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// This damage of the seed only.
+    /// Run only this case of the seed.
     #[arg(long)]
     case: Option<u64>,
-    /// Worlds at once; each has a thread of its own.
+    /// Simulations to run in parallel, one per thread.
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// Goes on after a failure and counts them.
+    /// Continue after a failure instead of stopping.
     #[arg(long)]
     keep_going: bool,
 }
@@ -122,7 +123,7 @@ fn main() -> ExitCode {
     if total.failures.load(Ordering::Relaxed) > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// Does what is wanted and was not done yet, in the lives from seed `from` on.
+/// Targets the required pairs that are not covered yet, using fixtures from seed `from` on.
 fn cover_missing(from: u64, arguments: &Arguments, total: &Total) {
     for seed in from..from + TARGETED_FIXTURES_MAX {
         let missing = total.coverage().missing();
@@ -168,7 +169,7 @@ fn run_fixture(seed: u64, cases: Vec<u64>, arguments: &Arguments, total: &Total)
     }
 }
 
-/// The damage of a case; `None` where it is aimed at something that these files do not have.
+/// The damage for a case; `None` if the case targets a region that these files lack.
 fn injection_for(files: &Files, case: u64, rng: &mut Rng) -> Option<Injection> {
     let Some(number) = case.checked_sub(CASES_PER_FIXTURE) else {
         return Some(Injection::draw(files, rng));
@@ -177,7 +178,7 @@ fn injection_for(files: &Files, case: u64, rng: &mut Rng) -> Option<Injection> {
     Injection::target(files, pair, rng)
 }
 
-/// A row for each region: how often a start refused, and how often it did not.
+/// One row per region: how often startup refused the files and how often it succeeded.
 fn table(coverage: &Coverage) -> Table {
     let mut table = Table::new();
     let kinds = Kind::ALL.map(|kind| format!("{kind:?}"));

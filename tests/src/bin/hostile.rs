@@ -1,12 +1,12 @@
-//! `hostile`: attacks a server from outside while a quiet client puts, and tells what came back,
-//! what the server grew by, and what the quiet client noticed.
+//! `hostile`: starts a server and attacks it while a well-behaved probe client writes. Reports the
+//! server's responses, its memory growth and the probe's latency.
 //!
 //! ```text
 //!   cargo run --release --bin hostile -- --server target/server/ringbolt --directory /var/tmp
 //!   cargo run --release --bin hostile -- --server … --directory … rapid-reset hpack-bomb
 //! ```
-//! Exit code 0: every attack was held off and every quiet put answered in time; 1: not; 2: it could
-//! not be tried.
+//! Exit codes: 0 the server withstood every attack and served every probe put in time, 1 it did
+//! not, 2 the test could not be run.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -20,34 +20,34 @@ use tests::hostile::probe::{Probe, ProbeStats};
 use tests::hostile::server::{Server, open_files, resident_bytes};
 use tests::hostile::{Attack, attacks};
 
-/// How long the quiet client is alone first.
+/// How long the probe runs without an attack to measure the baseline.
 const BASELINE_TIME: Duration = Duration::from_secs(2);
-/// How long the quiet client goes on after an attack.
+/// How long the probe keeps running after an attack.
 const AFTER_TIME: Duration = Duration::from_millis(300);
-/// How long the server may take to let go of the connections of an attack that is over.
+/// How long the server may take to close the connections of a finished attack.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Files it may have open by then beside those from before: of its own store.
+/// Extra open files allowed after an attack, because the store opens files too.
 const EXTRA_FILES_MAX: usize = 32;
-/// How often an attack is made until the quiet client was fast enough: a disk that hangs for a
-/// moment is felt by it too.
+/// Attempts per attack until the probe meets its latency limits. A brief stall of the machine's
+/// disk also slows the probe.
 const TRIES: usize = 3;
 
 #[derive(Debug, Parser)]
 #[command(about = "Attacks a server from outside while a quiet client puts")]
 struct Options {
-    /// The server.
+    /// Binary of the server.
     #[arg(long)]
     server: PathBuf,
-    /// Flags for it.
+    /// Extra flags for the server.
     #[arg(long, allow_hyphen_values = true, default_value = "--io-engine=auto")]
     flags: String,
-    /// Where it may put its data.
+    /// Directory for the server's data.
     #[arg(long)]
     directory: PathBuf,
-    /// Judges responses and memory only, not the latency of the quiet client.
+    /// Check only responses and memory, not the probe's latency.
     #[arg(long)]
     untimed: bool,
-    /// The attacks; all of them if none is named.
+    /// Attacks to run; defaults to all.
     attacks: Vec<String>,
 }
 
@@ -112,7 +112,7 @@ fn run(options: &Options) -> Result<bool, String> {
     Ok(failures.is_empty())
 }
 
-/// The named attacks in the order they are made; all of them if none is named.
+/// The named attacks in execution order, or all attacks if `names` is empty.
 fn chosen(names: &[String]) -> Result<Vec<Attack>, String> {
     let mut all = attacks();
     if let Some(name) = names.iter().find(|name| all.iter().all(|attack| attack.name != **name)) {
@@ -123,7 +123,7 @@ fn chosen(names: &[String]) -> Result<Vec<Attack>, String> {
     Ok(all)
 }
 
-/// Waits until the connections of an attack are gone: they would count against the next one.
+/// Waits until an attack's connections are closed, so that they do not affect the next attack.
 fn await_connections_closed(server: &Server, files_max: usize) -> Result<(), usize> {
     let until = Instant::now() + CLOSE_TIMEOUT;
     loop {
@@ -138,17 +138,15 @@ fn await_connections_closed(server: &Server, files_max: usize) -> Result<(), usi
     }
 }
 
-/// The quiet client without an attack.
 fn measure_baseline(server: &Server) -> Result<ProbeStats, String> {
     let probe = Probe::start(server)?;
     sleep(BASELINE_TIME);
     probe.stop()
 }
 
-/// What was seen of an attack.
 struct Measurement {
     outcome: Result<String, String>,
-    /// Bytes of memory that the server took for it.
+    /// Growth of the server's resident memory, in bytes.
     grown: u64,
     stats: ProbeStats,
 }
@@ -157,16 +155,15 @@ fn run_attack(attack: &Attack, server: &Server) -> Result<Measurement, String> {
     let before = resident_bytes(server.id());
     let probe = Probe::start(server)?;
     let outcome = (attack.run)(server);
-    // What an attack leaves behind may be felt after it.
+    // Cleanup after an attack can slow the probe too.
     sleep(AFTER_TIME);
     let stats = probe.stop()?;
     let grown = stats.resident_bytes_max.saturating_sub(before);
     Ok(Measurement { outcome, grown, stats })
 }
 
-/// The same attack against the machine as it is now: another moment of it may have been to blame
-/// for the times of the quiet client. Gives what is wrong with these; everything else counts as in
-/// the first try.
+/// Repeats an attack with a fresh baseline, since machine noise may have caused the latency
+/// failure. Returns the latency failures; all other failures are added to `failures`.
 fn try_again(
     attack: &Attack,
     server: &Server,

@@ -1,12 +1,12 @@
-//! `planted`: plants each known mistake in the engine and looks for it with the simulation.
+//! `planted`: enables each planted bug in the engine and checks that the simulation finds it.
 //!
 //! ```text
-//! planted                            all of them, in at most 200 seeds each
-//! planted --only 3 --from 17         the fourth alone, from this seed on
+//! planted                            all bugs, at most 200 seeds each
+//! planted --only 3 --from 17         only the fourth bug, starting at seed 17
 //! ```
 //!
-//! The same runs and checkers as `sim`. The run that found a mistake is made again without it, and
-//! must find nothing: otherwise the failure is not the mistake's.
+//! It uses the same runs and checkers as `sim`. The run that found a bug is repeated without the
+//! bug and must pass; otherwise the failure has another cause.
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,17 +21,17 @@ use tests::sim::faults::FaultSet;
 use tests::sim::replica::ReplicaStore;
 use tests::sim::run::{Options, simulate};
 
-/// The worlds live on what they allocate.
+/// Allocation dominates the simulation's run time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Letters of what a checker said that the table shows.
+/// Longer checker messages are truncated in the table.
 const MESSAGE_CHARS_MAX: usize = 110;
 
-/// Looks for each planted mistake and shows which checker found it, and after how many seeds.
+/// Searches for each planted bug and shows which checker found it, and after how many seeds.
 #[derive(Parser)]
 struct Arguments {
-    /// Seeds for each mistake, at most.
+    /// Maximum number of seeds per bug.
     #[arg(long, default_value_t = 200)]
     seeds: u64,
     /// The first seed.
@@ -40,10 +40,10 @@ struct Arguments {
     /// Virtual seconds of crashing and restarting in each run.
     #[arg(long, default_value_t = 5)]
     span_s: u64,
-    /// Only the mistake of this number, from 0.
+    /// Search only for the bug with this index, counted from 0.
     #[arg(long)]
     only: Option<usize>,
-    /// Mistakes looked for at once.
+    /// Bugs to search for in parallel.
     #[arg(long, default_value_t = 2)]
     threads: usize,
 }
@@ -94,9 +94,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// The kinds of faults a mistake is looked for with; `None` draws them, as `sim` does.
+/// The faults to enable when searching for a bug. `None` draws them from the seed, as `sim` does.
 fn faults_for(bug: Planted) -> Option<FaultSet> {
-    // The watermark tells a hole where a write landed elsewhere from one that never landed.
+    // Only the watermark distinguishes a hole left by a misdirected write from a torn tail.
     let names = match bug {
         Planted::WatermarkNotAdvanced => "kill,misdirected",
         _ => return None,
@@ -104,7 +104,7 @@ fn faults_for(bug: Planted) -> Option<FaultSet> {
     Some(FaultSet::parse(names).expect("names of faults"))
 }
 
-/// Looks for one mistake; gives how long it took, too.
+/// Searches for one bug. Also returns the time taken.
 fn find(bug: Planted, arguments: &Arguments) -> Option<(Found, Duration)> {
     let (begin, from) = (Instant::now(), arguments.from);
     let found = search(from..from + arguments.seeds, |seed, planted| {

@@ -1,13 +1,14 @@
-//! `powercut`: cuts the power under a server, again and again, on ext4 or xfs, and compares what
-//! comes back with what clients were told.
+//! `powercut`: repeatedly cuts the power under a server on ext4 or xfs, and compares the recovered
+//! data with the responses that clients received.
 //!
 //! ```text
 //!   cargo run --release --bin powercut -- --server target/server/ringbolt \
 //!       --directory /tmp/cuts --file-system ext4 --fsync safe --io-engine uring --lives 40
 //! ```
-//! It needs root, /dev/fuse, loop devices and the file system's mkfs. `tests/suites/powercut.sh`
-//! says what is missing.
-//! Exit code 0: everything was as the mode promises; 1: not; 2: it could not be tried.
+//! Needs root, /dev/fuse, loop devices and the file system's mkfs; `tests/suites/powercut.sh`
+//! reports missing prerequisites.
+//!
+//! Exit codes: 0 the fsync mode kept its guarantees, 1 it did not, 2 the test could not be run.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -21,42 +22,42 @@ use clap::Parser;
 use tests::disk::cycle::{Cycle, Cycler, End, Plan, Planted};
 use tests::disk::rig::{BootId, Kind, enter_namespace};
 
-/// Lives on one disk before a new one is made: long enough for a log to be recycled.
+/// Cycles on one disk before a new disk is created: enough for WAL segments to be recycled.
 const CYCLES_PER_DISK: u64 = 40;
-/// No life may take longer, whatever the kernel does.
+/// Watchdog limit for one cycle, in case the kernel hangs.
 const CYCLE_S_MAX: u64 = 400;
 
 #[derive(Debug, Parser)]
 #[command(about = "Cuts the power under a server on a real file system")]
 struct Options {
-    /// The server.
+    /// Binary of the server.
     #[arg(long)]
     server: PathBuf,
-    /// Where disks are mounted and logs written.
+    /// Directory for mount points and logs.
     #[arg(long)]
     directory: PathBuf,
-    /// The file system.
+    /// File system to test on.
     #[arg(long)]
     file_system: Kind,
-    /// The server's mode.
+    /// The server's fsync mode.
     #[arg(long, default_value = "safe")]
     fsync: String,
-    /// Make something wrong that must be found.
+    /// Plant a bug that the checker must find.
     #[arg(long)]
     planted: Option<Planted>,
-    /// The server's io engine.
+    /// The server's I/O engine.
     #[arg(long, default_value = "uring")]
     io_engine: String,
-    /// Lives to end; most of them by a cut.
+    /// Number of server runs; most of them end in a power cut.
     #[arg(long, default_value_t = 40)]
     lives: u64,
-    /// What decides everything but times.
+    /// Seed of all random choices. Timing still varies between runs.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// The first of two TCP ports.
     #[arg(long, default_value_t = 26_990)]
     port: u16,
-    /// Where the disk of a failure is written.
+    /// On failure, save the disk image to this file.
     #[arg(long)]
     keep: Option<PathBuf>,
 }
@@ -81,9 +82,9 @@ fn main() -> ExitCode {
 }
 
 enum RunError {
-    /// The server did something wrong.
+    /// The server broke a guarantee.
     Violation(String),
-    /// There was no way to tell.
+    /// The test could not be run.
     Setup(String),
 }
 
@@ -135,7 +136,7 @@ fn run(options: &Options) -> Result<(), RunError> {
     Ok(())
 }
 
-/// A failure with the command that tries it again.
+/// Formats a failure together with the command that replays it.
 fn failure_report(options: &Options, number: u64, error: &str) -> String {
     let Options { file_system, fsync, io_engine, seed, .. } = options;
     let name = file_system.name();
@@ -146,7 +147,8 @@ fn failure_report(options: &Options, number: u64, error: &str) -> String {
     )
 }
 
-/// Ends the process if no life begins for too long: whatever hangs then ends with it.
+/// Exits the process if no cycle starts for too long, which also kills any hung child. The caller
+/// increments the returned counter once per cycle.
 fn start_watchdog() -> Arc<AtomicU64> {
     let heartbeat = Arc::new(AtomicU64::new(0));
     let watched = heartbeat.clone();
@@ -166,7 +168,6 @@ fn start_watchdog() -> Arc<AtomicU64> {
     heartbeat
 }
 
-/// What all lives did.
 #[derive(Default)]
 struct Totals {
     ends: BTreeMap<End, u64>,

@@ -1,20 +1,22 @@
-//! `sim`: seeded runs of the whole engine in a simulated world, and crashes at every operation.
+//! `sim`: runs the whole engine in a deterministic simulation, with random faults or with a crash
+//! at every I/O operation.
 //!
 //! ```text
 //! sim --seed 7                     one run
-//! sim --seeds 1..200 --minutes 3   many runs, as many as begin within three minutes
-//! sim --seeds 1.. --minutes 3      the same, and only the time ends it
-//! sim --seed 7 --twice             and again, to see the same trace
-//! sim --seed 7 --faults power,slow only with these kinds of faults
-//! sim --hours 500                  runs until so many simulated hours have passed
-//! sim --crash-points 20000         a crash at every operation, until there were so many
-//! sim --seed 12 --crash-at 31 --kind power --mode safe   one crash point again
+//! sim --seeds 1..200 --minutes 3   many runs; none starts after three minutes
+//! sim --seeds 1.. --minutes 3      the same, limited by time only
+//! sim --seed 7 --twice             run twice and compare the traces
+//! sim --seed 7 --faults power,slow enable only these kinds of faults
+//! sim --hours 500                  run until this many simulated hours have passed
+//! sim --crash-points 20000         crash at every operation, up to this many crash points
+//! sim --seed 12 --crash-at 31 --kind power --mode safe   replay one crash point
 //! ```
 //!
-//! A failure is shrunk, under `--twice` too. That of a crash point is not: it is one life of some
-//! requests without any other fault, and the enumeration comes to the earliest operation first.
+//! A failing run is shrunk, also under `--twice`. A failing crash point is not: it is already a
+//! short run without other faults, and the enumeration reaches the earliest operation first.
 //!
-//! Many runs that draw their own faults must meet every kind of them, or the command fails.
+//! A large batch of runs that draw their own faults must exercise every kind of fault, or the
+//! command fails.
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -33,64 +35,64 @@ use tests::sim::run::{KEYSPACES_MAX, Options, Report, simulate};
 use tests::sim::shrink::shrink;
 use tests::sim::store::Mode;
 
-/// The worlds live on what they allocate.
+/// Allocation dominates the simulation's run time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// From so many runs on none of the kinds of faults may be missing.
+/// From this many runs on, every kind of fault must have occurred.
 const COVERED_FROM_RUNS: u64 = 200;
-/// So many crash points must meet a checkpoint.
+/// From this many crash points on, at least one must involve a checkpoint.
 const POINTS_COVERED_FROM: u64 = 5_000;
-/// What replays a run, before its arguments.
+/// Prefix of the replay command printed with a failure.
 const COMMAND: &str = "cargo run --release --bin sim --";
 
-/// Simulates the engine under crashes and faults, and judges what it promises.
+/// Simulates the engine under crashes and faults, and checks its guarantees.
 #[derive(Parser, Clone)]
 struct Arguments {
-    /// One seed.
+    /// Run this one seed.
     #[arg(long)]
     seed: Option<u64>,
-    /// Seeds from A up to and without B; from A on without a B.
+    /// Seed range A..B, excluding B; A.. has no upper bound.
     #[arg(long, value_parser = range)]
     seeds: Option<(u64, u64)>,
-    /// Begins no run after so many minutes.
+    /// Start no new run after this many minutes.
     #[arg(long)]
     minutes: Option<u64>,
     /// Virtual seconds of crashing and restarting in each run.
     #[arg(long, default_value_t = 30)]
     span_s: u64,
-    /// Runs each seed again and compares the traces.
+    /// Run each seed twice and compare the traces.
     #[arg(long)]
     twice: bool,
-    /// Begins no run after so many simulated hours, and shows how far it is.
+    /// Start no new run after this many simulated hours, and show progress.
     #[arg(long)]
     hours: Option<u64>,
-    /// Kinds of faults, with commas, or `none`; without it each seed draws its own.
+    /// Comma-separated kinds of faults, or `none`; by default each seed draws its own.
     #[arg(long, value_parser = FaultSet::parse)]
     faults: Option<FaultSet>,
-    /// Only runs of this pace, dense or sparse; without it each seed draws its own. A sparse run
-    /// has few requests in 120 times the span.
+    /// Pace of all runs, dense or sparse; by default each seed draws its own. A sparse run makes
+    /// few requests over 120 times the span.
     #[arg(long, value_parser = pace)]
     pace: Option<Pace>,
-    /// Reports a failure as it is, without looking for a smaller run that fails.
+    /// Report a failure without searching for a smaller failing run.
     #[arg(long)]
     no_shrink: bool,
-    /// Enumerates crashes at every operation until there were so many.
+    /// Crash at every operation in turn, up to this many crash points.
     #[arg(long)]
     crash_points: Option<u64>,
-    /// With a seed: crashes at this operation only.
+    /// With --seed: crash at this operation only.
     #[arg(long)]
     crash_at: Option<u64>,
     /// With --crash-at: process or power.
     #[arg(long, default_value = "power")]
     kind: String,
-    /// A mode for each keyspace, with commas: safe, no-fsync or memory; up to three.
+    /// Comma-separated modes, one per keyspace (up to three): safe, no-fsync or memory.
     #[arg(long, value_parser = parse_modes)]
     mode: Option<Modes>,
-    /// Worlds at once; each has a thread of its own.
+    /// Simulations to run in parallel, one per thread.
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// Goes on after a failure and counts them.
+    /// Continue after a failure instead of stopping.
     #[arg(long)]
     keep_going: bool,
 }
@@ -127,7 +129,7 @@ fn range(text: &str) -> Result<(u64, u64), String> {
     Ok((number(from)?, if to.is_empty() { u64::MAX } else { number(to)? }))
 }
 
-/// What all threads add up.
+/// Results summed over all threads.
 #[derive(Default)]
 struct Total {
     runs: AtomicU64,
@@ -164,7 +166,7 @@ impl Total {
     }
 }
 
-/// A bar on a terminal, elsewhere a line now and then, until the hours have passed.
+/// Shows a progress bar on a terminal, or else a line per minute, until `hours` are simulated.
 fn show_progress(total: &Total, hours: u64) {
     let bar = ProgressBar::new(hours * 3600);
     let style = "{bar:40} {msg} simulated hours, {elapsed} passed, {eta} left";
@@ -222,7 +224,7 @@ fn main() -> ExitCode {
         let workers: Vec<_> = (0..arguments.threads.max(1)).map(|_| scope.spawn(work)).collect();
         let panics = workers.into_iter().filter_map(|worker| worker.join().err()).count();
         total.failures.fetch_add(panics as u64, Ordering::Relaxed);
-        // Seeds or minutes may be used up before the hours are.
+        // Stop the progress thread: the seeds or minutes may run out before the hours do.
         total.stop.store(true, Ordering::Relaxed);
     });
     report(&total, begin.elapsed());
@@ -233,7 +235,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whether many runs that drew their faults met all of them.
+/// Whether the runs met the coverage requirement: every kind of fault for random runs, a checkpoint
+/// for crash points. Small batches are exempt.
 fn is_covered(total: &Total, arguments: &Arguments) -> bool {
     let points = arguments.crash_points.is_some() || arguments.crash_at.is_some();
     let beside = total.sum.lock().unwrap_or_else(PoisonError::into_inner).checkpoints;
@@ -253,7 +256,7 @@ fn is_covered(total: &Total, arguments: &Arguments) -> bool {
     missing.is_empty()
 }
 
-/// False when there is no need for more seeds.
+/// Returns false when no more seeds are needed.
 fn one_seed(seed: u64, arguments: &Arguments, total: &Total) -> bool {
     match (arguments.crash_at, arguments.crash_points) {
         (Some(at), _) => {
@@ -275,7 +278,7 @@ fn modes(arguments: &Arguments) -> Option<Vec<Mode>> {
     arguments.mode.as_ref().map(|modes| modes.0.clone())
 }
 
-/// Runs a seed, under `--twice` again: two runs of it must be the same.
+/// Runs a seed. With `twice`, runs it again and requires the same trace.
 fn run(options: &Options, twice: bool) -> Report {
     let mut report = simulate::<ReplicaStore>(options);
     if twice && report.failure.is_none() {
@@ -311,7 +314,7 @@ fn random(seed: u64, arguments: &Arguments, total: &Total) {
     }
 }
 
-/// The arguments that make this run again: all that was not drawn from its seed.
+/// The arguments that replay this run: the seed and every option not derived from it.
 fn replay_of(options: &Options, twice: bool) -> String {
     let names = |modes: &[Mode]| modes.iter().map(|mode| name_of(*mode)).collect::<Vec<_>>();
     let mode = options.modes.as_ref().map(|modes| format!(" --mode {}", names(modes).join(",")));
@@ -335,7 +338,7 @@ fn name_of(mode: Mode) -> &'static str {
     }
 }
 
-/// Every crash point of one seed's life.
+/// Runs every crash point of one seed. Returns false when no more seeds are needed.
 fn enumerate(seed: u64, wanted: u64, arguments: &Arguments, total: &Total) -> bool {
     let all = [Mode::Safe, Mode::NoFsync, Mode::Safe, Mode::NoFsync, Mode::Safe, Mode::Memory];
     let drawn = all[usize::try_from(seed % 6).unwrap_or(0)];
@@ -353,14 +356,14 @@ fn enumerate(seed: u64, wanted: u64, arguments: &Arguments, total: &Total) -> bo
     true
 }
 
-/// False when the life ended before the point.
+/// Returns false if the run failed or finished before it reached the crash point.
 fn point(point: Point, arguments: &Arguments, total: &Total) -> bool {
     let (report, reached) = crash_at::<ReplicaStore>(point);
     let Point { seed, at, kind, mode } = point;
     let kind = if kind == CrashKind::Power { "power" } else { "process" };
     let mode = name_of(mode);
     let replay = format!("--seed {seed} --crash-at {at} --kind {kind} --mode {mode}");
-    // What never came to its point is none.
+    // A point that was never reached does not count.
     if reached || report.failure.is_some() || arguments.crash_at.is_some() {
         total.add(&report, &replay, arguments.keep_going);
     }
@@ -398,8 +401,7 @@ fn report(total: &Total, took: Duration) {
 mod replaying {
     use super::*;
 
-    /// What is printed beside a failure makes the same run: its keyspaces, faults, pace, and the
-    /// second run when two of them differed.
+    /// The replay command reproduces the run's keyspaces, faults, pace and `--twice`.
     #[test]
     fn a_printed_command_makes_the_same_run() {
         let options = Options {
@@ -418,7 +420,7 @@ mod replaying {
         assert!(parse_modes("safe,safe,safe,safe").is_err() && parse_modes("fast").is_err());
     }
 
-    /// A range without an end is ended by the time alone.
+    /// A seed range without an upper bound is limited by time only.
     #[test]
     fn an_open_range_has_no_end() {
         assert_eq!(range("2000.."), Ok((2000, u64::MAX)));
@@ -426,7 +428,8 @@ mod replaying {
         assert!(range("3").is_err() && range("..").is_err());
     }
 
-    /// A kind of fault that many runs never met fails them; few runs, or chosen kinds, may miss it.
+    /// A large batch fails if a kind of fault never occurred. Small batches and explicit `--faults`
+    /// are exempt.
     #[test]
     fn a_missing_kind_of_fault_fails_many_runs() {
         let total = Total::default();

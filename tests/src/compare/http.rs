@@ -1,4 +1,4 @@
-//! HTTP/1 by hand: bytes out, and the answer in an order that can be compared.
+//! A minimal HTTP/1 client that sends raw bytes and normalizes the response for comparison.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -8,14 +8,14 @@ use super::Outcome;
 use super::script::Endpoint;
 use super::server::Server;
 
-/// After so long without a byte the answer is over and the connection was left open.
+/// After this long without data, the response counts as complete and the connection as left open.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(700);
 const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 
-/// Sends the bytes and takes the answer: its first line, its fields sorted and without the date,
-/// its body, and whether the connection was closed.
+/// Sends `bytes` and returns the status line, the sorted headers without `Date`, the body, and
+/// whether the server closed the connection.
 ///
-/// *Errors*: nobody listens, or the connection broke.
+/// *Errors*: the connection was refused or broke.
 pub fn exchange(server: &Server, bytes: &[u8]) -> Result<Outcome, String> {
     let endpoint = server.endpoint(Endpoint::Tcp);
     let address = endpoint.strip_prefix("http://").unwrap_or(&endpoint);
@@ -27,7 +27,7 @@ pub fn exchange(server: &Server, bytes: &[u8]) -> Result<Outcome, String> {
     let end = match stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response) {
         Ok(_) => "closed",
         Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => "open",
-        // Unread bytes at a close end it with a reset.
+        // Closing a socket with unread data resets the connection.
         Err(error) if error.kind() == ErrorKind::ConnectionReset => "closed",
         Err(error) => return Err(error.to_string()),
     };

@@ -1,8 +1,8 @@
-//! Two servers, one list of commands: every difference in what clients see.
+//! Differential testing: runs the same commands against two servers and compares the results.
 //!
-//! A case file is played against a real etcd and against another server at the same time, each on
-//! ports and a socket of its own; afterwards the outcomes are put side by side. What may differ
-//! (ids, sizes, times, raft positions) is written over by the rules of [`normal`] first.
+//! A case file runs concurrently against a real etcd and another server, each with its own ports
+//! and socket. Values that may legitimately differ (ids, sizes, times, Raft positions) are replaced
+//! by the rules in [`normalize`] before the outcomes are compared.
 
 pub mod http;
 pub mod normalize;
@@ -11,13 +11,13 @@ pub mod runner;
 pub mod script;
 pub mod server;
 
-/// What one step of a script gave.
+/// The result of one step of a script.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// What it wrote to stdout, or a decoded gRPC answer.
+    /// The command's stdout, or the decoded response of a raw call.
     pub stdout: String,
-    /// What it wrote to stderr.
+    /// The command's stderr, or the status of a raw call.
     pub stderr: String,
-    /// How it ended: an exit code, a signal or a time-out.
+    /// An exit code, a signal or a timeout.
     pub exit: String,
 }

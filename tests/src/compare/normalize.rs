@@ -1,10 +1,10 @@
-//! What may differ between two servers, written over with names.
+//! Replaces values that may differ between two servers with placeholders.
 
-/// A rule: a text with one placeholder, and what the placeholder's text becomes. `#` is a number,
-/// `%` a number with a unit (a duration or a size), `*` anything up to what follows it.
+/// A pattern with one wildcard, and the replacement for the wildcard's match. `#` matches a number,
+/// `%` a number with a unit (a duration or size), `*` anything up to the rest of the pattern.
 struct Rule(&'static str, &'static str);
 
-/// Rules that hold for the output of every command.
+/// Rules applied to the output of every command.
 const RULES: &[Rule] = &[
     Rule("\"raft_term\":#", "<term>"),
     Rule("raft_term: #", "<term>"),
@@ -36,15 +36,15 @@ const RULES: &[Rule] = &[
     Rule("\"caller\":\"*\"", "<line>"),
 ];
 
-/// The ids and addresses of one server.
+/// Normalizes output, using the ids and addresses of one server.
 #[derive(Clone, Debug, Default)]
 pub struct Normalizer {
-    /// Pairs of a text and its name, longest first.
+    /// Pairs of text and placeholder, longest text first.
     pairs: Vec<(String, String)>,
 }
 
 impl Normalizer {
-    /// Gives a text a name. An empty text has none.
+    /// Registers `<name>` as the placeholder for `text`. An empty text is ignored.
     pub fn add(&mut self, text: &str, name: &str) {
         if !text.is_empty() && !self.pairs.iter().any(|(known, _)| known == text) {
             self.pairs.push((text.to_owned(), format!("<{name}>")));
@@ -52,7 +52,7 @@ impl Normalizer {
         }
     }
 
-    /// An id as it is printed in decimal and in hexadecimal.
+    /// Registers the decimal and hexadecimal forms of an id.
     pub fn add_id(&mut self, id: u64, name: &str) {
         self.add(&id.to_string(), name);
         self.add(&id.cast_signed().to_string(), name);
@@ -60,10 +60,10 @@ impl Normalizer {
         self.add(&format!("{id:016x}"), name);
     }
 
-    /// Writes names and rules over the output of the command `line`.
+    /// Applies all placeholders and rules to the output of the command `line`.
     #[must_use]
     pub fn apply(&self, line: &str, text: &str) -> String {
-        // Go's protobuf picks one of two blanks for its messages when it is built.
+        // Go's protobuf picks a regular or a non-breaking space for its messages, per binary.
         let mut text = text.replace("proto:%C2%A0", "proto: ").replace("proto:\u{a0}", "proto: ");
         text = text.replace("  alarm:", " alarm:");
         for (known, name) in &self.pairs {
@@ -90,7 +90,7 @@ impl Normalizer {
     }
 }
 
-/// Replaces what stands at the pattern's placeholder, wherever the pattern occurs.
+/// Replaces the wildcard's match in every occurrence of the pattern.
 fn replace(text: &str, pattern: &str, name: &str) -> String {
     let placeholder = pattern.find(['#', '%', '*']).expect("each rule has a placeholder");
     let (before, after) = (&pattern[..placeholder], &pattern[placeholder + 1..]);
@@ -113,8 +113,7 @@ fn replace(text: &str, pattern: &str, name: &str) -> String {
     out
 }
 
-/// Ids of leases that a server chose: words of 15 or 16 hexadecimal digits or of 18 or 19 decimal
-/// ones.
+/// Replaces server-chosen lease ids: runs of 15 or 16 hexadecimal, or 18 or 19 decimal, digits.
 fn lease_ids(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -130,7 +129,7 @@ fn lease_ids(text: &str) -> String {
     out
 }
 
-/// The term in the header of a protobuf message: the first field 4 that is a small number.
+/// Replaces the Raft term in a protobuf header: the first field 4 that holds a small number.
 fn first_term(text: &str) -> String {
     match text.find(" \\x0") {
         Some(at) if text.len() >= at + 5 => format!("{} <term>{}", &text[..at], &text[at + 5..]),
@@ -142,8 +141,8 @@ fn span(text: &str, wanted: impl Fn(char) -> bool) -> usize {
     text.find(|c| !wanted(c)).unwrap_or(text.len())
 }
 
-/// The columns of `endpoint status` that hold versions, sizes and raft positions; both as a list
-/// with commas and as a table.
+/// Replaces the versions, sizes and Raft positions in a line of `endpoint status`, in either the
+/// comma-separated or the table format.
 fn status_line(line: &str) -> String {
     let (separator, first) = match line.chars().next() {
         Some('|') => ("|", 1),
@@ -167,15 +166,15 @@ fn status_line(line: &str) -> String {
     columns.join(separator)
 }
 
-/// The lines of a check that do not measure. The first result may stand behind the last, unfinished
-/// progress of etcdctl 3.4.
+/// Reduces a line of `etcdctl check` to its verdict, without measurements. With etcdctl 3.4 the
+/// first verdict can follow an unfinished progress bar on the same line.
 fn check_line(line: &str) -> Option<String> {
     let start = line.find("PASS").or_else(|| line.find("FAIL"))?;
     let head = line[start..].split([':', '|']).next().unwrap_or_default();
     Some(head.chars().filter(|c| !c.is_ascii_digit()).collect())
 }
 
-/// A line of a table without the width of its columns.
+/// Collapses the column padding in a table line and replaces durations.
 fn normalize_table(line: &str) -> String {
     if !line.starts_with(['+', '|', '┌', '├', '└', '│']) {
         return line.to_owned();
@@ -198,7 +197,7 @@ fn is_duration(cell: &str) -> bool {
     unit.len() < cell.len() && matches!(unit, "s" | "ms" | "µs" | "ns")
 }
 
-/// `attached keys([b a])` lists in no order.
+/// Sorts the keys in `attached keys([b a])`, whose order is unspecified.
 fn sorted_keys(line: &str) -> String {
     let Some((head, tail)) = line.split_once("attached keys([") else { return line.to_owned() };
     let Some((keys, end)) = tail.split_once("])") else { return line.to_owned() };
@@ -211,7 +210,7 @@ fn sorted_keys(line: &str) -> String {
 mod tests {
     use super::*;
 
-    /// A result glued to a progress bar counts as one on a line of its own.
+    /// A verdict that follows a progress bar is treated like one on its own line.
     #[test]
     fn finds_a_result_after_an_unfinished_progress_bar() {
         assert_eq!(check_line("59 / 60  98.33%PASS: Throughput is 150").as_deref(), Some("PASS"));
@@ -219,7 +218,7 @@ mod tests {
         assert_eq!(check_line("59 / 60  98.33% 00m01s"), None);
     }
 
-    /// Each kind of placeholder; what does not fit stays.
+    /// Covers each wildcard. Text that does not match is left unchanged.
     #[test]
     fn placeholders() {
         assert_eq!(replace("a raft_term: 12, b", "raft_term: #", "<t>"), "a raft_term: <t>, b");
@@ -231,7 +230,7 @@ mod tests {
         assert_eq!(replace("raft_term: x", "raft_term: #", "<t>"), "raft_term: x");
     }
 
-    /// Names, and the shapes of the two listings that are in no order or no width.
+    /// Covers ids, unordered key lists, table padding and status columns.
     #[test]
     fn names_and_shapes() {
         let mut names = Normalizer::default();

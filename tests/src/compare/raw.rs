@@ -1,9 +1,9 @@
-//! gRPC calls with hand-made messages, for what etcdctl cannot send.
+//! gRPC calls with hand-written messages, for requests that etcdctl cannot send.
 //!
-//! A message is written as its fields: `name.NUMBER=VALUE`, the name only for the reader. A value
-//! is a number, `"bytes"` with the escapes of a case file (`"x"*N` repeats them) or `{ fields }`.
-//! In place of fields there may be `!HEX` for raw bytes (`!HEX*N` repeats them), or `^N{ fields }`
-//! for a `Txn` that lies in N others, each of which has it as its only operation on success.
+//! A message is a list of fields `name.NUMBER=VALUE`; the name is only documentation. A value is a
+//! number, `"bytes"` with the escapes of a case file (`"x"*N` repeats them) or `{ fields }`. Two
+//! forms can replace a field: `!HEX` inserts raw bytes (`!HEX*N` repeats them), and `^N{ fields }`
+//! nests a `Txn` in N others, each with the inner one as its only success operation.
 
 use std::iter::Peekable;
 use std::path::Path;
@@ -19,26 +19,26 @@ use super::Outcome;
 use super::script::{Endpoint, until};
 use super::server::Server;
 
-/// Seconds after which a stream that does not end is cut.
+/// Timeout for streaming calls, which never end by themselves.
 const STREAM_SECONDS: &str = "1";
-/// Seconds that any other call may take, on a slow day too.
+/// Timeout for all other calls, generous enough for a loaded machine.
 const RESPONSE_SECONDS: &str = "30";
 
 /// curl's exit code when the server reset the stream.
 const CURL_STREAM_RESET: i32 = 92;
-/// curl's exit code when the time was over.
+/// curl's exit code on a timeout.
 const CURL_TIMEOUT: i32 = 28;
-/// How often a call that was reset without an answer is made again, and after which pause: on a
-/// busy machine curl loses the same race several times.
+/// Retries, and the pause between them, for a call that was reset without a response. On a busy
+/// machine curl can lose that race several times in a row.
 const RESET_RETRIES: u32 = 20;
 const RESET_PAUSE: Duration = Duration::from_millis(20);
-/// How often a server is asked whether it leads and has its store at its own version, which etcd
-/// sets some seconds later.
+/// How often to poll until the server is leader and its storage version matches its own version.
+/// etcd sets the storage version a few seconds after startup.
 const STATUS_RETRIES: usize = 600;
 
 /// Encodes the messages of one call, each with its gRPC prefix.
 ///
-/// *Errors*: what is wrong with the text.
+/// *Errors*: a syntax error in `text`.
 pub fn encode(text: &str) -> Result<Bytes, String> {
     let mut body = BytesMut::new();
     let mut chars = text.chars().peekable();
@@ -53,7 +53,7 @@ pub fn encode(text: &str) -> Result<Bytes, String> {
     }
 }
 
-/// Makes one call and shows its status and its decoded answers.
+/// Makes one call and returns its status and decoded responses.
 ///
 /// *Errors*: the call could not be made at all.
 pub fn call(
@@ -83,8 +83,8 @@ pub fn call(
     };
     command.arg(format!("http://{host}/{}", full_path(method)));
     let mut output = command.output().map_err(|error| format!("curl: {error}"))?;
-    // A server that refuses a call may reset its stream before curl has read the answer. Nothing
-    // was done then, so the call is made again.
+    // A server that rejects a call may reset the stream before curl has read the response. The call
+    // had no effect, so a retry is safe.
     for _ in 0..RESET_RETRIES {
         if output.status.code() != Some(CURL_STREAM_RESET) || !status_of(&headers).is_empty() {
             break;
@@ -187,7 +187,7 @@ fn field(chars: &mut Peekable<Chars<'_>>, out: &mut Vec<u8>) -> Result<(), Strin
     Ok(())
 }
 
-/// `*N`, or once.
+/// Parses an optional `*N`; the default is 1.
 fn count(chars: &mut Peekable<Chars<'_>>) -> Result<usize, String> {
     match chars.next_if_eq(&'*') {
         Some(_) => Ok(word(chars, |c| c.is_ascii_digit()).parse().map_err(|_| "a count")?),
@@ -195,7 +195,7 @@ fn count(chars: &mut Peekable<Chars<'_>>) -> Result<usize, String> {
     }
 }
 
-/// A transaction in `levels` others.
+/// Nests a transaction inside `levels` others.
 fn nested(inner: Vec<u8>, levels: usize) -> Vec<u8> {
     let mut bytes = inner;
     for field in [4, 2].repeat(levels) {
@@ -220,7 +220,7 @@ fn varint(mut value: u64, out: &mut Vec<u8>) {
     out.push(u8::try_from(value).unwrap_or(0));
 }
 
-/// Splits a body into messages and shows each on a line of its own.
+/// Splits a response body into messages and formats one per line.
 fn show_responses(method: &str, mut body: Bytes) -> String {
     let mut lines = Vec::new();
     while body.len() >= 5 {
@@ -274,10 +274,10 @@ fn show(method: &str, bytes: Bytes) -> String {
     )
 }
 
-/// Cluster and member id of a server, by its `Status`; with `shows_version`, once its store has the
-/// server's version.
+/// The server's cluster and member ids, from `Status`. Waits until there is a leader and, with
+/// `shows_version`, until the storage version matches the server's.
 ///
-/// *Errors*: it does not answer.
+/// *Errors*: the server does not respond or does not become ready.
 pub fn ids(server: &Server, shows_version: bool) -> Result<(u64, u64), String> {
     let request = server.directory().join("request");
     std::fs::write(&request, [0; 5]).map_err(|error| error.to_string())?;
@@ -291,7 +291,7 @@ pub fn ids(server: &Server, shows_version: bool) -> Result<(u64, u64), String> {
         let output = command.output().map_err(|error| format!("curl: {error}"))?;
         let body = output.stdout.get(5..).unwrap_or_default();
         let status = pb::StatusResponse::decode(body).map_err(|error| error.to_string())?;
-        // A listener may accept before the member behind it answers.
+        // The listener may accept connections before the member is ready.
         if let Some(header) = status.header
             && status.leader != 0
             && (!shows_version || minor(&status.storage_version) == minor(&status.version))
@@ -316,7 +316,7 @@ fn minor(version: &str) -> &str {
 mod tests {
     use super::*;
 
-    /// The text of a message and its bytes.
+    /// Each kind of value is encoded to the expected bytes; syntax errors are rejected.
     #[test]
     fn messages() {
         let encoded = encode(r#"key.1="a\0" limit.3=300 rev.4=-1 in.7={ x.1="b" } ; !0a"#);

@@ -1,4 +1,4 @@
-//! Plays a script against one server.
+//! Runs a script against one server.
 
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -14,15 +14,15 @@ use super::script::{Action, Ctl, Endpoint, Step};
 use super::server::Server;
 use super::{Outcome, http, raw};
 
-/// How long one command may take before it is killed. The checks of etcdctl take a minute.
+/// A command is killed after this long. `etcdctl check` runs for a minute and has its own limit.
 const COMMAND_SECONDS: u64 = 20;
 const CHECK_SECONDS: u64 = 300;
-/// How long a background command has to connect before the script goes on.
+/// Time given to a background command to connect before the script continues.
 const SETTLE: Duration = Duration::from_millis(300);
-/// How long a watch may take until its server has one more watcher; one that is refused never has.
+/// How long to wait for the server's watcher count to rise. It never does for a rejected watch.
 const WATCH_MAX: Duration = Duration::from_secs(3);
 
-/// A script in play.
+/// The state of a script while it runs against one server.
 #[derive(Debug)]
 pub struct Runner<'a> {
     server: &'a mut Server,
@@ -42,14 +42,14 @@ struct Background {
     line: String,
 }
 
-/// What a command writes, collected while it runs.
+/// A command's output, collected while the command runs.
 #[derive(Debug)]
 struct Stream {
     bytes: Arc<Mutex<Vec<u8>>>,
     thread: JoinHandle<()>,
 }
 
-/// How many watchers a server has, as its metrics tell.
+/// The server's watcher count, from its metrics.
 fn watchers(server: &Server) -> Option<u64> {
     let request = b"GET /metrics HTTP/1.1\r\nHost: metrics\r\nConnection: close\r\n\r\n";
     let response = http::exchange(server, request).ok()?.stdout;
@@ -58,9 +58,9 @@ fn watchers(server: &Server) -> Option<u64> {
 }
 
 impl<'a> Runner<'a> {
-    /// Prepares to play against a server that runs.
+    /// Creates a runner for a server that has already started.
     ///
-    /// *Errors*: it does not tell its ids.
+    /// *Errors*: the server does not report its cluster and member ids.
     pub fn new(
         server: &'a mut Server,
         etcdctl: &Path,
@@ -83,7 +83,7 @@ impl<'a> Runner<'a> {
         })
     }
 
-    /// Plays every step; the outcomes are in the order of the steps.
+    /// Runs every step and returns the outcomes in the same order.
     pub fn run(&mut self, steps: &[Step]) -> Vec<Outcome> {
         steps.iter().map(|step| self.step(step)).collect()
     }
@@ -184,7 +184,7 @@ impl<'a> Runner<'a> {
         command.args(["--endpoints", &self.server.endpoint(self.endpoint)]);
         command.args(ctl.args.iter().map(fill)).env_clear().env("ETCDCTL_API", "3");
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
-        // Only etcdctl 3.4 knows the variable; later ones warn about it.
+        // Only etcdctl 3.4 knows the variable; later versions warn about it.
         if !self.etcdctl.to_string_lossy().contains("34") {
             command.env_remove("ETCDCTL_API");
         }
@@ -193,7 +193,7 @@ impl<'a> Runner<'a> {
         let mut stdin = child.stdin.take();
         if let Some(stdin) = stdin.as_mut() {
             let text: String = ctl.stdin.iter().map(|line| format!("{line}\n")).collect();
-            // A command that ended already does not read: its exit code tells.
+            // The write fails if the command has already exited; its exit code is compared instead.
             let _ = stdin.write_all(text.as_bytes());
         }
         let stdout = Stream::collect(child.stdout.take().ok_or("no stdout")?);
@@ -203,13 +203,13 @@ impl<'a> Runner<'a> {
 }
 
 impl Background {
-    /// Waits until so many lines came, and says how many did.
+    /// Waits for `count` lines of output and returns how many arrived.
     fn wait_for_lines(&self, count: usize) -> usize {
         let deadline = Instant::now() + Duration::from_secs(5);
         while self.stdout.lines() < count && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(10));
         }
-        // What comes too much shall come too.
+        // Give unexpected extra lines time to arrive.
         std::thread::sleep(Duration::from_millis(100));
         self.stdout.lines()
     }
@@ -221,7 +221,7 @@ impl Background {
         }
     }
 
-    /// Waits for the end and takes the output; kills after `limit`.
+    /// Waits for the command to exit and returns its output. Kills it after `limit`.
     fn finish(mut self, limit: Duration) -> Result<Outcome, String> {
         let deadline = Instant::now() + limit;
         let status = loop {
@@ -268,7 +268,7 @@ impl Stream {
     }
 }
 
-/// Bytes as text in which each is visible: text stays, everything else is escaped.
+/// Returns printable text unchanged; otherwise escapes each non-printable byte.
 fn escape_bytes(bytes: &[u8]) -> String {
     let escape = |byte: &u8| match byte {
         b'\n' | b'\r' | b'\t' | b' '..=b'~' => char::from(*byte).to_string(),
@@ -282,8 +282,8 @@ fn escape_bytes(bytes: &[u8]) -> String {
     }
 }
 
-/// The id that a grant printed, in hexadecimal: `lease 2be7547fbc6a5afa granted ...`, or the
-/// decimal `ID` of JSON or fields.
+/// The lease id printed by a grant, converted to hexadecimal. Accepts `lease 2be7547fbc6a5afa
+/// granted ...` and the decimal `ID` of the JSON and fields formats.
 fn first_lease_id(text: &str) -> Option<String> {
     if let Some((_, tail)) = text.split_once("\"ID\"") {
         let digits = tail.trim_start_matches([':', ' ']);

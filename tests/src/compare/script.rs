@@ -1,43 +1,43 @@
-//! Case files.
+//! The parser for case files.
 //!
 //! ```text
 //!   # a comment
 //!   == a section
-//!   over tcp | over unix            which endpoint the following commands use
-//!   ctl ARG...                      one etcdctl; quotes as in a shell, \n \t \xNN inside "..."
+//!   over tcp | over unix            select the endpoint for the following commands
+//!   ctl ARG...                      run etcdctl; shell-like quotes, \n \t \xNN inside "..."
 //!   < LINE                          a line for the stdin of the command above
-//!   <@ COUNT TEXT                   a line of so many repetitions
-//!   keep NAME                       remember the first lease id that the command above printed;
-//!                                   $NAME stands for it from here on
+//!   <@ COUNT TEXT                   the same, with TEXT repeated COUNT times
+//!   keep NAME                       save the first lease id that the command above printed;
+//!                                   later commands refer to it as $NAME
 //!   unordered                       sort the output lines of the command above
 //!   raw METHOD FIELD... [; FIELD...] one gRPC call; messages separated by a semicolon
-//!   http "TEXT"                     bytes for the TCP listener; \n is sent as \r\n, and an empty
-//!                                   line follows where there is none
-//!   start NAME ctl ARG...           an etcdctl in the background
-//!   send NAME LINE                  a line for its stdin
-//!   stop NAME COUNT                 wait for COUNT lines of its stdout, interrupt it, take its
-//!                                   output
-//!   wait NAME                       wait for its own end
+//!   http "TEXT"                     send bytes to the TCP listener; \n is sent as \r\n, and an
+//!                                   empty line is appended if TEXT has none
+//!   start NAME ctl ARG...           run etcdctl in the background
+//!   send NAME LINE                  write a line to its stdin
+//!   stop NAME COUNT                 wait for COUNT lines of its stdout, interrupt it, collect
+//!                                   its output
+//!   wait NAME                       wait until it exits
 //!   pause MILLISECONDS
-//!   restart                         stop the server gently and start it again on the same data
+//!   restart                         stop the server gracefully and restart it on the same data
 //! ```
 
 use std::path::Path;
 
-/// One line that does something.
+/// One executable line of a case file.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// The line's number in its file.
+    /// Line number, counted from 1.
     pub line: usize,
-    /// The section it stands in.
+    /// Title of the enclosing section.
     pub section: String,
-    /// The line itself.
+    /// The line as written.
     pub text: String,
-    /// What to do.
+    /// The parsed line.
     pub action: Action,
 }
 
-/// What a step does.
+/// The operation that a step performs.
 #[derive(Clone, Debug)]
 pub enum Action {
     /// Use this endpoint from now on.
@@ -46,17 +46,17 @@ pub enum Action {
     Ctl(Ctl),
     /// Make a gRPC call: path, and the text of its messages.
     Raw(String, String),
-    /// Send these bytes and take what comes until the server closes or is silent.
+    /// Send these bytes and read until the server closes the connection or goes idle.
     Http(Vec<u8>),
-    /// Run etcdctl in the background.
+    /// Run etcdctl in the background under a name.
     Start(String, Ctl),
-    /// Write a line to its stdin.
+    /// Write a line to the stdin of a background command.
     Send(String, String),
-    /// Wait for so many lines, interrupt, take the output.
+    /// Wait for this many lines from a background command, interrupt it and collect its output.
     Stop(String, usize),
-    /// Wait for its end.
+    /// Wait until a background command exits.
     Wait(String),
-    /// Do nothing for so many milliseconds.
+    /// Sleep for this many milliseconds.
     Pause(u64),
     /// Stop and start the server.
     Restart,
@@ -65,13 +65,13 @@ pub enum Action {
 /// An etcdctl command.
 #[derive(Clone, Debug, Default)]
 pub struct Ctl {
-    /// Its arguments.
+    /// Command-line arguments, with quotes and escapes resolved.
     pub args: Vec<String>,
-    /// Lines for its stdin.
+    /// Lines written to the command's stdin.
     pub stdin: Vec<String>,
-    /// The name under which the printed lease id is remembered.
+    /// The name under which the printed lease id is saved.
     pub keep: Option<String>,
-    /// Whether its lines come in no order.
+    /// Whether the output lines are sorted before comparison.
     pub unordered: bool,
 }
 
@@ -86,7 +86,7 @@ pub enum Endpoint {
 
 /// Reads a case file.
 ///
-/// *Errors*: the line that means nothing, and why.
+/// *Errors*: the file is unreadable, or a line is invalid (with its position and the reason).
 pub fn read(path: &Path) -> Result<Vec<Step>, String> {
     let text = std::fs::read_to_string(path).map_err(|error| format!("{path:?}: {error}"))?;
     let mut steps: Vec<Step> = Vec::new();
@@ -113,7 +113,7 @@ pub fn read(path: &Path) -> Result<Vec<Step>, String> {
     Ok(steps)
 }
 
-/// Whether the line belongs to the command above it.
+/// Applies `line` to the preceding command if it is a modifier, and returns whether it was.
 fn apply_modifier(ctl: &mut Ctl, line: &str) -> bool {
     if let Some((count, text)) = line.strip_prefix("<@ ").and_then(|rest| rest.split_once(' ')) {
         ctl.stdin.push(text.repeat(count.parse().unwrap_or(0)));
@@ -195,7 +195,7 @@ fn words(line: &str) -> Result<Vec<String>, String> {
     Ok(words)
 }
 
-/// Takes characters up to a closing quote; with `escapes`, `\0 \n \t \" \\ \xNN` are replaced.
+/// Consumes characters up to the closing quote. With `escapes`, decodes `\0 \n \t \" \\ \xNN`.
 pub(super) fn until(
     chars: &mut std::iter::Peekable<std::str::Chars<'_>>,
     close: char,
@@ -225,7 +225,7 @@ pub(super) fn until(
 mod tests {
     use super::*;
 
-    /// Quotes, escapes and glued pieces.
+    /// Covers quotes, escapes and adjacent quoted parts.
     #[test]
     fn arguments() {
         let split = |line: &str| words(line).expect("well-formed");

@@ -1,4 +1,4 @@
-//! A server under comparison: its process, its addresses, its data.
+//! The process, addresses and data directory of a server under comparison.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -10,20 +10,20 @@ use std::time::{Duration, Instant};
 
 use super::script::Endpoint;
 
-/// The start line when none is given: flags that etcd and its replacements share. Both servers
-/// advertise the same peer URL, on which neither listens, so that both derive the same ids.
+/// Default arguments: flags that etcd and its replacements share. Both servers advertise the same
+/// peer URL, on which neither listens, so that both derive the same ids.
 pub const ARGS: &str = "--name default --data-dir {data} --listen-client-urls {tcp},{unix} \
     --advertise-client-urls {tcp} --listen-peer-urls {peer} \
     --initial-advertise-peer-urls http://localhost:2380 \
     --initial-cluster default=http://localhost:2380 --unsafe-no-fsync";
 
-/// How long a server may take to accept connections, and to stop.
+/// Timeout for both startup and shutdown.
 const START_SECONDS: u64 = 20;
 
-/// One server. Killed when dropped.
+/// A server process. It is killed on drop.
 #[derive(Debug)]
 pub struct Server {
-    /// What it is called in the table.
+    /// Name used in reports.
     pub name: String,
     binary: PathBuf,
     args: Vec<String>,
@@ -35,7 +35,7 @@ pub struct Server {
 impl Server {
     /// Starts a server in an empty directory below `directory`.
     ///
-    /// *Errors*: what kept it from accepting connections, with the end of its log.
+    /// *Errors*: the server did not start accepting connections; includes the end of its log.
     pub fn start(
         name: &str,
         binary: &Path,
@@ -58,7 +58,7 @@ impl Server {
         Ok(server)
     }
 
-    /// The endpoint as etcdctl takes it.
+    /// The endpoint in the form that etcdctl expects.
     #[must_use]
     pub fn endpoint(&self, endpoint: Endpoint) -> String {
         match endpoint {
@@ -67,26 +67,26 @@ impl Server {
         }
     }
 
-    /// The Unix socket.
+    /// Path of the Unix socket.
     #[must_use]
     pub fn socket(&self) -> PathBuf {
         self.directory.join("sock")
     }
 
-    /// A directory for files of this server's commands.
+    /// The server's working directory, also used for the temporary files of commands.
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Stops it gently and starts it again on the same data.
+    /// Stops the server with SIGTERM and restarts it on the same data.
     ///
     /// *Errors*: as [`Server::start`].
     pub fn restart(&mut self) -> Result<(), String> {
         let Some(mut child) = self.child.take() else { return Err("not running".to_owned()) };
         let id = i32::try_from(child.id()).map_err(|error| error.to_string())?;
         if let Some(pid) = rustix::process::Pid::from_raw(id) {
-            // It may have ended by itself: then there is nobody to tell.
+            // The signal fails only if the process has already exited.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
         }
         let deadline = Instant::now() + Duration::from_secs(START_SECONDS);
@@ -100,7 +100,7 @@ impl Server {
         self.launch()
     }
 
-    /// The last lines of its log.
+    /// The last lines of the server's log.
     #[must_use]
     pub fn log_tail(&self) -> String {
         let text = std::fs::read(self.directory.join("log")).unwrap_or_default();
@@ -128,7 +128,7 @@ impl Server {
         Ok(())
     }
 
-    /// Whether both listeners accept.
+    /// Whether both listeners accept connections.
     fn is_ready(&self) -> bool {
         TcpStream::connect(("127.0.0.1", self.port)).is_ok()
             && std::os::unix::net::UnixStream::connect(self.socket()).is_ok()
@@ -144,7 +144,7 @@ impl Drop for Server {
     }
 }
 
-/// A port that nobody listens on and that was not given before.
+/// An unused port that this function has not returned before.
 fn free_port() -> Result<u16, String> {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     loop {

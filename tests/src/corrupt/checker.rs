@@ -1,4 +1,4 @@
-//! What a start must say of damaged files.
+//! Checks how startup and `recover --accept-loss` react to damaged files.
 
 use std::path::Path;
 
@@ -14,37 +14,37 @@ use super::fixture::{
 };
 use super::layout::{is_fully_recoverable, unconfirmed_batches};
 
-/// Bytes from the place that a refusal names to the end of what is checked as one: a batch of the
-/// log or a chunk of a checkpoint, which has 64 KiB and the rest of one entry.
+/// Maximum distance from the offset in an error to the damaged byte. It is the size of the largest
+/// checksummed unit: a WAL batch, or a checkpoint chunk (64 KiB plus the rest of one entry).
 const NAMED_BYTES_MAX: u64 = 88 * 1024;
 
-/// What a start did.
+/// A valid outcome of starting on damaged files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
     /// The damage changed no byte.
     Unchanged,
-    /// It refused, as it should.
+    /// Startup failed with a correct corruption error.
     Refused,
-    /// It started with exactly what was there.
+    /// The member started with exactly its previous state.
     Intact,
-    /// It started without the last writes of a member that crashed, which nothing vouched for.
+    /// The member had crashed, and started without its last writes, which no watermark covered.
     TailTruncated,
 }
 
-/// What became of a refused log whose loss was accepted.
+/// A valid outcome of accepting the loss in a refused WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Repair {
-    /// It starts, with revisions beyond every one given out, and with all keys if the damage is
-    /// only to what the newest checkpoint covers.
+    /// The member starts with a revision above all earlier ones. It keeps all keys if the damage
+    /// hit only entries that the newest checkpoint covers.
     Opened,
-    /// It refuses still: what its log needs is in a checkpoint that is gone or damaged.
+    /// Startup still fails, because the WAL depends on a missing or damaged checkpoint.
     CheckpointGone,
 }
 
-/// Starts `base` with `place` damaged.
+/// Starts a member on a damaged copy of the fixture's files and checks the outcome.
 ///
 /// # Errors
-/// What is wrong with what the start did.
+/// A description of the incorrect behaviour.
 pub fn check_start(fixture: &Fixture, place: &Injection) -> Result<Verdict, String> {
     let mut files = fixture.files.clone();
     let changed = place.apply(&mut files);
@@ -88,8 +88,8 @@ fn check_opened(
     Err(format!("wrong data: it was {:?}, a start shows {observed:?}", fixture.observed))
 }
 
-/// How many batches nothing vouches for any more, from the first of them on of which any byte is
-/// another one, or gone.
+/// The number of batches that recovery may drop as a torn tail: the first damaged batch that no
+/// watermark covers, and all later ones.
 fn droppable_batches(fixture: &Fixture, damaged: &Files) -> usize {
     let is_damaged = |(file, place): &(&str, std::ops::Range<usize>)| {
         let now = damaged.get(*file).and_then(|bytes| bytes.get(place.clone()));
@@ -99,15 +99,15 @@ fn droppable_batches(fixture: &Fixture, damaged: &Files) -> usize {
     open.iter().position(is_damaged).map_or(0, |first| open.len() - first)
 }
 
-/// The first byte of a file that is another one, or gone.
+/// Offset of the first changed or missing byte of a file.
 fn first_damaged_byte(before: &Files, damaged: &Files, file: &str) -> Option<u64> {
     let (before, damaged) = (before.get(file)?, damaged.get(file)?);
     let differs = before.iter().zip(damaged.iter()).position(|(before, now)| before != now);
     differs.or((damaged.len() < before.len()).then_some(damaged.len())).map(|at| at as u64)
 }
 
-/// The refusal names the file, the place, expected, found and the next command. `hurt` is the first
-/// byte that is not what it was.
+/// Checks that the error names the file, the offset, the expected and found values, and the
+/// operator's next step. `first_damaged` is the offset of the first changed byte.
 fn check_refusal(
     place: &Injection,
     changed: &[String],
@@ -150,7 +150,8 @@ fn corruption(error: &OpenError) -> Option<&Corruption> {
     }
 }
 
-/// A refused log is as it was. A refused checkpoint is too; its log may have begun a segment.
+/// Checks that a refused startup changed no file. If the checkpoint was refused, the WAL may
+/// already have started a new segment.
 fn check_untouched(
     error: &OpenError,
     before: &Files,
@@ -166,10 +167,10 @@ fn check_untouched(
     Ok(())
 }
 
-/// Accepts the loss of a refused `base` and starts it.
+/// Accepts the loss on a damaged copy of the fixture's files, then starts the member.
 ///
 /// # Errors
-/// What is wrong with what that did.
+/// A description of the incorrect behaviour.
 pub fn check_accept_loss(fixture: &Fixture, place: &Injection) -> Result<Repair, String> {
     let mut files = fixture.files.clone();
     place.apply(&mut files);
@@ -179,7 +180,7 @@ pub fn check_accept_loss(fixture: &Fixture, place: &Injection) -> Result<Repair,
         return Ok(Repair::CheckpointGone);
     }
     match accept((&mut world, machine), fixture.mode) {
-        // Not even the name of its checkpoint is left.
+        // Even the record that names the checkpoint is lost.
         Err(wal::OpenError::Unrecoverable(_)) => return Ok(Repair::CheckpointGone),
         accepted => accepted.map_err(|error| format!("loss is not accepted: {error}"))?,
     }

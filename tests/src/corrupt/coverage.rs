@@ -1,4 +1,4 @@
-//! Which kinds of damage have met which regions.
+//! Tracks which kinds of damage have hit which regions.
 
 use std::collections::BTreeMap;
 
@@ -7,26 +7,25 @@ use super::damage::{Injection, Kind};
 use super::fixture::Files;
 use super::layout::Region;
 
-/// What a disk does to any part of a file. The other kinds change bytes as these do.
+/// Damage that a disk can do to any part of a file. The other kinds have equivalent effects.
 const REQUIRED_KINDS: [Kind; 5] =
     [Kind::Flip, Kind::Zero, Kind::Swap, Kind::Truncate, Kind::Missing];
 
-/// What every run must have done: each of these kinds to each region that a start reads.
+/// The pairs that every run must cover: each required kind in each region that startup reads.
 #[must_use]
 pub fn required() -> Vec<(Region, Kind)> {
     let all = Region::READ.into_iter().flat_map(|region| REQUIRED_KINDS.map(|kind| (region, kind)));
-    // Padding is zeros already.
+    // Zeroing the padding changes nothing.
     all.filter(|pair| *pair != (Region::BatchPadding, Kind::Zero)).collect()
 }
 
-/// How often a start refused, and how often it did not, after a damage of this kind that changed a
-/// byte of this region.
+/// Counts (refused, started) outcomes per region and kind of damage.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage(BTreeMap<(Region, Kind), (u64, u64)>);
 
 impl Coverage {
-    /// Counts a damage of undamaged `files` for every region that it changed a byte of. One that
-    /// was a failure, and so has no verdict, was done too.
+    /// Counts an injection into the undamaged `files` for every region in which it changes a byte.
+    /// A failed case has no verdict but still counts as covered.
     pub fn count(&mut self, files: &Files, injection: &Injection, verdict: Option<Verdict>) {
         for region in injection.regions(files) {
             let (refused, started) = self.0.entry((region, injection.damage.kind())).or_default();
@@ -38,14 +37,14 @@ impl Coverage {
         }
     }
 
-    /// What is wanted and was not done: places in [`wanted`].
+    /// Indexes into [`required`] of the pairs that are not covered yet.
     #[must_use]
     pub fn missing(&self) -> Vec<usize> {
         let all = required().into_iter().enumerate();
         all.filter(|(_, pair)| !self.0.contains_key(pair)).map(|(number, _)| number).collect()
     }
 
-    /// How often a start refused, and how often it did not; `None` where it was never done.
+    /// The (refused, started) counts of a pair; `None` if it is not covered.
     #[must_use]
     pub fn of(&self, region: Region, kind: Kind) -> Option<(u64, u64)> {
         self.0.get(&(region, kind)).copied()
@@ -61,9 +60,7 @@ mod tests {
     use crate::corrupt::fixture::Fixture;
     use crate::corrupt::rng::Rng;
 
-    /// One damage of any kind was enough for a region, and only its first byte counted: nothing
-    /// said that a checkpoint was ever cut within its head. Whatever is wanted can be aimed at in
-    /// one of a few lives.
+    /// Every required pair can be targeted in one of the first few fixtures.
     #[test]
     fn every_required_pair_can_be_targeted() {
         let mut coverage = Coverage::default();
@@ -86,8 +83,8 @@ mod tests {
         panic!("{coverage:?}");
     }
 
-    /// A lost block counts for the header in it and for the records behind that; a damage that
-    /// changes no byte counts for nothing.
+    /// A zeroed block counts for both the header and the records in it. Damage that changes no byte
+    /// counts for no region.
     #[test]
     fn damage_counts_for_every_region_it_changes() {
         let fixture = Fixture::new(1);

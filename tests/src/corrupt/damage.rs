@@ -1,4 +1,4 @@
-//! What can go wrong with the bytes of a file.
+//! The kinds of file damage, and how they are chosen and applied.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,73 +9,73 @@ use super::fixture::Files;
 use super::layout::{BLOCK_BYTES, Region, regions};
 use super::rng::Rng;
 
-/// Places of chance that are looked at for a damage that changes a byte of what is aimed at.
+/// Random positions tried when searching for damage that changes a byte of the target region.
 const TARGET_TRIES: usize = 64;
 
-/// One wrong place.
+/// One corruption of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Damage {
-    /// A bit is the other one.
+    /// Flips one bit.
     Flip {
-        /// In this byte.
+        /// Byte offset.
         at: usize,
-        /// This bit of it.
+        /// Bit number, 0 to 7.
         bit: u8,
     },
-    /// Bytes are these.
+    /// Overwrites a range with given bytes.
     Write {
-        /// From here.
+        /// Byte offset.
         at: usize,
-        /// They.
+        /// The new contents.
         bytes: Vec<u8>,
     },
-    /// Bytes are others.
+    /// Overwrites a range with random bytes.
     Scribble {
-        /// From here.
+        /// Byte offset.
         at: usize,
-        /// So many.
+        /// Length in bytes.
         count: usize,
-        /// Of this seed.
+        /// Seed of the random bytes.
         seed: u64,
     },
-    /// A block reads as zeros.
+    /// Zeroes a block.
     Zero {
-        /// The block.
+        /// Block number.
         block: usize,
     },
-    /// Two blocks have each other's bytes.
+    /// Swaps two blocks.
     Swap {
-        /// One block.
+        /// Block number in this file.
         block: usize,
-        /// The file of the other.
+        /// Name of the other file, which may be this one.
         other: String,
-        /// The other block.
+        /// Block number in the other file.
         with: usize,
     },
-    /// A block has the bytes of another one: a write that went to the wrong place.
+    /// Copies one block over another, like a misdirected write.
     Copy {
-        /// The block that is lost.
+        /// Destination block in this file.
         block: usize,
-        /// The file of the other.
+        /// Name of the source file.
         other: String,
-        /// The block that is there twice.
+        /// Source block.
         from: usize,
     },
-    /// The file ends too early.
+    /// Truncates the file.
     Truncate {
-        /// Its size.
+        /// New size in bytes.
         size: usize,
     },
-    /// The file has bytes behind its end.
+    /// Appends garbage to the file.
     Grow {
-        /// How many.
+        /// Number of bytes appended.
         count: usize,
     },
-    /// The file is not there.
+    /// Deletes the file.
     Missing,
 }
 
-/// What is done, without the place.
+/// The kind of a [`Damage`], without its position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs, reason = "`Damage` says it")]
 pub enum Kind {
@@ -104,7 +104,7 @@ impl Kind {
 }
 
 impl Damage {
-    /// Its kind.
+    /// The kind under which this damage is counted. `Write` counts as `Scribble`.
     #[must_use]
     pub fn kind(&self) -> Kind {
         match self {
@@ -120,12 +120,12 @@ impl Damage {
     }
 }
 
-/// A damage and the file it is done to.
+/// A [`Damage`] and the file that it applies to.
 #[derive(Clone, Debug)]
 pub struct Injection {
-    /// The file.
+    /// File name within the data directory.
     pub file: String,
-    /// What is done to it.
+    /// The change to the file.
     pub damage: Damage,
 }
 
@@ -136,8 +136,7 @@ impl fmt::Display for Injection {
 }
 
 impl Injection {
-    /// A place of chance: each file as often as each other, regions that hold something more often
-    /// than those that do not.
+    /// Draws a random injection. All files are equally likely; non-zero blocks are preferred.
     #[must_use]
     pub fn draw(files: &Files, rng: &mut Rng) -> Injection {
         let names: Vec<&String> = files.keys().collect();
@@ -151,7 +150,7 @@ impl Injection {
         };
         let from = (block * BLOCK_BYTES).min(bytes.len().saturating_sub(1));
         let span = BLOCK_BYTES.min(bytes.len() - from).max(1);
-        // Headers are small: half of all flips hit the first bytes of a block.
+        // Headers are small, so half of all positions fall in the first bytes of a block.
         let span = if rng.below(2) == 0 { span.min(160) } else { span };
         let at = from + index(rng, span);
         let damage = match rng.below(20) {
@@ -173,8 +172,8 @@ impl Injection {
         Injection { file, damage }
     }
 
-    /// A damage of one kind at a place of chance that changes bytes of one region; `None` where
-    /// these files have no such place.
+    /// Draws a random injection of `kind` that changes bytes in `region`. Returns `None` if these
+    /// files have no such position.
     #[must_use]
     pub fn target(
         files: &Files,
@@ -209,8 +208,8 @@ impl Injection {
         })
     }
 
-    /// Every region of undamaged `files` of which it changes a byte. What a file has too much
-    /// belongs to its last region.
+    /// Every region of the undamaged `files` in which this injection changes a byte. Appended bytes
+    /// count for the file's last region.
     #[must_use]
     pub fn regions(&self, files: &Files) -> BTreeSet<Region> {
         let mut after = files.clone();
@@ -229,7 +228,7 @@ impl Injection {
         touched
     }
 
-    /// Does it. The files that are different afterwards.
+    /// Applies the damage and returns the names of the files that changed.
     pub fn apply(&self, files: &mut Files) -> Vec<String> {
         let before = files.clone();
         self.apply_in_place(files);
@@ -237,7 +236,7 @@ impl Injection {
         changed.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Does it, whatever comes of it.
+    /// Applies the damage without checking whether it changed anything.
     pub fn apply_in_place(&self, files: &mut Files) {
         let theirs = match &self.damage {
             Damage::Swap { other, with, .. } => block_in(files, other, *with),
@@ -281,7 +280,7 @@ impl Injection {
     }
 }
 
-/// A block of a file; nothing where there is no such file.
+/// A copy of one block; empty if the file does not exist.
 fn block_in(files: &Files, name: &str, block: usize) -> Vec<u8> {
     files.get(name).map(|bytes| block_of(bytes, block)).unwrap_or_default()
 }
@@ -299,7 +298,7 @@ fn block_of(bytes: &[u8], block: usize) -> Vec<u8> {
     bytes[from..(from + BLOCK_BYTES).min(bytes.len())].to_vec()
 }
 
-/// Lays `with` over a block, as far as the file goes.
+/// Overwrites a block with `with`, without extending the file.
 fn put_block(bytes: &mut [u8], block: usize, with: &[u8]) {
     let from = (block * BLOCK_BYTES).min(bytes.len());
     for (byte, with) in bytes[from..].iter_mut().zip(with) {

@@ -1,4 +1,4 @@
-//! The files to damage: a member's life on a simulated disk, from one seed.
+//! Fixtures: the files that a member leaves on a simulated disk after a seeded workload.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -22,65 +22,65 @@ use ringbolt_proto::etcdserverpb::{
 
 use super::rng::Rng;
 
-/// Where the member keeps its data.
+/// The member's data directory.
 pub const DIRECTORY: &str = "/data";
-/// Virtual time one start may take.
+/// Limit on the virtual time of one simulated process.
 const START_MAX: Duration = Duration::from_secs(120);
 
-/// Files whose bytes are remembered as a disk takes them.
+/// Capacity of the cache in `cached_file_bytes`.
 const CACHED_FILES_MAX: usize = 64;
 
-/// The files of a directory, by name. Damage copies only the files that it is done to.
+/// The files of a directory, by name. Contents are copy-on-write, so undamaged files are shared.
 pub type Files = BTreeMap<String, Arc<Vec<u8>>>;
 
-/// How the life ended.
+/// How the member's last run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// In order.
+    /// Clean shutdown.
     Closed,
-    /// Killed or without power after a while without writes.
+    /// A crash after some time without writes.
     Idle(CrashKind),
-    /// Killed or without power right after its last write was acknowledged.
+    /// A crash right after the last write was acknowledged.
     Busy(CrashKind),
 }
 
-/// What a client could see of a member.
+/// The state of a member as far as clients can observe it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Observed {
     /// The store's revision.
     pub revision: Revision,
-    /// Its compacted revision.
+    /// The compacted revision.
     pub compacted: Revision,
-    /// The hash of everything stored.
+    /// The hash of all stored history.
     pub hash: HashKv,
-    /// The hash of the live keys alone, which a jump of the revision does not change.
+    /// A hash of the live keys only, which a revision fence does not change.
     pub live_hash: u64,
-    /// Every lease: its time and its keys.
+    /// Every lease as (id, TTL in seconds, number of keys).
     pub leases: Vec<(i64, i64, usize)>,
 }
 
-/// A stopped member.
+/// A stopped member: its files and the state that they must recover to.
 pub struct Fixture {
-    /// The seed of its life.
+    /// The seed of the workload.
     pub seed: u64,
-    /// How it kept its data.
+    /// The durability mode.
     pub mode: Mode,
-    /// How it ended.
+    /// How the last run ended.
     pub end: End,
-    /// Its files.
+    /// The contents of the data directory.
     pub files: Files,
-    /// What it held.
+    /// The state when the member stopped.
     pub observed: Observed,
-    /// What it held before its last write, before the one before that, and so on for some.
+    /// The states before each of the last few writes, newest first.
     pub before: Vec<Observed>,
 }
 
-/// One member of so many does not flush.
+/// One in this many fixtures runs in `Mode::NoFsync`.
 const NO_FSYNC_ONE_IN: u64 = 4;
-/// Batches at the end of a log, at most, that nothing vouches for when its writer dies.
+/// Maximum number of batches at the end of a WAL that no persisted watermark covers after a crash.
 pub const UNCONFIRMED_BATCHES_MAX: u64 = 4;
 
-/// How every member here is kept: small segments, early checkpoints.
+/// The configuration of all fixtures: small segments and early checkpoints.
 #[must_use]
 pub fn config(mode: Mode) -> ReplicaConfig {
     let mut config = ReplicaConfig::new("one", PathBuf::from(DIRECTORY), mode);
@@ -97,7 +97,7 @@ pub fn config(mode: Mode) -> ReplicaConfig {
     config
 }
 
-/// A machine with these files.
+/// Creates a simulated machine whose data directory holds `files`.
 #[must_use]
 pub fn machine_with(seed: u64, files: &Files) -> (World, MachineId) {
     let config = SimConfig { trace_contents: false, ..SimConfig::default() };
@@ -110,8 +110,8 @@ pub fn machine_with(seed: u64, files: &Files) -> (World, MachineId) {
     (world, machine)
 }
 
-/// The same bytes as a disk takes them. Those that others hold too, as the files of a base do, are
-/// remembered: thousands of disks begin with them.
+/// Converts file contents to the simulated disk's representation. Shared contents, such as a
+/// fixture's files, are cached, because thousands of disks start from them.
 fn cached_file_bytes(bytes: &Arc<Vec<u8>>) -> FileBytes {
     type Known = Vec<(Arc<Vec<u8>>, FileBytes)>;
     thread_local!(static KNOWN: RefCell<Known> = const { RefCell::new(Vec::new()) });
@@ -131,7 +131,7 @@ fn cached_file_bytes(bytes: &Arc<Vec<u8>>) -> FileBytes {
     })
 }
 
-/// Runs a process to the end of `main`.
+/// Starts a process on the machine and runs it until `main` returns.
 pub fn run<T: 'static, F: Future<Output = T> + 'static>(
     (world, machine): (&mut World, MachineId),
     main: impl FnOnce(Io) -> F,
@@ -150,7 +150,7 @@ pub fn run<T: 'static, F: Future<Output = T> + 'static>(
     value.expect("it ended")
 }
 
-/// The files that are there now.
+/// Reads all files of the machine's data directory.
 #[must_use]
 pub fn files_of(world: &World, machine: MachineId) -> Files {
     let directory = Path::new(DIRECTORY);
@@ -163,7 +163,7 @@ pub fn files_of(world: &World, machine: MachineId) -> Files {
         .collect()
 }
 
-/// What a client sees of `replica`.
+/// Captures the observable state of `replica`.
 #[must_use]
 pub fn observe(replica: &Replica) -> Observed {
     let state = replica.state();
@@ -182,7 +182,7 @@ pub fn observe(replica: &Replica) -> Observed {
     }
 }
 
-/// Opens what is there, looks, and lets the process die.
+/// Opens the replica, captures its state and kills the process.
 ///
 /// # Errors
 /// As `Replica::open`.
@@ -200,12 +200,13 @@ pub fn open_and_observe(
 }
 
 impl Fixture {
-    /// Lives the life of `seed`.
+    /// Builds a fixture from one to three runs of the workload for `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Fixture {
         let mut rng = Rng::new(seed);
         let (mut world, machine) = machine_with(seed, &Files::new());
-        // Without flushes a loss of power takes a tail of any length, which nobody can judge here.
+        // Without fsync, power loss can drop a tail of any length, which this checker cannot
+        // verify.
         let mode = if seed % NO_FSYNC_ONE_IN == 2 { Mode::NoFsync } else { Mode::Safe };
         let crash = |rng: &mut Rng| match rng.below(2) {
             1 if mode == Mode::Safe => CrashKind::Power,
@@ -243,7 +244,7 @@ impl Fixture {
             End::Closed => world.crash(machine, CrashKind::Process),
             End::Idle(kind) | End::Busy(kind) => world.crash(machine, kind),
         }
-        // What a process that died still does, it has done by now.
+        // Let the killed process's in-flight I/O complete.
         world.run_for(Duration::from_secs(1));
         let files = files_of(&world, machine);
         let fixture = Fixture { seed, mode, end, files, observed, before };
@@ -255,8 +256,8 @@ impl Fixture {
     }
 }
 
-/// Some hundred requests, one after the other. Gives the replica, and what it held before each of
-/// the last ones, the latest first.
+/// Makes up to 180 sequential requests. Returns the replica and its state before each of the last
+/// few requests, newest first.
 async fn run_workload(io: Io, seed: u64, mode: Mode) -> (Rc<Replica>, Vec<Observed>) {
     let replica = Replica::open(io.clone(), config(mode)).await.expect("a sound directory");
     let mut rng = Rng::new(seed);
@@ -267,7 +268,7 @@ async fn run_workload(io: Io, seed: u64, mode: Mode) -> (Rc<Replica>, Vec<Observ
             before.push(observe(&replica));
         }
         let request = request(&replica, &mut rng);
-        // A refusal, of a lease that is not there, is an answer too.
+        // A rejection, such as for a missing lease, is a valid result.
         let _ = replica.propose(request).await;
         if rng.below(60) == 0 {
             io.sleep(Duration::from_millis(1 + rng.below(3000))).await;

@@ -1,57 +1,57 @@
-//! What stands where in the files of a member. Layouts: `wal/format.rs`, `wal/mark.rs` and
-//! `snapshot/format.rs` of the engine.
+//! Maps the bytes of a member's files to regions. The formats are defined in the engine's
+//! `wal/format.rs`, `wal/manifest.rs` and `checkpoint/format.rs`.
 
 use std::fmt;
 use std::ops::Range;
 
 use super::fixture::Files;
 
-/// Bytes of a block of a log, and of a slot of the mark file.
+/// Size of a WAL block and of a manifest slot.
 pub const BLOCK_BYTES: usize = 4096;
-/// Bytes of a batch's header.
+/// Size of a batch header in bytes.
 pub const BATCH_HEADER: usize = 128;
-/// Bytes of a record before its fields, and the kind of one that is an entry.
+/// Size of a record header, and the record kind of a Raft entry.
 const RECORD_HEADER: usize = 8;
 const RECORD_ENTRY: u8 = 1;
-/// Where the head of a checkpoint holds its index.
+/// Offset of the Raft index in a checkpoint header.
 const CHECKPOINT_INDEX: usize = 24;
-/// Bytes of a checkpoint's head.
+/// Size of a checkpoint header in bytes.
 pub const CHECKPOINT_HEADER: usize = 64;
-/// Bytes of a chunk before its data.
+/// Size of a chunk header in bytes.
 pub const CHUNK_HEADER: usize = 12;
 const SLOT_FIELDS: usize = 128;
-/// Where a slot of the mark file holds the watermark.
+/// Offset of the watermark in a manifest slot.
 const MANIFEST_WATERMARK: usize = 88;
 
-/// A part of a file that means something of its own.
+/// A part of a file with a distinct role in its format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Region {
     /// The header of a batch.
     BatchHeader,
     /// The records of a batch.
     BatchRecords,
-    /// Zeros behind the records, to the end of the block.
+    /// Zeros from the end of the records to the end of the block.
     BatchPadding,
-    /// Blocks of a segment behind its last batch: zeros, or batches of its earlier life.
+    /// Blocks after a segment's last batch: zeros, or batches of an earlier generation.
     SegmentUnused,
-    /// The head of a checkpoint.
+    /// The header of a checkpoint.
     CheckpointHeader,
-    /// The head of a chunk.
+    /// The header of a checkpoint chunk.
     ChunkHeader,
-    /// The data of a chunk.
+    /// The data of a checkpoint chunk.
     ChunkData,
-    /// The last chunk.
+    /// The last chunk of a checkpoint.
     CheckpointEnd,
-    /// The fields of a slot of the mark file.
+    /// The fixed fields of a manifest slot.
     ManifestFields,
-    /// The segments that a slot lists, and zeros.
+    /// The segment list of a manifest slot, and its padding.
     ManifestList,
-    /// A file that no start reads.
+    /// A file that startup never reads.
     Leftover,
 }
 
 impl Region {
-    /// Every region that a start reads.
+    /// Every region that startup reads.
     pub const READ: [Region; 10] = [
         Region::BatchHeader,
         Region::BatchRecords,
@@ -72,7 +72,7 @@ impl fmt::Display for Region {
     }
 }
 
-/// What stands where in a file with these bytes, from the first to the last.
+/// Splits a file into consecutive regions, in order.
 #[must_use]
 pub fn regions(file: &str, bytes: &[u8]) -> Vec<(Range<usize>, Region)> {
     let mut all = match file.rsplit('.').next() {
@@ -131,18 +131,18 @@ fn in_checkpoint(bytes: &[u8]) -> Vec<(Range<usize>, Region)> {
 
 /// A batch of an undamaged segment.
 struct Batch {
-    /// Its blocks.
+    /// The bytes of the batch, including padding.
     range: Range<usize>,
     records_end: usize,
     sequence: u64,
     epoch: u64,
-    /// Of this life of the segment.
+    /// Identifies the segment's generation.
     salt: u64,
-    /// Every batch up to it was durable when this one was formed.
+    /// All batches up to this sequence number were durable when this batch was formed.
     watermark: u64,
 }
 
-/// The batches of a segment, one behind the other, those of its earlier life behind them.
+/// The batches of a segment in file order, followed by leftovers of earlier generations.
 fn batches(bytes: &[u8]) -> impl Iterator<Item = Batch> {
     let mut at = 0;
     std::iter::from_fn(move || {
@@ -167,8 +167,8 @@ fn batches(bytes: &[u8]) -> impl Iterator<Item = Batch> {
     })
 }
 
-/// Where the batches of an undamaged log stand that only now-lost headers or nothing vouched for,
-/// once its files are `damaged`: they may be taken for a torn tail.
+/// The positions of the batches in `files` that no watermark covers once the files are `damaged`.
+/// Recovery may treat these batches as a torn tail.
 pub fn unconfirmed_batches<'a>(
     files: &'a Files,
     damaged: &'a Files,
@@ -189,17 +189,18 @@ pub fn unconfirmed_batches<'a>(
     let from_manifest =
         from_manifest.map(|slot| read_u64(&files["mark"], slot.start + MANIFEST_WATERMARK));
     let watermark = kept.map(|(_, batch)| batch.watermark).chain(from_manifest).max().unwrap_or(0);
-    // What an earlier open wrote behind a cut has greater sequences and a smaller epoch.
+    // Batches that an earlier run wrote past a truncation have higher sequence numbers but a lower
+    // epoch.
     let epoch = all().map(|(_, batch)| batch.epoch).max().unwrap_or(0);
     let open = all().filter(move |(_, batch)| batch.epoch == epoch && batch.sequence > watermark);
     open.map(|(name, batch)| (name.as_str(), batch.range))
 }
 
-/// Whether the newest checkpoint of `files`, and every entry that it does not cover, is as it was
-/// once they are `damaged`: then nothing has to be lost.
+/// Whether the newest checkpoint and all entries after it are unchanged in `damaged`. If so, a
+/// repair must lose no data.
 #[must_use]
 pub fn is_fully_recoverable(files: &Files, damaged: &Files) -> bool {
-    // The names begin with the index.
+    // Checkpoint names start with the index, so the greatest name is the newest.
     let newest = files.keys().filter(|name| name.ends_with(".checkpoint")).max();
     let covered = newest.map_or(0, |name| read_u64(&files[name], CHECKPOINT_INDEX));
     let mut segments = files.iter().filter(|(name, _)| name.ends_with(".wal"));
@@ -213,7 +214,7 @@ pub fn is_fully_recoverable(files: &Files, damaged: &Files) -> bool {
         })
 }
 
-/// The indexes of the entries of a batch.
+/// The Raft indexes of the entries in a batch.
 fn entries(bytes: &[u8], batch: &Batch) -> impl Iterator<Item = u64> {
     let (mut at, end) = (batch.range.start + BATCH_HEADER, batch.records_end);
     std::iter::from_fn(move || {
@@ -228,25 +229,24 @@ fn entries(bytes: &[u8], batch: &Batch) -> impl Iterator<Item = u64> {
     })
 }
 
-/// The little-endian number of 64 bits at `at`.
+/// Reads a little-endian `u64` at offset `at`.
 ///
 /// # Panics
-/// It is not whole.
+/// Fewer than eight bytes remain.
 #[must_use]
 pub fn read_u64(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
-/// As `number`, of 32 bits.
+/// Reads a little-endian `u32` at offset `at`.
 ///
 /// # Panics
-/// It is not whole.
+/// Fewer than four bytes remain.
 #[must_use]
 pub fn read_u32(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
 }
 
-/// As `small`, of bytes.
 fn read_size(bytes: &[u8], at: usize) -> usize {
     usize::try_from(read_u32(bytes, at)).expect("32 bits")
 }
@@ -258,8 +258,8 @@ mod tests {
     use super::*;
     use crate::corrupt::fixture::{End, Fixture, UNCONFIRMED_BATCHES_MAX};
 
-    /// Every region that a start reads is somewhere in the first lives; only the last few batches
-    /// of a life that was cut off are vouched for by nothing, and none of one that ended in order.
+    /// The first fixtures contain every region that startup reads. The watermark covers all
+    /// batches, except for the last few after a crash right behind a write.
     #[test]
     fn fixtures_cover_every_region() {
         let mut found = BTreeSet::new();

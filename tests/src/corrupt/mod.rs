@@ -1,15 +1,15 @@
-//! Corruption: the files of a stopped member, one place of one file made wrong, and what a start
-//! says of it.
+//! Corruption tests: damage one position in one file of a stopped member, and check the next
+//! startup.
 //!
 //! ```text
-//! base (seeded life of a member, then a stop) ─► copy of its files ─► one damage ─► start
-//!     ─► refused: names the damaged file, the place, expected, found and the next command, and
-//!        leaves the files as they were
-//!     ─► or starts: then the state is exactly what it was
+//! fixture (seeded workload, then a stop) ─► copy of its files ─► one injection ─► startup
+//!     ─► refused: the error names the file, offset, expected and found values and the next
+//!        step, and the files are unchanged
+//!     ─► or started: the state is exactly as before
 //! ```
 //!
-//! One exception is in the model: the last batch of a member that crashed before anything behind it
-//! said that it was durable. It may be taken for a torn tail; then exactly its write is missing.
+//! The model allows one exception. If a member crashed before a watermark covered its last batches,
+//! recovery may treat damage to them as a torn tail. Exactly their writes are then missing.
 
 pub mod checker;
 pub mod coverage;

@@ -1,4 +1,5 @@
-//! Compares what the store shows with what clients were told. D1 to D4 stand at the module's head.
+//! Compares the recovered store with the responses that clients received. The rules D1 to D4 are
+//! listed in the parent module.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,32 +9,32 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use super::ledger::{Baseline, Change, Ledger, Observation, PREFIX, PREFIX_END, change_of};
 use super::load::{Endpoints, History, history};
 
-/// How long the store may take to show everything.
+/// Timeout for reading all keys or the whole history.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What must be true of revisions after a start.
+/// Whether the server must have set a revision fence at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fence {
-    /// They are fenced: a tail may be missing.
+    /// A fence is required, because a tail may be missing.
     Must,
-    /// They are not: nothing is missing.
+    /// No fence is expected, and no data may be missing.
     MustNot,
-    /// The cut came while the server started: either, each with what belongs to it.
+    /// The cut came during startup. Both outcomes are valid, each under its own rules.
     May,
 }
 
-/// What was found.
+/// The statistics of a successful check.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Findings {
-    /// Changes that somebody was told of and that are gone, as the mode allows.
+    /// Changes that clients had observed and that were lost, as the mode allows.
     pub lost: usize,
-    /// How long before the cut the oldest of them was told.
+    /// How long before the cut the oldest lost change was observed.
     pub lost_age: Duration,
-    /// Changes that were compared.
+    /// Number of changes compared.
     pub compared: usize,
 }
 
-/// The facts of one comparison.
+/// The inputs of one check.
 struct Checker<'a> {
     ledger: &'a Ledger,
     base: &'a Baseline,
@@ -41,11 +42,10 @@ struct Checker<'a> {
     now: &'a Baseline,
 }
 
-/// Compares, and gives what is there now. `flushed` is when the last flush that ended had begun,
-/// `cut` when the power went.
+/// Checks the running server against the ledger and returns the baseline for the next check.
 ///
 /// # Errors
-/// What is wrong.
+/// The violated rule, or a failure to read from the server.
 pub fn check(
     endpoints: &Endpoints,
     ledger: &Ledger,
@@ -77,7 +77,6 @@ pub fn check(
     Ok((now, found))
 }
 
-/// Every key there is.
 fn read_all(endpoints: &Endpoints) -> Result<Baseline, String> {
     let request = RangeRequest {
         key: PREFIX.into(),
@@ -95,7 +94,8 @@ fn read_all(endpoints: &Endpoints) -> Result<Baseline, String> {
     Ok(Baseline { revision, keys })
 }
 
-/// The changes from a revision on that are not compacted, and what is compacted.
+/// Returns the uncompacted changes in `from..=to` and the compacted revision, or 0 if the range is
+/// not compacted.
 fn changes(endpoints: &Endpoints, from: i64, to: i64) -> Result<(Vec<Change>, i64), String> {
     let mut compacted = 0;
     let mut from = from;
@@ -147,7 +147,7 @@ impl Checker<'_> {
         Ok(Findings { compared, ..Findings::default() })
     }
 
-    /// The keys are exactly those of before and every change since.
+    /// Checks that the baseline plus all later changes gives exactly the current keys.
     fn check_replay(&self, changes: &[Change]) -> Result<(), String> {
         let mut keys = self.base.keys.clone();
         for change in changes {
@@ -178,7 +178,7 @@ impl Checker<'_> {
         let durable = durable.map(|observed| observed.change.revision).max().unwrap_or(0);
         let shown = self.now.keys.values().map(|(revision, _)| *revision).max().unwrap_or(0);
         let mut end = self.base.revision.max(durable).max(shown);
-        // A key that is gone may tell of a later revision: the one that deleted it.
+        // A missing key can prove that a later revision survived: the one that deleted it.
         while let Some(later) = self.deleted_later(end) {
             end = later;
         }
@@ -203,7 +203,7 @@ impl Checker<'_> {
         deletes.map(|change| change.revision).min()
     }
 
-    /// What is known of each key at a revision.
+    /// The last known revision and tag of each key, as of revision `end`.
     fn latest_versions(&self, end: i64) -> BTreeMap<&str, (i64, Option<&str>)> {
         let mut facts: BTreeMap<&str, (i64, Option<&str>)> = BTreeMap::new();
         for (key, (revision, tag)) in &self.base.keys {
@@ -220,8 +220,8 @@ impl Checker<'_> {
         facts
     }
 
-    /// The keys are those of one revision: nothing told up to it is missing, and whatever else is
-    /// there was asked for.
+    /// Checks that the keys form the state at one revision: no change observed up to `end` is
+    /// missing, and every other value was sent by a client.
     fn check_state_at(&self, end: i64) -> Result<(), String> {
         let facts = self.latest_versions(end);
         for (key, (revision, tag)) in &facts {

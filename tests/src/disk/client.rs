@@ -1,4 +1,4 @@
-//! A client that keeps several calls in flight on one connection.
+//! A gRPC client that keeps several calls in flight on one connection.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -8,43 +8,43 @@ use prost::Message;
 
 use crate::hostile::wire::{End, Wire, flag, kind};
 
-/// Flow control of a connection before the server widens it. Source: RFC 9113 6.9.2.
+/// Initial flow-control window of a connection. Source: RFC 9113 6.9.2.
 const WINDOW_BYTES: i64 = 65_535;
-/// How long a call may wait for room in the connection's window.
+/// How long a call may wait for the connection's window to open.
 const WINDOW_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What came of a call.
+/// An event on a call, identified by its stream id.
 #[derive(Debug)]
 pub enum Received {
-    /// A message.
+    /// A response message.
     Message(u32, Vec<u8>),
-    /// Its end: `0` or a status and its text.
+    /// The end of the call: `0`, or a status code and its text.
     End(u32, String),
 }
 
-/// A connection.
+/// A blocking connection to the server.
 pub struct Client {
     wire: Wire,
     next: u32,
     window: i64,
     bodies: HashMap<u32, Vec<u8>>,
-    /// What came while room was waited for.
+    /// Events received while waiting for the window to open.
     early: Vec<Received>,
 }
 
 impl Client {
-    /// Over TCP.
+    /// Connects over TCP.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn over_tcp(address: &str) -> Result<Client, String> {
         Client::over(Wire::dial_tcp(address)?)
     }
 
-    /// Over a Unix socket.
+    /// Connects over a Unix socket.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn over_socket(path: &Path) -> Result<Client, String> {
         Client::over(Wire::dial(path)?)
     }
@@ -57,10 +57,11 @@ impl Client {
         Ok(Client { wire, next: 1, window: WINDOW_BYTES, bodies, early })
     }
 
-    /// Makes a call with one message; gives its stream. One that stays open may be sent more.
+    /// Starts a call with one message and returns its stream id. The stream stays open unless
+    /// `ends` is set.
     ///
     /// # Errors
-    /// The connection has ended.
+    /// The connection has ended, or its window stays closed.
     pub fn send(
         &mut self,
         method: &str,
@@ -86,7 +87,7 @@ impl Client {
         Ok(stream)
     }
 
-    /// What comes next within `time`.
+    /// Returns the next event, or `None` if there is none within `time`.
     ///
     /// # Errors
     /// The connection has ended.
@@ -105,10 +106,10 @@ impl Client {
         }
     }
 
-    /// Makes a call and waits for its answer.
+    /// Makes a unary call and waits for the response.
     ///
     /// # Errors
-    /// Its status, or the connection has ended, or it took too long.
+    /// A non-zero status, a closed connection or a timeout.
     pub fn call<T: Message + Default>(
         &mut self,
         method: &str,
@@ -130,7 +131,7 @@ impl Client {
         }
     }
 
-    /// One frame, if it came; what it completes.
+    /// Reads at most one frame and returns the event that it completes, if any.
     fn take(&mut self, time: Duration) -> Result<Option<Received>, String> {
         if let Some(received) = self.complete(None) {
             return Ok(Some(received));
@@ -165,7 +166,7 @@ impl Client {
         }
     }
 
-    /// The next whole message, of one stream or of any.
+    /// The next complete message of the stream `of`, or of any stream.
     fn complete(&mut self, of: Option<u32>) -> Option<Received> {
         let streams: Vec<u32> = match of {
             Some(stream) => vec![stream],

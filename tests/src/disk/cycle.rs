@@ -1,11 +1,12 @@
-//! Life after life of one server on one disk, each ended another way.
+//! Runs a server repeatedly on one disk, ending each cycle in a randomly chosen way.
 //!
 //! ```text
-//! attach ─► start ─► judge ─► load ─► end ─► detach ─► what is durable ─► attach …
-//!              └── cut or kill while it starts ──┘
+//! attach ─► start ─► check ─► load ─► end ─► detach ─► durable contents ─► attach …
+//!              └── cut or kill during startup ──┘
 //! ```
-//! Seed and number of a life decide how long its load lasts, how it ends and what a cut takes.
-//! Times are the machine's: a life that is replayed has the same end, not the same writes.
+//! The seed and the cycle number determine the duration of the load, the ending, and which writes a
+//! power cut loses. Timing depends on the machine, so a replayed cycle has the same ending but not
+//! the same writes.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -22,22 +23,23 @@ use super::process::{Launcher, Process};
 use super::rig::{BootId, Kind, Rig};
 use crate::corrupt::rng::Rng;
 
-/// Size of a disk: xfs wants no less than 300 MiB.
+/// xfs requires at least 300 MiB.
 const DISK_BYTES: u64 = 640 << 20;
-/// How long a start, a stop or an end may take.
+/// Timeout for the server to start, stop or exit.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// How many lives before it a failure tells of.
+/// Number of preceding cycles described in a failure message.
 const REPORTED_CYCLES: usize = 4;
-/// How old what a cut takes may be: the server's flush interval, and a flush on the slowest disk.
+/// Maximum age of a write that a power cut may lose: the server's flush interval plus one flush on
+/// the slowest disk.
 const TAIL_AGE_MAX: Duration = Duration::from_secs(1);
-/// How often one flush is to fail, and how long the server may take to end for it.
+/// Attempts for `Fault::FlushOnce`, and how long to wait for the server to exit after each.
 const FLUSH_TRIES: usize = 20;
 const FLUSH_TIME: Duration = Duration::from_secs(5);
-/// The revision of a store that nobody has written to. Source: etcd.
+/// The revision of an empty store. Source: etcd.
 const FIRST_REVISION: i64 = 1;
 
-/// How slow a disk is. While a flush lasts, writes gather that a cut may take.
+/// Disk latencies to choose from. Slow flushes let more writes accumulate for a cut to lose.
 const LATENCIES: [Latency; 5] = [
     Latency { write_us_max: 0, flush_us_max: 0 },
     Latency { write_us_max: 0, flush_us_max: 0 },
@@ -46,30 +48,30 @@ const LATENCIES: [Latency; 5] = [
     Latency { write_us_max: 3000, flush_us_max: 20_000 },
 ];
 
-/// How a life ends.
+/// How a cycle ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum End {
-    /// The power goes while it works.
+    /// Power is cut under load.
     Cut,
-    /// It is killed, and the power goes a moment later.
+    /// The server is killed, and power is cut a moment later.
     KillThenCut,
-    /// It is killed.
+    /// The server is killed.
     Kill,
-    /// It is stopped in order, and the power goes at once.
+    /// The server shuts down cleanly, and power is cut immediately.
     StopThenCut,
-    /// The power goes while it starts.
+    /// Power is cut during startup.
     CutAtStart,
-    /// It is killed while it starts.
+    /// The server is killed during startup.
     KillAtStart,
-    /// Flushes or writes fail, and the power goes when it has stopped for that.
+    /// Flushes or writes fail, and power is cut once the server has exited.
     FaultThenCut,
-    /// A flush or write fails until it has stopped for that; it is started again.
+    /// A flush or write fails until the server exits. It restarts without a power cut.
     FaultOnce,
-    /// There is no room for anything new for a while; then the power goes.
+    /// Writes to new blocks fail with ENOSPC for a while, then power is cut.
     FullThenCut,
 }
 
-/// How often each end happens.
+/// Relative frequency of each ending.
 const ENDS: [(End, u64); 9] = [
     (End::Cut, 46),
     (End::KillThenCut, 12),
@@ -95,50 +97,50 @@ impl End {
     }
 }
 
-/// Something wrong that the comparison must find.
+/// A planted bug that the checker must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Planted {
-    /// The disk says that the log is durable and it is not.
+    /// The disk acknowledges flushes without making the newest WAL writes durable.
     LyingDisk,
-    /// The server cannot tell that the machine was off: in `unsafe-no-fsync` it fences nothing.
+    /// The boot id survives a power cut, so in `unsafe-no-fsync` the server sets no revision fence.
     SameBoot,
 }
 
-/// What is to be run.
+/// The parameters of a test run.
 #[derive(Clone)]
 pub struct Plan {
-    /// The server.
+    /// Path of the server binary.
     pub binary: PathBuf,
-    /// Where disks and logs are.
+    /// Directory for mount points and logs.
     pub directory: PathBuf,
-    /// The file system.
+    /// The file system to test on.
     pub kind: Kind,
     /// `safe` or `unsafe-no-fsync`.
     pub mode: String,
-    /// What is made wrong, to see that it is found.
+    /// A bug to plant, to prove that the checker can fail.
     pub planted: Option<Planted>,
     /// `uring` or `epoll`.
     pub engine: String,
-    /// What everything of chance is drawn from.
+    /// Seed of all random choices.
     pub seed: u64,
     /// The first of the server's two ports.
     pub port: u16,
 }
 
-/// What a life did.
+/// The result of one cycle.
 #[derive(Clone, Debug)]
 pub struct Cycle {
-    /// How it ended.
+    /// How the cycle ended.
     pub end: End,
-    /// What the cut took, if there was one.
+    /// The effect of the power cut, if there was one.
     pub cut: Option<Cut>,
-    /// What the comparison at its start found.
+    /// The result of the check after startup; `None` if the cycle ended during startup.
     pub found: Option<Findings>,
-    /// Calls that were answered.
+    /// Number of acknowledged calls.
     pub acknowledged: u64,
 }
 
-/// A disk and what is known of it.
+/// Runs cycles on one disk and tracks the state expected on it.
 pub struct Cycler {
     plan: Plan,
     rig: Rig,
@@ -151,22 +153,21 @@ pub struct Cycler {
     base: Baseline,
     checkpoints: BTreeSet<String>,
     fence: Fence,
-    /// How the lives so far ended.
+    /// The endings of the last cycles, for failure messages.
     recent: Vec<String>,
-    /// What went wrong in the life that goes on.
+    /// The fault injected in the current cycle.
     fault: Option<Fault>,
-    /// Of the first cut since the last comparison: when the last flush before it began, and when
-    /// it came.
+    /// The first power cut since the last check.
     times: Option<(Option<Instant>, Instant)>,
-    /// Until that cut the disk did what it was asked to.
+    /// No fault was injected in the cycle that ended with that cut.
     was_healthy: bool,
 }
 
 impl Cycler {
-    /// A new disk with an empty file system. `number` is that of its first life.
+    /// Creates a disk with an empty file system. `number` is the number of its first cycle.
     ///
     /// # Errors
-    /// There is no FUSE, no loop device or no such file system here.
+    /// FUSE, loop devices or the file system are unavailable.
     pub fn new(plan: &Plan, boot: BootId, number: u64) -> Result<Cycler, String> {
         let mut rng = Rng::new(plan.seed ^ number.wrapping_mul(0x5851_f42d));
         let sector_bytes = pick(&[512, 4096], &mut rng);
@@ -207,10 +208,10 @@ impl Cycler {
         })
     }
 
-    /// One life, drawn by its number.
+    /// Runs the next cycle. Its number seeds its random choices.
     ///
     /// # Errors
-    /// What is wrong with what the server did, or with the disk.
+    /// The server broke a guarantee, or the disk setup failed.
     pub fn run_cycle(&mut self) -> Result<Cycle, String> {
         let mut rng = Rng::new(self.plan.seed.wrapping_add(self.number.wrapping_mul(0x9e37_79b9)));
         self.number += 1;
@@ -228,10 +229,11 @@ impl Cycler {
         Ok(cycle)
     }
 
-    /// Starts once more, compares, and stops in order; gives the checkpoints that were seen too.
+    /// Starts the server once more, checks its data and shuts it down cleanly. Also returns the
+    /// number of distinct checkpoints seen.
     ///
     /// # Errors
-    /// As `life`.
+    /// As [`Cycler::run_cycle`].
     pub fn close(mut self) -> Result<(Findings, usize, BootId), String> {
         self.attach()?;
         let mut server = self.launcher.start()?;
@@ -241,10 +243,10 @@ impl Cycler {
         Ok((found, self.checkpoints.len(), self.boot))
     }
 
-    /// Writes what is durable to a file.
+    /// Saves the durable contents of the disk as an image file.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn save(&self, path: &Path) -> std::io::Result<()> {
         use std::os::unix::fs::FileExt;
         let file = std::fs::File::create(path)?;
@@ -261,7 +263,7 @@ impl Cycler {
             sleep(Duration::from_micros(rng.below(120_000)));
             let before = self.fence;
             let cut = (end == End::CutAtStart).then(|| self.cut(false, rng));
-            // It may have come before the server said anywhere that it runs again.
+            // The cut may have come before the server cleared its clean-shutdown flag on disk.
             let either = cut.is_some() && before != Fence::Must && self.plan.mode != "safe";
             self.fence = if either { Fence::May } else { before };
             server.kill(TIMEOUT)?;
@@ -274,7 +276,7 @@ impl Cycler {
         let long = rng.below(16) == 0;
         sleep(Duration::from_millis(if long { 1500 } else { 20 + rng.below(250) }));
         let ended = self.end(end, &mut server, rng);
-        // Killed already, unless something went wrong: the clients must end.
+        // The server is already dead unless `end` failed. Kill it so that the clients exit.
         let killed = server.kill(TIMEOUT);
         let acknowledged = load.stop(&self.ledger);
         let cut = ended?;
@@ -286,7 +288,7 @@ impl Cycler {
         }
     }
 
-    /// Ends a life that works.
+    /// Ends a cycle while the server is under load.
     fn end(
         &mut self,
         end: End,
@@ -299,7 +301,7 @@ impl Cycler {
                     return Err(format!("the server ended ({status}):\n{}", server.tail()));
                 }
                 let cut = self.cut(false, rng);
-                // It goes on for a moment with a disk that has failed.
+                // Let the server run briefly on the failed disk.
                 sleep(Duration::from_millis(rng.below(20)));
                 server.kill(TIMEOUT)?;
                 Ok(Some(cut))
@@ -321,7 +323,7 @@ impl Cycler {
             End::FaultOnce => {
                 let faults = [Fault::FlushOnce, Fault::FlushesForget, Fault::WalWriteOnce];
                 self.fault(pick(&faults, rng), server, rng)?;
-                // The same boot, but the file system may have given up too.
+                // There is no reboot, but the file system may have shut down too, so remount it.
                 self.rig.disk.medium().heal();
                 self.detach().map(|()| None)
             }
@@ -334,16 +336,16 @@ impl Cycler {
         }
     }
 
-    /// Lets something fail; the server must end by itself. The one flush that fails may be one
-    /// that the file system asked for and whose failure it told nobody (ext4 at a commit): then
-    /// the server rightly goes on, and another fails.
+    /// Injects a fault, on which the server must exit by itself. A single failed flush may be the
+    /// file system's own, which it reports to no process (ext4 at a journal commit). The server
+    /// then rightly continues, and the fault is injected again.
     fn fault(&mut self, fault: Fault, server: &mut Process, rng: &mut Rng) -> Result<(), String> {
         self.fault = Some(fault);
         let tries = if fault == Fault::FlushOnce { FLUSH_TRIES } else { 1 };
         let time = if fault == Fault::FlushOnce { FLUSH_TIME } else { TIMEOUT };
         for left in (0..tries).rev() {
             self.rig.disk.medium().set_fault(fault, rng.below(60));
-            // One that took long to end for the flush before never meets this one.
+            // A server that is slow to exit after the previous fault never hits this one.
             self.until_fault(fault, server).or_else(|error| match left + 1 == tries {
                 true => Err(error),
                 false => Ok(()),
@@ -374,7 +376,7 @@ impl Cycler {
         }
     }
 
-    /// Waits until the server serves, and compares.
+    /// Waits until the server is ready, then checks its data.
     fn ready(&mut self, server: &mut Process) -> Result<Findings, String> {
         server.ready(TIMEOUT).map_err(|error| match error.contains("--accept-loss") {
             true => format!("D2: the log misses what was marked durable: {error}"),
@@ -392,7 +394,7 @@ impl Cycler {
         Ok(found)
     }
 
-    /// The power goes.
+    /// Cuts the power. `stopped` means that the server had shut down cleanly.
     fn cut(&mut self, stopped: bool, rng: &mut Rng) -> Cut {
         let at = Instant::now();
         let cut = self.rig.disk.medium().cut(rng);
@@ -405,7 +407,7 @@ impl Cycler {
         cut
     }
 
-    /// After a cut: everything is detached and the disk begins again with what is durable.
+    /// Clears any fault. After a cut, also unmounts the disk and resets it to its durable contents.
     fn power_on(&mut self, cut: Option<Cut>) -> Result<(), String> {
         if cut.is_some() {
             self.detach()?;
@@ -432,7 +434,7 @@ impl Cycler {
     }
 }
 
-/// What a cut took was no older than a flush may be late, unless the disk failed before.
+/// D3: lost writes must be no older than `TAIL_AGE_MAX`, unless the disk failed before the cut.
 fn check_lost_age(lost_age: Duration, was_healthy: bool) -> Result<(), String> {
     if lost_age > TAIL_AGE_MAX && was_healthy {
         return Err(format!("D3: {} ms old when the power went, and gone", lost_age.as_millis()));
@@ -444,8 +446,7 @@ fn check_lost_age(lost_age: Duration, was_healthy: bool) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    /// A server that never flushed in the background passed: only what a flush had covered was
-    /// looked for.
+    /// Without the age limit, a server that never flushes in the background would pass.
     #[test]
     fn lost_writes_must_be_recent() {
         check_lost_age(TAIL_AGE_MAX, true).expect("a flush may be late");

@@ -1,4 +1,4 @@
-//! The medium as a file system of one file.
+//! Exposes the medium as a FUSE file system with a single file.
 
 use std::ffi::OsStr;
 use std::io;
@@ -19,12 +19,12 @@ use crate::corrupt::rng::Rng;
 /// The name of the file.
 pub const FILE: &str = "disk";
 const FILE_NODE: INodeNo = INodeNo(2);
-/// How long the kernel may believe what it was told of the file: nothing of it ever changes.
+/// How long the kernel may cache the file's attributes, which never change.
 const TTL: Duration = Duration::from_secs(3600);
-/// Requests that are worked on at once.
+/// FUSE requests served concurrently.
 const THREADS: usize = 4;
 
-/// How slow the disk is.
+/// Upper bounds of the random delays of disk operations.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Latency {
     /// The longest time a write takes, in microseconds.
@@ -38,35 +38,36 @@ struct Shared {
     latency: Mutex<(Latency, Rng)>,
 }
 
-/// A disk in use. Clones are the same disk; the file system and the one who cuts share it.
+/// A handle to the medium, shared by the FUSE threads and the test driver. Clones refer to the same
+/// disk.
 #[derive(Clone)]
 pub struct Disk {
     shared: Arc<Shared>,
 }
 
 impl Disk {
-    /// Over a medium, as fast as it can.
+    /// Wraps a medium, initially without delays.
     #[must_use]
     pub fn new(medium: Medium) -> Disk {
         let latency = Mutex::new((Latency::default(), Rng::new(0)));
         Disk { shared: Arc::new(Shared { medium: Mutex::new(medium), latency }) }
     }
 
-    /// The medium, held by nobody else meanwhile.
+    /// Locks the medium. Disk I/O blocks while the guard is held.
     pub fn medium(&self) -> MutexGuard<'_, Medium> {
         self.shared.medium.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes it slow, or fast again.
+    /// Sets the delays and the seed from which they are drawn.
     pub fn set_latency(&self, latency: Latency, seed: u64) {
         let mut guard = self.shared.latency.lock().unwrap_or_else(PoisonError::into_inner);
         *guard = (latency, Rng::new(seed));
     }
 
-    /// Shows it as the file `disk` in a directory, until the session is dropped.
+    /// Mounts the disk as the file `disk` in `directory`, until the session is dropped.
     ///
     /// # Errors
-    /// No FUSE here.
+    /// FUSE is unavailable.
     pub fn mount(&self, directory: &Path) -> io::Result<BackgroundSession> {
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("ringbolt-powercut".to_owned())];
@@ -122,10 +123,10 @@ fn errno(error: DiskError) -> Errno {
     }
 }
 
-// The trait gives the parameters.
+// The trait dictates these parameter lists.
 impl Filesystem for Files {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // Without it the kernel sends one write of the device after the other.
+        // Without this flag the kernel sends the device's writes one at a time.
         let _not_everywhere = config.add_capabilities(InitFlags::FUSE_ASYNC_DIO);
         Ok(())
     }
@@ -143,7 +144,7 @@ impl Filesystem for Files {
     }
 
     fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        // The page cache would hold writes that the medium does not know of.
+        // Bypass the page cache, which would hide writes from the medium.
         let flags = FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES;
         reply.opened(FileHandle(0), flags);
     }

@@ -1,4 +1,4 @@
-//! What clients asked for, what they were told, and when.
+//! The ledger of all requests that clients sent and all changes that they observed.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Mutex;
@@ -7,43 +7,43 @@ use std::time::Instant;
 
 use ringbolt_proto::mvccpb::KeyValue;
 
-/// Before every key.
+/// Prefix of every key.
 pub const PREFIX: &str = "cut/";
-/// Just behind the last key.
+/// Range end that covers the prefix.
 pub const PREFIX_END: &str = "cut0";
 
-/// A change of one key: what it became, `None` if it was deleted.
+/// A put or deletion of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The revision it has.
+    /// The revision of the change.
     pub revision: i64,
-    /// The key.
+    /// The full key, including the prefix.
     pub key: String,
-    /// The tag of its value.
+    /// The tag of the new value, or `None` for a deletion.
     pub tag: Option<String>,
 }
 
-/// A change somebody was told of.
+/// A change that a client observed.
 #[derive(Clone, Debug)]
 pub struct Observation {
-    /// Which.
+    /// The observed change.
     pub change: Change,
-    /// When.
+    /// When the client received it.
     pub at: Instant,
-    /// By whom: an answer, a watch, a read.
+    /// The source, for error messages: a response, a watch or a read.
     pub by: &'static str,
 }
 
-/// What the store held when it was last compared.
+/// The contents of the store at the last check.
 #[derive(Clone, Debug, Default)]
 pub struct Baseline {
-    /// Its revision.
+    /// The store's revision.
     pub revision: i64,
-    /// Key to mod revision and tag.
+    /// Mod revision and tag, by key.
     pub keys: BTreeMap<String, (i64, String)>,
 }
 
-/// Everything of one disk since the store was last compared. Shared by all clients.
+/// The requests and observations on one disk since the last check. Shared by all clients.
 #[derive(Default)]
 pub struct Ledger {
     highest: AtomicI64,
@@ -54,11 +54,11 @@ pub struct Ledger {
 #[derive(Default)]
 struct Inner {
     observed: Vec<Observation>,
-    /// Tags that were sent, and the key each is for. They stay for ever.
+    /// The key for each tag that was sent. Entries are never removed.
     sent: HashMap<String, String>,
-    /// Keys somebody asked to delete.
+    /// Keys for which a deletion was sent.
     deletes: HashSet<String>,
-    /// Those of them, and how often, whose answer has not come.
+    /// Number of unacknowledged deletions per key.
     pending_deletes: HashMap<String, usize>,
     failure: Option<String>,
 }
@@ -68,31 +68,31 @@ impl Ledger {
         self.inner.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// A value is about to be put.
+    /// Records a put before it is sent.
     pub fn record_put(&self, key: &str, tag: &str) {
         self.inner().sent.insert(tag.to_owned(), key.to_owned());
     }
 
-    /// A key is about to be deleted.
+    /// Records a deletion before it is sent.
     pub fn record_delete(&self, key: &str) {
         let mut inner = self.inner();
         inner.deletes.insert(key.to_owned());
         *inner.pending_deletes.entry(key.to_owned()).or_default() += 1;
     }
 
-    /// Such a call was answered: what it did was told.
+    /// Records that a deletion was acknowledged, so its effect is known.
     pub fn delete_acknowledged(&self, key: &str) {
         if let Some(count) = self.inner().pending_deletes.get_mut(key) {
             *count -= 1;
         }
     }
 
-    /// Whether somebody asked to delete a key.
+    /// Whether a deletion of the key was sent.
     pub fn was_deleted(&self, key: &str) -> bool {
         self.inner().deletes.contains(key)
     }
 
-    /// Whether a key may be gone by a wish of which nobody was told what became.
+    /// Whether the key has a deletion with an unknown outcome.
     pub fn may_be_deleted(&self, key: &str) -> bool {
         self.inner().pending_deletes.get(key).is_some_and(|count| *count > 0)
     }
@@ -102,29 +102,30 @@ impl Ledger {
         self.inner().sent.get(tag).is_some_and(|of| of == key)
     }
 
-    /// Somebody was told of changes.
+    /// Records that a client observed these changes just now.
     pub fn record_changes(&self, by: &'static str, changes: impl IntoIterator<Item = Change>) {
         let at = Instant::now();
         let observed = changes.into_iter().map(|change| Observation { change, at, by });
         self.inner().observed.extend(observed);
     }
 
-    /// Something is wrong; the first failure stays.
+    /// Records a failure. Only the first is kept.
     pub fn fail(&self, failure: String) {
         self.inner().failure.get_or_insert(failure);
     }
 
-    /// What went wrong.
+    /// The first recorded failure.
     pub fn failure(&self) -> Option<String> {
         self.inner().failure.clone()
     }
 
-    /// The highest revision anybody saw.
+    /// The highest revision that any client observed.
     pub fn highest(&self) -> i64 {
         self.highest.load(Ordering::SeqCst)
     }
 
-    /// An answer showed a revision. It may not lie below what was seen before the call was made.
+    /// Records the revision of a response. Fails if it is below `before`, the highest revision
+    /// observed when the request was sent.
     pub fn observe(&self, before: i64, revision: i64) {
         if revision < before {
             self.fail(format!("an answer at revision {revision} after one at {before}"));
@@ -132,22 +133,22 @@ impl Ledger {
         self.highest.fetch_max(revision, Ordering::SeqCst);
     }
 
-    /// The revision up to which somebody asked to compact.
+    /// The highest revision for which a compaction was sent.
     pub fn compacted(&self) -> i64 {
         self.compacted.load(Ordering::SeqCst)
     }
 
-    /// A compaction is about to be asked for.
+    /// Records a compaction before it is sent.
     pub fn record_compact(&self, revision: i64) {
         self.compacted.fetch_max(revision, Ordering::SeqCst);
     }
 
-    /// What was told since the last time.
+    /// Removes and returns the observations since the last call.
     pub fn take_observed(&self) -> Vec<Observation> {
         std::mem::take(&mut self.inner().observed)
     }
 
-    /// The store was compared: what was asked to be deleted has happened or has not.
+    /// Forgets all deletions after a check, which has established their outcome.
     pub fn settle(&self) {
         let mut inner = self.inner();
         inner.deletes.clear();
@@ -155,7 +156,7 @@ impl Ledger {
     }
 }
 
-/// The value of a tag: the tag, and bytes that only it decides.
+/// Builds the value for a tag: the tag and size, followed by filler derived from the tag.
 #[must_use]
 pub fn value_of(tag: &str, size: usize) -> Vec<u8> {
     let mut value = format!("{tag} {size} ").into_bytes();
@@ -171,10 +172,10 @@ fn crc_of(tag: &str) -> u32 {
     tag.bytes().fold(17, |sum: u32, byte| sum.wrapping_mul(31).wrapping_add(u32::from(byte)))
 }
 
-/// The tag of a value.
+/// Verifies a value and returns its tag.
 ///
 /// # Errors
-/// Nobody wrote such a value.
+/// The value is not one that [`value_of`] produces.
 pub fn tag_of(value: &[u8]) -> Result<String, String> {
     let wrong = || format!("a value nobody wrote: {:?}", &value[..value.len().min(40)]);
     let mut parts = value.splitn(3, |byte| *byte == b' ');
@@ -184,10 +185,10 @@ pub fn tag_of(value: &[u8]) -> Result<String, String> {
     if value_of(&tag, size.ok_or_else(wrong)?) == value { Ok(tag) } else { Err(wrong()) }
 }
 
-/// A key and its value as a change.
+/// Converts a key-value from the server to a [`Change`].
 ///
 /// # Errors
-/// Nobody wrote such a value.
+/// The value is not one that [`value_of`] produces.
 pub fn change_of(pair: &KeyValue, deleted: bool) -> Result<Change, String> {
     let key = String::from_utf8_lossy(&pair.key).into_owned();
     let tag = if deleted { None } else { Some(tag_of(&pair.value)?) };

@@ -1,4 +1,4 @@
-//! The load: writers that keep calls in flight, one who reads, one who watches.
+//! The workload: several writers with calls in flight, one reader and one watcher.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -22,43 +22,42 @@ use super::ledger::{Change, Ledger, PREFIX, PREFIX_END, change_of, value_of};
 use super::medium::pick;
 use crate::corrupt::rng::Rng;
 
-/// Connections that write, half of them over TCP.
+/// Writing connections, half of them over TCP.
 const WRITERS: u64 = 4;
-/// Calls one keeps in flight.
+/// Concurrent calls per writer.
 const IN_FLIGHT: usize = 4;
-/// Keys of each.
+/// Keys per writer.
 const KEYS: u64 = 40;
-/// Sizes of values: some fill many blocks of the log.
+/// Value sizes. The largest span several WAL blocks.
 const SIZES: [usize; 8] = [24, 64, 256, 256, 256, 1024, 6000, 24_000];
-/// Sizes of a heavy load: with it segments are used up and checkpoints come due.
+/// Value sizes of a heavy load, which fills segments and triggers checkpoints.
 const SIZES_HEAVY: [usize; 3] = [10_000, 30_000, 55_000];
-/// One load of so many is heavy.
 const HEAVY_ONE_IN: u64 = 5;
-/// Revisions that stay behind a compaction.
+/// Revisions of history that a compaction keeps.
 const KEPT_REVISIONS: i64 = 300;
-/// How long a client waits for bytes before it looks whether it should end.
+/// How often a waiting client checks the stop flag.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Where the server listens.
+/// The server's client endpoints.
 #[derive(Clone)]
 pub struct Endpoints {
-    /// TCP.
+    /// TCP address, as `host:port`.
     pub address: String,
-    /// A Unix socket.
+    /// Path of the Unix socket.
     pub socket: PathBuf,
 }
 
 impl Endpoints {
-    /// A connection by one of them.
+    /// Connects over TCP or over the Unix socket.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn connect(&self, tcp: bool) -> Result<Client, String> {
         if tcp { Client::over_tcp(&self.address) } else { Client::over_socket(&self.socket) }
     }
 }
 
-/// A load at work.
+/// The running client threads.
 pub struct Load {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
@@ -66,7 +65,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Begins. `life` is new each time, so that no value is ever written twice.
+    /// Starts the clients. `cycle` must be unique, so that no value is ever written twice.
     #[must_use]
     pub fn start(endpoints: &Endpoints, ledger: &Arc<Ledger>, cycle: &str, seed: u64) -> Load {
         let sizes = if seed.is_multiple_of(HEAVY_ONE_IN) { &SIZES_HEAVY[..] } else { &SIZES[..] };
@@ -86,7 +85,7 @@ impl Load {
             };
             let (endpoints, stop) = (endpoints.clone(), stop.clone());
             threads.push(spawn(move || {
-                // The connection ends with the server; what was acknowledged by then counts.
+                // The connection fails when the server exits. Writes acknowledged until then count.
                 let _ended = writer.run(&endpoints, &stop);
             }));
         }
@@ -97,13 +96,14 @@ impl Load {
         Load { stop, acknowledged, threads }
     }
 
-    /// Calls that were answered so far.
+    /// Number of calls acknowledged so far.
     #[must_use]
     pub fn acknowledged(&self) -> u64 {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Ends, at the latest when the server is gone; gives the calls that were answered.
+    /// Stops the clients, which exit at the latest with the server. Returns the number of
+    /// acknowledged calls.
     pub fn stop(self, ledger: &Ledger) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads {
@@ -115,7 +115,7 @@ impl Load {
     }
 }
 
-/// What a call will have done if it is answered.
+/// The effect that a call has if it succeeds.
 enum Intent {
     Put(Vec<(String, String)>, bool),
     Delete(String),
@@ -150,7 +150,7 @@ impl Writer {
                     }
                 }
                 Some(Received::End(stream, status)) => self.end(stream, &status)?,
-                // A server that was stopped or has failed may never answer.
+                // A stopped or failed server may never respond.
                 None if stop.load(Ordering::Relaxed) => return Ok(()),
                 None => {}
             }
@@ -178,7 +178,7 @@ impl Writer {
                 let mut intents: Vec<(String, String)> = Vec::new();
                 let mut success = Vec::new();
                 for (request, key, tag) in puts {
-                    // A transaction puts a key once.
+                    // A transaction must not put the same key twice.
                     if intents.iter().any(|(of, _)| *of == key) {
                         continue;
                     }
@@ -215,7 +215,7 @@ impl Writer {
     fn end(&mut self, stream: u32, status: &str) -> Result<(), String> {
         let Some((intent, before, message)) = self.waiting.remove(&stream) else { return Ok(()) };
         if status != "0" {
-            // A compaction below another's is refused; everything else is just not known.
+            // An outdated compaction is rejected. For any other error the outcome is unknown.
             return Ok(());
         }
         let message = message.ok_or("an answer without a message")?;
@@ -253,7 +253,7 @@ impl Writer {
     }
 }
 
-/// Reads single keys; what a read shows is as good as acknowledged.
+/// Reads single keys. A value that a read returns counts as acknowledged.
 fn read(
     endpoints: &Endpoints,
     ledger: &Ledger,
@@ -278,7 +278,7 @@ fn read(
     Ok(())
 }
 
-/// Watches everything from now on.
+/// Watches all keys from the current revision and records each event.
 fn watch(endpoints: &Endpoints, ledger: &Ledger, stop: &AtomicBool) -> Result<(), String> {
     let mut client = endpoints.connect(true)?;
     client.send("etcdserverpb.Watch/Watch", &watch_from(0), false)?;
@@ -318,18 +318,18 @@ fn changes_of(response: &WatchResponse) -> Result<Vec<Change>, String> {
     Ok(changes)
 }
 
-/// What a history shows.
+/// The result of reading a range of revisions through a watch.
 pub enum History {
-    /// Every change from a revision on.
+    /// Every change in the range.
     Whole(Vec<Change>),
-    /// What was asked for is compacted, up to this revision.
+    /// The start of the range is compacted, up to this revision.
     Compacted(i64),
 }
 
-/// Reads every change from a revision up to another.
+/// Reads every change in `from..=to`.
 ///
 /// # Errors
-/// The server does not tell.
+/// The watch failed, was cancelled or timed out.
 pub fn history(
     endpoints: &Endpoints,
     from: i64,

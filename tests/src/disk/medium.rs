@@ -1,11 +1,11 @@
-//! A disk with a cache that power loss takes.
+//! An in-memory disk with a volatile write cache.
 //!
 //! ```text
-//! write ─► pending ──(flush ends)──► durable ──(power comes back)──► what is read
-//!             └──(cut)──► a part of it, by the seed ─► durable
+//! write ─► pending ──(flush ends)──► durable ──(power returns)──► visible to reads
+//!             └──(cut)──► a random subset ─► durable
 //! ```
-//! A flush makes durable what had been written when it began; a write that came during it stays
-//! pending. Reads see every write that was answered.
+//! A flush makes durable the writes that completed before it began; later writes stay pending.
+//! Reads see every completed write.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,81 +13,81 @@ use std::time::Instant;
 
 use crate::corrupt::rng::Rng;
 
-/// The grain of memory; what is never written takes none.
+/// Allocation unit. Blocks that are never written use no memory.
 const BLOCK_BYTES: usize = 4096;
-/// What the log's batches begin with. Only a write that does may fail alone: a file system whose
-/// own writes were lost one by one could not come back.
+/// Magic number of a WAL batch. Only such writes may fail individually: a file system could not
+/// recover from losing its own writes one by one.
 const WAL_MAGIC: &[u8] = b"RBWB";
-/// What else of the server's begins with: marks and checkpoints. Only its own writes are torn
-/// inside a block: xfs takes a block of a directory for whole when it finds a new number at its
-/// begin, and ext4 a superblock.
+/// Magic numbers of the manifest and of checkpoints. Only the server's writes are torn within a
+/// block: xfs assumes that a directory block is complete if its start is new, and ext4 assumes the
+/// same of a superblock.
 const OTHER_MAGIC: [&[u8]; 2] = [b"RBMK", b"RBCP"];
 
-/// Writes of the log that a lying disk has not made durable.
+/// Number of newest WAL writes that a lying disk keeps pending after a flush.
 const UNFLUSHED_WRITES: usize = 8;
 
 type Blocks = HashMap<u64, Arc<[u8; BLOCK_BYTES]>>;
 
-/// Why the disk refuses.
+/// The error of a failed disk operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskError {
     /// `EIO`
     Io,
-    /// `ENOSPC`, as of thin storage that ran out.
+    /// `ENOSPC`, as from exhausted thin-provisioned storage.
     NoSpace,
 }
 
-/// What may go wrong while the power is on.
+/// A fault that can be injected while the power is on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// One flush fails; what it should have covered stays pending.
+    /// One flush fails, and its writes stay pending.
     FlushOnce,
-    /// Every flush fails from now on, and the log's writes it should have covered are never made
-    /// durable. A later flush must not succeed: ext4's own flush at a commit may be the first to
-    /// fail, nobody hears of that, and the server would be told that the log is durable.
+    /// Every flush fails from now on, and the WAL writes that it covers never become durable. Later
+    /// flushes must fail too: the first failure may hit ext4's own journal flush and go unreported,
+    /// and the server would then believe that the WAL is durable.
     FlushesForget,
     /// Every flush fails.
     Flushes,
-    /// One write of the log fails and does nothing.
+    /// One WAL write fails without any effect.
     WalWriteOnce,
     /// Every write fails.
     Writes,
-    /// Blocks that were never written cannot be.
+    /// Writes to blocks that were never written fail with ENOSPC.
     Full,
 }
 
-/// How much of what is pending a cut takes.
+/// Which pending writes a power cut loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// All of it.
+    /// All pending writes.
     Everything,
-    /// None.
+    /// No writes.
     Nothing,
-    /// What came after some write.
+    /// All writes from a random one on.
     Tail,
-    /// Some writes, in any order.
+    /// A random subset of the writes.
     Writes,
-    /// Some sectors of any writes.
+    /// A random subset of all sectors.
     Sectors,
-    /// A part of one write, and with it everything before or after it.
+    /// Part of one write, and possibly all writes before it, after it, or both.
     Torn,
 }
 
 const LOSSES: [Loss; 6] =
     [Loss::Everything, Loss::Nothing, Loss::Tail, Loss::Writes, Loss::Sectors, Loss::Torn];
 
-/// What a cut did.
+/// The effect of a power cut.
 #[derive(Clone, Copy, Debug)]
 pub struct Cut {
-    /// How it chose.
+    /// The loss pattern that was drawn.
     pub loss: Loss,
-    /// Writes that were pending.
+    /// Number of pending writes.
     pub writes: usize,
-    /// Sectors of them, or blocks.
+    /// Number of pending sectors, or blocks for the file system's own writes.
     pub sectors: usize,
-    /// Those that were lost.
+    /// How many of them were lost.
     pub sectors_lost: usize,
-    /// When the last flush that ended had begun.
+    /// Start time of the last successful flush.
     pub flushed: Option<Instant>,
 }
 
@@ -97,13 +97,13 @@ struct Pending {
     data: Vec<u8>,
 }
 
-/// What a flush that has begun will cover.
+/// A flush in progress, which identifies the writes that it covers.
 pub struct Flush {
     before: u64,
     began: Instant,
 }
 
-/// The disk.
+/// The disk's contents, pending writes and injected fault.
 pub struct Medium {
     size: u64,
     sector_bytes: usize,
@@ -112,18 +112,18 @@ pub struct Medium {
     pending: Vec<Pending>,
     serial: u64,
     flushed: Option<Instant>,
-    /// A flush forgot something: what was written before is not durable for a later flush.
+    /// A failed flush dropped writes, so later flushes do not prove that earlier data is durable.
     forgot: bool,
-    /// No flush covers the newest of the log's writes.
+    /// Flushes skip the newest WAL writes.
     lying: bool,
     is_powered: bool,
-    /// The fault, and how many operations of its kind pass before it.
+    /// The fault, and how many matching operations succeed before it fires.
     fault: Option<(Fault, u64)>,
     fault_fired: bool,
 }
 
 impl Medium {
-    /// An empty disk. `sector_bytes` is what a cut never tears.
+    /// Creates an empty disk. A cut never tears a write within `sector_bytes`.
     #[must_use]
     pub fn new(size: u64, sector_bytes: usize) -> Medium {
         Medium {
@@ -142,13 +142,13 @@ impl Medium {
         }
     }
 
-    /// Bytes.
+    /// Capacity in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.size
     }
 
-    /// Reads at an offset; what lies beyond the end is not there.
+    /// Reads at an offset. The result is short at the end of the disk.
     ///
     /// # Errors
     /// The power is off.
@@ -159,10 +159,10 @@ impl Medium {
         Ok(read(&self.current, offset, size.min(left(self.size, offset))))
     }
 
-    /// Writes at an offset; gives how much there was room for.
+    /// Writes at an offset and returns the bytes written, which is short at the end of the disk.
     ///
     /// # Errors
-    /// The power is off, or a fault.
+    /// The power is off, or a fault fired.
     pub fn write(&mut self, offset: u64, data: &[u8]) -> Result<usize, DiskError> {
         let data = &data[..data.len().min(left(self.size, offset))];
         if !self.is_powered {
@@ -190,7 +190,7 @@ impl Medium {
         (offset / BLOCK_BYTES as u64..last).all(|block| self.current.contains_key(&block))
     }
 
-    /// Counts down to the fault; a fault of one operation is over once it has happened.
+    /// Counts down to the fault and returns whether it fires. A one-shot fault is then cleared.
     fn fires(&mut self) -> bool {
         let Some((fault, passes)) = &mut self.fault else { return false };
         if *passes > 0 {
@@ -205,16 +205,16 @@ impl Medium {
         true
     }
 
-    /// Begins a flush.
+    /// Begins a flush that covers all writes so far.
     #[must_use]
     pub fn flush_begins(&self) -> Flush {
         Flush { before: self.serial, began: Instant::now() }
     }
 
-    /// Ends one: what had been written when it began is durable.
+    /// Completes a flush, making the writes that it covers durable.
     ///
     /// # Errors
-    /// The power is off, or a fault.
+    /// The power is off, or a fault fired.
     pub fn flush_ends(&mut self, flush: &Flush) -> Result<(), DiskError> {
         if !self.is_powered {
             return Err(DiskError::Io);
@@ -250,29 +250,29 @@ impl Medium {
         Ok(())
     }
 
-    /// Lets something go wrong after so many operations of its kind.
+    /// Arms a fault that fires after `passes` matching operations.
     pub fn set_fault(&mut self, fault: Fault, passes: u64) {
         self.fault = Some((fault, passes));
         self.fault_fired = false;
     }
 
-    /// From now on it says that all of the log is durable and the newest writes are not.
+    /// Makes flushes report success while the newest WAL writes stay pending.
     pub fn set_lying(&mut self, lying: bool) {
         self.lying = lying;
     }
 
-    /// Whether the fault has happened.
+    /// Whether the fault has fired since it was armed.
     #[must_use]
     pub fn fault_fired(&self) -> bool {
         self.fault_fired
     }
 
-    /// The fault is over.
+    /// Clears the fault.
     pub fn heal(&mut self) {
         self.fault = None;
     }
 
-    /// The power goes: from now on everything fails, and a part of what was pending is lost.
+    /// Cuts the power: some pending writes are lost, and all operations fail until `restart`.
     pub fn cut(&mut self, rng: &mut Rng) -> Cut {
         self.is_powered = false;
         let pending = std::mem::take(&mut self.pending);
@@ -297,7 +297,7 @@ impl Medium {
         Cut { loss, writes: pending.len(), sectors, sectors_lost, flushed: self.flushed }
     }
 
-    /// The power is back.
+    /// Restores the power. Reads now see only durable data.
     pub fn restart(&mut self) {
         assert!(self.pending.is_empty(), "what was pending is lost or durable");
         self.current = self.durable.clone();
@@ -307,28 +307,28 @@ impl Medium {
         self.is_powered = true;
     }
 
-    /// Everything that is durable: pieces and where they lie.
+    /// All durable blocks with their offsets, in no particular order.
     pub fn durable(&self) -> impl Iterator<Item = (u64, &[u8])> {
         self.durable.iter().map(|(block, data)| (block * BLOCK_BYTES as u64, &data[..]))
     }
 }
 
-/// What a cut decided before it looks at any write.
+/// The random choices of a cut, drawn before any write is examined.
 struct LossPlan {
     loss: Loss,
-    /// The write that matters: the first lost, or the torn.
+    /// Index of the first lost write, or of the torn write.
     at: u64,
-    /// Of a torn write: the part kept is its beginning, its end, or any sectors.
+    /// Which part of a torn write survives: 0 the start, 1 the end, 2 random sectors.
     kept_part: u64,
-    /// The writes before or after a torn one are kept.
+    /// Whether the writes before, and after, a torn write survive.
     before: bool,
     after: bool,
-    /// Kept of each hundred, where each is drawn.
+    /// Survival probability of each write or sector that is drawn individually.
     kept_percent: u64,
 }
 
 fn draw(loss: Loss, writes: u64, rng: &mut Rng) -> LossPlan {
-    // The newest writes are the interesting ones: half of the draws fall on the last few.
+    // The newest writes matter most, so half of the draws pick one of the last few.
     let back = if rng.below(2) == 0 { rng.below(writes.clamp(1, 6)) } else { rng.below(writes) };
     LossPlan {
         loss,
@@ -341,7 +341,7 @@ fn draw(loss: Loss, writes: u64, rng: &mut Rng) -> LossPlan {
 }
 
 impl LossPlan {
-    /// Where a torn write of so many sectors is torn: a number that only they decide.
+    /// The sector at which a write of `sectors` sectors is torn.
     fn tear_point(&self, sectors: u64) -> u64 {
         sectors * (1 + self.kept_percent % 7) / 8
     }
@@ -352,7 +352,7 @@ impl LossPlan {
             Loss::Everything => false,
             Loss::Nothing => true,
             Loss::Tail => write < self.at,
-            // All sectors of a write share a number that its index gives.
+            // Seed by the write's index, so that all its sectors get the same result.
             Loss::Writes => {
                 Rng::new(write.wrapping_mul(0x9e37).wrapping_add(self.at)).below(100)
                     < self.kept_percent
@@ -373,7 +373,7 @@ fn is_ours(data: &[u8]) -> bool {
     data.starts_with(WAL_MAGIC) || OTHER_MAGIC.iter().any(|magic| data.starts_with(magic))
 }
 
-/// One of several.
+/// Picks a random element.
 pub fn pick<T: Copy>(of: &[T], rng: &mut Rng) -> T {
     of[usize::try_from(rng.below(of.len() as u64)).unwrap_or(0)]
 }
@@ -426,8 +426,7 @@ mod tests {
         medium.flush_ends(&flush)
     }
 
-    /// What was flushed is there after any cut, and what a cut keeps of the rest is what was
-    /// written: no sector holds anything else.
+    /// Flushed data survives every cut, and each other sector holds either its old or its new data.
     #[test]
     fn a_cut_loses_only_unflushed_writes() {
         let mut losses = Vec::new();
@@ -462,7 +461,7 @@ mod tests {
         assert!(LOSSES.iter().all(|loss| losses.contains(loss)), "each kind of loss happens");
     }
 
-    /// A flush covers what had been written when it began.
+    /// A flush covers only the writes that completed before it began.
     #[test]
     fn a_write_during_a_flush_is_not_covered() {
         let mut kept = 0;
@@ -480,7 +479,7 @@ mod tests {
         assert!((1..60).contains(&kept), "kept in {kept} of 60");
     }
 
-    /// A lying disk has made all but the newest writes of the log durable.
+    /// A lying disk makes all but the newest WAL writes durable.
     #[test]
     fn a_lying_disk_loses_flushed_writes() {
         let mut lost_most = 0;
@@ -501,8 +500,8 @@ mod tests {
         assert_eq!(lost_most, UNFLUSHED_WRITES);
     }
 
-    /// Two flushes at a time: a write that only the second covers is not durable by it when the
-    /// first has just failed and forgotten, unless the disk still holds it.
+    /// With two concurrent flushes, the second must not succeed after the first has failed and
+    /// dropped writes that both cover.
     #[test]
     fn flushes_keep_failing_after_one_drops_writes() {
         let mut medium = Medium::new(SIZE, 512);
@@ -523,7 +522,7 @@ mod tests {
         assert_eq!(medium.read(12_288, 4), Ok(b"RBWB".to_vec()));
     }
 
-    /// Each fault does what it says, once or for as long as it lasts.
+    /// Each fault has its documented effect, once or until it is cleared.
     #[test]
     fn faults_happen_when_they_are_due() {
         let mut medium = Medium::new(SIZE, 512);

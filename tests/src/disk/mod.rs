@@ -1,4 +1,4 @@
-//! Power cuts under the release binary, on real file systems.
+//! Power-cut tests of the release binary on real file systems.
 //!
 //! ```text
 //!  powercut ──► load over TCP and a Unix socket ──► ringbolt ──► ext4 or xfs ──► loop device
@@ -7,20 +7,21 @@
 //!     └──────────────────────────── medium ◄── a FUSE file system of one file ◄─────┘
 //! ```
 //!
-//! The medium keeps what was written and not flushed apart. A cut loses a part of that, chosen by
-//! the seed; what is left is mounted again (the file system replays its journal), the server starts
-//! on it, and `judge` compares what it shows with what clients were told:
-//! - D1 Revisions never go back, in any mode.
-//! - D2 In `safe`, and after a kill alone in `unsafe-no-fsync`, the history holds each revision up
-//!   to the last, each acknowledged change at its revision, and each event and value that was seen.
-//!   A server that refuses its log for what is missing there says the same itself.
-//! - D3 In `unsafe-no-fsync` a cut may take a tail: what is left is the state at one revision, and
-//!   everything acknowledged before the last flush began is in it. On a disk that was well the tail
-//!   is no older than the flush interval and what a flush takes. Then, and only then, revisions are
-//!   fenced: the new one lies above every one that was seen, everything before is compacted.
-//! - D4 No change appears that nobody asked for, and no value that nobody wrote.
+//! The medium tracks unflushed writes, and a cut loses a seeded subset of them. The disk is then
+//! remounted (the file system replays its journal), the server restarts, and `checker` compares its
+//! data with the responses that clients received:
+//! - D1 Revisions never decrease, in any mode.
+//! - D2 In `safe`, and in `unsafe-no-fsync` after a kill without a cut, the history contains every
+//!   revision up to the last, every acknowledged change at its revision, and every event and value
+//!   that a client observed. A server that refuses its WAL because data is missing also violates
+//!   D2.
+//! - D3 In `unsafe-no-fsync` a cut may lose a tail. The remainder is the state at one revision and
+//!   includes everything acknowledged before the last flush began. On a healthy disk the tail is no
+//!   older than the flush interval plus the duration of a flush. In this case only, the server sets
+//!   a revision fence: the new revision exceeds every observed one, and all history is compacted.
+//! - D4 Every change and every value was sent by a client.
 //!
-//! A cut shows itself to the server as a device that fails from then on, or comes after a kill.
+//! The server experiences a cut as a device that fails permanently, unless it was killed first.
 
 pub mod checker;
 pub mod client;

@@ -1,4 +1,4 @@
-//! The server as a process, which ends with us whatever happens.
+//! The server as a child process, which always dies with the test.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,22 +8,22 @@ use std::time::{Duration, Instant};
 
 use super::load::Endpoints;
 
-/// How often something is looked at that has no bell.
+/// How often to poll the process's status and log.
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
-/// How to start it.
+/// The command line of the server.
 pub struct Launcher {
-    /// The binary.
+    /// Path of the server binary.
     pub binary: PathBuf,
-    /// Its data directory.
+    /// The `--data-dir`, on the disk under test.
     pub data: PathBuf,
-    /// Its log.
+    /// File that receives the server's stderr.
     pub log: PathBuf,
-    /// Where it listens.
+    /// The client endpoints.
     pub endpoints: Endpoints,
-    /// Where it would listen for peers.
+    /// The peer address, as `host:port`.
     pub peer: String,
-    /// Mode and io engine.
+    /// Flags for the fsync mode and the I/O engine.
     pub flags: Vec<String>,
 }
 
@@ -34,10 +34,10 @@ pub struct Process {
 }
 
 impl Launcher {
-    /// Starts it; it is not ready yet.
+    /// Spawns the server without waiting until it is ready.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn start(&self) -> Result<Process, String> {
         let text = |error: std::io::Error| format!("starting the server: {error}");
         let log = fs::File::create(&self.log).map_err(text)?;
@@ -66,10 +66,10 @@ impl Launcher {
 }
 
 impl Process {
-    /// Waits until it serves.
+    /// Waits until the server logs that it is ready.
     ///
     /// # Errors
-    /// It ended, or takes longer than `time`; with its log.
+    /// The server exited or `time` passed. The error includes the end of its log.
     pub fn ready(&mut self, time: Duration) -> Result<(), String> {
         let until = Instant::now() + time;
         while !read(&self.log).contains("ready to serve client requests") {
@@ -85,15 +85,15 @@ impl Process {
         Ok(())
     }
 
-    /// How it ended, if it has.
+    /// The exit status, if the process has exited.
     pub fn ended(&mut self) -> Option<String> {
         self.child.try_wait().ok().flatten().map(|status| status.to_string())
     }
 
-    /// Waits until it has ended.
+    /// Waits for the process to exit and returns its exit status.
     ///
     /// # Errors
-    /// It has not, in `time`.
+    /// The process is still running after `time`.
     pub fn end(&mut self, time: Duration) -> Result<String, String> {
         let until = Instant::now() + time;
         loop {
@@ -108,19 +108,19 @@ impl Process {
         }
     }
 
-    /// Kills it with SIGKILL; it has ended when this returns.
+    /// Sends SIGKILL and waits for the process to exit.
     ///
     /// # Errors
-    /// It does not end.
+    /// The process is still running after `time`.
     pub fn kill(&mut self, time: Duration) -> Result<(), String> {
         let _ended_already = self.child.kill();
         self.end(time).map(drop)
     }
 
-    /// Asks it to stop by SIGTERM and waits.
+    /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Errors
-    /// It does not end, or not by the signal.
+    /// The process is still running after `time`, or its exit status is not that of SIGTERM.
     pub fn stop(&mut self, time: Duration) -> Result<(), String> {
         let id = i32::try_from(self.child.id()).ok().and_then(rustix::process::Pid::from_raw);
         let id = id.ok_or("the server has no process id")?;
@@ -131,7 +131,7 @@ impl Process {
         if ordered { Ok(()) } else { Err(format!("a stop ended with {status}:\n{}", self.tail())) }
     }
 
-    /// What each of its threads waits for in the kernel.
+    /// The state and kernel wait channel of each thread, for diagnosing a hang.
     fn threads(&self) -> String {
         let tasks = PathBuf::from(format!("/proc/{}/task", self.child.id()));
         let tasks = fs::read_dir(tasks).into_iter().flatten().flatten();
@@ -144,7 +144,7 @@ impl Process {
         tasks.map(line).collect::<Vec<_>>().join("\n")
     }
 
-    /// The end of its log.
+    /// The last lines of the server's log.
     #[must_use]
     pub fn tail(&self) -> String {
         let log = read(&self.log);

@@ -1,12 +1,12 @@
-//! The disk as a mounted file system: FUSE, loop device, ext4 or xfs.
+//! Mounts the disk as a real file system: ext4 or xfs on a loop device on FUSE.
 //!
 //! ```text
 //! new ─► FUSE mounted ─► format ─► attach ⇄ detach
 //! ```
-//! All of it happens in a mount namespace that ends with its last process, and a loop device is
-//! given back as soon as it is mounted (it then goes with the mount): nothing stays behind, however
-//! we end. Whatever could hang is a command of its own with a time limit; this process itself never
-//! touches a file on the disk, because it is the disk.
+//! All mounts are in a private mount namespace, and each loop device is set to detach on unmount,
+//! so nothing leaks however the test exits. Operations that could hang run as separate commands
+//! with a timeout. This process never accesses a file on the disk, because it serves the disk and
+//! could deadlock.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -17,18 +17,18 @@ use std::time::{Duration, Instant};
 
 use super::fuse::{Disk, FILE};
 
-/// How long a command may take.
+/// Timeout of each external command, in seconds.
 const COMMAND_S_MAX: &str = "30";
-/// How long a file system may be busy after its last process has ended: the kernel still finishes
-/// what that process had begun.
+/// How long a file system may stay busy after its last process has exited, while the kernel
+/// completes that process's I/O.
 const BUSY_TIME_MAX: Duration = Duration::from_secs(90);
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Where Linux tells which boot this is.
+/// The kernel's boot id, by which the server detects a reboot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-/// Set once we are in a namespace of our own.
+/// Environment variable that is set inside the private mount namespace.
 const INSIDE: &str = "POWERCUT_INSIDE";
 
-/// A kind of file system.
+/// A supported file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Kind {
     /// ext4
@@ -38,7 +38,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Its name.
+    /// The type name that `mount -t` expects.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -49,7 +49,7 @@ impl Kind {
 
     fn format(self) -> &'static [&'static str] {
         match self {
-            // Everything is made at once: a lazy table would be written for minutes.
+            // Disable lazy initialization, which would keep writing for minutes.
             Kind::Ext4 => &[
                 "mkfs.ext4",
                 "-q",
@@ -64,9 +64,9 @@ impl Kind {
     }
 }
 
-/// A disk that can be mounted.
+/// A disk with its FUSE mount and its file system mount point.
 pub struct Rig {
-    /// What is below.
+    /// The underlying disk.
     pub disk: Disk,
     /// Where the file system is mounted.
     pub mounted: PathBuf,
@@ -76,7 +76,7 @@ pub struct Rig {
     _session: fuser::BackgroundSession,
 }
 
-/// Starts this program again in a mount namespace of its own, unless it is in one.
+/// Re-executes this program in a private mount namespace, unless it is already in one.
 ///
 /// # Errors
 /// `unshare` cannot be run.
@@ -95,10 +95,10 @@ pub fn enter_namespace() -> Result<(), String> {
 }
 
 impl Rig {
-    /// Shows the disk below `directory`, which is made.
+    /// Creates `directory` and mounts the disk's FUSE file below it.
     ///
     /// # Errors
-    /// No FUSE here.
+    /// FUSE is unavailable.
     pub fn new(
         disk: Disk,
         kind: Kind,
@@ -114,10 +114,10 @@ impl Rig {
         Ok(Rig { disk, mounted, kind, sector_bytes, directory, _session: session })
     }
 
-    /// Makes the file system.
+    /// Creates the file system.
     ///
     /// # Errors
-    /// A command's.
+    /// `losetup` or `mkfs` failed.
     pub fn format(&self) -> Result<(), String> {
         let device = self.attach_loop()?;
         let made = command(self.kind.format(), &[&device]);
@@ -126,23 +126,23 @@ impl Rig {
         self.wait_until_free(&device)
     }
 
-    /// Mounts it; the file system makes good what a cut left. Gives the loop device.
+    /// Mounts the file system, which replays its journal after a cut. Returns the loop device.
     ///
     /// # Errors
-    /// A command's: the file system did not come back.
+    /// `losetup` failed, or the file system did not recover.
     pub fn attach(&self) -> Result<String, String> {
         let device = self.attach_loop()?;
         let mounted =
             command(&["mount", "-t", self.kind.name()], &[&device, &text_of(&self.mounted)]);
-        // It goes when nothing uses it any more: at once, if it was not mounted.
+        // The device detaches when its last user is gone: at once if the mount failed.
         command(&["losetup", "-d"], &[&device])?;
         mounted.map(|()| device)
     }
 
-    /// Unmounts it and waits until the device is free.
+    /// Unmounts the file system and waits until the loop device is released.
     ///
     /// # Errors
-    /// It stays busy.
+    /// The file system or the device stays busy.
     pub fn detach(&self, device: &str) -> Result<(), String> {
         let until = Instant::now() + BUSY_TIME_MAX;
         while let Err(error) = command(&["umount"], &[&text_of(&self.mounted)]) {
@@ -157,7 +157,7 @@ impl Rig {
     /// Names of the files on the mounted disk.
     ///
     /// # Errors
-    /// They cannot be read.
+    /// `find` failed.
     pub fn names(&self) -> Result<Vec<String>, String> {
         let names = output(&["find"], &[&text_of(&self.mounted), "-type", "f"])?;
         Ok(names.lines().filter_map(|path| path.rsplit('/').next()).map(str::to_owned).collect())
@@ -167,7 +167,7 @@ impl Rig {
         let file = self.directory.join("fuse").join(FILE);
         let sector = self.sector_bytes.to_string();
         let attach = ["losetup", "--find", "--show", "--direct-io=on", "--sector-size", &sector];
-        // Others attach loop devices too: the one that was free may be taken a moment later.
+        // Retry, because another process may take the free loop device first.
         let until = Instant::now() + BUSY_TIME_MAX;
         loop {
             match output(&attach, &[&text_of(&file)]) {
@@ -199,16 +199,16 @@ impl Drop for Rig {
     }
 }
 
-/// The boot id that processes of this namespace see: a cut is a new boot.
+/// The boot id that processes in this namespace see. Each power cut changes it.
 pub struct BootId {
     file: PathBuf,
 }
 
 impl BootId {
-    /// Lays a file of ours over the kernel's.
+    /// Bind-mounts a file over the kernel's boot id.
     ///
     /// # Errors
-    /// It cannot be laid there.
+    /// The file cannot be written or mounted.
     pub fn new(directory: &Path) -> Result<BootId, String> {
         let boot = BootId { file: directory.join("boot_id") };
         boot.set(0)?;
@@ -216,10 +216,10 @@ impl BootId {
         Ok(boot)
     }
 
-    /// Another boot.
+    /// Changes the boot id to one derived from `number`.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn set(&self, number: u64) -> Result<(), String> {
         let id = format!("00000000-0000-4000-8000-{number:012x}\n");
         fs::write(&self.file, id).map_err(|error| error.to_string())
@@ -230,7 +230,7 @@ fn text_of(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// Runs a command; its failure has what it said.
+/// Runs a command with a timeout. The error includes its stderr.
 fn command(words: &[&str], more: &[&str]) -> Result<(), String> {
     output(words, more).map(drop)
 }

@@ -1,21 +1,21 @@
-//! What of an attack is a failure.
+//! Decides whether the server withstood an attack.
 //!
-//! Two kinds are kept apart. What the server answered, and what it grew by, is its own doing and
-//! counts at once. How long it took may be the doing of another moment of a shared machine: the
-//! attack may be tried again for that alone.
+//! There are two kinds of failure. Wrong responses and memory growth are the server's fault and
+//! count at once. High latency may be noise on a shared machine, so only latency failures allow a
+//! retry.
 
 use super::Attack;
 use super::probe::{PAUSE, ProbeStats};
 
-/// The median of the quiet puts against that of the client alone: server and attack share the
-/// machine.
+/// Allowed ratio of the probe's median latency to its baseline. The server and the attacker share
+/// the machine.
 const P50_FACTOR: u64 = 4;
-/// The client must do one put in so many of the longest medians.
+/// The probe must complete at least one put in this many times the maximum median latency.
 const PUT_EVERY: u64 = 10;
-/// Of fewer puts the slowest one is their 99th percentile; it has a limit of its own.
+/// With fewer puts, the 99th percentile is the slowest put, which has its own limit.
 const P99_PUTS_MIN: usize = 101;
 
-/// What the attack got that it must not, or did not get, and what the server grew by.
+/// Returns the failures in the attack's own outcome and in the server's memory growth.
 #[must_use]
 pub fn check_attack(attack: &Attack, outcome: &Result<String, String>, grown: u64) -> Vec<String> {
     let name = attack.name;
@@ -30,7 +30,7 @@ pub fn check_attack(attack: &Attack, outcome: &Result<String, String>, grown: u6
     failures
 }
 
-/// The quiet puts that were not answered: none may fail or be refused, whatever others do.
+/// Returns a failure if a probe put failed or was rejected. No attack excuses either.
 #[must_use]
 pub fn check_responses(name: &str, stats: &ProbeStats) -> Vec<String> {
     let mut failures = Vec::new();
@@ -45,7 +45,7 @@ pub fn check_responses(name: &str, stats: &ProbeStats) -> Vec<String> {
     failures
 }
 
-/// The quiet puts that took too long, against those of the client `alone`.
+/// Returns the probe's latency and throughput failures, relative to `baseline`.
 #[must_use]
 pub fn check_latency(attack: &Attack, baseline: &ProbeStats, stats: &ProbeStats) -> Vec<String> {
     let (name, limit) = (attack.name, attack.latency);
@@ -82,14 +82,14 @@ mod tests {
         attacks().into_iter().find(|attack| attack.name == name).expect("an attack of this name")
     }
 
-    /// A client that did so many puts, each in this time and right after the other.
+    /// The statistics of `puts` consecutive puts that took `us` microseconds each.
     fn stats_of(puts: usize, us: u64) -> ProbeStats {
         let lasted = Duration::from_micros(us) * u32::try_from(puts).expect("few");
         ProbeStats { times_us: vec![us; puts], duration: lasted, ..ProbeStats::default() }
     }
 
-    /// A refused put was forgotten when a second try of the attack had none, and one attack was
-    /// allowed to have puts refused. No attack is, and a second try is only made for the times.
+    /// A rejected or failed put is a failure under every attack. It is not a latency failure, so a
+    /// retry cannot hide it.
     #[test]
     fn a_rejected_or_failed_put_fails_at_once() {
         let healthy = stats_of(300, 1_000);
@@ -104,8 +104,7 @@ mod tests {
         }
     }
 
-    /// A server that made every put wait for twenty times as long passed. It may take the time that
-    /// the kind of attack explains: lists of everything more than a flood that is refused.
+    /// The allowed slowdown depends on the attack: full lists may cost more than a rejected flood.
     #[test]
     fn each_attack_has_its_own_latency_limits() {
         let baseline = stats_of(300, 1_000);
@@ -121,7 +120,7 @@ mod tests {
         }
     }
 
-    /// A few long puts do not move the median: they have limits too.
+    /// A few slow puts do not move the median, so they have their own limits.
     #[test]
     fn tail_latency_is_checked() {
         let (baseline, ping) = (stats_of(300, 1_000), attack("ping"));
@@ -134,7 +133,7 @@ mod tests {
         assert_eq!((with(3, 100_000), with(3, 100_001)), (0, 1));
     }
 
-    /// Puts that hang are not among the times: their number tells.
+    /// A put that hangs leaves no latency sample, so the number of puts is checked too.
     #[test]
     fn low_probe_throughput_is_detected() {
         let baseline = stats_of(300, 1_000);
@@ -145,7 +144,7 @@ mod tests {
         );
     }
 
-    /// Growth and a wrong answer are the server's own doing.
+    /// Excess memory growth and a wrong response each fail the attack.
     #[test]
     fn growth_and_a_wrong_response_are_failures() {
         let ping = attack("ping");

@@ -1,5 +1,5 @@
-//! Floods of frames that cost a client nothing: each must end its own connection with
-//! `ENHANCE_YOUR_CALM`, or be refused stream by stream.
+//! Floods of frames that are cheap for a client. The server must close the connection with
+//! `ENHANCE_YOUR_CALM` or reject the streams one by one.
 
 use std::time::{Duration, Instant};
 
@@ -11,16 +11,16 @@ use super::wire::{
 };
 
 const END_TIME: Duration = Duration::from_secs(10);
-/// Frames of a flood at most: far more than any limit.
+/// Maximum frames per flood, far above any limit of the server.
 const FRAMES: usize = 200_000;
-/// Frames sent between two looks whether the server still takes them.
+/// Frames per flush. A failed flush shows that the server has closed the connection.
 const BATCH: usize = 1000;
-/// Heads of 12 kB at most: an order more than `HEADS_PER_CONNECTION_BYTES_MAX` has room for.
+/// Maximum number of 12 kB header blocks: over ten times `HEADS_PER_CONNECTION_BYTES_MAX`.
 const HEADER_BLOCKS: usize = 20_000;
-/// Watch streams whose windows are changed. They take their room before the flood begins.
+/// Watch streams whose windows the flood changes. Their memory is allocated before it begins.
 const WINDOWS: u16 = 10_000;
 
-/// The floods.
+/// The attacks in this module.
 #[must_use]
 pub fn attacks() -> Vec<Attack> {
     let attack = Attack::small;
@@ -43,12 +43,12 @@ pub fn attacks() -> Vec<Attack> {
     ]
 }
 
-/// Sends frames until the server ends the connection; it must say that it was too much.
+/// Sends frames until the server closes the connection, and expects `ENHANCE_YOUR_CALM`.
 fn flood(wire: &mut Wire, mut frame: impl FnMut(&mut Wire, usize)) -> Result<String, String> {
     let began = Instant::now();
     for index in 0..FRAMES {
         frame(wire, index);
-        // A server that has closed does not take the rest.
+        // The flush fails once the server has closed the connection.
         if index % BATCH == BATCH - 1 && wire.flush().is_err() {
             return expect_goaway(wire, index, began);
         }
@@ -62,7 +62,7 @@ fn expect_goaway(wire: &mut Wire, sent: usize, began: Instant) -> Result<String,
         End::Goaway(ENHANCE_YOUR_CALM, text) => {
             Ok(format!("GOAWAY {ENHANCE_YOUR_CALM} {text:?} after {sent} frames"))
         }
-        // What it said is lost where the socket was closed with our frames unread.
+        // The GOAWAY can be lost if the server closed the socket with frames unread.
         End::Closed if sent < FRAMES => Ok(format!("closed after {sent} frames")),
         end => Err(format!("{end:?} after {sent} frames in {:?}", began.elapsed())),
     }
@@ -133,17 +133,17 @@ fn empty_data(server: &Server) -> Result<String, String> {
     flood(&mut wire, |wire, _| wire.frame(kind::DATA, 0, 1, b""))
 }
 
-/// DATA of nothing but padding.
+/// DATA frames that contain only padding.
 fn padding(server: &Server) -> Result<String, String> {
     let mut wire = Wire::hello(server)?;
     wire.call(1, "etcdserverpb.Watch/Watch", &[]);
     flood(&mut wire, |wire, _| wire.frame(kind::DATA, flag::PADDED, 1, &[3, 0, 0, 0]))
 }
 
-/// A header list above the limit, again and again.
+/// Repeatedly sends a header list above the limit.
 fn header_list(server: &Server) -> Result<String, String> {
     let mut wire = Wire::hello(server)?;
-    // Each field counts 32 bytes more than it has.
+    // Each field counts as its length plus 32 bytes.
     let mut large = block("etcdserverpb.KV/Range", &[]);
     while large.len() < 60_000 {
         put_field(&mut large, "a", b"");
@@ -160,7 +160,7 @@ fn header_list(server: &Server) -> Result<String, String> {
     })
 }
 
-/// One large entry of the table, named by a byte as often as a block holds.
+/// Adds one large entry to the dynamic table, then fills blocks with one-byte references to it.
 fn hpack_bomb(server: &Server) -> Result<String, String> {
     let mut wire = Wire::hello(server)?;
     let mut first = block("etcdserverpb.KV/Range", &[]);
@@ -176,8 +176,8 @@ fn hpack_bomb(server: &Server) -> Result<String, String> {
     })
 }
 
-/// Streams that are opened with large heads and never go on: above the limit each is reset, or the
-/// connection is ended. What is below the limit stays open.
+/// Opens streams with large headers and sends nothing more. Above the limit the server must reset
+/// each stream or close the connection. Streams below the limit stay open.
 fn open_streams(server: &Server) -> Result<String, String> {
     let mut wire = Wire::hello(server)?;
     let (mut opened, mut refused) = (0, 0);
@@ -188,7 +188,7 @@ fn open_streams(server: &Server) -> Result<String, String> {
         if opened % 100 != 0 {
             continue;
         }
-        // What was refused is read now and then, or the server would stop reading.
+        // Read the resets periodically, or backpressure would stop the server from reading.
         if wire.flush().is_err() {
             break;
         }
@@ -203,7 +203,7 @@ fn open_streams(server: &Server) -> Result<String, String> {
             refused += usize::from(is_refusal(&frame));
         }
     }
-    // The rest of the refusals, up to the answer to a ping sent behind the heads.
+    // Collect the remaining resets. The PING acknowledgement follows the last of them.
     wire.frame(kind::PING, 0, 0, &[0; 8]);
     let _closed_already = wire.flush();
     loop {
@@ -224,12 +224,12 @@ fn open_streams(server: &Server) -> Result<String, String> {
     }
 }
 
-/// Too much of it (`ENHANCE_YOUR_CALM`), or too many (`REFUSED_STREAM`).
+/// Whether the frame resets a stream with `ENHANCE_YOUR_CALM` or `REFUSED_STREAM`.
 fn is_refusal(frame: &Frame) -> bool {
     frame.kind == kind::RST_STREAM && matches!(frame.number(0), ENHANCE_YOUR_CALM | REFUSED_STREAM)
 }
 
-/// At least one refusal was seen, and not every head was refused.
+/// Succeeds if the server reset a stream or closed the connection, but did not reset all streams.
 fn check_refusals(opened: usize, refused: usize, end: &str) -> Result<String, String> {
     let summary = format!("{refused} of {opened} heads of 12 kB reset{end}");
     let ended = !end.is_empty();

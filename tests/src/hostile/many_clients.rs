@@ -1,4 +1,4 @@
-//! Many clients, and clients that do not read: what one holds is small, and so is what all hold.
+//! Many clients, and clients that never read. Memory use must stay bounded per client and in total.
 
 use std::env;
 use std::io::ErrorKind;
@@ -18,36 +18,34 @@ use super::server::Server;
 use super::wire::{Wire, kind};
 use super::{Attack, Latency};
 
-/// Keys of the list that nobody reads; `HOSTILE_KEYS` sets another number.
+/// Number of keys in the listed range. `HOSTILE_KEYS` overrides it.
 const KEYS: usize = 100_000;
 const VALUE_BYTES: usize = 256;
-/// Transactions in flight while the list is written.
+/// Transactions in flight while the range is filled.
 const TXNS_AHEAD: u32 = 16;
-/// Puts of one transaction.
+/// Puts per transaction.
 const PUTS: usize = 100;
 const LISTERS: usize = 10;
-/// What a slow lister reads in a second.
 const LISTER_BYTES_PER_S: usize = 1_000_000;
 const LIST_TIME: Duration = Duration::from_secs(8);
 const IDLE: usize = 19_000;
 const IDLE_TIME: Duration = Duration::from_secs(3);
-/// How long the server may take to create a watcher.
 const CREATED_TIME: Duration = Duration::from_secs(10);
 
-/// Transactions of a hundred puts each stand before every quiet put.
+/// Each probe put queues behind transactions of a hundred puts each.
 const FILLING: Latency = Latency { p50_us_more: 20_000, ..Latency::SHORT };
-/// A hundred lists of all keys begin at once; each is read up to what it may hold, and a put waits
-/// for the pieces that stand before it.
+/// A hundred full lists start at once. The server reads each up to its buffer limit, and a put
+/// waits for the chunks queued before it.
 const LISTING: Latency = Latency { p50_us_more: 50_000, p99_us_max: 250_000, ..Latency::SHORT };
-/// The same with the four lists of a transaction; most of them are refused.
+/// The same with four lists per transaction. Most of the transactions are rejected.
 const LISTING_IN_TXNS: Latency = Latency { p50_us_more: 25_000, ..LISTING };
-/// Every event is for 10 000 watchers, and a put may wait for a round of them.
+/// Every event goes to 10 000 watchers, and a put may wait for one round of deliveries.
 const FAN_OUT: Latency = Latency { p99_us_max: 250_000, ..Latency::SHORT };
-/// Thousands of connections or streams come, and go, all at once.
+/// Thousands of connections or streams open and close at once.
 pub(super) const MANY_CONNECTIONS: Latency =
     Latency { slowest_us_max: 1_200_000, ..Latency::SHORT };
 
-/// The attacks of this file.
+/// The attacks in this module. `fill` must run before the list attacks.
 #[must_use]
 pub fn attacks() -> Vec<Attack> {
     let attack = |name, limit, (megabytes, latency): (u64, Latency), run| Attack {
@@ -59,7 +57,7 @@ pub fn attacks() -> Vec<Attack> {
     };
     let lists = "LIST_HELD_BYTES_MAX, --memory-budget";
     vec![
-        // The keys themselves take room too; the growth of the next two is the clients' alone.
+        // `fill` pays for storing the keys, so later growth is due to the clients alone.
         attack("fill", "none: it writes what is listed next", (1_024, FILLING), fill),
         attack("slow-listers", lists, (64, Latency::SHORT), slow_listers),
         attack("silent-listers", lists, (192, LISTING), silent_listers),
@@ -144,7 +142,7 @@ fn slow_listers(server: &Server) -> Result<String, String> {
         }
         sleep(Duration::from_millis(5));
     }
-    // A quarter of what is due, or half of a list that is shorter.
+    // Each client must get a quarter of its target rate, or half of the list if that is less.
     let seconds = usize::try_from(LIST_TIME.as_secs()).unwrap_or(1);
     let least = (LISTER_BYTES_PER_S * seconds / 4).min(keys() * VALUE_BYTES / 2);
     if let Some(least_read) = read.iter().min().filter(|read| **read < least) {
@@ -153,7 +151,7 @@ fn slow_listers(server: &Server) -> Result<String, String> {
     Ok(format!("{} MB read by {LISTERS} clients", read.iter().sum::<usize>() / 1_000_000))
 }
 
-/// A hundred clients that ask for the list and never read.
+/// A hundred clients that request the list and never read.
 fn silent_listers(server: &Server) -> Result<String, String> {
     let mut wires: Vec<Wire> =
         (0..100).map(|_| request_list(server)).collect::<Result<_, String>>()?;
@@ -162,8 +160,8 @@ fn silent_listers(server: &Server) -> Result<String, String> {
     Ok(format!("{} lists asked for and never read, {pinged} clients pinged", wires.len()))
 }
 
-/// A hundred clients that ask for the list four times in one transaction, in key order and sorted,
-/// and never read. What the budget has no room for is refused before it is read.
+/// A hundred clients that request the list four times in one transaction, half of them sorted, and
+/// never read. A transaction that exceeds the memory budget must be rejected before it runs.
 fn silent_txns(server: &Server) -> Result<String, String> {
     let mut wires = Vec::new();
     for index in 0..100 {
@@ -206,7 +204,7 @@ pub(super) fn request_watch(wire: &mut Wire, stream: u32, key: &str, range_end: 
     wire.message(stream, &request.encode_to_vec(), false);
 }
 
-/// 10 000 watchers, each on a stream of its own, of a key that is written and written.
+/// 10 000 watchers that never read, each on its own stream, on a key that is written repeatedly.
 fn silent_watchers(server: &Server) -> Result<String, String> {
     let mut wires = Vec::new();
     for _ in 0..100 {
@@ -232,8 +230,8 @@ fn silent_watchers(server: &Server) -> Result<String, String> {
     Ok(format!("{puts} events of 1 KiB for 10 000 watchers that do not read"))
 }
 
-/// 1 000 watchers that do not read, each of a range of its own, and a few events as large as they
-/// may be: the clients were given gigabytes, and all others refused meanwhile.
+/// 1 000 watchers that never read, each on its own range, and a few events of maximum size. A copy
+/// per watcher would take gigabytes and make the server reject all other clients.
 fn large_events(server: &Server) -> Result<String, String> {
     let mut wires = Vec::new();
     for number in 0..10 {
@@ -261,7 +259,8 @@ fn large_events(server: &Server) -> Result<String, String> {
     Ok(format!("{puts} events of 1.4 MB for 1 000 watchers that do not read"))
 }
 
-/// 1 000 gets of one large value in one go, whose answers nobody reads: each had a copy of its own.
+/// 1 000 gets of one large value whose responses are never read. The server must not hold a copy of
+/// the value for each.
 fn large_gets(server: &Server) -> Result<String, String> {
     let mut wire = Wire::with_max_windows(server)?;
     let put = PutRequest {
@@ -286,14 +285,14 @@ fn large_gets(server: &Server) -> Result<String, String> {
     Ok(format!("{gets} gets of 1.4 MB that nobody reads"))
 }
 
-/// Sends what was written and reads until so many streams have their watcher.
+/// Flushes, then reads until `count` watchers are confirmed as created.
 fn await_created(wire: &mut Wire, count: usize) -> Result<(), String> {
     wire.flush()?;
     let mut created = 0;
     while created < count {
         let frame = wire.next(CREATED_TIME).map_err(|end| format!("no watcher: {end:?}"))?;
         if frame.kind == kind::DATA {
-            // One small message, behind its prefix.
+            // The frame holds one small message after the gRPC prefix.
             let message = frame.payload.get(5..).unwrap_or_default();
             let response = WatchResponse::decode(message).map_err(|error| error.to_string())?;
             if !response.created || response.canceled {
@@ -307,7 +306,7 @@ fn await_created(wire: &mut Wire, count: usize) -> Result<(), String> {
     Ok(())
 }
 
-/// Asks one connection in `every` whether it still lives; gives how many were asked.
+/// Pings one in `every` connections and returns the number pinged.
 fn ping_sample(wires: &mut [Wire], every: usize) -> Result<usize, String> {
     let mut pinged = 0;
     for (index, wire) in wires.iter_mut().enumerate().step_by(every) {

@@ -1,4 +1,4 @@
-//! Well-formed calls that ask for too much.
+//! Well-formed calls that demand too many resources.
 
 use std::io::Write;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use super::wire::{Wire, flag, kind};
 use super::{Attack, Latency};
 
 const GROWTH_BYTES: u64 = 64 << 20;
-/// Watchers asked for on one stream.
+/// Maximum number of watchers requested on one stream.
 const WATCHES: usize = 300_000;
-/// So many of them find room.
+/// The server must accept at least this many of them.
 const WATCHES_MIN: usize = 10_000;
 const KEY_BYTES: usize = 1024;
 
-/// The attacks of this file.
+/// The attacks in this module.
 #[must_use]
 pub fn attacks() -> Vec<Attack> {
     let attack = |name, limit, growth_bytes_max, run| Attack {
@@ -35,7 +35,7 @@ pub fn attacks() -> Vec<Attack> {
         attack("huge-keys", "--max-request-bytes", GROWTH_BYTES, huge_keys),
         attack("gzip-bomb", "--max-request-bytes, unpacked", GROWTH_BYTES, gzip_bomb),
         Attack {
-            // At its end some 80 000 watchers go at once.
+            // About 80 000 watchers are removed at once when the attack ends.
             latency: Latency { slowest_us_max: 1_200_000, ..Latency::SHORT },
             ..attack("many-watches", "--memory-budget", 256 << 20, many_watches)
         },
@@ -58,7 +58,7 @@ fn field(number: u8, inner: &[u8]) -> Vec<u8> {
 const TOO_MANY: &str = "etcdserver: too many operations in txn request";
 const TOO_DEEP: &str = "exceeded maximum recursion depth";
 
-/// Levels of a transaction, with the status and the end of the text that etcd 3.7.3 answers.
+/// Nesting depths, each with the status code and message suffix that etcd 3.7.3 returns.
 const NESTED: [(usize, &str, &str); 8] = [
     (10, "0", ""),
     (100, "0", ""),
@@ -70,7 +70,7 @@ const NESTED: [(usize, &str, &str); 8] = [
     (50_000, "13", TOO_DEEP),
 ];
 
-/// Transactions in transactions. Each level is a `success` operation (2) that holds a txn (4).
+/// Nested transactions. Each level is a `success` operation (field 2) that holds a txn (field 4).
 fn nested_txn(server: &Server) -> Result<String, String> {
     let mut wire = Wire::hello(server)?;
     for (index, (depth, status, text)) in NESTED.into_iter().enumerate() {
@@ -93,7 +93,7 @@ fn nested_txn(server: &Server) -> Result<String, String> {
 fn huge_keys(server: &Server) -> Result<String, String> {
     let mut wire = Wire::hello(server)?;
     let mut summary = Vec::new();
-    // Messages that only announce their size: refused by the announcement alone.
+    // Send only the length prefix: the server must reject the message without waiting for it.
     for (index, megabytes) in [3_u32, 64, 2_000].into_iter().enumerate() {
         let stream = u32::try_from(index).unwrap_or(0) * 2 + 1;
         wire.call(stream, "etcdserverpb.KV/Put", &[]);
@@ -104,7 +104,7 @@ fn huge_keys(server: &Server) -> Result<String, String> {
             return Err(format!("{megabytes} MiB were announced: {outcome}"));
         }
     }
-    // As etcd 3.7.3 answers.
+    // The expected statuses are those of etcd 3.7.3.
     let cases = [(1_400_000, "0 "), (1_600_000, "3 etcdserver: request is too large")];
     for (bytes, expected) in cases {
         let mut wire = Wire::hello(server)?;
@@ -120,7 +120,7 @@ fn huge_keys(server: &Server) -> Result<String, String> {
     Ok(summary.join("; "))
 }
 
-/// Sends a message as its windows open.
+/// Sends a message, respecting the stream's flow-control window.
 pub(super) fn send_paced(
     wire: &mut Wire,
     stream: u32,
@@ -152,7 +152,7 @@ pub(super) fn send_paced(
     Ok(())
 }
 
-/// A small message that would unpack to a gigabyte.
+/// A small message that decompresses to a gigabyte.
 fn gzip_bomb(server: &Server) -> Result<String, String> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
     let zeros = vec![0; 1 << 20];
@@ -171,7 +171,7 @@ fn gzip_bomb(server: &Server) -> Result<String, String> {
     }
 }
 
-/// Watchers on one stream until the server has enough.
+/// Creates watchers on one stream until the server rejects one.
 fn many_watches(server: &Server) -> Result<String, String> {
     let mut wire = Wire::with_max_windows(server)?;
     wire.call(1, "etcdserverpb.Watch/Watch", &[]);
@@ -210,12 +210,12 @@ fn many_watches(server: &Server) -> Result<String, String> {
     Err(format!("{created} watchers with keys of {KEY_BYTES} bytes on one stream"))
 }
 
-/// Watchers whose answers nobody reads, so that their stream waits for its client.
+/// Watchers whose responses are never read, so that backpressure blocks their stream.
 const UNREAD_WATCHES: usize = 4_000;
 const REFUSED_PUTS: u32 = 6_000;
 
-/// Tiny messages for a stream that waits, each sent in one piece with a large call that is refused:
-/// who keeps the message must not keep the piece.
+/// Sends tiny messages to a blocked stream, each in the same write as a large call that is
+/// rejected. A queued message must not keep the whole read buffer alive.
 fn small_change(server: &Server) -> Result<String, String> {
     let mut wire = Wire::hello(server)?;
     wire.call(1, "etcdserverpb.Watch/Watch", &[]);

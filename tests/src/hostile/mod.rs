@@ -1,5 +1,5 @@
-//! Hostile clients against the release binary, from outside: what each sends, what must come back,
-//! and what the server may grow by meanwhile, while a quiet client goes on.
+//! Black-box tests of the release binary against hostile clients. Each attack defines the expected
+//! responses and a limit on memory growth, while a well-behaved probe client measures latency.
 
 pub mod checker;
 pub mod floods;
@@ -13,44 +13,43 @@ pub mod wire;
 
 use server::Server;
 
-/// One attack.
+/// An attack and the limits that the server must keep under it.
 pub struct Attack {
-    /// Its name on the command line and in the report.
+    /// Name on the command line and in the report.
     pub name: &'static str,
-    /// What bounds it.
+    /// The server limit that the attack tests, for the report.
     pub limit: &'static str,
-    /// The most the server may grow by while it lasts.
+    /// Maximum growth of the server's resident memory during the attack.
     pub growth_bytes_max: u64,
-    /// How long the quiet client's puts may take meanwhile. All of them are answered.
+    /// Latency limits for the probe during the attack. Every probe put must succeed.
     pub latency: Latency,
-    /// Does it; gives one line of what came back, or what should have.
+    /// Runs the attack. Returns a one-line summary, or a description of the wrong response.
     pub run: fn(&Server) -> Result<String, String>,
 }
 
-/// How long the puts of the quiet client may take: three to four times what they took on a machine
-/// whose two cores the server shares with the attacker and the quiet client.
+/// Latency limits for the probe's puts: three to four times the values measured on two cores that
+/// the server shared with the attacker and the probe.
 #[derive(Clone, Copy, Debug)]
 pub struct Latency {
-    /// Half of them: so much more than four times the median of the client alone.
+    /// The median may exceed four times the baseline median by this much.
     pub p50_us_more: u64,
-    /// Ninety-nine of a hundred.
+    /// Limit for the 99th percentile.
     pub p99_us_max: u64,
-    /// The slowest one.
+    /// Limit for the slowest put.
     pub slowest_us_max: u64,
 }
 
 impl Latency {
-    /// What holds where an attack gives no reason for more: its work is refused early, or done in
-    /// small pieces.
+    /// The default, for attacks whose work is rejected early or done in short time slices.
     pub const SHORT: Latency =
         Latency { p50_us_more: 4_000, p99_us_max: 100_000, slowest_us_max: 400_000 };
 }
 
-/// What most attacks may make the server grow by.
+/// The default limit on memory growth.
 const SMALL_GROWTH_BYTES: u64 = 32 << 20;
 
 impl Attack {
-    /// One that the server and its other clients hardly notice.
+    /// An attack with the default memory and latency limits.
     fn small(
         name: &'static str,
         limit: &'static str,
@@ -60,7 +59,7 @@ impl Attack {
     }
 }
 
-/// Every attack, in the order it is made.
+/// All attacks in execution order.
 #[must_use]
 pub fn attacks() -> Vec<Attack> {
     [

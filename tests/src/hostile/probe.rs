@@ -1,4 +1,4 @@
-//! A quiet client: one put after another, each of which must be answered in time.
+//! The probe: a well-behaved client that makes sequential puts and measures their latency.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,30 +14,30 @@ use super::wire::Wire;
 
 /// Time between two puts.
 pub const PAUSE: Duration = Duration::from_millis(2);
-/// Calls of one connection before it is opened anew: stream ids do not last for ever.
+/// Calls per connection before the probe reconnects, because stream ids are finite.
 const CALLS_PER_CONNECTION: u32 = 100_000;
-/// Connections that may be lost before the client gives up.
+/// Lost connections after which the probe gives up.
 const RECONNECTS_MAX: usize = 3;
 
-/// What the quiet client saw while an attack went on.
+/// The probe's measurements during one attack.
 #[derive(Clone, Debug, Default)]
 pub struct ProbeStats {
-    /// Times of the puts that were done, in microseconds, shortest first.
+    /// Latencies of the successful puts in microseconds, in ascending order.
     pub times_us: Vec<u64>,
-    /// The first put that failed.
+    /// The error of the first failed put.
     pub failure: Option<String>,
-    /// Times the connection had to be opened anew because the server had ended it.
+    /// Number of reconnects after a failed put.
     pub reconnects: usize,
-    /// How long the client was at work.
+    /// How long the probe ran.
     pub duration: Duration,
-    /// Puts that were turned away because memory was short.
+    /// Puts rejected with "too many requests" because of memory pressure.
     pub rejected: usize,
-    /// The most memory the server had.
+    /// Peak resident memory of the server, sampled after each put.
     pub resident_bytes_max: u64,
 }
 
 impl ProbeStats {
-    /// The time below which a part of the puts lies.
+    /// The latency in microseconds at the quantile `part`, from 0 to 1.
     #[must_use]
     pub fn percentile(&self, part: f64) -> u64 {
         #[allow(
@@ -52,17 +52,17 @@ impl ProbeStats {
     }
 }
 
-/// A quiet client at work.
+/// A probe running on its own thread.
 pub struct Probe {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<ProbeStats>,
 }
 
 impl Probe {
-    /// Begins.
+    /// Connects to the server's Unix socket and starts writing.
     ///
     /// # Errors
-    /// It cannot connect.
+    /// The connection failed.
     pub fn start(server: &Server) -> Result<Probe, String> {
         let stop = Arc::new(AtomicBool::new(false));
         let (stopped, process) = (stop.clone(), server.id());
@@ -72,17 +72,16 @@ impl Probe {
         Ok(Probe { stop, thread })
     }
 
-    /// Ends, and tells.
+    /// Stops the probe and returns its measurements.
     ///
     /// # Errors
-    /// The client itself failed.
+    /// The probe's thread panicked.
     pub fn stop(self) -> Result<ProbeStats, String> {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().map_err(|_| "the quiet client panicked".to_owned())
     }
 }
 
-/// What the client's thread has.
 struct Worker {
     wire: Wire,
     socket: PathBuf,

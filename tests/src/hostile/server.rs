@@ -1,4 +1,4 @@
-//! The server under attack: a process of its own, reached over a Unix socket and over TCP.
+//! The server under test: a child process with a Unix socket and a TCP listener.
 
 use std::fs;
 use std::net::TcpListener;
@@ -14,15 +14,15 @@ const PAGE_BYTES: u64 = 4096;
 pub struct Server {
     child: Child,
     directory: PathBuf,
-    /// Its TCP address.
+    /// The TCP client address, as `host:port`.
     pub address: String,
 }
 
 impl Server {
-    /// Starts `binary` in an empty directory and waits until it serves.
+    /// Starts `binary` in an empty directory and waits until it is ready.
     ///
     /// # Errors
-    /// What went wrong, with the end of its log.
+    /// The server did not start. The error includes its log.
     pub fn start(binary: &Path, directory: &Path, flags: &[String]) -> Result<Server, String> {
         let text = |error: std::io::Error| error.to_string();
         fs::create_dir_all(directory).map_err(text)?;
@@ -55,13 +55,13 @@ impl Server {
         Ok(server)
     }
 
-    /// Its Unix socket.
+    /// Path of the Unix socket.
     #[must_use]
     pub fn socket(&self) -> PathBuf {
         self.directory.join("sock")
     }
 
-    /// Everything it has logged.
+    /// The server's complete log so far.
     #[must_use]
     pub fn log(&self) -> String {
         fs::read_to_string(self.directory.join("log")).unwrap_or_default()
@@ -72,7 +72,7 @@ impl Server {
         matches!(self.child.try_wait(), Ok(None))
     }
 
-    /// Its process id.
+    /// The process id, for reading `/proc`.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.child.id()
@@ -92,7 +92,7 @@ pub fn open_files(process: u32) -> usize {
     fs::read_dir(format!("/proc/{process}/fd")).map_or(0, Iterator::count)
 }
 
-/// Memory of a process that is resident now.
+/// The current resident set size of a process.
 #[must_use]
 pub fn resident_bytes(process: u32) -> u64 {
     let text = fs::read_to_string(format!("/proc/{process}/statm")).unwrap_or_default();

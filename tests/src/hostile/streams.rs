@@ -1,5 +1,5 @@
-//! Streams that stay open and say nothing: the memory budget bounds them only if it is charged what
-//! they take. A watch stream took 2.7 kB and was charged 1 kB, so that they held twice the budget.
+//! Open but idle streams. The memory budget bounds them only if each is charged at least the memory
+//! that it uses.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -10,19 +10,19 @@ use super::server::{Server, resident_bytes};
 use super::transport::until_closed;
 use super::wire::Wire;
 
-/// What an open stream may make the server grow by.
+/// Allowed memory growth per open stream.
 pub const STREAM_BYTES_MAX: u64 = 4096;
-/// What every call is charged while it is open.
+/// The minimum charge for an open call.
 const STREAM_BYTES_MIN: u64 = 1024;
 /// Connections for each kind of stream.
 const CONNECTIONS: u64 = 30;
-/// Streams of each connection.
+/// Streams per connection.
 const STREAMS: u32 = 500;
-/// What a fresh server grows by whatever it is sent: buffers that it touches for the first time.
+/// Growth of a fresh server under any load, from buffers that it touches for the first time.
 pub const UNCHARGED_BYTES_MAX: u64 = 12 << 20;
-/// By then what tables left behind as they grew has gone back to the system.
+/// Time for memory freed by growing tables to return to the system.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
-/// The budget of the server that `many-streams` is made against.
+/// The memory budget of the server that `many-streams` runs against.
 const SMALL_BUDGET_BYTES: u64 = 128 << 20;
 const WATCH: &str = "etcdserverpb.Watch/Watch";
 /// The method of each kind, and whether its streams create a watcher.
@@ -33,7 +33,7 @@ const KINDS: [(&str, bool); 4] = [
     ("etcdserverpb.KV/Put", false),
 ];
 
-/// The attacks of this file.
+/// The attacks in this module.
 #[must_use]
 pub fn attacks() -> Vec<Attack> {
     let streams: u64 = KINDS.iter().map(|_| CONNECTIONS * u64::from(STREAMS)).sum();
@@ -49,7 +49,7 @@ pub fn attacks() -> Vec<Attack> {
     vec![many, idle]
 }
 
-/// The growth and the quiet client are the judges.
+/// Checks nothing itself: the limits on memory growth and probe latency decide.
 fn watch_streams_stay_within_the_budget(server: &Server) -> Result<String, String> {
     let connections = SMALL_BUDGET_BYTES / STREAM_BYTES_MIN / u64::from(STREAMS);
     let wires = (0..connections).map(|_| open_streams(server, WATCH, false));
@@ -60,7 +60,7 @@ fn watch_streams_stay_within_the_budget(server: &Server) -> Result<String, Strin
 }
 
 fn idle_streams_are_charged_what_they_take(server: &Server) -> Result<String, String> {
-    // All stay open: a later kind would hide in the memory that an earlier one has freed.
+    // Keep all streams open, or a later kind would reuse memory freed by an earlier one.
     let (mut wires, mut summary) = (Vec::new(), Vec::new());
     for (method, with_watcher) in KINDS {
         let before = (resident_bytes(server.id()), charged_bytes(server)?);
@@ -94,7 +94,7 @@ fn open_streams(server: &Server, method: &str, with_watcher: bool) -> Result<Wir
     Ok(wire)
 }
 
-/// What all owners hold of the budget.
+/// The total charged to the memory budget, from the server's metrics.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a count of bytes")]
 fn charged_bytes(server: &Server) -> Result<u64, String> {
     let mut wire = Wire::connect_tcp(server)?;

@@ -1,5 +1,5 @@
-//! What is no HTTP/2: garbage, two meanings of one HTTP/1.1 request, and clients that take their
-//! time with every byte, in both directions.
+//! Attacks below the level of HTTP/2 frames: garbage, HTTP/1.1 request smuggling, and clients that
+//! send or read very slowly.
 
 use std::io::ErrorKind;
 use std::thread::sleep;
@@ -10,24 +10,24 @@ use super::wire::Wire;
 use super::{Attack, Latency};
 
 const END_TIME: Duration = Duration::from_secs(5);
-/// Clients that do not read.
+/// Number of clients that never read.
 const READERS: u32 = 50;
-/// Calls of such a client at most: by then the server must have stopped reading.
+/// The server must apply backpressure before such a client has sent this many calls.
 const READER_CALLS_MAX: u32 = 60_000;
-/// A server that takes nothing for so long does not read.
+/// A write that blocks this long shows that the server has stopped reading.
 const NOT_READ_TIME: Duration = Duration::from_millis(500);
 
-/// The attacks of this file.
+/// The attacks in this module.
 #[must_use]
 pub fn attacks() -> Vec<Attack> {
     let attack = Attack::small;
     vec![
         attack("garbage", "REQUEST_LINE_BYTES_MAX", garbage),
         attack("smuggling", "one body length, or 400 or 501 and the end", smuggling),
-        // The times they have are held against a simulated clock, beside the code.
+        // The timeouts themselves are covered by the server's unit tests, on a simulated clock.
         attack("slow-loris", "FIRST_BYTES_TIME_MAX", slow_loris),
-        // 50 clients, half a megabyte of answers each, the calls they belong to, and what an
-        // allocator makes of it.
+        // The growth limit covers 50 clients with half a megabyte of responses each, their calls,
+        // and allocator overhead.
         slow_reader_attack(),
     ]
 }
@@ -42,7 +42,7 @@ fn slow_reader_attack() -> Attack {
     }
 }
 
-/// Everything the server says until it closes.
+/// Reads until the server closes the connection.
 pub(super) fn until_closed(wire: &mut Wire) -> Result<String, String> {
     let mut all = Vec::new();
     loop {
@@ -68,7 +68,7 @@ fn garbage(server: &Server) -> Result<String, String> {
         for tcp in [false, true] {
             let mut wire = if tcp { Wire::connect_tcp(server)? } else { Wire::connect(server)? };
             wire.out.extend(*bytes);
-            // The rest of a TLS hello never comes; a line end decides.
+            // End the line, or the server would wait for more bytes after the partial TLS hello.
             wire.out.extend(b"\r\n");
             let _closed_already = wire.flush();
             let response =
@@ -81,8 +81,8 @@ fn garbage(server: &Server) -> Result<String, String> {
     Ok(format!("{} kinds of garbage, each closed", cases.len()))
 }
 
-/// Requests whose end two readers would see in different places. Behind each stands a second one
-/// that must never be answered.
+/// Requests with an ambiguous body length. Each is followed by a second request that the server
+/// must never serve.
 fn smuggling(server: &Server) -> Result<String, String> {
     let hidden = "GET /version HTTP/1.1\r\nHost: x\r\n\r\n";
     let header_sets = [
@@ -113,7 +113,7 @@ fn smuggling(server: &Server) -> Result<String, String> {
             return Err(format!("{headers:?} was answered {count} times: {response}"));
         }
     }
-    // A request for HTTP/2 in the middle of HTTP/1.1 is one more wrong request.
+    // An HTTP/2 preface after an HTTP/1.1 request is just another bad request.
     let mut wire = Wire::connect_tcp(server)?;
     wire.out.extend(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\nPRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
     wire.flush()?;
@@ -124,7 +124,7 @@ fn smuggling(server: &Server) -> Result<String, String> {
     Ok(format!("{} heads of two meanings: 400 or 501, and the end", header_sets.len()))
 }
 
-/// 600 clients that have sent half of something and add a byte now and then.
+/// 600 clients that send a partial request and then one byte at a time.
 fn slow_loris(server: &Server) -> Result<String, String> {
     let beginnings: [&[u8]; 4] = [
         b"P",
@@ -143,11 +143,11 @@ fn slow_loris(server: &Server) -> Result<String, String> {
         sleep(Duration::from_millis(300));
         for wire in &mut wires {
             wire.out.push(b'X');
-            // One whose next byte was wrong is closed by now.
+            // The server has already closed connections on which the byte was invalid.
             let _closed_already = wire.flush();
         }
     }
-    // A request line that goes on is nothing wrong yet; its client has time.
+    // An incomplete request line is still valid, so these connections must stay open.
     for (index, wire) in wires.iter_mut().enumerate().filter(|(index, _)| index % 4 == 1) {
         match wire.read_some(Duration::from_millis(1)) {
             Err(ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
@@ -157,7 +157,7 @@ fn slow_loris(server: &Server) -> Result<String, String> {
     Ok(format!("{} half requests held", wires.len()))
 }
 
-/// Clients that ask and ask and read nothing, until the server reads no more from them.
+/// Clients that keep sending requests without reading, until the server applies backpressure.
 fn slow_reader(server: &Server) -> Result<String, String> {
     let mut wires = Vec::new();
     for client in 0..READERS {
@@ -170,7 +170,7 @@ fn slow_reader(server: &Server) -> Result<String, String> {
                 wire.message(sent * 2 + 1, b"", true);
                 sent += 1;
             }
-            // The server has stopped reading: that is what bounds it.
+            // The server has stopped reading, which bounds its memory.
             if wire.flush().is_err() {
                 break;
             }

@@ -1,4 +1,4 @@
-//! HTTP/2 by hand over a blocking socket: enough to send what no client library would.
+//! A minimal HTTP/2 client over a blocking socket, able to send frames that no library would.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::server::Server;
 
-/// What HTTP/2 begins with.
+/// The client connection preface.
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Frame types.
 pub mod kind {
@@ -30,34 +30,34 @@ pub mod flag {
     pub const END_HEADERS: u8 = 4;
     pub const PADDED: u8 = 8;
 }
-/// `REFUSED_STREAM`
+/// The error code for a stream that was not processed.
 pub const REFUSED_STREAM: u32 = 7;
-/// `ENHANCE_YOUR_CALM`
+/// The error code for excessive load.
 pub const ENHANCE_YOUR_CALM: u32 = 11;
 const READ_TIME: Duration = Duration::from_secs(10);
 
-/// A frame that came.
+/// A received frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// Its type.
+    /// The frame type, one of [`kind`].
     pub kind: u8,
-    /// Its flags.
+    /// A combination of [`flag`] bits.
     pub flags: u8,
-    /// Its stream.
+    /// The stream id; 0 is the connection.
     pub stream: u32,
-    /// Its payload.
+    /// The bytes after the frame header.
     pub payload: Vec<u8>,
 }
 
 impl Frame {
-    /// The big-endian number at an offset of the payload; 0 where there is none.
+    /// The big-endian `u32` at an offset of the payload, or 0 if the payload is too short.
     #[must_use]
     pub fn number(&self, at: usize) -> u32 {
         let bytes = self.payload.get(at..at + 4).and_then(|bytes| bytes.try_into().ok());
         bytes.map_or(0, u32::from_be_bytes)
     }
 
-    /// The value of a field in a header block that holds it in plain.
+    /// The value of a header field. Works only for literal fields without Huffman coding.
     #[must_use]
     pub fn field(&self, name: &str) -> Option<String> {
         let at = self.payload.windows(name.len()).position(|part| part == name.as_bytes())?;
@@ -72,9 +72,9 @@ impl Frame {
 pub enum End {
     /// GOAWAY with this code and text.
     Goaway(u32, String),
-    /// Without a word.
+    /// Closed without a GOAWAY.
     Closed,
-    /// It did not, in the time it had.
+    /// Still open at the timeout.
     Open,
 }
 
@@ -83,19 +83,19 @@ enum Socket {
     Tcp(TcpStream),
 }
 
-/// A connection.
+/// A connection to the server. Frames are buffered until `flush`.
 pub struct Wire {
     socket: Socket,
     received: Vec<u8>,
-    /// What `flush` sends.
+    /// Buffered bytes that `flush` will send.
     pub out: Vec<u8>,
 }
 
 impl Wire {
-    /// Connects to the Unix socket and says nothing.
+    /// Connects to the Unix socket without sending anything.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn connect(server: &Server) -> Result<Wire, String> {
         Wire::dial(&server.socket())
     }
@@ -103,7 +103,7 @@ impl Wire {
     /// As `connect`, by the path of the socket.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn dial(path: &Path) -> Result<Wire, String> {
         let socket = UnixStream::connect(path).map_err(|error| error.to_string())?;
         Wire::over(Socket::Unix(socket))
@@ -112,7 +112,7 @@ impl Wire {
     /// As `connect`, over TCP.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn connect_tcp(server: &Server) -> Result<Wire, String> {
         Wire::dial_tcp(&server.address)
     }
@@ -120,16 +120,16 @@ impl Wire {
     /// As `connect_tcp`, by the address.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn dial_tcp(address: &str) -> Result<Wire, String> {
         let socket = TcpStream::connect(address).map_err(|error| error.to_string())?;
         Wire::over(Socket::Tcp(socket))
     }
 
-    /// A connection that has said hello.
+    /// Connects and sends the preface and empty SETTINGS.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn hello(server: &Server) -> Result<Wire, String> {
         let mut wire = Wire::connect(server)?;
         wire.greet(&[]);
@@ -150,10 +150,10 @@ impl Wire {
         Ok(Wire { socket, received: Vec::new(), out: Vec::new() })
     }
 
-    /// Gives up a write after `time`.
+    /// Makes a blocked write fail after `time`.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn set_write_timeout(&mut self, time: Duration) -> Result<(), String> {
         let set = match &self.socket {
             Socket::Unix(socket) => socket.set_write_timeout(Some(time)),
@@ -162,18 +162,19 @@ impl Wire {
         set.map_err(|error| error.to_string())
     }
 
-    /// A connection whose windows never close.
+    /// Connects and opens the receive windows to the maximum, so that flow control never blocks the
+    /// server.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn with_max_windows(server: &Server) -> Result<Wire, String> {
         Wire::dial_with_max_windows(&server.socket())
     }
 
-    /// As `wide`, by the path of the socket.
+    /// As `with_max_windows`, by the path of the socket.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn dial_with_max_windows(path: &Path) -> Result<Wire, String> {
         let mut wire = Wire::dial(path)?;
         wire.greet(&[(4, 0x7fff_ffff)]);
@@ -182,13 +183,13 @@ impl Wire {
         Ok(wire)
     }
 
-    /// Preface and SETTINGS.
+    /// Buffers the preface and a SETTINGS frame.
     pub fn greet(&mut self, settings: &[(u16, u32)]) {
         self.out.extend(PREFACE);
         self.settings(settings);
     }
 
-    /// SETTINGS.
+    /// Buffers a SETTINGS frame of (id, value) pairs.
     pub fn settings(&mut self, settings: &[(u16, u32)]) {
         let mut payload = Vec::new();
         for (id, value) in settings {
@@ -198,7 +199,7 @@ impl Wire {
         self.frame(kind::SETTINGS, 0, 0, &payload);
     }
 
-    /// Any frame.
+    /// Buffers an arbitrary frame without validating it.
     pub fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         let length = u32::try_from(payload.len()).unwrap_or(u32::MAX).to_be_bytes();
         self.out.extend(&length[1..]);
@@ -207,13 +208,13 @@ impl Wire {
         self.out.extend(payload);
     }
 
-    /// The headers of a gRPC call.
+    /// Buffers the HEADERS frame of a gRPC call.
     pub fn call(&mut self, stream: u32, method: &str, fields: &[(&str, &[u8])]) {
         let block = block(method, fields);
         self.frame(kind::HEADERS, flag::END_HEADERS, stream, &block);
     }
 
-    /// A message of a call, in as many frames as it needs.
+    /// Buffers a gRPC message in as many DATA frames as needed, ignoring flow control.
     pub fn message(&mut self, stream: u32, message: &[u8], end: bool) {
         let size = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();
         let all = [&[0][..], &size, message].concat();
@@ -224,10 +225,10 @@ impl Wire {
         }
     }
 
-    /// Sends what was written.
+    /// Sends the buffered bytes.
     ///
     /// # Errors
-    /// The system's: the server has closed, or does not read.
+    /// The server has closed the connection or stopped reading.
     pub fn flush(&mut self) -> Result<(), String> {
         let out = std::mem::take(&mut self.out);
         let sent = match &mut self.socket {
@@ -237,7 +238,7 @@ impl Wire {
         sent.map_err(|error| error.to_string())
     }
 
-    /// The next bytes; `None` at the end or after `time`.
+    /// Reads some bytes. Returns `None` at end of stream and an error after `time`.
     pub fn read_some(&mut self, time: Duration) -> Result<Option<Vec<u8>>, ErrorKind> {
         let mut buffer = vec![0; 64 * 1024];
         let time = Some(time.max(Duration::from_millis(1)));
@@ -259,7 +260,7 @@ impl Wire {
         }
     }
 
-    /// The next frame that came within `time`.
+    /// Returns the next frame, or the state of the connection if none arrives within `time`.
     pub fn next(&mut self, time: Duration) -> Result<Frame, End> {
         let until = Instant::now() + time;
         loop {
@@ -279,10 +280,10 @@ impl Wire {
         }
     }
 
-    /// Whether the server still answers a ping, behind whatever else it has to say.
+    /// Sends a PING and skips all frames up to its acknowledgement.
     ///
     /// # Errors
-    /// It has closed, or says nothing.
+    /// The server closed the connection or did not respond.
     pub fn ping(&mut self) -> Result<(), String> {
         self.frame(kind::PING, 0, 0, b"are you?");
         self.flush()?;
@@ -323,8 +324,8 @@ impl Wire {
         }
     }
 
-    /// Sends what was written and reads until a call has ended: its status and text, or the code
-    /// of its reset.
+    /// Flushes, then reads until the call on `stream` ends. Returns its status code and message, or
+    /// the error code of its reset.
     ///
     /// # Errors
     /// The connection ended first.
@@ -349,7 +350,7 @@ impl Wire {
     }
 }
 
-/// The header block of a gRPC call, everything but the first two fields in plain.
+/// The header block of a gRPC call. All fields but `:method` and `:scheme` are literals.
 #[must_use]
 pub fn block(method: &str, fields: &[(&str, &[u8])]) -> Vec<u8> {
     let mut block = vec![0x83, 0x86];
@@ -364,14 +365,14 @@ pub fn block(method: &str, fields: &[(&str, &[u8])]) -> Vec<u8> {
     block
 }
 
-/// A literal field that no table remembers.
+/// Appends a literal field without indexing.
 pub fn put_field(block: &mut Vec<u8>, name: &str, value: &[u8]) {
     block.push(0);
     put_text(block, name.as_bytes());
     put_text(block, value);
 }
 
-/// A text of HPACK in plain.
+/// Appends an HPACK string literal without Huffman coding.
 pub fn put_text(block: &mut Vec<u8>, text: &[u8]) {
     let mut size = text.len();
     if size < 127 {

@@ -1,6 +1,6 @@
-//! Convergence: a store that is opened again has the rolling hash that was seen at its index, and
-//! what is on disk at the end, replayed entry by entry, comes to the same hash at every index at
-//! which it was seen while the store was alive.
+//! Checks that replay is deterministic. A reopened store must have the rolling hash that was
+//! observed at its index. Replaying the final WAL entry by entry must reproduce the hash at every
+//! index where one was observed while the store ran.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ use ringbolt_io::Io;
 
 use super::store::Setup;
 
-/// A store that may have lost nothing was opened at an index, with this hash.
+/// Checks the index and hash of a store that was reopened after a lossless stop.
 ///
 /// # Errors
-/// Another hash was seen there, or one at a later index.
+/// A different hash was observed at that index, or a later index had been applied.
 pub(super) fn check_opened(
     (index, hash): (u64, u64),
     seen: &BTreeMap<u64, u64>,
@@ -31,11 +31,11 @@ pub(super) fn check_opened(
     }
 }
 
-/// Replays the closed log at `place` and meets every hash that was `seen` at an index from its
-/// checkpoint on.
+/// Replays the closed WAL of `setup` and compares every hash in `seen` from the checkpoint's index
+/// on.
 ///
 /// # Errors
-/// The first index with another hash, hashes that are not met, or what cannot be read.
+/// A hash differs, an observed index was never reached, or a file cannot be read.
 pub(super) async fn replay(
     io: &Io,
     setup: &Setup,
@@ -50,7 +50,7 @@ pub(super) async fn replay(
     let base = state.applied();
     for entry in recovered.entries.iter().filter(|entry| entry.index > base) {
         let command = Command::decode(entry.data.clone())?;
-        // Refused or not: so it was then, too.
+        // A rejected command was also rejected originally, so the result is irrelevant.
         let _ = state.apply(entry.index, entry.term, &command);
         compare_hash(&state, seen, &mut compared)?;
     }
@@ -59,7 +59,7 @@ pub(super) async fn replay(
     check_all_compared(compared, base.0, seen)
 }
 
-/// A replay that meets no hash has shown nothing.
+/// Fails unless the replay compared every hash observed from index `base` on.
 fn check_all_compared(compared: u64, base: u64, seen: &BTreeMap<u64, u64>) -> Result<(), String> {
     let expected = seen.range(base..).count() as u64;
     if compared != expected {
@@ -115,7 +115,7 @@ async fn stored_state(
 mod tests {
     use super::*;
 
-    /// A replay that came by none of the hashes passed for one that had compared them all.
+    /// A replay that compares none of the observed hashes must not pass.
     #[test]
     fn a_replay_must_compare_every_hash() {
         let seen = BTreeMap::from([(3, 30), (5, 50), (6, 60)]);
@@ -124,8 +124,7 @@ mod tests {
         check_all_compared(0, 4, &seen).expect_err("none of two");
     }
 
-    /// A hash that changes over a restart was found at the end of a run alone, and only where the
-    /// log still reached back to it.
+    /// The hash is checked at each restart, since the final replay covers only the remaining WAL.
     #[test]
     fn detects_a_hash_that_changes_across_a_restart() {
         let seen = BTreeMap::from([(3, 30), (5, 50)]);

@@ -1,16 +1,15 @@
-//! W4 seen from below: within one life of a log segment no block of it is given other bytes than
-//! before, not even bytes that never landed.
+//! Checks WAL invariant W4 at the disk level: within one generation of a segment, no block is
+//! rewritten with different bytes.
 //!
-//! A life of a segment begins with a write at its front. What a crash left in flight may still be
-//! there in part, so that a block that was asked for counts as written.
+//! A write at offset 0 starts a new generation. A block counts as written once its write is
+//! submitted, because a write that was in flight at a crash may still have landed in part.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// Bytes of a block.
 const BLOCK_BYTES: usize = 4096;
 
-/// What the blocks of every segment were last given.
+/// Holds a checksum of every block written in the current generation of each segment.
 #[derive(Default)]
 pub struct OverwriteChecker {
     segments: BTreeMap<PathBuf, BTreeMap<u64, u64>>,
@@ -18,7 +17,7 @@ pub struct OverwriteChecker {
 }
 
 impl OverwriteChecker {
-    /// A write is asked for.
+    /// Records a submitted write. Files other than WAL segments are ignored.
     pub fn write(&mut self, path: &Path, offset: u64, bytes: &[u8]) {
         if path.extension().is_none_or(|end| end != "wal") {
             return;
@@ -40,19 +39,19 @@ impl OverwriteChecker {
         }
     }
 
-    /// Whoever gives up what is damaged in a directory may write over it.
+    /// Forgets the segments in `directory`, which `recover --accept-loss` may overwrite.
     pub fn forget(&mut self, directory: &Path) {
         self.segments.retain(|path, _| !path.starts_with(directory));
     }
 
-    /// What was wrong first.
+    /// The first violation, if any.
     #[must_use]
     pub fn violation(&self) -> Option<String> {
         self.violation.clone()
     }
 }
 
-/// A sum over words, in four lanes.
+/// A fast non-cryptographic checksum, computed in four independent lanes.
 fn sum_of(block: &[u8]) -> u64 {
     let mut lanes = [1u64, 2, 3, 4];
     for words in block.chunks(32) {
@@ -70,7 +69,7 @@ fn sum_of(block: &[u8]) -> u64 {
 mod tests {
     use super::*;
 
-    /// The same bytes again and a life that begins anew are right; other bytes are not.
+    /// Rewriting the same bytes and starting a new generation are allowed. Different bytes are not.
     #[test]
     fn detects_overwritten_blocks() {
         let (segment, manifest) = (Path::new("/log/00000001.wal"), Path::new("/log/mark"));

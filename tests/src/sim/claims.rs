@@ -1,14 +1,14 @@
-//! Who owns the revisions that no client was told about.
+//! Attributes the revisions that no response has claimed.
 //!
-//! A revision without an owner must come from a request whose end nobody knows, each of which owns
-//! at most one, or from the end of a lease. Requests that look alike (two deletions of one key)
-//! make this a matching; Kuhn's algorithm finds one if there is one.
+//! Such a revision must come from a lease expiry or from a request with an unknown outcome, and
+//! each request owns at most one revision. Identical requests (two deletions of one key) make this
+//! a bipartite matching problem, which Kuhn's algorithm solves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::oracle::{Oracle, Verdict};
 
-/// Finds an owner for each unclaimed revision and takes it off the list.
+/// Finds an owner for each unclaimed revision and clears the list.
 pub(super) fn settle(oracle: &mut Oracle) -> Verdict {
     let mut candidates: BTreeMap<i64, Vec<u64>> = BTreeMap::new();
     for (revision, at) in oracle.unclaimed.clone() {

@@ -1,21 +1,21 @@
-//! Looking for a planted mistake, with a control: what a run says counts against the mistake only
-//! when the same run without it says nothing.
+//! Searches for a planted bug with a control run. A failure counts as finding the bug only if the
+//! same run passes without the bug.
 
 use std::ops::Range;
 
-/// The first run that failed with a mistake.
+/// The first run that failed with the bug enabled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// Its seed.
+    /// The seed of that run.
     pub seed: u64,
-    /// What went wrong.
+    /// The failure with the bug enabled.
     pub failure: String,
-    /// What went wrong in the same run without the mistake, which is then not to blame.
+    /// The failure of the same run without the bug. If present, the bug is not the cause.
     pub control: Option<String>,
 }
 
-/// Runs one seed after the other with a mistake until one fails, and that one without it. `run`
-/// takes a seed and whether the mistake is made, and gives what went wrong.
+/// Runs seeds with the bug until one fails, then repeats that seed without the bug. `run` takes a
+/// seed and whether the bug is enabled, and returns the failure, if any.
 pub fn search(
     seeds: Range<u64>,
     mut run: impl FnMut(u64, bool) -> Option<String>,
@@ -30,7 +30,7 @@ pub fn search(
 mod tests {
     use super::*;
 
-    /// Any failure counted as the catch of the mistake, one of the engine or of a checker too.
+    /// An unrelated failure of the engine or of a checker must not count as finding the bug.
     #[test]
     fn a_failure_without_the_bug_does_not_count() {
         let found = search(1..9, |seed, planted| (planted && seed == 7).then(|| "lost".into()));

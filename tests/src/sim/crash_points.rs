@@ -1,7 +1,7 @@
-//! A crash at every operation: n = 1, 2, 3 … until the life gets through without one.
+//! Crashes at the n-th I/O operation, for n = 1, 2, 3 … until an incarnation finishes first.
 //!
-//! The life is short: open, a handful of requests, close. After each crash the store is opened
-//! again, judged, used once more, closed, opened again and judged again.
+//! The incarnation is short: open, a few requests, close. After each crash the store is reopened,
+//! checked, used and closed, then reopened and checked again.
 
 use std::time::Duration;
 
@@ -14,20 +14,20 @@ use super::run::{Options, Report, Run, guarded};
 use super::store::{Mode, Store};
 use super::workload::Mix;
 
-/// One point.
+/// A crash point. It determines the whole run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Point {
-    /// Seed of the life.
+    /// Seed of the workload.
     pub seed: u64,
-    /// The operation at which it ends, from 1.
+    /// The operation at which the process crashes, counted from 1.
     pub at: u64,
-    /// How it ends.
+    /// Whether the process is killed or power is lost.
     pub kind: CrashKind,
-    /// Mode of its one keyspace.
+    /// Mode of the only keyspace.
     pub mode: Mode,
 }
 
-/// Crashes at one point. The flag is false when the life was over before it came to the point.
+/// Runs one crash point. The flag is false if the incarnation finished before reaching it.
 #[must_use]
 pub fn crash_at<S: Store>(point: Point) -> (Report, bool) {
     let mut reached = true;
@@ -63,7 +63,7 @@ pub fn crash_at<S: Store>(point: Point) -> (Report, bool) {
     (report, reached)
 }
 
-/// Every other pair of seeds has checkpoints in its short life.
+/// Every other pair of seeds uses a threshold low enough to checkpoint in a short incarnation.
 fn is_early(seed: u64) -> bool {
     seed % 4 >= 2
 }
@@ -73,8 +73,8 @@ fn run_point<S: Store>(
     point: Point,
     (reached, beside_checkpoint): (&mut bool, &mut bool),
 ) -> Result<(), String> {
-    // A first life that ends well, so that the second one has something to recover; every other
-    // seed goes without it, so that the creation of a store is covered too.
+    // Even seeds first run a complete incarnation, so that there is data to recover. Odd seeds skip
+    // it to cover the creation of a store.
     if point.seed.is_multiple_of(2) {
         run.start();
         run.run_to(&[Stage::Idle])?;

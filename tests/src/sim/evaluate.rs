@@ -1,6 +1,6 @@
-//! What a request does to the state at one revision: its events and its answer.
+//! The reference semantics of each request: its events and response at a given revision.
 //!
-//! Source: etcd `rpc.proto`; rules 3.x (put), 4.x (delete), 5.x (txn), 8.4 (revoke).
+//! Source: etcd `rpc.proto` and etcd's observed behaviour.
 
 use std::collections::BTreeMap;
 
@@ -20,16 +20,16 @@ use ringbolt_proto::mvccpb::{Event, KeyValue};
 use super::model::{Model, contains, page};
 use super::request::{Request, Response, header};
 
-/// What a request comes to when it is done at a state.
+/// The result of executing a request on the model.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Effect {
-    /// Events of the new revision; none when nothing changed.
+    /// Events of the new revision; empty if nothing changed.
     pub events: Vec<Event>,
-    /// The answer.
+    /// The response that the store must return.
     pub response: Response,
 }
 
-/// The state at a revision with the changes of one request over it.
+/// The state at a revision, overlaid with the changes of one request.
 struct View<'a> {
     model: &'a Model,
     at: i64,
@@ -37,11 +37,11 @@ struct View<'a> {
     events: Vec<Event>,
 }
 
-/// Does `request` at the state of revision `at`. Leases are taken to be there: who may doubt it
-/// knows the leases.
+/// Executes `request` on the state at revision `at`. Assumes that its leases exist; the lease
+/// checker verifies that separately.
 ///
 /// # Errors
-/// The reason with which the store must refuse it.
+/// The reason with which the store must reject the request.
 pub fn evaluate(model: &Model, at: i64, request: &Request) -> Result<Effect, Reason> {
     let mut view = View { model, at, changed: BTreeMap::new(), events: Vec::new() };
     let response = match request {
@@ -62,7 +62,7 @@ pub fn evaluate(model: &Model, at: i64, request: &Request) -> Result<Effect, Rea
             Response::Revoke(LeaseRevokeResponse { header })
         }
         Request::Renew(_) => Response::Renew(0),
-        // They change nothing; the judge knows them by themselves.
+        // These requests change nothing, and the oracle checks their responses itself.
         Request::TimeToLive(_) => Response::TimeToLive(LeaseTimeToLiveResponse::default()),
         Request::HashKv(_) => Response::HashKv(HashKvResponse::default()),
     };
@@ -70,7 +70,7 @@ pub fn evaluate(model: &Model, at: i64, request: &Request) -> Result<Effect, Rea
 }
 
 impl View<'_> {
-    /// The revision to show: the next one as soon as something changed.
+    /// The revision for response headers: the next one as soon as the request changes a key.
     fn revision(&self) -> i64 {
         self.at + i64::from(!self.events.is_empty())
     }
@@ -170,7 +170,8 @@ impl View<'_> {
         Ok(response)
     }
 
-    /// Evaluates all compares of the taken path before anything runs (5.6).
+    /// Evaluates the compares along the taken path, including nested ones. As in etcd, all of them
+    /// see the state before the transaction.
     fn choose(&self, request: &TxnRequest, path: &mut Vec<bool>) {
         let holds = request.compare.iter().all(|compare| self.compare(compare));
         path.push(holds);
@@ -191,7 +192,8 @@ impl View<'_> {
         kvs.iter().all(|kv| holds(compare, kv))
     }
 
-    /// What may fail fails before the first change (5.7), on the state before the transaction.
+    /// Validates the taken path against the state before the transaction, so that any error
+    /// precedes the first change.
     fn check(
         &self,
         request: &TxnRequest,
@@ -273,7 +275,7 @@ fn holds(compare: &Compare, kv: &KeyValue) -> bool {
     }
 }
 
-/// The number of the union member the target asks for; another member counts as 0 (5.3).
+/// The compare's operand. As in etcd, a union member that does not match the target counts as 0.
 fn number(compare: &Compare) -> i64 {
     match (compare.target(), &compare.target_union) {
         (CompareTarget::Version, Some(TargetUnion::Version(number)))

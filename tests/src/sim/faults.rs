@@ -1,7 +1,7 @@
-//! The kinds of faults a run can switch on or off, and how often each happened.
+//! The kinds of faults that a run can enable, and how often each occurred.
 //!
-//! Swarm testing: a run draws which kinds it has, so that some runs have a fault alone and long,
-//! and faults that hide each other are apart often enough.
+//! This is swarm testing: each run enables a random subset. Some runs then exercise one fault for a
+//! long time, and faults that mask each other often occur separately.
 
 use std::fmt;
 
@@ -69,15 +69,15 @@ pub const NAMES: [(Fault, &str); 23] = [
     (LatentSector, "latent-sector"),
 ];
 
-/// Some kinds of faults.
+/// A set of enabled kinds of faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FaultSet(u32);
 
 impl FaultSet {
-    /// None at all.
+    /// The empty set.
     pub const NONE: FaultSet = FaultSet(0);
 
-    /// Half of them, drawn from the seed.
+    /// Draws about half of the kinds from the seed, always including `Kill` or `Power`.
     #[must_use]
     pub fn draw(seed: u64) -> FaultSet {
         let mut rng = Rng::new(seed ^ 0x7377_6172_6d00);
@@ -91,32 +91,32 @@ impl FaultSet {
         set
     }
 
-    /// Whether a kind is in it.
+    /// Whether the set contains `fault`.
     #[must_use]
     pub fn has(self, fault: Fault) -> bool {
         self.0 & FaultSet::bit(fault) != 0
     }
 
-    /// Adds a kind.
+    /// Adds `fault` to the set.
     pub fn insert(&mut self, fault: Fault) {
         self.0 |= FaultSet::bit(fault);
     }
 
-    /// Without a kind.
+    /// A copy of the set without `fault`.
     #[must_use]
     pub fn without(self, fault: Fault) -> FaultSet {
         FaultSet(self.0 & !FaultSet::bit(fault))
     }
 
-    /// The kinds in it.
+    /// The kinds in the set, in the order of [`NAMES`].
     pub fn iter(self) -> impl Iterator<Item = Fault> {
         NAMES.iter().map(|(fault, _)| *fault).filter(move |fault| self.has(*fault))
     }
 
-    /// From names with commas; `none` and the empty text are no fault.
+    /// Parses comma-separated names. `none` and the empty string give the empty set.
     ///
     /// # Errors
-    /// A name that is none.
+    /// A name is unknown.
     pub fn parse(text: &str) -> Result<FaultSet, String> {
         let mut set = FaultSet::NONE;
         for name in text.split(',').filter(|name| !name.is_empty() && *name != "none") {
@@ -139,26 +139,26 @@ impl fmt::Display for FaultSet {
     }
 }
 
-/// How often each kind had an effect.
+/// How often each kind of fault had an effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
-    /// By the order of [`NAMES`].
+    /// Counts in the order of [`NAMES`].
     pub faults: [u64; NAMES.len()],
-    /// What the disk counted by itself.
+    /// The simulated disk's own counters.
     pub disk: FaultCounts,
-    /// Runs that ended because a misdirected write was found.
+    /// Runs that ended because the store detected a misdirected write.
     pub refused: u64,
-    /// Logs with an unreadable block whose loss was accepted.
+    /// WALs with an unreadable block that were repaired by accepting the loss.
     pub accepted: u64,
 }
 
 impl Coverage {
-    /// One more.
+    /// Counts one occurrence of `fault`.
     pub fn count(&mut self, fault: Fault) {
         self.faults[fault as usize] += 1;
     }
 
-    /// Adds another run's.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Coverage) {
         for (sum, count) in self.faults.iter_mut().zip(other.faults) {
             *sum += count;
@@ -178,7 +178,7 @@ impl Coverage {
         self.accepted += other.accepted;
     }
 
-    /// What was counted, each with its name.
+    /// Every counter with its name.
     fn all(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let disk = &self.disk;
         let kinds = NAMES.iter().zip(self.faults).map(|((_, name), count)| (*name, count));
@@ -195,14 +195,14 @@ impl Coverage {
         ])
     }
 
-    /// What never happened.
+    /// The names of the counters that are still zero.
     #[must_use]
     pub fn missing(&self) -> Vec<&'static str> {
         self.all().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
     }
 
-    /// Counts the kinds among `drawn` that a disk counts, where it did something in a life that
-    /// began `before` and ends `after`.
+    /// Counts each disk fault in `drawn` whose disk counter grew between `before` and `after`, the
+    /// start and end of an incarnation.
     pub fn count_disk_faults(
         &mut self,
         drawn: FaultSet,
@@ -240,7 +240,7 @@ impl fmt::Display for Coverage {
 mod tests {
     use super::*;
 
-    /// What is printed is what is read; every seed can end a process.
+    /// A printed set parses back to itself, and every drawn set can end a process.
     #[test]
     fn names_round_trip() {
         for seed in 0..200 {
@@ -254,7 +254,7 @@ mod tests {
         assert!(FaultSet::parse("kil").is_err());
     }
 
-    /// A kind that was drawn and did nothing is not counted, and is missing.
+    /// A fault that was drawn but had no effect is reported as missing.
     #[test]
     fn a_fault_without_effect_is_missing() {
         let mut coverage = Coverage::default();

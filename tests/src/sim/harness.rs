@@ -1,4 +1,4 @@
-//! One keyspace under test: its store, its clients and watchers, its judge. It outlives processes.
+//! The test harness of one keyspace: its store, clients, watchers and oracle.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -20,48 +20,48 @@ use super::store::{Message, Setup, Store, WatchSpec};
 use super::watches::WatchChecker;
 use super::workload::{Generator, Mix};
 
-/// What a flush takes at most on a simulated disk that is slow: so much older than the flush
-/// interval may be what a power loss takes.
+/// Maximum duration of a flush on a slow simulated disk. Power loss may drop writes up to the flush
+/// interval plus this age.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// How busy the clients of a keyspace are.
+/// The client load on one keyspace.
 #[derive(Clone, Debug)]
 pub struct Load {
-    /// Clients at once.
+    /// Number of concurrent clients.
     pub clients: usize,
-    /// Watchers at once.
+    /// Number of concurrent watchers.
     pub watchers: usize,
-    /// Microseconds a client thinks between two requests, at most.
+    /// Maximum think time between two requests of a client, in microseconds.
     pub think_us: u64,
-    /// Requests of each client in one life; `None` is no end.
+    /// Requests per client and incarnation; `None` is unlimited.
     pub requests: Option<u64>,
-    /// What they ask.
+    /// The parameters of the generated requests.
     pub mix: Mix,
-    /// Clients often go away before their answer comes.
+    /// Clients often cancel a request before its response arrives.
     pub cancels: bool,
-    /// Watchers often read nothing for a long time.
+    /// Watchers often stop reading for a long time.
     pub slow_readers: bool,
-    /// Watchers that never read anything.
+    /// Number of watchers that never read.
     pub mute_watchers: usize,
-    /// Bytes of log between two checkpoints, at least.
+    /// Minimum WAL bytes between two checkpoints.
     pub checkpoint_bytes: u64,
 }
 
-/// A short life goes through several segments before a checkpoint is due.
+/// Lets a short incarnation fill several segments before a checkpoint is due.
 pub const CHECKPOINT_BYTES: u64 = 480 * 1024;
-/// One is due in the middle of a handful of requests.
+/// Triggers a checkpoint within a few requests.
 pub const CHECKPOINT_BYTES_EARLY: u64 = 48 * 1024;
 
-/// Watchers that come and go at once in a storm.
+/// Watchers that connect at once in a reconnect storm.
 const STORM_WATCHERS: usize = 40;
-/// Milliseconds for which a watcher that is not slow reads nothing now and then, at most.
+/// Maximum occasional read pause of a watcher that is not slow.
 const READ_PAUSE_MS: u64 = 30;
-/// Requests after which accounted bytes and watchers are judged.
+/// Requests between two checks of the accounted bytes and the watcher count.
 const LOAD_CHECKED_EVERY: u64 = 500;
-/// Hashes that are kept to be met again.
+/// Maximum number of rolling hashes kept for the audit.
 const HASHES_MAX: usize = 50_000;
 
-/// One keyspace under test.
+/// Drives and checks one keyspace. It outlives the simulated processes.
 pub struct Harness<S: Store> {
     pub(super) name: String,
     pub(super) setup: Setup,
@@ -72,53 +72,52 @@ pub struct Harness<S: Store> {
     watches: RefCell<Vec<WatchChecker>>,
     failure: RefCell<Option<String>>,
     before: Cell<(Ending, MonoTime)>,
-    /// How far this life has come.
     pub(super) stage: Cell<Stage>,
-    /// This life came to serve.
+    /// The store reached `Stage::Serving` in this incarnation.
     served: Cell<bool>,
     stopping: Cell<bool>,
     stop: Notify,
     clients_alive: Cell<usize>,
-    /// Why the store refused to open or stopped, where a fault allows that.
+    /// Why the store refused to open or stopped, which some faults allow.
     pub(super) refused: RefCell<Option<String>>,
     pub(super) requests: Cell<u64>,
-    /// Writes that were done: a store that answers reads alone is not well.
+    /// Successful writes. A store that serves only reads is not making progress.
     pub(super) written: Cell<u64>,
-    /// Requests of patient clients that were refused for want of space, or never answered.
+    /// Uncancelled requests that failed with `NoSpace` or an unknown outcome.
     pub(super) rejected: Cell<u64>,
-    /// Reads without an answer since the last one that had one.
+    /// Consecutive reads without a response.
     pub(super) failed_reads: Cell<u64>,
     storm: Notify,
     storms: Cell<u64>,
-    /// Watchers of a storm that are there now.
+    /// Watchers currently connected as part of a storm.
     storm_watchers: Cell<usize>,
-    /// No watcher takes its time: each must soon have heard of everything.
+    /// Watchers do not pause, so each must catch up soon.
     reads_promptly: Cell<bool>,
-    /// Faults of clients that had an effect.
+    /// Client faults that had an effect.
     pub(super) coverage: RefCell<Coverage>,
-    /// Mute watchers of this life for which nothing happened yet.
+    /// Mute watchers of this incarnation that have had no matching event yet.
     mute_idle: RefCell<Vec<WatchSpec>>,
-    /// The rolling hash at indexes at which it was seen.
+    /// The observed rolling hashes, by Raft index.
     hashes: RefCell<BTreeMap<u64, u64>>,
 }
 
-/// Of one life.
+/// The stage of a keyspace within one incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// The store is being opened.
     Opening,
     /// Clients are served.
     Serving,
-    /// Every client has done its requests.
+    /// Every client has finished its requests.
     Idle,
-    /// Closed in good order.
+    /// The store has shut down cleanly.
     Closed,
     /// The store refused to open, or stopped.
     Refused,
 }
 
 impl<S: Store> Harness<S> {
-    /// A keyspace that has not begun yet.
+    /// Creates a harness. The store is not opened until a process starts.
     #[must_use]
     pub fn new(name: &str, setup: Setup, load: Load, mut rng: Rng) -> Rc<Harness<S>> {
         let flush_bound = setup.flush_interval + FLUSH_TIME_MAX;
@@ -156,21 +155,21 @@ impl<S: Store> Harness<S> {
         })
     }
 
-    /// What went wrong first.
+    /// The first failure that any checker recorded.
     pub fn failure(&self) -> Option<String> {
         self.failure.borrow().clone()
     }
 
-    /// What is wrong while a run waits for one of these stages: a store that refuses comes to no
-    /// other one.
+    /// The failure, if any, while the run waits for one of `stages`. An unexpected refusal counts,
+    /// because a store never leaves that stage.
     pub(super) fn failure_awaiting(&self, stages: &[Stage]) -> Option<String> {
         let refuses = self.stage.get() == Stage::Refused && !stages.contains(&Stage::Refused);
         let why = if refuses { self.refused.borrow().clone() } else { None };
         self.failure().or(why.map(|why| format!("refusal: keyspace {} says {why}", self.name)))
     }
 
-    /// Puts a verdict of `checker` on record; the first one that fails counts. What the oracle says
-    /// about a lease, its lease book found.
+    /// Records a verdict of `checker`, keeping only the first failure. Messages that start with
+    /// "lease" are attributed to the lease checker.
     pub(super) fn record(&self, checker: &str, verdict: Verdict) {
         if let Err(violation) = verdict {
             let (name, mode) = (&self.name, self.setup.mode);
@@ -184,12 +183,13 @@ impl<S: Store> Harness<S> {
         self.coverage.borrow_mut().count(fault);
     }
 
-    /// The process ended at `now` of its clock.
+    /// Records that the process ended at `now` on its own clock.
     pub(super) fn ended(&self, ending: Ending, now: MonoTime) {
         let (before, ended) = self.before.get();
         let served = self.served.replace(false);
         let ending = match before {
-            // It never came to serve: what the life before it may have lost is still to be judged.
+            // This incarnation never served, so the previous one's possible loss is still
+            // unchecked.
             Ending::PowerLost | Ending::LossAccepted if !served => (before, ended),
             Ending::Closed | Ending::Killed if !served => (ending, ended),
             _ => (ending, now),
@@ -206,33 +206,33 @@ impl<S: Store> Harness<S> {
         *self.refused.borrow_mut() = None;
     }
 
-    /// The clock goes on by `span` in which nothing of the process runs.
+    /// Records that the clock advances by `span` while the process does not run.
     pub(super) fn skipped(&self, span: Duration) {
         self.oracle.borrow_mut().skipped(span);
     }
 
-    /// The disk is full, slow or failing in this life.
+    /// Records that the disk is full, slow or failing in this incarnation.
     pub(super) fn set_disk_faulty(&self) {
         self.oracle.borrow_mut().set_disk_faulty();
     }
 
-    /// Nothing can be written for `span`.
+    /// Records that the disk is unwritable for `span`.
     pub(super) fn unwritable(&self, span: Duration) {
         self.oracle.borrow_mut().unwritable(span);
     }
 
-    /// Every watcher goes away and comes back, and many others with them.
+    /// Triggers a storm: every watcher reconnects, and many new ones connect.
     pub(super) fn storm(&self) {
         self.storm.notify();
     }
 
-    /// Asks clients to finish, and the store to close after them.
+    /// Tells the clients to finish, and closes the store afterwards.
     pub(super) fn stop(&self) {
         self.stopping.set(true);
         self.stop.notify();
     }
 
-    /// Asks clients to finish.
+    /// Tells the clients to finish, leaving the store open.
     pub(super) fn stop_clients(&self) {
         self.stopping.set(true);
     }
@@ -246,7 +246,7 @@ impl<S: Store> Harness<S> {
         Status { revision: store.revision(), compacted: store.compacted(), now: io.now() }
     }
 
-    /// The life of the keyspace in one process: open, serve, close.
+    /// The keyspace's task in one incarnation: open, serve, close.
     pub(super) async fn run(self: Rc<Self>, io: Io) {
         let open_called_at = io.now();
         let (before, ended) = self.before.get();
@@ -296,7 +296,7 @@ impl<S: Store> Harness<S> {
         self.stage.set(Stage::Closed);
     }
 
-    /// Judges what the store publishes from now on.
+    /// Installs the hook that checks every publication of the store.
     fn subscribe(self: &Rc<Self>, store: &Rc<S>, io: &Io) {
         let (harness, weak, clock) = (self.clone(), Rc::downgrade(store), io.clone());
         store.on_publish(Box::new(move || {
@@ -351,7 +351,7 @@ impl<S: Store> Harness<S> {
         }
     }
 
-    /// In a storm many watchers come at once, read a little from some past revision on, and go.
+    /// Runs reconnect storms. Many watchers connect at once, read at most one message and leave.
     async fn storms(self: Rc<Self>, io: Io, store: Rc<S>) {
         loop {
             self.storm.notified().await;
@@ -376,7 +376,7 @@ impl<S: Store> Harness<S> {
         }
     }
 
-    /// A watcher of a storm, and how long it waits for something to read.
+    /// Creates a storm watcher. Also returns how long it waits for a message.
     fn storm_watch(&self, store: &Rc<S>) -> (WatchChecker, S::Watch, Duration) {
         let rng = self.rng.borrow_mut().fork();
         let mut generator = Generator::new(rng, String::new(), self.load.mix);
@@ -406,14 +406,14 @@ impl<S: Store> Harness<S> {
         }
     }
 
-    /// The store stopped by itself: nobody is served any more.
+    /// Records that the store stopped itself and serves no more requests.
     fn stopped(&self, io: &Io, cause: &str) {
         *self.refused.borrow_mut() = Some(cause.to_owned());
         self.stage.set(Stage::Refused);
         self.oracle.borrow_mut().stopped(io.now());
     }
 
-    /// One request from call to verdict; false when the store has stopped.
+    /// Sends one request and checks its outcome. Returns false if the store has stopped.
     async fn request(&self, io: &Io, store: &Rc<S>, generator: &mut Generator) -> bool {
         let (request, id) = {
             let mut oracle = self.oracle.borrow_mut();
@@ -423,7 +423,7 @@ impl<S: Store> Harness<S> {
         };
         self.requests.set(self.requests.get() + 1);
         let (writes, reads) = (request.always_writes(), matches!(request, Request::Range(_)));
-        // Now and then a client goes away before its answer comes.
+        // Occasionally cancel the request before its response arrives.
         let cancels = self.load.cancels && generator.rng().below(12) == 0;
         let outcome = if cancels {
             let timeout = Duration::from_micros(generator.rng().below(2000));
@@ -463,7 +463,7 @@ impl<S: Store> Harness<S> {
             self.check_watch(number, header, |checker, oracle| {
                 checker.created(header, floor, oracle.model())
             });
-            // A client that resumes now and then, reads slowly now and then.
+            // The client occasionally pauses, and reconnects after a random number of messages.
             let messages = generator.rng().between((1, 60));
             let storms = self.storms.get();
             for _ in 0..messages {
@@ -496,7 +496,7 @@ impl<S: Store> Harness<S> {
         }
     }
 
-    /// Where watcher `number` starts or goes on.
+    /// The spec and start revision of watcher `number`, and the highest observed revision.
     fn watch_position(
         &self,
         number: usize,
@@ -511,7 +511,7 @@ impl<S: Store> Harness<S> {
         (checker.spec.clone(), checker.next, oracle.floor())
     }
 
-    /// Judges what watcher `number` was told, and that the store was at `revision`.
+    /// Runs a check on watcher `number`, and records that the watcher observed `revision`.
     fn check_watch(
         &self,
         number: usize,
@@ -529,25 +529,22 @@ impl<S: Store> Harness<S> {
         self.record("watches", verdict);
     }
 
-    /// Has watchers read all that there is at once, or take their time again.
+    /// Disables or enables the watchers' random read pauses.
     pub(super) fn set_reads_promptly(&self, promptly: bool) {
         self.reads_promptly.set(promptly);
     }
 
-    /// The revision that everybody was shown.
     pub(super) fn published_revision(&self) -> i64 {
         self.oracle.borrow().model().revision()
     }
 
-    /// Whether every watcher has heard of all that was shown up to a revision, and of the first
-    /// thing after it.
+    /// Whether every watcher has caught up to `revision`, and to the next revision if it exists.
     pub(super) fn watchers_reached(&self, revision: i64) -> bool {
         let due = self.published_revision().min(revision + 1);
         self.watches.borrow().iter().all(|checker| checker.next.is_some_and(|next| next > due))
     }
 
-    /// In the middle of the load: the store accounts for no more than it has to keep, and keeps no
-    /// watcher that is gone.
+    /// Checks under load that the accounted bytes are bounded and that no watcher has leaked.
     fn check_under_load(&self, store: &S, now: MonoTime) {
         let oracle = self.oracle.borrow();
         if store.revision() == oracle.model().revision() {
@@ -557,7 +554,7 @@ impl<S: Store> Harness<S> {
         self.record("watches", check_watcher_count(store.watchers(), most));
     }
 
-    /// Everybody has been idle for longer than any lease lives: nothing may be owed to anybody.
+    /// The final checks, after the clients have been idle for longer than any lease TTL.
     pub(super) fn check_quiesced(&self) {
         let Some(store) = self.store() else { return };
         let mut oracle = self.oracle.borrow_mut();
@@ -577,7 +574,7 @@ impl<S: Store> Harness<S> {
         store.check();
     }
 
-    /// The life of the keyspace in the last process: nothing is served, all is replayed.
+    /// The keyspace's task in the last process: replays the WAL instead of serving.
     pub(super) async fn audit(self: Rc<Self>, io: Io) {
         let hashes = self.hashes.borrow().clone();
         let verdict = S::audit(&io, &self.setup, &hashes).await;
@@ -585,7 +582,7 @@ impl<S: Store> Harness<S> {
         self.stage.set(Stage::Closed);
     }
 
-    /// The life of the keyspace under its operator's hands: what is damaged is given up.
+    /// The keyspace's task in a process that runs the operator's `recover --accept-loss`.
     pub(super) async fn accept_loss(self: Rc<Self>, io: Io) {
         match S::accept_loss(&io, &self.setup).await {
             Ok(()) => {
@@ -599,13 +596,13 @@ impl<S: Store> Harness<S> {
         }
     }
 
-    /// Events that watchers were given.
+    /// Number of events delivered to watchers.
     pub(super) fn events_count(&self) -> u64 {
         self.watches.borrow().iter().map(|checker| checker.events_count).sum()
     }
 }
 
-/// Takes out the watchers that an event is for.
+/// Removes and returns the watchers that match `event`.
 fn take_woken<'a>(
     idle: &'a mut Vec<WatchSpec>,
     event: &'a Event,
@@ -613,7 +610,7 @@ fn take_woken<'a>(
     idle.extract_if(.., |spec| spec.wants(event))
 }
 
-/// No more watchers are kept than there are clients that hold one.
+/// Fails if the store has more watchers than clients hold.
 fn check_watcher_count(kept: usize, most: usize) -> Verdict {
     if kept > most {
         return Err(format!("{kept} watchers are kept for {most} at most"));
@@ -629,8 +626,7 @@ mod tests {
     use super::super::store::WatchSpec;
     use super::{check_watcher_count, take_woken};
 
-    /// A watcher that never reads was counted as a fault when anything happened, also to keys that
-    /// it does not watch: nothing was left unread then.
+    /// A mute watcher counts as a fault only once a matching event is left unread.
     #[test]
     fn a_mute_watcher_counts_when_there_is_something_to_read() {
         let spec = |key: &'static [u8]| WatchSpec {
@@ -652,7 +648,7 @@ mod tests {
         assert_eq!(idle, [spec(b"b")]);
     }
 
-    /// A hub that keeps watchers whose clients are gone is found.
+    /// A hub that keeps watchers of disconnected clients fails the check.
     #[test]
     fn detects_leaked_watchers() {
         check_watcher_count(4, 4).expect("each has its client");

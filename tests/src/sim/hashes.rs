@@ -1,7 +1,8 @@
-//! `HashKV` over again, from the model's history alone: the judge of the store's own.
+//! An independent implementation of `HashKV` over the model's history, to check the store's.
 //!
-//! Source: etcd `HashKV`; rules 12.5 and 12.6. CRC-32C over "key", then over the records in (main,
-//! sub) order: `main(8, big-endian) _ sub(8)`, a `t` for a deletion, and the key-value's message.
+//! Source: etcd `HashKV`. The hash is a CRC-32C over "key" and then the records in (main, sub)
+//! order. Each record is `main(8, big-endian) _ sub(8)`, a `t` for a tombstone, and the encoded
+//! key-value.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +12,10 @@ use ringbolt_proto::mvccpb::{Event, KeyValue};
 
 use super::model::Model;
 
-/// The polynomial of Castagnoli, reflected.
+/// The Castagnoli polynomial, bit-reflected.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
-/// `STEPS[n]`: what a byte does to a CRC-32C when `n` bytes follow it. Eight bytes go in at once.
+/// Slicing-by-8 tables: `STEPS[n]` is the contribution of a byte that `n` more bytes follow.
 static STEPS: [[u32; 256]; 8] = steps();
 
 const fn steps() -> [[u32; 256]; 8] {
@@ -42,7 +43,7 @@ const fn steps() -> [[u32; 256]; 8] {
     steps
 }
 
-/// A CRC-32C in the making.
+/// A running CRC-32C.
 struct Crc(u32);
 
 impl Crc {
@@ -61,8 +62,9 @@ impl Crc {
     }
 }
 
-/// The hash of everything up to `revision` by a store that is compacted at `compacted`.
-/// `remembered`: taken by the compaction at `revision` itself, which keeps a deletion at it.
+/// The hash of the history up to `revision` in a store that is compacted at `compacted`.
+/// `remembered` selects the hash taken by a compaction at `revision`, which keeps a tombstone at
+/// that revision.
 #[must_use]
 pub fn hash_kv(model: &Model, revision: i64, compacted: i64, remembered: bool) -> u32 {
     let last = |event: &Event, at: i64| {
@@ -74,7 +76,7 @@ pub fn hash_kv(model: &Model, revision: i64, compacted: i64, remembered: bool) -
         || (remembered && model.events(revision).iter().any(|event| deletes(&event)));
     let mut crc = Crc(u32::MAX);
     crc.feed(b"key");
-    // Up to the compacted revision only what was live at it may stay.
+    // At or below the compacted revision, only versions that were live at it can remain.
     let live: BTreeSet<i64> = model.state(compacted).iter().map(|kv| kv.mod_revision).collect();
     let old = live.iter().map(|main| (*main, model.events(*main)));
     let young = model.log(compacted + 1);
@@ -107,12 +109,12 @@ fn feed(crc: &mut Crc, main: i64, sub: u64, event: &Event) {
 mod tests {
     use super::*;
 
-    /// A fresh store has the hash that the contract names.
+    /// A fresh store has the same hash as a fresh etcd.
     #[test]
     fn of_a_fresh_store() {
         assert_eq!(hash_kv(&Model::new(), 1, -1, false), 1_084_519_789);
     }
-    /// The check value of CRC-32C, and no difference between bytes at once and one by one.
+    /// Verifies the CRC-32C check value, and that the sliced and the bytewise paths agree.
     #[test]
     fn eight_bytes_are_eight_times_one() {
         let mut known = Crc(u32::MAX);

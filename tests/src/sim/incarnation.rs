@@ -1,8 +1,9 @@
-//! The lives of a run's process: what happens in each, and how it ends.
+//! Incarnations of the simulated process. An incarnation lasts from one start to the next stop or
+//! crash; this module injects its faults and chooses how it ends.
 //!
-//! Every kind of fault happens only in runs that have it switched on. What a fault allows is said
-//! where it happens: a store may stop when its log fails, refuse when its files rot, and nothing
-//! else.
+//! A fault occurs only in runs that enable it. Each injection site states which reaction is
+//! allowed: a store may stop when its WAL fails and refuse to open when its files are corrupt, but
+//! nothing else.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ use super::recovery::Ending;
 use super::run::{Run, STAGE_TIMEOUT};
 use super::store::Store;
 
-/// How a life ends.
+/// How an incarnation ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Now,
@@ -30,31 +31,31 @@ enum End {
     Misdirect,
 }
 
-/// Bytes that a medium loses at once.
+/// The unit in which a disk loses data.
 const BLOCK_BYTES: u64 = 4096;
-/// How long after a full disk what could not be written is tried again, at most.
+/// Maximum time after ENOSPC ends until the store retries its failed writes.
 const WRITABLE_AFTER: Duration = Duration::from_secs(10);
-/// What follows a misdirected write until the log knows that it should be durable.
+/// Time after a misdirected write until the persisted watermark covers it.
 const WATERMARK_AFTER: Duration = Duration::from_secs(4);
 
-/// A place of a file that was damaged.
+/// A damaged position in a file.
 struct DamagedFile {
     path: PathBuf,
     offset: u64,
-    /// What the file held.
+    /// The file's contents before the damage.
     original: Vec<u8>,
 }
 
 impl fmt::Display for DamagedFile {
-    /// The block, as a refusal names it.
+    /// Formats the block as a corruption error names it.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} @ {:#x}", self.path.display(), self.offset / BLOCK_BYTES * BLOCK_BYTES)
     }
 }
 
 impl<S: Store> Run<S> {
-    /// One life: starts, runs, ends in some way. False when a store rightly refuses a disk that
-    /// nobody can mend: the run is over.
+    /// Runs one incarnation. Returns false if the run is over because a store correctly refused a
+    /// disk that cannot be repaired.
     pub(super) fn run_incarnation(&mut self) -> Result<bool, String> {
         self.drawn = FaultSet::NONE;
         let before = self.world.fault_counts(self.machine);
@@ -100,7 +101,7 @@ impl<S: Store> Run<S> {
                 self.count_if_dead(Fault::CrashAtOperation);
             }
             End::AtWrite => {
-                // Of one block or of several, which can be torn.
+                // Usually pick a write of several blocks, which can be torn.
                 let bytes_min = if self.rng.below(4) == 0 { 1 } else { 8192 };
                 let others = self.rng.below(12);
                 self.world.crash_at_write(self.machine, bytes_min, others, kind);
@@ -128,13 +129,13 @@ impl<S: Store> Run<S> {
     }
 
     fn finish(&mut self, kind: CrashKind) -> Result<bool, String> {
-        // What was closed or has refused has nothing to lose.
+        // A store that has closed or refused has nothing to lose, so its crash does not count.
         let busy = [Stage::Opening, Stage::Serving, Stage::Idle];
         if self.harnesses.iter().any(|harness| busy.contains(&harness.stage.get())) {
             self.coverage.count(if kind == CrashKind::Power { Fault::Power } else { Fault::Kill });
         }
         self.end(kind);
-        // What is in flight may land late; everything else about the disk is well again.
+        // In-flight writes may still land after the crash.
         let late_us = if self.faults.has(Fault::LateWrites) { (0, 1_500_000) } else { (0, 50_000) };
         self.world.disk_faults(self.machine, |disk| *disk = DiskFaults { late_us, ..disk.clone() });
         let pause = Duration::from_millis(self.rng.between((0, 20)));
@@ -142,7 +143,7 @@ impl<S: Store> Run<S> {
         Ok(true)
     }
 
-    /// Whether a fault is on and it is its turn, once in so many times.
+    /// Returns true with probability 1/`once_in` if the fault is enabled, and records it as drawn.
     fn wants(&mut self, fault: Fault, once_in: u64) -> bool {
         let now = self.faults.has(fault) && self.rng.below(once_in) == 0;
         if now {
@@ -151,7 +152,7 @@ impl<S: Store> Run<S> {
         now
     }
 
-    /// Counts a way to die when the process died of it.
+    /// Counts a crash fault if it actually killed the process.
     fn count_if_dead(&mut self, fault: Fault) {
         if !self.world.is_running(self.machine) {
             self.coverage.count(fault);
@@ -186,12 +187,12 @@ impl<S: Store> Run<S> {
         if self.rng.below(5) == 0 { End::Closed } else { End::Now }
     }
 
-    /// From now on to the end of this life a store may have no space.
+    /// Allows `NoSpace` errors for the rest of this incarnation.
     fn set_disk_faulty(&self) {
         self.harnesses.iter().for_each(|harness| harness.set_disk_faulty());
     }
 
-    /// Faults of the disk that last for a life.
+    /// Draws the disk faults that last for the whole incarnation.
     fn draw_disk_faults(&mut self) {
         let slow = self.wants(Fault::Slow, 4);
         if self.faults.has(Fault::LateWrites) {
@@ -208,7 +209,7 @@ impl<S: Store> Run<S> {
         });
     }
 
-    /// Up to three things happen while clients are served.
+    /// Runs up to three rounds of transient faults while clients are served.
     fn disturb(&mut self, span: Duration) -> Result<(), String> {
         for _ in 0..self.rng.below(4) {
             self.run_for(span / 2)?;
@@ -244,7 +245,7 @@ impl<S: Store> Run<S> {
         Ok(())
     }
 
-    /// The disk is full for a while: writes may be refused, and service goes on by itself.
+    /// Fills the disk for a while. Writes may be rejected, and service must then resume by itself.
     fn fill_disk(&mut self, span: Duration) -> Result<(), String> {
         let free_bytes = self.rng.below(600_000);
         let capacity = self.world.used_bytes(self.machine) + free_bytes;
@@ -258,14 +259,15 @@ impl<S: Store> Run<S> {
         self.check_progress()
     }
 
-    /// What disturbed a life is over at times, and the disk is well again: everybody is served on,
-    /// in the same life.
+    /// In some incarnations, ends the transient faults and checks that service resumes without a
+    /// restart.
     fn check_progress_after_faults(&mut self) -> Result<(), String> {
         let transient =
             [Fault::ClockJump, Fault::WallJump, Fault::Drift, Fault::Pause, Fault::ReconnectStorm];
         let is_checked = match self.drawn {
             drawn if drawn.has(Fault::Slow) => self.rng.coin(),
-            // Without a slow disk there is less to see, and it takes the time of many lives.
+            // Check less often without a slow disk: it finds less and costs many incarnations'
+            // time.
             drawn if transient.into_iter().any(|fault| drawn.has(fault)) => self.rng.below(6) == 0,
             _ => false,
         };
@@ -276,7 +278,7 @@ impl<S: Store> Run<S> {
         self.check_progress()
     }
 
-    /// The disk cannot be read now and then: the store may refuse to open, and opens later.
+    /// Makes some reads fail during startup. The store may refuse to open, but must open later.
     fn fail_reads(&mut self, kind: CrashKind) -> Result<bool, String> {
         self.world.disk_faults(self.machine, |disk| disk.read_error_ppm = 100_000);
         self.start();
@@ -285,7 +287,7 @@ impl<S: Store> Run<S> {
         self.finish(kind)
     }
 
-    /// Flushes fail now and then, also those of a recovery: the store may refuse to open or stop.
+    /// Makes some flushes fail, also during recovery. The store may refuse to open, or stop.
     fn fail_flushes(&mut self, kind: CrashKind, span: Duration) -> Result<bool, String> {
         self.set_disk_faulty();
         self.world.disk_faults(self.machine, |disk| disk.sync_error_ppm = 100_000);
@@ -295,8 +297,8 @@ impl<S: Store> Run<S> {
         self.finish(kind)
     }
 
-    /// One bit or one block of one file rots while the store is closed: it must refuse to open, or
-    /// show that nothing is missing. Mended, it must open.
+    /// Corrupts one bit or block of one file while the store is closed. The store must refuse to
+    /// open or have lost nothing. Once the file is restored, it must open.
     fn corrupt_at_rest(&mut self, kind: CrashKind, fault: Fault) -> Result<bool, String> {
         self.close()?;
         self.finish(kind)?;
@@ -327,7 +329,7 @@ impl<S: Store> Run<S> {
         Ok(true)
     }
 
-    /// Damages some place of some file there, if there is any.
+    /// Damages a random position of a random file in `directory`, if there is one.
     fn damage_file(&mut self, directory: &Path, fault: Fault) -> Option<DamagedFile> {
         let names = self.world.list(self.machine, directory);
         if names.is_empty() {
@@ -354,8 +356,9 @@ impl<S: Store> Run<S> {
         Some(DamagedFile { path, offset, original })
     }
 
-    /// A store refused to open for a block that stays unreadable: it names the place, and of a log
-    /// a way out, which must lead on. False where only a copy of the file helps.
+    /// Checks a refusal caused by a permanently unreadable block. The error must name the position
+    /// and, for a WAL, suggest `--accept-loss`, which must then work. Returns false if only
+    /// restoring the file helps.
     fn check_accept_loss(
         &mut self,
         harness: &Rc<Harness<S>>,
@@ -384,7 +387,7 @@ impl<S: Store> Run<S> {
         harness.ended(Ending::Killed, self.world.ended_at(self.machine));
         match outcome {
             (Stage::Closed, _) => {}
-            // What is left of the log follows nothing.
+            // The remaining WAL has no checkpoint or prefix to start from.
             (_, Some(why)) if why.contains("restore this directory from a copy") => {
                 return Ok(false);
             }
@@ -400,8 +403,8 @@ impl<S: Store> Run<S> {
         self.finish(CrashKind::Process)
     }
 
-    /// Some writes land in the wrong place of their file. The store cannot know; when it is opened
-    /// again, it refuses or nothing is missing.
+    /// Misdirects some writes within their file, which the store cannot notice. On reopening, it
+    /// must refuse or have lost nothing.
     fn misdirect(&mut self, kind: CrashKind) -> Result<bool, String> {
         let before = self.world.fault_counts(self.machine).misdirected;
         self.world.disk_faults(self.machine, |disk| disk.misdirect_ppm = 50_000);
@@ -433,8 +436,8 @@ mod tests {
     use super::super::workload::Mix;
     use super::*;
 
-    /// No run had blocks that stay unreadable, only reads that failed now and then: that a log goes
-    /// on from the loss of one was never seen with clients and their judge.
+    /// A WAL with a permanently unreadable block can be repaired by accepting the loss, and the
+    /// store then passes all checkers.
     #[test]
     fn a_latent_sector_error_is_reported_and_its_loss_accepted() {
         let load = Load {

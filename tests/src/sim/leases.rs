@@ -1,72 +1,72 @@
-//! What is certain about each lease: how long it must live, and when it is surely gone.
+//! The lease checker: tracks how long each lease must live and when it must be gone.
 //!
-//! An id may be granted again once its lease is gone, always with the same time to live. A
-//! generation counts the moments from which an answer may be about another lease of the same id:
-//! what was asked in one generation and answered in another proves nothing.
+//! An id may be granted again after its lease is gone, always with the same TTL. A lease's
+//! generation increases whenever the id may start to refer to a different lease. A request that is
+//! sent in one generation and completes in another proves nothing.
 //!
-//! Times are the machine's monotonic clock, which starts over with each boot; a moment of another
-//! boot says nothing about this one, but the opening of the store in this life does: from there
-//! every lease has its full time and one election timeout. Whoever is shown a lease, or its key,
-//! for longer than that and a bound has met one that ends too late.
+//! Times come from the machine's monotonic clock, which restarts at each boot, so times from an
+//! earlier boot are useless. Instead, opening the store gives every lease its full TTL plus one
+//! election timeout. A lease, or a key attached to it, that is visible for longer than that plus
+//! `LATE_MAX` has expired too late.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ringbolt_io::MonoTime;
 
-/// How much later than its time a lease may end while nothing is wrong: ended leases are looked for
-/// twice a second, and what ends one is a write like any other, on a disk that may be slow.
+/// How late a lease may expire without any fault. The store checks for expiry twice a second, and
+/// the revocation is an ordinary write to a possibly slow disk.
 const LATE_MAX: Duration = Duration::from_secs(2);
 
-/// What is known of one lease.
+/// The checker's knowledge of one lease.
 #[derive(Clone, Debug, Default)]
 struct Lease {
     ttl_s: i64,
-    /// A grant was acknowledged, or the store showed it at a restart.
+    /// A grant was acknowledged, or the store listed the lease after a restart.
     certain: bool,
-    /// It was there when this life began.
+    /// The lease existed when this incarnation began.
     recovered: bool,
-    /// Somebody asked to renew it in this life: the extra time of a restart may be gone.
+    /// A renewal was sent in this incarnation, which may have removed the restart's extra time.
     renew_called: bool,
-    /// Requests to revoke it whose end nobody knows: it may go at any time.
+    /// Revocations with an unknown outcome. The lease may disappear at any time.
     revokes_open: u64,
-    /// Requests to grant it whose end nobody knows: it may come at any time.
+    /// Grants with an unknown outcome. The lease may appear at any time.
     grants_open: u64,
-    /// It was revoked while a grant was open: nobody knows which came last.
+    /// The lease was revoked while a grant was in flight, so their order is unknown.
     unclear: bool,
-    /// It is gone, and nobody asked for it since.
+    /// The lease is gone, and no grant was sent since.
     dead: bool,
     generation: u64,
-    /// Grants and renewals that were acknowledged in this boot, in that order: when each returned,
-    /// and the latest call of all so far.
+    /// The grants and renewals acknowledged in this boot, in order. Each holds its return time and
+    /// the latest call time so far.
     renewals: Vec<(MonoTime, MonoTime)>,
-    /// The latest moment at which its time may have begun, when that is known.
+    /// The latest time at which the TTL may have started, if known.
     began: Option<MonoTime>,
-    /// Requests to renew it whose end nobody knows.
+    /// Renewals with an unknown outcome.
     renews_open: u64,
 }
 
 impl Lease {
-    /// Its time may have begun as late as this.
+    /// Records that the TTL may have started as late as `now`.
     fn began_by(&mut self, now: MonoTime) {
         self.began = Some(self.began.unwrap_or(now).max(now));
     }
 
-    /// Called at one moment and acknowledged at another, no earlier than those before.
+    /// Records an acknowledged renewal. Return times must not decrease.
     fn renew(&mut self, called: MonoTime, returned: MonoTime) {
         let (before, latest) = self.renewals.last().copied().unwrap_or_default();
         assert!(returned >= before, "a clock never runs backwards");
         self.renewals.push((returned, latest.max(called)));
     }
 
-    /// The latest call that was acknowledged by `now`.
+    /// The latest call time among the renewals acknowledged by `now`.
     fn renewed(&self, now: MonoTime) -> Option<MonoTime> {
         let count = self.renewals.partition_point(|(returned, _)| *returned <= now);
         self.renewals[..count].last().map(|(_, latest)| *latest)
     }
 }
 
-/// What was certain of a lease when a request about it was made.
+/// The certain facts about a lease at the time a request for it was sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeaseKnowledge {
     generation: u64,
@@ -74,34 +74,34 @@ pub struct LeaseKnowledge {
     dead: bool,
 }
 
-/// Every lease of one keyspace.
+/// Checks the leases of one keyspace.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseChecker {
     leases: BTreeMap<i64, Lease>,
-    /// Those that may be there.
+    /// Leases that may exist.
     alive: BTreeSet<i64>,
     opened: Option<MonoTime>,
     election: Duration,
-    /// Time of this life in which no lease could be ended: the process stood still, a clock jumped,
-    /// or nothing could be written.
+    /// Time in this incarnation during which no lease could expire, because the process was paused,
+    /// the clock jumped or the disk was unwritable.
     stalled: Duration,
 }
 
 impl LeaseChecker {
-    /// What is certain of `id` at `now`.
+    /// Captures the certain facts about lease `id` at `now`.
     #[must_use]
     pub fn known(&self, id: i64, now: MonoTime) -> LeaseKnowledge {
         let generation = self.leases.get(&id).map_or(0, |lease| lease.generation);
         LeaseKnowledge { generation, sure: self.surely_alive(id, now), dead: self.is_dead(id) }
     }
 
-    /// Whether it was there from a call made when `known` was known until `now`.
+    /// Whether the lease certainly existed from the capture of `known` until `now`.
     #[must_use]
     pub fn was_alive(&self, id: i64, known: LeaseKnowledge, now: MonoTime) -> bool {
         known.sure && self.is_same(id, known) && self.surely_alive(id, now)
     }
 
-    /// Whether it was not there from a call made when `known` was known until now.
+    /// Whether the lease was certainly absent from the capture of `known` until now.
     #[must_use]
     pub fn was_dead(&self, id: i64, known: LeaseKnowledge) -> bool {
         known.dead && self.is_same(id, known) && self.is_dead(id)
@@ -111,7 +111,7 @@ impl LeaseChecker {
         self.leases.get(&id).map_or(0, |lease| lease.generation) == known.generation
     }
 
-    /// A grant was asked for: from now on the lease may be there.
+    /// Records that a grant was sent. From now on the lease may exist.
     pub fn grant_called(&mut self, id: i64, ttl_s: i64) {
         let fresh = Lease { ttl_s, dead: true, ..Lease::default() };
         let lease = self.leases.entry(id).or_insert(fresh);
@@ -125,7 +125,7 @@ impl LeaseChecker {
         self.alive.insert(id);
     }
 
-    /// A grant was acknowledged.
+    /// Records that a grant sent at `called` was acknowledged.
     pub fn granted(&mut self, id: i64, called: MonoTime, now: MonoTime) {
         let lease = self.leases.entry(id).or_default();
         lease.grants_open = lease.grants_open.saturating_sub(1);
@@ -137,21 +137,21 @@ impl LeaseChecker {
         self.alive.insert(id);
     }
 
-    /// Whether the grant that was made when `known` was known is the only one since.
+    /// Whether the grant sent when `known` was captured is the only grant since.
     #[must_use]
     pub fn is_only_grant(&self, id: i64, known: LeaseKnowledge) -> bool {
         let alone = self.leases.get(&id).is_some_and(|lease| lease.grants_open == 1);
         alone && self.is_same(id, known)
     }
 
-    /// A grant was refused.
+    /// Records that a grant was rejected.
     pub fn grant_refused(&mut self, id: i64) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.grants_open = lease.grants_open.saturating_sub(1);
         }
     }
 
-    /// Somebody asks to renew it.
+    /// Records that a renewal was sent.
     pub fn renew_called(&mut self, id: i64) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.renew_called = true;
@@ -159,7 +159,7 @@ impl LeaseChecker {
         }
     }
 
-    /// A request to renew it is over; it did something no later than `now`, if anything.
+    /// Records that a renewal completed. If it succeeded, `now` bounds the time of its effect.
     pub fn renew_finished(&mut self, id: i64, now: Option<MonoTime>) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.renews_open = lease.renews_open.saturating_sub(1);
@@ -169,15 +169,15 @@ impl LeaseChecker {
         }
     }
 
-    /// No lease could be ended for so long.
+    /// Records that no lease could expire for `span`.
     pub fn stalled(&mut self, span: Duration) {
         self.stalled += span;
     }
 
-    /// Somebody who asked at `called` was shown that it is there.
+    /// Checks a request, sent at `called`, whose response showed that the lease exists.
     ///
     /// # Errors
-    /// When its time had been over for longer than it may take to end it.
+    /// The lease should have expired before the request was sent.
     pub fn check_seen(&self, id: i64, called: MonoTime) -> Result<(), String> {
         let Some(lease) = self.leases.get(&id) else { return Ok(()) };
         let Some(began) = lease.began.filter(|_| lease.grants_open + lease.renews_open == 0) else {
@@ -195,7 +195,7 @@ impl LeaseChecker {
         Ok(())
     }
 
-    /// The store that was opened serves: from here on at the latest every lease has its full time.
+    /// Records that the reopened store serves. Every recovered lease's TTL has restarted by `now`.
     pub fn serving_started(&mut self, now: MonoTime) {
         self.stalled = Duration::ZERO;
         self.leases
@@ -204,10 +204,11 @@ impl LeaseChecker {
             .for_each(|lease| lease.began_by(now));
     }
 
-    /// A renewal that was asked for at `called` was answered with `ttl_s` seconds.
+    /// Checks a renewal that was sent at `called` and returned `ttl_s`, which is 0 for a missing
+    /// lease.
     ///
     /// # Errors
-    /// What cannot be.
+    /// The response contradicts the lease's known state.
     pub fn renewed(
         &mut self,
         id: i64,
@@ -238,10 +239,10 @@ impl LeaseChecker {
         Ok(())
     }
 
-    /// What is left of it was told: `left_s` of `granted_s`.
+    /// Checks a `LeaseTimeToLive` response: `left_s` seconds remain of `granted_s`.
     ///
     /// # Errors
-    /// What cannot be.
+    /// The response contradicts the lease's known state.
     pub fn check_time_to_live(
         &self,
         id: i64,
@@ -268,41 +269,41 @@ impl LeaseChecker {
         Ok(())
     }
 
-    /// Somebody asks to revoke it.
+    /// Records that a revocation was sent.
     pub fn revoke_called(&mut self, id: i64) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.revokes_open += 1;
         }
     }
 
-    /// A revocation was refused.
+    /// Records that a revocation was rejected.
     pub fn revoke_refused(&mut self, id: i64) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.revokes_open = lease.revokes_open.saturating_sub(1);
         }
     }
 
-    /// It was revoked by a request that was made when `known` was known.
+    /// Records that a revocation, sent when `known` was captured, was acknowledged.
     pub fn revoked(&mut self, id: i64, known: LeaseKnowledge) {
         let same = self.is_same(id, known);
         let Some(lease) = self.leases.get_mut(&id) else { return };
         lease.revokes_open = lease.revokes_open.saturating_sub(1);
         lease.certain = false;
         lease.unclear |= lease.grants_open > 0;
-        // Granted again meanwhile, or about to be: nobody knows which one it was.
+        // If the id was granted again, or a grant is in flight, a newer lease may still exist.
         if same && lease.grants_open == 0 {
             lease.dead = true;
             self.alive.remove(&id);
         }
     }
 
-    /// Whether it is gone for good.
+    /// Whether the lease is certainly absent.
     #[must_use]
     pub fn is_dead(&self, id: i64) -> bool {
         self.leases.get(&id).is_none_or(|lease| lease.dead)
     }
 
-    /// Whether it must be there at `now` and must have been since its last renewal.
+    /// Whether the lease must have existed from its last renewal until `now`.
     #[must_use]
     pub fn surely_alive(&self, id: i64, now: MonoTime) -> bool {
         let Some(lease) = self.leases.get(&id) else { return false };
@@ -310,7 +311,7 @@ impl LeaseChecker {
         lease.certain && !revoked && now < self.guaranteed(lease, now)
     }
 
-    /// Until when it must live, as far as was acknowledged before `now`.
+    /// The earliest allowed expiry, given the requests acknowledged by `now`.
     fn guaranteed(&self, lease: &Lease, now: MonoTime) -> MonoTime {
         let ttl = Duration::from_secs(u64::try_from(lease.ttl_s).unwrap_or(0));
         let renewed = lease.renewed(now).map(|called| called + ttl).unwrap_or_default();
@@ -319,10 +320,10 @@ impl LeaseChecker {
         renewed.max(opened.map(|until| until + extra).unwrap_or_default())
     }
 
-    /// It ended by itself, seen at `now`.
+    /// Checks an expiry that was observed at `now`.
     ///
     /// # Errors
-    /// When that was too early.
+    /// The lease expired too early or was never granted.
     pub fn expired(&self, id: i64, now: MonoTime) -> Result<(), String> {
         let Some(lease) = self.leases.get(&id) else {
             return Err(format!("lease {id} ended and never began"));
@@ -335,11 +336,11 @@ impl LeaseChecker {
         Ok(())
     }
 
-    /// The store, asked to open at `now`, shows these leases. `lossless`: nothing acknowledged may
-    /// be missing.
+    /// Checks the leases of a store that began to open at `now`. With `lossless`, no acknowledged
+    /// change may be missing.
     ///
     /// # Errors
-    /// A lease that is missing, back from the dead, or changed.
+    /// A lease is missing, was resurrected or has a different TTL.
     pub fn recovered(
         &mut self,
         shown: &[(i64, i64)],
@@ -361,7 +362,7 @@ impl LeaseChecker {
         }
         for (id, lease) in &mut self.leases {
             let there = shown.contains_key(id);
-            // Without a renewal after its end nobody knows whether it ended before the crash.
+            // `crashed` leaves a renewal only for leases that cannot have expired before the crash.
             let sure = lease.certain && lease.revokes_open == 0 && !lease.dead;
             if lossless && sure && !there && !lease.renewals.is_empty() {
                 return Err(format!("lease {id} is lost"));
@@ -370,7 +371,7 @@ impl LeaseChecker {
                 true => self.alive.insert(*id),
                 false => self.alive.remove(id),
             };
-            // Whoever asked for something died with the process.
+            // All pending requests died with the process.
             let generation = lease.generation + 1;
             let (certain, carried, dead) = (there, there, !there);
             let ttl_s = lease.ttl_s;
@@ -382,7 +383,7 @@ impl LeaseChecker {
         Ok(())
     }
 
-    /// What may have ended by itself before a crash at `now` is not missed after it.
+    /// Records a crash at `now`. Leases that may already have expired need not survive it.
     pub fn crashed(&mut self, now: MonoTime) {
         let ids: Vec<i64> = self.leases.keys().copied().collect();
         for id in ids {
@@ -395,7 +396,7 @@ impl LeaseChecker {
         }
     }
 
-    /// Ids of the leases that may be there.
+    /// Ids of the leases that may exist.
     pub fn maybe_alive(&self) -> impl Iterator<Item = i64> {
         self.alive.iter().copied()
     }
@@ -407,7 +408,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Lease 7 of 5 s, granted by second 1.
+    /// Lease 7 with a TTL of 5 s, acknowledged at second 1.
     fn checker() -> LeaseChecker {
         let mut checker = LeaseChecker::default();
         checker.grant_called(7, 5);
@@ -415,7 +416,7 @@ mod tests {
         checker
     }
 
-    /// A lease that is shown after its time and the bound is late; within them it is not.
+    /// A lease may be visible until its TTL plus `LATE_MAX`, and no longer.
     #[test]
     fn a_lease_seen_after_its_bound() {
         let end = MonoTime(0) + 6 * SECOND + LATE_MAX;
@@ -427,7 +428,7 @@ mod tests {
         checker.check_seen(7, end + SECOND).expect("for a second nothing could end it");
     }
 
-    /// A renewal moves the bound; one that nobody has an answer to may move it at any time.
+    /// A renewal extends the bound. While a renewal is pending there is no bound.
     #[test]
     fn a_renewed_lease_seen_after_its_bound() {
         let (mut checker, at) = (checker(), MonoTime(0) + 4 * SECOND);
@@ -438,7 +439,7 @@ mod tests {
         checker.check_seen(7, at + 6 * SECOND + LATE_MAX).expect_err("too late");
     }
 
-    /// A restart gives a lease its full time and one election timeout again, and no more.
+    /// A restart gives a lease its full TTL plus one election timeout, and no more.
     #[test]
     fn a_recovered_lease_seen_after_its_bound() {
         let (mut checker, at) = (checker(), MonoTime(0) + SECOND);

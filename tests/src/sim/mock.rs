@@ -1,8 +1,9 @@
-//! Plain stores over the model: one that is right, and many that are wrong in one way each, to show
-//! that the checkers can fail.
+//! Mock stores built on the model: a correct one, and many with one defect each, to prove that the
+//! checkers can fail.
 //!
-//! What survives a crash lies in a vault of the thread, outside of every process. A plain store in
-//! `Mode::NoFsync` copies itself there now and then and notices by the boot id that power was lost.
+//! Data that survives a crash is kept in a thread-local map, outside any simulated process. In
+//! `Mode::NoFsync` a mock copies its state there periodically and detects power loss by the boot
+//! id.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -27,7 +28,7 @@ use super::recovery::Stored;
 use super::request::{Failure, Outcome, Request, Response, header};
 use super::store::{Message, Mode, Setup, Store, WatchSpec};
 
-/// In which way a plain store is wrong.
+/// The defect of a mock store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "each name says it")]
 pub enum Defect {
@@ -58,7 +59,7 @@ pub enum Defect {
     WatchLosesInStorm,
 }
 
-/// Every way to be wrong, by the number of its store.
+/// Every defect, indexed by the const parameter of [`MockStore`].
 pub const DEFECTS: [Defect; 25] = [
     Defect::Nothing,
     Defect::LosesAcknowledged,
@@ -87,9 +88,9 @@ pub const DEFECTS: [Defect; 25] = [
     Defect::WatchLosesInStorm,
 ];
 
-/// A clock that goes on so far at once has jumped.
+/// A larger step of the clock between two ticks counts as a jump.
 const JUMP_MIN: Duration = Duration::from_millis(500);
-/// More watchers at once than a keyspace has without a storm.
+/// A keyspace has this many watchers only during a reconnect storm.
 const STORM_WATCHERS_MIN: usize = 20;
 
 #[derive(Clone)]
@@ -102,7 +103,7 @@ struct Contents {
     clean: bool,
 }
 
-/// What the page cache has, and what the medium has of it in `Mode::NoFsync`.
+/// The contents of the page cache and, for `Mode::NoFsync`, the contents last flushed.
 #[derive(Clone)]
 struct Persisted {
     cached: Rc<RefCell<Contents>>,
@@ -113,12 +114,12 @@ thread_local! {
     static VAULT: RefCell<BTreeMap<PathBuf, Persisted>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// Empties the vault: a new world begins.
+/// Discards all persisted data. Call it before each new run.
 pub fn clear_persisted() {
     VAULT.with_borrow_mut(BTreeMap::clear);
 }
 
-/// The plain store that is wrong in way number `WRONG` of [`DEFECTS`].
+/// A mock store with the defect at index `DEFECT` of [`DEFECTS`].
 pub struct MockStore<const WRONG: usize> {
     io: Io,
     setup: Setup,
@@ -127,11 +128,11 @@ pub struct MockStore<const WRONG: usize> {
     hooks: RefCell<Vec<Rc<dyn Fn()>>>,
     notifiers: RefCell<Vec<Rc<Notify>>>,
     count: Cell<u64>,
-    /// The clock has jumped in this life.
+    /// The clock has jumped in this incarnation.
     jumped: Cell<bool>,
 }
 
-/// A watcher of a plain store.
+/// A watcher of a [`MockStore`].
 pub struct MockWatch<const WRONG: usize> {
     store: Rc<MockStore<WRONG>>,
     spec: WatchSpec,
@@ -161,20 +162,20 @@ impl<const WRONG: usize> MockStore<WRONG> {
         DEFECTS[WRONG] == defect
     }
 
-    /// True every few times: a wrong store is mostly right.
+    /// True on every seventh call, so that a defect shows only occasionally.
     fn now_and_then(&self) -> bool {
         self.count.set(self.count.get() + 1);
         self.count.get().is_multiple_of(7)
     }
 
-    /// The medium gets what the page cache has.
+    /// Makes the cached contents durable.
     fn flush(&self) {
         let stable = Some(self.contents.borrow().clone());
         let kept = Persisted { cached: self.contents.clone(), stable };
         VAULT.with_borrow_mut(|vault| vault.insert(self.setup.directory.clone(), kept));
     }
 
-    /// Shows a change.
+    /// Runs the publish hooks and wakes all watchers.
     fn publish(&self) {
         let hooks = self.hooks.borrow().clone();
         hooks.iter().for_each(|hook| hook());
@@ -340,7 +341,7 @@ impl<const WRONG: usize> MockStore<WRONG> {
         }
     }
 
-    /// What this process finds: the contents to go on with.
+    /// Recovers the contents with which this incarnation starts.
     fn recover(
         setup: &Setup,
         boot: &[u8],
@@ -593,7 +594,7 @@ impl<const WRONG: usize> MockWatch<WRONG> {
     }
 }
 
-/// Whether the watcher that hears a bell is there still.
+/// Whether the watcher that owns `notify` still exists.
 fn has_watcher(notify: &Rc<Notify>) -> bool {
     Rc::strong_count(notify) > 1
 }

@@ -1,31 +1,31 @@
-//! Simulation of whole stores: seeded clients, crashes at any moment, and judges of what the store
-//! promises.
+//! Deterministic simulation of whole stores: seeded clients, crashes at any moment, and checkers
+//! for the store's guarantees.
 //!
 //! ```text
-//! World ── machine ── process ── Site (keyspace): store, clients, watchers
-//!                                  │ calls, answers, publications, recoveries
+//! World ── machine ── process ── Harness (keyspace): store, clients, watchers
+//!                                  │ requests, responses, publications, recoveries
 //!                                  ▼
-//!                                Oracle ── Model, LeaseBook, WatchLog: the verdict
+//!                                Oracle ── Model, LeaseChecker, WatchChecker: the verdict
 //! ```
 //!
-//! What is judged:
-//! - linearizability by revision witness: [`oracle`],
-//! - durability of each mode over kill -9 and loss of power, revisions that never go back, fences
-//!   where history may be shorter: [`recovery`],
-//! - watchers: [`watches`],
-//! - leases: never ended early, never shown later than their end and a bound, never for ever, never
-//!   back from the dead: [`leases`],
-//! - accounted bytes: under load and idle, no more than what has to be kept ([`oracle`]); what the
-//!   heap holds beside them is measured by `engine/tests/heap.rs`,
-//! - no watcher of a hub whose client is gone: [`site`],
-//! - the rolling hash of the state: over every restart that loses nothing, and at the end at every
-//!   index of the log that is replayed: [`audit`],
-//! - no block of a log segment is written over: [`blocks`],
-//! - progress once faults are over, of requests and of every watcher, in the same life and after a
-//!   restart: [`run`].
+//! A *run* is the simulation of one seed. An *incarnation* is the process from one start to the
+//! next stop or crash. The checkers verify:
+//! - linearizability, with revisions as the witness: [`oracle`],
+//! - the durability of each mode across kill -9 and power loss, that revisions never decrease, and
+//!   that a revision fence follows any possible loss of history: [`recovery`],
+//! - the watch guarantees: [`watches`],
+//! - that leases expire neither early nor late, and are never resurrected: [`leases`],
+//! - that accounted bytes, under load and idle, do not exceed the data that must be kept
+//!   ([`oracle`]); `engine/tests/heap.rs` measures the heap beyond them,
+//! - that the hub drops a watcher whose client is gone: [`harness`],
+//! - the state's rolling hash, across every lossless restart and at every index of a final WAL
+//!   replay: `audit`,
+//! - that no block of a WAL segment is overwritten: `blocks`,
+//! - that requests and watchers make progress once faults end, both within an incarnation and after
+//!   a restart: [`run`].
 //!
-//! Two ways to run: [`run`] crashes at random moments and faults at random operations; [`points`]
-//! enumerates a crash at every single operation of a short life.
+//! There are two drivers. [`run`] injects crashes and faults at random; [`crash_points`] crashes at
+//! every single operation of a short incarnation.
 
 mod audit;
 mod blocks;

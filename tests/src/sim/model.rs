@@ -1,8 +1,7 @@
-//! What the store must look like: every version of every key, by revision, and what a request does
-//! to the state at one revision.
+//! The reference model of a store: every version of every key, by revision.
 //!
-//! It shares no code with the engine. It forgets nothing: compaction is a matter of what a reader
-//! may ask, not of what the model knows.
+//! The model shares no code with the engine. It keeps all history, and compaction only limits which
+//! revisions a client may read.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -16,14 +15,14 @@ use ringbolt_proto::mvccpb::{Event, KeyValue};
 /// Every version of every key of one keyspace.
 #[derive(Clone, Debug, Default)]
 pub struct Model {
-    /// Versions of each key, oldest first; `None` is a deletion.
+    /// Versions of each key, oldest first; `None` is a tombstone.
     keys: BTreeMap<Bytes, Vec<(i64, Option<KeyValue>)>>,
     /// Events by main revision.
     log: BTreeMap<i64, Vec<Event>>,
     revision: i64,
 }
 
-/// Whether `key` lies in a range as requests write it.
+/// Whether `key` lies in a range given in etcd's `key` and `range_end` convention.
 #[must_use]
 pub fn contains(start: &[u8], range_end: &[u8], key: &[u8]) -> bool {
     match range_end {
@@ -40,16 +39,16 @@ impl Model {
         Model { revision: 1, ..Model::default() }
     }
 
-    /// The last revision.
+    /// The current revision.
     #[must_use]
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// Adds the events of the next revision, after checking that they fit what was there before.
+    /// Appends the events of the next revision, after checking them against the previous state.
     ///
     /// # Errors
-    /// What does not fit.
+    /// The revision is not the next one, has no events, or has an inconsistent event.
     pub fn push(&mut self, revision: i64, events: Vec<Event>) -> Result<(), String> {
         if revision != self.revision + 1 {
             return Err(format!("revision {revision} follows {}", self.revision));
@@ -90,7 +89,7 @@ impl Model {
         Err(format!("event {event:?} at revision {revision} does not follow {before:?}"))
     }
 
-    /// Goes back to an earlier revision: what came after never happened.
+    /// Rolls back to an earlier revision, discarding all later ones.
     pub fn truncate(&mut self, revision: i64) {
         assert!(revision <= self.revision, "{revision} is ahead of {}", self.revision);
         self.log.split_off(&(revision + 1));
@@ -101,13 +100,13 @@ impl Model {
         self.revision = revision;
     }
 
-    /// The revision jumps ahead without any change.
+    /// Advances the revision without any events, as a revision fence does.
     pub fn jump(&mut self, revision: i64) {
         assert!(revision >= self.revision, "a fence to {revision} behind {}", self.revision);
         self.revision = revision;
     }
 
-    /// A key at a revision.
+    /// The version of `key` at revision `at`, if the key exists then.
     #[must_use]
     pub fn get(&self, key: &[u8], at: i64) -> Option<&KeyValue> {
         version_at(self.keys.get(key)?, at)
@@ -128,24 +127,24 @@ impl Model {
         live.filter(|kv| kv.lease == lease).cloned().collect()
     }
 
-    /// The whole state at a revision.
+    /// All live keys at a revision, in key order.
     #[must_use]
     pub fn state(&self, at: i64) -> Vec<KeyValue> {
         self.range(&[0], &[0], at)
     }
 
-    /// The events of a revision.
+    /// The events of a revision; empty if it has none.
     #[must_use]
     pub fn events(&self, revision: i64) -> &[Event] {
         self.log.get(&revision).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Revisions from `from` on that hold events.
+    /// The revisions from `from` on, with their events.
     pub fn log(&self, from: i64) -> impl Iterator<Item = (i64, &[Event])> {
         self.log.range(from..).map(|(revision, events)| (*revision, events.as_slice()))
     }
 
-    /// The answer to a range request by a store that stands at revision `at`.
+    /// The response to a range request when the store is at revision `at`.
     #[must_use]
     pub fn range_response(&self, request: &RangeRequest, at: i64) -> RangeResponse {
         let read_at = if request.revision > 0 { request.revision } else { at };
@@ -159,7 +158,7 @@ fn version_at(versions: &[(i64, Option<KeyValue>)], at: i64) -> Option<&KeyValue
     versions[..count].last()?.1.as_ref()
 }
 
-/// Cuts, sorts and strips the keys of a range as the request wants them.
+/// Applies the request's filters, sort order, limit and `keys_only` to the keys of a range.
 pub(super) fn page(kvs: Vec<KeyValue>, request: &RangeRequest, header: i64) -> RangeResponse {
     let count = i64::try_from(kvs.len()).expect("few keys");
     let header = Some(ResponseHeader { revision: header, ..ResponseHeader::default() });
@@ -190,7 +189,8 @@ pub(super) fn page(kvs: Vec<KeyValue>, request: &RangeRequest, header: i64) -> R
     RangeResponse { header, kvs, more, count }
 }
 
-/// What a keys-only read shows. The lease is left out of comparisons: releases differ in it.
+/// Reduces a key-value for a keys-only read. The lease is cleared too, because etcd releases differ
+/// in whether they return it.
 pub(super) fn strip(kv: &mut KeyValue) {
     kv.value = Bytes::new();
     kv.lease = 0;

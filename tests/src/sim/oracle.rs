@@ -1,11 +1,12 @@
-//! The judge of one keyspace: it hears every call, answer, publication and recovery, and says what
-//! cannot be.
+//! The oracle of one keyspace. It observes every request, response, publication and recovery, and
+//! reports any history that a correct store could not produce.
 //!
-//! The witness is the revision. Every change that happened has exactly one revision; what a
-//! revision holds is taken from what the store publishes, checked against the state before it, and
-//! must be explained by exactly one request (or the end of a lease). An answer must be what its
-//! request gives at the revision in its header, and that revision must lie between what was known
-//! when the request was made and what is known when it is answered. That is strict serializability.
+//! Revisions serve as the linearization witness. Every change has exactly one revision. The oracle
+//! takes each revision's events from the store's publications, checks them against the previous
+//! state, and requires exactly one request or lease expiry to explain them. A response must equal
+//! the model's result at the revision in its header. That revision must lie between the highest one
+//! observed before the request and the store's revision at the response. Together this is strict
+//! serializability.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,45 +26,45 @@ use super::recovery::Fence;
 use super::request::{Failure, Outcome, Request, Response};
 use super::store::Mode;
 
-/// A request that is no larger than this is never too large. The limit itself counts the encoding
-/// of the store.
+/// A request up to this size must never be rejected as too large. It is below the configured limit,
+/// which applies to the store's own encoding.
 const REQUEST_BYTES_ALWAYS_ACCEPTED: usize = 55 * 1024;
 
-/// What a version or a lease costs at most beside its bytes.
+/// Upper bound on the accounted overhead of a version or a lease.
 const RECORD_OVERHEAD_BYTES_MAX: u64 = 512;
 
-/// How long a store may take to forget what was compacted: a checkpoint that is being written, on a
-/// disk that may be slow, holds it.
+/// How long a store may take to free compacted history. A checkpoint in progress on a slow disk can
+/// pin it.
 pub(super) const RECLAIM_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// A verdict: what cannot be.
+/// The result of a check. The error describes the violation.
 pub type Verdict = Result<(), String>;
 
-/// A request somebody made.
+/// A request, with the oracle's knowledge at the time it was sent.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) request: Request,
-    /// The revision that had been shown to somebody when it was made.
+    /// The highest revision that any client had observed.
     floor: i64,
     compacted_floor: i64,
     at: MonoTime,
     lease: LeaseKnowledge,
-    /// A grant of a lease that nobody can have.
+    /// For a grant: the lease id was certainly unused.
     fresh: bool,
 }
 
-/// What the store says of itself at one moment.
+/// The revisions that the store reports at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct Status {
-    /// Its revision.
+    /// The current revision.
     pub revision: i64,
-    /// Its compacted revision.
+    /// The compacted revision, or -1 before the first compaction.
     pub compacted: i64,
     /// The machine's monotonic clock.
     pub now: MonoTime,
 }
 
-/// The judge of one keyspace.
+/// Checks the history of one keyspace against the model.
 pub struct Oracle {
     pub(super) mode: Mode,
     pub(super) flush_bound: Duration,
@@ -72,34 +73,34 @@ pub struct Oracle {
     pub(super) leases: LeaseChecker,
     next_call: u64,
     pending: BTreeMap<u64, Call>,
-    /// Calls whose end nobody knows: they may still happen in this life.
+    /// Calls with an unknown outcome. They may still take effect in this incarnation.
     pub(super) unknown: BTreeMap<u64, Call>,
-    /// Revisions nobody has claimed yet, with the moment they were published.
+    /// Revisions that no response has claimed yet, with their publication times.
     pub(super) unclaimed: BTreeMap<i64, MonoTime>,
-    /// Revisions whose owner may be another one than who claimed them.
+    /// Claimed revisions that may really belong to another request.
     shared: BTreeSet<i64>,
-    /// When revisions of this life were published: what a flush must have covered.
+    /// Publication times in this incarnation, which bound the revisions that must be flushed.
     pub(super) published: Vec<(MonoTime, i64)>,
     pub(super) floor: i64,
     pub(super) compacted_floor: i64,
     pub(super) compactions: BTreeSet<i64>,
-    /// When compactions of this life were acknowledged: a store may take its time to forget.
+    /// When each compaction of this incarnation was acknowledged. Freeing memory may lag behind.
     pub(super) compaction_times: Vec<(MonoTime, i64)>,
-    /// It has served before.
+    /// The store has served at least once.
     pub(super) opened: bool,
-    /// The highest revision of the life before: nothing may be below it.
+    /// The highest revision of earlier incarnations. A fence must exceed it.
     pub(super) highest: i64,
     pub(super) fence: Fence,
-    /// In this life the disk was full, slow or failing: its store may have had no space.
+    /// The disk was full, slow or failing in this incarnation, which excuses `NoSpace` errors.
     pub(super) is_disk_faulty: bool,
-    /// When the store stopped in this life.
+    /// When the store stopped itself in this incarnation.
     pub(super) stopped: Option<MonoTime>,
     checks: u64,
 }
 
 impl Oracle {
-    /// A judge of a store in `mode`. `flush_bound` is how old what a power loss takes may be at
-    /// most, `election` the election timeout.
+    /// Creates an oracle for a store in `mode`. `flush_bound` is the maximum age of a write that
+    /// power loss may drop, and `election` is the election timeout.
     #[must_use]
     pub fn new(mode: Mode, flush_bound: Duration, election: Duration) -> Oracle {
         Oracle {
@@ -127,23 +128,22 @@ impl Oracle {
         }
     }
 
-    /// How many answers were judged.
+    /// The number of responses checked.
     #[must_use]
     pub fn checks(&self) -> u64 {
         self.checks
     }
 
-    /// The highest revision somebody was shown.
+    /// The highest revision that any client has observed.
     #[must_use]
     pub fn floor(&self) -> i64 {
         self.floor
     }
 
-    /// Judges what a store takes under load at `now`: it may still hold what was compacted just
-    /// before.
+    /// Checks the accounted bytes under load. Recently compacted history may still be held.
     ///
     /// # Errors
-    /// When it takes more.
+    /// The store accounts for more than the bound.
     pub fn check_bytes(&self, bytes: u64, now: MonoTime) -> Verdict {
         let old = self
             .compaction_times
@@ -152,10 +152,10 @@ impl Oracle {
         self.check_bytes_since(bytes, old.map_or(-1, |(_, compacted)| *compacted))
     }
 
-    /// Judges what an idle store takes.
+    /// Checks the accounted bytes of an idle store.
     ///
     /// # Errors
-    /// When it takes more than what it has to keep.
+    /// The store accounts for more than the data that it must keep.
     pub fn check_bytes_idle(&self, bytes: u64) -> Verdict {
         self.check_bytes_since(bytes, self.compacted_floor)
     }
@@ -168,51 +168,51 @@ impl Oracle {
         Ok(())
     }
 
-    /// Bytes a store may take at most for what it has to keep: history since a compaction, live
-    /// keys, leases, and what each costs beside its bytes.
+    /// Upper bound on the accounted bytes: the history since `compacted`, the live keys and the
+    /// leases, each with its overhead.
     fn bytes_bound(&self, compacted: i64) -> u64 {
         let cost =
             |kv: &KeyValue| (kv.key.len() + kv.value.len()) as u64 + RECORD_OVERHEAD_BYTES_MAX;
         let history = self.model.log(compacted).flat_map(|(_, events)| events);
         let history: u64 = history.filter_map(|event| event.kv.as_ref()).map(cost).sum();
-        // A read at the compacted revision itself is answered, too.
+        // The state at the compacted revision is still readable, so it counts too.
         let live = |at: i64| self.model.state(at).iter().map(cost).sum::<u64>();
         let live = live(compacted) + live(self.model.revision());
         let leases = self.leases.maybe_alive().count() as u64 * RECORD_OVERHEAD_BYTES_MAX;
         history + live + leases + 64 * RECORD_OVERHEAD_BYTES_MAX
     }
 
-    /// Somebody was told that the store is at `revision`: no later request is answered from before.
+    /// Records that a client observed `revision`. Later requests must not see an older one.
     pub fn observe_revision(&mut self, revision: i64) {
         self.floor = self.floor.max(revision);
     }
 
-    /// The highest compacted revision somebody was shown.
+    /// The highest compacted revision that any client has observed.
     #[must_use]
     pub fn compacted(&self) -> i64 {
         self.compacted_floor
     }
 
-    /// The compacted revision as the store says it, where somebody asked for it: only that excuses
-    /// what is missing.
+    /// The `reported` compacted revision if a client requested it, or else the last acknowledged
+    /// one. Only a requested compaction excuses missing history.
     #[must_use]
     pub fn requested_compaction(&self, reported: i64) -> i64 {
         if self.compactions.contains(&reported) { reported } else { self.compacted_floor }
     }
 
-    /// What is known of the state.
+    /// The model, up to the last published revision.
     #[must_use]
     pub fn model(&self) -> &Model {
         &self.model
     }
 
-    /// Leases that may be there.
+    /// Ids of the leases that may exist.
     #[must_use]
     pub fn lease_ids(&self) -> Vec<i64> {
         self.leases.maybe_alive().collect()
     }
 
-    /// A client makes a request.
+    /// Records that a client sent a request. Returns the id to pass to [`Oracle::returned`].
     pub fn call(&mut self, request: &Request, now: MonoTime) -> u64 {
         let lease = lease_of(request);
         let fresh = lease.is_none_or(|id| self.leases.is_dead(id));
@@ -238,10 +238,10 @@ impl Oracle {
         self.next_call
     }
 
-    /// The store made its state visible: `events` are the revisions above what was known.
+    /// Records a publication. `events` holds the revisions that the model does not have yet.
     ///
     /// # Errors
-    /// What cannot be.
+    /// The events or the compacted revision are inconsistent with the model.
     pub fn published(&mut self, status: &Status, events: Vec<(i64, Vec<Event>)>) -> Verdict {
         for (revision, events) in events {
             self.model.push(revision, events)?;
@@ -266,10 +266,10 @@ impl Oracle {
         Ok(())
     }
 
-    /// A client is told how its request ended.
+    /// Checks the outcome that a client received for the call `id`.
     ///
     /// # Errors
-    /// What cannot be.
+    /// A correct store could not have produced this outcome.
     pub fn returned(&mut self, id: u64, outcome: &Outcome, status: &Status) -> Verdict {
         let call = self.pending.remove(&id).expect("a call returns once");
         self.checks += 1;
@@ -309,8 +309,8 @@ impl Oracle {
             Some(effect) if same_response(request, &effect.response, response) => {
                 self.claim(revision)?;
                 if matches!(request, Request::Revoke(_)) {
-                    // Its answer does not tell whether the lease had keys still: another client may
-                    // have deleted the last one at this revision, and hear of it later.
+                    // The response does not show whether the lease still had keys. Another client
+                    // may have deleted the last key at this revision and get its response later.
                     self.shared.insert(revision);
                 }
                 true
@@ -331,7 +331,7 @@ impl Oracle {
         self.check_side_effects(call, response, status)
     }
 
-    /// Keys that a read of the present shows: their leases must not have ended long ago.
+    /// Checks that the keys in a current read do not belong to leases that should have expired.
     fn check_leased_keys(&self, call: &Call, response: &Response) -> Verdict {
         match (&call.request, response) {
             (Request::Range(requested), Response::Range(shown)) if requested.revision == 0 => {
@@ -342,7 +342,7 @@ impl Oracle {
         }
     }
 
-    /// What the request gives when it made this revision; `None` when it cannot have.
+    /// The request's effect if it created `revision`; `None` if it cannot have.
     fn change_at(&self, call: &Call, revision: i64) -> Option<Effect> {
         if revision <= call.floor || matches!(call.request, Request::Range(_)) {
             return None;
@@ -361,7 +361,7 @@ impl Oracle {
         }
     }
 
-    /// Leases and compactions: what an answer says beyond the keys.
+    /// Checks and records the implications of a response for leases and compaction.
     fn check_side_effects(&mut self, call: &Call, response: &Response, status: &Status) -> Verdict {
         match (&call.request, response) {
             (Request::Grant(request), _) => {
@@ -421,7 +421,7 @@ impl Oracle {
                 request.encoded_len() > REQUEST_BYTES_ALWAYS_ACCEPTED
             }
             (Reason::NoSpace, Request::Range(_) | Request::Renew(_) | Request::HashKv(_)) => false,
-            // What gives space back finds no place in a full log, and nothing happened.
+            // With a full WAL, even requests that free space are rejected without effect.
             (Reason::NoSpace, _) => self.is_disk_faulty,
             _ => false,
         };
@@ -478,7 +478,7 @@ impl Oracle {
         if response.hash_revision != requested || !(now || remembered) {
             return Err(format!("a hash of {requested} compacted at up to {}", status.compacted));
         }
-        // A compaction remembers the hash it took; the answer does not say which of both it is.
+        // A compaction stores the hash that it computed, and the response may hold either hash.
         let expected = hash_kv(&self.model, requested, compacted, remembered);
         if response.hash == expected
             || response.hash == hash_kv(&self.model, requested, compacted, true)
@@ -488,8 +488,8 @@ impl Oracle {
         Err(format!("the hash is {expected}"))
     }
 
-    /// The clock went on by `span` in which the store had no time to do anything: it jumped, or the
-    /// process was stopped. What waits for a flush is not older for it.
+    /// Records that the clock advanced by `span` while the store could not run, due to a clock jump
+    /// or a pause. That time does not count towards any deadline.
     pub fn skipped(&mut self, span: Duration) {
         let known = self.published.iter_mut().filter(|(at, _)| at.0 > 0);
         known.for_each(|(at, _)| *at = *at + span);
@@ -498,22 +498,22 @@ impl Oracle {
         self.leases.stalled(span);
     }
 
-    /// For so long nothing could be written: no lease could be ended.
+    /// Records that the disk is unwritable for `span`, during which no lease can expire.
     pub fn unwritable(&mut self, span: Duration) {
         self.leases.stalled(span);
     }
 
-    /// From now on to the end of this life the store may have no space.
+    /// Allows `NoSpace` errors for the rest of this incarnation.
     pub fn set_disk_faulty(&mut self) {
         self.is_disk_faulty = true;
     }
 
-    /// The store stopped at `now`: from then on nothing is flushed.
+    /// Records that the store stopped at `now` and flushes nothing from then on.
     pub fn stopped(&mut self, now: MonoTime) {
         self.stopped.get_or_insert(now);
     }
 
-    /// The process is gone. `now` is its clock at that moment.
+    /// Records that the process died at `now` on its own clock.
     pub fn crashed(&mut self, now: MonoTime) {
         self.unknown.append(&mut self.pending);
         self.is_disk_faulty = false;
@@ -521,16 +521,15 @@ impl Oracle {
         self.highest = self.highest.max(self.model.revision());
     }
 
-    /// Everything has been answered: each revision must have an owner.
+    /// Checks that every revision has an owner. Call it only when no request is pending.
     ///
     /// # Errors
-    /// A revision nobody owns, or a lease that ended too early.
+    /// A revision has no owner, or a lease expired too early.
     pub fn settle(&mut self) -> Verdict {
         super::claims::settle(self)
     }
 
-    /// What explains a revision that no client was told about: gives the unknown calls that may own
-    /// it.
+    /// The calls with an unknown outcome that could have created `revision`.
     pub(super) fn owners(&self, revision: i64) -> Vec<u64> {
         let owns = |call: &Call| {
             let effect = evaluate(&self.model, revision - 1, &call.request);
@@ -541,7 +540,7 @@ impl Oracle {
         calls.map(|(id, _)| *id).collect()
     }
 
-    /// The lease whose end made this revision, when one did, and whether it was time.
+    /// If a lease expiry explains `revision`, returns whether that lease was due at `at`.
     pub(super) fn lease_end(&self, revision: i64, at: MonoTime) -> Option<Verdict> {
         let events = self.model.events(revision);
         let key = &events.first()?.kv.as_ref()?.key;
@@ -551,10 +550,10 @@ impl Oracle {
         (id != 0 && effect.events == events).then(|| self.leases.expired(id, at))
     }
 
-    /// Everybody has been quiet for longer than any lease: none may be left.
+    /// Checks that no lease remains after the clients have been idle for longer than any TTL.
     ///
     /// # Errors
-    /// What is left.
+    /// A lease or a leased key remains.
     pub fn check_leases_expired(&self, left: &[(i64, i64)]) -> Verdict {
         let keys = self.model.state(self.model.revision());
         match keys.iter().find(|kv| kv.lease != 0) {
@@ -565,7 +564,7 @@ impl Oracle {
     }
 }
 
-/// The lease a request names.
+/// The lease that a request refers to, if any.
 pub(super) fn lease_of(request: &Request) -> Option<i64> {
     match request {
         Request::Put(request) if request.lease != 0 => Some(request.lease),
@@ -604,8 +603,7 @@ mod tests {
 
     use super::*;
 
-    /// A store that still holds what was compacted long ago takes too much, under load, too; one
-    /// that was asked to just now does not.
+    /// Under load, a store may hold recently compacted history, but not history compacted long ago.
     #[test]
     fn detects_memory_not_reclaimed_after_compaction() {
         let mut oracle = Oracle::new(Mode::Safe, Duration::ZERO, Duration::ZERO);

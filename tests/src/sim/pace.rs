@@ -1,9 +1,9 @@
-//! How fast a run's clients are, and how long its time is.
+//! The request rate and the time scale of a run.
 //!
-//! Swarm testing of time itself: a dense run has hundreds of requests a second for seconds, so that
-//! clients meet and many things are in flight; a sparse one has a few to tens a second for many
-//! minutes, so that leases run out, clocks drift apart, logs turn over and checkpoints follow each
-//! other while little happens.
+//! This applies swarm testing to time. A dense run makes hundreds of requests a second for some
+//! seconds, so that clients conflict and many operations are in flight. A sparse run makes a few to
+//! tens a second for many minutes, so that leases expire, clocks drift, WAL segments are recycled
+//! and checkpoints follow each other under little load.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use ringbolt_io::sim::Rng;
 pub enum Pace {
     /// Hundreds of requests a second.
     Dense,
-    /// Tens of requests a second and fewer, over a hundred times the time.
+    /// At most tens of requests a second, for over a hundred times as long.
     Sparse,
 }
 
@@ -22,13 +22,13 @@ pub enum Pace {
 const SPARSE_SPANS: u32 = 120;
 
 impl Pace {
-    /// Drawn from the seed: one or the other, evenly.
+    /// Draws either pace from the seed, with equal probability.
     #[must_use]
     pub fn draw(seed: u64) -> Pace {
         if Rng::new(seed ^ 0x7061_6365).coin() { Pace::Sparse } else { Pace::Dense }
     }
 
-    /// The virtual time of a run whose dense form has `span`.
+    /// The virtual duration of a run that would last `span` if it were dense.
     #[must_use]
     pub fn stretch(self, span: Duration) -> Duration {
         match self {
@@ -37,8 +37,8 @@ impl Pace {
         }
     }
 
-    /// How long a life is before it is disturbed or ended. Most are short: beginnings and ends are
-    /// where things go wrong.
+    /// Draws the time until an incarnation is disturbed or ended. Most are short, because bugs
+    /// cluster around startup and shutdown.
     #[must_use]
     pub fn incarnation_span(self, rng: &mut Rng, busy: bool) -> Duration {
         let span = match self {
@@ -48,7 +48,7 @@ impl Pace {
         span + Duration::from_millis(rng.below(5))
     }
 
-    /// How far a clock jumps or how long a process is stopped: seconds, in a sparse run minutes.
+    /// Draws the length of a clock jump or pause: seconds, or up to minutes in a sparse run.
     #[must_use]
     pub fn jump(self, rng: &mut Rng) -> Duration {
         let by = Duration::from_millis(rng.between((1, 3_000)));
@@ -58,7 +58,7 @@ impl Pace {
         }
     }
 
-    /// How long to wait for something that comes with the load.
+    /// How long to wait for an event that the load triggers, such as the n-th write.
     #[must_use]
     pub fn load_timeout(self) -> Duration {
         match self {
@@ -67,7 +67,7 @@ impl Pace {
         }
     }
 
-    /// Microseconds a client thinks between two requests, at most.
+    /// Draws a client's maximum think time between requests, in microseconds.
     #[must_use]
     pub fn think_us(self, rng: &mut Rng) -> u64 {
         match self {
@@ -76,7 +76,7 @@ impl Pace {
         }
     }
 
-    /// Clients of a keyspace.
+    /// Draws the number of clients of a keyspace.
     #[must_use]
     pub fn clients(self, rng: &mut Rng) -> u64 {
         match self {
@@ -85,7 +85,7 @@ impl Pace {
         }
     }
 
-    /// Seconds that leases are granted for, from and to.
+    /// Draws the minimum and maximum lease TTL in seconds.
     #[must_use]
     pub fn lease_ttl_s(self, rng: &mut Rng) -> (u64, u64) {
         match self {

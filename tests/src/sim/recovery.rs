@@ -1,16 +1,16 @@
-//! What a store shows when it is opened, judged in two steps.
+//! Checks the state of a reopened store, in two steps.
 //!
 //! ```text
-//! open ─► what the log had (`stored`) ─► fence, if history may be shorter ─► serving (`recovered`)
+//! open ─► `check_stored` ─► revision fence, if history may be lost ─► `check_recovered`
 //! ```
 //!
-//! - What was shown to anybody and is older than the mode may lose is there, at its revision, with
-//!   the same events.
-//! - What is missing is a tail: everything before it is there.
-//! - What nobody was told about and is there all the same follows in the order of the revisions the
-//!   store gave it; each belongs to one unanswered request (or the end of a lease), whole and once.
-//! - Where something shown is missing, the revision jumps above all that was shown, and the
-//!   compacted revision with it. Where nothing can be missing, nothing jumps.
+//! - Every observed change that is too old for the mode to lose is present, at its revision and
+//!   with the same events.
+//! - Lost revisions form a tail: all earlier ones are present.
+//! - Recovered revisions that were never published follow in order. Each is the complete effect of
+//!   exactly one unacknowledged request or lease expiry.
+//! - If an observed revision is lost, the current and the compacted revision jump above all
+//!   observed ones. If no loss is possible, they do not jump.
 
 use ringbolt_io::MonoTime;
 use ringbolt_proto::mvccpb::event::EventType;
@@ -19,44 +19,44 @@ use ringbolt_proto::mvccpb::{Event, KeyValue};
 use super::oracle::{Oracle, Status, Verdict};
 use super::store::Mode;
 
-/// What a store found when it was opened, before it did anything of its own.
+/// The state that a store recovered from disk, before it makes any change of its own.
 #[derive(Clone, Debug, Default)]
 pub struct Stored {
-    /// Itself.
+    /// The recovered revisions.
     pub sight: Status,
-    /// Events from its compacted revision on.
+    /// Events from the compacted revision on.
     pub events: Vec<(i64, Vec<Event>)>,
     /// Every live key.
     pub state: Vec<KeyValue>,
-    /// The index applied last and the rolling hash there, where the store has one.
+    /// The last applied index and the rolling hash at it, if the store has one.
     pub hash: Option<(u64, u64)>,
 }
 
-/// What a store shows when it begins to serve.
+/// The state of a store when it begins to serve.
 #[derive(Clone, Debug, Default)]
 pub struct Recovery {
-    /// Itself.
+    /// The revisions, after any fence.
     pub sight: Status,
-    /// When it was asked to open.
+    /// When `open` was called.
     pub open_called_at: MonoTime,
     /// Every live key.
     pub state: Vec<KeyValue>,
-    /// Every lease.
+    /// Every lease as (id, TTL in seconds).
     pub leases: Vec<(i64, i64)>,
 }
 
-/// How the life before ended.
+/// How the previous incarnation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// There was none.
+    /// There was no previous incarnation.
     Fresh,
-    /// In good order.
+    /// Clean shutdown.
     Closed,
     /// kill -9.
     Killed,
     /// Loss of power.
     PowerLost,
-    /// By whatever it was, and then its operator gave up what was damaged.
+    /// Any ending, followed by `recover --accept-loss`.
     LossAccepted,
 }
 
@@ -68,17 +68,18 @@ pub(super) struct Fence {
 }
 
 impl Oracle {
-    /// The store shows what it found. The life before ended in this way, at `ended` of its clock.
+    /// Checks the state recovered from disk. The previous incarnation ended as `before`, at `ended`
+    /// on its own clock.
     ///
     /// # Errors
-    /// What cannot be.
+    /// The state contradicts the history or the mode's durability guarantee.
     pub fn check_stored(&mut self, shown: &Stored, before: Ending, ended: MonoTime) -> Verdict {
-        // What was shown before the crash has its owners; only the rest may have come after.
+        // Attribute the revisions published before the crash first, then the recovered ones.
         self.settle()?;
         let lossless = Oracle::is_lossless(self.mode, before);
         self.fence.allowed |= !lossless;
         if self.is_fenced(&shown.sight) {
-            // A life before this one fenced and died before it served.
+            // An earlier incarnation set a fence and died before it served.
             self.jump(&shown.sight)?;
         } else if lossless {
             self.extend(shown, self.model.revision(), ended)?;
@@ -96,17 +97,17 @@ impl Oracle {
         self.check_compaction(shown.sight.compacted)?;
         self.settle()?;
         self.unknown.clear();
-        // What a recovery shows, it has made durable.
+        // Recovery makes everything that it recovered durable.
         self.published.clear();
         self.published.push((MonoTime(0), shown.sight.revision));
         self.stopped = None;
         Ok(())
     }
 
-    /// The store begins to serve.
+    /// Checks the state with which the store begins to serve.
     ///
     /// # Errors
-    /// What cannot be.
+    /// A fence is missing or unjustified, or the keys or leases differ from the model.
     pub fn check_recovered(&mut self, shown: &Recovery, before: Ending) -> Verdict {
         let Status { revision, compacted, .. } = shown.sight;
         let known = self.model.revision();
@@ -121,7 +122,7 @@ impl Oracle {
         self.opened = true;
         self.check_compaction(compacted)?;
         self.compacted_floor = compacted;
-        // What its log brought back of before a compaction has still to go.
+        // WAL replay restores compacted history, which the store needs time to free again.
         self.compaction_times = vec![(MonoTime(0), -1), (shown.sight.now, compacted)];
         let state = self.model.state(revision);
         if state != shown.state {
@@ -131,7 +132,7 @@ impl Oracle {
         let lossless = Oracle::is_lossless(self.mode, before);
         self.leases.recovered(&shown.leases, shown.open_called_at, lossless, self.election)?;
         self.leases.serving_started(shown.sight.now);
-        // A fence is a write like any other: lost, it is made again.
+        // A fence is an ordinary write. If it is lost, the next startup sets it again.
         self.published.push((shown.sight.now, revision));
         match state.iter().find(|kv| kv.lease != 0 && self.leases.is_dead(kv.lease)) {
             Some(kv) => Err(format!("{kv:?} hangs on a lease that is not there")),
@@ -139,7 +140,7 @@ impl Oracle {
         }
     }
 
-    /// Whether nothing acknowledged may be missing after a life that ended so.
+    /// Whether all acknowledged writes must survive this ending in this mode.
     pub(super) fn is_lossless(mode: Mode, before: Ending) -> bool {
         match (before, mode) {
             (Ending::LossAccepted, _) => false,
@@ -149,7 +150,7 @@ impl Oracle {
         }
     }
 
-    /// A tail may be missing: not what is older than a flush may take.
+    /// Checks a recovery that may have lost a tail, but no write older than the flush bound.
     fn shorten(&mut self, shown: &Stored, before: Ending, ended: MonoTime) -> Verdict {
         let kept = match (self.mode, before) {
             (Mode::Memory, _) | (_, Ending::LossAccepted) => 1,
@@ -177,7 +178,7 @@ impl Oracle {
         self.extend(shown, self.model.revision(), ended)
     }
 
-    /// Everything up to `known` is there as it was; what follows becomes known.
+    /// Checks that the history up to `known` is unchanged, and adds later revisions to the model.
     fn extend(&mut self, shown: &Stored, known: i64, ended: MonoTime) -> Verdict {
         let Status { revision, compacted, .. } = shown.sight;
         if revision < known {
@@ -202,7 +203,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// Whether history ends at a revision that nobody asked to compact at.
+    /// Whether the store is compacted at its current revision although no client requested that.
     fn is_fenced(&self, status: &Status) -> bool {
         status.compacted == status.revision && !self.compactions.contains(&status.compacted)
     }
@@ -223,8 +224,8 @@ impl Oracle {
     }
 }
 
-/// The events from the compacted revision on up to `known`. At the compacted revision itself a
-/// deletion may be gone.
+/// The events from the compacted revision up to `known`. Tombstones at the compacted revision are
+/// skipped, because the store may have dropped them.
 fn visible<'a>(
     log: impl Iterator<Item = (i64, &'a [Event])>,
     compacted: i64,
@@ -237,7 +238,7 @@ fn visible<'a>(
     events.filter(|(at, event)| *at <= known && kept(*at, event)).collect()
 }
 
-/// The first way in which two states differ.
+/// Describes the first difference between two states.
 pub(super) fn difference(expected: &[KeyValue], actual: &[KeyValue]) -> String {
     let missing = expected.iter().find(|kv| !actual.contains(kv));
     let extra = actual.iter().find(|kv| !expected.contains(kv));
@@ -257,8 +258,8 @@ mod tests {
     use super::super::oracle::RECLAIM_TIME_MAX;
     use super::*;
 
-    /// The log of a store that was killed just after a compaction brings back what it removed: the
-    /// next life takes its time to forget it, too.
+    /// After a kill right behind a compaction, WAL replay restores the compacted history. The next
+    /// incarnation gets the usual time to free it.
     #[test]
     fn replayed_history_gets_time_to_be_reclaimed() {
         let mut oracle = Oracle::new(Mode::Safe, Duration::ZERO, Duration::ZERO);

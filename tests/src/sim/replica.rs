@@ -1,4 +1,4 @@
-//! The engine's replica as a store under test, with its watch hub beside it as a server has it.
+//! Adapts the engine's replica and watch hub, wired as in the server, to the [`Store`] trait.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -26,16 +26,16 @@ use super::recovery::Stored;
 use super::request::{Failure, Outcome, Request, Response, header};
 use super::store::{Message, Mode, Setup, Store, WatchSpec};
 
-/// Bytes of events a watcher pulls at once: few, so that batches are cut often.
+/// Bytes of events per pull. The value is small so that batches are often split.
 const PULL_BYTES: usize = 2_000;
-/// What one step of a read does: little, so that most take several.
+/// Work per step of a read. The values are small so that most reads take several steps.
 const READ_STEP: Budget = Budget { keys: 3, bytes: 2_000 };
-/// How far apart two rounds of periodic progress are.
+/// Interval of periodic progress notifications.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
-/// Segments are small, so that a short life goes through several.
+/// Segments are small, so that a short incarnation fills several.
 const SEGMENT_BYTES: u64 = 160 * 1024;
 
-/// A replica and its watchers.
+/// The real store: a replica and its watch hub.
 pub struct ReplicaStore {
     io: Io,
     replica: Rc<Replica>,
@@ -43,7 +43,7 @@ pub struct ReplicaStore {
     limits: validate::Limits,
 }
 
-/// One watcher of a hub, on a stream of its own.
+/// One watcher of the hub, on its own stream.
 pub struct ReplicaWatch {
     io: Io,
     replica: Rc<Replica>,
@@ -51,14 +51,14 @@ pub struct ReplicaWatch {
     end: Rc<DirtyQueue>,
     key: WatcherKey,
     requests_progress: bool,
-    /// The last progress that its client asked for.
+    /// The revision of the last requested progress notification.
     progress: Cell<i64>,
 }
 
-/// What a watcher finds.
 enum Polled {
     Message(Message),
-    /// A revision to be read, and what keeps it.
+    /// An oversized revision to stream from the store, and the pin that protects it from
+    /// compaction.
     Streamed(Revision, (StreamedEvents, Pin)),
 }
 
@@ -90,7 +90,7 @@ fn config(setup: &Setup) -> ReplicaConfig {
     config
 }
 
-/// How the log at a place is opened without its replica; a store in memory has none.
+/// The configuration for opening the WAL without a replica; `None` in memory mode.
 fn wal_config(setup: &Setup) -> Option<WalConfig> {
     let config = config(setup);
     let mut wal = config.wal.filter(|_| setup.mode != Mode::Memory)?;
@@ -106,7 +106,8 @@ impl ReplicaStore {
     async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Failure> {
         validate::range(request, &self.limits).map_err(Failure::Refused)?;
         self.replica.read_barrier().await.map_err(failure)?;
-        // In steps, as a server reads: others write, compact and check points between them.
+        // Read in steps, as the server does, so that writes, compactions and checkpoints
+        // interleave.
         let opened = RangeCursor::unary(&self.replica.state(), request, MonoTime(u64::MAX));
         let (mut cursor, mut kvs) = (opened.map_err(Failure::Refused)?, Vec::new());
         loop {
@@ -160,7 +161,7 @@ impl ReplicaStore {
     }
 }
 
-/// Whether the request may still happen.
+/// Classifies an error by whether the request may still take effect.
 fn failure(error: Error) -> Failure {
     match error {
         Error::Stop => Failure::Stopped,
@@ -334,7 +335,6 @@ impl Store for ReplicaStore {
     }
 }
 
-/// What a state shows of itself.
 fn to_stored(state: &State, now: MonoTime) -> Stored {
     let (revision, compacted) = (state.mvcc.revision().0, state.mvcc.compacted().0);
     Stored {
@@ -367,8 +367,8 @@ fn events(state: &State, from: i64) -> Vec<(i64, Vec<Event>)> {
 }
 
 impl ReplicaWatch {
-    /// What there is now: events while there are any, then progress, for which a client that asks
-    /// does so until it has heard of every revision.
+    /// Returns pending events. If there are none and the client requests progress, returns a
+    /// progress notification for any revision that it has not seen yet.
     fn poll(&self) -> Option<Polled> {
         while let Some(key) = self.end.next_dirty() {
             let state = self.replica.state();
@@ -397,7 +397,7 @@ impl ReplicaWatch {
         is_news.then_some(Polled::Message(Message::Progress(revision)))
     }
 
-    /// Reads a large revision event by event, as a server does while its client takes them.
+    /// Streams an oversized revision event by event, yielding in between as the server does.
     async fn read(&self, header: Revision, (mut events, _pin): (StreamedEvents, Pin)) -> Message {
         let mut all = Vec::new();
         loop {

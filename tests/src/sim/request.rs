@@ -1,4 +1,4 @@
-//! What clients ask and what they are told.
+//! The requests and responses that simulated clients exchange with a store.
 
 use prost::Message;
 use ringbolt_engine::Reason;
@@ -12,7 +12,7 @@ use ringbolt_proto::etcdserverpb::{
 /// A request of a client.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {
-    /// Reads, linearizably.
+    /// A linearizable read.
     Range(RangeRequest),
     /// Writes a key.
     Put(PutRequest),
@@ -20,53 +20,53 @@ pub enum Request {
     Delete(DeleteRangeRequest),
     /// A transaction.
     Txn(TxnRequest),
-    /// Gives up history.
+    /// Compacts history.
     Compact(CompactionRequest),
     /// Grants a lease.
     Grant(LeaseGrantRequest),
-    /// Ends a lease.
+    /// Revokes a lease.
     Revoke(LeaseRevokeRequest),
-    /// Renews a lease.
+    /// Renews the lease with this id.
     Renew(i64),
-    /// Asks what is left of a lease, with its keys.
+    /// Queries the remaining TTL and the keys of the lease with this id.
     TimeToLive(i64),
-    /// Asks for the hash of everything up to a revision; 0 is now.
+    /// Queries the hash of the history up to a revision; 0 means the current one.
     HashKv(i64),
 }
 
-/// The answer to a request that was done. Headers hold only the revision.
+/// The response to a successful request. Headers hold only the revision.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response {
-    /// To `Range`.
+    /// Response to `Range`.
     Range(RangeResponse),
-    /// To `Put`.
+    /// Response to `Put`.
     Put(PutResponse),
-    /// To `Delete`.
+    /// Response to `Delete`.
     Delete(DeleteRangeResponse),
-    /// To `Txn`.
+    /// Response to `Txn`.
     Txn(TxnResponse),
-    /// To `Compact`.
+    /// Response to `Compact`.
     Compact(CompactionResponse),
-    /// To `Grant`.
+    /// Response to `Grant`.
     Grant(LeaseGrantResponse),
-    /// To `Revoke`.
+    /// Response to `Revoke`.
     Revoke(LeaseRevokeResponse),
-    /// To `Renew`: the seconds it lives now, 0 when it is gone.
+    /// Response to `Renew`: the new TTL in seconds, or 0 if the lease is gone.
     Renew(i64),
-    /// To `TimeToLive`.
+    /// Response to `TimeToLive`.
     TimeToLive(LeaseTimeToLiveResponse),
-    /// To `HashKv`.
+    /// Response to `HashKv`.
     HashKv(HashKvResponse),
 }
 
-/// Why a request was not answered with a response.
+/// Why a request returned no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// It was not done, and the reason says why.
+    /// The request was rejected and had no effect.
     Refused(Reason),
-    /// Nobody knows whether it was or will be done.
+    /// The request may or may not take effect.
     Unknown,
-    /// The store has stopped; nobody knows about this request.
+    /// The store has stopped, and the request's outcome is unknown.
     Stopped,
 }
 
@@ -74,13 +74,13 @@ pub enum Failure {
 pub type Outcome = Result<Response, Failure>;
 
 impl Request {
-    /// Whether it is written to the log whatever the state is.
+    /// Whether the request is written to the WAL regardless of the state.
     #[must_use]
     pub fn always_writes(&self) -> bool {
         matches!(self, Request::Put(_) | Request::Delete(_) | Request::Grant(_))
     }
 
-    /// Bytes of its protobuf message.
+    /// The size of the protobuf message, or 0 for requests that have none here.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         match self {
@@ -97,7 +97,7 @@ impl Request {
 }
 
 impl Response {
-    /// The revision in the header; `None` where the answer has none.
+    /// The revision in the header; `None` if the response has no header.
     #[must_use]
     pub fn revision(&self) -> Option<i64> {
         let header = match self {
@@ -116,7 +116,7 @@ impl Response {
     }
 }
 
-/// A header with a revision and nothing else.
+/// A response header that holds only a revision.
 #[must_use]
 pub fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })

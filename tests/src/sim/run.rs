@@ -1,4 +1,4 @@
-//! One seeded run: lives of a process and the ways they end, then quiet, then the last judgement.
+//! One seeded run: a series of incarnations with faults, a quiet period, and the final checks.
 
 use std::cell::RefCell;
 use std::panic::{self, AssertUnwindSafe, catch_unwind};
@@ -17,67 +17,67 @@ use super::recovery::Ending;
 use super::store::{Mode, Setup, Store};
 use super::workload::Mix;
 
-/// What a run is made of, all drawn from its seed.
+/// The parameters of a run. Unset ones are drawn from the seed.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The seed.
+    /// Seed of all random choices.
     pub seed: u64,
-    /// Virtual time of crashing and restarting, before the quiet.
+    /// Virtual time of crashing and restarting, before the quiet period.
     pub span: Duration,
     /// Modes of the keyspaces; `None` draws them.
     pub modes: Option<Vec<Mode>>,
     /// Kinds of faults; `None` draws them.
     pub faults: Option<FaultSet>,
-    /// How fast its clients are; `None` draws it.
+    /// Request rate and time scale; `None` draws them.
     pub pace: Option<Pace>,
 }
 
 impl Options {
-    /// The kinds of faults of the run.
+    /// The enabled faults, as given or as drawn from the seed.
     #[must_use]
     pub fn faults(&self) -> FaultSet {
         self.faults.unwrap_or_else(|| FaultSet::draw(self.seed))
     }
 
-    /// The modes of its keyspaces.
+    /// The modes of the keyspaces, as given or as drawn from the seed.
     #[must_use]
     pub fn modes(&self) -> Vec<Mode> {
         self.modes.clone().unwrap_or_else(|| Drawn::of(self.seed).modes)
     }
 
-    /// The pace of the run.
+    /// The pace, as given or as drawn from the seed.
     #[must_use]
     pub fn pace(&self) -> Pace {
         self.pace.unwrap_or_else(|| Pace::draw(self.seed))
     }
 }
 
-/// How a run went.
+/// The result and statistics of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Stands for everything that happened.
+    /// A hash of all simulated events. Two runs of one seed must agree on it.
     pub trace_hash: u64,
-    /// What went wrong, if anything did: who found it, a colon, what it is.
+    /// The first failure, formatted as `checker: description`.
     pub failure: Option<String>,
-    /// Virtual time.
+    /// Virtual time elapsed.
     pub span: Duration,
-    /// Disk and network operations.
+    /// Number of disk and network operations.
     pub ops: u64,
-    /// Requests of clients.
+    /// Number of client requests.
     pub requests: u64,
-    /// Events given to watchers.
+    /// Number of events delivered to watchers.
     pub events: u64,
-    /// Answers judged.
+    /// Number of responses checked.
     pub checks: u64,
-    /// Processes killed and power cut.
+    /// Number of kills and power losses.
     pub crashes: u64,
-    /// Of a crash at a chosen point: 1 if there was a checkpoint, whole or not.
+    /// For a crash point: 1 if a complete or partial checkpoint existed at the crash.
     pub checkpoints: u64,
-    /// Which faults happened.
+    /// How often each fault occurred.
     pub coverage: Coverage,
 }
 
-/// What a seed decides before anything else.
+/// The first choices drawn from a seed.
 struct Drawn {
     rng: Rng,
     sector_bytes: usize,
@@ -107,29 +107,29 @@ pub(super) struct Run<S: Store> {
     pub(super) faults: FaultSet,
     pub(super) pace: Pace,
     pub(super) coverage: Coverage,
-    /// Kinds whose turn it was in this life.
+    /// The faults drawn in the current incarnation.
     pub(super) drawn: FaultSet,
-    /// The process stands still until then.
+    /// The process is paused until this time.
     pub(super) paused_until: Duration,
     pub(super) blocks: Rc<RefCell<OverwriteChecker>>,
 }
 
-/// Keyspaces of one machine, at most.
+/// Maximum number of keyspaces in a run.
 pub const KEYSPACES_MAX: usize = 3;
 const ELECTION: Duration = Duration::from_secs(1);
-/// A shard may work for so long between two looks at the clock.
+/// Maximum simulated CPU time of a shard between two clock reads.
 const WORK_NS: u64 = 1_000_000;
-/// Longer than a store may take to open, close or stop, and than a process is paused.
+/// Longer than any open, close or stop of a store, and than any pause of the process.
 pub(super) const STAGE_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long clients go on without faults before the quiet: longer than the slowest one thinks.
+/// Duration of one fault-free progress check, in addition to the clients' think time.
 const PROGRESS_SPAN: Duration = Duration::from_secs(2);
-/// Times that span until somebody must have asked for a write.
+/// Attempts at the progress check, since one attempt may happen to include no write.
 const PROGRESS_TRIES: u32 = 5;
-/// Reads one after the other that may be left without an answer.
+/// Maximum number of consecutive reads without a response.
 const FAILED_READS_MAX: u64 = 8;
 
 impl<S: Store> Run<S> {
-    /// An empty machine and its keyspaces.
+    /// Creates an empty machine and a harness per keyspace. `load` overrides the drawn load.
     pub(super) fn new(options: &Options, load: Option<Load>) -> Run<S> {
         super::mock::clear_persisted();
         let (seed, faults, pace) = (options.seed, options.faults(), options.pace());
@@ -176,7 +176,7 @@ impl<S: Store> Run<S> {
         }
     }
 
-    /// Starts the process: every keyspace on its home shard.
+    /// Starts the process, with every keyspace on its home shard.
     pub(super) fn start(&mut self) {
         let (harnesses, shards) = (&self.harnesses, self.shards);
         self.world.start_shards(self.machine, shards, |shard, io| {
@@ -187,7 +187,7 @@ impl<S: Store> Run<S> {
         });
     }
 
-    /// Kills the process if it still runs, and tells everybody that it is gone.
+    /// Crashes the process if it still runs, and informs all harnesses.
     pub(super) fn end(&mut self, kind: CrashKind) {
         if self.world.is_running(self.machine) {
             self.world.crash(self.machine, kind);
@@ -199,7 +199,7 @@ impl<S: Store> Run<S> {
         };
         let now = self.world.ended_at(self.machine);
         for harness in &self.harnesses {
-            // A keyspace that was closed first has nothing in flight to lose.
+            // A keyspace that was already closed has nothing in flight to lose.
             let closed = harness.stage.get() == Stage::Closed;
             harness.ended(if closed { Ending::Closed } else { ending }, now);
         }
@@ -239,7 +239,7 @@ impl<S: Store> Run<S> {
         }
     }
 
-    /// The store must not have refused or stopped.
+    /// Fails if any store has refused to open or has stopped.
     pub(super) fn check_not_refused(&self) -> Result<(), String> {
         for harness in &self.harnesses {
             if let Some(why) = &*harness.refused.borrow() {
@@ -249,7 +249,7 @@ impl<S: Store> Run<S> {
         Ok(())
     }
 
-    /// Runs for a while, or until the process is dead.
+    /// Runs for `span`, or until the process dies or a check fails.
     pub(super) fn run_for(&mut self, span: Duration) -> Result<(), String> {
         let harnesses = self.harnesses.clone();
         let machine = self.machine;
@@ -267,8 +267,8 @@ impl<S: Store> Run<S> {
         self.run_to(&[Stage::Closed])
     }
 
-    /// No clients any more: every lease ends, every watcher gets the rest, and a last restart shows
-    /// the same.
+    /// Stops the clients and runs the final checks: every lease expires, every watcher catches up,
+    /// and a last restart recovers the same state.
     fn quiesce(&mut self) -> Result<(), String> {
         self.start();
         self.run_to(&[Stage::Serving, Stage::Idle])?;
@@ -293,13 +293,13 @@ impl<S: Store> Run<S> {
         self.harnesses.iter().map(|harness| of(harness)).collect()
     }
 
-    /// How long the slowest client thinks, at most.
+    /// The longest think time of any client.
     fn think_us(&self) -> u64 {
         self.harnesses.iter().map(|harness| harness.load.think_us).max().unwrap_or(0)
     }
 
-    /// Without a fault every keyspace does what clients ask and tells its watchers what happens:
-    /// after a start, and in the same life once a fault is over.
+    /// Checks liveness without faults: every keyspace must serve requests and deliver watch events.
+    /// Called after a restart, and after a transient fault within an incarnation.
     pub(super) fn check_progress(&mut self) -> Result<(), String> {
         let written = |harness: &Harness<S>| harness.written.get();
         let rejected = |harness: &Harness<S>| harness.rejected.get();
@@ -322,7 +322,7 @@ impl<S: Store> Run<S> {
             let silent = expected.position(|(harness, shown)| !harness.watchers_reached(*shown));
             let found = idle.or(failing_reads.map(|at| (at, "reads nothing")));
             let found = found.or(silent.map(|at| (at, "tells a watcher nothing")));
-            // Nothing is wrong any more that would excuse it.
+            // No fault remains that would excuse a rejection.
             let refuses = (0..).zip(rejected_before.iter().zip(self.counts(rejected)));
             let refuses = refuses.filter(|(_, (before, after))| *before < after);
             violation = found.or(refuses.map(|(at, _)| (at, "turns clients away")).next());
@@ -336,7 +336,7 @@ impl<S: Store> Run<S> {
         })
     }
 
-    /// Replays what is stored: at every index it must come to the hash that was seen there.
+    /// Replays the stored data and compares the hash at every index with the one observed there.
     fn audit(&mut self) -> Result<(), String> {
         let harnesses = &self.harnesses;
         self.world.start_shards(self.machine, 1, |_, io| {
@@ -378,7 +378,7 @@ impl<S: Store> Run<S> {
     }
 }
 
-/// The first keyspace that has written nothing since.
+/// The index of the first keyspace whose write count has not grown.
 fn stuck(before: &[u64], after: &[u64]) -> Option<usize> {
     before.iter().zip(after).position(|(before, after)| before >= after)
 }
@@ -402,7 +402,7 @@ fn draw_load(rng: &mut Rng, faults: FaultSet, pace: Pace) -> Load {
     }
 }
 
-/// Runs one seed to its end or to the first thing that cannot be.
+/// Runs one seed to its end or to the first failure.
 #[must_use]
 pub fn simulate<S: Store>(options: &Options) -> Report {
     guarded(|| {
@@ -417,7 +417,7 @@ thread_local! {
     static PANICKED_AT: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// Notes from now on where a thread panics.
+/// Installs a panic hook that records the panic's location in `PANICKED_AT`.
 fn note_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -430,7 +430,7 @@ fn note_panics() {
     });
 }
 
-/// Turns a panic into a failure of the run: an assertion of the engine, or one of the simulation.
+/// Turns a panic, whether in the engine or in the simulation, into a failure of the run.
 pub(super) fn guarded(act: impl FnOnce() -> Report) -> Report {
     note_panics();
     catch_unwind(AssertUnwindSafe(act)).unwrap_or_else(|panic| {
@@ -447,7 +447,7 @@ pub(super) fn guarded(act: impl FnOnce() -> Report) -> Report {
 mod tests {
     use super::stuck;
 
-    /// One keyspace that writes nothing is found beside others that do.
+    /// A stuck keyspace is detected even while others make progress.
     #[test]
     fn a_keyspace_that_writes_nothing_after_a_fault() {
         assert_eq!(stuck(&[4, 7, 2], &[5, 7, 9]), Some(1));

@@ -1,14 +1,14 @@
-//! A failing run made smaller: without the faults and keyspaces it does not need, and shorter.
+//! Shrinks a failing run by shortening it and removing unneeded faults and keyspaces.
 
 use std::time::Duration;
 
 use super::run::Options;
 
-/// Runs that shrinking may take.
+/// Maximum number of runs spent on shrinking.
 const TRIES_MAX: usize = 60;
 
-/// The smallest run found that still `fails`. The failure may become another one: whatever goes
-/// wrong in a smaller run is easier to understand.
+/// Returns the smallest run found that still `fails`. It may fail differently, which is acceptable
+/// because any failure is easier to debug in a smaller run.
 pub fn shrink(options: &Options, fails: impl Fn(&Options) -> bool) -> Options {
     let (faults, modes) = (Some(options.faults()), Some(options.modes()));
     let mut best = Options { faults, modes, ..options.clone() };
@@ -46,7 +46,7 @@ mod tests {
     use super::super::faults::{Fault, FaultSet};
     use super::*;
 
-    /// Only what the failure needs is left.
+    /// Only the faults and the duration that the failure needs remain.
     #[test]
     fn keeps_what_is_needed() {
         let mut all = FaultSet::NONE;
@@ -64,7 +64,7 @@ mod tests {
         assert_eq!(small.span.as_secs(), 7);
     }
 
-    /// Keyspaces that the failure does not need go, also those that the seed drew.
+    /// Unneeded keyspaces are removed, even if the seed drew them.
     #[test]
     fn keyspaces_that_are_not_needed_go() {
         let span = Duration::from_secs(1);

@@ -1,5 +1,5 @@
-//! What the simulation needs of a store. The replica is one; plain ones, right and wrong, test the
-//! checkers.
+//! The interface between the simulation and a store. The replica implements it, as do the mock
+//! stores that test the checkers.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -16,51 +16,51 @@ use super::model::contains;
 use super::recovery::Stored;
 use super::request::{Outcome, Request};
 
-/// What an acknowledged write has been through.
+/// The durability of an acknowledged write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// It is durable.
+    /// The write is durable.
     Safe,
-    /// Its write completed; a flush follows.
+    /// The write has completed, and a flush follows later.
     NoFsync,
-    /// Nothing: it is in memory.
+    /// The write exists in memory only.
     Memory,
 }
 
-/// Where and how a store is kept.
+/// The location and settings of a store.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// A directory of its own. Its parent exists and is durable.
+    /// The store's own directory. Its parent exists and is durable.
     pub directory: PathBuf,
-    /// Its mode.
+    /// The durability mode.
     pub mode: Mode,
     /// How often `Mode::NoFsync` flushes.
     pub flush_interval: Duration,
     /// How long a leader must be silent before an election.
     pub election_timeout: Duration,
-    /// Bytes of log between two checkpoints, at least.
+    /// Minimum WAL bytes between two checkpoints.
     pub checkpoint_bytes: u64,
 }
 
-/// What a watcher wants.
+/// The options of a watcher.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WatchSpec {
     /// First key.
     pub key: Bytes,
     /// End of the range, as in requests.
     pub range_end: Bytes,
-    /// Adds what was there before.
+    /// Includes the previous key-value in each event.
     pub prev_kv: bool,
-    /// Drops puts.
+    /// Filters out puts.
     pub no_put: bool,
-    /// Drops deletions.
+    /// Filters out deletions.
     pub no_delete: bool,
-    /// Its client asks for progress; else it waits until it is told.
+    /// The client requests progress notifications instead of waiting for periodic ones.
     pub requests_progress: bool,
 }
 
 impl WatchSpec {
-    /// Whether an event is for such a watcher.
+    /// Whether an event matches the watcher's range and filters.
     #[must_use]
     pub fn wants(&self, event: &Event) -> bool {
         let kept = match event.r#type() {
@@ -72,24 +72,24 @@ impl WatchSpec {
     }
 }
 
-/// What a watcher is told.
+/// A message delivered to a watcher.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Message {
     /// Events of whole revisions, in order.
     Events {
         /// The revision in the header.
         header: i64,
-        /// The events.
+        /// The matching events, in revision order.
         events: Vec<Event>,
     },
-    /// Everything up to this revision was sent.
+    /// All events up to this revision have been sent.
     Progress(i64),
-    /// History it needs was compacted at this revision; it gets nothing more.
+    /// The watcher is cancelled, because history that it needs was compacted at this revision.
     Compacted(i64),
 }
 
 impl Message {
-    /// The revision that the store has at least.
+    /// The revision that this message proves the store to have reached.
     #[must_use]
     pub fn revision(&self) -> i64 {
         match self {
@@ -101,61 +101,61 @@ impl Message {
 
 /// A store under test. It lives on one shard of a simulated machine.
 pub trait Store: Sized + 'static {
-    /// A watcher.
+    /// A handle to a watcher. Dropping it cancels the watcher.
     type Watch: 'static;
 
-    /// Opens what is at `place`, or makes a fresh store. It serves when this returns. `stored` is
-    /// shown what was found, before the store does anything of its own.
+    /// Opens or creates the store of `setup`, which serves once this returns. Calls `stored` with
+    /// the recovered state before the store makes any change of its own.
     ///
     /// # Errors
-    /// Why it refuses.
+    /// The reason why the store refuses to open.
     fn open(
         io: &Io,
         setup: &Setup,
         stored: impl FnOnce(Stored),
     ) -> impl Future<Output = Result<Rc<Self>, String>>;
-    /// Does a request.
+    /// Executes a request, as the server would for a client.
     fn execute(&self, request: Request) -> impl Future<Output = Outcome>;
-    /// The revision right now.
+    /// The current revision.
     fn revision(&self) -> i64;
-    /// The compacted revision right now, -1 before the first compaction.
+    /// The current compacted revision, or -1 before the first compaction.
     fn compacted(&self) -> i64;
-    /// Events from a revision on, by revision.
+    /// The events from revision `from` on, grouped by revision.
     fn events(&self, from: i64) -> Vec<(i64, Vec<Event>)>;
     /// Every live key.
     fn state(&self) -> Vec<KeyValue>;
-    /// Every lease: id and granted seconds.
+    /// Every lease as (id, granted TTL in seconds).
     fn leases(&self) -> Vec<(i64, i64)>;
-    /// Calls `hook` after changes became visible, before those who made them are answered.
+    /// Registers `hook` to run after changes become visible and before their requests complete.
     fn on_publish(&self, hook: Box<dyn Fn()>);
-    /// Starts a watcher; gives the revision the creation was answered with.
+    /// Creates a watcher. Also returns the revision in the creation response.
     fn watch(self: &Rc<Self>, spec: &WatchSpec, start: Option<i64>) -> (i64, Self::Watch);
-    /// The next message of a watcher. Pending while there is none.
+    /// Waits for the watcher's next message.
     fn next(watch: &Self::Watch) -> impl Future<Output = Message>;
-    /// The index applied last and the rolling hash there, where the store has one.
+    /// The last applied index and the rolling hash at it, if the store has one.
     fn hash(&self) -> Option<(u64, u64)>;
-    /// Bytes it accounts for.
+    /// The accounted bytes, which clients see as `dbSize`.
     fn bytes(&self) -> u64;
-    /// Watchers it keeps.
+    /// The number of registered watchers.
     fn watchers(&self) -> usize;
-    /// Replays what a closed store left at `place` and compares the hashes `seen` by index.
+    /// Replays the files of a closed store and compares the hashes in `seen`, index by index.
     ///
     /// # Errors
-    /// Where they differ.
+    /// The first mismatch.
     fn audit(
         io: &Io,
         setup: &Setup,
         seen: &BTreeMap<u64, u64>,
     ) -> impl Future<Output = Result<(), String>>;
-    /// Gives up what a damaged store at `place` cannot keep, as its operator may.
+    /// Repairs a damaged store by dropping unreadable data, as `recover --accept-loss` does.
     ///
     /// # Errors
-    /// Why that does not help.
+    /// The reason why the repair is impossible.
     fn accept_loss(io: &Io, setup: &Setup) -> impl Future<Output = Result<(), String>>;
-    /// Ready when the store stops by itself, with the cause.
+    /// Resolves with the cause when the store stops itself.
     fn failed(&self) -> impl Future<Output = String>;
-    /// Checks its own structure whole.
+    /// Asserts all internal invariants.
     fn check(&self);
-    /// Ends in good order.
+    /// Shuts down cleanly.
     fn close(&self) -> impl Future<Output = ()>;
 }

@@ -1,4 +1,4 @@
-//! The checkers under test: a right store passes, each wrong one is caught.
+//! Tests of the checkers: a correct store passes, and each defective one is caught.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::replica::ReplicaStore;
 use super::run::{Options, Report, simulate};
 use super::store::Mode;
 
-/// Everything but the faults of a disk: a plain store keeps nothing there.
+/// All faults except disk faults, since a mock store keeps nothing on the disk.
 fn faults() -> FaultSet {
     let names = "kill,power,crash-at-operation,crash-in-recovery,clock-jump,wall-jump,drift,pause,\
                  cancelled-calls,mute-watchers,slow-readers,reconnect-storm";
@@ -31,7 +31,7 @@ fn options(seed: u64, modes: &[Mode]) -> Options {
     }
 }
 
-/// The right store passes in every mode, and a seed repeats exactly.
+/// The correct store passes in every mode, and a seed replays exactly.
 #[test]
 fn a_correct_store_passes_deterministically() {
     let mut total = Report::default();
@@ -64,13 +64,13 @@ fn caught<const WRONG: usize>() {
 macro_rules! catches {
     ($($name:ident $number:literal,)*) => {
         $(
-            /// The store that is wrong in this way is caught.
+            /// The checkers catch the store with this defect.
             #[test]
             fn $name() {
                 caught::<$number>();
             }
         )*
-        /// Every way to be wrong has a test.
+        /// Every defect has a test.
         #[test]
         fn every_wrong_store_has_a_test() {
             let numbers = [0usize, $($number),*];
@@ -106,7 +106,7 @@ catches! {
     catches_watches_that_lose_events_in_a_storm 24,
 }
 
-/// The enumeration comes to an end, and a store that loses writes is caught by it.
+/// The enumeration of crash points terminates, and it catches a store that loses writes.
 #[test]
 fn enumeration_ends_and_catches() {
     let point = |at| Point { seed: 3, at, kind: CrashKind::Power, mode: Mode::Safe };
@@ -120,7 +120,7 @@ fn enumeration_ends_and_catches() {
     assert!(lost);
 }
 
-/// The engine's own store gets through a short run, twice the same, and through some crash points.
+/// The real store passes a short run deterministically, and a sample of crash points.
 #[test]
 fn the_engine_passes_a_short_run() {
     for seed in 1..3 {

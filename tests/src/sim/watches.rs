@@ -1,36 +1,38 @@
-//! The validator of watchers: order, uniqueness, completeness, atomicity, no gap on resume, right
-//! previous values, true progress, cancellation only by compaction.
+//! The watch checker. It verifies order, uniqueness, completeness, atomicity, resumption without
+//! gaps, previous values and progress notifications, and that only compaction cancels a watcher.
 //!
-//! One comparison does most of it: what a batch holds must be exactly the model's events that match
-//! the watcher, from the first revision it has not been given up to the last in the batch.
+//! One comparison covers most of this. A batch must hold exactly the model's matching events, from
+//! the first undelivered revision to the last revision in the batch.
 
 use ringbolt_proto::mvccpb::Event;
 
 use super::model::Model;
 use super::store::{Message, WatchSpec};
 
-/// One watcher of a client, over all its resumptions.
+/// Checks one watcher of a client across all its reconnects.
 #[derive(Clone, Debug)]
 pub struct WatchChecker {
-    /// What it wants.
+    /// The watcher's range and filters.
     pub spec: WatchSpec,
-    /// The first revision it has not been given; `None` before its first creation was answered.
+    /// The first undelivered revision; `None` until the watcher is created, and after a compaction
+    /// cancels it.
     pub next: Option<i64>,
-    /// How many events it was given.
+    /// Number of events delivered.
     pub events_count: u64,
 }
 
 impl WatchChecker {
-    /// A watcher that begins at `start`, or with the present.
+    /// A checker for a watcher that starts at `start`, or after the current revision if `None`.
     #[must_use]
     pub fn new(spec: WatchSpec, start: Option<i64>) -> WatchChecker {
         WatchChecker { spec, next: start, events_count: 0 }
     }
 
-    /// Its creation was answered with a header of `revision`, asked for when `floor` was known.
+    /// Checks the `revision` in a creation response. `floor` is the highest revision observed
+    /// before the request.
     ///
     /// # Errors
-    /// What cannot be.
+    /// The revision is below `floor` or has not been published.
     pub fn created(&mut self, revision: i64, floor: i64, model: &Model) -> Result<(), String> {
         if revision < floor || revision > model.revision() {
             let now = model.revision();
@@ -40,13 +42,13 @@ impl WatchChecker {
         Ok(())
     }
 
-    /// It was told something, while the store is `compacted` as [`Oracle::requested_compaction`] has
-    /// it.
+    /// Checks a message delivered to the watcher. `compacted` is the result of
+    /// [`Oracle::requested_compaction`].
     ///
-    /// [`Oracle::requested_compaction`]: super::oracle::Oracle::compacted_as_asked
+    /// [`Oracle::requested_compaction`]: super::oracle::Oracle::requested_compaction
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The violated guarantee.
     pub fn received(
         &mut self,
         message: &Message,
@@ -86,10 +88,11 @@ impl WatchChecker {
         Ok(())
     }
 
-    /// Everything was shown and the watcher is idle: it was told so, by an event or by progress.
+    /// Checks that an idle watcher has reached the last revision, by an event or by a progress
+    /// notification.
     ///
     /// # Errors
-    /// What it was never given.
+    /// An event or a progress notification was never delivered.
     pub fn finished(&self, model: &Model) -> Result<(), String> {
         match self.next {
             Some(next) if next <= model.revision() => {
@@ -168,7 +171,7 @@ mod tests {
         Event { r#type: EventType::Put.into(), kv: Some(kv), prev_kv: None }
     }
 
-    /// A store that was never asked to compact, up to revision 5, and a watcher from 2 on.
+    /// A store at revision 5 that was never asked to compact, and a watcher from revision 2.
     fn watched() -> (Oracle, WatchChecker) {
         let mut oracle = Oracle::new(Mode::Safe, Duration::ZERO, Duration::ZERO);
         let status = Status { revision: 5, compacted: -1, ..Status::default() };
@@ -186,8 +189,7 @@ mod tests {
         (oracle, WatchChecker::new(spec, Some(2)))
     }
 
-    /// A watch that ends by a compaction which nobody asked for is wrong, whatever the store calls
-    /// its compacted revision.
+    /// A cancellation needs a requested compaction, whichever compacted revision the store reports.
     #[test]
     fn an_unrequested_compaction_does_not_excuse_a_cancellation() {
         let (oracle, mut checker) = watched();
@@ -198,7 +200,7 @@ mod tests {
         checker.received(&Message::Compacted(4), oracle.model(), 4).expect("somebody asked for 4");
     }
 
-    /// A previous value that is missing is not excused by such a compaction either.
+    /// A missing previous value needs a requested compaction too.
     #[test]
     fn an_unrequested_compaction_does_not_excuse_a_missing_prev_kv() {
         let (oracle, mut checker) = watched();

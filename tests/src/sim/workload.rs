@@ -1,4 +1,4 @@
-//! What clients do: a seeded mix of every request on a few keys, so that they meet often.
+//! The workload: a seeded mix of all requests on few keys, so that clients often conflict.
 
 use bytes::Bytes;
 use ringbolt_io::sim::Rng;
@@ -14,21 +14,21 @@ use super::oracle::Oracle;
 use super::request::Request;
 use super::store::WatchSpec;
 
-/// Ids of leases.
+/// Number of distinct lease ids.
 const LEASE_IDS: u64 = 60;
-/// More keys than this are many: a deletion takes a few of them, so that they grow to be many.
+/// Above this many keys, range deletions mostly cover a few keys, so that the keyspace can grow.
 const KEYS_FEW: u64 = 100;
 
-/// What the requests of a keyspace are like.
+/// The parameters of a keyspace's workload.
 #[derive(Clone, Copy, Debug)]
 pub struct Mix {
-    /// Bytes of the longest value.
+    /// Maximum size of a value's filler.
     pub value_bytes_max: u64,
-    /// Keys of the whole keyspace: few, so that clients meet, or so many that the index is a tree.
+    /// Number of distinct keys: few to cause conflicts, or enough for a multi-level index.
     pub keys: u64,
-    /// Granted seconds of leases, from and to.
+    /// Minimum and maximum lease TTL in seconds.
     pub lease_ttl_s: (u64, u64),
-    /// How many of a hundred compactions happen; a put is made in place of the others.
+    /// Percentage of drawn compactions that are sent. The rest become puts.
     pub compactions_percent: u64,
 }
 
@@ -38,7 +38,7 @@ impl Mix {
         Mix { value_bytes_max: 6_000, keys: 14, lease_ttl_s: (2, 6), compactions_percent: 100 };
 }
 
-/// Writes requests for one client.
+/// Generates the requests of one client.
 pub struct Generator {
     rng: Rng,
     name: String,
@@ -48,18 +48,18 @@ pub struct Generator {
 }
 
 impl Generator {
-    /// A client's writer; `name` makes its values and lease ids its own.
+    /// Creates a generator. `name` makes the client's values unique.
     #[must_use]
     pub fn new(rng: Rng, name: String, mix: Mix) -> Generator {
         Generator { rng, name, count: 0, leases: Vec::new(), mix }
     }
 
-    /// Numbers of the client itself: thinking times.
+    /// The client's random source, also used for think times and cancellations.
     pub fn rng(&mut self) -> &mut Rng {
         &mut self.rng
     }
 
-    /// The next request, made with an eye on what is known.
+    /// Draws the next request, using the oracle's state to pick relevant revisions and leases.
     pub fn request(&mut self, oracle: &Oracle) -> Request {
         self.count += 1;
         match self.rng.below(100) {
@@ -92,14 +92,14 @@ impl Generator {
         }
     }
 
-    /// A few keys next to each other.
+    /// A range of a few adjacent keys.
     fn neighbours(&mut self) -> (Bytes, Bytes) {
         let first = self.rng.below(self.mix.keys);
         let end = first + self.rng.below(6);
         (self.key_of(first), self.key_of(end))
     }
 
-    /// A start and an end: one key, a prefix, an interval, everything or nothing.
+    /// A random range: one key, a prefix, an interval, all keys or no keys.
     fn keys(&mut self) -> (Bytes, Bytes) {
         match self.rng.below(10) {
             0..5 => (self.key(), Bytes::new()),
@@ -116,7 +116,7 @@ impl Generator {
         let filler =
             if long { self.rng.below(self.mix.value_bytes_max) } else { self.rng.below(30) };
         let len = value.len() + usize::try_from(filler).expect("a bounded number");
-        // No part of it is like another, as bytes that were moved would show.
+        // The filler depends on the position, so that shifted bytes are detected.
         value.extend(
             (value.len()..len).map(|at| b"!#$%&()*+,-/:;<=>?@[]^_{|}~"[(at * 7 + at / 27) % 27]),
         );
@@ -175,7 +175,7 @@ impl Generator {
         range
     }
 
-    /// A revision near the present, now and then one to come.
+    /// A recent revision, or occasionally a future one.
     fn revision(&mut self, oracle: &Oracle) -> i64 {
         let back = i64::try_from(self.rng.below(30)).expect("below thirty");
         (oracle.floor() + 2 - back).max(0)
@@ -187,7 +187,7 @@ impl Generator {
         CompactionRequest { revision, physical: self.rng.below(4) == 0 }
     }
 
-    /// Now and then the hash of a compaction, which a store may remember.
+    /// Sometimes picks the compacted revision, whose hash the store may have saved.
     fn hash_revision(&mut self, oracle: &Oracle) -> i64 {
         match self.rng.below(3) {
             0 => 0,
@@ -196,7 +196,7 @@ impl Generator {
         }
     }
 
-    /// Few ids, so that they are granted again; an id always has the same time to live.
+    /// Uses few ids, so that they are granted repeatedly. An id always has the same TTL.
     fn grant(&mut self) -> LeaseGrantRequest {
         let number = self.rng.below(LEASE_IDS);
         let (least, most) = self.mix.lease_ttl_s;
@@ -206,7 +206,7 @@ impl Generator {
         LeaseGrantRequest { id, ttl: seconds(least + number % (most - least + 1)) }
     }
 
-    /// A lease of its own, of anybody, or of nobody.
+    /// A lease id: the client's own, any client's, or one that does not exist.
     fn lease(&mut self, oracle: &Oracle) -> i64 {
         let known = oracle.lease_ids();
         match self.rng.below(12) {
@@ -227,7 +227,7 @@ impl Generator {
         keys.clear();
         let mut failure = self.ops(oracle, depth, &mut keys);
         if self.rng.below(3) == 0 {
-            // As Kubernetes writes its events.
+            // Kubernetes writes its events like this: a leased put in a transaction.
             let lease = self.lease(oracle);
             for ops in [&mut success, &mut failure] {
                 if let Some(Op::RequestPut(put)) =
@@ -240,7 +240,7 @@ impl Generator {
         TxnRequest { compare, success, failure }
     }
 
-    /// Operations that pass the duplicate check: each key is written once.
+    /// Operations that pass the duplicate-key check: each key is written at most once.
     fn ops(&mut self, oracle: &Oracle, depth: u32, keys: &mut Vec<Bytes>) -> Vec<RequestOp> {
         let mut ops = Vec::new();
         for _ in 0..self.rng.below(4) {
@@ -281,7 +281,7 @@ impl Generator {
         ops
     }
 
-    /// A comparison that has a fair chance to hold: most are made from the present state.
+    /// A compare that often succeeds, because its operand comes from the current state.
     fn compare(&mut self, oracle: &Oracle) -> Compare {
         let key = self.key();
         let known = oracle.model().get(&key, oracle.model().revision()).cloned();
@@ -312,7 +312,7 @@ impl Generator {
         }
     }
 
-    /// What a watcher of this client wants.
+    /// Draws the range and options of a watcher.
     pub fn watch_spec(&mut self) -> WatchSpec {
         let (key, range_end) = match self.rng.below(4) {
             0 => (self.key(), Bytes::new()),
@@ -330,7 +330,7 @@ impl Generator {
         }
     }
 
-    /// Where a fresh watcher starts: the present, the past, or (rarely) the future.
+    /// Draws the start of a new watcher: the present, the past or (rarely) the future.
     pub fn watch_start(&mut self, oracle: &Oracle) -> Option<i64> {
         match self.rng.below(4) {
             0 | 1 => None,

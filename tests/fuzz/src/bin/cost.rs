@@ -1,5 +1,5 @@
-//! `cost`: clients that ask a member in a simulated world for the same thing again and again, so
-//! that instructions can be counted: `tests/suites/cost.sh`.
+//! `cost`: simulated clients repeat one kind of request against a member, so that
+//! `tests/suites/cost.sh` can count the instructions per request.
 //!
 //! ```text
 //!   cost put|get|list CONNECTIONS STREAMS ROUNDS    list: all 10 000 keys
@@ -19,7 +19,7 @@ use ringbolt_io::{Address, Io};
 use ringbolt_proto::etcdserverpb::{PutRequest, RangeRequest};
 
 const KEYS: u32 = 10_000;
-/// Neighbours in time are none in the index.
+/// A large prime stride, so that consecutive requests hit distant parts of the index.
 const KEY_STEP: u32 = 7919;
 const VALUE_BYTES: usize = 256;
 const PREFIX: &str = "/registry/pods/default";
@@ -69,7 +69,6 @@ fn main() {
     assert!(world.run_until(TIME_MAX, |_| left.get() == 0), "a client waits for ever");
 }
 
-/// What is asked for.
 #[derive(Clone, Copy)]
 enum Operation {
     Put,
@@ -87,7 +86,7 @@ impl Operation {
         }
     }
 
-    /// The call that concerns a key.
+    /// The method path and the encoded request for key `number`.
     fn request(self, number: u32) -> (&'static str, Vec<u8>) {
         let key = format!("{PREFIX}/a-key-of-48-bytes-{number:07}").into();
         let range = match self {
@@ -106,7 +105,7 @@ impl Operation {
     }
 }
 
-/// Asks on so many streams at once, and again when all have their answers.
+/// Runs `rounds` rounds. Each sends `streams` concurrent requests and awaits all responses.
 async fn run_client(io: Io, address: Address, operation: Operation, (streams, rounds): (u32, u32)) {
     let mut client = Client::connect(&io, &address).await;
     let mut number = 0;

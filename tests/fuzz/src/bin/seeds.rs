@@ -1,4 +1,4 @@
-//! `seeds`: writes the inputs that fuzzing begins with, and the words it may use.
+//! `seeds`: writes the seed corpus and the dictionary of each fuzz target.
 //!
 //! ```text
 //!   seeds DIRECTORY    DIRECTORY/TARGET/seed-N and DIRECTORY/TARGET.words for every target

@@ -1,9 +1,9 @@
-//! Checksums set right after damage, so that what lies behind them is fuzzed: the files of a member
-//! that somebody else wrote, or of a mistake of ours.
+//! Recomputes checksums after a forgery, so that the fuzzer reaches the code behind the checksum
+//! checks. This models files written by another program or by a bug of ours.
 //!
-//! The chain of a log and the root of a checkpoint are repeated where they are referred to; there
-//! the old value is replaced by the one that holds now. A reference that was itself damaged stays.
-//! Layouts: `wal/format.rs`, `wal/mark.rs`, `snapshot/format.rs` of the engine.
+//! The WAL's checksum chain and a checkpoint's root hash are also stored where other records refer
+//! to them. Those references are updated too, unless they were themselves forged. The formats are
+//! defined in the engine's `wal/format.rs`, `wal/manifest.rs` and `checkpoint/format.rs`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,32 +14,32 @@ pub use crate::corrupt::layout::{
     read_u64,
 };
 
-/// Bytes of a record before its fields.
+/// Size of a record header in bytes.
 pub const RECORD_HEADER: usize = 8;
-/// The section of the last chunk.
+/// The section id of a checkpoint's last chunk.
 const SECTION_END: u8 = 255;
 
-/// A batch of an undamaged log.
+/// A batch of an undamaged WAL.
 #[derive(Clone, Debug)]
 pub struct Batch {
-    /// Its file.
+    /// Name of the segment file.
     pub file: String,
-    /// Where it begins.
+    /// Byte offset in the segment.
     pub offset: usize,
     sequence: u64,
     chain: u64,
 }
 
-/// Where things stand in the undamaged files.
+/// The positions and checksums in the undamaged files.
 pub struct Layout {
-    /// The batches in the order they were written, those of earlier lives of a segment too.
+    /// The batches in write order, including those of earlier segment generations.
     pub batches: Vec<Batch>,
     roots: HashMap<String, u64>,
     files: Files,
 }
 
 impl Layout {
-    /// The layout of `files`.
+    /// Scans the undamaged `files`.
     pub fn of(files: &Files) -> Layout {
         let mut batches = Vec::new();
         for (file, bytes) in files.iter().filter(|(name, _)| name.ends_with(".wal")) {
@@ -58,8 +58,8 @@ impl Layout {
         Layout { batches, roots: roots.collect(), files: files.clone() }
     }
 
-    /// Sets every checksum right, and what refers to one. Files that nobody touched, and that refer
-    /// to nothing new, are not copied for it.
+    /// Recomputes every checksum and every reference to one. Files that need no change are not
+    /// copied.
     pub fn reseal(&self, files: &mut Files) {
         let mut new = HashMap::new();
         for (name, file) in files.iter_mut().filter(|(name, file)| !self.is_untouched(name, file)) {
@@ -86,25 +86,25 @@ impl Layout {
     }
 }
 
-/// Remembers what stands for `old` now, where that is another value.
+/// Records that the checksum `old` has become `now`, if it changed.
 fn note(new: &mut HashMap<u64, u64>, old: u64, now: u64) {
     if now != old {
         new.insert(old, now);
     }
 }
 
-/// Whether something that calls itself a batch begins here.
+/// Whether a block with the batch magic number starts here.
 fn is_batch(bytes: &[u8]) -> bool {
     bytes.len() >= BLOCK && bytes.starts_with(b"RBWB")
 }
 
-/// The bytes of the batch that begins here, padding included, as far as the file goes.
+/// The size of the batch that starts here, including padding, limited to the end of the file.
 fn extent(bytes: &[u8]) -> usize {
     let body = usize::try_from(read_u32(bytes, 96)).expect("32 bits");
     (HEADER + body).next_multiple_of(BLOCK).min(bytes.len() / BLOCK * BLOCK)
 }
 
-/// The records of the batch that begins here: where each begins, with its head.
+/// The offsets of the record headers in the batch that starts here.
 pub fn records(batch: &[u8]) -> Vec<usize> {
     let count = usize::from(u16::from_le_bytes([batch[6], batch[7]]));
     let (mut offsets, mut at) = (Vec::new(), HEADER);
@@ -143,13 +143,13 @@ fn replace(bytes: &mut [u8], at: usize, new: &HashMap<u64, u64>) {
     }
 }
 
-/// The checksum at 8..12 of everything around it.
+/// Stores at 8..12 the checksum of all other bytes.
 fn seal_around(bytes: &mut [u8]) {
     let checksum = checksum(&bytes[..8], &bytes[12..]);
     bytes[8..12].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Seals a checkpoint, chunk by chunk as far as they hang together; gives its root.
+/// Recomputes a checkpoint's checksums as far as its chunks parse. Returns its root hash.
 fn seal_checkpoint(bytes: &mut [u8]) -> u64 {
     if bytes.len() < CHECKPOINT_HEADER {
         return 0;
@@ -177,7 +177,7 @@ fn seal_checkpoint(bytes: &mut [u8]) -> u64 {
     root
 }
 
-/// Where the chunks of a checkpoint begin, as far as they fit the file.
+/// The offsets of a checkpoint's chunks, as far as they fit in the file.
 pub fn chunks(bytes: &[u8]) -> Vec<usize> {
     let (mut offsets, mut at) = (Vec::new(), CHECKPOINT_HEADER);
     while at + CHUNK_HEADER <= bytes.len() {

@@ -1,16 +1,16 @@
-//! What is written into files whose checksums are set right afterwards: other numbers, records and
-//! commands at the places where the formats have them.
+//! Forgeries: writes other numbers, records and commands at meaningful positions of the files. The
+//! checksums are recomputed afterwards.
 //!
 //! ```text
 //! forgery: kind (1)
-//!   0  field (1)  batch (1)  number          a field of a batch's header
-//!   1  batch (1)  record (1)  place (1)  piece   bytes of a record, from its head on
-//!   2  batch (1)  kind (1)  long piece       the batch is one entry with these bytes
-//!   3  place (1)  number                     a number of the mark, in both slots
-//!   4  chunk (1)  place (2)  piece           bytes of a checkpoint's chunk
-//!   5  place (1)  number                     a number of a checkpoint's head
-//!   6  mode (1)  flags (1)                   of the mark, in both slots: a start may have to fence
-//! number: 0, or how far from what stands there (1) | 1, of the large ones (1) | 2, itself (8)
+//!   0  field (1)  batch (1)  number              a field of a batch header
+//!   1  batch (1)  record (1)  offset (1)  slice  bytes of a record, from its header on
+//!   2  batch (1)  kind (1)  long slice           replaces the batch with one entry
+//!   3  field (1)  number                         a field of the manifest, in both slots
+//!   4  chunk (1)  offset (2)  slice              bytes of a checkpoint chunk
+//!   5  field (1)  number                         a field of a checkpoint header
+//!   6  mode (1)  flags (1)                       of both manifest slots; may force a fence
+//! number: 0, delta to the old value (1) | 1, boundary value index (1) | 2, literal (8)
 //! ```
 
 use std::sync::Arc;
@@ -22,9 +22,9 @@ use super::checksums::{
 };
 use crate::script::Script;
 
-/// How many kinds there are.
+/// Number of kinds of forgery.
 pub const KINDS: u8 = 7;
-/// Numbers at which something ends.
+/// Values at the limits of integer types.
 const BOUNDARY_VALUES: [u64; 10] = [
     0,
     1,
@@ -38,7 +38,7 @@ const BOUNDARY_VALUES: [u64; 10] = [
     u64::MAX,
 ];
 
-/// Does one forgery to `files`.
+/// Decodes one forgery from the script and applies it to `files`.
 pub fn forge(script: &mut Script<'_>, layout: &Layout, files: &mut Files) {
     match script.byte() % KINDS {
         0 => {
@@ -64,7 +64,7 @@ pub fn forge(script: &mut Script<'_>, layout: &Layout, files: &mut Files) {
             let at = 16 + 8 * (usize::from(script.byte()) % 16);
             let Some(manifest) = manifest(files) else { return };
             put_number(script, manifest, at);
-            // The serials differ: one of the slots is the newer one.
+            // Do not copy the serial number, so that one slot stays the newer one.
             if at != 16 {
                 let value = read_u64(manifest, at).to_le_bytes();
                 put(manifest, BLOCK + at, &value);
@@ -94,7 +94,7 @@ pub fn forge(script: &mut Script<'_>, layout: &Layout, files: &mut Files) {
     }
 }
 
-/// A batch, counted from the last one.
+/// Selects a batch, counting back from the last one.
 fn batch<'a>(
     script: &mut Script<'_>,
     layout: &Layout,
@@ -116,7 +116,8 @@ fn checkpoint(files: &mut Files) -> Option<&mut Vec<u8>> {
     named.next_back().map(|(_, bytes)| Arc::make_mut(bytes))
 }
 
-/// The batch becomes one entry with `data`, at the index and term of its first record.
+/// Replaces the batch's records with one entry that holds `data`, keeping the index and term of the
+/// first record.
 fn entry(bytes: &mut [u8], kind: u8, data: &[u8]) {
     let data = &data[..data.len().min(BLOCK - HEADER - RECORD_HEADER - 16)];
     let size = u32::try_from(16 + data.len()).expect("below a block");
@@ -138,7 +139,7 @@ fn put_number(script: &mut Script<'_>, bytes: &mut [u8], at: usize) {
     put(bytes, at, &value.to_le_bytes());
 }
 
-/// Writes as far as there is room.
+/// Overwrites bytes at `at`, stopping at the end of the buffer.
 fn put(bytes: &mut [u8], at: usize, with: &[u8]) {
     for (byte, with) in bytes.iter_mut().skip(at).zip(with) {
         *byte = *with;

@@ -1,4 +1,4 @@
-//! What a client that counts knows: what it sent, and what it let the server send.
+//! A model client that tracks flow control, to check the server's output (F3).
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use ringbolt_server::http2::StreamId;
 use ringbolt_server::http2::frame::{FrameHeader, HEADER_BYTES, PREFACE, kind};
 
-/// A frame's bytes.
+/// Encodes a frame.
 #[must_use]
 pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let mut out = BytesMut::with_capacity(HEADER_BYTES + payload.len());
@@ -15,12 +15,12 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     out.into()
 }
 
-/// A client's books. Windows are counted as if nothing ever closed one, so what they allow is what
-/// a correct server stays within whatever else happened.
+/// The flow-control accounting of a client. It ignores any shrinking of windows, so its limits are
+/// upper bounds that a correct server never exceeds.
 #[derive(Default)]
 pub struct Client {
     sent: Vec<u8>,
-    /// Where in `sent` the next frame begins.
+    /// Offset of the next unparsed frame in `sent`.
     at: usize,
     granted: u64,
     initial_max: u64,
@@ -31,12 +31,12 @@ pub struct Client {
 }
 
 impl Client {
-    /// How much was sent.
+    /// Total bytes that the client has sent.
     pub fn sent_bytes(&self) -> usize {
         self.sent.len()
     }
 
-    /// The client sends this.
+    /// Records bytes that the client sent, and the window credit that they grant.
     pub fn record_sent(&mut self, bytes: &[u8]) {
         self.sent.extend(bytes);
         self.at = self.at.max(PREFACE.len());
@@ -66,7 +66,7 @@ impl Client {
         }
     }
 
-    /// The server sent this.
+    /// Records bytes that the server sent, and checks frame sizes and windows.
     pub fn record_received(&mut self, bytes: &[u8]) {
         self.received.extend(bytes);
         let mut at = 0;
@@ -97,7 +97,7 @@ impl Client {
         assert!(*of <= allowed, "F3: {of} of {allowed} on stream {stream}");
     }
 
-    /// Everything that was sent was whole frames.
+    /// Asserts that the server's output ends at a frame boundary.
     pub fn assert_whole_frames(&self) {
         assert!(self.received.is_empty(), "F3: {} bytes of a frame", self.received.len());
     }

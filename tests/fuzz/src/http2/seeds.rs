@@ -1,4 +1,4 @@
-//! Connections to begin with.
+//! The seed corpus and the dictionary of the `http2` target.
 
 use ringbolt_server::http2::frame::kind;
 
@@ -7,7 +7,8 @@ use super::{SILENCE, beginning};
 use crate::grpc::framed;
 use crate::hpack;
 
-/// The bytes of clients that call, stream, reset, pad, continue and flood; and lives of a server.
+/// The seed corpus: raw client bytes (calls, resets, padding, CONTINUATION, control frames) and
+/// scripts.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let block = hpack::request("/etcdserverpb.KV/Range");
@@ -54,7 +55,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Scripts; see `act`.
+/// Scripted inputs; `act` defines the steps.
 fn scripts() -> Vec<Vec<u8>> {
     let tenths = u16::try_from(SILENCE.as_secs()).expect("hours").to_be_bytes();
     let silence = [8, tenths[0], tenths[1]];
@@ -75,7 +76,7 @@ fn scripts() -> Vec<Vec<u8>> {
     scripts.iter().map(|script| [&[1][..], &script.concat()].concat()).collect()
 }
 
-/// Frames' heads.
+/// The dictionary: frame headers and a few complete frames.
 #[must_use]
 pub fn words() -> Vec<Vec<u8>> {
     let mut words: Vec<Vec<u8>> = (0..10).map(|kind| frame(kind, 0, 1, &[])).collect();

@@ -1,4 +1,4 @@
-//! A client that writes frames by hand and keeps what comes back by stream.
+//! A minimal HTTP/2 client that writes raw frames and collects the responses by stream.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -15,25 +15,25 @@ use ringbolt_server::http2::hpack::encode::put_field;
 
 use crate::grpc::framed;
 
-/// What came on one stream.
+/// The data received on one stream.
 #[derive(Debug, Default)]
 pub struct Response {
     /// Headers and trailers.
     pub fields: Vec<(Bytes, Bytes)>,
-    /// The payload that is not cut into messages yet.
+    /// Payload that has not been split into messages yet.
     pub data: BytesMut,
-    /// The server is done with it.
+    /// The server has ended or reset the stream.
     pub is_finished: bool,
 }
 
 impl Response {
-    /// The gRPC status, once it came.
+    /// The gRPC status, once received.
     pub fn status(&self) -> Option<&[u8]> {
         let field = self.fields.iter().find(|(name, _)| name == "grpc-status");
         field.map(|(_, value)| &value[..])
     }
 
-    /// The next whole message.
+    /// Removes and returns the next complete message.
     pub fn message(&mut self) -> Option<Bytes> {
         let ([compressed, a, b, c, d], _) = self.data.split_first_chunk::<5>()?;
         assert_eq!(*compressed, 0, "answers are not compressed");
@@ -45,21 +45,21 @@ impl Response {
     }
 }
 
-/// One connection.
+/// A simulated connection to the member. Frames are buffered until `until` sends them.
 pub struct Client {
     stream: Stream,
     out: BytesMut,
-    /// By stream.
+    /// Responses by stream id.
     pub responses: BTreeMap<u32, Response>,
-    /// The server closed the connection, or said that it will.
+    /// The server closed the connection or sent GOAWAY.
     pub closed: bool,
     decoder: Decoder,
     inbox: Rc<Inbox>,
     next: u32,
 }
 
-/// What came and was not taken yet. A task of its own reads, and never gives up a read: what a read
-/// that is given up has taken is lost.
+/// Received bytes that are not parsed yet. A dedicated task reads them, because cancelling a read
+/// would lose its data.
 #[derive(Default)]
 struct Inbox {
     bytes: RefCell<Vec<u8>>,
@@ -77,7 +77,7 @@ async fn read(stream: Stream, inbox: Rc<Inbox>) {
 }
 
 impl Client {
-    /// A connection with wide windows.
+    /// Connects and opens the receive windows to the maximum.
     pub async fn connect(io: &Io, address: &ringbolt_io::Address) -> Client {
         let stream = io.connect(address).await.expect("the member listens");
         let inbox = Rc::new(Inbox::default());
@@ -97,19 +97,19 @@ impl Client {
         client
     }
 
-    /// Writes a frame.
+    /// Buffers a frame.
     pub fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         let stream = StreamId(stream);
         FrameHeader { length: payload.len(), kind, flags, stream }.put(&mut self.out);
         self.out.put_slice(payload);
     }
 
-    /// Writes bytes that may be anything.
+    /// Buffers arbitrary bytes.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.out.put_slice(bytes);
     }
 
-    /// Opens a call; gives its stream.
+    /// Starts a call and returns its stream id.
     pub fn call(&mut self, path: &str) -> u32 {
         let stream = self.next;
         self.next += 2;
@@ -122,7 +122,7 @@ impl Client {
         stream
     }
 
-    /// Sends a message, in as many frames as it needs.
+    /// Buffers a message in as many DATA frames as needed.
     pub fn message(&mut self, stream: u32, message: &[u8], end: bool) {
         let all = framed(false, message);
         let count = all.chunks(16_384).count();
@@ -132,7 +132,7 @@ impl Client {
         }
     }
 
-    /// Sends what was written and reads until something is true or the server closes.
+    /// Sends the buffered bytes and reads until `done` is true or the server closes the connection.
     pub async fn until(&mut self, done: impl Fn(&Client) -> bool) {
         while !done(self) && !self.closed {
             let out = self.out.split().freeze();

@@ -1,4 +1,4 @@
-//! Requests of few keys, few revisions and few leases, so that they meet each other.
+//! Builds requests from a script. They use few keys, revisions and leases, so that they interact.
 
 use prost::Message;
 use ringbolt_engine::replica::Mode;
@@ -10,7 +10,7 @@ use ringbolt_proto::etcdserverpb::watch_request::RequestUnion;
 use super::Ending;
 use crate::script::{Script, put_long_slice};
 
-/// Of the sessions, in turn.
+/// The endings that the seed sessions cycle through.
 const ENDINGS: [(Mode, bool); 3] =
     [(Mode::Safe, true), (Mode::NoFsync, true), (Mode::Memory, false)];
 const KEYS: [&[u8]; 8] = [b"a", b"aa", b"ab", b"b", b"b\0", b"c", b"\xff", b""];
@@ -24,7 +24,7 @@ fn end(script: &mut Script<'_>) -> bytes::Bytes {
     bytes::Bytes::from_static(ENDS[usize::from(script.byte()) % ENDS.len()])
 }
 
-/// Mostly none, else a small one or one just below zero.
+/// Zero half of the time; otherwise a small revision, which may be slightly negative.
 fn revision(script: &mut Script<'_>) -> i64 {
     match script.byte() {
         0..128 => 0,
@@ -195,12 +195,12 @@ pub fn watch(script: &mut Script<'_>) -> Vec<u8> {
     pb::WatchRequest { request_union: Some(union) }.encode_to_vec()
 }
 
-/// A message for a stream of keep-alives.
+/// A message for a keep-alive stream.
 pub fn keep_alive(script: &mut Script<'_>) -> Vec<u8> {
     pb::LeaseKeepAliveRequest { id: lease(script) }.encode_to_vec()
 }
 
-/// A transaction as Kubernetes makes it, at `revision`.
+/// A Kubernetes-style compare-and-swap on mod revision `revision`.
 #[must_use]
 pub fn txn(revision: i64) -> pb::TxnRequest {
     let compare = pb::Compare {
@@ -219,7 +219,7 @@ pub fn txn(revision: i64) -> pb::TxnRequest {
     }
 }
 
-/// A transaction in `levels` others.
+/// A transaction nested inside `levels` others.
 #[must_use]
 pub fn nested(levels: usize) -> pb::TxnRequest {
     (0..levels).fold(txn(0), |inner, _| pb::TxnRequest {
@@ -228,8 +228,8 @@ pub fn nested(levels: usize) -> pb::TxnRequest {
     })
 }
 
-/// A deletion "from key on", a put of that key and the deletion again, each in a nested transaction
-/// of its own: etcd does not see that they meet.
+/// An open-ended deletion, a put of its first key and the deletion again, each in its own nested
+/// transaction. etcd's duplicate-key check misses this overlap.
 fn put_and_deleted() -> pb::TxnRequest {
     let put = pb::PutRequest { key: "a".into(), ..pb::PutRequest::default() };
     let put = Request::RequestPut(put);
@@ -246,8 +246,8 @@ fn put_and_deleted() -> pb::TxnRequest {
     pb::TxnRequest { success, ..pb::TxnRequest::default() }
 }
 
-/// Sessions: puts and reads, transactions, watches, leases that expire, compaction; steps by
-/// structure and steps by the bytes of real messages.
+/// The seed corpus: sessions with puts, reads, transactions, watches, expiring leases and
+/// compaction, using both structured steps and raw messages.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let raw = |method: u8, message: &[u8]| {
@@ -294,7 +294,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     seeds.collect()
 }
 
-/// Steps, and bytes of messages.
+/// The dictionary: common steps, and the tokens of the `messages` target.
 #[must_use]
 pub fn words() -> Vec<Vec<u8>> {
     let mut words = crate::messages::words();

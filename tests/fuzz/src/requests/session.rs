@@ -1,4 +1,4 @@
-//! What the client does, and what it makes of the answers.
+//! Executes a script of client steps and checks the responses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,34 +14,35 @@ use super::client::{Client, Response};
 use super::samples;
 use crate::script::Script;
 
-/// Steps of one input at most; more would be slow and show nothing that fewer do not.
+/// Maximum steps per input. More would be slower without finding more.
 const STEPS_MAX: usize = 64;
-/// Virtual time that any call may take.
+/// Virtual timeout of a call.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The same of one that may be part of another frame: the server gives up those it knows earlier.
+/// Virtual timeout of a call that raw bytes may have swallowed. The server times out the calls that
+/// it does receive sooner.
 const UNSURE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Virtual time that one input may sleep in all.
+/// Total virtual time that one input may sleep.
 const SLEEP_MAX: Duration = Duration::from_secs(30);
 
-/// One client and what it knows.
+/// One client and the state needed to check its responses.
 pub struct Session {
     io: Io,
     client: Client,
     watch: Option<u32>,
     keep_alive: Option<u32>,
     revision: i64,
-    /// The greatest revision each watcher has shown, by its id.
+    /// The highest revision delivered to each watcher, by watch id.
     shown: BTreeMap<i64, i64>,
     slept: Duration,
-    /// Frames that may be anything were sent: the server may close.
+    /// Raw bytes were sent, so the server may close the connection.
     any_frames: bool,
-    /// A watcher was made that does not show everything.
+    /// A watcher with filters was created.
     any_filters: bool,
     leases_granted: bool,
 }
 
 impl Session {
-    /// A client with a connection.
+    /// Connects to the member at `address`.
     pub async fn connect(io: Io, address: &Address) -> Session {
         let client = Client::connect(&io, address).await;
         Session {
@@ -58,7 +59,7 @@ impl Session {
         }
     }
 
-    /// Plays a script; tells whether a lease may have been granted.
+    /// Runs a script and returns whether a lease may have been granted.
     pub async fn play(mut self, steps: &[u8]) -> bool {
         let mut script = Script::new(steps);
         for _ in 0..STEPS_MAX {
@@ -77,7 +78,7 @@ impl Session {
             0 => {
                 let method = &METHODS[usize::from(script.byte()) % METHODS.len()];
                 let message = script.long_slice();
-                // A watch of the server's health has no end.
+                // Streaming calls, including a health watch, never end by themselves.
                 if method.mode == Mode::Bidi || method.path.ends_with("Health/Watch") {
                     self.open_call(method.path, message).await;
                 } else {
@@ -118,7 +119,7 @@ impl Session {
         let stream = self.client.call(path);
         self.client.message(stream, message, true);
         let finished = self.client.until(|client| client.responses[&stream].is_finished);
-        // A frame that any bytes begin may take the call for its payload.
+        // Raw bytes may have started a frame that swallows this call as its payload.
         let is_unsure = self.any_frames;
         let most = if is_unsure { UNSURE_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT };
         let finished = self.io.timeout(most, finished).await;
@@ -132,7 +133,7 @@ impl Session {
         assert!(self.any_frames || received.status().is_some(), "R1: {path} ends without status");
         let owns_header = path.starts_with("/etcdserverpb.") && !path.ends_with("Snapshot");
         while let Some(message) = received.message() {
-            // Every answer of etcd's services has its header in field 1.
+            // Every etcd response has its header in field 1.
             if is_ok && owns_header && !path.ends_with("RangeStream") {
                 let header = CompactionResponse::decode(message).expect("an answer decodes").header;
                 self.check_revision(path, header.map_or(0, |header| header.revision));
@@ -142,7 +143,7 @@ impl Session {
         self.check_watch();
     }
 
-    /// R2.
+    /// Checks R2.
     fn check_revision(&mut self, path: &str, revision: i64) {
         if revision > 0 {
             assert!(revision >= self.revision, "R2: {path}: {revision} after {}", self.revision);
@@ -179,7 +180,7 @@ impl Session {
         self.check_watch();
     }
 
-    /// R3.
+    /// Checks R3.
     fn check_watch(&mut self) {
         let Some(received) = self.watch.and_then(|stream| self.client.responses.get_mut(&stream))
         else {
@@ -189,9 +190,9 @@ impl Session {
     }
 }
 
-/// A key has one event in a revision, but for what etcd's check of transactions does not see: a put
-/// that a later sibling deletes, and a deletion "from key on" beside a put. A filter may then hide
-/// what stands between two equal ones.
+/// A key has at most one event per revision, except in overlaps that etcd's duplicate-key check
+/// misses: a put that a later sibling deletes, and an open-ended deletion next to a put. A filter
+/// can then hide the event between two equal ones.
 fn check_events(received: &mut Response, shown: &mut BTreeMap<i64, i64>, any_filters: bool) {
     while let Some(message) = received.message() {
         let response = WatchResponse::decode(message).expect("a response decodes");
@@ -205,7 +206,7 @@ fn check_events(received: &mut Response, shown: &mut BTreeMap<i64, i64>, any_fil
             let kv = event.kv.as_ref().expect("an event has its key");
             let here = (kv.mod_revision, kv.key.to_vec());
             assert!(here.0 >= last.0, "R3: {here:?} after {last:?} in {response:?}");
-            // Revisions go out whole, in fragments or not.
+            // A revision never spans two responses, unless they are fragments.
             assert!(here.0 > before, "R3: {here:?} once more in {response:?}");
             let is_put = event.r#type() == EventType::Put;
             let is_other = here != last || was_put != is_put;
