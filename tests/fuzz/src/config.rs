@@ -92,8 +92,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
 /// The dictionary: every flag in its three spellings, and fragments of values.
 #[must_use]
 pub fn words() -> Vec<Vec<u8>> {
-    let pieces = ["http://127.0.0.1:2379", "unix://", "1h30m", "-1", "0x7fffffffffffffff", "1e400"];
-    let mut words: Vec<String> = pieces.iter().map(|word| (*word).to_owned()).collect();
+    let fragments =
+        ["http://127.0.0.1:2379", "unix://", "1h30m", "-1", "0x7fffffffffffffff", "1e400"];
+    let mut words: Vec<String> = fragments.iter().map(|word| (*word).to_owned()).collect();
     for flag in flags() {
         words.push(format!("--{}=", flag.name));
         words.push(format!("\n{}=", flag.env("ETCD")));

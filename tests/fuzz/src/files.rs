@@ -63,15 +63,15 @@ pub fn run(input: &[u8]) {
     while !script.is_over() && injections.len() < DAMAGES_MAX {
         injections.push(damage(&mut script, &fixture.files));
     }
-    if let [place] = &injections[..] {
-        if let Err(wrong) = check_start(fixture, place) {
-            panic!("D2: life {}, {place}: {wrong}", fixture.seed);
+    if let [injection] = &injections[..] {
+        if let Err(wrong) = check_start(fixture, injection) {
+            panic!("D2: fixture {}, {injection}: {wrong}", fixture.seed);
         }
         return;
     }
     let mut files = fixture.files.clone();
-    for place in &injections {
-        place.apply_in_place(&mut files);
+    for injection in &injections {
+        injection.apply_in_place(&mut files);
     }
     let (mut world, machine) = machine_with(fixture.seed, &files);
     let _ = open_and_observe((&mut world, machine), fixture.mode);
@@ -108,14 +108,14 @@ fn forged(mut script: Script<'_>, fixture: &Fixture, layout: &Layout) -> Option<
             | OpenError::Checkpoint(LoadError::Corrupt(_) | LoadError::Version { .. })
             | OpenError::Config(_),
         ) => refused,
-        Some(error) => panic!("D4: life {}: refused without a place: {error}", fixture.seed),
+        Some(error) => panic!("D4: fixture {}: refused without a position: {error}", fixture.seed),
     }
 }
 
 /// Decodes one injection from the script.
 fn damage(script: &mut Script<'_>, files: &Files) -> Injection {
     let which = usize::from(script.byte());
-    let name = |number: usize| files.keys().nth(number % files.len()).expect("a life has files");
+    let name = |number: usize| files.keys().nth(number % files.len()).expect("a fixture has files");
     let file = name(which).clone();
     let size = files[&file].len().max(1);
     let kind = script.byte();
@@ -152,13 +152,13 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = vec![];
     for fixture in 0..u8::try_from(FIXTURE_SEEDS.len()).expect("few") {
         for kind in 0..10_u8 {
-            let place = [kind, kind, 0, fixture, kind * 16, 40, 4, 1, 2, 3, 4];
-            seeds.push([&[fixture], &place[..]].concat());
-            seeds.push([&[fixture], &place[..], &[kind + 1], &place[1..]].concat());
+            let injection = [kind, kind, 0, fixture, kind * 16, 40, 4, 1, 2, 3, 4];
+            seeds.push([&[fixture], &injection[..]].concat());
+            seeds.push([&[fixture], &injection[..], &[kind + 1], &injection[1..]].concat());
         }
         for kind in 0..forge::KINDS {
-            for place in 0..4 {
-                let forgery = [kind, 3 * place, place, 0, 1, 4, 9, 8, 7, 6, 5, 4];
+            for injection in 0..4 {
+                let forgery = [kind, 3 * injection, injection, 0, 1, 4, 9, 8, 7, 6, 5, 4];
                 seeds.push([&[FORGED | fixture], &forgery[..]].concat());
             }
         }
@@ -219,7 +219,7 @@ mod tests {
         let (fixture, layout) = FIXTURES
             .iter()
             .find(|(fixture, _)| fixture.files.keys().filter(is_checkpoint).count() == 1)
-            .expect("a life with a checkpoint");
+            .expect("a fixture with a checkpoint");
         for field in 0..5 {
             let one_more = [5, field, 0, 1];
             assert!(forged(Script::new(&one_more), fixture, layout).is_some(), "field {field}");

@@ -181,10 +181,10 @@ impl Connection {
         around.find(|(_, open)| !open.responded).map(|(stream, _)| *stream)
     }
 
-    fn send(&mut self, stream: StreamId, head: &[u8], size: usize, end: bool) {
+    fn send(&mut self, stream: StreamId, prefix: &[u8], size: usize, end: bool) {
         let bytes = Bytes::from_static(&PAYLOAD[..size]);
-        if self.http.send_data(stream, head, bytes, end).is_ok() {
-            self.submitted_bytes += head.len() + size;
+        if self.http.send_data(stream, prefix, bytes, end).is_ok() {
+            self.submitted_bytes += prefix.len() + size;
         }
     }
 
@@ -287,5 +287,5 @@ fn serve(connection: &mut Connection, script: &mut Script<'_>, what: u8) {
     }
 }
 
-/// An idle time long enough to trigger the connection's timers, for the seeds.
+/// The idle period in the seed scripts.
 pub(crate) const SILENCE: Duration = Duration::from_secs(6500);

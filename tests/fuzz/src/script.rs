@@ -65,7 +65,7 @@ impl<'a> Script<'a> {
 /// # Panics
 /// The slice is longer than 65 535 bytes.
 pub fn put_long_slice(out: &mut Vec<u8>, slice: &[u8]) {
-    let count = u16::try_from(slice.len()).expect("a seed's piece is short");
+    let count = u16::try_from(slice.len()).expect("a seed's slice is short");
     out.extend(count.to_be_bytes());
     out.extend(slice);
 }

@@ -23,7 +23,7 @@ use tests::compare::server::{ARGS, Server};
 const SHOWN_CHARS_MAX: usize = 1200;
 
 #[derive(Debug, Parser)]
-#[command(about = "Plays the same commands against a real etcd and another server")]
+#[command(about = "Runs the same commands against a real etcd and another server")]
 struct Options {
     /// Binary of the server to compare with etcd.
     #[arg(long)]
@@ -109,13 +109,13 @@ fn compare(
     let (theirs, ours) = std::thread::scope(|scope| {
         let theirs = scope.spawn(|| run_case("etcd", &etcd, ARGS, &directory, client, steps));
         let ours = run_case("ours", &options.ours, &options.ours_args, &directory, client, steps);
-        (theirs.join().expect("the player does not panic"), ours)
+        (theirs.join().expect("the runner does not panic"), ours)
     });
     let _ = std::fs::remove_dir_all(&directory);
     let (theirs, ours) = (theirs?, ours?);
     let mut table = Table::new();
     table.set_content_arrangement(ContentArrangement::Dynamic);
-    table.set_header(["where", "step", "what", "etcd", "ours"]);
+    table.set_header(["location", "step", "output", "etcd", "ours"]);
     let mut differences = 0;
     for ((step, theirs), ours) in steps.iter().zip(&theirs).zip(&ours) {
         if options.verbose {
@@ -124,9 +124,9 @@ fn compare(
         let rows = differing(theirs, ours);
         differences += usize::from(!rows.is_empty());
         for (what, theirs, ours) in rows {
-            let place = format!("{name}:{}\n{}", step.line, step.section);
+            let location = format!("{name}:{}\n{}", step.line, step.section);
             table.add_row([
-                place,
+                location,
                 step.text.clone(),
                 what.to_owned(),
                 truncate(theirs),
@@ -163,7 +163,7 @@ fn run_case(
     let outcomes = Runner::new(&mut server, client, shows_version)?.run(steps);
     // A step that cannot run against etcd would fail alike on both sides and hide a broken case.
     let has_run = |outcome: &Outcome| {
-        !outcome.stderr.starts_with("not played") && !outcome.stderr.starts_with("only ")
+        !outcome.stderr.starts_with("not run") && !outcome.stderr.starts_with("only ")
     };
     match steps.iter().zip(&outcomes).find(|(_, outcome)| name == "etcd" && !has_run(outcome)) {
         Some((step, outcome)) => Err(format!("{}: {}", step.text, outcome.stderr)),

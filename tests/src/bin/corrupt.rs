@@ -117,7 +117,7 @@ fn main() -> ExitCode {
     let stopped = total.stop.load(Ordering::Relaxed);
     if arguments.case.is_none() && !stopped && !missing.is_empty() {
         let missing: Vec<_> = missing.into_iter().map(|number| required()[number]).collect();
-        println!("FAILED: never done: {missing:?}");
+        println!("FAILED: not covered: {missing:?}");
         return ExitCode::FAILURE;
     }
     if total.failures.load(Ordering::Relaxed) > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }

@@ -33,7 +33,7 @@ const EXTRA_FILES_MAX: usize = 32;
 const TRIES: usize = 3;
 
 #[derive(Debug, Parser)]
-#[command(about = "Attacks a server from outside while a quiet client puts")]
+#[command(about = "Attacks a server while a probe client measures its latency")]
 struct Options {
     /// Binary of the server.
     #[arg(long)]
@@ -69,14 +69,22 @@ fn run(options: &Options) -> Result<bool, String> {
     let mut server = Server::start(&options.server, &options.directory, &flags)?;
     let mut table = Table::new();
     table.set_header([
-        "attack", "limit", "answer", "grew MiB", "puts", "refused", "anew", "p50 µs", "p99 µs",
+        "attack",
+        "limit",
+        "result",
+        "grew MiB",
+        "puts",
+        "rejected",
+        "reconnects",
+        "p50 µs",
+        "p99 µs",
         "slowest",
     ]);
     let baseline = measure_baseline(&server)?;
     table.add_row(row("(none)", "", "", 0, &baseline));
     let mut failures = check_responses("(none)", &baseline);
     if baseline.times_us.is_empty() {
-        return Err("the quiet client did no put alone".to_owned());
+        return Err("the probe completed no put in the baseline".to_owned());
     }
     let files = open_files(server.id());
     for attack in &attacks {
@@ -92,7 +100,7 @@ fn run(options: &Options) -> Result<bool, String> {
             if late.is_empty() || !server.is_alive() {
                 break;
             }
-            println!("{}: once more, for the times alone: {}", attack.name, late.join("; "));
+            println!("{}: retrying, because only latency failed: {}", attack.name, late.join("; "));
             let _counted_below = await_connections_closed(&server, files + EXTRA_FILES_MAX);
             late = try_again(attack, &server, &mut failures)?;
         }
@@ -101,7 +109,7 @@ fn run(options: &Options) -> Result<bool, String> {
             failures.push(format!("{}: {left} files stay open after it", attack.name));
         }
         if !server.is_alive() {
-            failures.push(format!("{}: the server has ended:\n{}", attack.name, server.log()));
+            failures.push(format!("{}: the server has exited:\n{}", attack.name, server.log()));
             break;
         }
     }

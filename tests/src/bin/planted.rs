@@ -66,7 +66,7 @@ fn main() -> ExitCode {
     });
     let rows = rows.into_inner().unwrap_or_else(PoisonError::into_inner);
     let mut table = comfy_table::Table::new();
-    table.set_header(["planted", "seeds", "seconds", "found by", "what it said"]);
+    table.set_header(["planted", "seeds", "seconds", "found by", "message"]);
     for at in &chosen {
         let name = NAMES[*at].1;
         match &rows[*at] {
@@ -74,7 +74,7 @@ fn main() -> ExitCode {
                 let seeds = (seed - arguments.from + 1).to_string();
                 let seconds = format!("{:.1}", took.as_secs_f64());
                 let line = first_line(control.as_ref().unwrap_or(failure));
-                let (checker, message) = line.split_once(": ").unwrap_or(("nobody", line));
+                let (checker, message) = line.split_once(": ").unwrap_or(("unknown", line));
                 let checker = match control {
                     Some(_) => format!("FAILS WITHOUT IT TOO: {checker}"),
                     None => checker.to_owned(),
@@ -117,7 +117,7 @@ fn find(bug: Planted, arguments: &Arguments) -> Option<(Found, Duration)> {
         failure
     })?;
     if let Some(control) = &found.control {
-        println!("seed {} fails without a mistake: {control}", found.seed);
+        println!("seed {} also fails without the bug: {control}", found.seed);
     }
     Some((found, begin.elapsed()))
 }

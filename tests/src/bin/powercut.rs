@@ -113,13 +113,13 @@ fn run(options: &Options) -> Result<(), RunError> {
                 Ok(cycle) => totals.add(&cycle),
                 Err(error) => {
                     if let Some(Err(error)) = options.keep.as_ref().map(|path| cycler.save(path)) {
-                        eprintln!("the disk is not kept: {error}");
+                        eprintln!("the disk image was not saved: {error}");
                     }
                     return Err(RunError::Violation(failure_report(options, number, &error)));
                 }
             }
             if number.is_multiple_of(50) {
-                println!("{number} lives in {} s, {}", began.elapsed().as_secs(), totals.line());
+                println!("{number} cycles in {} s, {}", began.elapsed().as_secs(), totals.line());
             }
         }
         let closed = cycler.close();
@@ -131,7 +131,7 @@ fn run(options: &Options) -> Result<(), RunError> {
     }
     let name = plan.kind.name();
     let (mode, engine, seed) = (&plan.mode, &plan.engine, plan.seed);
-    println!("{name}, {mode}, {engine}, seed {seed}: {number} lives, {}", totals.line());
+    println!("{name}, {mode}, {engine}, seed {seed}: {number} cycles, {}", totals.line());
     println!("    ends: {}", totals.ends());
     Ok(())
 }
@@ -141,7 +141,7 @@ fn failure_report(options: &Options, number: u64, error: &str) -> String {
     let Options { file_system, fsync, io_engine, seed, .. } = options;
     let name = file_system.name();
     format!(
-        "life {number} of seed {seed} on {name}, {fsync}, {io_engine}: {error}\n  again: bash \
+        "cycle {number} of seed {seed} on {name}, {fsync}, {io_engine}: {error}\n  again: bash \
          tests/suites/powercut.sh --file-system {name} --fsync {fsync} --io-engine {io_engine} \
          --seed {seed} --lives {number}"
     )
@@ -160,7 +160,7 @@ fn start_watchdog() -> Arc<AtomicU64> {
             if now != seen {
                 (seen, since) = (now, Instant::now());
             } else if since.elapsed() > Duration::from_secs(CYCLE_S_MAX) {
-                println!("FAILED life {now} hangs for {CYCLE_S_MAX} s");
+                println!("FAILED cycle {now} hangs for {CYCLE_S_MAX} s");
                 exit(1);
             }
         }
@@ -203,8 +203,8 @@ impl Totals {
 
     fn line(&self) -> String {
         format!(
-            "{} cuts took {} of {} sectors; {} calls acknowledged, {} facts compared; {} tails \
-             lost with {} facts, the oldest {} ms before its cut",
+            "{} cuts lost {} of {} sectors; {} calls acknowledged, {} changes compared; {} tails \
+             lost with {} changes, the oldest {} ms before its cut",
             self.cuts,
             self.sectors_lost,
             self.sectors,

@@ -106,7 +106,7 @@ fn parse_modes(text: &str) -> Result<Modes, String> {
         "safe" => Ok(Mode::Safe),
         "no-fsync" => Ok(Mode::NoFsync),
         "memory" => Ok(Mode::Memory),
-        _ => Err(format!("{name} is no mode")),
+        _ => Err(format!("{name} is not a mode")),
     };
     let modes = text.split(',').map(one).collect::<Result<Vec<_>, _>>()?;
     match modes.len() {
@@ -241,7 +241,7 @@ fn is_covered(total: &Total, arguments: &Arguments) -> bool {
     let points = arguments.crash_points.is_some() || arguments.crash_at.is_some();
     let beside = total.sum.lock().unwrap_or_else(PoisonError::into_inner).checkpoints;
     if arguments.crash_points.is_some_and(|wanted| wanted >= POINTS_COVERED_FROM) {
-        println!("{beside} crash points lay in or behind a checkpoint");
+        println!("{beside} crash points were during or after a checkpoint");
         return beside > 0;
     }
     let drawn = arguments.faults.is_none() && arguments.mode.is_none() && !points;
@@ -251,7 +251,7 @@ fn is_covered(total: &Total, arguments: &Arguments) -> bool {
     let sum = total.sum.lock().unwrap_or_else(PoisonError::into_inner);
     let missing = sum.coverage.missing();
     if !missing.is_empty() {
-        println!("FAILED: in all these runs never once: {}", missing.join(", "));
+        println!("FAILED: these faults never occurred: {}", missing.join(", "));
     }
     missing.is_empty()
 }
@@ -377,7 +377,7 @@ fn report(total: &Total, took: Duration) {
     let seconds = took.as_secs_f64();
     println!(
         "{runs} runs ({failures} failed) in {seconds:.1} s: {:.2} simulated hours, {} crashes, \
-         {} operations, {} requests, {} answers judged, {} watch events",
+         {} operations, {} requests, {} responses checked, {} watch events",
         sum.span.as_secs_f64() / 3600.0,
         sum.crashes,
         sum.ops,
@@ -413,7 +413,7 @@ mod replaying {
         };
         let words = replay_of(&options, true);
         let again = Arguments::try_parse_from(["sim"].into_iter().chain(words.split(' ')));
-        let again = again.expect("a command that is printed can be given");
+        let again = again.expect("the replay command parses");
         assert_eq!((again.seed, again.span_s, again.twice), (Some(7), 3, true));
         assert_eq!(modes(&again), options.modes);
         assert_eq!((again.faults, again.pace), (options.faults, options.pace));
@@ -439,7 +439,7 @@ mod replaying {
         assert!(!is_covered(&total, &with("sim")));
         assert!(is_covered(&total, &with("sim --faults kill")));
         assert!(!is_covered(&total, &with("sim --crash-points 20000")));
-        total.sum.lock().expect("nobody panicked").checkpoints = 1;
+        total.sum.lock().expect("no thread panicked").checkpoints = 1;
         assert!(is_covered(&total, &with("sim --crash-points 20000")));
     }
 }

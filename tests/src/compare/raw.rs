@@ -97,8 +97,8 @@ pub fn call(
         stderr: status_of(&headers),
         exit: match output.status.code() {
             None => "signal".to_owned(),
-            Some(0 | CURL_STREAM_RESET) => "answered".to_owned(),
-            Some(CURL_TIMEOUT) => "cut".to_owned(),
+            Some(0 | CURL_STREAM_RESET) => "responded".to_owned(),
+            Some(CURL_TIMEOUT) => "timed out".to_owned(),
             Some(code) => format!("curl {code}"),
         },
     })
@@ -301,7 +301,7 @@ pub fn ids(server: &Server, shows_version: bool) -> Result<(u64, u64), String> {
         std::thread::sleep(Duration::from_millis(50));
     }
     Err(format!(
-        "{} does not lead, or has another store version:\n{}",
+        "{} is not leader, or has another storage version:\n{}",
         server.name,
         server.log_tail()
     ))

@@ -108,7 +108,7 @@ impl<'a> Runner<'a> {
             Action::Restart => self.server.restart().map(|()| Outcome::default()),
         };
         let mut outcome = outcome.unwrap_or_else(|error| Outcome {
-            stderr: format!("not played: {error}"),
+            stderr: format!("not run: {error}"),
             ..Outcome::default()
         });
         outcome.stdout = self.normalizer.apply(&step.text, &outcome.stdout);
@@ -149,7 +149,7 @@ impl<'a> Runner<'a> {
     }
 
     fn send(&mut self, name: &str, line: &str) -> Result<Outcome, String> {
-        let running = self.background.get_mut(name).ok_or("nothing of this name runs")?;
+        let running = self.background.get_mut(name).ok_or("no background command has this name")?;
         let stdin = running.stdin.as_mut().ok_or("its stdin is closed")?;
         writeln!(stdin, "{line}").map_err(|error| error.to_string())?;
         std::thread::sleep(SETTLE);
@@ -157,12 +157,13 @@ impl<'a> Runner<'a> {
     }
 
     fn stop(&mut self, name: &str, count: Option<usize>) -> Result<Outcome, String> {
-        let mut running = self.background.remove(name).ok_or("nothing of this name runs")?;
+        let mut running =
+            self.background.remove(name).ok_or("no background command has this name")?;
         let mut note = String::new();
         if let Some(count) = count {
             let received = running.wait_for_lines(count);
             note = if received < count {
-                format!("only {received} lines came\n")
+                format!("only {received} lines arrived\n")
             } else {
                 String::new()
             };
@@ -251,20 +252,20 @@ impl Stream {
         let thread = std::thread::spawn(move || {
             let mut buffer = [0; 4096];
             while let Ok(size @ 1..) = from.read(&mut buffer) {
-                shared.lock().expect("no holder panics").extend_from_slice(&buffer[..size]);
+                shared.lock().expect("the lock is not poisoned").extend_from_slice(&buffer[..size]);
             }
         });
         Stream { bytes, thread }
     }
 
     fn lines(&self) -> usize {
-        let bytes = self.bytes.lock().expect("no holder panics");
+        let bytes = self.bytes.lock().expect("the lock is not poisoned");
         bytes.iter().filter(|byte| **byte == b'\n').count()
     }
 
     fn take(self) -> String {
         let _ = self.thread.join();
-        escape_bytes(&self.bytes.lock().expect("no holder panics"))
+        escape_bytes(&self.bytes.lock().expect("the lock is not poisoned"))
     }
 }
 

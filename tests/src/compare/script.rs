@@ -93,7 +93,7 @@ pub fn read(path: &Path) -> Result<Vec<Step>, String> {
     let mut section = String::new();
     for (index, line) in text.lines().enumerate() {
         let number = index + 1;
-        let place = |why: &str| format!("{}:{number}: {why}: {line}", path.display());
+        let located = |why: &str| format!("{}:{number}: {why}: {line}", path.display());
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
@@ -107,7 +107,7 @@ pub fn read(path: &Path) -> Result<Vec<Step>, String> {
         {
             continue;
         }
-        let action = parse(line).map_err(|why| place(&why))?;
+        let action = parse(line).map_err(|why| located(&why))?;
         steps.push(Step { line: number, section: section.clone(), text: line.to_owned(), action });
     }
     Ok(steps)

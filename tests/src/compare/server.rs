@@ -149,7 +149,7 @@ fn free_port() -> Result<u16, String> {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     loop {
         let port = any_port()?;
-        if GIVEN.lock().expect("no holder panics").insert(port) {
+        if GIVEN.lock().expect("the lock is not poisoned").insert(port) {
             return Ok(port);
         }
     }

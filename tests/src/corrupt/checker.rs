@@ -45,9 +45,9 @@ pub enum Repair {
 ///
 /// # Errors
 /// A description of the incorrect behaviour.
-pub fn check_start(fixture: &Fixture, place: &Injection) -> Result<Verdict, String> {
+pub fn check_start(fixture: &Fixture, injection: &Injection) -> Result<Verdict, String> {
     let mut files = fixture.files.clone();
-    let changed = place.apply(&mut files);
+    let changed = injection.apply(&mut files);
     if changed.is_empty() {
         return Ok(Verdict::Unchanged);
     }
@@ -56,9 +56,9 @@ pub fn check_start(fixture: &Fixture, place: &Injection) -> Result<Verdict, Stri
         Ok(observed) => check_opened(fixture, &observed, &files),
         Err(error) => {
             check_refusal(
-                place,
+                injection,
                 &changed,
-                first_damaged_byte(&fixture.files, &files, &place.file),
+                first_damaged_byte(&fixture.files, &files, &injection.file),
                 &error,
             )?;
             check_untouched(&error, &files, |name, bytes| {
@@ -81,19 +81,21 @@ fn check_opened(
     if let (End::Busy(_), Some(before)) = (fixture.end, missing) {
         let (missing, open) = (before + 1, droppable_batches(fixture, damaged));
         if missing > open {
-            return Err(format!("{missing} writes are missing, {open} unmarked batches are cut"));
+            return Err(format!(
+                "{missing} writes are missing, but only {open} batches may be dropped"
+            ));
         }
         return Ok(Verdict::TailTruncated);
     }
-    Err(format!("wrong data: it was {:?}, a start shows {observed:?}", fixture.observed))
+    Err(format!("wrong data: it was {:?}, startup recovered {observed:?}", fixture.observed))
 }
 
 /// The number of batches that recovery may drop as a torn tail: the first damaged batch that no
 /// watermark covers, and all later ones.
 fn droppable_batches(fixture: &Fixture, damaged: &Files) -> usize {
-    let is_damaged = |(file, place): &(&str, std::ops::Range<usize>)| {
-        let now = damaged.get(*file).and_then(|bytes| bytes.get(place.clone()));
-        now != fixture.files[*file].get(place.clone())
+    let is_damaged = |(file, range): &(&str, std::ops::Range<usize>)| {
+        let now = damaged.get(*file).and_then(|bytes| bytes.get(range.clone()));
+        now != fixture.files[*file].get(range.clone())
     };
     let open: Vec<_> = unconfirmed_batches(&fixture.files, damaged).collect();
     open.iter().position(is_damaged).map_or(0, |first| open.len() - first)
@@ -109,7 +111,7 @@ fn first_damaged_byte(before: &Files, damaged: &Files, file: &str) -> Option<u64
 /// Checks that the error names the file, the offset, the expected and found values, and the
 /// operator's next step. `first_damaged` is the offset of the first changed byte.
 fn check_refusal(
-    place: &Injection,
+    injection: &Injection,
     changed: &[String],
     first_damaged: Option<u64>,
     error: &OpenError,
@@ -121,15 +123,15 @@ fn check_refusal(
     let Corruption { file, offset, expected, found } = corruption;
     let name = file.file_name().map(|name| name.to_string_lossy().into_owned());
     if !name.as_ref().is_some_and(|name| changed.contains(name)) {
-        return Err(format!("another file is named: {text}"));
+        return Err(format!("the error names another file: {text}"));
     }
-    let named = Some(&place.file) == name.as_ref();
+    let named = Some(&injection.file) == name.as_ref();
     if let (Kind::Flip | Kind::Zero | Kind::Truncate, Some(at)) =
-        (place.damage.kind(), first_damaged)
+        (injection.damage.kind(), first_damaged)
         && named
         && !(*offset..*offset + NAMED_BYTES_MAX).contains(&at)
     {
-        return Err(format!("byte {at:#x} is damaged, and another place is named: {text}"));
+        return Err(format!("byte {at:#x} is damaged, and the error names another offset: {text}"));
     }
     let next = match error {
         OpenError::Wal(_) => format!("ringbolt recover --accept-loss --directory={DIRECTORY}"),
@@ -171,9 +173,9 @@ fn check_untouched(
 ///
 /// # Errors
 /// A description of the incorrect behaviour.
-pub fn check_accept_loss(fixture: &Fixture, place: &Injection) -> Result<Repair, String> {
+pub fn check_accept_loss(fixture: &Fixture, injection: &Injection) -> Result<Repair, String> {
     let mut files = fixture.files.clone();
-    place.apply(&mut files);
+    injection.apply(&mut files);
     let (mut world, machine) = machine_with(fixture.seed, &files);
     let first = open_and_observe((&mut world, machine), fixture.mode);
     if let Err(OpenError::Checkpoint(_)) = first {
@@ -202,7 +204,7 @@ pub fn check_accept_loss(fixture: &Fixture, place: &Injection) -> Result<Repair,
         }
         Ok(_) => Ok(Repair::Opened),
         Err(OpenError::Checkpoint(LoadError::Corrupt(_))) => Ok(Repair::CheckpointGone),
-        Err(error) => Err(format!("the way out leads nowhere: {error}")),
+        Err(error) => Err(format!("startup fails after the loss was accepted: {error}")),
     }
 }
 

@@ -89,7 +89,7 @@ mod tests {
     fn damage_counts_for_every_region_it_changes() {
         let fixture = Fixture::new(1);
         let (file, _) =
-            fixture.files.iter().find(|(name, _)| name.ends_with(".wal")).expect("a log");
+            fixture.files.iter().find(|(name, _)| name.ends_with(".wal")).expect("a WAL segment");
         let regions = |damage| Injection { file: file.clone(), damage }.regions(&fixture.files);
         let zeroed = regions(Damage::Zero { block: 0 });
         assert_eq!(zeroed, BTreeSet::from([Region::BatchHeader, Region::BatchRecords]));

@@ -77,7 +77,7 @@ pub enum Damage {
 
 /// The kind of a [`Damage`], without its position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs, reason = "`Damage` says it")]
+#[allow(missing_docs, reason = "documented on `Damage`")]
 pub enum Kind {
     Flip,
     Scribble,
@@ -182,7 +182,7 @@ impl Injection {
     ) -> Option<Injection> {
         let all = files.iter().flat_map(|(name, bytes)| {
             let there = regions(name, bytes).into_iter().filter(|(_, one)| *one == region);
-            there.map(move |(place, _)| (name, place))
+            there.map(move |(range, _)| (name, range))
         });
         let all: Vec<_> = all.collect();
         let names: Vec<&String> = files.keys().collect();
@@ -203,8 +203,8 @@ impl Injection {
                 Kind::Grow => Damage::Grow { count: 1 },
                 Kind::Missing => Damage::Missing,
             };
-            let place = Injection { file: (*file).clone(), damage };
-            place.regions(files).contains(&region).then_some(place)
+            let injection = Injection { file: (*file).clone(), damage };
+            injection.regions(files).contains(&region).then_some(injection)
         })
     }
 
@@ -221,8 +221,8 @@ impl Injection {
             let all = regions(name, before);
             let last = all.last().filter(|_| after.len() > before.len()).cloned();
             let differs =
-                |place: &Range<usize>| after.get(place.clone()) != before.get(place.clone());
-            let damaged = all.into_iter().filter(|(place, _)| differs(place));
+                |range: &Range<usize>| after.get(range.clone()) != before.get(range.clone());
+            let damaged = all.into_iter().filter(|(range, _)| differs(range));
             touched.extend(damaged.chain(last).map(|(_, region)| region));
         }
         touched

@@ -145,7 +145,7 @@ pub fn run<T: 'static, F: Future<Output = T> + 'static>(
             *filled.borrow_mut() = Some(value);
         });
     });
-    assert!(world.run_until(START_MAX, |_| slot.borrow().is_some()), "a start that never ends");
+    assert!(world.run_until(START_MAX, |_| slot.borrow().is_some()), "the process does not finish");
     let value = slot.borrow_mut().take();
     value.expect("it ended")
 }
@@ -251,7 +251,7 @@ impl Fixture {
         let (mut world, machine) = machine_with(seed, &fixture.files);
         let reopened =
             open_and_observe((&mut world, machine), mode).expect("an undamaged member starts");
-        assert_eq!(reopened, fixture.observed, "base {seed}: a start changes nothing");
+        assert_eq!(reopened, fixture.observed, "fixture {seed}: a restart changes nothing");
         fixture
     }
 }
@@ -259,7 +259,7 @@ impl Fixture {
 /// Makes up to 180 sequential requests. Returns the replica and its state before each of the last
 /// few requests, newest first.
 async fn run_workload(io: Io, seed: u64, mode: Mode) -> (Rc<Replica>, Vec<Observed>) {
-    let replica = Replica::open(io.clone(), config(mode)).await.expect("a sound directory");
+    let replica = Replica::open(io.clone(), config(mode)).await.expect("an undamaged directory");
     let mut rng = Rng::new(seed);
     let count = 20 + rng.below(160);
     let mut before = Vec::new();

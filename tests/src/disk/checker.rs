@@ -37,7 +37,7 @@ pub struct Findings {
 /// The inputs of one check.
 struct Checker<'a> {
     ledger: &'a Ledger,
-    base: &'a Baseline,
+    baseline: &'a Baseline,
     observed: &'a [Observation],
     now: &'a Baseline,
 }
@@ -49,7 +49,7 @@ struct Checker<'a> {
 pub fn check(
     endpoints: &Endpoints,
     ledger: &Ledger,
-    base: &Baseline,
+    baseline: &Baseline,
     fence: Fence,
     times: (Option<Instant>, Instant),
 ) -> Result<(Baseline, Findings), String> {
@@ -59,8 +59,8 @@ pub fn check(
     if now.revision < highest {
         return Err(format!("D1: the revision is {}, {highest} was seen", now.revision));
     }
-    let facts = Checker { ledger, base, observed: &observed, now: &now };
-    let (changes, compacted) = changes(endpoints, base.revision + 1, now.revision)?;
+    let checker = Checker { ledger, baseline, observed: &observed, now: &now };
+    let (changes, compacted) = changes(endpoints, baseline.revision + 1, now.revision)?;
     let fenced = compacted == now.revision && now.revision > highest;
     let found = match fence {
         Fence::Must if !fenced => {
@@ -69,8 +69,8 @@ pub fn check(
                 "D3: not fenced: revision {revision}, compacted {compacted}, seen {highest}"
             ));
         }
-        Fence::May | Fence::Must if fenced => facts.check_lost_tail(times)?,
-        _ => facts.check_lossless(&changes, compacted)?,
+        Fence::May | Fence::Must if fenced => checker.check_lost_tail(times)?,
+        _ => checker.check_lossless(&changes, compacted)?,
     };
     ledger.observe(0, now.revision);
     ledger.settle();
@@ -114,9 +114,9 @@ impl Checker<'_> {
     fn check_lossless(&self, changes: &[Change], compacted: i64) -> Result<Findings, String> {
         if compacted > self.ledger.compacted() {
             let requested = self.ledger.compacted();
-            return Err(format!("D2: compacted up to {compacted}, {requested} was asked for"));
+            return Err(format!("D2: compacted up to {compacted}, but {requested} was requested"));
         }
-        let mut last = self.base.revision.max(compacted);
+        let mut last = self.baseline.revision.max(compacted);
         let mut at: BTreeMap<(i64, &str), &Change> = BTreeMap::new();
         for change in changes {
             if change.revision != last && change.revision != last + 1 {
@@ -131,16 +131,19 @@ impl Checker<'_> {
         }
         for observed in self.observed {
             let change = &observed.change;
-            if change.revision <= compacted.max(self.base.revision) {
+            if change.revision <= compacted.max(self.baseline.revision) {
                 continue;
             }
             let is = at.get(&(change.revision, &change.key[..])).copied();
             if is != Some(change) {
-                return Err(format!("D2: {} told {change:?}; the history has {is:?}", observed.by));
+                return Err(format!(
+                    "D2: {} showed {change:?}; the history has {is:?}",
+                    observed.by
+                ));
             }
         }
         self.check_state_at(self.now.revision)?;
-        if compacted <= self.base.revision {
+        if compacted <= self.baseline.revision {
             self.check_replay(changes)?;
         }
         let compared = self.observed.len() + changes.len();
@@ -149,7 +152,7 @@ impl Checker<'_> {
 
     /// Checks that the baseline plus all later changes gives exactly the current keys.
     fn check_replay(&self, changes: &[Change]) -> Result<(), String> {
-        let mut keys = self.base.keys.clone();
+        let mut keys = self.baseline.keys.clone();
         for change in changes {
             match &change.tag {
                 Some(tag) => {
@@ -177,7 +180,7 @@ impl Checker<'_> {
             self.observed.iter().filter(|observed| flushed.is_some_and(|at| observed.at < at));
         let durable = durable.map(|observed| observed.change.revision).max().unwrap_or(0);
         let shown = self.now.keys.values().map(|(revision, _)| *revision).max().unwrap_or(0);
-        let mut end = self.base.revision.max(durable).max(shown);
+        let mut end = self.baseline.revision.max(durable).max(shown);
         // A missing key can prove that a later revision survived: the one that deleted it.
         while let Some(later) = self.deleted_later(end) {
             end = later;
@@ -205,26 +208,26 @@ impl Checker<'_> {
 
     /// The last known revision and tag of each key, as of revision `end`.
     fn latest_versions(&self, end: i64) -> BTreeMap<&str, (i64, Option<&str>)> {
-        let mut facts: BTreeMap<&str, (i64, Option<&str>)> = BTreeMap::new();
-        for (key, (revision, tag)) in &self.base.keys {
-            facts.insert(key, (*revision, Some(tag)));
+        let mut versions: BTreeMap<&str, (i64, Option<&str>)> = BTreeMap::new();
+        for (key, (revision, tag)) in &self.baseline.keys {
+            versions.insert(key, (*revision, Some(tag)));
         }
         for Observation { change, .. } in
             self.observed.iter().filter(|observed| observed.change.revision <= end)
         {
-            let fact = facts.entry(&change.key).or_insert((0, None));
-            if change.revision >= fact.0 {
-                *fact = (change.revision, change.tag.as_deref());
+            let version = versions.entry(&change.key).or_insert((0, None));
+            if change.revision >= version.0 {
+                *version = (change.revision, change.tag.as_deref());
             }
         }
-        facts
+        versions
     }
 
     /// Checks that the keys form the state at one revision: no change observed up to `end` is
     /// missing, and every other value was sent by a client.
     fn check_state_at(&self, end: i64) -> Result<(), String> {
-        let facts = self.latest_versions(end);
-        for (key, (revision, tag)) in &facts {
+        let versions = self.latest_versions(end);
+        for (key, (revision, tag)) in &versions {
             let is = self.now.keys.get(*key);
             let holds = match (is, tag) {
                 (Some((at, is)), Some(tag)) if at == revision => is == tag,
@@ -234,14 +237,14 @@ impl Checker<'_> {
             };
             if !holds {
                 return Err(format!(
-                    "D3: at revision {end} {key} is {is:?}; told was {tag:?} at {revision}"
+                    "D3: at revision {end} {key} is {is:?}; clients observed {tag:?} at {revision}"
                 ));
             }
         }
         for (key, (revision, tag)) in &self.now.keys {
-            let old = self.base.keys.get(key) == Some(&(*revision, tag.clone()));
+            let old = self.baseline.keys.get(key) == Some(&(*revision, tag.clone()));
             if !old && !self.ledger.was_sent(key, tag) {
-                return Err(format!("D4: {key} is {tag:?}, which nobody put there"));
+                return Err(format!("D4: {key} is {tag:?}, which no client wrote"));
             }
         }
         Ok(())
@@ -252,6 +255,6 @@ impl Checker<'_> {
             Some(tag) => self.ledger.was_sent(&change.key, tag),
             None => self.ledger.was_deleted(&change.key),
         };
-        if requested { Ok(()) } else { Err(format!("D4: nobody asked for {change:?}")) }
+        if requested { Ok(()) } else { Err(format!("D4: no client requested {change:?}")) }
     }
 }

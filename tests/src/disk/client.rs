@@ -75,7 +75,7 @@ impl Client {
         let until = Instant::now() + WINDOW_TIMEOUT;
         while self.window < 0 {
             if Instant::now() > until {
-                return Err("the connection's window stays shut".to_owned());
+                return Err("the connection's window stays closed".to_owned());
             }
             if let Some(received) = self.take(WINDOW_TIMEOUT)? {
                 self.early.push(received);
@@ -126,7 +126,7 @@ impl Client {
                 }
                 Some(Received::End(of, status)) if of == stream => return Err(status),
                 Some(_) => {}
-                None => return Err(format!("{method} is not answered in {time:?}")),
+                None => return Err(format!("{method} got no response in {time:?}")),
             }
         }
     }

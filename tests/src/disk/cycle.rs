@@ -150,7 +150,7 @@ pub struct Cycler {
     number: u64,
     device: Option<String>,
     ledger: Arc<Ledger>,
-    base: Baseline,
+    baseline: Baseline,
     checkpoints: BTreeSet<String>,
     fence: Fence,
     /// The endings of the last cycles, for failure messages.
@@ -198,7 +198,7 @@ impl Cycler {
             number,
             device: None,
             ledger: Arc::default(),
-            base: Baseline { revision: FIRST_REVISION, ..Baseline::default() },
+            baseline: Baseline { revision: FIRST_REVISION, ..Baseline::default() },
             checkpoints: BTreeSet::new(),
             fence: Fence::MustNot,
             recent: Vec::new(),
@@ -219,10 +219,10 @@ impl Cycler {
         let outcome = self.run_until_end(end, &mut rng);
         let recent = self.recent.split_off(self.recent.len().saturating_sub(REPORTED_CYCLES));
         let with_context = |error: String| {
-            format!("a life that was to end by {end:?}, after {}: {error}", recent.join("; "))
+            format!("a cycle with the ending {end:?}, after {}: {error}", recent.join("; "))
         };
         let cycle = outcome.map_err(with_context)?;
-        let cut = cycle.cut.map(|cut| format!(" that took {:?}", cut.loss)).unwrap_or_default();
+        let cut = cycle.cut.map(|cut| format!(" that lost {:?}", cut.loss)).unwrap_or_default();
         let fault = self.fault.take().map(|fault| format!(" of {fault:?}")).unwrap_or_default();
         self.recent = recent;
         self.recent.push(format!("{end:?}{fault}{cut}"));
@@ -263,7 +263,7 @@ impl Cycler {
             sleep(Duration::from_micros(rng.below(120_000)));
             let before = self.fence;
             let cut = (end == End::CutAtStart).then(|| self.cut(false, rng));
-            // The cut may have come before the server cleared its clean-shutdown flag on disk.
+            // The cut may have come before the server recorded its new run on disk.
             let either = cut.is_some() && before != Fence::Must && self.plan.mode != "safe";
             self.fence = if either { Fence::May } else { before };
             server.kill(TIMEOUT)?;
@@ -370,7 +370,7 @@ impl Cycler {
                 return Ok(());
             }
             if ended || Instant::now() > until {
-                return Err(format!("{fault:?} is never met:\n{}", server.tail()));
+                return Err(format!("{fault:?} never fired:\n{}", server.tail()));
             }
             sleep(Duration::from_millis(1));
         }
@@ -379,16 +379,17 @@ impl Cycler {
     /// Waits until the server is ready, then checks its data.
     fn ready(&mut self, server: &mut Process) -> Result<Findings, String> {
         server.ready(TIMEOUT).map_err(|error| match error.contains("--accept-loss") {
-            true => format!("D2: the log misses what was marked durable: {error}"),
+            true => format!("D2: the WAL lacks data below its watermark: {error}"),
             false => error,
         })?;
         let times = self.times.unwrap_or((None, Instant::now()));
-        let checked = check(&self.launcher.endpoints, &self.ledger, &self.base, self.fence, times);
+        let checked =
+            check(&self.launcher.endpoints, &self.ledger, &self.baseline, self.fence, times);
         let (now, found) = checked.map_err(|error| format!("{error}\n{}", server.tail()))?;
         check_lost_age(found.lost_age, self.was_healthy)?;
         let names = self.rig.names()?;
         self.checkpoints.extend(names.into_iter().filter(|name| name.ends_with(".checkpoint")));
-        self.base = now;
+        self.baseline = now;
         self.times = None;
         self.fence = Fence::MustNot;
         Ok(found)
@@ -437,7 +438,7 @@ impl Cycler {
 /// D3: lost writes must be no older than `TAIL_AGE_MAX`, unless the disk failed before the cut.
 fn check_lost_age(lost_age: Duration, was_healthy: bool) -> Result<(), String> {
     if lost_age > TAIL_AGE_MAX && was_healthy {
-        return Err(format!("D3: {} ms old when the power went, and gone", lost_age.as_millis()));
+        return Err(format!("D3: {} ms old at the power cut, and lost", lost_age.as_millis()));
     }
     Ok(())
 }

@@ -128,7 +128,7 @@ impl Ledger {
     /// observed when the request was sent.
     pub fn observe(&self, before: i64, revision: i64) {
         if revision < before {
-            self.fail(format!("an answer at revision {revision} after one at {before}"));
+            self.fail(format!("a response at revision {revision} after one at {before}"));
         }
         self.highest.fetch_max(revision, Ordering::SeqCst);
     }
@@ -177,7 +177,7 @@ fn crc_of(tag: &str) -> u32 {
 /// # Errors
 /// The value is not one that [`value_of`] produces.
 pub fn tag_of(value: &[u8]) -> Result<String, String> {
-    let wrong = || format!("a value nobody wrote: {:?}", &value[..value.len().min(40)]);
+    let wrong = || format!("a value that no client wrote: {:?}", &value[..value.len().min(40)]);
     let mut parts = value.splitn(3, |byte| *byte == b' ');
     let (tag, size) = (parts.next().ok_or_else(wrong)?, parts.next().ok_or_else(wrong)?);
     let tag = String::from_utf8(tag.to_vec()).map_err(|_| wrong())?;

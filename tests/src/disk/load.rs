@@ -218,7 +218,7 @@ impl Writer {
             // An outdated compaction is rejected. For any other error the outcome is unknown.
             return Ok(());
         }
-        let message = message.ok_or("an answer without a message")?;
+        let message = message.ok_or("a response without a message")?;
         let bytes = &message[..];
         let wrong = |error: prost::DecodeError| error.to_string();
         let header = match &intent {
@@ -234,7 +234,7 @@ impl Writer {
                 response.header
             }
         };
-        let revision = header.ok_or("an answer without a header")?.revision;
+        let revision = header.ok_or("a response without a header")?.revision;
         self.ledger.observe(before, revision);
         let changed = |key: String, tag| Change { revision, key, tag };
         let changes: Vec<Change> = match intent {
@@ -247,7 +247,7 @@ impl Writer {
             }
             Intent::Compact => Vec::new(),
         };
-        self.ledger.record_changes("an answer", changes);
+        self.ledger.record_changes("a response", changes);
         self.acknowledged.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }

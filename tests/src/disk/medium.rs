@@ -299,7 +299,7 @@ impl Medium {
 
     /// Restores the power. Reads now see only durable data.
     pub fn restart(&mut self) {
-        assert!(self.pending.is_empty(), "what was pending is lost or durable");
+        assert!(self.pending.is_empty(), "a cut leaves no pending writes");
         self.current = self.durable.clone();
         self.flushed = None;
         self.forgot = false;
@@ -385,7 +385,7 @@ fn left(size: u64, offset: u64) -> usize {
 fn read(blocks: &Blocks, offset: u64, size: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(size);
     while out.len() < size {
-        let (block, inside) = place(offset + out.len() as u64);
+        let (block, inside) = locate(offset + out.len() as u64);
         let count = (BLOCK_BYTES - inside).min(size - out.len());
         match blocks.get(&block) {
             Some(data) => out.extend_from_slice(&data[inside..inside + count]),
@@ -398,7 +398,7 @@ fn read(blocks: &Blocks, offset: u64, size: usize) -> Vec<u8> {
 fn store(blocks: &mut Blocks, offset: u64, data: &[u8]) {
     let mut done = 0;
     while done < data.len() {
-        let (block, inside) = place(offset + done as u64);
+        let (block, inside) = locate(offset + done as u64);
         let count = (BLOCK_BYTES - inside).min(data.len() - done);
         let into = blocks.entry(block).or_insert_with(|| Arc::new([0; BLOCK_BYTES]));
         Arc::make_mut(into)[inside..inside + count].copy_from_slice(&data[done..done + count]);
@@ -406,7 +406,7 @@ fn store(blocks: &mut Blocks, offset: u64, data: &[u8]) {
     }
 }
 
-fn place(offset: u64) -> (u64, usize) {
+fn locate(offset: u64) -> (u64, usize) {
     let inside = usize::try_from(offset % BLOCK_BYTES as u64).unwrap_or(0);
     (offset / BLOCK_BYTES as u64, inside)
 }

@@ -35,12 +35,13 @@ pub fn check_attack(attack: &Attack, outcome: &Result<String, String>, grown: u6
 pub fn check_responses(name: &str, stats: &ProbeStats) -> Vec<String> {
     let mut failures = Vec::new();
     if stats.rejected > 0 {
-        failures.push(format!("{name}: {} quiet puts were turned away", stats.rejected));
+        failures.push(format!("{name}: {} probe puts were rejected", stats.rejected));
     }
     if let Some(failure) = &stats.failure {
         let reconnects = stats.reconnects;
-        failures
-            .push(format!("{name}: the quiet client failed, {reconnects} times anew: {failure}"));
+        failures.push(format!(
+            "{name}: the probe failed and reconnected {reconnects} times: {failure}"
+        ));
     }
     failures
 }
@@ -53,9 +54,9 @@ pub fn check_latency(attack: &Attack, baseline: &ProbeStats, stats: &ProbeStats)
     let p99_max = if stats.times_us.len() < P99_PUTS_MIN { u64::MAX } else { limit.p99_us_max };
     let slowest = stats.times_us.last().copied().unwrap_or(0);
     let times = [
-        ("half the quiet puts took", stats.percentile(0.5), p50_max),
-        ("one in a hundred quiet puts took", stats.percentile(0.99), p99_max),
-        ("a quiet put took", slowest, limit.slowest_us_max),
+        ("the median probe put took", stats.percentile(0.5), p50_max),
+        ("the 99th percentile probe put took", stats.percentile(0.99), p99_max),
+        ("the slowest probe put took", slowest, limit.slowest_us_max),
     ];
     let long = times.into_iter().filter(|(_, took, limit)| took > limit);
     let mut failures: Vec<String> = long
@@ -66,7 +67,7 @@ pub fn check_latency(attack: &Attack, baseline: &ProbeStats, stats: &ProbeStats)
     let lasted = u64::try_from(stats.duration.as_micros()).unwrap_or(u64::MAX);
     let least = (lasted / round).max(1);
     if done < least {
-        failures.push(format!("{name}: {done} quiet puts, {least} are the least"));
+        failures.push(format!("{name}: {done} probe puts, at least {least} expected"));
     }
     failures
 }
@@ -95,7 +96,7 @@ mod tests {
         let healthy = stats_of(300, 1_000);
         assert_eq!(check_responses("any", &healthy), [""; 0]);
         let refused = ProbeStats { rejected: 1, ..healthy.clone() };
-        assert_eq!(check_responses("any", &refused), ["any: 1 quiet puts were turned away"]);
+        assert_eq!(check_responses("any", &refused), ["any: 1 probe puts were rejected"]);
         let failed =
             ProbeStats { failure: Some("Closed".to_owned()), reconnects: 1, ..healthy.clone() };
         assert_eq!(check_responses("any", &failed).len(), 1);
@@ -140,7 +141,7 @@ mod tests {
         let stuck = ProbeStats { duration: Duration::from_secs(10), ..stats_of(90, 1_000) };
         assert_eq!(
             check_latency(&attack("ping"), &baseline, &stuck),
-            ["ping: 90 quiet puts, 100 are the least"]
+            ["ping: 90 probe puts, at least 100 expected"]
         );
     }
 

@@ -219,7 +219,9 @@ fn open_streams(server: &Server) -> Result<String, String> {
                 return check_refusals(opened, refused, "");
             }
             Ok(frame) => refused += usize::from(is_refusal(&frame)),
-            Err(end) => return Err(format!("{end:?} after {refused} refusals, no last word")),
+            Err(end) => {
+                return Err(format!("{end:?} after {refused} resets, without GOAWAY or PING ack"));
+            }
         }
     }
 }
@@ -231,7 +233,7 @@ fn is_refusal(frame: &Frame) -> bool {
 
 /// Succeeds if the server reset a stream or closed the connection, but did not reset all streams.
 fn check_refusals(opened: usize, refused: usize, end: &str) -> Result<String, String> {
-    let summary = format!("{refused} of {opened} heads of 12 kB reset{end}");
+    let summary = format!("{refused} of {opened} streams with 12 kB of headers reset{end}");
     let ended = !end.is_empty();
     if (refused > 0 || ended) && refused < opened { Ok(summary) } else { Err(summary) }
 }

@@ -55,16 +55,16 @@ pub fn attacks() -> Vec<Attack> {
         latency,
         run,
     };
-    let lists = "LIST_HELD_BYTES_MAX, --memory-budget";
+    let lists = "LIST_BUFFER_BYTES_MAX, --memory-budget";
     vec![
         // `fill` pays for storing the keys, so later growth is due to the clients alone.
-        attack("fill", "none: it writes what is listed next", (1_024, FILLING), fill),
+        attack("fill", "none: writes the keys for the list attacks", (1_024, FILLING), fill),
         attack("slow-listers", lists, (64, Latency::SHORT), slow_listers),
         attack("silent-listers", lists, (192, LISTING), silent_listers),
         attack("silent-txns", "--memory-budget", (512, LISTING_IN_TXNS), silent_txns),
         attack("silent-watchers", "--memory-budget", (256, FAN_OUT), silent_watchers),
-        attack("large-events", "STREAM_AHEAD_BYTES_MAX", (128, FAN_OUT), large_events),
-        attack("large-gets", "STREAM_AHEAD_BYTES_MAX", (128, FAN_OUT), large_gets),
+        attack("large-events", "STREAM_QUEUE_BYTES_MAX", (128, FAN_OUT), large_events),
+        attack("large-gets", "STREAM_QUEUE_BYTES_MAX", (128, FAN_OUT), large_gets),
         attack(
             "idle-connections",
             "the limit of open files",
@@ -146,7 +146,7 @@ fn slow_listers(server: &Server) -> Result<String, String> {
     let seconds = usize::try_from(LIST_TIME.as_secs()).unwrap_or(1);
     let least = (LISTER_BYTES_PER_S * seconds / 4).min(keys() * VALUE_BYTES / 2);
     if let Some(least_read) = read.iter().min().filter(|read| **read < least) {
-        return Err(format!("{least_read} bytes read by one client (is the list there, by fill?)"));
+        return Err(format!("{least_read} bytes read by one client (did `fill` run first?)"));
     }
     Ok(format!("{} MB read by {LISTERS} clients", read.iter().sum::<usize>() / 1_000_000))
 }
@@ -157,7 +157,7 @@ fn silent_listers(server: &Server) -> Result<String, String> {
         (0..100).map(|_| request_list(server)).collect::<Result<_, String>>()?;
     sleep(IDLE_TIME);
     let pinged = ping_sample(&mut wires, 10)?;
-    Ok(format!("{} lists asked for and never read, {pinged} clients pinged", wires.len()))
+    Ok(format!("{} lists requested and never read, {pinged} clients pinged", wires.len()))
 }
 
 /// A hundred clients that request the list four times in one transaction, half of them sorted, and
@@ -282,7 +282,7 @@ fn large_gets(server: &Server) -> Result<String, String> {
     }
     wire.flush()?;
     sleep(Duration::from_secs(5));
-    Ok(format!("{gets} gets of 1.4 MB that nobody reads"))
+    Ok(format!("{gets} gets of 1.4 MB that are never read"))
 }
 
 /// Flushes, then reads until `count` watchers are confirmed as created.

@@ -39,7 +39,12 @@ pub fn attacks() -> Vec<Attack> {
             latency: Latency { slowest_us_max: 1_200_000, ..Latency::SHORT },
             ..attack("many-watches", "--memory-budget", 256 << 20, many_watches)
         },
-        attack("small-change", "a message that waits is alone in memory", 32 << 20, small_change),
+        attack(
+            "small-change",
+            "a queued message does not pin its read buffer",
+            32 << 20,
+            queued_small_messages,
+        ),
     ]
 }
 
@@ -87,7 +92,7 @@ fn nested_txn(server: &Server) -> Result<String, String> {
             return Err(format!("a txn of {depth} levels got {outcome:?}, not {status} {text:?}"));
         }
     }
-    Ok(format!("{} depths up to 50 000 answered as by etcd", NESTED.len()))
+    Ok(format!("{} depths up to 50 000 match etcd", NESTED.len()))
 }
 
 fn huge_keys(server: &Server) -> Result<String, String> {
@@ -216,7 +221,7 @@ const REFUSED_PUTS: u32 = 6_000;
 
 /// Sends tiny messages to a blocked stream, each in the same write as a large call that is
 /// rejected. A queued message must not keep the whole read buffer alive.
-fn small_change(server: &Server) -> Result<String, String> {
+fn queued_small_messages(server: &Server) -> Result<String, String> {
     let mut wire = Wire::hello(server)?;
     wire.call(1, "etcdserverpb.Watch/Watch", &[]);
     let create = WatchCreateRequest { key: "k".into(), ..WatchCreateRequest::default() };

@@ -78,7 +78,7 @@ impl Probe {
     /// The probe's thread panicked.
     pub fn stop(self) -> Result<ProbeStats, String> {
         self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().map_err(|_| "the quiet client panicked".to_owned())
+        self.thread.join().map_err(|_| "the probe panicked".to_owned())
     }
 }
 
@@ -133,5 +133,5 @@ fn put(wire: &mut Wire, stream: u32) -> Result<(), String> {
     wire.call(stream, "etcdserverpb.KV/Put", &[]);
     wire.message(stream, &put.encode_to_vec(), true);
     let outcome = wire.outcome(stream)?;
-    if outcome == "0 " { Ok(()) } else { Err(format!("a quiet put got {outcome:?}")) }
+    if outcome == "0 " { Ok(()) } else { Err(format!("a probe put got {outcome:?}")) }
 }

@@ -56,7 +56,7 @@ fn watch_streams_stay_within_the_budget(server: &Server) -> Result<String, Strin
     let _open = wires.collect::<Result<Vec<Wire>, String>>()?;
     sleep(SETTLE_TIME);
     let charged = charged_bytes(server)? >> 20;
-    Ok(format!("{connections} × {STREAMS} streams asked for, {charged} MiB charged"))
+    Ok(format!("{connections} × {STREAMS} streams requested, {charged} MiB charged"))
 }
 
 fn idle_streams_are_charged_what_they_take(server: &Server) -> Result<String, String> {

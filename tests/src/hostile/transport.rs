@@ -23,9 +23,9 @@ pub fn attacks() -> Vec<Attack> {
     let attack = Attack::small;
     vec![
         attack("garbage", "REQUEST_LINE_BYTES_MAX", garbage),
-        attack("smuggling", "one body length, or 400 or 501 and the end", smuggling),
+        attack("smuggling", "one body length, or 400 or 501 and a close", smuggling),
         // The timeouts themselves are covered by the server's unit tests, on a simulated clock.
-        attack("slow-loris", "FIRST_BYTES_TIME_MAX", slow_loris),
+        attack("slow-loris", "HANDSHAKE_TIME_MAX", slow_loris),
         // The growth limit covers 50 clients with half a megabyte of responses each, their calls,
         // and allocator overhead.
         slow_reader_attack(),
@@ -35,7 +35,7 @@ pub fn attacks() -> Vec<Attack> {
 fn slow_reader_attack() -> Attack {
     Attack {
         name: "slow-reader",
-        limit: "OUTPUT_STOPS_READING_BYTES",
+        limit: "OUTPUT_BACKPRESSURE_BYTES",
         growth_bytes_max: 160 << 20,
         latency: Latency::SHORT,
         run: slow_reader,
@@ -110,7 +110,7 @@ fn smuggling(server: &Server) -> Result<String, String> {
         let refused =
             response.starts_with("HTTP/1.1 400 ") || response.starts_with("HTTP/1.1 501 ");
         if count > 1 || response.contains("etcdserver") || !refused {
-            return Err(format!("{headers:?} was answered {count} times: {response}"));
+            return Err(format!("{headers:?} got {count} responses: {response}"));
         }
     }
     // An HTTP/2 preface after an HTTP/1.1 request is just another bad request.
@@ -121,7 +121,7 @@ fn smuggling(server: &Server) -> Result<String, String> {
     if response.matches("HTTP/1.1 ").count() != 2 {
         return Err(format!("HTTP/2 in the middle of HTTP/1.1: {response}"));
     }
-    Ok(format!("{} heads of two meanings: 400 or 501, and the end", header_sets.len()))
+    Ok(format!("{} ambiguous requests: 400 or 501, then closed", header_sets.len()))
 }
 
 /// 600 clients that send a partial request and then one byte at a time.

@@ -288,10 +288,9 @@ impl Wire {
         self.frame(kind::PING, 0, 0, b"are you?");
         self.flush()?;
         loop {
-            let frame =
-                self.next(READ_TIME).map_err(|end| format!("no answer to a ping: {end:?}"))?;
+            let frame = self.next(READ_TIME).map_err(|end| format!("no PING ack: {end:?}"))?;
             if frame.kind == kind::GOAWAY {
-                return Err(format!("GOAWAY {} instead of an answer to a ping", frame.number(4)));
+                return Err(format!("GOAWAY {} instead of a PING ack", frame.number(4)));
             }
             if frame.kind == kind::PING && frame.flags & flag::ACK != 0 {
                 return Ok(());

@@ -64,7 +64,7 @@ fn check_all_compared(compared: u64, base: u64, seen: &BTreeMap<u64, u64>) -> Re
     let expected = seen.range(base..).count() as u64;
     if compared != expected {
         return Err(format!(
-            "{expected} hashes were seen from index {base} on, and {compared} were met"
+            "{expected} hashes were seen from index {base} on, and {compared} were compared"
         ));
     }
     Ok(())
@@ -79,7 +79,7 @@ fn compare_hash(
     let hash = state.rolling_hash().value();
     match seen.get(&index) {
         Some(then) if *then != hash => {
-            Err(format!("index {index} comes to the hash {hash:016x} and came to {then:016x}"))
+            Err(format!("index {index} replays to the hash {hash:016x}, but had {then:016x}"))
         }
         Some(_) => {
             *compared += 1;
@@ -129,7 +129,7 @@ mod tests {
     fn detects_a_hash_that_changes_across_a_restart() {
         let seen = BTreeMap::from([(3, 30), (5, 50)]);
         check_opened((5, 50), &seen).expect("as it was");
-        check_opened((6, 1), &seen).expect("nobody saw that one");
+        check_opened((6, 1), &seen).expect("no hash was observed there");
         check_opened((5, 51), &seen).expect_err("another hash");
         check_opened((4, 40), &seen).expect_err("5 is lost");
     }

@@ -34,7 +34,7 @@ impl OverwriteChecker {
             let before = *blocks.entry(number).or_insert(sum);
             if before != sum && self.violation.is_none() {
                 let path = path.display();
-                self.violation = Some(format!("W4: block {number} of {path} is written over"));
+                self.violation = Some(format!("W4: block {number} of {path} was overwritten"));
             }
         }
     }

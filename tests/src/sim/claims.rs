@@ -20,7 +20,7 @@ pub(super) fn settle(oracle: &mut Oracle) -> Verdict {
             }
             _ if owners.is_empty() => {
                 let events = oracle.model().events(revision);
-                return Err(format!("nobody asked for revision {revision}: {events:?}"));
+                return Err(format!("no request explains revision {revision}: {events:?}"));
             }
             _ => {
                 candidates.insert(revision, owners);

@@ -9,7 +9,7 @@ use ringbolt_io::sim::{FaultCounts, Rng};
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs, reason = "`NAMES` says what each is called, `run` what it does")]
+#[allow(missing_docs, reason = "`NAMES` names each fault, `incarnation` injects it")]
 pub enum Fault {
     Kill,
     Power,
@@ -121,7 +121,7 @@ impl FaultSet {
         let mut set = FaultSet::NONE;
         for name in text.split(',').filter(|name| !name.is_empty() && *name != "none") {
             let known = NAMES.iter().find(|(_, known)| *known == name);
-            set.insert(known.ok_or_else(|| format!("{name} is no kind of fault"))?.0);
+            set.insert(known.ok_or_else(|| format!("{name} is not a kind of fault"))?.0);
         }
         Ok(set)
     }
@@ -190,7 +190,7 @@ impl Coverage {
             ("writes failed", disk.failed_writes),
             ("flushes failed", disk.failed_syncs),
             ("reads failed", disk.failed_reads),
-            ("writes without room", disk.full),
+            ("writes with ENOSPC", disk.full),
             ("operations slow", disk.slow),
         ])
     }

@@ -165,7 +165,7 @@ impl<S: Store> Harness<S> {
     pub(super) fn failure_awaiting(&self, stages: &[Stage]) -> Option<String> {
         let refuses = self.stage.get() == Stage::Refused && !stages.contains(&Stage::Refused);
         let why = if refuses { self.refused.borrow().clone() } else { None };
-        self.failure().or(why.map(|why| format!("refusal: keyspace {} says {why}", self.name)))
+        self.failure().or(why.map(|why| format!("refusal: keyspace {} reports {why}", self.name)))
     }
 
     /// Records a verdict of `checker`, keeping only the first failure. Messages that start with
@@ -274,12 +274,8 @@ impl<S: Store> Harness<S> {
             }
         };
         let status = Self::status(&store, &io);
-        let recovery = Recovery {
-            open_called_at,
-            sight: status,
-            state: store.state(),
-            leases: store.leases(),
-        };
+        let recovery =
+            Recovery { open_called_at, status, state: store.state(), leases: store.leases() };
         self.record("recovery", self.oracle.borrow_mut().check_recovered(&recovery, before));
         self.subscribe(&store, &io);
         *self.store.borrow_mut() = Rc::downgrade(&store);
@@ -569,7 +565,7 @@ impl<S: Store> Harness<S> {
         self.record("accounted bytes", oracle.check_bytes_idle(store.bytes()));
         let state = store.state();
         if state != oracle.model().state(oracle.model().revision()) {
-            self.record("oracle", Err("the state at the end is another one".to_owned()));
+            self.record("oracle", Err("the final state differs from the model".to_owned()));
         }
         store.check();
     }

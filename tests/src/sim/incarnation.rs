@@ -303,11 +303,13 @@ impl<S: Store> Run<S> {
         self.close()?;
         self.finish(kind)?;
         let harness = self.harnesses[self.rng.index(self.harnesses.len())].clone();
-        let Some(hurt) = self.damage_file(&harness.setup.directory, fault) else { return Ok(true) };
+        let Some(damaged_file) = self.damage_file(&harness.setup.directory, fault) else {
+            return Ok(true);
+        };
         self.start();
         let stages = [Stage::Serving, Stage::Idle, Stage::Refused];
         self.run_to(&stages)
-            .map_err(|violation| format!("{violation}\n  after {fault:?} of {hurt}"))?;
+            .map_err(|violation| format!("{violation}\n  after {fault:?} of {damaged_file}"))?;
         for other in self.harnesses.iter().filter(|other| other.name != harness.name) {
             if let Some(why) = &*other.refused.borrow() {
                 let (of, damaged) = (&other.name, &harness.name);
@@ -318,13 +320,13 @@ impl<S: Store> Run<S> {
         self.finish(kind)?;
         let goes_on = match &refused {
             Some(why) if fault == Fault::LatentSector => {
-                self.check_accept_loss(&harness, &hurt, why)?
+                self.check_accept_loss(&harness, &damaged_file, why)?
             }
             refused => refused.is_none(),
         };
         self.world.disk_faults(self.machine, |disk| disk.unreadable.clear());
         if !goes_on {
-            self.world.make_file(self.machine, &hurt.path, &hurt.original);
+            self.world.make_file(self.machine, &damaged_file.path, &damaged_file.original);
         }
         Ok(true)
     }
@@ -342,8 +344,8 @@ impl<S: Store> Run<S> {
         let bit = u8::try_from(self.rng.below(8)).expect("below eight");
         let damage = match fault {
             Fault::LatentSector => {
-                let place = (path.to_string_lossy().into_owned(), offset);
-                self.world.disk_faults(self.machine, |disk| disk.unreadable.push(place));
+                let position = (path.to_string_lossy().into_owned(), offset);
+                self.world.disk_faults(self.machine, |disk| disk.unreadable.push(position));
                 return Some(DamagedFile { path, offset, original });
             }
             Fault::ZeroedBlock => Damage::ZeroBlock,
@@ -366,10 +368,11 @@ impl<S: Store> Run<S> {
         why: &str,
     ) -> Result<bool, String> {
         let is_wal = damaged.path.extension().is_some_and(|end| end == "wal");
-        let place = if is_wal { damaged.to_string() } else { damaged.path.display().to_string() };
-        if !why.contains(&place) || (is_wal && !why.contains("--accept-loss")) {
+        let position =
+            if is_wal { damaged.to_string() } else { damaged.path.display().to_string() };
+        if !why.contains(&position) || (is_wal && !why.contains("--accept-loss")) {
             return Err(format!(
-                "refusal: {place} cannot be read, and {} says {why}",
+                "refusal: {position} cannot be read, and {} reports {why}",
                 harness.name
             ));
         }
@@ -392,12 +395,14 @@ impl<S: Store> Run<S> {
                 return Ok(false);
             }
             (stage, why) => {
-                return Err(format!("refusal: loss of {place} is not accepted: {stage:?} {why:?}"));
+                return Err(format!(
+                    "refusal: loss of {position} is not accepted: {stage:?} {why:?}"
+                ));
             }
         }
         self.start();
         self.run_to(&[Stage::Serving, Stage::Idle]).map_err(|violation| {
-            format!("{violation}\n  after the loss of {place} was accepted")
+            format!("{violation}\n  after the loss of {position} was accepted")
         })?;
         self.coverage.accepted += 1;
         self.finish(CrashKind::Process)

@@ -115,7 +115,7 @@ impl LeaseChecker {
     pub fn grant_called(&mut self, id: i64, ttl_s: i64) {
         let fresh = Lease { ttl_s, dead: true, ..Lease::default() };
         let lease = self.leases.entry(id).or_insert(fresh);
-        assert_eq!(lease.ttl_s, ttl_s, "an id always has the same time");
+        assert_eq!(lease.ttl_s, ttl_s, "an id always has the same TTL");
         lease.grants_open += 1;
         if lease.dead {
             lease.dead = false;
@@ -219,12 +219,12 @@ impl LeaseChecker {
         self.renew_finished(id, (ttl_s > 0).then_some(now));
         if ttl_s == 0 {
             if self.was_alive(id, known, now) {
-                return Err(format!("lease {id} was called gone within its time"));
+                return Err(format!("lease {id} was reported missing within its TTL"));
             }
             return Ok(());
         }
         if self.was_dead(id, known) {
-            return Err(format!("lease {id} rose from the dead"));
+            return Err(format!("lease {id} was resurrected"));
         }
         let same = self.is_same(id, known);
         let Some(lease) = self.leases.get_mut(&id) else {
@@ -351,7 +351,7 @@ impl LeaseChecker {
         let shown: BTreeMap<i64, i64> = shown.iter().copied().collect();
         for (id, ttl_s) in &shown {
             let Some(lease) = self.leases.get(id) else {
-                return Err(format!("lease {id} is there and was never asked for"));
+                return Err(format!("lease {id} exists but was never granted"));
             };
             if lease.ttl_s != *ttl_s {
                 return Err(format!("lease {id} of {} s came back with {ttl_s} s", lease.ttl_s));
@@ -373,10 +373,9 @@ impl LeaseChecker {
             };
             // All pending requests died with the process.
             let generation = lease.generation + 1;
-            let (certain, carried, dead) = (there, there, !there);
+            let (certain, recovered, dead) = (there, there, !there);
             let ttl_s = lease.ttl_s;
-            *lease =
-                Lease { ttl_s, certain, recovered: carried, dead, generation, ..Lease::default() };
+            *lease = Lease { ttl_s, certain, recovered, dead, generation, ..Lease::default() };
         }
         self.opened = Some(now);
         self.election = election;

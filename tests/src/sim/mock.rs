@@ -30,7 +30,7 @@ use super::store::{Message, Mode, Setup, Store, WatchSpec};
 
 /// The defect of a mock store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "each name says it")]
+#[allow(missing_docs, reason = "the names describe the defects")]
 pub enum Defect {
     Nothing,
     LosesAcknowledged,
@@ -111,16 +111,16 @@ struct Persisted {
 }
 
 thread_local! {
-    static VAULT: RefCell<BTreeMap<PathBuf, Persisted>> = const { RefCell::new(BTreeMap::new()) };
+    static PERSISTED: RefCell<BTreeMap<PathBuf, Persisted>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// Discards all persisted data. Call it before each new run.
 pub fn clear_persisted() {
-    VAULT.with_borrow_mut(BTreeMap::clear);
+    PERSISTED.with_borrow_mut(BTreeMap::clear);
 }
 
 /// A mock store with the defect at index `DEFECT` of [`DEFECTS`].
-pub struct MockStore<const WRONG: usize> {
+pub struct MockStore<const DEFECT: usize> {
     io: Io,
     setup: Setup,
     contents: Rc<RefCell<Contents>>,
@@ -133,8 +133,8 @@ pub struct MockStore<const WRONG: usize> {
 }
 
 /// A watcher of a [`MockStore`].
-pub struct MockWatch<const WRONG: usize> {
-    store: Rc<MockStore<WRONG>>,
+pub struct MockWatch<const DEFECT: usize> {
+    store: Rc<MockStore<DEFECT>>,
     spec: WatchSpec,
     next: Cell<i64>,
     notify: Rc<Notify>,
@@ -149,7 +149,7 @@ impl Contents {
         let revision = self.model.revision();
         let log = self.model.log(self.compacted);
         Stored {
-            sight: Status { revision, compacted: self.compacted, now },
+            status: Status { revision, compacted: self.compacted, now },
             events: log.map(|(at, events)| (at, events.to_vec())).collect(),
             state: self.model.state(revision),
             hash: None,
@@ -157,9 +157,9 @@ impl Contents {
     }
 }
 
-impl<const WRONG: usize> MockStore<WRONG> {
+impl<const DEFECT: usize> MockStore<DEFECT> {
     fn is(&self, defect: Defect) -> bool {
-        DEFECTS[WRONG] == defect
+        DEFECTS[DEFECT] == defect
     }
 
     /// True on every seventh call, so that a defect shows only occasionally.
@@ -172,7 +172,7 @@ impl<const WRONG: usize> MockStore<WRONG> {
     fn flush(&self) {
         let stable = Some(self.contents.borrow().clone());
         let kept = Persisted { cached: self.contents.clone(), stable };
-        VAULT.with_borrow_mut(|vault| vault.insert(self.setup.directory.clone(), kept));
+        PERSISTED.with_borrow_mut(|persisted| persisted.insert(self.setup.directory.clone(), kept));
     }
 
     /// Runs the publish hooks and wakes all watchers.
@@ -348,7 +348,7 @@ impl<const WRONG: usize> MockStore<WRONG> {
         fresh: Contents,
         stored: impl FnOnce(&Contents),
     ) -> Rc<RefCell<Contents>> {
-        let kept = VAULT.with_borrow(|vault| vault.get(&setup.directory).cloned());
+        let kept = PERSISTED.with_borrow(|persisted| persisted.get(&setup.directory).cloned());
         let Some(Persisted { cached, stable }) = kept else {
             stored(&fresh);
             return Rc::new(RefCell::new(fresh));
@@ -363,7 +363,7 @@ impl<const WRONG: usize> MockStore<WRONG> {
             (Mode::NoFsync, Some(stable)) if !whole => Rc::new(RefCell::new(stable)),
             _ => cached,
         };
-        let defect = DEFECTS[WRONG];
+        let defect = DEFECTS[DEFECT];
         let mut contents = found.borrow_mut();
         match defect {
             Defect::LosesAcknowledged if contents.model.revision() > 1 => {
@@ -393,8 +393,8 @@ async fn boot_id(io: &Io) -> Vec<u8> {
     buffer[..count.expect("it reads")].to_vec()
 }
 
-impl<const WRONG: usize> Store for MockStore<WRONG> {
-    type Watch = MockWatch<WRONG>;
+impl<const DEFECT: usize> Store for MockStore<DEFECT> {
+    type Watch = MockWatch<DEFECT>;
 
     async fn open(io: &Io, setup: &Setup, stored: impl FnOnce(Stored)) -> Result<Rc<Self>, String> {
         let boot = boot_id(io).await;
@@ -424,7 +424,7 @@ impl<const WRONG: usize> Store for MockStore<WRONG> {
             store.renew(id, ttl + election);
         }
         store.flush();
-        io.spawn("plain", store.clone().tick());
+        io.spawn("mock", store.clone().tick());
         Ok(store)
     }
 
@@ -530,7 +530,7 @@ impl<const WRONG: usize> Store for MockStore<WRONG> {
     }
 }
 
-impl<const WRONG: usize> MockWatch<WRONG> {
+impl<const DEFECT: usize> MockWatch<DEFECT> {
     fn poll(&self) -> Option<Message> {
         if let Some(queued) = self.queued.borrow_mut().take() {
             return Some(queued);

@@ -163,7 +163,7 @@ impl Oracle {
     fn check_bytes_since(&self, bytes: u64, compacted: i64) -> Verdict {
         let bound = self.bytes_bound(compacted);
         if bytes > bound {
-            return Err(format!("{bytes} accounted bytes for what takes {bound} at most"));
+            return Err(format!("{bytes} accounted bytes exceed the bound of {bound}"));
         }
         Ok(())
     }
@@ -261,7 +261,7 @@ impl Oracle {
             return Err(format!("compacted went back from {floor} to {compacted}"));
         }
         if !self.compactions.contains(&compacted) {
-            return Err(format!("compacted at {compacted}, which nobody asked for"));
+            return Err(format!("compacted at {compacted}, which no client requested"));
         }
         Ok(())
     }
@@ -293,14 +293,16 @@ impl Oracle {
         if let (Request::Renew(id), Response::Renew(ttl)) = (&call.request, response) {
             return self.leases.renewed(*id, *ttl, (call.at, call.lease), status.now);
         }
-        let revision = response.revision().ok_or("an answer without a revision")?;
+        let revision = response.revision().ok_or("a response without a revision")?;
         if revision < call.floor || revision > status.revision {
             let (low, high) = (call.floor, status.revision);
             return Err(format!("revision {revision} is not in {low}..={high}"));
         }
         match response {
-            Response::TimeToLive(told) => return self.check_time_to_live(call, told, status),
-            Response::HashKv(told) => return self.check_hash(call, told, status),
+            Response::TimeToLive(response) => {
+                return self.check_time_to_live(call, response, status);
+            }
+            Response::HashKv(response) => return self.check_hash(call, response, status),
             _ => {}
         }
         let request = &call.request;
@@ -324,7 +326,7 @@ impl Oracle {
         };
         if !expected {
             let still = evaluate(&self.model, revision, request);
-            return Err(format!("right would be {changing:?} or unchanged {still:?}"));
+            return Err(format!("expected {changing:?} or unchanged {still:?}"));
         }
         self.floor = self.floor.max(revision);
         self.check_leased_keys(call, response)?;
@@ -366,7 +368,7 @@ impl Oracle {
         match (&call.request, response) {
             (Request::Grant(request), _) => {
                 if self.leases.was_alive(request.id, call.lease, status.now) {
-                    return Err(format!("lease {} was granted while it lives", request.id));
+                    return Err(format!("lease {} was granted while it exists", request.id));
                 }
                 self.leases.granted(request.id, call.at, status.now);
             }
@@ -378,7 +380,7 @@ impl Oracle {
             }
             (Request::Compact(request), _) => {
                 if request.revision <= call.compacted_floor || status.compacted < request.revision {
-                    return Err("a compaction that is none".to_owned());
+                    return Err("an acknowledged compaction was stale or had no effect".to_owned());
                 }
                 self.compacted_floor = self.compacted_floor.max(request.revision);
                 self.compaction_times.push((status.now, self.compacted_floor));
@@ -446,7 +448,7 @@ impl Oracle {
         let id = response.id;
         if response.ttl < 0 {
             return match self.leases.was_alive(id, call.lease, status.now) {
-                true => Err(format!("lease {id} was called gone within its time")),
+                true => Err(format!("lease {id} was reported missing within its TTL")),
                 false => Ok(()),
             };
         }

@@ -23,7 +23,7 @@ use super::store::Mode;
 #[derive(Clone, Debug, Default)]
 pub struct Stored {
     /// The recovered revisions.
-    pub sight: Status,
+    pub status: Status,
     /// Events from the compacted revision on.
     pub events: Vec<(i64, Vec<Event>)>,
     /// Every live key.
@@ -36,7 +36,7 @@ pub struct Stored {
 #[derive(Clone, Debug, Default)]
 pub struct Recovery {
     /// The revisions, after any fence.
-    pub sight: Status,
+    pub status: Status,
     /// When `open` was called.
     pub open_called_at: MonoTime,
     /// Every live key.
@@ -78,13 +78,13 @@ impl Oracle {
         self.settle()?;
         let lossless = Oracle::is_lossless(self.mode, before);
         self.fence.allowed |= !lossless;
-        if self.is_fenced(&shown.sight) {
+        if self.is_fenced(&shown.status) {
             // An earlier incarnation set a fence and died before it served.
-            self.jump(&shown.sight)?;
+            self.jump(&shown.status)?;
         } else if lossless {
             self.extend(shown, self.model.revision(), ended)?;
-            if shown.sight.compacted < self.compacted_floor {
-                return Err(format!("compacted went back to {}", shown.sight.compacted));
+            if shown.status.compacted < self.compacted_floor {
+                return Err(format!("compacted went back to {}", shown.status.compacted));
             }
         } else {
             self.shorten(shown, before, ended)?;
@@ -93,13 +93,13 @@ impl Oracle {
         if state != shown.state {
             return Err(difference(&state, &shown.state));
         }
-        self.compacted_floor = shown.sight.compacted;
-        self.check_compaction(shown.sight.compacted)?;
+        self.compacted_floor = shown.status.compacted;
+        self.check_compaction(shown.status.compacted)?;
         self.settle()?;
         self.unknown.clear();
         // Recovery makes everything that it recovered durable.
         self.published.clear();
-        self.published.push((MonoTime(0), shown.sight.revision));
+        self.published.push((MonoTime(0), shown.status.revision));
         self.stopped = None;
         Ok(())
     }
@@ -109,10 +109,10 @@ impl Oracle {
     /// # Errors
     /// A fence is missing or unjustified, or the keys or leases differ from the model.
     pub fn check_recovered(&mut self, shown: &Recovery, before: Ending) -> Verdict {
-        let Status { revision, compacted, .. } = shown.sight;
+        let Status { revision, compacted, .. } = shown.status;
         let known = self.model.revision();
-        if self.is_fenced(&shown.sight) {
-            self.jump(&shown.sight)?;
+        if self.is_fenced(&shown.status) {
+            self.jump(&shown.status)?;
         } else if self.fence.required {
             return Err(format!("history is shorter, yet {revision} follows {known}"));
         } else if revision != known {
@@ -123,7 +123,7 @@ impl Oracle {
         self.check_compaction(compacted)?;
         self.compacted_floor = compacted;
         // WAL replay restores compacted history, which the store needs time to free again.
-        self.compaction_times = vec![(MonoTime(0), -1), (shown.sight.now, compacted)];
+        self.compaction_times = vec![(MonoTime(0), -1), (shown.status.now, compacted)];
         let state = self.model.state(revision);
         if state != shown.state {
             return Err(difference(&state, &shown.state));
@@ -131,11 +131,11 @@ impl Oracle {
         self.floor = self.floor.max(revision);
         let lossless = Oracle::is_lossless(self.mode, before);
         self.leases.recovered(&shown.leases, shown.open_called_at, lossless, self.election)?;
-        self.leases.serving_started(shown.sight.now);
+        self.leases.serving_started(shown.status.now);
         // A fence is an ordinary write. If it is lost, the next startup sets it again.
-        self.published.push((shown.sight.now, revision));
+        self.published.push((shown.status.now, revision));
         match state.iter().find(|kv| kv.lease != 0 && self.leases.is_dead(kv.lease)) {
-            Some(kv) => Err(format!("{kv:?} hangs on a lease that is not there")),
+            Some(kv) => Err(format!("{kv:?} is attached to a missing lease")),
             None => Ok(()),
         }
     }
@@ -161,7 +161,7 @@ impl Oracle {
                 safe.map(|(_, revision)| *revision).max().unwrap_or(1)
             }
         };
-        let revision = shown.sight.revision;
+        let revision = shown.status.revision;
         if revision < kept {
             let lost = self.published.iter().find(|(_, at)| *at > revision);
             return Err(format!(
@@ -180,9 +180,9 @@ impl Oracle {
 
     /// Checks that the history up to `known` is unchanged, and adds later revisions to the model.
     fn extend(&mut self, shown: &Stored, known: i64, ended: MonoTime) -> Verdict {
-        let Status { revision, compacted, .. } = shown.sight;
+        let Status { revision, compacted, .. } = shown.status;
         if revision < known {
-            return Err(format!("revision {revision} after {known} was shown"));
+            return Err(format!("revision {revision} after {known} was observed"));
         }
         let expected = visible(self.model.log(compacted), compacted, known);
         let actual = shown.events.iter().map(|(at, events)| (*at, events.as_slice()));
@@ -215,7 +215,7 @@ impl Oracle {
             return Err(format!("a fence to {revision}, and nothing can be missing"));
         }
         if revision <= highest {
-            return Err(format!("a fence to {revision}, and {highest} was shown"));
+            return Err(format!("a fence to {revision}, and {highest} was observed"));
         }
         self.fence.required = false;
         self.model.jump(revision);
@@ -278,12 +278,8 @@ mod tests {
         let written = (2..=101).map(|revision| (revision, vec![put(revision)])).collect();
         oracle.compactions.insert(101);
         oracle.published(&status, written).expect("they follow");
-        let shown = Recovery {
-            sight: status,
-            open_called_at: now,
-            state: vec![kv(101)],
-            leases: Vec::new(),
-        };
+        let shown =
+            Recovery { status, open_called_at: now, state: vec![kv(101)], leases: Vec::new() };
         oracle.check_recovered(&shown, Ending::Killed).expect("nothing is missing");
         oracle.check_bytes(1_000_000, now).expect("it begins just now");
         oracle.check_bytes(1_000_000, now + RECLAIM_TIME_MAX).expect_err("it is held");

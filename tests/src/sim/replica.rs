@@ -156,7 +156,7 @@ impl ReplicaStore {
             Reply::Compact(response) => Response::Compact(response),
             Reply::LeaseGrant(response) => Response::Grant(response),
             Reply::LeaseRevoke(response) => Response::Revoke(response),
-            Reply::Alarm(_) | Reply::Done => unreachable!("nobody asked for that"),
+            Reply::Alarm(_) | Reply::Done => unreachable!("the workload sends no such command"),
         })
     }
 }
@@ -280,7 +280,7 @@ impl Store for ReplicaStore {
             if notified.is_some() {
                 continue;
             }
-            assert!(!watch.end.has_dirty(), "there are events, and no bell rang");
+            assert!(!watch.end.has_dirty(), "events are pending without a notification");
             let progress = watch.hub.borrow_mut().periodic_progress(watch.key);
             if let Some(revision) = progress {
                 return Message::Progress(revision.0);
@@ -315,7 +315,7 @@ impl Store for ReplicaStore {
     }
 
     async fn accept_loss(io: &Io, setup: &Setup) -> Result<(), String> {
-        let config = wal_config(setup).ok_or("a store in memory has no log")?;
+        let config = wal_config(setup).ok_or("a store in memory has no WAL")?;
         let accepted = replica::accept_loss(io, &setup.directory, config).await;
         let (wal, _) = accepted.map_err(|error| error.to_string())?;
         wal.close().await.map_err(|failure| failure.to_string())
@@ -338,7 +338,7 @@ impl Store for ReplicaStore {
 fn to_stored(state: &State, now: MonoTime) -> Stored {
     let (revision, compacted) = (state.mvcc.revision().0, state.mvcc.compacted().0);
     Stored {
-        sight: Status { revision, compacted, now },
+        status: Status { revision, compacted, now },
         events: events(state, compacted.max(0)),
         state: keys(state),
         hash: Some((state.applied().0, state.rolling_hash().value())),

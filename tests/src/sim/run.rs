@@ -243,7 +243,7 @@ impl<S: Store> Run<S> {
     pub(super) fn check_not_refused(&self) -> Result<(), String> {
         for harness in &self.harnesses {
             if let Some(why) = &*harness.refused.borrow() {
-                return Err(format!("refusal: keyspace {} says {why}", harness.name));
+                return Err(format!("refusal: keyspace {} reports {why}", harness.name));
             }
         }
         Ok(())
@@ -321,11 +321,11 @@ impl<S: Store> Run<S> {
             let mut expected = self.harnesses.iter().zip(&shown);
             let silent = expected.position(|(harness, shown)| !harness.watchers_reached(*shown));
             let found = idle.or(failing_reads.map(|at| (at, "reads nothing")));
-            let found = found.or(silent.map(|at| (at, "tells a watcher nothing")));
+            let found = found.or(silent.map(|at| (at, "stalls a watcher")));
             // No fault remains that would excuse a rejection.
             let refuses = (0..).zip(rejected_before.iter().zip(self.counts(rejected)));
             let refuses = refuses.filter(|(_, (before, after))| *before < after);
-            violation = found.or(refuses.map(|(at, _)| (at, "turns clients away")).next());
+            violation = found.or(refuses.map(|(at, _)| (at, "rejects requests")).next());
             if violation.is_none() {
                 break;
             }
@@ -423,8 +423,8 @@ fn note_panics() {
     ONCE.call_once(|| {
         let before = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
-            let setup = info.location().map(|at| format!("{}:{}", at.file(), at.line()));
-            PANICKED_AT.with(|at| at.replace(setup.unwrap_or_default()));
+            let location = info.location().map(|at| format!("{}:{}", at.file(), at.line()));
+            PANICKED_AT.with(|at| at.replace(location.unwrap_or_default()));
             before(info);
         }));
     });
@@ -436,9 +436,9 @@ pub(super) fn guarded(act: impl FnOnce() -> Report) -> Report {
     catch_unwind(AssertUnwindSafe(act)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        let setup = PANICKED_AT.with(RefCell::take);
-        let what = if setup.contains("engine/src") { "engine assert" } else { "panic" };
-        let failure = Some(format!("{what} at {setup}: {}", text.unwrap_or_default()));
+        let location = PANICKED_AT.with(RefCell::take);
+        let what = if location.contains("engine/src") { "engine assert" } else { "panic" };
+        let failure = Some(format!("{what} at {location}: {}", text.unwrap_or_default()));
         Report { failure, ..Report::default() }
     })
 }

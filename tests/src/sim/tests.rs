@@ -48,14 +48,14 @@ fn a_correct_store_passes_deterministically() {
     assert!(total.checks > 3_000 && total.events > 500 && total.crashes > 30, "{total:?}");
 }
 
-fn caught<const WRONG: usize>() {
+fn caught<const DEFECT: usize>() {
     let modes = [Mode::Safe, Mode::NoFsync];
     let found =
-        (0..60).find_map(|seed| simulate::<MockStore<WRONG>>(&options(seed, &modes)).failure);
-    let defect = DEFECTS[WRONG];
+        (0..60).find_map(|seed| simulate::<MockStore<DEFECT>>(&options(seed, &modes)).failure);
+    let defect = DEFECTS[DEFECT];
     let text = found.unwrap_or_else(|| panic!("{defect:?} was never caught"));
     assert!(!text.starts_with("panic"), "{defect:?} was caught by a panic only: {text}");
-    let (checker, _) = text.split_once(": keyspace ").expect("a checker signs what it says");
+    let (checker, _) = text.split_once(": keyspace ").expect("a failure names its checker");
     let known = ["oracle", "recovery", "watches", "leases", "progress", "audit"];
     assert!(known.contains(&checker), "{text}");
     println!("{defect:?}: {}", text.lines().next().unwrap_or_default());
@@ -72,7 +72,7 @@ macro_rules! catches {
         )*
         /// Every defect has a test.
         #[test]
-        fn every_wrong_store_has_a_test() {
+        fn every_defect_has_a_test() {
             let numbers = [0usize, $($number),*];
             assert!(numbers.iter().copied().eq(0..DEFECTS.len()));
         }
@@ -95,7 +95,7 @@ catches! {
     catches_short_leases 13,
     catches_endless_leases 14,
     catches_lost_leases 15,
-    catches_risen_leases 16,
+    catches_resurrected_leases 16,
     catches_missing_fences 17,
     catches_forgotten_compactions 18,
     catches_refusals_without_reason 19,

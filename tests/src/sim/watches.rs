@@ -55,7 +55,7 @@ impl WatchChecker {
         model: &Model,
         compacted: i64,
     ) -> Result<(), String> {
-        let next = self.next.ok_or("a message before the creation was answered")?;
+        let next = self.next.ok_or("a message before the creation response")?;
         match message {
             Message::Events { header, events } => {
                 let last = events.last().map_or(0, revision_of);
@@ -71,7 +71,7 @@ impl WatchChecker {
             }
             Message::Progress(revision) => {
                 if *revision > model.revision() {
-                    return Err(format!("progress to {revision}, which nobody has seen"));
+                    return Err(format!("progress to {revision}, which was never published"));
                 }
                 self.compare(&[], (next, *revision), model, compacted)?;
                 self.next = Some(next.max(revision + 1));
@@ -97,7 +97,7 @@ impl WatchChecker {
         match self.next {
             Some(next) if next <= model.revision() => {
                 self.compare(&[], (next, model.revision()), model, i64::MAX)?;
-                Err(format!("silent since {next}, and {} was shown", model.revision()))
+                Err(format!("silent since {next}, and {} was published", model.revision()))
             }
             _ => Ok(()),
         }
@@ -196,8 +196,8 @@ mod tests {
         let compacted = oracle.requested_compaction(4);
         checker
             .received(&Message::Compacted(4), oracle.model(), compacted)
-            .expect_err("nobody asked");
-        checker.received(&Message::Compacted(4), oracle.model(), 4).expect("somebody asked for 4");
+            .expect_err("not requested");
+        checker.received(&Message::Compacted(4), oracle.model(), 4).expect("a client requested 4");
     }
 
     /// A missing previous value needs a requested compaction too.

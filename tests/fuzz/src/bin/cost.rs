@@ -29,7 +29,9 @@ const TIME_MAX: Duration = Duration::from_secs(86_400);
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [operation, numbers @ ..] = &arguments[..] else { panic!("what is asked for?") };
+    let [operation, numbers @ ..] = &arguments[..] else {
+        panic!("usage: cost put|get|list CONNECTIONS STREAMS ROUNDS")
+    };
     let numbers: Vec<u32> = numbers.iter().map(|number| number.parse().expect("a count")).collect();
     let [connections, streams, rounds] = numbers[..] else {
         panic!("connections, streams, rounds")
@@ -42,7 +44,7 @@ fn main() {
     let config = ReplicaConfig::new("one", directory, Mode::Safe);
     let member = |io: &Io| member(io.clone(), address.clone(), config, slot.clone());
     world.start(server, |io| drop(io.spawn("member", member(io))));
-    assert!(world.run_until(TIME_MAX, |_| slot.borrow().is_some()), "it does not open");
+    assert!(world.run_until(TIME_MAX, |_| slot.borrow().is_some()), "the member does not open");
     let left = Rc::new(Cell::new(connections));
     let operation = Operation::of(operation);
     world.start(machine, |io| {
@@ -66,7 +68,7 @@ fn main() {
             }
         });
     });
-    assert!(world.run_until(TIME_MAX, |_| left.get() == 0), "a client waits for ever");
+    assert!(world.run_until(TIME_MAX, |_| left.get() == 0), "a client hangs");
 }
 
 #[derive(Clone, Copy)]
@@ -122,7 +124,7 @@ async fn run_client(io: Io, address: Address, operation: Operation, (streams, ro
             .until(|client| pending.iter().all(|stream| client.responses[stream].is_finished))
             .await;
         for stream in pending {
-            let response = client.responses.remove(&stream).expect("it was asked for");
+            let response = client.responses.remove(&stream).expect("the call was started");
             assert_eq!(response.status(), Some(&b"0"[..]), "{response:?}");
         }
     }

@@ -19,7 +19,7 @@ fn main() -> std::io::Result<()> {
         for word in (target.words)() {
             words.push('"');
             for byte in word {
-                write!(words, "\\x{byte:02x}").expect("a string takes everything");
+                write!(words, "\\x{byte:02x}").expect("writing to a String cannot fail");
             }
             words.push_str("\"\n");
         }

@@ -136,10 +136,10 @@ fn chain_of(batch: &[u8]) -> u64 {
 }
 
 fn replace(bytes: &mut [u8], at: usize, new: &HashMap<u64, u64>) {
-    if let Some(place) = bytes.get_mut(at..at + 8)
-        && let Some(value) = new.get(&read_u64(place, 0))
+    if let Some(field) = bytes.get_mut(at..at + 8)
+        && let Some(value) = new.get(&read_u64(field, 0))
     {
-        place.copy_from_slice(&value.to_le_bytes());
+        field.copy_from_slice(&value.to_le_bytes());
     }
 }
 
@@ -161,8 +161,8 @@ fn seal_checkpoint(bytes: &mut [u8]) -> u64 {
         let size = usize::try_from(read_u32(bytes, at + 4)).expect("32 bits");
         let from = at + CHUNK_HEADER;
         if bytes[at] == SECTION_END && size == 24 {
-            for (place, value) in [count, data_bytes, root].into_iter().enumerate() {
-                bytes[from + 8 * place..][..8].copy_from_slice(&value.to_le_bytes());
+            for (index, value) in [count, data_bytes, root].into_iter().enumerate() {
+                bytes[from + 8 * index..][..8].copy_from_slice(&value.to_le_bytes());
             }
         }
         let checksum = checksum(&bytes[at..at + 8], &bytes[from..from + size]);

@@ -36,7 +36,7 @@ impl Response {
     /// Removes and returns the next complete message.
     pub fn message(&mut self) -> Option<Bytes> {
         let ([compressed, a, b, c, d], _) = self.data.split_first_chunk::<5>()?;
-        assert_eq!(*compressed, 0, "answers are not compressed");
+        assert_eq!(*compressed, 0, "responses are not compressed");
         let size = usize::try_from(u32::from_be_bytes([*a, *b, *c, *d])).expect("32 bits");
         if self.data.len() < 5 + size {
             return None;
@@ -168,7 +168,7 @@ impl Client {
         let mut fields = vec![];
         if header.kind == kind::HEADERS {
             let outcome = self.decoder.decode(payload, &mut fields);
-            assert_eq!(outcome, Ok(true), "answers' headers decode");
+            assert_eq!(outcome, Ok(true), "response headers decode");
         }
         let Some(response) = self.responses.get_mut(&header.stream.0) else { return };
         response.fields.extend(fields);

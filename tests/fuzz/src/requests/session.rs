@@ -123,7 +123,7 @@ impl Session {
         let is_unsure = self.any_frames;
         let most = if is_unsure { UNSURE_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT };
         let finished = self.io.timeout(most, finished).await;
-        assert!(is_unsure || finished.is_some(), "R1: no answer to {path} {message:02x?}");
+        assert!(is_unsure || finished.is_some(), "R1: no response to {path} {message:02x?}");
         self.client.closed |= finished.is_none();
         let mut received = self.client.responses.remove(&stream).expect("it was called");
         if self.client.closed {
@@ -135,11 +135,12 @@ impl Session {
         while let Some(message) = received.message() {
             // Every etcd response has its header in field 1.
             if is_ok && owns_header && !path.ends_with("RangeStream") {
-                let header = CompactionResponse::decode(message).expect("an answer decodes").header;
+                let header =
+                    CompactionResponse::decode(message).expect("a response decodes").header;
                 self.check_revision(path, header.map_or(0, |header| header.revision));
             }
         }
-        assert!(received.data.is_empty(), "R1: a message of {path} is cut");
+        assert!(received.data.is_empty(), "R1: a message of {path} is truncated");
         self.check_watch();
     }
 
