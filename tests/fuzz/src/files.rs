@@ -74,7 +74,7 @@ pub fn run(input: &[u8]) {
         injection.apply_in_place(&mut files);
     }
     let (mut world, machine) = machine_with(fixture.seed, &files);
-    let _ = open_and_observe((&mut world, machine), fixture.mode);
+    let _ = open_and_observe(&mut world, machine, fixture.mode);
 }
 
 /// Checks D4. Returns the startup error, if any.
@@ -89,7 +89,7 @@ fn forged(mut script: Script<'_>, fixture: &Fixture, layout: &Layout) -> Option<
     layout.reseal(&mut files);
     let (mut world, machine) = machine_with(fixture.seed, &files);
     let mode = fixture.mode;
-    let refused = run_process((&mut world, machine), |io| async move {
+    let refused = run_process(&mut world, machine, |io| async move {
         let replica = match Replica::open(io, config(mode)).await {
             Ok(replica) => replica,
             Err(error) => return Some(error),

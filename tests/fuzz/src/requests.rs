@@ -118,7 +118,7 @@ pub fn run(input: &[u8]) {
 
 fn reopened(world: &mut World, server: MachineId, mode: Mode) -> fixture::Observed {
     world.crash(server, CrashKind::Process);
-    fixture::run((world, server), move |io| async move {
+    fixture::run(world, server, move |io| async move {
         let replica = Replica::open(io, config(mode)).await.expect("R5: it opens again");
         replica.state().check();
         observe(&replica)

@@ -52,7 +52,7 @@ pub fn check_start(fixture: &Fixture, injection: &Injection) -> Result<Verdict, 
         return Ok(Verdict::Unchanged);
     }
     let (mut world, machine) = machine_with(fixture.seed, &files);
-    match open_and_observe((&mut world, machine), fixture.mode) {
+    match open_and_observe(&mut world, machine, fixture.mode) {
         Ok(observed) => check_opened(fixture, &observed, &files),
         Err(error) => {
             check_refusal(
@@ -177,17 +177,17 @@ pub fn check_accept_loss(fixture: &Fixture, injection: &Injection) -> Result<Rep
     let mut files = fixture.files.clone();
     injection.apply(&mut files);
     let (mut world, machine) = machine_with(fixture.seed, &files);
-    let first = open_and_observe((&mut world, machine), fixture.mode);
+    let first = open_and_observe(&mut world, machine, fixture.mode);
     if let Err(OpenError::Checkpoint(_)) = first {
         return Ok(Repair::CheckpointGone);
     }
-    match accept((&mut world, machine), fixture.mode) {
+    match accept(&mut world, machine, fixture.mode) {
         // Even the record that names the checkpoint is lost.
         Err(wal::OpenError::Unrecoverable(_)) => return Ok(Repair::CheckpointGone),
         accepted => accepted.map_err(|error| format!("loss is not accepted: {error}"))?,
     }
     let mode = fixture.mode;
-    let opened = run((&mut world, machine), |io| async move {
+    let opened = run(&mut world, machine, |io| async move {
         let replica = Replica::open(io, config(mode)).await?;
         replica.state().check();
         Ok(observe(&replica))
@@ -208,8 +208,8 @@ pub fn check_accept_loss(fixture: &Fixture, injection: &Injection) -> Result<Rep
     }
 }
 
-fn accept((world, machine): (&mut World, MachineId), mode: Mode) -> Result<(), wal::OpenError> {
-    let accepted = run((world, machine), |io| async move {
+fn accept(world: &mut World, machine: MachineId, mode: Mode) -> Result<(), wal::OpenError> {
+    let accepted = run(world, machine, |io| async move {
         let config = config(mode).wal.unwrap_or_else(|| wal::WalConfig::new(mode));
         let (writer, _) = accept_loss(&io, Path::new(DIRECTORY), config).await?;
         writer.close().await.expect("nothing fails here");

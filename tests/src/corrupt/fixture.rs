@@ -133,7 +133,8 @@ fn cached_file_bytes(bytes: &Arc<Vec<u8>>) -> FileBytes {
 
 /// Starts a process on the machine and runs it until `main` returns.
 pub fn run<T: 'static, F: Future<Output = T> + 'static>(
-    (world, machine): (&mut World, MachineId),
+    world: &mut World,
+    machine: MachineId,
     main: impl FnOnce(Io) -> F,
 ) -> T {
     let slot = Rc::new(RefCell::new(None));
@@ -187,10 +188,11 @@ pub fn observe(replica: &Replica) -> Observed {
 /// # Errors
 /// As `Replica::open`.
 pub fn open_and_observe(
-    (world, machine): (&mut World, MachineId),
+    world: &mut World,
+    machine: MachineId,
     mode: Mode,
 ) -> Result<Observed, OpenError> {
-    let observed = run((world, machine), |io| async move {
+    let observed = run(world, machine, |io| async move {
         let replica = Replica::open(io, config(mode)).await?;
         replica.state().check();
         Ok(observe(&replica))
@@ -215,7 +217,7 @@ impl Fixture {
         let runs = 1 + rng.below(3);
         for _ in 1..runs {
             let seed = rng.next_u64();
-            run((&mut world, machine), move |io| async move {
+            run(&mut world, machine, move |io| async move {
                 let (replica, _) = run_workload(io, seed, mode).await;
                 if seed.is_multiple_of(2) {
                     replica.close().await;
@@ -230,7 +232,7 @@ impl Fixture {
             _ => End::Idle(kind),
         };
         let last = rng.next_u64();
-        let (observed, before) = run((&mut world, machine), move |io| async move {
+        let (observed, before) = run(&mut world, machine, move |io| async move {
             let (replica, before) = run_workload(io.clone(), last, mode).await;
             let observed = observe(&replica);
             match end {
@@ -250,7 +252,7 @@ impl Fixture {
         let fixture = Fixture { seed, mode, end, files, observed, before };
         let (mut world, machine) = machine_with(seed, &fixture.files);
         let reopened =
-            open_and_observe((&mut world, machine), mode).expect("an undamaged member starts");
+            open_and_observe(&mut world, machine, mode).expect("an undamaged member starts");
         assert_eq!(reopened, fixture.observed, "fixture {seed}: a restart changes nothing");
         fixture
     }

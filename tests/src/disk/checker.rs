@@ -23,6 +23,15 @@ pub enum Fence {
     May,
 }
 
+/// The timing of a power cut, which determines the writes that it may have lost.
+#[derive(Clone, Copy, Debug)]
+pub struct CutTimes {
+    /// Start time of the last successful flush before the cut.
+    pub flushed: Option<Instant>,
+    /// When the power was cut.
+    pub cut: Instant,
+}
+
 /// The statistics of a successful check.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Findings {
@@ -51,7 +60,7 @@ pub fn check(
     ledger: &Ledger,
     baseline: &Baseline,
     fence: Fence,
-    times: (Option<Instant>, Instant),
+    times: CutTimes,
 ) -> Result<(Baseline, Findings), String> {
     let observed = ledger.take_observed();
     let now = read_all(endpoints)?;
@@ -174,8 +183,8 @@ impl Checker<'_> {
     }
 
     /// D3 and D4.
-    fn check_lost_tail(&self, times: (Option<Instant>, Instant)) -> Result<Findings, String> {
-        let (flushed, cut) = times;
+    fn check_lost_tail(&self, times: CutTimes) -> Result<Findings, String> {
+        let CutTimes { flushed, cut } = times;
         let durable =
             self.observed.iter().filter(|observed| flushed.is_some_and(|at| observed.at < at));
         let durable = durable.map(|observed| observed.change.revision).max().unwrap_or(0);

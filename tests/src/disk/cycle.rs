@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::checker::{Fence, Findings, check};
+use super::checker::{CutTimes, Fence, Findings, check};
 use super::fuse::{Disk, Latency};
 use super::ledger::{Baseline, Ledger};
 use super::load::{Endpoints, Load};
@@ -158,7 +158,7 @@ pub struct Cycler {
     /// The fault injected in the current cycle.
     fault: Option<Fault>,
     /// The first power cut since the last check.
-    times: Option<(Option<Instant>, Instant)>,
+    times: Option<CutTimes>,
     /// No fault was injected in the cycle that ended with that cut.
     was_healthy: bool,
 }
@@ -382,7 +382,7 @@ impl Cycler {
             true => format!("D2: the WAL lacks data below its watermark: {error}"),
             false => error,
         })?;
-        let times = self.times.unwrap_or((None, Instant::now()));
+        let times = self.times.unwrap_or(CutTimes { flushed: None, cut: Instant::now() });
         let checked =
             check(&self.launcher.endpoints, &self.ledger, &self.baseline, self.fence, times);
         let (now, found) = checked.map_err(|error| format!("{error}\n{}", server.tail()))?;
@@ -400,7 +400,8 @@ impl Cycler {
         let at = Instant::now();
         let cut = self.rig.disk.medium().cut(rng);
         if self.times.is_none() {
-            (self.times, self.was_healthy) = (Some((cut.flushed, at)), self.fault.is_none());
+            self.times = Some(CutTimes { flushed: cut.flushed, cut: at });
+            self.was_healthy = self.fault.is_none();
         }
         if self.plan.mode != "safe" && !stopped {
             self.fence = Fence::Must;

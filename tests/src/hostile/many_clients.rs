@@ -48,7 +48,7 @@ pub(super) const MANY_CONNECTIONS: Latency =
 /// The attacks in this module. `fill` must run before the list attacks.
 #[must_use]
 pub fn attacks() -> Vec<Attack> {
-    let attack = |name, limit, (megabytes, latency): (u64, Latency), run| Attack {
+    let attack = |name, limit, megabytes: u64, latency: Latency, run| Attack {
         name,
         limit,
         growth_bytes_max: megabytes << 20,
@@ -58,20 +58,21 @@ pub fn attacks() -> Vec<Attack> {
     let lists = "LIST_BUFFER_BYTES_MAX, --memory-budget";
     vec![
         // `fill` pays for storing the keys, so later growth is due to the clients alone.
-        attack("fill", "none: writes the keys for the list attacks", (1_024, FILLING), fill),
-        attack("slow-listers", lists, (64, Latency::SHORT), slow_listers),
-        attack("silent-listers", lists, (192, LISTING), silent_listers),
-        attack("silent-txns", "--memory-budget", (512, LISTING_IN_TXNS), silent_txns),
-        attack("silent-watchers", "--memory-budget", (256, FAN_OUT), silent_watchers),
-        attack("large-events", "STREAM_QUEUE_BYTES_MAX", (128, FAN_OUT), large_events),
-        attack("large-gets", "STREAM_QUEUE_BYTES_MAX", (128, FAN_OUT), large_gets),
+        attack("fill", "none: writes the keys for the list attacks", 1_024, FILLING, fill),
+        attack("slow-listers", lists, 64, Latency::SHORT, slow_listers),
+        attack("silent-listers", lists, 192, LISTING, silent_listers),
+        attack("silent-txns", "--memory-budget", 512, LISTING_IN_TXNS, silent_txns),
+        attack("silent-watchers", "--memory-budget", 256, FAN_OUT, silent_watchers),
+        attack("large-events", "STREAM_QUEUE_BYTES_MAX", 128, FAN_OUT, large_events),
+        attack("large-gets", "STREAM_QUEUE_BYTES_MAX", 128, FAN_OUT, large_gets),
         attack(
             "idle-connections",
             "the limit of open files",
-            (477, MANY_CONNECTIONS),
+            477,
+            MANY_CONNECTIONS,
             idle_connections,
         ),
-        attack("idle-watchers", "the limit of open files", (477, MANY_CONNECTIONS), idle_watchers),
+        attack("idle-watchers", "the limit of open files", 477, MANY_CONNECTIONS, idle_watchers),
     ]
 }
 

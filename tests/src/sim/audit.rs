@@ -39,12 +39,13 @@ pub(super) fn check_opened(
 pub(super) async fn replay(
     io: &Io,
     setup: &Setup,
-    config: (WalConfig, StateConfig),
+    wal_config: WalConfig,
+    state_config: StateConfig,
     seen: &BTreeMap<u64, u64>,
 ) -> Result<(), String> {
     let (wal, recovered) =
-        Wal::open(io, &setup.directory, config.0).await.map_err(|error| error.to_string())?;
-    let mut state = stored_state(io, setup, &recovered, config.1).await?;
+        Wal::open(io, &setup.directory, wal_config).await.map_err(|error| error.to_string())?;
+    let mut state = stored_state(io, setup, &recovered, state_config).await?;
     let mut compared = 0;
     compare_hash(&state, seen, &mut compared)?;
     let base = state.applied();

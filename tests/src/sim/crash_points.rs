@@ -56,7 +56,7 @@ pub fn crash_at<S: Store>(point: Point) -> (Report, bool) {
         };
         let mut run = Run::<S>::new(&options, Some(load));
         let mut beside_checkpoint = false;
-        let outcome = run_point(&mut run, point, (&mut reached, &mut beside_checkpoint));
+        let outcome = run_point(&mut run, point, &mut reached, &mut beside_checkpoint);
         let outcome = outcome.and_then(|()| run.failure().map_or(Ok(()), Err));
         Report { checkpoints: u64::from(beside_checkpoint), ..run.report(outcome) }
     });
@@ -71,7 +71,8 @@ fn is_early(seed: u64) -> bool {
 fn run_point<S: Store>(
     run: &mut Run<S>,
     point: Point,
-    (reached, beside_checkpoint): (&mut bool, &mut bool),
+    reached: &mut bool,
+    beside_checkpoint: &mut bool,
 ) -> Result<(), String> {
     // Even seeds first run a complete incarnation, so that there is data to recover. Odd seeds skip
     // it to cover the creation of a store.

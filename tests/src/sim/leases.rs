@@ -213,7 +213,8 @@ impl LeaseChecker {
         &mut self,
         id: i64,
         ttl_s: i64,
-        (called, known): (MonoTime, LeaseKnowledge),
+        called: MonoTime,
+        known: LeaseKnowledge,
         now: MonoTime,
     ) -> Result<(), String> {
         self.renew_finished(id, (ttl_s > 0).then_some(now));
@@ -246,7 +247,8 @@ impl LeaseChecker {
     pub fn check_time_to_live(
         &self,
         id: i64,
-        (left_s, granted_s): (i64, i64),
+        left_s: i64,
+        granted_s: i64,
         known: LeaseKnowledge,
         now: MonoTime,
     ) -> Result<(), String> {
@@ -433,7 +435,7 @@ mod tests {
         let (mut checker, at) = (checker(), MonoTime(0) + 4 * SECOND);
         checker.renew_called(7);
         checker.check_seen(7, at + 100 * SECOND).expect("it may be renewed right now");
-        checker.renewed(7, 5, (at, checker.known(7, at)), at).expect("renewed");
+        checker.renewed(7, 5, at, checker.known(7, at), at).expect("renewed");
         checker.check_seen(7, at + 5 * SECOND + LATE_MAX).expect("within the bound");
         checker.check_seen(7, at + 6 * SECOND + LATE_MAX).expect_err("too late");
     }

@@ -291,7 +291,7 @@ impl Oracle {
 
     fn check_response(&mut self, call: &Call, response: &Response, status: &Status) -> Verdict {
         if let (Request::Renew(id), Response::Renew(ttl)) = (&call.request, response) {
-            return self.leases.renewed(*id, *ttl, (call.at, call.lease), status.now);
+            return self.leases.renewed(*id, *ttl, call.at, call.lease, status.now);
         }
         let revision = response.revision().ok_or("a response without a revision")?;
         if revision < call.floor || revision > status.revision {
@@ -463,7 +463,8 @@ impl Oracle {
         }
         self.leases.check_time_to_live(
             id,
-            (response.ttl, response.granted_ttl),
+            response.ttl,
+            response.granted_ttl,
             call.lease,
             status.now,
         )

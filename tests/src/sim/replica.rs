@@ -311,7 +311,7 @@ impl Store for ReplicaStore {
             min_lease_ttl_s: config.lease_ttl_min_s(),
             ..StateConfig::default()
         };
-        audit::replay(io, setup, (wal, state), seen).await
+        audit::replay(io, setup, wal, state, seen).await
     }
 
     async fn accept_loss(io: &Io, setup: &Setup) -> Result<(), String> {

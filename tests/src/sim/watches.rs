@@ -65,7 +65,7 @@ impl WatchChecker {
                 if *header < last || *header > model.revision() {
                     return Err(format!("a header of {header} over events up to {last}"));
                 }
-                self.compare(events, (next, last), model, compacted)?;
+                self.compare(events, next, last, model, compacted)?;
                 self.next = Some(last + 1);
                 self.events_count += events.len() as u64;
             }
@@ -73,7 +73,7 @@ impl WatchChecker {
                 if *revision > model.revision() {
                     return Err(format!("progress to {revision}, which was never published"));
                 }
-                self.compare(&[], (next, *revision), model, compacted)?;
+                self.compare(&[], next, *revision, model, compacted)?;
                 self.next = Some(next.max(revision + 1));
             }
             Message::Compacted(at) => {
@@ -96,7 +96,7 @@ impl WatchChecker {
     pub fn finished(&self, model: &Model) -> Result<(), String> {
         match self.next {
             Some(next) if next <= model.revision() => {
-                self.compare(&[], (next, model.revision()), model, i64::MAX)?;
+                self.compare(&[], next, model.revision(), model, i64::MAX)?;
                 Err(format!("silent since {next}, and {} was published", model.revision()))
             }
             _ => Ok(()),
@@ -106,7 +106,8 @@ impl WatchChecker {
     fn compare(
         &self,
         got: &[Event],
-        (from, to): (i64, i64),
+        from: i64,
+        to: i64,
         model: &Model,
         compacted: i64,
     ) -> Result<(), String> {

@@ -54,12 +54,13 @@ fn main() {
                 inner.clone(),
                 address.clone(),
                 Operation::Put,
-                (FILLED_AT_ONCE, KEYS / FILLED_AT_ONCE),
+                FILLED_AT_ONCE,
+                KEYS / FILLED_AT_ONCE,
             )
             .await;
             for _ in 0..connections {
                 let pending =
-                    run_client(inner.clone(), address.clone(), operation, (streams, rounds));
+                    run_client(inner.clone(), address.clone(), operation, streams, rounds);
                 let left = left.clone();
                 inner.spawn("client", async move {
                     pending.await;
@@ -108,7 +109,7 @@ impl Operation {
 }
 
 /// Runs `rounds` rounds. Each sends `streams` concurrent requests and awaits all responses.
-async fn run_client(io: Io, address: Address, operation: Operation, (streams, rounds): (u32, u32)) {
+async fn run_client(io: Io, address: Address, operation: Operation, streams: u32, rounds: u32) {
     let mut client = Client::connect(&io, &address).await;
     let mut number = 0;
     for _ in 0..rounds {
