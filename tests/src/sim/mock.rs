@@ -111,7 +111,8 @@ struct Persisted {
 }
 
 thread_local! {
-    static PERSISTED: RefCell<BTreeMap<PathBuf, Persisted>> = const { RefCell::new(BTreeMap::new()) };
+    static PERSISTED: RefCell<BTreeMap<PathBuf, Persisted>> =
+        const { RefCell::new(BTreeMap::new()) };
 }
 
 /// Discards all persisted data. Call it before each new run.
