@@ -1,19 +1,21 @@
-//! The apply stage of a turn.
+//! The apply stage of a turn: runs committed entries against the state machine.
 
 use ringbolt_consensus::{Entry, EntryKind};
 use ringbolt_io::MonoTime;
 use ringbolt_io::local::Promise;
 
+use super::Replica;
 use super::proposals::{InFlight, ProposalResult};
 use super::stage::Observation;
-use super::{Core, Replica};
+use super::turn::Core;
 use crate::error::Error;
 use crate::limits::TURN_TIME_MAX;
 use crate::state::{Command, Reply, State};
 use crate::types::{RaftIndex, Revision, Term};
 
-/// What a turn's apply stage leaves for publish and reply.
+/// The output of the apply stage, consumed by the publish and reply stages.
 pub(super) struct Outcome {
+    /// The store's revision before the stage; `to` is the one after it.
     pub(super) from: Revision,
     pub(super) to: Revision,
     compacted: bool,
@@ -21,34 +23,34 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
-    /// Whether watchers have something to see.
+    /// Whether there are new events or a compaction to publish to watchers.
     pub(super) fn changed(&self) -> bool {
         self.from != self.to || self.compacted
     }
 }
 
-/// An entry that waits for its turn to be applied.
+/// A committed entry that is not applied yet.
 pub(super) struct Committed {
     pub(super) entry: Entry,
-    /// Since when.
+    /// When the entry was committed.
     pub(super) at: MonoTime,
 }
 
-/// What depends on the state at a stored command's turn. What does not was checked before the log
-/// was taken over.
+/// The checks of a stored command that depend on the current state. WAL recovery has already run
+/// the stateless ones (`check_entry`).
 pub(super) fn check_stored(state: &State, command: &Command) -> Result<(), String> {
     let now = state.mvcc.revision();
     match command {
         Command::Fence { revision, .. } if *revision < now => {
-            Err(format!("a fence to {revision} at {now}"))
+            Err(format!("a fence to revision {revision}, below the current revision {now}"))
         }
         _ => Ok(()),
     }
 }
 
 impl Replica {
-    /// Applies committed entries in index order, for at most the time of a turn. The rest comes
-    /// with the next one.
+    /// Applies committed entries in index order, until `TURN_TIME_MAX` has passed. The next turn
+    /// applies the rest.
     pub(super) fn apply(&self, core: &mut Core) -> Outcome {
         let mut state = self.state.borrow_mut();
         let (from, compacted) = (state.mvcc.revision(), state.mvcc.compacted());
@@ -63,7 +65,7 @@ impl Replica {
                 proposal.times.durable = at;
             }
             match self.apply_entry(core, &mut state, &entry, proposal, &mut clock) {
-                Ok(Some(answer)) => results.push(answer),
+                Ok(Some(result)) => results.push(result),
                 Ok(None) => {}
                 Err(found) => {
                     self.lifecycle.fail_on_entry(RaftIndex(entry.index), found);
@@ -78,18 +80,20 @@ impl Replica {
             }
         }
         if !core.to_apply.is_empty() {
-            self.notify.notify();
+            self.signals.turn.notify();
         }
         if count > 0 {
             self.observe(&Observation::Applied { count, took: clock.since(start) });
         }
         let compacted = compacted != state.mvcc.compacted();
         if compacted {
-            self.compaction.start(state.size_bytes());
+            self.compactor.start(state.size_bytes());
         }
         Outcome { from, to: state.mvcc.revision(), compacted, results }
     }
 
+    /// Applies one entry and advances `clock`. Returns the result if a proposer waits for it, and
+    /// an error if the entry is invalid.
     fn apply_entry(
         &self,
         core: &mut Core,
@@ -111,17 +115,17 @@ impl Replica {
                 &decoded
             }
         };
-        let ends_lease = matches!(command, Command::LeaseRevoke(_));
-        let keys = if ends_lease { state.mvcc.keys_count() } else { 0 };
+        let is_revoke = matches!(command, Command::LeaseRevoke(_));
+        let keys = if is_revoke { state.mvcc.keys_count() } else { 0 };
         let result = state.apply(RaftIndex(entry.index), Term(entry.term), command);
         let applied = self.io.now();
         let took = applied.since(std::mem::replace(clock, applied));
         if let Some(name) = command.apply_name() {
-            let expired = if ends_lease { keys - state.mvcc.keys_count() } else { 0 };
+            let expired = if is_revoke { keys - state.mvcc.keys_count() } else { 0 };
             self.observe(&Observation::Entry { name, success: result.is_ok(), expired, took });
         }
         if let Ok(reply) = &result {
-            self.note_applied(command, reply);
+            self.on_applied(command, reply);
         }
         let Some(InFlight { promise: Some(promise), mut times, .. }) = proposal else {
             return Ok(None);
@@ -131,10 +135,12 @@ impl Replica {
         Ok(Some((promise, result.map_err(Error::from))))
     }
 
-    fn note_applied(&self, command: &Command, reply: &Reply) {
+    fn on_applied(&self, command: &Command, reply: &Reply) {
         match command {
-            Command::LeaseGrant(_) | Command::LeaseRevoke(_) => self.note_lease(command, reply),
-            Command::Alarm(_) => self.alarm_proposed.set(false),
+            Command::LeaseGrant(_) | Command::LeaseRevoke(_) => {
+                self.lessor.borrow_mut().on_applied(command, reply);
+            }
+            Command::Alarm(_) => self.admission.set_alarm_pending(false),
             _ => {}
         }
     }

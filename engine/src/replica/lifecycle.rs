@@ -1,9 +1,9 @@
-//! Whether a replica runs, closes or has failed.
+//! The lifecycle of a replica, which determines whether it accepts requests.
 //!
 //! ```text
 //! Opening ──serve──► Running ──close──► Closed
 //!    │                  │
-//!    └─────fail─────────┴──► Failed (W7: for good; the process exits)
+//!    └─────fail─────────┴──► Failed (W7: permanent; the process exits)
 //! ```
 
 use std::cell::{Cell, RefCell};
@@ -20,7 +20,7 @@ enum Phase {
     Failed,
 }
 
-/// The life of one replica.
+/// The current phase and, after a failure, its cause.
 pub(super) struct Lifecycle {
     phase: Cell<Phase>,
     cause: RefCell<Option<String>>,
@@ -38,26 +38,29 @@ impl Lifecycle {
         }
     }
 
-    /// Clients may be served from now on.
+    /// Starts accepting requests, unless the replica has already closed or failed.
     pub(super) fn serve(&self) {
         if self.phase.get() == Phase::Opening {
             self.phase.set(Phase::Running);
         }
     }
 
-    /// No more requests are taken.
+    /// Stops accepting requests.
     pub(super) fn close(&self) {
         if self.phase.get() != Phase::Failed {
             self.phase.set(Phase::Closed);
         }
     }
 
-    /// Stops for good.
+    /// Fails permanently and wakes the callers of `failed`. Only the first cause is kept.
     pub(super) fn fail(&self, cause: String) {
         if self.phase.replace(Phase::Failed) == Phase::Failed {
             return;
         }
-        tracing::error!(cause, "this member stops: what was not flushed to the disk may be lost");
+        tracing::error!(
+            cause,
+            "this member is stopping; writes not yet flushed to disk may be lost"
+        );
         *self.cause.borrow_mut() = Some(cause);
         let waiters = std::mem::take(&mut *self.waiters.borrow_mut());
         for waiter in waiters {
@@ -65,22 +68,19 @@ impl Lifecycle {
         }
     }
 
-    /// Stops for good: this entry cannot be applied.
+    /// Fails permanently because the entry at `index` cannot be applied.
     pub(super) fn fail_on_entry(&self, index: RaftIndex, found: String) {
         let cause = format!("log entry {}: {found}", index.0);
         *self.bad_entry.borrow_mut() = Some((index, found));
         self.fail(cause);
     }
 
-    /// The entry that could not be applied.
+    /// The index and the description passed to `fail_on_entry`, if it was called.
     pub(super) fn bad_entry(&self) -> Option<(RaftIndex, String)> {
         self.bad_entry.borrow().clone()
     }
 
-    /// Whether a request may be taken.
-    ///
-    /// # Errors
-    /// `Stop`.
+    /// Returns `Stop` unless the replica is running.
     pub(super) fn check(&self) -> Result<(), Error> {
         match self.phase.get() {
             Phase::Running => Ok(()),
@@ -96,7 +96,7 @@ impl Lifecycle {
         self.cause.borrow().clone()
     }
 
-    /// Waits for the cause of a failure.
+    /// Waits until the replica fails, and returns the cause.
     pub(super) async fn failed(&self) -> String {
         std::future::poll_fn(|context| {
             if let Some(cause) = self.failure() {

@@ -1,6 +1,8 @@
-//! Open and close: from what is stored to a replica that serves, and back.
+//! Startup and shutdown of a replica.
+//!
+//! Startup opens the WAL, loads the checkpoint, replays the entries after it, elects this member,
+//! and commits the fence (if needed) and the member's attributes. Only then are clients served.
 
-use ringbolt_io::planted::{self, Planted};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -11,15 +13,19 @@ use std::task::Poll;
 
 use ringbolt_consensus::{Config, Membership, Node, Stored};
 use ringbolt_io::Io;
-use ringbolt_io::local::Notify;
+use ringbolt_io::planted::{self, Planted};
 
-use super::checkpointer::{self, Checkpoints, Contents};
+use super::admission::Admission;
+use super::checkpoint_files::{self, Contents};
+use super::checkpointer::Checkpointer;
+use super::compactor::Compactor;
 use super::config::{OpenError, ReplicaConfig};
 use super::lessor::Lessor;
 use super::lifecycle::Lifecycle;
 use super::replay::replay;
-use super::tasks::ahead_of;
-use super::{Core, Identity, Replica, View, storage};
+use super::tasks::ceiling_for;
+use super::turn::{Core, View};
+use super::{Identity, Replica, Signals, storage, wait_for_result};
 use crate::checkpoint;
 use crate::error::Error;
 use crate::limits::{COMPACTION_STEPS_PER_SLICE_MAX, REPLAY_TIME_MAX, REVISIONS_UNKNOWN_MAX};
@@ -28,34 +34,33 @@ use crate::state::{Command, ConfState, Member, Members, RemovalStatus, State, St
 use crate::types::{MemberId, Revision};
 use crate::wal::{self, Failure, Recovered, Wal};
 
-/// The term before the first election, as if a bootstrap had written it: the first leader is at 2,
-/// as with etcd.
+/// The term before the first election. As in etcd, the first leader then has term 2.
 const FIRST_TERM: u64 = 1;
 
 impl Replica {
-    /// Opens the keyspace of `config` and starts its tasks. When it returns, this member leads (it
-    /// is the sole voter), everything acknowledged before is applied, and the fence, if one is
-    /// needed, too (R6).
+    /// Opens or creates the keyspace and starts its tasks. On return this member, the sole voter,
+    /// is the leader and has applied every stored entry and, if one is needed, the fence (R6).
     ///
     /// # Errors
-    /// Why it cannot be opened; nothing was changed that an earlier release could not read.
+    /// Why the keyspace cannot be opened. A failed open writes nothing that an earlier release
+    /// cannot read.
     pub async fn open(io: Io, config: ReplicaConfig) -> Result<Rc<Replica>, OpenError> {
         Replica::open_inspecting(io, config, |_| ()).await
     }
 
-    /// As `open`. `stored` is shown the state as the log and its checkpoint have it, before the
-    /// fence and before anybody is served; what it sees is durable.
+    /// As `open`, but calls `inspect` with the recovered state before the fence is applied and
+    /// before any client is served. Everything in that state is durable.
     ///
     /// # Errors
     /// As `open`.
     pub async fn open_inspecting(
         io: Io,
         config: ReplicaConfig,
-        stored: impl FnOnce(&State),
+        inspect: impl FnOnce(&State),
     ) -> Result<Rc<Replica>, OpenError> {
         let (wal, mut recovered, preloaded) = open_wal(&io, &config).await?;
         if let Some(last) = recovered.entries.last() {
-            // The sole voter has all of it, and on its disk: there is nothing left to decide.
+            // This member is the only voter, so every entry in its WAL is committed.
             recovered.hard_state.commit = recovered.hard_state.commit.max(last.index);
         }
         let mut state = load_state(&io, &config, &recovered, preloaded).await?;
@@ -65,28 +70,30 @@ impl Replica {
         remove_compacted(&io, &mut state).await;
         let base = (state.applied().0, state.applied_term().0);
         let membership = membership(&state, recovered.identity.member_id);
-        let log = storage::stored(&recovered, base, membership, FIRST_TERM)?;
-        let replica = Replica::assemble(io, config, recovered.identity, log, wal.clone(), state)?;
-        if let Some(named) = &recovered.checkpoint {
-            replica.checkpoints.is_at(named.index);
-            // The life before may have ended between naming it and letting go of what it covers.
-            wal.release_before(named.index.next());
+        let stored = storage::stored(&recovered, base, membership, FIRST_TERM)?;
+        let replica =
+            Replica::assemble(io, config, recovered.identity, stored, wal.clone(), state)?;
+        if let Some(record) = &recovered.checkpoint {
+            replica.checkpointer.set_last_index(record.index);
+            // The previous run may have crashed before it released the covered segments.
+            wal.release_before(record.index.next());
         }
         if is_slow_replay {
-            // The next start need not do it again.
-            replica.checkpoints.force();
+            // Spare the next startup the same slow replay.
+            replica.checkpointer.force();
         }
         wal.reserve_checkpoint_space(replica.state.borrow().checkpoint_bytes());
-        replica.relieve(&wal).await?;
+        replica.checkpointer.checkpoint_at_startup(replica.store(&wal)).await?;
         replica.spawn_tasks();
-        // History that was given up since the checkpoint is still to be removed.
-        replica.compaction.start(replica.state.borrow().size_bytes());
-        replica.notify.notify();
-        if let Err(error) = replica.start_serving(&recovered, stored).await {
+        // History that was compacted since the checkpoint still has to be removed.
+        replica.compactor.start(replica.state.borrow().size_bytes());
+        replica.signals.turn.notify();
+        if let Err(error) = replica.start_serving(&recovered, inspect).await {
             replica.abort_open();
             let entry = replica.lifecycle.bad_entry();
             return Err(entry.map_or(error, |(index, found)| {
-                let corruption = recovered.corruption(index, "one that can be applied", &found);
+                let corruption =
+                    recovered.corruption(index, "an entry that can be applied", &found);
                 OpenError::Wal(corruption.into())
             }));
         }
@@ -110,6 +117,8 @@ impl Replica {
         };
         let (applied, applied_term) = stored.base;
         let node = Node::new(node_config, stored).map_err(OpenError::Config)?;
+        let signals = Signals::default();
+        wal.set_notify(signals.turn.clone());
         let core = Core {
             node,
             wal: Some(wal),
@@ -120,57 +129,48 @@ impl Replica {
             ticks: 0,
             campaign: true,
         };
-        let leases = Lessor::new(config.request_timeout());
-        let bell = Rc::new(Notify::default());
-        if let Some(wal) = &core.wal {
-            wal.set_notify(bell.clone());
-        }
         Ok(Rc::new(Replica {
+            lifecycle: Lifecycle::new(),
+            core: RefCell::new(core),
+            state: RefCell::new(state),
+            view: Cell::new(View::default()),
+            admission: Admission::new(config.max_request_bytes),
+            proposals: RefCell::default(),
+            reads: RefCell::default(),
+            lessor: RefCell::new(Lessor::new(io.clone(), &config)),
+            checkpointer: Checkpointer::new(io.clone(), &config, identity),
+            compactor: Compactor::default(),
+            signals,
+            hooks: RefCell::default(),
+            tasks: RefCell::default(),
             io,
             config,
             identity,
-            notify: bell,
-            proposals: RefCell::default(),
-            reads: RefCell::default(),
-            core: RefCell::new(core),
-            state: RefCell::new(state),
-            leases: RefCell::new(leases),
-            hooks: RefCell::default(),
-            view: Cell::new(View::default()),
-            lifecycle: Lifecycle::new(),
-            drained: Notify::default(),
-            ceiling_low: Notify::default(),
-            alarm_proposed: Cell::new(false),
-            compaction: super::tasks::Compaction::default(),
-            checkpoints: Checkpoints::new(),
-            handles: RefCell::default(),
         }))
     }
 
-    /// What a member that starts says first: the fence, who it is, where clients reach it, and the
-    /// version.
+    /// Commits the fence, if one is needed, and the bootstrap commands. Then accepts requests.
     async fn start_serving(
         &self,
         recovered: &Recovered,
-        stored: impl FnOnce(&State),
+        inspect: impl FnOnce(&State),
     ) -> Result<(), OpenError> {
-        let wal = self.core.borrow().wal.clone().expect("an opening replica has its log");
-        // R6. Nobody was ever given a revision above the ceiling. Who saw the last one goes on from
-        // the first above it: that one is below the fence too, which tells everybody that history
-        // jumped.
+        let wal = self.wal().expect("the WAL is open during startup");
+        // R6. No client has seen a revision above the ceiling, but a watcher may resume at
+        // ceiling + 1. Compact at ceiling + 2, so that it too gets `Compacted` and lists again.
         let reached = self.state.borrow().mvcc.revision();
         let fence = recovered.may_have_lost().then(|| match recovered.revision_ceiling {
-            // The mark that knew it is lost, or this is an older one: beyond what any log could
-            // have given out.
+            // The manifest was lost or is outdated, so the real ceiling is unknown. Jump further
+            // than any WAL could have advanced the revision.
             ceiling if ceiling < reached => Revision(reached.0 + REVISIONS_UNKNOWN_MAX),
             ceiling => ceiling.next().next(),
         });
-        // R5: a fresh log has nothing reserved. The next start believes what this one reserves.
+        // R5: a new WAL has no revisions reserved. The next startup trusts the ceiling set here.
         let first = fence.unwrap_or(Revision::FIRST);
-        wal.reserve_revisions(ahead_of(first)).await.map_err(failed)?;
-        // Everything stored is applied before anything is asked of the state.
+        wal.reserve_revisions(ceiling_for(first)).await.map_err(failed)?;
+        // A barrier: once this no-op is applied, all stored entries are too.
         self.propose_at_open(Command::Nothing).await?;
-        stored(&self.state.borrow());
+        inspect(&self.state.borrow());
         if let Some(revision) = fence
             && !planted::is(Planted::FenceSkipped)
         {
@@ -187,33 +187,30 @@ impl Replica {
         Ok(())
     }
 
-    /// Ends the tasks of a replica that could not begin.
+    /// Aborts the tasks and drops the WAL after `start_serving` has failed.
     fn abort_open(&self) {
         self.lifecycle.close();
-        for handle in std::mem::take(&mut *self.handles.borrow_mut()) {
+        for handle in std::mem::take(&mut *self.tasks.borrow_mut()) {
             handle.abort();
         }
         drop(self.core.borrow_mut().wal.take());
     }
 
     async fn propose_at_open(&self, command: Command) -> Result<(), OpenError> {
-        let receipt = self.submit_own(command);
-        let answer = match receipt {
-            Ok(receipt) => receipt.await.unwrap_or(Err(Error::Stop)),
-            Err(error) => Err(error),
-        };
-        answer.map(|_| ()).map_err(|error| {
+        let result = wait_for_result(self.submit_internal(command)).await;
+        result.map(|_| ()).map_err(|error| {
             let cause = self.lifecycle.failure();
             OpenError::Failed(cause.unwrap_or_else(|| match error {
-                Error::Refuse(why) | Error::Retry(why) => {
-                    format!("the member's first command was refused ({why:?})")
+                Error::Refuse(reason) | Error::Retry(reason) => {
+                    format!("a startup command was rejected ({reason:?})")
                 }
-                Error::Redirect(_) | Error::Stop => "the member stopped as it began".to_owned(),
+                Error::Redirect(_) | Error::Stop => "the member stopped during startup".to_owned(),
             }))
         })
     }
 
-    /// What a later release wrote is not for this one. Source: semantics 10.16.
+    /// As etcd does, refuses to start if the stored cluster version has a higher major.minor than
+    /// this binary.
     fn refuse_downgrade(&self) -> Result<(), OpenError> {
         let state = self.state.borrow();
         let (stored, own) = (&state.cluster_version, &self.config.version);
@@ -225,6 +222,8 @@ impl Replica {
         )))
     }
 
+    /// The commands that bring the stored membership, member attributes and cluster version up to
+    /// date with the configuration.
     fn bootstrap_commands(&self) -> Vec<Command> {
         let state = self.state.borrow();
         let id = self.identity.member_id;
@@ -253,23 +252,23 @@ impl Replica {
         commands
     }
 
-    /// Closes in order: no new requests, every proposal answered, the log marked clean. Waits at
-    /// most the request timeout for proposals in flight.
+    /// Shuts down: stops accepting requests, waits for the pending proposals (at most the request
+    /// timeout), aborts the tasks and closes the WAL, which sets its clean-shutdown flag.
     pub async fn close(&self) {
         self.lifecycle.close();
         let drain = async {
             while self.proposals.borrow().len() > 0 && !self.lifecycle.has_failed() {
-                self.drained.notified().await;
+                self.signals.drained.notified().await;
             }
         };
         let _ = self.io.timeout(self.config.request_timeout(), drain).await;
-        let handles = std::mem::take(&mut *self.handles.borrow_mut());
+        let handles = std::mem::take(&mut *self.tasks.borrow_mut());
         for handle in &handles {
             handle.abort();
         }
-        let log = self.core.borrow_mut().wal.take();
-        if let Some(log) = log
-            && let Err(failure) = log.close().await
+        let wal = self.core.borrow_mut().wal.take();
+        if let Some(wal) = wal
+            && let Err(failure) = wal.close().await
         {
             self.lifecycle.fail(failure.to_string());
         }
@@ -278,8 +277,8 @@ impl Replica {
     }
 }
 
-/// Opens a damaged log in `directory` and gives up what cannot be kept: as much as the log and the
-/// checkpoint that lies beside it still tell stays. `ringbolt recover --accept-loss`.
+/// Repairs the damaged WAL in `directory`: keeps what the WAL and the newest checkpoint can still
+/// provide, and discards the rest. Implements `ringbolt recover --accept-loss`.
 ///
 /// # Errors
 /// As `Wal::accept_loss`.
@@ -289,18 +288,20 @@ pub async fn accept_loss(
     mut config: wal::WalConfig,
 ) -> Result<(Wal, Recovered), wal::OpenError> {
     config.validate_entry = storage::check_entry;
-    // A sole first member votes for itself, and names the cluster.
+    // A sole member votes for itself, and the cluster id is derived from its member id.
     let identity = |voted_for| {
         let member_id = MemberId(voted_for);
         Identity { cluster_id: cluster_id(&[member_id]), member_id }
     };
-    let checkpoint = checkpointer::newest(io, config.checkpoint_directory(directory)).await;
-    let known = wal::RepairHints { identity: &identity, checkpoint };
-    Wal::accept_loss(io, directory, config, &known).await
+    let checkpoints = config.checkpoint_directory(directory);
+    let checkpoint = checkpoint_files::find_newest(io, checkpoints).await;
+    let hints = wal::RepairHints { identity: &identity, checkpoint };
+    Wal::accept_loss(io, directory, config, &hints).await
 }
 
-/// What was compacted since the last checkpoint counts until it is removed: in a store that nears
-/// its quota the first write would raise an alarm that only an operator clears.
+/// Removes compacted history while the store is near its quota. Replayed history counts against the
+/// quota until it is removed, so the first write could otherwise raise a NOSPACE alarm, which only
+/// an operator can clear.
 pub(super) async fn remove_compacted(io: &Io, state: &mut State) {
     while state.nears_quota()
         && state.compact_slice(COMPACTION_STEPS_PER_SLICE_MAX, io.now()) == RemovalStatus::More
@@ -309,8 +310,8 @@ pub(super) async fn remove_compacted(io: &Io, state: &mut State) {
     }
 }
 
-/// Opens the log of the keyspace, or makes it. Its newest checkpoint is read at the same time: the
-/// log is searched beside the shard, which has nothing else to do.
+/// Opens or creates the keyspace's WAL. While a worker thread scans the WAL, the otherwise idle
+/// shard preloads the newest checkpoint.
 async fn open_wal(
     io: &Io,
     config: &ReplicaConfig,
@@ -319,25 +320,25 @@ async fn open_wal(
     if !Wal::exists(io, directory).await.map_err(OpenError::Wal)? {
         let identity = first_identity(config);
         match Wal::create(io, directory, identity, wal_config.clone()).await {
-            // A process that is still dying made it meanwhile.
+            // Another process, which is still exiting, created the WAL after the check above.
             Err(wal::OpenError::Exists(_)) => {}
             Ok((wal, recovered)) => return Ok((wal, recovered, None)),
             Err(error) => return Err(OpenError::Wal(error)),
         }
     }
-    // The name of the log may so far live only in the system's memory.
+    // After a process crash, the WAL's directory entries may exist only in the page cache.
     io.disk()
         .sync_dir(directory)
         .await
         .map_err(|source| OpenError::Wal(wal::OpenError::Io { file: directory.into(), source }))?;
-    let claim = Wal::lock(io, directory).await.map_err(OpenError::Wal)?;
-    let open = Wal::open_locked(io, directory, wal_config, claim);
-    let opened = try_join(open, checkpointer::read_newest(io, &config.directory)).await;
+    let lock = Wal::lock(io, directory).await.map_err(OpenError::Wal)?;
+    let open = Wal::open_locked(io, directory, wal_config, lock);
+    let opened = try_join(open, checkpoint_files::read_newest(io, &config.directory)).await;
     let ((wal, recovered), preloaded) = opened.map_err(OpenError::Wal)?;
     Ok((wal, recovered, preloaded))
 }
 
-/// What both give, as soon as both are done; an error of `one` at once.
+/// Runs both futures concurrently and returns both outputs. Returns at once if `one` fails.
 async fn try_join<T, E, U>(
     one: impl Future<Output = Result<T, E>>,
     other: impl Future<Output = U>,
@@ -369,7 +370,7 @@ async fn try_join<T, E, U>(
     .await
 }
 
-/// The state the log goes on from: that of the checkpoint it names, or a fresh one.
+/// The state to replay the WAL onto: that of its checkpoint, or an empty one if it has none.
 async fn load_state(
     io: &Io,
     config: &ReplicaConfig,
@@ -378,13 +379,13 @@ async fn load_state(
 ) -> Result<State, OpenError> {
     let (directory, fresh) = (&config.directory, state_config(config));
     refuse_stale_wal(io, config, recovered).await?;
-    let Some(named) = &recovered.checkpoint else {
-        checkpointer::clean(io, directory, None).await;
+    let Some(record) = &recovered.checkpoint else {
+        checkpoint_files::remove_stale(io, directory, None).await;
         return Ok(State::new(fresh));
     };
     let state =
-        checkpointer::load(io, directory, recovered.identity, named, fresh, preloaded).await?;
-    checkpointer::clean(io, directory, Some(&named.file)).await;
+        checkpoint_files::load(io, directory, recovered.identity, record, fresh, preloaded).await?;
+    checkpoint_files::remove_stale(io, directory, Some(&record.file)).await;
     Ok(state)
 }
 
@@ -403,8 +404,8 @@ async fn refuse_stale_wal(
     let files = checkpoint::list(io, directory).await;
     let files = files
         .map_err(|source| OpenError::Wal(wal::OpenError::Io { file: directory.clone(), source }))?;
-    let named = recovered.checkpoint.as_ref().map(|named| named.index);
-    let last = recovered.entries.last().map(|entry| entry.index).max(named);
+    let recorded = recovered.checkpoint.as_ref().map(|record| record.index);
+    let last = recovered.entries.last().map(|entry| entry.index).max(recorded);
     match files.into_iter().max() {
         Some((index, file)) if Some(index) > last => Err(OpenError::StaleWal {
             wal: config.wal_path().to_path_buf(),
@@ -414,7 +415,7 @@ async fn refuse_stale_wal(
     }
 }
 
-/// Who votes, as the state knows it. A fresh state knows nobody yet: it has one member.
+/// The Raft membership stored in the state. A new state has none yet, so this member votes alone.
 fn membership(state: &State, own: MemberId) -> Membership {
     if state.members.is_empty() {
         return Membership::of_voters(&[own.0]);
@@ -427,19 +428,19 @@ fn failed(failure: Failure) -> OpenError {
     OpenError::Failed(failure.to_string())
 }
 
-/// Major and minor of a version; zeros for what is none.
+/// Parses the major and minor number of a version. A missing or invalid part is 0.
 fn major_minor(version: &str) -> (u32, u32) {
     let mut parts = version.split('.').map(|part| part.parse().unwrap_or(0));
     (parts.next().unwrap_or(0), parts.next().unwrap_or(0))
 }
 
-/// The ids of a fresh store. Source: etcd, semantics 10.2.
+/// The ids of a new store, derived as in etcd from the peer URLs and the cluster token.
 fn first_identity(config: &ReplicaConfig) -> Identity {
     let member_id: MemberId = bootstrap_member_id(&config.peer_urls, &config.cluster_token);
     Identity { cluster_id: cluster_id(&[member_id]), member_id }
 }
 
-/// A fresh state begins without members: who belongs to the cluster is its first command.
+/// A new state has no members. The first bootstrap command adds this one.
 fn state_config(config: &ReplicaConfig) -> StateConfig {
     StateConfig {
         max_txn_ops: config.max_txn_ops,

@@ -1,13 +1,14 @@
-//! Proposals on their way: waiting for a turn, then in the log, then answered.
+//! The proposal queue, from submission until the entry is applied.
 //!
 //! ```text
-//! submit ──► waiting ──turn: drain──► in flight ──apply──► answered
-//!               └── deadline passed: dropped, nothing happened
+//! push ──► waiting ──take_batch, push_in_flight──► in flight ──take_in_flight──► applied
+//!             └── deadline passed: dropped without effect
 //! ```
 //!
-//! Q1: at most `PROPOSALS_WAITING_MAX` proposals of `PROPOSALS_BYTES_MAX` bytes and
-//! `PROPOSALS_SCAN_KEYS_MAX` looks are anywhere on this way, plus a reserve for what the replica itself
-//! proposes (lease ends, alarms): clients never starve it.
+//! Q1: the waiting and in-flight proposals together are limited to `PROPOSALS_WAITING_MAX` entries,
+//! `PROPOSALS_BYTES_MAX` bytes and `PROPOSALS_SCAN_KEYS_MAX` scanned keys. Internal proposals
+//! (lease revocations, alarms) have a further reserve, so clients cannot starve them. `admission`
+//! enforces these limits.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -17,85 +18,143 @@ use ringbolt_io::local::Promise;
 
 use super::stage::StageTimes;
 use crate::error::{Error, Reason};
+use crate::limits::{TURN_BYTES_MAX, TURN_ENTRIES_MAX};
 use crate::state::quota::frees_space;
 use crate::state::{Command, Reply};
 use crate::types::LeaseId;
+use crate::wal::ENTRY_OVERHEAD_BYTES;
 
-/// A moment no clock reaches: the deadline of what the replica proposes for itself.
+/// The deadline of internal proposals, which never expire.
 pub(super) const NEVER: MonoTime = MonoTime(u64::MAX);
 
-/// The answer to a proposal.
+/// The reply from applying a command, or the reason why the proposal failed.
 pub type ProposalResult = Result<Reply, Error>;
 
-/// A proposal nobody has given to consensus yet.
+/// A proposal that has not been passed to Raft yet.
 pub(super) struct Waiting {
     pub(super) command: Command,
     pub(super) encoded: Bytes,
-    /// Size of the encoded command.
+    /// The size of `encoded`, which stays valid after `take_batch` has moved the bytes out.
     pub(super) bytes: usize,
-    /// Keys and versions that applying it looks at, where they are many.
+    /// The estimated keys and versions that applying the command scans; 0 if negligible.
     pub(super) scan_keys: u64,
     pub(super) promise: Promise<ProposalResult>,
     pub(super) queued: MonoTime,
-    /// After this moment it is dropped instead of proposed.
+    /// The proposal is dropped if it has not reached Raft by this time.
     pub(super) deadline: MonoTime,
 }
 
-/// A proposal at its place in the log.
+/// A proposal that is in the Raft log and not yet applied.
 pub(super) struct InFlight {
-    pub(super) index: u64,
-    pub(super) term: u64,
+    index: u64,
+    term: u64,
     pub(super) command: Command,
-    /// Size of the encoded command.
-    pub(super) bytes: usize,
-    pub(super) scan_keys: u64,
-    pub(super) deadline: MonoTime,
-    /// `None` once the proposer was told that it takes too long.
+    /// The size of the encoded command.
+    bytes: usize,
+    scan_keys: u64,
+    deadline: MonoTime,
+    /// `None` once the proposer has received a timeout.
     pub(super) promise: Option<Promise<ProposalResult>>,
     pub(super) times: StageTimes,
 }
 
-/// All proposals of a replica.
+/// The proposals of one group commit.
+pub(super) struct Batch {
+    pub(super) proposals: Vec<Waiting>,
+    /// Their encoded commands, in the same order.
+    pub(super) payloads: Vec<Bytes>,
+    /// Whether only the per-turn limits ended the batch, so that another turn can take more.
+    pub(super) has_more: bool,
+}
+
+/// All pending proposals of a replica, with the totals that admission control needs.
 #[derive(Default)]
 pub(super) struct Proposals {
     waiting: VecDeque<Waiting>,
-    /// Bytes of the commands that wait.
-    pub(super) waiting_bytes: usize,
+    waiting_bytes: usize,
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
-    /// Of all.
-    pub(super) scan_keys: u64,
-    /// Proposals whose time was over before their answer.
-    pub(super) failed: u64,
+    scan_keys: u64,
+    timed_out: u64,
 }
 
 impl Proposals {
-    /// Proposals anywhere on the way.
+    /// The number of waiting and in-flight proposals.
     pub(super) fn len(&self) -> usize {
         self.waiting.len() + self.in_flight.len()
     }
 
-    /// Takes a proposal in, behind all others.
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight.len()
+    }
+
+    /// The encoded size of the waiting and in-flight proposals.
+    pub(super) fn bytes(&self) -> usize {
+        self.waiting_bytes + self.in_flight_bytes
+    }
+
+    pub(super) fn waiting_bytes(&self) -> usize {
+        self.waiting_bytes
+    }
+
+    /// The scan cost of the waiting and in-flight proposals.
+    pub(super) fn scan_keys(&self) -> u64 {
+        self.scan_keys
+    }
+
+    /// The number of proposals that have timed out so far.
+    pub(super) fn timed_out(&self) -> u64 {
+        self.timed_out
+    }
+
     pub(super) fn push(&mut self, waiting: Waiting) {
         self.waiting_bytes += waiting.bytes;
         self.scan_keys += waiting.scan_keys;
         self.waiting.push_back(waiting);
     }
 
-    /// Where the next proposal stands: the one that waits longest if it `fits`, else the first
-    /// that gives space back, if that does. Behind others it could give them none.
-    pub(super) fn next_fitting(&self, fits: impl Fn(&Waiting) -> bool) -> Option<usize> {
+    /// Group commit: takes up to `count_max` waiting proposals for one Raft step and one WAL
+    /// append, and drops expired ones on the way. `fits(batch_bytes, next)` tells whether the WAL
+    /// has capacity for `next` after the batch so far.
+    pub(super) fn take_batch(
+        &mut self,
+        now: MonoTime,
+        count_max: usize,
+        fits: impl Fn(usize, &Waiting) -> bool,
+    ) -> Batch {
+        let (mut proposals, mut payloads, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while proposals.len() < count_max.min(TURN_ENTRIES_MAX) && bytes < TURN_BYTES_MAX {
+            let Some(position) = self.next_fitting(|next| fits(bytes, next)) else {
+                return Batch { proposals, payloads, has_more: false };
+            };
+            let mut waiting = self.remove_waiting(position);
+            if waiting.deadline <= now {
+                self.drop_expired(waiting, Reason::DeadlineExceeded);
+                continue;
+            }
+            bytes += waiting.bytes + ENTRY_OVERHEAD_BYTES;
+            // Move rather than clone: unshared bytes can enter the log without a copy.
+            payloads.push(std::mem::take(&mut waiting.encoded));
+            proposals.push(waiting);
+        }
+        let has_more = !self.waiting.is_empty() && proposals.len() < count_max;
+        Batch { proposals, payloads, has_more }
+    }
+
+    /// The position of the oldest proposal if it `fits`, or else of the first one that fits and
+    /// frees space. Such a proposal may overtake, because the ones before it wait for that space.
+    fn next_fitting(&self, fits: impl Fn(&Waiting) -> bool) -> Option<usize> {
         if fits(self.waiting.front()?) {
             return Some(0);
         }
         self.waiting.iter().position(|next| frees_space(&next.command) && fits(next))
     }
 
-    /// Leases that are being revoked and granted again. A grant alone is refused while its lease is
-    /// there: it must not keep that alive.
+    /// The leases with a pending revoke followed by a pending grant. A grant alone does not count:
+    /// it fails while the lease exists, and must not keep that lease from expiring.
     pub(super) fn regranted_leases(&self) -> BTreeSet<LeaseId> {
-        let proposal = self.in_flight.iter().map(|proposal| &proposal.command);
-        let commands = proposal.chain(self.waiting.iter().map(|waiting| &waiting.command));
+        let in_flight = self.in_flight.iter().map(|proposal| &proposal.command);
+        let commands = in_flight.chain(self.waiting.iter().map(|waiting| &waiting.command));
         let (mut revoked, mut regranted) = (BTreeSet::new(), BTreeSet::new());
         for command in commands {
             match command {
@@ -109,50 +168,45 @@ impl Proposals {
         regranted
     }
 
-    /// Takes out the proposal at `place`.
-    pub(super) fn remove_waiting(&mut self, position: usize) -> Waiting {
-        let waiting = self.waiting.remove(position).expect("a place that was found");
+    fn remove_waiting(&mut self, position: usize) -> Waiting {
+        let waiting = self.waiting.remove(position).expect("the position is within the queue");
         self.waiting_bytes -= waiting.bytes;
         self.scan_keys -= waiting.scan_keys;
         waiting
     }
 
-    /// Drops a proposal whose time is over; nothing happened.
-    pub(super) fn drop_expired(&mut self, waiting: Waiting, reason: Reason) {
-        self.failed += 1;
+    fn drop_expired(&mut self, waiting: Waiting, reason: Reason) {
+        self.timed_out += 1;
         waiting.promise.fulfil(Err(reason.into()));
     }
 
-    /// Whether any proposal waits for a turn.
-    pub(super) fn has_waiting(&self) -> bool {
-        !self.waiting.is_empty()
-    }
-
-    /// Bytes of the commands anywhere on the way.
-    pub(super) fn bytes(&self) -> usize {
-        self.waiting_bytes + self.in_flight_bytes
-    }
-
-    /// Proposals that have their place in the log.
-    pub(super) fn in_flight(&self) -> usize {
-        self.in_flight.len()
-    }
-
-    /// A proposal has its place in the log, behind all others.
-    pub(super) fn push_in_flight(&mut self, proposal: InFlight) {
-        self.in_flight_bytes += proposal.bytes;
-        self.scan_keys += proposal.scan_keys;
+    /// Records that Raft appended a proposal from `take_batch` at `index` in `term`.
+    #[inline]
+    pub(super) fn push_in_flight(
+        &mut self,
+        waiting: Waiting,
+        index: u64,
+        term: u64,
+        now: MonoTime,
+    ) {
+        let Waiting { command, bytes, scan_keys, promise, queued, deadline, .. } = waiting;
+        let times = StageTimes { queued, proposed: now, ..StageTimes::default() };
+        let promise = Some(promise);
+        self.in_flight_bytes += bytes;
+        self.scan_keys += scan_keys;
+        let proposal =
+            InFlight { index, term, command, bytes, scan_keys, deadline, promise, times };
         self.in_flight.push_back(proposal);
     }
 
-    /// The in-flight proposal of the entry (index, term); proposals whose place another leader's
-    /// entry took are told so.
+    /// Removes and returns the proposal of the committed entry at `index` in `term`. Proposals
+    /// whose entries another leader has overwritten fail with `LeaderChanged`.
     pub(super) fn take_in_flight(&mut self, index: u64, term: u64) -> Option<InFlight> {
         while let Some(first) = self.in_flight.front() {
             if first.index > index {
                 return None;
             }
-            let first = self.in_flight.pop_front().expect("there is a front");
+            let first = self.in_flight.pop_front().expect("the queue is not empty");
             self.in_flight_bytes -= first.bytes;
             self.scan_keys -= first.scan_keys;
             if first.index == index && first.term == term {
@@ -165,7 +219,7 @@ impl Proposals {
         None
     }
 
-    /// Answers everything with `error` and forgets it.
+    /// Fails every proposal with `error` and empties the queue.
     pub(super) fn fail_all(&mut self, error: &Error) {
         (self.waiting_bytes, self.in_flight_bytes, self.scan_keys) = (0, 0, 0);
         for waiting in self.waiting.drain(..) {
@@ -178,10 +232,10 @@ impl Proposals {
         }
     }
 
-    /// Drops what waits beyond its deadline and says `why`, and tells proposers in flight since
-    /// `since` or longer that it takes too long. The entries themselves stay proposed. What the
-    /// replica proposed for itself is left alone.
-    pub(super) fn expire(&mut self, now: MonoTime, since: MonoTime, reason: Reason) {
+    /// Drops the waiting proposals whose deadline has passed, with `reason`. Sends `Timeout` for
+    /// those proposed at or before `cutoff`, whose entries stay in the log. Internal proposals
+    /// never expire.
+    pub(super) fn expire(&mut self, now: MonoTime, cutoff: MonoTime, reason: Reason) {
         for waiting in std::mem::take(&mut self.waiting) {
             if waiting.deadline > now {
                 self.waiting.push_back(waiting);
@@ -192,13 +246,13 @@ impl Proposals {
             }
         }
         for proposal in &mut self.in_flight {
-            if proposal.times.proposed > since {
+            if proposal.times.proposed > cutoff {
                 return;
             }
             if proposal.deadline != NEVER
                 && let Some(promise) = proposal.promise.take()
             {
-                self.failed += 1;
+                self.timed_out += 1;
                 promise.fulfil(Err(Reason::Timeout.into()));
             }
         }
@@ -229,8 +283,8 @@ mod tests {
         }
     }
 
-    /// A lease whose id others asked for all the time was never revoked: each grant that waited was
-    /// taken for one behind its end.
+    /// If every pending grant counted as a regrant, clients that keep requesting a lease id that is
+    /// in use would keep that lease from ever expiring.
     #[test]
     fn only_a_grant_after_a_revoke_is_a_regrant() {
         let mut proposals = Proposals::default();
@@ -242,15 +296,15 @@ mod tests {
         assert_eq!(proposals.regranted_leases(), BTreeSet::from([LeaseId(8)]));
     }
 
-    /// On a full disk deletes and lease ends that found no place kept every compaction waiting, the
-    /// one thing that makes room for them.
+    /// On a full disk, deletes and revocations that do not fit must not block the compaction that
+    /// would free space for them.
     #[test]
     fn a_compaction_overtakes_proposals_that_do_not_fit() {
         let mut proposals = Proposals::default();
         let commands =
             [Command::Put(PutRequest::default()), Command::Compact(CompactionRequest::default())];
         push(&mut proposals, commands);
-        assert_eq!(proposals.next_fitting(|_| true), Some(0), "in order while there is a place");
+        assert_eq!(proposals.next_fitting(|_| true), Some(0), "FIFO while proposals fit");
         assert_eq!(proposals.next_fitting(|next| next.bytes == 1), Some(1));
         assert_eq!(proposals.next_fitting(|_| false), None);
         assert_eq!(proposals.remove_waiting(1).bytes, 1);

@@ -1,8 +1,11 @@
-//! Linearizable reads on their way to a read point.
+//! Linearizable reads that wait for `ReadIndex` (Raft thesis 6.4).
 //!
 //! ```text
-//! wait ──► new ──turn: ask──► asked ──read_ready──► pointed(index) ──applied──► answered
+//! register ──► awaiting_index ──set_read_indexes──► awaiting_apply ──take_applied──► done
 //! ```
+//!
+//! A turn passes the new read ids to the Raft node, which returns a read index for each. A read may
+//! proceed once the state has applied that index.
 
 use std::collections::BTreeMap;
 
@@ -14,16 +17,17 @@ use crate::limits::READS_WAITING_MAX;
 
 type ReadResult = Result<(), Error>;
 
-/// Reads of a replica that wait.
+/// The reads that wait in `read_barrier`, identified by ascending ids.
 #[derive(Default)]
 pub(super) struct PendingReads {
     last_id: u64,
+    /// Ids that have not been passed to the Raft node yet.
     unsent: Vec<u64>,
-    /// Reads without a read point, by name: oldest first.
+    /// Reads without a read index, by id and thus oldest first.
     awaiting_index: BTreeMap<u64, WaitingRead>,
-    /// Reads with a read point, by (index, name).
+    /// Reads with a read index, by (index, id).
     awaiting_apply: BTreeMap<(u64, u64), Promise<ReadResult>>,
-    /// Names up to here need no read point any more.
+    /// Reads with ids up to this one no longer need a read index.
     expired_up_to: u64,
 }
 
@@ -33,7 +37,7 @@ struct WaitingRead {
 }
 
 impl PendingReads {
-    /// Takes a read in.
+    /// Adds a read. Fails with `TooManyRequests` (backpressure) if too many are waiting.
     pub(super) fn register(&mut self, now: MonoTime) -> Result<Receipt<ReadResult>, Error> {
         if self.awaiting_index.len() + self.awaiting_apply.len() >= READS_WAITING_MAX {
             return Err(Reason::TooManyRequests.into());
@@ -45,12 +49,12 @@ impl PendingReads {
         Ok(receipt)
     }
 
-    /// The names that consensus has not been asked about, and the greatest name that expired.
+    /// Returns the ids to pass to the Raft node, and the highest id that has expired.
     pub(super) fn take_unsent(&mut self) -> (Vec<u64>, u64) {
         (std::mem::take(&mut self.unsent), self.expired_up_to)
     }
 
-    /// Consensus gave read points.
+    /// Records the (id, read index) pairs that the Raft node returned.
     pub(super) fn set_read_indexes(&mut self, indexes: &[(u64, u64)]) {
         for (id, index) in indexes {
             if let Some(read) = self.awaiting_index.remove(id) {
@@ -59,7 +63,7 @@ impl PendingReads {
         }
     }
 
-    /// Reads whose point is applied, in order.
+    /// Removes and returns the reads whose read index is at most `applied`, in order.
     pub(super) fn take_applied(&mut self, applied: u64) -> Vec<Promise<ReadResult>> {
         if self.awaiting_apply.is_empty() {
             return Vec::new();
@@ -68,10 +72,10 @@ impl PendingReads {
         std::mem::replace(&mut self.awaiting_apply, later).into_values().collect()
     }
 
-    /// Tells reads older than `since` that it takes too long.
-    pub(super) fn expire(&mut self, since: MonoTime) {
+    /// Times out the reads that have been waiting for a read index since `cutoff` or earlier.
+    pub(super) fn expire(&mut self, cutoff: MonoTime) {
         while let Some(first) = self.awaiting_index.first_entry() {
-            if first.get().since > since {
+            if first.get().since > cutoff {
                 return;
             }
             let (id, read) = first.remove_entry();
@@ -80,12 +84,12 @@ impl PendingReads {
         }
     }
 
-    /// Answers every read with `error`.
+    /// Fails every read with `error`.
     pub(super) fn fail_all(&mut self, error: &Error) {
         self.unsent.clear();
-        let read = std::mem::take(&mut self.awaiting_index).into_values().map(|read| read.promise);
-        let pointed = std::mem::take(&mut self.awaiting_apply).into_values();
-        for promise in read.chain(pointed).collect::<Vec<_>>() {
+        let unindexed = std::mem::take(&mut self.awaiting_index).into_values();
+        let indexed = std::mem::take(&mut self.awaiting_apply).into_values();
+        for promise in unindexed.map(|read| read.promise).chain(indexed).collect::<Vec<_>>() {
             promise.fulfil(Err(error.clone()));
         }
     }

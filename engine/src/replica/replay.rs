@@ -1,7 +1,7 @@
-//! Applying, at open, what the log knows to be committed.
+//! WAL replay: applies the committed entries at startup.
 //!
-//! Consensus has nothing to say about it: what was committed once stays so. (Raft thesis 3.6.2.)
-//! Commands are decoded beside the shard, a few groups ahead of their turn.
+//! Replay bypasses the Raft node, because a committed entry stays committed (Raft thesis 3.6.2).
+//! A worker thread decodes the commands a few groups ahead of the shard, which applies them.
 
 use ringbolt_consensus::EntryKind;
 use ringbolt_io::{Io, Offload};
@@ -13,14 +13,14 @@ use crate::state::{Command, State};
 use crate::types::{RaftIndex, Term};
 use crate::wal::{Entry, Recovered};
 
-/// A stored command, or why it is none.
+/// An entry's index and term, with its command or the decoding error.
 type Decoded = (RaftIndex, Term, Result<Command, String>);
 
-/// Applies the committed entries above what `state` holds and takes them out of `recovered`. Others
-/// of the shard run in between.
+/// Applies the committed entries that `state` does not contain yet, and removes all committed
+/// entries from `recovered`. Yields regularly to the shard's other tasks.
 ///
 /// # Errors
-/// `Log` with the place of an entry that cannot be applied; `Entry` when one is missing.
+/// `Wal` with the location of an entry that cannot be applied; `Entry` if an entry is missing.
 pub(super) async fn replay(
     io: &Io,
     state: &mut State,
@@ -59,16 +59,17 @@ pub(super) async fn replay(
                 Ok(command)
             });
             let command = checked.map_err(|found| {
-                let corruption = recovered.corruption(index, "one that can be applied", &found);
+                let corruption =
+                    recovered.corruption(index, "an entry that can be applied", &found);
                 OpenError::Wal(corruption.into())
             })?;
-            // What its proposer was told, if anybody waited for it, is long forgotten.
+            // The result is not needed: no client waits for a replayed entry.
             let _ = state.apply(index, term, &command);
         }
     }
 }
 
-/// The next entries, of `REPLAY_GROUP_BYTES` unless one alone is larger.
+/// Takes entries until they total `REPLAY_GROUP_BYTES`; the last one may exceed that.
 fn next_group(entries: &mut std::iter::Peekable<impl Iterator<Item = Entry>>) -> Vec<Entry> {
     let mut bytes = 0;
     let mut group = Vec::new();

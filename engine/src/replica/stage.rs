@@ -1,58 +1,56 @@
-//! The one clock of the stages a request passes. Taken at stage borders, read by whoever wants
-//! histograms.
+//! Timings of the write path, taken at the stage boundaries and exported as histograms.
 //!
 //! ```text
-//! queued ──► proposed ──► durable ──► applied
-//!    drained by a turn  log says so   state changed, reply given
+//! queued ──drain──► proposed ──WAL write, commit──► durable ──apply──► applied
 //! ```
 
 use std::time::Duration;
 
 use ringbolt_io::MonoTime;
 
-/// When one proposal passed each border.
+/// The times at which one proposal reached each stage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StageTimes {
-    /// It entered the queue.
+    /// When the proposal entered the queue.
     pub queued: MonoTime,
-    /// A turn took it and gave it to consensus and to the log.
+    /// When a turn passed it to Raft and to the WAL.
     pub proposed: MonoTime,
-    /// It was committed: durable here, and on a quorum.
+    /// When it was committed, which implies durable on this member and on a quorum.
     pub durable: MonoTime,
-    /// It changed the state.
+    /// When it was applied to the state.
     pub applied: MonoTime,
 }
 
-/// What the replica reports to the observer it was given. Times are of the shard's clock.
+/// A measurement for the observer set by `Replica::on_observe`. Times use the shard's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Observation {
-    /// A proposal was applied and answered.
+    /// A proposal was applied while its proposer had not timed out.
     Proposal(StageTimes),
-    /// One entry changed the state, or was refused by it.
+    /// The state applied or rejected one entry.
     Entry {
-        /// What it asked for, as [`crate::state::Command::apply_name`] has it.
+        /// The operation, as named by [`crate::state::Command::apply_name`].
         name: &'static str,
-        /// Whether it was done.
+        /// False if the state rejected the command.
         success: bool,
-        /// Keys that went with a lease.
+        /// The number of keys deleted by a lease revocation.
         expired: u64,
-        /// Time.
+        /// The time spent applying the entry.
         took: Duration,
     },
-    /// A write of the log was durable this long after the disk was given it.
+    /// The latency of one WAL write, from its submission to the disk until it was durable.
     Durable(Duration),
-    /// A turn applied this many entries in this time.
+    /// The apply stage of one turn finished.
     Applied {
-        /// Entries.
+        /// The number of entries applied.
         count: usize,
-        /// Time.
+        /// The duration of the stage.
         took: Duration,
     },
-    /// A checkpoint of this many bytes was written in this time.
+    /// A checkpoint was written.
     Checkpoint {
-        /// Bytes of the file.
+        /// The size of the file.
         bytes: u64,
-        /// Time from start to named in the log.
+        /// The time from the start until the checkpoint record was durable in the WAL.
         took: Duration,
     },
 }

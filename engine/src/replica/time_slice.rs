@@ -1,12 +1,17 @@
-//! How much of its shard's time a long job takes.
+//! Time slices for long background jobs (history removal, checkpoints) that share a shard with
+//! requests.
 //!
 //! ```text
-//!   begin ─► piece, piece, … is_over? ─► others run ─► begin
+//! begin ─► step, step, … until is_over ─► yield to the foreground ─► begin
 //! ```
-//! One piece where the others hardly ran since the last, so that nobody waits for more; a part of
-//! the time they took where they took long: a saturated shard would else let the job starve while
-//! it makes more work for it. That part is small for a while, which leaves a shard that is well
-//! used, but not saturated, the time that its calls need; then it is as much as they take.
+//!
+//! A slice is proportional to the time that the foreground used since the previous slice. On an
+//! idle shard slices are minimal, so a new request waits very little. On a saturated shard they
+//! grow; otherwise the job would starve while requests create more work for it.
+//!
+//! A job starts at low priority, with 1/`TIME_SLICE_FOREGROUND_RATIO` of the foreground's time,
+//! which leaves a busy but unsaturated shard enough for its requests. After `TIME_SLICE_AGING` or a
+//! `boost`, it gets as much time as the foreground.
 
 use ringbolt_io::MonoTime;
 
@@ -14,36 +19,36 @@ use crate::limits::{
     TIME_SLICE_AGING, TIME_SLICE_FOREGROUND_RATIO, TIME_SLICE_MAX, TIME_SLICE_MIN,
 };
 
-/// The turns of one job.
+/// The scheduling state of one job.
 pub(super) struct TimeSlice {
     until: MonoTime,
     ended: MonoTime,
-    /// From then on it has as much as the others.
+    /// After this time the job gets the same share as the foreground.
     low_priority_until: MonoTime,
     steps: usize,
     steps_max: usize,
 }
 
 impl TimeSlice {
-    /// The job begins; a turn of it has at most so many pieces.
+    /// Starts a job and its first slice. A slice has at most `steps_max` steps.
     pub(super) fn new(now: MonoTime, steps_max: usize) -> TimeSlice {
         let (until, low_priority_until) = (now + TIME_SLICE_MIN, now + TIME_SLICE_AGING);
         TimeSlice { until, ended: now, low_priority_until, steps: 0, steps_max }
     }
 
-    /// Somebody waits for it: from now on it has as much as the others.
+    /// Gives the job the same share as the foreground from now on, because it has become urgent.
     pub(super) fn boost(&mut self) {
         self.low_priority_until = MonoTime::default();
     }
 
-    /// Others have run: the next turn begins.
+    /// Starts the next slice, after the job has yielded.
     pub(super) fn begin(&mut self, now: MonoTime) {
         let ratio = if now < self.low_priority_until { TIME_SLICE_FOREGROUND_RATIO } else { 1 };
         self.until = now + (now.since(self.ended) / ratio).clamp(TIME_SLICE_MIN, TIME_SLICE_MAX);
         self.steps = 0;
     }
 
-    /// A piece is done: whether others run before the next.
+    /// Counts a finished step and returns whether the job must yield before the next one.
     pub(super) fn is_over(&mut self, now: MonoTime) -> bool {
         self.steps += 1;
         self.ended = now;
@@ -59,7 +64,8 @@ mod tests {
 
     const STEP: Duration = Duration::from_micros(10);
 
-    /// How many pieces a turn has after the others took `others`, so long after the job began.
+    /// The steps in a slice of a job that is `after` old, once the foreground has run for
+    /// `foreground`.
     fn steps(is_boosted: bool, after: Duration, foreground: Duration, steps_max: usize) -> usize {
         let mut now = MonoTime(1_000_000);
         let mut slice = TimeSlice::new(now, steps_max);
@@ -76,24 +82,24 @@ mod tests {
                 return count;
             }
         }
-        unreachable!("a turn ends")
+        unreachable!("every slice ends")
     }
 
-    /// A shard that is always busy gives a job its part, an idle one gives it little at a time.
+    /// Slices grow with the foreground's time, within the limits on their duration and steps.
     #[test]
     fn a_job_does_not_starve_on_a_saturated_shard() {
         let steps = |foreground, steps_max| steps(true, Duration::ZERO, foreground, steps_max);
         assert_eq!(steps(Duration::from_micros(5), 1000), 2);
         assert_eq!(steps(Duration::from_millis(2), 1000), 200);
-        assert_eq!(steps(Duration::from_secs(2), 1000), 400, "nobody waits for more than 4 ms");
+        assert_eq!(steps(Duration::from_secs(2), 1000), 400, "a slice lasts at most 4 ms");
         assert_eq!(steps(Duration::from_secs(2), 16), 16);
     }
 
-    /// At 70 % of what a shard can do a removal that took half of its time kept every call waiting.
+    /// At 70 % load, a job that took half of the shard's time would make every request queue up.
     #[test]
     fn a_low_priority_job_leaves_most_time_to_requests() {
         let steps = |after| steps(false, after, Duration::from_millis(3), 1000);
         assert_eq!(steps(Duration::ZERO), 38);
-        assert_eq!(steps(TIME_SLICE_AGING), 300, "one that never ends would be worse");
+        assert_eq!(steps(TIME_SLICE_AGING), 300, "aging guarantees that the job finishes");
     }
 }

@@ -59,7 +59,7 @@ fn check(harness: &mut Harness, acked: Vec<(String, String)>) -> (Revision, Revi
         let replica = Replica::open(io.clone(), small(Mode::Safe)).await.expect("it opens again");
         replica.state().check();
         io.sleep(Duration::from_secs(1)).await;
-        let wal = replica.core.borrow().wal.clone().expect("it is open");
+        let wal = replica.wal().expect("it is open");
         assert_eq!(wal.covered_segments(), 0, "a start releases what its checkpoint covers");
         let mut last = std::collections::BTreeMap::new();
         for (key, filler) in acked {
@@ -237,20 +237,22 @@ fn the_same_seed_gives_the_same_trace() {
 fn a_removal_makes_no_checkpoint_due_before_its_end() {
     Harness::new(41).run(|io| async move {
         let replica = Replica::open(io.clone(), small(Mode::Safe)).await.expect("it opens");
-        let wal = replica.core.borrow().wal.clone().expect("it is open");
+        let wal = replica.wal().expect("it is open");
         let text = "v".repeat(8000);
-        while wal.bytes_since_checkpoint() < 1 << 20 || replica.is_checkpoint_due(&wal) {
+        while wal.bytes_since_checkpoint() < 1 << 20
+            || replica.checkpointer.is_due(replica.store(&wal))
+        {
             replica.propose(put("k", &text)).await.expect("written");
             io.sleep(Duration::from_millis(100)).await;
         }
         // The removal does its work, but does not come to its end.
         let last = replica.status().revision;
-        replica.compaction.pause(true);
+        replica.compactor.pause(true);
         replica.propose(compact(last.0, false)).await.expect("compacted");
         io.sleep(Duration::from_secs(1)).await;
         assert!(replica.state().size_bytes() < wal.bytes_since_checkpoint());
-        assert!(!replica.is_checkpoint_due(&wal));
-        replica.compaction.pause(false);
+        assert!(!replica.checkpointer.is_due(replica.store(&wal)));
+        replica.compactor.pause(false);
         io.sleep(Duration::from_secs(1)).await;
         assert!(wal.bytes_since_checkpoint() < 1 << 16, "one follows without another write");
     });

@@ -185,7 +185,7 @@ fn leases_with_many_keys_are_revoked_in_small_batches() {
         let mut most = 0;
         while !replica.state().leases.is_empty() {
             io.sleep(Duration::from_micros(10)).await;
-            most = most.max(replica.leases.borrow().revoking.values().sum());
+            most = most.max(replica.lessor.borrow().keys_in_flight());
         }
         assert_eq!(most, 2 * KEYS);
     });

@@ -1,0 +1,181 @@
+//! Admission control: the checks that a write must pass before it is queued.
+//!
+//! In order: the scan cost of a transaction, the quota and alarms, WAL space, repeated compactions,
+//! and the queue and request size limits. The queue limits (Q1) are the replica's backpressure: a
+//! client that exceeds them gets `TooManyRequests` and retries. A rejected write is never proposed.
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+
+use super::proposals::Proposals;
+use crate::error::{Error, Reason};
+use crate::limits::{
+    PROPOSAL_OVERHEAD_BYTES, PROPOSALS_BYTES_MAX, PROPOSALS_RESERVED, PROPOSALS_SCAN_KEYS_MAX,
+    PROPOSALS_WAITING_MAX, TXN_SCAN_KEYS_FREE, TXN_SCAN_KEYS_MAX,
+};
+use crate::state::format::COMMAND_HEADER_SIZE;
+use crate::state::quota::{cost_bytes, frees_space};
+use crate::state::scan_cost::estimate_txn;
+use crate::state::{Command, State};
+use crate::types::Revision;
+use crate::wal::Wal;
+
+pub(super) struct Admission {
+    max_request_bytes: usize,
+    /// Set while a NOSPACE alarm is proposed and not yet applied, so that it is proposed only once.
+    alarm_pending: Cell<bool>,
+}
+
+/// Why a write was rejected, and what the caller must do about it.
+pub(super) enum Rejection {
+    /// The write exceeds the quota. The caller raises the NOSPACE alarm and reports `NoSpace`.
+    OverQuota,
+    /// The WAL is out of space. The caller requests a checkpoint and reports the error. No alarm is
+    /// raised, so writes resume by themselves when there is space again.
+    DiskFull(Error),
+    /// The caller only reports the error.
+    Other(Error),
+}
+
+impl From<Reason> for Rejection {
+    fn from(reason: Reason) -> Rejection {
+        Rejection::Other(reason.into())
+    }
+}
+
+impl Admission {
+    pub(super) fn new(max_request_bytes: usize) -> Admission {
+        Admission { max_request_bytes, alarm_pending: Cell::new(false) }
+    }
+
+    /// Checks a client's command against the state and the WAL (`None` if closed). Returns the scan
+    /// cost to charge to the queue.
+    #[inline]
+    pub(super) fn check(
+        &self,
+        command: &Command,
+        state: &State,
+        proposals: &Proposals,
+        wal: Option<&Wal>,
+    ) -> Result<u64, Rejection> {
+        let scan_keys = check_scan_cost(command, state, proposals)?;
+        self.check_space(command, state, proposals, wal)?;
+        check_compaction(command, state)?;
+        Ok(scan_keys)
+    }
+
+    /// Encodes a client's command if it is within the request size limit and the queue has capacity
+    /// for it. A full queue is backpressure: the error is `Retry(TooManyRequests)`.
+    #[inline]
+    pub(super) fn encode_within_limits(
+        &self,
+        command: &Command,
+        proposals: &Proposals,
+    ) -> Result<Bytes, Error> {
+        if proposals.len() >= PROPOSALS_WAITING_MAX {
+            return Err(Reason::TooManyRequests.into());
+        }
+        let encoded = command.encode();
+        if self.is_too_large(encoded.len()) {
+            return Err(Reason::RequestTooLarge.into());
+        }
+        // An empty queue accepts even a command that is larger than the queue's byte limit.
+        if proposals.bytes() > 0 && proposals.bytes() + encoded.len() > PROPOSALS_BYTES_MAX {
+            return Err(Reason::TooManyRequests.into());
+        }
+        Ok(encoded)
+    }
+
+    pub(super) fn is_alarm_pending(&self) -> bool {
+        self.alarm_pending.get()
+    }
+
+    pub(super) fn set_alarm_pending(&self, pending: bool) {
+        self.alarm_pending.set(pending);
+    }
+
+    /// Checks the quota and the alarms and, if the command adds data, that the disk has space for
+    /// both the entry and the next checkpoint.
+    #[inline]
+    fn check_space(
+        &self,
+        command: &Command,
+        state: &State,
+        proposals: &Proposals,
+        wal: Option<&Wal>,
+    ) -> Result<(), Rejection> {
+        if let Err(reason) = state.admit(command) {
+            if state.exceeds_quota(command) {
+                return Err(Rejection::OverQuota);
+            }
+            return Err(Rejection::Other(self.too_large_or(command, reason.into())));
+        }
+        let cost = cost_bytes(command);
+        if cost == 0 || frees_space(command) {
+            return Ok(());
+        }
+        let Some(wal) = wal else {
+            return Err(Rejection::Other(self.too_large_or(command, Error::Stop)));
+        };
+        let bytes = usize::try_from(cost).unwrap_or(usize::MAX);
+        wal.reserve_checkpoint_space(state.checkpoint_bytes());
+        if !wal.admits_write(bytes.saturating_add(proposals.waiting_bytes())) {
+            return Err(Rejection::DiskFull(self.too_large_or(command, Reason::NoSpace.into())));
+        }
+        Ok(())
+    }
+
+    /// `RequestTooLarge` takes precedence over alarms and a full disk, but not over the quota: etcd
+    /// checks the quota first, then the size, and alarms only when it applies the entry.
+    #[cold]
+    fn too_large_or(&self, command: &Command, error: Error) -> Error {
+        if self.is_too_large(command.encode().len()) {
+            return Reason::RequestTooLarge.into();
+        }
+        error
+    }
+
+    /// Measures the request as etcd does, so that both reject exactly the same requests.
+    fn is_too_large(&self, encoded_bytes: usize) -> bool {
+        let size = encoded_bytes.saturating_sub(COMMAND_HEADER_SIZE) + PROPOSAL_OVERHEAD_BYTES;
+        size > self.max_request_bytes
+    }
+}
+
+/// Checks that the queue, including its reserve, has capacity for one internal proposal.
+pub(super) fn check_reserve(proposals: &Proposals) -> Result<(), Error> {
+    if proposals.len() >= PROPOSALS_WAITING_MAX + PROPOSALS_RESERVED {
+        return Err(Reason::TooManyRequests.into());
+    }
+    Ok(())
+}
+
+/// Rejects a transaction that would block the shard for too long while it is applied, alone or
+/// together with the pending ones. Returns the estimated keys scanned, or 0 if that is negligible.
+#[inline]
+fn check_scan_cost(command: &Command, state: &State, proposals: &Proposals) -> Result<u64, Reason> {
+    let Command::Txn(txn) = command else { return Ok(0) };
+    let scan_keys = estimate_txn(&state.mvcc, txn);
+    if scan_keys > TXN_SCAN_KEYS_MAX {
+        return Err(Reason::TooManyOps);
+    }
+    if scan_keys <= TXN_SCAN_KEYS_FREE {
+        return Ok(0);
+    }
+    if proposals.scan_keys() + scan_keys > PROPOSALS_SCAN_KEYS_MAX {
+        return Err(Reason::TooManyRequests);
+    }
+    Ok(scan_keys)
+}
+
+/// Rejects a compaction to an already compacted revision without proposing it. On a full disk such
+/// requests would use up the WAL space that is kept for a compaction that does free space.
+fn check_compaction(command: &Command, state: &State) -> Result<(), Reason> {
+    match command {
+        Command::Compact(request) if Revision(request.revision) <= state.mvcc.compacted() => {
+            Err(Reason::Compacted)
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,138 @@
+//! Finds, loads, validates and removes the checkpoint files of a keyspace.
+//!
+//! If the checkpoint that the WAL refers to cannot be loaded, startup fails, because the entries it
+//! covers are no longer in the WAL.
+
+use std::path::Path;
+
+use ringbolt_io::{Io, error_text};
+
+use super::config::OpenError;
+use super::storage::check_members;
+use crate::checkpoint::{self, Header, LoadError, Section};
+use crate::corruption::Corruption;
+use crate::mvcc::{Chunk, Importer};
+use crate::state::{State, StateConfig};
+use crate::wal::{Checkpoint, Identity};
+
+/// A checkpoint payload, decoded on a worker thread.
+enum Payload {
+    Mvcc(Result<Chunk, String>),
+    Metadata(Vec<u8>),
+}
+
+/// The contents of a checkpoint file whose checksums match. `load` validates them.
+pub(super) struct Contents {
+    file: String,
+    root: u64,
+    header: Header,
+    importer: Importer,
+    metadata: Vec<u8>,
+}
+
+/// Reads the newest checkpoint in `directory`, if it is intact. Startup does this while it scans
+/// the WAL, whose checkpoint record almost always refers to this file.
+pub(super) async fn read_newest(io: &Io, directory: &Path) -> Option<Contents> {
+    let newest = checkpoint::list(io, directory).await.ok()?.into_iter().max()?;
+    read(io, directory, &newest.1, None).await.ok()
+}
+
+async fn read(
+    io: &Io,
+    directory: &Path,
+    file: &str,
+    root: Option<u64>,
+) -> Result<Contents, LoadError> {
+    let mut importer = Importer::new();
+    let mut metadata = Vec::new();
+    let prepare = |section, payload: &[u8]| match section {
+        Section::Mvcc => Payload::Mvcc(Chunk::read(payload)),
+        Section::Metadata => Payload::Metadata(payload.to_vec()),
+    };
+    let consume = |payload| match payload {
+        Payload::Mvcc(chunk) => importer.feed_decoded(chunk?),
+        Payload::Metadata(bytes) => {
+            metadata = bytes;
+            Ok(())
+        }
+    };
+    let path = directory.join(file);
+    let (header, root) = checkpoint::load_prepared(io, &path, root, prepare, consume).await?;
+    Ok(Contents { file: file.to_owned(), root, header, importer, metadata })
+}
+
+/// Loads the state from the checkpoint that the WAL's `record` refers to. Uses `preloaded` if that
+/// is the same file.
+///
+/// # Errors
+/// The file is unreadable, corrupt, or does not match the record. It is left unchanged.
+pub(super) async fn load(
+    io: &Io,
+    directory: &Path,
+    identity: Identity,
+    record: &Checkpoint,
+    config: StateConfig,
+    preloaded: Option<Contents>,
+) -> Result<State, OpenError> {
+    let preloaded = preloaded
+        .filter(|preloaded| preloaded.file == record.file && preloaded.root == record.root);
+    let contents = match preloaded {
+        Some(contents) => contents,
+        None => {
+            let read = read(io, directory, &record.file, Some(record.root));
+            read.await.map_err(OpenError::Checkpoint)?
+        }
+    };
+    let Contents { header, importer, metadata, .. } = contents;
+    let path = directory.join(&record.file);
+    let state = importer.finish().and_then(|mvcc| State::import_metadata(config, mvcc, &metadata));
+    let corrupt = |expected: String, found: String| {
+        OpenError::Checkpoint(LoadError::Corrupt(Corruption::new(&path, 0, expected, found)))
+    };
+    let state = state.map_err(|found| corrupt("a complete state".to_string(), found))?;
+    if !state.members.is_empty() {
+        let checked = check_members(identity, &state.members);
+        checked.map_err(|found| corrupt("the members of this WAL".to_string(), found))?;
+    }
+    let actual = header_of(identity, &state);
+    if header != actual {
+        return Err(corrupt(format!("{actual:?}"), format!("{header:?}")));
+    }
+    let (expected, found) = ((record.index, record.term), (header.index, header.term));
+    if expected != found {
+        return Err(corrupt(format!("the state of {expected:?}"), format!("{found:?}")));
+    }
+    Ok(state)
+}
+
+/// The header that a checkpoint of `state` has.
+pub(super) fn header_of(identity: Identity, state: &State) -> Header {
+    Header {
+        cluster_id: identity.cluster_id,
+        index: state.applied(),
+        term: state.applied_term(),
+        revision: state.mvcc.revision(),
+        compacted: state.mvcc.compacted(),
+    }
+}
+
+/// Builds a checkpoint record for the newest intact checkpoint in `directory`.
+pub(super) async fn find_newest(io: &Io, directory: &Path) -> Option<Checkpoint> {
+    let mut files = checkpoint::list(io, directory).await.unwrap_or_default();
+    files.sort_unstable();
+    while let Some((_, file)) = files.pop() {
+        if let Ok((header, root)) = checkpoint::inspect(io, directory, &file).await {
+            return Some(Checkpoint { index: header.index, term: header.term, root, file });
+        }
+    }
+    None
+}
+
+/// Removes all checkpoint files except `keep`. A failure is only logged: a leftover file merely
+/// wastes space.
+pub(super) async fn remove_stale(io: &Io, directory: &Path, keep: Option<&str>) {
+    if let Err(error) = checkpoint::remove_stale(io, directory, keep).await {
+        let error = error_text(&error);
+        tracing::warn!(%error, "failed to remove old checkpoint files");
+    }
+}

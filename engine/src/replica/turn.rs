@@ -1,0 +1,295 @@
+//! The replica's loop. One pass, a *turn*, runs drain, step, append, apply, publish and reply.
+//!
+//! A turn is synchronous and never waits for the disk. It appends a batch, and a later turn applies
+//! that batch once the WAL reports it durable. All proposals drained in one turn share one Raft
+//! step and one WAL append (group commit).
+
+use std::collections::VecDeque;
+
+use ringbolt_consensus::{Effects, Inputs, Node, Role};
+use ringbolt_io::MonoTime;
+
+use super::apply::{Committed, Outcome};
+use super::proposals::{Batch, Waiting};
+use super::stage::Observation;
+use super::{Replica, storage};
+use crate::error::{Error, Reason};
+use crate::limits::{REVISIONS_RESERVED_BLOCK, TURN_STEPS_MAX, WAL_TAIL_RESERVE_BYTES};
+use crate::state::Command;
+use crate::state::quota::frees_space;
+use crate::wal::{BLOCK_BYTES, Ticket, Wal};
+
+/// The Raft node, the WAL and the entries between them. A turn borrows it mutably.
+pub(super) struct Core {
+    pub(super) node: Node,
+    /// `None` after `close`.
+    pub(super) wal: Option<Wal>,
+    /// WAL appends that are not durable yet, oldest first.
+    pub(super) writes: VecDeque<WalWrite>,
+    /// Entries that are committed and not yet applied.
+    pub(super) to_apply: VecDeque<Committed>,
+    pub(super) applied: u64,
+    pub(super) applied_term: u64,
+    /// Raft ticks since the last turn.
+    pub(super) ticks: u32,
+    /// Whether the next turn starts an election.
+    pub(super) campaign: bool,
+}
+
+/// The WAL append of one Raft step.
+pub(super) struct WalWrite {
+    ticket: Ticket,
+    /// The step's `Effects::number`.
+    number: u64,
+    pub(super) submitted: MonoTime,
+}
+
+/// A copy of the Raft status that can be read without borrowing `Core`. Each turn refreshes it.
+#[derive(Clone, Copy, Default)]
+pub(super) struct View {
+    pub(super) term: u64,
+    pub(super) leader: u64,
+    pub(super) commit: u64,
+    pub(super) last: u64,
+    pub(super) applied: u64,
+    applied_term: u64,
+    pub(super) is_leader: bool,
+    pub(super) sole_voter: bool,
+    pub(super) commit_in_term: bool,
+}
+
+impl Replica {
+    /// Runs one turn. Returns true if it ran out of time with committed entries left to apply.
+    pub(super) fn turn(&self) -> bool {
+        tracing::trace!(target: "path", "Replica::turn");
+        let now = self.io.now();
+        let outcome = {
+            let mut core = self.core.borrow_mut();
+            let core = &mut *core;
+            self.check_wal(core);
+            if self.lifecycle.has_failed() {
+                return false;
+            }
+            // Drain: completed WAL writes, ticks, reads, and a batch of proposals.
+            let (inputs, batch) = self.drain(core, now);
+            // Step Raft and append its entries to the WAL.
+            self.step_and_append(core, inputs, batch, now);
+            // Apply the entries that are durable and committed, in index order.
+            let outcome = self.apply(core);
+            self.refresh(core);
+            outcome
+        };
+        // Publish, then reply. No borrow is held, because the callbacks read the state.
+        self.publish(&outcome);
+        self.reply(outcome);
+        if let Some(cause) = self.lifecycle.failure() {
+            // An entry could not be applied. The entries before it were acknowledged above.
+            self.stop(cause);
+        }
+        !self.core.borrow().to_apply.is_empty()
+    }
+
+    /// W7: after a WAL failure the member stops before it acknowledges anything else.
+    fn check_wal(&self, core: &Core) {
+        if let Some(failure) = core.wal.as_ref().and_then(Wal::failure) {
+            self.stop(failure.to_string());
+        }
+    }
+
+    /// Stops permanently and fails all pending proposals and reads.
+    fn stop(&self, cause: String) {
+        self.lifecycle.fail(cause);
+        self.proposals.borrow_mut().fail_all(&Error::Stop);
+        self.reads.borrow_mut().fail_all(&Error::Stop);
+        self.signals.drained.notify();
+    }
+
+    /// Collects the inputs of the next Raft step, and the proposals whose payloads they contain.
+    fn drain(&self, core: &mut Core, now: MonoTime) -> (Inputs, Vec<Waiting>) {
+        let (reads, reads_expired_up_to) = self.reads.borrow_mut().take_unsent();
+        let mut inputs = Inputs {
+            persisted: self.newly_durable(core),
+            applied: (core.applied > 0).then_some(core.applied),
+            ticks: std::mem::take(&mut core.ticks),
+            campaign: std::mem::take(&mut core.campaign),
+            reads,
+            reads_expired_up_to,
+            ..Inputs::default()
+        };
+        if !core.node.is_leader() {
+            return (inputs, Vec::new());
+        }
+        let mut proposals = self.proposals.borrow_mut();
+        // R5: each proposal may consume one revision.
+        let count_max = self.revisions_left(core).saturating_sub(proposals.in_flight());
+        let fits = |batch_bytes, next: &Waiting| self.fits_in_wal(core, batch_bytes, next);
+        let Batch { proposals, payloads, has_more } = proposals.take_batch(now, count_max, fits);
+        if has_more {
+            self.signals.turn.notify();
+        }
+        inputs.proposals = payloads;
+        (inputs, proposals)
+    }
+
+    /// The number of revisions left below the ceiling. Requests the next block when half a block is
+    /// left.
+    fn revisions_left(&self, core: &Core) -> usize {
+        let Some(wal) = &core.wal else { return 0 };
+        let left = wal.revision_ceiling().0 - self.state.borrow().mvcc.revision().0;
+        if left < REVISIONS_RESERVED_BLOCK / 2 {
+            self.signals.ceiling_low.notify();
+        }
+        usize::try_from(left).unwrap_or(0)
+    }
+
+    /// Whether the WAL has capacity for `next` after `batch_bytes` of other entries. If it has none
+    /// because the disk is full, this forces a checkpoint. The proposal then stays queued, and the
+    /// WAL requests a turn when it has capacity again.
+    fn fits_in_wal(&self, core: &Core, batch_bytes: usize, next: &Waiting) -> bool {
+        let Some(wal) = &core.wal else { return true };
+        // Commands that free space may use part of the tail reserve, so that the state can shrink
+        // even when there is no space to checkpoint it at its current size.
+        let reserve = match &next.command {
+            Command::Compact(_) => WAL_TAIL_RESERVE_BYTES / 4,
+            command if frees_space(command) => WAL_TAIL_RESERVE_BYTES / 2,
+            _ => WAL_TAIL_RESERVE_BYTES,
+        };
+        let fits = wal.has_capacity(batch_bytes, next.bytes, reserve);
+        if !fits && !wal.admits_write(0) {
+            self.checkpointer.force();
+        }
+        fits
+    }
+
+    /// Steps Raft again as long as it has more work or a WAL append completes immediately.
+    fn step_and_append(
+        &self,
+        core: &mut Core,
+        mut inputs: Inputs,
+        mut batch: Vec<Waiting>,
+        now: MonoTime,
+    ) {
+        for _ in 0..TURN_STEPS_MAX {
+            let effects = core.node.step(inputs);
+            self.track_proposed(core, &effects, std::mem::take(&mut batch), now);
+            self.append(core, &effects, now);
+            self.reads.borrow_mut().set_read_indexes(&effects.read_ready);
+            let committed = effects.committed.into_iter();
+            core.to_apply.extend(committed.map(|entry| Committed { entry, at: now }));
+            let persisted = self.newly_durable(core);
+            if persisted.is_none() && !effects.more {
+                return;
+            }
+            inputs = Inputs { persisted, ..Inputs::default() };
+        }
+        self.signals.turn.notify();
+    }
+
+    /// Records the log index that Raft assigned to each proposal, or fails the batch if Raft
+    /// dropped it.
+    fn track_proposed(&self, core: &Core, effects: &Effects, batch: Vec<Waiting>, now: MonoTime) {
+        if batch.is_empty() {
+            return;
+        }
+        let Some(first) = effects.proposed else {
+            for waiting in batch {
+                waiting.promise.fulfil(Err(Reason::ProposalDropped.into()));
+            }
+            return;
+        };
+        let term = core.node.term();
+        let mut proposals = self.proposals.borrow_mut();
+        for (index, waiting) in (first..).zip(batch) {
+            self.checkpointer.add_scan_cost(waiting.scan_keys);
+            proposals.push_in_flight(waiting, index, term, now);
+        }
+    }
+
+    fn append(&self, core: &mut Core, effects: &Effects, now: MonoTime) {
+        assert!(
+            effects.send.is_empty() && effects.send_after_durable.messages.is_empty(),
+            "a sole voter has no peers to send messages to"
+        );
+        assert!(effects.restore.is_none(), "a sole voter never receives a snapshot");
+        if !effects.must_write {
+            return;
+        }
+        let Some(wal) = &core.wal else { return };
+        let ticket = wal.append(storage::batch(&effects.append, core.node.hard_state()));
+        core.writes.push_back(WalWrite { ticket, number: effects.number, submitted: now });
+        let bytes: u64 = effects.append.iter().map(|entry| entry.data.len() as u64).sum();
+        // Even the smallest write occupies a whole block.
+        self.checkpointer.on_append(self.store(wal), bytes.max(BLOCK_BYTES as u64));
+    }
+
+    /// The number of the last Raft step that has become durable since the previous call, if any.
+    fn newly_durable(&self, core: &mut Core) -> Option<u64> {
+        let wal = core.wal.as_ref()?;
+        for took in wal.take_write_times() {
+            self.observe(&Observation::Durable(took));
+        }
+        let durable = wal.durable();
+        let mut number = None;
+        while let Some(write) = core.writes.pop_front_if(|write| write.ticket <= durable) {
+            number = Some(write.number);
+        }
+        number
+    }
+
+    /// Trims the in-memory Raft log and updates the `View`.
+    fn refresh(&self, core: &mut Core) {
+        let status = core.node.status();
+        let sole_voter = core.node.is_sole_voter();
+        let alone = core.node.is_alone();
+        if alone {
+            // There is no follower that could need the applied entries.
+            core.node.compact(core.applied);
+        }
+        if let Some(wal) = &core.wal {
+            wal.set_has_followers(!alone);
+        }
+        let is_leader = status.role == Role::Leader;
+        if is_leader && !self.view.get().is_leader {
+            // Proposals may have queued up during the election.
+            self.signals.turn.notify();
+        }
+        self.view.set(View {
+            term: status.term,
+            leader: status.leader,
+            commit: status.commit,
+            last: status.last,
+            applied: core.applied,
+            applied_term: core.applied_term,
+            is_leader,
+            sole_voter,
+            commit_in_term: status.commit_in_term,
+        });
+    }
+
+    fn publish(&self, outcome: &Outcome) {
+        // A new leader knows all leases only after it has applied an entry of its own term.
+        let view = self.view.get();
+        let is_ready = view.is_leader && view.commit_in_term && view.applied_term == view.term;
+        self.lessor.borrow_mut().set_leader_term(is_ready.then_some(view.term), &self.state);
+        if !outcome.changed() {
+            return;
+        }
+        let callbacks = self.hooks.borrow().publish.clone();
+        for callback in callbacks {
+            callback(outcome.from, outcome.to);
+        }
+    }
+
+    fn reply(&self, outcome: Outcome) {
+        let ready = self.reads.borrow_mut().take_applied(self.view.get().applied);
+        for promise in ready {
+            promise.fulfil(Ok(()));
+        }
+        for (promise, result) in outcome.results {
+            promise.fulfil(result);
+        }
+        if self.proposals.borrow().len() == 0 {
+            self.signals.drained.notify();
+        }
+    }
+}
