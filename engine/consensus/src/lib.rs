@@ -1,22 +1,24 @@
-//! Consensus behind one function: `Node::step(inputs) -> Effects`. No disk, clock or socket.
+//! Raft behind one function, `Node::step(inputs) -> Effects`. The crate wraps raft-rs and uses no
+//! disk, clock or socket.
 //!
-//! Rules kept here, each with a test:
-//! - C1 An entry is committed, and handed out to be applied, only when it is durable on this
-//!   member and on a quorum. The caller says what is durable by `Inputs::persisted`.
-//! - C2 Messages of a step that changes term or vote, or that follows one not yet durable in that
-//!   respect, wait for that write, a leader's too.
-//! - C3 No tick and no campaign while this member's last entry is not durable, unless it leads.
-//! - C4 A sole voter whose log holds a membership change above its commit does not campaign until
-//!   it is told that the members named there have answered.
-//! - C5 A read is answered only by an index asked for after it arrived, in a term whose first entry
-//!   is committed; a lost question is asked again under a new number.
+//! Invariants, each with a test:
+//! - C1 An entry is returned as committed only when it is durable on this member and on a quorum.
+//!   The caller reports durability through `Inputs::persisted`.
+//! - C2 After a change of term or vote, messages are deferred until that change is durable. This
+//!   applies to a leader too.
+//! - C3 A member that is not the leader neither ticks nor campaigns until its last entry is
+//!   durable.
+//! - C4 A sole voter whose log has a membership change above the commit index does not campaign
+//!   until the caller confirms that the members in that change have responded.
+//! - C5 A read gets its index only from a `ReadIndex` request sent after the read arrived, in a
+//!   term whose first entry is committed. A lost request is retried under a new number.
 //! - C6 The same seed and the same inputs give the same effects.
 //!
 //! ```text
 //! step:  persisted ─► messages ─► ticks ─► campaign ─► proposals ─► reads
 //!           ▼
 //!        Effects { append, hard_state, send, send_after_durable, committed, read_ready, … }
-//!           │ append + hard_state to the log; when durable: Inputs::persisted = Effects::number
+//!           │ write append + hard_state to the WAL; when durable: Inputs::persisted = number
 //!           └ apply committed; then Inputs::applied = the last index applied
 //! ```
 

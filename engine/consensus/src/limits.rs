@@ -1,12 +1,12 @@
-//! Every limit of the consensus crate.
+//! The limits of the consensus crate.
 
-/// Bytes of entries one append message carries at most (one entry may be larger).
+/// Maximum bytes of entries in one append message. A single entry may exceed it.
 pub(crate) const MESSAGE_BYTES_MAX: u64 = 1024 * 1024;
-/// Append messages a follower may be sent without an answer.
+/// Maximum unacknowledged append messages per follower.
 pub(crate) const MESSAGES_IN_FLIGHT_MAX: usize = 256;
-/// Bytes of entries one step hands out as committed at most (one entry may be larger).
+/// Maximum bytes of committed entries that one step returns. A single entry may exceed it.
 pub(crate) const COMMITTED_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Reads that may wait for a read point at once.
+/// Maximum reads that wait for a read index. The caller must enforce this limit.
 pub const READS_WAITING_MAX: usize = 64 * 1024;
 
 const _: () = assert!(MESSAGE_BYTES_MAX <= COMMITTED_BYTES_MAX);

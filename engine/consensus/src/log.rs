@@ -1,10 +1,10 @@
-//! The log as raft reads it: the entries after a base, in memory.
+//! The in-memory Raft log, which implements the `Storage` trait of raft-rs.
 //!
 //! Invariants:
 //! - L1 Entries follow the base without a gap: entry `i` has index `base.index + 1 + i`.
-//! - L2 Terms never fall along the log.
-//! - L3 Data is held once, as shared bytes. raft itself is given entries without data, except where
-//!   it builds a message for a peer.
+//! - L2 Terms never decrease along the log.
+//! - L3 Each payload is stored once, as shared bytes. raft-rs gets entries without payloads, except
+//!   when it builds a message for a peer.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use crate::types::{Entry, EntryKind, HardState, Membership, SnapshotMetadata};
 
-/// The log of one member.
+/// The entries after `base`, which is the (index, term) of the last compacted entry.
 pub(crate) struct RaftLog {
     base: (u64, u64),
     entries: VecDeque<Entry>,
@@ -23,7 +23,6 @@ pub(crate) struct RaftLog {
 }
 
 impl RaftLog {
-    /// A log of `entries` after `base`.
     pub(crate) fn new(
         base: (u64, u64),
         entries: Vec<Entry>,
@@ -45,7 +44,7 @@ impl RaftLog {
         self.entries.back().map_or(self.base.0, |entry| entry.index)
     }
 
-    /// Appends entries; an index that is there already replaces the log from there on.
+    /// Appends entries. If the first index already exists, the log is truncated there first.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(first.index > self.base.0, "entry {} below base {}", first.index, self.base.0);
@@ -64,7 +63,7 @@ impl RaftLog {
         if index <= self.base.0 { None } else { self.entries.get(self.position(index)) }
     }
 
-    /// Forgets entries up to and including `index`.
+    /// Drops the entries up to and including `index`.
     pub(crate) fn compact(&mut self, index: u64) {
         while self.base.0 < index {
             let Some(entry) = self.entries.pop_front() else { return };
@@ -72,14 +71,14 @@ impl RaftLog {
         }
     }
 
-    /// Forgets everything in favour of a checkpoint.
+    /// Replaces the whole log with a checkpoint received from the leader.
     pub(crate) fn restore(&mut self, checkpoint: SnapshotMetadata) {
         self.base = (checkpoint.index, checkpoint.term);
         self.entries.clear();
         self.checkpoint = Some(checkpoint);
     }
 
-    /// Names the checkpoint a follower that is too far behind is sent.
+    /// Sets the checkpoint that serves as the Raft snapshot for lagging followers.
     pub(crate) fn set_checkpoint(&mut self, checkpoint: SnapshotMetadata) {
         self.checkpoint = Some(checkpoint);
     }
@@ -152,10 +151,9 @@ impl Storage for RaftLog {
     }
 }
 
-/// What an entry costs beside its data when sizes are added up.
+/// Bytes added to each entry's payload size when a size limit is applied.
 const ENTRY_OVERHEAD_BYTES: u64 = 16;
 
-/// An entry as raft holds it.
 fn to_raft(entry: &Entry, with_data: bool) -> eraftpb::Entry {
     let mut raft = eraftpb::Entry { index: entry.index, term: entry.term, ..Default::default() };
     raft.set_entry_type(match entry.kind {
@@ -168,7 +166,6 @@ fn to_raft(entry: &Entry, with_data: bool) -> eraftpb::Entry {
     raft
 }
 
-/// An entry as everybody else holds it.
 pub(crate) fn from_raft(raft: eraftpb::Entry) -> Entry {
     let kind = match raft.get_entry_type() {
         EntryType::EntryNormal => EntryKind::Command,
@@ -187,7 +184,7 @@ pub(crate) fn to_conf_state(membership: &Membership) -> ConfState {
     }
 }
 
-/// Sorted: raft keeps members in hash order.
+/// Sorts the ids, because raft-rs returns them in hash order (C6).
 pub(crate) fn from_conf_state(state: &ConfState) -> Membership {
     let sorted = |ids: &[u64]| {
         let mut ids = ids.to_vec();

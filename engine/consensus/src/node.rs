@@ -1,4 +1,4 @@
-//! The only file that names raft's `RawNode`.
+//! The wrapper around raft-rs. This is the only file that uses its `RawNode`.
 
 use bytes::Bytes;
 use prost_raft::Message as _;
@@ -14,34 +14,36 @@ use crate::types::{
     Membership, Message, Role, SnapshotMetadata, Status, Stored,
 };
 
-/// One member's consensus. Lives on its replica's core; a step neither waits nor draws from
-/// anything but its seed.
+/// The Raft state machine of one member. It stays on its replica's shard. A step never blocks, and
+/// its only source of randomness is `Config::seed`.
 pub struct Node {
     raw: RawNode<RaftLog>,
     config: Config,
     membership: Membership,
     random: u64,
     reads: ReadIndexQueue,
-    /// The last step that must be written, the last one that changed term or vote, and the last
-    /// one that is durable.
+    /// Step numbers: the last step that had to be written, the last one that changed the term or
+    /// vote, and the last one that is durable.
     written: u64,
     voted: u64,
     persisted: u64,
-    /// Term and vote as last handed out to be written.
+    /// The (term, vote) most recently returned for writing.
     vote: (u64, u64),
-    /// C4: set while a stored membership change may have made this member one of several.
+    /// C4: set while a stored membership change may have added other voters.
     campaign_barred: bool,
-    /// Term and leader when reads were last looked at.
+    /// The term and leader at the previous step. A change abandons the `ReadIndex` request in
+    /// flight.
     term_and_leader: (u64, u64),
-    /// What the entries proposed in this step hold, from the index of the first: raft is not told.
+    /// The first index and the payloads of this step's proposals, if raft-rs got empty entries in
+    /// their place (L3).
     detached_payloads: Option<(u64, Vec<Bytes>)>,
 }
 
 impl Node {
-    /// A node over what was stored.
+    /// Creates a node from the recovered state.
     ///
     /// # Errors
-    /// What is wrong with the configuration. The caller refuses to start.
+    /// raft-rs rejects the configuration. The caller refuses to start.
     pub fn new(config: Config, stored: Stored) -> Result<Node, String> {
         let last = stored.entries.last().map_or(stored.base.0, |entry| entry.index);
         let mut hard_state = stored.hard_state;
@@ -74,8 +76,8 @@ impl Node {
         })
     }
 
-    /// Takes what happened and says what must be done. Order inside: what became durable and was
-    /// applied, messages, ticks, campaign, proposals, reads.
+    /// Processes `inputs` and returns the work for the caller. The order is: persisted and applied
+    /// indexes, messages, ticks, campaign, proposals, reads.
     pub fn step(&mut self, inputs: Inputs) -> Effects {
         tracing::trace!(target: "path", "Node::step");
         let mut effects = Effects::default();
@@ -92,7 +94,7 @@ impl Node {
             self.tick();
         }
         if inputs.campaign && self.may_campaign() {
-            // An answer of `Err` only says that raft saw no reason to campaign.
+            // An error only means that raft-rs declined to campaign.
             let _ = self.raw.campaign();
         }
         effects.proposed = self.propose(inputs.proposals);
@@ -108,11 +110,11 @@ impl Node {
         effects
     }
 
-    /// Applies a committed membership entry and gives the membership that follows from it. To be
-    /// called once per entry of that kind, in order, before a later step.
+    /// Applies a committed membership entry and returns the new membership. Call it once for each
+    /// such entry, in order, before the next step.
     ///
     /// # Errors
-    /// Why the entry cannot be applied. Every member fails alike, so the entry changes nothing.
+    /// The entry is invalid. It fails in the same way on every member and changes nothing.
     pub fn apply_membership(&mut self, entry: &Entry) -> Result<Membership, String> {
         assert_eq!(entry.kind, EntryKind::Membership, "only membership entries change membership");
         let change = ConfChangeV2::decode(entry.data.clone()).map_err(|error| error.to_string())?;
@@ -121,74 +123,75 @@ impl Node {
         Ok(self.membership.clone())
     }
 
-    /// The context of a membership entry.
+    /// Extracts the `Change::context` from a membership entry.
     ///
     /// # Errors
-    /// The entry does not parse.
+    /// The entry cannot be decoded.
     pub fn membership_context(entry: &Entry) -> Result<Bytes, String> {
         let change = ConfChangeV2::decode(entry.data.clone()).map_err(|error| error.to_string())?;
         Ok(Bytes::from(change.context))
     }
 
-    /// Who belongs to the group, as applied here.
+    /// The membership as of the last membership entry applied on this member.
     #[must_use]
     pub fn membership(&self) -> &Membership {
         &self.membership
     }
 
-    /// Whether this member alone decides.
+    /// Whether this member is the only voter. There may be learners.
     #[must_use]
     pub fn is_sole_voter(&self) -> bool {
         self.membership.is_sole_voter(self.config.id)
     }
 
-    /// Whether there is no other member.
+    /// Whether this member is the only one, with no learners either.
     #[must_use]
     pub fn is_alone(&self) -> bool {
         self.membership.is_alone(self.config.id)
     }
 
-    /// C4: the members a stored change names have answered, or an operator decided.
+    /// Lifts the campaign ban of C4, after the new members have responded or an operator has
+    /// decided.
     pub fn allow_campaign(&mut self) {
         self.campaign_barred = false;
     }
 
-    /// Forgets entries up to `index`, at most what is applied. A member that is sent appends from
-    /// before them gets the checkpoint instead.
+    /// Drops the entries up to `index`, but never beyond the applied index. A follower that still
+    /// needs them is sent a snapshot instead.
     pub fn compact(&mut self, index: u64) {
         let applied = self.raw.raft.raft_log.applied;
         self.raw.mut_store().compact(index.min(applied));
     }
 
-    /// Names the checkpoint that members too far behind are sent.
+    /// Sets the checkpoint that serves as the Raft snapshot for lagging followers.
     pub fn set_checkpoint(&mut self, metadata: SnapshotMetadata) {
         assert!(
             metadata.index <= self.raw.raft.raft_log.applied,
-            "a checkpoint holds what is applied"
+            "a checkpoint covers only applied entries"
         );
         self.raw.mut_store().set_checkpoint(metadata);
     }
 
-    /// The term, vote and commit that the next write should carry.
+    /// The term, vote and commit index to store with the next WAL write.
     #[must_use]
     pub fn hard_state(&self) -> HardState {
         let state = self.raw.raft.hard_state();
         HardState { term: state.term, vote: state.vote, commit: state.commit }
     }
 
-    /// Whether it leads. Cheaper than `status`, as is `term`.
+    /// Whether this member is the leader. Cheaper than `status`.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.raw.raft.state == StateRole::Leader
     }
 
-    /// The current term.
+    /// The current term. Cheaper than `status`.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.raw.raft.term
     }
 
-    /// Where this node stands.
+    /// The role, term and log positions of this node.
     #[must_use]
     pub fn status(&self) -> Status {
         let raft = &self.raw.raft;
@@ -218,14 +221,15 @@ impl Node {
 
     fn receive(&mut self, message: &Bytes) {
         let Ok(message) = eraftpb::Message::decode(message.clone()) else {
-            tracing::warn!(id = self.config.id, "a peer's message does not parse");
+            tracing::warn!(id = self.config.id, "failed to decode a Raft message from a peer");
             return;
         };
-        // A forwarded proposal has no place in the answers of this node.
+        // Drop forwarded proposals: `Effects` has no way to report their outcome.
         if message.get_msg_type() == MessageType::MsgPropose {
             return;
         }
-        // An error means that the message is of no use here: its sender is no member, or stale.
+        // An error means that the message is stale or comes from a non-member, so it can be
+        // ignored.
         let _ = self.raw.step(message);
     }
 
@@ -243,7 +247,7 @@ impl Node {
         self.raw.tick();
     }
 
-    /// C3: a member that is not leader and whose last entry is not durable keeps still.
+    /// C3: a member that is not the leader does not tick until its last entry is durable.
     fn may_tick(&self) -> bool {
         self.is_leader() || self.may_campaign()
     }
@@ -261,7 +265,7 @@ impl Node {
             let entry = |data| eraftpb::Entry { data: Vec::from(data), ..Default::default() };
             return self.propose_entries(proposals.into_iter().map(entry).collect());
         }
-        // L3: with nobody to send them to, raft would only copy them.
+        // L3: without peers raft-rs does not need the payloads, and would only copy them.
         let first = self.propose_entries(vec![eraftpb::Entry::default(); proposals.len()])?;
         self.detached_payloads = Some((first, proposals));
         Some(first)
@@ -297,7 +301,8 @@ impl Node {
         self.raw.raft.step(message).ok().map(|()| first)
     }
 
-    /// C5. A sole voter needs no question: nobody else can have committed anything.
+    /// C5: sends one `ReadIndex` request for all waiting reads. A sole voter uses its commit index
+    /// directly, because no other member can have committed anything.
     fn request_read_index(&mut self, effects: &mut Effects) {
         let raft = &self.raw.raft;
         let now = (raft.term, raft.leader_id);
@@ -368,12 +373,13 @@ impl Node {
             .collect();
         self.raw.advance_append_async(ready);
         if self.written <= self.persisted {
-            // Nothing is on its way to the disk: raft need not remember this step.
+            // No write is in flight, so raft-rs does not have to track this `Ready`.
             self.raw.on_persist_ready(number);
         }
     }
-    /// C2: a follower's messages speak of what it wrote; a leader's may overtake its own entries,
-    /// never its term.
+
+    /// C2: a follower's messages acknowledge its writes, so they wait until those are durable. A
+    /// leader may send before its entries are durable, but not before its term is.
     fn take_messages(&mut self, ready: &mut Ready, effects: &mut Effects) {
         let is_leader = self.is_leader();
         let messages =

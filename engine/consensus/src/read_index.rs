@@ -1,14 +1,14 @@
-//! Reads that wait for a read point.
+//! Batches linearizable reads into `ReadIndex` requests (Raft thesis 6.4), one request at a time.
 //!
 //! ```text
-//! waiting ──ask──► asked(number) ──answer──► ready
-//!    ▲                 │ leader or term changed, or no answer in time
-//!    └─────────────────┘ under a new number
+//! waiting ──start_request──► in flight ──complete_request──► ready
+//!    ▲                          │ leader or term changed, or timed out
+//!    └─────abandon_request──────┘
 //! ```
 
 use crate::limits::READS_WAITING_MAX;
 
-/// The reads of one member.
+/// The ids of the reads that have no read index yet.
 #[derive(Default)]
 pub(crate) struct ReadIndexQueue {
     waiting: Vec<u64>,
@@ -23,13 +23,13 @@ struct Request {
 }
 
 impl ReadIndexQueue {
-    /// Takes reads in. They are answered by a question asked from now on.
+    /// Adds reads. They wait for the next request, never for the one in flight (C5).
     pub(crate) fn push(&mut self, reads: Vec<u64>) {
         self.waiting.extend(reads);
         assert!(self.waiting.len() <= READS_WAITING_MAX, "reads are bounded by the caller");
     }
 
-    /// Lets go of reads with names up to `name`.
+    /// Drops the reads with ids up to and including `id`.
     pub(crate) fn expire(&mut self, id: u64) {
         self.waiting.retain(|read| *read > id);
         if let Some(request) = &mut self.in_flight {
@@ -37,21 +37,21 @@ impl ReadIndexQueue {
         }
     }
 
-    /// Whether a question should be asked now.
+    /// Whether reads are waiting and no request is in flight.
     pub(crate) fn needs_request(&self) -> bool {
         self.in_flight.is_none() && !self.waiting.is_empty()
     }
 
-    /// Makes every waiting read depend on one question; gives its number.
+    /// Moves all waiting reads into a new request and returns its number.
     pub(crate) fn start_request(&mut self) -> u64 {
-        assert!(self.in_flight.is_none(), "one question at a time");
+        assert!(self.in_flight.is_none(), "only one ReadIndex request is in flight");
         self.last_number += 1;
         let reads = std::mem::take(&mut self.waiting);
         self.in_flight = Some(Request { number: self.last_number, reads, ticks: 0 });
         self.last_number
     }
 
-    /// The reads an answer sets free; none for an answer to an abandoned question.
+    /// Returns the reads of request `number`, or none if that request was abandoned.
     pub(crate) fn complete_request(&mut self, number: u64) -> Vec<u64> {
         match self.in_flight.take_if(|request| request.number == number) {
             Some(request) => request.reads,
@@ -59,20 +59,20 @@ impl ReadIndexQueue {
         }
     }
 
-    /// Every waiting read, when no question is needed.
+    /// Takes all reads, for a sole voter, which needs no request.
     pub(crate) fn take_all(&mut self) -> Vec<u64> {
         self.abandon_request();
         std::mem::take(&mut self.waiting)
     }
 
-    /// Abandons the open question; its reads wait again, before later ones.
+    /// Abandons the request in flight. Its reads return to the front of the queue.
     pub(crate) fn abandon_request(&mut self) {
         if let Some(request) = self.in_flight.take() {
             self.waiting.splice(0..0, request.reads);
         }
     }
 
-    /// Counts a tick; a question older than `ticks_max` is abandoned.
+    /// Counts a tick, and abandons a request that has been in flight for `ticks_max` ticks.
     pub(crate) fn tick(&mut self, ticks_max: usize) {
         let Some(request) = &mut self.in_flight else { return };
         request.ticks += 1;

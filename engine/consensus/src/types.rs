@@ -1,59 +1,59 @@
-//! What goes into a step and what comes out of it, as plain data.
+//! The inputs and outputs of a Raft step, as plain data.
 
 use bytes::Bytes;
 
-/// How a node is made.
+/// The fixed parameters of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This member's raft id. Never 0.
+    /// This member's Raft id. Never 0.
     pub id: u64,
-    /// Ticks without a leader before an election; the timeout is drawn between this and its double.
+    /// The minimum election timeout in ticks. The actual one is random, below twice this value.
     pub election_ticks: usize,
-    /// Ticks between two heartbeats of a leader.
+    /// Ticks between a leader's heartbeats.
     pub heartbeat_ticks: usize,
-    /// Asks for votes before it raises its term.
+    /// Enables Pre-Vote: a candidate polls the voters before it increments its term.
     pub pre_vote: bool,
-    /// Where the election timeouts come from.
+    /// Seeds the randomized election timeouts.
     pub seed: u64,
 }
 
-/// What a member knows from its log and checkpoint when it starts.
+/// The state that a member recovers from its WAL and checkpoint at startup.
 #[derive(Clone, Debug, Default)]
 pub struct Stored {
-    /// Index and term of the checkpoint the log follows; everything up to here is applied.
+    /// The (index, term) that `entries` follow. Everything up to this index is applied.
     pub base: (u64, u64),
-    /// Term, vote and commit as last written. A commit beyond the last entry is cut to it: commit
-    /// travels in later batches than the entries it speaks of.
+    /// The last stored hard state. A commit index beyond the last entry is clamped to it, because
+    /// the commit index and the entries it covers are written in different batches.
     pub hard_state: HardState,
     /// The entries after the base, without a gap.
     pub entries: Vec<Entry>,
-    /// Who votes, as of the base.
+    /// The membership as of the base.
     pub membership: Membership,
 }
 
-/// What raft must never forget.
+/// The Raft state that must survive a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The current term.
     pub term: u64,
-    /// Whom this member voted for in that term; 0 is nobody.
+    /// The member voted for in that term; 0 for none.
     pub vote: u64,
     /// The highest index known to be committed. Only a hint after a restart.
     pub commit: u64,
 }
 
-/// What an entry carries.
+/// The type of an entry's payload. The discriminant is stored in the WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum EntryKind {
-    /// A command of the state machine; empty data is a new leader's first entry.
+    /// A state machine command. An empty one is the no-op entry of a new leader.
     Command = 0,
-    /// A change of membership, to be given to `Node::apply_membership`.
+    /// A membership change, to be passed to `Node::apply_membership`.
     Membership = 2,
 }
 
 impl EntryKind {
-    /// The kind a stored byte stands for.
+    /// Decodes the stored byte; `None` if the kind is unknown.
     #[must_use]
     pub fn from_byte(byte: u8) -> Option<EntryKind> {
         match byte {
@@ -63,7 +63,7 @@ impl EntryKind {
         }
     }
 
-    /// The byte that stands for this kind in a log.
+    /// Encodes the kind for the WAL.
     #[must_use]
     pub fn to_byte(self) -> u8 {
         match self {
@@ -73,183 +73,183 @@ impl EntryKind {
     }
 }
 
-/// One entry of the log.
+/// One entry of the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its place, from 1.
+    /// The position in the log, starting at 1.
     pub index: u64,
     /// The term of the leader that appended it.
     pub term: u64,
-    /// What the data is.
+    /// How to interpret `data`.
     pub kind: EntryKind,
-    /// The data; shared, never copied by a clone.
+    /// The payload. Clones share it.
     pub data: Bytes,
 }
 
-/// Who votes and who only listens. Two voter lists while a joint change is under way.
+/// The voters and learners of a group. During joint consensus there are two sets of voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// Voters, ascending.
+    /// Voter ids, ascending.
     pub voters: Vec<u64>,
-    /// Learners, ascending.
+    /// Learner ids, ascending.
     pub learners: Vec<u64>,
-    /// Voters of the outgoing half of a joint change.
+    /// The voters of the old configuration during joint consensus.
     pub voters_outgoing: Vec<u64>,
-    /// Voters that become learners when the joint change ends.
+    /// Voters that become learners when joint consensus ends.
     pub learners_next: Vec<u64>,
-    /// A joint change ends by itself.
+    /// Whether the leader ends joint consensus automatically.
     pub auto_leave: bool,
 }
 
 impl Membership {
-    /// A group of these voters.
+    /// A membership with these voters and no learners.
     #[must_use]
     pub fn of_voters(voters: &[u64]) -> Membership {
         Membership { voters: voters.to_vec(), ..Membership::default() }
     }
 
-    /// Whether `id` is the only one whose vote counts.
+    /// Whether `id` is the only voter. There may be learners.
     #[must_use]
     pub fn is_sole_voter(&self, id: u64) -> bool {
         self.voters == [id] && self.voters_outgoing.is_empty()
     }
 
-    /// Whether `id` is the only member there is.
+    /// Whether `id` is the only member, with no learners either.
     #[must_use]
     pub fn is_alone(&self, id: u64) -> bool {
         self.is_sole_voter(id) && self.learners.is_empty() && self.learners_next.is_empty()
     }
 }
 
-/// A wish to change who belongs to the group.
+/// A proposed membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// What happens to whom, in this order. Several at once make a joint change.
+    /// The changes and their Raft ids, in order. More than one uses joint consensus.
     pub steps: Vec<(ChangeKind, u64)>,
-    /// Whatever the caller wants to find in the entry again.
+    /// Opaque data stored in the entry; see `Node::membership_context`.
     pub context: Bytes,
 }
 
-/// What happens to one member.
+/// The change to one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeKind {
-    /// It votes from now on.
+    /// Adds a voter, or promotes a learner.
     AddVoter,
-    /// It listens from now on.
+    /// Adds a member that receives entries but does not vote.
     AddLearner,
-    /// It is gone.
+    /// Removes the member from the group.
     Remove,
 }
 
 /// Everything that happened since the last step.
 #[derive(Clone, Debug, Default)]
 pub struct Inputs {
-    /// Ticks of the clock.
+    /// The number of clock ticks that have elapsed.
     pub ticks: u32,
-    /// Messages of peers, as their nodes made them.
+    /// Messages received from peers, each the `Message::data` that the sender produced.
     pub messages: Vec<Bytes>,
-    /// Commands to append. All are taken, in order, or none.
+    /// Commands to append. Either all are accepted, in order, or none.
     pub proposals: Vec<Bytes>,
-    /// A change of membership to append.
+    /// A membership change to propose.
     pub change: Option<Change>,
-    /// Everything up to the step of this `Effects::number` is durable.
+    /// All steps up to this `Effects::number` are durable.
     pub persisted: Option<u64>,
     /// Every entry up to this index is applied.
     pub applied: Option<u64>,
-    /// Names of reads that want a read point. Names ascend.
+    /// The ids of new reads that need a read index, ascending.
     pub reads: Vec<u64>,
-    /// Reads with names up to this one want none any more.
+    /// Reads with ids up to this one have expired and no longer need a read index.
     pub reads_expired_up_to: u64,
-    /// Asks for an election now.
+    /// Starts an election without waiting for the timeout.
     pub campaign: bool,
 }
 
 /// A message to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// Whom it is for.
+    /// The recipient's Raft id.
     pub to: u64,
-    /// What to hand to that member's `Inputs::messages`.
+    /// The encoded message, for the recipient's `Inputs::messages`.
     pub data: Bytes,
 }
 
-/// Messages that wait for a write.
+/// Messages that may be sent only after a WAL write is durable (C2).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeferredMessages {
     /// The `Effects::number` that must be durable first.
     pub after: u64,
-    /// The messages.
+    /// The messages, in sending order.
     pub messages: Vec<Message>,
 }
 
-/// A checkpoint a leader told this member to take the place of its log.
+/// Describes a Raft snapshot. Its data, a checkpoint, is transferred separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotMetadata {
-    /// The last index it covers.
+    /// The last index that the snapshot covers.
     pub index: u64,
     /// The term of that index.
     pub term: u64,
-    /// Who belonged to the group then.
+    /// The membership as of that index.
     pub membership: Membership,
 }
 
-/// What must be done because of a step.
+/// The work that a step leaves to the caller.
 #[derive(Clone, Debug, Default)]
 pub struct Effects {
-    /// Names this step; numbers ascend.
+    /// Identifies this step for `Inputs::persisted`. Numbers ascend.
     pub number: u64,
-    /// Entries to append. An index at or below an earlier one replaces the log from there on.
+    /// Entries to append. An index that already exists replaces the log from there on.
     pub append: Vec<Entry>,
-    /// The hard state, where it changed. A change of commit alone needs no write of its own.
+    /// The hard state, if it changed. A change of only the commit index needs no write of its own.
     pub hard_state: Option<HardState>,
-    /// Whether this step must become durable, to be reported by `Inputs::persisted`.
+    /// Whether the caller must make this step durable and report it in `Inputs::persisted`.
     pub must_write: bool,
-    /// A checkpoint to install before anything else of this step.
+    /// A snapshot to install before the other effects of this step.
     pub restore: Option<SnapshotMetadata>,
-    /// Messages to send at once.
+    /// Messages to send immediately.
     pub send: Vec<Message>,
-    /// Messages to send when the step they name is durable.
+    /// Messages to send once a given step is durable.
     pub send_after_durable: DeferredMessages,
     /// Entries to apply, in index order, each exactly once.
     pub committed: Vec<Entry>,
-    /// Reads that may be served once the given index is applied.
+    /// (read id, read index) pairs. A read may be served once its index is applied.
     pub read_ready: Vec<(u64, u64)>,
-    /// Where the proposals of this step begin in the log; `None` when there were none or they were
-    /// not taken because this member does not lead.
+    /// The log index of this step's first proposal. `None` if there were no proposals or they were
+    /// dropped because this member is not the leader.
     pub proposed: Option<u64>,
-    /// Whether the membership change of this step was taken.
+    /// Whether `Inputs::change` was appended to the log.
     pub change_accepted: bool,
-    /// There is more to do: step again even without new inputs.
+    /// Whether the caller must step again, even without new inputs.
     pub more: bool,
 }
 
-/// What part a member plays.
+/// A member's Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Follows a leader or waits for one.
+    /// Follows a leader, or waits for one.
     Follower,
-    /// Asks whether it might win.
+    /// Runs a Pre-Vote round, without incrementing its term.
     PreCandidate,
-    /// Asks for votes.
+    /// Has incremented its term and requests votes.
     Candidate,
-    /// Leads.
+    /// Accepts proposals and replicates them.
     Leader,
 }
 
-/// Where a node stands.
+/// A point-in-time view of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Its part.
+    /// The current role.
     pub role: Role,
     /// The current term.
     pub term: u64,
-    /// The leader it knows; 0 is none.
+    /// The leader's Raft id; 0 if unknown.
     pub leader: u64,
     /// The highest index known to be committed.
     pub commit: u64,
-    /// The last index of its log.
+    /// The last index of the Raft log.
     pub last: u64,
-    /// The last index that is durable here.
+    /// The last index that is durable on this member.
     pub persisted: u64,
     /// Whether an entry of the current term is committed.
     pub commit_in_term: bool,

@@ -1,5 +1,5 @@
-//! Golden scripts: commands in, full trace out. A script in `testdata` holds lines that begin with
-//! `> ` (commands) and under each the trace it gives. `RINGBOLT_GOLDEN=write` writes them anew.
+//! Golden tests. A script in `testdata` has commands (lines that begin with `> `), each followed by
+//! its expected trace. `RINGBOLT_GOLDEN=write` regenerates the traces.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -126,7 +126,6 @@ fn show(entry: &crate::Entry) -> String {
     format!("{}@{} {data}", entry.index, entry.term).trim_end().to_string()
 }
 
-/// Every script of `testdata` gives the trace it holds.
 #[test]
 fn scripts_give_their_traces() {
     let folder = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/src/testdata"));

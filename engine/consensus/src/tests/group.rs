@@ -1,5 +1,5 @@
-//! Three members in memory under random delivery, durability, crashes and cuts: what was committed
-//! anywhere is never lost and never differs. Then everything heals and the group makes progress.
+//! A property test of three members under random delivery, write completion, crashes and
+//! partitions. A committed entry is never lost or changed, and the healed group makes progress.
 
 use proptest::prelude::*;
 
@@ -36,7 +36,7 @@ fn act() -> impl Strategy<Value = Act> {
 
 struct Run {
     group: Group,
-    /// Every entry ever handed out as committed, by index.
+    /// Every entry that any member has committed, in index order.
     committed: Vec<Entry>,
     proposed: u64,
 }
@@ -47,7 +47,7 @@ impl Run {
             for entry in &member.applied {
                 let position = usize::try_from(entry.index - 2).expect("small");
                 match self.committed.get(position) {
-                    Some(known) => assert_eq!(known, entry, "two truths at one index"),
+                    Some(known) => assert_eq!(known, entry, "two different entries at one index"),
                     None => self.committed.push(entry.clone()),
                 }
             }
@@ -104,7 +104,7 @@ fn run(seed: u64, acts: &[Act]) -> Vec<Entry> {
     run.note();
     assert!(run.committed.len() > before, "a healed group makes progress");
     for member in run.group.members.values() {
-        assert_eq!(member.applied.len(), run.committed.len(), "everybody catches up");
+        assert_eq!(member.applied.len(), run.committed.len(), "every member catches up");
     }
     run.committed
 }
@@ -112,7 +112,7 @@ fn run(seed: u64, acts: &[Act]) -> Vec<Entry> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
-    /// Safety under any order, then progress; and C6: the same run twice is the same run.
+    /// Checks safety and progress in each run, and C6 by comparing two runs with the same inputs.
     #[test]
     fn committed_is_never_lost(seed in 0..1000u64, acts in prop::collection::vec(act(), 0..120)) {
         prop_assert_eq!(run(seed, &acts), run(seed, &acts));

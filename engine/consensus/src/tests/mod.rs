@@ -1,4 +1,4 @@
-//! What the wrapper promises beyond raft, and golden scripts of whole runs.
+//! Tests of the guarantees that the wrapper adds to raft-rs, and golden traces of whole runs.
 
 mod golden;
 mod group;

@@ -1,11 +1,10 @@
-//! A follower that is too far behind: it is told of a checkpoint, and goes on from there.
+//! Snapshots: a follower that is too far behind installs a checkpoint and continues from it.
 
 use super::world::{Group, data, node};
 use crate::{Effects, HardState, Inputs, SnapshotMetadata};
 
-/// The leader forgets what a cut-off follower lacks. The follower is told to install the checkpoint
-/// (metadata only: the bytes travel elsewhere), answers when that is durable, and gets the rest of
-/// the log as entries.
+/// The leader compacts entries that a partitioned follower lacks. The follower receives the
+/// snapshot metadata, responds once the snapshot is durable, and then gets the remaining entries.
 #[test]
 fn a_follower_far_behind_installs_a_checkpoint() {
     let mut group = Group::new(&[1, 2, 3], 8);
@@ -34,8 +33,8 @@ fn a_follower_far_behind_installs_a_checkpoint() {
     let metadata = restore.restore.clone().expect("a checkpoint");
     assert_eq!((metadata.index, metadata.term, &metadata.membership), (at, term, &membership));
     assert!(restore.must_write && restore.committed.is_empty());
-    assert!(restore.send.is_empty(), "it answers when the checkpoint is durable");
-    // Installed: written, applied, reported.
+    assert!(restore.send.is_empty(), "the response waits until the snapshot is durable");
+    // Report the snapshot as durable and applied.
     let member = group.members.get_mut(&behind).expect("the follower");
     member.applied.clear();
     let number = restore.number;
@@ -61,7 +60,7 @@ fn a_follower_far_behind_installs_a_checkpoint() {
     assert_eq!(appended[0].data, data("d"));
 }
 
-/// Lets time pass and messages flow until the follower is told of a checkpoint.
+/// Ticks and delivers messages until the follower receives a snapshot.
 fn deliver_until_restore(group: &mut Group, leader: u64, behind: u64) -> Effects {
     for _ in 0..50 {
         group.tick(leader, 1);
@@ -80,10 +79,10 @@ fn deliver_until_restore(group: &mut Group, leader: u64, behind: u64) -> Effects
             group.net.extend(effects.send.into_iter().map(|message| (behind, message)));
         }
     }
-    panic!("the follower is never told");
+    panic!("the follower never receives a snapshot");
 }
 
-/// A member that starts from a checkpoint hands out nothing at or below it.
+/// A member that starts from a checkpoint returns no committed entry at or below its index.
 #[test]
 fn a_start_from_a_checkpoint_applies_only_what_follows() {
     let disk = super::world::Disk {

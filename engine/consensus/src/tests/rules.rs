@@ -1,4 +1,4 @@
-//! Each rule of the head of `lib.rs`, at the smallest size that shows it.
+//! A minimal test for each invariant listed in `lib.rs`.
 
 use super::world::{Group, Member, data, node};
 use crate::{Change, ChangeKind, Entry, EntryKind, HardState, Inputs, Membership, Node, Role};
@@ -16,7 +16,7 @@ fn read(id: u64) -> Inputs {
     Inputs { reads: vec![id], ..Inputs::default() }
 }
 
-/// A sole voter leads in the step that opens it, and C1: it commits only what is durable.
+/// A sole voter becomes leader in its first step, and commits only durable entries (C1).
 #[test]
 fn sole_voter_leads_at_once_and_commits_when_durable() {
     let mut member = Member::new(1, &[1], 7);
@@ -29,20 +29,20 @@ fn sole_voter_leads_at_once_and_commits_when_durable() {
     assert_eq!(first.proposed, Some(3));
     let (second, _) = member.step(propose(&["c"]));
     assert_eq!((second.proposed, second.committed.len()), (Some(5), 0));
-    // The first write alone commits the term's first entry.
+    // The first write commits only the term's first entry.
     let (persisted, _) = member.make_durable(1);
     let (effects, _) = member.step(Inputs { persisted, ..Inputs::default() });
     assert_eq!(effects.committed.iter().map(|entry| entry.index).collect::<Vec<_>>(), [2]);
     assert!(!effects.must_write, "a commit needs no write of its own");
-    // The rest together.
+    // The other two writes commit the remaining entries.
     let (persisted, _) = member.make_durable(2);
     let (effects, _) = member.step(Inputs { persisted, applied: Some(2), ..Inputs::default() });
     assert_eq!(effects.committed.iter().map(|entry| entry.index).collect::<Vec<_>>(), [3, 4, 5]);
     assert_eq!(effects.committed[0].data, data("a"));
 }
 
-/// L3: raft is not told what a member proposes while it is alone. Whoever joins gets it all the
-/// same, and what was proposed between the wish for that and its commit.
+/// L3: raft-rs does not see the payloads that a member proposes while it is alone. A new member
+/// must still receive them, including those proposed while its own addition was uncommitted.
 #[test]
 fn a_new_member_receives_payloads_proposed_before_it_joined() {
     let mut group = Group::new(&[1], 9);
@@ -63,19 +63,19 @@ fn a_new_member_receives_payloads_proposed_before_it_joined() {
     }
 }
 
-/// C2: a sole voter with a learner offers appends before its term is durable; they wait.
+/// C2: a leader's appends to a learner are deferred until the leader's term is durable.
 #[test]
 fn leader_messages_wait_for_its_term() {
     let config = Config { id: 1, election_ticks: 10, heartbeat_ticks: 1, pre_vote: true, seed: 1 };
     let membership = Membership { learners: vec![2], ..Membership::of_voters(&[1]) };
     let stored = Stored { base: (1, 1), membership, ..Stored::default() };
-    let mut node = Node::new(config, stored).expect("a right configuration");
+    let mut node = Node::new(config, stored).expect("a valid configuration");
     let effects = node.step(campaign());
     assert!(effects.send.is_empty(), "nothing leaves before the term is durable");
     assert_eq!(effects.send_after_durable.after, effects.number);
     assert!(!effects.send_after_durable.messages.is_empty());
     let first = effects.number;
-    // A later step of the same, not yet durable, term waits for the same write.
+    // A later step waits for the same write, because the term is still not durable.
     let effects = node.step(Inputs { ticks: 3, ..Inputs::default() });
     assert!(effects.send.is_empty());
     assert_eq!(effects.send_after_durable.after, first);
@@ -85,7 +85,7 @@ fn leader_messages_wait_for_its_term() {
     assert!(effects.must_write && !effects.send.is_empty());
 }
 
-/// C3: with a write in flight a member that does not lead neither ticks nor campaigns.
+/// C3: a follower with a write in flight neither ticks nor campaigns.
 #[test]
 fn no_campaign_with_a_write_in_flight() {
     let mut group = Group::new(&[1, 2, 3], 4);
@@ -98,13 +98,14 @@ fn no_campaign_with_a_write_in_flight() {
     group.step(follower, campaign());
     group.tick(follower, 100);
     assert_eq!(group.members[&follower].node.status().role, Role::Follower);
-    // Durable: now the clock runs.
+    // Once the write is durable, ticks count again.
     group.durable(follower, usize::MAX);
     group.tick(follower, 25);
     assert_ne!(group.members[&follower].node.status().role, Role::Follower);
 }
 
-/// C4: a stored change above commit bars a sole voter until it is told otherwise.
+/// C4: an uncommitted membership change in the log bars a sole voter from campaigning until
+/// `allow_campaign`.
 #[test]
 fn stored_change_bars_a_sole_voter() {
     let mut group = Group::new(&[1], 9);
@@ -118,7 +119,7 @@ fn stored_change_bars_a_sole_voter() {
     assert_eq!(taken.append[0].kind, EntryKind::Membership);
     assert_eq!(Node::membership_context(&taken.append[0]), Ok(data("two")));
     member.make_durable(usize::MAX);
-    // It is durable, perhaps member 2 already answered; this member does not know.
+    // The change is durable. After the crash, member 1 cannot know whether member 2 has joined.
     member.crash(1);
     group.step(1, campaign());
     group.tick(1, 100);
@@ -128,7 +129,7 @@ fn stored_change_bars_a_sole_voter() {
     assert_eq!(group.members[&1].node.status().role, Role::Leader);
 }
 
-/// C5: a sole voter answers without a question, though not before its term's first commit.
+/// C5: a sole voter needs no `ReadIndex` request, but waits for the first commit of its term.
 #[test]
 fn sole_voter_reads_wait_for_the_first_commit_only() {
     let mut member = Member::new(1, &[1], 7);
@@ -143,15 +144,14 @@ fn sole_voter_reads_wait_for_the_first_commit_only() {
     assert!(!effects.must_write, "a read costs no write");
 }
 
-/// C5: a question that is lost is asked again under a new number, and the late answer to the
-/// first one answers nobody.
+/// C5: a lost `ReadIndex` request is retried, and the read completes exactly once.
 #[test]
 fn a_lost_read_index_request_is_retried() {
     let mut group = Group::new(&[1, 2, 3], 5);
     let leader = group.elect();
     let follower = if leader == 1 { 2 } else { 1 };
     group.step(follower, read(21));
-    assert_eq!(group.net.len(), 1, "the question is on its way to the leader");
+    assert_eq!(group.net.len(), 1, "the ReadIndex request was sent to the leader");
     group.net.clear();
     for _ in 0..12 {
         group.tick(leader, 1);
@@ -162,7 +162,7 @@ fn a_lost_read_index_request_is_retried() {
     assert_eq!(group.members[&follower].reads.iter().map(|read| read.0).collect::<Vec<_>>(), [21]);
 }
 
-/// A stored commit beyond the last entry is cut, a term below the last entry's is raised.
+/// The stored commit index is clamped to the last entry, and the term is raised to that entry's.
 #[test]
 fn stored_hard_state_is_clamped_to_the_log() {
     let entry = |index, term| Entry { index, term, kind: EntryKind::Command, data: data("x") };
@@ -175,7 +175,7 @@ fn stored_hard_state_is_clamped_to_the_log() {
     assert_eq!((status.term, status.commit, status.last), (4, 3, 3));
 }
 
-/// Proposals to a member that does not lead are not taken, and not forwarded.
+/// A follower neither accepts nor forwards proposals.
 #[test]
 fn followers_take_no_proposals() {
     let mut group = Group::new(&[1, 2, 3], 6);
@@ -186,7 +186,7 @@ fn followers_take_no_proposals() {
     assert!(group.net.is_empty());
 }
 
-/// Compaction keeps what is not applied; the node goes on.
+/// Compacting the Raft log keeps unapplied entries, so the node continues to commit.
 #[test]
 fn compaction_stops_at_applied() {
     let mut group = Group::new(&[1], 3);

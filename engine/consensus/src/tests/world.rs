@@ -1,4 +1,5 @@
-//! Members in memory with a disk that holds what was made durable and a net that holds messages.
+//! An in-memory Raft group in which the test controls when writes become durable and when messages
+//! are delivered.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,9 +13,9 @@ pub(super) struct Member {
     pub(super) node: Node,
     pub(super) voters: Vec<u64>,
     pub(super) seed: u64,
-    /// What a crash leaves.
+    /// The durable state, which survives a crash.
     pub(super) disk: Disk,
-    /// Writes handed out, not yet durable, oldest first.
+    /// Writes that are not durable yet, oldest first.
     pub(super) writes: VecDeque<Write>,
     pub(super) applied: Vec<Entry>,
     pub(super) reads: Vec<(u64, u64)>,
@@ -69,7 +70,8 @@ impl Member {
         }
     }
 
-    /// One step; what it asks for is done, but nothing becomes durable. Gives the messages to send.
+    /// Runs one step and carries out its effects, without making its write durable. Also returns
+    /// the messages to send now.
     pub(super) fn step(&mut self, inputs: Inputs) -> (Effects, Vec<Message>) {
         let effects = self.node.step(inputs);
         if effects.must_write {
@@ -94,7 +96,8 @@ impl Member {
         (effects, send)
     }
 
-    /// Makes the oldest `count` writes durable; gives the step to report and the messages set free.
+    /// Makes the oldest `count` writes durable. Returns the step number to report as persisted, and
+    /// the deferred messages that may now be sent.
     pub(super) fn make_durable(&mut self, count: usize) -> (Option<u64>, Vec<Message>) {
         let mut number = None;
         for write in self.writes.drain(..count.min(self.writes.len())) {
@@ -107,7 +110,7 @@ impl Member {
         (number, free)
     }
 
-    /// Loses whatever was not durable and starts over.
+    /// Restarts the member from its durable state.
     pub(super) fn crash(&mut self, id: u64) {
         self.seed += 1;
         self.node = node(id, &self.voters, self.seed, &self.disk);
@@ -122,7 +125,7 @@ impl Member {
     }
 }
 
-/// A group with a net that delivers when told to.
+/// Members and their network. Messages from or to a member in `cut` are dropped.
 pub(super) struct Group {
     pub(super) members: BTreeMap<u64, Member>,
     pub(super) net: VecDeque<(u64, Message)>,
@@ -155,7 +158,7 @@ impl Group {
         self.step(id, Inputs { applied, ..Inputs::default() })
     }
 
-    /// Delivers the oldest message; false when there was none.
+    /// Delivers the oldest message. Returns false if there is none.
     pub(super) fn deliver_one(&mut self) -> bool {
         let Some((from, message)) = self.net.pop_front() else { return false };
         if !self.cut.contains(&from) && !self.cut.contains(&message.to) {
@@ -165,7 +168,8 @@ impl Group {
         true
     }
 
-    /// Everything durable, everything delivered, everything applied, until nothing moves.
+    /// Completes writes and delivers messages until none are left, then reports the applied
+    /// indexes.
     pub(super) fn settle(&mut self) {
         let ids: Vec<u64> = self.members.keys().copied().collect();
         for _ in 0..10_000 {
@@ -202,7 +206,7 @@ impl Group {
             .max_by_key(|id| self.members[id].node.status().term)
     }
 
-    /// Lets time pass until somebody leads and has committed in its term.
+    /// Ticks until a leader has committed an entry in its term, and returns its id.
     pub(super) fn elect(&mut self) -> u64 {
         for _ in 0..200 {
             let ids: Vec<u64> = self.members.keys().copied().collect();
@@ -218,7 +222,7 @@ impl Group {
                 }
             }
         }
-        panic!("nobody was elected");
+        panic!("no leader was elected");
     }
 }
 
