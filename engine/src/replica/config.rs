@@ -1,4 +1,4 @@
-//! What a replica is told when it is opened.
+//! The configuration of a replica, and the errors of opening one.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -17,40 +17,41 @@ pub struct WalDirectory {
     pub shares_file_system: bool,
 }
 
-/// How one keyspace is kept by this member.
+/// The settings of one keyspace on this member.
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
-    /// This member's name.
+    /// This member's name. etcd's `--name`.
     pub name: String,
     /// The keyspace's own directory: checkpoints, and the WAL unless `wal_directory` is set.
     pub directory: PathBuf,
     /// A separate directory for the WAL. The caller checks that the two belong together.
     pub wal_directory: Option<WalDirectory>,
-    /// What an acknowledged write has been through.
+    /// The durability that a write has when it is acknowledged.
     pub mode: Mode,
-    /// Where other members reach this one. With the token they make the ids of a fresh store.
+    /// The advertised peer URLs. A new store derives its ids from them and `cluster_token`.
     pub peer_urls: Vec<String>,
-    /// Where clients reach this member.
+    /// The advertised client URLs.
     pub client_urls: Vec<String>,
     /// etcd's `--initial-cluster-token`.
     pub cluster_token: String,
-    /// The version this member speaks, as `X.Y.Z`; the cluster version is its `X.Y.0`.
+    /// The etcd version that this member reports, as `X.Y.Z`. The cluster version is `X.Y.0`.
     pub version: String,
-    /// Length of a tick, and of a leader's heartbeat.
+    /// The length of a Raft tick, which is also the leader's heartbeat interval.
     pub heartbeat_interval: Duration,
-    /// Ticks without a leader before an election.
+    /// The election timeout in ticks.
     pub election_ticks: usize,
     /// How often `Mode::NoFsync` flushes.
     pub flush_interval: Duration,
-    /// The largest command in bytes. etcd's `--max-request-bytes`.
+    /// The maximum request size. etcd's `--max-request-bytes`.
     pub max_request_bytes: usize,
-    /// Operations in one transaction at most. etcd's `--max-txn-ops`.
+    /// The maximum number of operations in a transaction. etcd's `--max-txn-ops`.
     pub max_txn_ops: usize,
     /// The space quota as configured: 0 for the default, negative for none.
     pub quota_bytes: i64,
-    /// Bytes of log after which a checkpoint starts, unless the state is larger.
+    /// A checkpoint starts when the WAL has grown by this many bytes, or by the state's size if
+    /// that is larger.
     pub checkpoint_log_bytes_min: u64,
-    /// Sizes and depths of the log; `None` takes the defaults.
+    /// The WAL's segment, batch and queue sizes; `None` for the defaults.
     pub wal: Option<WalConfig>,
 }
 
@@ -84,25 +85,25 @@ impl ReplicaConfig {
         self.wal_directory.as_ref().map_or(&self.directory, |wal| &wal.path)
     }
 
-    /// How long an election takes to begin without a leader.
+    /// The minimum time without a leader before an election starts.
     #[must_use]
     pub fn election_timeout(&self) -> Duration {
         self.heartbeat_interval * u32::try_from(self.election_ticks).unwrap_or(u32::MAX)
     }
 
-    /// The least time to live of a lease. Unit: seconds.
+    /// The minimum TTL of a lease in seconds, derived from the election timeout.
     #[must_use]
     pub fn lease_ttl_min_s(&self) -> i64 {
         ttl_min_s(self.heartbeat_interval, self.election_ticks)
     }
 
-    /// How long a proposal or a read may wait inside. Source: etcd `ReqTimeout`.
+    /// How long a proposal or a read may wait in the replica. Source: etcd's `ReqTimeout`.
     #[must_use]
     pub fn request_timeout(&self) -> Duration {
         crate::limits::REQUEST_TIMEOUT + 2 * self.election_timeout()
     }
 
-    /// The version of a cluster whose oldest member is this one.
+    /// This member's version with the patch number set to 0, as etcd reports cluster versions.
     #[must_use]
     pub fn cluster_version(&self) -> String {
         let mut parts = self.version.split('.');
@@ -115,15 +116,15 @@ impl ReplicaConfig {
 /// Why a replica could not be opened.
 #[derive(Debug)]
 pub enum OpenError {
-    /// The log.
+    /// The WAL is corrupt, locked or inaccessible.
     Wal(crate::wal::OpenError),
-    /// The checkpoint the log names.
+    /// The checkpoint that the WAL refers to cannot be loaded.
     Checkpoint(crate::checkpoint::LoadError),
-    /// An entry that is intact but says nothing this release understands.
+    /// The WAL's checksums match, but an entry is missing or of a kind unknown to this release.
     Entry {
-        /// Its index.
+        /// The Raft index of the entry at which this was detected.
         index: u64,
-        /// What is wrong.
+        /// A description of the problem.
         found: String,
     },
     /// A checkpoint holds entries beyond the end of the WAL: the two directories are copies from
@@ -134,9 +135,9 @@ pub enum OpenError {
         /// The checkpoint's file.
         checkpoint: PathBuf,
     },
-    /// The configuration.
+    /// The configuration is invalid, or this version is too old for the stored data.
     Config(String),
-    /// The log stopped while it was being opened.
+    /// The WAL failed, or a startup command was rejected.
     Failed(String),
 }
 

@@ -83,7 +83,7 @@ fn next_group(entries: &mut std::iter::Peekable<impl Iterator<Item = Entry>>) ->
 fn decode(entry: Entry) -> Decoded {
     let command = match EntryKind::from_byte(entry.kind) {
         Some(EntryKind::Command) => Command::decode(entry.data),
-        _ => Err(format!("kind {} is unknown", entry.kind)),
+        _ => Err(format!("entry kind {} is unknown", entry.kind)),
     };
     (entry.index, entry.term, command)
 }

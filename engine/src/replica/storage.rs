@@ -1,4 +1,5 @@
-//! What consensus says, as the log takes it, and back.
+//! The adapter between Raft and the WAL: converts entries and hard state in both directions, and
+//! validates stored entries.
 
 use ringbolt_consensus as consensus;
 
@@ -7,10 +8,10 @@ use crate::state::{Command, ConfState, Members, validate};
 use crate::types::{RaftIndex, Term};
 use crate::wal::{Batch, CheckpointDirectory, Entry, HardState, Identity, Recovered, WalConfig};
 
-/// Bytes an entry may have beside the request it carries.
+/// The bytes that an entry may have in addition to its request.
 const ENTRY_SLACK_BYTES: usize = 64 * 1024;
 
-/// How the log of a replica is kept.
+/// Derives the WAL's configuration from the replica's.
 pub(super) fn wal_config(config: &ReplicaConfig) -> WalConfig {
     let mut wal = config.wal.clone().unwrap_or_else(|| WalConfig::new(config.mode));
     wal.mode = config.mode;
@@ -24,7 +25,8 @@ pub(super) fn wal_config(config: &ReplicaConfig) -> WalConfig {
     wal
 }
 
-/// What one step has to have written. Whether term or vote changed, the log sees for itself.
+/// Converts the output of one Raft step to a WAL batch. `must_sync` is false because the WAL
+/// detects a change of term or vote by itself.
 pub(super) fn batch(entries: &[consensus::Entry], state: consensus::HardState) -> Batch {
     let entries = entries.iter().map(|entry| Entry {
         index: RaftIndex(entry.index),
@@ -37,17 +39,17 @@ pub(super) fn batch(entries: &[consensus::Entry], state: consensus::HardState) -
     Batch { entries: entries.collect(), hard_state: Some(hard_state), must_sync: false }
 }
 
-/// What a log's entry of this member may be: a command that could have been proposed here. Whoever
-/// opens a replica's log without a replica gives it to the log as well.
+/// Checks that a stored entry is a command that this member could have proposed. Tools that open a
+/// replica's WAL directly must also set this as the WAL's `validate_entry`.
 ///
 /// # Errors
-/// What it is instead.
+/// A description of the invalid entry.
 pub fn check_entry(identity: Identity, entry: &Entry) -> Result<(), String> {
     match consensus::EntryKind::from_byte(entry.kind) {
         Some(consensus::EntryKind::Command) => {}
-        // This release makes none: its node would be one of several, with nobody to write to.
-        Some(consensus::EntryKind::Membership) => return Err("a change of raft's members".into()),
-        None => return Err(format!("kind {} is unknown", entry.kind)),
+        // This release never writes these. Applying one would add peers that it cannot talk to.
+        Some(consensus::EntryKind::Membership) => return Err("a Raft membership change".into()),
+        None => return Err(format!("entry kind {} is unknown", entry.kind)),
     }
     let command = Command::decode(entry.data.clone())?;
     validate::stored(&command)?;
@@ -57,10 +59,10 @@ pub fn check_entry(identity: Identity, entry: &Entry) -> Result<(), String> {
     }
 }
 
-/// The member whose log it is votes alone.
+/// Checks that the owner of the WAL is the only member.
 ///
 /// # Errors
-/// Who votes instead.
+/// A description of the membership that was found.
 pub(super) fn check_members(identity: Identity, members: &Members) -> Result<(), String> {
     let ConfState { voters, learners } = members.conf_state();
     if voters == [identity.member_id.0] && learners.is_empty() {
@@ -69,10 +71,10 @@ pub(super) fn check_members(identity: Identity, members: &Members) -> Result<(),
     Err(format!("voters {voters:x?} and learners {learners:x?}, not {} alone", identity.member_id))
 }
 
-/// What consensus starts from: the entries behind the checkpoint at `base`.
+/// Builds the initial state of the Raft node from the recovered entries after `base`.
 ///
 /// # Errors
-/// A missing entry, or one of a kind this release does not know.
+/// An entry is missing, or is of a kind unknown to this release.
 pub(super) fn stored(
     recovered: &Recovered,
     base: (u64, u64),
@@ -86,7 +88,7 @@ pub(super) fn stored(
             continue;
         }
         let Some(kind) = consensus::EntryKind::from_byte(entry.kind) else {
-            let found = format!("kind {} is unknown", entry.kind);
+            let found = format!("entry kind {} is unknown", entry.kind);
             return Err(OpenError::Entry { index, found });
         };
         let expected = base.0 + 1 + entries.len() as u64;
@@ -113,8 +115,8 @@ mod tests {
     use crate::state::Member;
     use crate::types::{ClusterId, MemberId, Revision};
 
-    /// Entries of another member's log, or of nobody's: they were taken for ours and applied, and
-    /// the node that was then one of several had somebody to write to.
+    /// Entries that this member cannot have written must be rejected, not applied. A foreign
+    /// membership, for example, would give the node peers that it cannot talk to.
     #[test]
     fn foreign_entries_are_rejected() {
         let identity = Identity { cluster_id: ClusterId(1), member_id: MemberId(7) };

@@ -1,4 +1,4 @@
-//! Checkpoints: written while writes go on, named, read back, crashed through.
+//! Checkpoints: triggers, writing under load, loading, and crashes while one is written.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -15,12 +15,13 @@ use crate::types::{LeaseId, RaftIndex, Revision};
 fn small(mode: Mode) -> ReplicaConfig {
     let mut config = config(mode);
     config.checkpoint_log_bytes_min = 64 * 1024;
-    let wal = config.wal.as_mut().expect("it is given");
+    let wal = config.wal.as_mut().expect("the harness sets it");
     (wal.segment_bytes_first, wal.segment_bytes_max) = (64 * 1024, 64 * 1024);
     config
 }
 
-/// Overwrites forty keys until `count` checkpoints were written; notes which puts were answered.
+/// Overwrites forty keys until `count` checkpoints are written. Records acknowledged puts in
+/// `acked`.
 async fn churn(io: Io, count: usize, acked: Rc<RefCell<Vec<(String, String)>>>) {
     let replica = Replica::open(io, small(Mode::Safe)).await.expect("it opens");
     let written = Rc::new(RefCell::new(0));
@@ -36,10 +37,10 @@ async fn churn(io: Io, count: usize, acked: Rc<RefCell<Vec<(String, String)>>>) 
         let filler = format!("{round}-{}", "x".repeat(2000));
         let keys = (0..8).map(|part| format!("k{}", (round * 8 + part) % 40));
         let receipts: Vec<_> = keys
-            .map(|key| (key.clone(), replica.submit(put(&key, &filler), None).expect("room")))
+            .map(|key| (key.clone(), replica.submit(put(&key, &filler), None).expect("admitted")))
             .collect();
         for (key, receipt) in receipts {
-            receipt.await.expect("an answer").expect("written");
+            receipt.await.expect("a result").expect("written");
             acked.borrow_mut().push((key, filler.clone()));
         }
         if round % 5 == 0 {
@@ -52,15 +53,15 @@ async fn churn(io: Io, count: usize, acked: Rc<RefCell<Vec<(String, String)>>>) 
     }
 }
 
-/// Opens and checks that each key holds the last value that was answered, or a later one, and that
-/// the log keeps nothing that its checkpoint covers.
+/// Reopens the store. Each key must have its last acknowledged value or a later one, and the WAL
+/// must keep no segment that the checkpoint covers.
 fn check(harness: &mut Harness, acked: Vec<(String, String)>) -> (Revision, Revision) {
     harness.run(move |io| async move {
         let replica = Replica::open(io.clone(), small(Mode::Safe)).await.expect("it opens again");
         replica.state().check();
         io.sleep(Duration::from_secs(1)).await;
         let wal = replica.wal().expect("it is open");
-        assert_eq!(wal.covered_segments(), 0, "a start releases what its checkpoint covers");
+        assert_eq!(wal.covered_segments(), 0, "startup releases the covered segments");
         let mut last = std::collections::BTreeMap::new();
         for (key, filler) in acked {
             last.insert(key, filler);
@@ -72,15 +73,15 @@ fn check(harness: &mut Harness, acked: Vec<(String, String)>) -> (Revision, Revi
         }
         if replica.state().leases.get(LeaseId(3)).is_some() {
             let status = replica.status();
-            replica.propose(put("after", "z")).await.expect("it goes on");
+            replica.propose(put("after", "z")).await.expect("writes still succeed");
             return (status.revision, status.compacted);
         }
         (replica.status().revision, replica.status().compacted)
     })
 }
 
-/// Three checkpoints under load, with compaction; the state comes back from the last one and the
-/// log behind it, the log does not grow for ever, and one file is left.
+/// After three checkpoints under load with compaction, one checkpoint file is left, the WAL is
+/// bounded, and the state is recovered from the two.
 #[test]
 fn checkpoints_truncate_the_wal() {
     let mut harness = Harness::new(1);
@@ -96,7 +97,8 @@ fn checkpoints_truncate_the_wal() {
     assert!(revision > compacted && compacted > Revision(1));
 }
 
-/// A log of few but laborious transactions took hours to replay at the next start.
+/// A short WAL of expensive transactions can take hours to replay, so their scan cost counts
+/// towards the checkpoint threshold.
 #[test]
 fn expensive_transactions_trigger_a_checkpoint() {
     let mut harness = Harness::new(9);
@@ -117,13 +119,13 @@ fn expensive_transactions_trigger_a_checkpoint() {
                 replica.propose(expensive_txn(100)).await.expect("written");
             }
             io.sleep(Duration::from_secs(1)).await;
-            assert_eq!(written.get() > 0, is_due, "the log is short, but there is much to do");
+            assert_eq!(written.get() > 0, is_due, "the WAL is short but slow to replay");
         }
     });
 }
 
-/// A checkpoint is written for a log that has grown, not for one that the last checkpoint has just
-/// made short. Under load each was followed by another at once: twice the writing, for nothing.
+/// A trigger that fires during a checkpoint must not start another one right after it, when the WAL
+/// has just been truncated. That would double the bytes written.
 #[test]
 fn a_checkpoint_is_not_followed_by_a_needless_one() {
     let mut harness = Harness::new(7);
@@ -136,9 +138,9 @@ fn a_checkpoint_is_not_followed_by_a_needless_one() {
                 break;
             }
             let keys = (0..8).map(|part| format!("k{}", (8 * round + part) % 400));
-            let puts = keys.map(|key| replica.submit(put(&key, &filler), None).expect("room"));
+            let puts = keys.map(|key| replica.submit(put(&key, &filler), None).expect("admitted"));
             for receipt in puts.collect::<Vec<_>>() {
-                receipt.await.expect("an answer").expect("written");
+                receipt.await.expect("a result").expect("written");
             }
             let known = checkpoint::list(&io, "/data".as_ref()).await.expect("readable");
             let newest = known.into_iter().map(|(index, _)| index).max();
@@ -146,13 +148,13 @@ fn a_checkpoint_is_not_followed_by_a_needless_one() {
         }
         indexes
     });
-    // The last ones were written of 400 keys, so after 400 puts.
+    // By then the state has 400 keys, so about 400 puts lie between two checkpoints.
     let last = &indexes[indexes.len() - 3..];
     assert!(last.windows(2).all(|two| two[1].0 - two[0].0 > 300), "{indexes:?}");
 }
 
-/// A crash at any operation around a checkpoint loses nothing, and the next start lets go of what
-/// the crash left: on a full disk that is the only space the next checkpoint finds.
+/// A crash at any operation around a checkpoint loses nothing. The next startup frees the
+/// leftovers, which on a full disk are the only space available for the next checkpoint.
 #[test]
 fn a_crash_during_a_checkpoint_loses_nothing() {
     let mut runs = (0, 0);
@@ -180,8 +182,8 @@ fn a_crash_during_a_checkpoint_loses_nothing() {
     assert!(runs.0 > 5 && runs.1 > 5, "crashes lie on both sides: {runs:?}");
 }
 
-/// A whole checkpoint that is newer by its name than the one the log names, of an older state: a
-/// start reads it first, and then takes the named one all the same.
+/// The directory has an intact checkpoint of an older state whose file name sorts last. Startup
+/// preloads that file, but must use the one that the WAL refers to.
 #[test]
 fn an_unreferenced_checkpoint_is_ignored() {
     let checkpoint_of = |harness: &Harness| {
@@ -199,10 +201,10 @@ fn an_unreferenced_checkpoint_is_ignored() {
     harness.world.make_file(harness.machine, name.as_ref(), &other);
     let acked = acked.take();
     check(&mut harness, acked);
-    assert!(!checkpoint_of(&harness).ends_with(&name), "what nothing names is removed");
+    assert!(!checkpoint_of(&harness).ends_with(&name), "the unreferenced checkpoint is removed");
 }
 
-/// Rot in the checkpoint the log names refuses the start, naming the file; nothing is dropped.
+/// Bit rot in the current checkpoint fails the startup with an error that names the file.
 #[test]
 fn a_corrupt_checkpoint_fails_the_open() {
     let mut harness = Harness::new(3);
@@ -217,7 +219,7 @@ fn a_corrupt_checkpoint_fails_the_open() {
     assert!(error.to_string().contains(name), "{error}");
 }
 
-/// Two runs of a seed are the same run, to the last write of the disk.
+/// Two runs with the same seed are identical, down to the last disk write.
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     let run = |seed| {
@@ -231,8 +233,8 @@ fn the_same_seed_gives_the_same_trace() {
     assert_ne!(run(7).0, run(8).0);
 }
 
-/// A state that shrank below its log made a checkpoint due in the middle of a removal, which then
-/// waited until all that it was about to remove had been written.
+/// A state that shrinks below the WAL's size during a history removal must not trigger a checkpoint
+/// yet. The checkpoint would pause the removal and write out the history that is about to go.
 #[test]
 fn a_removal_makes_no_checkpoint_due_before_its_end() {
     Harness::new(41).run(|io| async move {
@@ -245,7 +247,7 @@ fn a_removal_makes_no_checkpoint_due_before_its_end() {
             replica.propose(put("k", &text)).await.expect("written");
             io.sleep(Duration::from_millis(100)).await;
         }
-        // The removal does its work, but does not come to its end.
+        // With only the compactor paused, history is removed but the removal never finishes.
         let last = replica.status().revision;
         replica.compactor.pause(true);
         replica.propose(compact(last.0, false)).await.expect("compacted");
@@ -254,6 +256,9 @@ fn a_removal_makes_no_checkpoint_due_before_its_end() {
         assert!(!replica.checkpointer.is_due(replica.store(&wal)));
         replica.compactor.pause(false);
         io.sleep(Duration::from_secs(1)).await;
-        assert!(wal.bytes_since_checkpoint() < 1 << 16, "one follows without another write");
+        assert!(
+            wal.bytes_since_checkpoint() < 1 << 16,
+            "a checkpoint follows without another write"
+        );
     });
 }

@@ -1,4 +1,4 @@
-//! Safe and no-fsync modes: what was acknowledged is there after a crash, as the mode says.
+//! Crash recovery: acknowledged writes survive as the mode promises, and a possible loss is fenced.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -17,22 +17,24 @@ use crate::replica::{Mode, OpenError, Replica, ReplicaConfig, accept_loss};
 use crate::state::read::lease_time_to_live;
 use crate::types::{LeaseId, Revision};
 
-/// Puts a handful of keys one after another and some together; `acked` holds what was answered.
+/// Puts some keys one at a time and some in batches. Records acknowledged puts in `acked`.
 async fn write_some(replica: &Replica, acked: &Rc<RefCell<Vec<(String, Revision)>>>) {
     for round in 0..4 {
         let key = format!("one-{round}");
         let result = replica.propose(put(&key, "x")).await;
         acked.borrow_mut().push((key, put_revision(&result)));
         let keys = [0, 1, 2].map(|part| format!("many-{round}-{part}"));
-        let receipts = keys.clone().map(|key| replica.submit(put(&key, "y"), None).expect("room"));
+        let receipts =
+            keys.clone().map(|key| replica.submit(put(&key, "y"), None).expect("admitted"));
         for (key, receipt) in keys.into_iter().zip(receipts) {
-            let result = receipt.await.expect("an answer");
+            let result = receipt.await.expect("a result");
             acked.borrow_mut().push((key, put_revision(&result)));
         }
     }
 }
 
-/// Opens after a crash and gives the replica's revisions; every key of `acked` must be there.
+/// Reopens the store, checks that every put in `acked` is present, and returns the current and the
+/// compacted revision.
 fn reopen(
     harness: &mut Harness,
     mode: Mode,
@@ -46,14 +48,14 @@ fn reopen(
             assert_eq!(found.map(|kv| kv.mod_revision), Some(revision.0), "{key} was acknowledged");
         }
         let status = replica.status();
-        replica.propose(put("after", "z")).await.expect("it goes on");
+        replica.propose(put("after", "z")).await.expect("writes still succeed");
         replica.close().await;
         (status.revision, status.compacted)
     })
 }
 
-/// Every write is there after a clean stop, a kill and a loss of power; no revision is given twice
-/// and nothing is fenced.
+/// Every write survives a kill, a power loss and a clean shutdown. No revision is reused and no
+/// fence is applied.
 #[test]
 fn acknowledged_writes_survive() {
     for (seed, kind) in [(1, CrashKind::Process), (2, CrashKind::Power)] {
@@ -69,14 +71,14 @@ fn acknowledged_writes_survive() {
         let acked = acked.borrow().clone();
         let (revision, compacted) = reopen(&mut harness, Mode::Safe, acked.clone());
         assert_eq!((revision, compacted), (Revision(17), Revision::NEVER));
-        // Closed in order this time.
+        // `reopen` ended with a clean shutdown.
         let (revision, compacted) = reopen(&mut harness, Mode::Safe, acked);
         assert_eq!((revision, compacted), (Revision(18), Revision::NEVER));
     }
 }
 
-/// Fail at the n-th operation, n = 1, 2, 3 …, until the script runs to its end: whatever was
-/// acknowledged is there, and in the modes that may lose it, a fence tells so.
+/// Crashes at the n-th operation for n = 1, 2, 3 … until the workload completes. Acknowledged
+/// writes must survive or, where the mode may lose them, be covered by a fence.
 fn crash_everywhere(mode: Mode, kind: CrashKind, seed: u64) {
     for operations in 1.. {
         let mut harness = Harness::new(seed + operations);
@@ -107,7 +109,7 @@ fn crash_everywhere(mode: Mode, kind: CrashKind, seed: u64) {
         } else if let Some(highest) = highest {
             assert!(
                 compacted > highest.next() && compacted == revision,
-                "a fence hides what may be lost"
+                "a fence covers the possible loss"
             );
         }
     }
@@ -133,7 +135,8 @@ fn no_fsync_is_fenced_after_a_loss_of_power() {
     crash_everywhere(Mode::NoFsync, CrashKind::Power, 4000);
 }
 
-/// Kills the process at its n-th operation from now, or at its end; gives whether it came to that.
+/// Kills the process after `operations` more operations, or when it is done. Returns whether it was
+/// done.
 fn crash_after(harness: &mut Harness, operations: u64, done: &RefCell<Option<()>>) -> bool {
     let machine = harness.machine;
     harness.world.crash_after_ops(machine, operations, CrashKind::Process);
@@ -145,7 +148,7 @@ fn crash_after(harness: &mut Harness, operations: u64, done: &RefCell<Option<()>
     finished
 }
 
-/// A fence that a second crash interrupts is made up for: the loss is not forgotten.
+/// If a second crash interrupts the fence, the next startup still applies one.
 #[test]
 fn a_fence_survives_a_second_crash() {
     for operations in 1..200 {
@@ -172,8 +175,8 @@ fn a_fence_survives_a_second_crash() {
     panic!("opening never ends");
 }
 
-/// A memory store that starts again is fenced above everything it ever gave out, keeps its ids,
-/// and a first start is not fenced.
+/// In memory mode a restart keeps the ids and is fenced above every revision assigned before. The
+/// first startup is not fenced.
 #[test]
 fn a_memory_store_that_restarts_is_fenced() {
     let mut harness = Harness::new(7);
@@ -194,7 +197,7 @@ fn a_memory_store_that_restarts_is_fenced() {
     });
 }
 
-/// A store with one key whose mark is lost, and the loss accepted.
+/// A store with one key whose manifest was deleted and then rebuilt by `accept_loss`.
 fn without_manifest(seed: u64) -> Harness {
     let mut harness = Harness::new(seed);
     harness.run(|io| async move {
@@ -210,27 +213,27 @@ fn lose_manifest(harness: &mut Harness) {
     let directory = config(Mode::Safe).directory;
     harness.run(|io| async move {
         io.disk().remove(&directory.join("mark")).await.expect("it is there");
-        let config = config(Mode::Safe).wal.expect("the bench sets it");
-        let (wal, _) = accept_loss(&io, &directory, config).await.expect("whole segments");
-        wal.close().await.expect("a sound disk");
+        let config = config(Mode::Safe).wal.expect("the harness sets it");
+        let (wal, _) = accept_loss(&io, &directory, config).await.expect("intact segments");
+        wal.close().await.expect("a healthy disk");
     });
 }
 
-/// An older copy of a directory would give out revisions that its clients have seen already. Once
-/// its mark is gone and the loss accepted it keeps every entry, and goes on beyond all of them.
+/// An old copy of a directory would reuse revisions that clients have already seen. With its
+/// manifest deleted and the loss accepted, it keeps every entry and continues far above them.
 #[test]
 fn a_copy_without_its_manifest_is_fenced_far_ahead() {
     without_manifest(14).run(|io| async move {
         let replica = Replica::open(io, config(Mode::Safe)).await.expect("it opens");
         let status = replica.status();
         assert_eq!(status.revision, Revision(2 + REVISIONS_UNKNOWN_MAX));
-        assert_eq!(status.compacted, status.revision, "whoever remembers less lists again");
+        assert_eq!(status.compacted, status.revision, "clients at older revisions must list again");
         assert_eq!(value(&replica, "a").as_deref(), Some("1"));
     });
 }
 
-/// The mark is lost twice, with nothing written in between. The second fence was counted from a
-/// revision below the first one, and did not go beyond it.
+/// The manifest is lost repeatedly with no write in between. Each fence must be computed from the
+/// previous fence's revision, not from an older one.
 #[test]
 fn a_second_fence_goes_beyond_the_first() {
     let mut harness = without_manifest(18);
@@ -246,8 +249,8 @@ fn a_second_fence_goes_beyond_the_first() {
     }
 }
 
-/// The start after an accepted loss is killed at each of its operations. It wrote a ceiling that
-/// knew nothing of the revisions given out before, and the next start believed it.
+/// Kills the startup after an accepted loss at each of its operations. It must never leave behind a
+/// ceiling that is too low, because the next startup would trust it.
 #[test]
 fn an_unknown_ceiling_stays_unknown_until_the_fence() {
     for operations in 1..200 {
@@ -266,8 +269,8 @@ fn an_unknown_ceiling_stays_unknown_until_the_fence() {
     panic!("opening never ends");
 }
 
-/// Each life that is killed leaves a segment. Lives too short for a checkpoint filled the list of
-/// them, and then no start came to its end; lives without a write did so although there was time.
+/// Each killed run leaves a segment behind. Runs that are too short for a checkpoint, or that write
+/// nothing, must not fill the segment list, or no later startup could complete.
 #[test]
 fn short_runs_do_not_exhaust_the_segment_list() {
     let mut harness = Harness::new(15);
@@ -281,8 +284,7 @@ fn short_runs_do_not_exhaust_the_segment_list() {
     }
 }
 
-/// Lives that end while the checkpoint is written that a crowded log begins with: none of them may
-/// take what is left of the list.
+/// Runs that are killed during the startup checkpoint must not use up the rest of the segment list.
 #[test]
 fn killed_startups_do_not_exhaust_the_segment_list() {
     let mut harness = Harness::new(19);
@@ -296,8 +298,8 @@ fn killed_startups_do_not_exhaust_the_segment_list() {
     reopen(&mut harness, Mode::Safe, Vec::new());
 }
 
-/// On a full disk each start without a segment that is ready makes one where the next checkpoint
-/// was to go, and lives without a write never saw that it was time for one.
+/// On a full disk, a startup without a spare segment creates one from the checkpoint's reserve.
+/// Runs that write nothing must still checkpoint before that space is gone.
 #[test]
 fn kills_on_a_full_disk_leave_space_for_a_checkpoint() {
     let mut harness = Harness::new(20);
@@ -320,8 +322,8 @@ fn kills_on_a_full_disk_leave_space_for_a_checkpoint() {
     }
 }
 
-/// The file that a checkpoint was being written in, when the member was killed, lay beside a log
-/// that found no space for a segment: each start ended with "no space left", for ever.
+/// A killed member can leave a partial checkpoint that fills the disk. Startup must delete it to
+/// get space for a segment, or it would fail with ENOSPC every time.
 #[test]
 fn a_partial_checkpoint_is_deleted_to_make_space_for_the_wal() {
     let mut harness = Harness::new(21);
@@ -335,14 +337,14 @@ fn a_partial_checkpoint_is_deleted_to_make_space_for_the_wal() {
         let used = harness.world.used_bytes(harness.machine);
         let capacity = *capacity.get_or_insert(used + 2_000_000);
         harness.world.disk_faults(harness.machine, |faults| faults.capacity_bytes = Some(capacity));
-        let rest = usize::try_from(capacity - used).expect("small") / 4096 * 4096;
-        harness.world.make_file(harness.machine, partial, &vec![7; rest]);
+        let free = usize::try_from(capacity - used).expect("small") / 4096 * 4096;
+        harness.world.make_file(harness.machine, partial, &vec![7; free]);
     }
 }
 
-/// A member that is killed again and again, as on a board whose power is cut, takes no more of the
-/// disk each time. Each life set aside an eighth more than the one before for its checkpoint, and
-/// segments with a few writes each did not count towards one.
+/// Disk use must not grow with repeated kills, as on a board that often loses power. The checkpoint
+/// reserve must not grow from run to run, and nearly empty segments must count towards the
+/// checkpoint threshold.
 #[test]
 fn a_member_that_is_killed_often_takes_no_more_space() {
     let mut harness = Harness::new(16);
@@ -360,8 +362,8 @@ fn a_member_that_is_killed_often_takes_no_more_space() {
     assert!(late.iter().max() <= early.iter().max(), "{used:?}");
 }
 
-/// W7: a failed write of the log stops the member: nothing is answered but `Stop`, and the cause
-/// names the file.
+/// W7: a failed WAL write stops the member. Every request then gets `Stop`, and the cause names the
+/// file.
 #[test]
 fn a_failed_write_stops_the_member() {
     let mut harness = Harness::new(8);
@@ -386,7 +388,7 @@ fn a_failed_write_stops_the_member() {
     assert!(cause.contains("/data/"), "{cause}");
 }
 
-/// A write that the disk keeps for longer than a request may take is told from an idle log.
+/// A WAL write that outlasts the request timeout is reported as a stall. An idle WAL is not.
 #[test]
 fn a_hanging_disk_is_noticed() {
     let mut harness = Harness::new(17);
@@ -412,7 +414,7 @@ fn a_hanging_disk_is_noticed() {
     replica.borrow_mut().take();
 }
 
-/// After a restart a lease has its full time and one election timeout, never less, and its keys.
+/// After a restart a lease keeps its keys and gets its full TTL plus one election timeout.
 #[test]
 fn leases_survive_a_restart_with_their_full_ttl() {
     let mut harness = Harness::new(9);
@@ -434,7 +436,8 @@ fn leases_survive_a_restart_with_their_full_ttl() {
     });
 }
 
-/// A lease from when the least time to live was shorter ended before its client came to renew it.
+/// A lease granted under a lower minimum TTL is extended to the new minimum. Otherwise it could
+/// expire before its client renews it.
 #[test]
 fn a_longer_election_timeout_makes_old_leases_longer() {
     let mut harness = Harness::new(20);
@@ -448,15 +451,15 @@ fn a_longer_election_timeout_makes_old_leases_longer() {
         let least = slow_elections.lease_ttl_min_s();
         let replica = Replica::open(io.clone(), slow_elections).await.expect("it opens");
         assert_eq!(replica.lease_renew(LeaseId(5)).await, Ok(least));
-        let asked = LeaseTimeToLiveRequest { id: 5, keys: false };
+        let request = LeaseTimeToLiveRequest { id: 5, keys: false };
         let now = replica.lease_now();
         let deadlines = replica.deadlines().expect("it leads");
-        let response = lease_time_to_live(&replica.state(), &deadlines, &asked, now);
+        let response = lease_time_to_live(&replica.state(), &deadlines, &request, now);
         assert_eq!((response.granted_ttl, response.ttl), (least, least));
     });
 }
 
-/// A store that is opened in memory mode over a log is refused instead of forgotten.
+/// Memory mode refuses a directory whose WAL has data, instead of silently discarding the data.
 #[test]
 fn memory_mode_refuses_an_existing_wal() {
     let mut harness = Harness::new(10);
@@ -471,7 +474,7 @@ fn memory_mode_refuses_an_existing_wal() {
     });
 }
 
-/// The commands that only compact are applied again in a replay, and what they removed stays gone.
+/// Replay applies compactions too, so the compacted revision survives a restart.
 #[test]
 fn compaction_survives_a_restart() {
     let mut harness = Harness::new(11);
@@ -486,14 +489,14 @@ fn compaction_survives_a_restart() {
     assert_eq!((revision, compacted), (Revision(21), Revision(15)));
 }
 
-/// With a full disk writes that add data are refused before they are proposed, deletes and
-/// compactions pass, no alarm is raised, and service resumes by itself when space returns.
+/// On a full disk, writes that add data are rejected before they are proposed, while deletes and
+/// compactions succeed. No alarm is raised, and writes resume once there is space.
 #[test]
 fn a_full_disk_refuses_writes_and_heals() {
     let mut harness = Harness::new(12);
     harness.world.disk_faults(harness.machine, |faults| faults.capacity_bytes = Some(1 << 20));
     let full = Rc::new(RefCell::new(false));
-    let (response, asked) = (full.clone(), full.clone());
+    let (set_full, is_full) = (full.clone(), full.clone());
     let done = harness.start(move |io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("it opens");
         let mut refused = Ok(());
@@ -511,7 +514,7 @@ fn a_full_disk_refuses_writes_and_heals() {
         }
         let revision = replica.status().revision.0;
         replica.propose(compact(revision, true)).await.expect("a compaction passes");
-        *response.borrow_mut() = true;
+        *set_full.borrow_mut() = true;
         for _ in 0..100 {
             io.sleep(Duration::from_secs(1)).await;
             if replica.propose(put("again", "x")).await.is_ok() {
@@ -520,12 +523,12 @@ fn a_full_disk_refuses_writes_and_heals() {
         }
         panic!("service never resumes");
     });
-    assert!(harness.world.run_until(Duration::from_secs(60), |_| *asked.borrow()));
+    assert!(harness.world.run_until(Duration::from_secs(60), |_| *is_full.borrow()));
     harness.world.disk_faults(harness.machine, |faults| faults.capacity_bytes = None);
     assert!(harness.world.run_until(Duration::from_secs(120), |_| done.borrow().is_some()));
 }
 
-/// A store of a later version is not opened by an earlier one.
+/// An older version refuses to open a store that a newer one has written.
 #[test]
 fn a_downgrade_is_refused() {
     let mut harness = Harness::new(13);
@@ -540,8 +543,8 @@ fn a_downgrade_is_refused() {
     });
 }
 
-/// A client revoked a lease and granted it again while the old one came due: the end of the old one
-/// was proposed behind the new grant, and ended that.
+/// A client revokes a lease and grants it again just as it expires. The expiry's revocation must
+/// not be proposed after the new grant, where it would revoke the new lease.
 #[test]
 fn a_lease_regranted_as_it_expires_survives() {
     let mut harness = Harness::new(56);
@@ -554,7 +557,7 @@ fn a_lease_regranted_as_it_expires_survives() {
         io.sleep(Duration::from_secs(1)).await;
         let both = [revoke(7), grant(7, 60)].map(|command| replica.submit(command, None));
         for receipt in both {
-            receipt.expect("room").await.expect("an answer").expect("done");
+            receipt.expect("admitted").await.expect("a result").expect("done");
         }
         io.sleep(Duration::from_secs(10)).await;
         replica.state().leases.get(LeaseId(7)).is_some()

@@ -1,4 +1,4 @@
-//! Files whose checksums hold, and that no life of this member leaves behind.
+//! Forged files: their checksums are valid, but this member could never have written them.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::wal::{self, BLOCK_BYTES};
 const MANIFEST: &str = "/data/mark";
 const PUTS: i64 = 5;
 
-/// A member that was stopped after some puts.
+/// A store that was shut down cleanly after `PUTS` puts.
 fn stopped() -> Harness {
     let mut harness = Harness::new(1);
     harness.run(|io| async move {
@@ -26,7 +26,7 @@ fn stopped() -> Harness {
     harness
 }
 
-/// Writes into both slots of the mark and sets their checksums right. Layout: `wal/mark.rs`.
+/// Patches both manifest slots and fixes their checksums. Layout: `wal/manifest.rs`.
 fn forge_manifest(harness: &mut Harness, at: usize, bytes: &[u8]) {
     let mut manifest =
         harness.world.read_file(harness.machine, Path::new(MANIFEST)).expect("it is there");
@@ -38,7 +38,7 @@ fn forge_manifest(harness: &mut Harness, at: usize, bytes: &[u8]) {
     harness.world.make_file(harness.machine, Path::new(MANIFEST), &manifest);
 }
 
-/// Raft takes the id 0 for nobody, and ended the start with an assert.
+/// Raft reserves id 0 for "none" and asserts on it, so startup must return an error first.
 #[test]
 fn a_manifest_with_member_id_zero_is_refused() {
     let mut harness = stopped();
@@ -48,8 +48,8 @@ fn a_manifest_with_member_id_zero_is_refused() {
     assert!(text.contains(MANIFEST) && text.contains("the member id 0"), "{text}");
 }
 
-/// A lost mark is made anew for whom the log voted. Where only the first batch was left that was
-/// nobody: the loss was accepted, and every start ended with the assert above.
+/// A rebuilt manifest takes the member id from the vote in the WAL. If only the first batch
+/// survives there is no vote, and repair must fail rather than write the id 0.
 #[test]
 fn no_manifest_is_rebuilt_for_member_id_zero() {
     let mut harness = stopped();
@@ -61,14 +61,14 @@ fn no_manifest_is_rebuilt_for_member_id_zero() {
     let error = harness.run(|io| async move {
         io.disk().remove(Path::new(MANIFEST)).await.expect("it is there");
         let config = config(Mode::Safe);
-        accept_loss(&io, &config.directory, config.wal.expect("the bench sets it")).await.err()
+        accept_loss(&io, &config.directory, config.wal.expect("the harness sets it")).await.err()
     });
     assert!(matches!(error, Some(wal::OpenError::Unrecoverable(_))), "{error:?}");
     assert_eq!(harness.world.read_file(harness.machine, Path::new(MANIFEST)), None);
 }
 
-/// A fence was counted from the mark's ceiling even where the store was beyond it, and ended the
-/// start with an assert. Such a ceiling says nothing.
+/// A revision ceiling below the store's revision cannot be right. The fence must treat it as
+/// unknown instead of moving the revision backwards.
 #[test]
 fn a_ceiling_below_the_store_revision_is_ignored() {
     const SHORTENED: u8 = 2;

@@ -1,4 +1,4 @@
-//! What every test needs: a world with one machine, and short ways to ask a replica.
+//! The test harness: one simulated machine, and helpers that build commands.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -21,7 +21,6 @@ use crate::state::{Command, Reply};
 use crate::types::Revision;
 use crate::wal::WalConfig;
 
-/// One machine in one world.
 pub(super) struct Harness {
     pub(super) world: World,
     pub(super) machine: MachineId,
@@ -35,7 +34,7 @@ impl Harness {
         Harness { world, machine }
     }
 
-    /// Starts a process on the machine and runs `main` in it to its end; gives what it gave.
+    /// Runs `main` in a new process, then kills the process and returns `main`'s result.
     pub(super) fn run<F, T>(&mut self, main: impl FnOnce(Io) -> F) -> T
     where
         F: Future<Output = T> + 'static,
@@ -49,7 +48,7 @@ impl Harness {
         value.expect("the process ended")
     }
 
-    /// Starts a process; what it gives at its end appears in the slot.
+    /// Starts `main` in a new process. The returned slot receives its result.
     pub(super) fn start<F, T>(&mut self, main: impl FnOnce(Io) -> F) -> Rc<RefCell<Option<T>>>
     where
         F: Future<Output = T> + 'static,
@@ -68,7 +67,7 @@ impl Harness {
     }
 }
 
-/// A small store: the simulated disk writes every byte of a segment.
+/// A configuration with small segments, because the simulated disk stores every byte of them.
 pub(super) fn config(mode: Mode) -> ReplicaConfig {
     let mut config = ReplicaConfig::new("one", PathBuf::from("/data"), mode);
     config.max_request_bytes = 16 * 1024;
@@ -88,7 +87,7 @@ pub(super) fn put(key: &str, value: &str) -> Command {
     Command::Put(PutRequest { key, value, ..PutRequest::default() })
 }
 
-/// A transaction that may have to look at every key so many times.
+/// A transaction whose compares may scan the whole keyspace `times` times.
 pub(super) fn expensive_txn(times: usize) -> Command {
     let all = Compare {
         key: "\0".into(),
@@ -124,17 +123,17 @@ pub(super) fn compact(revision: i64, physical: bool) -> Command {
     Command::Compact(CompactionRequest { revision, physical })
 }
 
-/// The revision an answered put has.
+/// The revision of a successful put. Panics on any other result.
 pub(super) fn put_revision(result: &Result<Reply, Error>) -> Revision {
     match result {
         Ok(Reply::Put(response)) => {
             Revision(response.header.as_ref().map_or(0, |header| header.revision))
         }
-        other => panic!("a put answered {other:?}"),
+        other => panic!("a put returned {other:?}"),
     }
 }
 
-/// The value of a key now.
+/// The current value of `key`.
 pub(super) fn value(replica: &Replica, key: &str) -> Option<String> {
     let state = replica.state();
     let found = state.mvcc.get(key.as_bytes(), state.mvcc.revision());

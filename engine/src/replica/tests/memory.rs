@@ -1,4 +1,4 @@
-//! Memory mode: everything but a log.
+//! Behaviour that does not depend on durability, mostly in memory mode: limits, leases, compaction.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -16,8 +16,8 @@ use crate::replica::{Mode, Observation, Replica};
 use crate::state::{Command, Reply};
 use crate::types::{LeaseId, Revision};
 
-/// A fresh store is at revision 1, knows its member and version; puts are answered in order with
-/// rising revisions, seen by a read after the barrier, and published before they are answered.
+/// A new store is at revision 1 and knows its member and version. Puts get ascending revisions, are
+/// published before they are acknowledged, and are visible after a read barrier.
 #[test]
 fn puts_are_published_acknowledged_and_readable() {
     Harness::new(1).run(|io| async move {
@@ -35,10 +35,11 @@ fn puts_are_published_acknowledged_and_readable() {
         assert_eq!(put_revision(&replica.propose(put("a", "1")).await), Revision(2));
         assert_eq!(*published.borrow(), [(1, 2)]);
         // Three proposals in one turn are published together.
-        let receipts: Vec<_> =
-            ["b", "c", "d"].map(|key| replica.submit(put(key, "x"), None).expect("room")).into();
+        let receipts: Vec<_> = ["b", "c", "d"]
+            .map(|key| replica.submit(put(key, "x"), None).expect("admitted"))
+            .into();
         for (receipt, revision) in receipts.into_iter().zip(3..) {
-            let result = receipt.await.expect("an answer");
+            let result = receipt.await.expect("a result");
             assert_eq!(put_revision(&result), Revision(revision));
         }
         assert_eq!(*published.borrow(), [(1, 2), (2, 5)]);
@@ -49,7 +50,7 @@ fn puts_are_published_acknowledged_and_readable() {
     });
 }
 
-/// What a limit refuses has not happened: size, full queue, deadline, alarm.
+/// A write rejected for its size, its deadline, a full queue or an alarm has no effect.
 #[test]
 fn limits_refuse_before_anything_happens() {
     Harness::new(2).run(|io| async move {
@@ -67,7 +68,7 @@ fn limits_refuse_before_anything_happens() {
 
         let mut receipts = Vec::new();
         for _ in 0..PROPOSALS_WAITING_MAX {
-            receipts.push(replica.submit(compact(0, false), None).expect("room"));
+            receipts.push(replica.submit(compact(0, false), None).expect("admitted"));
         }
         let full = replica.submit(compact(0, false), None).err();
         assert_eq!(full, Some(Error::Retry(Reason::TooManyRequests)));
@@ -84,7 +85,7 @@ fn limits_refuse_before_anything_happens() {
             }
         }
         assert_eq!(refused, Some(Err(Error::Refuse(Reason::NoSpace))));
-        replica.propose(Command::Nothing).await.expect("the alarm is behind it");
+        replica.propose(Command::Nothing).await.expect("the alarm is applied before this no-op");
         assert!(replica.state().alarms.no_space());
         let small = replica.propose(put("small", "")).await;
         assert_eq!(small, Err(Error::Refuse(Reason::NoSpace)));
@@ -92,8 +93,8 @@ fn limits_refuse_before_anything_happens() {
     });
 }
 
-/// Each transaction was judged alone: thousands that take a second each went into the log at once,
-/// and nobody else's write was applied for hours.
+/// The scan limit also applies to all pending transactions together. Otherwise thousands of
+/// transactions of one second each could block other writes for hours.
 #[test]
 fn expensive_transactions_share_one_scan_limit() {
     const KEYS: usize = 2500;
@@ -111,17 +112,16 @@ fn expensive_transactions_share_one_scan_limit() {
             }
         };
         assert_eq!(refused, Error::Retry(Reason::TooManyRequests));
-        // Each looks at half of what a single one may, and at a little more.
+        // Each transaction costs slightly more than half of `TXN_SCAN_KEYS_MAX`.
         assert_eq!(receipts.len() as u64, 2 * PROPOSALS_SCAN_KEYS_MAX / TXN_SCAN_KEYS_MAX - 1);
         for receipt in receipts {
-            receipt.await.expect("an answer").expect("written");
+            receipt.await.expect("a result").expect("written");
         }
-        replica.propose(expensive_txn(times)).await.expect("there is room again");
+        replica.propose(expensive_txn(times)).await.expect("there is capacity again");
     });
 }
 
-/// A lease ends by itself after its time, with its keys, in one revision; a renewed one stays; one
-/// that has ended is not renewed.
+/// An expired lease deletes its keys in one revision and cannot be renewed. A renewed lease stays.
 #[test]
 fn lease_expiry_deletes_attached_keys() {
     Harness::new(3).run(|io| async move {
@@ -147,17 +147,17 @@ fn lease_expiry_deletes_attached_keys() {
     });
 }
 
-/// Two thousand leases that end together are all revoked, in order, without starving a write.
+/// Two thousand leases that expire together are all revoked without starving a client write.
 #[test]
 fn many_leases_expire_together() {
     Harness::new(4).run(|io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Memory)).await.expect("it opens");
         let mut receipts = Vec::new();
         for id in 1..=2000 {
-            receipts.push(replica.submit(grant(id, 2), None).expect("room"));
+            receipts.push(replica.submit(grant(id, 2), None).expect("admitted"));
         }
         for receipt in receipts {
-            receipt.await.expect("an answer").expect("granted");
+            receipt.await.expect("a result").expect("granted");
         }
         io.sleep(Duration::from_millis(2600)).await;
         let start = io.now();
@@ -168,8 +168,8 @@ fn many_leases_expire_together() {
     });
 }
 
-/// An hour after a restart all leases of a cluster's events ended together, a thousand keys on
-/// each, and whoever wrote meanwhile waited for a hundred thousand deletions at a time.
+/// After a restart, Kubernetes event leases with a thousand keys each all expire together. The keys
+/// in flight are limited, so that a client write never waits behind all those deletes.
 #[test]
 fn leases_with_many_keys_are_revoked_in_small_batches() {
     const KEYS: usize = LEASE_REVOKES_KEYS_MAX * 2 / 5;
@@ -191,21 +191,21 @@ fn leases_with_many_keys_are_revoked_in_small_batches() {
     });
 }
 
-/// A lease that a client revokes and grants again under the same id, while its revocation waits for
-/// its turn behind others, is a new lease: it has its whole time.
+/// A client revokes an expired lease and grants the same id again while the expiry is still queued.
+/// The new lease must get its full TTL.
 #[test]
 fn a_regranted_lease_ignores_its_old_expiry() {
     const LEASES: i64 = 2000;
     Harness::new(6).run(|io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Memory)).await.expect("it opens");
-        let grants = (1..=LEASES).map(|id| replica.submit(grant(id, 2), None).expect("room"));
+        let grants = (1..=LEASES).map(|id| replica.submit(grant(id, 2), None).expect("admitted"));
         for receipt in grants.collect::<Vec<_>>() {
-            receipt.await.expect("an answer").expect("granted");
+            receipt.await.expect("a result").expect("granted");
         }
         while replica.state().leases.get(LeaseId(1)).is_some() {
             io.sleep(Duration::from_micros(500)).await;
         }
-        // The others of the first portions that came due wait now.
+        // Revocation has begun, and the other expired leases are queued.
         for id in 2..=LEASES {
             if replica.propose(revoke(id)).await.is_ok() {
                 replica.propose(grant(id, 60)).await.expect("granted again");
@@ -218,7 +218,7 @@ fn a_regranted_lease_ignores_its_old_expiry() {
     });
 }
 
-/// A physical compaction is answered when the history is gone, a logical one before.
+/// A physical compaction returns after the history is removed; a logical one returns before.
 #[test]
 fn physical_compaction_waits() {
     Harness::new(5).run(|io| async move {
@@ -232,7 +232,7 @@ fn physical_compaction_waits() {
         assert!(replica.status().db_size_bytes < size / 2);
         let again = replica.propose(compact(250, true)).await;
         assert_eq!(again, Err(Error::Refuse(Reason::Compacted)));
-        // Whoever compacted it: the caller wants the space.
+        // A physical compaction waits for the removal even if it fails with `Compacted`.
         for round in 0..20_000 {
             replica.propose(put("a", &round.to_string())).await.expect("written");
         }
@@ -245,7 +245,7 @@ fn physical_compaction_waits() {
     });
 }
 
-/// Keys that go with a lease are deletes that no client asked for.
+/// Keys deleted by a lease revocation are counted as expired; keys deleted by a client are not.
 #[test]
 fn keys_of_revoked_leases_are_counted() {
     Harness::new(7).run(|io| async move {
@@ -267,7 +267,7 @@ fn keys_of_revoked_leases_are_counted() {
     });
 }
 
-/// Each stage is reported, in order.
+/// The observer gets the time of each stage, in ascending order.
 #[test]
 fn stages_are_observed() {
     Harness::new(6).run(|io| async move {

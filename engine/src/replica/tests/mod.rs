@@ -1,4 +1,4 @@
-//! A replica over the simulated world: what it promises about answers, reads, leases and modes.
+//! Tests of a replica on the simulated machine: writes, reads, leases, durability and disk space.
 
 mod checkpoint;
 mod durable;

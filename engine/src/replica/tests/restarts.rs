@@ -1,5 +1,5 @@
-//! Many lives of one store: each ends by a crash at some operation, sometimes inside the recovery
-//! from the one before. Whatever was answered holds in the next, for as long as the store lives.
+//! Repeated crashes of one store at random operations, some during recovery from the previous
+//! crash. Every acknowledged write must survive all of them.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,10 +15,10 @@ use crate::replica::{Mode, Replica};
 use crate::state::Reply;
 use crate::types::Revision;
 
-/// What is known of the store from its answers.
+/// What the acknowledged writes imply about the store.
 #[derive(Default)]
 struct Known {
-    /// For each key the newest answered change: its revision and the value, none for a delete.
+    /// The last acknowledged change of each key: its revision and value (`None` for a delete).
     keys: BTreeMap<String, (i64, Option<String>)>,
     revision: i64,
     compacted: i64,
@@ -30,7 +30,7 @@ impl Known {
         let header = match result {
             Ok(Reply::Put(response)) => &response.header,
             Ok(Reply::DeleteRange(response)) => &response.header,
-            other => panic!("{key} answered {other:?}"),
+            other => panic!("{key} returned {other:?}"),
         };
         let revision = header.as_ref().map_or(0, |header| header.revision);
         assert!(revision >= self.revision, "revisions never fall: {revision}");
@@ -39,25 +39,29 @@ impl Known {
         self.keys.insert(key.to_owned(), (revision, value));
     }
 
-    /// What was answered is there, or something newer that was asked for.
+    /// Each key must have its acknowledged value or a newer one.
     fn check(&self, replica: &Replica) {
         let state = replica.state();
         state.check();
         assert!(state.mvcc.revision() >= Revision(self.revision));
         let compacted = state.mvcc.compacted().0;
-        assert!(compacted >= self.compacted, "{compacted} was {} answered", self.compacted);
+        assert!(
+            compacted >= self.compacted,
+            "compacted at {compacted}, acknowledged {}",
+            self.compacted
+        );
         for (key, (revision, value)) in &self.keys {
             let found = state.mvcc.get(key.as_bytes(), state.mvcc.revision());
             let is_newer = found.as_ref().is_some_and(|kv| kv.mod_revision > *revision);
             let found = found.map(|kv| String::from_utf8_lossy(&kv.value).into_owned());
-            // A delete that was asked for and not answered may have happened too.
+            // A later delete may have taken effect without being acknowledged.
             let deleted = found.is_none() && state.mvcc.revision() > Revision(*revision);
             assert!(is_newer || deleted || found == *value, "{key}: {found:?}, not {value:?}");
         }
     }
 }
 
-/// One life: opens, checks, then writes for ever.
+/// One run: opens the store, checks it, and writes until the process crashes.
 async fn run_until_crash(io: Io, known: Rc<RefCell<Known>>, seed: u64) {
     let mut small = config(Mode::Safe);
     small.checkpoint_log_bytes_min = 64 * 1024;
@@ -72,10 +76,10 @@ async fn run_until_crash(io: Io, known: Rc<RefCell<Known>>, seed: u64) {
             let value = (random.below(4) > 0)
                 .then(|| format!("{seed}-{round}-{part}-{}", "x".repeat(random.index(3000))));
             let command = value.as_ref().map_or_else(|| delete(&key), |value| put(&key, value));
-            receipts.push((key, value, replica.submit(command, None).expect("room")));
+            receipts.push((key, value, replica.submit(command, None).expect("admitted")));
         }
         for (key, value, receipt) in receipts {
-            let result = receipt.await.expect("an answer");
+            let result = receipt.await.expect("a result");
             known.borrow_mut().note(&key, &result, value);
         }
         if random.below(8) == 0 {
@@ -112,9 +116,9 @@ fn crash_repeatedly(seed: u64) -> usize {
     known.take().acknowledged
 }
 
-/// Sixteen stores of eight lives each.
+/// Sixteen stores, each crashed eight times.
 #[test]
 fn acknowledged_writes_survive_many_restarts() {
-    let answers: usize = (0..16).map(crash_repeatedly).sum();
-    assert!(answers > 1000, "the lives are long enough to say something: {answers}");
+    let acknowledged: usize = (0..16).map(crash_repeatedly).sum();
+    assert!(acknowledged > 1000, "the runs acknowledge enough writes: {acknowledged}");
 }

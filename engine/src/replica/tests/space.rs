@@ -1,5 +1,5 @@
-//! A disk that becomes full under a replica: what is there is served, checkpoints go on in their
-//! reserve, and service resumes by itself.
+//! A full disk (ENOSPC): stored data stays readable, checkpoints use their reserve, and writes
+//! resume without operator action.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ fn compact_rev_put(revision: &'static str) -> PutRequest {
     PutRequest { key, value, ..PutRequest::default() }
 }
 
-/// Opens a replica that counts its checkpoints into `written`.
+/// Opens a replica and counts its checkpoints in `written`.
 async fn open(io: ringbolt_io::Io, written: &Rc<RefCell<u64>>) -> Rc<Replica> {
     let replica = Replica::open(io, small()).await.expect("it opens");
     let seen = written.clone();
@@ -40,7 +40,7 @@ async fn open(io: ringbolt_io::Io, written: &Rc<RefCell<u64>>) -> Rc<Replica> {
     replica
 }
 
-/// Runs until the store is `filled`, leaves `left_bytes` on the disk, and runs to the end.
+/// Runs until `filled` is set, limits the free space to `left_bytes`, and runs until `done`.
 fn end_on_a_full_disk<T>(
     harness: &mut Harness,
     filled: &RefCell<bool>,
@@ -55,7 +55,7 @@ fn end_on_a_full_disk<T>(
 
 type Values = Rc<RefCell<BTreeMap<String, String>>>;
 
-/// Overwrites twenty keys `rounds` times, waiting where it is refused; gives how often it was.
+/// Does `rounds` puts over twenty keys, retrying after `NoSpace`. Returns the number of rejections.
 async fn overwrite(replica: &Replica, io: &ringbolt_io::Io, rounds: usize, into: &Values) -> usize {
     let mut refused = 0;
     for round in 0..rounds {
@@ -66,7 +66,7 @@ async fn overwrite(replica: &Replica, io: &ringbolt_io::Io, rounds: usize, into:
                 Err(Error::Refuse(Reason::NoSpace)) => refused += 1,
                 Err(other) => panic!("{other:?}"),
             }
-            // What an operator or an apiserver does: it goes on on a full disk too.
+            // Compact, as an operator or an apiserver would. That must work on a full disk.
             let revision = replica.status().revision.0;
             let compacted = replica.propose(compact(revision, false)).await;
             let again = matches!(compacted, Err(Error::Refuse(Reason::Compacted)));
@@ -80,8 +80,8 @@ async fn overwrite(replica: &Replica, io: &ringbolt_io::Io, rounds: usize, into:
     refused
 }
 
-/// Not one more byte can be taken from the disk, and yet hundreds of overwrites go on, because
-/// each checkpoint finds its space; a power loss then loses nothing of it.
+/// With little or no free space, hundreds of overwrites still succeed, because each checkpoint has
+/// its reserve. A power loss afterwards loses none of them.
 #[test]
 fn checkpoints_go_on_when_the_disk_is_full() {
     for (seed, left_bytes) in [(31, 0), (33, 50_000), (34, 120_000), (35, 200_000), (36, 300_000)] {
@@ -89,8 +89,7 @@ fn checkpoints_go_on_when_the_disk_is_full() {
     }
 }
 
-/// A quota that is used up was no full disk to some: a start was refused, though space was set
-/// aside for it.
+/// An exhausted file system quota (EDQUOT) is handled like ENOSPC, at startup too.
 #[test]
 fn a_used_up_quota_is_a_full_disk() {
     for (seed, left_bytes) in [(31, 0), (34, 120_000)] {
@@ -110,7 +109,7 @@ fn overwrites_go_on_with(seed: u64, left_bytes: u64, is_quota: bool) {
         overwrite(&replica, &io, 100, &into).await;
         io.sleep(Duration::from_secs(30)).await;
         let reserve = replica.status().wal.reserve_bytes;
-        assert!(reserve >= replica.state().checkpoint_bytes(), "{reserve} are kept");
+        assert!(reserve >= replica.state().checkpoint_bytes(), "{reserve} bytes are reserved");
         *now_full.borrow_mut() = true;
         io.sleep(Duration::from_secs(1)).await;
         let before = *counted.borrow();
@@ -120,10 +119,10 @@ fn overwrites_go_on_with(seed: u64, left_bytes: u64, is_quota: bool) {
     });
     end_on_a_full_disk(&mut harness, &filled, left_bytes, &done);
     let (refused, checkpoints) = done.borrow().expect("ended");
-    assert!(refused > 0, "the disk was felt");
+    assert!(refused > 0, "the full disk rejected some writes");
     assert!(checkpoints >= 3, "{checkpoints} checkpoints on a full disk");
     harness.world.crash(harness.machine, CrashKind::Power);
-    // It opens again on the same full disk.
+    // The store must reopen on the same full disk.
     harness.run(move |io| async move {
         let replica = open(io, &Rc::default()).await;
         for (key, text) in values.borrow().iter() {
@@ -132,8 +131,8 @@ fn overwrites_go_on_with(seed: u64, left_bytes: u64, is_quota: bool) {
     });
 }
 
-/// A state that outgrows what can be set aside for its checkpoint is told so before the log is
-/// full; what gives space back is taken, and makes room.
+/// Writes are rejected before the state outgrows its checkpoint reserve. Deletes and compactions
+/// are still accepted, and writes resume once they have freed space.
 #[test]
 fn a_state_beyond_the_reserve_is_refused_until_it_shrinks() {
     let mut harness = Harness::new(32);
@@ -155,14 +154,14 @@ fn a_state_beyond_the_reserve_is_refused_until_it_shrinks() {
         let needed = replica.state().checkpoint_bytes();
         assert!(replica.status().wal.reserve_bytes >= needed, "the next checkpoint fits");
         for index in 0..count {
-            replica.propose(delete(&format!("n{index}"))).await.expect("deletes are taken");
+            replica.propose(delete(&format!("n{index}"))).await.expect("deletes are accepted");
         }
-        // Kubernetes compacts only when this was written.
+        // Kubernetes compacts only after it has written `compact_rev_key`.
         let op = RequestOp { request: Some(Request::RequestPut(compact_rev_put("1"))) };
         let txn = TxnRequest { success: vec![op], ..TxnRequest::default() };
-        replica.propose(Command::Txn(txn)).await.expect("the note of a compaction is taken");
+        replica.propose(Command::Txn(txn)).await.expect("the put of compact_rev_key is accepted");
         let revision = replica.status().revision.0;
-        replica.propose(compact(revision, true)).await.expect("compactions are taken");
+        replica.propose(compact(revision, true)).await.expect("compactions are accepted");
         for waited in 0.. {
             if replica.propose(put("more", "v")).await.is_ok() {
                 break;
@@ -174,8 +173,8 @@ fn a_state_beyond_the_reserve_is_refused_until_it_shrinks() {
     end_on_a_full_disk(&mut harness, &world_full, 0, &done);
 }
 
-/// Deletes cost nothing to propose, but blocks of the log: on a full disk they took the last ones
-/// while a checkpoint was written, and its record, which gives space back, found no place for ever.
+/// Deletes are free for the quota but use WAL blocks. On a full disk they must leave the last
+/// blocks for the checkpoint record, without which no segment could ever be released.
 #[test]
 fn deletes_on_a_full_disk_leave_space_for_the_checkpoint_record() {
     let mut harness = Harness::new(37);
@@ -190,19 +189,21 @@ fn deletes_on_a_full_disk_leave_space_for_the_checkpoint_record() {
         for round in 0..20 {
             while replica.propose(put("more", &"v".repeat(4000))).await.is_ok() {}
             for _ in 0..5 {
-                let deletes = (0..400).map(|_| replica.submit(delete("gone"), None).expect("room"));
+                let deletes =
+                    (0..400).map(|_| replica.submit(delete("gone"), None).expect("admitted"));
                 for result in deletes.collect::<Vec<_>>() {
-                    // Where no checkpoint of this state finds room, some take too long.
-                    let _ = result.await.expect("an answer");
+                    // Some deletes time out while there is no space for a checkpoint.
+                    let _ = result.await.expect("a result");
                 }
             }
             for _ in 0..200 {
                 let _ = replica.propose(delete("gone")).await;
             }
-            // Each is small, and what the log adds to each is not little together.
-            let deletes = (0..4000).map(|_| replica.submit(delete("gone"), None).expect("room"));
+            // Each delete is small, but the per-entry WAL overhead adds up.
+            let deletes =
+                (0..4000).map(|_| replica.submit(delete("gone"), None).expect("admitted"));
             for result in deletes.collect::<Vec<_>>() {
-                let _ = result.await.expect("an answer");
+                let _ = result.await.expect("a result");
             }
             let revision = replica.status().revision.0;
             let compacted = replica.propose(compact(revision, true)).await;
@@ -219,8 +220,8 @@ fn deletes_on_a_full_disk_leave_space_for_the_checkpoint_record() {
     end_on_a_full_disk(&mut harness, &filled, 0, &done);
 }
 
-/// Each start takes a fresh segment, on a full disk from what is set aside for a checkpoint:
-/// however often a process is killed there, the next one starts, and service goes on.
+/// Each startup needs a new segment, which on a full disk comes out of the checkpoint reserve.
+/// However often the process is killed, the next one must start and accept writes.
 #[test]
 fn kills_on_a_full_disk_leave_a_wal_that_opens() {
     for seed in 39..45 {
@@ -238,12 +239,12 @@ fn kills_on_a_full_disk_leave_a_wal_that_opens() {
         end_on_a_full_disk(&mut harness, &filled, 0, &done);
         for run in 0..60_u64 {
             harness.world.crash(harness.machine, CrashKind::Process);
-            // Some are killed while they start.
+            // The short timeouts kill some runs during startup.
             let time = Duration::from_millis((run % 9).pow(3));
             harness.run(move |io| async move {
                 let opened = Replica::open(io.clone(), small());
                 let Some(opened) = io.timeout(time, opened).await else { return };
-                let replica = opened.unwrap_or_else(|error| panic!("life {run}: {error}"));
+                let replica = opened.unwrap_or_else(|error| panic!("run {run}: {error}"));
                 let _ = replica.propose(delete("gone")).await;
             });
         }
@@ -255,7 +256,7 @@ fn kills_on_a_full_disk_leave_a_wal_that_opens() {
     }
 }
 
-/// What a large state needed goes back to the disk when the state has become small.
+/// The disk space that a large state needed is freed after the state has shrunk.
 #[test]
 fn disk_use_shrinks_with_the_state() {
     let used = used_while_the_state_shrinks();
@@ -263,7 +264,7 @@ fn disk_use_shrinks_with_the_state() {
     assert!(small < large / 4, "{large} bytes on the disk, then {small}");
 }
 
-/// Bytes on the disk at each step from a large state to a small one.
+/// Samples the disk use at each simulation step while a large state shrinks.
 fn used_while_the_state_shrinks() -> Vec<u64> {
     let mut harness = Harness::new(38);
     let large: Rc<RefCell<bool>> = Rc::default();
@@ -287,7 +288,7 @@ fn used_while_the_state_shrinks() -> Vec<u64> {
             let revision = replica.status().revision.0;
             replica.propose(compact(revision, true)).await.expect("compacted");
         }
-        // Pieces are as small as the segments are here.
+        // Gradual deletion is slow here, because its steps scale with the tiny segments.
         io.sleep(Duration::from_secs(120)).await;
     });
     assert!(harness.world.run_until(Duration::from_secs(600), |_| *large.borrow()));
@@ -300,20 +301,20 @@ fn used_while_the_state_shrinks() -> Vec<u64> {
     used
 }
 
-/// Segments, checkpoints and reserves went back whole, and a put waited 100 ms behind each.
+/// Segments, checkpoints and reserves are freed in small steps, because freeing a whole file can
+/// delay a put by 100 ms.
 #[test]
 fn space_is_freed_gradually() {
     let used = used_while_the_state_shrinks();
     let freed = used.windows(2).map(|pair| pair[0].saturating_sub(pair[1]));
-    // What a checkpoint leaves of its room is cut off whole where the disk is simulated.
-    let (pieces, whole): (Vec<u64>, Vec<u64>) = freed.partition(|bytes| *bytes <= 32 * 1024);
+    // The simulated disk truncates the unused part of a checkpoint's reserve in one step.
+    let (steps, whole): (Vec<u64>, Vec<u64>) = freed.partition(|bytes| *bytes <= 32 * 1024);
     assert!(whole.iter().all(|bytes| *bytes < used[0] / 10), "{whole:?} of {}", used[0]);
-    let in_pieces: u64 = pieces.iter().sum();
-    assert!(in_pieces > used[0] / 4 * 3, "{in_pieces} of {} bytes", used[0]);
+    let in_steps: u64 = steps.iter().sum();
+    assert!(in_steps > used[0] / 4 * 3, "{in_steps} of {} bytes", used[0]);
 }
 
-/// Where the file system cannot promise space, each checkpoint left a file behind, until the disk
-/// was full.
+/// On a file system without `fallocate`, reserve files must not accumulate and fill the disk.
 #[test]
 fn reserve_files_do_not_leak_without_fallocate() {
     let mut harness = Harness::new(37);
@@ -332,23 +333,23 @@ fn reserve_files_do_not_leak_without_fallocate() {
     });
 }
 
-/// A client that writes little at a time fills a block of the log with each write: the log grew far
-/// beyond its bound before anybody looked.
+/// Every write occupies a whole WAL block. Tiny writes must be counted at that size, or the WAL
+/// would far exceed its threshold before the checkpointer checks it.
 #[test]
 fn tiny_writes_trigger_a_checkpoint() {
     Harness::new(38).run(|io| async move {
         let written = Rc::default();
         let replica = open(io.clone(), &written).await;
         for _ in 0..300 {
-            replica.propose(put("k", "")).await.expect("room");
+            replica.propose(put("k", "")).await.expect("admitted");
         }
         io.sleep(Duration::from_secs(1)).await;
         assert!(*written.borrow() > 0, "{:?}", replica.status().wal);
     });
 }
 
-/// History that was compacted since the last checkpoint counted after a start until it was removed:
-/// the first write to a store far below its quota raised the alarm that refuses all others.
+/// Replayed history counts against the quota until it is removed. Startup must remove it, or the
+/// first write to a nearly empty store would raise the NOSPACE alarm.
 #[test]
 fn compacted_history_does_not_count_against_the_quota_after_startup() {
     Harness::new(55).run(|io| async move {
@@ -358,7 +359,7 @@ fn compacted_history_does_not_count_against_the_quota_after_startup() {
             let command =
                 if index % 2 == 1 { write.clone() } else { compact(index / 2 + 1, false) };
             let at = RaftIndex(u64::try_from(index).expect("small"));
-            state.apply(at, Term(1), &command).expect("applied again at a start");
+            state.apply(at, Term(1), &command).expect("replayed at startup");
         }
         assert_eq!(state.admit(&write), Err(Reason::NoSpace), "nothing was removed yet");
         remove_compacted(&io, &mut state).await;

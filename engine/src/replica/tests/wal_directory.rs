@@ -1,5 +1,5 @@
-//! A replica whose WAL has a directory of its own: each file stays on its side, crashes lose
-//! nothing, and a WAL that is older than the checkpoints is refused.
+//! A separate WAL directory: each file is in the right directory, crashes lose nothing, and a WAL
+//! that is older than the checkpoints is refused.
 
 use std::path::Path;
 
