@@ -1,8 +1,8 @@
-//! What the store costs: time and memory of a million keys.
+//! A microbenchmark of the MVCC store: time and memory for a million keys.
 //!
-//! `cargo run --release -p ringbolt-engine --example mvcc_bench -- [keys] [short]`; `short` takes
-//! keys of 20 bytes instead of Kubernetes-like ones. Times are those of the thread on its core:
-//! what else runs on the machine is left out as far as it can be.
+//! `cargo run --release -p ringbolt-engine --example mvcc_bench -- [keys] [short]`. `short` uses
+//! 20-byte keys instead of Kubernetes-like ones. Times are thread CPU times, which largely exclude
+//! other load on the machine.
 
 use std::hint::black_box;
 use std::ops::ControlFlow;
@@ -49,28 +49,28 @@ fn main() {
     mvcc.check();
 }
 
-/// The longest pieces of what is done in pieces.
+/// Measures the step latency of the operations that run incrementally.
 fn incremental_operations(mvcc: &mut Mvcc, busy: &[u8]) {
     longest("hash, 500", |walk: &mut Option<HashWalk>| {
         let walk = walk.get_or_insert_with(|| mvcc.hash_walk(0).expect("the newest"));
         mvcc.hash_step(walk, 500).expect("never compacted").is_none()
     });
-    // Not one key existed then: everything is looked at and nothing seen.
-    let mut rest: Option<ScanCursor> = None;
+    // No key existed at revision 1, so the scan visits everything and returns nothing.
+    let mut resume: Option<ScanCursor> = None;
     longest("visit, all newer", |_: &mut ()| {
-        let from = rest.take().unwrap_or_else(|| KeyRange::everything().into());
-        rest = mvcc
+        let from = resume.take().unwrap_or_else(|| KeyRange::everything().into());
+        resume = mvcc
             .scan_step(from, Revision(1), Values::Full, &mut 1000, &mut |_| ScanAction::Continue);
-        rest.is_some()
+        resume.is_some()
     });
     (0..200_000).for_each(|_| put(mvcc, busy));
-    let mut rest =
+    let mut resume =
         Some(ScanCursor::from(KeyRange { start: busy.to_vec().into(), end: End::Single }));
     longest("visit, one chain", |_: &mut ()| {
-        let from = rest.take().expect("not over");
-        rest = mvcc
+        let from = resume.take().expect("the scan is not finished");
+        resume = mvcc
             .scan_step(from, Revision(2), Values::Full, &mut 1000, &mut |_| ScanAction::Continue);
-        rest.is_some()
+        resume.is_some()
     });
     let mut cursor = ExportCursor::new(mvcc);
     longest("export, 64 KiB", |_: &mut ()| {
@@ -78,7 +78,7 @@ fn incremental_operations(mvcc: &mut Mvcc, busy: &[u8]) {
     });
 }
 
-/// Calls `piece` until it is over; reports how long its pieces took.
+/// Calls `step` until it returns false, and reports the distribution of its durations.
 fn longest<T: Default>(name: &str, mut step: impl FnMut(&mut T) -> bool) {
     let mut times = Vec::new();
     let mut state = T::default();
@@ -93,7 +93,7 @@ fn longest<T: Default>(name: &str, mut step: impl FnMut(&mut T) -> bool) {
     let total: Duration = times.iter().sum();
     times.sort();
     println!(
-        "{name:<18} {:>8} pieces, {} ms; median {} µs, p99 {} µs, max {} µs",
+        "{name:<18} {:>8} steps, {} ms; median {} µs, p99 {} µs, max {} µs",
         times.len(),
         total.as_millis(),
         times[times.len() / 2].as_micros(),
@@ -102,7 +102,7 @@ fn longest<T: Default>(name: &str, mut step: impl FnMut(&mut T) -> bool) {
     );
 }
 
-/// Overwrites every key once, then compacts that away, with deletions of a tenth.
+/// Overwrites every key once, deletes a tenth of them, and compacts that history.
 fn history(mvcc: &mut Mvcc, keys: &[Vec<u8>]) {
     let old = mvcc.revision();
     each("overwrite", keys, |key| put(mvcc, key));
@@ -199,7 +199,7 @@ fn checkpoint(mvcc: &mut Mvcc) {
         importer.feed(&chunk).expect("our own chunk");
         importing += started.elapsed();
     }
-    let copy = importer.finish().expect("a whole stream");
+    let copy = importer.finish().expect("a complete stream");
     assert_eq!(copy.hash_kv(0).map(|hash| hash.hash), mvcc.hash_kv(0).map(|hash| hash.hash));
     println!(
         "checkpoint         {:>8} MB, export {} ms (longest chunk {} µs), import {} ms",
@@ -210,7 +210,7 @@ fn checkpoint(mvcc: &mut Mvcc) {
     );
 }
 
-/// The time this thread spent on a core.
+/// Measures this thread's CPU time.
 struct Clock(Duration);
 
 impl Clock {
@@ -256,7 +256,7 @@ fn short_key(number: u64) -> Vec<u8> {
     format!("key-{:02}-{:013}", number % NAMESPACES, number / NAMESPACES).into_bytes()
 }
 
-/// The numbers below `count` in an order that jumps about.
+/// The numbers below `count` in a fixed pseudo-random order.
 fn shuffled(count: u64) -> Vec<u64> {
     let mut order: Vec<u64> = (0..count).collect();
     let mut state = 0x2545_f491_4f6c_dd1d_u64;

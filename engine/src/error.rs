@@ -1,23 +1,25 @@
-//! Why a request was not done, and what the caller does about it.
+//! Request errors, classified by what the caller should do next.
 
 use crate::types::MemberId;
 
-/// What came in the way of a request.
+/// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// Nothing was done; the same request may succeed a moment later.
+    /// A transient failure: the same request may succeed later. After a timeout, the first attempt
+    /// may still take effect.
     Retry(Reason),
-    /// Another member answers this.
+    /// The request must be sent to this other member.
     Redirect(MemberId),
-    /// The request is wrong or not allowed now; sending it again does not help.
+    /// The request is invalid or not allowed in the current state. Retrying does not help.
     Refuse(Reason),
     /// This member has stopped.
     Stop,
 }
 
-/// The reasons, one for each text of the contract. `server/error.rs` maps them to code and text.
+/// One variant per error text that clients can see. `server/src/error.rs` maps each to its gRPC
+/// code and text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[allow(missing_docs, reason = "each name is the text it stands for")]
+#[allow(missing_docs, reason = "each name paraphrases its error text")]
 pub enum Reason {
     EmptyKey,
     KeyNotFound,

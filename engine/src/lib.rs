@@ -1,7 +1,9 @@
-//! The store: log, index, leases, watches and the replica that joins them.
+//! The storage engine: WAL, checkpoints, MVCC store, leases, watches, and the replica that combines
+//! them.
 //!
-//! Arrows: this crate knows `consensus`, `io` and `proto`; nothing here knows a server. `mvcc`,
-//! `lease` and `watch` do not know each other: `state` joins them. `wal` knows no commands.
+//! This crate depends on `consensus`, `io` and `proto`, never on the server. `mvcc` and `lease` are
+//! independent of each other, and `state` combines them. `watch` only reads `mvcc`. `wal` treats
+//! commands as opaque bytes.
 
 mod background;
 pub mod checkpoint;

@@ -1,238 +1,253 @@
-//! Every limit of the engine. Each module adds its own here.
+//! The limits and tuning constants of all engine modules.
 
 use std::time::Duration;
 
-/// The greatest number a file may have counted to: sequences, indexes, terms, revisions. Whoever
-/// counted a billion a second would need a century; one more than it is a number, too.
+/// The largest valid value of a stored counter (sequence, index, term, revision). Reaching it would
+/// take a century at a billion per second, and incrementing it cannot overflow.
 pub const COUNTER_MAX: u64 = 1 << 62;
-/// Bytes of the name of a file. Source: Linux, `NAME_MAX`.
+/// Maximum length of a file name. Source: Linux, `NAME_MAX`.
 pub const FILE_NAME_BYTES_MAX: usize = 255;
-/// The greatest number of a segment.
+/// The largest valid segment number.
 pub const WAL_SEGMENT_NUMBER_MAX: u32 = 1 << 31;
-/// Proposals that wait for a turn at most; more are refused with `TooManyRequests`.
+/// Maximum pending proposals. Further ones get `TooManyRequests` (backpressure).
 pub const PROPOSALS_WAITING_MAX: usize = 16 * 1024;
-/// Keys and versions that the ranges of one transaction may look at while it is applied: about a
-/// second.
+/// Maximum keys and versions that one transaction may scan while it is applied: about one second of
+/// work.
 pub const TXN_SCAN_KEYS_MAX: u64 = 5_000_000;
-/// What all transactions that are not answered yet may look at together.
+/// Maximum keys and versions that all pending transactions may scan together.
 pub const PROPOSALS_SCAN_KEYS_MAX: u64 = 4 * TXN_SCAN_KEYS_MAX;
-/// Looks of a transaction that are not counted: most have two or three.
+/// A transaction that scans at most this many keys is not charged for it. Most scan two or three.
 pub const TXN_SCAN_KEYS_FREE: u64 = 256;
-/// Bytes of log that are replayed in the time of one look, about: a log of few but laborious
-/// transactions gets its checkpoint as early as a long one.
+/// The WAL bytes that take about as long to replay as scanning one key. With this, a short WAL of
+/// expensive transactions triggers a checkpoint as early as a long WAL does.
 pub const TXN_SCAN_KEY_WAL_BYTES: u64 = 32;
-/// Bytes of a value that take as long to compare as one more look.
+/// Comparing this many bytes of a value costs as much as scanning one key.
 pub const TXN_SCAN_KEY_VALUE_BYTES: usize = 2048;
-/// Bytes of the commands of all proposals that are not answered yet; a single one may be larger.
+/// Maximum encoded size of all pending proposals. A single proposal may exceed it.
 pub const PROPOSALS_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// Proposals beyond that which the replica itself may make: lease ends and alarms never starve.
+/// Extra queue slots for internal proposals, so that clients cannot starve lease revocations and
+/// alarms.
 pub const PROPOSALS_RESERVED: usize = 1024;
-/// Reads that wait for a read point at most; more are refused with `TooManyRequests`.
+/// Maximum reads that wait for `ReadIndex`. Further ones get `TooManyRequests`.
 pub const READS_WAITING_MAX: usize = 32 * 1024;
-/// Entries one turn takes from the queue at most.
+/// Maximum proposals in one turn's group commit.
 pub const TURN_ENTRIES_MAX: usize = 4096;
-/// Bytes of commands one turn takes from the queue, before the one that completes it.
+/// A turn stops taking proposals once its batch has reached this size.
 pub const TURN_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Steps of consensus in one turn.
+/// Maximum Raft steps in one turn.
 pub const TURN_STEPS_MAX: usize = 16;
-/// Time one turn applies for, before it lets others run.
+/// How long one turn applies entries before it yields to other tasks.
 pub const TURN_TIME_MAX: Duration = Duration::from_micros(500);
-/// Entries applied between two looks at the clock.
+/// Replay reads the clock once per this many entries.
 pub const TURN_CLOCK_ENTRIES: usize = 16;
-/// How long a proposal or read waits inside, beside two election timeouts. Source: semantics 0.8.
+/// The request timeout is this plus two election timeouts. Source: etcd's `ReqTimeout`.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Heartbeat intervals between two looks at what waits too long, where no ticks are needed.
+/// Heartbeat intervals between checks for timed-out requests, when Raft needs no ticks.
 pub const IDLE_TICKS: u32 = 5;
-/// How often leases that end are looked for. Source: semantics 8.5.
+/// How often the leader checks for expired leases. etcd uses the same interval.
 pub const LEASE_TICK: Duration = Duration::from_millis(500);
-/// Between two looks at the clock of leases so much time may pass; with more the shard stood still.
+/// The longest normal gap between two reads of the lease clock. Time beyond it counts as a stall of
+/// the shard, and not against leases.
 pub const LEASE_CLOCK_GAP_MAX: Duration = Duration::from_millis(750);
 const _: () = assert!(LEASE_CLOCK_GAP_MAX.as_millis() > LEASE_TICK.as_millis());
-/// Revocations of ended leases in flight at most: one write of the log takes them together, and
-/// applying them takes a small part of a turn.
+/// Maximum revocations of expired leases in flight. They fit in one WAL write, and applying them
+/// takes a small part of a turn.
 pub const LEASE_REVOKES_IN_FLIGHT_MAX: usize = 128;
-/// Keys that hang on those leases together; a single lease may have more.
+/// Maximum keys attached to all leases that are being revoked. A single lease may exceed it.
 pub const LEASE_REVOKES_KEYS_MAX: usize = 1000;
-/// Time from one such portion to the next at least. Clients have the shard and the disk in between,
-/// and 100 000 leases that end together are gone in about two seconds.
+/// Minimum interval between two batches of revocations. Client requests run in between, and 100 000
+/// leases that expire together are revoked in about two seconds.
 pub const LEASE_REVOKES_INTERVAL: Duration = Duration::from_micros(2500);
-/// Time a long job (removal, checkpoint) takes between two visits to the driver, however little
-/// the others did, at most by about one piece of it.
+/// The shortest time slice of a background job (history removal, checkpoint). A slice can overrun
+/// by one step.
 pub const TIME_SLICE_MIN: Duration = Duration::from_micros(20);
-/// The others take so many times what a long job takes, where they want as much.
+/// Under load, requests get this many times the CPU time of a low-priority background job.
 pub const TIME_SLICE_FOREGROUND_RATIO: u32 = 8;
-/// How long a job waits that can, before it takes as much as the others.
+/// How long a background job runs at low priority before it gets the same CPU share as requests.
 pub const TIME_SLICE_AGING: Duration = Duration::from_secs(30);
-/// Time a long job takes at most at once.
+/// The longest time slice of a background job.
 pub const TIME_SLICE_MAX: Duration = Duration::from_millis(4);
-/// Records one part of a slice looks at.
+/// Records that history removal scans between two reads of the clock.
 pub const COMPACTION_STEPS: usize = 15;
-/// Records one slice looks at in all.
+/// Maximum records that history removal scans in one time slice.
 pub const COMPACTION_STEPS_PER_SLICE_MAX: usize = 4096;
-/// How often removal looks whether the reads it waits for have ended.
+/// How often history removal checks whether the reads that block it have finished.
 pub const COMPACTION_BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Bytes of log after which a checkpoint starts, unless the state is larger.
+/// A checkpoint starts when the WAL has grown by this many bytes, or by the state's size if that is
+/// larger.
 pub const CHECKPOINT_LOG_BYTES_MIN: u64 = 64 * 1024 * 1024;
-/// Bytes appended between two looks at how much log there is, at most.
+/// Maximum bytes appended between two checks of whether a checkpoint is due.
 pub const CHECKPOINT_CHECK_BYTES_MAX: u64 = 1024 * 1024;
-/// Bytes of one piece of a checkpoint: what the shard encodes without letting others run.
+/// Bytes of a checkpoint that the shard encodes in one step, without yielding.
 pub const CHECKPOINT_EXPORT_BYTES: usize = 64 * 1024;
-/// Versions looked at for one piece: after a compaction most of them may be needless.
+/// Maximum versions scanned in one export step. After a compaction most of them may be skipped, so
+/// the byte limit alone would not bound the step.
 pub const EXPORT_SCAN_VERSIONS_MAX: usize = 1024;
-/// Pieces of a checkpoint between two visits to the driver at most.
+/// Maximum export steps of a checkpoint in one time slice.
 pub const CHECKPOINT_EXPORTS_PER_SLICE_MAX: usize = 16;
-/// Wait before a checkpoint that could not be written is tried again.
+/// The delay before a failed checkpoint is retried, and before a rejected write may force another
+/// checkpoint.
 pub const CHECKPOINT_RETRY: Duration = Duration::from_secs(10);
-/// Wait before a full disk is asked again whether it has space for a checkpoint.
+/// How often a full disk is checked for enough space for a checkpoint.
 pub const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a start on a full disk waits for the space of files that a killed process had open.
+/// How long a startup on a full disk waits for a killed process's open files to release their
+/// space.
 pub const STARTUP_SPACE_WAIT_MAX: Duration = Duration::from_secs(2);
-/// How often it looks.
+/// How often startup checks the free space during `STARTUP_SPACE_WAIT_MAX`.
 pub const STARTUP_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// What a start may take to apply the log before it asks for a checkpoint.
+/// If WAL replay takes longer than this, startup requests a checkpoint.
 pub const REPLAY_TIME_MAX: Duration = Duration::from_secs(5);
-/// Bytes of entries that a start decodes together.
+/// Bytes of entries that replay sends to its decoder thread at a time.
 pub const REPLAY_GROUP_BYTES: usize = 256 * 1024;
 
 const _: () = assert!(READS_WAITING_MAX <= ringbolt_consensus::READS_WAITING_MAX);
 const _: () = assert!(LEASE_REVOKES_IN_FLIGHT_MAX < PROPOSALS_RESERVED);
 
-/// The longest time to live a lease can be granted. Unit: seconds. etcd's number.
+/// Maximum TTL of a lease in seconds, as in etcd.
 pub const LEASE_TTL_S_MAX: i64 = 9_000_000_000;
-/// Leases that come due taken at once at most; further ones when those are proposed.
+/// Maximum expired leases collected at a time. More are collected once those are proposed.
 pub const LEASES_DUE_PER_TURN_MAX: usize = 500;
-/// What etcd's log entry holds besides the request: a header with the request's id, and the tags
-/// and lengths of header and request. A proposal is measured with it, so that the same request is
-/// too large here and there.
+/// The bytes that etcd's log entry adds to a request: a header with the request id, and the
+/// protobuf tags and lengths of both. Adding them makes the request size limit match etcd's
+/// exactly.
 pub const PROPOSAL_OVERHEAD_BYTES: usize = 17;
-/// Transactions in each other of which the inner one still has operations. Under etcd's default of
-/// 128 operations there are at most that many levels; with a larger `--max-txn-ops` this is the
-/// limit, for the stack's sake.
+/// Maximum nesting depth of non-empty transactions, to bound stack use. It matters only with a
+/// raised `--max-txn-ops`: etcd's default of 128 operations allows at most 128 levels.
 pub const TXN_LEVELS_MAX: usize = 256;
-/// Messages in each other that are decoded: each level of a transaction is one in an operation, and
-/// one level more shows that there are too many.
+/// Maximum protobuf nesting depth when a command is decoded. Each transaction level takes two
+/// messages, and one extra level is decoded to detect that there are too many.
 pub const TXN_MESSAGE_DEPTH_MAX: usize = 2 * (TXN_LEVELS_MAX + 1);
-/// Keys one step of a read hands out at most, and keys and versions it looks at: below 200 µs.
+/// Maximum keys returned, and keys and versions scanned, in one step of a range read: under 200 µs.
 pub const RANGE_STEP_KEYS_MAX: usize = 500;
-/// Bytes of one piece of a list's answer.
+/// Target size of one chunk of a range response.
 pub const RANGE_CHUNK_BYTES: usize = 64 * 1024;
-/// Room behind a piece for the key-value that exceeds it, so that common ones do not grow it.
+/// Spare capacity of a chunk's buffer, so that a typical last key-value causes no reallocation.
 pub const RANGE_CHUNK_SLACK_BYTES: usize = 4096;
-/// How many changes ago a range may be for its keys to be counted from the newest count and those
-/// changes, in one go; an older one is counted key by key, in steps. Tests make fewer changes.
+/// A range read at most this many changes in the past is counted in one step, from the current
+/// count and those changes. An older one is counted key by key. Lower in tests, which make fewer
+/// changes.
 pub const RANGE_COUNT_BACK_MAX: usize = if cfg!(test) { 64 } else { 2048 };
-/// Pages of lists that are remembered, so that the next ones need not be counted.
+/// Pages of paginated lists whose remaining count is cached, so that the next page need not
+/// recount.
 pub const LIST_PAGES_MAX: usize = 64;
-/// Bytes of a key at which a remembered page begins or ends; others are counted each time.
+/// A page is not cached if one of its boundary keys is longer than this.
 pub const LIST_PAGE_KEY_BYTES_MAX: usize = 1024;
-/// Keys and versions that are looked at to find where a page begins.
+/// Maximum keys and versions scanned to find the first key of a page.
 pub const LIST_PAGE_SCAN_KEYS_MAX: usize = 64;
-/// Bytes one step of a read hands out before it ends.
+/// One step of a range read ends once it has returned this many bytes.
 pub const RANGE_STEP_BYTES_MAX: usize = 1024 * 1024;
 /// Keys in the first message of a `RangeStream`.
 pub const RANGE_STREAM_FIRST_KEYS: usize = 10;
 
-// mvcc
-/// Records one piece of a `HashKV` takes in.
-pub const HASH_STEP_RECORDS: usize = 500;
-/// Bytes of a value that count as one record more: no piece takes in much more than a megabyte.
-pub const HASH_RECORD_BYTES: usize = 2048;
-/// Bytes of a value from which on two equal versions of a key that are loaded share it.
-pub const SHARED_VALUE_BYTES_MIN: usize = 4096;
-/// Hashes of past compactions that `HashKV` can still answer. Source: contract 12.6.
-pub const COMPACTION_HASHES_KEPT: usize = 10;
-/// Compactions whose removal waits for its turn; further ones are joined.
-pub const COMPACTIONS_WAITING_MAX: usize = 16;
-/// Times of writes that wait to be asked for.
-pub const WAL_WRITE_TIMES_MAX: usize = 64;
-/// Alarms that clients raise, in whoever's name.
-pub const ALARMS_MAX: usize = 1024;
-/// Batches a watch group's ring keeps at most; a watcher further behind reads the revision log.
-pub const WATCH_RING_BATCHES_MAX: usize = 1024;
-/// Batches that a ring keeps beyond its share of bytes for watchers that have not read them yet: a
-/// compaction takes nothing from who is no further behind. Source: the responses that a stream of
-/// etcd's holds.
-pub const WATCH_RING_UNREAD_MAX: usize = 128;
-/// Keys and versions of a watched range that are looked at, to pass over history without them.
-pub const WATCH_RANGE_SCAN_KEYS_MAX: usize = 8000;
-/// Bytes a watch group's ring keeps at most (one batch may be larger).
-pub const WATCH_RING_BYTES_MAX: usize = 512 * 1024;
-/// Bytes of a batch in a ring beside its events, about.
-pub const WATCH_BATCH_BYTES: usize = 96;
-/// Bytes all rings of a hub keep together: each group has an equal share.
-pub const WATCH_RINGS_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Bytes of a watched prefix that is found by its hash; each length in use costs every event one.
-pub const WATCH_PREFIX_BYTES_MAX: usize = 256;
-/// Ranges of watchers that are looked through, beside a part of all, before they are sorted in.
-pub const WATCH_RANGES_UNSORTED_MIN: usize = 32;
-/// Events of one catch-up response, before the revision that completes it.
-pub const WATCH_HISTORY_EVENTS_MAX: usize = 1000;
-/// Events one catch-up step looks at, before the revision that completes it.
-pub const WATCH_HISTORY_SCAN_MAX: usize = 2000;
-// wal
+// MVCC, alarms and watches
 
-/// Batches of one log in flight at most; more entries gather until one completes.
+/// Records hashed in one step of `HashKV`.
+pub const HASH_STEP_RECORDS: usize = 500;
+/// This many value bytes count as one more record, so a step hashes at most about a megabyte.
+pub const HASH_RECORD_BYTES: usize = 2048;
+/// Minimum value size at which equal versions of a key share one allocation.
+pub const SHARED_VALUE_BYTES_MIN: usize = 4096;
+/// The number of past compactions whose hash `HashKV` can still return, as in etcd.
+pub const COMPACTION_HASHES_KEPT: usize = 10;
+/// Maximum compactions queued for history removal. A further one is merged into the last.
+pub const COMPACTIONS_WAITING_MAX: usize = 16;
+/// Maximum WAL write latencies buffered until the replica collects them.
+pub const WAL_WRITE_TIMES_MAX: usize = 64;
+/// Maximum alarms that clients can raise. A limit is needed because they may name any member id.
+pub const ALARMS_MAX: usize = 1024;
+/// Maximum batches in a watch group's ring buffer. A watcher that is further behind reads the
+/// revision log.
+pub const WATCH_RING_BATCHES_MAX: usize = 1024;
+/// Unread batches that a ring buffer may keep even above its byte quota, so that a compaction does
+/// not cancel a watcher that is only this far behind. Source: the response buffer of an etcd watch
+/// stream.
+pub const WATCH_RING_UNREAD_MAX: usize = 128;
+/// Maximum keys and versions of a watched range that are scanned to find its first change, so that
+/// catch-up can skip unrelated history.
+pub const WATCH_RANGE_SCAN_KEYS_MAX: usize = 8000;
+/// Maximum byte quota of a watch group's ring buffer. A single batch may exceed it.
+pub const WATCH_RING_BYTES_MAX: usize = 512 * 1024;
+/// Approximate overhead of a batch in a ring buffer, on top of its events.
+pub const WATCH_BATCH_BYTES: usize = 96;
+/// The memory budget of all ring buffers of a hub. Each group gets an equal share.
+pub const WATCH_RINGS_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Maximum length of a watched prefix that is indexed by hash. Each distinct length in use costs
+/// one lookup per event.
+pub const WATCH_PREFIX_BYTES_MAX: usize = 256;
+/// New watched ranges are searched linearly until there are this many, plus a fraction of the
+/// sorted ones. Then they are merged into the sorted index.
+pub const WATCH_RANGES_UNSORTED_MIN: usize = 32;
+/// A catch-up response ends at the next revision boundary after this many events.
+pub const WATCH_HISTORY_EVENTS_MAX: usize = 1000;
+/// A catch-up step ends at the next revision boundary after scanning this many events.
+pub const WATCH_HISTORY_SCAN_MAX: usize = 2000;
+
+// WAL
+
+/// Maximum WAL batches in flight. Further entries accumulate until one completes (group commit).
 pub const WAL_BATCHES_IN_FLIGHT_MAX: usize = 4;
-/// Bytes of records a batch gathers at most. One larger record makes a batch of its own.
+/// Maximum bytes of records in one batch. A larger record gets a batch of its own.
 pub const WAL_BATCH_BYTES_MAX: usize = 1024 * 1024;
-/// Bytes of one record's data at most, whatever the configuration says.
+/// Maximum payload of one record, regardless of the configuration.
 pub const WAL_RECORD_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// Size of the first segments of a log.
+/// The size of a new WAL's first segments.
 pub const WAL_SEGMENT_BYTES_FIRST: u64 = 4 * 1024 * 1024;
-/// Size segments grow to.
+/// The size that segments grow to.
 pub const WAL_SEGMENT_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// Size of a segment at most while the state is smaller than twice as much: whole segments would
-/// else be most of what the disk holds.
+/// Maximum segment size while the state is at most twice this size. Larger segments would dominate
+/// a small store's disk use.
 pub const WAL_SEGMENT_BYTES_SMALL_STATE: u64 = 32 * 1024 * 1024;
-/// Segments one log may have: as many as a mark slot names.
+/// Maximum segments of one WAL. The segment list must fit in a manifest slot.
 pub const WAL_SEGMENTS_MAX: usize = 240;
-/// Bytes at the end of the last segment that proposals leave: for consensus, and for the record
-/// that names a checkpoint, which gives all the rest back.
+/// Bytes at the end of the last segment that ordinary proposals may not use. They are kept for
+/// Raft's own records and for the checkpoint record, which allows older segments to be released.
 pub const WAL_TAIL_RESERVE_BYTES: u64 = 64 * 1024;
-/// Unused segments kept zeroed: the next one and the reserve for what gives space back.
+/// Preallocated, zeroed segments: the next one, and a reserve for commands that free space.
 pub const WAL_SEGMENTS_SPARE: usize = 2;
-/// Files of a log that wait to be cut down; one more is removed in one go.
+/// Maximum files queued for gradual deletion. Any further file is deleted at once.
 pub const DISPOSAL_FILES_MAX: usize = 8;
-/// Pieces in which a segment of the largest size goes back to the disk: 4 MiB each.
+/// Truncation steps in which a segment of the maximum size is deleted: 4 MiB each.
 pub const DISPOSAL_STEPS_PER_SEGMENT: u64 = 16;
-/// Pause after each such piece.
+/// The pause after each truncation step of a gradual deletion.
 pub const DISPOSAL_PAUSE: Duration = Duration::from_millis(50);
-/// Buffers a log keeps for reuse.
+/// Write buffers that a WAL keeps for reuse.
 pub const WAL_BUFFERS_KEPT: usize = 4;
-/// Bytes of the largest buffer that is kept.
+/// Write buffers larger than this are not kept for reuse.
 pub const WAL_BUFFER_KEPT_BYTES_MAX: usize = 64 * 1024;
-/// Bytes one read of a segment asks for when it is recovered.
+/// The size of one segment read during recovery.
 pub const WAL_READ_BYTES: usize = 512 * 1024;
-/// Such reads that are on their way at a time.
+/// Segment reads in flight during recovery (readahead).
 pub const WAL_READS_AHEAD: usize = 4;
-/// Segments of the mark's list that only recovery may use.
+/// Slots of the manifest's segment list that only recovery may use.
 pub const WAL_LIST_RESERVE: usize = 8;
-/// Segments before those that only consensus and what gives space back may use.
+/// Further slots of the segment list that only Raft's own records and commands that free space may
+/// use.
 pub const WAL_LIST_SPARE: usize = 8;
-/// Segments from which a checkpoint is due, however large the state is.
+/// With more sealed segments than this, a checkpoint is due regardless of the state's size.
 pub const WAL_SEGMENTS_DUE: usize = WAL_SEGMENTS_MAX / 2;
-/// Opens that an incarnation can have counted, at most.
+/// An upper bound on how often a WAL is opened. A rebuilt manifest advances its incarnation by this
+/// much, so that none is reused.
 pub const WAL_INCARNATIONS_MAX: u64 = 1 << 32;
-/// Wait between two attempts to zero a segment when the disk is full.
+/// The delay between attempts to zero a segment on a full disk.
 pub const WAL_ZERO_RETRY_MS: u64 = 1_000;
-/// Shortest time between two marks of an idle log.
+/// Minimum interval between two manifest writes of an idle WAL.
 pub const WAL_MANIFEST_IDLE_MS: u64 = 1_000;
-/// How often a block is read before it is given up, where a loss is accepted.
+/// Attempts to read a block before `recover --accept-loss` treats it as lost.
 pub const WAL_READ_TRIES: u32 = 4;
-/// Pause between two such tries.
+/// The pause between two of the `WAL_READ_TRIES`.
 pub const WAL_READ_PAUSE: Duration = Duration::from_millis(250);
-/// How long an open waits for the lock of a process that has just died.
+/// How long opening a WAL waits for the lock of a process that is still exiting.
 pub const WAL_LOCK_WAIT_MS: u64 = 10_000;
-/// Pause between two attempts to take the lock.
+/// The pause between two attempts to take the WAL's lock.
 pub const WAL_LOCK_RETRY_MS: u64 = 50;
-/// Revisions reserved ahead at a time.
+/// The revision ceiling is raised in blocks of this many revisions.
 pub const REVISIONS_RESERVED_BLOCK: i64 = 1 << 20;
-/// Revisions that lie at most between what a damaged log still tells and what was given out: as
-/// many entries as all its segments could hold, and more.
+/// How far a fence advances the revision if the ceiling is lost. It exceeds the number of entries
+/// that all segments of a WAL can hold.
 pub const REVISIONS_UNKNOWN_MAX: i64 = 1 << 32;
-/// Entries kept for slow followers below a checkpoint.
+/// Entries kept below a checkpoint so that slow followers can catch up.
 pub const WAL_CATCH_UP_ENTRIES: u64 = 5_000;
-/// Bytes of segments kept for slow followers below a checkpoint at most.
+/// Maximum bytes of segments kept below a checkpoint for slow followers.
 pub const WAL_CATCH_UP_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 const _: () = assert!(WAL_SEGMENT_BYTES_FIRST <= WAL_SEGMENT_BYTES_MAX);
@@ -241,11 +256,11 @@ const _: () = assert!(WAL_SEGMENTS_SPARE >= 2);
 const _: () =
     assert!((WAL_SEGMENTS_MAX as u64 * WAL_SEGMENT_BYTES_MAX / 24) < REVISIONS_UNKNOWN_MAX as u64);
 
-// snapshot
+// Checkpoint files
 
-/// Bytes of data one chunk of a checkpoint holds at most.
+/// Maximum data bytes in one chunk of a checkpoint file.
 pub const CHECKPOINT_CHUNK_BYTES_MAX: usize = 1024 * 1024;
-/// Pieces of a file that are verified ahead of the shard, which takes them in.
+/// Reads of a checkpoint file that a worker thread verifies ahead of the shard, which imports them.
 pub const CHECKPOINT_CHUNKS_AHEAD: usize = 4;
-/// Bytes of one piece of a checkpoint at most: what the loader puts together before it hands it on.
+/// Maximum size of one checkpoint payload, which the loader reassembles from chunks in memory.
 pub const CHECKPOINT_PIECE_BYTES_MAX: usize = 1024 * 1024 * 1024;

@@ -1,33 +1,34 @@
-//! Numbers with a meaning. None of them converts to another by itself.
+//! Newtypes for revisions, ids and Raft positions, so that they cannot be mixed up, and a seeded
+//! hasher.
 
 use std::fmt;
 
-/// A store revision (main). A fresh store is at 1; -1 stands for "never compacted".
+/// A main revision of the store. A new store is at 1; -1 means "never compacted".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision(pub i64);
 
-/// The id of a lease. Any 64-bit number a client chose; 0 means no lease.
+/// A lease id. Clients may choose any 64-bit value; 0 means no lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(pub i64);
 
-/// A position in the raft log, from 1.
+/// A position in the Raft log, starting at 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RaftIndex(pub u64);
 
-/// A raft term.
+/// A Raft election term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Term(pub u64);
 
-/// A member of a cluster.
+/// A member id as etcd's API reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u64);
 
-/// A cluster.
+/// A cluster id as etcd's API reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u64);
 
 impl Revision {
-    /// The revision of a store nobody has written to.
+    /// The revision of a new, empty store.
     pub const FIRST: Revision = Revision(1);
     /// The compacted revision of a store that was never compacted.
     pub const NEVER: Revision = Revision(-1);
@@ -54,7 +55,7 @@ impl fmt::Display for Revision {
 }
 
 impl fmt::Display for MemberId {
-    /// As etcd prints it: lower-case hex without leading zeros.
+    /// Formats as etcd does: lower-case hex without leading zeros.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}", self.0)
     }
@@ -66,8 +67,8 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// Builds the hashers of maps whose keys clients choose. The seed is a number of the shard's
-/// generator: nobody outside can choose keys that collide, and a simulation repeats.
+/// A hasher factory for maps whose keys come from clients. The seed comes from the shard's random
+/// generator, so clients cannot choose colliding keys and simulations stay deterministic.
 #[derive(Clone, Copy, Debug)]
 pub struct SeededHasher(pub u64);
 

@@ -1,7 +1,7 @@
-//! The accounted bytes of a store, which are its `dbSize` and what its quota bounds, against what
-//! the heap really holds for it. The simulation judges the accounts alone.
+//! Compares a store's accounted bytes (its `dbSize`, which the quota limits) with its real heap
+//! use. The simulation checks only the accounted bytes.
 //!
-//! The allocator counts for the whole process, so this program has a single test.
+//! The allocator's counters are process-wide, so this binary has a single test.
 
 use std::alloc::System;
 
@@ -15,13 +15,11 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const KEYS: usize = 20_000;
-/// How much more or less than the accounted bytes the heap may hold.
+/// The allowed difference between heap use and accounted bytes.
 const PERCENT_OFF_MAX: u64 = 10;
-/// What it may keep beside them for each version that was there at once: tables do not shrink, and
-/// take in the next ones.
+/// Extra heap bytes allowed per version at the peak, because tables keep their capacity for reuse.
 const SLOT_BYTES_MAX: u64 = 40;
 
-/// Bytes that are allocated now.
 fn heap_bytes() -> u64 {
     let stats = HEAP.stats();
     (stats.bytes_allocated - stats.bytes_deallocated) as u64
@@ -29,17 +27,17 @@ fn heap_bytes() -> u64 {
 
 struct Store {
     state: State,
-    /// What the heap held before there was a store.
+    /// The heap use before the store was created.
     before: u64,
     index: u64,
-    /// The most versions of keys that were there at once.
+    /// The peak number of key versions.
     versions: u64,
 }
 
 impl Store {
     fn apply(&mut self, command: &Command) {
         self.index += 1;
-        // As it comes from the log.
+        // Round-trip the command, so that it is allocated as it would be when read from the WAL.
         let command = Command::decode(command.encode()).expect("what was encoded decodes");
         self.state.apply(RaftIndex(self.index), Term(1), &command).expect("it is allowed");
     }
@@ -58,7 +56,8 @@ impl Store {
         self.apply(&Command::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }));
     }
 
-    /// Forgets all that is not live. A deletion at the compacted revision itself would stay.
+    /// Removes all history. It writes one more key first, because a tombstone at the compacted
+    /// revision itself would be kept.
     fn compact(&mut self) {
         self.apply(&Command::Put(PutRequest { key: "last".into(), ..PutRequest::default() }));
         let revision = self.state.mvcc.revision().0;
@@ -66,7 +65,7 @@ impl Store {
         while self.state.compact_slice(1000, MonoTime(0)) != RemovalStatus::Done {}
     }
 
-    /// The heap holds the accounted bytes, not much more and not much less.
+    /// Asserts that the heap use is close to the accounted bytes.
     fn check(&self, when: &str) {
         let (heap, accounted) = (heap_bytes() - self.before, self.state.size_bytes());
         let off = accounted * PERCENT_OFF_MAX / 100;
@@ -76,9 +75,8 @@ impl Store {
     }
 }
 
-/// Nobody held the accounts against memory: had a structure outgrown them, a store within its quota
-/// could have taken any amount. Tiny values, where the store's own structures weigh most, and large
-/// ones.
+/// If a data structure outgrew its accounting, a store within its quota could use any amount of
+/// memory. Covers tiny values, where the overhead dominates, and large ones.
 #[test]
 fn the_heap_holds_what_is_accounted() {
     for value_bytes in [0, 100, 1_000] {
