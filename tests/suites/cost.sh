@@ -11,7 +11,7 @@ need valgrind
 BINARY=target/counted/cost
 # What the server's tasks do. The simulated disk and the clients are left out.
 TASKS=('*connection::Connection::serve*' '*connection::writer::write::*' '*Replica>::run::*' '*wal::group_commit::run_completions*'
-    '*answer_writes::*')
+    '*respond_to_writes::*')
 
 count() { # count OUTPUT ROUNDS WHAT CONNECTIONS STREAMS: instructions of so many rounds
     local output=$1 rounds=$2 options=()

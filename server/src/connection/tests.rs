@@ -28,6 +28,7 @@ use crate::http2::Limits;
 use crate::limits::RESPONSE_BYTES_MAX;
 use crate::metrics::rpc::RpcMetrics;
 use crate::relay::{Home, Proxy};
+use crate::rpc::chunked::{self, ChunkSource};
 use crate::rpc::{Call, ClientInfo, HttpCall, HttpService, ListenerContext, LocalFuture, Service};
 
 const PORT: u16 = 2379;
@@ -98,15 +99,24 @@ impl MockService {
     }
 
     async fn huge(&self, call: Call) {
-        let seen = self.seen.clone();
-        let next = async || {
-            seen.pulled.set(seen.pulled.get() + CHUNK);
-            Ok(Some(Bytes::from(vec![9; CHUNK])))
-        };
-        let outcome = call.responder.unary_chunked(HUGE, next, std::future::pending()).await;
+        let outcome = chunked::respond(&self.io, call.responder, HugeSource(&self.seen)).await;
         if outcome.is_err() {
             self.seen.gone.borrow_mut().push(Code::Canceled);
         }
+    }
+}
+
+/// Produces `HUGE` bytes and records how many were pulled.
+struct HugeSource<'a>(&'a Observed);
+
+impl ChunkSource for HugeSource<'_> {
+    fn size(&self) -> usize {
+        HUGE
+    }
+
+    async fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
+        self.0.pulled.set(self.0.pulled.get() + CHUNK);
+        Ok(Some(Bytes::from(vec![9; CHUNK])))
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
-use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
@@ -237,67 +236,6 @@ impl Responder {
             Endpoint::Local(local) => local.respond(message),
             Endpoint::Remote(call) => call.respond(Ok(message)),
         }
-    }
-
-    /// Answers a unary call with a message that is made piece by piece, see
-    /// [`Responder::send_chunked`].
-    ///
-    /// # Errors
-    /// The client went before it had everything.
-    pub async fn unary_chunked(
-        self,
-        total_len: usize,
-        next: impl AsyncFnMut() -> Result<Option<Bytes>, Status>,
-        abort: impl Future<Output = Status>,
-    ) -> Result<(), StreamClosed> {
-        let status = match self.send_chunked(total_len, next, abort).await {
-            Ok(()) => Status::OK,
-            Err(SendError::Status(status)) => status,
-            Err(SendError::Gone) => return Err(StreamClosed),
-        };
-        self.finish(status);
-        Ok(())
-    }
-
-    /// Sends one message of `total_len` bytes that is made piece by piece: `next` is asked for more
-    /// only when flow control has room, and must give exactly `total_len` bytes, or the status with
-    /// which the call has to end in the middle of the message. While the client keeps it waiting,
-    /// `too_late` may come with such a status as well.
-    ///
-    /// # Errors
-    /// The client went, or the call has to end.
-    pub async fn send_chunked(
-        &self,
-        total_len: usize,
-        mut next: impl AsyncFnMut() -> Result<Option<Bytes>, Status>,
-        abort: impl Future<Output = Status>,
-    ) -> Result<(), SendError> {
-        if total_len > RESPONSE_BYTES_MAX {
-            return Err(SendError::Status(too_large(total_len)));
-        }
-        let mut total = Some(total_len);
-        let mut left = total_len;
-        let mut abort = pin!(abort);
-        loop {
-            // Receipt: room in the stream's queue.
-            let ready = poll_fn(|context| match self.poll_ready(context) {
-                Poll::Ready(ready) => Poll::Ready(ready.map_err(SendError::from)),
-                Poll::Pending => {
-                    abort.as_mut().poll(context).map(|late| Err(SendError::Status(late)))
-                }
-            });
-            ready.await?;
-            let chunk = if left > 0 { next().await.map_err(SendError::Status)? } else { None };
-            let Some(chunk) = chunk else { break };
-            let rest = left.checked_sub(chunk.len());
-            left = rest.expect("a chunked message gives no more bytes than it announced");
-            self.send_chunk(total.take(), chunk)?;
-        }
-        assert_eq!(left, 0, "a chunked message gives all the bytes it announced");
-        if total.is_some() {
-            self.send_chunk(total, Bytes::new())?;
-        }
-        Ok(())
     }
 
     /// Sends one message of a stream once there is room for it.
@@ -572,7 +510,7 @@ impl Drop for Responder {
     }
 }
 
-fn too_large(size: usize) -> Status {
+pub(super) fn too_large(size: usize) -> Status {
     let text = format!("trying to send message larger than max ({size} vs. {RESPONSE_BYTES_MAX})");
     Status::new(Code::ResourceExhausted, text)
 }

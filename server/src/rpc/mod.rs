@@ -2,6 +2,7 @@
 
 mod bundle;
 mod call;
+pub mod chunked;
 mod http;
 pub(crate) mod outbox;
 mod reassembly;

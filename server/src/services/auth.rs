@@ -1,7 +1,7 @@
-//! The Auth service of a server that has no users: what clients need that were given one.
+//! The part of the Auth service that clients need when authentication is disabled.
 //!
-//! A client with a user and a password asks for a token before anything else, and does without one
-//! when it hears that authentication is off.
+//! A client that is configured with a user and password requests a token first. It continues
+//! without one when the server responds that authentication is not enabled.
 
 use std::rc::Rc;
 
@@ -14,7 +14,7 @@ use super::{Keyspace, decode_request, respond};
 use crate::grpc::{Code, Status};
 use crate::rpc::Call;
 
-/// The revision of users and roles in a store that never had any. Source: etcd, auth store.
+/// The auth revision of a store that never had users or roles. Source: etcd's auth store.
 const AUTH_REVISION_FIRST: u64 = 1;
 
 /// `Auth/Authenticate`

@@ -1,4 +1,4 @@
-//! The Cluster service, as far as one member has one.
+//! The Cluster service of a single member: only `MemberList` is implemented.
 
 use std::rc::Rc;
 
@@ -9,11 +9,11 @@ use super::{Keyspace, decode_request, respond};
 use crate::grpc::Status;
 use crate::rpc::Call;
 
-/// `Cluster/MemberList`. Cluster answers carry no revision in their header.
+/// `Cluster/MemberList`. As in etcd, the response header has no revision.
 pub(super) async fn member_list(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
-        let asked: MemberListRequest = decode_request(&mut call)?;
-        if asked.linearizable {
+        let request: MemberListRequest = decode_request(&mut call)?;
+        if request.linearizable {
             read_barrier(&keyspace).await?;
         }
         let header = ResponseHeader { revision: 0, ..keyspace.header() };

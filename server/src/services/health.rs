@@ -1,4 +1,4 @@
-//! grpc.health.v1: a server that answers is serving.
+//! The `grpc.health.v1` service. A server that can respond always reports `SERVING`.
 
 use std::collections::BTreeMap;
 
@@ -17,20 +17,20 @@ fn serving(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
 }
 
-/// `Health/Validator`
+/// `Health/Check`
 pub(super) async fn check(mut call: Call) {
     let result = match decode_request::<HealthCheckRequest>(&mut call) {
-        Ok(asked) if asked.service.is_empty() => Ok(serving(ServingStatus::Serving)),
+        Ok(request) if request.service.is_empty() => Ok(serving(ServingStatus::Serving)),
         Ok(_) => Err(Status::new(Code::NotFound, "unknown service")),
         Err(status) => Err(status),
     };
     respond(call, result);
 }
 
-/// `Health/Watch`: the status now, then silence until the client or the server goes.
+/// `Health/Watch`: sends the current status, then stays open until the call closes.
 pub(super) async fn watch(mut call: Call) {
     let status = match decode_request::<HealthCheckRequest>(&mut call) {
-        Ok(asked) if asked.service.is_empty() => ServingStatus::Serving,
+        Ok(request) if request.service.is_empty() => ServingStatus::Serving,
         Ok(_) => ServingStatus::ServiceUnknown,
         Err(status) => return call.responder.finish(status),
     };

@@ -1,46 +1,28 @@
-//! The KV service: what reads, and compactions. `writes` has the rest.
+//! The reads of the KV service: `Range`, `RangeStream` and read-only `Txn`.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::Reason;
-use ringbolt_engine::state::{Command, Reply, read, validate};
-use ringbolt_proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, RangeRequest, RangeStreamResponse, TxnRequest,
-    TxnResponse,
-};
+use ringbolt_engine::state::{read, validate};
+use ringbolt_proto::etcdserverpb::{RangeRequest, RangeStreamResponse, TxnRequest, TxnResponse};
 
-use super::encoder::{Held, range_cost};
+use super::large::cost::range_cost;
 use super::range::{self, RangeResult};
 use super::writes::LargeResponse;
-use super::{Keyspace, decode_request, respond, run, slow_log, until_client_gone, writes};
-use crate::error;
+use super::{Keyspace, check_canceled, decode_request, respond, run, slow_log, writes};
+use crate::error::{self, status_of};
 use crate::grpc::Status;
 use crate::limits::{COMPACTION_CHECK_INTERVAL, LIST_PIN_TIME_MAX, QUICK_READ_TIME};
 use crate::rpc::Call;
 
-/// Asks the replica. A write whose deadline passes before it is proposed is dropped; once proposed
-/// it happens, whatever the client does.
-pub(super) async fn propose(
-    keyspace: &Keyspace,
-    call: &Call,
-    command: Command,
-) -> Result<Reply, Status> {
-    let proposed = keyspace.replica.propose_before(command, call.deadline);
-    until_client_gone(call, proposed).await?.map_err(|error| error::status(&error))
-}
-
-/// Waits until a linearizable read may be answered.
+/// Waits until the local state may serve a linearizable read (Raft's ReadIndex).
 pub(super) async fn read_barrier(keyspace: &Keyspace) -> Result<(), Status> {
     keyspace.replica.read_barrier().await.map_err(|error| error::status(&error))
 }
 
-fn refused(reason: Reason) -> Status {
-    error::status_of(reason)
-}
-
-/// `KV/Txn` without a write.
+/// A read-only `KV/Txn`, which `writes` has validated and charged. It bypasses the Raft log.
 pub(super) async fn read_txn(
     keyspace: Rc<Keyspace>,
     call: Call,
@@ -67,42 +49,27 @@ pub(super) async fn read_txn(
     }
 }
 
-/// Reads in steps; between two of them writes and other reads have their turn.
+/// Reads in steps and yields between them, so that writes and other reads can run.
 async fn read_in_steps(
     keyspace: &Keyspace,
     txn: &TxnRequest,
-    is_gone: &dyn Fn() -> bool,
+    is_canceled: &dyn Fn() -> bool,
 ) -> Result<TxnResponse, Status> {
     let until = keyspace.io.now() + LIST_PIN_TIME_MAX;
     let mut cursor = read::TxnCursor::open(&keyspace.replica.state(), txn, until);
     loop {
         let step = cursor.step(&keyspace.replica.state(), read::Budget::STEP);
-        if let Some(response) = step.map_err(refused)? {
+        if let Some(response) = step.map_err(status_of)? {
             return Ok(response);
         }
         keyspace.io.yield_background().await;
-        range::check_gone(is_gone)?;
+        check_canceled(is_canceled)?;
     }
 }
 
-/// `KV/Compact`
-pub(super) async fn compact(keyspace: Rc<Keyspace>, mut call: Call) {
-    let result = async {
-        let compaction: CompactionRequest = decode_request(&mut call)?;
-        match propose(&keyspace, &call, Command::Compact(compaction)).await? {
-            Reply::Compact(mut response) => {
-                keyspace.fill_header(&mut response.header);
-                Ok::<CompactionResponse, Status>(response)
-            }
-            other => unreachable!("a compaction is answered as one, not {other:?}"),
-        }
-    };
-    let result = result.await;
-    respond(call, result);
-}
-
-/// `KV/Range`. Most reads ask for one key as it is now, which costs less than a task would carry.
-/// Whoever wants to be told of reads that take less than `QUICK_READ_TIME` is told of each.
+/// `KV/Range`. The most common read, one key at the current revision, is served inline, without a
+/// future and without timing. If the slow-read threshold is below `QUICK_READ_TIME`, every read
+/// takes the timed path.
 pub(super) fn range(keyspace: &Rc<Keyspace>, mut call: Call) {
     let range: RangeRequest = match decode_request(&mut call) {
         Ok(range) => range,
@@ -126,7 +93,7 @@ pub(super) fn range(keyspace: &Rc<Keyspace>, mut call: Call) {
 async fn read_range(keyspace: Rc<Keyspace>, call: Call, request: RangeRequest) {
     let started = keyspace.io.now();
     let result = async {
-        validate::range(&request, &keyspace.settings.limits).map_err(refused)?;
+        validate::range(&request, &keyspace.settings.limits).map_err(status_of)?;
         if !request.serializable {
             read_barrier(&keyspace).await?;
         }
@@ -140,7 +107,7 @@ async fn read_range(keyspace: Rc<Keyspace>, call: Call, request: RangeRequest) {
         let summary = result.map(|result| slow_log::range_response(result.count_and_size()));
         ("read-only range ", slow_log::range(&request), summary.unwrap_or_default())
     });
-    // It may hold much that was read with it.
+    // The request's keys may keep a large receive buffer alive while the response is sent.
     drop(request);
     match result {
         Ok(result) => range::respond(&keyspace, call, result).await,
@@ -152,24 +119,24 @@ async fn read_range(keyspace: Rc<Keyspace>, call: Call, request: RangeRequest) {
 pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
     let opened = async {
         let range: RangeRequest = decode_request(&mut call)?;
-        validate::range_stream(&range, &keyspace.settings.limits).map_err(refused)?;
+        validate::range_stream(&range, &keyspace.settings.limits).map_err(status_of)?;
         if !range.serializable {
             read_barrier(&keyspace).await?;
         }
         let state = keyspace.replica.state();
-        let stream = read::RangeStream::open(&state, &range).map_err(refused)?;
-        // A sorted range is held whole, so it is charged as a unary one is.
+        let stream = read::RangeStream::open(&state, &range).map_err(status_of)?;
+        // A sorted range is buffered in full, so it is charged like a unary one.
         let sorted = (!range::is_in_key_order(&range))
-            .then(|| Held::afford(&keyspace, range_cost(&state, &range)));
+            .then(|| keyspace.try_charge(range_cost(&state, &range)));
         Ok((stream, sorted.transpose()?))
     };
     let (mut stream, sorted) = match opened.await {
         Ok(opened) => opened,
         Err(status) => return call.responder.finish(status),
     };
-    let mut charge = Held::charge(&keyspace.share, 0);
+    let mut charge = keyspace.charge(0);
     loop {
-        // Receipt: room in the stream's queue. What is read before would be held meanwhile.
+        // Wait for queue capacity first: a chunk read earlier would sit in memory meanwhile.
         let ready = match sorted {
             None => Some(call.responder.ready().await),
             Some(_) => keyspace.io.timeout(COMPACTION_CHECK_INTERVAL, call.responder.ready()).await,
@@ -179,7 +146,7 @@ pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
             Some(Err(_)) => return,
             // A client that does not read must not keep compacted values in memory.
             None if stream.is_compacted(&keyspace.replica.state()) => {
-                return call.responder.finish(refused(Reason::Compacted));
+                return call.responder.finish(status_of(Reason::Compacted));
             }
             None => continue,
         }
@@ -195,7 +162,7 @@ pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
                 keyspace.fill_header(&mut last.header);
                 (last, true)
             }
-            Err(reason) => return call.responder.finish(refused(reason)),
+            Err(reason) => return call.responder.finish(status_of(reason)),
         };
         keyspace.counts.ranges.increment();
         let message = RangeStreamResponse { range_response: Some(chunk) };

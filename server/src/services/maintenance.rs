@@ -1,15 +1,13 @@
-//! The Maintenance service.
+//! The Maintenance service. `Alarm` is proposed by `writes`.
 
 use std::rc::Rc;
 
-use ringbolt_engine::state::{Command, Reply};
 use ringbolt_engine::{MemberId, Reason};
 use ringbolt_proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeInfo,
-    HashKvRequest, HashKvResponse, HashRequest, HashResponse, StatusRequest, StatusResponse,
+    AlarmType, DefragmentRequest, DefragmentResponse, DowngradeInfo, HashKvRequest, HashKvResponse,
+    HashRequest, HashResponse, StatusRequest, StatusResponse,
 };
 
-use super::kv::propose;
 use super::{Keyspace, decode_request, respond, until_client_gone};
 use crate::error;
 use crate::grpc::Status;
@@ -17,34 +15,18 @@ use crate::limits::CONCURRENT_HASHES_MAX;
 use crate::rpc::Call;
 use crate::version::{SERVER_VERSION, STORAGE_VERSION};
 
-/// `Maintenance/Alarm`. A GET goes through consensus too, as in etcd.
-pub(super) async fn alarm(keyspace: Rc<Keyspace>, mut call: Call) {
-    let result = async {
-        let asked: AlarmRequest = decode_request(&mut call)?;
-        match propose(&keyspace, &call, Command::Alarm(asked)).await? {
-            Reply::Alarm(mut response) => {
-                keyspace.fill_header(&mut response.header);
-                Ok::<AlarmResponse, Status>(response)
-            }
-            other => unreachable!("an alarm is answered as an alarm, not {other:?}"),
-        }
-    };
-    let result = result.await;
-    respond(call, result);
-}
-
-/// An alarm as `Status` names it.
+/// Formats an alarm for `StatusResponse.errors`.
 fn alarm_text((alarm, member): (i32, MemberId)) -> String {
     let name = AlarmType::try_from(alarm).map(|alarm| alarm.as_str_name().to_owned());
     let name = name.unwrap_or_else(|_| alarm.to_string());
-    // Text of a message shows no field that is zero.
+    // Protobuf's text format omits fields that are zero.
     match member {
         MemberId(0) => format!("alarm:{name}"),
         MemberId(id) => format!("memberID:{id} alarm:{name}"),
     }
 }
 
-/// `Maintenance/Status`: what this member knows of itself, without asking anybody.
+/// `Maintenance/Status`: this member's local view, without a read barrier.
 pub(super) async fn status(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
         let _: StatusRequest = decode_request(&mut call)?;
@@ -75,8 +57,8 @@ pub(super) async fn status(keyspace: Rc<Keyspace>, mut call: Call) {
     respond(call, result);
 }
 
-/// `Maintenance/Defragment`: there is nothing to defragment, but whoever asks counts on the space
-/// of the compaction before. No header.
+/// `Maintenance/Defragment`: there is no file to defragment. The call waits until compacted history
+/// has been removed, because the caller expects that space to be free. The response has no header.
 pub(super) async fn defragment(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
         let _: DefragmentRequest = decode_request(&mut call)?;
@@ -87,8 +69,8 @@ pub(super) async fn defragment(keyspace: Rc<Keyspace>, mut call: Call) {
     respond(call, result);
 }
 
-/// `Maintenance/Hash`: the rolling hash over everything applied, equal on members that applied the
-/// same. It equals no etcd's, whose value depends on its file format.
+/// `Maintenance/Hash`: the rolling hash of all applied entries, equal on members that have applied
+/// the same entries. It differs from etcd's hash, which depends on etcd's file format.
 pub(super) async fn hash(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
         let _: HashRequest = decode_request(&mut call)?;
@@ -103,14 +85,14 @@ pub(super) async fn hash(keyspace: Rc<Keyspace>, mut call: Call) {
 /// `Maintenance/HashKV`
 pub(super) async fn hash_kv(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
-        let asked: HashKvRequest = decode_request(&mut call)?;
+        let request: HashKvRequest = decode_request(&mut call)?;
         let permit = keyspace.hashes_running.clone();
         if Rc::strong_count(&permit) > CONCURRENT_HASHES_MAX + 1 {
             return Err(error::status_of(Reason::TooManyRequests));
         }
-        // The store may go on while it is hashed.
+        // The revision may advance while the hash is computed.
         let start_revision = keyspace.header().revision;
-        let hashed = until_client_gone(&call, keyspace.replica.hash_kv(asked.revision)).await?;
+        let hashed = until_client_gone(&call, keyspace.replica.hash_kv(request.revision)).await?;
         drop(permit);
         let hashed = hashed.map_err(error::status_of)?;
         Ok::<_, Status>(HashKvResponse {

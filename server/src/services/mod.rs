@@ -1,18 +1,18 @@
-//! The RPCs: decode, check, ask the replica, encode. One file for each service of the contract.
+//! The etcd gRPC services. A handler decodes and validates a request, calls the replica and encodes
+//! the response. Each service has one file; all writes go through `writes`.
 //!
-//! A handler is an `async fn`. It is polled once where it is called; only one that has to wait
-//! becomes a task, so that a read that needs no disk costs no spawn. Writes do without: `writes`.
+//! Most handlers are `async fn`s. A handler is polled once inline and becomes a task only if it has
+//! to wait, so a read from memory costs no spawn.
 
 mod auth;
 mod cluster;
-mod encoder;
 mod health;
 mod kv;
+mod large;
 mod lease;
 mod maintenance;
 mod range;
 mod slow_log;
-mod streamed_events;
 mod watch;
 mod writes;
 
@@ -26,7 +26,7 @@ use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::lease::choose_id;
 use ringbolt_engine::replica::{ProposalResult, Replica};
-use ringbolt_engine::state::Limits;
+use ringbolt_engine::state::{Command, Limits};
 use ringbolt_engine::watch::Hub;
 use ringbolt_engine::{LeaseId, Reason, Revision};
 use ringbolt_io::Io;
@@ -37,50 +37,51 @@ use ringbolt_proto::schema::Described;
 
 use self::writes::PendingWrite;
 use crate::budget::{BudgetShare, Charge, Owner, Pressure};
+use crate::error::status_of;
 use crate::grpc::{Code, Status, unmarshal};
-use crate::limits::TASK_BYTES;
+use crate::limits::{TASK_BYTES, WATCH_RESPONSE_BYTES, WATCH_RESPONSE_LOW_MEMORY_BYTES};
 use crate::metrics::KeyCounts;
 use crate::rpc::{Call, Service, admission_error, overload_status};
 
-/// What the services of one keyspace need to know.
+/// The state that the services of one keyspace share. It lives on the home shard.
 pub struct Keyspace {
-    /// The shard the keyspace lives on.
+    /// The executor of the home shard.
     pub io: Io,
-    /// Its replica.
+    /// Serves reads and takes proposals.
     pub replica: Rc<Replica>,
-    /// Its watchers.
+    /// The watchers of all connections.
     pub hub: Rc<RefCell<Hub>>,
-    /// Settings of the services.
+    /// Limits and intervals from the configuration.
     pub settings: Settings,
-    /// Operations done for clients.
+    /// Counters of key operations, for `/metrics`.
     pub counts: Rc<KeyCounts>,
-    /// What clients make this shard hold for the keyspace.
+    /// The keyspace's share of the memory budget on this shard.
     pub share: Rc<BudgetShare>,
-    /// Held by each hash of the history that is being taken.
+    /// Each running `HashKV` holds a clone, so the reference count limits their number.
     hashes_running: Rc<()>,
-    /// The ticket of the last lease id that was chosen here.
+    /// The ticket of the last lease id that this member generated.
     lease_ticket: Cell<u64>,
-    /// Calls whose writes are on their way.
+    /// The calls that wait for the result of a proposal.
     completions: Rc<CompletionQueue<PendingWrite, ProposalResult>>,
 }
 
-/// Settings of the services, from flags.
+/// The configuration that the services use.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Limits on requests.
+    /// `--max-txn-ops` and `--max-request-bytes`.
     pub limits: Limits,
-    /// `--watch-progress-notify-interval`; 0 has become the default.
+    /// `--watch-progress-notify-interval`. A flag value of 0 has been replaced by the default.
     pub progress_interval: Duration,
-    /// Effective quota in bytes as `Status` shows it.
+    /// The effective quota in bytes, as `Maintenance/Status` reports it.
     pub quota_bytes: i64,
     /// The smallest lease TTL in seconds: 1.5 election timeouts, rounded up.
     pub lease_ttl_min_s: i64,
-    /// `--warning-apply-duration`: a read that takes longer is told of.
+    /// `--warning-apply-duration`: a read that takes longer is logged.
     pub slow_read: Duration,
 }
 
 impl Keyspace {
-    /// Joins a replica and its watchers: from now on what the replica publishes is shown.
+    /// Connects a replica to a new watch hub, and starts the task that responds to writes.
     #[must_use]
     pub fn new(
         io: Io,
@@ -108,13 +109,35 @@ impl Keyspace {
             lease_ticket: Cell::new(0),
             completions: Rc::default(),
         });
-        keyspace.io.spawn("answers", respond_to_writes(&keyspace));
+        keyspace.io.spawn("write-responses", respond_to_writes(&keyspace));
         keyspace
     }
 
-    /// Whether clients hold so much that less should be handed out at once.
+    /// Whether so much of the memory budget is used that buffers should shrink.
     fn is_under_pressure(&self) -> bool {
         self.share.pressure() >= Pressure::ShrinkBuffers
+    }
+
+    /// The target size of a watch response or of one of its chunks.
+    fn watch_response_bytes(&self) -> usize {
+        if self.is_under_pressure() {
+            WATCH_RESPONSE_LOW_MEMORY_BYTES
+        } else {
+            WATCH_RESPONSE_BYTES
+        }
+    }
+
+    /// Charges the memory of a response, however full the budget is.
+    fn charge(&self, bytes: usize) -> Charge {
+        Charge::new(&self.share, Owner::Calls, bytes)
+    }
+
+    /// Charges the memory of a response, or fails if it does not fit in the budget.
+    fn try_charge(&self, bytes: usize) -> Result<Charge, Status> {
+        if !self.share.has_capacity(bytes) {
+            return Err(status_of(Reason::MemoryBudget));
+        }
+        Ok(self.charge(bytes))
     }
 
     /// The current revision of the store.
@@ -122,7 +145,7 @@ impl Keyspace {
         self.replica.state().mvcc.revision()
     }
 
-    /// A full header at `revision`.
+    /// A response header with this member's ids and term, at `revision`.
     fn header_at(&self, revision: i64) -> ResponseHeader {
         let identity = self.replica.identity();
         ResponseHeader {
@@ -133,52 +156,52 @@ impl Keyspace {
         }
     }
 
-    /// A full header at the current revision.
+    /// A response header at the current revision.
     fn header(&self) -> ResponseHeader {
         self.header_at(self.revision().0)
     }
 
-    /// An id for a lease whose client chose none.
+    /// Generates an unused id for a `LeaseGrant` with id 0.
     fn next_lease_id(&self) -> LeaseId {
         let member = self.replica.identity().member_id;
         loop {
             let (id, ticket) = choose_id(member, self.io.wall(), self.lease_ticket.get());
             self.lease_ticket.set(ticket);
-            // A clock that was set back gives the numbers of an earlier life again.
+            // If the clock was set back, an earlier run may have used this id.
             if self.replica.state().leases.get(id).is_none() {
                 return id;
             }
         }
     }
 
-    /// Completes the header a reply came with: a revision it left open is the current one.
+    /// Adds the ids and the term to a header from the engine. Revision 0 becomes the current one.
     fn fill_header(&self, header: &mut Option<ResponseHeader>) {
         let revision = header.as_ref().map_or(0, |header| header.revision);
         *header = Some(if revision == 0 { self.header() } else { self.header_at(revision) });
     }
 }
 
-/// Answers the writes of a keyspace as the log has them.
+/// The task that drains the completion queue and responds to each write, in Raft log order.
 fn respond_to_writes(keyspace: &Rc<Keyspace>) -> impl Future<Output = ()> + use<> {
     let (io, completions) = (keyspace.io.clone(), keyspace.completions.clone());
     let keyspace = Rc::downgrade(keyspace);
     async move {
-        let on_completion = |proposed, reply| {
+        let on_completion = |pending, result| {
             if let Some(keyspace) = keyspace.upgrade() {
-                writes::complete(&keyspace, proposed, reply);
+                writes::complete(&keyspace, pending, result);
             }
         };
         completions.serve(&io, on_completion).await;
     }
 }
 
-/// Gives each call to its handler.
+/// Applies admission control to each call and routes it to its handler.
 pub struct Dispatcher {
     keyspace: Rc<Keyspace>,
 }
 
 impl Dispatcher {
-    /// A dispatcher for one keyspace.
+    /// Creates the dispatcher that all connections of `keyspace` use.
     #[must_use]
     pub fn new(keyspace: Rc<Keyspace>) -> Rc<Dispatcher> {
         Rc::new(Dispatcher { keyspace })
@@ -193,7 +216,7 @@ impl Service for Dispatcher {
             let status = overload_status(Reason::TooManyRequests, call.method);
             return call.responder.finish(status);
         }
-        // One of another shard was asked for by what that shard holds, not by what there is here.
+        // A relayed call was admitted against its own shard's budget, so check this shard's too.
         if let Some(status) = admission_error(&keyspace.share, call.method) {
             return call.responder.finish(status);
         }
@@ -201,17 +224,18 @@ impl Service for Dispatcher {
             Name::Range => kv::range(&keyspace, call),
             Name::RangeStream => run(home, "range-stream", kv::range_stream(keyspace, call)),
             Name::Put => writes::put(&keyspace, call),
-            Name::DeleteRange => writes::delete_range(&keyspace, call),
-            Name::Txn => writes::txn(&keyspace, call),
-            Name::Compact => run(home, "compact", kv::compact(keyspace, call)),
+            Name::DeleteRange => writes::handle(&keyspace, call, Command::DeleteRange),
+            Name::Txn => writes::handle(&keyspace, call, Command::Txn),
+            Name::Compact => writes::handle(&keyspace, call, Command::Compact),
             Name::Watch => run_as(Owner::Watchers, home, "watch", watch::watch(keyspace, call)),
-            Name::LeaseGrant => run(home, "lease-grant", lease::grant(keyspace, call)),
-            Name::LeaseRevoke => run(home, "lease-revoke", lease::revoke(keyspace, call)),
+            Name::LeaseGrant => writes::handle(&keyspace, call, Command::LeaseGrant),
+            Name::LeaseRevoke => writes::handle(&keyspace, call, Command::LeaseRevoke),
             Name::LeaseKeepAlive => run(home, "keep-alive", lease::keep_alive(keyspace, call)),
             Name::LeaseTimeToLive => run(home, "time-to-live", lease::time_to_live(keyspace, call)),
             Name::LeaseLeases => run(home, "leases", lease::leases(keyspace, call)),
             Name::MemberList => run(home, "member-list", cluster::member_list(keyspace, call)),
-            Name::Alarm => run(home, "alarm", maintenance::alarm(keyspace, call)),
+            // As in etcd, the action `GET` goes through Raft too.
+            Name::Alarm => writes::handle(&keyspace, call, Command::Alarm),
             Name::Status => run(home, "status", maintenance::status(keyspace, call)),
             Name::Defragment => run(home, "defragment", maintenance::defragment(keyspace, call)),
             Name::Hash => run(home, "hash", maintenance::hash(keyspace, call)),
@@ -226,7 +250,7 @@ impl Service for Dispatcher {
     }
 }
 
-/// Methods of the contract this server does not serve answer as a server that never had them.
+/// Rejects an etcd method that is not implemented, with gRPC's text for an unknown method.
 fn reject_unimplemented(call: Call) {
     let (service, method) = (call.method.service, call.method.method);
     let is_known_service = !matches!(service, "v3lockpb.Lock" | "v3electionpb.Election");
@@ -238,12 +262,12 @@ fn reject_unimplemented(call: Call) {
     call.responder.unary(Err(Status::new(Code::Unimplemented, text)));
 }
 
-/// Polls a handler once; one that has to wait goes on as a task, which is charged its size.
+/// Polls a handler once. If it has to wait, it continues as a task and its size is charged.
 fn run(keyspace: &Keyspace, name: &'static str, handler: impl Future<Output = ()> + 'static) {
     run_as(Owner::Calls, keyspace, name, handler);
 }
 
-/// As [`run`], with the owner that is charged.
+/// Like [`run`], but charges the task to `owner`.
 fn run_as(
     owner: Owner,
     keyspace: &Keyspace,
@@ -261,19 +285,24 @@ fn run_as(
     }
 }
 
-/// The one message of a call, decoded: it is there, whole, before the call is served.
+/// Decodes the only request of a call. Such a call is dispatched once its request is complete.
 fn decode_request<M: Message + Described + Default>(call: &mut Call) -> Result<M, Status> {
     let bytes = call.requests.try_next().unwrap_or(Err(Status::new(Code::Internal, "EOF")))?;
     unmarshal(bytes, call.method.mode)
 }
 
-/// What `future` gives, as long as the client of `call` waits for it. One that gives up asks again,
-/// and what it waited for must not go on beside that.
+/// Awaits `future`, but drops it when the call closes. A client that cancels usually retries, and
+/// the abandoned work must not pile up next to the retries.
 async fn until_client_gone<T>(call: &Call, future: impl Future<Output = T>) -> Result<T, Status> {
     until_cancelled(call.responder.closed(), future).await.ok_or_else(Status::canceled)
 }
 
-/// Answers a unary call.
+/// Stops a long read between two steps, for the same reason as [`until_client_gone`].
+fn check_canceled(is_canceled: &dyn Fn() -> bool) -> Result<(), Status> {
+    if is_canceled() { Err(Status::canceled()) } else { Ok(()) }
+}
+
+/// Sends the response of a unary call in one buffer.
 fn respond<M: Message>(call: Call, result: Result<M, Status>) {
     call.responder.unary(result.map(|message| Bytes::from(message.encode_to_vec())));
 }

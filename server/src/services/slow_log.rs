@@ -1,4 +1,4 @@
-//! Reads that take long: told in the log and counted, as etcd does.
+//! The slow-request log: slow reads are logged and counted in etcd's format.
 
 use std::fmt::Write;
 
@@ -13,8 +13,8 @@ use crate::grpc::Status;
 use crate::limits::LOGGED_REQUEST_BYTES_MAX;
 use crate::log;
 
-/// Tells of a read that began at `since`, if it took longer than it should. `told` gives the prefix
-/// etcd has for its kind, its request and its response.
+/// Logs and counts a read that has taken longer than `--warning-apply-duration` since `started`.
+/// `describe` returns the log fields `prefix`, `request` and `response`.
 pub(super) fn warn_if_slow<T>(
     keyspace: &Keyspace,
     started: MonoTime,
@@ -40,14 +40,14 @@ pub(super) fn warn_if_slow<T>(
     log::warn("apply request took too long", fields);
 }
 
-/// A range as the log tells it.
+/// The `request` field for a range. Long keys are truncated.
 pub(super) fn range(range: &RangeRequest) -> String {
     let mut text = String::new();
     write_range(&mut text, range);
     text
 }
 
-/// A transaction that only reads, as the log tells it.
+/// The `request` field for a read-only transaction. Only its top-level ranges are listed.
 pub(super) fn txn(txn: &TxnRequest) -> String {
     let mut text = String::new();
     for (name, branch) in [("success", &txn.success), ("failure", &txn.failure)] {
@@ -65,12 +65,12 @@ pub(super) fn txn(txn: &TxnRequest) -> String {
     text
 }
 
-/// What a range found, as the log tells it: key-values and bytes.
+/// The `response` field for a range with `count` key-values.
 pub(super) fn range_response((count, bytes): (usize, usize)) -> String {
     format!("range_response_count:{count} size:{bytes}")
 }
 
-/// The same of a transaction that only reads.
+/// The `response` field for a read-only transaction.
 pub(super) fn txn_response(response: &TxnResponse) -> String {
     let mut counts = Vec::new();
     for op in &response.responses {

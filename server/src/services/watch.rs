@@ -1,8 +1,8 @@
-//! The Watch service: one task for each stream of watchers.
+//! The Watch service, with one task for each watch stream.
 //!
-//! Everything a client sees of a stream leaves through this one task in order: created answers,
-//! events, progress, cancels. So a progress answer can never overtake an event, and a client that
-//! does not read stops its own task and nothing else.
+//! That task sends all responses of the stream in order: created, events, progress and canceled. A
+//! progress notification therefore never overtakes an event, and backpressure from a slow client
+//! blocks only its own task.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,15 +26,15 @@ use ringbolt_proto::etcdserverpb::{
 use ringbolt_proto::method::Mode;
 
 use super::Keyspace;
-use super::streamed_events::PinnedEvents;
+use super::large::events::PinnedEvents;
 use crate::budget::{BudgetShare, Owner};
 use crate::error::status_of;
 use crate::grpc::{Code, Status, unmarshal};
 use crate::limits::{
-    ABANDONED_STREAM_TIME_MAX, COPIED_PAYLOAD_BYTES_MAX, ENDED_WATCHERS_MAX, WATCH_RESPONSE_BYTES,
-    WATCH_RESPONSE_LOW_MEMORY_BYTES, WATCHER_BYTES, WATCHERS_PER_STREAM_MAX,
+    ABANDONED_STREAM_TIME_MAX, COPIED_PAYLOAD_BYTES_MAX, ENDED_WATCHERS_MAX, WATCHER_BYTES,
+    WATCHERS_PER_STREAM_MAX,
 };
-use crate::rpc::{Bundle, Call, Requests, Responder, SendError};
+use crate::rpc::{Bundle, Call, Requests, Responder, SendError, chunked};
 
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
@@ -44,9 +44,9 @@ const TOO_MANY_WATCHERS: &str = "ringbolt: too many watchers on one stream";
 
 const NO_MEMORY: &str = "ringbolt: memory budget of the server is used up";
 
-/// The watch id of answers that belong to no watcher.
+/// The watch id of responses that belong to no watcher.
 const NO_WATCH_ID: i64 = -1;
-/// A watch id as a field of a response.
+/// The largest encoded `watch_id` field: a tag and a 10-byte varint.
 const WATCH_ID_BYTES_MAX: usize = 11;
 
 /// `Watch/Watch`
@@ -54,11 +54,11 @@ pub(super) async fn watch(keyspace: Rc<Keyspace>, call: Call) {
     let Call { requests, responder, .. } = call;
     let interval = keyspace.settings.progress_interval;
     let jitter = keyspace.io.random_u64() % (jitter_max_ns(interval) + 1);
-    let end = Rc::<DirtyQueue>::default();
+    let dirty = Rc::<DirtyQueue>::default();
     let mut stream = WatchStream {
-        end: end.clone(),
+        dirty: dirty.clone(),
         watchers: Watchers {
-            end,
+            dirty,
             hub: keyspace.hub.clone(),
             share: keyspace.share.clone(),
             by_key: BTreeMap::new(),
@@ -74,7 +74,6 @@ pub(super) async fn watch(keyspace: Rc<Keyspace>, call: Call) {
         keyspace,
         responder,
     };
-    // However the stream ends, there is nobody left to tell but the client.
     match stream.serve(requests).await {
         Ok(status) | Err(SendError::Status(status)) => stream.responder.finish(status),
         Err(SendError::Gone) => {}
@@ -89,22 +88,22 @@ struct Watcher {
     id: i64,
     progress_notify: bool,
     fragment: bool,
-    /// What it is charged.
+    /// The bytes charged to the memory budget.
     bytes: usize,
 }
 
-/// The watchers of a stream. However its task ends, they leave the hub with it.
+/// The watchers of a stream. Dropping this removes them from the hub, however the task ends.
 struct Watchers {
     hub: Rc<RefCell<Hub>>,
     share: Rc<BudgetShare>,
-    end: Rc<DirtyQueue>,
+    dirty: Rc<DirtyQueue>,
     by_key: BTreeMap<WatcherKey, Watcher>,
 }
 
 impl Drop for Watchers {
     fn drop(&mut self) {
         let mut hub = self.hub.borrow_mut();
-        self.end.clear();
+        self.dirty.clear();
         for (key, watcher) in &self.by_key {
             hub.cancel(*key);
             self.share.recharge(Owner::Watchers, watcher.bytes, 0);
@@ -125,29 +124,29 @@ impl Watchers {
     }
 }
 
-/// What comes before the events of a response. The header is the same for all watchers that get a
-/// revision: it is encoded once.
+/// Encodes the prefix of a response: the fields before its events. The header is the same for all
+/// watchers of a revision, so it is encoded only once.
 #[derive(Default)]
 struct PrefixCache {
     header: Option<ResponseHeader>,
-    /// The encoded header, and behind it the rest of the last response.
+    /// The encoded header, followed by the other prefix fields of the last response.
     bytes: Vec<u8>,
     header_bytes: usize,
 }
 
 impl PrefixCache {
-    /// The encoded header.
+    /// The encoded `header` field.
     fn header(&mut self, header: ResponseHeader) -> &[u8] {
         if self.header != Some(header) {
-            let alone = WatchResponse { header: Some(header), ..WatchResponse::default() };
-            self.bytes = alone.encode_to_vec();
+            let header_only = WatchResponse { header: Some(header), ..WatchResponse::default() };
+            self.bytes = header_only.encode_to_vec();
             self.header_bytes = self.bytes.len();
             self.header = Some(header);
         }
         &self.bytes[..self.header_bytes]
     }
 
-    /// The encoded fields of a response with this header; `rest` has none, and no events.
+    /// Encodes `header` followed by `fields`, which must have no header and no events.
     fn prefix(&mut self, header: ResponseHeader, fields: &WatchResponse) -> &[u8] {
         let size = self.header(header).len();
         self.bytes.truncate(size);
@@ -159,10 +158,10 @@ impl PrefixCache {
 struct WatchStream {
     keyspace: Rc<Keyspace>,
     responder: Responder,
-    end: Rc<DirtyQueue>,
+    dirty: Rc<DirtyQueue>,
     watchers: Watchers,
     ids: BTreeMap<i64, WatcherKey>,
-    /// Watchers that a compaction ended. Their ids are taken until the client cancels them.
+    /// The ids of watchers that a compaction canceled. They stay in use until the client cancels.
     compacted_ids: BTreeSet<i64>,
     next_id: i64,
     progress_requested: bool,
@@ -172,7 +171,7 @@ struct WatchStream {
     tick_at: MonoTime,
 }
 
-/// What leaves alone.
+/// The result of a pull that ends a bundle and is handled on its own.
 enum Standalone {
     Nothing,
     Events(Revision, Rc<Batch>),
@@ -180,7 +179,7 @@ enum Standalone {
     Compacted(Revision),
 }
 
-/// What woke the stream's task.
+/// The reason why the stream's task woke up.
 enum Wake {
     Request(Option<Result<Bytes, Status>>),
     Dirty,
@@ -189,8 +188,7 @@ enum Wake {
 }
 
 impl WatchStream {
-    /// Serves until the client is gone. A client that has only ended its side stays a watcher, as
-    /// long as it has one.
+    /// Serves the stream until it closes. A half-closed stream stays open while it has a watcher.
     async fn serve(&mut self, mut requests: Requests) -> Result<Status, SendError> {
         let mut half_closed = false;
         loop {
@@ -212,12 +210,13 @@ impl WatchStream {
                 Wake::Dirty => self.deliver().await?,
                 Wake::Tick => self.tick().await?,
             }
-            if self.progress_requested && !self.end.has_dirty() {
+            if self.progress_requested && !self.dirty.has_dirty() {
                 self.progress_requested = false;
                 self.respond_to_progress_request().await?;
             }
             if half_closed && self.watchers.by_key.is_empty() {
-                // Nothing can come of it. Some clients end a watcher so, and forget its stream.
+                // No watcher can be created any more. Some clients cancel a watch by half-closing
+                // and never close the stream, so it gets a timeout.
                 let gone = self.responder.closed();
                 return Err(
                     match self.keyspace.io.timeout(ABANDONED_STREAM_TIME_MAX, gone).await {
@@ -229,11 +228,11 @@ impl WatchStream {
         }
     }
 
-    /// What there is to do without waiting, while events are due: thousands of watchers of one
-    /// stream have theirs one after the other, and a wait costs more than a delivery. The periodic
-    /// progress goes first, since a stream may never have caught up with all of its events.
+    /// Picks the next action without waiting, if events are pending. A stream may deliver to
+    /// thousands of watchers in a row, and setting up a wait costs more than one delivery. Periodic
+    /// progress comes first, because a busy stream may never run out of events.
     fn next_without_waiting(&self, requests: &mut Requests) -> Option<Wake> {
-        if !self.end.has_dirty() || self.responder.is_closed() {
+        if !self.dirty.has_dirty() || self.responder.is_closed() {
             return None;
         }
         if self.keyspace.io.now() >= self.tick_at {
@@ -242,15 +241,15 @@ impl WatchStream {
         Some(requests.try_next().map_or(Wake::Dirty, |message| Wake::Request(Some(message))))
     }
 
-    /// Waits for the next thing to do. A request goes before events, so that a cancel is not held
-    /// up by the very stream of events it is to end.
+    /// Waits for the next action. Requests have priority over events, so that a cancel request is
+    /// not starved by the events of the watcher that it cancels.
     async fn wait(&mut self, requests: &mut Requests, half_closed: bool) -> Wake {
         let mut gone = pin!(self.responder.closed());
         let mut sleep = pin!(self.keyspace.io.sleep_until(self.tick_at));
         let mut request = pin!(async {
             if half_closed { std::future::pending().await } else { requests.next().await }
         });
-        let end = &self.end;
+        let dirty = &self.dirty;
         std::future::poll_fn(|context| {
             if let Poll::Ready(message) = request.as_mut().poll(context) {
                 return Poll::Ready(Wake::Request(message));
@@ -258,15 +257,15 @@ impl WatchStream {
             if Pin::new(&mut gone).as_mut().poll(context).is_ready() {
                 return Poll::Ready(Wake::Gone);
             }
-            if end.has_dirty() {
+            if dirty.has_dirty() {
                 return Poll::Ready(Wake::Dirty);
             }
-            if end.notify.poll_notified(context).is_ready() {
-                // The bell only says "look": with nothing to pull, wait on.
-                if end.has_dirty() {
+            if dirty.notify.poll_notified(context).is_ready() {
+                // The notification may be stale. If no watcher is dirty, register again.
+                if dirty.has_dirty() {
                     return Poll::Ready(Wake::Dirty);
                 }
-                let _ = end.notify.poll_notified(context);
+                let _ = dirty.notify.poll_notified(context);
             }
             sleep.as_mut().poll(context).map(|()| Wake::Tick)
         })
@@ -308,11 +307,11 @@ impl WatchStream {
         };
         let compacted = self.keyspace.replica.state().mvcc.compacted();
         if start.is_some_and(|start| start < compacted) {
-            // The ring of its group may hold these events still, but what is compacted is refused.
+            // The group's buffer may still hold these events, but a compacted start is an error.
             self.send(&created).await?;
             return self.send_compacted(id, compacted).await;
         }
-        let key = self.keyspace.hub.borrow_mut().create(&self.end, id, spec, start);
+        let key = self.keyspace.hub.borrow_mut().create(&self.dirty, id, spec, start);
         self.ids.insert(id, key);
         let watcher = Watcher {
             id,
@@ -324,9 +323,9 @@ impl WatchStream {
         self.send(&created).await
     }
 
-    /// What makes a create fail, in etcd's order; the range it watches otherwise.
+    /// Validates a create request in etcd's order. Returns its key range or the cancel reason.
     fn check(&self, create: &WatchCreateRequest) -> Result<KeyRange, &'static str> {
-        // A copy: the watcher would hold all that the request came with.
+        // Copy the keys: slices would keep the request's receive buffer alive with the watcher.
         let key = if create.key.is_empty() { &[0_u8][..] } else { &create.key[..] };
         let end = Bytes::copy_from_slice(&create.range_end);
         let range = KeyRange::from_wire(&Bytes::copy_from_slice(key), &end);
@@ -353,7 +352,7 @@ impl WatchStream {
         header: ResponseHeader,
         reason: &str,
     ) -> Result<(), SendError> {
-        let refused = WatchResponse {
+        let rejected = WatchResponse {
             header: Some(header),
             watch_id: NO_WATCH_ID,
             created: true,
@@ -361,10 +360,10 @@ impl WatchStream {
             cancel_reason: reason.to_owned(),
             ..WatchResponse::default()
         };
-        self.send(&refused).await
+        self.send(&rejected).await
     }
 
-    /// Ids go up from 0 and skip those in use; a freed one is not given again.
+    /// Ids count up from 0 and skip those in use. An id below the counter is never generated again.
     fn next_free_id(&mut self) -> i64 {
         while self.is_taken(self.next_id) {
             self.next_id += 1;
@@ -395,13 +394,13 @@ impl WatchStream {
         self.send(&canceled).await
     }
 
-    /// Pulls and sends for the watchers that have waited longest.
+    /// Pulls and sends the events of the watchers that have been dirty the longest.
     async fn deliver(&mut self) -> Result<(), SendError> {
-        // Room first: what is pulled before would wait for the client where no account sees it.
+        // Wait for capacity first: events pulled earlier would be held without being charged.
         self.responder.ready().await?;
         let standalone = self.fill_bundle();
-        // Before anybody else looks: it is one flag for all streams.
-        let has_searched = self.keyspace.hub.borrow_mut().take_read_history();
+        // Take the flag before the next await, because all streams share it.
+        let has_read_history = self.keyspace.hub.borrow_mut().take_read_history();
         if !self.bundle.is_empty() {
             self.responder.send_bundle(&mut self.bundle).await?;
         }
@@ -410,8 +409,8 @@ impl WatchStream {
             Some((key, Standalone::Events(header, batch))) => {
                 self.send_events(key, header, &batch).await?;
             }
-            Some((key, Standalone::Streamed(header, events, all))) => {
-                Box::pin(self.send_streamed(key, header, events, all)).await?;
+            Some((key, Standalone::Streamed(header, events, total))) => {
+                Box::pin(self.send_streamed(key, header, events, total)).await?;
             }
             Some((key, Standalone::Compacted(revision))) => {
                 let watcher = self.watchers.remove(key).expect("only live watchers are pulled");
@@ -420,28 +419,26 @@ impl WatchStream {
                 self.send_compacted(watcher.id, revision).await?;
             }
         }
-        if has_searched {
+        if has_read_history {
             self.keyspace.io.yield_background().await;
         }
         Ok(())
     }
 
-    /// Puts small responses together, in the order in which their watchers became dirty; gives what
-    /// has to leave behind them and alone.
+    /// Adds small responses to the bundle, in the order in which their watchers became dirty. Stops
+    /// at the first result that cannot be bundled and returns it, to be sent after the bundle.
     fn fill_bundle(&mut self) -> Option<(WatcherKey, Standalone)> {
-        let under_pressure = self.keyspace.is_under_pressure();
-        let bytes_max =
-            if under_pressure { WATCH_RESPONSE_LOW_MEMORY_BYTES } else { WATCH_RESPONSE_BYTES };
+        let bytes_max = self.keyspace.watch_response_bytes();
         let state = self.keyspace.replica.state();
         let mut hub = self.keyspace.hub.borrow_mut();
-        let mut searched = false;
-        while self.bundle.has_capacity() && self.bundle.size() < bytes_max && !searched {
-            let key = self.end.next_dirty()?;
+        let mut has_read_history = false;
+        while self.bundle.has_capacity() && self.bundle.size() < bytes_max && !has_read_history {
+            let key = self.dirty.next_dirty()?;
             let (id, header, batch, position) = match hub.pull(key, &state.mvcc, bytes_max) {
                 Pull::Events { id, header, batch, position } => (id, header, batch, position),
-                Pull::Streamed { header, events, size: all } => {
+                Pull::Streamed { header, events, size: total } => {
                     let events = PinnedEvents::new(&self.keyspace, events);
-                    return Some((key, Standalone::Streamed(header, events, all)));
+                    return Some((key, Standalone::Streamed(header, events, total)));
                 }
                 Pull::Nothing => return Some((key, Standalone::Nothing)),
                 Pull::Compacted(revision) => return Some((key, Standalone::Compacted(revision))),
@@ -452,7 +449,7 @@ impl WatchStream {
             let header = self.prefixes.header(self.keyspace.header_at(header.0));
             if self.bundle.is_empty() {
                 let size = header.len() + WATCH_ID_BYTES_MAX + batch.events.len();
-                self.bundle.reserve(1 + self.end.dirty_count(), size);
+                self.bundle.reserve(1 + self.dirty.dirty_count(), size);
             }
             let mut next = Some(id);
             while let Some(id) = next {
@@ -464,45 +461,46 @@ impl WatchStream {
                 let position = position
                     .filter(|_| self.bundle.has_capacity() && self.bundle.size() < bytes_max);
                 let same_position = position
-                    .and_then(|position| hub.pull_same_position(&self.end, position, &batch));
+                    .and_then(|position| hub.pull_same_position(&self.dirty, position, &batch));
                 next = same_position.map(|(_, id)| id);
             }
-            searched = hub.has_read_history();
+            has_read_history = hub.has_read_history();
         }
         None
     }
 
-    /// Sends a revision that is not held, in fragments where the watcher wants them.
+    /// Streams an oversized revision from the store, in fragments if the watcher requested them.
     async fn send_streamed(
         &mut self,
         key: WatcherKey,
         header: Revision,
         mut events: PinnedEvents,
-        all: Option<EventsSize>,
+        total: Option<EventsSize>,
     ) -> Result<(), SendError> {
         let header = self.keyspace.header_at(header.0);
         let watcher = self.watchers.by_key.get(&key).expect("only live watchers are pulled");
         let bytes_max = if watcher.fragment { self.fragment_bytes_max() } else { usize::MAX };
         let mut fields = WatchResponse { watch_id: watcher.id, ..WatchResponse::default() };
         loop {
-            let (extent, has_more) = match all {
-                Some(all) if all.bytes < bytes_max => (all, false),
+            let (size, has_more) = match total {
+                Some(total) if total.bytes < bytes_max => (total, false),
                 _ => events.measure(&self.keyspace, bytes_max).await.map_err(SendError::Status)?,
             };
-            if extent.events == 0 {
+            if size.events == 0 {
                 return Ok(());
             }
-            self.keyspace.hub.borrow_mut().count_sent(extent.events);
+            self.keyspace.hub.borrow_mut().count_sent(size.events);
             fields.fragment = has_more;
             let prefix = self.prefixes.prefix(header, &fields);
-            events.send(&self.keyspace, &self.responder, prefix, extent).await?;
+            let mut source = events.response(&self.keyspace, prefix, size);
+            chunked::send(&self.keyspace.io, &self.responder, &mut source).await?;
             if !has_more {
                 return Ok(());
             }
         }
     }
 
-    /// Fragments stay below it, unless a single event is larger.
+    /// The size limit of a fragment. Only a single larger event exceeds it.
     fn fragment_bytes_max(&self) -> usize {
         self.keyspace.settings.limits.max_request_bytes + 512 * 1024
     }
@@ -519,8 +517,8 @@ impl WatchStream {
         let count = batch.ends.len();
         let limit = self.fragment_bytes_max();
         if !self.keyspace.share.has_capacity(batch.events.len()) {
-            // Compacted already, so it cannot wait in the store. The code for which clients open
-            // the stream again instead of ending its watchers.
+            // The batch is already compacted, so it cannot be streamed from the store. On
+            // `Unavailable`, clients reopen the stream instead of canceling its watchers.
             let status = status_of(Reason::MemoryBudget);
             return Err(SendError::Status(Status { code: Code::Unavailable, ..status }));
         }
@@ -539,7 +537,7 @@ impl WatchStream {
         Ok(())
     }
 
-    /// Says that what a watcher waits for was compacted away: nothing more comes for it.
+    /// Tells the client that a watcher is canceled because its next revision has been compacted.
     async fn send_compacted(&mut self, watch_id: i64, revision: Revision) -> Result<(), SendError> {
         self.compacted_ids.insert(watch_id);
         if self.compacted_ids.len() > ENDED_WATCHERS_MAX {
@@ -555,7 +553,7 @@ impl WatchStream {
         self.send(&compacted).await
     }
 
-    /// The periodic progress of every watcher that asked for it and has been quiet.
+    /// Sends the periodic progress notification to each idle watcher with `progress_notify`.
     async fn tick(&mut self) -> Result<(), SendError> {
         let mut idle = Vec::new();
         {
@@ -569,12 +567,13 @@ impl WatchStream {
         for (id, revision) in idle {
             self.send_progress(id, revision).await?;
         }
-        // A client may take longer to read it than one round is apart: events have their turn too.
+        // Count the interval from now. Otherwise notifications to a slow client could starve
+        // events.
         self.tick_at = self.keyspace.io.now() + self.tick_interval;
         Ok(())
     }
 
-    /// The answer to a progress request: true for every watcher of the stream, or silence.
+    /// Sends a revision that all watchers of the stream have reached, or nothing if one is behind.
     async fn respond_to_progress_request(&mut self) -> Result<(), SendError> {
         let keys = self.watchers.by_key.keys().copied();
         let progress = self.keyspace.hub.borrow().requested_progress(keys);

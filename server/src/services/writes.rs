@@ -1,11 +1,12 @@
-//! The writes of the KV service.
+//! The write path: put, delete, txn, compact, lease grant and revoke, and alarm.
 //!
-//! Each leaves its call with the keyspace and goes; one task answers them all, in the order of the
-//! log:
+//! Every write passes [`propose`], which checks it and submits it to the replica. The call then
+//! waits in the keyspace's completion queue, not in a task of its own. One task per keyspace calls
+//! [`complete`] for each result, in the order of the Raft log.
 //!
 //! ```text
-//! request ── checks ──► proposed, the call laid down ~~~ log, apply ~~~► answered
-//!               └── refused: answered at once
+//! decode ──► check ──► submit ~~~ append, commit, apply ~~~► complete ──► response
+//!              └─────────┴──► rejected: error response at once
 //! ```
 
 use std::rc::Rc;
@@ -14,142 +15,202 @@ use prost::Message;
 use ringbolt_engine::replica::ProposalResult;
 use ringbolt_engine::state::{Command, Reply, validate};
 use ringbolt_engine::{Error, Reason, Revision};
-use ringbolt_proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, ResponseHeader, TxnRequest, TxnResponse,
-};
+use ringbolt_proto::etcdserverpb::request_op::Request;
+use ringbolt_proto::etcdserverpb::{ResponseHeader, TxnRequest, TxnResponse};
+use ringbolt_proto::schema::Described;
 
-use super::encoder::{self, ChunkEncoder, Held};
-use super::{Keyspace, decode_request, kv, respond, run};
+use super::large::encoder::ChunkEncoder;
+use super::large::message::{self, MessageSource};
+use super::large::{self, cost};
+use super::{Keyspace, decode_request, kv, lease, respond, run, until_client_gone};
+use crate::budget::Charge;
 use crate::error;
 use crate::grpc::Status;
 use crate::limits::RANGE_CHUNK_BYTES;
 use crate::rpc::Call;
 
-/// A call whose command is on its way.
+/// A call that waits for the result of its proposal.
 pub(super) struct PendingWrite {
     call: Call,
-    /// Where its answer may be a large one.
-    large: Option<LargeResponse>,
+    plan: ResponsePlan,
 }
 
-/// What is known of a large answer before there is one.
+/// How a write will be responded to. It is decided before the command is proposed.
+enum ResponsePlan {
+    /// The response is small and is sent in one buffer.
+    Small,
+    /// The response contains key-values and may need chunks.
+    MaybeLarge(LargeResponse),
+    /// A compaction with `physical` set: the response waits until the history has been removed.
+    AfterRemoval,
+}
+
+/// The memory reserved for a response that may be large.
 pub(super) struct LargeResponse {
-    charge: Held,
-    /// The oldest revision that it has versions of, if that was asked for by its number.
+    charge: Charge,
+    /// The oldest revision that the request names explicitly.
     oldest: Option<Revision>,
 }
 
 /// `KV/Put`
-pub(super) fn put(keyspace: &Keyspace, mut call: Call) {
+pub(super) fn put(keyspace: &Rc<Keyspace>, call: Call) {
     tracing::trace!(target: "path", "writes::put");
-    let put = decode_request(&mut call).and_then(|put: PutRequest| {
-        match validate::put(&put, &keyspace.settings.limits) {
-            Ok(()) => {
-                let charge = put.prev_kv.then(|| Held::charge(&keyspace.share, encoder::KV_BYTES));
-                Ok((Command::Put(put), charge.map(|charge| LargeResponse { charge, oldest: None })))
-            }
-            Err(reason) => Err(refused(keyspace, &Command::Put(put), reason)),
-        }
-    });
-    propose(keyspace, call, put);
+    handle(keyspace, call, Command::Put);
 }
 
-/// `KV/DeleteRange`
-pub(super) fn delete_range(keyspace: &Keyspace, mut call: Call) {
-    let delete = decode_request(&mut call).and_then(|delete: DeleteRangeRequest| {
-        validate::delete_range(&delete, &keyspace.settings.limits).map_err(error::status_of)?;
-        let cost = encoder::delete_cost(&keyspace.replica.state(), &delete);
-        let charge = Held::afford(keyspace, cost)?;
-        Ok((Command::DeleteRange(delete), Some(LargeResponse { charge, oldest: None })))
-    });
-    propose(keyspace, call, delete);
-}
-
-/// `KV/Txn`
-pub(super) fn txn(keyspace: &Rc<Keyspace>, mut call: Call) {
-    let txn = decode_request(&mut call).and_then(|txn: TxnRequest| {
-        if let Err(reason) = validate::txn(&txn, &keyspace.settings.limits) {
-            return Err(refused(keyspace, &Command::Txn(txn), reason));
-        }
-        let cost = encoder::txn_cost(&keyspace.replica.state(), &txn);
-        let charge = Held::afford(keyspace, cost)?;
-        let large = LargeResponse { charge, oldest: encoder::oldest_revision(&txn) };
-        Ok((txn, large))
-    });
-    match txn {
-        Ok((txn, large)) if validate::is_read_only(&txn) => {
-            run(keyspace, "txn", kv::read_txn(keyspace.clone(), call, txn, large));
-        }
-        txn => {
-            let command = txn.map(|(txn, large)| (Command::Txn(txn), Some(large)));
-            propose(keyspace, call, command);
-        }
+/// Decodes the request of a write and proposes the command that `to_command` makes of it.
+pub(super) fn handle<M: Message + Described + Default>(
+    keyspace: &Rc<Keyspace>,
+    mut call: Call,
+    to_command: impl FnOnce(M) -> Command,
+) {
+    match decode_request(&mut call) {
+        Ok(request) => propose(keyspace, call, to_command(request)),
+        Err(status) => call.responder.finish(status),
     }
 }
 
-/// What the client of a write hears that breaks a limit.
-fn refused(keyspace: &Keyspace, command: &Command, reason: Reason) -> Status {
-    error::status_of(keyspace.replica.rejection_reason(command, reason))
-}
-
-/// Proposes a command. One whose deadline passes before that is dropped; once proposed it happens,
-/// whatever the client does.
-fn propose(
-    keyspace: &Keyspace,
-    call: Call,
-    command: Result<(Command, Option<LargeResponse>), Status>,
-) {
-    let (command, large) = match command {
-        Ok(command) => command,
+/// Checks a client's command and submits it. This is the only way from a client to the Raft log.
+///
+/// The command is dropped if the call's deadline passes before it reaches Raft. After that it is
+/// applied even if the client cancels.
+fn propose(keyspace: &Rc<Keyspace>, call: Call, mut command: Command) {
+    let plan = match check(keyspace, &mut command) {
+        Ok(plan) => plan,
         Err(status) => return call.responder.finish(status),
     };
+    let (command, plan) = match (command, plan) {
+        (Command::Txn(txn), ResponsePlan::MaybeLarge(large)) if validate::is_read_only(&txn) => {
+            return run(keyspace, "txn", kv::read_txn(keyspace.clone(), call, txn, large));
+        }
+        write => write,
+    };
     let deadline = call.deadline;
-    let mut pending = Some(PendingWrite { call, large });
-    let refused = keyspace.replica.submit_for(command, deadline, || {
-        keyspace.completions.promise(pending.take().expect("asked for once"))
+    let mut pending = Some(PendingWrite { call, plan });
+    let submitted = keyspace.replica.submit_for(command, deadline, || {
+        keyspace.completions.promise(pending.take().expect("the replica takes one promise"))
     });
-    if let (Err(reason), Some(PendingWrite { call, .. })) = (refused, pending) {
-        call.responder.finish(error::status(&reason));
+    if let (Err(error), Some(pending)) = (submitted, pending) {
+        complete(keyspace, pending, Some(Err(error)));
     }
 }
 
-/// The log has the command, or will not have it.
+/// Validates a command in etcd's order, fills in its defaults, and charges for its response.
+fn check(keyspace: &Keyspace, command: &mut Command) -> Result<ResponsePlan, Status> {
+    let limits = &keyspace.settings.limits;
+    let large = |charge, oldest| ResponsePlan::MaybeLarge(LargeResponse { charge, oldest });
+    let reason = match command {
+        Command::Put(put) => match validate::put(put, limits) {
+            Ok(()) if put.prev_kv => return Ok(large(keyspace.charge(cost::KV_BYTES), None)),
+            Ok(()) => return Ok(ResponsePlan::Small),
+            Err(reason) => reason,
+        },
+        Command::DeleteRange(delete) => {
+            validate::delete_range(delete, limits).map_err(error::status_of)?;
+            let cost = cost::delete_cost(&keyspace.replica.state(), delete);
+            return Ok(large(keyspace.try_charge(cost)?, None));
+        }
+        Command::Txn(txn) => match validate::txn(txn, limits) {
+            Ok(()) => {
+                let cost = cost::txn_cost(&keyspace.replica.state(), txn);
+                return Ok(large(keyspace.try_charge(cost)?, oldest_revision(txn)));
+            }
+            Err(reason) => reason,
+        },
+        Command::LeaseGrant(grant) => match lease::prepare_grant(keyspace, grant) {
+            Ok(()) => return Ok(ResponsePlan::Small),
+            // etcd checks the TTL last, when it applies the grant, so an alarm takes precedence.
+            Err(reason) => keyspace.replica.state().check_alarms(command).err().unwrap_or(reason),
+        },
+        Command::Compact(request) if request.physical => return Ok(ResponsePlan::AfterRemoval),
+        _ => return Ok(ResponsePlan::Small),
+    };
+    // etcd checks the quota first, so `NoSpace` takes precedence for commands that add data.
+    Err(error::status_of(keyspace.replica.rejection_reason(command, reason)))
+}
+
+/// The oldest revision that a range of the transaction names explicitly.
+fn oldest_revision(txn: &TxnRequest) -> Option<Revision> {
+    let ops = txn.success.iter().chain(&txn.failure);
+    let revisions = ops.filter_map(|op| match &op.request {
+        Some(Request::RequestRange(range)) if range.revision > 0 => Some(Revision(range.revision)),
+        Some(Request::RequestTxn(txn)) => oldest_revision(txn),
+        _ => None,
+    });
+    revisions.min()
+}
+
+/// Responds to a write. `result` is `None` if the replica stopped before it had a result.
 pub(super) fn complete(
     keyspace: &Rc<Keyspace>,
     pending: PendingWrite,
-    outcome: Option<ProposalResult>,
+    result: Option<ProposalResult>,
 ) {
-    let PendingWrite { call, large } = pending;
-    match outcome.unwrap_or(Err(Error::Stop)) {
+    let PendingWrite { call, plan } = pending;
+    let result = result.unwrap_or(Err(Error::Stop));
+    let large = match plan {
+        ResponsePlan::MaybeLarge(large) => Some(large),
+        // An earlier compaction to the same revision may still be removing history.
+        ResponsePlan::AfterRemoval
+            if matches!(result, Ok(_) | Err(Error::Refuse(Reason::Compacted))) =>
+        {
+            return run(keyspace, "compact", respond_after_removal(keyspace.clone(), call, result));
+        }
+        ResponsePlan::Small | ResponsePlan::AfterRemoval => None,
+    };
+    respond_with_result(keyspace, call, result, large);
+}
+
+async fn respond_after_removal(keyspace: Rc<Keyspace>, call: Call, result: ProposalResult) {
+    match until_client_gone(&call, keyspace.replica.history_removed()).await {
+        Ok(()) => respond_with_result(&keyspace, call, result, None),
+        Err(status) => call.responder.finish(status),
+    }
+}
+
+/// Counts the write, fills in the response header, and sends the response or the error.
+fn respond_with_result(
+    keyspace: &Rc<Keyspace>,
+    call: Call,
+    result: ProposalResult,
+    large: Option<LargeResponse>,
+) {
+    match result {
         Ok(Reply::Put(mut response)) => {
             keyspace.counts.puts.increment();
             keyspace.fill_header(&mut response.header);
-            respond_with(
-                keyspace,
-                call,
-                (response.header, response),
-                ChunkEncoder::from_put,
-                large,
-            );
+            let split = ChunkEncoder::from_put;
+            respond_maybe_large(keyspace, call, response.header, response, split, large);
         }
         Ok(Reply::DeleteRange(mut response)) => {
             keyspace.counts.deletes.increment();
             keyspace.fill_header(&mut response.header);
-            respond_with(
-                keyspace,
-                call,
-                (response.header, response),
-                ChunkEncoder::from_delete,
-                large,
-            );
+            let split = ChunkEncoder::from_delete;
+            respond_maybe_large(keyspace, call, response.header, response, split, large);
         }
         Ok(Reply::Txn(response)) => respond_txn(keyspace, call, response, large),
-        Ok(other) => unreachable!("a write is answered as it was asked, not {other:?}"),
-        Err(reason) => call.responder.finish(error::status(&reason)),
+        Ok(Reply::Compact(mut response)) => {
+            keyspace.fill_header(&mut response.header);
+            respond(call, Ok(response));
+        }
+        Ok(Reply::LeaseGrant(mut response)) => {
+            keyspace.fill_header(&mut response.header);
+            respond(call, Ok(response));
+        }
+        Ok(Reply::LeaseRevoke(mut response)) => {
+            keyspace.fill_header(&mut response.header);
+            respond(call, Ok(response));
+        }
+        Ok(Reply::Alarm(mut response)) => {
+            keyspace.fill_header(&mut response.header);
+            respond(call, Ok(response));
+        }
+        Ok(other) => unreachable!("no client command has the reply {other:?}"),
+        Err(error) => call.responder.finish(error::status(&error)),
     }
 }
 
-/// Answers a transaction.
+/// Counts a transaction, read-only or not, and sends its response.
 pub(super) fn respond_txn(
     keyspace: &Rc<Keyspace>,
     call: Call,
@@ -158,25 +219,28 @@ pub(super) fn respond_txn(
 ) {
     keyspace.counts.count_txn(&response);
     keyspace.fill_header(&mut response.header);
-    respond_with(keyspace, call, (response.header, response), ChunkEncoder::from_txn, large);
+    respond_maybe_large(keyspace, call, response.header, response, ChunkEncoder::from_txn, large);
 }
 
-/// Answers at once, or in pieces where it is much. The answer has versions of the revision before
-/// the header's, or of older ones.
-fn respond_with<M: Message>(
+/// Sends a response in one buffer, or in chunks if it is large.
+fn respond_maybe_large<M: Message>(
     keyspace: &Rc<Keyspace>,
     call: Call,
-    (header, response): (Option<ResponseHeader>, M),
+    header: Option<ResponseHeader>,
+    response: M,
     split: fn(M) -> ChunkEncoder,
     large: Option<LargeResponse>,
 ) {
     match large {
         Some(LargeResponse { charge, oldest }) if response.encoded_len() > RANGE_CHUNK_BYTES => {
+            // A `prev_kv` is a version of the revision before the write.
             let before = Revision(header.map_or(0, |header| header.revision - 1));
-            let pin = encoder::pin(keyspace, oldest.map_or(before, |oldest| oldest.min(before)));
-            let (inner, encoder) = (keyspace.clone(), split(response));
-            let sent = async move { encoder::send(&inner, call, encoder, charge, pin).await };
-            run(keyspace, "answer", sent);
+            let pin = message::pin(keyspace, oldest.map_or(before, |oldest| oldest.min(before)));
+            let (owned, encoder) = (keyspace.clone(), split(response));
+            run(keyspace, "large-response", async move {
+                let source = MessageSource::new(&owned, encoder, charge, pin);
+                large::respond(&owned, call, source).await;
+            });
         }
         _ => respond(call, Ok(response)),
     }

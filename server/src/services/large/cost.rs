@@ -1,0 +1,96 @@
+//! Estimates the memory that a response will need, so that it can be charged before the request
+//! runs. A request that does not fit in the memory budget is rejected without any effect.
+
+use ringbolt_engine::mvcc::{End, KeyRange};
+use ringbolt_engine::state::State;
+use ringbolt_proto::etcdserverpb::request_op::Request;
+use ringbolt_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
+use ringbolt_proto::mvccpb::KeyValue;
+
+/// The charge for one key-value: only the struct, because the store owns the key and value bytes.
+pub const KV_BYTES: usize = size_of::<KeyValue>();
+/// The charge for one key-value of a range that has to be sorted.
+const SORTED_KV_BYTES: usize = 2 * KV_BYTES;
+
+/// The cost in bytes of a range whose key-values are all in memory at once, at the current state.
+pub fn range_cost(state: &State, range: &RangeRequest) -> usize {
+    if range.count_only {
+        return 0;
+    }
+    let mut found = count(state, &KeyRange::from_wire(&range.key, &range.range_end));
+    if range.revision > 0 && !range.range_end.is_empty() {
+        // Any deleted key that is still in the index may have existed at that revision.
+        let deleted = state.mvcc.indexed_keys_count() - state.mvcc.keys_count();
+        found = found.saturating_add(usize::try_from(deleted).unwrap_or(usize::MAX));
+    }
+    let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0);
+    let sorted = range.sort_order != 0 || range.sort_target != 0;
+    let kv_bytes = if sorted { SORTED_KV_BYTES } else { KV_BYTES };
+    found.min(limit.unwrap_or(usize::MAX)).saturating_mul(kv_bytes)
+}
+
+/// The cost in bytes of the response to a delete, which is zero without `prev_kv`.
+pub fn delete_cost(state: &State, delete: &DeleteRangeRequest) -> usize {
+    let range = KeyRange::from_wire(&delete.key, &delete.range_end);
+    if delete.prev_kv { count(state, &range).saturating_mul(KV_BYTES) } else { 0 }
+}
+
+/// The cost in bytes of the response to a transaction, for its more expensive branch.
+pub fn txn_cost(state: &State, txn: &TxnRequest) -> usize {
+    let branch = |ops: &[RequestOp]| {
+        ops.iter().fold(0usize, |cost, op| cost.saturating_add(op_cost(state, op)))
+    };
+    branch(&txn.success).max(branch(&txn.failure))
+}
+
+fn op_cost(state: &State, op: &RequestOp) -> usize {
+    match &op.request {
+        Some(Request::RequestRange(range)) => range_cost(state, range),
+        Some(Request::RequestDeleteRange(delete)) => delete_cost(state, delete),
+        Some(Request::RequestTxn(txn)) => txn_cost(state, txn),
+        Some(Request::RequestPut(_)) | None => KV_BYTES,
+    }
+}
+
+fn count(state: &State, range: &KeyRange) -> usize {
+    if range.end == End::Single {
+        return 1;
+    }
+    usize::try_from(state.mvcc.count(range, state.mvcc.revision())).unwrap_or(usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use ringbolt_engine::LeaseId;
+    use ringbolt_engine::state::StateConfig;
+
+    use super::*;
+
+    /// A range at an old revision may return keys that have been deleted since.
+    #[test]
+    fn a_historical_range_is_charged_for_deleted_keys() {
+        let mut state = State::new(StateConfig::default());
+        for is_put in [true, false] {
+            let mut write = state.mvcc.begin();
+            for key in [b"a", b"b", b"c"] {
+                if is_put {
+                    write.put(key, b"", LeaseId(0));
+                } else {
+                    write.delete(key);
+                }
+            }
+            write.finish();
+        }
+        let all = Bytes::from_static(b"\0");
+        let past = RangeRequest {
+            key: all.clone(),
+            range_end: all,
+            revision: 2,
+            sort_order: 1,
+            ..RangeRequest::default()
+        };
+        assert_eq!(range_cost(&state, &past), 3 * SORTED_KV_BYTES);
+        assert_eq!(range_cost(&state, &RangeRequest { revision: 0, ..past }), 0);
+    }
+}

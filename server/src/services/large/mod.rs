@@ -1,0 +1,53 @@
+//! Responses that are too large to encode in one buffer for each client.
+//!
+//! `rpc::chunked` sends all of them. Each kind is one `ChunkSource`:
+//!
+//! | source | sends | charged to the memory budget | if its revision is compacted |
+//! |---|---|---|---|
+//! | `list` | a range in key order | buffered chunks | the next refill fails |
+//! | `message` | a txn, `prev_kv`s, other ranges | `cost` estimate | charges the unsent bytes |
+//! | `events` | an oversized watch revision | nothing | ends the stream |
+//! | `buffer` | lists of leases or their keys | the encoded size | unaffected |
+//!
+//! The first three pin their revision, so that compaction does not remove its versions. A pin
+//! lasts for `LIST_PIN_TIME_MAX` and is released early under memory pressure. See
+//! `docs/decisions/large-responses.md`.
+
+pub mod buffer;
+pub mod cost;
+pub mod encoder;
+pub mod events;
+pub mod list;
+pub mod message;
+#[cfg(test)]
+mod tests;
+
+use ringbolt_engine::Revision;
+use ringbolt_engine::state::Pin;
+
+use super::Keyspace;
+use crate::limits::LIST_PIN_TIME_MAX;
+use crate::rpc::Call;
+use crate::rpc::chunked::{self, ChunkSource};
+
+/// Sends the response of a unary call in chunks and ends the call.
+pub async fn respond(keyspace: &Keyspace, call: Call, source: impl ChunkSource) {
+    // A closed stream needs no response.
+    let _ = chunked::respond(&keyspace.io, call.responder, source).await;
+}
+
+fn pin(keyspace: &Keyspace, at: Revision) -> Pin {
+    keyspace.replica.state().pin(at, keyspace.io.now() + LIST_PIN_TIME_MAX)
+}
+
+/// Lets compaction free the pinned versions if memory is short.
+fn unpin_under_pressure(keyspace: &Keyspace, pin: &Pin) {
+    if keyspace.is_under_pressure() {
+        pin.release();
+    }
+}
+
+/// Whether the pin has ended and a compaction has passed its revision.
+fn is_compacted(keyspace: &Keyspace, pin: &Pin) -> bool {
+    !pin.is_live() && keyspace.replica.state().mvcc.compacted() > pin.at()
+}

@@ -1,0 +1,232 @@
+//! Large responses under a small memory budget, on a simulated replica.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+
+use prost::Message;
+use ringbolt_engine::replica::{Mode, Replica, ReplicaConfig};
+use ringbolt_engine::state::{Command, Limits};
+use ringbolt_io::Io;
+use ringbolt_io::sim::{SimConfig, World};
+use ringbolt_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use ringbolt_proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest, RangeResponse};
+
+use super::encoder::ChunkEncoder;
+use super::list::EncodedList;
+use super::message::{self, MessageSource};
+use crate::budget::{BudgetShare, Owner};
+use crate::grpc::Status;
+use crate::limits::{
+    COMPACTION_CHECK_INTERVAL, LIST_BUFFER_LOW_MEMORY_BYTES, LIST_PIN_TIME_MAX, RANGE_CHUNK_BYTES,
+};
+use crate::metrics::KeyCounts;
+use crate::rpc::chunked::ChunkSource;
+use crate::services::range::{RangeResult, is_in_key_order, read};
+use crate::services::{Keyspace, Settings};
+
+const KEYS: usize = 6000;
+const VALUE_BYTES: usize = 2000;
+/// The usage at which a budget of 1 MiB is under pressure.
+const PRESSURE_BYTES: usize = 1 << 18;
+
+/// Runs `test` on a keyspace with `KEYS` keys and a memory budget of 1 MiB.
+fn with_keys(test: impl AsyncFnOnce(Rc<Keyspace>) + 'static) {
+    let mut world = World::new(3, SimConfig::default());
+    let machine = world.add_machine();
+    world.make_dir(machine, "/data".as_ref());
+    let done = Rc::new(Cell::new(false));
+    let finished = done.clone();
+    world.start(machine, |io| {
+        let io = io.clone();
+        io.clone().spawn("test", async move {
+            test(open(io).await).await;
+            finished.set(true);
+        });
+    });
+    assert!(world.run_until(Duration::from_secs(600), |_| done.get()), "the test ends");
+}
+
+async fn open(io: Io) -> Rc<Keyspace> {
+    let config = ReplicaConfig::new("n1", "/data".into(), Mode::Memory);
+    let replica = Replica::open(io.clone(), config).await.expect("an empty directory");
+    for index in 0..KEYS {
+        let key = format!("k/{index:06}").into();
+        let put = PutRequest { key, value: vec![7; VALUE_BYTES].into(), ..Default::default() };
+        replica.propose(Command::Put(put)).await.expect("the put succeeds");
+    }
+    let settings = Settings {
+        limits: Limits { max_txn_ops: 128, max_request_bytes: 1 << 20 },
+        progress_interval: Duration::from_secs(600),
+        quota_bytes: -1,
+        lease_ttl_min_s: 2,
+        slow_read: Duration::from_secs(60),
+    };
+    let share = BudgetShare::new(1 << 20);
+    // Under memory pressure only a small part of a list is buffered.
+    share.recharge(Owner::Output, 0, PRESSURE_BYTES);
+    Keyspace::new(io, replica, settings, Rc::new(KeyCounts::default()), share)
+}
+
+fn all() -> RangeRequest {
+    RangeRequest { key: "k/".into(), range_end: "k0".into(), ..RangeRequest::default() }
+}
+
+/// The buffered chunks and the refills add up to the exact response at the revision of the list,
+/// regardless of later writes.
+#[test]
+fn the_remainder_of_a_long_list_is_read_at_its_revision() {
+    with_keys(async |keyspace| {
+        let RangeResult { response, list, .. } =
+            read(&keyspace, &all(), &|| false).await.expect("a range");
+        let EncodedList { mut chunks, bytes, remainder, .. } = list.expect("a range in key order");
+        let mut remainder = remainder.expect("the list exceeds the buffer");
+        assert!(remainder.count > KEYS / 2, "{}", remainder.count);
+        for index in [KEYS - 1, KEYS] {
+            let key = format!("k/{index:06}").into();
+            let put = PutRequest { key, value: "later".into(), ..PutRequest::default() };
+            keyspace.replica.propose(Command::Put(put)).await.expect("the put succeeds");
+        }
+        let mut charge = keyspace.charge(0);
+        while remainder.count > 0 {
+            let more = remainder.refill(&keyspace, &mut charge).await.expect("not compacted");
+            let size: usize = more.iter().map(Vec::len).sum();
+            assert!(size < RANGE_CHUNK_BYTES + 2 * VALUE_BYTES, "{size}");
+            chunks.extend(more);
+        }
+        let all = chunks.make_contiguous().concat();
+        assert_eq!(all.len(), bytes);
+        assert_eq!(response.count, i64::try_from(KEYS).expect("small"));
+        let whole = RangeResponse::decode(&all[..]).expect("a message");
+        assert_eq!(whole.kvs.len(), KEYS);
+        for (index, kv) in whole.kvs.iter().enumerate() {
+            assert_eq!(&kv.key[..], format!("k/{index:06}").as_bytes());
+            assert_eq!(kv.value.len(), VALUE_BYTES);
+        }
+    });
+}
+
+/// Runs the stall checks of a response whose client never reads, until one fails.
+async fn stall(io: &Io, mut source: MessageSource<'_>, unsent_bytes: usize) -> Status {
+    loop {
+        io.sleep(COMPACTION_CHECK_INTERVAL).await;
+        if let Err(status) = source.on_stall(unsent_bytes) {
+            return status;
+        }
+    }
+}
+
+/// An unread response keeps compacted values alive. Without a charge, a few requests could hold
+/// gigabytes outside the memory budget.
+#[test]
+fn an_unread_response_is_charged_for_compacted_values() {
+    with_keys(async |keyspace| {
+        let at = keyspace.revision();
+        let wait = Duration::from_secs(5);
+        let put = PutRequest { key: "x".into(), ..PutRequest::default() };
+        keyspace.replica.propose(Command::Put(put)).await.expect("the put succeeds");
+        let charge = || keyspace.share.usage()[Owner::Calls as usize];
+        for (left, fits) in [(1 << 18, true), (1 << 19, false)] {
+            let (encoder, pin) = (ChunkEncoder::default(), message::pin(&keyspace, at));
+            let source = MessageSource::new(&keyspace, encoder, keyspace.charge(100), pin);
+            let mut stalled = std::pin::pin!(stall(&keyspace.io, source, left));
+            if fits {
+                assert!(keyspace.io.timeout(wait, stalled.as_mut()).await.is_none());
+                assert_eq!(charge(), 100, "no value is compacted yet");
+                let revision = keyspace.revision().0;
+                let compact = CompactionRequest { revision, physical: true };
+                let compacted = keyspace.replica.propose(Command::Compact(compact)).await;
+                compacted.expect("the compaction succeeds");
+            }
+            let status = keyspace.io.timeout(wait, stalled.as_mut()).await;
+            assert_eq!(status.is_none(), fits);
+            assert_eq!(charge(), if fits { left } else { 0 });
+        }
+    });
+}
+
+fn mod_revisions(chunks: &mut VecDeque<Vec<u8>>) -> Vec<i64> {
+    let decoded = RangeResponse::decode(&chunks.make_contiguous().concat()[..]);
+    decoded.expect("a message").kvs.iter().map(|kv| kv.mod_revision).collect()
+}
+
+/// The pin protects a list from compaction until memory pressure releases it. The limit applies
+/// to the buffered part and the remainder together.
+#[test]
+fn a_pinned_list_survives_compaction_until_memory_pressure() {
+    with_keys(async |keyspace| {
+        let limit = i64::try_from(KEYS - 10).expect("small");
+        let result =
+            read(&keyspace, &RangeRequest { limit, ..all() }, &|| false).await.expect("a range");
+        let EncodedList { mut chunks, remainder, .. } = result.list.expect("a range in key order");
+        let mut remainder = remainder.expect("the list exceeds the buffer");
+        let buffered = mod_revisions(&mut chunks).len();
+        assert_eq!(buffered + remainder.count, KEYS - 10);
+        assert!(result.response.more);
+        let put = PutRequest { key: "x".into(), ..PutRequest::default() };
+        keyspace.replica.propose(Command::Put(put)).await.expect("the put succeeds");
+        let revision = keyspace.revision().0;
+        let compaction = CompactionRequest { revision, physical: false };
+        keyspace.replica.propose(Command::Compact(compaction)).await.expect("a revision");
+        keyspace.share.recharge(Owner::Output, PRESSURE_BYTES, 0);
+        keyspace.io.sleep(LIST_PIN_TIME_MAX - Duration::from_secs(5)).await;
+        let mut charge = keyspace.charge(0);
+        let more = remainder.refill(&keyspace, &mut charge).await;
+        let mut more = more.expect("its revision is pinned");
+        let buffered = i64::try_from(buffered).expect("few");
+        assert_eq!(mod_revisions(&mut more)[0], 2 + buffered);
+        // Memory pressure releases the pin.
+        keyspace.share.recharge(Owner::Output, 0, PRESSURE_BYTES);
+        let refilled = remainder.refill(&keyspace, &mut charge).await;
+        let status = refilled.expect_err("the revision is compacted");
+        assert_eq!(&status.message[..], "etcdserver: mvcc: required revision has been compacted");
+    });
+}
+
+/// Each list is charged during its scan, so concurrent lists see the pressure that they cause.
+/// Dropping a result releases its charge.
+#[test]
+fn concurrent_lists_share_the_budget() {
+    const LISTS: usize = 20;
+    with_keys(async |keyspace| {
+        keyspace.share.recharge(Owner::Output, PRESSURE_BYTES, 0);
+        let found = Rc::new(RefCell::new(Vec::new()));
+        for _ in 0..LISTS {
+            let (keyspace, found) = (keyspace.clone(), found.clone());
+            let io = keyspace.io.clone();
+            io.spawn("list", async move {
+                let result = read(&keyspace, &all(), &|| false).await.expect("a range");
+                found.borrow_mut().push(result);
+            });
+        }
+        while found.borrow().len() < LISTS {
+            keyspace.io.sleep(Duration::from_millis(1)).await;
+        }
+        let charge = |result: &RangeResult| {
+            let list = result.list.as_ref().expect("a range in key order");
+            list.chunks.iter().map(Vec::len).sum::<usize>()
+        };
+        let sum: usize = found.borrow().iter().map(charge).sum();
+        assert_eq!(keyspace.share.usage()[Owner::Calls as usize], sum);
+        // One scan step of the first list, plus the low-memory buffer of each list.
+        let bytes_max = (1 << 20) + LISTS * (LIST_BUFFER_LOW_MEMORY_BYTES + 2 * VALUE_BYTES);
+        assert!(sum < bytes_max, "{sum} of {bytes_max}");
+        found.borrow_mut().clear();
+        assert_eq!(keyspace.share.usage()[Owner::Calls as usize], 0);
+    });
+}
+
+/// Only a range in key order can be resumed from a key, so any other order is read at once.
+#[test]
+fn only_key_order_is_read_in_parts() {
+    let sorted = |order: SortOrder, target: SortTarget| RangeRequest {
+        sort_order: order.into(),
+        sort_target: target.into(),
+        ..all()
+    };
+    assert!(is_in_key_order(&sorted(SortOrder::None, SortTarget::Key)));
+    assert!(is_in_key_order(&sorted(SortOrder::Ascend, SortTarget::Key)));
+    assert!(!is_in_key_order(&sorted(SortOrder::Descend, SortTarget::Key)));
+    assert!(!is_in_key_order(&sorted(SortOrder::None, SortTarget::Mod)));
+}
