@@ -260,7 +260,7 @@ fn shared_url<'a>(ours: &'a [Url], theirs: &[Url]) -> Option<&'a Url> {
 
 /// Where a directory that need not exist yet really is: absolute, without `..` and links. Two
 /// spellings of one directory must not become two keyspaces.
-fn resolve_path(path: &Path) -> PathBuf {
+pub fn resolve_path(path: &Path) -> PathBuf {
     let whole = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let mut resolved = PathBuf::new();
     for part in whole.components() {

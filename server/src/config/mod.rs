@@ -29,6 +29,8 @@ mod env;
 mod tests;
 mod yaml;
 
+pub(crate) use build::resolve_path;
+
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

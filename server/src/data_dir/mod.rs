@@ -20,9 +20,10 @@ use std::path::{Path, PathBuf};
 use ringbolt_io::{error_text, is_disk_full, process};
 
 use self::limits::{LOCK_TIME_MAX, MEMBER_DEPTH_MAX};
-use self::pairing::{ADOPT, PENDING, UNFINISHED, WAL_RECORD, resolve};
+use self::pairing::{ADOPT, PENDING, UNFINISHED, WAL_RECORD};
 use crate::config::keyspace::{self, DEFAULT_NAME};
 use crate::config::notice::Notice;
+use crate::config::resolve_path;
 use crate::fatal::{FatalError, Step, io_error_text, next_step};
 use crate::limits::MARKER_BYTES_MAX;
 
@@ -89,7 +90,8 @@ pub fn identify(
         )));
     }
     let is_known = |name: &str| {
-        let leads_to = |wal: &PathBuf| resolve(wal).starts_with(resolve(&path.join(name)));
+        let leads_to =
+            |wal: &PathBuf| resolve_path(wal).starts_with(resolve_path(&path.join(name)));
         KNOWN.contains(&name) || (name == "member" && !is_etcds) || wals.iter().any(leads_to)
     };
     for name in names.iter().filter(|name| !is_known(name)) {

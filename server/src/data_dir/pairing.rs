@@ -15,13 +15,14 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use ringbolt_engine::{checkpoint, wal};
 use ringbolt_io::process;
 use serde_json::{Value, json};
 
 use super::limits::RECORD_BYTES_MAX;
+use crate::config::resolve_path;
 use crate::fatal::io_error_text;
 
 /// The record in a keyspace's directory.
@@ -61,7 +62,7 @@ impl Record {
     /// Whether the other side was at `path`.
     #[must_use]
     pub fn points_to(&self, path: &Path) -> bool {
-        self.path.to_string_lossy() == resolve(path).to_string_lossy()
+        self.path.to_string_lossy() == resolve_path(path).to_string_lossy()
     }
 
     /// Writes the record atomically and durably.
@@ -181,18 +182,4 @@ fn sync_after(change: io::Result<()>, directory: &Path) -> Result<(), String> {
         _ => File::open(directory).and_then(|directory| directory.sync_all()),
     }
     .map_err(|error| io_error_text(directory, &error))
-}
-
-/// The absolute form of a path that need not exist, without links and `..`.
-#[must_use]
-pub fn resolve(path: &Path) -> PathBuf {
-    let whole = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    whole.components().fold(PathBuf::new(), |mut resolved, part| {
-        if part == Component::ParentDir {
-            resolved.pop();
-        } else {
-            resolved.push(part);
-        }
-        fs::canonicalize(&resolved).unwrap_or(resolved)
-    })
 }

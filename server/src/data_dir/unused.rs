@@ -4,11 +4,11 @@
 use std::path::PathBuf;
 
 use super::KEYSPACES;
-use super::pairing::{DATA_RECORD, Listing, WAL_RECORD, resolve};
+use super::pairing::{DATA_RECORD, Listing, WAL_RECORD};
 use super::wal_dir;
-use crate::config::Config;
 use crate::config::keyspace::Fsync;
 use crate::config::notice::Notice;
+use crate::config::{Config, resolve_path};
 use crate::fatal::quoted;
 
 /// One warning for each finding.
@@ -17,16 +17,17 @@ pub fn notices(config: &Config) -> Vec<Notice> {
     let mut notices = Vec::new();
     let directories = config.keyspaces.iter().map(|keyspace| keyspace.directory.clone());
     let wals = config.keyspaces.iter().filter_map(|keyspace| wal_dir::path(config, keyspace));
-    let mut known: Vec<PathBuf> = directories.chain(wals).map(|path| resolve(&path)).collect();
+    let mut known: Vec<PathBuf> = directories.chain(wals).map(|path| resolve_path(&path)).collect();
     for found in Listing::below(&config.data_dir.join(KEYSPACES)) {
-        if found.is_keyspace() && !known.contains(&resolve(&found.path)) {
+        if found.is_keyspace() && !known.contains(&resolve_path(&found.path)) {
             let wal = found.record(WAL_RECORD).ok().flatten().map(|record| record.path);
             known.extend(wal.clone());
             notices.push(unserved_keyspace(config, &found, wal));
         }
     }
     for found in config.wal_dir.iter().flat_map(|root| Listing::below(root)) {
-        if found.has(DATA_RECORD) && found.has_wal() && !known.contains(&resolve(&found.path)) {
+        if found.has(DATA_RECORD) && found.has_wal() && !known.contains(&resolve_path(&found.path))
+        {
             let next = "name its keyspace with --keyspace, or delete it if no server uses it";
             let path = found.path.display().to_string();
             let fields = vec![("directory", path.into()), ("next-step", next.into())];

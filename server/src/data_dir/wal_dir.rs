@@ -27,11 +27,9 @@ use ringbolt_engine::wal::MANIFEST_FILE;
 use ringbolt_io::process;
 
 use super::limits::LOCK_TIME_MAX;
-use super::pairing::{
-    self, ADOPT, DATA_RECORD, LOCK, Listing, PENDING, Record, WAL_RECORD, resolve,
-};
-use crate::config::Config;
+use super::pairing::{self, ADOPT, DATA_RECORD, LOCK, Listing, PENDING, Record, WAL_RECORD};
 use crate::config::keyspace::{self, Fsync, Keyspace};
+use crate::config::{Config, resolve_path};
 use crate::fatal::{FatalError, Step, io_error_text, quoted, recover_command};
 use crate::log;
 
@@ -51,7 +49,7 @@ enum Action {
 pub fn path(config: &Config, keyspace: &Keyspace) -> Option<PathBuf> {
     let shared = || config.wal_dir.as_ref().map(|root| root.join(&keyspace.name));
     let path = keyspace.wal_dir.clone().or_else(shared)?;
-    let is_separate = resolve(&path) != resolve(&keyspace.directory);
+    let is_separate = resolve_path(&path) != resolve_path(&keyspace.directory);
     (is_separate && keyspace.fsync != Fsync::Memory).then_some(path)
 }
 
@@ -136,8 +134,8 @@ fn records(data: &Path, wal: &Path) -> Result<(Option<Record>, Option<Record>), 
 
 /// Writes the WAL's record first: an interrupted start must not make the WAL look outdated.
 fn write_records(data: &Path, wal: &Path, id: u64, generation: u64) -> Result<(), String> {
-    Record { id, generation, path: resolve(data) }.write(wal, DATA_RECORD)?;
-    Record { id, generation, path: resolve(wal) }.write(data, WAL_RECORD)
+    Record { id, generation, path: resolve_path(data) }.write(wal, DATA_RECORD)?;
+    Record { id, generation, path: resolve_path(wal) }.write(data, WAL_RECORD)
 }
 
 fn for_each(
@@ -175,10 +173,10 @@ fn adopt_hint(data: &Listing) -> String {
 }
 
 fn check_overlap(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<(), String> {
-    let ours = resolve(wal);
+    let ours = resolve_path(wal);
     for other in config.keyspaces.iter().filter(|other| other.name != keyspace.name) {
         for theirs in path(config, other).iter().chain([&other.directory]) {
-            let resolved = resolve(theirs);
+            let resolved = resolve_path(theirs);
             if ours.starts_with(&resolved) || resolved.starts_with(&ours) {
                 return Err(format!(
                     "WAL directory {} overlaps {} of keyspace {}; choose another directory",
@@ -401,7 +399,7 @@ fn pair(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<(), String> 
     process::create_private_dir(data).map_err(|error| io_error_text(data, &error))?;
     match action {
         Action::Create(id) => {
-            let record = |other: &Path| Record { id, generation: 0, path: resolve(other) };
+            let record = |other: &Path| Record { id, generation: 0, path: resolve_path(other) };
             record(wal).write(data, PENDING)?;
             return record(data).write(wal, DATA_RECORD);
         }
