@@ -1,21 +1,22 @@
-//! The memory budget: what clients make the process hold beside the store itself.
+//! The memory budget: a bound on the memory that clients make the server use, excluding the store.
 //!
-//! The budget of the process is split evenly over keyspaces. A keyspace's home shard has half of
-//! its part, the others the rest: each has a [`BudgetShare`], kept by plain cells. What is held is
-//! charged where it is taken and given back where it goes, never estimated twice. A fuller share
-//! answers in steps, each before the next:
+//! The budget of the process is split evenly over the keyspaces. With several shards, a keyspace's
+//! home shard gets half of its part and the other shards split the rest. Each of these is a
+//! [`BudgetShare`], local to its shard. Memory is charged once, where it is allocated, and released
+//! where it is freed. As a share fills, the server applies backpressure and then sheds load:
 //!
-//! ```text
-//! calm ─► tight: streams run less far ahead of their clients, lists and events in small pieces
-//!      ─► full:  connections whose requests hold much are read from at a trickle
-//!      ─► busy:  calls get "etcdserver: too many requests"
-//!      ─► over:  calls and watchers get ResourceExhausted, new connections are closed
-//!      ─► spent: connections that hold much open no calls at all
-//! ```
-//! Watchers and their streams stay as long as their clients like, so they alone never fill it: once
-//! they hold half of a share, no further one is created. Consensus, lease expiry and compaction are
-//! no clients: they take nothing from a share. Calls that free something (compact, revoke, delete,
-//! alarm) or only look are served in every step but the last.
+//! | used | [`Pressure`] | effect, in addition to those above |
+//! |---|---|---|
+//! | 1/4 | `ShrinkBuffers` | send queues, Range buffers and watch responses shrink |
+//! | 1/2 | `ThrottleReads` | connections with much buffered input are read slowly |
+//! | 3/4 | `RejectCalls` | calls get "etcdserver: too many requests" |
+//! | 7/8 | `RejectConnections` | calls and watchers get `ResourceExhausted`; new connections close |
+//! | all | `Exhausted` | connections that use much memory can open no call at all |
+//!
+//! Watchers live as long as their clients like, so they and their streams are limited to half of a
+//! share. Essential calls, which free resources (compact, revoke, delete, alarm), keep leases alive
+//! or report status, are served at every level but the last. Consensus, lease expiry and compaction
+//! are never charged. Design: docs/decisions/memory.md.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -27,20 +28,20 @@ use crate::limits::{
     WATCHERS_SHARE_DIVISOR,
 };
 
-/// What a share is charged for.
+/// The category of a memory charge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner {
-    /// Connections and what they have not understood or written yet.
+    /// Connections, with their unparsed input and partial messages.
     Connections = 0,
-    /// Calls in flight and their requests, those that wait to be proposed included.
+    /// Open calls and their requests, including those queued for proposal.
     Calls = 1,
-    /// Answers that wait for flow control or for the socket.
+    /// Responses that are waiting for flow-control credit or for the socket.
     Output = 2,
-    /// Watchers.
+    /// Watchers and their streams.
     Watchers = 3,
 }
 
-/// Owners by the names that metrics show.
+/// The owners with their metric label values.
 pub const OWNERS: [(Owner, &str); 4] = [
     (Owner::Connections, "connections"),
     (Owner::Calls, "calls"),
@@ -48,27 +49,27 @@ pub const OWNERS: [(Owner, &str); 4] = [
     (Owner::Watchers, "watchers"),
 ];
 
-/// How full a share is. Each step includes the ones before it.
+/// How full a share is, named by the server's reaction. Each level includes the lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {
-    /// Below a quarter.
+    /// Less than 1/4 is used.
     Normal,
-    /// From a quarter on.
+    /// At least 1/4 is used.
     ShrinkBuffers,
-    /// From half on.
+    /// At least 1/2 is used.
     ThrottleReads,
-    /// From three quarters on.
+    /// At least 3/4 is used.
     RejectCalls,
-    /// From seven eighths on.
+    /// At least 7/8 is used.
     RejectConnections,
-    /// All of it.
+    /// The whole share is used.
     Exhausted,
 }
 
-/// Bytes held, by owner.
+/// Charged bytes, indexed by [`Owner`].
 pub type Usage = [usize; 4];
 
-/// One keyspace's part of the budget on one shard.
+/// One keyspace's part of the memory budget on one shard.
 #[derive(Debug)]
 pub struct BudgetShare {
     bytes: usize,
@@ -77,19 +78,20 @@ pub struct BudgetShare {
 }
 
 impl BudgetShare {
-    /// A share of so many bytes, nothing of it held.
+    /// Creates a share of `bytes` bytes with nothing charged.
     #[must_use]
     pub fn new(bytes: usize) -> Rc<BudgetShare> {
         Rc::new(BudgetShare { bytes, usage: Default::default(), total: Cell::new(0) })
     }
 
-    /// Its size.
+    /// The size of the share in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Replaces a charge of `before` bytes by one of `after`.
+    /// Replaces a charge of `before` bytes with one of `after` bytes. A charge never fails; callers
+    /// check the pressure instead.
     pub fn recharge(&self, owner: Owner, before: usize, after: usize) {
         if before != after {
             let usage = &self.usage[owner as usize];
@@ -99,13 +101,13 @@ impl BudgetShare {
         }
     }
 
-    /// What is held, by owner.
+    /// The bytes currently charged to each owner.
     #[must_use]
     pub fn usage(&self) -> Usage {
         std::array::from_fn(|index| self.usage[index].get())
     }
 
-    /// How full it is.
+    /// The pressure level for the total of all charges.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
         let eighths = self.total.get().saturating_mul(8) / self.bytes.max(1);
@@ -119,14 +121,16 @@ impl BudgetShare {
         }
     }
 
-    /// Whether so many bytes more leave it in a step in which nobody else is turned away.
+    /// Whether `bytes` more can be charged without reaching [`Pressure::RejectCalls`]. Always true
+    /// up to `RESPONSE_EXEMPT_BYTES`.
     #[must_use]
     pub fn has_capacity(&self, bytes: usize) -> bool {
         let after = self.total.get().saturating_add(bytes);
         bytes <= RESPONSE_EXEMPT_BYTES || after.saturating_mul(8) < self.bytes.saturating_mul(6)
     }
 
-    /// Whether one more watcher may be created.
+    /// Whether another watcher may be created: the pressure is below
+    /// [`Pressure::RejectConnections`] and watchers are below their own limit.
     #[must_use]
     pub fn admits_watcher(&self) -> bool {
         self.pressure() < Pressure::RejectConnections && !self.watchers_at_limit()
@@ -136,7 +140,8 @@ impl BudgetShare {
         self.usage[Owner::Watchers as usize].get() >= self.bytes / WATCHERS_SHARE_DIVISOR
     }
 
-    /// Whether a call of this method is turned away now, and in which step.
+    /// Returns the current pressure if a call of `method` must be rejected, `None` if it is
+    /// admitted.
     #[must_use]
     pub fn rejects(&self, method: &Method) -> Option<Pressure> {
         let pressure = self.pressure();
@@ -145,7 +150,7 @@ impl BudgetShare {
     }
 }
 
-/// What one holder is charged, given back when it is dropped.
+/// A charge against a share that is released on drop.
 #[derive(Debug)]
 pub struct Charge {
     share: Rc<BudgetShare>,
@@ -154,20 +159,20 @@ pub struct Charge {
 }
 
 impl Charge {
-    /// Charges so many bytes.
+    /// Charges `bytes` to `owner`.
     #[must_use]
     pub fn new(share: &Rc<BudgetShare>, owner: Owner, bytes: usize) -> Charge {
         share.recharge(owner, 0, bytes);
         Charge { share: share.clone(), owner, bytes }
     }
 
-    /// Holds so much now.
+    /// Changes the charge to `bytes`.
     pub fn set(&mut self, bytes: usize) {
         self.share.recharge(self.owner, self.bytes, bytes);
         self.bytes = bytes;
     }
 
-    /// How much it holds.
+    /// The current charge in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -180,7 +185,7 @@ impl Drop for Charge {
     }
 }
 
-/// Methods that free something, keep something alive, or tell an operator what is wrong.
+/// Methods that free resources, keep leases alive, or let an operator diagnose the overload.
 fn is_essential(method: &Method) -> bool {
     matches!(
         method.name,
@@ -195,7 +200,8 @@ fn is_essential(method: &Method) -> bool {
     )
 }
 
-/// The budget of the process: what was asked for, or a part of the memory there is.
+/// The budget of the process: `configured` (`--memory-budget`) if not zero, otherwise a fraction of
+/// `memory_bytes` within fixed bounds.
 #[must_use]
 pub fn process_bytes(configured: u64, memory_bytes: u64) -> usize {
     let chosen = if configured > 0 {
@@ -217,7 +223,7 @@ mod tests {
         METHODS.iter().find(|method| method.method == name).expect("a method")
     }
 
-    /// They were refused in the same step as puts, and kept the share in it.
+    /// Watch streams are rejected before puts are, so long-lived streams cannot block writes.
     #[test]
     fn watch_streams_leave_capacity_for_calls() {
         let share = BudgetShare::new(800);
@@ -228,7 +234,7 @@ mod tests {
         assert_eq!(share.rejects(method("Put")), None);
     }
 
-    /// Steps come in their order, and what is given back lowers them again.
+    /// The levels rise in order as charges grow, and fall again when charges are released.
     #[test]
     fn pressure_levels() {
         let share = BudgetShare::new(800);
@@ -264,7 +270,7 @@ mod tests {
         assert_eq!(share.rejects(method("Put")), None);
     }
 
-    /// Watchers have their own bound below that of everything together.
+    /// A new watcher needs both the total and the watchers' own usage to be below their limits.
     #[test]
     fn watchers_are_limited_to_half_of_a_share() {
         let share = BudgetShare::new(800);
@@ -279,7 +285,7 @@ mod tests {
         assert_eq!(share.rejects(method("Put")), None);
     }
 
-    /// Asked for, a part of the memory, and its bounds.
+    /// A configured budget is used as is. The default is a fraction of memory, within bounds.
     #[test]
     fn size_of_the_budget() {
         assert_eq!(process_bytes(5, 1 << 40), 5);

@@ -1,17 +1,17 @@
-//! The one table from an engine error to the code and text of the contract.
+//! The mapping from engine errors to etcd's gRPC status codes and messages.
 
 use ringbolt_engine::{Error, Reason};
 
 use crate::grpc::{Code, Status};
 
-/// The status of a reason: etcd's exact code and text.
+/// The gRPC status for `reason`, with etcd's exact code and text where etcd has that error.
 #[must_use]
 pub fn status_of(reason: Reason) -> Status {
     let (code, text) = code_and_text(reason);
     Status::new(code, text)
 }
 
-/// The status of an engine error.
+/// The gRPC status for an engine error. A redirect becomes "not leader".
 #[must_use]
 pub fn status(error: &Error) -> Status {
     match error {
@@ -46,7 +46,7 @@ fn code_and_text(reason: Reason) -> (Code, &'static str) {
         Reason::LeaseExists => (C::FailedPrecondition, "etcdserver: lease already exists"),
         Reason::LeaseTtlTooLarge => (C::OutOfRange, "etcdserver: too large lease TTL"),
         Reason::RequestTooLarge => (C::InvalidArgument, "etcdserver: request is too large"),
-        // etcd's own mapping misses this text, so its code is Unknown there and here.
+        // etcd does not map this error to a gRPC code, so its clients see `Unknown`.
         Reason::TooManyRequests => (C::Unknown, "etcdserver: too many requests"),
         Reason::NoLeader => (C::Unavailable, "etcdserver: no leader"),
         Reason::NotLeader => (C::FailedPrecondition, "etcdserver: not leader"),
@@ -77,7 +77,7 @@ fn code_and_text(reason: Reason) -> (Code, &'static str) {
 mod tests {
     use super::*;
 
-    /// Texts that clients compare to the letter.
+    /// Clients compare these texts exactly.
     #[test]
     fn texts_and_codes_match_etcd() {
         let compacted = status_of(Reason::Compacted);

@@ -1,4 +1,13 @@
-//! The server: listeners, HTTP/2, gRPC, the services and their configuration.
+//! The Ringbolt server: configuration, listeners, protocol codecs and the etcd services.
+//!
+//! The request path is layered, and a layer imports only its own and lower layers:
+//!
+//! | layer | modules |
+//! |---|---|
+//! | wiring | [`start`] |
+//! | transport and handlers | [`relay`], [`web`], [`connection`], [`services`], [`metrics`] |
+//! | calls | [`rpc`] |
+//! | codecs | [`http2`], [`grpc`], [`http1`], [`http`] |
 
 mod auto_compaction;
 pub mod budget;

@@ -1,119 +1,129 @@
-//! Every limit of the server.
+//! The limits and tuning constants of the server.
+//!
+//! "Under memory pressure" means that the budget share is at `Pressure::ShrinkBuffers` or above.
 
 use std::time::Duration;
 
 use ringbolt_engine::limits::RANGE_CHUNK_SLACK_BYTES;
 
-/// Largest frame payload we accept, as our SETTINGS say. Source: RFC 9113 6.5.2, etcd's own value.
+/// Largest frame payload we accept, as advertised in SETTINGS. Source: RFC 9113 6.5.2, and etcd.
 pub const FRAME_BYTES_MAX: usize = 16_384;
-/// Largest frame payload we send, whatever more the client would take: fairness between streams.
+/// Largest frame payload we send, even if the client accepts more, so that streams interleave
+/// fairly.
 pub const FRAME_SENT_BYTES_MAX: usize = 16_384;
-/// Receive window of a stream until it is given more.
+/// Initial receive window of a stream.
 pub const STREAM_WINDOW_BYTES: u32 = 65_535;
-/// Receive window of a connection, granted with the first frames.
+/// Receive window of a connection, granted during the handshake.
 pub const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
-/// Streams one connection may have open, whatever `--max-concurrent-streams` says: the memory of
-/// a connection is bounded.
+/// Hard limit on the open streams of a connection, regardless of `--max-concurrent-streams`. It
+/// bounds the connection's memory.
 pub const STREAMS_PER_CONNECTION_MAX: usize = 1 << 17;
-/// Streams remembered after they closed, to tell a late frame from a wrong one.
+/// Closed streams that are tracked to distinguish a late frame from a protocol error.
 pub const CLOSED_STREAMS_TRACKED_MAX: usize = 256;
-/// Bytes of one header block, CONTINUATION frames included.
+/// Largest header block, including its CONTINUATION frames.
 pub const HEADER_BLOCK_BYTES_MAX: usize = 64 * 1024;
-/// CONTINUATION frames of one header block.
+/// Most CONTINUATION frames in one header block.
 pub const CONTINUATIONS_MAX: usize = 32;
-/// Decoded size of one header list, counted as RFC 9113 6.5.2 says.
+/// Largest decoded header list, measured as in RFC 9113 6.5.2.
 pub const HEADER_LIST_BYTES_MAX: usize = 256 * 1024;
-/// HPACK dynamic table of a connection: the protocol's default, which we never raise.
+/// Size of a connection's HPACK dynamic table: the protocol default, which we never raise.
 pub const HEADER_TABLE_BYTES_MAX: usize = 4096;
-/// Header blocks remembered per connection, so that a repeated block is not decoded again.
+/// Header blocks cached per connection, so that a repeated block is not decoded again.
 pub const HEADER_CACHE_ENTRIES: usize = 8;
-/// A header block above this size is not remembered, nor one whose fields are larger.
+/// A header block is not cached if its encoded or decoded size exceeds this.
 pub const HEADER_CACHE_BLOCK_BYTES_MAX: usize = 2048;
-/// Encoded output waiting for the socket above which a connection stops producing more.
+/// A connection stops encoding frames while this much output is waiting for the socket.
 pub const OUTPUT_PENDING_BYTES_MAX: usize = 256 * 1024;
-/// Output waiting for the socket above which a connection stops reading: encoded bytes, and
-/// [`READY_STREAM_BYTES`] for each stream whose turn has not come.
+/// Backpressure: a connection stops reading requests while this much output is waiting. The count
+/// is the encoded bytes plus [`READY_STREAM_BYTES`] for each stream that is ready to send.
 pub const OUTPUT_BACKPRESSURE_BYTES: usize = 2 * OUTPUT_PENDING_BYTES_MAX;
-/// The same while memory is tight.
+/// Replaces [`OUTPUT_BACKPRESSURE_BYTES`] under memory pressure.
 pub const OUTPUT_BACKPRESSURE_LOW_MEMORY_BYTES: usize = 32 * 1024;
-/// What a stream that waits for its turn counts as.
+/// Estimated output of a stream that is ready to send but not encoded yet.
 pub const READY_STREAM_BYTES: usize = 256;
-/// Slices handed to one gathered write.
+/// Most buffers in one vectored write.
 pub const OUTPUT_SLICES_MAX: usize = 512;
-/// Streams that may wait for the connection's window before those that were closed are looked for.
+/// The queue of streams blocked on the connection window is purged of closed streams when its
+/// length exceeds twice the number of open streams plus this.
 pub const BLOCKED_STREAMS_SLACK: usize = 64;
-/// Requests over HTTP/2 that are not gRPC and wait for their answer, of one connection.
+/// Most non-gRPC HTTP/2 requests in progress on one connection.
 pub const HTTP_CALLS_MAX: usize = 16;
-/// Answers that wait on a connection above which it gets no more such requests served.
+/// A connection refuses non-gRPC HTTP/2 requests while this much output is buffered.
 pub const HTTP_RESPONSES_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Payload up to this size is copied next to its frame header; a larger one is passed as it is.
+/// Payload up to this size is copied next to its frame header. Larger payload is written without a
+/// copy.
 pub const COPIED_PAYLOAD_BYTES_MAX: usize = 2048;
-/// Bytes a stream may queue ahead of flow control before its producer waits.
+/// Backpressure: a handler waits while this many bytes are in its stream's send queue.
 pub const STREAM_QUEUE_BYTES_MAX: usize = 64 * 1024;
-/// Client resets in a burst, and how many a second are forgiven (CVE-2023-44487).
+/// Burst size of the token bucket for client resets (rapid reset attack, CVE-2023-44487).
 pub const RESETS_BURST: u32 = 2_000;
-/// See [`RESETS_BURST`].
+/// Refill rate of the bucket of [`RESETS_BURST`].
 pub const RESETS_PER_S: u32 = 500;
-/// The reset of a call that was open for so long, or answered, is not counted: a client may give up
-/// any number of calls at once, and one that waits before it resets floods nobody.
+/// A reset takes no token if its call was open this long or had a response. A legitimate client may
+/// cancel any number of calls at once, and an attacker who waits this long cannot flood.
 pub const RESET_FREE_AFTER: Duration = Duration::from_millis(100);
-/// Frames that carry no request (SETTINGS, PING, WINDOW_UPDATE, PRIORITY, empty DATA, unknown) in
-/// a burst, how many a second are forgiven, and how many each frame we send forgives.
+/// Burst size of the token bucket for frames that carry no request: SETTINGS, PING, WINDOW_UPDATE,
+/// PRIORITY, empty DATA and unknown types.
 pub const IDLE_FRAMES_BURST: u32 = 10_000;
-/// See [`IDLE_FRAMES_BURST`].
+/// Refill rate of the bucket of [`IDLE_FRAMES_BURST`].
 pub const IDLE_FRAMES_PER_S: u32 = 2_000;
-/// See [`IDLE_FRAMES_BURST`].
+/// Tokens added to the bucket of [`IDLE_FRAMES_BURST`] for each frame we send.
 pub const IDLE_FRAMES_PER_SENT_FRAME: u32 = 4;
-/// A change of the initial window walks over every open stream: so many cost an idle frame.
+/// A change of the initial window size visits every open stream. It takes one idle-frame token per
+/// this many streams.
 pub const WINDOW_CHANGES_PER_IDLE_FRAME: usize = 128;
-/// Decoding a header list that is too large costs us as much as so many resets.
+/// Reset tokens taken for an oversized header list, to reflect the cost of decoding it.
 pub const OVERSIZE_HEADERS_IN_RESETS: u32 = 400;
-/// A client that pings more often than this collects strikes.
+/// A client gets a strike for each ping that follows the previous one sooner than this.
 pub const PING_INTERVAL_MIN: Duration = Duration::from_secs(5);
-/// The same while it has no stream open.
+/// Replaces [`PING_INTERVAL_MIN`] while the client has no open stream.
 pub const PING_INTERVAL_WITHOUT_STREAM_MIN: Duration = Duration::from_secs(2 * 3600);
-/// Strikes forgiven; the next one ends the connection.
+/// Strikes that are tolerated. One more closes the connection.
 pub const PING_STRIKES_MAX: u32 = 2;
-/// We ping a connection that was silent this long. Source: etcd `--grpc-keepalive-interval`.
+/// The server pings a connection that has been idle this long. Source: etcd's
+/// `--grpc-keepalive-interval`.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2 * 3600);
-/// The same for a client that has said that it goes.
+/// Caps the keepalive interval and timeout after the client has sent GOAWAY.
 pub const GOAWAY_IDLE_TIME_MAX: Duration = Duration::from_secs(5);
-/// And give it up when it stays silent this much longer. Source: `--grpc-keepalive-timeout`.
+/// The server closes a connection that stays idle this long after a ping. Source: etcd's
+/// `--grpc-keepalive-timeout`.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// An HTTP/1 request line, and with it what is read before the protocol is known.
+/// Protocol detection gives up after this many bytes without a complete HTTP/1 request line.
 pub const REQUEST_LINE_BYTES_MAX: usize = 8 * 1024;
-/// How long a client may take to say what it speaks, by a request line or by the whole preface
-/// of HTTP/2 and its first SETTINGS. Source: grpc-go's connection timeout.
+/// Time allowed for an HTTP/1 request line, or for the HTTP/2 preface and the first SETTINGS frame.
+/// Source: grpc-go's connection timeout.
 pub const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(120);
-/// How long a client may take to read the last frames of a connection that is over.
+/// Time allowed for a client to read the last frames of a closing connection.
 pub const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
-/// A message may be this much larger than `--max-request-bytes`.
+/// A gRPC request may exceed `--max-request-bytes` by this much, as in etcd.
 pub const MESSAGE_SLACK_BYTES: usize = 512 * 1024;
-/// Request bytes one connection may hold in messages that are still incomplete.
+/// Most memory that the incomplete request messages of one connection may use.
 pub const ASSEMBLY_BYTES_PER_CONNECTION_MAX: usize = 64 * 1024 * 1024;
-/// Requests of busy streams that one connection may hold beside what its window does.
+/// Most unread request bytes that a connection may park, that is, hold outside its flow-control
+/// window while their handlers are busy.
 pub const PARKED_BYTES_PER_CONNECTION_MAX: usize = 16 * 1024 * 1024;
-/// After so long it is tried again whether they fit.
+/// Interval between attempts to park requests that did not fit.
 pub const PARK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a watch stream stays that can have no watcher any more. Source: etcd keeps it for as
-/// long as the connection lasts.
+/// How long a half-closed watch stream without watchers stays open. etcd keeps such a stream for as
+/// long as its connection lasts.
 pub const ABANDONED_STREAM_TIME_MAX: Duration = Duration::from_secs(30);
-/// A log write that takes longer is told.
+/// A WAL write that takes longer is logged as "slow fdatasync".
 pub const SLOW_WAL_WRITE: Duration = Duration::from_secs(1);
-/// Bytes of log lines that wait for an output; what comes beyond is counted and lost.
+/// Most bytes of log lines queued for output. Further lines are dropped and counted.
 pub const LOG_QUEUE_BYTES_MAX: usize = 1024 * 1024;
-/// How long the end of the process waits for the last lines to be written.
+/// How long the process waits at exit for queued log lines to be written.
 pub const LOG_FLUSH_TIME_MAX: Duration = Duration::from_secs(1);
-/// Entries that a table of a connection keeps room for when they are gone.
+/// A connection's hash tables are not shrunk while their capacity is at most this.
 pub const TABLE_CAPACITY_MIN: usize = 64;
-/// Events of one read that a connection keeps room for.
+/// Capacity that a connection's buffer of HTTP/2 events keeps between reads.
 pub const EVENTS_CAPACITY: usize = 128;
-/// A call whose client has sent nothing for so long lets the next one go on with its message.
+/// The active upload in the reassembly queue loses its place after being idle this long.
 pub const ASSEMBLY_IDLE_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Once compressed requests of a connection gave so many bytes, others have their turn.
+/// A connection yields to other tasks after decompressing this many request bytes.
 pub const DECOMPRESS_YIELD_BYTES: usize = 1 << 20;
-/// Above this the clients of all calls but one wait with the rest of their messages.
+/// While a connection's incomplete messages use more than this, only one upload at a time gets
+/// flow-control credit.
 pub const ASSEMBLY_CONCURRENT_BYTES_MAX: usize = ASSEMBLY_BYTES_PER_CONNECTION_MAX / 16;
 
 const _: () = assert!(FRAME_SENT_BYTES_MAX <= OUTPUT_PENDING_BYTES_MAX);
@@ -123,111 +133,118 @@ const _: () = assert!(HEADER_BLOCK_BYTES_MAX >= 2 * FRAME_BYTES_MAX);
 const _: () = assert!(OUTPUT_BACKPRESSURE_BYTES > OUTPUT_PENDING_BYTES_MAX);
 const _: () = assert!(STREAM_WINDOW_BYTES <= CONNECTION_WINDOW_BYTES);
 
-/// Bytes of events one watch response holds before the revision that completes it.
+/// Target size of the events in one watch response. The last revision is completed even if it
+/// exceeds this.
 pub const WATCH_RESPONSE_BYTES: usize = 64 * 1024;
-/// Watchers of one stream at most; each costs about 300 bytes.
+/// Most watchers on one stream. Each uses about 300 bytes.
 pub const WATCHERS_PER_STREAM_MAX: usize = 1 << 20;
-/// Watchers of one stream that a compaction ended and nobody cancelled, of which the ids are kept;
-/// beyond, the lowest are free again.
+/// Most ids that a stream keeps reserved for watchers that a compaction ended and the client has
+/// not cancelled. Beyond this, the lowest ids are freed.
 pub const ENDED_WATCHERS_MAX: usize = 1024;
-/// Bytes of one piece of a list's answer; a list that is smaller is sent whole.
+/// Chunk size of a large Range response. A smaller response is sent in one piece.
 pub const RANGE_CHUNK_BYTES: usize = ringbolt_engine::limits::RANGE_CHUNK_BYTES;
-/// What an answer may hold however full the memory budget is: those calls are turned away as such.
+/// A response up to this size needs no capacity in the memory budget. Admission control already
+/// limits the number of such calls.
 pub const RESPONSE_EXEMPT_BYTES: usize = 64 * 1024;
-/// Room behind a piece for the key-value that exceeds it, so that common ones do not grow it.
+/// Extra capacity of a chunk buffer, so that a typical last key-value fits without reallocation.
 pub const CHUNK_SLACK_BYTES: usize = RANGE_CHUNK_SLACK_BYTES;
 
-/// Calls one shard may have open at the home of a keyspace on another.
+/// Most open calls that one shard may relay to one keyspace.
 pub const RELAY_CALLS_MAX: usize = 1 << 16;
-/// Values in a mailbox between two shards; more wait in the outbox of their shard.
+/// Capacity of a relay mailbox. Further messages wait in the sender's outbox.
 pub const RELAY_MAILBOX_MAX: usize = 1 << 14;
-/// Messages of one stream that are on their way to the home.
+/// Most request messages of one stream that are forwarded but not yet consumed on the home shard.
 pub const RELAY_MESSAGES_IN_FLIGHT_MAX: usize = 8;
-/// Pieces of one streaming answer that are on their way from the home, or wait for room.
+/// Most chunks of one relayed response for which the proxy has not yet returned credit.
 pub const RELAY_CHUNKS_MAX: usize = 256;
-/// Messages that leave as one piece of payload at most. To another shard each goes by itself.
+/// Most messages in one bundle. The relay forwards each of them as a separate chunk.
 pub const BUNDLE_MESSAGES_MAX: usize = 64;
-/// A bundle of so many bytes is written before other tasks have their turn.
+/// A bundle of at least this size is written to the socket before other tasks run.
 pub const BUNDLE_FLUSH_BYTES: usize = 8 * 1024;
 
-/// The memory budget without `--memory-budget`: this part of the memory the process may use.
+/// Without `--memory-budget`, the budget is the process's memory limit divided by this.
 pub const MEMORY_BUDGET_DIVISOR: u64 = 16;
-/// See [`MEMORY_BUDGET_DIVISOR`]: at least.
+/// Lower bound of the default memory budget.
 pub const MEMORY_BUDGET_BYTES_MIN: u64 = 64 * 1024 * 1024;
-/// See [`MEMORY_BUDGET_DIVISOR`]: at most.
+/// Upper bound of the default memory budget.
 pub const MEMORY_BUDGET_BYTES_MAX: u64 = 512 * 1024 * 1024;
-/// So many of the largest requests have room in one part of the budget.
+/// Every budget share is large enough for this many requests of the maximum size.
 pub const SHARE_REQUESTS_MIN: usize = 8;
-/// What an idle connection is charged: its tasks, its tables and its lent buffers.
+/// Memory charge of an idle connection: its tasks, tables and I/O buffers.
 pub const CONNECTION_BYTES: usize = 8 * 1024;
-/// What a call is charged besides its head and its request.
+/// Memory charge of a call, in addition to its headers and its request.
 pub const CALL_BYTES: usize = 1024;
-/// What a call that goes on as a task is charged besides that and its handler's state: its place in
-/// the executor, its waker and its timer. A task that relays it on another shard counts as much.
+/// Memory charge of a task, in addition to its future: executor slot, waker and timer. It applies
+/// to a spawned handler and to the relay task of a stream.
 pub const TASK_BYTES: usize = 768;
-/// What a watcher is charged besides its range.
+/// Memory charge of a watcher, in addition to its key range.
 pub const WATCHER_BYTES: usize = 512;
-/// Watchers may hold this part of a share: they stay, and would leave no room for calls.
+/// Watchers may use a budget share divided by this. They are long-lived and would otherwise crowd
+/// out all calls.
 pub const WATCHERS_SHARE_DIVISOR: usize = 2;
-/// As [`STREAM_QUEUE_BYTES_MAX`], while memory is tight.
+/// Replaces [`STREAM_QUEUE_BYTES_MAX`] under memory pressure.
 pub const STREAM_QUEUE_LOW_MEMORY_BYTES: usize = 4 * 1024;
-/// As [`WATCH_RESPONSE_BYTES`], while memory is tight.
+/// Replaces [`WATCH_RESPONSE_BYTES`] under memory pressure.
 pub const WATCH_RESPONSE_LOW_MEMORY_BYTES: usize = 4 * 1024;
-/// A connection that holds more than this is read from at a trickle while memory is full.
+/// A connection charged more than this is read slowly from `Pressure::ThrottleReads` on, and can
+/// open no calls at `Pressure::Exhausted`.
 pub const CONNECTION_THROTTLE_BYTES: usize = 64 * 1024;
-/// Calls of one read, and values from another shard, are taken for so long before others have their
-/// turn.
+/// How long a task dispatches the calls of one read, or the messages of one relay batch, before it
+/// yields.
 pub const DISPATCH_TIME_SLICE: Duration = Duration::from_millis(1);
-/// The clock is looked at after so many of them.
+/// The reader checks [`DISPATCH_TIME_SLICE`] once per this many calls.
 pub const CALLS_PER_CLOCK_CHECK: usize = 8;
-/// Time between two reads of such a connection.
+/// Delay before each read of a throttled connection; see [`CONNECTION_THROTTLE_BYTES`].
 pub const READ_THROTTLE_INTERVAL: Duration = Duration::from_millis(50);
-/// Bytes of header lists that the open calls of one connection may hold.
+/// Most memory that the header lists of one connection's open calls may use.
 pub const HEADS_PER_CONNECTION_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// How long a unary list keeps its revision from being removed; a client that reads slower sees it
-/// end as compacted when a compaction passes.
+/// How long a large response pins its revision against removal by compaction. After that, a slow
+/// client's call fails if the revision is compacted.
 pub const LIST_PIN_TIME_MAX: Duration = Duration::from_secs(60);
-/// How often an answer whose client does not read looks whether the store still has what it has.
+/// How often a response that is blocked on a slow client checks that its revision is still
+/// available.
 pub const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Hashes of a keyspace's history that are taken at once; each goes through all of it.
+/// Most history hashes computed at once per keyspace. Each scans the whole history.
 pub const CONCURRENT_HASHES_MAX: usize = 8;
-/// Leases, or keys of one, of which an answer is made without letting others go first.
+/// A response with more leases, or more keys of one lease, than this yields to other tasks before
+/// it is built.
 pub const LEASE_ENTRIES_INLINE_MAX: usize = 1000;
-/// Bytes of key-values of a list that are held; a longer one is read again as it is sent.
+/// Most encoded key-value bytes that a Range buffers. The rest is read again while it is sent.
 pub const LIST_BUFFER_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// As [`LIST_BUFFER_BYTES_MAX`], while memory is tight.
+/// Replaces [`LIST_BUFFER_BYTES_MAX`] under memory pressure.
 pub const LIST_BUFFER_LOW_MEMORY_BYTES: usize = 64 * 1024;
-/// As [`STREAM_QUEUE_BYTES_MAX`], for what is held anyhow: as much as one write takes.
+/// Replaces [`STREAM_QUEUE_BYTES_MAX`] for a Range response that is already in memory: enough for
+/// one socket write.
 pub const LIST_QUEUE_BYTES: usize = OUTPUT_PENDING_BYTES_MAX;
-/// Steps of a list that are walked without others in between, and the time after which no further
-/// one is begun.
+/// Most scan steps that a Range runs before it yields.
 pub const LIST_STEPS_MAX: usize = 8;
-/// See [`LIST_STEPS_MAX`].
+/// A Range starts no further scan step after this time without yielding first.
 pub const LIST_TIME_MAX: Duration = Duration::from_micros(100);
-/// A read of one key takes far less, so it is not timed unless somebody looks that closely.
+/// A single-key read takes far less than this, so it is timed only if the slow-read threshold is
+/// lower.
 pub const QUICK_READ_TIME: Duration = Duration::from_millis(1);
-/// Keys that are read again at once for the next pieces of a long list.
+/// Most keys that a large Range reads again at a time to refill its buffer.
 pub const LIST_REFILL_KEYS: i64 = 256;
 
 const _: () = assert!(STREAM_QUEUE_LOW_MEMORY_BYTES < STREAM_QUEUE_BYTES_MAX);
 const _: () = assert!(HEADER_LIST_BYTES_MAX <= HEADS_PER_CONNECTION_BYTES_MAX);
 const _: () = assert!(MEMORY_BUDGET_BYTES_MIN <= MEMORY_BUDGET_BYTES_MAX);
-/// Revisions that automatic compaction notes at most: a year of periodic retention.
+/// Most revision samples that periodic auto-compaction keeps: enough for a year of retention.
 pub const COMPACTION_SAMPLES_MAX: usize = 100_000;
-/// Client versions told apart in the metrics at most; a client may send any text.
+/// Most distinct client versions in the metrics. A client can send any text as its version.
 pub const CLIENT_VERSIONS_MAX: usize = 64;
-/// Bytes of a client version; a longer text is none. Each is a label of every scrape.
+/// Longest client version that is recorded. Each version is a label in every scrape.
 pub const CLIENT_VERSION_BYTES_MAX: usize = 32;
-/// Largest message we send. Source: etcd 0.9 of the contract.
+/// Largest message we send: 2^31 - 1 bytes, as in etcd.
 pub const RESPONSE_BYTES_MAX: usize = 0x7fff_ffff;
-/// A buffer of small pieces is closed above this size: one that only grew would be copied and
-/// copied while its client does not read.
+/// The buffer that coalesces small frames is sealed at this size. Otherwise it would be reallocated
+/// and copied repeatedly while the client is not reading.
 pub const OUTPUT_TAIL_BYTES_MAX: usize = 32 * 1024;
-/// What a message that waits to be taken costs beside its bytes.
+/// Memory charge of a queued request message, in addition to its payload.
 pub const QUEUED_MESSAGE_BYTES: usize = 64;
-/// Bytes of a client's own text that a refusal repeats.
+/// Most bytes of client-supplied text that an error message echoes.
 pub const ECHOED_BYTES_MAX: usize = 256;
-/// Bytes of a key, and about so many of a request, that the log shows.
+/// Most bytes of a key, and roughly of a request, that a log line shows.
 pub const LOGGED_REQUEST_BYTES_MAX: usize = 1024;
-/// Bytes of the file that tells the layout of a data directory.
+/// Largest size of the marker file that records the layout version of a data directory.
 pub const MARKER_BYTES_MAX: usize = 64;

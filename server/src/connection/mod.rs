@@ -1,19 +1,21 @@
-//! A client's connection: the tasks that join a socket, HTTP/2 and the services.
+//! A client connection: the tasks that move bytes between a socket, the HTTP/2 codec and
+//! [`crate::rpc`].
 //!
 //! ```text
-//! reader:     socket ──► Http2::receive ──► events ──► Service::call (inline) ──► Responder
-//! writer:     socket ◄── Http2::poll_output ◄── bell ◄───────────────────────────────┘
-//! timekeeper: deadlines of calls, pings to a silent client
+//! reader: socket ──► Http2::receive ──► events ──► Service::call (inline) ──► Responder
+//! writer: socket ◄── Http2::poll_output ◄── notify ◄──────────────────────────────┘
+//! timer:  call deadlines, keepalive pings
 //! ```
 //!
-//! The first bytes decide: an HTTP/2 preface stays here, anything else is HTTP/1 and goes to
-//! [`Web::http1`] with what was read. A client has `HANDSHAKE_TIME_MAX` for them and for its
-//! first SETTINGS. After that no time limits a half frame, header block or message, as in grpc-go:
-//! what they hold does (`FRAME_BYTES_MAX`, `HEADER_BLOCK_BYTES_MAX` and
-//! `ASSEMBLY_BYTES_PER_CONNECTION_MAX`), and all of it is charged to the memory budget.
+//! The first bytes select the protocol. After an HTTP/2 preface the connection stays here; after an
+//! HTTP/1 request line it goes to [`crate::rpc::HttpService::http1`]. A client has
+//! `HANDSHAKE_TIME_MAX` to send those bytes and its first SETTINGS frame. After that, as in
+//! grpc-go, a partial frame, header block or message has no timeout. Its size is limited
+//! (`FRAME_BYTES_MAX`, `HEADER_BLOCK_BYTES_MAX`, `ASSEMBLY_BYTES_PER_CONNECTION_MAX`) and is
+//! charged to the memory budget.
 //!
-//! Everything of a connection lives on one shard; where that is not the home of its keyspace, calls
-//! go there through a [`relay`].
+//! A connection lives on one shard. If that is not the home shard of its keyspace, its service is a
+//! proxy of the `relay` module, which forwards the calls.
 
 mod reader;
 mod set;
@@ -35,16 +37,16 @@ use crate::limits::{CLOSE_TIME_MAX, HANDSHAKE_TIME_MAX, REQUEST_LINE_BYTES_MAX};
 use crate::rpc::state::ConnectionState;
 use crate::rpc::{ClientInfo, ListenerContext};
 
-/// What the first bytes of a connection speak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Protocol {
     Http2,
     Http1,
-    /// Neither: it is closed without an answer.
+    /// The connection is closed without a response.
     Unknown,
 }
 
-/// Decides by the HTTP/2 preface or a whole HTTP/1 request line; `None` when more must come.
+/// Detects the protocol from the HTTP/2 preface or a complete HTTP/1 request line. Returns `None`
+/// if more bytes are needed.
 fn sniff(received: &[u8]) -> Option<Protocol> {
     let size = received.len().min(PREFACE.len());
     if received[..size] == PREFACE[..size] {
@@ -61,7 +63,7 @@ fn sniff(received: &[u8]) -> Option<Protocol> {
     Some(if is_http1 { Protocol::Http1 } else { Protocol::Unknown })
 }
 
-/// A handle to one connection. Clones name the same one.
+/// A handle to a client connection. Clones refer to the same connection.
 #[derive(Clone)]
 pub struct Connection {
     state: Rc<ConnectionState>,
@@ -69,13 +71,13 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// A connection over an accepted stream; `serve` does the work.
+    /// Wraps an accepted stream. No I/O happens before [`Connection::serve`].
     #[must_use]
     pub fn new(io: &Io, stream: Stream, client: ClientInfo, parts: ListenerContext) -> Connection {
         Connection { state: ConnectionState::new(io.clone(), client, parts), stream }
     }
 
-    /// Serves until the connection ends. Spawn it as the connection's task.
+    /// Serves the connection until it ends. Spawn this as the connection's task.
     pub async fn serve(self) {
         tracing::trace!(target: "path", "Connection::serve");
         if self.state.context.share.pressure() >= Pressure::RejectConnections {
@@ -97,13 +99,13 @@ impl Connection {
         self.stream.shutdown();
     }
 
-    /// Reads until it is known what the client speaks; `None` when it went away first.
+    /// Reads until the protocol is known. Returns `None` if the client disconnects first, or if
+    /// memory pressure rejects new connections.
     async fn detect_protocol(&self) -> Option<(Protocol, Vec<u8>)> {
         let share = &self.state.context.share;
         let mut charge = Charge::new(share, Owner::Connections, 0);
         let mut received = Vec::new();
         loop {
-            // Bytes: the first ones decide which protocol this is.
             let (outcome, buffer) = self.stream.read(received).await;
             received = buffer;
             if !matches!(outcome, Ok(size) if size > 0) {
@@ -119,32 +121,33 @@ impl Connection {
         }
     }
 
-    /// Asks the client to go: no more streams, then the end when the open ones are done.
+    /// Starts a graceful shutdown: sends GOAWAY, and closes once the open streams have finished.
     pub fn shut_down(&self) {
         self.state.http.borrow_mut().shut_down();
         self.state.output.notify();
     }
 
-    /// Ends the connection now; its calls are gone.
+    /// Closes the connection at once and cancels its calls.
     pub fn close(&self) {
         self.stream.shutdown();
         self.state.close();
     }
 
-    /// Whether a call that has one answer waits for it.
+    /// Whether any call other than a bidirectional stream is still open.
     #[must_use]
     pub fn has_pending_responses(&self) -> bool {
         self.state.has_pending_responses()
     }
 
-    /// Calls that are not answered yet.
+    /// The number of open calls, including streams.
     #[must_use]
     pub fn calls_open(&self) -> usize {
         self.state.calls_open()
     }
 
-    /// Whether a client that was asked to go is about to: it still takes answers, or has taken them
-    /// and not closed yet. One that only keeps calls open is not.
+    /// During a graceful shutdown, whether the connection is worth waiting for: responses are still
+    /// being sent, or all calls have ended and the client has yet to close. False for a client that
+    /// only keeps streams open.
     #[must_use]
     pub fn is_draining(&self) -> bool {
         let http = self.state.http.borrow();
@@ -154,7 +157,6 @@ impl Connection {
         !self.state.closed.get() && http.is_handshake_done() && has_responses
     }
 
-    /// HTTP/2 from the preface on.
     async fn serve_http2(&self, received: Bytes) {
         let io = &self.state.io;
         let mut writer = io.spawn("writer", writer::write(self.state.clone(), self.stream.clone()));
@@ -163,8 +165,8 @@ impl Connection {
         reader::read(&self.state, &self.stream, received).await;
         self.state.close();
         timer.abort();
-        // The last frames, a GOAWAY for example, leave before the socket closes, unless the client
-        // does not read them.
+        // Let the writer send the last frames, such as a GOAWAY, before the socket closes. The
+        // timeout covers a client that does not read.
         if io.timeout(CLOSE_TIME_MAX, &mut writer).await.is_none() {
             self.stream.shutdown();
             writer.await;

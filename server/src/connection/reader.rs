@@ -1,4 +1,4 @@
-//! The reading side of a connection: events to calls.
+//! The reader task of a connection: turns HTTP/2 events into calls and dispatches them.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -18,17 +18,17 @@ use crate::limits::{
 use crate::rpc::state::{CallState, ConnectionState};
 use crate::rpc::{Call, HttpCall, admission_error, overload_status};
 
-/// After an error the client gets this long to read why, before its socket is closed.
+/// How long a socket stays open after a protocol error, so that the client can read the error.
 pub const LINGER: Duration = Duration::from_millis(250);
 
-/// Reads until the connection ends.
+/// Reads and dispatches requests until the connection ends. `first` holds the bytes already read.
 pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Stream, first: Bytes) {
     let mut reader = Reader { state, events: Vec::new(), pending: VecDeque::new() };
     reader.receive(&first);
     drop(first);
     loop {
         while !reader.pending.is_empty() {
-            // Receipt: others had their turn.
+            // Dispatching stopped early. Let other tasks run before it continues.
             state.io.yield_foreground().await;
             reader.dispatch_pending(state.io.now());
         }
@@ -40,13 +40,12 @@ pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Stream, first: By
             return linger(&state.io, stream, if failed { LINGER } else { CLOSE_TIME_MAX }).await;
         }
         while state.has_output_backpressure() && !state.closed.get() {
-            // Receipt: the client reads what we owe it before we read more from it.
+            // Backpressure: read no more requests until the client has read its responses.
             state.drained.notified().await;
         }
         if state.must_throttle_reads() {
             state.io.sleep(READ_THROTTLE_INTERVAL).await;
         }
-        // Bytes: the next frames.
         let (outcome, buffer) = stream.read(Vec::new()).await;
         match outcome {
             Ok(size) if size > 0 => reader.receive(&Bytes::from(buffer)),
@@ -55,11 +54,11 @@ pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Stream, first: By
     }
 }
 
-/// Throws away what still comes, so that closing does not destroy the last frames on their way.
+/// Discards input until the client closes or `time_max` has passed. Closing a socket with unread
+/// input resets the connection, which can destroy the last bytes sent to the client.
 pub async fn linger(io: &Io, stream: &Stream, time_max: Duration) {
     let drain = async {
         loop {
-            // Bytes: until the client closes.
             let (outcome, _) = stream.read(Vec::new()).await;
             if !matches!(outcome, Ok(size) if size > 0) {
                 return;
@@ -69,11 +68,11 @@ pub async fn linger(io: &Io, stream: &Stream, time_max: Duration) {
     let _ = io.timeout(time_max, drain).await;
 }
 
-/// One read's worth of work.
+/// Processes the bytes of each read. Its buffers are reused from one read to the next.
 struct Reader<'a> {
     state: &'a Rc<ConnectionState>,
     events: Vec<Event>,
-    /// Calls that became ready to be served, and calls whose deadline must be watched.
+    /// Calls that may be ready for dispatch, or whose deadline is not tracked yet.
     pending: VecDeque<Rc<CallState>>,
 }
 
@@ -81,7 +80,7 @@ impl Reader<'_> {
     fn receive(&mut self, bytes: &Bytes) {
         let state = self.state;
         if state.closed.get() {
-            // Nobody would end what these bytes begin.
+            // The connection has already cancelled its calls, so a call opened now would leak.
             return;
         }
         let now = state.io.now();
@@ -89,7 +88,7 @@ impl Reader<'_> {
         let had_handshake = state.http.borrow().is_handshake_done();
         state.http.borrow_mut().receive(now, bytes, &mut events);
         if !had_handshake && state.http.borrow().is_handshake_done() {
-            // From now on time is kept for signs of life, not for the greeting.
+            // The timer switches from the handshake timeout to keepalive.
             state.timer.notify();
         }
         for event in events.drain(..) {
@@ -100,14 +99,14 @@ impl Reader<'_> {
         self.dispatch_pending(now);
     }
 
-    /// Serves the calls that became ready, or as many of them as there is time for.
+    /// Dispatches pending calls until none is left or the time slice has expired.
     fn dispatch_pending(&mut self, now: MonoTime) {
         let state = self.state;
         for served in 1.. {
             let Some(call) = self.pending.pop_front() else { break };
             self.dispatch(now, &call);
             state.track_deadline(&call);
-            // One read may bring hundreds of lists.
+            // One read may bring hundreds of expensive Range calls.
             let check_clock = served % CALLS_PER_CLOCK_CHECK == 0;
             if state.must_yield()
                 || (check_clock && state.io.now().since(now) > DISPATCH_TIME_SLICE)
@@ -128,7 +127,7 @@ impl Reader<'_> {
             Event::Request { stream, head, end } => self.on_request(now, stream, &head, end),
             Event::Data { stream, bytes } => match self.state.call(stream) {
                 Some(call) => self.on_data(&call, bytes),
-                // Answered or ended before its client had sent all.
+                // The call ended before the client had sent everything.
                 None => self.state.http.borrow_mut().consumed(stream, bytes.len()),
             },
             Event::End { stream } => {
@@ -143,7 +142,7 @@ impl Reader<'_> {
                     self.state.remove(&call, Code::Canceled);
                 }
             }
-            // Time is kept for its silence from now on.
+            // A shorter keepalive interval applies after the client's GOAWAY.
             Event::Goaway { .. } => self.state.timer.notify(),
         }
     }
@@ -151,7 +150,7 @@ impl Reader<'_> {
     fn on_request(&mut self, now: MonoTime, id: StreamId, head: &Rc<Head>, end: bool) {
         let request = self.state.parse_request(head);
         let refusal = match &request.kind {
-            // Not even what is always served: it may be opened and left alone.
+            // Essential methods are rejected too: an idle stream of theirs also uses memory.
             Kind::Call { method, .. } if self.state.rejects_all_calls() => {
                 let status = overload_status(Reason::MemoryBudget, method);
                 self.state.count_rejected(&request, method, status.code);
@@ -171,7 +170,7 @@ impl Reader<'_> {
             Kind::Rejected { http, status } => (*http, status.clone()),
         };
         let block = respond::trailers_only(refusal.0, request.content_type(), &refusal.1);
-        // A stream that closed meanwhile needs no answer.
+        // An error means that the stream has closed and needs no response.
         let _ = self.state.http.borrow_mut().send_block(id, block, true);
     }
 
@@ -184,7 +183,7 @@ impl Reader<'_> {
         end: bool,
     ) {
         if self.state.is_at_header_limit() {
-            // Answered nowhere: it costs more to keep than a client in its right mind would send.
+            // No normal client reaches this limit, so reset the stream without a gRPC status.
             self.state.http.borrow_mut().reset(id, ErrorCode::ENHANCE_YOUR_CALM);
             return;
         }
@@ -208,7 +207,7 @@ impl Reader<'_> {
         self.enqueue(call);
     }
 
-    /// A call that is not served yet may have become ready.
+    /// Queues a call for `dispatch`, unless it was dispatched or is already last in the queue.
     fn enqueue(&mut self, call: &Rc<CallState>) {
         let dispatched = call.inbox.borrow().dispatched;
         let queued = self.pending.back().is_some_and(|last| Rc::ptr_eq(last, call));
@@ -217,7 +216,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Hands a call that is ready to its service. Runs once every event of the turn is known.
+    /// Passes a call to its service if it is ready and admitted. This runs after all events of the
+    /// read were processed, so a call that was reset in the same read never starts.
     fn dispatch(&self, now: MonoTime, call: &Rc<CallState>) {
         let state = self.state;
         if call.close_code.get().is_some() || call.inbox.borrow().dispatched {
@@ -252,7 +252,8 @@ impl Reader<'_> {
     }
 }
 
-/// Whether a call can be served: a single request must be whole first.
+/// Whether a call can be dispatched: a bidirectional stream at once, any other call when its single
+/// request is complete.
 fn ready(method: &Method, call: &CallState) -> Result<bool, Status> {
     if method.mode == Mode::Bidi {
         return Ok(true);

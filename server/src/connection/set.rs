@@ -9,22 +9,23 @@ use slab::Slab;
 
 use super::Connection;
 
-/// The connections of one listener.
+/// The open connections of one keyspace on one shard.
 #[derive(Default)]
 pub struct Connections {
     open: RefCell<Slab<Connection>>,
-    /// Rung when one ends.
+    /// Notified when a connection ends.
     pub freed: Notify,
 }
 
 impl Connections {
-    /// How many are open.
+    /// The number of connections whose task is still running.
     #[must_use]
     pub fn open_count(&self) -> usize {
         self.open.borrow().len()
     }
 
-    /// Serves a connection as a task of its own, which calls `ended` last.
+    /// Spawns the task of a connection. The task calls `ended` after the connection has left the
+    /// set.
     pub fn serve(self: Rc<Self>, io: &Io, connection: Connection, ended: impl FnOnce() + 'static) {
         let key = self.open.borrow_mut().insert(connection.clone());
         io.spawn("connection", async move {
@@ -35,26 +36,27 @@ impl Connections {
         });
     }
 
-    /// Asks every client to go.
+    /// Starts a graceful shutdown of every connection.
     pub fn shut_down(&self) {
         for (_, connection) in self.open.borrow().iter() {
             connection.shut_down();
         }
     }
 
-    /// Whether a call that has one answer waits for it. Watches never end by themselves.
+    /// Whether any connection has an open call. Bidirectional streams, such as watches, do not
+    /// count, because they never end by themselves.
     #[must_use]
     pub fn has_pending_responses(&self) -> bool {
         self.open.borrow().iter().any(|(_, connection)| connection.has_pending_responses())
     }
 
-    /// Whether some client that was asked to go is about to.
+    /// Whether any connection is still draining; see [`Connection::is_draining`].
     #[must_use]
     pub fn any_closing(&self) -> bool {
         self.open.borrow().iter().any(|(_, connection)| connection.is_draining())
     }
 
-    /// Ends every connection now.
+    /// Closes every connection at once and cancels its calls.
     pub fn close(&self) {
         let all: Vec<Connection> =
             self.open.borrow().iter().map(|(_, connection)| connection.clone()).collect();

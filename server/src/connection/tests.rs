@@ -1,5 +1,5 @@
-//! Connections over a simulated network: a service of many habits, and a client that writes frames
-//! by hand.
+//! Connection tests over a simulated network, with a mock service and a client that writes raw
+//! frames.
 
 mod calls;
 mod client;
@@ -32,15 +32,15 @@ use crate::rpc::chunked::{self, ChunkSource};
 use crate::rpc::{Call, ClientInfo, HttpCall, HttpService, ListenerContext, LocalFuture, Service};
 
 const PORT: u16 = 2379;
-/// Longer than any test waits for something.
+/// In simulated time; longer than any wait of a test.
 const TEST_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
-/// Small, so that the limit on messages is quickly reached.
+/// Small, so that tests reach the message size limit quickly.
 const MESSAGE_BYTES_MAX: usize = 100_000;
-/// Size of the answer to `RangeStream` and of the chunks it is pulled in.
+/// The sizes of the `RangeStream` response and of its chunks.
 const HUGE: usize = 3_000_000;
 const CHUNK: usize = 10_000;
 
-/// What the service saw, for the tests to look at.
+/// What the mock service observed, for the tests' assertions.
 #[derive(Default)]
 struct Observed {
     gone: RefCell<Vec<Code>>,
@@ -49,9 +49,9 @@ struct Observed {
     metadata: RefCell<Vec<String>>,
 }
 
-/// Put echoes at once, DeleteRange later; Range fails; Txn never answers; Compact forgets the
-/// call; RangeStream gives a huge answer; Watch echoes a stream; Snapshot sends a message that has
-/// no length in gRPC.
+/// A service with one behaviour per method. Put echoes at once and DeleteRange after a delay. Range
+/// fails, Txn never responds, and Compact drops the call. RangeStream sends a huge response, Watch
+/// echoes a stream, and Snapshot sends a message above gRPC's size limit.
 struct MockService {
     io: Io,
     seen: Rc<Observed>,
@@ -135,7 +135,7 @@ async fn echo(mut call: Call) {
 
 async fn oversized(mut call: Call) {
     call.responder.send(Bytes::from_static(b"first")).await.expect("a client");
-    // Zeros that nobody reads take no memory.
+    // Zeroed pages that are never touched use no memory.
     let body = Bytes::from(vec![0; RESPONSE_BYTES_MAX]);
     let outcome = call.responder.send_joined(b"head", &body).await;
     assert!(outcome.is_err() && call.responder.send(body).await.is_err());
@@ -155,8 +155,8 @@ impl HttpService for MockService {
     }
 }
 
-/// What a test works with. Each test runs twice: with the service on the connection's own shard,
-/// and with it behind a relay.
+/// The setup of a test. Each test runs twice: with the service on the connection's shard, and with
+/// the service behind a relay.
 struct Fixture {
     seen: Rc<Observed>,
     connections: Rc<RefCell<Vec<Connection>>>,
@@ -170,8 +170,8 @@ fn fixture() -> Fixture {
 }
 
 impl Fixture {
-    /// Runs a server on one machine and `test` on another, until `test` ends; then everything of
-    /// the server's connections must have gone.
+    /// Runs a server on one machine and `test` on another. Afterwards, the server must have no
+    /// connection task or open call left.
     fn run<F: Future<Output = ()> + 'static>(
         self,
         test: impl FnOnce(Client) -> F + Clone + 'static,
@@ -268,7 +268,7 @@ async fn serve(
             connection.serve().await;
             let Some((number, proxy)) = number.zip(proxy) else { return };
             proxy.closed(number);
-            // What the edge counted reaches the home: a test's calls have all ended by now.
+            // All calls have ended by now, and the proxy's counts must show that at the home.
             home.collect_counts().await;
             let open = rpcs.open("etcdserverpb.KV", "Put");
             assert_eq!(open, 0, "a put that began was never counted as ended");

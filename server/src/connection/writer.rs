@@ -1,4 +1,4 @@
-//! The writing task and the timekeeper of a connection.
+//! The writer task and the timer task of a connection.
 
 use std::future::Future;
 use std::rc::Rc;
@@ -11,9 +11,10 @@ use super::reader::LINGER;
 use crate::limits::CLOSE_TIME_MAX;
 use crate::rpc::state::ConnectionState;
 
-/// Writes what the connection has to say, everything that is ready in one gathered write.
+/// Writes the connection's output, everything that is ready in one vectored write.
 ///
-/// The bell wakes it after the tasks that are ready now, so their answers leave together.
+/// A notification schedules this task behind the tasks that are already runnable, so their
+/// responses share a write.
 pub(super) async fn write(state: Rc<ConnectionState>, stream: Stream) {
     loop {
         loop {
@@ -25,15 +26,16 @@ pub(super) async fn write(state: Rc<ConnectionState>, stream: Stream) {
             }
             state.writing_bytes.set(batch.iter().map(Bytes::len).sum());
             state.update_charges();
-            // Before the write: what is queued during it could keep the reader waiting for ever, as
-            // long as the client reads. Streams that had their turn may all wait for windows now.
+            // Release backpressure before the write, not after it: output queued during each write
+            // could otherwise starve the reader for as long as the client keeps reading. An empty
+            // batch releases it too, since all remaining streams may now be waiting for a
+            // WINDOW_UPDATE.
             if !state.has_output_backpressure() {
                 state.drained.notify();
             }
             if batch.is_empty() {
                 break;
             }
-            // Bytes: the kernel takes them.
             if stream.write(batch).await.is_err() {
                 stream.shutdown();
                 state.close();
@@ -47,12 +49,11 @@ pub(super) async fn write(state: Rc<ConnectionState>, stream: Stream) {
             let http = state.http.borrow();
             (http.is_finished(), http.ended_by().is_some())
         };
-        // Receipt: somebody has something to send.
         let notified = state.output.notified();
         if finished && !failed {
-            // Gracefully: everything is answered, and a client that has read it closes. Were the
-            // socket closed before, the next frame of the client would make the kernel throw away
-            // what has not left yet. After an error the reader lingers and ends it.
+            // Graceful shutdown: all responses are written, so give the client time to close first.
+            // If we closed now, the client's next frame would make the kernel discard unsent data.
+            // After an error, the reader lingers and closes instead.
             if state.io.timeout(CLOSE_TIME_MAX, notified).await.is_none() {
                 stream.shutdown();
             }
@@ -62,15 +63,15 @@ pub(super) async fn write(state: Rc<ConnectionState>, stream: Stream) {
     }
 }
 
-/// Ends calls at their deadlines, asks a silent client for a sign, and closes when it gives none
-/// or never says hello.
+/// Enforces call deadlines, sends keepalive pings, and closes the connection when the handshake or
+/// a ping times out.
 pub(super) async fn run_timer(state: Rc<ConnectionState>, stream: Stream) {
     loop {
         let now = state.io.now();
         state.expire(now);
         if state.http.borrow().ended_by().is_some() {
             state.output.notify();
-            // A reader that waits for the next bytes does not see the end by itself.
+            // The reader may be blocked in a read. Shutting the socket down wakes it.
             state.io.sleep(LINGER).await;
             return stream.shutdown();
         }
@@ -84,7 +85,7 @@ pub(super) async fn run_timer(state: Rc<ConnectionState>, stream: Stream) {
         };
         state.wakes_at.set(next);
         let mut sleep = std::pin::pin!(state.io.sleep_until(next));
-        // Receipt: the time has come, or an earlier deadline has.
+        // Sleep until `next`, or until an earlier deadline is registered.
         std::future::poll_fn(|context| {
             if state.timer.poll_notified(context).is_ready() {
                 return Poll::Ready(());

@@ -1,4 +1,4 @@
-//! Messages in a stream of payload, and back.
+//! gRPC message framing: splits a stream's payload into length-prefixed messages, and decodes them.
 //!
 //! ```text
 //! | compressed (0 or 1) | length, big-endian (4) | message …
@@ -16,38 +16,40 @@ use ringbolt_proto::wire::{self, WireError};
 use super::request::Encoding;
 use super::status::{Code, Status};
 
-/// Size of what precedes each message.
+/// Size of the prefix of each message: the compression flag and the length.
 pub const PREFIX_BYTES: usize = 5;
 
-/// A whole message as it was sent.
+/// A complete request message, still compressed if the client compressed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// Its bytes are in the encoding the request named.
+    /// Whether `bytes` is compressed with the call's `grpc-encoding`.
     pub compressed: bool,
-    /// The bytes after the prefix.
+    /// The message without its prefix.
     pub bytes: Bytes,
 }
 
 impl Message {
-    /// The same without what came beside it: a message shares the memory of a whole read.
+    /// Copies the message into its own allocation, so that it does not keep the whole read buffer
+    /// alive.
     #[must_use]
     pub fn detach(self) -> Message {
         Message { bytes: Bytes::copy_from_slice(&self.bytes), ..self }
     }
 }
 
-/// Cuts the payload of one stream into messages. A message that came in one piece is not copied.
+/// Reassembles the messages of one stream from DATA frames. A message within one frame is not
+/// copied.
 #[derive(Debug, Default)]
 pub struct Assembler {
-    /// Prefix and beginning of a message whose end has not come.
+    /// The prefix and the received part of an incomplete message.
     partial: BytesMut,
-    /// A broken prefix came: nothing after it makes sense.
+    /// An invalid prefix was seen, so later message boundaries are unknown.
     broken: bool,
 }
 
 impl Assembler {
-    /// Takes the next payload and hands each message that it completes to `give`; an error once,
-    /// after which the rest is ignored.
+    /// Consumes payload and passes each completed message to `emit`. After an invalid prefix or a
+    /// message above `size_max`, it emits one error and ignores all further payload.
     pub fn feed(
         &mut self,
         mut bytes: Bytes,
@@ -72,7 +74,8 @@ impl Assembler {
         }
     }
 
-    /// How a stream ends that ends here without the message it needs. Source: observed of etcd.
+    /// The status for a stream that ends now, without the message that it must carry. The codes and
+    /// texts were observed from etcd.
     #[must_use]
     pub fn truncation_status(&self) -> Status {
         match self.partial.len() {
@@ -85,7 +88,7 @@ impl Assembler {
         }
     }
 
-    /// Memory held for an incomplete message.
+    /// Memory allocated for the incomplete message, in bytes.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.partial.capacity()
@@ -104,7 +107,7 @@ impl Assembler {
                 Ok(Some(Message { compressed, bytes }))
             }
             _ => {
-                // Room for the message is made as it comes, not as it is announced.
+                // Grow the buffer as data arrives. The announced size is not trusted.
                 self.partial.extend_from_slice(bytes);
                 bytes.clear();
                 Ok(None)
@@ -135,7 +138,7 @@ impl Assembler {
     }
 }
 
-/// Reads a prefix, when it is all there: whether the message is compressed, and its size.
+/// Returns the compression flag and the message size, or `None` if the prefix is incomplete.
 fn parse_prefix(bytes: &[u8], size_max: usize) -> Result<Option<(bool, usize)>, Status> {
     let Some(([flag, size @ ..], _)) = bytes.split_first_chunk::<PREFIX_BYTES>() else {
         return Ok(None);
@@ -157,17 +160,18 @@ fn parse_prefix(bytes: &[u8], size_max: usize) -> Result<Option<(bool, usize)>, 
 }
 
 impl Message {
-    /// What it holds.
+    /// Size in bytes before decompression, without the prefix.
     #[must_use]
     pub fn size(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The message itself, its compression undone. Source of the texts: grpc-go `rpc_util.go`.
+    /// Returns the message, decompressed if necessary. The error texts are those of grpc-go's
+    /// `rpc_util.go`.
     ///
     /// # Errors
-    /// The status the call ends with: broken or too large compressed data, compression that was
-    /// not announced.
+    /// The compressed data is corrupt or expands beyond `size_max`, or the call declared no
+    /// compression.
     pub fn decompress(self, encoding: Encoding, size_max: usize) -> Result<Bytes, Status> {
         if !self.compressed {
             return Ok(self.bytes);
@@ -195,7 +199,7 @@ impl Message {
     }
 }
 
-/// What Go says of data that is no gzip, but for where in it the fault is.
+/// Go's text for a gzip error, without the offset that Go includes.
 fn go_error_text(error: &io::Error) -> &'static str {
     let text = error.to_string();
     match error.kind() {
@@ -214,12 +218,12 @@ pub fn prefix(size: usize) -> [u8; PREFIX_BYTES] {
     [0, a, b, c, d]
 }
 
-/// Decodes a request as etcd does. Its stack is bounded however deep messages lie in each other:
-/// of a nested transaction only the levels that the engine looks at are decoded.
+/// Decodes a request message as etcd does. Stack use is bounded at any nesting depth, because a
+/// nested transaction is decoded only as deep as the engine inspects it.
 ///
 /// # Errors
-/// `Internal` with etcd's text when the bytes are no such message. The text depends on `mode`:
-/// only a unary method has its request unmarshalled before its handler.
+/// `Internal` with etcd's text if the bytes are not a valid `T`. The text depends on `mode`,
+/// because grpc-go unmarshals only unary requests before it calls the handler.
 pub fn unmarshal<T>(bytes: Bytes, mode: Mode) -> Result<T, Status>
 where
     T: prost::Message + Described + Default,
@@ -259,7 +263,7 @@ mod tests {
     }
 
     proptest! {
-        /// However the payload is cut, the same messages come out.
+        /// The messages do not depend on how the payload is split into frames.
         #[test]
         fn any_split_gives_the_messages(
             messages in proptest::collection::vec(
@@ -281,7 +285,7 @@ mod tests {
             prop_assert!(assembler.partial.is_empty());
         }
 
-        /// Arbitrary bytes never panic and hold no more than they are.
+        /// Arbitrary payload never causes a panic.
         #[test]
         fn arbitrary_payload(chunks in proptest::collection::vec(
             proptest::collection::vec(any::<u8>(), 0..50), 0..20)) {
@@ -294,7 +298,8 @@ mod tests {
         }
     }
 
-    /// A message above the limit is refused by its prefix, with the numbers, and only once.
+    /// An oversized message is rejected once, from its prefix alone, and the error gives both
+    /// sizes.
     #[test]
     fn too_large_by_prefix() {
         let mut assembler = Assembler::default();
@@ -306,7 +311,7 @@ mod tests {
         assert_eq!(got, [Err(Status::new(Code::ResourceExhausted, text))]);
     }
 
-    /// Compression is undone, but not beyond the limit, and not when it was not announced.
+    /// Decompression respects the size limit and requires a declared encoding.
     #[test]
     fn gzip() {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
@@ -324,7 +329,7 @@ mod tests {
         assert_eq!(twice.decompress(Encoding::Gzip, 2000).unwrap(), vec![7; 2000]);
     }
 
-    /// Whatever was wrong with compressed data, it was told as a fault of its header.
+    /// Each kind of gzip corruption gets the text that Go reports for it.
     #[test]
     fn broken_gzip() {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());

@@ -1,5 +1,5 @@
-//! gRPC over HTTP/2: request heads, message framing, statuses. Source: the gRPC over HTTP/2
-//! protocol text and etcd's server.
+//! The gRPC codec: request headers, message framing and statuses. Sources: the "gRPC over HTTP2"
+//! specification and the behaviour of etcd's server.
 
 pub mod framing;
 pub mod request;

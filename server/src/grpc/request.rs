@@ -1,4 +1,4 @@
-//! What the head of a request asks for.
+//! Parsing and validation of gRPC request headers.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -11,54 +11,54 @@ use super::status::{Code, Status};
 use crate::http2::Head;
 use crate::limits::ECHOED_BYTES_MAX;
 
-/// How the client compresses its messages.
+/// The compression of a call's request messages (`grpc-encoding`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
-    /// Not at all.
+    /// No compression.
     Identity,
-    /// With gzip, message by message.
+    /// Each message may be compressed separately with gzip.
     Gzip,
 }
 
-/// How long the client waits, from when it asked.
+/// The value of `grpc-timeout`, counted from the arrival of the request headers.
 pub type Timeout = Duration;
 
-/// A request's head, understood. Repeated heads share one.
+/// Parsed request headers. Calls with identical header blocks may share one instance.
 #[derive(Debug)]
 pub struct Request {
-    /// The head itself.
+    /// The decoded HTTP/2 headers.
     pub head: Rc<Head>,
-    /// What it asks for.
+    /// How the request is to be handled.
     pub kind: Kind,
 }
 
-/// What a request asks for.
+/// The classification of a request by its headers.
 #[derive(Debug)]
 pub enum Kind {
-    /// A known RPC.
+    /// A valid call of a known gRPC method.
     Call {
-        /// Which.
+        /// The method named by `:path`.
         method: &'static Method,
-        /// `grpc-timeout`.
+        /// The value of `grpc-timeout`, if present.
         timeout: Option<Timeout>,
-        /// `grpc-encoding`.
+        /// The value of `grpc-encoding`.
         encoding: Encoding,
-        /// The content type of the answer, where it is not plain `application/grpc`.
+        /// The content type of the response, if it is not plain `application/grpc`.
         content_type: Option<Bytes>,
     },
-    /// Something that is refused at once, with an HTTP status and a gRPC status.
+    /// An invalid gRPC request, which gets an immediate error response.
     Rejected {
-        /// `:status`.
+        /// The HTTP status code.
         http: u16,
-        /// `grpc-status` and `grpc-message`.
+        /// The values of `grpc-status` and `grpc-message`.
         status: Status,
     },
-    /// Not gRPC: an HTTP endpoint.
+    /// A request whose content type is not gRPC.
     Http,
 }
 
 impl Request {
-    /// Reads a head.
+    /// Classifies a request. Invalid headers yield [`Kind::Rejected`].
     #[must_use]
     pub fn parse(head: Rc<Head>) -> Request {
         let content_type = head.get("content-type").map_or(&b""[..], |value| &value[..]);
@@ -71,7 +71,7 @@ impl Request {
         Request { head, kind }
     }
 
-    /// The refusal a request that is not gRPC gets where only gRPC is served.
+    /// The HTTP status and gRPC status for a non-gRPC request on a listener that serves only gRPC.
     #[must_use]
     pub fn wrong_content_type(&self) -> (u16, Status) {
         let content_type = self.head.get("content-type").cloned().unwrap_or_default();
@@ -81,7 +81,7 @@ impl Request {
     }
 }
 
-/// `application/grpc`, alone or followed by a subtype or parameters.
+/// True for `application/grpc`, alone or followed by a subtype or parameters.
 fn is_grpc(content_type: &[u8]) -> bool {
     let rest = content_type.strip_prefix(b"application/grpc");
     rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
@@ -122,13 +122,13 @@ fn call(head: &Head, content_type: &[u8]) -> Result<Kind, (u16, Status)> {
     Ok(Kind::Call { method, timeout, encoding, content_type })
 }
 
-/// What a client sent, to be told back to it: a long text that is named in a few bytes again and
-/// again must not be answered at length.
+/// Truncates client text for an error message. HPACK lets a client repeat a long value in a few
+/// bytes, so echoing it in full would amplify traffic.
 fn truncate_for_echo(bytes: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(&bytes[..bytes.len().min(ECHOED_BYTES_MAX)])
 }
 
-/// The status of a path that is no method of ours.
+/// The `Unimplemented` status for a path that names no known method.
 fn unknown_method(path: &[u8]) -> Status {
     let path = truncate_for_echo(path);
     let name = path.strip_prefix('/').unwrap_or(&path);
@@ -142,7 +142,7 @@ fn unknown_method(path: &[u8]) -> Status {
     Status::new(Code::Unimplemented, text)
 }
 
-/// `grpc-timeout`: up to eight digits and a unit. A time too long to count is as good as none.
+/// Parses `grpc-timeout`: up to eight digits and a unit. An overflowing value saturates.
 fn parse_timeout(value: &[u8]) -> Result<Duration, String> {
     let text = truncate_for_echo(value);
     let Some((unit, digits)) = value.split_last().filter(|(_, digits)| !digits.is_empty()) else {
@@ -199,7 +199,7 @@ mod tests {
     const GRPC: (&str, &str) = ("content-type", "application/grpc");
     const RANGE: &str = "/etcdserverpb.KV/Range";
 
-    /// A known call with its timeout and encoding.
+    /// A valid call yields its method, timeout and encoding.
     #[test]
     fn known_call() {
         let fields = [GRPC, ("grpc-timeout", "250m"), ("grpc-encoding", "gzip")];
@@ -212,7 +212,7 @@ mod tests {
         assert_eq!((encoding, content_type), (Encoding::Gzip, None));
     }
 
-    /// Every refusal has etcd's text.
+    /// Rejections carry etcd's texts and HTTP status codes.
     #[test]
     fn rejections() {
         let unimplemented =
@@ -230,7 +230,7 @@ mod tests {
         assert!(matches!(refused, Kind::Rejected { http: 400, .. }), "{refused:?}");
     }
 
-    /// The version a client names is counted, so it has to be text.
+    /// The client version becomes a metric label, so it must be UTF-8.
     #[test]
     fn a_non_utf8_client_version_is_rejected() {
         let kind = |version: &'static [u8]| {
@@ -244,7 +244,7 @@ mod tests {
         assert_eq!(status.to_string(), format!("rpc error: {text}"));
     }
 
-    /// Only gRPC content types are gRPC.
+    /// Only `application/grpc` and its subtypes count as gRPC; gRPC-Web does not.
     #[test]
     fn content_types() {
         for (content_type, grpc) in [
@@ -259,7 +259,7 @@ mod tests {
         }
     }
 
-    /// Units, limits and nonsense.
+    /// Covers units, saturation and malformed values.
     #[test]
     fn timeouts() {
         assert_eq!(parse_timeout(b"1n"), Ok(Duration::from_nanos(1)));
@@ -270,8 +270,8 @@ mod tests {
         }
     }
 
-    /// A few bytes name a long path again and again. Each time it was sent back whole, and every
-    /// byte of it as nine.
+    /// A long path or content type is not echoed in full, because escaping can turn each byte into
+    /// nine.
     #[test]
     fn a_rejection_truncates_echoed_text() {
         let (_, text) = rejection(&format!("/{}", "\u{1}".repeat(4000)), &[GRPC]);

@@ -1,4 +1,4 @@
-//! Header blocks of answers.
+//! HPACK-encoded header blocks of gRPC responses.
 
 use bytes::{Bytes, BytesMut};
 
@@ -10,7 +10,7 @@ const PLAIN_HEADERS: &[u8] = b"\x88\x0f\x10\x10application/grpc";
 /// `grpc-status: 0` and an empty `grpc-message`.
 const OK_TRAILERS: &[u8] = b"\x00\x0bgrpc-status\x010\x00\x0cgrpc-message\x00";
 
-/// Response headers.
+/// The response headers: status 200 and `content_type`, by default `application/grpc`.
 #[must_use]
 pub fn headers(content_type: Option<&Bytes>) -> Bytes {
     let Some(content_type) = content_type else { return Bytes::from_static(PLAIN_HEADERS) };
@@ -20,7 +20,7 @@ pub fn headers(content_type: Option<&Bytes>) -> Bytes {
     out.freeze()
 }
 
-/// Trailers after response headers.
+/// The trailers that end a call whose response headers were already sent.
 #[must_use]
 pub fn trailers(status: &Status) -> Bytes {
     if status.code == Code::Ok {
@@ -31,7 +31,7 @@ pub fn trailers(status: &Status) -> Bytes {
     out.freeze()
 }
 
-/// Headers and trailers in one, for a call that ends before it answered anything.
+/// A Trailers-Only response, for a call that ends before it has sent response headers.
 #[must_use]
 pub fn trailers_only(http: u16, content_type: Option<&Bytes>, status: &Status) -> Bytes {
     let mut out = BytesMut::new();
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
     use crate::http2::hpack::Decoder;
 
-    /// The blocks that are spelled out are what the encoder would give.
+    /// The hard-coded blocks equal the encoder's output.
     #[test]
     fn precomputed_blocks_match_the_encoder() {
         let mut out = BytesMut::new();
@@ -67,7 +67,7 @@ mod tests {
         assert_eq!(out, OK_TRAILERS);
     }
 
-    /// An immediate error is one block.
+    /// An immediate error is a single block with a percent-encoded message.
     #[test]
     fn trailers_only_block() {
         let status = Status::new(Code::NotFound, "no\nway");

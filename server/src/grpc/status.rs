@@ -1,9 +1,9 @@
-//! gRPC statuses and how they look in trailers. Source: the gRPC over HTTP/2 protocol text.
+//! gRPC statuses and their encoding in trailers. Source: the "gRPC over HTTP2" specification.
 
 use std::borrow::Cow;
 use std::fmt;
 
-/// A status code.
+/// A gRPC status code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[allow(missing_docs, reason = "the names are gRPC's")]
 #[repr(u8)]
@@ -28,13 +28,13 @@ pub enum Code {
 }
 
 impl Code {
-    /// The code as a number.
+    /// The numeric value sent in `grpc-status`.
     #[must_use]
     pub fn number(self) -> u8 {
         self as u8
     }
 
-    /// The code's name as gRPC metrics spell it.
+    /// The name used in metric labels and in Go's error texts.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -59,32 +59,32 @@ impl Code {
     }
 }
 
-/// How a call ended: a code and, unless it is `Ok`, a text for the caller.
+/// The outcome of a call: a code and, unless the code is `Ok`, a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The code.
+    /// Sent as `grpc-status`.
     pub code: Code,
-    /// The text; clients compare it, so it is etcd's to the letter.
+    /// Sent as `grpc-message`. Clients compare this text, so it must match etcd's exactly.
     pub message: Cow<'static, str>,
 }
 
 impl Status {
-    /// Success.
+    /// The status of a successful call.
     pub const OK: Status = Status { code: Code::Ok, message: Cow::Borrowed("") };
 
-    /// A status with a text.
+    /// Creates a status. A static message is not copied.
     #[must_use]
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Status {
         Status { code, message: message.into() }
     }
 
-    /// What a caller gets whose deadline has passed.
+    /// The status of a call whose deadline has passed.
     #[must_use]
     pub fn deadline_exceeded() -> Status {
         Status::new(Code::DeadlineExceeded, "context deadline exceeded")
     }
 
-    /// What a caller gets that has given up.
+    /// The status of a call that the client cancelled.
     #[must_use]
     pub fn canceled() -> Status {
         Status::new(Code::Canceled, "context canceled")
@@ -92,7 +92,7 @@ impl Status {
 }
 
 impl fmt::Display for Status {
-    /// As Go clients print it.
+    /// Uses the format of grpc-go's status errors.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "rpc error: code = {} desc = {}", self.code.name(), self.message)
     }
@@ -124,14 +124,14 @@ pub fn encode_message(message: &str) -> Cow<'_, str> {
 mod tests {
     use super::*;
 
-    /// Only what a header value cannot carry is encoded, byte by byte.
+    /// Only non-printable or non-ASCII bytes and the percent sign are encoded.
     #[test]
     fn messages_are_percent_encoded() {
         assert_eq!(encode_message("etcdserver: no leader"), "etcdserver: no leader");
         assert_eq!(encode_message("50% \u{e9}\n"), "50%25 %C3%A9%0A");
     }
 
-    /// A status prints as Go clients print it, which watch cancel reasons repeat.
+    /// A status prints in grpc-go's format, which the cancel reasons of watches use.
     #[test]
     fn prints_like_go() {
         let status = Status::new(Code::PermissionDenied, "etcdserver: permission denied");

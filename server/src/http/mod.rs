@@ -8,33 +8,33 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-/// One request.
+/// The request line and header fields of an HTTP request. No route reads a body.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
-    /// `GET`, `POST` …
+    /// The method, such as `GET`.
     pub method: String,
-    /// Path and query as they were sent.
+    /// The path and query, still percent-encoded.
     pub target: String,
-    /// The path, decoded.
+    /// The percent-decoded path.
     pub path: String,
-    /// The field of that name, or the authority of HTTP/2.
+    /// The `Host` field, or `:authority` in HTTP/2.
     pub host: String,
-    /// The other fields, names in lower case.
+    /// The other header fields, with lower-case names.
     pub fields: Vec<(String, String)>,
-    /// Whether the connection goes on after the answer.
+    /// Whether the client wants the connection to stay open after the response.
     pub keep_alive: bool,
-    /// HTTP/1.0: no chunks, and a connection that goes on is said.
+    /// The client uses HTTP/1.0, which has no chunked encoding and needs an explicit keep-alive.
     pub is_http10: bool,
 }
 
 impl Request {
-    /// The first field of that name (lower case).
+    /// The first value of the field `name`, which must be lower case.
     #[must_use]
     pub fn field(&self, name: &str) -> Option<&str> {
         self.fields.iter().find(|(field, _)| field == name).map(|(_, value)| value.as_str())
     }
 
-    /// Memory it holds, about.
+    /// Approximate heap memory of the request, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         let fields = self.fields.iter().flat_map(|(name, value)| [name, value]);
@@ -42,19 +42,19 @@ impl Request {
         texts.map(String::len).sum::<usize>() + self.fields.len() * size_of::<(String, String)>()
     }
 
-    /// The path as it was sent.
+    /// The path without percent-decoding.
     #[must_use]
     pub fn raw_path(&self) -> &str {
         self.target.split_once('?').map_or(&self.target, |(path, _)| path)
     }
 
-    /// The query as it was sent.
+    /// The query without percent-decoding, if the target has one.
     #[must_use]
     pub fn raw_query(&self) -> Option<&str> {
         self.target.split_once('?').map(|(_, query)| query)
     }
 
-    /// Names and values of the query, decoded.
+    /// The decoded name-value pairs of the query.
     pub fn query(&self) -> impl Iterator<Item = (String, String)> {
         let query = self.raw_query().unwrap_or_default();
         query.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
@@ -64,37 +64,37 @@ impl Request {
     }
 }
 
-/// The type of plain texts.
+/// The content type of plain-text responses.
 pub const PLAIN: &str = "text/plain; charset=utf-8";
 
-/// One answer.
+/// An HTTP response whose body is complete in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
-    /// Status code.
+    /// The HTTP status code.
     pub status: u16,
-    /// Fields, without date and length.
+    /// The header fields, except `Date` and the framing fields, which the encoder adds.
     pub fields: Vec<(&'static str, String)>,
-    /// The body.
+    /// The body. It is not sent in response to `HEAD`.
     pub body: Bytes,
-    /// Sent in chunks, without a length.
+    /// In HTTP/1, send the body without a `Content-Length`, chunked if the client supports that.
     pub chunked: bool,
 }
 
 impl Response {
-    /// An answer with a content type.
+    /// A response with a body and its content type.
     #[must_use]
     pub fn new(status: u16, content_type: &str, body: impl Into<Bytes>) -> Response {
         let fields = vec![("Content-Type", content_type.to_owned())];
         Response { status, fields, body: body.into(), chunked: false }
     }
 
-    /// A status and nothing else.
+    /// A response without a body or a content type.
     #[must_use]
     pub fn empty(status: u16) -> Response {
         Response { status, fields: Vec::new(), body: Bytes::new(), chunked: false }
     }
 
-    /// A text that browsers must not guess about, as Go's `http.Error` sends it.
+    /// A plain-text response with `nosniff`, as Go's `http.Error` sends it.
     #[must_use]
     pub fn plain(status: u16, text: impl Into<Bytes>) -> Response {
         let mut response = Response::new(status, PLAIN, text);
@@ -102,13 +102,13 @@ impl Response {
         response
     }
 
-    /// A path nobody serves.
+    /// The 404 response, with Go's text.
     #[must_use]
     pub fn not_found() -> Response {
         Response::plain(404, "404 page not found\n")
     }
 
-    /// A method the path does not take.
+    /// The 405 response. `allowed` is the value of its `Allow` field.
     #[must_use]
     pub fn wrong_method(allowed: &str) -> Response {
         let mut response = Response::plain(405, "Method Not Allowed\n");
@@ -116,7 +116,7 @@ impl Response {
         response
     }
 
-    /// The same, compressed and in chunks.
+    /// Compresses the body with gzip and sets `Content-Encoding`.
     #[must_use]
     pub fn gzip(mut self) -> Response {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());

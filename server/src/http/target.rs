@@ -1,14 +1,14 @@
-//! The target of a request: its path decoded, its one proper spelling, and back to a URL.
+//! Request targets: percent-decoding, path canonicalization and URL encoding.
 
 use std::fmt::Write;
 
-/// Whether a version is `1.` and a digit.
+/// Whether `number`, the text after `HTTP/`, is `1.` followed by one digit.
 #[must_use]
 pub fn is_http1_version(number: &str) -> bool {
     matches!(number.as_bytes(), [b'1', b'.', digit] if digit.is_ascii_digit())
 }
 
-/// A proxy's request names the whole URL; only path and query stay.
+/// Reduces an absolute-form target (`http://host/path`, as sent to a proxy) to its path and query.
 #[must_use]
 pub fn without_origin(target: &str) -> String {
     match target.strip_prefix("http://") {
@@ -17,19 +17,19 @@ pub fn without_origin(target: &str) -> String {
     }
 }
 
-/// The decoded path of a target; none when it is not one.
+/// The percent-decoded path of a target, or `None` if the target is malformed.
 #[must_use]
 pub fn path(method: &str, target: &str) -> Option<String> {
     let path = target.split_once('?').map_or(target, |(path, _)| path);
     let rooted = path.starts_with('/') || method == "CONNECT" || path == "*";
     let escapes_are_valid = path.match_indices('%').all(|(at, _)| escape_at(path, at).is_some());
-    // The query is repeated in a redirect's field.
+    // Check the query for control characters too: a redirect copies it into `Location`.
     let is_plain = !path.contains(' ') && !target.bytes().any(|b| b.is_ascii_control());
     let valid = rooted && escapes_are_valid && is_plain;
     valid.then(|| decode(path, false))
 }
 
-/// Undoes `+` and `%xx` in a query; what is no escape stays as it is.
+/// Decodes `+` and `%xx` in a query component. Invalid escapes are left unchanged.
 #[must_use]
 pub fn decode_query(text: &str) -> String {
     decode(text, true)
@@ -58,7 +58,7 @@ fn decode(text: &str, plus_is_blank: bool) -> String {
     String::from_utf8_lossy(&decoded).into_owned()
 }
 
-/// The proper spelling of a path: no empty part, no `.` and `..`; a slash at the end stays.
+/// The canonical form of a path: without empty, `.` and `..` segments. A trailing slash is kept.
 #[must_use]
 pub fn clean(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
@@ -75,7 +75,7 @@ pub fn clean(path: &str) -> String {
     format!("/{}{end}", parts.join("/"))
 }
 
-/// A URL of a decoded path and a query as it was sent.
+/// Builds a URL by percent-encoding `path` and appending `query` unchanged.
 #[must_use]
 pub fn url(path: &str, query: Option<&str>) -> String {
     let mut url = String::with_capacity(path.len());
@@ -83,7 +83,7 @@ pub fn url(path: &str, query: Option<&str>) -> String {
         if byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@".contains(&byte) {
             url.push(char::from(byte));
         } else {
-            // Infallible: a string takes whatever is written to it.
+            // Writing to a `String` cannot fail.
             let _ = write!(url, "%{byte:02X}");
         }
     }
@@ -97,7 +97,7 @@ pub fn url(path: &str, query: Option<&str>) -> String {
 mod tests {
     use super::*;
 
-    /// Escapes are undone once; half an escape is no path.
+    /// Escapes are decoded exactly once, and an invalid escape makes the path invalid.
     #[test]
     fn paths() {
         let rows = [
@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(decode_query("a+b%2B%z"), "a b+%z");
     }
 
-    /// One spelling of a path, and the URL of it.
+    /// Paths are canonicalized, and re-encoded for redirects.
     #[test]
     fn canonical_paths() {
         let rows = [

@@ -1,12 +1,12 @@
-//! Limits of HTTP/1 connections.
+//! Size limits of the HTTP/1 codec.
 
-/// Bytes of a request line and its fields.
+/// Largest request head: the request line and the header fields.
 pub const HEAD_BYTES_MAX: usize = 64 * 1024;
-/// Fields of a request.
+/// Most header fields in a request.
 pub const FIELDS_MAX: usize = 128;
-/// Bytes of a body. No path reads one: they are dropped as they come.
+/// Largest request body. No route reads a body, so its bytes are discarded as they arrive.
 pub const BODY_BYTES_MAX: usize = 128 * 1024;
-/// Bytes of one chunk of a chunked answer.
+/// Chunk size of a response with chunked transfer encoding.
 pub const CHUNK_BYTES: usize = 32 * 1024;
 
 const _: () = assert!(HEAD_BYTES_MAX < BODY_BYTES_MAX);

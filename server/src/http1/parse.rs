@@ -1,29 +1,29 @@
-//! Requests of HTTP/1.1 from bytes. Pure: bytes in, a request or a refusal out.
+//! An incremental HTTP/1 request parser. It does no I/O.
 //!
-//! A head is complete at its empty line; a body has a `Content-Length` or is chunked, never both.
-//! No path reads a body: its bytes are counted and dropped as they come.
-//! Source: RFC 9112; texts of refusals as Go's `net/http` has them.
+//! The head (request line and header fields) ends at the first empty line. A body has a
+//! `Content-Length` or is chunked, never both. No route reads a body, so its bytes are counted and
+//! discarded. Sources: RFC 9112, and Go's `net/http` for the error texts.
 
 use super::limits::{BODY_BYTES_MAX, FIELDS_MAX, HEAD_BYTES_MAX};
 use crate::http::{Request, target};
 
-/// What the bytes hold so far.
+/// The result of parsing the bytes received so far.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// A request, its body over.
+    /// A complete request. Its body has been skipped.
     Complete(Request),
-    /// More bytes are needed. True when the client waits for `100 Continue` before it sends them.
+    /// More bytes are needed. The flag is true if the client expects `100 Continue` first.
     Incomplete(bool),
-    /// No request: what to answer before closing.
+    /// The request is malformed. The server sends this error and closes the connection.
     Invalid(ParseError),
 }
 
-/// Why there is no request.
+/// The error response for a malformed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParseError {
-    /// Status code.
+    /// The HTTP status code.
     pub status: u16,
-    /// What is wrong, where clients know a text for it.
+    /// Go's explanation of the error, if it has one.
     pub detail: Option<&'static str>,
 }
 
@@ -39,17 +39,17 @@ impl From<&'static str> for ParseError {
     }
 }
 
-/// A request whose bytes are still coming. What it has understood of them it does not keep.
+/// Parses one request incrementally, without keeping the bytes that it has consumed.
 #[derive(Debug, Default)]
 pub struct Parser {
-    /// The head, and what of the body is still to come.
+    /// The parsed head and the remaining body, once the head is complete.
     pending: Option<(Request, Body)>,
 }
 
 impl Parser {
-    /// Reads on, and takes what it understood off the front of `received`, with the memory that it
-    /// had. After `More` the next call goes on with what came behind that, after anything else it
-    /// is over.
+    /// Consumes bytes from the front of `received` and frees their memory. After
+    /// [`Progress::Incomplete`], call it again with more bytes appended. Any other result ends this
+    /// request.
     pub fn parse(&mut self, received: &mut Vec<u8>) -> Progress {
         let mut rest = &received[..];
         let progress = self.advance(&mut rest).unwrap_or_else(Progress::Invalid);
@@ -61,13 +61,13 @@ impl Parser {
         progress
     }
 
-    /// Whether the whole head is there.
+    /// Whether the head is complete and the parser is waiting for the body.
     #[must_use]
     pub fn has_head(&self) -> bool {
         self.pending.is_some()
     }
 
-    /// Memory held for a request whose body is still to come.
+    /// Memory of the parsed head while the body is outstanding, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.pending.as_ref().map_or(0, |(request, _)| request.memory_bytes())
@@ -101,7 +101,7 @@ impl Parser {
     }
 }
 
-/// Where the head ends, its empty line included.
+/// The length of the head including its empty line, or `None` if it is incomplete.
 fn head_end(bytes: &[u8]) -> Option<usize> {
     let mut line_start = 0;
     for (index, _) in bytes.iter().enumerate().filter(|(_, byte)| **byte == b'\n') {
@@ -155,7 +155,7 @@ fn parse_head(head: &str) -> Result<Request, ParseError> {
     Ok(request)
 }
 
-/// What a host may hold beside letters and digits. Source: RFC 3986, 3.2.2.
+/// The characters that a host may contain besides letters and digits. Source: RFC 3986 3.2.2.
 const HOST_PUNCTUATION: &[u8] = b"!$%&'()*+,-.:;=[]_~";
 
 fn is_token(text: &str) -> bool {
@@ -184,12 +184,11 @@ fn parse_request_line(line: &str) -> Result<Request, ParseError> {
     Ok(Request { method: method.to_owned(), target, path, is_http10, ..Request::default() })
 }
 
-/// What of a body is still to come.
+/// The part of a request body that has not arrived yet.
 #[derive(Debug)]
 enum Body {
-    /// So many bytes.
+    /// The remaining bytes of a body with a `Content-Length`.
     Sized(usize),
-    /// Chunks.
     Chunked(Chunks),
 }
 
@@ -200,7 +199,7 @@ impl Body {
         if lengths.any(|(_, value)| Some(value) != length) {
             return Err(400);
         }
-        // Two of them mean different ends to different readers: a request could hide in the body.
+        // Prevent request smuggling: a proxy could read repeated fields differently from us.
         if request.fields.iter().filter(|(name, _)| name == "transfer-encoding").count() > 1 {
             return Err(400);
         }
@@ -221,7 +220,7 @@ impl Body {
         }
     }
 
-    /// Drops what came of it; true when that was the end of it.
+    /// Discards the body bytes at the front of `bytes`. Returns true when the body has ended.
     fn skip(&mut self, bytes: &mut &[u8]) -> Result<bool, u16> {
         match self {
             Body::Sized(left) => {
@@ -233,25 +232,25 @@ impl Body {
     }
 }
 
-/// How far a chunked body has come.
+/// The parser state of a chunked body.
 #[derive(Debug, Default)]
 struct Chunks {
     next: ChunkState,
-    /// Bytes of all chunks so far.
+    /// Total size of the chunk data so far.
     body_bytes: usize,
-    /// Bytes of what is around them: their sizes and the trailing fields.
+    /// Total size of the chunk-size lines and trailer fields so far.
     line_bytes: usize,
 }
 
-/// What a chunked body goes on with.
+/// The next expected element of a chunked body.
 #[derive(Clone, Copy, Debug, Default)]
 enum ChunkState {
-    /// The size of a chunk.
+    /// A chunk-size line.
     #[default]
     Size,
-    /// So many bytes of a chunk, and the end of its line.
+    /// This many bytes of chunk data, then a line ending.
     Chunk(usize),
-    /// Trailing fields, which end with an empty line as a head does.
+    /// Trailer fields, terminated by an empty line.
     Fields,
 }
 
@@ -290,7 +289,7 @@ impl Chunks {
         }
     }
 
-    /// Takes a line without its end, once it is there.
+    /// Consumes a line and returns it without its line ending, or `None` if it is incomplete.
     fn line<'a>(&mut self, bytes: &mut &'a [u8]) -> Result<Option<&'a [u8]>, u16> {
         let end = bytes.iter().position(|byte| *byte == b'\n');
         let size = end.map_or(bytes.len(), |end| end + 1);
@@ -305,14 +304,14 @@ impl Chunks {
     }
 }
 
-/// Drops up to `left` bytes and counts them.
+/// Discards up to `left` bytes and subtracts their number from `left`.
 fn skip(bytes: &mut &[u8], left: &mut usize) {
     let size = bytes.len().min(*left);
     *bytes = &bytes[size..];
     *left -= size;
 }
 
-/// The size of a chunk, from a line that may say more.
+/// Parses a chunk-size line, ignoring chunk extensions.
 fn chunk_size(line: &[u8]) -> Option<usize> {
     let digits = std::str::from_utf8(line).ok()?.split(';').next()?.trim();
     let is_valid = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_hexdigit());
@@ -323,7 +322,6 @@ fn chunk_size(line: &[u8]) -> Option<usize> {
 mod tests {
     use super::*;
 
-    /// What is at the front of `bytes`.
     fn parse(bytes: &[u8]) -> Progress {
         Parser::default().parse(&mut bytes.to_vec())
     }
@@ -335,7 +333,7 @@ mod tests {
         }
     }
 
-    /// Every prefix of a request asks for more, and the rest stays for the next one.
+    /// Every proper prefix of a request is incomplete, and bytes after its end stay in the buffer.
     #[test]
     fn incremental_parsing() {
         let texts = [
@@ -363,8 +361,8 @@ mod tests {
         assert_eq!(query[1], ("exclude".to_owned(), "NOSPACE".to_owned()));
     }
 
-    /// A body was kept until all of it was there, and its request with it: a quarter of a megabyte
-    /// for each client that held back the last byte.
+    /// Body bytes are freed as they arrive. Otherwise each client that withholds its last byte
+    /// would pin a quarter of a megabyte.
     #[test]
     fn parsed_bytes_are_released() {
         for (fields, chunk) in [
@@ -382,7 +380,7 @@ mod tests {
         }
     }
 
-    /// What ends a connection, and with which status.
+    /// Each kind of malformed request gets its status code.
     #[test]
     fn parse_errors() {
         let long = format!("GET / HTTP/1.1\r\nX: {}", "x".repeat(HEAD_BYTES_MAX));
@@ -423,7 +421,7 @@ mod tests {
         }
     }
 
-    /// What Go's server says about a head, this one says too.
+    /// Errors in the head carry the same explanation as in Go's server.
     #[test]
     fn parse_errors_with_detail() {
         let rows = [
@@ -438,7 +436,7 @@ mod tests {
         }
     }
 
-    /// Who closes after the answer, and who waits before the body.
+    /// The `Connection` and `Expect` fields are honoured.
     #[test]
     fn connection_fields() {
         assert!(whole("GET / HTTP/1.1\r\nHost: a\r\n\r\n").keep_alive);
@@ -451,7 +449,7 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// No bytes make it panic.
+        /// Arbitrary input never causes a panic.
         #[test]
         fn any_bytes(bytes in proptest::collection::vec(proptest::num::u8::ANY, 0..200)) {
             let _ = parse(&bytes);

@@ -1,4 +1,4 @@
-//! Answers, and their bytes in HTTP/1.1 and 1.0.
+//! Encoding of responses for HTTP/1.1 and HTTP/1.0.
 
 use bytes::Bytes;
 use ringbolt_io::WallTime;
@@ -9,14 +9,15 @@ use crate::http::{PLAIN, Request, Response};
 use crate::log::line::civil;
 
 impl Response {
-    /// Whether the connection goes on behind this answer: without chunks only its end can show
-    /// where a body of unknown length ends.
+    /// Whether the connection stays open after this response. HTTP/1.0 has no chunked encoding, so
+    /// a body without a length must be ended by closing the connection.
     #[must_use]
     pub fn keeps_alive(&self, request: &Request) -> bool {
         request.keep_alive && !(self.chunked && request.is_http10)
     }
 
-    /// Its bytes. The body stays out of an answer to HEAD, but not out of its length.
+    /// Encodes the response as buffers for a vectored write. A response to `HEAD` has the same
+    /// header fields but no body.
     #[must_use]
     pub fn encode(&self, now: WallTime, request: &Request) -> Vec<Bytes> {
         let to_head = request.method == "HEAD";
@@ -32,7 +33,7 @@ impl Response {
         } else if !self.chunked {
             head.push_str(&format!("Content-Length: {}\r\n", self.body.len()));
         }
-        // Each version says what is not its custom.
+        // Send `Connection` only if it differs from the default of the HTTP version.
         match (self.keeps_alive(request), request.is_http10) {
             (true, true) => head.push_str("Connection: keep-alive\r\n"),
             (false, false) => head.push_str("Connection: close\r\n"),
@@ -59,7 +60,7 @@ impl Response {
     }
 }
 
-/// The last words to a client that does not speak HTTP/1.1.
+/// Encodes the response to a malformed request. The connection closes after it.
 #[must_use]
 pub fn encode_error(error: ParseError) -> Bytes {
     let mut line = format!("{} {}", error.status, reason(error.status));
@@ -71,7 +72,7 @@ pub fn encode_error(error: ParseError) -> Bytes {
     Bytes::from(format!("HTTP/1.1 {line}\r\n{fields}\r\n{body}"))
 }
 
-/// The words behind a status.
+/// The reason phrase of a status code.
 #[must_use]
 pub fn reason(status: u16) -> &'static str {
     match status {
@@ -99,7 +100,7 @@ pub fn reason(status: u16) -> &'static str {
     }
 }
 
-/// `Mon, 30 Nov 2026 10:34:52 GMT`.
+/// Formats a time for the `Date` field: `Mon, 30 Nov 2026 10:34:52 GMT`.
 #[must_use]
 pub fn date(time: WallTime) -> String {
     const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
@@ -125,7 +126,7 @@ mod tests {
         String::from_utf8(parts.concat()).expect("the answers of this test are text")
     }
 
-    /// Length or chunks, with and without the body.
+    /// Covers `Content-Length` and chunked framing, `GET` and `HEAD`, and both HTTP versions.
     #[test]
     fn response_encoding() {
         let now = WallTime(1_796_034_892_000_000_000);

@@ -1,4 +1,4 @@
-//! The side of the keyspace: calls that came from other shards, run by the same handlers.
+//! The home shard's side of the relay: passes calls from other shards to the keyspace's service.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -17,7 +17,7 @@ use crate::rpc::remote::{RelayResponse, RemoteCalls};
 use crate::rpc::{Call, ClientInfo, Metadata, Requests, Responder, Service};
 use crate::web::{Handler, Router};
 
-/// A keyspace that other shards have connections of.
+/// The relay endpoint of a keyspace on its home shard. It has one channel per other shard.
 pub struct Home {
     io: Io,
     service: Rc<dyn Service>,
@@ -25,7 +25,7 @@ pub struct Home {
     channels: RefCell<Vec<Rc<Channel>>>,
 }
 
-/// What joins a keyspace to one other shard.
+/// The home shard's end of the link to one proxy.
 pub struct Channel {
     io: Io,
     service: Rc<dyn Service>,
@@ -34,20 +34,21 @@ pub struct Channel {
     clients: RefCell<BTreeMap<ConnectionId, Rc<ClientInfo>>>,
     next_connection: Cell<ConnectionId>,
     count_requests: RefCell<VecDeque<Promise<()>>>,
-    /// What its share held when it was last counted.
+    /// The other shard's memory usage as of its last `RelayRequest::Counts`.
     usage: Cell<Usage>,
     finished: Cell<bool>,
 }
 
 impl Home {
-    /// A home whose calls are answered by `service`; calls of other shards are added to `rpcs`.
+    /// Creates an endpoint that passes calls to `service`. The call metrics of other shards are
+    /// merged into `rpcs`.
     #[must_use]
     pub fn new(io: &Io, service: Rc<dyn Service>, rpcs: Rc<RpcMetrics>) -> Rc<Home> {
         Rc::new(Home { io: io.clone(), service, rpcs, channels: RefCell::default() })
     }
 
-    /// Opens a lane; the sender is for the [`super::Proxy`] on the other shard. `desk` answers its
-    /// requests that are not gRPC.
+    /// Opens a channel. The returned sender is for the [`super::Proxy`] on the other shard.
+    /// `router` handles non-gRPC requests; without it they get 404.
     pub fn open(&self, router: Option<Rc<Router>>) -> (Rc<Channel>, mailbox::Sender<RelayRequest>) {
         let (sender, inbox) = mailbox::mailbox(&self.io, RELAY_MAILBOX_MAX);
         let channel = Rc::new(Channel {
@@ -66,38 +67,38 @@ impl Home {
         (channel, sender)
     }
 
-    /// Whether a call of another shard that has one answer waits for it.
+    /// Whether any relayed call other than a bidirectional stream is still open.
     #[must_use]
     pub fn has_pending_responses(&self) -> bool {
         self.channels().iter().any(|channel| channel.calls.has_pending_responses())
     }
 
-    /// Connections that live on other shards.
+    /// The number of the keyspace's connections that live on other shards.
     #[must_use]
     pub fn connections_open(&self) -> usize {
         self.channels().iter().map(|channel| channel.connections_open()).sum()
     }
 
-    /// What the shares of other shards held at the last `gather`.
+    /// The total memory usage on other shards, as of the last `collect_counts`.
     #[must_use]
     pub fn usage(&self) -> Usage {
         let channels = self.channels();
         std::array::from_fn(|owner| channels.iter().map(|channel| channel.usage.get()[owner]).sum())
     }
 
-    /// The most that one of them held.
+    /// The highest memory usage of any one other shard, in bytes, as of the last `collect_counts`.
     #[must_use]
     pub fn usage_max(&self) -> usize {
         self.channels().iter().map(|channel| channel.usage.get().iter().sum()).max().unwrap_or(0)
     }
 
-    /// Whether a lane still leads somewhere.
+    /// Whether any proxy has not closed its channel yet.
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.channels().iter().any(|channel| !channel.finished.get())
     }
 
-    /// Waits until everything the other shards have counted is in `rpcs`.
+    /// Fetches the call metrics and the memory usage of every other shard.
     pub async fn collect_counts(&self) {
         for channel in self.channels() {
             if !channel.calls.is_connected() {
@@ -106,7 +107,7 @@ impl Home {
             let (promise, counted) = receipt();
             channel.count_requests.borrow_mut().push_back(promise);
             channel.calls.send(RelayResponse::CollectCounts);
-            // Receipt: the other shard's counts, or its end.
+            // The wait also ends, without counts, if the channel closes.
             let _gone_is_counted_too = counted.await;
         }
     }
@@ -117,7 +118,7 @@ impl Home {
 }
 
 impl Channel {
-    /// Notes a connection that goes to the other shard; its number goes with it.
+    /// Registers a connection that is being handed to the other shard, and returns its id.
     pub fn register(&self, client: ClientInfo) -> ConnectionId {
         let id = self.next_connection.get();
         self.next_connection.set(id + 1);
@@ -125,12 +126,12 @@ impl Channel {
         id
     }
 
-    /// Forgets a connection that could not go.
+    /// Removes a connection whose handoff failed.
     pub fn unregister(&self, connection: ConnectionId) {
         self.clients.borrow_mut().remove(&connection);
     }
 
-    /// Connections that went to the other shard and have not ended.
+    /// The number of connections that were handed to the other shard and are still open.
     #[must_use]
     pub fn connections_open(&self) -> usize {
         self.clients.borrow().len()
@@ -201,14 +202,13 @@ impl Channel {
     }
 }
 
-/// Serves a lane until the other shard has gone.
+/// Processes the requests of a channel until the proxy closes it, then cancels the remaining calls.
 async fn serve(
     channel: Rc<Channel>,
     router: Option<Rc<Router>>,
     inbox: mailbox::Receiver<RelayRequest>,
 ) {
     let mut batch = Vec::new();
-    // Receipt: the other shard has something to ask.
     while inbox.receive_all(&mut batch).await {
         let mut slice = TimeSlice::new(&channel.io);
         for request in batch.drain(..) {

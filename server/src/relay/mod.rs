@@ -1,20 +1,23 @@
-//! Calls of a connection that does not live on the home shard of its keyspace.
+//! The relay: forwards calls from a connection on any shard to the home shard of its keyspace.
 //!
 //! ```text
-//! shard of the connection                          home shard of the keyspace
-//! Http2 ─► Edge::call ──► outbox ══ mailbox ══► Lane ─► Service::call (the same handlers)
-//! Http2 ◄─ Responder ◄─── Edge    ══ mailbox ══ outbox ◄── Responder (of the far kind)
+//! shard of the connection                             home shard of the keyspace
+//! Http2 ─► ProxyService::call ─► outbox ══ mailbox ══► Channel ─► Service::call
+//! Http2 ◄─ Responder ◄─ Proxy ◄══ mailbox ══ outbox ◄── RemoteCall ◄─ Responder
 //! ```
-//! - R1 Only owned values cross, in two mailboxes per pair of shards and keyspace; calls of one
-//!   connection reach the home in their order.
-//! - R2 Nobody waits for room while holding something: a lane bounds its calls, each call bounds
-//!   what it may have on its way in either direction, and so the outboxes are bounded.
-//! - R3 A streaming answer has credit in bytes and in pieces, given back when the connection's own
-//!   stream has room: a client that does not read stops its own stream only.
-//! - R4 The home ends a call, exactly once, whatever became of the client; the number of a call is
-//!   used again only after that.
-//! - R5 What was put into an outbox in one turn leaves in one batch, under one lock and with one
-//!   wake-up.
+//! - R1 Only owned values cross shards, in two mailboxes per keyspace and pair of shards. The calls
+//!   of one connection reach the home shard in order.
+//! - R2 Pushing to an outbox never waits. Outboxes are still bounded, because a channel limits its
+//!   calls and each call limits its data in flight in both directions.
+//! - R3 Backpressure: a streamed response needs credit, in bytes and in chunks. The proxy returns
+//!   credit only while the client's stream has capacity, so a slow client stalls only its own
+//!   stream.
+//! - R4 The home shard ends each call exactly once, even if the client has disconnected. The call's
+//!   id is reused only after that.
+//! - R5 Messages pushed to an outbox before its flush task runs are sent as one batch, with one
+//!   lock acquisition and one wake-up.
+//!
+//! [`Placement`] decides on which shard a connection lives. Design: docs/decisions/shards.md.
 
 mod home;
 mod placement;
@@ -35,13 +38,13 @@ use crate::limits::DISPATCH_TIME_SLICE;
 use crate::metrics::rpc::RpcMetrics;
 use crate::rpc::remote::{CallId, ForwardedMetadata, RelayResponse};
 
-/// Names a connection of a lane, and no later one.
+/// Identifies a connection within a channel. Ids are never reused.
 pub type ConnectionId = u64;
 
-/// Metadata that the services read, and that therefore crosses.
+/// The metadata fields that services read. Only these are forwarded to the home shard.
 const FORWARDED_FIELDS: [&str; 3] = ["token", "authorization", "hasleader"];
-/// Lets others have their turn while a large batch from another shard is taken: it may begin
-/// hundreds of lists, or bring the event of ten thousand watchers.
+/// Limits how long a batch from another shard is processed without yielding. One batch may start
+/// hundreds of Range calls, or carry an event for ten thousand watchers.
 struct TimeSlice<'a> {
     io: &'a Io,
     begun: MonoTime,
@@ -52,7 +55,7 @@ impl TimeSlice<'_> {
         TimeSlice { io, begun: io.now() }
     }
 
-    /// Behind each value.
+    /// Call this after each message of the batch.
     async fn yield_if_expired(&mut self) {
         if self.io.now().since(self.begun) > DISPATCH_TIME_SLICE {
             self.io.yield_foreground().await;
@@ -61,37 +64,38 @@ impl TimeSlice<'_> {
     }
 }
 
-/// A call on its way to the home.
+/// Everything that the home shard needs to start a relayed call.
 pub struct CallStart {
     call: CallId,
     connection: ConnectionId,
     method: &'static Method,
     metadata: ForwardedMetadata,
     deadline: Option<MonoTime>,
-    /// The one request of a call that has one.
+    /// The single request of a unary or server-streaming call.
     request: Option<Result<Bytes, Status>>,
 }
 
-/// What the shard of a connection tells the home.
+/// A message from the shard of the connection to the home shard.
 pub enum RelayRequest {
-    /// The first word: where answers go.
+    /// The first message of a channel. It carries the mailbox for responses.
     Connect(mailbox::Sender<RelayResponse>),
-    /// A call began.
+    /// Starts a gRPC call.
     Call(CallStart),
-    /// The next message of a stream came.
+    /// The next request message of a bidirectional stream.
     Message(CallId, Result<Bytes, Status>),
-    /// The client has sent all.
+    /// The client has sent its last message.
     HalfClose(CallId),
-    /// Nobody waits for the answer any more.
+    /// The call closed on the client's side, with this code.
     Cancel(CallId, Code),
-    /// So many bytes in so many pieces of a streaming answer have found room.
+    /// Returns credit for this many bytes and chunks of a streamed response (R3).
     Credit(CallId, usize, usize),
-    /// A request that is not gRPC.
+    /// An HTTP request that is not gRPC.
     Http(CallId, Box<Request>),
-    /// The answer to [`Told::Count`]: everything counted since the last time, and what is held.
+    /// The call metrics since the last report, and the current memory usage. Sent in response to
+    /// [`RelayResponse::CollectCounts`], and when the proxy closes.
     Counts(Box<RpcMetrics>, Usage),
-    /// Whether memory has become tight where the connections are.
+    /// Memory pressure has begun (true) or ended (false) on the shard of the connection.
     LowMemory(bool),
-    /// A connection has ended.
+    /// A connection has closed.
     Closed(ConnectionId),
 }

@@ -1,5 +1,5 @@
-//! Which shard a connection lives on, and the shards that have connections of a keyspace whose
-//! home they are not.
+//! Placement of connections on shards, and the serving of connections on shards other than the home
+//! shard of their keyspace.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,63 +17,64 @@ use crate::rpc::{ClientInfo, HttpService, ListenerContext};
 use crate::web::HttpServer;
 use crate::{http2, log};
 
-/// What comes to a shard from the home of a keyspace.
+/// A message from the home shard of a keyspace to a shard that serves some of its connections.
 pub enum Handoff {
-    /// The way to the home. It comes before the first connection.
+    /// Opens the relay channel. It is sent before the first connection.
     Channel {
-        /// Which keyspace.
+        /// The index of the keyspace in the configuration.
         keyspace: usize,
-        /// The home's mailbox.
+        /// The mailbox for requests to the home shard.
         to_home: mailbox::Sender<RelayRequest>,
     },
-    /// A connection that is to live here.
+    /// Transfers an accepted connection.
     Connection {
-        /// Of which keyspace.
+        /// The index of the keyspace in the configuration.
         keyspace: usize,
-        /// Its number on the lane.
+        /// The id under which the channel registered the connection.
         id: ConnectionId,
-        /// The socket.
+        /// The socket, detached from the home shard's driver.
         socket: Detached,
-        /// Who is at the other end.
+        /// The identity of the client.
         client: ClientInfo,
     },
 }
 
-/// Places the connections of one listener of a keyspace. Lives at the home.
+/// Distributes the connections of one listener over the shards, round-robin. It lives on the
+/// keyspace's home shard.
 pub struct Placement {
-    /// Which keyspace.
+    /// The index of the keyspace in the configuration.
     pub keyspace: usize,
-    /// Connections of it that may be open: all keyspaces share the files of the process.
+    /// The keyspace's connection limit. All keyspaces share the process's open-file limit.
     pub open_max: usize,
-    /// The connections at home.
+    /// The keyspace's connections on the home shard.
     pub local: Rc<Connections>,
-    /// Knows those on other shards.
+    /// The relay endpoint, which counts the connections on other shards.
     pub home: Rc<Home>,
-    /// Below this many connections all stay at home.
+    /// New connections stay on the home shard while fewer than this many are open.
     pub home_min: usize,
-    /// The other shards.
+    /// The other shards. If empty, all connections stay on the home shard.
     pub remote_shards: Vec<RemoteShard>,
-    /// Whose turn it is; the home's comes after all others.
+    /// The round-robin position in `remote_shards`. One past the end selects the home shard.
     pub next: Cell<usize>,
 }
 
-/// Another shard, as the home sees it.
+/// The home shard's handles to another shard.
 #[derive(Clone)]
 pub struct RemoteShard {
-    /// Where connections go.
+    /// The mailbox that transfers connections to that shard.
     pub handoffs: mailbox::Sender<Handoff>,
-    /// Where their calls come from.
+    /// The channel on which the calls of those connections arrive.
     pub channel: Rc<Channel>,
 }
 
 impl Placement {
-    /// Connections of the keyspace on all shards, whichever listener took them.
+    /// The number of the keyspace's open connections, over all shards and listeners.
     #[must_use]
     pub fn open(&self) -> usize {
         self.local.open_count() + self.home.connections_open()
     }
 
-    /// Sends a connection to the shard it is to live on, or gives it back: it stays at home.
+    /// Hands a connection to another shard, or returns it if the home shard is to serve it.
     #[must_use]
     pub fn place(&self, stream: Stream, client: ClientInfo) -> Option<(Stream, ClientInfo)> {
         if self.remote_shards.is_empty() || self.open() < self.home_min {
@@ -92,7 +93,7 @@ impl Placement {
         let id = shard.channel.register(client.clone());
         let handoff = Handoff::Connection { keyspace, id, socket, client };
         if let Err(SendError::Full(_) | SendError::Closed(_)) = shard.handoffs.try_send(handoff) {
-            // The shard is far behind, or stopping: its socket closes, and the client tries again.
+            // The shard is overloaded or stopping. The socket is closed, and the client reconnects.
             shard.channel.unregister(id);
         }
         None
@@ -115,28 +116,27 @@ pub struct RemoteSettings {
     pub slow_call: Duration,
 }
 
-/// A keyspace whose home is elsewhere.
+/// The connections that this shard serves for a keyspace whose home shard is another one.
 struct RemoteKeyspace {
     proxy: Rc<Proxy>,
     connections: Rc<Connections>,
     context: ListenerContext,
 }
 
-/// The keyspaces this shard has connections of without being their home.
+/// All keyspaces for which this shard serves connections without being their home shard.
 #[derive(Default)]
 pub struct RemoteKeyspaces {
     keyspaces: RefCell<BTreeMap<usize, Rc<RemoteKeyspace>>>,
 }
 
 impl RemoteKeyspaces {
-    /// Takes what arrives, for ever.
+    /// Accepts channels and connections from other shards until the mailbox closes.
     pub async fn receive(
         self: Rc<Self>,
         io: Io,
         settings: RemoteSettings,
         handoffs: mailbox::Receiver<Handoff>,
     ) {
-        // Receipt: a lane or a connection from another shard.
         while let Some(handoff) = handoffs.receive().await {
             match handoff {
                 Handoff::Channel { keyspace, to_home } => {
@@ -164,30 +164,30 @@ impl RemoteKeyspaces {
         }
     }
 
-    /// Asks every client to go.
+    /// Starts a graceful shutdown of every connection.
     pub fn shut_down(&self) {
         self.keyspaces.borrow().values().for_each(|remote| remote.connections.shut_down());
     }
 
-    /// Whether a client waits for answers, or for the rest of one.
+    /// Whether any connection has an open call other than a bidirectional stream.
     #[must_use]
     pub fn has_pending_responses(&self) -> bool {
         self.keyspaces.borrow().values().any(|remote| remote.connections.has_pending_responses())
     }
 
-    /// Whether a home still has to begin an answer.
+    /// Whether a home shard has yet to begin its response to a unary call.
     #[must_use]
     pub fn awaits_home_responses(&self) -> bool {
         self.keyspaces.borrow().values().any(|remote| remote.proxy.has_pending_responses())
     }
 
-    /// Whether some client that was asked to go is about to.
+    /// Whether any connection is still draining; see [`Connection::is_draining`].
     #[must_use]
     pub fn is_draining(&self) -> bool {
         self.keyspaces.borrow().values().any(|remote| remote.connections.any_closing())
     }
 
-    /// Ends every connection now and lets the homes go.
+    /// Closes every connection at once, and the channels to the home shards.
     pub fn close(&self) {
         for remote in self.keyspaces.borrow().values() {
             remote.connections.close();
@@ -205,7 +205,7 @@ impl RemoteKeyspace {
     }
 }
 
-/// What is served on connections of a keyspace whose home is elsewhere.
+/// The context for a remote keyspace's connections. `serve` replaces `service` for each connection.
 fn remote_context(
     io: &Io,
     settings: &RemoteSettings,

@@ -1,4 +1,4 @@
-//! The side of the connection: calls go out, answers come back.
+//! The connection's side of the relay: forwards calls to the home shard and delivers the responses.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -28,39 +28,39 @@ use crate::rpc::remote::{CallId, ForwardedMetadata, RelayResponse};
 use crate::rpc::{Call, CallEvent, Metadata, Requests, Responder, Service, overload_status};
 use crate::web::Handler;
 
-/// One keyspace as seen from a shard that is not its home.
+/// Stands in for a keyspace on a shard other than its home shard.
 pub struct Proxy {
     io: Io,
     out: Rc<Outbox<RelayRequest>>,
     calls: RefCell<Slab<Entry>>,
     rpcs: RpcMetrics,
     share: Rc<BudgetShare>,
-    /// What the home knows.
+    /// The memory pressure last reported to the home shard.
     low_memory: Cell<bool>,
     slow: Duration,
-    /// The home has gone.
+    /// The home shard has closed the channel.
     home_closed: Cell<bool>,
 }
 
-/// A call that the home has not ended yet.
+/// A forwarded call that the home shard has not ended yet.
 enum Entry {
-    /// One answer is awaited.
+    /// A call that awaits a single response. It needs no task.
     Unary(Responder),
-    /// Messages may go both ways.
+    /// A streaming call, or a unary call with a chunked response. A `pump` task drives it.
     Stream(Rc<ProxyStream>),
-    /// A request that is not gRPC.
+    /// An HTTP request that is not gRPC.
     Http(Promise<Response>),
 }
 
-/// A call whose messages are on their way in either direction.
+/// The flow-control state of a forwarded stream, in both directions.
 struct ProxyStream {
     responder: RefCell<Option<Responder>>,
-    /// Bytes and pieces that came and were not given back as credit.
+    /// Response bytes and chunks received for which no credit was returned yet (R3).
     credit_owed: Cell<(usize, usize)>,
-    /// Sizes of the messages the home has not taken.
+    /// The sizes of the forwarded request messages that the handler has not consumed yet.
     in_flight: RefCell<VecDeque<usize>>,
     in_flight_bytes: Cell<usize>,
-    /// Is charged for them, and for the pump.
+    /// Charged for the messages in flight and for the `pump` task.
     share: Rc<BudgetShare>,
     pump: RefCell<Option<Waker>>,
 }
@@ -72,7 +72,8 @@ impl Drop for ProxyStream {
 }
 
 impl Proxy {
-    /// Joins a shard to the home of a keyspace, whose mailbox is `asked`.
+    /// Connects to a keyspace's home shard through `to_home`, and spawns the task that receives
+    /// responses. Unary calls that take longer than `slow` are logged.
     #[must_use]
     pub fn open(
         io: &Io,
@@ -98,13 +99,13 @@ impl Proxy {
         proxy
     }
 
-    /// What serves one connection of this shard.
+    /// The service that forwards the calls of one connection.
     #[must_use]
     pub fn service(self: &Rc<Self>, connection: ConnectionId) -> Rc<ProxyService> {
         Rc::new(ProxyService { proxy: self.clone(), connection })
     }
 
-    /// Asks the home to answer a request that is not gRPC; `None` when it cannot.
+    /// Forwards a non-gRPC request. The future yields `None` if the channel is full or closed.
     fn forward_http(&self, request: Request) -> impl Future<Output = Option<Response>> + use<> {
         let (promise, response) = receipt();
         if self.has_capacity(Mode::Unary) {
@@ -114,18 +115,19 @@ impl Proxy {
         response
     }
 
-    /// A connection has ended.
+    /// Tells the home shard that a connection has closed.
     pub fn closed(&self, connection: ConnectionId) {
         self.out.push(RelayRequest::Closed(connection));
     }
 
-    /// Whether a call that has one answer waits for it.
+    /// Whether the home shard has yet to begin its response to a unary call.
     #[must_use]
     pub fn has_pending_responses(&self) -> bool {
         self.calls.borrow().iter().any(|(_, entry)| matches!(entry, Entry::Unary(_)))
     }
 
-    /// Ends the calls that are left and lets the home go.
+    /// Sends the final counts and closes the channel. The home shard then cancels the remaining
+    /// calls.
     pub fn close(&self) {
         self.send_counts();
         self.out.close();
@@ -142,7 +144,8 @@ impl Proxy {
         }
     }
 
-    /// Calls that may stay for ever leave half of the places to the others.
+    /// Streams can stay open indefinitely, so they are admitted only while the table is less than
+    /// half full.
     fn has_capacity(&self, mode: Mode) -> bool {
         let limit = if mode == Mode::Unary { RELAY_CALLS_MAX } else { RELAY_CALLS_MAX / 2 };
         !self.home_closed.get() && self.calls.borrow().len() < limit
@@ -190,7 +193,8 @@ impl Proxy {
         }
     }
 
-    /// The flow of a call; one that was thought to have a single answer becomes one.
+    /// Returns the stream state of a call. A unary call is converted to a stream when the first
+    /// chunk of its response arrives.
     fn stream(self: &Rc<Self>, call: CallId) -> Option<Rc<ProxyStream>> {
         let mut calls = self.calls.borrow_mut();
         let entry = calls.get_mut(usize::try_from(call).ok()?)?;
@@ -211,10 +215,9 @@ impl Proxy {
     }
 }
 
-/// Takes what the home says until it has gone.
+/// Delivers responses until the home shard closes the channel, then fails the remaining calls.
 async fn receive_responses(proxy: Rc<Proxy>, inbox: mailbox::Receiver<RelayResponse>) {
     let mut batch = Vec::new();
-    // Receipt: the home has something to say.
     while inbox.receive_all(&mut batch).await {
         let mut slice = TimeSlice::new(&proxy.io);
         for response in batch.drain(..) {
@@ -260,7 +263,7 @@ impl ProxyStream {
         let (owed, chunks) = self.credit_owed.get();
         self.credit_owed.set((owed + bytes.len(), chunks + 1));
         if let Some(responder) = &*self.responder.borrow() {
-            // A client that has gone is told of by the pump.
+            // If the call has closed, `pump` reports that to the home shard.
             let _ = responder.send_chunk(total, bytes);
         }
         self.wake();
@@ -286,14 +289,14 @@ impl ProxyStream {
     }
 }
 
-/// Brings the client's messages, its going and its room to the home, until the call is over.
+/// Forwards a stream's request messages, cancellation and credit to the home shard until the call
+/// ends.
 async fn pump(
     proxy: Rc<Proxy>,
     call: CallId,
     stream: Rc<ProxyStream>,
     mut requests: Option<Requests>,
 ) {
-    // Receipt: whatever comes first.
     std::future::poll_fn(|context| {
         *stream.pump.borrow_mut() = Some(context.waker().clone());
         let responder = stream.responder.borrow();
@@ -331,7 +334,8 @@ fn forward_messages(
                 if message.is_err() {
                     *requests = None;
                 }
-                // Behind another it may wait for long, and is charged for itself only.
+                // A message queued behind another may wait long, so copy it. Otherwise it would
+                // keep the whole read buffer alive while being charged only for its own size.
                 let waits = !stream.in_flight.borrow().is_empty();
                 let message = message.map(|bytes| match waits {
                     true => bytes::Bytes::copy_from_slice(&bytes),
@@ -351,13 +355,12 @@ fn forward_messages(
 
 impl Handler for Proxy {
     async fn handle(&self, request: &Request) -> Response {
-        // Receipt: the home shard's response; `None` if the channel is full or closed.
         let response = self.forward_http(request.clone()).await;
         response.unwrap_or_else(|| Response::plain(503, "Service Unavailable\n"))
     }
 }
 
-/// The service of one connection whose keyspace lives elsewhere.
+/// The [`Service`] of a connection that does not live on its keyspace's home shard.
 pub struct ProxyService {
     proxy: Rc<Proxy>,
     connection: ConnectionId,
@@ -395,7 +398,7 @@ impl Service for ProxyService {
     }
 
     fn call_closed(&self, call: u32, code: Code) {
-        // One that has its answer is off the table already.
+        // A call that the home shard has ended is no longer in the table.
         let index = usize::try_from(call).expect("a call's number fits an index");
         let waits = matches!(self.proxy.calls.borrow().get(index), Some(Entry::Unary(_)));
         if waits {

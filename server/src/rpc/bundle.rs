@@ -1,7 +1,7 @@
-//! Small messages of one stream that leave together.
+//! Batching of small response messages of one stream.
 //!
-//! gRPC does not care how messages lie in frames, so one DATA frame carries as many as fit: what a
-//! frame costs on both sides is paid once for all of them.
+//! gRPC messages are independent of frame boundaries, so one DATA frame can carry many of them.
+//! Server and client then pay the per-frame cost once for the whole batch.
 //!
 //! ```text
 //! | prefix (5) | message | prefix (5) | message | …
@@ -12,24 +12,24 @@ use bytes::{Buf, Bytes};
 use crate::grpc::framing::PREFIX_BYTES;
 use crate::limits::{BUNDLE_MESSAGES_MAX, FRAME_SENT_BYTES_MAX};
 
-/// Encoded messages, one behind the other. Kept by who sends them, for the next ones.
+/// A batch of length-prefixed messages. The sender reuses it for the next batch.
 #[derive(Debug, Default)]
 pub struct Bundle {
     bytes: Vec<u8>,
     count: usize,
-    /// Size of the last message with its prefix: the next is taken to be about as large.
+    /// Size of the last message with its prefix, used as an estimate for the next one.
     last: usize,
 }
 
 impl Bundle {
-    /// Makes room for `count` messages of about `size` bytes, as far as they fit the frame.
+    /// Reserves space for `count` messages of about `size` bytes, up to one frame.
     pub fn reserve(&mut self, count: usize, size: usize) {
         let count = count.min(BUNDLE_MESSAGES_MAX);
         let bytes = count.saturating_mul(size + PREFIX_BYTES).min(FRAME_SENT_BYTES_MAX);
         self.bytes.reserve_exact(bytes);
     }
 
-    /// Adds a message: `write` puts it at the end of what it is given.
+    /// Adds a message. `write` must append the encoded message to the buffer it receives.
     pub fn add(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&[0; PREFIX_BYTES]);
@@ -40,36 +40,36 @@ impl Bundle {
         self.count += 1;
     }
 
-    /// Whether one more message like the last still fits the frame.
+    /// Whether another message of the same size as the last one fits in the frame.
     #[must_use]
     pub fn has_capacity(&self) -> bool {
         self.count < BUNDLE_MESSAGES_MAX && self.bytes.len() + self.last <= FRAME_SENT_BYTES_MAX
     }
 
-    /// Bytes of the messages with their prefixes.
+    /// Total size of the messages with their prefixes, in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether there is no message in it.
+    /// True if no message was added since the bundle was last sent.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// How many messages there are, and all of them with their prefixes.
+    /// Empties the bundle. Returns the message count and the prefixed messages.
     pub(super) fn take(&mut self) -> (usize, Bytes) {
         let mut bytes = std::mem::take(&mut self.bytes);
         if bytes.capacity() > 2 * bytes.len() {
-            // Fewer came than were expected. What waits for its client holds what it is charged.
+            // Too much was reserved. Queued output is charged by its length, so free the excess.
             bytes.shrink_to_fit();
         }
         (std::mem::take(&mut self.count), bytes.into())
     }
 }
 
-/// The messages of a bundle, each without its prefix.
+/// Splits the bytes of a bundle into messages without their prefixes.
 pub(super) fn messages(mut bytes: Bytes) -> impl Iterator<Item = Bytes> {
     std::iter::from_fn(move || {
         if bytes.is_empty() {
@@ -85,7 +85,7 @@ pub(super) fn messages(mut bytes: Bytes) -> impl Iterator<Item = Bytes> {
 mod tests {
     use super::*;
 
-    /// What was put in comes out, message by message, and a frame is not overfilled.
+    /// Messages come out as they went in, and a full bundle does not exceed one frame.
     #[test]
     fn messages_round_trip() {
         let mut bundle = Bundle::default();

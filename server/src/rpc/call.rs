@@ -1,4 +1,4 @@
-//! A call as services see it.
+//! A gRPC call as a service sees it: its metadata, its requests and its responder.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -21,53 +21,51 @@ use crate::limits::{
     BUNDLE_FLUSH_BYTES, BUNDLE_MESSAGES_MAX, COPIED_PAYLOAD_BYTES_MAX, RESPONSE_BYTES_MAX,
 };
 
-/// Room for a message's prefix and its first fields without an allocation.
+/// Inline buffer size for a message's gRPC prefix and leading fields; more needs an allocation.
 const LEAD_BYTES: usize = 128;
 
-/// One RPC.
+/// One RPC with its stream. It stays on the shard of the service that received it.
 pub struct Call {
-    /// Which.
+    /// The method called.
     pub method: &'static Method,
-    /// What its headers say.
+    /// The request headers.
     pub metadata: Metadata,
-    /// When its caller stops waiting. The connection ends the call then by itself.
+    /// The deadline from `grpc-timeout`. The connection enforces it; the handler need not.
     pub deadline: Option<MonoTime>,
-    /// Who calls.
+    /// The identity of the client.
     pub client: Rc<ClientInfo>,
-    /// What the caller sends.
+    /// The request messages.
     pub requests: Requests,
-    /// Where the answer goes.
+    /// The handle for sending the response.
     pub responder: Responder,
 }
 
-/// The metadata of a call. Cheap to clone.
+/// The gRPC metadata (request headers) of a call. Cheap to clone.
 #[derive(Clone)]
 pub struct Metadata(MetadataSource);
 
-/// Where metadata is read from.
 #[derive(Clone)]
 enum MetadataSource {
-    /// The request's own head.
+    /// All request headers.
     Local(Rc<Request>),
-    /// What of it has crossed from another shard.
+    /// Only the fields that the relay forwards from another shard.
     Remote(Rc<ForwardedMetadata>),
 }
 
-/// The messages of a call, in order.
+/// The request messages of a call, in order.
 pub struct Requests(Endpoint);
 
-/// Where a call is answered. Dropping it without an answer ends the call with `Internal`.
+/// Sends the response of a call. Dropping it before the call has ended ends the call with
+/// `Internal`.
 pub struct Responder(Endpoint);
 
-/// The service's end of a call.
 enum Endpoint {
-    /// Its connection lives on this shard.
+    /// The connection lives on this shard.
     Local(Local),
-    /// Its connection lives on another shard.
+    /// The connection lives on another shard.
     Remote(Rc<RemoteCall>),
 }
 
-/// A call of a connection of this shard.
 struct Local {
     connection: Rc<ConnectionState>,
     call: Rc<CallState>,
@@ -97,7 +95,7 @@ impl Call {
 }
 
 impl Metadata {
-    /// The first value of a field, by its lower-case name.
+    /// The first value of the field `name`, which must be lower case.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&[u8]> {
         self.field(name).map(|value| &value[..])
@@ -107,7 +105,7 @@ impl Metadata {
         Metadata(MetadataSource::Remote(Rc::new(fields)))
     }
 
-    /// The first value of a field as shared bytes.
+    /// Like `get`, but returns bytes that can be cloned without copying.
     pub(crate) fn field(&self, name: &str) -> Option<&Bytes> {
         match &self.0 {
             MetadataSource::Local(request) => request.head.get(name),
@@ -117,14 +115,14 @@ impl Metadata {
         }
     }
 
-    /// The same as text; `None` also when it is no UTF-8.
+    /// Like `get`, but as text. Also `None` if the value is not UTF-8.
     #[must_use]
     pub fn text(&self, name: &str) -> Option<&str> {
         self.get(name).and_then(|value| std::str::from_utf8(value).ok())
     }
 
-    /// The authentication token: `token`, else `authorization` without its "Bearer ".
-    /// Source: etcd 0.6 of the contract.
+    /// The authentication token, found as etcd finds it: the `token` field, or else `authorization`
+    /// without a "Bearer " prefix.
     #[must_use]
     pub fn token(&self) -> Option<&str> {
         self.text("token").or_else(|| {
@@ -133,7 +131,8 @@ impl Metadata {
         })
     }
 
-    /// The caller wants an error instead of waiting where there is no leader.
+    /// Whether the client wants an error, instead of waiting, when there is no leader (clientv3's
+    /// `WithRequireLeader`).
     #[must_use]
     pub fn requires_leader(&self) -> bool {
         self.get("hasleader") == Some(b"true")
@@ -145,7 +144,7 @@ impl Requests {
         Requests(Endpoint::Remote(call))
     }
 
-    /// The next message if it is here already.
+    /// Returns the next message if it has already arrived.
     pub fn try_next(&mut self) -> Option<Result<Bytes, Status>> {
         match &self.0 {
             Endpoint::Local(Local { connection: state, call: slot }) => state.take_message(slot),
@@ -153,19 +152,20 @@ impl Requests {
         }
     }
 
-    /// Whether so much was unpacked that others must have their turn. Whoever asks lets them.
+    /// Whether the connection has decompressed enough that the caller must yield to other tasks.
+    /// Returning true resets the count.
     #[must_use]
     pub fn must_yield(&self) -> bool {
         matches!(&self.0, Endpoint::Local(local) if local.connection.must_yield())
     }
 
-    /// Waits for the next message; `None` when the client has sent all. A call that is gone gives
-    /// an error.
+    /// Waits for the next message. Returns `None` after the client has half-closed the stream, and
+    /// an error if the call closed before that.
     pub async fn next(&mut self) -> Option<Result<Bytes, Status>> {
         poll_fn(|context| self.poll_next(context)).await
     }
 
-    /// As `next`, for hand-written futures.
+    /// The polling form of [`Requests::next`].
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         if self.must_yield() {
             context.waker().wake_by_ref();
@@ -205,12 +205,12 @@ impl Endpoint {
     }
 }
 
-/// Why nothing more is sent of a call.
+/// Why a response could not be sent completely.
 #[derive(Debug)]
 pub enum SendError {
-    /// Its client went.
+    /// The call is closed, so no status can be sent.
     Gone,
-    /// It has to end so.
+    /// The handler must end the call with this status.
     Status(Status),
 }
 
@@ -225,7 +225,7 @@ impl Responder {
         Responder(Endpoint::Remote(call))
     }
 
-    /// Answers a unary call.
+    /// Ends a unary call with a response message or an error status.
     pub fn unary(self, response: Result<Bytes, Status>) {
         let message = match response {
             Ok(message) if message.len() <= RESPONSE_BYTES_MAX => message,
@@ -238,21 +238,20 @@ impl Responder {
         }
     }
 
-    /// Sends one message of a stream once there is room for it.
+    /// Waits until the send queue has capacity, then queues one message of a response stream.
     ///
     /// # Errors
-    /// The call is gone, or ended because the message is too large.
+    /// The call is closed, or was ended because the message is too large.
     pub async fn send(&mut self, message: Bytes) -> Result<(), StreamClosed> {
-        // Receipt: room in the stream's queue.
         self.ready().await?;
         self.send_now(message)
     }
 
-    /// Sends one message of a stream that is `head` and then `body`: what many messages have in
-    /// common is not put together anew for each.
+    /// Like [`Responder::send`], for a message that consists of `head` followed by `body`. On a
+    /// local connection, a large body that many streams share is not copied for each of them.
     ///
     /// # Errors
-    /// The call is gone, or ended because the message is too large.
+    /// The call is closed, or was ended because the message is too large.
     pub async fn send_joined(&mut self, head: &[u8], body: &Bytes) -> Result<(), StreamClosed> {
         self.ready().await?;
         let size = head.len() + body.len();
@@ -267,18 +266,19 @@ impl Responder {
         }
     }
 
-    /// Sends the messages of a bundle as one piece of payload; it is empty afterwards.
+    /// Waits until the send queue has capacity, then queues the messages of `bundle` and empties
+    /// it.
     ///
     /// # Errors
-    /// The call is gone.
+    /// The call is closed.
     pub async fn send_bundle(&mut self, bundle: &mut Bundle) -> Result<(), StreamClosed> {
-        // Receipt: room in the stream's queue.
         self.ready().await?;
         let (count, bytes) = bundle.take();
         match &self.0 {
             Endpoint::Local(local) => {
                 if bytes.len() >= BUNDLE_FLUSH_BYTES || count >= BUNDLE_MESSAGES_MAX {
-                    // There is more to come for others: this client reads in the meantime.
+                    // Run the writer first, so that this client reads while other streams are
+                    // served.
                     local.connection.output.notify_first(&local.connection.io);
                 }
                 local.send_payload(&[], None, &bytes)?;
@@ -290,23 +290,23 @@ impl Responder {
         }
     }
 
-    /// Lets the stream's queue hold so many bytes from now on, while memory is not tight. To
-    /// another shard nothing changes.
+    /// Sets the limit of the stream's send queue, in bytes. It has no effect under memory pressure,
+    /// or on a call relayed from another shard.
     pub fn set_queue_limit(&self, bytes: usize) {
         if let Endpoint::Local(local) = &self.0 {
             local.call.queue_bytes_max.set(bytes);
         }
     }
 
-    /// Waits until the stream's queue has room.
+    /// Backpressure: waits until the stream's send queue has capacity.
     ///
     /// # Errors
-    /// The call is gone.
+    /// The call is closed.
     pub async fn ready(&self) -> Result<(), StreamClosed> {
         poll_fn(|context| self.poll_ready(context)).await
     }
 
-    /// As `ready`, for hand-written futures.
+    /// The polling form of [`Responder::ready`].
     pub fn poll_ready(&self, context: &mut Context<'_>) -> Poll<Result<(), StreamClosed>> {
         if self.is_closed() {
             return Poll::Ready(Err(StreamClosed));
@@ -318,7 +318,7 @@ impl Responder {
         Poll::Pending
     }
 
-    /// Whether a message may be sent now without growing the stream's queue past its bound.
+    /// Whether the stream's send queue is below its limit, so that a message may be queued now.
     #[must_use]
     pub fn has_capacity(&self) -> bool {
         match &self.0 {
@@ -327,54 +327,56 @@ impl Responder {
         }
     }
 
-    /// Sends one message of a stream, room or not: ask [`Responder::has_room`] first.
+    /// Queues one message of a response stream without waiting. Check [`Responder::has_capacity`]
+    /// first.
     ///
     /// # Errors
-    /// The call is gone, or ended because the message is too large.
+    /// The call is closed, or was ended because the message is too large.
     pub fn send_now(&mut self, message: Bytes) -> Result<(), StreamClosed> {
         self.check_size(message.len())?;
         self.send_chunk(Some(message.len()), message)
     }
 
-    /// Sends the response headers before there is a first message.
+    /// Sends the response headers now, instead of with the first message.
     ///
     /// # Errors
-    /// The call is gone.
+    /// The call is closed.
     pub fn send_headers(&mut self) -> Result<(), StreamClosed> {
         self.send_chunk(None, Bytes::new())
     }
 
-    /// Ends the call.
+    /// Ends the call, sending `status` in the trailers.
     pub fn finish(self, status: Status) {
         self.end(status);
     }
 
-    /// Whether nobody waits for the answer any more: reset, connection lost, or deadline passed.
+    /// Whether the call has closed: the client reset it, the connection ended or the deadline
+    /// passed.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.close_code().is_some()
     }
 
-    /// Why the call is gone: `Canceled` or `DeadlineExceeded`, as metrics count it.
+    /// Why the call closed, as metrics count it: usually `Canceled` or `DeadlineExceeded`.
     #[must_use]
     pub fn close_code(&self) -> Option<Code> {
         self.0.close_code()
     }
 
-    /// Has [`super::Service::gone`] called with `mark` when the call is gone: cheaper than a task
-    /// that waits for it.
+    /// Requests a call of [`super::Service::call_closed`] with `tag` when this call closes. That is
+    /// cheaper than a task that waits in `closed`.
     pub(crate) fn set_tag(&self, tag: u32) {
         if let Endpoint::Local(local) = &self.0 {
             local.call.tag.set(Some(tag));
         }
     }
 
-    /// Waits until the call is gone. One waiter per call.
+    /// Waits until the call closes. Only one task may wait at a time.
     pub async fn closed(&self) {
         poll_fn(|context| self.poll_closed(context)).await;
     }
 
-    /// As `gone`, for hand-written futures.
+    /// The polling form of [`Responder::closed`].
     pub fn poll_closed(&self, context: &mut Context<'_>) -> Poll<()> {
         if self.is_closed() {
             return Poll::Ready(());
@@ -383,7 +385,7 @@ impl Responder {
         Poll::Pending
     }
 
-    /// A message that is too large for any client ends its call, and says so.
+    /// Ends the call with `ResourceExhausted` if a message of `size` bytes exceeds the send limit.
     fn check_size(&self, size: usize) -> Result<(), StreamClosed> {
         if size <= RESPONSE_BYTES_MAX {
             return Ok(());
@@ -392,7 +394,7 @@ impl Responder {
         Err(StreamClosed)
     }
 
-    /// Sends payload; with `total`, the first piece of a message of that size.
+    /// Queues response payload. `total` is the message size if this is a message's first chunk.
     pub(crate) fn send_chunk(
         &self,
         total: Option<usize>,
@@ -431,20 +433,20 @@ impl Local {
             if !is_begun {
                 let _ = http.send_block(id, headers, false);
             }
-            // A stream that closed meanwhile needs no answer.
+            // An error means that the stream has closed and needs no response.
             let _ = http
                 .send_data(id, &prefix, message, false)
                 .and_then(|()| http.send_block(id, trailers, true));
         }
         drop(http);
         if is_large {
-            // One read may hold thousands of calls: the next one is to see what this one took.
+            // One read may hold thousands of calls. Charge this response before admitting the next.
             self.connection.update_charges();
         }
         self.connection.output.notify();
     }
 
-    /// Sends `head` and `bytes`; `counted` bytes of a message begin here.
+    /// Queues `head` and then `bytes`. If a message starts here, `counted` is its size for metrics.
     fn send_payload(
         &self,
         head: &[u8],
@@ -465,13 +467,13 @@ impl Local {
         if let Some(size) = counted {
             self.count_sent(1, size);
         }
-        // The writer may be waiting for the socket: what is queued meanwhile is held all the same.
+        // The writer may be blocked on the socket, so it cannot be left to charge this output.
         self.connection.update_charges();
         self.connection.output.notify();
         Ok(())
     }
 
-    /// A message that leaves in pieces is counted with its first one.
+    /// A chunked message is counted once, with its first chunk.
     fn count_sent(&self, messages: usize, bytes: usize) {
         if let Some(method) = self.call.request.method() {
             self.connection.context.service.observe(&CallEvent::Sent { method, messages, bytes });
@@ -480,14 +482,14 @@ impl Local {
 
     fn end(&self, status: &Status) {
         if self.connection.remove(&self.call, status.code) {
-            // A stream of no messages that ends well still has headers, then trailers.
+            // A successful stream without messages still sends headers and then trailers.
             let mut http = self.connection.http.borrow_mut();
             let id = self.call.id;
             if status.code == Code::Ok && !self.call.headers_sent.replace(true) {
                 let headers = respond::headers(self.call.request.content_type());
                 let _ = http.send_block(id, headers, false);
             }
-            // A stream that closed meanwhile needs no status.
+            // If the trailers cannot be queued, reset the stream so that it does not stay open.
             if http.send_block(id, end_block(&self.call, status), true).is_err() {
                 http.reset(id, ErrorCode::CANCEL);
             }
@@ -501,7 +503,7 @@ impl Drop for Responder {
     fn drop(&mut self) {
         let is_open = match &self.0 {
             Endpoint::Local(local) => local.call.close_code.get().is_none(),
-            // The other shard waits for the end even if the client does not.
+            // The proxy needs a final status even if the call was cancelled (R4 of the relay).
             Endpoint::Remote(call) => !call.is_finished(),
         };
         if is_open {

@@ -1,4 +1,4 @@
-//! Requests over HTTP/2 that are not gRPC.
+//! HTTP/2 requests that are not gRPC, such as `/health` and `/metrics`.
 
 use std::rc::Rc;
 
@@ -10,20 +10,20 @@ use crate::grpc::Code;
 use crate::http2::hpack::encode::{put_field, put_status};
 use crate::http2::{Head, StreamClosed};
 
-/// One HTTP request, its body complete.
+/// An HTTP request whose body has arrived completely.
 pub struct HttpCall {
-    /// Method, path and fields.
+    /// The method, path and header fields.
     pub head: Rc<Head>,
-    /// The body.
+    /// The request body, charged to the memory budget until the call closes.
     pub body: Bytes,
-    /// Who asks.
+    /// The identity of the client.
     pub client: Rc<ClientInfo>,
-    /// Where the answer goes.
+    /// The handle for sending the response.
     pub responder: HttpResponder,
 }
 
-/// Where an HTTP request is answered: `respond`, or `start`, `send` … and `finish`. Dropping it
-/// without an answer resets the stream.
+/// Sends the response to an HTTP request: either `respond`, or `start`, any number of `send`, and
+/// `finish`. Dropping it before the response is complete resets the stream.
 pub struct HttpResponder {
     connection: Rc<ConnectionState>,
     call: Rc<CallState>,
@@ -41,27 +41,27 @@ impl HttpCall {
 }
 
 impl HttpResponder {
-    /// Answers whole. Field names are lower case.
+    /// Sends a complete response. Field names must be lower case.
     pub fn respond(mut self, status: u16, fields: &[(&str, &str)], body: Bytes) {
-        // A stream that closed meanwhile needs no answer.
+        // An error means that the stream has closed and needs no response.
         let _ = self.put_head(status, fields);
         self.put_body(body, true);
     }
 
-    /// Sends the head of an answer whose body follows.
+    /// Sends the status and header fields of a response whose body follows.
     ///
     /// # Errors
-    /// The client is gone.
+    /// The stream is closed.
     pub fn start(&mut self, status: u16, fields: &[(&str, &str)]) -> Result<(), StreamClosed> {
         self.put_head(status, fields)
     }
 
-    /// Sends some of the body once there is room for it.
+    /// Waits until the stream's send queue has capacity, then queues a part of the body.
     ///
     /// # Errors
-    /// The client is gone.
+    /// The stream is closed.
     pub async fn send(&mut self, bytes: Bytes) -> Result<(), StreamClosed> {
-        // Receipt: room in the stream's queue.
+        // Backpressure: wait for capacity in the stream's send queue.
         std::future::poll_fn(|context| {
             if self.is_closed() || self.connection.has_capacity(&self.call) {
                 return std::task::Poll::Ready(());
@@ -78,12 +78,12 @@ impl HttpResponder {
         Ok(())
     }
 
-    /// Ends the body.
+    /// Ends the body and closes the call.
     pub fn finish(self) {
         self.put_body(Bytes::new(), true);
     }
 
-    /// Whether nobody waits for the answer any more.
+    /// Whether the call has closed, for example by a reset or a lost connection.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.call.close_code.get().is_some()
@@ -108,7 +108,7 @@ impl HttpResponder {
         if end && !self.connection.remove(&self.call, Code::Ok) {
             return;
         }
-        // A stream that closed meanwhile needs no answer.
+        // An error means that the stream has closed and needs no response.
         let _ = self.connection.http.borrow_mut().send_data(self.call.id, &[], body, end);
         self.connection.output.notify();
     }

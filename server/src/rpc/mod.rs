@@ -1,4 +1,12 @@
 //! The interface between connections and services.
+//!
+//! A connection turns each gRPC request into a [`Call`] and passes it to a [`Service`], which reads
+//! messages from [`Requests`] and responds through a [`Responder`]. Both handles work the same
+//! whether the connection lives on this shard (`state`) or on another one ([`remote`]).
+//!
+//! Backpressure: a handler waits in [`Responder::ready`] while its stream's send queue is full, and
+//! a client gets no flow-control credit for a stream whose handler has not consumed its messages.
+//! `state.rs` lists all the mechanisms. Design: docs/decisions/request-path.md.
 
 mod bundle;
 mod call;
@@ -27,68 +35,70 @@ use crate::budget::BudgetShare;
 use crate::grpc::Code;
 use crate::limits::MESSAGE_SLACK_BYTES;
 
-/// What answers gRPC calls. One value serves every connection of a keyspace on a shard.
+/// Handles gRPC calls. On its home shard, one instance serves all connections of a keyspace.
 pub trait Service: 'static {
-    /// Takes a call. It runs inside the reader's turn: it answers at once or spawns, and never
-    /// blocks. Calls of one connection come in the order their requests became complete.
+    /// Handles a call. This runs inline in the task that received the call, so it must respond at
+    /// once or spawn a task, and never block. The calls of one connection arrive in the order in
+    /// which their requests became complete.
     ///
-    /// A call with one request (`Mode::Unary`, `Mode::ServerStream`) comes when that request is
-    /// whole: `requests.try_next()` gives it.
+    /// A call with a single request (`Mode::Unary`, `Mode::ServerStream`) is dispatched only when
+    /// that request is complete, so `requests.try_next()` returns it.
     fn call(self: Rc<Self>, call: Call);
 
-    /// Is told that a call which it had marked with [`Responder::mark`] is off the connection,
-    /// answered or not. It must not touch the connection.
+    /// Reports that a call tagged with `Responder::set_tag` has closed, with or without a response.
+    /// The implementation must not call back into the connection.
     fn call_closed(&self, _tag: u32, _code: Code) {}
 
-    /// Is told what becomes of calls. It must not touch the connection.
+    /// Reports an event of a call, for metrics. The implementation must not call back into the
+    /// connection.
     fn observe(&self, _event: &CallEvent<'_>) {}
 }
 
-/// Something that happened to a gRPC call, for counters.
+/// A step in the lifecycle of a gRPC call, as metrics count it.
 #[derive(Clone, Copy, Debug)]
 pub enum CallEvent<'a> {
-    /// Its headers came.
+    /// The request headers arrived.
     Started {
-        /// Which RPC.
+        /// The method called.
         method: &'static Method,
-        /// The `client-api-version` its client names.
+        /// The value of the `client-api-version` header, if present.
         client_version: Option<&'a [u8]>,
     },
-    /// A message was handed to the service.
+    /// The service consumed a request message.
     Received {
-        /// Which RPC.
+        /// The method called.
         method: &'static Method,
-        /// Size of the message.
+        /// Size of the message after decompression.
         bytes: usize,
     },
-    /// Messages were given to the client's stream.
+    /// Response messages were queued on the client's stream.
     Sent {
-        /// Which RPC.
+        /// The method called.
         method: &'static Method,
-        /// How many.
+        /// Number of messages.
         messages: usize,
-        /// Their sizes together.
+        /// Total size of the messages, without their gRPC prefixes.
         bytes: usize,
     },
-    /// It is over.
+    /// The call closed.
     Ended {
-        /// Which RPC.
+        /// The method called.
         method: &'static Method,
-        /// How.
+        /// The final status code.
         code: Code,
-        /// Since its headers came.
+        /// Time since the request headers arrived. For a chunked unary response, the time ends at
+        /// the first chunk.
         took: Duration,
     },
 }
 
-/// A future of one shard.
+/// A boxed future that stays on its shard (not `Send`).
 pub type LocalFuture = Pin<Box<dyn Future<Output = ()>>>;
 
-/// What answers everything that is not gRPC.
+/// Handles all requests that are not gRPC.
 pub trait HttpService: 'static {
-    /// Takes over a connection that does not speak HTTP/2. `received` holds what was read; it may
-    /// be empty only when the client closed at once. What is held beside the connection itself is
-    /// charged to `share`.
+    /// Takes over an HTTP/1 connection. `received` holds the bytes already read during protocol
+    /// detection. Request and response buffers are charged to `share`.
     fn http1(
         self: Rc<Self>,
         stream: Stream,
@@ -96,18 +106,19 @@ pub trait HttpService: 'static {
         share: Rc<BudgetShare>,
     ) -> LocalFuture;
 
-    /// Takes a request that came over HTTP/2, its body complete. Runs inside the reader's turn.
+    /// Handles an HTTP/2 request whose body is complete. This runs inline in the connection's
+    /// reader task and must not block.
     fn call(self: Rc<Self>, call: HttpCall);
 }
 
-/// Who is at the other end, for access checks and logs.
+/// The identity of a client, for access checks and logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientInfo {
-    /// Text for logs.
+    /// The client's address, as logs show it.
     pub name: String,
-    /// Process, user and group of a Unix peer.
+    /// The pid, uid and gid of a Unix socket client (`SO_PEERCRED`).
     pub credentials: Option<(i32, u32, u32)>,
-    /// Common name of a client certificate that was verified.
+    /// The common name of a verified client certificate.
     pub common_name: Option<String>,
 }
 
@@ -117,22 +128,23 @@ impl From<ClientAddress> for ClientInfo {
     }
 }
 
-/// What connections of one listener share.
+/// The services and limits shared by all connections of one listener.
 #[derive(Clone)]
 pub struct ListenerContext {
-    /// Answers gRPC calls.
+    /// Handles gRPC calls.
     pub service: Rc<dyn Service>,
-    /// Answers the rest. Without it only gRPC is served: HTTP/1 is closed, other HTTP/2 gets 415.
+    /// Handles all other requests. If `None`, HTTP/1 connections are closed and non-gRPC HTTP/2
+    /// requests get status 415.
     pub web: Option<Rc<dyn HttpService>>,
-    /// Limits of HTTP/2.
+    /// Stream and keepalive limits.
     pub http2: crate::http2::Limits,
-    /// What clients make this shard hold for the keyspace.
+    /// The memory budget to which these connections are charged.
     pub share: Rc<BudgetShare>,
-    /// Largest request message; see [`message_bytes_max`].
+    /// Size of the largest request message; see [`message_bytes_max`].
     pub message_bytes_max: usize,
 }
 
-/// The largest message for a `--max-request-bytes`. Source: etcd 0.9 of the contract.
+/// The gRPC receive limit for a given `--max-request-bytes`: 512 KiB more, as in etcd.
 #[must_use]
 pub fn message_bytes_max(max_request_bytes: usize) -> usize {
     max_request_bytes.saturating_add(MESSAGE_SLACK_BYTES)

@@ -1,4 +1,4 @@
-//! What waits to leave for another shard at the end of a turn.
+//! Batching of messages to another shard.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -6,8 +6,8 @@ use std::rc::Rc;
 use ringbolt_io::local::Notify;
 use ringbolt_io::{Io, mailbox};
 
-/// Values for one mailbox of another shard. They leave after the tasks that are ready now, in one
-/// batch.
+/// Buffers messages for one mailbox of another shard. A flush task sends them as one batch after
+/// the currently runnable tasks have run (R5 in `relay/mod.rs`).
 pub(crate) struct Outbox<T> {
     batch: RefCell<Vec<T>>,
     notify: Notify,
@@ -16,7 +16,7 @@ pub(crate) struct Outbox<T> {
 }
 
 impl<T: Send + 'static> Outbox<T> {
-    /// An outbox whose values a task of `io`'s shard brings to `sender`.
+    /// Creates an outbox and spawns the task that flushes it to `sender`.
     pub fn new(io: &Io, sender: mailbox::Sender<T>) -> Rc<Outbox<T>> {
         let outbox = Rc::new(Outbox {
             batch: RefCell::default(),
@@ -28,7 +28,7 @@ impl<T: Send + 'static> Outbox<T> {
         outbox
     }
 
-    /// Puts a value in. What is put in after the other side has gone is forgotten.
+    /// Queues a message. The message is dropped if the flush task has ended.
     pub fn push(&self, value: T) {
         if !self.dead.get() {
             self.batch.borrow_mut().push(value);
@@ -36,7 +36,7 @@ impl<T: Send + 'static> Outbox<T> {
         }
     }
 
-    /// Lets the mailbox go once everything in here has left.
+    /// Ends the flush task, and so drops the mailbox sender, once all queued messages are sent.
     pub fn close(&self) {
         self.closing.set(true);
         self.notify.notify();
@@ -46,14 +46,13 @@ impl<T: Send + 'static> Outbox<T> {
 async fn flush<T: Send>(io: Io, outbox: Rc<Outbox<T>>, sender: mailbox::Sender<T>) {
     let mut batch = Vec::new();
     loop {
-        // Receipt: somebody has put something in.
         outbox.notify.notified().await;
         std::mem::swap(&mut *outbox.batch.borrow_mut(), &mut batch);
         let mut gone = false;
         if sender.try_send_all(&mut batch).is_err() {
-            // Full: the other side is behind, and what may still come here is bounded (R2).
+            // The mailbox is full or closed. The outbox may grow while we wait, but R2 bounds it.
             for value in batch.drain(..) {
-                // Receipt: room in the mailbox.
+                // Backpressure: wait for capacity in the mailbox.
                 gone |= sender.send(&io, value).await.is_err();
             }
         }

@@ -1,9 +1,9 @@
-//! Who may go on when the requests of a connection that are still incomplete hold much together.
+//! Backpressure on concurrent uploads of large requests over one connection.
 //!
-//! Each client call sends as much as its window allows, and all of them together could fill memory
-//! with beginnings. So they are served like a queue: one goes on, the others keep what they have
-//! sent until it is their turn. Calls of several clients may share a connection: one that falls
-//! silent in its turn loses it.
+//! Each stream may send a full flow-control window, so many streams together could fill memory with
+//! partial messages. Above `ASSEMBLY_CONCURRENT_BYTES_MAX`, only one stream (the active one) gets
+//! more credit; the others keep their partial messages and wait in a queue. Several clients may
+//! share a connection, so an active stream that stays idle loses its place to the next one.
 
 use std::collections::BTreeSet;
 
@@ -12,18 +12,18 @@ use ringbolt_io::MonoTime;
 use crate::http2::StreamId;
 use crate::limits::{ASSEMBLY_CONCURRENT_BYTES_MAX, ASSEMBLY_IDLE_TIME_MAX};
 
-/// The queue of one connection. It is empty while nobody goes first.
+/// The upload queue of one connection. No stream waits unless one is active.
 #[derive(Debug, Default)]
 pub(super) struct ReassemblyQueue {
     active: Option<StreamId>,
-    /// When the first one last sent something, or began its turn.
+    /// When the active stream last sent data or became active.
     last_progress: MonoTime,
     waiting: BTreeSet<StreamId>,
 }
 
 impl ReassemblyQueue {
-    /// Whether a call whose message is incomplete has to wait with the rest of it. All incomplete
-    /// ones hold `held_bytes`.
+    /// Whether stream `id`, whose message is incomplete, must wait for more credit. If so, it joins
+    /// the queue. `held_bytes` is the memory of all partial messages of the connection.
     pub fn must_wait(&mut self, now: MonoTime, id: StreamId, held_bytes: usize) -> bool {
         if held_bytes <= ASSEMBLY_CONCURRENT_BYTES_MAX {
             return false;
@@ -36,12 +36,13 @@ impl ReassemblyQueue {
         true
     }
 
-    /// Whether nobody goes first, so nobody waits.
+    /// True if no stream is active, and therefore none is waiting.
     pub fn is_idle(&self) -> bool {
         self.active.is_none()
     }
 
-    /// The message of a call is whole, or the call has gone: gives those that may go on.
+    /// Removes stream `done`, whose message is complete or whose call has closed. Returns the
+    /// streams to resume.
     pub fn finish(&mut self, now: MonoTime, done: StreamId, held_bytes: usize) -> Vec<StreamId> {
         if self.is_idle() {
             return Vec::new();
@@ -54,13 +55,13 @@ impl ReassemblyQueue {
         if self.active == Some(done) { self.activate_next(now) } else { Vec::new() }
     }
 
-    /// When the turn of the first one ends if it stays silent.
+    /// When the active stream loses its place if it sends nothing. `None` if no stream is waiting.
     pub fn deadline(&self) -> Option<MonoTime> {
         let is_waited_for = self.active.is_some() && !self.waiting.is_empty();
         is_waited_for.then(|| self.last_progress + ASSEMBLY_IDLE_TIME_MAX)
     }
 
-    /// Gives the turn of a silent one to the next.
+    /// Activates the next stream if the deadline has passed. Returns the streams to resume.
     pub fn expire(&mut self, now: MonoTime) -> Vec<StreamId> {
         if self.deadline().is_some_and(|due| due <= now) {
             self.activate_next(now)
@@ -83,7 +84,7 @@ mod tests {
     const OVER_LIMIT: usize = ASSEMBLY_CONCURRENT_BYTES_MAX + 1;
     const START: MonoTime = MonoTime(0);
 
-    /// One after the other while much is held, all together when little is.
+    /// Streams resume one at a time above the limit, and all at once below it.
     #[test]
     fn uploads_are_serialized_over_the_limit() {
         let mut queue = ReassemblyQueue::default();
@@ -101,7 +102,7 @@ mod tests {
         assert!(!queue.must_wait(START, StreamId(9), OVER_LIMIT));
     }
 
-    /// An upload whose client had gone silent held up all others of its connection for ever.
+    /// A stalled upload must not block the other uploads of its connection.
     #[test]
     fn an_idle_upload_loses_its_place() {
         let mut queue = ReassemblyQueue::default();

@@ -18,31 +18,31 @@ use crate::http::Response;
 use crate::http2::StreamClosed;
 use crate::limits::{RELAY_CHUNKS_MAX, STREAM_QUEUE_BYTES_MAX, STREAM_QUEUE_LOW_MEMORY_BYTES};
 
-/// Names a call of a lane while it lasts.
+/// Identifies a call within a relay channel. The id is reused after the call has ended (R4).
 pub type CallId = u32;
-/// Fields that crossed, with their values.
+/// The names and values of the metadata fields that the proxy forwards to the home shard.
 pub type ForwardedMetadata = Vec<(&'static str, Bytes)>;
 
-/// What the home tells the shard of a connection.
+/// A message from the home shard to the shard of the connection.
 pub enum RelayResponse {
-    /// The answer of a unary call. The call is over.
+    /// The response to a unary call. It ends the call.
     Unary(CallId, Result<Bytes, Status>),
-    /// Payload of a streaming answer; with `total`, the first piece of a message of that size.
+    /// A part of a streamed or chunked response.
     Chunk {
-        /// Which call.
+        /// The call that is responding.
         call: CallId,
-        /// Size of the message that begins.
+        /// The size of the whole message if this is its first chunk.
         total: Option<usize>,
-        /// The payload.
+        /// The payload, without the gRPC prefix.
         bytes: Bytes,
     },
-    /// The end of any other call. The call is over.
+    /// The final status of a call that does not end with `Unary`.
     End(CallId, Status),
-    /// A message of the client has been taken.
+    /// The handler consumed a request message, so the proxy may forward another.
     Consumed(CallId),
-    /// The answer of a request that is not gRPC.
+    /// The response to a request that is not gRPC.
     Http(CallId, Box<Response>),
-    /// Asks for [`Asked::Counts`].
+    /// Asks the proxy for its call metrics and memory usage.
     CollectCounts,
 }
 
@@ -129,25 +129,24 @@ impl RemoteCalls {
     }
 }
 
-/// A call of another shard: the far kind of `Requests` and `Responder`.
+/// The state behind the `Requests` and `Responder` of a call relayed from another shard.
 pub(crate) struct RemoteCall {
     id: CallId,
     table: Rc<RemoteCalls>,
-    /// The client may send more than one message.
     is_bidi: bool,
     inbox: RefCell<VecDeque<Result<Bytes, Status>>>,
-    /// The client has sent all.
+    /// The client has sent its last message.
     ended: Cell<bool>,
     close_code: Cell<Option<Code>>,
-    /// The other shard was told the end.
+    /// The final response or status was sent to the proxy.
     finished: Cell<bool>,
-    /// Bytes and pieces on their way or without room.
+    /// Response bytes and chunks for which the proxy has not yet returned credit (R3).
     in_flight: Cell<(usize, usize)>,
     pub waiters: RefCell<Waiters>,
 }
 
 impl RemoteCall {
-    /// The next message of the client if it is here.
+    /// Takes the next request message, if one has arrived, and returns its credit to the proxy.
     pub fn take_message(&self) -> Option<Result<Bytes, Status>> {
         let message = self.inbox.borrow_mut().pop_front()?;
         if self.is_bidi {
@@ -156,22 +155,22 @@ impl RemoteCall {
         Some(message)
     }
 
-    /// The client has sent all.
+    /// Whether the client has sent its last message.
     pub fn has_ended(&self) -> bool {
         self.ended.get()
     }
 
-    /// Why nobody waits for the answer any more.
+    /// Why the call was cancelled, if it was.
     pub fn close_code(&self) -> Option<Code> {
         self.close_code.get()
     }
 
-    /// The other shard was told the end.
+    /// Whether the final response or status was sent to the proxy.
     pub fn is_finished(&self) -> bool {
         self.finished.get()
     }
 
-    /// Whether a piece may be sent now.
+    /// Whether the response stream has credit for another chunk (R3).
     pub fn has_capacity(&self) -> bool {
         let (bytes, chunks) = self.in_flight.get();
         let low_memory = self.table.low_memory.get();
@@ -179,7 +178,7 @@ impl RemoteCall {
         bytes < limit && chunks < RELAY_CHUNKS_MAX
     }
 
-    /// Sends payload; with `total`, the first piece of a message of that size.
+    /// Sends response payload. `total` is the message size if this is a message's first chunk.
     pub fn send(&self, total: Option<usize>, bytes: Bytes) -> Result<(), StreamClosed> {
         if self.close_code.get().is_some() || self.finished.get() {
             return Err(StreamClosed);
@@ -190,12 +189,12 @@ impl RemoteCall {
         Ok(())
     }
 
-    /// Answers a unary call.
+    /// Ends a unary call with its response.
     pub fn respond(&self, response: Result<Bytes, Status>) {
         self.close(|call| RelayResponse::Unary(call, response));
     }
 
-    /// Ends the call.
+    /// Ends the call with `status`. Does nothing if the call has already ended.
     pub fn end(&self, status: Status) {
         self.close(|call| RelayResponse::End(call, status));
     }

@@ -1,9 +1,20 @@
-//! What the tasks and calls of one connection share.
+//! The state that the tasks and calls of one HTTP/2 connection share.
 //!
-//! - L1 No borrow of `http` or `slots` is held while a waker, a service or a web handler runs.
-//! - L2 Every received payload byte is given back to the window of its stream exactly once: when it
-//!   is handed over, or when its call goes. The connection's window gets it back then too, or
-//!   before that: a stream whose reader is busy does not hold up the others.
+//! - L1 No borrow of `http` or `calls` is held while a waker, a service or an HTTP handler runs.
+//! - L2 Every received payload byte is credited back to its stream's window exactly once: when it
+//!   is consumed, or when its call closes. The connection's window is credited at the same time, or
+//!   earlier if the byte is *parked*, so that a stream with a busy handler does not block the
+//!   others.
+//!
+//! Backpressure acts at five points:
+//!
+//! | condition | effect | function |
+//! |---|---|---|
+//! | a stream's send queue is full | its handler waits | `has_capacity` |
+//! | the client does not read its socket | the reader stops | `has_output_backpressure` |
+//! | a handler has unread messages | its stream gets no credit | `Inbox::release` |
+//! | partial messages use much memory | one upload at a time | `must_wait` |
+//! | the memory budget is half used | reads are delayed | `must_throttle_reads` |
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -33,66 +44,66 @@ use crate::limits::{
     STREAM_QUEUE_BYTES_MAX, STREAM_QUEUE_LOW_MEMORY_BYTES,
 };
 
-/// One connection, shared by its tasks and its calls.
+/// The HTTP/2 codec, the open calls and the memory accounting of one connection.
 pub(crate) struct ConnectionState {
     pub io: Io,
     pub client: Rc<ClientInfo>,
     pub context: ListenerContext,
     pub http: RefCell<Http2>,
-    /// Rung when there may be something to write.
+    /// Wakes the writer task when there may be output.
     pub output: Notify,
-    /// Rung when written output made room for reading on.
+    /// Wakes the reader task when the output backlog has fallen below the backpressure limit.
     pub drained: Notify,
-    /// Rung when a deadline came that is earlier than `wakes_at`.
+    /// Wakes the timer task when it may have a deadline earlier than `wakes_at`.
     pub timer: Notify,
-    /// When the timekeeper looks next by itself.
+    /// When the timer task will wake up if it is not notified.
     pub wakes_at: Cell<MonoTime>,
-    /// Nothing is written any more.
+    /// The connection has ended and accepts no more calls.
     pub closed: Cell<bool>,
     calls: RefCell<HashMap<StreamId, Rc<CallState>, FixedHash>>,
     deadlines: RefCell<BTreeSet<(MonoTime, StreamId)>>,
     assembling_bytes: Cell<usize>,
-    /// Payload that waits for its reader, but no longer in the connection's window.
+    /// Unread payload that was already credited back to the connection's window (L2).
     parked_bytes: Cell<usize>,
-    /// Some payload that waits for its reader found no room beside the window.
+    /// Some unread payload could not be parked. The timer task retries.
     park_blocked: Cell<bool>,
     reassembly: RefCell<ReassemblyQueue>,
-    /// Whole messages that wait or were taken by calls that are open.
+    /// Memory of complete requests that are queued, or that open calls have consumed and still
+    /// hold.
     request_bytes: Cell<usize>,
-    /// Header lists of calls that are open.
+    /// Memory of the header lists of open calls.
     head_bytes: Cell<usize>,
-    /// Requests that are not gRPC and have no answer yet.
+    /// Number of open calls that are not gRPC.
     http_calls_open: Cell<usize>,
-    /// What the share was charged: connection, calls, output.
+    /// The bytes currently charged to `Owner::Connections`, `Owner::Calls` and `Owner::Output`.
     charged: Cell<(usize, usize, usize)>,
-    /// Bytes of the write that the socket has not taken yet.
+    /// Size of the socket write in progress.
     pub writing_bytes: Cell<usize>,
-    /// What compressed requests gave since others had their turn.
+    /// Bytes decompressed since the last yield; see `must_yield`.
     decompressed_bytes: Cell<usize>,
     requests: RefCell<RequestCache>,
 }
 
-/// One call, shared by its connection, its `Requests` and its `Responder`.
+/// The state of one call, shared by its connection, its `Requests` and its `Responder`.
 pub(crate) struct CallState {
     pub id: StreamId,
     pub request: Rc<Request>,
-    /// Why the call went before it was answered.
+    /// Set when the call closes, to the code that metrics record.
     pub close_code: Cell<Option<Code>>,
-    /// The service asked to be told when it goes.
+    /// If set, the call's closing is reported to `Service::call_closed` with this tag.
     pub tag: Cell<Option<u32>>,
-    /// Response headers were sent.
     pub headers_sent: Cell<bool>,
-    /// When an answer that leaves in pieces began to.
+    /// When the first payload of a streamed or chunked response was queued.
     pub response_started: Cell<Option<MonoTime>>,
     pub deadline: Cell<Option<MonoTime>>,
     pub opened: MonoTime,
     pub inbox: RefCell<Inbox>,
     pub waiters: RefCell<Waiters>,
-    /// Bytes of its answer that may wait in the stream's queue.
+    /// The limit of the stream's send queue while there is no memory pressure.
     pub queue_bytes_max: Cell<usize>,
     deadline_listed: Cell<bool>,
     head_bytes: usize,
-    /// What the call was charged for its requests.
+    /// This call's part of the connection's `request_bytes`.
     request_bytes: Cell<usize>,
 }
 
@@ -106,7 +117,8 @@ impl CallState {
     }
 }
 
-/// How a call is turned away when the memory of `share` is short.
+/// Admission control: the status that rejects a call of `method` at the current memory pressure of
+/// `share`, or `None` if the call is admitted.
 pub fn admission_error(share: &BudgetShare, method: &Method) -> Option<Status> {
     let pressure = share.rejects(method)?;
     let reason = if pressure < Pressure::RejectConnections {
@@ -117,17 +129,17 @@ pub fn admission_error(share: &BudgetShare, method: &Method) -> Option<Status> {
     Some(overload_status(reason, method))
 }
 
-/// What the caller of a method hears that is turned away for want of room.
+/// The status for a call of `method` that is rejected because the server is overloaded.
 pub fn overload_status(reason: Reason, method: &Method) -> Status {
     let mut status = error::status_of(reason);
     if method.name == Name::Watch {
-        // The one code for which clients open the stream again instead of ending its watchers.
+        // Only on `Unavailable` do etcd clients reopen the stream instead of ending its watchers.
         status.code = Code::Unavailable;
     }
     status
 }
 
-/// Tasks to wake.
+/// The tasks that wait on a call: for a request message, for send capacity, or for its closing.
 #[derive(Default)]
 pub(crate) struct Waiters {
     pub next: Option<Waker>,
@@ -135,33 +147,34 @@ pub(crate) struct Waiters {
     pub closed: Option<Waker>,
 }
 
-/// What came of a call's payload.
+/// The receiving side of a call.
 #[derive(Default)]
 pub(crate) struct Inbox {
-    /// Whole messages not yet taken.
+    /// Complete messages that the handler has not consumed yet.
     pub messages: VecDeque<Result<Message, Status>>,
-    /// Body of a request that is not gRPC.
+    /// The body of a request that is not gRPC.
     pub body: Vec<u8>,
-    /// The client has sent everything.
+    /// The client has half-closed the stream.
     pub ended: bool,
-    /// The service has the call.
+    /// The call was passed to its service.
     pub dispatched: bool,
     assembler: Assembler,
-    /// Bytes that its stream may not send again yet.
+    /// Received bytes not yet credited back to the stream's window.
     withheld_bytes: usize,
-    /// Those of them that the connection may.
+    /// The part of `withheld_bytes` already credited back to the connection's window.
     parked_bytes: usize,
 }
 
-/// Bytes that a client may send again.
+/// Flow-control credit to return to the client.
 #[derive(Clone, Copy, Debug, Default)]
 struct Released {
     bytes: usize,
-    /// Those of them that the connection was given back before.
+    /// The part of `bytes` that was parked, and so is owed to the stream's window only.
     parked: usize,
 }
 
-/// Heads understood before, by the identity of the head the HTTP/2 layer shares.
+/// Parsed requests, keyed by the address of their `Head`. The HPACK block cache returns the same
+/// `Head` for a repeated header block.
 #[derive(Default)]
 struct RequestCache {
     entries: Vec<Rc<Request>>,
@@ -209,14 +222,15 @@ impl ConnectionState {
         self.calls.borrow().get(&id).cloned()
     }
 
-    /// Reads a head, or finds what was read before.
+    /// Parses the request headers, or returns the cached result.
     pub(crate) fn parse_request(&self, head: &Rc<Head>) -> Rc<Request> {
         let mut cache = self.requests.borrow_mut();
         if let Some(known) = cache.entries.iter().find(|known| Rc::ptr_eq(&known.head, head)) {
             return known.clone();
         }
         let request = Rc::new(Request::parse(head.clone()));
-        // Held by the event and by us only: the block was not remembered, so it will not come back.
+        // The event and `request` hold two references. Without a third one, the block is not in the
+        // HPACK block cache and this `Head` will never be seen again.
         if Rc::strong_count(head) > 2 {
             if cache.entries.len() < HEADER_CACHE_ENTRIES {
                 cache.entries.push(request.clone());
@@ -239,7 +253,8 @@ impl ConnectionState {
         if let Some(method) = request.method() {
             self.count_started(&request, method);
         }
-        // Held by its reader and by us only; one that is remembered too costs nothing more.
+        // The reader and this function hold two references. A third one means that the request is
+        // cached, and then the call adds no memory for its headers.
         let head_bytes = if Rc::strong_count(&request) > 2 { 0 } else { request.head.size() };
         let call = Rc::new(CallState {
             id,
@@ -268,13 +283,13 @@ impl ConnectionState {
         self.context.service.observe(&CallEvent::Started { method, client_version });
     }
 
-    /// Counts a call that was refused before it was opened.
+    /// Records in the metrics a call that was rejected before it was opened.
     pub(crate) fn count_rejected(&self, request: &Request, method: &'static Method, code: Code) {
         self.count_started(request, method);
         self.context.service.observe(&CallEvent::Ended { method, code, took: Duration::ZERO });
     }
 
-    /// The deadline of a call that is not answered at once is watched.
+    /// Registers the deadline of a call that is still open with the timer task.
     pub(crate) fn track_deadline(&self, call: &CallState) {
         let Some(deadline) = call.deadline.get() else { return };
         if call.deadline_listed.get() || !self.calls.borrow().contains_key(&call.id) {
@@ -287,19 +302,20 @@ impl ConnectionState {
         }
     }
 
-    /// When there is something to do for [`ConnectionState::expire`].
+    /// When [`ConnectionState::expire`] has to run next.
     pub(crate) fn next_deadline(&self) -> Option<MonoTime> {
         let first = self.deadlines.borrow().first().map(|(first, _)| *first);
         let again = self.park_blocked.get().then(|| self.io.now() + PARK_RETRY_INTERVAL);
         [first, self.reassembly.borrow().deadline(), again].into_iter().flatten().min()
     }
 
-    /// Ends the calls whose deadline has passed, and the turns of those that do not use them.
+    /// Does the timed work: replaces an idle active upload, retries parking, and fails the calls
+    /// whose deadline has passed.
     pub(crate) fn expire(&self, now: MonoTime) {
         let next = self.reassembly.borrow_mut().expire(now);
         self.resume_streams(next);
         if self.park_blocked.get() {
-            // No more may come by which that would be found out.
+            // The connection's window may be exhausted, so no new frame would trigger a retry.
             let calls = self.calls.borrow();
             let fits = calls.values().all(|call| self.park(&mut call.inbox.borrow_mut()));
             self.park_blocked.set(!fits);
@@ -312,13 +328,14 @@ impl ConnectionState {
         }
     }
 
-    /// Ends a call from our side with an error, whatever it was doing.
+    /// Ends a call with an error. Sends `status` as trailers, or resets the stream if response data
+    /// is still queued.
     pub(crate) fn fail(&self, call: &CallState, gone: Code, status: &Status) {
         if self.remove(call, gone) {
             let mut http = self.http.borrow_mut();
             if http.all_sent(call.id) {
                 let block = end_block(call, status);
-                // A stream that closed meanwhile needs no status.
+                // An error means that the stream has closed and needs no status.
                 let _ = http.send_block(call.id, block, true);
             } else {
                 http.reset(call.id, ErrorCode::CANCEL);
@@ -328,8 +345,8 @@ impl ConnectionState {
         }
     }
 
-    /// Takes a call off the connection; false when it was off already. What its client sent is
-    /// forgotten, whoever waits in it is woken and finds `gone`.
+    /// Closes a call: drops its unread requests, returns their credit and wakes its waiters, which
+    /// then see `code`. Returns false if the call was already closed.
     pub(crate) fn remove(&self, call: &CallState, gone: Code) -> bool {
         {
             let mut calls = self.calls.borrow_mut();
@@ -363,7 +380,7 @@ impl ConnectionState {
             self.context.service.call_closed(tag, gone);
         }
         if let Some(method) = call.request.method() {
-            // How long a client takes to read a long answer says nothing of the server.
+            // Exclude the time that the client took to read a chunked response.
             let answered = call.response_started.get().filter(|_| method.mode == Mode::Unary);
             let took = answered.unwrap_or_else(|| self.io.now()).since(call.opened);
             self.context.service.observe(&CallEvent::Ended { method, code: gone, took });
@@ -371,7 +388,7 @@ impl ConnectionState {
         true
     }
 
-    /// The connection is over: every call goes, nothing more is written.
+    /// Marks the connection as closed, cancels all calls and releases its memory charges.
     pub(crate) fn close(&self) {
         if self.closed.replace(true) {
             return;
@@ -386,10 +403,10 @@ impl ConnectionState {
         self.update_charges();
     }
 
-    /// Payload of a gRPC call came.
+    /// Adds the payload of a DATA frame to a gRPC call.
     pub(crate) fn feed(&self, call: &CallState, bytes: Bytes) {
         if !call.is_bidi() && call.inbox.borrow().dispatched {
-            // Its request was whole. Nobody will ask for more.
+            // The call's single request was already dispatched, so discard further payload.
             return self.return_credit(call.id, Released { bytes: bytes.len(), parked: 0 });
         }
         let size_max = self.context.message_bytes_max;
@@ -401,7 +418,8 @@ impl ConnectionState {
             let mut whole_bytes = 0;
             inbox.assembler.feed(bytes, size_max, |message| {
                 whole_bytes += charged_bytes(&message);
-                // Its reader may be busy: it waits for long then, and is charged for itself only.
+                // A message that may wait long is copied. Otherwise it would keep the whole read
+                // buffer alive while being charged only for its own size.
                 let waits = inbox.dispatched || !inbox.messages.is_empty();
                 inbox.messages.push_back(if waits {
                     message.map(Message::detach)
@@ -416,7 +434,8 @@ impl ConnectionState {
             if !self.park(inbox) && !self.park_blocked.replace(true) {
                 self.timer.notify();
             }
-            // A stream that is served may wait for its client to read, and others would for it.
+            // A dispatched stream bypasses the reassembly queue: it may be blocked on its client
+            // reading responses, and would then block the other uploads.
             (released, inbox.assembler.held_bytes() == 0 || inbox.dispatched)
         };
         if !is_done && self.must_wait(call.id) {
@@ -434,7 +453,7 @@ impl ConnectionState {
         }
     }
 
-    /// Body of a request that is not gRPC came; false when it is too long.
+    /// Adds payload to the body of a non-gRPC request. Returns false if a size limit is exceeded.
     pub(crate) fn feed_body(&self, call: &CallState, bytes: &Bytes) -> bool {
         let size = {
             let mut inbox = call.inbox.borrow_mut();
@@ -448,7 +467,7 @@ impl ConnectionState {
             && self.assembling_bytes.get() <= ASSEMBLY_BYTES_PER_CONNECTION_MAX
     }
 
-    /// Takes the whole body of a request that is not gRPC. It is held until the call has gone.
+    /// Takes the complete body of a non-gRPC request. It stays charged until the call closes.
     pub(crate) fn take_body(&self, call: &CallState) -> Bytes {
         let body = std::mem::take(&mut call.inbox.borrow_mut().body);
         self.count_assembling(body.capacity(), 0);
@@ -457,7 +476,7 @@ impl ConnectionState {
         Bytes::from(body)
     }
 
-    /// Takes the next message, its compression undone.
+    /// Takes the next request message, decompressed.
     pub(crate) fn take_message(&self, call: &CallState) -> Option<Result<Bytes, Status>> {
         let (message, released) = {
             let mut inbox = call.inbox.borrow_mut();
@@ -470,8 +489,8 @@ impl ConnectionState {
         let was_compressed = message.as_ref().is_ok_and(|message| message.compressed);
         let opened = message
             .and_then(|message| message.decompress(encoding, self.context.message_bytes_max));
-        // A stream is done with a message once it was taken; another call keeps its request, as
-        // large as it is unpacked.
+        // A bidirectional stream is no longer charged for a consumed message. Any other call stays
+        // charged for its request, at the decompressed size, until it closes.
         let kept = match &opened {
             Ok(message) if !call.is_bidi() => QUEUED_MESSAGE_BYTES + message.len(),
             _ => 0,
@@ -484,8 +503,8 @@ impl ConnectionState {
             self.context.service.observe(&CallEvent::Received { method, bytes });
         }
         if was_compressed {
-            // A thousand times what came, maybe: the next call must meet a budget that knows of it.
-            // Or nothing, for as much work.
+            // A message can expand a thousandfold, so charge it before the next call is admitted. A
+            // failed decompression may have cost as much CPU as the largest message.
             let bytes = opened.as_ref().map_or(self.context.message_bytes_max, Bytes::len);
             self.decompressed_bytes.set(self.decompressed_bytes.get() + bytes.max(packed));
             self.update_charges();
@@ -493,7 +512,8 @@ impl ConnectionState {
         Some(opened)
     }
 
-    /// Whether so much was unpacked that others must have their turn. Whoever asks lets them.
+    /// Whether the connection has decompressed enough that the caller must yield to other tasks.
+    /// Returning true resets the count.
     pub(crate) fn must_yield(&self) -> bool {
         let must = self.decompressed_bytes.get() >= DECOMPRESS_YIELD_BYTES;
         if must {
@@ -502,7 +522,7 @@ impl ConnectionState {
         must
     }
 
-    /// Brings what the share is charged up to date.
+    /// Updates the connection's charges against the memory budget.
     pub(crate) fn update_charges(&self) {
         let share = &self.context.share;
         let (connection, calls, output) = self.charged.get();
@@ -513,7 +533,7 @@ impl ConnectionState {
             return share.recharge(Owner::Output, output, 0);
         }
         let http = self.http.borrow();
-        // One that is answered costs as much, until its client has taken the answer.
+        // A call that has responded is charged until its stream has been sent completely.
         let open = self.calls_open().max(http.streams_open());
         let now = (
             CONNECTION_BYTES + self.assembling_bytes.get() + http.unfinished_bytes(),
@@ -527,39 +547,40 @@ impl ConnectionState {
         share.recharge(Owner::Output, output, now.2);
     }
 
-    /// Whether memory is short, and the requests of this connection hold much of it. Its answers do
-    /// not count: what comes next may be the windows that let them go.
+    /// Whether reads must be delayed: the budget is half used and this connection's input is above
+    /// `CONNECTION_THROTTLE_BYTES`. Output does not count, because the next read may bring the
+    /// WINDOW_UPDATE that releases it.
     pub(crate) fn must_throttle_reads(&self) -> bool {
         let (connection, calls, _) = self.charged.get();
         connection + calls > CONNECTION_THROTTLE_BYTES
             && self.context.share.pressure() >= Pressure::ThrottleReads
     }
 
-    /// Whether there is no memory left, and this connection holds much of it.
+    /// Whether the budget is exhausted and this connection is above `CONNECTION_THROTTLE_BYTES`.
     fn is_over_budget(&self) -> bool {
         let (connection, calls, output) = self.charged.get();
         connection + calls + output > CONNECTION_THROTTLE_BYTES
             && self.context.share.pressure() >= Pressure::Exhausted
     }
 
-    /// Whether this connection holds much although there is no memory left.
+    /// Whether even essential calls are rejected on this connection; see `is_over_budget`.
     pub(crate) fn rejects_all_calls(&self) -> bool {
-        // What it let go of with its last bytes is not accounted yet.
+        // The charges may be stale: the frames just received may have closed calls.
         self.is_over_budget() && {
             self.update_charges();
             self.is_over_budget()
         }
     }
 
-    /// Whether it has enough requests that are not gRPC: each has a whole answer made, however
-    /// little of it the client reads.
+    /// Whether further non-gRPC requests must be refused. Each gets a complete response in memory,
+    /// however little of it the client reads.
     pub(crate) fn is_at_http_limit(&self) -> bool {
         self.http_calls_open.get() >= HTTP_CALLS_MAX
             || self.http.borrow().buffered_bytes() >= HTTP_RESPONSES_BYTES_MAX
     }
 
-    /// Whether so much waits for the socket that the connection is not read: its client does not
-    /// read either.
+    /// Backpressure: whether so much output is waiting for the socket that the reader must stop
+    /// reading requests.
     pub(crate) fn has_output_backpressure(&self) -> bool {
         let low_memory = self.context.share.pressure() >= Pressure::ShrinkBuffers;
         let limit = if low_memory {
@@ -570,12 +591,12 @@ impl ConnectionState {
         self.http.borrow().waiting_bytes() >= limit
     }
 
-    /// Whether the header lists of open calls leave no room for more.
+    /// Whether the header lists of the open calls exceed their memory limit.
     pub(crate) fn is_at_header_limit(&self) -> bool {
         self.head_bytes.get() > HEADS_PER_CONNECTION_BYTES_MAX
     }
 
-    /// Whether a stream may queue more.
+    /// Backpressure: whether the call's send queue is below its limit.
     pub(crate) fn has_capacity(&self, call: &CallState) -> bool {
         let low_memory = self.context.share.pressure() >= Pressure::ShrinkBuffers;
         let limit =
@@ -583,7 +604,7 @@ impl ConnectionState {
         self.http.borrow_mut().has_capacity(call.id, limit)
     }
 
-    /// Whether a call whose message is incomplete waits for others with the rest of it.
+    /// Whether a stream with an incomplete message must wait in the reassembly queue.
     fn must_wait(&self, id: StreamId) -> bool {
         let mut queue = self.reassembly.borrow_mut();
         let waits = queue.must_wait(self.io.now(), id, self.assembling_bytes.get());
@@ -593,7 +614,7 @@ impl ConnectionState {
         waits
     }
 
-    /// The message of a call is whole, or the call has gone.
+    /// Takes a stream out of the reassembly queue and resumes the streams that waited for it.
     fn finish_reassembly(&self, done: StreamId) {
         if self.reassembly.borrow().is_idle() {
             return;
@@ -611,7 +632,9 @@ impl ConnectionState {
         }
     }
 
-    /// What waits for its reader no longer keeps other streams from sending, if there is room.
+    /// Parks the unread payload of a call: credits it back to the connection's window, so that
+    /// other streams can still send (L2). Returns false if the parking limit or memory pressure
+    /// prevents that.
     fn park(&self, inbox: &mut Inbox) -> bool {
         let (bytes, parked) = (inbox.withheld_bytes - inbox.parked_bytes, self.parked_bytes.get());
         let is_full = self.context.share.pressure() >= Pressure::ThrottleReads;
@@ -644,12 +667,13 @@ impl ConnectionState {
 }
 
 impl Inbox {
-    /// How a call ends whose single request will never be whole.
+    /// The status for a call whose stream ended before its single request was complete.
     pub(crate) fn truncation_status(&self) -> Status {
         self.assembler.truncation_status()
     }
 
-    /// Bytes the client may send again: all of them, unless a whole message waits for its reader.
+    /// Takes the credit to return to the client. While a complete message is waiting for the
+    /// handler, there is none: this is the backpressure on request streams.
     fn release(&mut self) -> Released {
         if self.messages.is_empty() || !self.dispatched {
             let bytes = std::mem::take(&mut self.withheld_bytes);
@@ -691,7 +715,7 @@ impl Request {
         }
     }
 
-    /// The RPC it calls.
+    /// The gRPC method, or `None` if this is not a valid gRPC call.
     pub(crate) fn method(&self) -> Option<&'static Method> {
         match &self.kind {
             crate::grpc::Kind::Call { method, .. } => Some(method),
@@ -699,7 +723,7 @@ impl Request {
         }
     }
 
-    /// The content type of the answer, where it is not the plain one.
+    /// The content type of the response, if it is not plain `application/grpc`.
     pub(crate) fn content_type(&self) -> Option<&Bytes> {
         match &self.kind {
             crate::grpc::Kind::Call { content_type, .. } => content_type.as_ref(),
@@ -708,12 +732,13 @@ impl Request {
     }
 }
 
-/// What a message is charged that waits to be taken.
+/// The memory charge of a queued request message.
 fn charged_bytes(message: &Result<Message, Status>) -> usize {
     QUEUED_MESSAGE_BYTES + message.as_ref().map_or(0, Message::size)
 }
 
-/// The block that ends a call: trailers, or headers and trailers in one.
+/// The header block that ends a call: trailers, or a Trailers-Only response if no headers were
+/// sent.
 pub(crate) fn end_block(call: &CallState, status: &Status) -> Bytes {
     if call.headers_sent.get() {
         respond::trailers(status)

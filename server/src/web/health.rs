@@ -1,7 +1,7 @@
-//! `/health`, `/livez` and `/readyz`.
+//! The health endpoints `/health`, `/livez` and `/readyz`.
 //!
-//! `/health` stops at the first thing that is wrong: an alarm, no leader, a read that fails.
-//! `/livez` and `/readyz` make each of their checks and tell about all when one fails.
+//! `/health` reports the first problem it finds: an alarm, no leader, or a failed read. `/livez`
+//! and `/readyz` run all of their checks and list every result if one fails.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ const READYZ: &[&str] =
     &["data_corruption", "serializable_read", "linearizable_read", "non_learner"];
 const TIMED_OUT: &str = "etcdserver: request timed out";
 
-/// Answers `/health`.
+/// Handles `/health`. `limit` is the timeout of its linearizable read.
 pub async fn health(
     io: &Io,
     source: &dyn StatusSource,
@@ -69,12 +69,12 @@ async fn check_health(
 }
 
 async fn linearizable(io: &Io, source: &dyn StatusSource, limit: Duration) -> Result<(), String> {
-    // Receipt: the read point is known.
     let read = io.timeout(limit, source.read_linearizable()).await;
     read.unwrap_or_else(|| Err(TIMED_OUT.to_owned()))
 }
 
-/// Answers `/livez`, `/readyz` and the paths of their single checks; `None`: no such check.
+/// Handles `/livez`, `/readyz` and the subpaths of their individual checks. Returns `None` if the
+/// path names no check.
 pub async fn checks(
     io: &Io,
     source: &dyn StatusSource,
@@ -99,7 +99,7 @@ pub async fn checks(
         log::warn("Health request error", fields);
         return Some(Response::wrong_method("GET"));
     }
-    // A single check is made whatever is excluded.
+    // `exclude` does not apply to the path of an individual check.
     let wanted = if rest.is_empty() { without_excluded(request, wanted) } else { wanted };
     let verbose = request.query().any(|(key, _)| key == "verbose");
     let mut lines = String::new();

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-/// Time for a head to arrive once its first byte is there, and for each step of a body.
+/// Time allowed for a whole request head, from its first byte, and for each read of a body.
 pub const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
-/// Time a connection may wait for its next request.
+/// Time that a connection may be idle between requests.
 pub const IDLE_TIME_MAX: Duration = Duration::from_secs(300);
-/// Time a client may take to accept an answer.
+/// Time allowed for each write of a response.
 pub const WRITE_TIME_MAX: Duration = Duration::from_secs(30);

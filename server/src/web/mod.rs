@@ -22,7 +22,7 @@ pub use self::server::{Handler, HttpServer};
 use self::status::StatusSource;
 use crate::http::{Request, Response};
 
-/// Which set of paths a listener has.
+/// The kind of a listener, which determines the routes that it serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
     /// `--listen-client-urls` and `--listen-client-http-urls`.
@@ -33,22 +33,22 @@ pub enum Port {
     Peer,
 }
 
-/// Settings of the endpoints, from flags.
+/// Settings of the HTTP endpoints, derived from flags.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// `--cors`; empty and `*` allow all.
+    /// `--cors`. An empty list or `*` allows every origin.
     pub cors: Vec<String>,
-    /// `--host-whitelist`; empty and `*` allow all.
+    /// `--host-whitelist`. An empty list or `*` allows every host.
     pub host_whitelist: Vec<String>,
     /// `--enable-grpc-gateway`.
     pub gateway: bool,
-    /// Time a linearizable read may take: 5 s and two election timeouts.
+    /// Timeout of a health check's linearizable read: 5 s plus two election timeouts.
     pub read_time_max: Duration,
     /// The command line, for `/debug/vars`.
     pub command_line: Vec<String>,
 }
 
-/// Answers the requests of one kind of port of one keyspace. It lives on the keyspace's shard.
+/// Routes the requests of one kind of port of one keyspace. It lives on the keyspace's home shard.
 pub struct Router {
     io: Io,
     port: Port,
@@ -57,7 +57,7 @@ pub struct Router {
 }
 
 impl Router {
-    /// A desk over the facts of a keyspace.
+    /// Creates a router for the routes of `port`, which reads the keyspace's state from `source`.
     #[must_use]
     pub fn new(
         io: &Io,

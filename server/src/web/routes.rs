@@ -1,4 +1,4 @@
-//! Which path of which port is answered by what.
+//! The HTTP routes of each kind of port.
 //!
 //! ```text
 //!              client  metrics  peer
@@ -75,7 +75,7 @@ const GATEWAY: &[&str] = &[
     "election/resign",
 ];
 
-/// Answers one request.
+/// Routes a request. On the client port it also applies the host whitelist and CORS.
 pub async fn handle(router: &Router, request: &Request) -> Response {
     if router.port != Port::Client {
         return route(router, request).await;
@@ -99,7 +99,7 @@ pub async fn handle(router: &Router, request: &Request) -> Response {
     response
 }
 
-/// A Host field nobody listed: a page in a browser may have been led here by a forged name.
+/// Returns a 421 response if the host is not in the whitelist. This prevents DNS rebinding attacks.
 fn check_host(router: &Router, request: &Request) -> Option<Response> {
     let known = &router.settings.host_whitelist;
     let host = match request.host.strip_prefix('[') {
@@ -133,7 +133,7 @@ async fn route(router: &Router, request: &Request) -> Response {
     let (io, source) = (&router.io, &*router.source);
     let limit = router.settings.read_time_max;
     let path = request.path.as_str();
-    // As it was sent: Go's mux does not look behind escapes here, and escapes them once more.
+    // Like Go's mux, canonicalize the path without decoding it. A redirect then escapes it twice.
     let sent = request.raw_path();
     let canonical = target::clean(sent);
     if canonical != sent && request.method != "CONNECT" {
@@ -144,7 +144,6 @@ async fn route(router: &Router, request: &Request) -> Response {
             health::health(io, source, limit, request).await
         }
         (Port::Client | Port::Metrics, "/metrics") => {
-            // Receipt: what other shards have counted.
             source.collect_counts().await;
             metrics(source, request)
         }
@@ -176,7 +175,7 @@ fn only_get(request: &Request, response: impl FnOnce() -> Response) -> Response 
     if request.method == "GET" { response() } else { Response::wrong_method("GET") }
 }
 
-/// Sends a client to the one proper spelling of a path. Only who reads pages is told in one.
+/// Redirects to `to`. As in Go, only `GET` and `HEAD` get an HTML body.
 fn redirect(request: &Request, to: &str) -> Response {
     let signs = [('&', "&amp;"), ('<', "&lt;"), ('>', "&gt;"), ('"', "&#34;"), ('\'', "&#39;")];
     let shown = signs.iter().fold(to.to_owned(), |text, (sign, name)| text.replace(*sign, name));
@@ -189,7 +188,7 @@ fn redirect(request: &Request, to: &str) -> Response {
     response
 }
 
-/// Any method is answered. The Prometheus text format is the only one there is.
+/// Handles `/metrics` for any HTTP method. Only the Prometheus text format is supported.
 fn metrics(source: &dyn StatusSource, request: &Request) -> Response {
     let mut response = Response::new(200, METRICS_TYPE, source.metrics());
     let accepted = request.field("accept-encoding").unwrap_or_default();
@@ -219,7 +218,7 @@ fn version(source: &dyn StatusSource) -> Response {
     Response::new(200, JSON, body)
 }
 
-/// The JSON gateway is not part of this build: a known path is told so, an unknown one as by etcd.
+/// The JSON gateway is not implemented: its known paths get 501, and unknown ones etcd's 404.
 fn gateway(request: &Request) -> Response {
     let path = request.path.as_str();
     let below = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"));
@@ -242,7 +241,7 @@ fn members(source: &dyn StatusSource) -> Response {
     response
 }
 
-/// Written by hand: the order of the keys is part of what peers have always seen.
+/// Formats the JSON by hand to keep etcd's order of the keys.
 fn member(member: &Member) -> String {
     let mut text = format!("{{\"id\":{},\"peerURLs\":{}", member.id, json!(member.peer_urls));
     if member.is_learner {
@@ -281,7 +280,7 @@ fn debug_vars(router: &Router) -> Response {
         "leadtransferee": "0",
     });
     let figures = ringbolt_io::process::stats();
-    // The keys of Go's allocator exist, so that readers find them; most have no meaning here.
+    // Provide the keys of Go's `memstats` that scripts look for. The values are approximations.
     let memory = json!({
         "Alloc": figures.resident_bytes,
         "Sys": figures.virtual_bytes,

@@ -1,9 +1,9 @@
-//! HTTP endpoints that are not gRPC, over HTTP/1.1 and HTTP/2.
+//! The HTTP server loop for requests that are not gRPC, over HTTP/1 and HTTP/2.
 //!
-//! One connection is one task: read, parse, answer, write, again. Requests that were sent ahead
-//! wait in the receive buffer, which holds one head and one read at most, so a client that
-//! pipelines is slowed down by its own socket. What is held for a request and its answer is charged
-//! to the memory budget.
+//! An HTTP/1 connection is one task that reads, parses and responds in a loop. Pipelined requests
+//! wait in the receive buffer, which holds at most one request head and one read, so the socket
+//! applies backpressure to a pipelining client. Requests and responses are charged to the memory
+//! budget.
 
 use std::rc::Rc;
 
@@ -38,12 +38,12 @@ impl<H: Handler> HttpServer<H> {
         Rc::new(HttpServer { io: io.clone(), handler })
     }
 
-    /// Serves a connection until it ends. `received` holds what was already read; what its client
-    /// makes it hold beside the connection itself is charged to `share`.
+    /// Serves an HTTP/1 connection until it ends. `received` holds the bytes already read. Request
+    /// and response buffers are charged to `share`.
     pub async fn serve(&self, stream: &Stream, mut received: Vec<u8>, share: &Rc<BudgetShare>) {
         let mut charge = Charge::new(share, Owner::Connections, 0);
         let mut continued = false;
-        // When the first byte of a head was there.
+        // When the first byte of the current request head arrived.
         let mut began = None;
         let mut parser = Parser::default();
         loop {
@@ -58,10 +58,11 @@ impl<H: Handler> HttpServer<H> {
                 Progress::Invalid(refusal) => {
                     let has_more = matches!(refusal.status, 413 | 431);
                     let refusal = vec![response::encode_error(refusal)];
-                    // Bytes: the last words; the connection ends either way.
+                    // The connection closes whether or not this write succeeds.
                     let _ = self.io.timeout(WRITE_TIME_MAX, stream.write(refusal)).await;
                     if has_more {
-                        // Closed while the client still sends, it would not hear why.
+                        // The client is still sending. Closing now could destroy the error
+                        // response.
                         linger(&self.io, stream, LINGER).await;
                     }
                     return;
@@ -76,7 +77,8 @@ impl<H: Handler> HttpServer<H> {
                     }
                     charge.set(received.capacity() + parser.memory_bytes());
                     if charge.bytes() > 0 && share.pressure() >= Pressure::RejectConnections {
-                        // As new connections: there is no room for what does not come whole.
+                        // At this memory pressure, partial requests are dropped like new
+                        // connections.
                         return;
                     }
                     let now = self.io.now();
@@ -85,11 +87,10 @@ impl<H: Handler> HttpServer<H> {
                     } else if received.is_empty() {
                         IDLE_TIME_MAX
                     } else {
-                        // The whole head, however many pieces it comes in.
+                        // One timeout covers the whole head, however many reads it takes.
                         let until = *began.get_or_insert(now) + REQUEST_TIME_MAX;
                         until.since(now)
                     };
-                    // Bytes: more of the request.
                     let read = self.io.timeout(limit, stream.read(received)).await;
                     match read {
                         Some((Ok(size), buffer)) if size > 0 => received = buffer,
@@ -100,21 +101,20 @@ impl<H: Handler> HttpServer<H> {
         }
     }
 
-    /// Answers one request; false when the connection ends with it.
+    /// Responds to one request. Returns false if the connection must close.
     async fn respond(&self, stream: &Stream, request: &Request, share: &Rc<BudgetShare>) -> bool {
         let response = match (request.method.as_str(), request.path.as_str()) {
-            // About the server, not about one of its paths.
+            // This request is about the server as a whole, so it has no route.
             ("OPTIONS", "*") => Response::empty(200),
             _ => self.handler.handle(request).await,
         };
         let mut parts = response.encode(self.io.wall(), request);
         let _charge = Charge::new(share, Owner::Output, parts.iter().map(Bytes::len).sum());
-        // Where there is no memory it is not left for long to a client that does not read.
+        // Under severe memory pressure, a slow client gets less time to read the response.
         let is_over = share.pressure() >= Pressure::RejectConnections;
         let limit = if is_over { CLOSE_TIME_MAX } else { WRITE_TIME_MAX };
         while !parts.is_empty() {
             let rest = parts.split_off(parts.len().min(ringbolt_io::limits::SEND_SLICES_MAX));
-            // Bytes: a client that does not take its answer is left.
             let sent = self.io.timeout(limit, stream.write(parts)).await;
             if !matches!(sent, Some(Ok(()))) {
                 return false;
@@ -124,7 +124,6 @@ impl<H: Handler> HttpServer<H> {
         response.keeps_alive(request)
     }
 
-    /// The answer to a request of HTTP/2.
     async fn respond_http2(&self, call: HttpCall) {
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let head = &call.head;

@@ -1,38 +1,38 @@
-//! What the HTTP endpoints ask of a keyspace.
+//! The interface through which the HTTP endpoints read the state of a keyspace.
 
 use std::future::Future;
 use std::pin::Pin;
 
-/// The answer of a read that had to wait: an error in etcd's words.
+/// The outcome of a linearizable read. An error is etcd's message.
 pub type ReadFuture = Pin<Box<dyn Future<Output = Result<(), String>>>>;
 
-/// The end of a `gather`.
+/// Completes when [`StatusSource::collect_counts`] has the counts of all shards.
 pub type CollectFuture = Pin<Box<dyn Future<Output = ()>>>;
 
-/// Versions as `/version` shows them.
+/// The versions reported by `/version`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Versions {
-    /// Of the server.
+    /// The etcd version that the server reports.
     pub server: String,
-    /// Of the cluster, once it is decided.
+    /// The cluster version, or `None` until it is decided.
     pub cluster: Option<String>,
-    /// Of the stored data.
+    /// The storage schema version.
     pub storage: String,
 }
 
-/// An alarm that is raised.
+/// The type of an active alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Alarm {
-    /// The quota is used up.
+    /// The storage quota is exceeded.
     NoSpace,
-    /// Members disagree.
+    /// The members' data is inconsistent.
     Corrupt,
-    /// One of a kind that nobody knows.
+    /// An alarm type that this version does not know.
     Unknown,
 }
 
 impl Alarm {
-    /// etcd's name of it.
+    /// etcd's name for the alarm, as `/health` reports it.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -43,67 +43,67 @@ impl Alarm {
     }
 }
 
-/// A member as `/members` shows it.
+/// A cluster member as `/members` reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
+    /// The member id.
     pub id: u64,
-    /// Its name.
+    /// The member's `--name`.
     pub name: String,
-    /// Where members reach it.
+    /// The URLs advertised to other members.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it.
+    /// The URLs advertised to clients.
     pub client_urls: Vec<String>,
-    /// Whether it has no vote.
+    /// Whether the member is a non-voting learner.
     pub is_learner: bool,
 }
 
-/// Raft figures as `/debug/vars` shows them.
+/// The Raft state that `/debug/vars` reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RaftStatus {
-    /// This member.
+    /// The id of this member.
     pub id: u64,
-    /// Its term.
+    /// The current term.
     pub term: u64,
-    /// Whom it voted for; 0: nobody.
+    /// The member voted for in this term, or 0 if none.
     pub vote: u64,
-    /// Its commit index.
+    /// The commit index.
     pub commit: u64,
-    /// The leader; 0: none known.
+    /// The id of the leader, or 0 if none is known.
     pub leader: u64,
-    /// Its applied index.
+    /// The applied index.
     pub applied: u64,
 }
 
-/// Facts about one keyspace. It lives on the keyspace's shard.
+/// The state and health of one keyspace. It lives on the keyspace's home shard.
 pub trait StatusSource: 'static {
-    /// Alarms that are raised, on any member.
+    /// The active alarms of all members.
     fn alarms(&self) -> Vec<Alarm>;
     /// Whether a leader is known.
     fn has_leader(&self) -> bool;
-    /// Whether this member has no vote.
+    /// Whether this member is a non-voting learner.
     fn is_learner(&self) -> bool;
-    /// A read of what is here.
+    /// Checks that the local state can be read.
     ///
     /// # Errors
-    /// In etcd's words.
+    /// etcd's message for the failure.
     fn read_serializable(&self) -> Result<(), String>;
-    /// A read of what is true in the cluster.
+    /// Checks that a linearizable read (ReadIndex) succeeds.
     fn read_linearizable(&self) -> ReadFuture;
-    /// Its versions.
+    /// The versions for `/version`.
     fn versions(&self) -> Versions;
-    /// Waits until what was counted on other shards is here.
+    /// Fetches the metrics counted on other shards.
     fn collect_counts(&self) -> CollectFuture;
-    /// The whole text of `/metrics`, as of the last `gather`.
+    /// The body of `/metrics`. The counts of other shards are those of the last `collect_counts`.
     fn metrics(&self) -> String;
-    /// Figures for `/debug/vars`.
+    /// The Raft state for `/debug/vars`.
     fn raft(&self) -> RaftStatus;
-    /// Id of the cluster.
+    /// The cluster id, for the `X-Etcd-Cluster-Id` header.
     fn cluster_id(&self) -> u64;
-    /// Its members.
+    /// The cluster's members, for `/members`.
     fn members(&self) -> Vec<Member>;
-    /// Counts the outcome of `/health`.
+    /// Records the outcome of a `/health` request in the metrics.
     fn count_health(&self, healthy: bool);
-    /// Counts one check of `/livez` or `/readyz` (`kind`).
+    /// Records the outcome of one check in the metrics. `kind` is `livez` or `readyz`.
     fn count_check(&self, kind: &'static str, name: &'static str, passed: bool);
 }

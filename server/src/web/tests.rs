@@ -1,5 +1,4 @@
-//! The request and response table of the contract, over a simulated socket: what is sent, what
-//! comes back.
+//! The HTTP endpoints respond as etcd's do. The tests send raw requests over a simulated socket.
 
 mod memory;
 mod timeouts;
@@ -16,7 +15,7 @@ use super::status::{Alarm, CollectFuture, Member, RaftStatus, ReadFuture, Versio
 use super::*;
 use crate::budget::BudgetShare;
 
-/// A keyspace in the state a test wants.
+/// A status source whose state each test chooses.
 #[derive(Default)]
 struct FakeStatus {
     alarms: Vec<Alarm>,
@@ -93,7 +92,7 @@ fn settings() -> Settings {
     }
 }
 
-/// Sends `bytes` to a server and returns all it answers until it closes or falls silent.
+/// Sends `bytes` to a new server and returns what it responds within 20 simulated seconds.
 fn exchange(port: Port, fake: FakeStatus, settings: Settings, bytes: &str) -> String {
     let mut world = World::new(1, SimConfig::default());
     let (server, client) = (world.add_machine(), world.add_machine());
@@ -140,14 +139,13 @@ fn send_request(port: Port, fake: FakeStatus, method: &str, path: &str) -> Strin
     exchange(port, fake, settings(), &request)
 }
 
-/// Status and body.
 fn status_and_body(response: &str) -> (u16, &str) {
     let (head, body) = response.split_once("\r\n\r\n").expect("an answer has a head");
     let status = head.split(' ').nth(1).expect("a status").parse().expect("a number");
     (status, body)
 }
 
-/// Which port has which paths.
+/// Each kind of port serves its own routes, and only the client port sends CORS fields.
 #[test]
 fn ports() {
     let rows = [
@@ -180,7 +178,7 @@ fn ports() {
     }
 }
 
-/// `/health` in every state.
+/// `/health` reports alarms, a missing leader and failed reads.
 #[test]
 fn health_table() {
     let no_space = || FakeStatus { alarms: vec![Alarm::NoSpace], ..FakeStatus::default() };
@@ -213,7 +211,7 @@ fn health_table() {
     ill(silent, "/health", "RANGE ERROR:etcdserver: request timed out");
 }
 
-/// `/livez` and `/readyz` in every state.
+/// `/livez` and `/readyz` report each failed check and honour `verbose` and `exclude`.
 #[test]
 fn check_table() {
     let response = get(Port::Client, FakeStatus::default(), "/readyz?verbose");
@@ -246,7 +244,8 @@ fn check_table() {
     assert_eq!(status_and_body(&get(Port::Client, no_space, "/readyz")), (200, "ok\n"));
 }
 
-/// Methods: 405 with Allow, HEAD without a body, OPTIONS on the client port only.
+/// A wrong method gets 405 with `Allow`, `HEAD` gets no body, and the client port accepts
+/// `OPTIONS`.
 #[test]
 fn methods() {
     for path in ["/health", "/livez", "/version", "/debug/vars"] {
@@ -269,7 +268,7 @@ fn methods() {
     assert_eq!(status_and_body(&response).1, "{\"code\":12, \"message\":\"Method Not Allowed\"}");
 }
 
-/// Bodies of the small paths.
+/// `/version`, `/members` and `/debug/vars` have etcd's formats.
 #[test]
 fn bodies() {
     let version = "{\"etcdserver\":\"3.7.3\",\"etcdcluster\":\"3.7.0\",\"storage\":\"3.7.0\"}";
@@ -288,7 +287,7 @@ fn bodies() {
     assert!(response.contains("\"raftState\":\"StateLeader\""));
 }
 
-/// Metrics come in chunks, compressed where the client takes it.
+/// `/metrics` is chunked, and compressed if the client accepts gzip.
 #[test]
 fn metrics_encoding() {
     let response = get(Port::Metrics, FakeStatus::default(), "/metrics");
@@ -302,7 +301,7 @@ fn metrics_encoding() {
     assert!(!response.contains("a_metric"));
 }
 
-/// Hosts and origins that were listed, and others.
+/// An unlisted host gets 421, and an unlisted origin gets no CORS fields.
 #[test]
 fn hosts_and_origins() {
     let strict = || Settings {
@@ -324,7 +323,7 @@ fn hosts_and_origins() {
     assert!(status_and_body(&response).0 == 421 && !response.contains("Access-Control"));
 }
 
-/// A path has one proper spelling; escapes are undone before it is looked up.
+/// A non-canonical path is redirected, and escapes are decoded before routing.
 #[test]
 fn canonical_paths() {
     let get = |path: &str| get(Port::Client, FakeStatus::default(), path);
@@ -346,7 +345,7 @@ fn canonical_paths() {
     );
 }
 
-/// Requests sent ahead are answered in order on one connection; nonsense ends it.
+/// Pipelined requests get their responses in order, and a malformed request closes the connection.
 #[test]
 fn pipelining() {
     let one = "GET /version HTTP/1.1\r\nHost: h\r\n\r\n";

@@ -1,4 +1,4 @@
-//! Calls and their answers.
+//! Unary and streaming calls: responses, errors, size limits and backpressure.
 
 use super::client::{Client, gzipped};
 use super::{Fixture, HUGE, MESSAGE_BYTES_MAX, fixture};
@@ -7,7 +7,7 @@ use crate::grpc::framing::prefix;
 use crate::http2::StreamId;
 use crate::http2::frame::{flag, kind, put_window_update};
 
-/// Unary calls answered at once and later, on one connection, each with its own message.
+/// Immediate and delayed unary calls on one connection each get their own response.
 #[test]
 fn unary() {
     fixture().run(|client| async move {
@@ -32,8 +32,8 @@ fn unary() {
     });
 }
 
-/// Hundreds of large requests at once, frame by frame in turn, as grpc-go sends them. What had come
-/// of all together exceeded what a connection may hold, and calls failed that etcd serves.
+/// Hundreds of large requests with interleaved frames, as grpc-go sends them, all succeed, although
+/// together they would exceed the connection's memory limit for partial messages.
 #[test]
 fn large_requests_wait_for_each_other() {
     const CALLS: u32 = 550;
@@ -44,7 +44,7 @@ fn large_requests_wait_for_each_other() {
         let all = [&prefix(message.len())[..], &message].concat();
         let mut calls: Vec<(u32, usize)> = (0..CALLS).map(|index| (1 + 2 * index, 0)).collect();
         calls.iter().for_each(|(stream, _)| client.call(*stream, "KV/Put", &[]));
-        // As far as its window allows.
+        // The offset up to which the stream's window allows the next frame to go.
         let next = |client: &Client, stream: u32, sent: usize| {
             let widened = client
                 .responses
@@ -72,7 +72,7 @@ fn large_requests_wait_for_each_other() {
     });
 }
 
-/// Errors are trailers only: one block, percent-encoded, with the code.
+/// An error is a Trailers-Only response with the code and a percent-encoded message.
 #[test]
 fn errors() {
     fixture().run(|client| async move {
@@ -106,7 +106,7 @@ fn errors() {
     });
 }
 
-/// The content type of the request comes back; the token is found in either field.
+/// The response echoes the request's content type, and the token is read from either field.
 #[test]
 fn metadata() {
     let fixture = fixture();
@@ -125,7 +125,7 @@ fn metadata() {
     assert_eq!(*seen.metadata.borrow(), ["abc", "def"]);
 }
 
-/// A message at the limit passes, one above it is refused with both numbers before it was sent.
+/// A message at the size limit is accepted. A larger one is rejected from its prefix alone.
 #[test]
 fn message_limit() {
     fixture().run(|client| async move {
@@ -134,7 +134,7 @@ fn message_limit() {
         let largest = vec![5; MESSAGE_BYTES_MAX];
         let mut rest = &[&prefix(largest.len())[..], &largest].concat()[..];
         while !rest.is_empty() {
-            // A client that keeps to 16 KiB at a time, so that the window is never exceeded.
+            // Send 16 KiB at a time, so that the flow-control window is never exceeded.
             let (now, later) = rest.split_at(rest.len().min(16_384));
             let end = if later.is_empty() { flag::END_STREAM } else { 0 };
             client.frame(kind::DATA, end, 1, now);
@@ -151,7 +151,7 @@ fn message_limit() {
     });
 }
 
-/// Requests may be compressed; answers are not.
+/// Requests may be compressed. Responses never are.
 #[test]
 fn gzip() {
     fixture().run(|client| async move {
@@ -166,7 +166,7 @@ fn gzip() {
     });
 }
 
-/// Messages of a stream come back one by one, and half-close ends it well.
+/// A stream's messages are echoed one by one, and a half-close ends it with `OK`.
 #[test]
 fn stream() {
     fixture().run(|client| async move {
@@ -190,14 +190,14 @@ fn stream() {
     });
 }
 
-/// A client that stops reading a stream stops it from being read: nothing piles up.
+/// Backpressure: if a client stops reading responses, the server stops consuming its requests.
 #[test]
 fn stream_backpressure() {
     fixture().run(|client| async move {
         let mut client = client.handshake();
         client.call(1, "Watch/Watch", &[]);
-        // 64 KiB of answers fill the client's window; the rest waits, first in the stream's queue,
-        // then unread in the inbox, and the stream's receive window closes.
+        // 64 KiB of responses fill the client's window. Further responses wait in the send queue,
+        // further requests wait in the inbox, and the stream's receive window closes.
         for _ in 0..12 {
             client.message(1, &[1; 16_000], false);
             client.flush().await;
@@ -218,7 +218,7 @@ fn stream_backpressure() {
     });
 }
 
-/// A huge answer is pulled as the client takes it, and arrives whole.
+/// A huge response is produced only as fast as the client reads it, and arrives complete.
 #[test]
 fn huge_response() {
     let fixture = fixture();
@@ -243,8 +243,8 @@ fn huge_response() {
     });
 }
 
-/// A message of a stream whose size gRPC cannot tell ends its call with both numbers; the messages
-/// before it arrive, and other calls go on.
+/// A response message above gRPC's size limit ends its call with an error. Earlier messages arrive,
+/// and other calls continue.
 #[test]
 fn a_message_that_is_too_large_ends_its_stream_only() {
     fixture().run(|client| async move {
@@ -261,7 +261,7 @@ fn a_message_that_is_too_large_ends_its_stream_only() {
     });
 }
 
-/// What is not gRPC goes to the web, with its body.
+/// A non-gRPC request reaches the HTTP service with its body.
 #[test]
 fn web_over_http2() {
     fixture().run(|client| async move {
@@ -298,7 +298,7 @@ fn the_body_of_an_http_request_is_released() {
     });
 }
 
-/// Where only gRPC is served, anything else is refused as etcd refuses it.
+/// A gRPC-only listener rejects other requests with etcd's status and text.
 #[test]
 fn no_web() {
     let mut fixture = fixture();

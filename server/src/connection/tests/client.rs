@@ -1,4 +1,4 @@
-//! A client that writes frames by hand and collects what comes back by stream.
+//! A test client that writes raw HTTP/2 frames and collects the received frames by stream.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -14,23 +14,23 @@ use crate::http2::frame::{FrameHeader, PREFACE, flag, kind, put_settings, put_wi
 use crate::http2::hpack::Decoder;
 use crate::http2::hpack::encode::put_field;
 
-/// What came on one stream.
+/// Everything received on one stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Response {
     /// All fields, as `name: value` lines, headers before trailers.
     pub fields: Vec<String>,
-    /// The payload.
+    /// The concatenated DATA payload.
     pub data: Vec<u8>,
-    /// The server ended it.
+    /// The server sent END_STREAM.
     pub ended: bool,
     /// The code of an RST_STREAM.
     pub reset: Option<u32>,
-    /// By how much the server widened its window.
+    /// The sum of the WINDOW_UPDATE increments from the server.
     pub window_increment: u32,
 }
 
 impl Response {
-    /// The value of a field.
+    /// The first value of a header or trailer field.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.fields.iter().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
     }
@@ -80,14 +80,14 @@ impl Client {
         }
     }
 
-    /// Preface and SETTINGS.
+    /// Queues the connection preface and an empty SETTINGS frame.
     pub fn handshake(mut self) -> Client {
         self.out.put_slice(PREFACE);
         put_settings(&mut self.out, &[]);
         self
     }
 
-    /// Opens every window wide.
+    /// Raises the stream and connection windows to about their maximum.
     pub fn with_max_windows(mut self) -> Client {
         put_settings(&mut self.out, &[(4, 0x7fff_ffff)]);
         put_window_update(&mut self.out, StreamId(0), 0x7fff_0000);
@@ -100,7 +100,7 @@ impl Client {
         self.out.put_slice(payload);
     }
 
-    /// Request headers.
+    /// Queues the HEADERS frame of a POST request.
     pub fn head(&mut self, stream: u32, path: &str, fields: &[(&str, &str)], end: bool) {
         let mut block = BytesMut::from(&[0x83, 0x86][..]);
         put_field(&mut block, b":path", path.as_bytes());
@@ -112,18 +112,18 @@ impl Client {
         self.frame(kind::HEADERS, flags, stream, &block);
     }
 
-    /// Request headers of a gRPC method.
+    /// Queues the HEADERS frame of a gRPC call. `method` is, for example, `KV/Put`.
     pub fn call(&mut self, stream: u32, method: &str, fields: &[(&str, &str)]) {
         let fields = [&[("content-type", "application/grpc")], fields].concat();
         self.head(stream, &format!("/etcdserverpb.{method}"), &fields, false);
     }
 
-    /// One message, in as many frames as it needs.
+    /// Queues one gRPC message, split into as many DATA frames as it needs.
     pub fn message(&mut self, stream: u32, message: &[u8], end: bool) {
         self.payload(stream, &[&prefix(message.len())[..], message].concat(), end);
     }
 
-    /// Payload that need not be whole messages.
+    /// Queues raw payload, which need not end at a message boundary.
     pub fn payload(&mut self, stream: u32, all: &[u8], end: bool) {
         let count = all.chunks(16_384).count();
         for (index, chunk) in all.chunks(16_384).enumerate() {
@@ -139,7 +139,7 @@ impl Client {
         }
     }
 
-    /// Sends what was written and reads until the stream has ended or was reset.
+    /// Flushes the queued frames and reads until `stream` has ended or was reset.
     pub async fn response(&mut self, stream: u32) -> Response {
         self.until(|client| {
             let response = client.responses.get(&stream);
@@ -149,7 +149,7 @@ impl Client {
         self.responses.remove(&stream).unwrap()
     }
 
-    /// Sends what was written and reads until something is true or the server closes.
+    /// Flushes the queued frames and reads until `done` is true. Panics if the server closes first.
     pub async fn until(&mut self, done: impl Fn(&Client) -> bool) {
         self.flush().await;
         while !done(self) && !self.closed {
@@ -204,7 +204,7 @@ impl Client {
     }
 }
 
-/// A message, compressed, with its prefix.
+/// A gzip-compressed message with its gRPC prefix.
 pub fn gzipped(message: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(message).unwrap();

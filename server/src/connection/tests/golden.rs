@@ -1,8 +1,8 @@
-//! The path of a Put: the functions a reader opens, in the order in which one Put enters them.
+//! Checks the documented path of a Put: its main functions, in the order in which they are entered.
 //!
-//! A whole member on a simulated disk and network gets one Put; each function of the path leaves a
-//! trace event of target `path`. What is compared is the order of their first appearances, so that
-//! further turns of the replica, for a heartbeat or a completed write, do not matter.
+//! A complete member on a simulated disk and network gets one Put. Each function on the path emits
+//! a trace event with target `path`. Only the order of first appearances is compared, so additional
+//! turns of the replica, for a heartbeat or a completed write, do not matter.
 
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
@@ -28,10 +28,10 @@ use crate::services::{Dispatcher, Keyspace, Settings};
 
 const GOLDEN: &str = include_str!("testdata/path_of_a_put.txt");
 
-/// What clients of the member may make it hold.
+/// The size of the member's memory budget.
 pub(super) const SHARE_BYTES: usize = 64 << 20;
 
-/// Collects the events of the path.
+/// A tracing subscriber that records the first appearance of each `path` event.
 #[derive(Clone, Default)]
 struct Path(Arc<Mutex<Vec<String>>>);
 
@@ -40,7 +40,7 @@ impl Path {
         self.0.lock().expect("no holder panics").clone()
     }
 
-    /// Begins anew; tells how many steps there were.
+    /// Clears the recorded steps and returns their number.
     fn reset(&self) -> usize {
         std::mem::take(&mut *self.0.lock().expect("no holder panics")).len()
     }
@@ -75,12 +75,12 @@ impl Subscriber for Path {
     fn exit(&self, _: &Id) {}
 }
 
-/// What a member is that has nothing special.
+/// The default replica configuration of these tests.
 pub(super) fn config() -> ReplicaConfig {
     ReplicaConfig::new("n1", "/data".into(), Mode::Safe)
 }
 
-/// What a member does without flags.
+/// The default service settings of these tests.
 pub(super) fn settings() -> Settings {
     Settings {
         limits: Limits { max_txn_ops: 128, max_request_bytes: MESSAGE_BYTES_MAX },
@@ -91,7 +91,7 @@ pub(super) fn settings() -> Settings {
     }
 }
 
-/// A member that serves connections.
+/// Runs a complete member that accepts connections on `address`.
 pub(super) async fn member(
     io: ringbolt_io::Io,
     address: ringbolt_io::Address,
@@ -119,7 +119,7 @@ pub(super) async fn member(
     }
 }
 
-/// A client of its own makes one Put, which gets this revision.
+/// Sends one Put from a new client and checks that it gets `revision`.
 fn put(world: &mut World, address: ringbolt_io::Address, revision: i64) {
     with_client(world, address, async move |mut client| {
         let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
@@ -130,7 +130,7 @@ fn put(world: &mut World, address: ringbolt_io::Address, revision: i64) {
     });
 }
 
-/// A Put enters the nine functions in the order the documents tell.
+/// A Put enters the nine functions in the order that docs/ARCHITECTURE.md lists.
 #[test]
 fn path_of_a_put() {
     let mut world = World::new(9, SimConfig::default());
@@ -141,13 +141,13 @@ fn path_of_a_put() {
     world.start(server, |io| {
         io.spawn("member", member(io.clone(), here, (config(), settings())));
     });
-    // The member is open and leads: what follows is the Put's alone.
+    // Let the member start and become leader, so that the trace contains only the Put.
     world.run_for(Duration::from_secs(5));
     let golden: Vec<&str> = GOLDEN.lines().collect();
     let path = Path::default();
     let recording = tracing::subscriber::set_default(path.clone());
-    // Other tests run beside this one, and a callsite that one of them is just about to register
-    // misses a recorder that comes at this moment. So first it is found everywhere.
+    // If a concurrent test registers a callsite while this subscriber is being installed, the
+    // callsite can miss the subscriber. Repeat the Put until every callsite reports.
     let mut revisions = 2..1000;
     for revision in revisions.by_ref() {
         put(&mut world, address.clone(), revision);

@@ -1,4 +1,4 @@
-//! What clients of a whole member see, answer by answer.
+//! The responses of a complete member, as a client sees them.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -33,7 +33,7 @@ pub(super) fn with_member(
     with_client(&mut world, address, test);
 }
 
-/// A world with a fresh member that serves.
+/// Starts a fresh member in a new simulated world and waits until it serves.
 fn start_member(
     config: SimConfig,
     setup: (ReplicaConfig, Settings),
@@ -50,7 +50,7 @@ fn start_member(
     (world, server, address)
 }
 
-/// Runs `test` with a client on a machine of its own, to its end.
+/// Runs `test` to completion with a client on a new machine.
 pub(super) fn with_client(
     world: &mut World,
     address: Address,
@@ -83,8 +83,8 @@ pub(super) async fn unary(
     client.response(stream).await
 }
 
-/// A client that was given a user and a password asks for a token first, and goes on without one
-/// only after this very answer.
+/// A client configured with a password calls Authenticate first. It continues without a token only
+/// if it gets exactly this error.
 #[test]
 fn authenticate_reports_that_auth_is_disabled() {
     with_member((config(), settings()), async |mut client| {
@@ -101,8 +101,8 @@ fn authenticate_reports_that_auth_is_disabled() {
     });
 }
 
-/// Over the quota a write is refused for that, whatever else is wrong with it, and the alarm is
-/// raised. What costs nothing is refused for its own fault.
+/// Above the quota, a write fails with the quota error even if it is also invalid, and raises the
+/// alarm. A request that needs no space gets its validation error.
 #[test]
 fn the_quota_is_checked_before_validation() {
     const NO_SPACE: (&str, &str) = ("8", "etcdserver: mvcc: database space exceeded");
@@ -140,7 +140,7 @@ fn the_quota_is_checked_before_validation() {
     });
 }
 
-/// Writes so many keys below `k`, of 30 kB each.
+/// Writes `count` keys with the prefix `k` and values of 30 kB.
 async fn fill(client: &mut Client, count: u32) {
     for index in 0..count {
         let key = format!("k{index:03}").into();
@@ -149,14 +149,15 @@ async fn fill(client: &mut Client, count: u32) {
     }
 }
 
-/// Compacts history that stays until stream 1001 is reset; gives the compacted revision.
+/// Compacts while an unread Range on stream 1001 pins the old history. Returns the compacted
+/// revision.
 async fn hold_history(client: &mut Client) -> i64 {
     let count = u32::try_from(LIST_BUFFER_BYTES_MAX / 30_000 + 30).expect("some hundred");
     fill(client, count).await;
     let all = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
     client.call(1001, "KV/Range", &[]);
     client.message(1001, &all.encode_to_vec(), true);
-    // A long answer that its client does not read on keeps the versions it has yet to show.
+    // A large response that the client stops reading pins the versions that it has yet to send.
     client
         .until(|client| client.responses.get(&1001).is_some_and(|a| a.data.len() == 65_535))
         .await;
@@ -167,11 +168,11 @@ async fn hold_history(client: &mut Client) -> i64 {
     compaction.revision
 }
 
-/// Clients that gave up these calls left them behind: each hashed the whole history for nobody, or
-/// waited for its removal. Thousands of them left no time to others.
+/// Compact, Defragment and HashKV handlers stop when their client cancels. Otherwise thousands of
+/// abandoned calls could take all of the shard's time.
 #[test]
 fn a_long_call_ends_with_its_client() {
-    // With turns as long as these the history takes 150 ms to hash.
+    // With 10 ms per executor turn, hashing the history takes 150 ms.
     let slow = SimConfig { turn_ns: (10_000_000, 10_000_000), ..SimConfig::default() };
     let (mut world, server, address) = start_member(slow, (config(), settings()));
     with_client(&mut world, address, async |mut client| {
@@ -197,7 +198,7 @@ fn a_long_call_ends_with_its_client() {
                 client.frame(kind::RST_STREAM, 0, stream, &[0, 0, 0, 8]);
             }
             client.flush().await;
-            // Its list, which holds the history, stays.
+            // Keep the connection open, and with it the Range that pins the history.
             std::future::pending::<()>().await;
         });
     });
@@ -212,7 +213,7 @@ fn a_long_call_ends_with_its_client() {
     assert_eq!(alive(&world), [true, false, false, false]);
 }
 
-/// A client that asked for thousands of hashes took all of the shard's time for itself.
+/// HashKV calls above the limit are rejected, so that one client cannot monopolize the shard.
 #[test]
 fn concurrent_hashes_are_limited() {
     with_member((config(), settings()), async |mut client| {
@@ -240,8 +241,8 @@ fn concurrent_hashes_are_limited() {
     });
 }
 
-/// The space that a compaction gave up is free once a defragmentation is answered: operators clear
-/// the alarm next and write. It came too early, and the write raised the alarm anew.
+/// Defragment responds only after the compacted history is freed. Operators clear the alarm and
+/// write next, and an early response would let that write raise the alarm again.
 #[test]
 fn a_defragmentation_waits_for_the_removal_of_history() {
     with_member((config(), settings()), async |mut client| {
@@ -258,8 +259,8 @@ fn a_defragmentation_waits_for_the_removal_of_history() {
     });
 }
 
-/// A stream whose client does not read holds no further message: when its revision is compacted
-/// meanwhile, what was sent is all that comes.
+/// A RangeStream that is blocked on its client buffers no further messages. If its revision is
+/// compacted meanwhile, the client gets only the messages already started, and then an error.
 #[test]
 fn a_blocked_stream_does_not_read_ahead() {
     with_member((config(), settings()), async |mut client| {
@@ -268,7 +269,7 @@ fn a_blocked_stream_does_not_read_ahead() {
         let all = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
         client.call(101, "KV/RangeStream", &[]);
         client.message(101, &all.encode_to_vec(), true);
-        // The window of the stream is used up long before the first keys are sent.
+        // The stream's window is exhausted long before all keys are sent.
         client
             .until(|client| client.responses.get(&101).is_some_and(|a| a.data.len() == 65_535))
             .await;
@@ -277,7 +278,7 @@ fn a_blocked_stream_does_not_read_ahead() {
         assert_eq!(unary(client, 105, "KV/Compact", &compaction).await.status().0, "0");
         put_window_update(&mut client.out, StreamId(101), WINDOW);
         let response = client.response(101).await;
-        // One in the window, one that may wait for it, and the one that was begun.
+        // One message in the window, one in the send queue, and one already started.
         assert_eq!(response.messages().len(), 3);
         assert_eq!(response.status().0, "11");
     });

@@ -1,6 +1,5 @@
-//! Transactions in each other against a whole member: 49 others were `Internal`, and without
-//! prost's limit a deeper one would have ended the process by its stack. The tests' threads have a
-//! stack as small as that of a shard, and the largest frames there are.
+//! Deeply nested transactions get etcd's responses and cannot overflow the stack. The test threads
+//! have stacks as small as a shard's, and an unoptimized build has the largest stack frames.
 
 use prost::Message;
 use ringbolt_engine::replica::ReplicaConfig;
@@ -11,7 +10,7 @@ use super::member::with_member;
 
 const TOO_MANY: &str = "etcdserver: too many operations in txn request";
 
-/// A put in a transaction that lies in `others`, as bytes.
+/// Encodes a transaction with one put, nested in `others` outer transactions.
 fn nested(others: usize) -> Vec<u8> {
     let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
     let op = RequestOp { request: Some(Request::RequestPut(put)) };
@@ -25,7 +24,7 @@ fn nested(others: usize) -> Vec<u8> {
     bytes
 }
 
-/// Sends a transaction in each of so many others and looks at status and text.
+/// Each case is a nesting depth, the expected status code and the expected end of the message.
 fn check_nesting(max_txn_ops: usize, cases: &'static [(usize, &'static str, &'static str)]) {
     let mut settings = settings();
     settings.limits.max_txn_ops = max_txn_ops;
@@ -43,7 +42,7 @@ fn check_nesting(max_txn_ops: usize, cases: &'static [(usize, &'static str, &'st
     });
 }
 
-/// As etcd answers by default.
+/// With the default `--max-txn-ops`, each depth gets the same status as from etcd.
 #[test]
 fn deep_transactions() {
     check_nesting(
@@ -61,7 +60,7 @@ fn deep_transactions() {
     );
 }
 
-/// With a larger limit on operations the levels have a limit of their own.
+/// With a very large `--max-txn-ops`, a separate limit on the depth applies.
 #[test]
 fn deep_transactions_of_many_operations() {
     check_nesting(1_000_000, &[(255, "0", ""), (256, "3", TOO_MANY), (4998, "3", TOO_MANY)]);

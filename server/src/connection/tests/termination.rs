@@ -1,4 +1,4 @@
-//! How calls and connections end early.
+//! Early termination of calls and connections: deadlines, resets, memory pressure and shutdown.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::limits::{
     READ_THROTTLE_INTERVAL, REQUEST_LINE_BYTES_MAX,
 };
 
-/// A deadline that passes ends the call from the server's side, and the service hears of it.
+/// The server ends a call at its deadline, and the service sees `DeadlineExceeded`.
 #[test]
 fn deadline() {
     let fixture = fixture();
@@ -41,7 +41,7 @@ fn deadline() {
     assert_eq!(*seen.gone.borrow(), [Code::DeadlineExceeded; 2]);
 }
 
-/// A deadline covers a request that never becomes whole, too.
+/// The deadline also applies while the request is incomplete.
 #[test]
 fn deadline_before_the_message() {
     fixture().run(|client| async move {
@@ -66,7 +66,7 @@ fn reset() {
         client.flush().await;
         client.io.sleep(Duration::from_millis(10)).await;
         client.frame(kind::RST_STREAM, 0, 1, &[0, 0, 0, 8]);
-        // Opened and reset in one breath: the service never sees it.
+        // A call that is opened and reset in the same read never reaches the service.
         client.call(5, "KV/Txn", &[]);
         client.message(5, b"", true);
         client.frame(kind::RST_STREAM, 0, 5, &[0, 0, 0, 8]);
@@ -75,7 +75,7 @@ fn reset() {
     assert_eq!(*seen.gone.borrow(), [Code::Canceled, Code::DeadlineExceeded]);
 }
 
-/// A connection that breaks takes all its calls along: those that wait, stream or pull.
+/// A lost connection cancels all of its calls: pending, streaming and chunked ones.
 #[test]
 fn lost_connection() {
     let fixture = fixture();
@@ -92,8 +92,8 @@ fn lost_connection() {
     assert_eq!(*seen.gone.borrow(), [Code::Canceled; 2]);
 }
 
-/// A client dies while its answers leave and its next requests have come. They were begun, and
-/// nobody was left to end them: their watchers and charges stayed for ever.
+/// Requests that are read after the connection has closed are not dispatched. Nothing would cancel
+/// them, so their watchers and memory charges would leak.
 #[test]
 fn requests_of_a_closed_connection_are_not_dispatched() {
     const HELD: usize = 32 << 20;
@@ -108,7 +108,7 @@ fn requests_of_a_closed_connection_are_not_dispatched() {
         }
         client.flush().await;
         client.io.sleep(Duration::from_millis(10)).await;
-        // Memory is short, and its calls hold much: the server pauses before it reads on.
+        // Raise the memory pressure, so that the server delays its next read of this connection.
         share.recharge(Owner::Watchers, 0, HELD);
         client.frame(kind::PING, 0, 0, &[0; 8]);
         client.flush().await;
@@ -122,10 +122,10 @@ fn requests_of_a_closed_connection_are_not_dispatched() {
     });
 }
 
-/// What others hold when nothing is left.
+/// The size of the fixture's budget share.
 const ALL: usize = 64 << 20;
 
-/// A client that left a hundred calls open before others took `ALL`.
+/// Opens a hundred idle streams, then exhausts the budget with a charge of `ALL`.
 async fn client_with_open_calls(client: Client, share: &BudgetShare) -> Client {
     let mut client = client.handshake();
     for index in 0..100 {
@@ -137,8 +137,8 @@ async fn client_with_open_calls(client: Client, share: &BudgetShare) -> Client {
     client
 }
 
-/// Streams that are opened and left alone hold memory too. At first nothing counted them, since
-/// their service is one that is never refused, and enough of them ended the process.
+/// Idle streams use memory, even those of an essential method. With the budget exhausted, a
+/// connection with many of them can open no more until it closes some.
 #[test]
 fn a_connection_over_budget_opens_no_calls() {
     let fixture = fixture();
@@ -159,8 +159,8 @@ fn a_connection_over_budget_opens_no_calls() {
     });
 }
 
-/// A watch that is turned away for want of memory ended every watcher of its client: there is one
-/// code for which clients open the stream again.
+/// A watch that is rejected for lack of memory gets `Unavailable`. With any other code, the client
+/// would end all of its watchers instead of reopening the stream.
 #[test]
 fn a_rejected_watch_gets_unavailable() {
     let fixture = fixture();
@@ -173,8 +173,8 @@ fn a_rejected_watch_gets_unavailable() {
     });
 }
 
-/// What a client made the server hold was not charged to it while a write of it waited for the
-/// client to read, nor what came out of a compressed request.
+/// A decompressed request is charged at its full size, and so is a write that is blocked on the
+/// socket.
 #[test]
 fn pending_writes_and_decompressed_requests_are_charged() {
     const LARGE: usize = MESSAGE_BYTES_MAX - 10;
@@ -197,8 +197,8 @@ fn pending_writes_and_decompressed_requests_are_charged() {
     });
 }
 
-/// Requests that had waited unread since memory was short kept the connection's window when there
-/// was room again: nothing could come by which the server would have looked.
+/// Unread requests that could not be parked under memory pressure are parked when it ends. This
+/// needs the timer, because a client with an exhausted window sends nothing.
 #[test]
 fn unread_requests_are_parked_once_memory_is_free() {
     const STREAMS: u32 = 14;
@@ -208,7 +208,7 @@ fn unread_requests_are_parked_once_memory_is_free() {
         let mut client = client.handshake();
         put_settings(&mut client.out, &[(4, 0)]);
         share.recharge(Owner::Watchers, 0, ALL / 2);
-        // The answer to the first waits for the client, and the others for that.
+        // The response to each stream's first message blocks, so its later messages stay unread.
         for sizes in [&[60_000][..], &[10_000, 50_000]] {
             for stream in (0..STREAMS).map(|index| 2 * index + 1) {
                 if sizes.len() == 1 {
@@ -228,13 +228,13 @@ fn unread_requests_are_parked_once_memory_is_free() {
     });
 }
 
-/// As many compressed requests as one read brings were all unpacked before any was charged: a few
-/// kilobytes became as much memory as they liked, and nobody else had a turn meanwhile.
+/// Each compressed request is charged before the next one is admitted. Otherwise a few kilobytes in
+/// one read could expand to any amount of memory.
 #[test]
 fn each_decompressed_request_is_charged_before_the_next() {
     const CALLS: u32 = 100;
     const LARGE: usize = MESSAGE_BYTES_MAX - 10;
-    // A few megabytes are left before calls are turned away.
+    // Leave 4 MiB before `Pressure::RejectCalls`.
     const HELD: usize = ALL / 4 * 3 - (4 << 20);
     let fixture = fixture();
     let share = fixture.share.clone();
@@ -252,7 +252,7 @@ fn each_decompressed_request_is_charged_before_the_next() {
     });
 }
 
-/// What a client sent before it was known what it speaks was charged to nobody.
+/// Bytes buffered during protocol detection are charged, and released when the client closes.
 #[test]
 fn the_first_bytes_are_charged() {
     const SENT: usize = REQUEST_LINE_BYTES_MAX - 10;
@@ -269,7 +269,7 @@ fn the_first_bytes_are_charged() {
     });
 }
 
-/// Asked to go, the server serves what is open, refuses nothing it admitted, and closes.
+/// A graceful shutdown sends GOAWAY, completes the open calls and then closes.
 #[test]
 fn graceful_shut_down() {
     let fixture = fixture();
@@ -287,8 +287,8 @@ fn graceful_shut_down() {
     });
 }
 
-/// A client gives windows back while it reads the last answer. The server may not have closed by
-/// then: the rest of the answer would be lost on its way.
+/// A client sends WINDOW_UPDATE frames while it reads the last response. If the server had already
+/// closed the socket, they would cause a reset that destroys the rest of the response.
 #[test]
 fn a_response_in_transit_survives_a_graceful_shutdown() {
     let fixture = fixture();
@@ -308,7 +308,7 @@ fn a_response_in_transit_survives_a_graceful_shutdown() {
             let before = progress(&client);
             put_window_update(&mut client.out, StreamId(0), 1);
             client.flush().await;
-            // It reads slower than the answer comes.
+            // Read more slowly than the server sends.
             client.io.sleep(Duration::from_millis(10)).await;
             client.until(|client| progress(client) != before).await;
         }
@@ -319,7 +319,7 @@ fn a_response_in_transit_survives_a_graceful_shutdown() {
     });
 }
 
-/// A broken rule is told before the connection closes.
+/// A protocol error is reported in a GOAWAY frame before the connection closes.
 #[test]
 fn protocol_error() {
     fixture().run(|client| async move {
@@ -330,7 +330,7 @@ fn protocol_error() {
     });
 }
 
-/// A connection that is over does not wait for ever for a client that reads nothing.
+/// After a protocol error, the server closes the socket even if the client reads nothing.
 #[test]
 fn a_client_that_does_not_read_cannot_keep_its_connection() {
     fixture().run(|client| async move {
@@ -339,7 +339,7 @@ fn a_client_that_does_not_read_cannot_keep_its_connection() {
         client.message(1, b"", true);
         client.flush().await;
         client.io.sleep(Duration::from_secs(1)).await;
-        // A broken rule, while the writer waits for the socket.
+        // Violate the protocol while the writer is blocked on the socket.
         client.frame(kind::DATA, 0, 7, b"");
         client.flush().await;
         client.io.sleep(2 * CLOSE_TIME_MAX).await;
@@ -350,7 +350,8 @@ fn a_client_that_does_not_read_cannot_keep_its_connection() {
     });
 }
 
-/// HTTP/1 goes to the web with every byte that was read; anything else is closed unanswered.
+/// An HTTP/1 connection reaches the HTTP service with all bytes read so far. An unknown protocol is
+/// closed without a response.
 #[test]
 fn other_protocols() {
     for (text, expected) in [
@@ -377,8 +378,8 @@ fn other_protocols() {
     }
 }
 
-/// Open calls with large heads, none of which is remembered: above the limit they are refused one
-/// by one, and what is charged is what is held.
+/// Calls with large, uncacheable headers are reset once the open calls reach the connection's limit
+/// on header memory.
 #[test]
 fn large_heads_of_open_calls() {
     let fixture = fixture();

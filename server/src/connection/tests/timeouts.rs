@@ -1,5 +1,4 @@
-//! How long a connection may take: each limit closes it in time and not before, and leaves one
-//! that lives alone.
+//! Each connection timeout fires on time and not earlier, and spares a live connection.
 
 use std::time::Duration;
 
@@ -10,10 +9,10 @@ use super::fixture;
 use crate::http2::frame::{PREFACE, flag, kind, put_settings};
 use crate::limits::{HANDSHAKE_TIME_MAX, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
 
-/// What the network and the last words take.
+/// Allowance for network latency and for the closing frames.
 const SLACK: Duration = Duration::from_secs(1);
 
-/// Sends `begin` and then a byte of `rest` from time to time, until the server closes.
+/// Sends `begin`, then one byte of `rest` every 25 s. Returns the time until the server closes.
 async fn trickle(mut client: Client, begin: &[u8], rest: &[u8]) -> Duration {
     let start = client.io.now();
     client.out.extend_from_slice(begin);
@@ -32,9 +31,9 @@ async fn trickle(mut client: Client, begin: &[u8], rest: &[u8]) -> Duration {
     client.io.now() - start
 }
 
-/// A client that has not said what it speaks is closed after `HANDSHAKE_TIME_MAX`, however it
-/// spreads its bytes: silent, in the middle of a request line, of the preface, and between it and
-/// the end of the first SETTINGS. (The limit once ended with the preface.)
+/// An incomplete handshake is closed after `HANDSHAKE_TIME_MAX`, even if the client trickles bytes.
+/// The cases stop before any byte, within a request line, within the preface, and before the end of
+/// the first SETTINGS frame.
 #[test]
 fn unfinished_handshake() {
     let settings = [PREFACE, &b"\0\0\x06\x04\0\0\0\0\0\0"[..]].concat();
@@ -57,8 +56,8 @@ fn unfinished_handshake() {
     }
 }
 
-/// One that said it at the last moment is served, and so is one that is silent after its hello;
-/// a half frame and a half header block may take their time.
+/// A handshake that completes at the last moment is accepted. After it, the handshake timeout
+/// applies neither to an idle connection nor to a partial frame or header block.
 #[test]
 fn slow_handshake_and_idle_connection() {
     fixture().run(|mut client| async move {
@@ -84,8 +83,8 @@ fn slow_handshake_and_idle_connection() {
     });
 }
 
-/// A client that does not answer our ping is closed, though nothing ever comes from it. (Its
-/// connection once stayed open, and its timekeeper never slept again.)
+/// A client that does not acknowledge a keepalive ping is disconnected, although no input ever
+/// wakes the reader.
 #[test]
 fn keepalive_timeout_closes_the_connection() {
     fixture().run(|client| async move {
@@ -99,7 +98,7 @@ fn keepalive_timeout_closes_the_connection() {
     });
 }
 
-/// One that answers is served on.
+/// A client that acknowledges keepalive pings stays connected.
 #[test]
 fn client_that_acks_pings() {
     fixture().run(|client| async move {
@@ -115,8 +114,8 @@ fn client_that_acks_pings() {
     });
 }
 
-/// A client that asks and asks and never reads is read from no more, and goes on when it reads.
-/// (Its answers once waited in their streams, where no limit counted them.)
+/// Backpressure: the server stops reading from a client that never reads its responses, and resumes
+/// when it does. Responses still queued on their streams count towards the limit.
 #[test]
 fn unread_responses_apply_backpressure() {
     fixture().run(|client| async move {
@@ -145,19 +144,19 @@ fn unread_responses_apply_backpressure() {
     });
 }
 
-/// Streams whose turn comes when the connection's window is shut wait for windows, not for the
-/// socket: the server reads on and sees the window open.
+/// Streams that are blocked on the connection's window do not count as output backpressure. The
+/// server must keep reading, or it would never see the WINDOW_UPDATE.
 #[test]
 fn responses_blocked_on_flow_control() {
     fixture().run(|client| async move {
         let mut client = client.handshake();
         put_settings(&mut client.out, &[(4, 0)]);
-        // One answer takes all of the connection's window.
+        // One response uses the whole connection window.
         client.call(1, "KV/Put", &[]);
         client.frame(kind::WINDOW_UPDATE, 0, 1, &65_535_u32.to_be_bytes());
         client.message(1, &[7; 65_530], true);
         assert_eq!(client.response(1).await.messages().len(), 1);
-        // The others begin, and then have a window of their own, all in one read.
+        // Open the other calls, then give all of them stream credit in a single read.
         let streams = (1..=2_500).map(|index| 2 * index + 1);
         for stream in streams.clone() {
             client.call(stream, "KV/Put", &[]);

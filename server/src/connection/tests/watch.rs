@@ -1,4 +1,4 @@
-//! Watch streams of a whole member, as a client sees them.
+//! Watch streams of a complete member, as a client sees them.
 
 use std::time::Duration;
 
@@ -18,10 +18,10 @@ use crate::http2::frame::{flag, kind, put_settings, put_window_update};
 use crate::limits::{WATCHER_BYTES, WATCHERS_SHARE_DIVISOR};
 use crate::services::Settings;
 
-/// The stream of the watchers; unary calls have later ones.
+/// The id of the watch stream. Unary calls use higher ids.
 const STREAM: u32 = 1;
 
-/// Runs `test` against a fresh member, with a stream for watchers.
+/// Runs `test` against a fresh member, with the watch stream already opened.
 fn run(settings: Settings, test: impl AsyncFnOnce(Client) + 'static) {
     with_member((config(), settings), async |mut client| {
         client.call(STREAM, "Watch/Watch", &[]);
@@ -46,7 +46,7 @@ async fn put(client: &mut Client, stream: u32, value: &[u8]) {
     unary_ok(client, stream, "KV/Put", &request).await;
 }
 
-/// The responses that have come as a whole.
+/// The complete responses received on the watch stream so far.
 fn responses(client: &Client) -> Vec<WatchResponse> {
     let mut rest = client.responses.get(&STREAM).map_or(&[][..], |response| &response.data);
     let mut all = Vec::new();
@@ -59,8 +59,8 @@ fn responses(client: &Client) -> Vec<WatchResponse> {
     all
 }
 
-/// A watcher that asks for compacted revisions is told so, though another one with the same key
-/// still has them at hand.
+/// A watch from a compacted revision is cancelled, even if those events are still buffered for
+/// another watcher of the same key.
 #[test]
 fn a_watch_from_below_the_compacted_revision_is_refused() {
     run(settings(), async |mut client| {
@@ -91,7 +91,7 @@ fn a_watch_from_below_the_compacted_revision_is_refused() {
     });
 }
 
-/// A client cancels what a compaction ended, too, and waits for the answer.
+/// Clients also cancel a watcher that a compaction ended, and they wait for the confirmation.
 #[test]
 fn the_id_of_a_compacted_watcher_is_taken_until_it_is_cancelled() {
     run(settings(), async |mut client| {
@@ -123,8 +123,8 @@ fn the_id_of_a_compacted_watcher_is_taken_until_it_is_cancelled() {
     });
 }
 
-/// A client that has ended its side of the stream, as one does that only listens, is a watcher
-/// still: events and periodic progress go on coming, and the server does not end the stream.
+/// After a half-close, the stream stays open and its watchers still get events and progress
+/// notifications.
 #[test]
 fn a_half_closed_stream_still_gets_its_events() {
     let settings = Settings { progress_interval: Duration::from_millis(200), ..settings() };
@@ -147,8 +147,8 @@ fn a_half_closed_stream_still_gets_its_events() {
     });
 }
 
-/// Whatever a client had asked for when it ended its side of the stream, with its last request or
-/// after it: each of its watchers gets every event, once.
+/// A client may half-close with its last request or after it. Either way, each of its watchers gets
+/// every event exactly once.
 #[test]
 fn half_close_at_any_point_loses_no_events() {
     const WATCHERS_MAX: u32 = 6;
@@ -182,14 +182,14 @@ fn half_close_at_any_point_loses_no_events() {
     }
 }
 
-/// Whether a response brings events up to this revision.
+/// Whether the last event of `response` has this revision.
 fn ends_at(response: &WatchResponse, revision: i64) -> bool {
     let last = response.events.last().and_then(|event| event.kv.as_ref());
     last.is_some_and(|kv| kv.mod_revision == revision)
 }
 
-/// A watcher that is in sync gets its periodic progress while another one of the same stream still
-/// reads history.
+/// A synced watcher gets its progress notifications while another watcher on the same stream is
+/// still catching up.
 #[test]
 fn progress_does_not_wait_for_a_watcher_that_is_behind() {
     const PUTS: u32 = 60;
@@ -227,8 +227,8 @@ fn progress_does_not_wait_for_a_watcher_that_is_behind() {
     });
 }
 
-/// Progress for many quiet watchers, to a client that takes longer to read it than it is apart:
-/// the next round began at once, and no events went out any more.
+/// Events are still delivered when a client needs longer than the progress interval to read the
+/// progress notifications of its many idle watchers.
 #[test]
 fn progress_does_not_hold_up_events() {
     const QUIET: usize = 2000;
@@ -264,8 +264,8 @@ fn progress_does_not_hold_up_events() {
     });
 }
 
-/// One event for a thousand streams whose clients do not read was charged to the budget a thousand
-/// times, and everybody else's calls were refused. It comes whole once they do read.
+/// An event shared by a thousand blocked streams is not charged a thousand times, which would
+/// reject all other calls. It arrives complete once the clients read.
 #[test]
 fn a_large_event_for_many_streams_rejects_no_calls() {
     const STREAMS: u32 = 1000;
@@ -305,7 +305,7 @@ fn a_large_event_for_many_streams_rejects_no_calls() {
     });
 }
 
-/// A revision of more events than one look takes, for a watcher that comes later.
+/// A watcher that starts later gets all events of a revision that is too large for one scan step.
 #[test]
 fn a_large_deletion_is_replayed_from_history() {
     const TXNS: u32 = 20;
@@ -333,8 +333,8 @@ fn a_large_deletion_is_replayed_from_history() {
     });
 }
 
-/// Some clients end a watcher with the end of their side and forget the stream: thousands of those
-/// stayed open, were charged, and in the end everybody was refused.
+/// Some clients half-close with their last cancel request and then abandon the stream. The server
+/// must end it, or thousands of such streams would exhaust the memory budget.
 #[test]
 fn a_half_closed_stream_ends_with_its_last_watcher() {
     run(settings(), async |mut client| {
@@ -350,8 +350,8 @@ fn a_half_closed_stream_ends_with_its_last_watcher() {
     });
 }
 
-/// Requests that waited on a few streams whose clients do not read kept the connection's window: no
-/// other call of the connection could send any more.
+/// Unread requests on a few blocked streams must not use up the connection's window, or no other
+/// call on the connection could send.
 #[test]
 fn unread_requests_leave_other_streams_their_window() {
     const STREAMS: u32 = 20;
@@ -372,13 +372,13 @@ fn unread_requests_leave_other_streams_their_window() {
         put_window_update(&mut client.out, StreamId(last), 10_000);
         client.message(last, &put(vec![7; 90_000].into()).encode_to_vec(), true);
         assert_eq!(client.response(last).await.status(), ("0", ""));
-        // Each waits for room for the event, and these requests wait for it.
+        // Each stream is now blocked on sending the event, so the following requests stay unread.
         let widened = |client: &Client| {
             client.responses.get(&0).map_or(0, |response| response.window_increment)
         };
         let before = widened(&client);
         for stream in streams {
-            // Whole requests wait before the large one, so all of that is held.
+            // Complete requests are queued ahead of the large one, so its credit is withheld too.
             let (small, large) = (create(b"k".to_vec()), create(vec![b'w'; 40_000]));
             for request in [&small, &small, &large] {
                 client.message(stream, &request.encode_to_vec(), false);
@@ -392,8 +392,8 @@ fn unread_requests_leave_other_streams_their_window() {
     });
 }
 
-/// Whoever kept watchers open could shut everybody else out: they were taken until the budget was
-/// nearly full, and calls are turned away before that.
+/// Watchers are rejected well before calls are, so a client with many watchers cannot lock out
+/// other clients.
 #[test]
 fn watchers_leave_capacity_for_calls() {
     run(settings(), async |mut client| {

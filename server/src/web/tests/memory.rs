@@ -1,11 +1,11 @@
-//! What HTTP/1 holds for its clients: all of it is charged, and nothing is kept for idle ones.
+//! HTTP/1 charges all buffered data to the memory budget, and buffers nothing for an idle client.
 
 use super::*;
 use crate::budget::{BudgetShare, Owner};
 use crate::http1::limits::BODY_BYTES_MAX;
 
-/// Sends the texts one after the other, and gives what connections and output were charged after
-/// each. `others` is what others hold of a share of a megabyte.
+/// Sends the texts in turn and returns the connection and output charges after each. `others` bytes
+/// of the 1 MiB share are already in use.
 fn charges(others: usize, texts: &[String]) -> Vec<(usize, usize)> {
     let mut world = World::new(1, SimConfig::default());
     let (server, client) = (world.add_machine(), world.add_machine());
@@ -54,8 +54,8 @@ fn post(field_bytes: usize) -> String {
     format!("POST /x HTTP/1.1\r\nHost: h\r\nX: {field}\r\nContent-Length: {BODY_BYTES_MAX}\r\n\r\n")
 }
 
-/// A client that held back the last byte of a body, or had sent a large request and stayed, held a
-/// quarter of a megabyte that was charged to nobody: enough of them ended the process.
+/// A partial request is charged, and nothing stays allocated after the response. Otherwise many
+/// idle or stalled clients could exhaust the process's memory.
 #[test]
 fn a_request_is_charged_and_released() {
     const FIELD: usize = 60_000;
@@ -70,7 +70,7 @@ fn a_request_is_charged_and_released() {
     assert_eq!(charged[3], (0, 0));
 }
 
-/// Without memory a request that does not come whole is not waited for; others are answered.
+/// With the budget exhausted, a complete request is served but a partial one is not buffered.
 #[test]
 fn partial_requests_are_dropped_when_memory_is_exhausted() {
     let get = "GET /version HTTP/1.1\r\nHost: h\r\n\r\n";

@@ -1,23 +1,23 @@
-//! How long HTTP/1 may take: each limit closes the connection in time and not before.
+//! Each HTTP/1 timeout closes the connection on time, and not earlier.
 
 use super::*;
 use crate::web::limits::{IDLE_TIME_MAX, REQUEST_TIME_MAX, WRITE_TIME_MAX};
 
-/// What the network takes.
+/// Allowance for network latency.
 const SLACK: Duration = Duration::from_secs(1);
 const GET: &str = "GET /version HTTP/1.1\r\nHost: h:1\r\n\r\n";
 
-/// What the client does: waits, and then sends or reads.
+/// One step of a scripted client.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Send(&'static str),
-    /// So many requests, whose answers nobody reads yet.
+    /// Sends this many requests without reading the responses.
     Pipeline(usize),
     Wait(u64),
     ReadAll,
 }
 
-/// Plays the acts and tells after how long the server left the connection.
+/// Runs the steps and returns the time until the server closed the connection.
 fn play(steps: &'static [Step]) -> Duration {
     let mut world = World::new(1, SimConfig::default());
     let (server, client) = (world.add_machine(), world.add_machine());
@@ -64,7 +64,7 @@ fn play(steps: &'static [Step]) -> Duration {
                     }
                 }
             }
-            // Nobody closes but the server.
+            // Keep the socket open, so that only the server can close the connection.
             std::future::pending::<()>().await;
             drop(stream);
         });
@@ -80,7 +80,7 @@ fn expect(steps: &'static [Step], least: Duration) {
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Without a request: `IDLE_TIME_MAX`, anew after each request.
+/// An idle connection closes after `IDLE_TIME_MAX`. Each request restarts the timeout.
 #[test]
 fn idle() {
     expect(&[Step::ReadAll], IDLE_TIME_MAX);
@@ -90,8 +90,8 @@ fn idle() {
     );
 }
 
-/// A head has `REQUEST_TIME_MAX` from its first byte to its last, however it is spread. (Each byte
-/// once gave it as much again.) Each step of a body has it.
+/// `REQUEST_TIME_MAX` covers a whole head, so trickling bytes does not extend it. For a body, it
+/// applies to each read.
 #[test]
 fn unfinished_request() {
     expect(&[Step::ReadAll, Step::Send("GET /")], REQUEST_TIME_MAX);
@@ -122,8 +122,8 @@ fn unfinished_request() {
     );
 }
 
-/// A client that does not take its answers is left after `WRITE_TIME_MAX`; one that takes them
-/// late is not.
+/// A client that does not read its responses is disconnected after `WRITE_TIME_MAX`. A client that
+/// starts reading before then is not.
 #[test]
 fn unread_responses() {
     let took = play(&[Step::Pipeline(5_000)]);
