@@ -95,7 +95,7 @@ impl BudgetShare {
     pub fn recharge(&self, owner: Owner, before: usize, after: usize) {
         if before != after {
             let usage = &self.usage[owner as usize];
-            assert!(usage.get() >= before, "{owner:?} gives back more than it holds");
+            assert!(usage.get() >= before, "{owner:?} releases more than it was charged");
             usage.set(usage.get() - before + after);
             self.total.set(self.total.get() - before + after);
         }

@@ -73,8 +73,13 @@ pub struct Connection {
 impl Connection {
     /// Wraps an accepted stream. No I/O happens before [`Connection::serve`].
     #[must_use]
-    pub fn new(io: &Io, stream: Stream, client: ClientInfo, parts: ListenerContext) -> Connection {
-        Connection { state: ConnectionState::new(io.clone(), client, parts), stream }
+    pub fn new(
+        io: &Io,
+        stream: Stream,
+        client: ClientInfo,
+        context: ListenerContext,
+    ) -> Connection {
+        Connection { state: ConnectionState::new(io.clone(), client, context), stream }
     }
 
     /// Serves the connection until it ends. Spawn this as the connection's task.
@@ -161,7 +166,7 @@ impl Connection {
         let io = &self.state.io;
         let mut writer = io.spawn("writer", writer::write(self.state.clone(), self.stream.clone()));
         let timer_task = writer::run_timer(self.state.clone(), self.stream.clone());
-        let timer = io.spawn("timekeeper", timer_task);
+        let timer = io.spawn("timer", timer_task);
         reader::read(&self.state, &self.stream, received).await;
         self.state.close();
         timer.abort();

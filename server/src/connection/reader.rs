@@ -149,7 +149,7 @@ impl Reader<'_> {
 
     fn on_request(&mut self, now: MonoTime, id: StreamId, head: &Rc<Head>, end: bool) {
         let request = self.state.parse_request(head);
-        let refusal = match &request.kind {
+        let rejection = match &request.kind {
             // Essential methods are rejected too: an idle stream of theirs also uses memory.
             Kind::Call { method, .. } if self.state.rejects_all_calls() => {
                 let status = overload_status(Reason::MemoryBudget, method);
@@ -169,7 +169,7 @@ impl Reader<'_> {
             Kind::Http => request.wrong_content_type(),
             Kind::Rejected { http, status } => (*http, status.clone()),
         };
-        let block = respond::trailers_only(refusal.0, request.content_type(), &refusal.1);
+        let block = respond::trailers_only(rejection.0, request.content_type(), &rejection.1);
         // An error means that the stream has closed and needs no response.
         let _ = self.state.http.borrow_mut().send_block(id, block, true);
     }
@@ -228,8 +228,11 @@ impl Reader<'_> {
             _ => {
                 if call.inbox.borrow().ended {
                     call.inbox.borrow_mut().dispatched = true;
-                    let web =
-                        state.context.web.clone().expect("web calls are opened for a web only");
+                    let web = state
+                        .context
+                        .web
+                        .clone()
+                        .expect("HTTP calls are opened only with an HTTP service");
                     web.call(HttpCall::new(state, call));
                 }
                 return;
@@ -239,8 +242,8 @@ impl Reader<'_> {
             return state.fail(call, Code::DeadlineExceeded, &Status::deadline_exceeded());
         }
         match ready(method, call).and_then(|ready| {
-            let refused = if ready { admission_error(&state.context.share, method) } else { None };
-            refused.map_or(Ok(ready), Err)
+            let rejected = if ready { admission_error(&state.context.share, method) } else { None };
+            rejected.map_or(Ok(ready), Err)
         }) {
             Ok(false) => {}
             Ok(true) => {

@@ -43,7 +43,7 @@ const CHUNK: usize = 10_000;
 /// What the mock service observed, for the tests' assertions.
 #[derive(Default)]
 struct Observed {
-    gone: RefCell<Vec<Code>>,
+    close_codes: RefCell<Vec<Code>>,
     pulled: Cell<usize>,
     http1: RefCell<Vec<u8>>,
     metadata: RefCell<Vec<String>>,
@@ -94,14 +94,14 @@ impl MockService {
 
     async fn never(&self, call: Call) {
         call.responder.closed().await;
-        let code = call.responder.close_code().expect("it is gone");
-        self.seen.gone.borrow_mut().push(code);
+        let code = call.responder.close_code().expect("the call is closed");
+        self.seen.close_codes.borrow_mut().push(code);
     }
 
     async fn huge(&self, call: Call) {
         let outcome = chunked::respond(&self.io, call.responder, HugeSource(&self.seen)).await;
         if outcome.is_err() {
-            self.seen.gone.borrow_mut().push(Code::Canceled);
+            self.seen.close_codes.borrow_mut().push(Code::Canceled);
         }
     }
 }
@@ -177,7 +177,7 @@ impl Fixture {
         test: impl FnOnce(Client) -> F + Clone + 'static,
     ) {
         self.run_once(test.clone(), false);
-        self.seen.gone.borrow_mut().clear();
+        self.seen.close_codes.borrow_mut().clear();
         self.seen.pulled.set(0);
         self.seen.http1.borrow_mut().clear();
         self.seen.metadata.borrow_mut().clear();

@@ -213,7 +213,7 @@ fn go_error_text(error: &io::Error) -> &'static str {
 /// The prefix of an uncompressed message of `size` bytes.
 #[must_use]
 pub fn prefix(size: usize) -> [u8; PREFIX_BYTES] {
-    let size = u32::try_from(size).expect("answers are cut below 4 GiB before they are framed");
+    let size = u32::try_from(size).expect("responses are limited to less than 4 GiB");
     let [a, b, c, d] = size.to_be_bytes();
     [0, a, b, c, d]
 }

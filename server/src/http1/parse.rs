@@ -75,7 +75,7 @@ impl Parser {
 
     fn advance(&mut self, bytes: &mut &[u8]) -> Result<Progress, ParseError> {
         let (request, mut body) = match self.pending.take() {
-            Some(begun) => begun,
+            Some(pending) => pending,
             None => {
                 // A client may send empty lines before a request.
                 let blank = bytes.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
@@ -415,7 +415,7 @@ mod tests {
         ];
         for (text, status) in rows {
             match parse(text.as_bytes()) {
-                Progress::Invalid(refusal) => assert_eq!(refusal.status, status, "{text:.80}"),
+                Progress::Invalid(error) => assert_eq!(error.status, status, "{text:.80}"),
                 other => panic!("{text:.80} gave {other:?}"),
             }
         }

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     fn text(parts: &[Bytes]) -> String {
-        String::from_utf8(parts.concat()).expect("the answers of this test are text")
+        String::from_utf8(parts.concat()).expect("the responses of this test are text")
     }
 
     /// Covers `Content-Length` and chunked framing, `GET` and `HEAD`, and both HTTP versions.
@@ -152,9 +152,9 @@ mod tests {
         assert_eq!(text(&parts), format!("{head}Connection: keep-alive\r\n\r\n"));
         let mut response = Response::new(200, "x", vec![b'a'; CHUNK_BYTES + 1]);
         response.chunked = true;
-        let is_http10 = request("GET", true, true);
-        let parts = text(&response.encode(now, &is_http10));
-        assert!(!response.keeps_alive(&is_http10) && !parts.contains("Length"));
+        let http10 = request("GET", true, true);
+        let parts = text(&response.encode(now, &http10));
+        assert!(!response.keeps_alive(&http10) && !parts.contains("Length"));
         assert!(parts.ends_with(&format!("\r\n\r\n{}", "a".repeat(CHUNK_BYTES + 1))));
         let parts = text(&response.encode(now, &request("GET", true, false)));
         assert!(parts.contains("Transfer-Encoding: chunked\r\n\r\n8000\r\naaa"));

@@ -63,7 +63,7 @@ impl Home {
             finished: Cell::new(false),
         });
         self.channels.borrow_mut().push(channel.clone());
-        self.io.spawn("relay lane", serve(channel.clone(), router, inbox));
+        self.io.spawn("relay channel", serve(channel.clone(), router, inbox));
         (channel, sender)
     }
 
@@ -108,7 +108,7 @@ impl Home {
             channel.count_requests.borrow_mut().push_back(promise);
             channel.calls.send(RelayResponse::CollectCounts);
             // The wait also ends, without counts, if the channel closes.
-            let _gone_is_counted_too = counted.await;
+            let _counts_or_closed = counted.await;
         }
     }
 
@@ -194,7 +194,7 @@ impl Channel {
             method,
             metadata: Metadata::forwarded(metadata),
             deadline,
-            client: client.expect("a connection has no calls after its end"),
+            client: client.expect("a closed connection starts no calls"),
             requests: Requests::remote(remote.clone()),
             responder: Responder::remote(remote),
         };

@@ -43,23 +43,24 @@ pub type ConnectionId = u64;
 
 /// The metadata fields that services read. Only these are forwarded to the home shard.
 const FORWARDED_FIELDS: [&str; 3] = ["token", "authorization", "hasleader"];
+
 /// Limits how long a batch from another shard is processed without yielding. One batch may start
 /// hundreds of Range calls, or carry an event for ten thousand watchers.
 struct TimeSlice<'a> {
     io: &'a Io,
-    begun: MonoTime,
+    started: MonoTime,
 }
 
 impl TimeSlice<'_> {
     fn new(io: &Io) -> TimeSlice<'_> {
-        TimeSlice { io, begun: io.now() }
+        TimeSlice { io, started: io.now() }
     }
 
     /// Call this after each message of the batch.
     async fn yield_if_expired(&mut self) {
-        if self.io.now().since(self.begun) > DISPATCH_TIME_SLICE {
+        if self.io.now().since(self.started) > DISPATCH_TIME_SLICE {
             self.io.yield_foreground().await;
-            self.begun = self.io.now();
+            self.started = self.io.now();
         }
     }
 }

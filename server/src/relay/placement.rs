@@ -150,13 +150,13 @@ impl RemoteKeyspaces {
                 }
                 Handoff::Connection { keyspace, id, socket, client } => {
                     let remote = self.keyspaces.borrow().get(&keyspace).cloned();
-                    let remote = remote.expect("a lane comes before its connections");
+                    let remote = remote.expect("a channel is opened before its connections arrive");
                     match io.adopt(socket) {
                         Ok(stream) => remote.serve(&io, id, stream, client),
                         Err(error) => {
                             remote.proxy.closed(id);
                             let fields = vec![("error", ringbolt_io::error_text(&error).into())];
-                            log::warn("could not take a connection over", fields);
+                            log::warn("could not adopt a connection from another shard", fields);
                         }
                     }
                 }

@@ -95,7 +95,7 @@ impl Proxy {
             slow,
             home_closed: Cell::new(false),
         });
-        io.spawn("relay edge", receive_responses(proxy.clone(), inbox));
+        io.spawn("relay proxy", receive_responses(proxy.clone(), inbox));
         proxy
     }
 
@@ -153,15 +153,15 @@ impl Proxy {
 
     fn insert(&self, entry: Entry) -> CallId {
         let call = self.calls.borrow_mut().insert(entry);
-        CallId::try_from(call).expect("RELAY_CALLS_MAX fits a call's number")
+        CallId::try_from(call).expect("RELAY_CALLS_MAX fits in a call id")
     }
 
     fn remove(&self, call: CallId) -> Option<Entry> {
         self.calls.borrow_mut().try_remove(usize::try_from(call).ok()?)
     }
 
-    fn on_response(self: &Rc<Self>, told: RelayResponse) {
-        match told {
+    fn on_response(self: &Rc<Self>, message: RelayResponse) {
+        match message {
             RelayResponse::Unary(call, response) => match self.remove(call) {
                 Some(Entry::Unary(responder)) => responder.unary(response),
                 Some(Entry::Stream(stream)) => stream.end(|responder| responder.unary(response)),
@@ -210,7 +210,7 @@ impl Proxy {
             }
         }
         drop(calls);
-        self.io.spawn("relay flow", pump(self.clone(), call, stream.clone(), None));
+        self.io.spawn("relay stream", pump(self.clone(), call, stream.clone(), None));
         Some(stream)
     }
 }
@@ -227,8 +227,8 @@ async fn receive_responses(proxy: Rc<Proxy>, inbox: mailbox::Receiver<RelayRespo
         proxy.report_pressure();
     }
     proxy.home_closed.set(true);
-    let left: Vec<Entry> = proxy.calls.borrow_mut().drain().collect();
-    for entry in left {
+    let remaining: Vec<Entry> = proxy.calls.borrow_mut().drain().collect();
+    for entry in remaining {
         match entry {
             Entry::Unary(responder) => responder.finish(error::status_of(Reason::Stopped)),
             Entry::Stream(stream) => {
@@ -302,7 +302,7 @@ async fn pump(
         let responder = stream.responder.borrow();
         let Some(responder) = &*responder else { return Poll::Ready(()) };
         if responder.poll_closed(context).is_ready() {
-            let code = responder.close_code().expect("a call that is gone says why");
+            let code = responder.close_code().expect("a closed call has a close code");
             proxy.out.push(RelayRequest::Cancel(call, code));
             return Poll::Ready(());
         }
@@ -371,8 +371,8 @@ impl Service for ProxyService {
         let proxy = &self.proxy;
         let Call { method, metadata, deadline, mut requests, responder, .. } = call;
         if !proxy.has_capacity(method.mode) {
-            let orphaned = proxy.home_closed.get();
-            let status = if orphaned {
+            let home_closed = proxy.home_closed.get();
+            let status = if home_closed {
                 error::status_of(Reason::Stopped)
             } else {
                 overload_status(Reason::TooManyRequests, method)
@@ -385,7 +385,7 @@ impl Service for ProxyService {
         let start = |call| CallStart { call, connection, method, metadata, deadline, request };
         if method.mode == Mode::Unary {
             let entry = proxy.calls.borrow().vacant_key();
-            responder.set_tag(CallId::try_from(entry).expect("RELAY_CALLS_MAX fits it"));
+            responder.set_tag(CallId::try_from(entry).expect("RELAY_CALLS_MAX fits in a call id"));
             let call = proxy.insert(Entry::Unary(responder));
             return proxy.out.push(RelayRequest::Call(start(call)));
         }
@@ -394,12 +394,12 @@ impl Service for ProxyService {
         let call = proxy.insert(Entry::Stream(stream.clone()));
         proxy.out.push(RelayRequest::Call(start(call)));
         let requests = (method.mode == Mode::Bidi).then_some(requests);
-        proxy.io.spawn("relay flow", pump(proxy.clone(), call, stream, requests));
+        proxy.io.spawn("relay stream", pump(proxy.clone(), call, stream, requests));
     }
 
     fn call_closed(&self, call: u32, code: Code) {
         // A call that the home shard has ended is no longer in the table.
-        let index = usize::try_from(call).expect("a call's number fits an index");
+        let index = usize::try_from(call).expect("a call id fits in usize");
         let waits = matches!(self.proxy.calls.borrow().get(index), Some(Entry::Unary(_)));
         if waits {
             self.proxy.out.push(RelayRequest::Cancel(call, code));

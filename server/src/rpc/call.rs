@@ -61,12 +61,12 @@ pub struct Responder(Endpoint);
 
 enum Endpoint {
     /// The connection lives on this shard.
-    Local(Local),
+    Local(LocalCall),
     /// The connection lives on another shard.
     Remote(Rc<RemoteCall>),
 }
 
-struct Local {
+struct LocalCall {
     connection: Rc<ConnectionState>,
     call: Rc<CallState>,
 }
@@ -82,11 +82,11 @@ impl Call {
             metadata: Metadata(MetadataSource::Local(call.request.clone())),
             deadline: call.deadline.get(),
             client: state.client.clone(),
-            requests: Requests(Endpoint::Local(Local {
+            requests: Requests(Endpoint::Local(LocalCall {
                 connection: state.clone(),
                 call: call.clone(),
             })),
-            responder: Responder(Endpoint::Local(Local {
+            responder: Responder(Endpoint::Local(LocalCall {
                 connection: state.clone(),
                 call: call.clone(),
             })),
@@ -147,7 +147,7 @@ impl Requests {
     /// Returns the next message if it has already arrived.
     pub fn try_next(&mut self) -> Option<Result<Bytes, Status>> {
         match &self.0 {
-            Endpoint::Local(Local { connection: state, call: slot }) => state.take_message(slot),
+            Endpoint::Local(LocalCall { connection, call }) => connection.take_message(call),
             Endpoint::Remote(call) => call.take_message(),
         }
     }
@@ -417,7 +417,7 @@ impl Responder {
     }
 }
 
-impl Local {
+impl LocalCall {
     fn respond(&self, message: Bytes) {
         if !self.connection.remove(&self.call, Code::Ok) {
             return;
@@ -427,10 +427,10 @@ impl Local {
         let is_large = message.len() > COPIED_PAYLOAD_BYTES_MAX;
         let (headers, trailers) =
             (respond::headers(self.call.request.content_type()), respond::trailers(&Status::OK));
-        let (prefix, is_begun) = (prefix(message.len()), self.call.headers_sent.replace(true));
+        let (prefix, headers_sent) = (prefix(message.len()), self.call.headers_sent.replace(true));
         let mut http = self.connection.http.borrow_mut();
-        if is_begun || !http.try_send_unary(id, &headers, [&prefix, &message], &trailers) {
-            if !is_begun {
+        if headers_sent || !http.try_send_unary(id, &headers, [&prefix, &message], &trailers) {
+            if !headers_sent {
                 let _ = http.send_block(id, headers, false);
             }
             // An error means that the stream has closed and needs no response.
@@ -507,7 +507,7 @@ impl Drop for Responder {
             Endpoint::Remote(call) => !call.is_finished(),
         };
         if is_open {
-            self.end(Status::new(Code::Internal, "the call was dropped without an answer"));
+            self.end(Status::new(Code::Internal, "the call was dropped without a response"));
         }
     }
 }

@@ -48,16 +48,16 @@ async fn flush<T: Send>(io: Io, outbox: Rc<Outbox<T>>, sender: mailbox::Sender<T
     loop {
         outbox.notify.notified().await;
         std::mem::swap(&mut *outbox.batch.borrow_mut(), &mut batch);
-        let mut gone = false;
+        let mut receiver_closed = false;
         if sender.try_send_all(&mut batch).is_err() {
             // The mailbox is full or closed. The outbox may grow while we wait, but R2 bounds it.
             for value in batch.drain(..) {
                 // Backpressure: wait for capacity in the mailbox.
-                gone |= sender.send(&io, value).await.is_err();
+                receiver_closed |= sender.send(&io, value).await.is_err();
             }
         }
         let last = outbox.closing.get() && outbox.batch.borrow().is_empty();
-        if gone || last {
+        if receiver_closed || last {
             outbox.dead.set(true);
             outbox.batch.borrow_mut().clear();
             return;

@@ -95,7 +95,10 @@ mod tests {
             assert!(queue.must_wait(START, StreamId(id), OVER_LIMIT));
         }
         assert!(!queue.must_wait(START, StreamId(3), OVER_LIMIT));
-        assert!(queue.finish(START, StreamId(5), OVER_LIMIT).is_empty(), "its window was enough");
+        assert!(
+            queue.finish(START, StreamId(5), OVER_LIMIT).is_empty(),
+            "it completed within its window"
+        );
         assert_eq!(queue.finish(START, StreamId(3), OVER_LIMIT), [StreamId(7)]);
         assert!(!queue.must_wait(START, StreamId(7), OVER_LIMIT));
         assert_eq!(queue.finish(START, StreamId(7), 0), [StreamId(9), StreamId(11)]);
@@ -107,12 +110,15 @@ mod tests {
     fn an_idle_upload_loses_its_place() {
         let mut queue = ReassemblyQueue::default();
         assert!(!queue.must_wait(START, StreamId(1), OVER_LIMIT));
-        assert_eq!(queue.deadline(), None, "nobody waits for it");
+        assert_eq!(queue.deadline(), None, "no stream is waiting");
         assert!(queue.must_wait(START, StreamId(3), OVER_LIMIT));
-        let notified = START + ASSEMBLY_IDLE_TIME_MAX / 2;
-        assert!(!queue.must_wait(notified, StreamId(1), OVER_LIMIT));
-        assert!(queue.expire(START + ASSEMBLY_IDLE_TIME_MAX).is_empty(), "it has sent something");
-        let late = notified + ASSEMBLY_IDLE_TIME_MAX;
+        let progress = START + ASSEMBLY_IDLE_TIME_MAX / 2;
+        assert!(!queue.must_wait(progress, StreamId(1), OVER_LIMIT));
+        assert!(
+            queue.expire(START + ASSEMBLY_IDLE_TIME_MAX).is_empty(),
+            "the active stream made progress"
+        );
+        let late = progress + ASSEMBLY_IDLE_TIME_MAX;
         assert_eq!((queue.deadline(), queue.expire(late)), (Some(late), vec![StreamId(3)]));
         assert!(queue.must_wait(late, StreamId(1), OVER_LIMIT));
         assert_eq!(queue.finish(late, StreamId(3), OVER_LIMIT), [StreamId(1)]);

@@ -20,6 +20,7 @@ use crate::limits::{RELAY_CHUNKS_MAX, STREAM_QUEUE_BYTES_MAX, STREAM_QUEUE_LOW_M
 
 /// Identifies a call within a relay channel. The id is reused after the call has ended (R4).
 pub type CallId = u32;
+
 /// The names and values of the metadata fields that the proxy forwards to the home shard.
 pub type ForwardedMetadata = Vec<(&'static str, Bytes)>;
 
@@ -203,7 +204,7 @@ impl RemoteCall {
         if self.finished.replace(true) {
             return;
         }
-        let index = usize::try_from(self.id).expect("a call's number fits an index");
+        let index = usize::try_from(self.id).expect("a call id fits in usize");
         self.table.calls.borrow_mut()[index] = None;
         let owed = &self.table.responses_pending;
         owed.set(owed.get() - usize::from(!self.is_bidi));

@@ -101,7 +101,7 @@ pub(crate) struct CallState {
     pub waiters: RefCell<Waiters>,
     /// The limit of the stream's send queue while there is no memory pressure.
     pub queue_bytes_max: Cell<usize>,
-    deadline_listed: Cell<bool>,
+    deadline_tracked: Cell<bool>,
     head_bytes: usize,
     /// This call's part of the connection's `request_bytes`.
     request_bytes: Cell<usize>,
@@ -182,12 +182,12 @@ struct RequestCache {
 }
 
 impl ConnectionState {
-    pub(crate) fn new(io: Io, client: ClientInfo, parts: ListenerContext) -> Rc<ConnectionState> {
-        let http = Http2::new(parts.http2.clone(), io.now());
+    pub(crate) fn new(io: Io, client: ClientInfo, context: ListenerContext) -> Rc<ConnectionState> {
+        let http = Http2::new(context.http2.clone(), io.now());
         Rc::new(ConnectionState {
             io,
             client: Rc::new(client),
-            context: parts,
+            context,
             http: RefCell::new(http),
             output: Notify::default(),
             drained: Notify::default(),
@@ -268,7 +268,7 @@ impl ConnectionState {
             inbox: RefCell::default(),
             waiters: RefCell::default(),
             queue_bytes_max: Cell::new(STREAM_QUEUE_BYTES_MAX),
-            deadline_listed: Cell::new(false),
+            deadline_tracked: Cell::new(false),
             head_bytes,
             request_bytes: Cell::new(0),
         });
@@ -292,10 +292,10 @@ impl ConnectionState {
     /// Registers the deadline of a call that is still open with the timer task.
     pub(crate) fn track_deadline(&self, call: &CallState) {
         let Some(deadline) = call.deadline.get() else { return };
-        if call.deadline_listed.get() || !self.calls.borrow().contains_key(&call.id) {
+        if call.deadline_tracked.get() || !self.calls.borrow().contains_key(&call.id) {
             return;
         }
-        call.deadline_listed.set(true);
+        call.deadline_tracked.set(true);
         self.deadlines.borrow_mut().insert((deadline, call.id));
         if deadline < self.wakes_at.get() {
             self.timer.notify();
@@ -323,15 +323,15 @@ impl ConnectionState {
         loop {
             let due = self.deadlines.borrow().first().copied().filter(|(when, _)| *when <= now);
             let Some((_, id)) = due else { return };
-            let call = self.call(id).expect("a listed deadline belongs to an open call");
+            let call = self.call(id).expect("a tracked deadline belongs to an open call");
             self.fail(&call, Code::DeadlineExceeded, &Status::deadline_exceeded());
         }
     }
 
     /// Ends a call with an error. Sends `status` as trailers, or resets the stream if response data
     /// is still queued.
-    pub(crate) fn fail(&self, call: &CallState, gone: Code, status: &Status) {
-        if self.remove(call, gone) {
+    pub(crate) fn fail(&self, call: &CallState, code: Code, status: &Status) {
+        if self.remove(call, code) {
             let mut http = self.http.borrow_mut();
             if http.all_sent(call.id) {
                 let block = end_block(call, status);
@@ -347,7 +347,7 @@ impl ConnectionState {
 
     /// Closes a call: drops its unread requests, returns their credit and wakes its waiters, which
     /// then see `code`. Returns false if the call was already closed.
-    pub(crate) fn remove(&self, call: &CallState, gone: Code) -> bool {
+    pub(crate) fn remove(&self, call: &CallState, code: Code) -> bool {
         {
             let mut calls = self.calls.borrow_mut();
             if calls.remove(&call.id).is_none() {
@@ -355,9 +355,9 @@ impl ConnectionState {
             }
             hash::trim(&mut calls);
         }
-        call.close_code.set(Some(gone));
+        call.close_code.set(Some(code));
         self.http_calls_open.set(self.http_calls_open.get() - usize::from(call.is_http()));
-        if call.deadline_listed.replace(false)
+        if call.deadline_tracked.replace(false)
             && let Some(deadline) = call.deadline.get()
         {
             self.deadlines.borrow_mut().remove(&(deadline, call.id));
@@ -377,13 +377,13 @@ impl ConnectionState {
         self.finish_reassembly(call.id);
         call.wake_all();
         if let Some(tag) = call.tag.take() {
-            self.context.service.call_closed(tag, gone);
+            self.context.service.call_closed(tag, code);
         }
         if let Some(method) = call.request.method() {
             // Exclude the time that the client took to read a chunked response.
-            let answered = call.response_started.get().filter(|_| method.mode == Mode::Unary);
-            let took = answered.unwrap_or_else(|| self.io.now()).since(call.opened);
-            self.context.service.observe(&CallEvent::Ended { method, code: gone, took });
+            let started = call.response_started.get().filter(|_| method.mode == Mode::Unary);
+            let took = started.unwrap_or_else(|| self.io.now()).since(call.opened);
+            self.context.service.observe(&CallEvent::Ended { method, code, took });
         }
         true
     }
@@ -484,32 +484,32 @@ impl ConnectionState {
             (message, inbox.release())
         };
         self.return_credit(call.id, released);
-        let packed = charged_bytes(&message);
+        let queued_bytes = charged_bytes(&message);
         let encoding = call.request.encoding();
         let was_compressed = message.as_ref().is_ok_and(|message| message.compressed);
-        let opened = message
+        let decompressed = message
             .and_then(|message| message.decompress(encoding, self.context.message_bytes_max));
         // A bidirectional stream is no longer charged for a consumed message. Any other call stays
         // charged for its request, at the decompressed size, until it closes.
-        let kept = match &opened {
+        let kept = match &decompressed {
             Ok(message) if !call.is_bidi() => QUEUED_MESSAGE_BYTES + message.len(),
             _ => 0,
         };
         for charged in [&call.request_bytes, &self.request_bytes] {
-            charged.set(charged.get() + kept - packed);
+            charged.set(charged.get() + kept - queued_bytes);
         }
-        if let (Some(method), Ok(message)) = (call.request.method(), &opened) {
+        if let (Some(method), Ok(message)) = (call.request.method(), &decompressed) {
             let bytes = message.len();
             self.context.service.observe(&CallEvent::Received { method, bytes });
         }
         if was_compressed {
             // A message can expand a thousandfold, so charge it before the next call is admitted. A
             // failed decompression may have cost as much CPU as the largest message.
-            let bytes = opened.as_ref().map_or(self.context.message_bytes_max, Bytes::len);
-            self.decompressed_bytes.set(self.decompressed_bytes.get() + bytes.max(packed));
+            let bytes = decompressed.as_ref().map_or(self.context.message_bytes_max, Bytes::len);
+            self.decompressed_bytes.set(self.decompressed_bytes.get() + bytes.max(queued_bytes));
             self.update_charges();
         }
-        Some(opened)
+        Some(decompressed)
     }
 
     /// Whether the connection has decompressed enough that the caller must yield to other tasks.

@@ -80,8 +80,8 @@ pub async fn handle(router: &Router, request: &Request) -> Response {
     if router.port != Port::Client {
         return route(router, request).await;
     }
-    if let Some(refusal) = check_host(router, request) {
-        return refusal;
+    if let Some(rejection) = check_host(router, request) {
+        return rejection;
     }
     let mut response = if request.method == "OPTIONS" {
         Response::empty(200)

@@ -55,11 +55,11 @@ impl<H: Handler> HttpServer<H> {
                         return;
                     }
                 }
-                Progress::Invalid(refusal) => {
-                    let has_more = matches!(refusal.status, 413 | 431);
-                    let refusal = vec![response::encode_error(refusal)];
+                Progress::Invalid(error) => {
+                    let has_more = matches!(error.status, 413 | 431);
+                    let error = vec![response::encode_error(error)];
                     // The connection closes whether or not this write succeeds.
-                    let _ = self.io.timeout(WRITE_TIME_MAX, stream.write(refusal)).await;
+                    let _ = self.io.timeout(WRITE_TIME_MAX, stream.write(error)).await;
                     if has_more {
                         // The client is still sending. Closing now could destroy the error
                         // response.
@@ -69,8 +69,8 @@ impl<H: Handler> HttpServer<H> {
                 }
                 Progress::Incomplete(expects_continue) => {
                     if expects_continue && !std::mem::replace(&mut continued, true) {
-                        let go_on = vec![Bytes::from_static(b"HTTP/1.1 100 Continue\r\n\r\n")];
-                        let sent = self.io.timeout(WRITE_TIME_MAX, stream.write(go_on)).await;
+                        let interim = vec![Bytes::from_static(b"HTTP/1.1 100 Continue\r\n\r\n")];
+                        let sent = self.io.timeout(WRITE_TIME_MAX, stream.write(interim)).await;
                         if !matches!(sent, Some(Ok(()))) {
                             return;
                         }
@@ -111,8 +111,8 @@ impl<H: Handler> HttpServer<H> {
         let mut parts = response.encode(self.io.wall(), request);
         let _charge = Charge::new(share, Owner::Output, parts.iter().map(Bytes::len).sum());
         // Under severe memory pressure, a slow client gets less time to read the response.
-        let is_over = share.pressure() >= Pressure::RejectConnections;
-        let limit = if is_over { CLOSE_TIME_MAX } else { WRITE_TIME_MAX };
+        let low_memory = share.pressure() >= Pressure::RejectConnections;
+        let limit = if low_memory { CLOSE_TIME_MAX } else { WRITE_TIME_MAX };
         while !parts.is_empty() {
             let rest = parts.split_off(parts.len().min(ringbolt_io::limits::SEND_SLICES_MAX));
             let sent = self.io.timeout(limit, stream.write(parts)).await;

@@ -140,7 +140,7 @@ fn send_request(port: Port, fake: FakeStatus, method: &str, path: &str) -> Strin
 }
 
 fn status_and_body(response: &str) -> (u16, &str) {
-    let (head, body) = response.split_once("\r\n\r\n").expect("an answer has a head");
+    let (head, body) = response.split_once("\r\n\r\n").expect("a response has a head");
     let status = head.split(' ').nth(1).expect("a status").parse().expect("a number");
     (status, body)
 }
@@ -262,8 +262,8 @@ fn methods() {
         status_and_body(&send_request(Port::Client, FakeStatus::default(), "PUT", "/metrics")).0,
         200
     );
-    let gone = send_request(Port::Client, FakeStatus::default(), "POST", "/v3/kv/put");
-    assert_eq!(status_and_body(&gone).0, 501);
+    let gateway = send_request(Port::Client, FakeStatus::default(), "POST", "/v3/kv/put");
+    assert_eq!(status_and_body(&gateway).0, 501);
     let response = get(Port::Client, FakeStatus::default(), "/v3/kv/put");
     assert_eq!(status_and_body(&response).1, "{\"code\":12, \"message\":\"Method Not Allowed\"}");
 }
@@ -356,9 +356,9 @@ fn pipelining() {
         response.match_indices("HTTP/1.").map(|(at, _)| &response[at..at + 12]).collect();
     assert_eq!(statuses, ["HTTP/1.1 200", "HTTP/1.1 200", "HTTP/1.0 404"]);
     let response = exchange(Port::Client, FakeStatus::default(), settings(), "FOO\r\n\r\n");
-    let refusal = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\n\
+    let expected = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\n\
          Connection: close\r\n\r\n400 Bad Request";
-    assert_eq!(response, refusal);
+    assert_eq!(response, expected);
     let expects_continue = "POST /nope HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\
          Expect: 100-continue\r\n\r\n";
     let response = exchange(Port::Client, FakeStatus::default(), settings(), expects_continue);

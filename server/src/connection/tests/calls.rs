@@ -46,11 +46,11 @@ fn large_requests_wait_for_each_other() {
         calls.iter().for_each(|(stream, _)| client.call(*stream, "KV/Put", &[]));
         // The offset up to which the stream's window allows the next frame to go.
         let next = |client: &Client, stream: u32, sent: usize| {
-            let widened = client
+            let credit = client
                 .responses
                 .get(&stream)
                 .map_or(0, |response| response.window_increment as usize);
-            (sent + 16_384).min(65_535 + widened).min(all.len())
+            (sent + 16_384).min(65_535 + credit).min(all.len())
         };
         while calls.iter().any(|(_, sent)| *sent < all.len()) {
             let is_open = |client: &Client, (stream, sent): &(u32, usize)| {
@@ -79,7 +79,7 @@ fn errors() {
         let mut client = client.handshake();
         for (stream, path, code, message) in [
             (1, "KV/Range", "5", "50%25 of it"),
-            (3, "KV/Compact", "13", "the call was dropped without an answer"),
+            (3, "KV/Compact", "13", "the call was dropped without a response"),
             (5, "KV/Rang", "12", "unknown method Rang for service etcdserverpb.KV"),
             (7, "Nothing/Range", "12", "unknown service etcdserverpb.Nothing"),
         ] {
@@ -155,13 +155,13 @@ fn message_limit() {
 #[test]
 fn gzip() {
     fixture().run(|client| async move {
-        let packed = gzipped(&[8; 5_000]);
+        let compressed = gzipped(&[8; 5_000]);
         let mut client = client.handshake();
         client.call(1, "KV/Put", &[("grpc-encoding", "gzip")]);
-        client.payload(1, &packed, true);
+        client.payload(1, &compressed, true);
         assert_eq!(client.response(1).await.messages(), [&[8; 5_000][..]]);
         client.call(3, "KV/Put", &[]);
-        client.payload(3, &packed, true);
+        client.payload(3, &compressed, true);
         assert_eq!(client.response(3).await.status().0, "13");
     });
 }

@@ -208,8 +208,8 @@ impl Client {
 pub fn gzipped(message: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(message).unwrap();
-    let packed = encoder.finish().unwrap();
-    let mut head = prefix(packed.len());
+    let compressed = encoder.finish().unwrap();
+    let mut head = prefix(compressed.len());
     head[0] = 1;
-    [&head[..], &packed].concat()
+    [&head[..], &compressed].concat()
 }

@@ -123,10 +123,10 @@ pub(super) async fn member(
 fn put(world: &mut World, address: ringbolt_io::Address, revision: i64) {
     with_client(world, address, async move |mut client| {
         let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
-        let answer = unary(&mut client, 1, "KV/Put", &put).await;
-        assert_eq!(answer.status().0, "0", "{answer:?}");
-        let response = PutResponse::decode(answer.messages()[0]).expect("a response");
-        assert_eq!(response.header.expect("a header").revision, revision);
+        let response = unary(&mut client, 1, "KV/Put", &put).await;
+        assert_eq!(response.status().0, "0", "{response:?}");
+        let decoded = PutResponse::decode(response.messages()[0]).expect("a response");
+        assert_eq!(decoded.header.expect("a header").revision, revision);
     });
 }
 

@@ -69,7 +69,7 @@ pub(super) fn with_client(
             finished.set(true);
         });
     });
-    assert!(world.run_until(Duration::from_secs(600), |_| done.get()), "not answered");
+    assert!(world.run_until(Duration::from_secs(600), |_| done.get()), "the test did not finish");
 }
 
 pub(super) async fn unary(

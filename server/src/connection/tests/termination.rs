@@ -38,7 +38,7 @@ fn deadline() {
         }
         assert_eq!(client.response(5).await.status().0, "0");
     });
-    assert_eq!(*seen.gone.borrow(), [Code::DeadlineExceeded; 2]);
+    assert_eq!(*seen.close_codes.borrow(), [Code::DeadlineExceeded; 2]);
 }
 
 /// The deadline also applies while the request is incomplete.
@@ -72,7 +72,7 @@ fn reset() {
         client.frame(kind::RST_STREAM, 0, 5, &[0, 0, 0, 8]);
         assert_eq!(client.response(3).await.status().0, "4");
     });
-    assert_eq!(*seen.gone.borrow(), [Code::Canceled, Code::DeadlineExceeded]);
+    assert_eq!(*seen.close_codes.borrow(), [Code::Canceled, Code::DeadlineExceeded]);
 }
 
 /// A lost connection cancels all of its calls: pending, streaming and chunked ones.
@@ -89,14 +89,14 @@ fn lost_connection() {
         client.message(5, b"", true);
         client.until(|client| client.responses.contains_key(&5)).await;
     });
-    assert_eq!(*seen.gone.borrow(), [Code::Canceled; 2]);
+    assert_eq!(*seen.close_codes.borrow(), [Code::Canceled; 2]);
 }
 
 /// Requests that are read after the connection has closed are not dispatched. Nothing would cancel
 /// them, so their watchers and memory charges would leak.
 #[test]
 fn requests_of_a_closed_connection_are_not_dispatched() {
-    const HELD: usize = 32 << 20;
+    const CHARGED: usize = 32 << 20;
     let fixture = fixture();
     let (connections, share) = (fixture.connections.clone(), fixture.share.clone());
     fixture.run(move |client| async move {
@@ -109,7 +109,7 @@ fn requests_of_a_closed_connection_are_not_dispatched() {
         client.flush().await;
         client.io.sleep(Duration::from_millis(10)).await;
         // Raise the memory pressure, so that the server delays its next read of this connection.
-        share.recharge(Owner::Watchers, 0, HELD);
+        share.recharge(Owner::Watchers, 0, CHARGED);
         client.frame(kind::PING, 0, 0, &[0; 8]);
         client.flush().await;
         client.io.sleep(Duration::from_millis(10)).await;
@@ -118,7 +118,7 @@ fn requests_of_a_closed_connection_are_not_dispatched() {
         client.io.sleep(Duration::from_millis(10)).await;
         connections.borrow()[0].close();
         client.io.sleep(2 * READ_THROTTLE_INTERVAL).await;
-        share.recharge(Owner::Watchers, HELD, 0);
+        share.recharge(Owner::Watchers, CHARGED, 0);
     });
 }
 
@@ -219,12 +219,12 @@ fn unread_requests_are_parked_once_memory_is_free() {
             client.flush().await;
             client.io.sleep(Duration::from_secs(5)).await;
         }
-        let widened = |client: &Client| {
+        let credit = |client: &Client| {
             client.responses.get(&0).map_or(0, |response| response.window_increment)
         };
-        let before = widened(&client);
+        let before = credit(&client);
         share.recharge(Owner::Watchers, ALL / 2, 0);
-        client.until(|client| widened(client) - before >= 500_000).await;
+        client.until(|client| credit(client) - before >= 500_000).await;
     });
 }
 
@@ -235,12 +235,12 @@ fn each_decompressed_request_is_charged_before_the_next() {
     const CALLS: u32 = 100;
     const LARGE: usize = MESSAGE_BYTES_MAX - 10;
     // Leave 4 MiB before `Pressure::RejectCalls`.
-    const HELD: usize = ALL / 4 * 3 - (4 << 20);
+    const CHARGED: usize = ALL / 4 * 3 - (4 << 20);
     let fixture = fixture();
     let share = fixture.share.clone();
     fixture.run(move |client| async move {
         let mut client = client.handshake();
-        share.recharge(Owner::Watchers, 0, HELD);
+        share.recharge(Owner::Watchers, 0, CHARGED);
         let message = gzipped(&[0; LARGE]);
         for index in 0..CALLS {
             client.call(1 + 2 * index, "KV/Put", &[("grpc-encoding", "gzip")]);
@@ -248,7 +248,7 @@ fn each_decompressed_request_is_charged_before_the_next() {
         }
         let response = client.response(2 * CALLS - 1).await;
         assert_eq!(response.status().1, "etcdserver: too many requests");
-        share.recharge(Owner::Watchers, HELD, 0);
+        share.recharge(Owner::Watchers, CHARGED, 0);
     });
 }
 
@@ -343,8 +343,8 @@ fn a_client_that_does_not_read_cannot_keep_its_connection() {
         client.frame(kind::DATA, 0, 7, b"");
         client.flush().await;
         client.io.sleep(2 * CLOSE_TIME_MAX).await;
-        let ping = || client.stream.write(vec![Bytes::from_static(b"anybody there?")]);
-        let _nobody_has_said_so_yet = ping().await;
+        let ping = || client.stream.write(vec![Bytes::from_static(b"probe")]);
+        let _first_write_may_succeed = ping().await;
         client.io.sleep(Duration::from_secs(1)).await;
         assert!(ping().await.is_err(), "the server still waits");
     });

@@ -373,10 +373,10 @@ fn unread_requests_leave_other_streams_their_window() {
         client.message(last, &put(vec![7; 90_000].into()).encode_to_vec(), true);
         assert_eq!(client.response(last).await.status(), ("0", ""));
         // Each stream is now blocked on sending the event, so the following requests stay unread.
-        let widened = |client: &Client| {
+        let credit = |client: &Client| {
             client.responses.get(&0).map_or(0, |response| response.window_increment)
         };
-        let before = widened(&client);
+        let before = credit(&client);
         for stream in streams {
             // Complete requests are queued ahead of the large one, so its credit is withheld too.
             let (small, large) = (create(b"k".to_vec()), create(vec![b'w'; 40_000]));
@@ -384,7 +384,7 @@ fn unread_requests_leave_other_streams_their_window() {
                 client.message(stream, &request.encode_to_vec(), false);
             }
         }
-        client.until(|client| widened(client) - before >= 500_000).await;
+        client.until(|client| credit(client) - before >= 500_000).await;
         client.call(last + 2, "KV/Put", &[]);
         put_window_update(&mut client.out, StreamId(last + 2), 10_000);
         client.message(last + 2, &put("v".into()).encode_to_vec(), true);

@@ -43,8 +43,8 @@ fn charges(others: usize, texts: &[String]) -> Vec<(usize, usize)> {
     let charge = |text: &String| {
         *next.borrow_mut() = Some(Bytes::from(text.clone()));
         world.run_for(Duration::from_secs(1));
-        let held = share.usage();
-        (held[Owner::Connections as usize], held[Owner::Output as usize])
+        let usage = share.usage();
+        (usage[Owner::Connections as usize], usage[Owner::Output as usize])
     };
     texts.iter().map(charge).collect()
 }

@@ -24,7 +24,7 @@ fn play(steps: &'static [Step]) -> Duration {
     let address = world.address(server, 2379);
     let here = address.clone();
     let ended = Rc::new(Cell::new(None));
-    let left = ended.clone();
+    let closed_after = ended.clone();
     world.start(server, move |io: &Io| {
         let router =
             Router::new(io, Port::Client, Rc::new(FakeStatus::default()), Rc::new(settings()));
@@ -36,7 +36,7 @@ fn play(steps: &'static [Step]) -> Duration {
             let start = io.now();
             http_server.serve(&stream, Vec::new(), &BudgetShare::new(1 << 20)).await;
             stream.shutdown();
-            left.set(Some(io.now().since(start)));
+            closed_after.set(Some(io.now().since(start)));
         });
     });
     world.start(client, move |io: &Io| {
@@ -49,9 +49,9 @@ fn play(steps: &'static [Step]) -> Duration {
                         let _ = stream.write(vec![Bytes::from_static(text.as_bytes())]).await;
                     }
                     Step::Pipeline(count) => {
-                        let (asking, text) = (stream.clone(), Bytes::from(GET.repeat(*count)));
-                        io.spawn("asking", async move {
-                            let _ = asking.write(vec![text]).await;
+                        let (sender, text) = (stream.clone(), Bytes::from(GET.repeat(*count)));
+                        io.spawn("sender", async move {
+                            let _ = sender.write(vec![text]).await;
                         });
                     }
                     Step::Wait(seconds) => io.sleep(Duration::from_secs(*seconds)).await,
@@ -69,8 +69,8 @@ fn play(steps: &'static [Step]) -> Duration {
             drop(stream);
         });
     });
-    assert!(world.run_until(Duration::from_secs(2_000), |_| ended.get().is_some()), "never left");
-    ended.get().expect("it was left")
+    assert!(world.run_until(Duration::from_secs(2_000), |_| ended.get().is_some()), "never closed");
+    ended.get().expect("the server closed")
 }
 
 fn expect(steps: &'static [Step], least: Duration) {
