@@ -10,7 +10,7 @@
 //! | 1/4 | `ShrinkBuffers` | send queues, Range buffers and watch responses shrink |
 //! | 1/2 | `ThrottleReads` | connections with much buffered input are read slowly |
 //! | 3/4 | `RejectCalls` | calls get "etcdserver: too many requests" |
-//! | 7/8 | `RejectConnections` | calls and watchers get `ResourceExhausted`; new connections close |
+//! | 7/8 | `RejectConnections` | calls and watchers get `ResourceExhausted`; no new connections |
 //! | all | `Exhausted` | connections that use much memory can open no call at all |
 //!
 //! Watchers live as long as their clients like, so they and their streams are limited to half of a

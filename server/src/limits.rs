@@ -83,7 +83,7 @@ pub const PING_STRIKES_MAX: u32 = 2;
 /// The server pings a connection that has been idle this long. Source: etcd's
 /// `--grpc-keepalive-interval`.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2 * 3600);
-/// Caps the keepalive interval and timeout after the client has sent GOAWAY.
+/// Caps the keepalive interval after the client has sent GOAWAY.
 pub const GOAWAY_IDLE_TIME_MAX: Duration = Duration::from_secs(5);
 /// The server closes a connection that stays idle this long after a ping. Source: etcd's
 /// `--grpc-keepalive-timeout`.
