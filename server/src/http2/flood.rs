@@ -1,4 +1,4 @@
-//! Frames that cost us work and a client nothing, counted in two leaking buckets.
+//! Flood protection: token buckets for frames that are cheap to send and costly to handle.
 
 use ringbolt_io::MonoTime;
 
@@ -6,7 +6,7 @@ use crate::limits::{
     IDLE_FRAMES_BURST, IDLE_FRAMES_PER_S, IDLE_FRAMES_PER_SENT_FRAME, RESETS_BURST, RESETS_PER_S,
 };
 
-/// What a client may still do before it is told to calm down.
+/// One connection's rate limits: one for stream resets, one for frames that advance no request.
 #[derive(Debug)]
 pub struct FloodGuard {
     resets: TokenBucket,
@@ -14,7 +14,7 @@ pub struct FloodGuard {
 }
 
 impl FloodGuard {
-    /// Full buckets.
+    /// Starts with both buckets full.
     #[must_use]
     pub fn new(now: MonoTime) -> FloodGuard {
         FloodGuard {
@@ -23,19 +23,20 @@ impl FloodGuard {
         }
     }
 
-    /// The client reset a stream, or made us reset it. False: once too often.
+    /// Counts a reset that the client sent or provoked. Returns false if the limit is exceeded.
     #[must_use]
     pub fn reset(&mut self, now: MonoTime) -> bool {
         self.resets.take(now, RESETS_BURST, RESETS_PER_S)
     }
 
-    /// The client sent a frame that moves no request. False: once too often.
+    /// Counts a received frame that advances no request. Returns false if the limit is exceeded.
     #[must_use]
     pub fn idle_frame(&mut self, now: MonoTime) -> bool {
         self.idle_frames.take(now, IDLE_FRAMES_BURST, IDLE_FRAMES_PER_S)
     }
 
-    /// We sent a frame, to which window updates and bandwidth pings are a fair answer.
+    /// Adds tokens for a sent frame, because a client legitimately reacts to data with window
+    /// updates and bandwidth-estimation pings.
     pub fn sent_frame(&mut self) {
         let left = self.idle_frames.tokens + IDLE_FRAMES_PER_SENT_FRAME;
         self.idle_frames.tokens = left.min(IDLE_FRAMES_BURST);
@@ -49,7 +50,7 @@ struct TokenBucket {
 }
 
 impl TokenBucket {
-    /// The clock is looked at only when the bucket is empty.
+    /// Takes a token. The bucket is refilled only when it is empty.
     fn take(&mut self, now: MonoTime, burst: u32, per_s: u32) -> bool {
         if self.tokens == 0 {
             let ns = (now - self.refilled_at).as_nanos();
@@ -71,7 +72,7 @@ mod tests {
 
     use super::*;
 
-    /// A burst passes, the next one does not, and time forgives.
+    /// One burst is allowed at once; after that, tokens return at the configured rate.
     #[test]
     fn burst_then_rate() {
         let start = MonoTime(5);
@@ -87,7 +88,7 @@ mod tests {
         assert!(!flood.reset(later));
     }
 
-    /// Frames we send pay for frames that answer them.
+    /// A client can react to every sent frame without reaching the limit.
     #[test]
     fn sent_frames_earn_tokens() {
         let start = MonoTime(0);

@@ -1,4 +1,4 @@
-//! Frames: their header, types, flags and error codes. Source: RFC 9113 4 and 6.
+//! Frame headers, types, flags and error codes. Source: RFC 9113 4 and 6.
 //!
 //! ```text
 //! 0        3      4       5                    9
@@ -8,7 +8,7 @@
 
 use bytes::{BufMut, BytesMut};
 
-/// What a client sends before its first frame. Source: RFC 9113 3.4.
+/// The connection preface, sent by a client before its first frame. Source: RFC 9113 3.4.
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Size of a frame header.
 pub const HEADER_BYTES: usize = 9;
@@ -38,7 +38,7 @@ pub mod flag {
     pub const PRIORITY: u8 = 0x20;
 }
 
-/// Settings.
+/// Setting identifiers.
 pub mod setting {
     #![allow(missing_docs, reason = "the names are those of RFC 9113 6.5.2")]
     pub const HEADER_TABLE_SIZE: u16 = 1;
@@ -67,14 +67,14 @@ impl ErrorCode {
     pub const ENHANCE_YOUR_CALM: ErrorCode = ErrorCode(11);
 }
 
-/// Names a stream of a connection. 0 is the connection itself.
+/// Identifies a stream within a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct StreamId(pub u32);
 
 impl StreamId {
-    /// The connection itself.
+    /// Stream 0, which addresses the whole connection.
     pub const CONNECTION: StreamId = StreamId(0);
-    /// The greatest id there is.
+    /// The highest valid id, 2^31 - 1.
     pub const MAX: StreamId = StreamId(0x7fff_ffff);
 }
 
@@ -83,16 +83,16 @@ impl StreamId {
 pub struct FrameHeader {
     /// Size of the payload in bytes.
     pub length: usize,
-    /// One of [`kind`], or something unknown.
+    /// One of [`kind`], or an unknown type.
     pub kind: u8,
     /// Bits of [`flag`].
     pub flags: u8,
-    /// Which stream.
+    /// The stream that the frame belongs to.
     pub stream: StreamId,
 }
 
 impl FrameHeader {
-    /// Reads a header from the front of `bytes`; `None` when fewer than nine are there.
+    /// Parses the header at the start of `bytes`. Returns `None` if there are fewer than 9 bytes.
     #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<FrameHeader> {
         let (head, _) = bytes.split_first_chunk::<HEADER_BYTES>()?;
@@ -131,7 +131,7 @@ pub fn put_settings(out: &mut BytesMut, settings: &[(u16, u32)]) {
     }
 }
 
-/// Appends the acknowledgement of a SETTINGS frame.
+/// Appends a SETTINGS acknowledgement.
 pub fn put_settings_ack(out: &mut BytesMut) {
     put_header(out, 0, kind::SETTINGS, flag::ACK, StreamId::CONNECTION);
 }
@@ -171,7 +171,7 @@ fn put_header(out: &mut BytesMut, length: usize, kind: u8, flags: u8, stream: St
 mod tests {
     use super::*;
 
-    /// A header survives the trip, and the reserved bit is ignored.
+    /// A header round-trips, and the reserved bit is ignored.
     #[test]
     fn header_round_trip() {
         let header = FrameHeader { length: 0x01_0203, kind: 9, flags: 5, stream: StreamId(77) };

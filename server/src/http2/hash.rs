@@ -1,4 +1,4 @@
-//! Hashing of stream ids: fixed, so that nothing depends on a random state.
+//! A deterministic hasher for stream ids, so that iteration order never depends on a random seed.
 
 use std::hash::{BuildHasher, Hash, Hasher};
 
@@ -6,8 +6,8 @@ use hashbrown::HashMap;
 
 use crate::limits::TABLE_CAPACITY_MIN;
 
-/// Multiplies by an odd constant. Ids of one connection are odd and rise by two, so a client that
-/// chooses them badly gains nothing but the collisions of its own map.
+/// A multiplicative hash. Each connection has its own map, so a client that picks colliding ids
+/// causes collisions only in its own.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FixedHash;
 
@@ -22,7 +22,7 @@ impl BuildHasher for FixedHash {
     }
 }
 
-/// Gives back the room of a map that was far larger once. Cheap enough behind each removal.
+/// Shrinks a map that is less than one eighth full. Cheap enough to call after every removal.
 pub fn trim<K: Eq + Hash, V>(map: &mut HashMap<K, V, FixedHash>) {
     if map.capacity() > TABLE_CAPACITY_MIN && map.len() < map.capacity() / 8 {
         map.shrink_to(2 * map.len());

@@ -1,8 +1,8 @@
-//! A request's decoded head.
+//! The decoded headers of a request.
 
 use bytes::Bytes;
 
-/// The pseudo-header fields and the fields of a request, in the order they came.
+/// A request's pseudo-header fields, and its regular fields in the order received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Head {
     /// `:method`.
@@ -13,7 +13,7 @@ pub struct Head {
     pub authority: Bytes,
     /// `:path`.
     pub path: Bytes,
-    /// The other fields. Names are lower case.
+    /// The regular fields. Names are lower case.
     pub fields: Vec<(Bytes, Bytes)>,
     /// `content-length`, when it was sent.
     pub content_length: Option<u64>,
@@ -28,7 +28,7 @@ impl Head {
 }
 
 impl Head {
-    /// What it holds, about: names, values, and the table of them.
+    /// Estimates the heap usage in bytes, including 64 bytes of overhead per field.
     #[must_use]
     pub fn size(&self) -> usize {
         let fields = self.fields.iter();
@@ -36,8 +36,8 @@ impl Head {
         fields + self.path.len() + self.authority.len()
     }
 
-    /// Checks and sorts the fields of a request; `None` when it is malformed.
-    /// Source: RFC 9113 8.1 to 8.3.
+    /// Validates the fields of a request and separates the pseudo-header fields from the rest.
+    /// Returns `None` if the request is malformed. Source: RFC 9113 8.1 to 8.3.
     #[must_use]
     pub fn request(fields: Vec<(Bytes, Bytes)>) -> Option<Head> {
         let mut head = Head { fields: Vec::with_capacity(fields.len()), ..Head::default() };
@@ -78,7 +78,7 @@ impl Head {
     }
 }
 
-/// Which pseudo-header fields came.
+/// Tracks which pseudo-header fields have been seen.
 #[derive(Default)]
 struct Pseudo {
     method: Seen,
@@ -91,13 +91,13 @@ struct Pseudo {
 struct Seen(bool);
 
 impl Seen {
-    /// Where the value goes the first time; a second one is malformed.
+    /// Returns `target` on the first call, and `None` for a duplicate field.
     fn claim<'a>(&mut self, target: &'a mut Bytes) -> Option<&'a mut Bytes> {
         (!std::mem::replace(&mut self.0, true)).then_some(target)
     }
 }
 
-/// A lower-case token.
+/// A field name must be a lower-case token.
 fn name_is_valid(name: &[u8]) -> bool {
     let allowed = |byte: &u8| match byte {
         b'a'..=b'z' | b'0'..=b'9' => true,
@@ -110,7 +110,7 @@ fn value_is_valid(value: &[u8]) -> bool {
     !value.iter().any(|byte| matches!(byte, 0 | b'\r' | b'\n'))
 }
 
-/// Fields that speak of an HTTP/1 connection have no place here.
+/// Connection-specific HTTP/1 fields are forbidden. Source: RFC 9113 8.2.2.
 fn field_is_allowed(name: &[u8], value: &[u8]) -> bool {
     match name {
         b"connection" | b"keep-alive" | b"proxy-connection" | b"transfer-encoding" | b"upgrade" => {

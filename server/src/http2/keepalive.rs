@@ -1,8 +1,8 @@
-//! Pings: how often a client may send them, and ours to a silent client.
+//! Keepalive: the rate limit on client pings, and the server's pings to idle clients.
 //!
-//! Source: etcd 0.12 and 0.13 of the contract. A ping that comes too early is a strike; whatever
-//! payload or headers we send forgives all strikes, because clients measure bandwidth with pings
-//! after data.
+//! The policy is etcd's. A ping that arrives too early is a strike, and too many strikes close the
+//! connection. Sending headers or data resets the strikes, because clients estimate bandwidth by
+//! pinging after they receive data.
 
 use std::time::Duration;
 
@@ -21,11 +21,10 @@ pub(super) struct Keepalive {
     reset_strikes: bool,
     last_received: MonoTime,
     ping_sent_at: Option<MonoTime>,
-    /// The client said that it goes.
     goaway_received: bool,
 }
 
-/// What to do now about a silent client.
+/// The result of [`Keepalive::poll`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Nothing,
@@ -48,24 +47,25 @@ impl Keepalive {
         }
     }
 
-    /// The client said that it goes. Most close at once, which some kernels do not tell of (Linux
-    /// 6.17 to 6.18.19, on Unix sockets): so it is asked soon, and again while it is silent.
+    /// Records a GOAWAY from the client, which shortens the ping interval. Most clients close the
+    /// socket right after it, and some kernels do not report that close (Linux 6.17 to 6.18.19, on
+    /// Unix sockets). A ping detects it.
     pub(super) fn received_goaway(&mut self) {
         self.goaway_received = true;
     }
 
-    /// Headers or payload were sent.
+    /// Records that headers or data were sent. The next ping then resets the strikes.
     pub(super) fn sent_payload(&mut self) {
         self.reset_strikes = true;
     }
 
-    /// Bytes were received.
+    /// Records activity. Any received byte counts as a response to the server's ping.
     pub(super) fn received(&mut self, now: MonoTime) {
         self.last_received = now;
         self.ping_sent_at = None;
     }
 
-    /// A ping came. False: one strike too many.
+    /// Records a client ping. Returns false if the client has too many strikes.
     pub(super) fn received_ping(&mut self, now: MonoTime, streams_open: bool) -> bool {
         let last = self.last_ping.replace(now);
         if std::mem::take(&mut self.reset_strikes) {
@@ -80,7 +80,7 @@ impl Keepalive {
         self.strikes <= PING_STRIKES_MAX
     }
 
-    /// When [`Keepalive::due`] should be asked next.
+    /// Returns the time at which [`Keepalive::poll`] should be called next.
     pub(super) fn next_deadline(&self) -> MonoTime {
         match self.ping_sent_at {
             Some(ping_sent_at) => ping_sent_at + self.timeout,
@@ -91,7 +91,7 @@ impl Keepalive {
         }
     }
 
-    /// Looks at the silence; after `Ping` the answer is awaited.
+    /// Checks for an idle client. Returning `Ping` starts the keepalive timeout.
     pub(super) fn poll(&mut self, now: MonoTime) -> Action {
         if now < self.next_deadline() {
             return Action::Nothing;
@@ -110,7 +110,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// The third early ping ends it; a ping every five seconds with a stream open never does.
+    /// The third early ping is rejected. One ping every 5 s is allowed while a stream is open.
     #[test]
     fn third_strike() {
         let start = MonoTime(0);
@@ -125,7 +125,7 @@ mod tests {
         }
     }
 
-    /// Without streams even a slow ping is a strike, and sending anything forgives.
+    /// Without open streams even infrequent pings are strikes. Sending resets the strikes.
     #[test]
     fn strikes_without_streams_are_reset_by_sending() {
         let start = MonoTime(0);
@@ -140,7 +140,7 @@ mod tests {
         assert!(!keepalive.received_ping(start + SECOND * 180, false));
     }
 
-    /// One that said goodbye and is still there is no longer waited for as long as others.
+    /// A client that stays connected after its GOAWAY is pinged at the shorter interval.
     #[test]
     fn a_client_is_pinged_soon_after_its_goaway() {
         let start = MonoTime(0);
@@ -155,7 +155,7 @@ mod tests {
         assert_eq!(keepalive.next_deadline(), ping_sent_at + GOAWAY_IDLE_TIME_MAX);
     }
 
-    /// A silent client is asked once and then given up; any byte is an answer.
+    /// An idle client is pinged once and then disconnected. Any received byte counts as a response.
     #[test]
     fn a_silent_client_is_pinged_then_closed() {
         let start = MonoTime(0);

@@ -1,15 +1,15 @@
-//! HTTP/2 as a value: bytes and times in, events and bytes out. Source: RFC 9113, RFC 7541.
+//! A sans-I/O HTTP/2 server state machine. Source: RFC 9113, RFC 7541.
 //!
-//! Nothing here reads a clock, touches a socket or awaits. The owner feeds what it received to
-//! [`Http2::receive`], answers through `send_headers`, `send_data` and `reset`, and writes what
-//! [`Http2::poll_output`] gives.
+//! This module reads no clock, uses no socket and never awaits. The caller passes received bytes to
+//! [`Http2::receive`], responds with `send_block`, `send_data` and `reset`, and writes the output
+//! of [`Http2::poll_output`] to the socket.
 //!
-//! - H1 Output that waits for the socket stays below `OUTPUT_PENDING_BYTES_MAX` plus one frame and
-//!   the answers to control frames. The client is no longer read from when those and the streams
-//!   that wait for their turn come to `OUTPUT_BACKPRESSURE_BYTES`.
-//! - H2 Payload is encoded only when the windows of its stream and of the connection let it.
-//! - H3 Streams that can send take turns, a frame each.
-//! - H4 The same bytes give the same events, however they were split.
+//! - H1 Encoded output stays below `OUTPUT_PENDING_BYTES_MAX`, plus one frame and the responses to
+//!   control frames. The caller applies backpressure by not reading from the client once
+//!   [`Http2::waiting_bytes`] reaches `OUTPUT_BACKPRESSURE_BYTES`.
+//! - H2 Payload is encoded only when both the stream window and the connection window allow it.
+//! - H3 Streams that can send are served round-robin, one frame each.
+//! - H4 The same bytes produce the same events, however they are split across reads.
 
 pub mod flood;
 pub mod frame;
@@ -44,16 +44,16 @@ use self::receive::Inbound;
 use self::stream::{CloseReason, RecentlyClosed, SendItem, Stream};
 use crate::limits::{CLOSED_STREAMS_TRACKED_MAX, HANDSHAKE_TIME_MAX, READY_STREAM_BYTES};
 
-/// What an operator may set. Shape: copied into each connection.
+/// The limits that an operator can configure. Each connection has its own copy.
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// Streams a client may have open at once. Source: etcd `--max-concurrent-streams`.
     pub concurrent_streams_max: u32,
-    /// Ping a connection silent for this long. Source: `--grpc-keepalive-interval`.
+    /// Idle time after which the server sends a ping. Source: `--grpc-keepalive-interval`.
     pub keepalive_interval: std::time::Duration,
-    /// Give it up when silent this much longer. Source: `--grpc-keepalive-timeout`.
+    /// Time to wait for a response to that ping. Source: `--grpc-keepalive-timeout`.
     pub keepalive_timeout: std::time::Duration,
-    /// Shortest time between two client pings. Source: `--grpc-keepalive-min-time`.
+    /// Minimum interval between client pings. Source: `--grpc-keepalive-min-time`.
     pub ping_interval_min: std::time::Duration,
 }
 
@@ -68,40 +68,40 @@ impl Default for Limits {
     }
 }
 
-/// Something the client did.
+/// An event produced by [`Http2::receive`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A request began.
+    /// The client opened a stream.
     Request {
-        /// Its stream.
+        /// The new stream.
         stream: StreamId,
-        /// Its head. A repeated header block yields the same `Rc`.
+        /// The request headers. A repeated header block may yield the same `Rc`.
         head: Rc<Head>,
-        /// No payload follows.
+        /// END_STREAM was set, so no payload follows.
         end: bool,
     },
-    /// Payload came. The bytes count against the receive windows until [`Http2::consumed`].
+    /// Payload arrived. It counts against the receive windows until [`Http2::consumed`].
     Data {
-        /// Its stream.
+        /// The request's stream.
         stream: StreamId,
-        /// The payload without padding; not empty.
+        /// The payload without padding. Never empty.
         bytes: Bytes,
     },
-    /// The request is complete.
+    /// The client has finished sending the request.
     End {
-        /// Its stream.
+        /// The request's stream.
         stream: StreamId,
     },
-    /// The stream is gone: the client reset it or broke a rule on it.
+    /// The stream was reset, by the client or because of a stream error.
     Reset {
-        /// Its stream.
+        /// The stream, which is now closed.
         stream: StreamId,
-        /// Why.
+        /// The error code of the RST_STREAM frame.
         code: ErrorCode,
     },
     /// The client will open no more streams.
     Goaway {
-        /// Why.
+        /// The error code of the GOAWAY frame.
         code: ErrorCode,
     },
 }
@@ -116,53 +116,54 @@ pub struct Http2 {
     keepalive: Keepalive,
     streams: HashMap<StreamId, Stream, FixedHash>,
     closed: RecentlyClosed,
-    /// The greatest stream id the client used.
+    /// The highest stream id that the client has used.
     last_stream: StreamId,
-    /// Streams that can send, in the order of their turns.
+    /// Streams that can send, in round-robin order.
     ready: VecDeque<StreamId>,
-    /// Streams that could send if the connection's window were open.
+    /// Streams that are blocked only by the connection window.
     window_blocked: VecDeque<StreamId>,
     output: Output,
-    /// Payload bytes in the queues of all streams.
+    /// Unsent payload bytes in the queues of all streams.
     queued_bytes: usize,
-    /// What that keeps in memory: of a payload that is sent in part, all.
+    /// Memory kept alive by that payload. A partly sent buffer counts in full.
     retained_bytes: usize,
-    /// Bytes of header blocks in them. They wait for no window.
+    /// Bytes of queued header blocks, which are not subject to flow control.
     blocks_bytes: usize,
     send_window: i64,
     receive_window: i64,
     unreturned_credit: u32,
     client: ClientSettings,
     lifecycle: Lifecycle,
-    /// By when the preface and the first SETTINGS must be there.
+    /// Deadline for the client's preface and first SETTINGS frame.
     handshake_deadline: MonoTime,
 }
 
-/// What the client's SETTINGS say that matters to us.
+/// The client's SETTINGS that affect sending.
 #[derive(Debug)]
 struct ClientSettings {
     initial_window: i64,
     frame_bytes_max: usize,
-    /// What it believes of the table that we do not have. It must be told once it wants less.
+    /// The size that the client assumes for our encoder's dynamic table, which is never used. If
+    /// the client lowers it, the next header block must start with a table size update.
     table_bytes: u32,
     table_update_pending: bool,
 }
 
-/// How far the end of the connection has come.
+/// The shutdown state of the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lifecycle {
     /// Streams are accepted.
     Open,
-    /// GOAWAY with the greatest id and a PING were sent.
+    /// The first GOAWAY, with the highest possible stream id, and a PING were sent.
     GoawaySent,
-    /// The final GOAWAY was sent; streams above this id are ignored.
+    /// The final GOAWAY was sent. Streams above `last` are ignored.
     Draining { last: StreamId },
-    /// Nothing more is received or sent but what is already encoded.
+    /// The connection failed. Only output that is already encoded is still sent.
     Ended(ErrorCode),
 }
 
 impl Http2 {
-    /// A connection that has seen nothing yet. Its SETTINGS are the first output.
+    /// Creates a connection and queues the server's SETTINGS as its first output.
     #[must_use]
     pub fn new(limits: Limits, now: MonoTime) -> Http2 {
         let mut http = Http2 {
@@ -196,13 +197,13 @@ impl Http2 {
         http
     }
 
-    /// How many streams are open.
+    /// Returns the number of open streams.
     #[must_use]
     pub fn streams_open(&self) -> usize {
         self.streams.len()
     }
 
-    /// True when nothing more will be exchanged: close the socket once the output is written.
+    /// Returns true if the caller should close the socket once the output is written.
     #[must_use]
     pub fn is_finished(&self) -> bool {
         match self.lifecycle {
@@ -212,7 +213,7 @@ impl Http2 {
         }
     }
 
-    /// Why the connection was ended, when it was because of an error.
+    /// Returns the code passed to [`Http2::fail`], if the connection has failed.
     #[must_use]
     pub fn ended_by(&self) -> Option<ErrorCode> {
         match self.lifecycle {
@@ -221,23 +222,24 @@ impl Http2 {
         }
     }
 
-    /// What waits for the socket and for nothing else: encoded bytes, and the streams whose turn
-    /// has not come. Above a limit the owner stops reading: the client does not read either.
+    /// Estimates the bytes that are blocked only by the socket: the encoded output, plus a fixed
+    /// amount per stream that can send. A high value means that the client is not reading, and the
+    /// caller then stops reading too (H1).
     #[must_use]
     pub fn waiting_bytes(&self) -> usize {
         self.output.size() + self.sendable_streams() * READY_STREAM_BYTES
     }
 
-    /// Bytes of frames and header blocks whose end has not come.
+    /// Returns the bytes buffered for incomplete frames and header blocks.
     ///
-    /// Nothing limits the time they may take, as in grpc-go: what they hold is limited, by
-    /// `FRAME_BYTES_MAX` and `HEADER_BLOCK_BYTES_MAX`, and the owner charges it.
+    /// As in grpc-go, they have no timeout. Their size is limited by `FRAME_BYTES_MAX` and
+    /// `HEADER_BLOCK_BYTES_MAX`, and the caller charges it to the memory budget.
     #[must_use]
     pub fn unfinished_bytes(&self) -> usize {
         self.inbound.buffered_bytes()
     }
 
-    /// Bytes that are held to be written, encoded or not.
+    /// Returns the memory held by unsent output, both encoded and queued.
     #[must_use]
     pub fn buffered_bytes(&self) -> usize {
         self.output.size() + self.queued_bytes.max(self.retained_bytes) + self.blocks_bytes

@@ -1,5 +1,4 @@
-//! Encoded bytes on their way to the socket: small pieces share one buffer, large ones are passed
-//! on without a copy.
+//! The output buffer. Small writes are coalesced, and large payloads are passed on without a copy.
 
 use std::collections::VecDeque;
 
@@ -7,12 +6,12 @@ use bytes::{Bytes, BytesMut};
 
 use crate::limits::{COPIED_PAYLOAD_BYTES_MAX, OUTPUT_SLICES_MAX, OUTPUT_TAIL_BYTES_MAX};
 
-/// Room made for small pieces at once.
+/// The coalescing buffer grows by this much at a time.
 const TAIL_BYTES: usize = 4 * 1024;
-/// What most small pieces take at most.
+/// An upper bound for the size of most small writes.
 const SMALL_BYTES: usize = 256;
 
-/// Encoded output, in order.
+/// Encoded bytes that wait to be written to the socket, in order.
 #[derive(Debug, Default)]
 pub struct Output {
     slices: VecDeque<Bytes>,
@@ -21,17 +20,17 @@ pub struct Output {
 }
 
 impl Output {
-    /// How many bytes wait.
+    /// Returns the number of buffered bytes.
     pub fn size(&self) -> usize {
         self.size
     }
 
-    /// Appends small pieces: `write` puts them at the end of the buffer it is given.
+    /// Calls `write` to append a few bytes to the coalescing buffer.
     pub fn write_small(&mut self, write: impl FnOnce(&mut BytesMut)) {
         self.write_sized(SMALL_BYTES, write);
     }
 
-    /// As `small`, of about so many bytes.
+    /// Like [`Output::write_small`], for a write of about `size` bytes.
     pub fn write_sized(&mut self, size: usize, write: impl FnOnce(&mut BytesMut)) {
         if self.tail.capacity() - self.tail.len() < size {
             if self.tail.len() >= OUTPUT_TAIL_BYTES_MAX {
@@ -44,7 +43,7 @@ impl Output {
         self.size += self.tail.len() - before;
     }
 
-    /// Appends payload, copying it only when it is small.
+    /// Appends payload. It is copied only if it is small.
     pub fn write_payload(&mut self, bytes: Bytes) {
         if bytes.len() <= COPIED_PAYLOAD_BYTES_MAX {
             return self.write_copy(&bytes);
@@ -56,13 +55,13 @@ impl Output {
         self.slices.push_back(bytes);
     }
 
-    /// Appends a copy of payload.
+    /// Appends a copy of `bytes`.
     pub fn write_copy(&mut self, bytes: &[u8]) {
         self.size += bytes.len();
         self.tail.extend_from_slice(bytes);
     }
 
-    /// Moves what one gathered write takes into `into`.
+    /// Moves as many slices into `into` as one vectored write accepts.
     pub fn take(&mut self, into: &mut Vec<Bytes>) {
         while into.len() < OUTPUT_SLICES_MAX {
             let next = match self.slices.pop_front() {
@@ -80,7 +79,7 @@ impl Output {
 mod tests {
     use super::*;
 
-    /// Order is kept, small pieces are joined, a large one is the very same memory.
+    /// Order is preserved, small writes are coalesced, and a large payload is not copied.
     #[test]
     fn joins_small_and_passes_large() {
         let mut output = Output::default();

@@ -1,4 +1,4 @@
-//! The receiving half: bytes to frames, frames to events, and every rule a client may break.
+//! The receiving half: parses frames, enforces the protocol rules and produces events.
 
 use std::rc::Rc;
 
@@ -19,15 +19,15 @@ use crate::limits::{
 
 const WINDOW_MAX: i64 = 0x7fff_ffff;
 
-/// What was received so far of things that come in parts.
+/// Parser state that is kept between reads.
 #[derive(Debug, Default)]
 pub(super) struct Inbound {
     preface_matched: usize,
     settings_seen: bool,
-    /// The beginning of a frame whose end has not come.
+    /// The start of an incomplete frame.
     partial: Vec<u8>,
     decoder: Decoder,
-    /// A header block whose CONTINUATION frames have not all come.
+    /// A header block that still waits for CONTINUATION frames.
     block: Option<Block>,
 }
 
@@ -46,7 +46,7 @@ impl Inbound {
     }
 }
 
-/// A rule was broken. Source: RFC 9113 5.4.
+/// A connection error or a stream error. Source: RFC 9113 5.4.
 #[derive(Debug)]
 enum Violation {
     Connection(ErrorCode, &'static str),
@@ -57,7 +57,7 @@ use Violation::Connection;
 
 type Checked = Result<(), Violation>;
 
-/// A frame whose payload is `whole[start..]`.
+/// A frame whose payload begins at `buffer[start]`.
 struct Frame<'a> {
     header: FrameHeader,
     buffer: &'a Bytes,
@@ -71,9 +71,10 @@ impl Frame<'_> {
 }
 
 impl Http2 {
-    /// Takes what the socket gave and appends what it means to `events`.
+    /// Parses bytes read from the socket and appends the resulting events to `events`.
     ///
-    /// A broken rule ends its stream (`Event::Reset`) or the connection ([`Http2::is_finished`]).
+    /// A protocol violation ends its stream (`Event::Reset`) or the whole connection
+    /// ([`Http2::is_finished`]).
     pub fn receive(&mut self, now: MonoTime, bytes: &Bytes, events: &mut Vec<Event>) {
         tracing::trace!(target: "path", "Http2::receive");
         self.keepalive.received(now);
@@ -112,7 +113,7 @@ impl Http2 {
         }
     }
 
-    /// Does what time demands and says when to ask again.
+    /// Handles the handshake timeout and keepalive. Returns the time of the next call.
     pub fn tick(&mut self, now: MonoTime) -> MonoTime {
         if !self.inbound.settings_seen {
             if now >= self.handshake_deadline {
@@ -130,18 +131,18 @@ impl Http2 {
         self.keepalive.next_deadline()
     }
 
-    /// Whether the client has said that it speaks HTTP/2.
+    /// Returns true once the client's preface and first SETTINGS frame have arrived.
     #[must_use]
     pub fn is_handshake_done(&self) -> bool {
         self.inbound.settings_seen
     }
 
-    /// How many bytes the partial frame still needs: first its header, then its payload.
+    /// Returns the bytes that the partial frame needs to complete its header, or else its payload.
     fn missing_bytes(&self) -> usize {
         let partial = &self.inbound.partial;
         match FrameHeader::parse(partial) {
             None => HEADER_BYTES - partial.len(),
-            // One that is too long is refused by its header alone.
+            // An oversized frame is rejected by its header, without waiting for the payload.
             Some(header) if header.length > FRAME_BYTES_MAX => 0,
             Some(header) => HEADER_BYTES + header.length - partial.len(),
         }
@@ -226,7 +227,7 @@ impl Http2 {
         }
     }
 
-    /// Whether a stream id was never used.
+    /// Returns true if the stream has never been opened (the "idle" state of RFC 9113 5.1).
     fn is_idle(&self, stream: StreamId) -> bool {
         stream > self.last_stream || stream.0.is_multiple_of(2)
     }
@@ -249,8 +250,8 @@ impl Http2 {
                 Some(CloseReason::SeenByClient) => {
                     Err(Violation::Stream(id, ErrorCode::STREAM_CLOSED))
                 }
-                // Whoever is answered before it has sent its END_STREAM sends it late; with many
-                // calls at once the stream is forgotten by then.
+                // A client's END_STREAM can arrive after our response has closed the stream. With
+                // many concurrent calls, the stream may no longer be in `closed` by then.
                 Some(CloseReason::ResetByUs) | None => self.idle_frame(now),
             };
         };
@@ -333,8 +334,8 @@ impl Http2 {
         Ok(())
     }
 
-    /// A whole header block: a request or trailers. It is decoded in any case, since later blocks
-    /// refer to what it leaves in the table.
+    /// Handles a complete header block: a request or trailers. Even a rejected block is decoded,
+    /// because later blocks depend on its changes to the dynamic table.
     fn block(
         &mut self,
         now: MonoTime,
@@ -516,7 +517,7 @@ impl Http2 {
                     let text = "INITIAL_WINDOW_SIZE too large";
                     return Err(Connection(ErrorCode::FLOW_CONTROL, text));
                 }
-                // Only the last of a frame is seen by any stream, and only it costs a walk.
+                // Only the last value in a frame is applied, because applying scans all streams.
                 setting::INITIAL_WINDOW_SIZE => window = Some(i64::from(value)),
                 id => self.setting(id, value)?,
             }
@@ -540,12 +541,13 @@ impl Http2 {
                 self.client.frame_bytes_max = usize::try_from(value).unwrap_or(usize::MAX);
                 Ok(())
             }
-            // Our encoder uses no table, which the next header block says. Source: RFC 7541 4.2.
+            // Our encoder uses no dynamic table. The next header block says so with a size update.
+            // Source: RFC 7541 4.2.
             setting::HEADER_TABLE_SIZE if value < self.client.table_bytes => {
                 (self.client.table_bytes, self.client.table_update_pending) = (0, true);
                 Ok(())
             }
-            // We never push, and we open no streams.
+            // The other settings are irrelevant, because the server never pushes or opens streams.
             _ => Ok(()),
         }
     }
@@ -617,7 +619,7 @@ impl Http2 {
 }
 
 impl Stream {
-    /// Counts a DATA frame of `whole` bytes, padding included, of which `size` are payload.
+    /// Accounts for a DATA frame of `whole` bytes including padding, `size` of them payload.
     fn take_data(&mut self, whole: i64, size: usize, end: bool) -> Result<(), ErrorCode> {
         if !self.remote_open {
             return Err(ErrorCode::STREAM_CLOSED);
@@ -638,7 +640,7 @@ impl Stream {
     }
 }
 
-/// Where the payload of a padded frame begins, and its size.
+/// Returns the offset and length of a frame's payload without its padding.
 fn unpad(header: FrameHeader, payload: &[u8]) -> Result<(usize, usize), Violation> {
     if !header.has(flag::PADDED) {
         return Ok((0, payload.len()));
@@ -653,7 +655,7 @@ fn unpad(header: FrameHeader, payload: &[u8]) -> Result<(usize, usize), Violatio
     }
 }
 
-/// The stream a priority depends on.
+/// Returns the stream dependency of a priority field.
 fn dependency(priority: &[u8; 5]) -> StreamId {
     let [a, b, c, d, _] = *priority;
     StreamId(u32::from_be_bytes([a, b, c, d]) & StreamId::MAX.0)

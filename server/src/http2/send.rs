@@ -1,4 +1,4 @@
-//! The sending half: answers, flow control and turns between streams.
+//! The sending half: responses, flow control and round-robin scheduling of streams.
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -10,17 +10,17 @@ use crate::limits::{
     FRAME_SENT_BYTES_MAX, OUTPUT_PENDING_BYTES_MAX, STREAM_QUEUE_BYTES_MAX,
 };
 
-/// The stream is closed: nobody will read what is sent on it.
+/// The error for sending on a closed stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamClosed;
 
-/// A dynamic table of no bytes, at the beginning of a header block. Source: RFC 7541 6.3.
+/// A dynamic table size update to 0, which starts a header block. Source: RFC 7541 6.3.
 const TABLE_SIZE_ZERO: u8 = 0x20;
-/// The payload of the PING that follows the first GOAWAY of a graceful end.
+/// The payload of the PING that follows the first GOAWAY of a graceful shutdown.
 const SHUTDOWN_PING: [u8; 8] = *b"farewell";
 
 impl Http2 {
-    /// SETTINGS as a plaintext etcd sends them, and a wider connection window.
+    /// Sends the same SETTINGS as a plaintext etcd, and enlarges the connection window.
     pub(super) fn send_server_preface(&mut self) {
         let frame_bytes = u32::try_from(FRAME_BYTES_MAX).expect("a frame size has 24 bits");
         let streams = self.limits.concurrent_streams_max;
@@ -37,7 +37,7 @@ impl Http2 {
         self.receive_window = i64::from(CONNECTION_WINDOW_BYTES);
     }
 
-    /// Sends response headers or trailers: an encoded header block. With `end` nothing may follow.
+    /// Sends an encoded header block (response headers or trailers). `end` sets END_STREAM.
     ///
     /// # Errors
     /// The stream is closed.
@@ -61,9 +61,10 @@ impl Http2 {
         Ok(())
     }
 
-    /// Sends payload: `head` (small, for example a message prefix) and then `bytes`.
+    /// Sends `prefix`, which is small (such as a gRPC message prefix), followed by `bytes`.
     ///
-    /// Everything is accepted at once; a producer of much keeps [`Http2::has_room`] in view.
+    /// The queue is unbounded. For backpressure, a producer of large responses must check
+    /// [`Http2::has_capacity`].
     ///
     /// # Errors
     /// The stream is closed.
@@ -95,8 +96,8 @@ impl Http2 {
         Ok(())
     }
 
-    /// As [`Http2::send_data`] without an end, for payload that many streams are sent: when it is
-    /// small it is copied, and its reference count left alone.
+    /// Like [`Http2::send_data`] without END_STREAM, for a payload that is sent to many streams. A
+    /// small payload is copied, which avoids updating its shared reference count.
     ///
     /// # Errors
     /// The stream is closed.
@@ -114,9 +115,9 @@ impl Http2 {
         self.send_data(id, prefix, bytes.clone(), false)
     }
 
-    /// Sends a small answer at once and whole: response headers, payload, trailers. Most calls have
-    /// no other, and the three frames cost a third of what they do one by one. False when it has to
-    /// go the longer way; nothing was sent then.
+    /// The fast path for small unary responses, which are the most common: writes headers, payload
+    /// and trailers in one step, at a third of the cost of three separate sends. Returns false
+    /// without sending anything if the caller must use the general path.
     pub fn try_send_unary(
         &mut self,
         id: StreamId,
@@ -154,8 +155,8 @@ impl Http2 {
         true
     }
 
-    /// Emits the begin of a frame of `size` bytes, `head` included, when all of it may leave now;
-    /// the caller emits the rest.
+    /// If a DATA frame of `size` bytes (including `prefix`) can be sent right now, writes its
+    /// header and `prefix` and returns true. The caller must then write the rest.
     fn try_begin_data_frame(
         &mut self,
         id: StreamId,
@@ -180,7 +181,7 @@ impl Http2 {
         Ok(at_once)
     }
 
-    /// Ends a stream at once; what waits to be sent on it is dropped.
+    /// Resets a stream and drops its queued output.
     pub fn reset(&mut self, id: StreamId, code: ErrorCode) {
         if self.streams.contains_key(&id) {
             self.output.write_small(|out| frame::put_reset(out, id, code));
@@ -188,15 +189,15 @@ impl Http2 {
         }
     }
 
-    /// Whether nothing of this stream waits to be sent.
+    /// Returns true if the stream has no queued output.
     #[must_use]
     pub fn all_sent(&self, id: StreamId) -> bool {
         self.streams.get(&id).is_none_or(|stream| stream.queue.is_empty())
     }
 
-    /// Whether a producer may queue more on this stream, whose queue is to stay below `queue_bytes_max`
-    /// bytes; when not, the stream is named by a later [`Http2::poll_output`]. A closed stream has
-    /// room: sending on it says that it is gone.
+    /// Returns true if the stream has less than `ahead_max` bytes of payload queued. Otherwise a
+    /// later [`Http2::poll_output`] reports the stream as writable. A closed stream returns true,
+    /// so that the producer's next send fails with [`StreamClosed`].
     pub fn has_capacity(&mut self, id: StreamId, ahead_max: usize) -> bool {
         match self.streams.get_mut(&id) {
             Some(stream) if stream.queued_bytes >= ahead_max => {
@@ -207,13 +208,13 @@ impl Http2 {
         }
     }
 
-    /// Says that `size` payload bytes of a stream were consumed: the client may send as many more.
+    /// Returns flow-control credit for `size` consumed bytes to the stream and the connection.
     pub fn consumed(&mut self, id: StreamId, size: usize) {
         self.return_connection_credit(size);
         self.return_stream_credit(id, size);
     }
 
-    /// As [`Http2::consumed`], for bytes that the connection was given back before.
+    /// Returns credit to the stream only, for bytes whose connection credit was already returned.
     pub fn return_stream_credit(&mut self, id: StreamId, size: usize) {
         let size = u32::try_from(size).expect("no more is consumed than a window holds");
         let Some(stream) = self.streams.get_mut(&id) else { return };
@@ -226,8 +227,8 @@ impl Http2 {
         }
     }
 
-    /// As [`Http2::consumed`], but the client is not told to go on with this stream before that is
-    /// called again.
+    /// Like [`Http2::consumed`], but the stream's WINDOW_UPDATE is deferred until credit is next
+    /// returned to it.
     pub fn withhold_stream_credit(&mut self, id: StreamId, size: usize) {
         self.return_connection_credit(size);
         let size = u32::try_from(size).expect("no more is consumed than a window holds");
@@ -236,7 +237,7 @@ impl Http2 {
         }
     }
 
-    /// Gives bytes back to the connection's window only: other streams may go on.
+    /// Returns credit to the connection only, so that other streams can make progress.
     pub fn return_connection_credit(&mut self, size: usize) {
         let size = u32::try_from(size).expect("no more is consumed than a window holds");
         self.unreturned_credit += size;
@@ -248,8 +249,8 @@ impl Http2 {
         }
     }
 
-    /// Begins a graceful end: the client is told to open no more streams, and those that it opened
-    /// before it heard are served.
+    /// Starts a graceful shutdown with a GOAWAY. Streams that the client opens before it receives
+    /// the GOAWAY are still served.
     pub fn shut_down(&mut self) {
         if self.lifecycle == Lifecycle::Open {
             self.lifecycle = Lifecycle::GoawaySent;
@@ -260,7 +261,7 @@ impl Http2 {
         }
     }
 
-    /// Ends the connection because of an error.
+    /// Sends a GOAWAY with `code` and `text` and drops all streams.
     pub fn fail(&mut self, code: ErrorCode, text: &str) {
         if matches!(self.lifecycle, Lifecycle::Ended(_)) {
             return;
@@ -275,7 +276,7 @@ impl Http2 {
         self.window_blocked.clear();
     }
 
-    /// The client has answered a ping of ours.
+    /// Sends the final GOAWAY once the client has acknowledged the shutdown PING.
     pub(super) fn received_ping_ack(&mut self, payload: [u8; 8]) {
         if payload == SHUTDOWN_PING && self.lifecycle == Lifecycle::GoawaySent {
             let last = self.last_stream;
@@ -284,11 +285,11 @@ impl Http2 {
         }
     }
 
-    /// Encodes what windows and limits allow and moves it to `into`, in the order it must be
-    /// written; at most one gathered write. Streams whose producers may go on are added to `room`.
+    /// Encodes as much as the windows and limits allow, and moves at most one vectored write's
+    /// worth of output to `into`. Adds streams whose producers can resume to `writable`.
     pub fn poll_output(&mut self, into: &mut Vec<Bytes>, writable: &mut Vec<StreamId>) {
         while self.output.size() < OUTPUT_PENDING_BYTES_MAX {
-            // Who waited for the connection's window comes first: its turn was before the others'.
+            // Streams blocked on the connection window go first, since they have waited longest.
             let blocked = if self.send_window > 0 { self.window_blocked.pop_front() } else { None };
             let Some(id) = blocked.or_else(|| self.ready.pop_front()) else { break };
             self.send_next_frame(id, writable);
@@ -296,18 +297,17 @@ impl Http2 {
         self.output.take(into);
     }
 
-    /// Whether [`Http2::poll_output`] would give anything.
+    /// Returns true if there is encoded output or a stream that can send.
     #[must_use]
     pub fn has_output(&self) -> bool {
         self.output.size() > 0 || self.sendable_streams() > 0
     }
 
-    /// Streams that [`Http2::poll_output`] would give a turn.
+    /// Returns the number of streams that [`Http2::poll_output`] would serve.
     pub(super) fn sendable_streams(&self) -> usize {
         self.ready.len() + if self.send_window > 0 { self.window_blocked.len() } else { 0 }
     }
 
-    /// One frame of one stream.
     fn send_next_frame(&mut self, id: StreamId, writable: &mut Vec<StreamId>) {
         let frame_bytes_max = self.frame_sent_max();
         let Some(stream) = self.streams.get_mut(&id) else { return };
@@ -342,8 +342,8 @@ impl Http2 {
         self.schedule(id);
     }
 
-    /// Keeps a stream for when the window of the connection grows. Those that were closed since
-    /// stay in the list, but no more of them than there are others.
+    /// Parks a stream until the connection window grows. Closed streams are purged from the list
+    /// lazily, once they outnumber the open streams.
     fn block_on_connection_window(&mut self, id: StreamId) {
         if self.window_blocked.len() > 2 * self.streams.len() + BLOCKED_STREAMS_SLACK {
             let streams = &self.streams;
@@ -352,7 +352,7 @@ impl Http2 {
         self.window_blocked.push_back(id);
     }
 
-    /// Sends `size` bytes off the front of a stream's queue as one frame.
+    /// Sends the first `size` bytes of a stream's queue as one frame.
     fn emit_queued(&mut self, id: StreamId, size: usize, end: bool) {
         self.emit_data_header(id, size, end);
         let Some(stream) = self.streams.get_mut(&id) else { return };
@@ -381,7 +381,7 @@ impl Http2 {
         }
         assert_eq!(left, 0, "a frame is cut to what is queued");
         if stream.send_window <= 0 || self.send_window <= 0 {
-            // It may stay for as long as its client likes.
+            // The stream is blocked on flow control, possibly indefinitely.
             self.retained_bytes -= stream.release_sent_bytes();
         }
         if end {
@@ -397,7 +397,7 @@ impl Http2 {
         self.keepalive.sent_payload();
     }
 
-    /// A header block, cut into HEADERS and CONTINUATION frames where it is larger than one.
+    /// Sends a header block as one HEADERS frame and as many CONTINUATION frames as needed.
     fn emit_block(&mut self, id: StreamId, block: &Bytes, end: bool) {
         let limit = self.frame_sent_max();
         let mut table_update: &[u8] = if std::mem::take(&mut self.client.table_update_pending) {
@@ -431,7 +431,7 @@ impl Http2 {
         }
     }
 
-    /// Our side of a stream has ended. A client that is still sending is told to stop.
+    /// Closes a stream after our END_STREAM. A client that is still sending gets an RST_STREAM.
     fn sent_end(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get(&id) else { return };
         if stream.remote_open {
@@ -442,7 +442,7 @@ impl Http2 {
         }
     }
 
-    /// Gives a stream a place in the order of turns if it has something to send.
+    /// Adds a stream to the ready queue if it has output that its own window allows.
     pub(super) fn schedule(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         let blocked = match stream.queue.front() {
@@ -463,8 +463,8 @@ impl Http2 {
     }
 }
 
-/// How many payload bytes the next DATA frame of a stream holds, and whether it is the last.
-/// Consecutive pieces share a frame.
+/// Returns the payload size of a stream's next DATA frame, and whether it ends the stream.
+/// Consecutive queue items share a frame.
 fn next_frame(stream: &Stream, frame_bytes_max: usize, connection_window: i64) -> (usize, bool) {
     let window = stream.send_window.min(connection_window).max(0);
     let limit = frame_bytes_max.min(usize::try_from(window).unwrap_or(usize::MAX));

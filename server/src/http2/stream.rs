@@ -1,4 +1,4 @@
-//! One stream: what each side may still send, and what waits to be sent.
+//! Per-stream state: flow-control windows and the send queue.
 //!
 //! ```text
 //! idle ──HEADERS──► open ──END_STREAM from client──► half-closed (remote)
@@ -14,18 +14,18 @@ use ringbolt_io::MonoTime;
 
 use super::frame::StreamId;
 
-/// Something to send on a stream.
+/// An item in a stream's send queue.
 #[derive(Debug)]
 pub(super) enum SendItem {
     /// A header block: response headers or trailers.
     Block { block: Bytes, end: bool },
-    /// Payload: `head` goes before `bytes`; what is sent is cut off their fronts. `kept` is what
-    /// `bytes` keeps in memory all the same.
+    /// Payload: `prefix` followed by `bytes`. Sent bytes are removed from their fronts. `retained`
+    /// is the size of the buffer that `bytes` still keeps alive.
     Data { prefix: Bytes, bytes: Bytes, end: bool, retained: usize },
 }
 
 impl SendItem {
-    /// Its size, if it is a block.
+    /// Returns the size of a header block, or 0 for payload.
     pub fn block_bytes(&self) -> usize {
         match self {
             SendItem::Block { block, .. } => block.len(),
@@ -33,7 +33,7 @@ impl SendItem {
         }
     }
 
-    /// What its payload keeps in memory.
+    /// Returns the memory that a payload keeps alive, or 0 for a header block.
     pub fn retained_bytes(&self) -> usize {
         match self {
             SendItem::Block { .. } => 0,
@@ -42,35 +42,35 @@ impl SendItem {
     }
 }
 
-/// What is left of a payload keeps all of it in memory until it is less than this part.
+/// The unsent tail of a payload is copied once its buffer is this many times larger.
 const RETAINED_RATIO_MAX: usize = 4;
 
-/// A stream that is not closed.
+/// An open or half-closed stream.
 #[derive(Debug)]
 pub(super) struct Stream {
-    /// When its request came.
+    /// When the request headers arrived.
     pub opened: MonoTime,
-    /// The client may still send.
+    /// The client has not sent END_STREAM yet.
     pub remote_open: bool,
-    /// How much the client lets us send. Negative after it shrank its initial window.
+    /// Bytes that we may send. Can be negative after the client lowers its initial window size.
     pub send_window: i64,
-    /// How much we let the client send.
+    /// Bytes that the client may send.
     pub receive_window: i64,
-    /// Received bytes that were consumed but not yet given back to the client.
+    /// Consumed bytes for which no WINDOW_UPDATE has been sent yet.
     pub unreturned_credit: u32,
-    /// Payload bytes received, to hold against `content-length`.
+    /// Payload bytes received, checked against `content-length`.
     pub received: u64,
     /// `content-length` of the request.
     pub content_length: Option<u64>,
-    /// What waits to be sent, in order.
+    /// Unsent output, in order.
     pub queue: VecDeque<SendItem>,
     /// Payload bytes in `queue`.
     pub queued_bytes: usize,
-    /// The stream's id is in the ready or the starved list.
+    /// The stream is in `Http2::ready` or `Http2::window_blocked`.
     pub scheduled: bool,
-    /// Its producer waits for room.
+    /// The producer waits for the queue to drain.
     pub wants_capacity: bool,
-    /// It was sent something.
+    /// A header block has been sent or queued.
     pub responded: bool,
 }
 
@@ -97,8 +97,8 @@ impl Stream {
         }
     }
 
-    /// Copies what is left of the first payload where that is little of what it keeps in memory;
-    /// gives the bytes that are free then.
+    /// If the unsent tail of the first payload is small compared to its buffer, copies the tail so
+    /// that the buffer can be freed. Returns the number of bytes released.
     pub(super) fn release_sent_bytes(&mut self) -> usize {
         match self.queue.front_mut() {
             Some(SendItem::Data { bytes, retained, .. })
@@ -112,18 +112,18 @@ impl Stream {
     }
 }
 
-/// Streams that closed lately, oldest forgotten first.
+/// A bounded FIFO of recently closed streams.
 #[derive(Debug, Default)]
 pub(super) struct RecentlyClosed {
     ring: VecDeque<(StreamId, CloseReason)>,
 }
 
-/// How a stream closed.
+/// Determines how frames that arrive on a closed stream are treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CloseReason {
-    /// Both sides ended it, or the client reset it: a later frame on it is wrong.
+    /// Both sides ended the stream, or the client reset it. Further DATA or HEADERS are an error.
     SeenByClient,
-    /// We reset it: frames the client sent before it heard of that may still come.
+    /// We reset the stream. Frames that the client sent before it saw the reset may still arrive.
     ResetByUs,
 }
 

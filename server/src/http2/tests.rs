@@ -1,4 +1,4 @@
-//! The protocol as a whole: a scripted client against the value, and arbitrary bytes.
+//! Protocol tests: a scripted client drives the state machine.
 
 mod arbitrary;
 mod limits;
@@ -10,7 +10,7 @@ use ringbolt_io::MonoTime;
 use super::frame::{self, ErrorCode, FrameHeader, PREFACE, StreamId, flag, kind};
 use super::{Event, Http2, Limits};
 
-/// A client that writes frames by hand.
+/// A client that writes raw frames.
 #[derive(Default)]
 struct Client {
     out: BytesMut,
@@ -61,7 +61,7 @@ impl Client {
         frame::put_ping(&mut self.out, false, payload);
     }
 
-    /// Hands everything written so far to the server.
+    /// Passes the buffered frames to the server and returns its events.
     fn send(&mut self, http: &mut Http2, now: MonoTime) -> Vec<Event> {
         let mut events = Vec::new();
         http.receive(now, &self.out.split().freeze(), &mut events);
@@ -78,7 +78,7 @@ fn server() -> Http2 {
     Http2::new(Limits::default(), MonoTime(0))
 }
 
-/// A server that has greeted and been greeted.
+/// Returns a server and a client that have completed the handshake.
 fn connected() -> (Http2, Client) {
     let mut http = server();
     let mut client = Client::hello();
@@ -87,7 +87,7 @@ fn connected() -> (Http2, Client) {
     (http, client)
 }
 
-/// All output there is now, as one run of bytes.
+/// Drains the server's output into one buffer.
 fn output(http: &mut Http2) -> Bytes {
     let mut all = BytesMut::new();
     loop {
@@ -114,7 +114,7 @@ fn frames(http: &mut Http2) -> Vec<(FrameHeader, Bytes)> {
     split_frames(output(http))
 }
 
-/// Frames by type and stream, with the payload size of DATA.
+/// Drains the server's output and describes each frame in a short string.
 fn summary(http: &mut Http2) -> Vec<String> {
     let name = |(header, payload): (FrameHeader, Bytes)| {
         let end = header.has(flag::END_STREAM);
@@ -141,7 +141,8 @@ fn number(payload: &[u8]) -> u32 {
     u32::from_be_bytes(*payload.first_chunk().expect("four bytes"))
 }
 
-/// The first frames are etcd's SETTINGS and a wider window; the client's are acknowledged.
+/// The server starts with etcd's SETTINGS and a window update, and acknowledges the client's
+/// SETTINGS.
 #[test]
 fn handshake() {
     let mut http = server();
@@ -153,7 +154,7 @@ fn handshake() {
     assert_eq!(summary(&mut http), ["settings ack"]);
 }
 
-/// A request with payload in padded frames, and its answer with trailers.
+/// A request with padded DATA frames gets a response with trailers.
 #[test]
 fn request_and_response() {
     let (mut http, mut client) = connected();
@@ -175,8 +176,7 @@ fn request_and_response() {
     assert_eq!(http.streams_open(), 0);
 }
 
-/// A client that is still sending when it is answered is told to stop, and what it had sent by
-/// then is no error.
+/// A response to an unfinished request resets the stream, and frames already in flight are ignored.
 #[test]
 fn early_response() {
     let (mut http, mut client) = connected();
@@ -189,8 +189,8 @@ fn early_response() {
     assert!(summary(&mut http).is_empty());
 }
 
-/// A repeated header block yields the very same head; after the table changed the same bytes are
-/// decoded again and mean what they mean then.
+/// A repeated header block yields the same `Rc`. After the dynamic table changes, the same bytes
+/// are decoded again.
 #[test]
 fn repeated_blocks_share_their_head() {
     let (mut http, mut client) = connected();
@@ -218,8 +218,8 @@ fn repeated_blocks_share_their_head() {
     assert!(!std::rc::Rc::ptr_eq(&heads[2], &heads[4]));
 }
 
-/// A graceful end: warned, streams opened before the client heard are served, the last id is told
-/// once the client has answered, and with the last stream the connection is finished.
+/// In a graceful shutdown, streams opened before the PING acknowledgement are served, the final
+/// GOAWAY names the last of them, and the connection finishes when they have ended.
 #[test]
 fn graceful_shutdown() {
     let (mut http, mut client) = connected();
@@ -241,7 +241,7 @@ fn graceful_shutdown() {
     assert_eq!(http.ended_by(), None);
 }
 
-/// After a broken rule nothing is received or sent any more but the GOAWAY that names it.
+/// After a connection error, only the GOAWAY is sent and further input is ignored.
 #[test]
 fn connection_error_ends_everything() {
     let (mut http, mut client) = connected();

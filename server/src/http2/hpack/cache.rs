@@ -1,6 +1,7 @@
-//! Header blocks seen before. A client repeats its header block byte for byte; when decoding it
-//! changed nothing in the dynamic table, and the table is still the same, the same bytes mean the
-//! same head.
+//! A cache of decoded header blocks.
+//!
+//! Clients repeat a header block byte for byte. If decoding a block did not modify the dynamic
+//! table, and the table has not changed since, the same bytes decode to the same headers.
 
 use std::rc::Rc;
 
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use super::super::head::Head;
 use crate::limits::{HEADER_CACHE_BLOCK_BYTES_MAX, HEADER_CACHE_ENTRIES};
 
-/// The last few blocks of one connection.
+/// The most recently decoded header blocks of one connection.
 #[derive(Debug, Default)]
 pub struct BlockCache {
     entries: Vec<Entry>,
@@ -24,16 +25,18 @@ struct Entry {
 }
 
 impl BlockCache {
-    /// The head of `block`, if it was decoded before with the table as it is now.
+    /// Returns the cached headers if `block` was decoded with the dynamic table in its current
+    /// state.
     #[must_use]
     pub fn find(&self, block: &[u8], table_changes: u64) -> Option<&Rc<Head>> {
         let same = |entry: &&Entry| entry.table_changes == table_changes && entry.block == block;
         self.entries.iter().find(same).map(|entry| &entry.head)
     }
 
-    /// Remembers a block whose decoding left the table at `table_changes`, as it was before.
+    /// Caches a block. Decoding it must have left the table's change count at `table_changes`.
     pub fn remember(&mut self, block: &[u8], table_changes: u64, head: &Rc<Head>) {
-        // What is remembered is charged to no call, and calls may hold it after it is forgotten.
+        // Cached headers are not charged to any call, and calls may keep them alive after eviction,
+        // so only small ones are cached.
         if block.len().max(head.size()) > HEADER_CACHE_BLOCK_BYTES_MAX {
             return;
         }

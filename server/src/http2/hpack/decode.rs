@@ -6,11 +6,11 @@ use super::huffman;
 use super::table::{Table, field_size};
 use crate::limits::HEADER_LIST_BYTES_MAX;
 
-/// The block breaks RFC 7541: the connection's table is of no more use.
+/// The block violates RFC 7541, which leaves the connection's dynamic table unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompressionError;
 
-/// Decodes the blocks of one connection, in the order they came.
+/// Decodes the header blocks of one connection. They must be passed in the order received.
 #[derive(Debug, Default)]
 pub struct Decoder {
     table: Table,
@@ -18,17 +18,17 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// A number that changes whenever the dynamic table does.
+    /// Returns the number of modifications of the dynamic table so far.
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.table.changes()
     }
 
-    /// Decodes a whole block and appends its fields. False: the list is longer than we take, and
-    /// only the table was kept up to date.
+    /// Decodes a complete block and appends its fields. Returns false if the header list exceeds
+    /// `HEADER_LIST_BYTES_MAX`: `fields` is then incomplete, but the dynamic table is up to date.
     ///
     /// # Errors
-    /// The block is malformed: a connection error.
+    /// The block is malformed, which is a connection error.
     pub fn decode(
         &mut self,
         block: &[u8],
@@ -76,7 +76,7 @@ impl Decoder {
         Ok((name, value))
     }
 
-    /// A string is copied out, so that a long-lived field does not hold a whole receive buffer.
+    /// Copies the string, so that a long-lived field does not keep a whole receive buffer alive.
     fn string(&mut self, rest: &mut Reader<'_>) -> Result<Bytes, CompressionError> {
         let huffman = rest.peek().ok_or(CompressionError)? & 0x80 != 0;
         let length = rest.integer(7)?;
@@ -90,7 +90,7 @@ impl Decoder {
     }
 }
 
-/// A checked reader of a block.
+/// A bounds-checked reader over a header block.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -110,7 +110,8 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// An integer with a prefix of `bits` bits. Source: RFC 7541 5.1. Above 2^28 it is refused.
+    /// Reads an integer with a prefix of `bits` bits and at most four continuation bytes (28 bits).
+    /// Source: RFC 7541 5.1.
     fn integer(&mut self, bits: u32) -> Result<usize, CompressionError> {
         let mask = (1_u8 << bits) - 1;
         let prefix = self.byte()? & mask;
@@ -193,8 +194,8 @@ mod tests {
         check(&mut decoder, block, THIRD);
     }
 
-    /// Broken blocks are errors: truncated, index out of range, index 0, a size update that comes
-    /// late or is too large, an integer without end.
+    /// These blocks are errors: truncated, index out of range, index 0, a late or oversized table
+    /// size update, an unterminated integer.
     #[test]
     fn broken_blocks() {
         let broken = ["41", "410f77", "be", "80", "8220", "3fe2 1f", "ffff ffff ffff ffff", "0003"];
@@ -205,7 +206,7 @@ mod tests {
         }
     }
 
-    /// A list above the limit is reported, and the table still learns from it.
+    /// An oversized header list is reported and still updates the dynamic table.
     #[test]
     fn long_lists_keep_the_table_right() {
         let mut decoder = Decoder::default();

@@ -1,5 +1,5 @@
-//! Encoding of header blocks: static names and literals only, so that a block once encoded is
-//! right on every connection and at any time.
+//! Encoding of header blocks. Only the static table and literals are used, so an encoded block can
+//! be reused on any connection at any time.
 
 use bytes::{BufMut, BytesMut};
 
@@ -26,14 +26,14 @@ pub fn put_content_type(out: &mut BytesMut, value: &[u8]) {
     put_indexed_name(out, 31, value);
 }
 
-/// Appends any field. The name is lower case.
+/// Appends a literal field without indexing. `name` must be lower case.
 pub fn put_field(out: &mut BytesMut, name: &[u8], value: &[u8]) {
     out.put_u8(0);
     put_string(out, name);
     put_string(out, value);
 }
 
-/// A literal without indexing whose name is in the static table.
+/// Appends a literal field without indexing whose name is in the static table.
 fn put_indexed_name(out: &mut BytesMut, index: usize, value: &[u8]) {
     put_integer(out, 0, 4, index);
     put_string(out, value);
@@ -44,7 +44,8 @@ fn put_string(out: &mut BytesMut, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
-/// An integer with a prefix of `bits` bits below `flags`. Source: RFC 7541 5.1.
+/// Appends an integer with a prefix of `bits` bits. `flags` fills the remaining high bits of the
+/// first byte. Source: RFC 7541 5.1.
 fn put_integer(out: &mut BytesMut, flags: u8, bits: u32, value: usize) {
     let mask = (1_u8 << bits) - 1;
     match u8::try_from(value) {
@@ -66,7 +67,7 @@ mod tests {
     use super::super::Decoder;
     use super::*;
 
-    /// What is encoded is decoded to the same, short and long.
+    /// Short and long fields round-trip through the decoder.
     #[test]
     fn decoder_reads_it() {
         let mut out = BytesMut::new();

@@ -27,15 +27,15 @@ const LENGTHS: [u8; 257] = [
 const LENGTH_MAX: usize = 30;
 const END_OF_STRING: u16 = 256;
 
-/// The code, made from the lengths when the program is compiled.
+/// Decoding tables, built from `LENGTHS` at compile time.
 struct Code {
-    /// By the next eight bits: symbol and length, or length 0 where the code is longer.
+    /// Symbol and code length, indexed by the next 8 bits. Length 0 means a longer code.
     short: [(u16, u8); 256],
     /// First code of each length.
     first: [u32; LENGTH_MAX + 1],
-    /// How many codes of each length there are.
+    /// Number of codes of each length.
     count: [u32; LENGTH_MAX + 1],
-    /// Where the symbols of each length begin in `symbols`.
+    /// Index in `symbols` of the first symbol of each length.
     start: [u32; LENGTH_MAX + 1],
     /// Symbols in the order of their codes.
     symbols: [u16; 257],
@@ -81,7 +81,8 @@ impl Code {
         code
     }
 
-    /// The symbol whose code starts the `have` low bits of `bits`, with its length.
+    /// Decodes a code longer than 8 bits from the low `have` bits of `bits`. Returns the symbol and
+    /// the code length.
     fn symbol(&self, bits: u64, have: u32) -> Option<(u16, u32)> {
         for length in 9..=have.min(30) {
             let index = usize::try_from(length).ok()?;
@@ -96,7 +97,7 @@ impl Code {
     }
 }
 
-/// Decodes a string and appends it to `into`; `None` when it is no valid code.
+/// Decodes a string and appends it to `into`. Returns `None` if the encoding is invalid.
 #[must_use]
 pub fn decode(mut from: &[u8], into: &mut Vec<u8>) -> Option<()> {
     let (mut bits, mut have) = (0_u64, 0_u32);
@@ -120,7 +121,7 @@ pub fn decode(mut from: &[u8], into: &mut Vec<u8>) -> Option<()> {
         if length == 0 || length > have {
             match CODE.symbol(bits, have) {
                 Some(found) => (symbol, length) = found,
-                // What is left can only be padding: fewer than eight bits, all ones.
+                // The remaining bits must be padding: fewer than eight, all ones.
                 None if have < 8 && bits & ((1 << have) - 1) == (1 << have) - 1 => return Some(()),
                 None => return None,
             }
@@ -133,7 +134,7 @@ pub fn decode(mut from: &[u8], into: &mut Vec<u8>) -> Option<()> {
     }
 }
 
-/// Encodes a string; for tests, since what we send is never Huffman-coded.
+/// Encodes a string. Only tests need this, because the server never sends Huffman-coded strings.
 #[cfg(test)]
 pub fn encode(from: &[u8]) -> Vec<u8> {
     let mut into = Vec::new();
@@ -166,7 +167,7 @@ mod tests {
         decode(from, &mut into).map(|()| into)
     }
 
-    /// The code is complete: the last one, of the end of string, is thirty ones.
+    /// The code space is fully used: the last code, end-of-string, is thirty ones.
     #[test]
     fn code_is_complete() {
         assert_eq!(CODE.first[30] + CODE.count[30], 1 << 30);
@@ -182,7 +183,7 @@ mod tests {
         assert_eq!(encode(b"www.example.com"), coded);
     }
 
-    /// Every byte value survives the trip, alone and together.
+    /// Every byte value round-trips, alone and in sequence.
     #[test]
     fn every_symbol() {
         let all: Vec<u8> = (0..=255).collect();
@@ -192,7 +193,7 @@ mod tests {
         }
     }
 
-    /// Padding of a whole byte, padding with zeros and an end-of-string symbol are refused.
+    /// A whole byte of padding, zero padding and an end-of-string symbol are rejected.
     #[test]
     fn wrong_endings() {
         assert_eq!(decoded(&[0x64, 0x02, 0xff]), None);

@@ -1,4 +1,4 @@
-//! The static table, and the dynamic table that a client fills. Source: RFC 7541 2.3, appendix A.
+//! The HPACK static and dynamic tables. Source: RFC 7541 2.3, appendix A.
 
 use std::collections::VecDeque;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::limits::HEADER_TABLE_BYTES_MAX;
 
-/// What an entry costs besides its bytes. Source: RFC 7541 4.1.
+/// Added to the name and value lengths to get an entry's size. Source: RFC 7541 4.1.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
 
 /// Entries 1 to 61.
@@ -81,7 +81,7 @@ pub(super) struct Table {
     entries: VecDeque<(Bytes, Bytes)>,
     size: usize,
     size_max: usize,
-    /// Counts every change, so that equal counts mean an equal table.
+    /// Incremented on every modification, so an unchanged count means an unchanged table.
     changes: u64,
 }
 
@@ -96,7 +96,7 @@ impl Table {
         self.changes
     }
 
-    /// The field at `index`, counted from 1 through the static and then the dynamic table.
+    /// Returns the field at `index`. Indexes start at 1 and cover the static table first.
     pub(super) fn get(&self, index: usize) -> Option<(Bytes, Bytes)> {
         let index = index.checked_sub(1)?;
         if let Some((name, value)) = STATIC.get(index) {
@@ -106,7 +106,7 @@ impl Table {
         self.entries.get(index - STATIC.len()).cloned()
     }
 
-    /// Inserts in front; what no longer fits falls off the end.
+    /// Inserts at the front and evicts the oldest entries that no longer fit.
     pub(super) fn insert(&mut self, name: Bytes, value: Bytes) {
         self.changes += 1;
         let size = name.len() + value.len() + ENTRY_OVERHEAD_BYTES;
@@ -117,7 +117,7 @@ impl Table {
         }
     }
 
-    /// Sets the size the client wants; false when that is more than it may.
+    /// Applies a dynamic table size update. Returns false if it exceeds `HEADER_TABLE_BYTES_MAX`.
     #[must_use]
     pub(super) fn resize(&mut self, size_max: usize) -> bool {
         self.changes += 1;
@@ -147,7 +147,7 @@ mod tests {
         Bytes::from_static(text.as_bytes())
     }
 
-    /// Old entries fall off when the size is reached; an entry larger than the table empties it.
+    /// The oldest entries are evicted first, and an entry larger than the table empties it.
     #[test]
     fn evicts_oldest() {
         let mut table = Table::default();

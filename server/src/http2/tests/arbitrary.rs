@@ -1,4 +1,4 @@
-//! H4 and freedom from panics: arbitrary frames, arbitrary bytes, arbitrary splits.
+//! Property tests for H4 and for the absence of panics, with arbitrary frames, bytes and splits.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use proptest::prelude::*;
@@ -8,7 +8,7 @@ use super::super::frame::{FrameHeader, PREFACE, StreamId, put_settings};
 use super::super::{Event, Http2};
 use super::{GET, POST, output, server};
 
-/// Feeds `bytes` in pieces, answering requests as a careless service would.
+/// Feeds `bytes` in chunks of the sizes in `cuts`, then responds without checking stream states.
 fn run(bytes: &Bytes, cuts: &[usize]) -> (Vec<Event>, Bytes) {
     let mut http = server();
     let mut all = Vec::new();
@@ -42,7 +42,7 @@ fn respond(http: &mut Http2, events: &[Event]) {
     }
 }
 
-/// Payloads that make sense for some frame, and payloads that do not.
+/// Generates both payloads that are valid for some frame type and random ones.
 fn payload() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         Just(GET.to_vec()),
@@ -65,7 +65,7 @@ fn frames() -> impl Strategy<Value = Bytes> {
         put_settings(&mut out, &[]);
         for (kind, flags, stream, payload) in frames {
             let stream = StreamId(stream);
-            // Mostly flags that mean something, so that streams open and end.
+            // Prefer meaningful flags, so that streams open and end.
             let flags = if flags > 128 { flags & 0x05 } else { flags & 0x2d };
             FrameHeader { length: payload.len(), kind, flags, stream }.put(&mut out);
             out.put_slice(&payload);
@@ -75,7 +75,7 @@ fn frames() -> impl Strategy<Value = Bytes> {
 }
 
 proptest! {
-    /// The same frames give the same events and output, however they were split.
+    /// The same frames produce the same events and output, however they are split.
     #[test]
     fn splits_do_not_matter(
         bytes in frames(),
@@ -87,7 +87,7 @@ proptest! {
         prop_assert_eq!(&run(&bytes, &small), &whole);
     }
 
-    /// Bytes without any sense after a right beginning.
+    /// Random bytes after a valid handshake cause no panic.
     #[test]
     fn noise_never_panics(noise in proptest::collection::vec(any::<u8>(), 0..3_000)) {
         let mut out = BytesMut::new();

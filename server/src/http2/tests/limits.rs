@@ -1,4 +1,4 @@
-//! What a client may not do, or not so often.
+//! Tests of flood protection, size limits and receive-side flow control.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::limits::{
 const NOW: MonoTime = MonoTime(0);
 const CALM: Option<ErrorCode> = Some(ErrorCode::ENHANCE_YOUR_CALM);
 
-/// Opening and resetting streams without end is stopped; at a fair pace it never is.
+/// A rapid-reset flood closes the connection. Resets at a moderate rate do not.
 #[test]
 fn rapid_reset() {
     let run = |pause: Duration| {
@@ -34,8 +34,8 @@ fn rapid_reset() {
     assert_eq!(run(Duration::from_millis(3)), None);
 }
 
-/// A client that gives up thousands of calls at once, because what they belong to was cancelled,
-/// keeps its connection. One that resets what it has just opened does not.
+/// A client may cancel thousands of calls at once if they have been open for a while. Resetting
+/// that many new streams closes the connection.
 #[test]
 fn calls_that_were_open_for_some_time_may_end_together() {
     let run = |open: Duration| {
@@ -51,8 +51,8 @@ fn calls_that_were_open_for_some_time_may_end_together() {
     assert_eq!(run(RESET_FREE_AFTER - Duration::from_millis(1)), CALM);
 }
 
-/// `clientv3.KeepAliveOnce` opens a stream, hears one answer and cancels it, thousands of times on
-/// one connection. It was taken for a flood, and every watch of that connection was lost.
+/// `clientv3.KeepAliveOnce` opens a stream, reads one response and cancels the stream, thousands of
+/// times per connection. That must not count as a flood, which would end the connection's watches.
 #[test]
 fn calls_with_a_response_may_be_reset() {
     let (mut http, mut client) = connected();
@@ -66,8 +66,8 @@ fn calls_with_a_response_may_be_reset() {
     assert_eq!(http.ended_by(), None);
 }
 
-/// Clients that end their requests by a frame of its own do so after they were answered. With
-/// hundreds of calls at once those streams are long forgotten, and still nothing is wrong.
+/// A client that sends END_STREAM in a separate frame may do so after the response. With hundreds
+/// of concurrent calls those streams are no longer tracked, which must not cause an error.
 #[test]
 fn late_ends_of_forgotten_streams_are_no_error() {
     const CALLS: u32 = 600;
@@ -92,7 +92,7 @@ fn late_ends_of_forgotten_streams_are_no_error() {
     assert_eq!(http.ended_by(), None);
 }
 
-/// CONTINUATION frames without end are stopped, empty ones too.
+/// A flood of CONTINUATION frames closes the connection, even if they are empty.
 #[test]
 fn continuation_flood() {
     for payload in [&b""[..], &[0x84; 8000]] {
@@ -106,7 +106,7 @@ fn continuation_flood() {
     }
 }
 
-/// Control frames and empty DATA without end are stopped.
+/// A flood of control frames or empty DATA frames closes the connection.
 #[test]
 fn control_floods() {
     let floods: [fn(&mut Client); 5] = [
@@ -127,8 +127,8 @@ fn control_floods() {
     }
 }
 
-/// Changes of the initial window walk over the open streams: with many open, few are taken. Those
-/// of one frame count once, however many it holds.
+/// Changing the initial window size scans all open streams, so few changes are allowed when many
+/// streams are open. All changes in one frame count as one.
 #[test]
 fn window_changes_over_many_streams() {
     let (mut http, mut client) = connected();
@@ -148,7 +148,7 @@ fn window_changes_over_many_streams() {
     assert!((50..500).contains(&taken), "{taken} walks over 10 000 streams");
 }
 
-/// Header lists above the limit cost much and are never sent in good faith: few end a connection.
+/// Oversized header lists are costly and never legitimate, so a few of them close the connection.
 #[test]
 fn oversize_header_lists() {
     let (mut http, mut client) = connected();
@@ -168,8 +168,8 @@ fn oversize_header_lists() {
     assert!((2..10).contains(&count), "{count} oversize lists");
 }
 
-/// The third ping that comes too early ends the connection with etcd's text; pings that follow
-/// answers are free.
+/// The third early ping closes the connection with etcd's text. Pings that follow sent data are not
+/// counted.
 #[test]
 fn too_many_pings() {
     let (mut http, mut client) = connected();
@@ -188,7 +188,7 @@ fn too_many_pings() {
     assert_eq!(&bytes.split_off(bytes.len() - text.len())[..], text);
 }
 
-/// A header list above the limit resets its stream only, and the table is still right after it.
+/// One oversized header list resets only its stream and leaves the dynamic table consistent.
 #[test]
 fn long_header_list() {
     let (mut http, mut client) = connected();
@@ -205,7 +205,7 @@ fn long_header_list() {
     assert_eq!(summary(&mut http), ["reset 1 11"]);
 }
 
-/// Streams above the limit are refused, and come again when others have ended.
+/// Streams above the concurrency limit are refused until others have ended.
 #[test]
 fn concurrent_streams() {
     let limits = Limits { concurrent_streams_max: 2, ..Limits::default() };
@@ -220,7 +220,7 @@ fn concurrent_streams() {
     assert_eq!(client.send(&mut http, NOW).len(), 1);
 }
 
-/// A client may send what its window holds and not a byte more; consumed bytes are given back.
+/// Exceeding the stream window resets the stream. Consumed bytes are returned as credit.
 #[test]
 fn receive_window() {
     let chunk = vec![0; 16_384];
@@ -245,7 +245,7 @@ fn receive_window() {
     assert!(updates >= 5 * 16_384 - STREAM_WINDOW_BYTES / 4);
 }
 
-/// The connection's window is given back for streams that are gone, too.
+/// Data on closed streams still returns credit to the connection window.
 #[test]
 fn connection_window_of_closed_streams() {
     let (mut http, mut client) = connected();
@@ -268,7 +268,7 @@ fn connection_window_of_closed_streams() {
     assert!(returned > 200 * 16_000 - (1 << 19));
 }
 
-/// Declared and real length of a payload must agree.
+/// The payload length must match `content-length`.
 #[test]
 fn content_length() {
     let block = [POST, b"\x0f\x0d\x013"].concat();
@@ -281,7 +281,7 @@ fn content_length() {
     }
 }
 
-/// A silent client is pinged, and given up when it stays silent.
+/// An idle client is pinged, and disconnected if it does not respond.
 #[test]
 fn silent_client() {
     let limits = Limits::default();

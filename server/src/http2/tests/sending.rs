@@ -1,4 +1,4 @@
-//! Flow control and turns on the sending side.
+//! Tests of send-side flow control and stream scheduling.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ fn payload(size: usize) -> Bytes {
     Bytes::from(vec![7; size])
 }
 
-/// Payload waits for the stream's window and then for the connection's, to the byte.
+/// Payload is limited by both the stream window and the connection window, to the byte.
 #[test]
 fn waits_for_both_windows() {
     let (mut http, mut client) = connected();
@@ -48,7 +48,7 @@ fn waits_for_both_windows() {
     assert_eq!(sent, 100_000 - left);
 }
 
-/// What others keep as well.
+/// A buffer whose reference count the test can observe.
 struct Shared(Arc<Vec<u8>>);
 
 impl AsRef<[u8]> for Shared {
@@ -57,8 +57,8 @@ impl AsRef<[u8]> for Shared {
     }
 }
 
-/// A client that read answers but for their last byte kept them whole in memory, and was charged
-/// for the bytes that were left.
+/// A client that reads all but the last byte of a response must not keep the whole buffer alive
+/// while it is charged for one byte.
 #[test]
 fn an_unsent_tail_does_not_retain_its_response() {
     let (mut http, mut client) = connected();
@@ -74,8 +74,8 @@ fn an_unsent_tail_does_not_retain_its_response() {
     assert_eq!(summary(&mut http), ["data 1 1 end"]);
 }
 
-/// As above, where the window of the connection ends while several streams take turns; and what a
-/// client that reads no more keeps in memory counts as held.
+/// The same holds when several streams exhaust the connection window. Until a tail is copied, its
+/// whole buffer counts in `buffered_bytes`.
 #[test]
 fn unsent_tails_of_several_streams_do_not_retain_their_responses() {
     const SIZE: usize = 8 * FRAME_SENT_BYTES_MAX + 1;
@@ -103,7 +103,7 @@ fn unsent_tails_of_several_streams_do_not_retain_their_responses() {
     assert_eq!(http.buffered_bytes(), 3);
 }
 
-/// A stream whose window shrank below zero waits until it is positive again.
+/// A stream whose window became negative waits until it is positive again.
 #[test]
 fn shrunk_window() {
     let (mut http, mut client) = connected();
@@ -123,7 +123,7 @@ fn shrunk_window() {
     assert_eq!(summary(&mut http), ["settings ack", "data 1 10 end"]);
 }
 
-/// Streams that all have much to send take turns, a frame each; trailers need no window.
+/// H3: streams are served round-robin, one frame each. Trailers need no window.
 #[test]
 fn streams_are_served_round_robin() {
     let (mut http, mut client) = connected();
@@ -151,8 +151,8 @@ fn streams_are_served_round_robin() {
     assert_eq!(summary(&mut http), expected);
 }
 
-/// H1: a huge answer to a client that gave every window is encoded only as it is taken, and its
-/// producer is told when to go on.
+/// H1: even with unlimited windows, a huge response is encoded only as fast as the output is
+/// drained, and its producer gets backpressure.
 #[test]
 fn output_is_bounded() {
     let (mut http, mut client) = connected();
@@ -179,7 +179,7 @@ fn output_is_bounded() {
     }
 }
 
-/// A header block larger than a frame goes on in CONTINUATION frames.
+/// A header block larger than one frame is split into CONTINUATION frames.
 #[test]
 fn large_block() {
     let (mut http, mut client) = connected();
@@ -195,8 +195,8 @@ fn large_block() {
     assert_eq!(kinds, expected);
 }
 
-/// A client that wants a smaller table than it had must be told that it is: some end the connection
-/// at the first answer that does not say so.
+/// When a client lowers the header table size, the next header block must start with a size update.
+/// Some clients close the connection otherwise.
 #[test]
 fn a_smaller_header_table_triggers_a_size_update() {
     let (mut http, mut client) = connected();
@@ -213,8 +213,8 @@ fn a_smaller_header_table_triggers_a_size_update() {
     assert_eq!((blocks[0].1[0], &blocks[2].1[..]), (0x20, &[0x88][..]));
 }
 
-/// Each update of the connection's window gave a turn to every stream that waited for it: one byte
-/// more from the client cost a walk over all of them.
+/// A one-byte update of the connection window serves one blocked stream. Otherwise each such frame
+/// would cost a scan of all blocked streams.
 #[test]
 fn a_small_window_update_does_not_scan_all_blocked_streams() {
     const STREAMS: u32 = 1000;
@@ -233,7 +233,7 @@ fn a_small_window_update_does_not_scan_all_blocked_streams() {
         client.window(0, 1);
         client.send(&mut http, NOW);
         assert!(http.has_output() && http.ready.is_empty());
-        // Whoever waits longest is next.
+        // The stream that has waited longest is served first.
         assert_eq!(summary(&mut http), [format!("data {} 1", 1 + 2 * (index % STREAMS))]);
         assert!(!http.has_output());
     }
@@ -242,7 +242,7 @@ fn a_small_window_update_does_not_scan_all_blocked_streams() {
     assert_eq!(frames(&mut http).len(), usize::try_from(STREAMS).unwrap());
 }
 
-/// Calls that are given up while the connection's window is closed leave nothing behind.
+/// Streams that are reset while the connection window is exhausted do not leak list entries.
 #[test]
 fn closed_streams_do_not_accumulate_in_the_blocked_list() {
     let (mut http, mut client) = connected();
@@ -267,8 +267,8 @@ fn closed_streams_do_not_accumulate_in_the_blocked_list() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// H2: whatever is queued and whatever windows are given, each stream's payload arrives whole
-    /// and in order, never beyond a window.
+    /// H2: for any sequence of sends and window updates, each stream's payload arrives complete and
+    /// in order, and never exceeds a window.
     #[test]
     fn payload_arrives_within_windows(
         steps in proptest::collection::vec((0_u32..3, 0_usize..40_000, 1_u32..30_000), 1..60),
