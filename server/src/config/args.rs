@@ -1,24 +1,24 @@
-//! The command line, in the syntax of Go's flag package.
+//! Parses the command line in the syntax of Go's `flag` package, which clap cannot express.
 //!
-//! One or two dashes; `-name=value` or `-name value`; a boolean takes its value only behind `=`;
-//! the first argument that is no flag, or `--`, ends the flags. clap cannot be told any of this.
+//! A flag has one or two dashes and is written `-name=value` or `-name value`. A boolean flag takes
+//! a value only after `=`. Parsing stops at the first non-flag argument or at `--`.
 
 use super::number::parse_bool;
 use super::table::{Flag, Group, IGNORED, Kind, find};
 use super::value::{Settings, Source, Value};
 
-/// What the command line asked for.
+/// The result of parsing the command line.
 #[derive(Debug)]
 pub enum Parsed {
-    /// Settings, and the first argument that is no flag.
+    /// The settings, and the first non-flag argument if there is one.
     Settings(Box<Settings>, Option<String>),
     /// `-h` or `--help`.
     Help,
-    /// The first line of the error; an unknown flag comes with its name.
+    /// A syntax error: the first line of its message, and the flag's name if the flag is unknown.
     Invalid(String, Option<String>),
 }
 
-/// Reads the arguments behind the program's name.
+/// Parses the arguments that follow the program name.
 #[must_use]
 pub fn parse(arguments: &[String]) -> Parsed {
     let mut settings = Settings::default();
@@ -73,7 +73,8 @@ fn parse_value(flag: &Flag, text: &str) -> Result<Value, String> {
     })
 }
 
-/// What a flag of our own takes, behind what is wrong; etcd's own flags keep etcd's line.
+/// Describes the accepted values of a Ringbolt flag, as a suffix for an error message. Empty for
+/// etcd's flags, whose messages must match etcd's.
 #[must_use]
 pub fn syntax_hint(flag: &Flag) -> String {
     match flag.kind {

@@ -1,4 +1,4 @@
-//! From checked settings to a `Config`.
+//! Converts validated [`Settings`] into a typed [`Config`].
 
 use std::net::Ipv4Addr;
 use std::path::{Component, Path, PathBuf};
@@ -14,11 +14,11 @@ use super::{
     Personality, SocketConfig, limits, table,
 };
 
-/// What a member is called that has no name.
+/// The member name used when `--name` is empty.
 const DEFAULT_MEMBER_NAME: &str = "default";
 
 impl Config {
-    /// Gives checked settings their types.
+    /// Builds the configuration from settings that have passed `validate::verify`.
     pub(super) fn build(
         s: &Settings,
         personality: Personality,
@@ -71,7 +71,7 @@ impl Config {
         })
     }
 
-    /// The keyspace that etcd's own flags configure.
+    /// Returns the keyspace that is configured by etcd's flags rather than by `--keyspace`.
     #[must_use]
     pub fn default_keyspace(&self) -> &Keyspace {
         self.keyspaces.first().expect("the default keyspace always exists")
@@ -130,13 +130,13 @@ fn compaction(s: &Settings) -> CompactionConfig {
     }
 }
 
-/// Zero stands for the default, as in etcd.
+/// Zero selects the default of 300 ms, as in etcd.
 fn slow_request_threshold(s: &Settings) -> Duration {
     let given = s.duration("warning-unary-request-duration");
     if given == GoDuration(0) { Duration::from_millis(300) } else { given.to_std() }
 }
 
-/// Zero stands for ten minutes; below 100 ms becomes 100 ms.
+/// Zero selects ten minutes. The minimum is 100 ms.
 fn progress_interval(s: &Settings) -> Duration {
     let given = s.duration("watch-progress-notify-interval").to_std();
     let interval = if given.is_zero() { Duration::from_secs(600) } else { given };
@@ -147,7 +147,7 @@ fn batch_limit(given: i64) -> u64 {
     u64::try_from(given).ok().filter(|limit| *limit > 0).unwrap_or(1000)
 }
 
-/// `--data-dir`, or the directory named after the member.
+/// Returns `--data-dir`, or by default `<name>.etcd` or `<name>.ringbolt`.
 pub(super) fn data_dir(settings: &Settings, personality: Personality) -> PathBuf {
     let given = settings.text("data-dir");
     if given.is_empty() {
@@ -157,8 +157,9 @@ pub(super) fn data_dir(settings: &Settings, personality: Personality) -> PathBuf
     }
 }
 
-/// A name alone is enough: the default list, also one that is written out, then carries it with
-/// the announced URLs. An empty name does not become a member's.
+/// Returns `--initial-cluster`. If it is unset, or equals its default while the member has another
+/// name, it is derived from `--name` and the advertised peer URLs. An empty name counts as
+/// `default`.
 fn initial_cluster(settings: &Settings) -> String {
     let name = settings.text("name");
     let flag = table::find("initial-cluster").expect("it is in the table");
@@ -212,7 +213,8 @@ fn keyspaces(
     Ok(all)
 }
 
-/// A keyspace shares neither name, directory nor listener with those before it.
+/// Checks a keyspace's listen URLs, and that it shares no name, directory or listener with
+/// `others`.
 fn check_conflicts(keyspace: &Keyspace, others: &[Keyspace]) -> Result<(), String> {
     let name = &keyspace.name;
     if let Some(url) = keyspace.listen_client_urls.iter().find(|url| url.is_tls()) {
@@ -235,8 +237,8 @@ fn check_conflicts(keyspace: &Keyspace, others: &[Keyspace]) -> Result<(), Strin
     Ok(())
 }
 
-/// Nor does it listen where the server does for other ends: with `--socket-reuse-port` the system
-/// would give each of the two a part of the connections.
+/// Rejects a keyspace that listens on a peer, HTTP or metrics address. With `--socket-reuse-port`
+/// both binds would succeed, and the kernel would split the connections between the two listeners.
 fn check_ports(keyspace: &Keyspace, settings: &Settings) -> Result<(), String> {
     for flag in ["listen-peer-urls", "listen-client-http-urls", "listen-metrics-urls"] {
         if let Some(url) = shared_url(&keyspace.listen_client_urls, &settings.urls(flag)) {
@@ -246,7 +248,7 @@ fn check_ports(keyspace: &Keyspace, settings: &Settings) -> Result<(), String> {
     Ok(())
 }
 
-/// The first of `ours` that is a place of `theirs` too, however the two are spelled.
+/// Returns the first of `ours` whose address overlaps one of `theirs`, however they are spelled.
 fn shared_url<'a>(ours: &'a [Url], theirs: &[Url]) -> Option<&'a Url> {
     ours.iter().find(|url| {
         theirs.iter().any(|other| match (url.bind_address(), other.bind_address()) {
@@ -258,8 +260,8 @@ fn shared_url<'a>(ours: &'a [Url], theirs: &[Url]) -> Option<&'a Url> {
     })
 }
 
-/// Where a directory that need not exist yet really is: absolute, without `..` and links. Two
-/// spellings of one directory must not become two keyspaces.
+/// Makes a path absolute and resolves `..` and symlinks, even if it does not exist yet. This keeps
+/// two keyspaces from using one directory under different names.
 pub fn resolve_path(path: &Path) -> PathBuf {
     let whole = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let mut resolved = PathBuf::new();
@@ -293,7 +295,7 @@ fn parse_mode(text: &str) -> Result<u32, String> {
     let Some(mode) = u32::from_str_radix(digits, 8).ok().filter(|mode| *mode <= 0o777) else {
         return Err(format!("--unix-socket-mode: {text:?} is no octal mode up to 0777; {advice}"));
     };
-    // Such a mode is a slip, typically a decimal number: a tool writes 0660 as 432.
+    // Such a mode is a mistake, typically a decimal number: a tool may write 0660 as 432.
     for (who, bits) in [("others", mode & 0o7), ("the group", mode >> 3 & 0o7)] {
         if bits & !(mode >> 6) != 0 {
             return Err(format!(

@@ -1,9 +1,9 @@
-//! `ETCD_*` and `RINGBOLT_*`.
+//! Reads settings from `ETCD_*` and `RINGBOLT_*` environment variables.
 //!
-//! An etcd flag listens to both prefixes, a flag of our own to `RINGBOLT_` only. A variable beside
-//! the flag it stands for, or beside its twin of the other prefix, is a conflict. An unknown
-//! variable of either prefix is a warning, as in etcd: Kubernetes puts `RINGBOLT_SERVICE_HOST` and
-//! more of its kind into every pod beside a Service of that name, and images set a `…_VERSION`.
+//! etcd's flags accept both prefixes, and Ringbolt's flags accept only `RINGBOLT_`. Setting both a
+//! variable and its flag, or both prefixes for one flag, is an error. As in etcd, an unknown
+//! variable is only a warning: Kubernetes injects `RINGBOLT_SERVICE_HOST` and similar variables
+//! when a Service has that name, and images often set a `…_VERSION`.
 
 use super::args::syntax_hint;
 use super::notice::Notice;
@@ -14,21 +14,21 @@ use super::{help, notice};
 const ETCD: &str = "ETCD";
 const RINGBOLT: &str = "RINGBOLT";
 
-/// Why the environment cannot be used.
+/// An error in the environment variables.
 #[derive(Debug, PartialEq, Eq)]
 pub enum EnvError {
-    /// The variable stands beside the flag it stands for.
+    /// The named variable is set, and so is its flag on the command line.
     Conflict(String),
-    /// Both prefixes are in use for one flag: the text for the user.
+    /// One flag is set under both prefixes. Holds the error message.
     BothPrefixes(String),
-    /// A value that cannot be read: the text for the user.
+    /// A value cannot be parsed. Holds the error message.
     Invalid(String),
 }
 
-/// Gives the settings what the environment says, and the notices about it.
+/// Applies the environment to `settings`, and adds a notice for each used or unknown variable.
 ///
 /// # Errors
-/// See [`Trouble`].
+/// See [`EnvError`].
 pub fn apply(
     settings: &mut Settings,
     environment: &[(String, String)],
@@ -54,7 +54,7 @@ pub fn apply(
                 settings.set(flag, value, Source::Environment);
                 notices.push(notice::used_variable(&key, &text));
             }
-            // The last bad variable, in order of the flags, is the one etcd names.
+            // Like etcd, report the last invalid variable in alphabetical order.
             Err(reason) => {
                 let mut text = format!("invalid value {text:?} for {key}: {reason}");
                 text.push_str(&syntax_hint(flag));
@@ -74,10 +74,10 @@ pub fn apply(
     outcome
 }
 
-/// The variable that names the configuration file, if any.
+/// Returns the path in `ETCD_CONFIG_FILE` or `RINGBOLT_CONFIG_FILE`.
 ///
 /// # Errors
-/// Both prefixes are in use.
+/// Both variables are set.
 pub fn config_file(environment: &[(String, String)]) -> Result<Option<String>, EnvError> {
     let given = |prefix: &str| value(environment, &format!("{prefix}_CONFIG_FILE"));
     match (given(ETCD), given(RINGBOLT)) {
@@ -86,7 +86,7 @@ pub fn config_file(environment: &[(String, String)]) -> Result<Option<String>, E
     }
 }
 
-/// Which of two wins would be a guess, also where they agree today.
+/// Neither prefix takes precedence, so setting both is an error even if the values are equal.
 fn both_prefixes(flag: &str, (key, text): &(String, String), other: &(String, String)) -> EnvError {
     EnvError::BothPrefixes(format!(
         "{key}={text:?} and {}={:?} both stand for --{flag}; keep one and take the other away: \
@@ -95,14 +95,14 @@ fn both_prefixes(flag: &str, (key, text): &(String, String), other: &(String, St
     ))
 }
 
-/// A variable of that name that is not empty.
+/// Returns the name and value of the variable `key`, unless it is unset or empty.
 #[must_use]
 pub fn value(environment: &[(String, String)], key: &str) -> Option<(String, String)> {
     let found = environment.iter().find(|(name, text)| name == key && !text.is_empty());
     found.cloned()
 }
 
-/// The variable that gives a flag a value under a prefix.
+/// Returns the non-empty variable that sets `flag` under `prefix`.
 fn variable(
     environment: &[(String, String)],
     prefix: &str,
@@ -120,10 +120,10 @@ fn is_ignored(key: &str) -> bool {
     IGNORED.contains(&name.to_lowercase().replace('_', "-").as_str())
 }
 
-/// The variable of ours that is spelt most like an unknown one, if any is spelt much like it.
+/// Suggests a known variable for a misspelled `RINGBOLT_*` variable.
 fn nearest(key: &str) -> Option<String> {
     let name = key.strip_prefix("RINGBOLT_")?.to_lowercase().replace('_', "-");
-    // `--version` is the one flag that is no variable.
+    // `--version` is the only flag without a variable.
     let names = flags().map(|flag| flag.name).filter(|name| *name != "version");
     let nearest = help::nearest_of(&name, names)?;
     Some(format!("{RINGBOLT}_{}", nearest.to_uppercase().replace('-', "_")))

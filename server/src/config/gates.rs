@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use super::number::parse_bool;
 
-/// How settled a gate is.
+/// The maturity of a feature gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Off unless asked for.
+    /// Disabled by default.
     Alpha,
-    /// On unless switched off.
+    /// Normally enabled by default.
     Beta,
 }
 
 impl Stage {
-    /// As a metric label.
+    /// Returns the value of the `stage` metric label.
     #[must_use]
     pub fn label(self) -> &'static str {
         match self {
@@ -24,7 +24,7 @@ impl Stage {
     }
 }
 
-/// Name, stage and default of every gate of 3.7.
+/// Name, stage and default of every feature gate in etcd 3.7.
 pub const GATES: &[(&str, Stage, bool)] = &[
     ("AllAlpha", Stage::Alpha, false),
     ("AllBeta", Stage::Beta, false),
@@ -39,17 +39,17 @@ pub const GATES: &[(&str, Stage, bool)] = &[
     ("TxnModeWriteWithSharedBuffer", Stage::Beta, true),
 ];
 
-/// What the user asked of the gates: name to wanted state.
+/// The gates that were set explicitly with `--feature-gates`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gates {
     overrides: BTreeMap<String, bool>,
 }
 
 impl Gates {
-    /// Reads `A=true,B=false`.
+    /// Parses `A=true,B=false`.
     ///
     /// # Errors
-    /// etcd's text: unknown gate, missing or bad bool.
+    /// etcd's message for an unknown gate, or for a missing or invalid value.
     pub fn parse(text: &str) -> Result<Gates, String> {
         let mut overrides = BTreeMap::new();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
@@ -69,13 +69,13 @@ impl Gates {
         Ok(Gates { overrides })
     }
 
-    /// Takes over what `more` says.
+    /// Merges `more` into these settings. Its values take precedence.
     pub fn add(&mut self, more: Gates) {
         self.overrides.extend(more.overrides);
     }
 
-    /// The gate that took the place of a flag of earlier releases: `InitialCorruptCheck` for
-    /// `experimental-initial-corrupt-check`.
+    /// Returns the gate that replaced a flag of older etcd releases, such as `InitialCorruptCheck`
+    /// for `experimental-initial-corrupt-check`.
     #[must_use]
     pub fn of_flag(flag: &str) -> Option<&'static str> {
         let name = flag.strip_prefix("experimental-")?;
@@ -84,7 +84,8 @@ impl Gates {
         GATES.iter().map(|(gate, ..)| *gate).find(|gate| gate.eq_ignore_ascii_case(&name))
     }
 
-    /// Whether a gate is open. `AllAlpha` and `AllBeta` speak for the gates nobody named.
+    /// Returns whether a gate is enabled. `AllAlpha` and `AllBeta` apply to the gates of their
+    /// stage that were not set by name.
     #[must_use]
     pub fn is_enabled(&self, name: &str) -> bool {
         let row = GATES.iter().find(|(known, ..)| *known == name);
@@ -97,7 +98,7 @@ impl Gates {
         named.copied().unwrap_or(*default)
     }
 
-    /// Whether each gate stands as it does when nobody asks.
+    /// Returns true if every gate has its default value.
     #[must_use]
     pub fn are_default(&self) -> bool {
         GATES.iter().all(|(name, _, default)| self.is_enabled(name) == *default)
@@ -116,7 +117,7 @@ impl std::fmt::Display for Gates {
 mod tests {
     use super::*;
 
-    /// Names are checked, groups speak for the unnamed.
+    /// Unknown gates are rejected, and `AllAlpha` applies only to gates that are not set by name.
     #[test]
     fn gates() {
         let error = Gates::parse("Foo=true").expect_err("no such gate");

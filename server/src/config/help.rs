@@ -1,20 +1,21 @@
-//! Usage, help and version texts, and the nearest name of a misspelt flag.
+//! The usage, help and version texts, and suggestions for misspelled names.
 
 use super::Personality;
 use super::limits::{FLAG_NAME_CHARS_MAX, FLAG_PREFIX_CHARS_MIN};
 use super::table::{Flag, Group, Kind, flags};
 use super::validate::{NO_EFFECT, unsupported_feature};
 
-/// The version of etcd this server is like.
+/// The etcd version that this server is compatible with and reports.
 pub const ETCD_VERSION: &str = "3.7.3";
-/// The cluster version that goes with it.
+/// The cluster version that corresponds to [`ETCD_VERSION`].
 pub const CLUSTER_VERSION: &str = "3.7.0";
-/// What stands where etcd names its Go compiler.
+/// Reported in place of etcd's Go version.
 pub const GO_VERSION: &str = "none (Rust)";
-/// What stands where etcd names its commit.
+/// Reported in place of etcd's commit hash.
 pub const GIT_SHA: &str = "Not provided (Ringbolt)";
 
-/// The text of `--version`: etcd's four lines; as ringbolt one of our own before them.
+/// Returns the output of `--version`: etcd's four lines, preceded by Ringbolt's version unless the
+/// program was invoked as `etcd`.
 #[must_use]
 pub fn version(personality: Personality) -> String {
     let own = match personality {
@@ -28,7 +29,7 @@ pub fn version(personality: Personality) -> String {
     )
 }
 
-/// This machine's architecture in Go's words.
+/// Returns this machine's architecture as a `GOARCH` name.
 #[must_use]
 pub fn go_arch() -> &'static str {
     match std::env::consts::ARCH {
@@ -39,12 +40,12 @@ pub fn go_arch() -> &'static str {
     }
 }
 
-/// The short text behind an error of the command line. With the error line it has etcd's 25 lines,
-/// so scripts that cut it off cut the same.
+/// Returns the usage text that follows a command-line error. Together with the error line it has 25
+/// lines, like etcd's, so scripts that strip it by line count keep working.
 #[must_use]
 pub fn usage(personality: Personality) -> String {
     let name = personality.name();
-    // As etcd there is no such command.
+    // The `recover` command does not exist under the name `etcd`.
     let second = match personality {
         Personality::Etcd => "etcd --version\n    Print the versions.",
         Personality::Ringbolt => {
@@ -80,7 +81,7 @@ pub fn usage(personality: Personality) -> String {
     )
 }
 
-/// The list of all flags, each with what this build does not do of it.
+/// Returns the list of all flags for `--help`, with a note on each unsupported or ignored flag.
 #[must_use]
 pub fn help(personality: Personality) -> String {
     const SECTIONS: [(Group, &str); 10] = [
@@ -110,7 +111,7 @@ pub fn help(personality: Personality) -> String {
     text
 }
 
-/// The default of a flag as help texts show it.
+/// Returns a flag's default as shown in `--help` and the man page.
 pub(crate) fn displayed_default(flag: &Flag, personality: Personality) -> &'static str {
     match (flag.name, flag.kind, personality) {
         ("data-dir", _, Personality::Etcd) => "${name}.etcd",
@@ -123,7 +124,7 @@ pub(crate) fn displayed_default(flag: &Flag, personality: Personality) -> &'stat
     }
 }
 
-/// What this build does not do of a flag.
+/// Returns a help line for a flag that is unsupported or has no effect, or else an empty string.
 pub(crate) fn support_note(flag: &Flag) -> String {
     if let Some(what) = unsupported_feature(flag) {
         return format!("\n    Refused: {what} is not supported by this build.");
@@ -134,15 +135,15 @@ pub(crate) fn support_note(flag: &Flag) -> String {
     }
 }
 
-/// The known flag that is spelt most like `name`, if any is spelt much like it.
+/// Suggests a known flag for a misspelled `name`. See [`nearest_of`].
 #[must_use]
 pub fn nearest(name: &str) -> Option<&'static str> {
     nearest_of(name, flags().map(|flag| flag.name))
 }
 
-/// The candidate that is spelt most like `name`; the first of equals. None where more than every
-/// third letter differs: a name that is merely the least unlike explains nothing. A name cut short
-/// is near to what it begins.
+/// Returns the first candidate with the smallest edit distance to `name`. A candidate qualifies
+/// only if the distance is at most a third of the name's length, or if `name` is a prefix of it,
+/// because a dissimilar suggestion would not help.
 pub fn nearest_of<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let name = name.strip_prefix("experimental-").unwrap_or(name);
     let size = name.chars().count();
@@ -162,7 +163,7 @@ pub fn nearest_of<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> 
     nearest.map(|(_, candidate)| candidate)
 }
 
-/// Letters to insert, remove or change to get from one word to the other, if no more than `most`.
+/// Returns the Levenshtein distance, or `None` if it exceeds `max`.
 fn edit_distance(from: &str, to: &str, max: usize) -> Option<usize> {
     let to: Vec<char> = to.chars().collect();
     if from.chars().count().abs_diff(to.len()) > max {
@@ -188,7 +189,7 @@ fn edit_distance(from: &str, to: &str, max: usize) -> Option<usize> {
 mod tests {
     use super::*;
 
-    /// The usage text has 24 lines: with the error line before it 25, as etcd's.
+    /// The usage text has 24 lines, which makes 25 with the error line, as in etcd.
     #[test]
     fn usage_has_the_length_of_etcds() {
         for personality in [Personality::Etcd, Personality::Ringbolt] {
@@ -196,7 +197,7 @@ mod tests {
         }
     }
 
-    /// The help shows the defaults of the name that was called, and does not sell what is missing.
+    /// The help shows the defaults for the invoked program name and marks unsupported flags.
     #[test]
     fn help_shows_real_defaults_and_unsupported_flags() {
         let (ours, theirs) = (help(Personality::Ringbolt), help(Personality::Etcd));
@@ -211,7 +212,7 @@ mod tests {
         assert!(!usage(Personality::Etcd).contains("recover"));
     }
 
-    /// A slip of the finger finds its flag.
+    /// A typo or a prefix yields the intended flag.
     #[test]
     fn nearest_names() {
         assert_eq!(nearest("listen-client-url"), Some("listen-client-urls"));
@@ -220,7 +221,7 @@ mod tests {
         assert_eq!(nearest("quota-backend"), Some("quota-backend-bytes"));
     }
 
-    /// `--zzzzzz` was answered with the flag that is the least unlike it, which is no help.
+    /// A name that resembles no flag gets no suggestion.
     #[test]
     fn a_name_unlike_all_others_has_no_nearest() {
         let long = "listen-client-urls".repeat(8);

@@ -1,7 +1,7 @@
-//! Keyspaces: one etcd-compatible store each, several in one process.
+//! Keyspace settings. A keyspace is one etcd-compatible store, and a process can serve several.
 //!
-//! `--keyspace events,listen-client-urls=http://127.0.0.1:2479,fsync=memory`. A URL list goes on
-//! behind a comma: `listen-client-urls=unix://e.sock,http://127.0.0.1:2479`.
+//! Example: `--keyspace events,listen-client-urls=http://127.0.0.1:2479,fsync=memory`. A URL list
+//! continues after a comma: `listen-client-urls=unix://e.sock,http://127.0.0.1:2479`.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -11,32 +11,32 @@ use super::number::parse_int;
 use super::size;
 use super::url::{BindAddress, Url};
 
-/// The keyspace that etcd's own flags configure.
+/// The name of the keyspace that is configured by etcd's flags.
 pub const DEFAULT_NAME: &str = "default";
-/// Bytes of quota when none is given.
+/// etcd's default for `--quota-backend-bytes`.
 pub const QUOTA_DEFAULT_BYTES: i64 = 2 * 1024 * 1024 * 1024;
 /// Keys whose values are lists of URLs.
 const LISTS: [&str; 2] = ["listen-client-urls", "advertise-client-urls"];
 
-/// What an acknowledged write survives.
+/// The durability mode, which determines the failures that an acknowledged write survives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fsync {
-    /// Any crash and power loss.
+    /// Writes survive a process crash and a power loss.
     Safe,
-    /// The death of the process; after power loss the last moments are gone.
+    /// Writes survive a process crash. A power loss can drop the most recent ones.
     NoFsync,
-    /// Nothing: there is no log.
+    /// There is no WAL, so all data is lost when the process exits.
     Memory,
 }
 
 impl Fsync {
-    /// Reads the word of `--fsync`.
+    /// Parses a value of `--fsync`.
     #[must_use]
     pub fn parse(word: &str) -> Option<Fsync> {
         [Fsync::Safe, Fsync::NoFsync, Fsync::Memory].into_iter().find(|mode| mode.as_str() == word)
     }
 
-    /// The word of `--fsync`.
+    /// Returns the mode as a value of `--fsync`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -47,45 +47,47 @@ impl Fsync {
     }
 }
 
-/// One store's settings.
+/// The settings of one keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keyspace {
-    /// Its name.
+    /// Unique within the process. Also used as a directory name and a metric label.
     pub name: String,
-    /// Directory of its own log and checkpoints.
+    /// The directory for its checkpoints, and for its WAL unless a WAL directory is configured.
     pub directory: PathBuf,
     /// The `wal-dir=` part of `--keyspace`, as typed. It does not inherit `--wal-dir`.
     pub wal_dir: Option<PathBuf>,
-    /// Its client listeners.
+    /// The addresses on which it serves clients.
     pub listen_client_urls: Vec<Url>,
-    /// The one of them that nobody asked for: where it cannot be had the server does without it.
+    /// The default Unix socket among `listen_client_urls`, if there is one. The user did not
+    /// request it, so a failure to bind it does not stop the server.
     pub optional_url: Option<Url>,
-    /// Client URLs its member list shows.
+    /// The client URLs shown in its member list.
     pub advertise_client_urls: Vec<Url>,
-    /// What an acknowledged write survives.
+    /// The durability mode.
     pub fsync: Fsync,
-    /// Size at which writes stop, in bytes; `None`: never.
+    /// The size at which writes fail with NOSPACE, or `None` for no quota.
     pub quota_bytes: Option<u64>,
 }
 
-/// The directory a keyspace has when none is named.
+/// Returns the default directory of a keyspace.
 #[must_use]
 pub fn directory(data_dir: &Path, name: &str) -> PathBuf {
     data_dir.join("keyspaces").join(name)
 }
 
-/// etcd's reading of a quota: 0 stands for 2 GiB, a negative one for none.
+/// Interprets a quota as etcd does: 0 means 2 GiB, and a negative value means no quota.
 #[must_use]
 pub fn quota(bytes: i64) -> Option<u64> {
     let bytes = if bytes == 0 { QUOTA_DEFAULT_BYTES } else { bytes };
     u64::try_from(bytes).ok()
 }
 
-/// Reads one `--keyspace` value. What it does not say it takes from `default`; it announces where
-/// it listens, and `default_host` where that is every address.
+/// Parses one `--keyspace` value. `fsync` and the quota are inherited from `default` if omitted.
+/// The advertised URLs default to the listen URLs, with `default_host` in place of a wildcard
+/// address.
 ///
 /// # Errors
-/// A text that names the part that is wrong.
+/// A message that names the invalid part.
 pub fn parse(
     text: &str,
     data_dir: &Path,
@@ -132,7 +134,7 @@ pub fn parse(
     Ok(keyspace)
 }
 
-/// How others reach a listener: one on every address would send them to themselves.
+/// Replaces a wildcard address, which would make remote clients connect to their own machine.
 fn advertised_url(listens: &Url, default_host: &dyn Fn() -> Option<Ipv4Addr>) -> Url {
     match listens.bind_address() {
         BindAddress::Tcp(host, port)
@@ -181,7 +183,7 @@ fn set(keyspace: &mut Keyspace, key: &str, value: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// A name is also a directory and a metric label: letters, digits, `-`, `_` and `.`.
+/// Restricts the characters, because the name is also a directory name and a metric label.
 fn check_name(name: &str) -> Result<(), String> {
     let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     let starts_valid = name.starts_with(|c: char| c.is_ascii_alphanumeric());

@@ -1,14 +1,14 @@
-//! Everything a user can say before the server starts, as plain data.
+//! Server configuration from flags, environment variables and a YAML file.
 //!
 //! ```text
-//! arguments ─► args ─┐
-//! environment ─► env ├─► Settings ─► check ─► Config
-//! file ──────► yaml ─┘      (table: one row per flag)
+//! arguments ───► args ─┐
+//! environment ─► env  ─┼─► Settings ─► validate ─► Config
+//! file ────────► yaml ─┘   (table: one row per flag)
 //! ```
 //!
-//! A configuration file replaces command line and environment as a whole, as in etcd. Nothing here
-//! touches the world: arguments, variables and the file's text are handed in; log lines and exits
-//! are handed back.
+//! As in etcd, a configuration file replaces the command line and the environment entirely. The
+//! caller supplies arguments, variables and file contents through [`Input`], and gets log lines and
+//! exit codes back in an [`Outcome`].
 
 pub mod gates;
 pub mod help;
@@ -42,27 +42,27 @@ use number::GoDuration;
 use url::Url;
 use value::{Settings, Source};
 
-/// The file that every data directory has. Its name is part of the on-disk format.
+/// The marker file in every data directory. Its name is part of the on-disk format.
 const DATA_DIR_MARKER: &str = "ringbolt";
 
-/// Which program the user called.
+/// The name under which the program was invoked. It selects some defaults and texts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Personality {
-    /// `etcd`, by a link or a copy of that name.
+    /// Invoked through a link or a copy named `etcd`.
     Etcd,
-    /// Anything else.
+    /// Invoked under any other name.
     Ringbolt,
 }
 
 impl Personality {
-    /// By the name the program was called with.
+    /// Derives the personality from `argv[0]`.
     #[must_use]
     pub fn of(program: &str) -> Personality {
         let file = Path::new(program).file_name().and_then(|name| name.to_str());
         if file == Some("etcd") { Personality::Etcd } else { Personality::Ringbolt }
     }
 
-    /// The name in texts.
+    /// Returns the program name for messages and the default data directory.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -72,48 +72,48 @@ impl Personality {
     }
 }
 
-/// What the world hands in.
+/// The inputs of [`load`]. Tests substitute their own.
 pub struct Input<'a> {
     /// The command line, program name first.
     pub arguments: &'a [String],
-    /// All variables.
+    /// All environment variables, as name and value.
     pub environment: &'a [(String, String)],
-    /// Reads a configuration file, or says why not: `no such file or directory`.
+    /// Reads a file, or returns the errno text, such as `no such file or directory`.
     pub read_file: &'a dyn Fn(&Path) -> Result<String, String>,
-    /// The address of the machine on the way to others.
+    /// Returns this machine's address on the default route.
     pub default_host: &'a dyn Fn() -> Option<Ipv4Addr>,
 }
 
-/// What comes of it.
+/// The result of [`load`].
 #[derive(Debug)]
 pub enum Outcome {
-    /// Start, after these log lines.
+    /// Log these notices, then start the server.
     Run(Box<Config>, Vec<Notice>),
-    /// End now.
+    /// Exit without starting the server.
     Exit(Exit),
 }
 
-/// How the process ends before it began.
+/// The output and exit code of a process that does not start the server.
 #[derive(Debug, Default, PartialEq)]
 pub struct Exit {
     /// Text for standard output.
     pub stdout: String,
     /// Text for standard error.
     pub stderr: String,
-    /// Log lines, after the texts.
+    /// Log lines, written after `stdout` and `stderr`.
     pub notices: Vec<Notice>,
     /// Exit code.
     pub code: u8,
 }
 
-/// All settings with an effect.
+/// The validated server configuration.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "fields are named as the flags that `table` describes")]
 pub struct Config {
     pub personality: Personality,
     pub name: String,
     pub data_dir: PathBuf,
-    /// Nobody named a data directory.
+    /// `--data-dir` was not set.
     pub data_dir_is_default: bool,
     /// `--wal-dir`: holds one WAL folder per keyspace. `None` if the flag is empty.
     pub wal_dir: Option<PathBuf>,
@@ -131,7 +131,7 @@ pub struct Config {
     pub cors: Vec<String>,
     pub host_whitelist: Vec<String>,
     pub auth_token: String,
-    /// `--cipher-suites`: names only, for the TLS that is not part of this build.
+    /// `--cipher-suites`. The names are only validated, because this build has no TLS.
     pub cipher_suites: Vec<String>,
     pub auth_token_ttl_s: u64,
     pub bcrypt_cost: u64,
@@ -144,15 +144,16 @@ pub struct Config {
     pub flush_interval: Duration,
     pub io_engine: IoEngine,
     pub spin: Duration,
-    /// Zero: one per core.
+    /// Zero derives the number from the core count.
     pub shards: usize,
-    /// Zero: by the memory there is.
+    /// Zero derives the budget from the available memory.
     pub memory_budget_bytes: u64,
-    /// Connections of a keyspace that stay on its home shard.
+    /// The number of a keyspace's connections that stay on its home shard before further ones are
+    /// spread across shards.
     pub home_connections: usize,
 }
 
-/// Bootstrap, elections and checkpoints.
+/// Bootstrap, Raft and snapshot settings.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "fields are named as the flags that `table` describes")]
 pub struct ClusterConfig {
@@ -175,7 +176,7 @@ pub struct ClusterConfig {
     pub downgrade_check_time: GoDuration,
 }
 
-/// How much of anything is accepted.
+/// Limits on requests, streams and learners.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "fields are named as the flags that `table` describes")]
 pub struct LimitsConfig {
@@ -185,14 +186,14 @@ pub struct LimitsConfig {
     pub max_concurrent_streams: u32,
 }
 
-/// Pings of gRPC connections.
+/// gRPC keepalive settings.
 #[derive(Clone, Debug)]
 pub struct KeepaliveConfig {
-    /// Pings of a client may not come closer than this.
+    /// Minimum interval between client pings.
     pub min_time: Duration,
-    /// Time without traffic before the server pings. Zero: never.
+    /// Idle time after which the server sends a ping. Zero disables pings.
     pub interval: Duration,
-    /// Time for the answer. Zero: no limit.
+    /// Time to wait for a response to that ping. Zero means no timeout.
     pub timeout: Duration,
 }
 
@@ -203,11 +204,11 @@ pub struct SocketConfig {
     pub reuse_port: bool,
     pub reuse_address: bool,
     pub unix_mode: u32,
-    /// User id and group id.
+    /// The uid and gid of Unix socket files. `None` leaves that id unchanged.
     pub unix_owner: Option<(Option<u32>, Option<u32>)>,
 }
 
-/// Removal of history.
+/// Compaction settings.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "fields are named as the flags that `table` describes")]
 pub struct CompactionConfig {
@@ -217,25 +218,25 @@ pub struct CompactionConfig {
     pub sleep_interval: Duration,
 }
 
-/// How the kernel is reached.
+/// The I/O driver selected by `--io-engine`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoEngine {
-    /// io_uring where it works, epoll otherwise.
+    /// io_uring if it is available, otherwise epoll.
     Auto,
-    /// io_uring or nothing.
+    /// io_uring. Startup fails if it is unavailable.
     Uring,
-    /// epoll and helper threads.
+    /// epoll, with worker threads for file I/O.
     Epoll,
 }
 
-/// Where log lines go and how they look.
+/// Log level, format and outputs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "fields are named as the flags that `table` describes")]
 pub struct LogConfig {
     pub level: Level,
     pub console: bool,
     pub outputs: Vec<String>,
-    /// The JSON of `--log-rotation-config-json`, where rotation is on.
+    /// The value of `--log-rotation-config-json`, if rotation is enabled.
     pub rotation: Option<String>,
 }
 
@@ -246,7 +247,7 @@ impl Default for LogConfig {
     }
 }
 
-/// Reads everything the user said.
+/// Parses and validates the whole configuration.
 #[must_use]
 pub fn load(input: &Input<'_>) -> Outcome {
     let program = input.arguments.first().map_or("ringbolt", String::as_str);
@@ -301,8 +302,8 @@ pub fn load(input: &Input<'_>) -> Outcome {
     }
 }
 
-/// A default URL announces no server that listens on every address: others would find themselves
-/// there. Source: etcd `UpdateDefaultClusterFromName`.
+/// If the server listens on `0.0.0.0` and advertises the default `localhost` URL, advertises the
+/// default route's address instead. Source: etcd `UpdateDefaultClusterFromName`.
 fn advertise_default_host(settings: &mut Settings, input: &Input<'_>, notices: &mut Vec<Notice>) {
     let mut found = None;
     for (listen, advertise, default_url) in [
@@ -333,7 +334,8 @@ enum LoadError {
     Exit(Exit),
 }
 
-/// File, or command line over environment.
+/// Returns the settings of the configuration file if there is one. Otherwise adds the environment
+/// to the command line.
 fn merge_sources(
     mut settings: Settings,
     personality: Personality,
@@ -360,7 +362,7 @@ fn merge_sources(
     Ok(settings)
 }
 
-/// How the process ends over its environment: etcd's line where the trouble is etcd's.
+/// Converts an environment error, using etcd's log line where etcd has the same error.
 fn env_error(error: env::EnvError) -> LoadError {
     let notice = match error {
         env::EnvError::Invalid(reason) => return LoadError::Verify(reason),

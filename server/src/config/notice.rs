@@ -1,26 +1,26 @@
-//! Log lines of a time before there is a log: kept as data, written once it is open.
+//! Log lines as values, so that they can be collected before the logger is open.
 
 use serde_json::Value;
 
-/// How serious a line is, in etcd's words.
+/// A log level, named as in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// For whoever looks for a fault.
+    /// Detail for troubleshooting.
     Debug,
-    /// What happens.
+    /// Normal operation.
     Info,
-    /// What should not happen.
+    /// An unexpected condition that the server tolerates.
     Warn,
-    /// What went wrong.
+    /// A failed operation.
     Error,
     /// A broken invariant.
     Panic,
-    /// What the process ends for.
+    /// An error that ends the process.
     Fatal,
 }
 
 impl Level {
-    /// The word in the log.
+    /// Returns the level's name in log lines.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -33,7 +33,7 @@ impl Level {
         }
     }
 
-    /// Reads the word of `--log-level`; nothing means info.
+    /// Parses a value of `--log-level`. An empty value means `info`.
     #[must_use]
     pub fn parse(word: &str) -> Option<Level> {
         let word = match word.to_ascii_lowercase() {
@@ -49,54 +49,54 @@ impl Level {
     }
 }
 
-/// One line to come.
+/// A log line that has not been written yet.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Notice {
-    /// Its level.
+    /// The line is dropped if this is below `--log-level`.
     pub level: Level,
-    /// Its message.
+    /// The `msg` field.
     pub message: String,
-    /// Its own fields, in order.
+    /// Additional structured fields.
     pub fields: Fields,
 }
 
-/// Names and values of a line, in the order they are written.
+/// The structured fields of a log line, in output order.
 pub type Fields = Vec<(&'static str, Value)>;
 
 impl Notice {
-    /// A line with fields.
+    /// Creates a notice at any level.
     #[must_use]
     pub fn new(level: Level, message: &str, fields: Fields) -> Notice {
         Notice { level, message: message.to_owned(), fields }
     }
 
-    /// A line about what happens.
+    /// Creates an `info` notice.
     #[must_use]
     pub fn info(message: &str, fields: Fields) -> Notice {
         Notice::new(Level::Info, message, fields)
     }
 
-    /// A line about what should not be.
+    /// Creates a `warn` notice.
     #[must_use]
     pub fn warn(message: &str, fields: Fields) -> Notice {
         Notice::new(Level::Warn, message, fields)
     }
 
-    /// The line the process ends for.
+    /// Creates a `fatal` notice.
     #[must_use]
     pub fn fatal(message: &str, fields: Fields) -> Notice {
         Notice::new(Level::Fatal, message, fields)
     }
 }
 
-/// A variable was used.
+/// Returns etcd's log line for a recognized environment variable.
 #[must_use]
 pub fn used_variable(key: &str, text: &str) -> Notice {
     let fields = vec![("variable-name", key.into()), ("variable-value", text.into())];
     Notice::info("recognized and used environment variable", fields)
 }
 
-/// A variable nobody knows, and the known one that is spelt like it.
+/// Returns etcd's warning for an unknown environment variable, with an optional suggestion.
 #[must_use]
 pub fn unknown_variable(assignment: &str, nearest: Option<String>) -> Notice {
     let mut fields = vec![("environment-variable", assignment.into())];

@@ -1,9 +1,9 @@
-//! Go's texts for numbers, booleans and durations.
+//! Go's syntax for numbers, booleans and durations.
 //!
-//! A flag that etcd accepts must be accepted here, and refused with the same words: hence Go's
-//! bases, underscores, boolean words and duration units.
+//! Every flag value that etcd accepts must be accepted here, and an invalid one must give the same
+//! message. That requires Go's base prefixes, underscores, boolean spellings and duration units.
 
-/// A duration as Go counts it. Unit: nanoseconds, with a sign.
+/// Go's `time.Duration`: signed nanoseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GoDuration(pub i64);
 
@@ -19,22 +19,22 @@ const UNITS: [(&str, i64); 8] = [
 ];
 
 impl GoDuration {
-    /// A time as Go counts it.
+    /// Converts from a `Duration`, saturating at `i64::MAX` nanoseconds.
     #[must_use]
     pub fn from_std(time: std::time::Duration) -> GoDuration {
         GoDuration(i64::try_from(time.as_nanos()).unwrap_or(i64::MAX))
     }
 
-    /// As a time to wait; nothing when it is negative.
+    /// Converts to a `Duration`. A negative value becomes zero.
     #[must_use]
     pub fn to_std(self) -> std::time::Duration {
         std::time::Duration::from_nanos(u64::try_from(self.0).unwrap_or(0))
     }
 
-    /// Reads Go's syntax: `1h30m`, `2.5s`, `-5ms`, `0`.
+    /// Parses Go's syntax: `1h30m`, `2.5s`, `-5ms`, `0`.
     ///
     /// # Errors
-    /// Go's text: invalid duration, missing unit or unknown unit.
+    /// Go's message for an invalid duration, a missing unit or an unknown unit.
     pub fn parse(text: &str) -> Result<GoDuration, String> {
         let invalid = || format!("time: invalid duration {text:?}");
         let (negative, mut rest) = match text.as_bytes().first() {
@@ -75,7 +75,7 @@ impl GoDuration {
     }
 }
 
-/// `number` times `scale`, digits behind the point cut off below a nanosecond.
+/// Multiplies a decimal `number` by `scale`, truncating to whole nanoseconds.
 fn scaled(number: &str, scale: i64) -> Option<i128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
@@ -89,7 +89,7 @@ fn scaled(number: &str, scale: i64) -> Option<i128> {
 }
 
 impl std::fmt::Display for GoDuration {
-    /// As Go prints it: `1m0s`, `1.5s`, `300ms`, `0s`.
+    /// Formats as Go does: `1m0s`, `1.5s`, `300ms`, `0s`.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let nanos = self.0.unsigned_abs();
         let sign = if self.0 < 0 { "-" } else { "" };
@@ -140,19 +140,19 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// Go's `ParseUint` with base 0.
+/// Go's `ParseUint` with base 0, where a prefix selects the base.
 ///
 /// # Errors
-/// The short text of Go's flag package.
+/// The message of Go's `flag` package: `parse error` or `value out of range`.
 pub fn parse_uint(text: &str) -> Result<u64, &'static str> {
     let magnitude = parse_magnitude(text)?;
     u64::try_from(magnitude).map_err(|_| "value out of range")
 }
 
-/// Go's `ParseInt` with base 0.
+/// Go's `ParseInt` with base 0, where a prefix selects the base.
 ///
 /// # Errors
-/// The short text of Go's flag package.
+/// The message of Go's `flag` package: `parse error` or `value out of range`.
 pub fn parse_int(text: &str) -> Result<i64, &'static str> {
     let (negative, digits) = match text.strip_prefix('-') {
         Some(digits) => (true, digits),
@@ -163,10 +163,10 @@ pub fn parse_int(text: &str) -> Result<i64, &'static str> {
     i64::try_from(value).map_err(|_| "value out of range")
 }
 
-/// Go's `ParseUint` with base 10 and 32 bits, whose error keeps the function's name.
+/// Go's `ParseUint` with base 10 and 32 bits.
 ///
 /// # Errors
-/// Go's long text.
+/// Go's full message, which starts with `strconv.ParseUint`.
 pub fn parse_uint32(text: &str) -> Result<u64, String> {
     let problem = |reason: &str| format!("strconv.ParseUint: parsing {text:?}: {reason}");
     if text.is_empty() || !text.bytes().all(|b| b.is_ascii_digit()) {
@@ -192,7 +192,7 @@ fn parse_magnitude(text: &str) -> Result<u128, &'static str> {
     let mut value: u128 = 0;
     let mut last_is_digit = prefixed;
     for byte in digits.bytes() {
-        // An underscore stands between digits or behind the base prefix.
+        // An underscore is allowed only between digits or after the base prefix.
         if byte == b'_' {
             if !last_is_digit {
                 return Err(SYNTAX);
@@ -214,7 +214,7 @@ fn parse_magnitude(text: &str) -> Result<u128, &'static str> {
 mod tests {
     use super::*;
 
-    /// Durations read and print as Go's do.
+    /// Durations are parsed and formatted as in Go.
     #[test]
     fn durations() {
         let rows = [
@@ -249,7 +249,7 @@ mod tests {
         }
     }
 
-    /// Numbers take Go's bases and give Go's errors.
+    /// Numbers accept Go's base prefixes and produce Go's error messages.
     #[test]
     fn numbers() {
         assert_eq!(parse_uint("100"), Ok(100));

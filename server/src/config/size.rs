@@ -1,6 +1,6 @@
 //! Sizes with a unit: `8GB`, `8GiB`, `8Gi`, `1.5 MiB`.
 
-/// What the units mean, for error messages.
+/// Describes the accepted syntax in error messages.
 pub const FORMS: &str =
     "a whole number of bytes, bare or with a unit, as 8GB (8 x 1000^3) or 8GiB (8 x 1024^3)";
 
@@ -35,7 +35,7 @@ pub fn parse(text: &str) -> Option<i64> {
 mod tests {
     use super::*;
 
-    /// Decimal and binary units give exact values; anything doubtful gives none.
+    /// Decimal and binary units give exact values. Malformed or fractional sizes are rejected.
     #[test]
     fn sizes() {
         let rows = [

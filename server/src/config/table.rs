@@ -1,82 +1,82 @@
-//! Every flag, once: name, kind, default, YAML key and one line of help.
+//! The flag table: each flag's name, type, default, YAML key and help text.
 //!
-//! Command line, environment, YAML files and `--help` all read this table, so a flag cannot be
-//! known to one of them and unknown to another. Source: etcd 3.7 `etcd --help` and its file keys.
+//! The command line, the environment, YAML files and `--help` all use this table, so they cannot
+//! disagree about which flags exist. Source: `etcd --help` and the file keys of etcd 3.7.
 
-/// What kind of value a flag takes. The kind fixes the syntax and the error text.
+/// A flag's value type, which determines its syntax and its error message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Any text.
+    /// Any string.
     Text,
-    /// Go's `ParseBool`; a flag without a value is true.
+    /// Go's `ParseBool`. A flag without a value is true.
     Bool,
-    /// A number from 0, any Go base.
+    /// An unsigned integer with an optional Go base prefix.
     Uint,
-    /// A number up to 2^32 - 1, decimal. Its error text is of another shape.
+    /// A decimal integer up to 2^32 - 1. Its error message differs from that of `Uint`.
     Uint32,
-    /// A number with a sign.
+    /// A signed integer with an optional Go base prefix.
     Int,
-    /// A Go duration. In YAML also integer nanoseconds.
+    /// A Go duration. YAML also accepts integer nanoseconds.
     Duration,
-    /// A comma list of URLs. An empty value leaves the default.
+    /// Comma-separated URLs. An empty value keeps the default.
     Urls,
-    /// A comma list of origins, or `*`.
+    /// Comma-separated origins, or `*`.
     Origins,
-    /// A comma list of texts. In YAML a sequence.
+    /// Comma-separated strings. A sequence in YAML.
     List,
-    /// A comma list of texts in YAML too.
+    /// Comma-separated strings, in YAML too.
     CommaList,
-    /// A comma list of texts, each of which counts once. In YAML a sequence.
+    /// Like `List`, but sorted and deduplicated on the command line and in the environment.
     Set,
-    /// One of a few words.
+    /// One of the given values.
     Word(&'static [&'static str]),
-    /// One of a few words, whose error names the value.
+    /// Like `Word`, but the error message quotes the value.
     QuotedWord(&'static [&'static str]),
-    /// `A=true,B=false` over the known gates.
+    /// Feature gates: `A=true,B=false`.
     Gates,
-    /// May be given several times; each value is one entry. In YAML a sequence.
+    /// A flag that can be repeated, each value adding one entry. A sequence in YAML.
     Repeated,
 }
 
-/// Where a flag stands in `--help`, and who defined it.
+/// A section of `--help`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
-    /// This member.
+    /// Settings of this member.
     Member,
-    /// Bootstrap and cluster.
+    /// Bootstrap and cluster settings.
     Clustering,
-    /// TLS, CORS.
+    /// TLS and CORS.
     Security,
-    /// Tokens.
+    /// Authentication tokens and passwords.
     Auth,
-    /// Metrics, profiling.
+    /// Metrics and profiling.
     Monitoring,
-    /// Logs.
+    /// Log level, format and outputs.
     Logging,
-    /// Tracing.
+    /// Distributed tracing.
     Tracing,
-    /// Tuning of features.
+    /// Tuning of individual features.
     Features,
-    /// Gives up safety.
+    /// Flags that can lose data.
     Unsafe,
-    /// Flags etcd does not have.
+    /// Flags that etcd does not have.
     Ringbolt,
 }
 
-/// One row of the table.
+/// One row of the flag table.
 #[derive(Clone, Copy, Debug)]
 pub struct Flag {
-    /// Name without dashes.
+    /// The name without leading dashes.
     pub name: &'static str,
-    /// Syntax of its value.
+    /// The value type.
     pub kind: Kind,
-    /// Value when nobody sets it, in command-line syntax.
+    /// The default value, in command-line syntax.
     pub default: &'static str,
-    /// Dotted key in a configuration file; empty when it has none.
+    /// The dotted key in a configuration file, or empty if the flag has none.
     pub yaml: &'static str,
-    /// Section of the help text.
+    /// The section of `--help`.
     pub group: Group,
-    /// One line of help.
+    /// The description in `--help` and the man page.
     pub help: &'static str,
 }
 
@@ -90,7 +90,7 @@ use Kind::{
 
 type Row = (&'static str, Kind, &'static str, &'static str, Group, &'static str);
 
-/// A yaml column of "=" means: the name itself; "" means: no key.
+/// In the YAML column, "=" means that the key is the flag's name, and "" that there is no key.
 #[rustfmt::skip]
 const ROWS: &[Row] = &[
     ("name", Text, "default", "=", Member,
@@ -340,7 +340,7 @@ const ROWS: &[Row] = &[
      "Owner of Unix socket files: uid, uid:gid or :gid."),
 ];
 
-/// Flags that are accepted without a message and without any effect.
+/// Obsolete etcd flags that are accepted and silently ignored.
 pub const IGNORED: &[&str] = &[
     "cluster-active-size",
     "cluster-remove-delay",
@@ -359,7 +359,7 @@ pub const IGNORED: &[&str] = &[
     "test.outputdir",
 ];
 
-/// All flags, in the order of the table.
+/// Returns all flags in table order.
 pub fn flags() -> impl Iterator<Item = Flag> {
     ROWS.iter().map(|&(name, kind, default, yaml, group, help)| {
         let yaml = if yaml == "=" { name } else { yaml };
@@ -367,20 +367,20 @@ pub fn flags() -> impl Iterator<Item = Flag> {
     })
 }
 
-/// The flag of that name.
+/// Looks up a flag by its name without dashes.
 #[must_use]
 pub fn find(name: &str) -> Option<Flag> {
     flags().find(|flag| flag.name == name)
 }
 
 impl Flag {
-    /// Its environment variable under a prefix: `ETCD_LISTEN_PEER_URLS`.
+    /// Returns the flag's environment variable under `prefix`, such as `ETCD_LISTEN_PEER_URLS`.
     #[must_use]
     pub fn env(&self, prefix: &str) -> String {
         format!("{prefix}_{}", self.name.to_uppercase().replace('-', "_"))
     }
 
-    /// Whether `name` is what its environment variable has behind the prefix.
+    /// Returns true if `name` is the flag's environment variable without its prefix.
     #[must_use]
     pub fn matches_env_suffix(&self, name: &str) -> bool {
         let own = self.name.bytes().map(|byte| byte.to_ascii_uppercase());

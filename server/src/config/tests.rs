@@ -1,4 +1,4 @@
-//! The results table of the contract, as rows: what the user says, what comes back.
+//! Table-driven tests of flags, variables and files against etcd's messages and exit codes.
 
 use std::net::Ipv4Addr;
 
@@ -44,7 +44,7 @@ fn load_file(text: &'static str) -> Outcome {
     load_with(&["etcd", "--config-file", "f"], &[], Ok(text))
 }
 
-/// The error of a "failed to verify flags" line.
+/// Returns the `error` field of the "failed to verify flags" log line.
 pub(super) fn verify_error(outcome: Outcome) -> String {
     let exit = expect_exit(outcome);
     assert_eq!((exit.code, exit.stderr.as_str()), (1, ""), "{exit:?}");
@@ -53,8 +53,8 @@ pub(super) fn verify_error(outcome: Outcome) -> String {
     error.as_str().expect("a text").to_owned()
 }
 
-/// Who listens on every address and says nothing of others is announced by the one that leads
-/// there.
+/// A member that listens on `0.0.0.0` without an advertise URL advertises the address of the
+/// default route.
 #[test]
 fn wildcard_listener_advertises_the_default_route_address() {
     let peer = "http://192.0.2.7:2380";
@@ -75,7 +75,7 @@ fn wildcard_listener_advertises_the_default_route_address() {
     assert_eq!(advertised, ["http://localhost:2380"]);
 }
 
-/// What etcd takes for a log, this server takes too.
+/// Logging settings that etcd accepts are accepted.
 #[test]
 fn log_settings() {
     let taken: &[&[&str]] = &[
@@ -92,7 +92,7 @@ fn log_settings() {
     }
 }
 
-/// One plain line and the usage, exit 2, under either name.
+/// A syntax error prints one line and the usage text and exits with 2, under either program name.
 #[test]
 fn parse_errors() {
     let rows: &[(&[&str], &str)] = &[
@@ -161,7 +161,7 @@ fn parse_errors() {
     }
 }
 
-/// An unknown flag has etcd's line first, then a name that is near, or where all names are.
+/// An unknown flag prints etcd's error line, then a suggestion or a pointer to `--help`.
 #[test]
 fn unknown_flags() {
     let rows = [
@@ -200,7 +200,7 @@ fn unknown_flags() {
     }
 }
 
-/// Texts behind "failed to verify flags", exit 1.
+/// Invalid settings log etcd's "failed to verify flags" message and exit with 1.
 #[test]
 fn verify_errors() {
     let rows: &[(&[&str], &str)] = &[
@@ -251,7 +251,7 @@ fn assert_all_rejected(rows: &[(&[&str], &str)]) {
     }
 }
 
-/// The same for values that do not fit together.
+/// Out-of-range and conflicting values produce etcd's messages too.
 #[test]
 fn verify_errors_of_values() {
     let rows: &[(&[&str], &str)] = &[
@@ -306,14 +306,14 @@ fn verify_errors_of_values() {
     assert_all_rejected(rows);
 }
 
-/// An unknown level is a panic in etcd: exit 2.
+/// An unknown log level exits with 2, because etcd panics on it.
 #[test]
 fn unknown_level() {
     let exit = expect_exit(load_args(&["etcd", "--log-level", "foo"]));
     assert_eq!((exit.code, exit.stderr.as_str()), (2, "panic: unrecognized level: \"foo\"\n"));
 }
 
-/// What is not served yet is refused by name; its harmless values are not.
+/// Flags that request an unsupported feature are rejected by name. Their defaults are accepted.
 #[test]
 fn unsupported_features_are_rejected() {
     let rows: &[(&[&str], &str)] = &[
@@ -340,7 +340,7 @@ fn unsupported_features_are_rejected() {
     expect_run(load_args(&[&line[..], &harmless[..]].concat()));
 }
 
-/// `--wal-dir` and the `wal-dir=` part of a keyspace arrive as typed; an empty flag is none.
+/// `--wal-dir` and a keyspace's `wal-dir=` are passed on as typed. An empty flag counts as unset.
 #[test]
 fn wal_directories() {
     let keyspace = "--keyspace=a,listen-client-urls=unix://a.sock,wal-dir=/fast/a";
@@ -351,7 +351,7 @@ fn wal_directories() {
     assert_eq!(expect_run(load_args(&["etcd", "--wal-dir="])).0.wal_dir, None);
 }
 
-/// A gate is shown as open in the log and the metrics, so it is also said that it switches nothing.
+/// The log and the metrics report a gate's value, so a warning must say that it has no effect.
 #[test]
 fn setting_a_gate_warns_that_it_has_no_effect() {
     let warns = |gates: &str| {
@@ -365,7 +365,7 @@ fn setting_a_gate_warns_that_it_has_no_effect() {
     assert!(!warns(""));
 }
 
-/// Silent defaults, and etcd's readings of zero.
+/// Defaults are applied, including those that etcd selects with a value of zero.
 #[test]
 fn defaults() {
     let (config, notices) = expect_run(load_args(&["etcd", "--name", "m1", "--metrics", "foo"]));
@@ -392,7 +392,8 @@ fn defaults() {
     assert_eq!(config.default_keyspace().quota_bytes, None);
 }
 
-/// The environment stands behind the command line, conflicts end it, unknown names are told.
+/// Variables set flags, a variable that conflicts with a flag is fatal, and unknown variables
+/// produce warnings.
 #[test]
 fn environment() {
     let none = Err("no such file or directory");
@@ -425,8 +426,8 @@ fn environment() {
     assert!(error.ends_with("one of safe, unsafe-no-fsync, memory"), "{error}");
 }
 
-/// Kubernetes puts the places of a Service named `ringbolt` into every pod, and an image may say
-/// its version: neither keeps the server from starting. A slip of the finger is told its flag.
+/// Kubernetes injects variables for a Service named `ringbolt` into every pod, and an image may set
+/// a version variable. Neither may prevent startup. A misspelled variable gets a suggestion.
 #[test]
 fn unknown_variables_only_warn() {
     let rows = [
@@ -453,8 +454,8 @@ fn unknown_variables_only_warn() {
     }
 }
 
-/// `ETCD_NAME` beside `RINGBOLT_NAME` was refused with a text that named one of them and spoke of
-/// a flag that nobody gave; of two variables for the configuration file one was passed over.
+/// Setting a flag under both prefixes is fatal, also for the configuration file. The error names
+/// both variables and their values.
 #[test]
 fn a_conflict_of_two_variables_names_both_and_their_values() {
     for (flag, one, other) in [
@@ -474,7 +475,7 @@ fn a_conflict_of_two_variables_names_both_and_their_values() {
     }
 }
 
-/// A key of a file that is like no other is told where the others are, not the least unlike one.
+/// A misspelled key gets a suggestion. A key that resembles no other gets a pointer to `--help`.
 #[test]
 fn unknown_file_keys_get_hints() {
     let (_, notices) = expect_run(load_file("dta-dir: x\nzzzzzz: 1\n"));
@@ -484,7 +485,7 @@ fn unknown_file_keys_get_hints() {
     assert_eq!(keys[1], "zzzzzz (known keys are the names of the flags: ringbolt --help)");
 }
 
-/// The mode of a socket is octal in a file too, with quotes or without.
+/// The socket mode is octal in a file too, quoted or not.
 #[test]
 fn octal_modes_in_a_file() {
     for text in ["unix-socket-mode: 0660\n", "unix-socket-mode: \"0660\"\n"] {
@@ -494,7 +495,7 @@ fn octal_modes_in_a_file() {
     assert!(wrong.contains("is no octal mode"), "{wrong}");
 }
 
-/// Templates leave values empty where etcd has a default: they refused the start.
+/// Templates often leave values empty, which must select the default as it does in etcd.
 #[test]
 fn empty_values_are_defaults() {
     let line = ["etcd", "--auto-compaction-retention=", "--log-level="];
@@ -510,7 +511,7 @@ fn empty_values_are_defaults() {
     assert_eq!(config.cors, ["*"]);
 }
 
-/// The socket that nobody asked for is left out where its path would be too long.
+/// The default Unix socket is omitted if its path would be too long.
 #[test]
 fn a_long_data_directory_has_no_socket() {
     let long = format!("--data-dir=/{}", "d".repeat(100));
@@ -522,7 +523,8 @@ fn a_long_data_directory_has_no_socket() {
     assert!(notices.iter().any(|notice| notice.message.contains("no Unix socket")));
 }
 
-/// A file counts alone; durations are nanoseconds, texts may be numbers.
+/// A file overrides all flags and variables. Bare durations are nanoseconds, and a number is
+/// accepted as a string.
 #[test]
 fn configuration_file() {
     let text = "name: 5\nheartbeat-interval: 50\ngrpc-keepalive-interval: 5000000000\n\
@@ -543,7 +545,7 @@ fn configuration_file() {
     expect_run(load_file(""));
 }
 
-/// Errors of a file, in Go's words. Those of types are in `yaml::tests`.
+/// Errors in a file produce etcd's messages. Type errors are tested in `yaml::tests`.
 #[test]
 fn configuration_file_errors() {
     let rows = [
@@ -563,7 +565,7 @@ fn configuration_file_errors() {
     assert_eq!((exit.code, exit.stderr.as_str(), exit.notices.len()), (1, line, 0));
 }
 
-/// What only the start finds out.
+/// Errors that are detected only at startup or bootstrap produce etcd's messages.
 #[test]
 fn start_errors() {
     let start = |arguments: &[&str]| {
@@ -604,8 +606,8 @@ fn start_errors() {
     assert_eq!(validate::compaction_retention("periodic", "2"), Ok(7_200_000_000_000));
 }
 
-/// What install guides, templates and drop-ins write: a default spelled out, numbers with an
-/// exponent, a key or a flag twice, nothing where something may stand.
+/// Covers what install guides, templates and systemd drop-ins produce: explicit defaults, numbers
+/// with an exponent, repeated keys and flags, and empty values.
 #[test]
 fn configurations_that_etcd_accepts_are_accepted() {
     let named = ["etcd", "--name=n1", "--initial-cluster=default=http://localhost:2380"];
@@ -635,8 +637,8 @@ fn configurations_that_etcd_accepts_are_accepted() {
     expect_run(load_args(&["etcd", "--enable-log-rotation", "--log-outputs=systemd/journal"]));
 }
 
-/// The peer URLs of the initial cluster are compared with those announced by where they lead, not
-/// by how they are written. Only `localhost` is itself, as in etcd.
+/// The peer URLs of the initial cluster are compared with the advertised ones by resolved address.
+/// As in etcd, `localhost` is not resolved.
 #[test]
 fn peer_urls_are_compared_after_resolution() {
     let resolve = |host: &str| (host == "node-1").then_some("10.0.0.1".parse().expect("an IP"));
@@ -655,7 +657,7 @@ fn peer_urls_are_compared_after_resolution() {
     assert!(start("http://localhost:2380", "http://127.0.0.1:2380").is_err());
 }
 
-/// Several stores in one process, and what they may not share.
+/// `--keyspace` is parsed, and invalid or conflicting keyspaces are rejected.
 #[test]
 fn keyspaces() {
     let events = "events,listen-client-urls=http://127.0.0.1:1,unix://e.sock,fsync=memory";
@@ -697,8 +699,8 @@ fn keyspaces() {
     assert!(error.contains("contradicts"), "{error}");
 }
 
-/// A further keyspace on every address announced `0.0.0.0`, and clients that asked for the members
-/// looked for the server on their own machine from then on.
+/// A keyspace must not advertise `0.0.0.0`: clients that sync their endpoints from the member list
+/// would connect to their own machine.
 #[test]
 fn extra_keyspace_advertises_a_reachable_address() {
     let advertised = |listens: &str| {
@@ -714,7 +716,7 @@ fn extra_keyspace_advertises_a_reachable_address() {
     assert_eq!(advertised(told), ["http://a:1", "http://b:2"]);
 }
 
-/// Four lines as etcd; one more before them as ringbolt.
+/// `--version` prints etcd's four lines, plus one as `ringbolt`. `--help` lists every flag.
 #[test]
 fn versions_and_help() {
     let etcd = expect_exit(load_args(&["etcd", "--version"]));
@@ -731,7 +733,7 @@ fn versions_and_help() {
     }
 }
 
-/// Two spellings of one directory were two keyspaces: one served the data of the other.
+/// Symlinks and `..` must not let two keyspaces share a directory and serve each other's data.
 #[test]
 fn keyspaces_share_no_directory_under_another_name() {
     let base = std::env::temp_dir().join(format!("ringbolt-places-{}", std::process::id()));

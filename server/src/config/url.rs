@@ -1,13 +1,13 @@
-//! URLs of listeners and members, checked as etcd checks them.
+//! Listen and advertise URLs, validated as in etcd.
 //!
-//! `unix:///run/x.sock` is an absolute socket path, `unix://x.sock` a relative one and `unix://@x`
-//! a name in the abstract name space.
+//! `unix:///run/x.sock` is an absolute socket path, `unix://x.sock` is a relative one, and
+//! `unix://@x` is a name in the abstract namespace.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
-/// How to speak over a socket.
+/// A URL scheme, which selects the socket type and TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scheme {
     /// TCP, plaintext.
@@ -20,31 +20,30 @@ pub enum Scheme {
     Unixs,
 }
 
-/// One checked URL.
+/// A parsed and validated URL.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Url {
-    /// The scheme.
+    /// The socket type, and whether it uses TLS.
     pub scheme: Scheme,
     /// `host:port`, or the first part of a relative socket path.
     pub host: String,
-    /// What follows it.
+    /// The rest of the URL after `host`.
     pub path: String,
 }
 
-/// The place a URL names.
+/// The socket address that a URL refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BindAddress {
-    /// Host name or address, and port text.
+    /// Host name or IP address, and the port as written.
     Tcp(String, String),
     /// A socket file.
     Unix(PathBuf),
-    /// A name in the abstract name space.
+    /// A Unix socket in the abstract namespace.
     Abstract(String),
 }
 
 impl BindAddress {
-    /// Whether a listener on one would be reached by clients of the other. Paths are compared as
-    /// they are spelled.
+    /// Returns true if listeners on the two addresses would conflict. Paths are compared literally.
     #[must_use]
     pub fn overlaps(&self, other: &BindAddress) -> bool {
         let (BindAddress::Tcp(host, port), BindAddress::Tcp(their_host, their_port)) =
@@ -65,10 +64,10 @@ impl BindAddress {
 }
 
 impl Url {
-    /// Reads one URL.
+    /// Parses one URL.
     ///
     /// # Errors
-    /// etcd's text: wrong scheme, no `host:port`, or a path.
+    /// etcd's message for a wrong scheme, a missing `host:port`, or a path.
     pub fn parse(text: &str) -> Result<Url, String> {
         let text = text.trim();
         let wrong_scheme = || format!("URL scheme must be http, https, unix, or unixs: {text}");
@@ -100,10 +99,10 @@ impl Url {
         Ok(url)
     }
 
-    /// Reads a comma list, in order of the URLs.
+    /// Parses a comma-separated list, then sorts and deduplicates it.
     ///
     /// # Errors
-    /// That of the first bad one.
+    /// The error of the first invalid URL.
     pub fn parse_list(text: &str) -> Result<Vec<Url>, String> {
         let mut urls = text.split(',').map(Url::parse).collect::<Result<Vec<Url>, String>>()?;
         urls.sort();
@@ -125,24 +124,24 @@ impl Url {
         Ok(())
     }
 
-    /// `host:port` without a `user:password@` before it, which etcd takes and does not use.
+    /// Returns `host:port` without a leading `user:password@`, which etcd accepts and ignores.
     fn host_port(&self) -> &str {
         self.host.rsplit_once('@').map_or(&self.host, |(_, rest)| rest)
     }
 
-    /// Whether bytes on the socket are encrypted.
+    /// Returns true for `https` and `unixs`.
     #[must_use]
     pub fn is_tls(&self) -> bool {
         matches!(self.scheme, Scheme::Https | Scheme::Unixs)
     }
 
-    /// Whether it names a Unix socket.
+    /// Returns true for `unix` and `unixs`.
     #[must_use]
     pub fn is_unix(&self) -> bool {
         matches!(self.scheme, Scheme::Unix | Scheme::Unixs)
     }
 
-    /// The place it names.
+    /// Returns the socket address, without resolving host names.
     #[must_use]
     pub fn bind_address(&self) -> BindAddress {
         match self.scheme {
@@ -157,16 +156,17 @@ impl Url {
         }
     }
 
-    /// Host and path without the scheme, as etcd logs a listener's address.
+    /// Returns host and path without the scheme, the form in which etcd logs a listener's address.
     #[must_use]
     pub fn address(&self) -> String {
         format!("{}{}", self.host, self.path)
     }
 
-    /// Whether a listener can be bound to it: an IP, `localhost`, or a Unix socket with a name.
+    /// Checks that a listener can bind to the URL: it must name an IP address, `localhost` or a
+    /// Unix socket.
     ///
     /// # Errors
-    /// etcd's text for a host name.
+    /// etcd's message for any other host, or a message for an empty socket path.
     pub fn check_bind(&self) -> Result<(), String> {
         match self.bind_address() {
             BindAddress::Tcp(host, _) if host == "localhost" || host.parse::<IpAddr>().is_ok() => {
@@ -183,10 +183,10 @@ impl Url {
         }
     }
 
-    /// Whether others could reach it.
+    /// Checks that the URL can be advertised.
     ///
     /// # Errors
-    /// etcd's text for an empty host.
+    /// etcd's message for an empty host.
     pub fn check_host(&self) -> Result<(), String> {
         match self.bind_address() {
             BindAddress::Tcp(host, _) if host.is_empty() => {
@@ -197,7 +197,7 @@ impl Url {
     }
 }
 
-/// Host and port of `host:port` or `[v6]:port`.
+/// Splits `host:port` or `[v6]:port` into host and port.
 #[must_use]
 pub fn split_host_port(text: &str) -> Option<(&str, &str)> {
     if let Some(rest) = text.strip_prefix('[') {
@@ -220,7 +220,7 @@ impl fmt::Display for Url {
     }
 }
 
-/// URLs as texts.
+/// Formats each URL.
 #[must_use]
 pub fn to_strings(urls: &[Url]) -> Vec<String> {
     urls.iter().map(Url::to_string).collect()
@@ -230,7 +230,7 @@ pub fn to_strings(urls: &[Url]) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// Each refusal has etcd's words.
+    /// Invalid URLs produce etcd's messages.
     #[test]
     fn parse_errors_match_etcd() {
         let scheme = "URL scheme must be http, https, unix, or unixs: ";
@@ -253,7 +253,7 @@ mod tests {
         }
     }
 
-    /// Places of TCP and of the three kinds of Unix URL.
+    /// TCP URLs and the three forms of Unix URL map to the right addresses.
     #[test]
     fn bind_addresses() {
         let place = |text: &str| Url::parse(text).expect("a good URL").bind_address();
@@ -267,7 +267,7 @@ mod tests {
         assert_eq!(place("unix://@x"), BindAddress::Abstract("x".to_owned()));
     }
 
-    /// A listener needs an IP or localhost.
+    /// A TCP listener needs an IP address or `localhost`.
     #[test]
     fn binding() {
         let check = |text: &str| Url::parse(text).expect("a good URL").check_bind();

@@ -1,4 +1,4 @@
-//! What makes a set of well-formed settings unusable, in etcd's order and words.
+//! Validation of parsed settings, with etcd's messages and in etcd's order.
 
 use std::net::IpAddr;
 
@@ -11,16 +11,17 @@ use super::value::{Settings, Source};
 
 const ELECTION_MS_MAX: u64 = 50_000;
 const TLS_VERSIONS: [&str; 2] = ["TLS1.2", "TLS1.3"];
-/// The text etcd follows with a second line.
+/// The error after which etcd logs a second warning.
 pub const NO_ADVERTISE: &str =
     "--advertise-client-urls is required when --listen-client-urls is set explicitly";
 const DEFAULT_NAME_WARNING: &str = "it isn't recommended to use default name, please set a value for \
      --name. Note that etcd might run into issue when multiple members have the same default name";
 
-/// The checks etcd makes before it starts anything.
+/// Runs the checks that etcd runs before it starts, then Ringbolt's own. Adds warnings to
+/// `notices`.
 ///
 /// # Errors
-/// The text behind "failed to verify flags".
+/// The `error` field of the "failed to verify flags" log line.
 pub fn verify(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), String> {
     if settings.text("discovery-fallback") == "proxy" {
         let reason = "v2 proxy is deprecated, and --discovery-fallback can't be configured as";
@@ -43,7 +44,7 @@ pub fn verify(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), Stri
     reject_unsupported(settings)?;
     warn_no_effect(settings, notices);
     notices.extend(request_limit(settings));
-    // etcd refuses every Host header then; an empty key in a file is its default.
+    // With this empty flag etcd rejects every Host header. In a file, an empty key is the default.
     if settings.source("host-whitelist") == Source::CommandLine
         && settings.list("host-whitelist").is_empty()
     {
@@ -53,7 +54,7 @@ pub fn verify(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), Stri
     Ok(())
 }
 
-/// etcd takes any `--max-request-bytes`. Here each WAL segment must hold the largest request.
+/// etcd accepts any `--max-request-bytes`. Here each WAL segment must hold the largest request.
 fn request_limit(settings: &Settings) -> Option<Notice> {
     let (requested, max) = (settings.uint("max-request-bytes"), super::limits::REQUEST_BYTES_MAX);
     let message = "--max-request-bytes is above this server's limit; larger requests are refused";
@@ -82,7 +83,7 @@ fn logging(settings: &Settings) -> Result<(), String> {
             quoted.join(" ")
         ));
     }
-    // To etcd the journal is a file here.
+    // etcd counts `systemd/journal` as a file in this check.
     let words = ["default", "stderr", "stdout"];
     let is_file = |output: &String| !words.contains(&output.as_str());
     let files = outputs.iter().filter(|output| is_file(output)).count();
@@ -122,7 +123,7 @@ fn addresses(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), Strin
 fn bootstrap_flags(settings: &Settings) -> Result<(), String> {
     let discovers = !settings.list("discovery-endpoints").is_empty();
     let by_srv = !settings.text("discovery-srv").is_empty();
-    // The default initial cluster steps back where discovery is asked for.
+    // Only an explicit `--initial-cluster` conflicts with discovery.
     let by_list =
         settings.is_set("initial-cluster") && !settings.text("initial-cluster").is_empty();
     if [discovers, by_srv, by_list].into_iter().filter(|given| *given).count() > 1 {
@@ -160,7 +161,8 @@ fn timing(settings: &Settings) -> Result<(), String> {
     Ok(())
 }
 
-/// With a configuration file the default stays; otherwise listeners ask for an announcement.
+/// Setting `--listen-client-urls` requires `--advertise-client-urls`, except in a configuration
+/// file.
 fn has_advertise_urls(settings: &Settings) -> bool {
     let listens = settings.source("listen-client-urls");
     matches!(listens, Source::Default | Source::File) || settings.is_set("advertise-client-urls")
@@ -204,7 +206,7 @@ fn tls_versions(settings: &Settings) -> Result<(), String> {
     Ok(())
 }
 
-/// Flags of our own that deny each other or etcd's.
+/// Checks the ranges of Ringbolt's flags, and their conflicts with etcd's flags.
 fn own_flags(settings: &Settings) -> Result<(), String> {
     let mode = settings.text("fsync");
     let requested = settings.is_set("fsync");
@@ -227,22 +229,22 @@ fn own_flags(settings: &Settings) -> Result<(), String> {
     Ok(())
 }
 
-/// What a flag asks for that this build does not have: it is refused but at its default.
+/// Returns the unsupported feature that a flag enables. Such a flag must keep its default value.
 #[must_use]
 pub fn unsupported_feature(flag: &Flag) -> Option<&'static str> {
-    // Limits of a TLS that is not there change nothing.
+    // These flags do not enable TLS, so they can be accepted.
     let harmless = ["cors", "host-whitelist", "self-signed-cert-validity", "cipher-suites"];
     let is_harmless = harmless.contains(&flag.name) || flag.name.starts_with("tls-");
     let is_tls = flag.group == Group::Security || flag.name.starts_with("peer-skip-");
     match flag.name {
         _ if is_tls && !is_harmless => Some("TLS"),
-        // Without endpoints the settings of the discovery client change nothing either.
+        // The other discovery flags have no effect without these two.
         "discovery-endpoints" | "discovery-srv" => Some("discovery"),
         _ => None,
     }
 }
 
-/// Flags whose work does not exist yet: refused where they ask for it, never passed over.
+/// Rejects settings that request an unsupported feature, rather than ignoring them.
 fn reject_unsupported(settings: &Settings) -> Result<(), String> {
     let refuse = |flag: &str, what: &str| {
         let reason = "this build serves plaintext single members";
@@ -270,7 +272,7 @@ fn reject_unsupported(settings: &Settings) -> Result<(), String> {
     Ok(())
 }
 
-/// Flags that are taken but do nothing here, and why.
+/// Flags that are accepted but have no effect, each with the reason.
 pub const NO_EFFECT: [(&str, &str); 27] = [
     ("discovery-srv-name", "it only qualifies --discovery-srv"),
     ("enable-distributed-tracing", "this build records and sends no traces"),
@@ -301,7 +303,7 @@ pub const NO_EFFECT: [(&str, &str); 27] = [
     ("feature-gates", "no gate switches anything in this server"),
 ];
 
-/// Flags that are taken but do nothing here: said once, at the start.
+/// Warns about deprecated flags, and about each flag in [`NO_EFFECT`] with a non-default value.
 fn warn_no_effect(settings: &Settings, notices: &mut Vec<Notice>) {
     if settings.is_set("max-snapshots") {
         let text = "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.";
@@ -320,7 +322,7 @@ fn warn_no_effect(settings: &Settings, notices: &mut Vec<Notice>) {
     }
 }
 
-/// Names etcd knows, the ones that Go calls insecure too.
+/// The cipher suite names that etcd accepts, including those that Go considers insecure.
 const CIPHER_SUITES: &[&str] = &[
     "TLS_AES_128_GCM_SHA256",
     "TLS_AES_256_GCM_SHA384",
@@ -351,10 +353,10 @@ const CIPHER_SUITES: &[&str] = &[
     "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305",
 ];
 
-/// What etcd finds out when it starts, data or not.
+/// Runs the checks that etcd runs at every startup, with or without existing data.
 ///
 /// # Errors
-/// The text behind "discovery failed".
+/// The `error` field of the "discovery failed" log line.
 pub fn start(config: &Config) -> Result<(), String> {
     match config.auth_token.split(',').next().unwrap_or_default() {
         "simple" | "" => {}
@@ -368,12 +370,13 @@ pub fn start(config: &Config) -> Result<(), String> {
     Ok(())
 }
 
-/// What `--auto-compaction-retention` means: revisions or nanoseconds, by mode.
+/// Parses `--auto-compaction-retention`. A bare number means revisions in `revision` mode and hours
+/// otherwise. Durations are returned in nanoseconds.
 ///
 /// # Errors
-/// etcd's text around Go's.
+/// etcd's message, which wraps Go's duration error.
 pub fn compaction_retention(mode: &str, text: &str) -> Result<i64, String> {
-    // Templates leave it empty: off, as 0 is.
+    // Templates often leave it empty, which disables compaction as 0 does.
     let text = if text.is_empty() { "0" } else { text };
     let number = text.parse::<i64>().ok().filter(|number| *number >= 0);
     match (number, mode) {
@@ -385,13 +388,14 @@ pub fn compaction_retention(mode: &str, text: &str) -> Result<i64, String> {
     }
 }
 
-/// Gives the first address of a host name, if it has any.
+/// Resolves a host name to its first address.
 pub type Resolve<'a> = &'a dyn Fn(&str) -> Option<IpAddr>;
 
-/// What etcd demands of `--initial-cluster` where there is no data yet.
+/// Validates `--initial-cluster` as etcd does when there is no data yet, and rejects a cluster with
+/// other members.
 ///
 /// # Errors
-/// The text behind "discovery failed".
+/// The `error` field of the "discovery failed" log line.
 pub fn bootstrap(config: &Config, resolve: Resolve<'_>) -> Result<(), String> {
     let members = members(&config.cluster.initial_cluster)?;
     let own: Vec<&Url> =
@@ -440,7 +444,8 @@ fn duplicates(config: &Config, members: &[(String, Url)]) -> Result<(), String> 
     Ok(())
 }
 
-/// Both lists must lead to the same places. Names are resolved only where that decides.
+/// Checks that this member's URLs in `--initial-cluster` match its advertised peer URLs. Host names
+/// are resolved only if the lists differ without resolution.
 fn advertised_peer_urls(config: &Config, own: &[&Url], resolve: Resolve<'_>) -> Result<(), String> {
     let announced: Vec<&Url> = config.cluster.initial_advertise_peer_urls.iter().collect();
     if resolved_urls(own, &|_| None) == resolved_urls(&announced, &|_| None) {
@@ -463,8 +468,8 @@ fn advertised_peer_urls(config: &Config, own: &[&Url], resolve: Resolve<'_>) -> 
     ))
 }
 
-/// URLs with addresses in place of names, each in its one spelling, sorted. `localhost` stays, as
-/// in etcd.
+/// Returns the sorted URLs with host names replaced by canonical IP addresses. As in etcd,
+/// `localhost` is not resolved.
 fn resolved_urls(urls: &[&Url], resolve: Resolve<'_>) -> Vec<String> {
     let place = |url: &&Url| {
         let BindAddress::Tcp(host, port) = url.bind_address() else { return url.to_string() };

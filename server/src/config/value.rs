@@ -1,4 +1,4 @@
-//! Values of flags and the settings they make up.
+//! Parsed flag values, and the set of all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -8,7 +8,7 @@ use super::number::{GoDuration, parse_bool, parse_int, parse_uint, parse_uint32}
 use super::table::{Flag, Kind, flags};
 use super::url::Url;
 
-/// A value as its kind reads it.
+/// A parsed flag value. Each variant lists the [`Kind`]s that produce it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     /// `Text`, `Word`, `QuotedWord`.
@@ -23,16 +23,16 @@ pub enum Value {
     Duration(GoDuration),
     /// `Urls`.
     Urls(Vec<Url>),
-    /// `List`, `CommaList`, `Origins`, `Repeated`.
+    /// `List`, `CommaList`, `Set`, `Origins`, `Repeated`.
     List(Vec<String>),
     /// `Gates`.
     Gates(Gates),
 }
 
-/// Where a value comes from.
+/// The origin of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
-    /// The table.
+    /// The default in the flag table.
     Default,
     /// An environment variable.
     Environment,
@@ -43,10 +43,10 @@ pub enum Source {
 }
 
 impl Value {
-    /// Reads `text` as `kind` asks.
+    /// Parses `text` as a value of `kind`.
     ///
     /// # Errors
-    /// Go's text, as it stands behind `invalid value "x" for flag -y: `.
+    /// Go's message: the part after `invalid value "x" for flag -y: `.
     pub fn parse(kind: Kind, text: &str) -> Result<Value, String> {
         let list = || Value::List(split_list(text));
         Ok(match kind {
@@ -81,7 +81,7 @@ fn split_list(text: &str) -> Vec<String> {
     if text.is_empty() { Vec::new() } else { text.split(',').map(str::to_owned).collect() }
 }
 
-/// The value of every flag, with its source.
+/// The value and source of every flag. The accessors panic on an unknown name or a wrong type.
 #[derive(Clone, Debug)]
 pub struct Settings {
     values: BTreeMap<&'static str, (Value, Source)>,
@@ -105,53 +105,53 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Sets a flag; a repeated one gains an entry.
+    /// Sets a flag. A `Repeated` flag appends to its list.
     pub fn set(&mut self, flag: &Flag, value: Value, source: Source) {
         let slot = self.values.get_mut(flag.name).expect("flags come from the table");
         match (&mut slot.0, value) {
-            // etcd keeps the default listeners when a URL list is set to nothing.
+            // etcd keeps the default when a URL list is set to the empty string.
             (Value::Urls(_), Value::Urls(urls)) if urls.is_empty() => slot.1 = source,
             (Value::List(entries), Value::List(more)) if flag.kind == Kind::Repeated => {
                 entries.extend(more);
                 slot.1 = source;
             }
-            // Each time the flag is there; the first one takes the place of another source's.
+            // Gates from the same source accumulate. Gates from another source replace them.
             (Value::Gates(gates), Value::Gates(more)) if slot.1 == source => gates.add(more),
             (_, value) => *slot = (value, source),
         }
     }
 
-    /// Whether anybody set the flag.
+    /// Returns true if the flag was set explicitly.
     #[must_use]
     pub fn is_set(&self, name: &str) -> bool {
         self.source(name) != Source::Default
     }
 
-    /// Puts other URLs in the place of those that were said; who said them stays.
+    /// Replaces a flag's URLs without changing its source.
     pub fn replace_urls(&mut self, name: &str, urls: Vec<Url>) {
         let slot = self.values.get_mut(name).expect("flags come from the table");
         slot.0 = Value::Urls(urls);
     }
 
-    /// Who set the flag.
+    /// Returns the origin of the flag's value.
     #[must_use]
     pub fn source(&self, name: &str) -> Source {
         self.slot(name).1
     }
 
-    /// Whether the flag has the value of the table, whoever set it.
+    /// Returns true if the flag has its default value, even if it was set explicitly.
     #[must_use]
     pub fn is_default(&self, flag: &Flag) -> bool {
         match (self.slot(flag.name), flag.kind) {
             ((_, Source::Default), _) => true,
             ((Value::List(entries), _), Kind::Repeated) => entries.is_empty(),
-            // `FastLeaseKeepAlive=true` asks for what is so anyway.
+            // For example, `FastLeaseKeepAlive=true` only restates a default.
             ((Value::Gates(gates), _), _) => gates.are_default(),
             ((value, _), kind) => Value::parse(kind, flag.default).as_ref() == Ok(value),
         }
     }
 
-    /// A text or word.
+    /// Returns the value of a string flag.
     #[must_use]
     pub fn text(&self, name: &str) -> String {
         match &self.slot(name).0 {
@@ -160,7 +160,7 @@ impl Settings {
         }
     }
 
-    /// A switch.
+    /// Returns the value of a boolean flag.
     #[must_use]
     pub fn flag(&self, name: &str) -> bool {
         match &self.slot(name).0 {
@@ -169,7 +169,7 @@ impl Settings {
         }
     }
 
-    /// A number from 0.
+    /// Returns the value of an unsigned integer flag.
     #[must_use]
     pub fn uint(&self, name: &str) -> u64 {
         match &self.slot(name).0 {
@@ -178,7 +178,7 @@ impl Settings {
         }
     }
 
-    /// A number with a sign.
+    /// Returns the value of a signed integer flag.
     #[must_use]
     pub fn int(&self, name: &str) -> i64 {
         match &self.slot(name).0 {
@@ -187,7 +187,7 @@ impl Settings {
         }
     }
 
-    /// A duration.
+    /// Returns the value of a duration flag.
     #[must_use]
     pub fn duration(&self, name: &str) -> GoDuration {
         match &self.slot(name).0 {
@@ -196,7 +196,7 @@ impl Settings {
         }
     }
 
-    /// A URL list.
+    /// Returns the value of a URL list flag.
     #[must_use]
     pub fn urls(&self, name: &str) -> Vec<Url> {
         match &self.slot(name).0 {
@@ -205,7 +205,7 @@ impl Settings {
         }
     }
 
-    /// A list of texts.
+    /// Returns the value of a string list flag.
     #[must_use]
     pub fn list(&self, name: &str) -> Vec<String> {
         match &self.slot(name).0 {
@@ -214,7 +214,7 @@ impl Settings {
         }
     }
 
-    /// The gates.
+    /// Returns the value of a feature gate flag.
     #[must_use]
     pub fn gates(&self, name: &str) -> Gates {
         match &self.slot(name).0 {

@@ -1,8 +1,9 @@
-//! The files that rotation leaves beside `name.log`: `name-2026-11-30T10-50-23.755.log`, with
-//! `.gz` after it once compressed.
+//! Retention and compression of rotated log files.
 //!
-//! - B1 A backup is removed for compression only after its `.gz` is complete and durable.
-//! - B2 A backup counts once towards `maxbackups`, in however many forms it exists.
+//! A backup of `name.log` is named `name-2026-11-30T10-50-23.755.log`, plus `.gz` once compressed.
+//!
+//! - B1 Compression removes the original only after its `.gz` is complete and durable.
+//! - B2 A backup counts once towards `maxbackups`, even if it exists with several suffixes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -24,9 +25,9 @@ const STAMP_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 const STAMP_BYTES: usize = "2026-11-30T10-50-23.755".len();
 const NANOS_PER_DAY: u64 = 86_400_000_000_000;
 const COMPRESSED: &str = ".gz";
-/// A compressed file while it is written. The next sweep replaces one that a crash left.
+/// Suffix of a compressed file while it is written. The next sweep replaces one left by a crash.
 const PARTIAL: &str = ".gz.tmp";
-/// What may follow the name of a backup.
+/// All suffixes that a backup can have.
 const SUFFIXES: [&str; 3] = ["", COMPRESSED, PARTIAL];
 
 /// The backups of one log file.
@@ -36,12 +37,12 @@ pub struct Backups {
     stem: String,
     extension: String,
     rotation: Rotation,
-    /// The time zone of the names.
+    /// The time zone of the timestamps in backup names.
     pub zone: TimeZone,
 }
 
 impl Backups {
-    /// The backups of the log file at `path`.
+    /// Derives the naming scheme from the log file's `path`.
     #[must_use]
     pub fn new(path: &Path, rotation: &Rotation) -> Backups {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -63,7 +64,7 @@ impl Backups {
         &self.directory
     }
 
-    /// The name for a backup made at `now`, or a millisecond later for each that is taken.
+    /// Returns the name for a backup made at `now`, adding milliseconds until the name is unused.
     #[must_use]
     pub fn unused_name(&self, mut now: WallTime) -> String {
         loop {
@@ -75,10 +76,10 @@ impl Backups {
         }
     }
 
-    /// Removes the backups beyond `maxbackups` and `maxage`, then compresses the others if asked.
+    /// Removes backups beyond `maxbackups` and `maxage`, and compresses the rest if configured.
     ///
     /// # Errors
-    /// The first file that failed, and why. The other files are still handled.
+    /// The path and error of the first file that failed. The other files are still processed.
     pub fn sweep(&self, now: WallTime) -> Result<(), String> {
         let Rotation { maxage, maxbackups, compress, .. } = self.rotation;
         let age_max = if maxage == 0 { u64::MAX } else { maxage.saturating_mul(NANOS_PER_DAY) };
@@ -102,7 +103,7 @@ impl Backups {
         outcome
     }
 
-    /// The suffixes that exist for each time stamp. Stamps sort as their times do.
+    /// Returns the existing suffixes for each timestamp, in chronological order.
     fn find(&self) -> BTreeMap<String, Vec<&'static str>> {
         let mut found: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for name in list(&self.directory).ok().flatten().unwrap_or_default() {

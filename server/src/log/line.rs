@@ -1,37 +1,37 @@
-//! One log line in etcd's two shapes.
+//! Formats a log line in etcd's JSON or console format.
 //!
 //! ```text
 //! json     {"level":"info","ts":"…","logger":"raft","caller":"start/mod.rs:7","msg":"…","k":…}
 //! console  ts \t level \t caller \t msg \t {"k": …}
 //! ```
-//! Lines from `error` up end with where they come from (`stacktrace`).
+//! Lines at `error` level and above end with their module and caller (`stacktrace`).
 
 use ringbolt_io::WallTime;
 use serde_json::Value;
 
 use crate::config::notice::{Fields, Level};
 
-/// The parts of a line.
+/// A log line before formatting.
 #[derive(Debug)]
 pub struct Line<'a> {
-    /// Its level.
+    /// The `level` field.
     pub level: Level,
-    /// When.
+    /// The `ts` field.
     pub time: WallTime,
-    /// `raft` for lines of consensus; empty otherwise.
+    /// `raft` for consensus messages, otherwise empty.
     pub logger: &'a str,
-    /// Directory, file and line of the source.
+    /// The source location, as `directory/file:line`.
     pub caller: &'a str,
-    /// The module it comes from.
+    /// The Rust module path, used in `stacktrace`.
     pub module: &'a str,
-    /// The message.
+    /// The `msg` field.
     pub message: &'a str,
-    /// Its own fields.
+    /// Additional structured fields.
     pub fields: &'a Fields,
 }
 
 impl Line<'_> {
-    /// As a line of JSON.
+    /// Formats the line for `--log-format=json`, including the newline.
     #[must_use]
     pub fn json(&self) -> String {
         let mut text = String::with_capacity(256);
@@ -55,7 +55,7 @@ impl Line<'_> {
         text
     }
 
-    /// As a line for people.
+    /// Formats the line for `--log-format=console`, including the newline.
     #[must_use]
     pub fn console(&self) -> String {
         let mut text = timestamp(self.time);
@@ -95,7 +95,7 @@ fn push_pair(text: &mut String, key: &str, value: &Value, colon: &str) {
     text.push_str(&value.to_string());
 }
 
-/// JSON with a blank behind each comma and colon.
+/// Formats JSON with a space after each comma and colon.
 fn spaced(value: &Value) -> String {
     match value {
         Value::Array(items) => {
@@ -113,7 +113,7 @@ fn spaced(value: &Value) -> String {
     }
 }
 
-/// `2026-11-30T10:50:23.755229Z`.
+/// Formats a time in UTC, such as `2026-11-30T10:50:23.755229Z`.
 #[must_use]
 pub fn timestamp(time: WallTime) -> String {
     let seconds = time.as_secs();
@@ -123,9 +123,9 @@ pub fn timestamp(time: WallTime) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z")
 }
 
-/// Year, month and day of a day counted from the Unix epoch, in the Gregorian calendar.
+/// Converts days since the Unix epoch to a Gregorian year, month and day.
 ///
-/// Years begin in March here, so that the leap day is the last one of its year.
+/// The computation starts each year in March, which makes the leap day the year's last day.
 #[must_use]
 pub fn civil(days: u64) -> (u64, u64, u64) {
     let days = days + 719_468; // from 0000-03-01 to 1970-01-01
@@ -145,7 +145,7 @@ pub fn civil(days: u64) -> (u64, u64, u64) {
 mod tests {
     use super::*;
 
-    /// Days around leap years and centuries.
+    /// Dates are correct around leap days and century years.
     #[test]
     fn dates() {
         assert_eq!(civil(0), (1970, 1, 1));
@@ -158,7 +158,7 @@ mod tests {
         assert_eq!(timestamp(time), "2026-11-30T10:34:49.476665Z");
     }
 
-    /// The two shapes, with and without logger, fields and origin.
+    /// Both formats are correct with and without a logger name, fields and a stack trace.
     #[test]
     fn shapes() {
         let fields: Fields = vec![("args", vec!["a", "b\"c"].into()), ("n", 5.into())];

@@ -1,12 +1,14 @@
-//! The log: etcd's lines, from our own code and from every `tracing` event below it.
+//! The process-wide logger. It writes etcd-style lines for the server's own messages and for
+//! `tracing` events from the engine and I/O crates.
 //!
-//! There is one log in the process. Lines are rare next to requests, so a shard that has one takes
-//! a lock; nothing on the path of a request logs below its level.
+//! Log lines are rare compared to requests, so shards share one queue under a lock. Lines below the
+//! configured level are dropped before the lock is taken.
 //!
 //! ```text
-//! shards ──lines──► waiting, up to LOG_WAITING_BYTES_MAX ──thread of the log──► outputs
+//! shards ──lines──► queue, up to LOG_QUEUE_BYTES_MAX ──writer thread──► outputs
 //! ```
-//! Whoever reads an output may stop reading: that holds up the log's own thread and nobody else.
+//! An output that blocks stalls only the writer thread. Lines that do not fit into the queue are
+//! dropped and counted.
 
 mod backups;
 pub mod line;
@@ -34,41 +36,40 @@ use output::Output;
 use rotation::Rotation;
 use sampler::Sampler;
 
-/// The open log.
 struct Logger {
     level: Level,
     console: bool,
     queue: Mutex<Queue>,
-    /// Lines came, or have been written.
+    /// Signalled when lines are queued and when a batch has been written.
     changed: Condvar,
     outputs: Mutex<Vec<Output>>,
-    /// Set when there is a thread that writes.
+    /// Set once the writer thread runs. Without it, callers write their lines themselves.
     writer: OnceLock<()>,
 }
 
-/// Lines that are not written yet.
+/// Formatted lines that wait to be written.
 #[derive(Default)]
 struct Queue {
     sampler: Sampler,
     lines: Vec<String>,
     bytes: usize,
-    /// Lines that found no room.
+    /// The number of lines dropped because the queue was full.
     dropped: u64,
-    /// Some were taken and are on their way.
+    /// A batch has been taken from the queue and is being written.
     is_writing: bool,
 }
 
 static LOGGER: OnceLock<Logger> = OnceLock::new();
 
-/// Opens the log of the process. A second call changes nothing.
+/// Opens the outputs and starts the writer thread. Only the first successful call takes effect.
 ///
 /// # Errors
-/// A text for the user: an output or its rotation cannot be had.
+/// A message for the user if an output cannot be opened or the rotation settings are invalid.
 pub fn open(config: &LogConfig) -> Result<(), String> {
     let mut warnings = Vec::new();
     let rotation = config.rotation.as_deref().map(|text| Rotation::parse(text, &mut warnings));
     let rotation = rotation.transpose()?;
-    // A file's list may name one twice.
+    // A list from a configuration file may contain duplicates.
     let names: BTreeSet<&String> = config.outputs.iter().collect();
     let outputs: Result<Vec<Output>, String> = names
         .into_iter()
@@ -97,8 +98,8 @@ pub fn open(config: &LogConfig) -> Result<(), String> {
     Ok(())
 }
 
-/// Waits until every line is written, though not for ever: the end of the process takes the rest
-/// with it.
+/// Waits until all queued lines are written, for at most `LOG_FLUSH_TIME_MAX`. Lines that are still
+/// queued when the process exits are lost.
 pub fn flush() {
     let Some(log) = LOGGER.get() else { return };
     let busy = |queue: &mut Queue| queue.is_writing || !queue.lines.is_empty();
@@ -108,7 +109,7 @@ pub fn flush() {
 
 impl Logger {
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        // A thread that panicked left whole lines behind.
+        // Poisoning is harmless, because the queue only ever holds complete lines.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -116,7 +117,7 @@ impl Logger {
         if self.console { line.console() } else { line.json() }
     }
 
-    /// Writes lines as they come, for ever.
+    /// The writer thread's loop. Never returns.
     fn run_writer(&self) {
         let idle = |queue: &mut Queue| queue.lines.is_empty();
         loop {
@@ -126,7 +127,6 @@ impl Logger {
         }
     }
 
-    /// Writes what waits.
     fn write_queued(&self) {
         let (mut lines, dropped) = {
             let mut queue = self.queue();
@@ -155,7 +155,7 @@ impl Logger {
     }
 }
 
-/// Writes a line that was kept, or one that is made in place.
+/// Logs a notice, with the call site as its `caller`.
 #[track_caller]
 pub fn write(notice: &Notice) {
     let caller = Location::caller();
@@ -164,13 +164,13 @@ pub fn write(notice: &Notice) {
     enqueue(notice.level, "", &caller, module, &notice.message, &notice.fields);
 }
 
-/// What happens.
+/// Logs at `info` level.
 #[track_caller]
 pub fn info(message: &str, fields: Fields) {
     write(&Notice::info(message, fields));
 }
 
-/// What consensus does. These lines carry raft's name, as in etcd.
+/// Logs a consensus message at `info` level under the logger name `raft`, as etcd does.
 #[track_caller]
 pub fn raft(message: &str) {
     let caller = Location::caller();
@@ -178,25 +178,25 @@ pub fn raft(message: &str) {
     enqueue(Level::Info, "raft", &caller, "ringbolt_server", message, &Vec::new());
 }
 
-/// What should not happen.
+/// Logs at `warn` level.
 #[track_caller]
 pub fn warn(message: &str, fields: Fields) {
     write(&Notice::warn(message, fields));
 }
 
-/// What went wrong.
+/// Logs at `error` level.
 #[track_caller]
 pub fn error(message: &str, fields: Fields) {
     write(&Notice::new(Level::Error, message, fields));
 }
 
-/// What the process ends for. The caller ends it.
+/// Logs at `fatal` level. The caller must then end the process.
 #[track_caller]
 pub fn fatal(message: &str, fields: Fields) {
     write(&Notice::fatal(message, fields));
 }
 
-/// The fields of a line about what took longer than it should.
+/// Returns the `took` and `expected-duration` fields for a warning about a slow operation.
 #[must_use]
 pub fn slow_fields(took: Duration, expected: Duration) -> Fields {
     let text = |time| GoDuration::from_std(time).to_string().into();
@@ -227,7 +227,7 @@ fn enqueue(level: Level, logger: &str, caller: &str, module: &str, message: &str
     }
 }
 
-/// Directory, file and line, as zap writes a caller.
+/// Formats a source location as zap does: last directory, file and line.
 fn short_caller(file: &str, line: u32) -> String {
     let mut parts = file.rsplit('/');
     let name = parts.next().unwrap_or(file);
@@ -237,7 +237,7 @@ fn short_caller(file: &str, line: u32) -> String {
     }
 }
 
-/// Takes the events of the crates below. Spans are not used.
+/// Forwards `tracing` events from Ringbolt's crates and the `raft` target. Spans are ignored.
 struct TracingSubscriber;
 
 impl Subscriber for TracingSubscriber {
@@ -278,7 +278,7 @@ fn level_of(metadata: &Metadata<'_>) -> Level {
     }
 }
 
-/// Message and fields of an event.
+/// Collects the message and fields of a `tracing` event.
 #[derive(Default)]
 struct EventFields {
     message: String,

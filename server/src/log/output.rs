@@ -1,4 +1,4 @@
-//! Where lines go: the standard streams, and files with or without rotation.
+//! Log outputs: the standard streams, and files with or without rotation.
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -11,25 +11,25 @@ use ringbolt_io::process::AppendFile;
 use super::rotation::{RotatingFile, Rotation};
 use crate::config::notice::Notice;
 
-/// One place lines go to.
+/// One entry of `--log-outputs`.
 #[derive(Debug)]
 pub enum Output {
     /// Standard error.
     Stderr,
     /// Standard output.
     Stdout,
-    /// A file that grows.
+    /// A file without rotation.
     File(AppendFile),
-    /// A file that is rotated.
+    /// A file with rotation.
     Rotating(RotatingFile),
 }
 
 impl Output {
-    /// Opens what `--log-outputs` names. Under systemd standard error leads to the journal, hence
-    /// `systemd/journal` is standard error too. `warnings` are to be logged once the log is open.
+    /// Opens one entry of `--log-outputs`. `systemd/journal` maps to standard error, which systemd
+    /// forwards to the journal. The caller logs `warnings` once the logger is open.
     ///
     /// # Errors
-    /// A text for the user.
+    /// A message for the user.
     pub fn open(
         name: &str,
         rotation: Option<&Rotation>,
@@ -51,7 +51,7 @@ impl Output {
         let Some(rotation) = rotation else {
             return AppendFile::open(&path, 0o666).map(Output::File).map_err(failed);
         };
-        // etcd opens a rotated file at its first line, so it starts even if that fails.
+        // etcd opens a rotated file only at the first write, so it starts even if opening fails.
         Ok(RotatingFile::open(&path, rotation).map(Output::Rotating).unwrap_or_else(|error| {
             let message = "the log file cannot be opened; logging to standard error instead";
             warnings.push(Notice::warn(message, vec![("error", failed(error).into())]));
@@ -59,7 +59,7 @@ impl Output {
         }))
     }
 
-    /// Writes one line. A line that cannot be written is lost: there is nowhere left to say so.
+    /// Writes one line. Write errors are ignored, because there is nowhere to report them.
     pub fn write(&mut self, line: &str) {
         let _lost_if_it_fails = match self {
             Output::Stderr => std::io::stderr().lock().write_all(line.as_bytes()),
@@ -73,7 +73,7 @@ impl Output {
     }
 }
 
-/// The path in a `file:` URL; any other name is a path as typed. Source: zap's `Open`.
+/// Extracts the path from a `file:` URL. Any other name is used as typed. Source: zap's `Open`.
 fn file_path(name: &str) -> Result<PathBuf, String> {
     let url = name.split_once(":/").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("file"));
     let Some((scheme, rest)) = url else { return Ok(PathBuf::from(name)) };
@@ -100,7 +100,7 @@ fn file_path(name: &str) -> Result<PathBuf, String> {
 mod tests {
     use super::*;
 
-    /// URLs are decoded, paths are not, and a host is never taken for a directory.
+    /// URLs are percent-decoded and plain paths are not. A host is never mistaken for a directory.
     #[test]
     fn file_urls() {
         let rows = [
@@ -120,7 +120,7 @@ mod tests {
         assert!(query.starts_with("query parameters"), "{query}");
     }
 
-    /// As in etcd, a file that cannot be opened stops the start only without rotation.
+    /// As in etcd, a file that cannot be opened prevents startup only if rotation is off.
     #[test]
     fn a_file_that_cannot_be_opened() {
         let mut warnings = Vec::new();

@@ -1,7 +1,7 @@
-//! Log rotation, with the settings of etcd's `--log-rotation-config-json`.
+//! Log rotation, configured by etcd's `--log-rotation-config-json`.
 //!
-//! A file that would grow past `maxsize` megabytes is renamed to a backup. Removing and compressing
-//! backups runs on a thread of its own, so that it delays neither requests nor log lines.
+//! A file that would grow past `maxsize` megabytes is renamed to a backup. A separate thread
+//! removes and compresses backups, so that this delays neither requests nor log lines.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -18,27 +18,27 @@ use crate::config::notice::Notice;
 
 const MEGABYTES_DEFAULT: u64 = 100;
 
-/// The JSON of `--log-rotation-config-json`.
+/// The parsed value of `--log-rotation-config-json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rotation {
-    /// Megabytes of one file. 0 stands for 100.
+    /// Maximum file size in MiB. 0 selects 100.
     pub maxsize: u64,
-    /// Days a backup is kept. 0: for ever.
+    /// Days to keep a backup. 0 means no limit.
     pub maxage: u64,
-    /// Backups kept, compressed or not. 0: all.
+    /// Number of backups to keep, compressed or not. 0 keeps all.
     pub maxbackups: u64,
-    /// The names of backups have local time instead of UTC.
+    /// Backup names use local time instead of UTC.
     pub localtime: bool,
     /// Backups are compressed with gzip.
     pub compress: bool,
 }
 
 impl Rotation {
-    /// Reads the JSON as Go does: keys in any case, and `null` for a default. Keys without effect
-    /// add one warning.
+    /// Parses the JSON as Go does: keys are case-insensitive, and `null` selects the default.
+    /// Ignored keys add one warning.
     ///
     /// # Errors
-    /// A text for the user.
+    /// A message for the user.
     pub fn parse(text: &str, warnings: &mut Vec<Notice>) -> Result<Rotation, String> {
         let invalid = |error: String| format!("invalid log rotation configuration {text}: {error}");
         let object: Option<Map<String, Value>> = serde_json::from_str(text).map_err(|error| {
@@ -75,7 +75,7 @@ impl Rotation {
     }
 }
 
-/// A log file that is rotated. Dropping it waits for the work on its backups.
+/// A log file with rotation. Dropping it waits for a pending sweep of its backups.
 #[derive(Debug)]
 pub struct RotatingFile {
     file: AppendFile,
@@ -89,10 +89,10 @@ impl RotatingFile {
     /// Opens the file and, as etcd does, creates its directory and sweeps the existing backups.
     ///
     /// # Errors
-    /// The system's.
+    /// The directory cannot be created or the file cannot be opened.
     pub fn open(path: &Path, rotation: &Rotation) -> io::Result<RotatingFile> {
         let backups = Backups::new(path, rotation);
-        // As etcd's: rotated files are for their owner, until somebody says otherwise.
+        // As in etcd, a new log file is readable only by its owner.
         let file = match AppendFile::open(path, 0o600) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 DirBuilder::new().recursive(true).mode(0o755).create(backups.directory())?;
@@ -113,10 +113,11 @@ impl RotatingFile {
         Ok(opened)
     }
 
-    /// Appends a line, to a fresh file if it would not fit. If rotation fails the file grows on.
+    /// Appends a line, rotating first if it would not fit. If rotation fails, the file keeps
+    /// growing.
     ///
     /// # Errors
-    /// The system's.
+    /// The write fails.
     pub fn append(&mut self, line: &[u8]) -> io::Result<()> {
         let size = self.file.size().saturating_add(u64::try_from(line.len()).unwrap_or(u64::MAX));
         let is_full = self.file.size() > 0 && size > self.bytes_max;
@@ -128,9 +129,9 @@ impl RotatingFile {
 
     fn request_sweep(&self) {
         match &self.sweeper {
-            // A full channel means that a sweep is still to come, and it will see this backup.
+            // A full channel means that a sweep is already pending, and it will see this backup.
             Some((wake, _)) => wake.try_send(()).unwrap_or_default(),
-            // The caller may hold the lock of the log's outputs, so a failure cannot be logged.
+            // The caller may hold the logger's output lock, so a failure cannot be logged.
             None => self.backups.sweep(wall_now()).unwrap_or_default(),
         }
     }

@@ -1,8 +1,7 @@
-//! Which of many equal lines are written.
+//! Log sampling, as in etcd.
 //!
-//! A disk that stands still for a second makes thousands of slow calls, and as many equal lines. Of
-//! those with the same level and message a second has the first hundred and then one in a hundred,
-//! as in etcd's log.
+//! A one-second disk stall produces thousands of slow requests, each with the same warning. For
+//! each level and message, the first 100 lines of a second are written, and then every 100th.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -11,21 +10,21 @@ use ringbolt_io::time::WallTime;
 
 use crate::config::notice::Level;
 
-/// Equal lines that one second has in full.
+/// Equal lines per second that are written before sampling starts.
 const FIRST: u32 = 100;
-/// Of further ones, one in so many.
+/// After that, one line in this many is written.
 const ONE_IN: u32 = 100;
 
-/// Counts the lines of a second.
+/// Counts equal lines within the current second.
 #[derive(Debug, Default)]
 pub struct Sampler {
     second: u64,
-    /// By a hash of level and message.
+    /// Keyed by a hash of level and message.
     counts: HashMap<u64, u32>,
 }
 
 impl Sampler {
-    /// Whether the next line with this level and message is written.
+    /// Counts a line and returns true if it should be written.
     pub fn admits(&mut self, now: WallTime, level: Level, message: &str) -> bool {
         if now.as_secs() != self.second {
             self.second = now.as_secs();
@@ -43,7 +42,7 @@ impl Sampler {
 mod tests {
     use super::*;
 
-    /// A storm of one message leaves the others alone, and is over with its second.
+    /// Sampling one message does not affect other messages, and it restarts every second.
     #[test]
     fn a_burst_of_equal_lines_is_sampled() {
         let at = |second: u64| WallTime(second * 1_000_000_000);

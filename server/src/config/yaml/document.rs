@@ -15,23 +15,23 @@ use crate::config::limits::{YAML_KEY_BYTES_MAX, YAML_TIGHT_COMMENTS_MAX};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeId(usize);
 
-/// One value of the file.
+/// A YAML value with its position in the file.
 #[derive(Debug)]
 pub struct Node {
-    /// The line it starts on, counted from 1.
+    /// The line on which the value starts, counted from 1.
     pub line: usize,
     /// The value.
     pub content: Content,
 }
 
-/// The forms a value has.
+/// The content of a [`Node`].
 #[derive(Debug)]
 pub enum Content {
     /// No value: `~`, `null`, or nothing (then the text is empty).
     Null(String),
-    /// A scalar without quotes. The key decides whether it is a number, a boolean or a string.
+    /// An unquoted scalar. The key's type decides whether it is a number, a boolean or a string.
     Plain(String),
-    /// A scalar that is a string for every key: quoted, a block, or tagged `!!str`.
+    /// A scalar that is always a string: quoted, a block scalar, or tagged `!!str`.
     Quoted(String),
     /// A sequence.
     List(Vec<NodeId>),
@@ -43,11 +43,11 @@ pub enum Content {
 #[derive(Debug, Default)]
 pub struct Document {
     nodes: Vec<Node>,
-    /// The top-level value; `None` in a file without one.
+    /// The top-level value, or `None` if the file is empty.
     pub root: Option<NodeId>,
-    /// Keys that a mapping has more than once, each with the line of the value that counts.
+    /// Keys that are repeated within a mapping, each with the line of the repetition.
     pub duplicates: Vec<(String, usize)>,
-    /// The line of the first content after the first document, which etcd does not read either.
+    /// The line of the first content after the first document. Like etcd, we ignore that content.
     pub ignored_line: Option<usize>,
 }
 
@@ -56,7 +56,7 @@ struct OpenCollection {
     line: usize,
     anchor: usize,
     is_map: bool,
-    /// In a mapping, keys and values in turn.
+    /// For a mapping, alternating keys and values.
     children: Vec<NodeId>,
 }
 
@@ -126,7 +126,7 @@ impl Document {
         Ok(document)
     }
 
-    /// The node that `id` stands for.
+    /// Returns the node with this id.
     #[must_use]
     pub fn node(&self, id: NodeId) -> &Node {
         &self.nodes[id.0]
@@ -137,8 +137,8 @@ impl Document {
         NodeId(self.nodes.len() - 1)
     }
 
-    /// Of two equal keys the last counts, as in etcd. A merge (`<<`) adds only the keys that the
-    /// mapping lacks. Source: yaml.org/type/merge.
+    /// Builds a mapping. The last of duplicate keys wins, as in etcd. A merge key (`<<`) adds only
+    /// the keys that the mapping lacks. Source: yaml.org/type/merge.
     fn mapping(
         &mut self,
         children: &[NodeId],
@@ -183,7 +183,7 @@ impl Document {
     }
 }
 
-/// Where the parser has a choice, it reads as etcd's does.
+/// Parser options that match the behaviour of etcd's YAML parser.
 fn options() -> Options {
     granit_parser::options! {
         block_scalar_eof_without_line_feed: true,
@@ -191,7 +191,8 @@ fn options() -> Options {
     }
 }
 
-/// etcd takes `name: "a"#comment`; the parser wants a space there and says where.
+/// Inserts a space before comments such as `name: "a"#comment`. etcd accepts them, but our parser
+/// reports an error, whose offset tells where to insert.
 fn separate_comments(text: &str) -> String {
     let mut text = text.to_owned();
     for _ in 0..YAML_TIGHT_COMMENTS_MAX {
@@ -206,7 +207,7 @@ fn separate_comments(text: &str) -> String {
     text
 }
 
-/// Bounds the work that aliases can multiply.
+/// Deducts from the key budget, which bounds the work that alias expansion can cause.
 fn spend(budget: &mut usize, bytes: usize, line: usize) -> Result<(), String> {
     let excessive = || format!("line {line}: excessive aliasing; write the keys out");
     *budget = budget.checked_sub(bytes).ok_or_else(excessive)?;

@@ -1,8 +1,8 @@
 //! The configuration file: YAML or JSON, with etcd's keys and types.
 //!
-//! Keys match in any case. A string is taken as typed, with or without quotes. A size or duration
-//! is a bare number, as in etcd, or has a unit. URL lists are one string with commas, other lists
-//! are sequences. Unknown keys have no effect, as in etcd, but a warning names them.
+//! Keys are case-insensitive. Strings are used as typed, quoted or not. A size or duration is a
+//! bare number, as in etcd, or has a unit. URL lists are comma-separated strings, and other lists
+//! are sequences. Unknown keys are ignored, as in etcd, but produce a warning.
 
 mod document;
 mod scalar;
@@ -22,37 +22,37 @@ use document::{Content, Document, Node, NodeId};
 use scalar::Unit;
 use type_error::truncated;
 
-/// String keys that hold a number: `1.0` and `1e3` stand for their value there.
+/// String keys that hold a number. For these, `1.0` and `1e3` are converted to their integer value.
 const NUMERIC_STRINGS: [&str; 2] = ["auto-compaction-retention", "unix-socket-owner"];
 
-/// Why a file cannot be used.
+/// An error in the configuration file. The variants mirror the ways in which etcd reports one.
 #[derive(Debug, PartialEq, Eq)]
 pub enum FileError {
-    /// Told as a log line: exit 1.
+    /// Logged as "failed to verify flags". Exit code 1.
     Verify(String),
-    /// Told as the only line on standard error: exit 1.
+    /// Printed as the only line on standard error. Exit code 1.
     Plain(String),
-    /// etcd panics: exit 2.
+    /// Printed as a panic message. Exit code 2.
     Panic(String),
 }
 
-/// Tells whether the data directory of these settings holds a store.
+/// Returns true if the data directory that the settings select holds a store.
 pub type HoldsStore<'a> = &'a dyn Fn(&Settings) -> bool;
 
-/// The keys of a file, sorted into known and unknown ones.
+/// The keys of a file, classified as known, unknown or repeated.
 #[derive(Default)]
 struct Keys<'a> {
     values: BTreeMap<&'static str, &'a Node>,
-    /// The spelling of each key in `values` that is not in lower case in the file.
+    /// The original spelling of each key in `values` that is not lower case in the file.
     spellings: BTreeMap<&'static str, &'a str>,
     unknown: Vec<String>,
     repeated: Vec<String>,
 }
 
-/// Reads a file's text over the defaults.
+/// Parses a configuration file. Keys that it omits keep their defaults.
 ///
 /// # Errors
-/// See [`Trouble`].
+/// See [`FileError`].
 pub fn parse(
     text: &str,
     holds_store: HoldsStore<'_>,
@@ -90,7 +90,7 @@ pub fn parse(
 }
 
 impl<'a> Keys<'a> {
-    /// Walks the mapping under the key `section`, no deeper than the known keys go.
+    /// Collects the keys of the mapping under `section`. Recurses only into known sections.
     fn collect(
         &mut self,
         document: &'a Document,
@@ -106,7 +106,7 @@ impl<'a> Keys<'a> {
             _ => return Err(type_error::of_section(node, section)),
         };
         let prefix = if section.is_empty() { String::new() } else { format!("{section}.") };
-        // Byte order decides between two spellings of a key, as in etcd: the lower case counts.
+        // If a key appears in two spellings, the last in byte order (lower case) wins, as in etcd.
         for (name, id) in map {
             if self.unknown.len() + self.repeated.len() > YAML_IGNORED_KEYS_MAX {
                 let reason = "keys are unknown or repeated; is it a configuration file for etcd?";
@@ -148,7 +148,7 @@ fn convert(flag: &Flag, node: &Node, document: &Document) -> Result<Value, FileE
     let value = match (flag.kind, &node.content) {
         (Kind::Bool, Content::Plain(text)) => scalar::boolean(text).map(Value::Bool),
         (Kind::Uint | Kind::Uint32 | Kind::Int | Kind::Duration, _) => number(flag, node),
-        // A log without outputs has the usual one, as in etcd.
+        // An empty list of outputs selects the default, as in etcd.
         (_, Content::List(entries)) if entries.is_empty() && flag.name == "log-outputs" => {
             Some(default())
         }
@@ -218,7 +218,7 @@ fn parse_error(flag: &Flag, text: &str, reason: String) -> FileError {
     }
 }
 
-/// A warning for a value that YAML, and so etcd, reads otherwise than it may look.
+/// Warns about a value that YAML, and therefore etcd, interprets in a surprising way.
 fn ambiguity_warning(flag: &Flag, node: &Node) -> Option<Notice> {
     let is_number = matches!(flag.kind, Kind::Uint | Kind::Uint32 | Kind::Int | Kind::Duration);
     let (message, text) = match &node.content {
@@ -234,8 +234,9 @@ fn ambiguity_warning(flag: &Flag, node: &Node) -> Option<Notice> {
     Some(Notice::warn(message, vec![("key", key), ("line", node.line.into()), ("value", value)]))
 }
 
-/// Release 0.1.0 read `data-dir: 3.10` as `3.1` and ignored `Data-Dir:`. Refuses to start an empty
-/// store beside the one that it wrote.
+/// Release 0.1.0 read `data-dir: 3.10` as `3.1` and ignored `Data-Dir:`. Fails if that reading
+/// leads to an existing store and the current one does not, so that an upgrade never starts empty
+/// by accident.
 fn check_store_is_found(
     keys: &Keys<'_>,
     settings: &Settings,

@@ -1,17 +1,17 @@
-//! Numbers, booleans and units in YAML scalars, read as etcd's YAML 1.1 library reads them.
+//! Numbers, booleans and units in YAML scalars, parsed as by etcd's YAML 1.1 library.
 
 use crate::config::number::{GoDuration, parse_int, parse_uint};
 use crate::config::size;
 use crate::config::table::{Flag, Kind};
 
-/// What the bare number of a key counts.
+/// The unit of a key's value when it is written as a bare number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
-    /// Things; no unit may follow.
+    /// A plain count, which accepts no unit suffix.
     Count,
     /// Bytes.
     Bytes,
-    /// Time: the nanoseconds in one, and their name.
+    /// A time unit: its length in nanoseconds, and its name.
     Time(i64, &'static str),
 }
 
@@ -29,7 +29,8 @@ impl Unit {
         }
     }
 
-    /// Converts a text with a unit, such as `8GB` or `1.5s`, if it is a whole number of this unit.
+    /// Converts text with a suffix, such as `8GB` or `1.5s`, to this unit. Returns `None` unless
+    /// the result is a whole number.
     #[must_use]
     pub fn convert(self, text: &str) -> Option<i64> {
         match self {
@@ -43,7 +44,7 @@ impl Unit {
     }
 }
 
-/// The value of an unquoted boolean.
+/// Parses an unquoted YAML 1.1 boolean.
 #[must_use]
 pub fn boolean(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
@@ -53,7 +54,7 @@ pub fn boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// The value of an unquoted whole number. Templates write large ones as `5e+09`.
+/// Parses an unquoted integer. Exponents are accepted, because templates write `5e+09`.
 #[must_use]
 pub fn integer(text: &str) -> Option<i128> {
     let digits = digits(text)?;
@@ -61,24 +62,25 @@ pub fn integer(text: &str) -> Option<i128> {
     exact.ok().or_else(|| float(text)?.to_string().parse().ok())
 }
 
-/// The value of an unquoted decimal number.
+/// Parses an unquoted, finite decimal number.
 #[must_use]
 pub fn float(text: &str) -> Option<f64> {
     digits(text)?.parse().ok().filter(|value: &f64| value.is_finite())
 }
 
-/// Whether a leading zero makes the number differ from its decimal reading: `0100` is 64.
+/// Returns true if a leading zero changes the number's value: `0100` is 64.
 #[must_use]
 pub fn is_octal(text: &str) -> bool {
     let decimal = digits(text).and_then(|digits| digits.parse::<i128>().ok());
     decimal.is_some_and(|decimal| integer(text) != Some(decimal))
 }
 
-/// What an unquoted string becomes in a reader that resolves it to a number or boolean first.
+/// Returns the string that results if `text` is first resolved to a number or a boolean, as in
+/// release 0.1.0. Returns `None` if that does not change it.
 #[must_use]
 pub fn normalized(text: &str) -> Option<String> {
     let decimal = digits(text).and_then(|digits| digits.parse::<i128>().ok());
-    // Only hexadecimal, octal and binary numbers are no floats.
+    // Only hexadecimal, octal and binary integers fail to parse as floats.
     let whole = decimal.or_else(|| integer(text).filter(|_| float(text).is_none()));
     let whole = whole.filter(|&value| i64::try_from(value).is_ok() || u64::try_from(value).is_ok());
     let number = whole.map(|value| value.to_string()).or_else(|| {

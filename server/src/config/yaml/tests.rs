@@ -1,4 +1,4 @@
-//! Files as people write and save them, and the exact values they give.
+//! Tests of realistic configuration files and the exact values that they produce.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::config::notice::Level;
 use crate::config::tests::{expect_run, load_args, load_with, verify_error};
 use crate::config::{Config, Input, Outcome, load, validate};
 
-/// Loads `text` on a machine where `stores` are the data directories in use.
+/// Loads `text` as if the data directories in `stores` held existing stores.
 fn load_with_stores(text: &str, stores: &[&str]) -> Outcome {
     let read_file = |path: &Path| match path.to_str() {
         Some("f") => Ok(text.to_owned()),
@@ -29,14 +29,14 @@ fn error(text: &str) -> String {
     verify_error(load_with_stores(text, &[]))
 }
 
-/// The first field of each warning whose message has `part`.
+/// Returns the first field of each warning whose message contains `part`.
 fn warned(outcome: Outcome, part: &str) -> Vec<serde_json::Value> {
     let warnings = expect_run(outcome).1.into_iter().filter(|notice| notice.level == Level::Warn);
     let matching = warnings.filter(|notice| notice.message.contains(part));
     matching.map(|notice| notice.fields[0].1.clone()).collect()
 }
 
-/// A string that looks like a number, a boolean or a date is not changed, wherever it stands.
+/// A string that looks like a number, a boolean or a date is preserved, also in lists and sections.
 #[test]
 fn strings_are_taken_as_typed() {
     let numbers = ["3.10", "0x10", "1e3", "007", "0o17", "1_000", "+5", "1.0", ".5", ".inf", "-0"];
@@ -57,7 +57,8 @@ fn strings_are_taken_as_typed() {
     assert_eq!(validate::compaction_retention("revision", &retention), Ok(1000));
 }
 
-/// Null is no value, as in etcd. A warning says so where it could have been meant as text.
+/// Null selects the default, as in etcd. It produces a warning where it may have been meant as
+/// text.
 #[test]
 fn null_leaves_the_default() {
     for (value, warnings) in [("", 0), (" # none", 0), (" ~", 1), (" null", 1)] {
@@ -69,7 +70,7 @@ fn null_leaves_the_default() {
     assert!(error("log-outputs: [~]").contains("log-outputs has an entry without a value"));
 }
 
-/// A store that was created under the changed spelling is not silently left behind.
+/// A store that an earlier release created under a normalized name is not silently abandoned.
 #[test]
 fn a_store_under_the_normalized_name_is_not_abandoned() {
     let refusal = verify_error(load_with_stores("data-dir: 3.10", &["3.1"]));
@@ -90,7 +91,7 @@ fn a_store_under_the_normalized_name_is_not_abandoned() {
     }
 }
 
-/// A mode is octal in every spelling and source, and nobody gets more than the owner.
+/// A mode is octal in every spelling and source, and may grant nothing that the owner lacks.
 #[test]
 fn socket_modes() {
     let sources = |mode: &str| {
@@ -118,7 +119,7 @@ fn socket_modes() {
     }
 }
 
-/// Units convert to what each key counts; bare numbers mean what they mean to etcd.
+/// Suffixes are converted to each key's unit. Bare numbers mean the same as in etcd.
 #[test]
 fn numbers_and_units() {
     let with_units = config(
@@ -140,7 +141,7 @@ fn numbers_and_units() {
     assert_eq!(warned(load_with_stores("max-txn-ops: 0100", &[]), "octal"), ["max-txn-ops"]);
 }
 
-/// Each layout gives the same settings.
+/// Equivalent YAML and JSON notations produce the same settings.
 #[test]
 fn layouts() {
     let plain = "name: a\nsocket-options:\n  reuse-port: true\n";
@@ -165,7 +166,7 @@ fn layouts() {
     }
 }
 
-/// Whatever part of a file has no effect is named.
+/// Every ignored part of a file produces a warning that names it.
 #[test]
 fn ignored_parts_are_named() {
     let told = |text, part| warned(load_with_stores(text, &[]), part);
@@ -182,7 +183,7 @@ fn ignored_parts_are_named() {
     assert!(restricts.starts_with("--client-cert-auth: "), "{restricts}");
 }
 
-/// A type error has Go's text first, then the line, the key, what was found and what to write.
+/// A type error starts with Go's message and adds the line, the key, the value found and advice.
 #[test]
 fn type_errors() {
     let head = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal";
@@ -231,7 +232,7 @@ fn type_errors() {
     }
 }
 
-/// A file that is no YAML, or that aliases would blow up, is refused with its line.
+/// Invalid YAML and excessive alias expansion are rejected with a line number.
 #[test]
 fn malformed_files() {
     let keys: String = (0..1000).map(|index| format!("key{index}: 1, ")).collect();
@@ -253,7 +254,7 @@ fn malformed_files() {
     }
 }
 
-/// Settings that etcd starts with and that have no effect here, or less, get one warning each.
+/// Settings that etcd accepts and that are ignored or capped here produce one warning each.
 #[test]
 fn settings_without_effect_do_not_stop_the_start() {
     let tracing = "enable-distributed-tracing: true\ndistributed-tracing-address: 127.0.0.1:1\n";

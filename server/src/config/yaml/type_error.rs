@@ -1,5 +1,5 @@
-//! The error for a value of the wrong type: Go's text, which scripts may match, and behind it the
-//! line, the key, what was found and what to write.
+//! Error messages for values of the wrong type. Each starts with Go's message, which scripts may
+//! match, and adds the line, the key, the value found and advice.
 
 use super::document::{Content, Node};
 use super::scalar::{self, Unit};
@@ -25,7 +25,7 @@ pub fn of_section(node: &Node, key: &str) -> String {
     message(node, &target, key, "its keys on indented lines below it")
 }
 
-/// The error for a value that `flag` cannot take.
+/// The error for a value that does not match the type of `flag`.
 #[must_use]
 pub fn of_value(node: &Node, flag: &Flag) -> String {
     let go_type = match flag.kind {
@@ -41,7 +41,7 @@ pub fn of_value(node: &Node, flag: &Flag) -> String {
     message(node, &target, flag.yaml, &advice(node, flag))
 }
 
-/// The start of a text that may be too long to repeat.
+/// Truncates a key or value for use in a message.
 #[must_use]
 pub fn truncated(text: &str) -> String {
     match text.char_indices().nth(SHOWN_CHARS_MAX) {
@@ -108,7 +108,7 @@ fn advice(node: &Node, flag: &Flag) -> String {
     }
 }
 
-/// The struct that Go's decoder names for the flag.
+/// Returns the struct name that Go's JSON decoder reports for the flag.
 fn go_struct(flag: &Flag) -> &'static str {
     match flag.yaml.rsplit_once('.').map_or("", |(parent, _)| parent) {
         "" if matches!(flag.kind, Kind::Urls | Kind::CommaList | Kind::Origins) => {

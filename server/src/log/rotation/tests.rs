@@ -13,7 +13,7 @@ use super::*;
 /// 2026-11-30T10:34:49.476 UTC.
 const NOW: WallTime = WallTime(1_796_034_889_476_665_097);
 
-/// A directory that does not exist yet, and is removed at the end.
+/// A temporary directory path. The directory is removed on drop.
 struct Scratch(PathBuf);
 
 impl Scratch {
@@ -52,8 +52,8 @@ impl Drop for Scratch {
     }
 }
 
-/// A file is rotated before it grows past its size, and the fresh one has the old one's mode, even
-/// if somebody removed the old one.
+/// A file is rotated before it exceeds its size limit. The new file inherits the old file's mode,
+/// even if the old file was deleted.
 #[test]
 fn rotation() {
     let scratch = Scratch::new("plain");
@@ -71,7 +71,7 @@ fn rotation() {
     assert_eq!((scratch.mode("e.log"), size), (0o644, 700 * 1024));
 }
 
-/// The newest backups stay, compressed, with their contents and mode.
+/// The newest backups are kept and compressed, with their contents and mode preserved.
 #[test]
 fn backups_are_compressed_and_counted() {
     let scratch = Scratch::new("gzip");
@@ -92,8 +92,8 @@ fn backups_are_compressed_and_counted() {
     assert_eq!(scratch.mode(newer), 0o640);
 }
 
-/// B1, B2: a crash left one backup in three forms. It counts once and is compressed again. Files
-/// that are no backups of this log stay as they are.
+/// B1, B2: a crash left one backup with all three suffixes. It counts once and is compressed again.
+/// Unrelated files are left alone.
 #[test]
 fn an_interrupted_compression_is_finished() {
     let files = [
@@ -113,7 +113,7 @@ fn an_interrupted_compression_is_finished() {
     assert_eq!(scratch.gunzip(files[3]), files[2]);
 }
 
-/// Names and ages follow the time zone, and no backup takes the name of another.
+/// Names and ages use the configured time zone, and a new backup never reuses a name.
 #[test]
 fn names_and_ages() {
     let files = [
@@ -131,7 +131,7 @@ fn names_and_ages() {
     assert_eq!(scratch.names(), files[1..]);
 }
 
-/// The JSON that etcd takes is taken; a wrong type names its key.
+/// JSON that etcd accepts is accepted. A type error names its key.
 #[test]
 fn configuration() {
     let mut warnings = Vec::new();
