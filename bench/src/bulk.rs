@@ -1,4 +1,4 @@
-//! Many calls over one connection, as fast as they are answered: what fills a store.
+//! Bulk loading: pipelines many calls over one connection to fill a store.
 
 use std::io;
 
@@ -12,10 +12,11 @@ use crate::measures::VALUE_BYTES;
 use crate::server::Server;
 use crate::workload::put;
 
-/// Bytes of a transaction of a fill at most.
+/// Upper bound on the size of one transaction sent by [`fill`].
 const TXN_BYTES: usize = 40_000;
 
-/// Sends `total` calls of at most `bytes` each, many in flight, and waits for their answers.
+/// Sends `total` pipelined calls of at most `bytes` each to the method `path`, and waits for all
+/// responses. `request` encodes the request with a given sequence number.
 pub fn pipeline(
     endpoint: &Endpoint,
     path: &str,
@@ -46,13 +47,13 @@ pub fn pipeline(
     Ok(())
 }
 
-/// A key of 20 bytes.
+/// Returns a 20-byte key: `prefix`, a slash and the zero-padded number.
 pub fn numbered_key(prefix: &str, number: impl std::fmt::Display) -> String {
     let digits = 19 - prefix.len();
     format!("{prefix}/{number:0>digits$}")
 }
 
-/// Fills `prefix` with keys of 20 bytes in transactions.
+/// Writes `keys` keys under `prefix`, batched into transactions.
 pub fn fill(server: &Server, prefix: &str, keys: usize) -> io::Result<()> {
     let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
     let txns = u64::try_from(keys.div_ceil(BULK_KEYS_PER_TXN)).expect("few transactions");

@@ -1,5 +1,5 @@
-//! Just enough HTTP/2 to ask an etcd server quickly: one header block for all calls of a kind, wide
-//! open receive windows, no HPACK state. About a microsecond of client time per call.
+//! A minimal gRPC client that costs about a microsecond per call. It reuses one header block per
+//! method, opens its receive windows fully and keeps no HPACK state.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
@@ -24,24 +24,24 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 const ACK: u8 = 1;
 const FRAME_HEADER_BYTES: usize = 9;
-/// Bytes before each message.
+/// Size of the gRPC message prefix.
 const PREFIX_BYTES: usize = 5;
-/// Received bytes after which windows are given back.
+/// A WINDOW_UPDATE is sent after this many received bytes.
 const WINDOW_UPDATE_BYTES: u32 = 64 << 20;
-/// The largest frame every peer must take.
+/// The largest frame size that every HTTP/2 endpoint must accept.
 const FRAME_BYTES_MAX: usize = 16384;
 
-/// Where a server listens.
+/// A server address.
 #[derive(Clone, Debug)]
 pub enum Endpoint {
-    /// TCP.
+    /// `host:port`.
     Tcp(String),
     /// A Unix socket file.
     Unix(PathBuf),
 }
 
 impl Endpoint {
-    /// Reads `unix://path` or `host:port`, with or without `http://`.
+    /// Parses `unix://path`, `host:port` or `http://host:port`.
     pub fn parse(text: &str) -> Endpoint {
         match text.strip_prefix("unix://") {
             Some(path) => Endpoint::Unix(PathBuf::from(path)),
@@ -71,58 +71,58 @@ impl Socket {
     }
 }
 
-/// One answered call.
+/// The result of a call, or one message of a streaming call.
 pub struct Response {
-    /// The stream it ran on.
+    /// The call's stream id.
     pub stream: u32,
-    /// The message, without its five bytes of prefix; empty when the call failed.
+    /// The message without its gRPC prefix. Empty if the call failed.
     pub message: Vec<u8>,
-    /// Why the call failed, as far as that can be read without HPACK tables.
+    /// The call's error, if it can be read without HPACK tables.
     pub error: Option<String>,
 }
 
-/// What is kept of the messages that come.
+/// How a connection handles received messages.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ReceiveMode {
-    /// The one message of a call, given when the call ends.
+    /// Delivers a call's single message when the call ends.
     Unary,
-    /// Every message is an answer at once, not only the last of a call.
+    /// Delivers each message as soon as it is complete.
     Streaming,
-    /// How many messages came; what they say is not kept.
+    /// Counts messages and discards their content.
     Count,
-    /// The first bytes, to tell an answer from none: for answers larger than one wants to hold.
+    /// Keeps only the first bytes of a response, enough to tell success from failure.
     Truncate,
 }
 
-/// What has come of a stream's messages.
+/// The receive state of one stream.
 struct Body {
     stream: u32,
     bytes: Vec<u8>,
-    /// Bytes of the only message's prefix that are still to come.
+    /// In `Unary` mode, the bytes of the gRPC prefix that have not arrived yet.
     prefix_left: usize,
-    /// Bytes of a message that is counted that are still to come; `None` between two.
+    /// In `Count` mode, the bytes missing from the current message. `None` between messages.
     left: Option<usize>,
 }
 
-/// One connection. Calls run on odd streams, upwards.
+/// A blocking HTTP/2 connection.
 pub struct Connection {
     socket: Socket,
     next_stream: u32,
     out: Vec<u8>,
-    /// Received bytes are its first `filled` ones; it never shrinks, so that a read zeroes nothing.
+    /// The first `filled` bytes are valid. The buffer never shrinks, so reads need no zeroing.
     input: Vec<u8>,
     filled: usize,
     bodies: Vec<Body>,
     send_window: i64,
-    /// Received bytes the server has not been given back yet.
+    /// Received bytes for which no WINDOW_UPDATE has been sent yet.
     unacknowledged: u32,
     mode: ReceiveMode,
-    /// Messages that came since they were last asked for.
+    /// Messages completed since the last call to [`Connection::count`].
     counted: usize,
 }
 
 impl Connection {
-    /// Connects, blocking, with Nagle off.
+    /// Connects with a read timeout and, for TCP, with Nagle's algorithm disabled.
     pub fn open(endpoint: &Endpoint) -> io::Result<Connection> {
         let wait = Some(Duration::from_secs(RESPONSE_S_MAX));
         let socket = match endpoint {
@@ -141,7 +141,7 @@ impl Connection {
         Ok(Connection::from_socket(socket))
     }
 
-    /// Connects over TCP from one of this machine's addresses.
+    /// Connects over TCP from the local address `source`.
     pub fn open_from(source: Ipv4Addr, address: &str) -> io::Result<Connection> {
         let address: SocketAddrV4 = address.parse().map_err(io::Error::other)?;
         let flags = SocketFlags::CLOEXEC;
@@ -154,7 +154,7 @@ impl Connection {
         Ok(Connection::from_socket(Socket::Tcp(socket)))
     }
 
-    /// Lets go of everything but the socket, which stays connected.
+    /// Frees the buffers and returns the socket, which stays connected.
     pub fn into_fd(self) -> OwnedFd {
         match self.socket {
             Socket::Tcp(socket) => socket.into(),
@@ -164,7 +164,7 @@ impl Connection {
 
     fn from_socket(socket: Socket) -> Connection {
         let mut out = PREFACE.to_vec();
-        // SETTINGS_INITIAL_WINDOW_SIZE and the connection's window: as wide as they can be.
+        // Set SETTINGS_INITIAL_WINDOW_SIZE and the connection window to their maximum.
         frame(&mut out, SETTINGS, 0, 0, &[0, 4, 0x7f, 0xff, 0xff, 0xff]);
         frame(&mut out, WINDOW_UPDATE, 0, 0, &0x7fff_0000u32.to_be_bytes());
         let (input, bodies) = (vec![0; READ_BYTES], Vec::new());
@@ -182,19 +182,19 @@ impl Connection {
         }
     }
 
-    /// From now on each message of a call is an answer of its own: for streams that do not end.
+    /// Delivers each message as its own response, for long-lived streams.
     pub fn stream_responses(&mut self) {
         self.mode = ReceiveMode::Streaming;
     }
 
-    /// From now on messages are counted, not kept: [`Connection::count`] reads them.
+    /// Counts messages instead of keeping them. Read with [`Connection::count`] afterwards.
     pub fn count_messages(&mut self) {
         self.mode = ReceiveMode::Count;
         self.input = Vec::new();
     }
 
-    /// Reads once, blocking, through a buffer that many connections share and that so stays in the
-    /// processor's cache, and says how many messages ended with what was read.
+    /// Does one blocking read and returns the number of messages that it completed. Many
+    /// connections share `buffer`, so that it stays in the CPU cache.
     pub fn count(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         buffer[..self.input.len()].copy_from_slice(&self.input);
         let count = self.socket.as_read().read(&mut buffer[self.input.len()..])?;
@@ -215,19 +215,19 @@ impl Connection {
         }
     }
 
-    /// From now on answers are counted, not kept: their messages are cut short.
+    /// Keeps only the first bytes of each response, for callers that ignore the content.
     pub fn truncate_responses(&mut self) {
         self.mode = ReceiveMode::Truncate;
     }
 
-    /// Sends one more message on a call opened by [`Connection::open_stream`].
+    /// Queues a message on a call opened by [`Connection::open_stream`].
     pub fn send_message(&mut self, stream: u32, message: &[u8]) {
         let body = prefixed(message);
         self.send_window -= i64::try_from(body.len()).expect("a body fits");
         frame(&mut self.out, DATA, 0, stream, &body);
     }
 
-    /// Opens a call whose messages come later.
+    /// Queues the headers of a streaming call and returns its stream id.
     pub fn open_stream(&mut self, headers: &[u8]) -> u32 {
         let stream = self.next_stream;
         self.next_stream += 2;
@@ -235,7 +235,7 @@ impl Connection {
         stream
     }
 
-    /// Queues a call; the answer will name the stream it gives.
+    /// Queues a unary call and returns its stream id.
     pub fn call(&mut self, headers: &[u8], message: &[u8]) -> u32 {
         let stream = self.open_stream(headers);
         let body = prefixed(message);
@@ -247,12 +247,12 @@ impl Connection {
         stream
     }
 
-    /// Whether the server has room for `bytes` more without a window update.
+    /// Returns true if the connection's send window allows `bytes` more.
     pub fn has_window(&self, bytes: usize) -> bool {
         self.send_window > i64::try_from(bytes).unwrap_or(i64::MAX)
     }
 
-    /// Writes everything that is queued.
+    /// Writes all queued frames to the socket.
     pub fn flush(&mut self) -> io::Result<()> {
         if self.out.is_empty() {
             return Ok(());
@@ -264,13 +264,12 @@ impl Connection {
         result
     }
 
-    /// Reads once, blocking, and gives the calls that ended with it.
+    /// Does one blocking read and appends the responses that it completed.
     pub fn receive(&mut self, responses: &mut Vec<Response>) -> io::Result<()> {
         self.receive_at_most(usize::MAX, responses).map(|_| ())
     }
 
-    /// Reads at most `bytes` bytes once, blocking, gives the calls that ended with them and says
-    /// how many there were.
+    /// Like [`Connection::receive`], but reads at most `bytes` bytes. Returns the number read.
     pub fn receive_at_most(
         &mut self,
         bytes: usize,
@@ -294,7 +293,7 @@ impl Connection {
         Ok(count)
     }
 
-    /// Takes the whole frames of `input` and says how long they are.
+    /// Handles the complete frames in `input` and returns their total length.
     fn handle_frames(&mut self, input: &[u8], responses: &mut Vec<Response>) -> io::Result<usize> {
         let mut at = 0;
         while let Some((headers, rest)) = input[at..].split_first_chunk::<FRAME_HEADER_BYTES>() {
@@ -357,7 +356,7 @@ impl Connection {
         Ok(())
     }
 
-    /// The connection's window is kept wide open, whatever came through it.
+    /// Returns flow-control credit in large batches, so that the receive windows never close.
     fn replenish_window(&mut self, bytes: u32) {
         self.unacknowledged += bytes;
         if self.unacknowledged >= WINDOW_UPDATE_BYTES {
@@ -377,7 +376,7 @@ impl Connection {
         responses.push(Response { stream, message: body.unwrap_or_default(), error });
     }
 
-    /// One call and its answer.
+    /// Makes one call and waits for its response message, which is empty if the call failed.
     pub fn unary(&mut self, headers: &[u8], message: &[u8]) -> io::Result<Vec<u8>> {
         let stream = self.call(headers, message);
         self.flush()?;
@@ -398,7 +397,7 @@ impl Body {
         Body { stream, bytes: Vec::new(), prefix_left: PREFIX_BYTES, left: None }
     }
 
-    /// Adds to the one message of a call. Its prefix stays out, and says how much will come.
+    /// Appends to a unary message. The prefix is used only to reserve capacity.
     fn add(&mut self, payload: &[u8]) {
         if let Some(size) = message_size(payload).filter(|_| self.prefix_left == PREFIX_BYTES) {
             self.bytes.reserve_exact(size);
@@ -408,7 +407,7 @@ impl Body {
         self.bytes.extend_from_slice(&payload[prefix..]);
     }
 
-    /// How many messages end with `payload`; of the next one only a part of its prefix is kept.
+    /// Returns the number of messages that `payload` completes. Only a partial prefix is buffered.
     fn count(&mut self, mut payload: &[u8]) -> usize {
         let mut count = 0;
         loop {
@@ -431,7 +430,7 @@ impl Body {
         }
     }
 
-    /// Takes the whole messages off what came before and `payload`.
+    /// Appends `payload` and delivers every complete message.
     fn split(&mut self, payload: &[u8], responses: &mut Vec<Response>) {
         let stream = self.stream;
         let mut whole = |bytes: &[u8]| {
@@ -454,7 +453,7 @@ impl Body {
     }
 }
 
-/// What trailers say of a failed call, when their fields are literal and not compressed.
+/// Extracts a failed call's status and message from trailers that are encoded as plain literals.
 fn trailer_error(trailers: &[u8]) -> Option<String> {
     const STATUS: &[u8] = b"grpc-status";
     let at = trailers.windows(STATUS.len()).position(|part| part == STATUS)?;
@@ -466,7 +465,7 @@ fn trailer_error(trailers: &[u8]) -> Option<String> {
     Some(text.replace(|letter: char| letter.is_control(), " "))
 }
 
-/// The size that a message's prefix tells.
+/// Reads the message length from a gRPC prefix.
 fn message_size(bytes: &[u8]) -> Option<usize> {
     let (headers, _) = bytes.split_first_chunk::<PREFIX_BYTES>()?;
     let size = u32::from_be_bytes([headers[1], headers[2], headers[3], headers[4]]);
@@ -482,7 +481,7 @@ impl AsFd for Connection {
     }
 }
 
-/// A message behind its five bytes of prefix.
+/// Returns the message with its gRPC prefix.
 fn prefixed(message: &[u8]) -> Vec<u8> {
     let size = u32::try_from(message.len()).expect("messages are below 4 GiB");
     let mut body = Vec::with_capacity(message.len() + 5);
@@ -500,7 +499,7 @@ fn frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
     out.extend_from_slice(payload);
 }
 
-/// The header block of a call: static table names, literal values, nothing remembered.
+/// Encodes the request headers for a method, using only the static table and literals.
 pub fn header_block(path: &str) -> Vec<u8> {
     let mut block = vec![0x83, 0x86, 0x04];
     literal(&mut block, path);
@@ -523,7 +522,7 @@ fn literal(block: &mut Vec<u8>, text: &str) {
 mod tests {
     use super::{Body, prefixed, trailer_error};
 
-    /// However the bytes are cut, each message counts once, and when its last byte is there.
+    /// Each message is counted once, when its last byte arrives, however the input is split.
     #[test]
     fn messages_are_counted_as_they_end() {
         let messages: [&[u8]; 4] = [b"first", b"", &[7; 300], b"x"];
@@ -540,7 +539,7 @@ mod tests {
         }
     }
 
-    /// Trailers of a good call say nothing, others say their status and text.
+    /// Status 0 yields no error. Any other status is reported with its message.
     #[test]
     fn trailers_give_the_error_of_a_failed_call() {
         assert_eq!(trailer_error(b"\x00\x0bgrpc-status\x010\x00\x0cgrpc-message\x00"), None);

@@ -1,4 +1,4 @@
-//! etcd and this server in one run: the same load in turns, round by round.
+//! The `compare` command: runs the same workloads on etcd and Ringbolt in interleaved rounds.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -23,14 +23,14 @@ use crate::server::Server;
 use crate::slow_lists;
 use crate::workload::{KEYS, LIST_KEYS, key, put};
 
-/// The port of ours lies so far above that of etcd.
+/// Ringbolt's port is etcd's port plus this offset.
 const PORT_OFFSET: u16 = 100;
-/// Seconds an idle server is looked at.
+/// Duration of the idle measurement.
 const IDLE_S: u64 = 30;
-/// How often each list is asked for; for their median.
+/// Repetitions of each list request, of which the median is reported.
 const LIST_REPEATS: usize = 21;
 
-/// Runs everything that is asked for and prints the report.
+/// Runs the selected measures and prints the report.
 pub fn run(arguments: &CompareArguments) -> io::Result<()> {
     let mut run = Run {
         arguments,
@@ -86,12 +86,13 @@ fn progress(arguments: &CompareArguments) -> ProgressBar {
     bar
 }
 
-/// What the machine gave, before and after each round.
+/// Raw disk and socket latencies, measured before and after each round.
 #[derive(Default)]
 struct Probes {
     durable: Vec<Histogram<u64>>,
     ping: Vec<Histogram<u64>>,
-    /// Both in one. A host that grants less than its cores and its disk take together shows here.
+    /// A durable write within a round trip. It exposes a host that throttles CPU and disk when both
+    /// are used together.
     durable_ping: Vec<Histogram<u64>>,
 }
 
@@ -136,7 +137,7 @@ impl Run<'_> {
         only.is_empty() || only.iter().any(|part| name.contains(part.as_str()))
     }
 
-    /// What takes long is measured only when it is asked for by name.
+    /// Returns true only if `--only` names the measure. Used for long-running measures.
     fn is_selected_explicitly(&self, name: &str) -> bool {
         !self.arguments.only.is_empty() && self.is_selected(name)
     }
@@ -153,7 +154,8 @@ impl Run<'_> {
         ))
     }
 
-    /// The measures in turns on both servers, each started with its flag.
+    /// Runs the measures on both servers alternately. `flags` has an extra flag for etcd and one
+    /// for Ringbolt, or two empty strings.
     fn interleaved(&mut self, measures: &[&Measure], flags: (&str, &str)) -> io::Result<()> {
         if measures.is_empty() {
             return Ok(());
@@ -165,7 +167,7 @@ impl Run<'_> {
         etcd.start()?;
         ours.start()?;
         for server in [&etcd, &ours] {
-            // What gets find, whether or not puts were measured before them.
+            // Preload the keys, so that gets find them even if no put measure ran first.
             let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
             pipeline(&server.unix(), "/etcdserverpb.KV/Put", (KEYS, 2 * VALUE_BYTES), |number| {
                 put(key(number), &value).encode_to_vec()
@@ -174,7 +176,7 @@ impl Run<'_> {
         self.probes.measure(self.arguments)?;
         for round in 0..self.arguments.rounds {
             for measure in measures {
-                // Which goes first changes from round to round.
+                // Alternate which server goes first.
                 let order = if round % 2 == 0 { [&etcd, &ours] } else { [&ours, &etcd] };
                 for server in order {
                     self.bar.set_message(measure.name);
@@ -212,7 +214,7 @@ impl Run<'_> {
         }
     }
 
-    /// What a Unix socket gives over TCP, where both were measured in the same rounds.
+    /// Adds the ratio of Unix socket to TCP throughput for workloads that were measured on both.
     fn add_unix_tcp_ratios(&mut self) {
         for load in ["put, 64 × 1", "get, 64 × 1"] {
             let find = |kind: &str| {
@@ -232,7 +234,7 @@ impl Run<'_> {
     fn large_store(&mut self) -> io::Result<()> {
         for round in 0..self.arguments.rounds {
             let (mut etcd, mut ours) = self.servers()?;
-            // Which goes first changes from round to round.
+            // Alternate which server goes first.
             for is_ours in [round % 2 == 1, round % 2 == 0] {
                 self.one_large_store(if is_ours { &mut ours } else { &mut etcd }, is_ours)?;
                 self.bar.inc(1);
@@ -248,7 +250,7 @@ impl Run<'_> {
         server.start()?;
         fill(server, "/few", usize::try_from(LIST_KEYS).expect("few"))?;
         fill(server, "/large", self.arguments.keys)?;
-        // What the load made due is written meanwhile.
+        // Let background work triggered by the load, such as a checkpoint, finish.
         std::thread::sleep(Duration::from_secs(SETTLE_S));
         let resident = megabytes(server.resident_bytes()?);
         self.add("large store: resident MB", is_ours, resident);
@@ -262,7 +264,7 @@ impl Run<'_> {
         server.stop()
     }
 
-    /// What has a bound of its own instead of a ratio.
+    /// Runs the Ringbolt-only measures, which have absolute targets instead of ratios to etcd.
     fn interference(&mut self) -> io::Result<()> {
         let arguments = self.arguments;
         for round in 0..arguments.rounds {
@@ -307,13 +309,13 @@ fn ms(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 
-/// The first keys of the small prefix and of the large one, listed in turns.
+/// Returns the median time to list the first keys of the small prefix and of the large prefix.
 fn median_lists(server: &Server) -> io::Result<(Duration, Duration)> {
     let mut connection = Connection::open(&server.tcp())?;
     for prefix in ["/few", "/large"] {
         check_list(&mut connection, prefix)?;
     }
-    // To keep all that comes takes a client longer than it takes the server.
+    // Buffering a whole response takes the client longer than the server needs to send it.
     connection.truncate_responses();
     let (mut few, mut many) = (Vec::new(), Vec::new());
     for _ in 0..LIST_REPEATS {
@@ -325,7 +327,7 @@ fn median_lists(server: &Server) -> io::Result<(Duration, Duration)> {
     Ok((few[LIST_REPEATS / 2], many[LIST_REPEATS / 2]))
 }
 
-/// Asks for the first keys of a prefix.
+/// Requests the first `LIST_KEYS` keys of a prefix.
 fn request_list(connection: &mut Connection, prefix: &str) -> io::Result<Vec<u8>> {
     let request = RangeRequest {
         key: Bytes::from(format!("{prefix}/")),
@@ -336,7 +338,7 @@ fn request_list(connection: &mut Connection, prefix: &str) -> io::Result<Vec<u8>
     connection.unary(&header_block("/etcdserverpb.KV/Range"), &request.encode_to_vec())
 }
 
-/// Whether such a list has the keys it should have.
+/// Checks that a list returns the expected number of keys.
 fn check_list(connection: &mut Connection, prefix: &str) -> io::Result<()> {
     let answer = request_list(connection, prefix)?;
     let response = RangeResponse::decode(&answer[..]).map_err(io::Error::other)?;
@@ -347,7 +349,6 @@ fn check_list(connection: &mut Connection, prefix: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// How long such a list takes.
 fn time_list(connection: &mut Connection, prefix: &str) -> io::Result<Duration> {
     let start = Instant::now();
     if request_list(connection, prefix)?.is_empty() {

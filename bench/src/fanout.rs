@@ -1,4 +1,4 @@
-//! From sending a put to the event of its last watcher.
+//! Watch fan-out latency: the time from sending a put until its last watcher has the event.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -14,19 +14,20 @@ use crate::limits::{FANOUT_READ_BYTES, LATENCY_US_MAX, RESPONSE_S_MAX};
 use crate::workload::put;
 
 const KEY: &str = "/fan-out";
-/// However long each takes.
+/// Minimum number of puts, even if they exceed the measuring time.
 const PUTS_MIN: u64 = 20;
 
-/// How many watchers of one key, over how many connections.
+/// The number of watchers on one key, and their distribution over connections.
 #[derive(Clone, Copy, Debug)]
 pub struct Fanout {
-    /// All together.
+    /// Total number of watchers.
     pub watchers: usize,
-    /// Each with its share of the watchers on one stream.
+    /// Number of connections. Each carries an equal share of the watchers on one stream.
     pub connections: usize,
 }
 
-/// Puts for `time`, each once every watcher has seen the one before. Latencies in microseconds.
+/// Sends puts for `time`, each after all watchers have received the previous event. Returns the
+/// latencies in microseconds.
 pub fn run(
     endpoint: &Endpoint,
     fanout: Fanout,
@@ -56,17 +57,17 @@ pub fn run(
     Ok(latencies)
 }
 
-/// Every watcher.
+/// The connections of all watchers.
 struct Watchers {
     poll: rustix::fd::OwnedFd,
     connections: Vec<Connection>,
     watchers: usize,
-    /// What every connection is read through.
+    /// The read buffer shared by all connections.
     buffer: Vec<u8>,
 }
 
 impl Watchers {
-    /// Opens the streams and waits until every watcher is there.
+    /// Opens the streams and waits until every watcher has been created.
     fn open(endpoint: &Endpoint, fanout: Fanout) -> io::Result<Watchers> {
         let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let mut connections = Vec::new();
@@ -91,7 +92,7 @@ impl Watchers {
         Ok(watchers)
     }
 
-    /// Waits until as many messages came as there are watchers: one for each.
+    /// Waits until as many messages have arrived as there are watchers.
     fn wait_for_all(&mut self) -> io::Result<()> {
         const NONE: epoll::Event =
             epoll::Event { flags: epoll::EventFlags::empty(), data: epoll::EventData::new_u64(0) };

@@ -1,5 +1,5 @@
-//! Very many clients that are connected, watch and hear nothing: what they cost the server's memory
-//! and the client that is busy.
+//! Measures how thousands of idle connections, each with one watcher, affect the server's memory
+//! and an active client's latency.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -19,21 +19,20 @@ use crate::measures::megabytes;
 use crate::server::Server;
 use crate::slow_lists::NOT_MEASURED;
 
-/// Each address of the loopback network has ports of its own: with several, those of one do not run
-/// out.
+/// Number of loopback source addresses. Using several avoids running out of ephemeral ports.
 const SOURCE_ADDRESSES: u8 = 8;
 
-/// Starts the server, connects and looks at both. Half of the clients use TCP, half a Unix socket;
-/// each has one watcher of a key of its own.
+/// Starts the server, opens the connections and measures. Half of them use TCP and half a Unix
+/// socket, and each watches its own key.
 ///
-/// *Errors* of the inner kind: what the machine does not allow.
+/// The inner `Err` is a note for the report if the open-file limit is too low to measure.
 pub fn measure(server: &mut Server, connections: usize) -> io::Result<Result<Vec<Figure>, Note>> {
     if let Err(reason) = raise_file_limit(connections) {
         return Ok(Err((format!("{connections} idle connections, a watcher each"), reason)));
     }
-    // The server inherits the limit of open files.
+    // The server inherits the raised open-file limit.
     server.start()?;
-    // The first segments are zeroed after the start.
+    // Wait until the server has zeroed its first WAL segments.
     std::thread::sleep(Duration::from_secs(SETTLE_S));
     let endpoint = server.unix();
     let mut baseline = baseline_latency(&endpoint, BASELINE_S)?;
@@ -59,7 +58,7 @@ pub fn measure(server: &mut Server, connections: usize) -> io::Result<Result<Vec
     ]))
 }
 
-/// Raises the limit of open files as far as it is needed, for this process and the server.
+/// Raises this process's open-file limit enough for `connections`.
 fn raise_file_limit(connections: usize) -> Result<(), String> {
     let needed =
         u64::try_from(connections).unwrap_or(u64::MAX).saturating_add(OTHER_OPEN_FILES_MAX);
@@ -81,7 +80,7 @@ fn file_limit_advice(needed: u64, hard: u64, error: &dyn std::fmt::Display) -> S
     )
 }
 
-/// Connects them one after the other; each watcher is there when the next one comes.
+/// Connects the clients sequentially, waiting for each watcher to be created.
 fn connect(server: &Server, connections: usize) -> io::Result<Vec<OwnedFd>> {
     let Endpoint::Tcp(address) = server.tcp() else { unreachable!("the TCP endpoint") };
     let headers = header_block("/etcdserverpb.Watch/Watch");
@@ -98,7 +97,7 @@ fn connect(server: &Server, connections: usize) -> io::Result<Vec<OwnedFd>> {
         .collect()
 }
 
-/// The addresses take turns.
+/// Assigns source addresses round-robin.
 fn source(index: usize) -> Ipv4Addr {
     let offset =
         u8::try_from(index % usize::from(SOURCE_ADDRESSES)).expect("fewer than 256 addresses");
@@ -123,7 +122,7 @@ fn watch(connection: &mut Connection, headers: &[u8], index: usize) -> io::Resul
     connection.flush()
 }
 
-/// How many clients were told something since: nobody has reason to.
+/// Counts the sockets that have data or were closed. An idle watcher should see neither.
 fn count_readable(clients: &[OwnedFd]) -> io::Result<usize> {
     let mut closed = 0;
     for client in clients {
@@ -137,7 +136,7 @@ fn count_readable(clients: &[OwnedFd]) -> io::Result<usize> {
 mod tests {
     use super::{file_limit_advice, source};
 
-    /// No address has to give a port to more than its share of the clients.
+    /// Clients are spread evenly over the source addresses.
     #[test]
     fn clients_are_spread_over_eight_source_addresses() {
         let mut counts = std::collections::HashMap::new();
@@ -149,7 +148,7 @@ mod tests {
         assert!(counts.keys().all(|address| address.is_loopback()));
     }
 
-    /// Whoever has too few files is told the next command.
+    /// The error for a low open-file limit says how to raise it or to use fewer connections.
     #[test]
     fn file_limit_error_suggests_commands() {
         let text = file_limit_advice(19_768, 4096, &"not permitted");

@@ -1,5 +1,5 @@
-//! What large jobs inside the server cost its other clients: leases that expire together,
-//! compaction of a long history; and what an idle server costs.
+//! Measures how background work (mass lease expiry, compaction) slows a foreground client, and what
+//! an idle server consumes.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,30 +22,30 @@ use crate::server::Server;
 use crate::workload::{Workload, key, put};
 
 const VALUE_BYTES: usize = 256;
-/// One client in a closed loop: what a job does to its latency is what it does to everybody's.
+/// The foreground client: one connection that sends puts in a closed loop.
 const FOREGROUND: Shape = Shape { connections: 1, streams: 1, value_bytes: VALUE_BYTES };
-/// The witness is asked this often how it fares.
+/// Foreground latencies are recorded in windows of this length.
 const WINDOW: Duration = Duration::from_millis(250);
-/// Of each window a sparing witness puts for so long: beside a job of minutes the history of all
-/// that it could put would be more than what the job takes.
+/// A throttled foreground client sends puts for this long in each window. Over several minutes at
+/// full speed, its own history would use more memory than the job being measured.
 const THROTTLED_BURST: Duration = Duration::from_millis(10);
-/// How long the witness is asked before a job, in seconds.
+/// Duration of each baseline measurement, before and after a job.
 pub const BASELINE_S: u64 = 3;
 const LEASE_TTL: Duration = Duration::from_secs(30);
-/// What a restart adds to the time of a lease. Source: etcd's default of `--election-timeout`.
+/// A restart extends every lease by this much. Source: etcd's default `--election-timeout`.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// Bytes of a small request at most.
+/// Upper bound on the size of the requests that prepare a measurement.
 const SMALL_REQUEST_BYTES: usize = 1024;
 
-/// The witness's latencies, window by window.
+/// The start time and foreground latencies of each window.
 pub type Windows = Vec<(Instant, Histogram<u64>)>;
 
-/// A line for the report.
+/// A textual result for the report: label and text.
 pub type Note = (String, String);
-/// A measure of one round, by its name.
+/// A numeric result of one round: measure name and value.
 pub type Figure = (&'static str, f64);
 
-/// Puts of the witness while `job` runs, and what the job gives.
+/// Runs `job` while the foreground client sends puts. Returns their latencies and the job's result.
 pub fn with_foreground<T>(
     endpoint: &Endpoint,
     job: impl FnOnce() -> io::Result<T>,
@@ -53,7 +53,7 @@ pub fn with_foreground<T>(
     with_foreground_bursts(WINDOW, endpoint, job)
 }
 
-/// The same of a witness that puts little and rests between.
+/// Like [`with_foreground`], but the client is active for only `THROTTLED_BURST` per window.
 pub fn with_throttled_foreground<T>(
     endpoint: &Endpoint,
     job: impl FnOnce() -> io::Result<T>,
@@ -61,7 +61,7 @@ pub fn with_throttled_foreground<T>(
     with_foreground_bursts(THROTTLED_BURST, endpoint, job)
 }
 
-/// The witness puts for `time` of each window.
+/// Runs `job` while the foreground client sends puts for `time` in each window.
 fn with_foreground_bursts<T>(
     time: Duration,
     endpoint: &Endpoint,
@@ -85,11 +85,11 @@ fn with_foreground_bursts<T>(
     })
 }
 
-/// The windows that touch `from..to`, as one.
+/// Merges the windows that overlap `from..to` into one histogram.
 pub fn merged(windows: &[(Instant, Histogram<u64>)], from: Instant, to: Instant) -> Histogram<u64> {
     let mut all = Histogram::new(3).expect("three digits");
     for (begin, window) in windows {
-        // It lasts until its last put is answered.
+        // A window lasts until its last put completes.
         let end = *begin + WINDOW + Duration::from_micros(window.max());
         if *begin < to && end > from {
             all += window;
@@ -98,7 +98,7 @@ pub fn merged(windows: &[(Instant, Histogram<u64>)], from: Instant, to: Instant)
     all
 }
 
-/// The witness's latencies beside nothing.
+/// Measures foreground latencies for `seconds`, without starting a job.
 pub fn baseline_latency(endpoint: &Endpoint, seconds: u64) -> io::Result<Histogram<u64>> {
     foreground_for(endpoint, Duration::from_secs(seconds))
 }
@@ -107,7 +107,7 @@ fn foreground_for(endpoint: &Endpoint, time: Duration) -> io::Result<Histogram<u
     foreground_while(endpoint, |ran| ran < time)
 }
 
-/// The witness's latencies; a put that fails is no latency.
+/// Measures foreground latencies while `should_continue` holds. A failed put is an error.
 fn foreground_while(
     endpoint: &Endpoint,
     should_continue: impl Fn(Duration) -> bool,
@@ -119,7 +119,8 @@ fn foreground_while(
     }
 }
 
-/// The witness beside nothing before a job and after it; `job` gives what it was like meanwhile.
+/// Measures the baseline before and after `job`. Returns the merged baseline, and the latencies and
+/// result that `job` returns.
 fn with_baseline<T>(
     server: &Server,
     job: impl FnOnce() -> io::Result<(Histogram<u64>, T)>,
@@ -131,7 +132,7 @@ fn with_baseline<T>(
     Ok((baseline, during, outcome))
 }
 
-/// How many times as long as on a quiet server a part of the puts took; no number without puts.
+/// Returns the ratio of `during` to `baseline` at a quantile, or NaN if either is empty.
 pub fn slowdown(quantile: f64, baseline: &Histogram<u64>, during: &Histogram<u64>) -> f64 {
     if baseline.is_empty() || during.is_empty() {
         return f64::NAN;
@@ -140,7 +141,7 @@ pub fn slowdown(quantile: f64, baseline: &Histogram<u64>, during: &Histogram<u64
     at(during) / at(baseline)
 }
 
-/// A quantile of the witness's puts beside a job against that of a quiet server; and the ratio.
+/// Returns [`slowdown`] both as a note for the report and as a number.
 pub fn slowdown_note(
     name: &str,
     (label, quantile): (&str, f64),
@@ -158,8 +159,8 @@ pub fn slowdown_note(
     ((format!("{name}: put {label}, one client"), text), ratio)
 }
 
-/// `count` leases with a key each, which all expire together: a restart gives every lease its
-/// whole time again.
+/// Measures the simultaneous expiry of `count` leases with one key each. A restart aligns the
+/// deadlines, because it resets every lease to its full TTL.
 pub fn leases(server: &mut Server, count: u64) -> io::Result<Vec<Figure>> {
     let endpoint = server.unix();
     let id = |number: u64| i64::try_from(number + 1).expect("few leases");
@@ -177,7 +178,7 @@ pub fn leases(server: &mut Server, count: u64) -> io::Result<Vec<Figure>> {
     })?;
     server.stop()?;
     server.start()?;
-    // They began when the server did.
+    // The TTLs restarted when the server did.
     let due = Instant::now() + LEASE_TTL + ELECTION_TIMEOUT;
     let leased_keys = count_leased_keys(&endpoint)?;
     if u64::try_from(leased_keys).ok() != Some(count) {
@@ -201,7 +202,7 @@ pub fn leases(server: &mut Server, count: u64) -> io::Result<Vec<Figure>> {
     ])
 }
 
-/// When the first and the last of the `held` leased keys went.
+/// Polls until all leased keys have expired. Returns the times of the first and the last expiry.
 fn expiry(endpoint: &Endpoint, leased_keys: i64) -> io::Result<(Instant, Instant)> {
     let limit = Instant::now() + Duration::from_secs(EXPIRY_S_MAX);
     let (mut from, mut previous_poll) = (None, Instant::now());
@@ -209,7 +210,7 @@ fn expiry(endpoint: &Endpoint, leased_keys: i64) -> io::Result<(Instant, Instant
         let this_poll = Instant::now();
         let left = count_leased_keys(endpoint)?;
         if left < leased_keys {
-            // The first went after the last look that still saw it.
+            // The first key expired at some point after the previous poll.
             from.get_or_insert(previous_poll);
         }
         previous_poll = this_poll;
@@ -221,7 +222,6 @@ fn expiry(endpoint: &Endpoint, leased_keys: i64) -> io::Result<(Instant, Instant
     Err(io::Error::other("the leases do not expire"))
 }
 
-/// Keys below `/leased/` now.
 fn count_leased_keys(endpoint: &Endpoint) -> io::Result<i64> {
     let request = RangeRequest {
         key: Bytes::from_static(b"/leased/"),
@@ -234,20 +234,20 @@ fn count_leased_keys(endpoint: &Endpoint) -> io::Result<i64> {
     Ok(RangeResponse::decode(&response[..]).map_err(io::Error::other)?.count)
 }
 
-/// Compaction of `revisions` puts over 10 000 keys, to its physical end.
+/// Writes `revisions` puts over 10 000 keys and measures their physical compaction.
 pub fn compaction(server: &Server, revisions: u64) -> io::Result<Vec<Figure>> {
     let endpoint = server.unix();
     let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
     pipeline(&endpoint, "/etcdserverpb.KV/Put", (revisions, SMALL_REQUEST_BYTES), |number| {
         put(key(number % 10_000), &value).encode_to_vec()
     })?;
-    // Or one comes due in the middle of it.
+    // Otherwise a checkpoint could start during the measurement.
     force_checkpoint(server)?;
     let (baseline, during, (took, after)) = with_baseline(server, || {
         std::thread::scope(|scope| {
             let job = scope.spawn(|| compact(&endpoint, revisions));
             let during = foreground_while(&endpoint, |_| !job.is_finished())?;
-            // The smaller state makes a checkpoint due, and space goes back to the disk.
+            // The smaller state triggers a checkpoint and the deletion of old files.
             let after = foreground_for(&endpoint, Duration::from_secs(1))?;
             Ok((during, (job.join().expect("asking does not panic")?, after)))
         })
@@ -260,7 +260,7 @@ pub fn compaction(server: &Server, revisions: u64) -> io::Result<Vec<Figure>> {
     ])
 }
 
-/// How long it takes until the history below `revision` is gone.
+/// Compacts up to `revision` and returns the time until the history is physically removed.
 fn compact(endpoint: &Endpoint, revision: u64) -> io::Result<Duration> {
     let mut connection = Connection::open(endpoint)?;
     let revision = i64::try_from(revision).expect("few revisions");
@@ -272,9 +272,9 @@ fn compact(endpoint: &Endpoint, revision: u64) -> io::Result<Duration> {
     Ok(from.elapsed())
 }
 
-/// A server that nobody asks anything, for `seconds`.
+/// Measures the CPU, disk writes and memory of a server without clients over `seconds`.
 pub fn idle(server: &Server, seconds: u64) -> io::Result<Vec<Figure>> {
-    // The first segments are zeroed after the start.
+    // Wait until the server has zeroed its first WAL segments.
     std::thread::sleep(Duration::from_secs(SETTLE_S));
     let (cpu, written, flushes) = (server.cpu()?, server.written_bytes()?, server.wal_syncs()?);
     std::thread::sleep(Duration::from_secs(seconds));

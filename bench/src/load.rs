@@ -1,4 +1,4 @@
-//! A closed loop: so many connections with so many calls in flight each, on one thread.
+//! A single-threaded closed-loop load generator with a fixed number of calls in flight.
 
 use std::collections::HashMap;
 use std::io;
@@ -14,43 +14,43 @@ use crate::workload::{OwnedKey, Workload};
 
 const RESPONSE_TIME_MAX: Timespec = Timespec { tv_sec: RESPONSE_S_MAX.cast_signed(), tv_nsec: 0 };
 
-/// How many of what.
+/// The concurrency and value size of a load.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
-    /// Connections.
+    /// Number of connections.
     pub connections: usize,
-    /// Calls in flight on each.
+    /// Calls in flight per connection.
     pub streams: usize,
-    /// Bytes of each value.
+    /// Size of each written value.
     pub value_bytes: usize,
 }
 
-/// What a run measured.
+/// The results of a run.
 pub struct Outcome {
-    /// Latencies in microseconds.
+    /// Latencies of the successful calls.
     pub latency_us: Histogram<u64>,
-    /// Calls that failed.
+    /// Number of failed calls.
     pub failed: u64,
-    /// What the server said to the first of them.
+    /// The first error message from the server.
     pub first_error: Option<String>,
-    /// How long it ran.
+    /// Duration of the run.
     pub took: Duration,
 }
 
 impl Outcome {
-    /// Answered calls per second.
+    /// Returns successful calls per second.
     pub fn per_second(&self) -> f64 {
         let count = u32::try_from(self.latency_us.len()).map_or(f64::MAX, f64::from);
         count / self.took.as_secs_f64()
     }
 
-    /// Why calls failed, if any did.
+    /// Returns an error message if any call failed.
     pub fn failure(&self) -> Option<String> {
         let reason = self.first_error.as_deref().unwrap_or("no reason was given");
         (self.failed > 0).then(|| format!("{} calls failed: {reason}", self.failed))
     }
 
-    /// One line for people.
+    /// Formats the results as one line.
     pub fn line(&self) -> String {
         format!(
             "{:.0} calls/s, p50 {} µs, p99 {} µs, p99.9 {} µs, slowest {} µs, {} failed",
@@ -66,7 +66,7 @@ impl Outcome {
 
 struct Client {
     connection: Connection,
-    /// By stream: when, and what its caller holds.
+    /// The start time and key of each call in flight, by stream id.
     started: HashMap<u32, (Instant, OwnedKey)>,
 }
 
@@ -78,8 +78,7 @@ struct Run {
     outcome: Outcome,
 }
 
-/// Runs a workload for `wait`, and until the calls in flight at its end are answered: the slowest
-/// of all may be among them.
+/// Runs a workload for `wait`, then waits for the calls in flight, which may include the slowest.
 pub fn run(
     endpoint: &Endpoint,
     workload: Workload,
@@ -89,7 +88,7 @@ pub fn run(
     run_while(endpoint, workload, shape, |ran| ran < wait)
 }
 
-/// The same for as long as `goes_on` says, which is told how long it has run.
+/// Like [`run`], but runs until `should_continue` returns false for the elapsed time.
 pub fn run_while(
     endpoint: &Endpoint,
     workload: Workload,
@@ -114,7 +113,7 @@ pub fn run_while(
     for index in 0..shape.connections {
         let mut connection = Connection::open(endpoint)?;
         if workload != Workload::Update {
-            // Nobody looks at them: a client that copies long lists would be what is measured.
+            // The content is unused, and copying long lists would make the client the bottleneck.
             connection.truncate_responses();
         }
         let data = epoll::EventData::new_u64(u64::try_from(index).expect("few connections"));
@@ -166,10 +165,10 @@ impl Run {
         client.started.insert(stream, (Instant::now(), owned));
     }
 
-    /// Gives back what the caller of the answered call holds now.
+    /// Records a response and returns the call's key for the next call.
     fn finish(&mut self, client: &mut Client, response: &Response) -> Option<OwnedKey> {
         let (started, mut owned) = client.started.remove(&response.stream)?;
-        // The first update of a key that is there already only learns its revision.
+        // The first update of an existing key fails its compare and only fetches the revision.
         let is_first_update = owned.revision == 0 && self.workload == Workload::Update;
         let failed = response.message.is_empty()
             || (self.workload == Workload::Update

@@ -1,9 +1,9 @@
-//! Load generator and comparison. A black box: it speaks the wire protocol and links no engine.
+//! A black-box load generator: it uses only the wire protocol and does not link the engine.
 //!
-//! `ringbolt-bench compare` starts a real etcd and this project's server in turns, measures both in
-//! the same run, interleaved, with a raw-device and a raw-socket probe beside them, and prints
-//! ratios with their spread. `ringbolt-bench soak` drives this project's server for hours and says
-//! whether it stays as it is. `ringbolt-bench load` drives a server that is already there.
+//! - `compare` starts etcd and Ringbolt, measures both in interleaved rounds along with raw disk
+//!   and socket probes, and prints the ratios and their spread.
+//! - `soak` puts Ringbolt under load for hours and checks that it stays stable.
+//! - `load` sends load to a server that is already running.
 
 mod bulk;
 mod client;
@@ -36,7 +36,7 @@ use client::Endpoint;
 use load::Shape;
 use workload::Workload;
 
-/// What the client spends is missing on the cores that it shares with the server it measures.
+/// The client shares cores with the measured server, so its allocator must be cheap too.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -53,82 +53,82 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Measures a real etcd and this server side by side.
+    /// Starts etcd and Ringbolt and measures both in interleaved rounds.
     Compare(CompareArguments),
-    /// Drives this server at a steady rate for a long time and judges errors, memory and disk.
+    /// Runs Ringbolt at a steady request rate and checks errors, throughput, memory and disk use.
     Soak(soak::Arguments),
-    /// Drives one server that is already running.
+    /// Sends load to a running server and prints throughput and latency.
     Load {
-        /// host:port, or unix:///path of a socket.
+        /// Server address: host:port, or unix:///path for a Unix socket.
         #[arg(long, default_value = "127.0.0.1:2379")]
         endpoint: String,
-        /// What is asked for; get and list read what put left.
+        /// Type of request. The get and list workloads read the keys that put writes.
         #[arg(long, value_enum, default_value = "put")]
         workload: Workload,
-        /// Connections.
+        /// Number of connections.
         #[arg(long, default_value_t = 1)]
         connections: usize,
-        /// Calls in flight on each.
+        /// Concurrent requests per connection.
         #[arg(long, default_value_t = 1)]
         streams: usize,
-        /// Seconds of measuring.
+        /// Duration of the run, in seconds.
         #[arg(long, default_value_t = 5)]
         seconds: u64,
-        /// Bytes of each value.
+        /// Size of each written value, in bytes.
         #[arg(long, default_value_t = 256)]
         value_bytes: usize,
     },
     /// Prints the completion script for a shell.
     Completion {
-        /// The shell that will read the script.
+        /// The shell to generate the script for.
         shell: Shell,
     },
-    /// Prints the man page, as roff.
+    /// Prints the man page in roff format.
     Man,
 }
 
-/// What `compare` needs to know.
+/// The options of `compare`.
 #[derive(clap::Args)]
 pub struct CompareArguments {
-    /// The real etcd.
+    /// Path of the etcd binary.
     #[arg(long)]
     etcd: PathBuf,
-    /// This project's server.
+    /// Path of the Ringbolt binary.
     #[arg(long, default_value = "target/server/ringbolt")]
     ours: PathBuf,
-    /// Where data directories are made: the disk that is measured.
+    /// Directory on the disk to measure. The servers' data directories are created in it.
     #[arg(long, default_value = ".")]
     directory: PathBuf,
-    /// Interleaved rounds.
+    /// Number of rounds. Each round runs every measure once on each server.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Seconds for each measure in each round.
+    /// Duration of each measure in each round, in seconds.
     #[arg(long, default_value_t = 3)]
     seconds: u64,
-    /// Keys of the large-store measures; 0 leaves them out.
+    /// Number of keys for the large store, restart and slow lists measures; 0 skips them.
     #[arg(long, default_value_t = 1_000_000)]
     keys: usize,
-    /// Leases that expire together; 0 leaves the measure out.
+    /// Number of leases that expire together; 0 skips that measure.
     #[arg(long, default_value_t = 100_000)]
     leases: u64,
-    /// Revisions that are compacted; 0 leaves the measure out.
+    /// Number of revisions to compact; 0 skips that measure.
     #[arg(long, default_value_t = 1_000_000)]
     revisions: u64,
-    /// Idle connections with a watcher each; 0 leaves the measure out.
+    /// Number of idle connections, each with one watcher; 0 skips that measure.
     #[arg(long, default_value_t = 19_000)]
     connections: usize,
-    /// Only measures whose name has one of these words in it: "put, 1 client", "event",
-    /// "large store", "idle", "connections", "leases", "compaction"; and "slow lists", which takes
-    /// a quarter of an hour and is measured only when it is asked for here.
+    /// Runs only the measures whose name contains this text; can be repeated. Examples: "put, 1
+    /// client", "event", "large store", "idle", "connections", "leases", "compaction". "slow lists"
+    /// takes 15 minutes and runs only when selected here.
     #[arg(long)]
     only: Vec<String>,
-    /// Fails when a bound that is printed is not kept, or could not be looked at.
+    /// Exits with an error if a target is missed or could not be measured.
     #[arg(long)]
     strict: bool,
-    /// The first port of etcd; ours is a hundred above. Each takes two.
+    /// Client port of etcd. Ringbolt uses this port + 100. Each also uses the next port for peers.
     #[arg(long, default_value_t = 26790, value_parser = clap::value_parser!(u16).range(1..65_000))]
     port: u16,
-    /// Writes an SVG plot of the latencies here.
+    /// Writes an SVG bar chart of the ratios to etcd to this file.
     #[arg(long)]
     plot: Option<PathBuf>,
 }
@@ -160,16 +160,16 @@ fn main() -> ExitCode {
 }
 
 fn print_completion(shell: Shell) -> std::io::Result<()> {
-    // The generator panics on a failed write, so it gets a buffer.
+    // The generator panics on a write error, so it writes to a buffer.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Arguments::command(), env!("CARGO_PKG_NAME"), &mut script);
-    // For bash, clap_complete 4.6 spells a program name with a hyphen in two ways, and the
-    // options of the commands are then never offered.
+    // In the bash script, clap_complete 4.6 spells a hyphenated program name inconsistently, which
+    // breaks the completion of subcommand options.
     let script = String::from_utf8_lossy(&script).replace("ringbolt__subcmd__", "ringbolt__");
     std::io::stdout().write_all(script.as_bytes())
 }
 
-/// Prints one page with a section for each command.
+/// Prints a single man page with a section for each subcommand.
 fn print_man_page() -> std::io::Result<()> {
     let out = &mut std::io::stdout();
     let page = Man::new(Arguments::command());

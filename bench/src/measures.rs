@@ -1,4 +1,4 @@
-//! What is measured side by side, and how one measure is taken.
+//! The measures that `compare` runs on both servers.
 
 use std::io;
 use std::path::Path;
@@ -14,20 +14,20 @@ use crate::probe;
 use crate::server::Server;
 use crate::workload::Workload;
 
-/// Bytes of every value.
+/// Size of every written value.
 pub const VALUE_BYTES: usize = 256;
 
-/// One measure.
+/// A workload with its concurrency and socket type.
 pub struct Measure {
-    /// What the report calls it.
+    /// The name in the report, which `--only` matches against.
     pub name: &'static str,
     operation: Operation,
     socket: SocketKind,
-    /// What the machine takes for the same at least.
+    /// The probe that gives the hardware's lower bound for this latency.
     raw: RawProbe,
 }
 
-/// The raw probes under a measure.
+/// The raw probes to subtract from a measure's median latency.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RawProbe {
     None,
@@ -70,7 +70,7 @@ const fn fan_out(name: &'static str, watchers: usize, connections: usize) -> Mea
     Measure { name, operation, socket: SocketKind::Unix, raw: RawProbe::None }
 }
 
-/// Durable on both. One client shows latency, many show throughput.
+/// Measures with full durability on both servers. One client shows latency, many show throughput.
 pub const SAFE: &[Measure] = &[
     load("put, 1 client, TCP", Workload::Put, (1, 1), SocketKind::Tcp),
     with_probe(
@@ -91,7 +91,7 @@ pub const SAFE: &[Measure] = &[
     fan_out("event, 10000 watchers on 50", 10_000, 50),
 ];
 
-/// Memory mode here, `--unsafe-no-fsync` there.
+/// Measures that compare Ringbolt's `--fsync=memory` with etcd's `--unsafe-no-fsync`.
 pub const VOLATILE: &[Measure] = &[with_probe(
     RawProbe::Ping,
     load(
@@ -103,8 +103,8 @@ pub const VOLATILE: &[Measure] = &[with_probe(
 )];
 
 impl Measure {
-    /// Takes it once: `(what, value)`. The raw probes under it are taken right before and after, in
-    /// `directory`.
+    /// Runs the measure once and returns its figures as `(name, value)`. The raw probes run in
+    /// `directory` right before and after it.
     pub fn take(
         &self,
         server: &Server,
@@ -166,7 +166,7 @@ impl Measure {
 }
 
 impl RawProbe {
-    /// The medians of the probes: added up, and of both in one.
+    /// Returns the probes' median latencies, each with the name of the figure that subtracts it.
     fn medians_us(self, directory: &Path) -> io::Result<Vec<(&'static str, f64)>> {
         let median = |probe: Histogram<u64>| to_f64(probe.value_at_quantile(0.5));
         let added = "p50 over the raw probes, µs";
@@ -193,7 +193,7 @@ fn event(
     let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
     let latencies = fanout::run(endpoint, fanout, Duration::from_secs(seconds), &value)?;
     let mut figures = quantiles(&latencies);
-    // The last watcher of few puts: the 99.9th percentile would be the slowest one.
+    // Drop p99.9: with so few puts it would just be the slowest one.
     figures.truncate(2);
     Ok(figures)
 }
@@ -203,12 +203,12 @@ fn quantiles(latencies: &Histogram<u64>) -> Vec<(&'static str, f64)> {
     vec![("p50 µs", at(0.5)), ("p99 µs", at(0.99)), ("p99.9 µs", at(0.999))]
 }
 
-/// Bytes in millions.
+/// Converts bytes to decimal megabytes.
 pub fn megabytes(bytes: u64) -> f64 {
     to_f64(bytes / 1000) / 1000.0
 }
 
-/// A count or a latency; both stay far below 2³².
+/// Converts a count or a latency. Values of 2³² and above become `f64::MAX`.
 pub fn to_f64(value: u64) -> f64 {
     u32::try_from(value).map_or(f64::MAX, f64::from)
 }

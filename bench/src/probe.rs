@@ -1,4 +1,4 @@
-//! What the machine itself gives: the floor under every figure.
+//! Raw disk and socket probes, which give the hardware's lower bound for each latency.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -18,8 +18,8 @@ const PINGS: u64 = 5000;
 const O_DIRECT: u32 = rustix::fs::OFlags::DIRECT.bits();
 const O_DSYNC: u32 = rustix::fs::OFlags::DSYNC.bits();
 
-/// Latencies in microseconds of durable 4 KiB writes, one at a time, into a file that was zeroed
-/// before: O_DIRECT and O_DSYNC.
+/// Measures sequential 4 KiB writes to a pre-zeroed file with O_DIRECT and O_DSYNC, in
+/// microseconds.
 pub fn durable_writes(directory: &Path) -> io::Result<Histogram<u64>> {
     let mut file = ProbeFile::create(directory)?;
     let mut histogram = latencies();
@@ -31,7 +31,7 @@ pub fn durable_writes(directory: &Path) -> io::Result<Histogram<u64>> {
     Ok(histogram)
 }
 
-/// A file that takes durable blocks, for as long as it lives.
+/// A pre-zeroed file for durable writes, deleted on drop.
 struct ProbeFile {
     path: PathBuf,
     file: File,
@@ -67,13 +67,13 @@ fn latencies() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("sound bounds")
 }
 
-/// Latencies in microseconds of a byte to another thread and back over a Unix socket.
+/// Measures one-byte round trips to another thread over a Unix socket, in microseconds.
 pub fn ping_pong() -> io::Result<Histogram<u64>> {
     ping(PINGS, || Ok(()))
 }
 
-/// The same where the other thread writes a durable block before it answers: both probes in one,
-/// with what two processors that sleep in turns take to wake up.
+/// Like [`ping_pong`], but the other thread does a durable write before it responds. Unlike the sum
+/// of the two probes, this includes the wake-up time of cores that sleep in between.
 pub fn durable_ping_pong(directory: &Path) -> io::Result<Histogram<u64>> {
     let mut file = ProbeFile::create(directory)?;
     ping(WRITES, move || file.write())

@@ -1,4 +1,4 @@
-//! Tables and plots.
+//! The tables and the plot of the `compare` report.
 
 use std::path::Path;
 
@@ -11,19 +11,19 @@ use plotters::prelude::{
 use crate::slow_lists::met_text;
 use crate::targets::{self, Target};
 
-/// One measure over all rounds: what each server gave, round by round.
+/// The values of one figure in all rounds.
 #[derive(Default)]
 pub struct Row {
-    /// What was measured, with its unit.
+    /// The figure's name, including its unit.
     pub measure: String,
-    /// etcd's values; none of what only ours is asked for.
+    /// etcd's value in each round. Empty for Ringbolt-only measures.
     pub etcd: Vec<f64>,
-    /// Ours.
+    /// Ringbolt's value in each round.
     pub ours: Vec<f64>,
 }
 
 impl Row {
-    /// The ratio ours to etcd's in each round, sorted.
+    /// Returns each round's ratio of Ringbolt to etcd, sorted.
     fn ratios(&self) -> Vec<f64> {
         let mut ratios: Vec<f64> =
             self.etcd.iter().zip(&self.ours).map(|(etcd, ours)| ours / etcd).collect();
@@ -31,20 +31,20 @@ impl Row {
         ratios
     }
 
-    /// What it has to reach, and whether it does.
+    /// Returns the row's target and whether it is met.
     fn target(&self) -> Option<(Target, bool)> {
         let target = targets::of(&self.measure)?;
         Some((target, target.is_met(median(&self.ours), median(&self.ratios()))))
     }
 }
 
-/// How many rows have a floor, and how many of those do not keep it.
+/// Returns the number of rows that have a target, and the number that miss it.
 pub fn count_targets(rows: &[Row]) -> (usize, usize) {
     let results: Vec<bool> = rows.iter().filter_map(|row| Some(row.target()?.1)).collect();
     (results.len(), results.iter().filter(|is_met| !**is_met).count())
 }
 
-/// A table of what has no counterpart.
+/// Formats textual results, which have no etcd column.
 pub fn notes_table(rows: &[(String, String)]) -> String {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED);
@@ -62,8 +62,8 @@ fn median(values: &[f64]) -> f64 {
     f64::midpoint(at(sorted.len().saturating_sub(1) / 2), at(sorted.len() / 2))
 }
 
-/// A table: medians, the median ratio and its spread over the rounds, and the floors. Where there
-/// is no etcd beside it the spread is that of ours.
+/// Formats the medians, the median ratio, its range over the rounds, and the target. For
+/// Ringbolt-only rows, the range is that of Ringbolt's values.
 pub fn table(rows: &[Row]) -> String {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED);
@@ -103,7 +103,7 @@ fn format_number(value: f64) -> String {
     if value >= 100.0 { format!("{value:.0}") } else { format!("{value:.2}") }
 }
 
-/// Bars of the ratios, one for each measure: below 1 is less than etcd.
+/// Writes a bar chart of each row's median ratio of Ringbolt to etcd.
 pub fn plot(rows: &[Row], path: &Path) -> Result<(), Box<dyn std::error::Error>> {
     let rows: Vec<&Row> = rows.iter().filter(|row| median(&row.ratios()).is_finite()).collect();
     let height = u32::try_from(rows.len() * 34 + 90)?;

@@ -1,5 +1,5 @@
-//! How long a start takes by where a store is: all of it in the checkpoint, or as much of it in the
-//! log as ever is.
+//! Measures restart time in the best case (all data in the checkpoint) and in the worst case (the
+//! longest WAL to replay).
 
 use std::io;
 use std::time::Duration;
@@ -18,8 +18,7 @@ use crate::measures::VALUE_BYTES;
 use crate::server::Server;
 use crate::workload::put;
 
-/// How long starts take: with everything in the checkpoint; and with nearly everything in the log,
-/// too. `keys` keys are below `prefix` already.
+/// Measures both cases. The store must already have `keys` keys under `prefix`.
 pub fn restarts(server: &mut Server, prefix: &str, keys: usize) -> io::Result<Vec<Figure>> {
     server.start()?;
     force_checkpoint(server)?;
@@ -44,13 +43,14 @@ pub fn restarts(server: &mut Server, prefix: &str, keys: usize) -> io::Result<Ve
     ])
 }
 
-/// How many puts the log holds before the next checkpoint begins: it is as large as the state then.
+/// Returns a number of puts that nearly fills the WAL. A checkpoint starts when the WAL is as large
+/// as the state.
 fn puts_before_checkpoint(keys: usize) -> usize {
     keys / 10 * 8
 }
 
-/// Writes to the log, and not to the store, until a checkpoint is due, and waits for it: nothing is
-/// behind it in the log but what was on its way when it began.
+/// Grows the WAL with no-op transactions until the server has written a checkpoint. The WAL after
+/// the checkpoint then holds only the transactions that were in flight when it started.
 pub fn force_checkpoint(server: &Server) -> io::Result<()> {
     let (before, _) = server.checkpoints()?;
     let noop = noop_txn();
@@ -71,7 +71,7 @@ pub fn force_checkpoint(server: &Server) -> io::Result<()> {
     Err(io::Error::other("no checkpoint begins, however long the log is"))
 }
 
-/// A transaction with much to write that never writes it.
+/// Returns a large transaction whose compare always fails, so it grows the WAL but not the store.
 fn noop_txn() -> Vec<u8> {
     let never = Compare {
         result: CompareResult::Less.into(),

@@ -1,4 +1,4 @@
-//! Starting and stopping the servers that are measured.
+//! Starts, stops and inspects the server processes under test.
 
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
@@ -14,18 +14,18 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::client::{Connection, Endpoint, header_block};
 use crate::limits::READY_S_MAX;
 
-/// A server under measurement, with its data directory. Killed when dropped.
+/// An etcd or Ringbolt process. Dropping it kills the process and deletes its directory.
 pub struct Server {
     binary: PathBuf,
     directory: PathBuf,
     port: u16,
-    /// Beside those that both servers are given.
+    /// Flags in addition to the common ones in [`Server::start`].
     flags: Vec<String>,
     child: Option<Child>,
 }
 
 impl Server {
-    /// A server that is not started yet. Its data goes below `directory`.
+    /// Prepares a server without starting it. `directory` is deleted and recreated.
     pub fn new(binary: &Path, directory: &Path, port: u16) -> io::Result<Server> {
         let missing = |error| io::Error::other(format!("{}: {error}", binary.display()));
         let binary = binary.canonicalize().map_err(missing)?;
@@ -35,28 +35,28 @@ impl Server {
         Ok(Server { binary, directory, port, flags: Vec::new(), child: None })
     }
 
-    /// With one more flag.
+    /// Adds a command-line flag.
     pub fn with_flag(mut self, flag: &str) -> Server {
         self.flags.push(flag.to_owned());
         self
     }
 
-    /// The program.
+    /// Returns the absolute path of the binary.
     pub fn binary(&self) -> &Path {
         &self.binary
     }
 
-    /// The TCP endpoint.
+    /// Returns the TCP client endpoint.
     pub fn tcp(&self) -> Endpoint {
         Endpoint::Tcp(format!("127.0.0.1:{}", self.port))
     }
 
-    /// The Unix endpoint.
+    /// Returns the Unix socket client endpoint.
     pub fn unix(&self) -> Endpoint {
         Endpoint::Unix(self.directory.join("sock"))
     }
 
-    /// Starts it; true when it returns: a linearizable read was answered. Gives how long that took.
+    /// Starts the process and returns the time until its first successful linearizable read.
     pub fn start(&mut self) -> io::Result<Duration> {
         let (client, peer) = (self.port, self.port + 1);
         let begin = Instant::now();
@@ -95,7 +95,7 @@ impl Server {
     fn read(&self, key: &str) -> io::Result<RangeResponse> {
         let request =
             RangeRequest { key: key.as_bytes().to_vec().into(), ..RangeRequest::default() };
-        // Another server may have the port, but not this socket.
+        // Use the Unix socket, because the TCP port might belong to another server.
         let mut connection = Connection::open(&self.unix())?;
         let response =
             connection.unary(&header_block("/etcdserverpb.KV/Range"), &request.encode_to_vec())?;
@@ -105,7 +105,7 @@ impl Server {
         RangeResponse::decode(&response[..]).map_err(io::Error::other)
     }
 
-    /// Ends it with SIGTERM and waits.
+    /// Sends SIGTERM and waits for the process to exit.
     pub fn stop(&mut self) -> io::Result<()> {
         let Some(mut child) = self.child.take() else { return Ok(()) };
         if let Some(id) = i32::try_from(child.id()).ok().and_then(rustix::process::Pid::from_raw) {
@@ -114,7 +114,7 @@ impl Server {
         child.wait().map(|_| ())
     }
 
-    /// Resident bytes.
+    /// Returns the resident set size.
     pub fn resident_bytes(&self) -> io::Result<u64> {
         let id = self.child.as_ref().map_or(0, Child::id);
         let text = std::fs::read_to_string(format!("/proc/{id}/statm"))?;
@@ -122,19 +122,20 @@ impl Server {
         Ok(pages * 4096)
     }
 
-    /// Bytes that its data directory takes on the disk.
+    /// Returns the disk space allocated to the data directory and to deleted files that are still
+    /// open.
     pub fn disk_bytes(&self) -> io::Result<u64> {
         let mut bytes = disk_bytes(&self.directory.join("data"))?;
         let Some(child) = &self.child else { return Ok(bytes) };
         for open in std::fs::read_dir(format!("/proc/{}/fd", child.id()))? {
-            // A file that has lost its name takes space for as long as it is open.
+            // A deleted file occupies space for as long as it is open.
             let data = std::fs::metadata(open?.path()).ok().filter(|data| data.nlink() == 0);
             bytes += data.map_or(0, |data| data.blocks() * 512);
         }
         Ok(bytes)
     }
 
-    /// Waits until it gives no more space back to the disk.
+    /// Waits until the server's disk usage stops shrinking.
     pub fn settle(&self) -> io::Result<()> {
         loop {
             let before = self.disk_bytes()?;
@@ -145,7 +146,7 @@ impl Server {
         }
     }
 
-    /// The name of its newest checkpoint, if it has one, and whether it writes another.
+    /// Returns the file name of the newest checkpoint, and whether another is being written.
     pub fn checkpoints(&self) -> io::Result<(Option<OsString>, bool)> {
         let (mut newest, mut is_writing) = (None, false);
         for entry in std::fs::read_dir(self.directory.join("data/keyspaces/default"))? {
@@ -159,7 +160,7 @@ impl Server {
         Ok((newest, is_writing))
     }
 
-    /// How many durable writes of its log it counts.
+    /// Returns the number of WAL syncs that `/metrics` reports.
     pub fn wal_syncs(&self) -> io::Result<u64> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
         stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: bench\r\nconnection: close\r\n\r\n")?;
@@ -170,7 +171,7 @@ impl Server {
         count.ok_or_else(|| io::Error::other("no count of flushes in /metrics"))
     }
 
-    /// The last lines of its log, or how it ended.
+    /// Describes the process status and the end of its log, for an error message.
     pub fn status_and_log_tail(&mut self) -> String {
         let ended = self.child.as_mut().and_then(|child| child.try_wait().ok().flatten());
         let ended =
@@ -178,14 +179,14 @@ impl Server {
         format!("{ended}; {}", self.log_tail())
     }
 
-    /// The last lines of its log.
+    /// Returns the last ten log lines, for an error message.
     pub fn log_tail(&self) -> String {
         let log = std::fs::read_to_string(self.directory.join("log")).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         format!("its log ends:\n{}", lines[lines.len().saturating_sub(10)..].join("\n"))
     }
 
-    /// Bytes that were caused to be written to the disk so far.
+    /// Returns the bytes written to storage so far: `write_bytes` in `/proc/PID/io`.
     pub fn written_bytes(&self) -> io::Result<u64> {
         let id = self.child.as_ref().map_or(0, Child::id);
         let text = std::fs::read_to_string(format!("/proc/{id}/io"))?;
@@ -193,7 +194,7 @@ impl Server {
         Ok(line.and_then(|bytes| bytes.parse().ok()).unwrap_or(0))
     }
 
-    /// Processor time so far, user and system.
+    /// Returns the user and system CPU time so far.
     pub fn cpu(&self) -> io::Result<Duration> {
         let id = self.child.as_ref().map_or(0, Child::id);
         let text = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
@@ -204,7 +205,7 @@ impl Server {
     }
 }
 
-/// Bytes that the files below a directory take. What goes away meanwhile takes none.
+/// Returns the space allocated to all files under a directory. Files deleted meanwhile are skipped.
 fn disk_bytes(directory: &Path) -> io::Result<u64> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(directory)? {

@@ -1,5 +1,5 @@
-//! Clients that list a large store and read the answer slowly: what they cost the server's memory
-//! and its other clients.
+//! Measures how clients that slowly read a large list affect the server's memory and a foreground
+//! client's latency.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -22,29 +22,29 @@ use crate::restart::force_checkpoint;
 use crate::server::Server;
 
 const NOT_MET: &str = "NOT MET";
-/// Said of what the machine does not allow.
+/// Marks a measure that the machine's limits prevent.
 pub const NOT_MEASURED: &str = "NOT MEASURED";
 const LISTERS: usize = 10;
-/// What each of them reads.
+/// Read rate of each lister.
 const BYTES_PER_S: u64 = 1_000_000;
-/// More than the frames before the list itself.
+/// A lister that has read this much has received more than just the frames that precede the list.
 const LIST_STARTED_BYTES: u64 = 4096;
 const PREFIX: &str = "/large";
-/// How the list is asked for.
+/// The measure name and gRPC method of each way to list.
 pub const METHODS: &[(&str, &str)] = &[
     ("slow lists, unary Range", "/etcdserverpb.KV/Range"),
     ("slow lists, RangeStream", "/etcdserverpb.KV/RangeStream"),
 ];
 
-/// Ten clients that list `keys` keys by one of the `METHODS`, until each has read a whole list. The
-/// server is a fresh one: memory that earlier lists gave back would hide what these take.
+/// Runs ten clients that list `keys` keys with one of the [`METHODS`], until each has read a whole
+/// list. The server must be fresh, because memory freed by earlier lists would hide the growth.
 pub fn measure(server: &Server, keys: usize, (name, path): (&str, &str)) -> io::Result<Vec<Note>> {
     fill(server, PREFIX, keys)?;
-    // Or one comes due in the middle of it.
+    // Otherwise a checkpoint could start during the measurement.
     force_checkpoint(server)?;
     std::thread::sleep(Duration::from_secs(SETTLE_S));
     let endpoint = server.unix();
-    // The witness's own history takes memory, too: the quiet run says how much each put takes.
+    // The foreground puts use memory too. The baseline run measures how much per put.
     let empty = server.resident_bytes()?;
     let (baseline, ()) = foreground_latency_during(&endpoint, || {
         std::thread::sleep(Duration::from_secs(SLOW_LISTS_BASELINE_S));
@@ -75,7 +75,7 @@ pub fn measure(server: &Server, keys: usize, (name, path): (&str, &str)) -> io::
     ])
 }
 
-/// All that the witness saw while `job` ran, and what the job gives.
+/// Runs `job` with a throttled foreground client. Returns all its latencies and the job's result.
 fn foreground_latency_during<T>(
     endpoint: &Endpoint,
     job: impl FnOnce() -> io::Result<T>,
@@ -85,48 +85,49 @@ fn foreground_latency_during<T>(
     Ok((merged(&windows, from, Instant::now()), outcome))
 }
 
-/// What the puts of `strained` add when `puts` quiet ones added `bytes`.
+/// Estimates the memory of the puts in `during`, given that `puts` baseline puts used `bytes`.
 fn history_bytes(bytes: u64, puts: u64, during: &Histogram<u64>) -> u64 {
     bytes * during.len() / puts.max(1)
 }
 
-/// The most of evenly spaced `samples`, each without the part of `history` that was there by then.
+/// Returns the peak of evenly spaced memory `samples`, after subtracting `history`, which is
+/// assumed to grow linearly.
 fn peak_without_history(samples: &[u64], history: u64) -> u64 {
     let own = |(bytes, at): (&u64, u64)| bytes.saturating_sub(history * at / samples.len() as u64);
     samples.iter().zip(0..).map(own).max().unwrap_or(0)
 }
 
-/// How many facts tell of a bound that is not kept, or that nobody could look at.
+/// Counts the notes that report a missed or unmeasured target.
 pub fn missed(notes: &[Note]) -> usize {
     let is_miss =
         |(_, text): &&Note| [NOT_MET, NOT_MEASURED].iter().any(|word| text.contains(word));
     notes.iter().filter(is_miss).count()
 }
 
-/// Says what a bound is and whether it is kept.
+/// Formats an upper bound and whether it is met.
 pub fn upper_bound_text(met: bool, max: &str) -> String {
     format!("at most {max}: {}", self::met_text(met))
 }
 
-/// The word for it.
+/// Returns the report's word for a met or missed target.
 pub fn met_text(met: bool) -> &'static str {
     if met { "met" } else { NOT_MET }
 }
 
-/// What the listers saw.
+/// The results of all listers.
 #[derive(Default)]
 struct ListerStats {
-    /// Of the listers that read least and most.
+    /// The minimum and maximum bytes read by one lister.
     read_bytes: (u64, u64),
-    /// How long after the calls the last lister had the beginning of its list, and the whole.
+    /// Time until every lister had received the start of its list.
     last_started: Duration,
     took: Duration,
-    /// Listers that have read a whole list.
+    /// Number of listers that have read a whole list.
     done: usize,
     requested: u64,
     rejected: u64,
     first_error: Option<String>,
-    /// Of the server, at each pause.
+    /// The server's resident memory, sampled once per iteration.
     resident_bytes: Vec<u64>,
 }
 
@@ -136,7 +137,7 @@ impl ListerStats {
             self.first_error.as_ref().map_or(String::new(), |reason| format!(" ({reason})"));
         let per_second = |bytes: u64| to_f64(bytes) / 1e6 / self.took.as_secs_f64();
         let (min, max) = (per_second(self.read_bytes.0), per_second(self.read_bytes.1));
-        // A server that sends slower than its slow clients read has a fault of its own.
+        // The server must keep up with even these slow readers.
         let served = min >= SLOW_READ_MB_PER_S_MIN && self.rejected == 0 && self.done == LISTERS;
         format!(
             "{min:.2} to {max:.2} MB/s each, at least {SLOW_READ_MB_PER_S_MIN:.2}: {}; the last \
@@ -156,12 +157,12 @@ struct Lister {
     connection: Connection,
     is_done: bool,
     read_bytes: u64,
-    /// Bytes that it might have read and lets be.
+    /// Read allowance that was dropped because it exceeded the burst limit.
     forfeited_bytes: u64,
 }
 
-/// Each lister reads what it may by now, then all pause; a list that is read whole is asked for
-/// again, until every lister has read one.
+/// In each iteration every lister reads its allowance, and then all pause. A lister that finishes a
+/// list requests another, until every lister has finished one.
 fn read_slowly(server: &Server, path: &str, keys: usize) -> io::Result<ListerStats> {
     let request = RangeRequest {
         key: Bytes::from(format!("{PREFIX}/")),
@@ -215,7 +216,7 @@ fn read_slowly(server: &Server, path: &str, keys: usize) -> io::Result<ListerSta
     Ok(stats)
 }
 
-/// Bytes that a lister may have read some time after it began.
+/// Returns a lister's total read allowance after running for `since`.
 fn bytes_due(since: Duration) -> u64 {
     let ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
     ms.saturating_mul(BYTES_PER_S / 1000)
@@ -228,8 +229,8 @@ impl Lister {
         Ok(Lister { connection, is_done: false, read_bytes: 0, forfeited_bytes: 0 })
     }
 
-    /// Reads what there is, up to `due` bytes in all; never waits. One that had nothing to read for
-    /// a while does not make up for it at once.
+    /// Reads the available bytes without blocking, up to a total of `due`. Catching up is limited
+    /// to `SLOW_READ_BYTES_MAX` at once.
     fn read(&mut self, due: u64, responses: &mut Vec<Response>) -> io::Result<()> {
         let behind = due - self.forfeited_bytes - self.read_bytes;
         self.forfeited_bytes += behind.saturating_sub(SLOW_READ_BYTES_MAX);
@@ -255,7 +256,6 @@ mod tests {
 
     use super::{bytes_due, history_bytes, missed, peak_without_history, upper_bound_text};
 
-    /// A megabyte each second.
     #[test]
     fn a_slow_reader_may_read_a_megabyte_in_a_second() {
         assert_eq!(bytes_due(Duration::ZERO), 0);
@@ -263,7 +263,7 @@ mod tests {
         assert_eq!(bytes_due(Duration::from_secs(20)), 20_000_000);
     }
 
-    /// Half as many puts add half as much.
+    /// Half as many puts use half as much memory.
     #[test]
     fn history_is_proportional_to_the_put_count() {
         let mut during = Histogram::<u64>::new(3).expect("sound");
@@ -272,14 +272,14 @@ mod tests {
         assert_eq!(history_bytes(1000, 0, &during), 500_000);
     }
 
-    /// All the history of five minutes was taken off a peak of the first seconds.
+    /// Only the history written up to a sample is subtracted from it, so an early peak stays
+    /// visible.
     #[test]
     fn later_history_hides_no_early_peak() {
         assert_eq!(peak_without_history(&[80, 20, 30, 40], 40), 80);
         assert_eq!(peak_without_history(&[10, 20, 30, 45], 40), 15);
     }
 
-    /// A bound says whether it is kept.
     #[test]
     fn a_bound_reports_whether_it_is_met() {
         assert_eq!(upper_bound_text(true, "64 MiB"), "at most 64 MiB: met");

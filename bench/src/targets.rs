@@ -1,21 +1,21 @@
-//! What a measure has to reach, and whether it does.
+//! The performance targets that `compare` checks.
 
-/// A bound of one measure.
+/// The bound that a figure must meet.
 #[derive(Clone, Copy, Debug)]
 pub enum Target {
-    /// Ours is at most so many times etcd's.
+    /// Maximum ratio of Ringbolt's value to etcd's.
     RatioMax(f64),
-    /// Ours is at least so many times etcd's.
+    /// Minimum ratio of Ringbolt's value to etcd's.
     RatioMin(f64),
-    /// Ours is at most this.
+    /// Maximum of Ringbolt's value.
     OursMax(f64),
-    /// Ours is at least this.
+    /// Minimum of Ringbolt's value.
     OursMin(f64),
 }
 
 use Target::{OursMax, OursMin, RatioMax, RatioMin};
 
-/// By the names that the report has.
+/// Keyed by the row names in the report.
 const TARGETS: &[(&str, Target)] = &[
     ("put, 1 client, Unix: p50 µs", RatioMax(0.7)),
     ("put, 1 client, Unix: p50 over the raw probes, µs", OursMax(25.0)),
@@ -55,13 +55,13 @@ const TARGETS: &[(&str, Target)] = &[
     ("idle connections, a watcher each: put p50 ÷ quiet", OursMax(1.1)),
 ];
 
-/// The floor of a measure, if it has one.
+/// Returns the target for a report row, if it has one.
 pub fn of(measure: &str) -> Option<Target> {
     TARGETS.iter().find(|(name, _)| *name == measure).map(|(_, target)| *target)
 }
 
 impl Target {
-    /// Whether our median and the median ratio keep it. What is no number keeps nothing.
+    /// Checks Ringbolt's median value or the median ratio against the target. NaN never meets it.
     pub fn is_met(self, ours: f64, ratio: f64) -> bool {
         match self {
             RatioMax(max) => ratio <= max,
@@ -71,7 +71,7 @@ impl Target {
         }
     }
 
-    /// `≤ 0.70 × etcd`.
+    /// Formats the target, such as `≤ 0.7 × etcd`.
     pub fn text(self) -> String {
         match self {
             RatioMax(max) => format!("≤ {max} × etcd"),
@@ -86,7 +86,7 @@ impl Target {
 mod tests {
     use super::*;
 
-    /// A measure that was not taken keeps no floor.
+    /// A figure that was not measured is NaN and misses its target.
     #[test]
     fn nan_never_meets_a_target() {
         let target = of("put, 1 client, Unix: p50 µs").expect("it has one");

@@ -1,4 +1,4 @@
-//! What is asked for.
+//! The request types of the load generator.
 
 use bytes::Bytes;
 use clap::ValueEnum;
@@ -10,32 +10,32 @@ use ringbolt_proto::etcdserverpb::{
 
 use crate::client::header_block;
 
-/// A kind of call.
+/// The type of request that a load sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
-    /// Puts on a fixed set of keys.
+    /// Puts that cycle through 10 000 keys.
     Put,
     /// Linearizable gets of single keys.
     Get,
-    /// Creates as Kubernetes does: compare the mod revision with 0, put, else get.
+    /// Kubernetes-style creates: put if the mod revision is 0, else get.
     Create,
-    /// Updates as Kubernetes does: compare the mod revision with the one known, put, else get.
+    /// Kubernetes-style updates: put if the mod revision is unchanged, else get.
     Update,
-    /// Lists of all keys that puts go round in.
+    /// Range requests for all keys of the put workload.
     List,
 }
 
-/// What a caller of updates holds: a key of its own, and its mod revision as far as it is known.
+/// The key that one stream of updates writes exclusively.
 #[derive(Clone, Copy, Debug)]
 pub struct OwnedKey {
-    /// Number of the key.
+    /// The key's number.
     pub slot: u64,
-    /// Its mod revision; 0 when it was never seen.
+    /// The key's last known mod revision, or 0 if it is unknown.
     pub revision: i64,
 }
 
 impl OwnedKey {
-    /// Learns from the answer to an update; false when another revision was there.
+    /// Takes the key's revision from an update's response. Returns false if the compare failed.
     pub fn update_from(&mut self, response: &[u8]) -> bool {
         let Ok(response) = TxnResponse::decode(response) else { return false };
         if response.succeeded {
@@ -50,19 +50,18 @@ impl OwnedKey {
     }
 }
 
-/// Keys that puts and gets go round in.
+/// Number of keys that puts and gets cycle through.
 pub const KEYS: u64 = 10_000;
-/// Keys of one list.
+/// Number of keys that one list returns in the large-store measure.
 pub const LIST_KEYS: i64 = 10_000;
 
-/// The 48-byte key of a number: as long as that of a node's lease in Kubernetes, and none of its
-/// keys.
+/// Returns a 48-byte key. It is as long as a Kubernetes node lease key but cannot collide with one.
 pub fn key(number: u64) -> String {
     format!("/ringbolt-bench/kube-node-leases/node-{number:010}")
 }
 
 impl Workload {
-    /// The method's path as a header block.
+    /// Returns the encoded request headers for the workload's gRPC method.
     pub fn header_block(self) -> Vec<u8> {
         header_block(match self {
             Workload::Put => "/etcdserverpb.KV/Put",
@@ -71,7 +70,7 @@ impl Workload {
         })
     }
 
-    /// The request with this number, encoded. An update is of `held`'s key.
+    /// Encodes the request with this sequence number. An update writes the key `owned`.
     pub fn request(self, number: u64, owned: OwnedKey, value: &Bytes) -> Vec<u8> {
         match self {
             Workload::Put => put(key(number % KEYS), value).encode_to_vec(),
@@ -94,12 +93,12 @@ impl Workload {
     }
 }
 
-/// A put.
+/// Builds a put request without options.
 pub fn put(key: String, value: &Bytes) -> PutRequest {
     PutRequest { key: Bytes::from(key), value: value.clone(), ..PutRequest::default() }
 }
 
-/// Puts when the key's mod revision is still the one that is known, gets otherwise.
+/// Builds a transaction that puts if the key's mod revision equals `revision`, and gets otherwise.
 pub fn compare_and_put(key: String, revision: i64, value: &Bytes) -> TxnRequest {
     let compare = Compare {
         result: compare::CompareResult::Equal.into(),

@@ -1,5 +1,5 @@
-//! Probes the machine under a store: what a durable write costs at each depth, and what a byte to
-//! another task and back costs, over the io seam the server itself uses.
+//! Measures a machine's durable write latency at several queue depths and its Unix socket round
+//! trip, through the same I/O layer as the server.
 //!
 //! ```text
 //! ringbolt-tuning probe [--directory DIR] [--io-engine auto|uring|epoll]
@@ -26,21 +26,21 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Durable writes at several depths, and a socket ping-pong.
+    /// Measures durable 4 KiB writes at several queue depths, and Unix socket round trips.
     Probe {
-        /// A directory on the disk that the data will lie on.
+        /// Directory on the disk to measure. A temporary file and a socket are created in it.
         #[arg(long, default_value = ".")]
         directory: PathBuf,
-        /// auto, uring or epoll.
+        /// I/O engine: auto, uring or epoll.
         #[arg(long, default_value = "auto")]
         io_engine: String,
     },
     /// Prints the completion script for a shell.
     Completion {
-        /// The shell that will read the script.
+        /// The shell to generate the script for.
         shell: Shell,
     },
-    /// Prints the man page, as roff.
+    /// Prints the man page in roff format.
     Man,
 }
 
@@ -77,16 +77,16 @@ fn probe(directory: PathBuf, io_engine: &str) -> Result<(), String> {
 }
 
 fn print_completion(shell: Shell) -> std::io::Result<()> {
-    // The generator panics on a failed write, so it gets a buffer.
+    // The generator panics on a write error, so it writes to a buffer.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Arguments::command(), env!("CARGO_PKG_NAME"), &mut script);
-    // For bash, clap_complete 4.6 spells a program name with a hyphen in two ways, and the
-    // options of the commands are then never offered.
+    // In the bash script, clap_complete 4.6 spells a hyphenated program name inconsistently, which
+    // breaks the completion of subcommand options.
     let script = String::from_utf8_lossy(&script).replace("ringbolt__subcmd__", "ringbolt__");
     std::io::stdout().write_all(script.as_bytes())
 }
 
-/// Prints one page with a section for each command.
+/// Prints a single man page with a section for each subcommand.
 fn print_man_page() -> std::io::Result<()> {
     let out = &mut std::io::stdout();
     let page = Man::new(Arguments::command());

@@ -1,4 +1,4 @@
-//! The probes and their table.
+//! The disk and socket probes, and the table of their results.
 
 use std::cell::RefCell;
 use std::io;
@@ -12,23 +12,23 @@ use ringbolt_io::bulk::zero_file;
 use ringbolt_io::net::ListenOptions;
 use ringbolt_io::{Address, AlignedBuffer, Durability, File, Io, OpenFlags};
 
-/// Bytes of one durable write.
+/// Size of one durable write.
 const BLOCK_BYTES: usize = 4096;
-/// Size of the file that is written: as a first log segment.
+/// Size of the probe file, the same as a first WAL segment.
 const FILE_BYTES: u64 = 4 * 1024 * 1024;
-/// Writes at each depth.
+/// Number of writes at each queue depth.
 const WRITES: u64 = 2000;
-/// Bytes sent back and forth.
+/// Number of one-byte round trips.
 const PINGS: usize = 5000;
-/// Writes in flight.
+/// Queue depths: the number of writes in flight.
 const DEPTHS: [u64; 4] = [1, 4, 8, 16];
 
 type Latencies = Rc<RefCell<Histogram<u64>>>;
 
-/// Runs every probe in `directory` and gives the table.
+/// Runs all probes in `directory` and returns the table of results.
 ///
 /// # Errors
-/// The system's.
+/// Any file or socket operation fails.
 pub async fn table(io: &Io, directory: &Path) -> io::Result<Table> {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED);
@@ -64,7 +64,7 @@ fn row(table: &mut Table, name: &str, latencies: &Histogram<u64>, took_s: f64) {
     ]);
 }
 
-/// `depth` tasks, each with one durable write in flight, over blocks of their own.
+/// Runs `depth` tasks, each with one durable write in flight, on disjoint blocks.
 async fn durable_writes(io: &Io, file: &File, depth: u64) -> io::Result<Histogram<u64>> {
     let latencies: Latencies = Rc::new(RefCell::new(Histogram::new(3).expect("three digits")));
     let failure = Rc::new(RefCell::new(None));

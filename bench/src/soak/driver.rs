@@ -1,5 +1,4 @@
-//! The clients of a soak, on one thread: calls at a pace or as fast as they are answered, and
-//! watchers that read.
+//! The clients of a soak test, on one thread: open-loop or closed-loop calls, and watchers.
 
 use std::collections::HashMap;
 use std::io;
@@ -27,36 +26,36 @@ use crate::limits::{
 use crate::soak::mix::{CHURN, Call, Mix, OBJECTS};
 use crate::soak::pacer::Pacer;
 
-/// What is watched, each by a watcher with a connection of its own.
+/// The watched prefixes. Each entry gets a watcher on its own connection.
 const WATCHED: &[&str] = &[OBJECTS, OBJECTS, CHURN, "/leased"];
-/// Room that a request of the mix takes at most.
+/// Upper bound on the size of a request in the mix.
 const REQUEST_BYTES_MAX: usize = 1024;
 const TIMER: u64 = u64::MAX;
 
-/// How fast calls are sent.
+/// Determines when calls are sent.
 pub enum Pace {
-    /// So many in flight, as fast as they are answered.
+    /// Closed loop: keeps a fixed number of calls in flight.
     Closed,
-    /// At a rate, whatever is answered.
+    /// Open loop: sends at a fixed rate, independent of responses.
     Open {
-        /// When the next one is due.
+        /// The schedule of calls.
         pacer: Pacer,
-        /// When the first one was.
+        /// The time at which the first call was due.
         begin: Instant,
     },
 }
 
-/// What the clients saw since somebody took it.
+/// Client statistics since the last [`Driver::take_stats`].
 pub struct Stats {
-    /// Of puts, in microseconds from the moment each was due.
+    /// Put latencies, measured from the time at which each put was due.
     pub put_us: Histogram<u64>,
-    /// Calls that were answered well.
+    /// Number of calls with a correct response.
     pub completed: u64,
-    /// Calls that were not, and watchers that ended.
+    /// Number of failed calls and watcher errors.
     pub failed: u64,
-    /// Why, for the first of them.
+    /// The messages of the first few failures.
     pub errors: Vec<String>,
-    /// Events that watchers read.
+    /// Number of events that the watchers received.
     pub events: u64,
 }
 
@@ -81,18 +80,18 @@ impl Stats {
 
 struct Client {
     connection: Connection,
-    /// By stream: what was asked, and when it was due.
+    /// The type and due time of each call in flight, by stream id.
     started: HashMap<u32, (Call, Instant)>,
 }
 
 struct Watcher {
     connection: Connection,
     prefix: &'static str,
-    /// The newest revision it was told of.
+    /// The revision of the last event received.
     revision: i64,
 }
 
-/// The clients.
+/// The event loop that runs all clients and watchers.
 pub struct Driver {
     poll: OwnedFd,
     timer: OwnedFd,
@@ -100,13 +99,13 @@ pub struct Driver {
     watchers: Vec<Watcher>,
     mix: Mix,
     stats: Stats,
-    /// The client that sends next.
+    /// Index of the client that sends next.
     round_robin: usize,
     responses: Vec<Response>,
 }
 
 impl Driver {
-    /// Connects half of the clients over each of the targets, and the watchers.
+    /// Connects the clients and the watchers, half of them to each endpoint.
     pub fn open(endpoints: [&Endpoint; 2]) -> io::Result<Driver> {
         let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let flags = TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK;
@@ -141,12 +140,12 @@ impl Driver {
         Ok(epoll::add(&self.poll, connection, data, epoll::EventFlags::IN)?)
     }
 
-    /// What was seen since the last time.
+    /// Returns the statistics and resets them.
     pub fn take_stats(&mut self) -> Stats {
         std::mem::replace(&mut self.stats, Stats::new())
     }
 
-    /// Drives at a pace until a moment; calls may still be in flight then.
+    /// Sends calls at `pace` until `until`. Calls may still be in flight on return.
     pub fn run(&mut self, pace: &mut Pace, until: Instant) -> io::Result<()> {
         loop {
             let now = Instant::now();
@@ -165,7 +164,7 @@ impl Driver {
         }
     }
 
-    /// Waits for the answers of all calls in flight.
+    /// Waits until all calls in flight have completed.
     pub fn drain(&mut self) -> io::Result<()> {
         let limit = Instant::now() + Duration::from_secs(RESPONSE_S_MAX);
         while self.clients.iter().any(|client| !client.started.is_empty()) {
@@ -198,7 +197,7 @@ impl Driver {
         }
     }
 
-    /// The next client in turn that has room for a call.
+    /// Returns the next client, round-robin, that is below its in-flight limit and has send window.
     fn next_client(&self, in_flight_max: usize) -> Option<usize> {
         let count = self.clients.len();
         (self.round_robin..self.round_robin + count).map(|index| index % count).find(|index| {
@@ -207,7 +206,7 @@ impl Driver {
         })
     }
 
-    /// Waits for answers or events, at most for `wait`, and takes them.
+    /// Waits up to `wait` for responses or events and processes them.
     fn wait(&mut self, wait: Duration) -> io::Result<()> {
         const NONE: epoll::Event =
             epoll::Event { flags: epoll::EventFlags::empty(), data: epoll::EventData::new_u64(0) };
@@ -251,7 +250,7 @@ impl Driver {
     }
 }
 
-/// The mod revisions of the objects, in the order of their numbers, which is that of their keys.
+/// Returns the mod revision of every object, indexed by object number.
 fn object_revisions(endpoint: &Endpoint) -> io::Result<Vec<i64>> {
     let request = RangeRequest {
         key: Bytes::from(format!("{OBJECTS}/")),
@@ -294,7 +293,7 @@ impl Watcher {
         self.connection.flush()
     }
 
-    /// Gives how many events came.
+    /// Checks that the watch is alive and in revision order. Returns the number of events.
     fn check_response(&mut self, answer: &Response) -> Result<u64, String> {
         if answer.error.is_some() || answer.message.is_empty() {
             return Err(format!("the stream ended: {:?}", answer.error));

@@ -1,17 +1,17 @@
-//! The fixed mix of a soak: what is asked next, and whether the answer is right.
+//! The request mix of a soak test, and the validation of its responses.
 //!
-//! | of 100 calls | what |
+//! | per 100 calls | request |
 //! |---|---|
-//! | 30 | puts of 10 000 keys |
-//! | 30 | gets of 100 000 objects |
-//! | 20 | updates of these objects as Kubernetes does: compare the mod revision, put, else get |
-//! | 15 | creates (compare with revision 0, put) and deletes of 20 000 keys, in turns |
-//! | 2 | leases of 30 s, never kept alive |
-//! | 2 | puts of a key of each such lease, which goes with it |
-//! | 1 | lists of 500 objects |
+//! | 30 | put, over 10 000 keys |
+//! | 30 | get, over 100 000 objects |
+//! | 20 | Kubernetes-style update of an object: compare the mod revision, then put, else get |
+//! | 15 | alternating create (compare with revision 0, put) and delete, over 20 000 keys |
+//! | 2 | grant of a 30 s lease that is never renewed |
+//! | 2 | put of a key attached to such a lease |
+//! | 1 | list of 500 objects |
 //!
-//! Each key of an update, create or delete has one call in flight at most and no other writer, so
-//! that an answer that says otherwise is an error.
+//! A key that is updated, created or deleted has at most one call in flight and no other writer, so
+//! a failed compare is an error.
 
 use std::collections::VecDeque;
 
@@ -26,11 +26,11 @@ use crate::client::{Response, header_block};
 use crate::measures::VALUE_BYTES;
 use crate::workload::{OwnedKey, compare_and_put, key, put};
 
-/// Prefix of the objects; `compare::fill` writes them first.
+/// Key prefix of the objects, which `bulk::fill` writes before the run.
 pub const OBJECTS: &str = "/objects";
-/// Objects.
+/// Number of objects.
 pub const OBJECT_COUNT: usize = 100_000;
-/// Prefix of what is created and deleted.
+/// Key prefix of the keys that are created and deleted.
 pub const CHURN: &str = "/churn";
 const CHURN_COUNT: usize = 20_000;
 const PUT_KEYS: u64 = 10_000;
@@ -38,7 +38,7 @@ const LEASED_KEYS: u64 = 1 << 20;
 const LEASE_TTL_S: i64 = 30;
 const LIST_KEYS: usize = 500;
 
-/// A call of the mix, with what its answer is checked by.
+/// The type of a call, with the data needed to validate its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
     /// A put; the only call whose latency is reported.
@@ -49,24 +49,24 @@ pub enum Call {
     List,
     /// An update of the object with this number.
     Update(usize),
-    /// A create of the key with this number.
+    /// A create of the churn key with this number.
     Create(usize),
-    /// A delete of it.
+    /// A delete of the churn key with this number.
     Delete(usize),
-    /// A lease.
+    /// A lease grant.
     Grant,
-    /// A put of a key of a lease.
+    /// A put of a key attached to a lease.
     Leased,
 }
 
-/// What is known of the store, and what comes next.
+/// Generates the calls and tracks the expected state of the store.
 pub struct Mix {
     headers: HeaderBlocks,
     value: Bytes,
     random: Random,
     /// Mod revisions of the objects.
     objects: Vec<Slot<i64>>,
-    /// Whether the keys that come and go are there.
+    /// Whether each churn key exists.
     churn: Vec<Slot<bool>>,
     /// Leases that were granted and have no key yet.
     granted: VecDeque<i64>,
@@ -87,7 +87,7 @@ struct HeaderBlocks {
     grant: Vec<u8>,
 }
 
-/// Numbers that look random; the same in each run (xorshift, 64 bits).
+/// A 64-bit xorshift generator. Its fixed seed makes runs repeatable.
 struct Random(u64);
 
 impl Random {
@@ -100,7 +100,7 @@ impl Random {
 }
 
 impl Mix {
-    /// A mix over a store that holds the objects, whose mod revisions these are, and nothing else.
+    /// Creates a mix for a store that holds only the objects. `objects` has their mod revisions.
     pub fn new(objects: Vec<i64>) -> Mix {
         assert_eq!(objects.len(), OBJECT_COUNT);
         let objects = objects.into_iter().map(|known| Slot { known, in_flight: false });
@@ -121,7 +121,7 @@ impl Mix {
         }
     }
 
-    /// The next call: which, its header block and its message.
+    /// Returns the next call's type, header block and encoded request.
     pub fn next(&mut self) -> (Call, &[u8], Vec<u8>) {
         self.number += 1;
         if let Some(lease) = self.granted.pop_front() {
@@ -181,10 +181,10 @@ impl Mix {
         }
     }
 
-    /// Learns from an answer.
+    /// Validates a response and updates the expected state.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// A description of the failed call or the wrong response.
     pub fn finish(&mut self, call: Call, response: &Response) -> Result<(), String> {
         let result = self.check(call, response);
         match call {
@@ -242,12 +242,12 @@ impl Mix {
     }
 }
 
-/// The key of an object, as `compare::fill` writes it.
+/// Returns an object's key, as written by `bulk::fill`.
 fn object(number: usize) -> String {
     format!("{OBJECTS}/{number:011}")
 }
 
-/// A slot without a call in flight; it has one from now on.
+/// Picks a random slot without a call in flight and marks it as in flight.
 fn claim_slot<T>(random: &mut Random, slots: &mut [Slot<T>]) -> usize {
     let mut at = random.below(slots.len());
     while slots[at].in_flight {
@@ -273,7 +273,6 @@ mod tests {
         Response { stream: 1, message, error: None }
     }
 
-    /// The answer of a server that does what is asked.
     fn correct_response(call: Call, revision: i64) -> Response {
         let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
         response(match call {
@@ -293,7 +292,7 @@ mod tests {
         })
     }
 
-    /// 100 000 calls answered well: no complaint, and the shares of the table at the head.
+    /// Over 100 000 calls with correct responses, the shares match the table in the module comment.
     #[test]
     fn mix_matches_its_shares_and_accepts_correct_responses() {
         let mut mix = Mix::new(vec![1; OBJECT_COUNT]);
@@ -320,7 +319,6 @@ mod tests {
         }
     }
 
-    /// Wrong answers are told apart from right ones.
     #[test]
     fn wrong_responses_are_errors() {
         let mut mix = Mix::new(vec![1; OBJECT_COUNT]);

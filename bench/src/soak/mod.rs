@@ -1,5 +1,5 @@
-//! A soak: this project's server under a steady load for hours, judged by errors, calls that were
-//! not answered, memory and disk.
+//! The `soak` command: runs Ringbolt under a steady load for hours, and checks errors, completed
+//! calls, memory and disk usage.
 //!
 //! ```text
 //!   start ──► fill ──► capacity: closed loop ──► PERCENT of it: open loop, in windows ──► verdict
@@ -33,49 +33,50 @@ use pacer::Pacer;
 use speed::SpeedProbe;
 use verdict::{Check, Sample, completed_share, feasible, format_percent};
 
-/// What `soak` needs to know.
+/// The options of `soak`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// The server.
+    /// Path of the Ringbolt binary.
     #[arg(long, default_value = "target/server/ringbolt")]
     ours: PathBuf,
-    /// Where its data directory is made: the disk that is soaked.
+    /// Directory on the disk to test. The server's data directory is created in it.
     #[arg(long, default_value = ".")]
     directory: PathBuf,
-    /// Minutes of load.
+    /// Duration of the steady load, in minutes.
     #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     minutes: u64,
-    /// The load, in per cent of what the server can do.
+    /// Request rate, as a percentage of the measured capacity.
     #[arg(long, default_value_t = 70, value_parser = clap::value_parser!(u64).range(1..=100))]
     percent: u64,
-    /// Seconds of looking for what it can do, with checkpoints and compactions as later.
+    /// Duration of the initial capacity measurement, in seconds. It includes checkpoints and
+    /// compactions.
     #[arg(long, default_value_t = 180, value_parser = clap::value_parser!(u64).range(1..=600))]
     capacity_seconds: u64,
-    /// Seconds of one window: a line of figures.
+    /// Reporting interval, in seconds. One line is printed per interval.
     #[arg(
         long,
         default_value_t = 10,
         value_parser = clap::value_parser!(u64).range(SOAK_WINDOW_S_MIN..=600)
     )]
     window_seconds: u64,
-    /// Seconds between two compactions; each keeps the history since the one before.
+    /// Compaction interval, in seconds. Each compaction keeps the history of the last interval.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3600))]
     compact_seconds: u64,
-    /// First of the two ports of the server.
+    /// Client port of the server. The next port is used for peers.
     #[arg(long, default_value_t = 26894)]
     port: u16,
-    /// A flag for the server, as --flag=--fsync=memory.
+    /// Extra flag for the server, such as --flag=--fsync=memory; can be repeated.
     #[arg(long, allow_hyphen_values = true)]
     flag: Vec<String>,
-    /// Writes an SVG plot of memory, disk and latency here.
+    /// Writes an SVG plot of memory, disk use and latency to this file.
     #[arg(long)]
     plot: Option<PathBuf>,
 }
 
-/// Runs it and prints the verdict.
+/// Runs the soak test and prints the verdict.
 ///
 /// # Errors
-/// A run that cannot go on, and a verdict that is not good.
+/// The run was aborted, or a check failed.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
     let mut server = Server::new(
         &arguments.ours,
@@ -127,8 +128,8 @@ fn soak(server: &Server, arguments: &Arguments) -> io::Result<Vec<Check>> {
     Ok(checks)
 }
 
-/// Calls of the mix that the server answers each second, in a closed loop. What it does for some
-/// seconds it need not do for hours: checkpoints and compactions take their part.
+/// Measures the closed-loop throughput in calls per second. The measurement includes checkpoints
+/// and compactions, because a rate that holds for seconds may not be sustainable for hours.
 fn capacity(
     driver: &mut Driver,
     admin: &mut Admin,
@@ -156,10 +157,10 @@ fn capacity(
     }
 }
 
-/// What an operator does beside the load.
+/// A separate connection for status and compaction requests.
 struct Admin {
     connection: Connection,
-    /// The revision at the last compaction: what the next one goes to.
+    /// The store's revision at the previous compaction, which the next one compacts to.
     revision: i64,
 }
 
@@ -171,7 +172,8 @@ impl Admin {
         StatusResponse::decode(&response[..]).map_err(io::Error::other)
     }
 
-    /// Compacts to the revision of the last time. Whether that was refused; `None`: there was none.
+    /// Compacts to the revision recorded by the previous call. Returns whether the request was
+    /// rejected, or `None` if there was nothing to compact.
     fn compact(&mut self, status: &StatusResponse) -> io::Result<Option<bool>> {
         let newest = status.header.as_ref().map_or(0, |header| header.revision);
         let revision = std::mem::replace(&mut self.revision, newest);
@@ -185,21 +187,21 @@ impl Admin {
     }
 }
 
-/// How fast the machine is, beside how fast it was when the capacity was found.
+/// The machine's current speed relative to its speed during the capacity measurement.
 struct Speed {
     probe: SpeedProbe,
-    /// What the work of the probe took then.
+    /// The probe's run time during the capacity measurement.
     work_ns: u64,
 }
 
 impl Speed {
-    /// Of the time since this was asked last, in per cent.
+    /// Returns the relative speed since the previous call.
     fn percent(&self) -> u64 {
         self.probe.take().map_or(100, |now_ns| self.work_ns * 100 / now_ns)
     }
 }
 
-/// The load, window by window.
+/// The state of the open-loop phase.
 struct Run<'a> {
     server: &'a Server,
     window: Duration,
@@ -245,7 +247,7 @@ impl<'a> Run<'a> {
     }
 
     fn all_windows(&mut self, driver: &mut Driver, rate: f64) -> io::Result<()> {
-        // What was in flight at full load is no part of the first window.
+        // Exclude calls left over from the capacity measurement from the first window.
         driver.drain()?;
         driver.take_stats();
         let begin = Instant::now();
@@ -310,7 +312,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Compacts to the revision of the last time; gives the number of errors.
+    /// Runs a compaction and returns the number of errors, 0 or 1.
     fn compact(&mut self, status: &StatusResponse) -> io::Result<u64> {
         let Some(is_rejected) = self.admin.compact(status)? else { return Ok(0) };
         if self.samples.len() < usize::try_from(self.windows / 3).unwrap_or(usize::MAX) {

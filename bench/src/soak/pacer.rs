@@ -1,13 +1,13 @@
-//! When the next call is due. Pure: moments are times since the start of the run.
+//! The schedule of an open-loop load. It reads no clock: times are offsets from the run's start.
 
 use std::time::Duration;
 
 use crate::limits::SOAK_CATCH_UP;
 
-/// Calls at an even rate, whatever became of those before.
+/// Schedules calls at a constant rate, independent of responses.
 ///
-/// A run that falls behind catches up as fast as it can, but only with the calls that are not due
-/// for longer than [`SOAK_CATCH_UP`]; those before are skipped and counted.
+/// A run that falls behind catches up as fast as it can. Calls that are overdue by more than
+/// [`SOAK_CATCH_UP`] are skipped and counted.
 ///
 /// ```text
 ///   rate 10/s, catch-up 250 ms, nothing sent until 1 s:
@@ -16,19 +16,19 @@ use crate::limits::SOAK_CATCH_UP;
 /// ```
 pub struct Pacer {
     per_second: f64,
-    /// Number of the next call.
+    /// Sequence number of the next call.
     next: u64,
     skipped: u64,
 }
 
 impl Pacer {
-    /// A pacer for this many calls each second, the first of them due at once.
+    /// Creates a pacer whose first call is due at time zero.
     pub fn new(per_second: f64) -> Pacer {
         assert!(per_second > 0.0, "a rate of {per_second}");
         Pacer { per_second, next: 0, skipped: 0 }
     }
 
-    /// Takes the next call when it is due by `now`, and gives the moment it was due.
+    /// If the next call is due by `now`, takes it and returns its due time.
     pub fn take(&mut self, now: Duration) -> Option<Duration> {
         if self.next_due() + SOAK_CATCH_UP < now {
             let first = self.number_at(now.saturating_sub(SOAK_CATCH_UP)).max(self.next);
@@ -43,25 +43,25 @@ impl Pacer {
         Some(due)
     }
 
-    /// When the next call is due.
+    /// Returns the due time of the next call.
     pub fn next_due(&self) -> Duration {
         Duration::from_secs_f64(count(self.next) / self.per_second)
     }
 
-    /// Calls that were due before `now`, whatever became of them.
+    /// Returns the number of calls that were due before `now`, whether taken or not.
     pub fn due(&self, now: Duration) -> u64 {
         self.number_at(now)
     }
 
-    /// Calls that were due and never taken.
+    /// Returns the number of calls skipped so far.
     pub fn skipped(&self) -> u64 {
         self.skipped
     }
 
-    /// The first call that is due at `moment` or later.
+    /// Returns the sequence number of the first call that is due at or after `moment`.
     fn number_at(&self, moment: Duration) -> u64 {
         let mut number = self.next;
-        // Bit by bit: a float is not turned into a count.
+        // A binary search avoids a lossy float-to-integer cast.
         let mut step = 1u64 << 40;
         while step > 0 {
             let due = Duration::from_secs_f64(count(number + step - 1) / self.per_second);
@@ -74,7 +74,7 @@ impl Pacer {
     }
 }
 
-/// A count of calls as a number; exact below 2⁵³.
+/// Converts a count to `f64`, exactly below 2⁵³.
 fn count(calls: u64) -> f64 {
     let (high, low) = (calls >> 32, calls & u64::from(u32::MAX));
     let part = |half: u64| u32::try_from(half).map_or(f64::MAX, f64::from);
@@ -95,7 +95,7 @@ mod tests {
         std::iter::from_fn(|| pacer.take(now)).collect()
     }
 
-    /// On time, a second has as many calls as the rate says, each at its moment.
+    /// A caller that keeps up gets every call at its due time.
     #[test]
     fn calls_are_due_at_an_even_rate() {
         let mut pacer = Pacer::new(1000.0);
@@ -109,7 +109,6 @@ mod tests {
         assert_eq!(pacer.skipped(), 0);
     }
 
-    /// Nothing is due before its moment.
     #[test]
     fn a_call_is_not_taken_early() {
         let mut pacer = Pacer::new(10.0);
@@ -118,7 +117,7 @@ mod tests {
         assert_eq!(pacer.take(ms(100)), Some(ms(100)));
     }
 
-    /// A short pause is caught up in full, and each call keeps the moment it was due.
+    /// After a short pause all calls are sent, each with its original due time.
     #[test]
     fn a_short_pause_is_caught_up() {
         let mut pacer = Pacer::new(10.0);
@@ -127,7 +126,7 @@ mod tests {
         assert_eq!(pacer.skipped(), 0);
     }
 
-    /// The example at the type: of a long pause only the newest calls are caught up.
+    /// The example in the `Pacer` comment: after a long pause only the newest calls are sent.
     #[test]
     fn a_long_pause_is_not_caught_up_in_full() {
         let mut pacer = Pacer::new(10.0);
@@ -137,8 +136,7 @@ mod tests {
         assert_eq!(pacer.take(ms(1100)), Some(ms(1100)));
     }
 
-    /// A server that takes nothing at all makes no call skipped until it takes one again; they were
-    /// due all the same.
+    /// During a total stall, calls count as due at once, but as skipped only at the next `take`.
     #[test]
     fn untaken_calls_still_count_as_due() {
         let mut pacer = Pacer::new(10.0);
@@ -147,7 +145,7 @@ mod tests {
         assert_eq!((pacer.due(ms(2000)), pacer.skipped()), (20, 8));
     }
 
-    /// Calls skipped and calls taken are together those that were due, over hours too.
+    /// Taken and skipped calls add up to the due calls, without drift over hours.
     #[test]
     fn no_call_is_lost_over_hours() {
         let mut pacer = Pacer::new(12_345.678);

@@ -1,4 +1,4 @@
-//! Memory, disk and latency of a soak over time, one panel each.
+//! Plots a soak test's memory, disk usage and latency over time.
 
 use std::error::Error;
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::soak::verdict::{Sample, disk_bounds};
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 type Line = (RGBColor, Vec<(f64, f64)>);
 
-/// Writes the plot.
+/// Writes the three panels to an SVG file.
 pub fn write(samples: &[Sample], path: &Path) -> Result<(), Box<dyn Error>> {
     let area = SVGBackend::new(path, (900, 780)).into_drawing_area();
     area.fill(&WHITE)?;

@@ -1,7 +1,8 @@
-//! How fast the machine is while a soak runs. Where cores, caches and memory are shared with
-//! others, the same work takes up to twice as long for seconds or minutes, and what a server can do
-//! falls with it. A guest is also kept from its cores altogether: the kernel counts that time as
-//! stolen, and no clock of a thread shows it.
+//! Tracks the machine's speed during a soak test.
+//!
+//! On a shared host the same work can take twice as long for seconds or minutes, and the server's
+//! capacity drops with it. A VM also loses time while the host runs other guests. Thread CPU clocks
+//! do not show that steal time, so it is read from `/proc/stat`.
 
 use std::cell::Cell;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -13,7 +14,7 @@ use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use crate::limits::{SPEED_PAUSE, SPEED_PROBE_MEMORY, SPEED_PROBE_NUMBERS, SPEED_PROBE_READS};
 
-/// Runs the same short work again and again, on a thread that sleeps in between.
+/// Times a short, fixed workload periodically on its own thread.
 pub struct SpeedProbe {
     timings: Arc<Mutex<Timings>>,
     ticks: Cell<CpuTicks>,
@@ -21,15 +22,15 @@ pub struct SpeedProbe {
     thread: Option<JoinHandle<()>>,
 }
 
-/// What the cores of this machine did since it started, in ticks of the kernel.
+/// CPU time of all cores since boot, in kernel ticks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct CpuTicks {
     ran: u64,
-    /// They had work, and the host ran others.
+    /// Steal time: a core was runnable, but the host ran another guest.
     stolen: u64,
 }
 
-/// What the work took since somebody asked.
+/// Probe timings since the last [`SpeedProbe::take`].
 #[derive(Default)]
 struct Timings {
     took: Duration,
@@ -37,7 +38,7 @@ struct Timings {
 }
 
 impl SpeedProbe {
-    /// Begins.
+    /// Starts the probe thread, which runs until the probe is dropped.
     pub fn start() -> SpeedProbe {
         let timings = Arc::new(Mutex::new(Timings::default()));
         let (stop, stopped) = channel();
@@ -51,8 +52,8 @@ impl SpeedProbe {
         }
     }
 
-    /// Nanoseconds that the work took each time since this was asked last, on a core that was its
-    /// own but for what the host kept from it; `None` when it did not run.
+    /// Returns the workload's mean CPU time since the previous call, in nanoseconds and scaled up
+    /// by steal time. Returns `None` if the workload has not run.
     pub fn take(&self) -> Option<u64> {
         let ticks = CpuTicks::now();
         let since = ticks.since(self.ticks.replace(ticks));
@@ -75,8 +76,8 @@ impl CpuTicks {
             .map_or(CpuTicks::default(), |stat| CpuTicks::parse(&stat))
     }
 
-    /// The first line has the sums over all cores: user, nice, system, idle, iowait, irq, softirq,
-    /// steal. Source: `proc_stat(5)`.
+    /// Parses the first line, which has the totals of all cores: user, nice, system, idle, iowait,
+    /// irq, softirq, steal. Source: `proc_stat(5)`.
     fn parse(stat: &str) -> CpuTicks {
         let line = stat.lines().next().unwrap_or_default();
         let ticks: Vec<u64> =
@@ -94,7 +95,7 @@ impl CpuTicks {
         CpuTicks { ran, stolen: self.stolen.saturating_sub(before.stolen) }
     }
 
-    /// What takes so long on cores of one's own takes longer on these.
+    /// Scales a CPU time up by the share of stolen time.
     fn with_steal_time(self, ns: u64) -> u64 {
         ns * (self.ran + self.stolen).max(1) / self.ran.max(1)
     }
@@ -127,7 +128,7 @@ fn run_probe(timings: &Mutex<Timings>, stopped: &Receiver<()>) {
     }
 }
 
-/// Numbers whose order no processor foresees.
+/// Returns pseudo-random numbers, whose order defeats the branch predictor.
 fn random_numbers() -> Vec<u64> {
     let mut last = 1u64;
     let next = |_| {
@@ -137,16 +138,16 @@ fn random_numbers() -> Vec<u64> {
     (0..SPEED_PROBE_NUMBERS).map(next).collect()
 }
 
-/// Memory that no cache holds, each place with the number of the next: as many steps as places lead
-/// back to the first, and no step can begin before the one before has ended.
+/// Returns a single cycle of indexes that is too large for the CPU cache. Each read depends on the
+/// previous one, so following the chain measures memory latency.
 fn pointer_chain() -> Vec<usize> {
-    // With this factor and an odd addend the steps pass all places, their number being a power of
-    // two.
+    // With this multiplier, an odd increment and a power-of-two modulus, the linear congruential
+    // sequence has full period.
     let next = |index: usize| (index.wrapping_mul(1_664_525).wrapping_add(1)) % SPEED_PROBE_MEMORY;
     (0..SPEED_PROBE_MEMORY).map(next).collect()
 }
 
-/// Processor time of this thread: waiting for a core is no part of it.
+/// Returns this thread's CPU time, which excludes waiting for a core.
 fn processor_time() -> Duration {
     let Timespec { tv_sec, tv_nsec } = clock_gettime(ClockId::ThreadCPUTime);
     let seconds = Duration::from_secs(u64::try_from(tv_sec).unwrap_or(0));
@@ -167,8 +168,8 @@ mod tests {
         assert_eq!(timings.mean_ns(), Some(300_000));
     }
 
-    /// A host that ran others for two fifths of the time excused nothing: the work itself was as
-    /// fast as ever.
+    /// With 40 % steal time the machine counts as slower, although the workload's CPU time is
+    /// unchanged.
     #[test]
     fn stolen_time_makes_the_machine_slower() {
         let before = CpuTicks::parse("cpu  100 5 50 900 7 10 10 3 0 0\ncpu0 1 2 3");
@@ -179,7 +180,7 @@ mod tests {
         assert_eq!(CpuTicks::default().with_steal_time(300), 300);
     }
 
-    /// A short circle would stay in a cache.
+    /// A shorter cycle could fit into the CPU cache.
     #[test]
     fn the_pointer_chain_visits_every_slot() {
         let memory = pointer_chain();

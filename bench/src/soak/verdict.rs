@@ -1,4 +1,4 @@
-//! What a soak is judged by. Pure: samples in, judgements out.
+//! The pass criteria of a soak test, as pure functions of its samples.
 
 use crate::limits::{
     SOAK_COMPACTIONS_MIN, SOAK_COMPLETED_PERCENT_MIN, SOAK_GROWTH_PERCENT_MAX,
@@ -6,62 +6,62 @@ use crate::limits::{
     SOAK_WINDOW_COMPLETED_PERCENT_MIN,
 };
 
-/// What one window showed, at its end.
+/// The measurements of one window, taken at its end.
 #[derive(Clone, Debug, Default)]
 pub struct Sample {
     /// Seconds since the load began.
     pub at_s: f64,
-    /// Calls that were due in it.
+    /// Number of calls that were due in the window.
     pub due: u64,
-    /// Those of them that the server could do at the speed of the machine in it.
+    /// Number of due calls that the server can be expected to complete at the machine's speed.
     pub feasible: u64,
-    /// That speed, as a part of the one at which the capacity was found.
+    /// The machine's speed relative to its speed during the capacity measurement.
     pub speed_percent: u64,
-    /// Calls answered in it.
+    /// Number of calls completed in the window.
     pub completed: u64,
-    /// The same each second.
+    /// Completed calls per second.
     pub per_second: f64,
-    /// The 50th and 99th percentile of puts, from the moment each was due.
+    /// Put latency p50 and p99, measured from each put's due time.
     pub put_us: (u64, u64),
     /// Resident memory of the server.
     pub resident_bytes: u64,
-    /// What its data directory takes on the disk.
+    /// Disk space used by the data directory.
     pub disk_bytes: u64,
-    /// Accounted bytes of its state: `dbSize` of Status.
+    /// The size of the state: `dbSize` in the Status response.
     pub state_bytes: u64,
-    /// Calls that failed and watchers that ended.
+    /// Number of failed calls and watcher errors.
     pub errors: u64,
-    /// Calls that were due and not sent.
+    /// Number of calls that were due but never sent.
     pub skipped: u64,
-    /// Events that watchers read.
+    /// Number of events that the watchers received.
     pub events: u64,
 }
 
-/// One thing that is judged.
+/// The result of one pass criterion.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Check {
-    /// What, with the figures.
+    /// A description with the measured figures.
     pub text: String,
-    /// Whether it is as it should be; `None` when the run was too short to tell.
+    /// Whether the criterion is met, or `None` if the run was too short to tell.
     pub met: Option<bool>,
 }
 
-/// The most a data directory may take with a state of `state` bytes: two checkpoints, two times the
-/// log that is due for one, and the reserve: one segment and one checkpoint more. Source: "Space on
-/// disk" of docs/OPERATING.md.
+/// Returns the bound on disk usage for a state of `state` bytes: two checkpoints, twice the WAL
+/// that triggers a checkpoint, and a reserve of one segment and one more checkpoint. See
+/// docs/decisions/checkpoints-and-disk-space.md.
 pub fn disk_bytes_max(state: u64) -> u64 {
     let log = state.max(SOAK_WAL_BYTES_MIN);
     2 * state + 2 * log + (SOAK_SEGMENT_BYTES + state)
 }
 
-/// Of `due` calls, those that a server can answer when the machine has `speed` per cent of its full
-/// speed: the calls are `load` per cent of what it did at that.
+/// Returns how many of `due` calls the server can complete if the machine runs at `speed` percent
+/// and the load is `load` percent of the capacity at full speed.
 pub fn feasible(due: u64, speed: u64, load: u64) -> u64 {
     due.min(due * speed / load)
 }
 
-/// Judges a run by its samples. `compactions` is how many there were in its first third: memory is
-/// level only after some of them.
+/// Evaluates all criteria. `compactions` is the number of compactions in the run's first third,
+/// because memory levels off only after a few.
 pub fn evaluate(samples: &[Sample], compactions: u64) -> Vec<Check> {
     vec![
         no_errors(samples),
@@ -76,9 +76,8 @@ fn no_errors(samples: &[Sample]) -> Check {
     Check { text: format!("{errors} errors"), met: Some(errors == 0) }
 }
 
-/// A server that stands still has no errors and does not grow: what it was asked for must be
-/// answered, over the whole run and in each window. A machine that became slower excuses what it
-/// cannot do any more, and no stall of another window.
+/// A stalled server has no errors and no growth, so completed calls are checked too, overall and
+/// per window. A slower machine lowers the expectation only for the windows in which it was slow.
 fn completed_calls(samples: &[Sample]) -> Check {
     let expected = |sample: &Sample| sample.due.min(sample.completed.max(sample.feasible));
     let worst = samples.iter().filter_map(|sample| share(sample.completed, expected(sample))).min();
@@ -97,8 +96,8 @@ fn completed_calls(samples: &[Sample]) -> Check {
     Check { text, met: Some(all >= all_min * 100 && worst >= worst_min * 100) }
 }
 
-/// Of the calls that were due in the whole run, the part that was answered, in hundredths of a per
-/// cent; `None` when there were none.
+/// Returns the completed share of all due calls in hundredths of a percent, or `None` if no call
+/// was due.
 pub fn completed_share(samples: &[Sample]) -> Option<u64> {
     let sum = |count: fn(&Sample) -> u64| samples.iter().map(count).sum();
     share(sum(|sample| sample.completed), sum(|sample| sample.due))
@@ -108,13 +107,13 @@ fn share(completed: u64, due: u64) -> Option<u64> {
     (completed * 10_000).checked_div(due)
 }
 
-/// Hundredths of a per cent as a text.
+/// Formats hundredths of a percent, such as `99.96 %`.
 pub fn format_percent(hundredths: u64) -> String {
     format!("{}.{:02} %", hundredths / 100, hundredths % 100)
 }
 
-/// Memory is level after the first third, which is for growing to the size that the load asks for:
-/// of the medians of all parts since, the largest is little above the least.
+/// Checks that memory is flat after the first third of the run, which is warm-up. The rest is split
+/// into parts, and the largest median may exceed the smallest by `SOAK_GROWTH_PERCENT_MAX`.
 fn flat_memory(samples: &[Sample], compactions: u64) -> Check {
     let since = &samples[samples.len() / 3..];
     let part = (since.len() / SOAK_MEMORY_PARTS).max(SOAK_MEMORY_PART_MIN);
@@ -144,8 +143,8 @@ fn median(samples: &[Sample]) -> Option<u64> {
     bytes.get(bytes.len() / 2).copied()
 }
 
-/// The bound follows the largest state so far: segments and checkpoints of then go with the next
-/// checkpoint, not at once.
+/// Checks disk usage against a bound for the largest state so far. After the state shrinks, the old
+/// segments and checkpoints remain until the next checkpoint.
 fn bounded_disk(samples: &[Sample]) -> Check {
     let bounds = disk_bounds(samples);
     let all = samples.iter().zip(&bounds);
@@ -164,7 +163,7 @@ fn bounded_disk(samples: &[Sample]) -> Check {
     Check { text, met: Some(over.is_none()) }
 }
 
-/// The bound of each sample.
+/// Returns the disk bound for each sample, based on the largest state up to that sample.
 pub fn disk_bounds(samples: &[Sample]) -> Vec<u64> {
     let mut state = 0;
     samples
@@ -182,7 +181,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// A run whose windows have this much memory, and nothing else to complain of.
+    /// Returns samples with the given resident memory in MiB that pass every other check.
     fn run(resident: impl IntoIterator<Item = u64>) -> Vec<Sample> {
         resident
             .into_iter()
@@ -200,14 +199,13 @@ mod tests {
         evaluate(samples, 10).into_iter().map(|check| check.met).collect()
     }
 
-    /// Growth in the first third is the load's; a level run after it passes.
+    /// Memory may grow during warm-up if it is flat afterwards.
     #[test]
     fn growth_in_the_first_third_passes() {
         let samples = run((0..10).map(|step| 100 + 10 * step).chain([200; 20]));
         assert_eq!(met(&samples), [Some(true); 4]);
     }
 
-    /// Five per cent are allowed, six are not.
     #[test]
     fn growth_above_five_percent_fails() {
         let at = |last| run([[100; 10], [100; 10], [last; 10]].concat());
@@ -215,8 +213,8 @@ mod tests {
         assert_eq!(met(&at(106)), [Some(true), Some(true), Some(false), Some(true)]);
     }
 
-    /// Growth that ended before the last third passed, and so did memory that came and went: only
-    /// two stretches of the run were compared.
+    /// All parts after the first third are compared, so a step or a temporary plateau anywhere in
+    /// them fails.
     #[test]
     fn memory_that_grows_after_the_first_third_does_not_pass() {
         let level = |samples: &[Sample]| met(samples)[2];
@@ -226,7 +224,7 @@ mod tests {
         assert_eq!(level(&parts([100, 108, 100])), Some(false));
     }
 
-    /// One spike is no growth: medians are compared.
+    /// Medians are compared, so a single spike does not count as growth.
     #[test]
     fn a_spike_in_the_last_third_is_no_growth() {
         let mut samples = run([100; 30]);
@@ -234,7 +232,7 @@ mod tests {
         assert_eq!(met(&samples), [Some(true); 4]);
     }
 
-    /// Before some compactions memory grows with the history that is kept.
+    /// Until the first few compactions, memory grows with the retained history.
     #[test]
     fn a_short_run_skips_the_memory_check() {
         let samples = run(100..130);
@@ -244,7 +242,6 @@ mod tests {
         assert_eq!(met(&[]), [Some(true), None, None, None]);
     }
 
-    /// One failed call fails the run.
     #[test]
     fn an_error_fails_the_run() {
         let mut samples = run([100; 30]);
@@ -252,8 +249,7 @@ mod tests {
         assert_eq!(met(&samples), [Some(false), Some(true), Some(true), Some(true)]);
     }
 
-    /// A server that answered half of the calls passed: the other half was skipped, and only
-    /// errors, memory and disk were judged.
+    /// Skipped calls cause no errors, so too few completed calls must fail the run by themselves.
     #[test]
     fn calls_that_were_never_sent_fail_the_run() {
         let at = |completed| {
@@ -266,7 +262,7 @@ mod tests {
         assert_eq!(at(500), [Some(true), Some(false), Some(true), Some(true)]);
     }
 
-    /// A stall is not made good by hours without one.
+    /// A long healthy run does not average out one stall.
     #[test]
     fn one_stalled_window_fails_the_run() {
         let mut samples = run([100; 300]);
@@ -282,8 +278,8 @@ mod tests {
         );
     }
 
-    /// At 70 % of its capacity a server has a third in hand; a machine that loses half of its speed
-    /// takes more than that.
+    /// A load of 70 % leaves headroom down to 70 % machine speed. Only below that are fewer calls
+    /// expected.
     #[test]
     fn a_slower_machine_lowers_the_expected_rate() {
         assert_eq!([100, 70, 35].map(|speed| feasible(1000, speed, 70)), [1000, 1000, 500]);
@@ -295,7 +291,8 @@ mod tests {
         assert_eq!([at(500), at(450), at(449)], [Some(true), Some(true), Some(false)]);
     }
 
-    /// What was answered beyond expectation on a slow machine makes no other stall good.
+    /// Calls completed beyond the expectation in slow windows do not compensate for losses
+    /// elsewhere.
     #[test]
     fn surplus_in_slow_windows_does_not_offset_other_windows() {
         let mut samples = run([100; 30]);
@@ -304,7 +301,7 @@ mod tests {
         assert_eq!(met(&samples)[1], Some(false));
     }
 
-    /// A small state has the log's least size twice and a segment: 192 MiB beside itself.
+    /// Even an empty state may use 192 MiB: twice the minimum WAL size, plus one segment.
     #[test]
     fn the_bound_of_the_disk_is_the_documented_one() {
         assert_eq!(disk_bytes_max(0), 192 * MIB);
@@ -312,7 +309,7 @@ mod tests {
         assert_eq!(disk_bytes_max(100 * MIB), (300 + 200 + 64) * MIB);
     }
 
-    /// A window over the bound fails the run, though a later one takes more and may.
+    /// A window above its bound fails the run, even if a later window legitimately uses more.
     #[test]
     fn one_window_over_the_bound_of_the_disk_fails_the_run() {
         let mut samples = run([100; 30]);
@@ -325,7 +322,7 @@ mod tests {
         assert_eq!(met(&samples), [Some(true); 4]);
     }
 
-    /// After a compaction the files of the larger state are still there for a while.
+    /// After a compaction, the files of the larger state remain for a while.
     #[test]
     fn the_bound_follows_the_largest_state_so_far() {
         let mut samples = run([100; 3]);
