@@ -20,7 +20,8 @@ const TXN_BYTES: usize = 40_000;
 pub fn pipeline(
     endpoint: &Endpoint,
     path: &str,
-    (total, bytes): (u64, usize),
+    total: u64,
+    bytes: usize,
     request: impl Fn(u64) -> Vec<u8>,
 ) -> io::Result<()> {
     let mut connection = Connection::open(endpoint)?;
@@ -40,7 +41,7 @@ pub fn pipeline(
         responses.clear();
         connection.receive(&mut responses)?;
         if responses.iter().any(|response| response.message.is_empty()) {
-            return Err(io::Error::other(format!("{path} was refused")));
+            return Err(io::Error::other(format!("{path} failed")));
         }
         completed += u64::try_from(responses.len()).unwrap_or(0);
     }
@@ -57,7 +58,7 @@ pub fn numbered_key(prefix: &str, number: impl std::fmt::Display) -> String {
 pub fn fill(server: &Server, prefix: &str, keys: usize) -> io::Result<()> {
     let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
     let txns = u64::try_from(keys.div_ceil(BULK_KEYS_PER_TXN)).expect("few transactions");
-    pipeline(&server.tcp(), "/etcdserverpb.KV/Txn", (txns, TXN_BYTES), |number| {
+    pipeline(&server.tcp(), "/etcdserverpb.KV/Txn", txns, TXN_BYTES, |number| {
         let from = usize::try_from(number).expect("fewer than keys") * BULK_KEYS_PER_TXN;
         let success = (from..(from + BULK_KEYS_PER_TXN).min(keys))
             .map(|number| put(numbered_key(prefix, number), &value))

@@ -199,7 +199,10 @@ impl Connection {
         buffer[..self.input.len()].copy_from_slice(&self.input);
         let count = self.socket.as_read().read(&mut buffer[self.input.len()..])?;
         if count == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server hung up"));
+            return Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the server closed the connection",
+            ));
         }
         let received = &buffer[..self.input.len() + count];
         let mut responses = Vec::new();
@@ -282,7 +285,10 @@ impl Connection {
         let count = self.socket.as_read().read(&mut self.input[self.filled..end])?;
         self.filled += count;
         if count == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server hung up"));
+            return Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the server closed the connection",
+            ));
         }
         let input = std::mem::take(&mut self.input);
         let taken = self.handle_frames(&input[..self.filled], responses);
@@ -296,12 +302,11 @@ impl Connection {
     /// Handles the complete frames in `input` and returns their total length.
     fn handle_frames(&mut self, input: &[u8], responses: &mut Vec<Response>) -> io::Result<usize> {
         let mut at = 0;
-        while let Some((headers, rest)) = input[at..].split_first_chunk::<FRAME_HEADER_BYTES>() {
-            let size = usize::from(headers[0]) << 16
-                | usize::from(headers[1]) << 8
-                | usize::from(headers[2]);
+        while let Some((header, rest)) = input[at..].split_first_chunk::<FRAME_HEADER_BYTES>() {
+            let size =
+                usize::from(header[0]) << 16 | usize::from(header[1]) << 8 | usize::from(header[2]);
             let Some(payload) = rest.get(..size) else { break };
-            self.handle_frame(headers, payload, responses)?;
+            self.handle_frame(header, payload, responses)?;
             at += FRAME_HEADER_BYTES + size;
         }
         Ok(at)
@@ -309,12 +314,12 @@ impl Connection {
 
     fn handle_frame(
         &mut self,
-        headers: &[u8; FRAME_HEADER_BYTES],
+        header: &[u8; FRAME_HEADER_BYTES],
         payload: &[u8],
         responses: &mut Vec<Response>,
     ) -> io::Result<()> {
-        let (kind, flags) = (headers[3], headers[4]);
-        let stream = u32::from_be_bytes([headers[5] & 0x7f, headers[6], headers[7], headers[8]]);
+        let (kind, flags) = (header[3], header[4]);
+        let stream = u32::from_be_bytes([header[5] & 0x7f, header[6], header[7], header[8]]);
         match kind {
             DATA => {
                 let index = self.bodies.iter().position(|body| body.stream == stream);
@@ -346,7 +351,7 @@ impl Connection {
                 let grown = payload.try_into().map_or(0, u32::from_be_bytes);
                 self.send_window += i64::from(grown);
             }
-            GOAWAY => return Err(io::Error::other("the server says goodbye")),
+            GOAWAY => return Err(io::Error::other("the server sent GOAWAY")),
             _ => {}
         }
         if matches!(kind, DATA | HEADERS) && flags & END_STREAM != 0 {
@@ -467,8 +472,8 @@ fn trailer_error(trailers: &[u8]) -> Option<String> {
 
 /// Reads the message length from a gRPC prefix.
 fn message_size(bytes: &[u8]) -> Option<usize> {
-    let (headers, _) = bytes.split_first_chunk::<PREFIX_BYTES>()?;
-    let size = u32::from_be_bytes([headers[1], headers[2], headers[3], headers[4]]);
+    let (prefix, _) = bytes.split_first_chunk::<PREFIX_BYTES>()?;
+    let size = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]);
     Some(usize::try_from(size).expect("a size fits"))
 }
 
@@ -545,7 +550,7 @@ mod tests {
         assert_eq!(trailer_error(b"\x00\x0bgrpc-status\x010\x00\x0cgrpc-message\x00"), None);
         assert_eq!(trailer_error(b""), None);
         let failed = trailer_error(b"\x00\x0bgrpc-status\x0214\x00\x0cgrpc-message\x04busy");
-        let failed = failed.expect("a complaint");
+        let failed = failed.expect("an error");
         assert!(failed.contains("14") && failed.ends_with("busy"), "{failed}");
     }
 }

@@ -48,7 +48,7 @@ pub fn run(arguments: &CompareArguments) -> io::Result<()> {
     run.interference()?;
     run.bar.finish_and_clear();
     if run.rows.is_empty() && run.notes.is_empty() {
-        let text = "nothing was measured: --help has the names for --only, and --rounds";
+        let text = "nothing was measured: check --only and --rounds (see --help)";
         return Err(io::Error::other(text));
     }
     if !run.rows.is_empty() {
@@ -67,11 +67,11 @@ pub fn run(arguments: &CompareArguments) -> io::Result<()> {
     }
     let (target_count, missed) = report::count_targets(&run.rows);
     if target_count > 0 {
-        println!("{} of {target_count} floors are met", target_count - missed);
+        println!("{} of {target_count} targets are met", target_count - missed);
     }
     match slow_lists::missed(&run.notes) + missed {
         missed if missed > 0 && arguments.strict => {
-            Err(io::Error::other(format!("{missed} bounds are not kept, or were not looked at")))
+            Err(io::Error::other(format!("{missed} targets were missed or could not be measured")))
         }
         _ => Ok(()),
     }
@@ -115,7 +115,7 @@ impl Probes {
         format!(
             "raw durable 4 KiB write, p50/p99/p99.9 µs before and after each round: {}\n\
              raw ping-pong over a Unix socket, p50 µs: {}\n\
-             raw server that writes and answers, p50/p99/p99.9 µs: {}",
+             raw round trip with a durable write, p50/p99/p99.9 µs: {}",
             each(&self.durable, &[0.5, 0.99, 0.999]),
             each(&self.ping, &[0.5]),
             each(&self.durable_ping, &[0.5, 0.99, 0.999])
@@ -169,7 +169,7 @@ impl Run<'_> {
         for server in [&etcd, &ours] {
             // Preload the keys, so that gets find them even if no put measure ran first.
             let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
-            pipeline(&server.unix(), "/etcdserverpb.KV/Put", (KEYS, 2 * VALUE_BYTES), |number| {
+            pipeline(&server.unix(), "/etcdserverpb.KV/Put", KEYS, 2 * VALUE_BYTES, |number| {
                 put(key(number), &value).encode_to_vec()
             })?;
         }
@@ -181,8 +181,9 @@ impl Run<'_> {
                 for server in order {
                     self.bar.set_message(measure.name);
                     let is_ours = std::ptr::eq(server, &raw const ours);
-                    let how = (self.arguments.seconds, self.arguments.directory.as_path());
-                    let samples = measure.take(server, how);
+
+                    let samples =
+                        measure.take(server, self.arguments.seconds, &self.arguments.directory);
                     let samples = samples.map_err(|error| {
                         let (binary, log) = (server.binary().display(), server.log_tail());
                         io::Error::other(format!("{binary}: {error}; {log}"))
@@ -255,9 +256,9 @@ impl Run<'_> {
         let resident = megabytes(server.resident_bytes()?);
         self.add("large store: resident MB", is_ours, resident);
         let (few, many) = median_lists(server)?;
-        self.add("large store: list of 10 000 keys, all there are, ms", is_ours, ms(few));
+        self.add("large store: list of a 10 000-key prefix, ms", is_ours, ms(few));
         let ratio = many.as_secs_f64() / few.as_secs_f64();
-        self.add("large store: the same of the first of all keys ÷ that", is_ours, ratio);
+        self.add("large store: first 10 000 of all keys ÷ that list", is_ours, ratio);
         server.stop()?;
         let ready = server.start()?;
         self.add("large store: restart to the first read, ms", is_ours, ms(ready));
@@ -268,7 +269,7 @@ impl Run<'_> {
     fn interference(&mut self) -> io::Result<()> {
         let arguments = self.arguments;
         for round in 0..arguments.rounds {
-            self.bar.set_message("jobs inside of the server");
+            self.bar.set_message("Ringbolt-only measures");
             self.bar.inc(1);
             if self.is_selected("idle") {
                 let mut server = self.servers()?.1;
@@ -298,7 +299,7 @@ impl Run<'_> {
             for method in slow_lists::METHODS {
                 let mut server = self.servers()?.1;
                 server.start()?;
-                self.notes.extend(slow_lists::measure(&server, arguments.keys, *method)?);
+                self.notes.extend(slow_lists::measure(&server, arguments.keys, method)?);
             }
         }
         Ok(())
@@ -340,11 +341,11 @@ fn request_list(connection: &mut Connection, prefix: &str) -> io::Result<Vec<u8>
 
 /// Checks that a list returns the expected number of keys.
 fn check_list(connection: &mut Connection, prefix: &str) -> io::Result<()> {
-    let answer = request_list(connection, prefix)?;
-    let response = RangeResponse::decode(&answer[..]).map_err(io::Error::other)?;
+    let message = request_list(connection, prefix)?;
+    let response = RangeResponse::decode(&message[..]).map_err(io::Error::other)?;
     let keys = i64::try_from(response.kvs.len()).unwrap_or(0);
     if keys != LIST_KEYS.min(response.count) {
-        return Err(io::Error::other(format!("a list gave {keys} keys")));
+        return Err(io::Error::other(format!("a list returned {keys} keys")));
     }
     Ok(())
 }
@@ -352,7 +353,7 @@ fn check_list(connection: &mut Connection, prefix: &str) -> io::Result<()> {
 fn time_list(connection: &mut Connection, prefix: &str) -> io::Result<Duration> {
     let start = Instant::now();
     if request_list(connection, prefix)?.is_empty() {
-        return Err(io::Error::other("a list was refused"));
+        return Err(io::Error::other("a list request failed"));
     }
     Ok(start.elapsed())
 }

@@ -38,7 +38,7 @@ pub fn run(
     let mut writer = Connection::open(endpoint)?;
     let headers = header_block("/etcdserverpb.KV/Put");
     let request = put(KEY.to_owned(), value).encode_to_vec();
-    let mut latencies = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("sound bounds");
+    let mut latencies = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("valid bounds");
     let mut responses = Vec::new();
     let until = Instant::now() + time;
     while Instant::now() < until || latencies.len() < PUTS_MIN {
@@ -102,15 +102,17 @@ impl Watchers {
             let max = Timespec { tv_sec: RESPONSE_S_MAX.cast_signed(), tv_nsec: 0 };
             let count = epoll::wait(&self.poll, &mut events, Some(&max))?;
             if count == 0 {
-                return Err(io::Error::other(format!("{missing} watchers hear nothing")));
+                return Err(io::Error::other(format!(
+                    "{missing} watchers received no message in time"
+                )));
             }
             for event in &events[..count] {
-                let index = usize::try_from(event.data.u64()).expect("an index of ours");
+                let index = usize::try_from(event.data.u64()).expect("the event data is an index");
                 let connection = &mut self.connections[index];
                 let count = connection.count(&mut self.buffer)?;
                 connection.flush()?;
                 missing = missing.checked_sub(count).ok_or_else(|| {
-                    io::Error::other("a watcher was told more than one event of one put")
+                    io::Error::other("a watcher received more than one event for one put")
                 })?;
             }
         }

@@ -44,7 +44,7 @@ pub fn measure(server: &mut Server, connections: usize) -> io::Result<Result<Vec
     let closed = count_readable(&clients)?;
     if closed > 0 {
         let message =
-            format!("{closed} of {connections} idle clients were hung up on, or told things");
+            format!("{closed} of {connections} idle clients were closed or received data");
         return Err(io::Error::other(message));
     }
     drop(clients);
@@ -53,8 +53,11 @@ pub fn measure(server: &mut Server, connections: usize) -> io::Result<Result<Vec
     Ok(Ok(vec![
         ("idle connections, a watcher each: resident MB", megabytes(resident)),
         ("idle connections, a watcher each: s to connect them", took),
-        ("idle connections, a watcher each: put p50 ÷ quiet", slowdown(0.5, &baseline, &during)),
-        ("idle connections, a watcher each: put p99 ÷ quiet", slowdown(0.99, &baseline, &during)),
+        ("idle connections, a watcher each: put p50 ÷ baseline", slowdown(0.5, &baseline, &during)),
+        (
+            "idle connections, a watcher each: put p99 ÷ baseline",
+            slowdown(0.99, &baseline, &during),
+        ),
     ]))
 }
 

@@ -80,7 +80,7 @@ fn with_foreground_bursts<T>(
         });
         let outcome = job();
         done.store(true, Ordering::Relaxed);
-        let windows = foreground.join().expect("the witness does not panic")?;
+        let windows = foreground.join().expect("the foreground client does not panic")?;
         Ok((windows, outcome?))
     })
 }
@@ -114,7 +114,7 @@ fn foreground_while(
 ) -> io::Result<Histogram<u64>> {
     let outcome = load::run_while(endpoint, Workload::Put, FOREGROUND, should_continue)?;
     match outcome.failure() {
-        Some(reason) => Err(io::Error::other(format!("the puts beside it: {reason}"))),
+        Some(reason) => Err(io::Error::other(format!("foreground puts: {reason}"))),
         None => Ok(outcome.latency_us),
     }
 }
@@ -144,17 +144,18 @@ pub fn slowdown(quantile: f64, baseline: &Histogram<u64>, during: &Histogram<u64
 /// Returns [`slowdown`] both as a note for the report and as a number.
 pub fn slowdown_note(
     name: &str,
-    (label, quantile): (&str, f64),
+    label: &str,
+    quantile: f64,
     baseline: &Histogram<u64>,
-    strained: &Histogram<u64>,
+    latencies: &Histogram<u64>,
 ) -> (Note, f64) {
     let at = |histogram: &Histogram<u64>| histogram.value_at_quantile(quantile);
     let (before, during, ratio) =
-        (at(baseline), at(strained), slowdown(quantile, baseline, strained));
+        (at(baseline), at(latencies), slowdown(quantile, baseline, latencies));
     let text = format!(
-        "{ratio:.2} × quiet ({before} µs → {during} µs, slowest {} µs, {} puts)",
-        strained.max(),
-        strained.len()
+        "{ratio:.2} × baseline ({before} µs → {during} µs, slowest {} µs, {} puts)",
+        latencies.max(),
+        latencies.len()
     );
     ((format!("{name}: put {label}, one client"), text), ratio)
 }
@@ -165,14 +166,11 @@ pub fn leases(server: &mut Server, count: u64) -> io::Result<Vec<Figure>> {
     let endpoint = server.unix();
     let id = |number: u64| i64::try_from(number + 1).expect("few leases");
     let ttl = i64::try_from(LEASE_TTL.as_secs()).expect("some seconds");
-    pipeline(
-        &endpoint,
-        "/etcdserverpb.Lease/LeaseGrant",
-        (count, SMALL_REQUEST_BYTES),
-        |number| LeaseGrantRequest { ttl, id: id(number) }.encode_to_vec(),
-    )?;
+    pipeline(&endpoint, "/etcdserverpb.Lease/LeaseGrant", count, SMALL_REQUEST_BYTES, |number| {
+        LeaseGrantRequest { ttl, id: id(number) }.encode_to_vec()
+    })?;
     let value = Bytes::from_static(b"held");
-    pipeline(&endpoint, "/etcdserverpb.KV/Put", (count, SMALL_REQUEST_BYTES), |number| {
+    pipeline(&endpoint, "/etcdserverpb.KV/Put", count, SMALL_REQUEST_BYTES, |number| {
         let put = put(format!("/leased/{number:08}"), &value);
         PutRequest { lease: id(number), ..put }.encode_to_vec()
     })?;
@@ -183,7 +181,7 @@ pub fn leases(server: &mut Server, count: u64) -> io::Result<Vec<Figure>> {
     let leased_keys = count_leased_keys(&endpoint)?;
     if u64::try_from(leased_keys).ok() != Some(count) {
         return Err(io::Error::other(format!(
-            "{leased_keys} of {count} leased keys before they expire"
+            "{leased_keys} of {count} leased keys exist before their expiry"
         )));
     }
     std::thread::sleep(Duration::from_secs(SETTLE_S));
@@ -197,7 +195,7 @@ pub fn leases(server: &mut Server, count: u64) -> io::Result<Vec<Figure>> {
             "leases that expire together: s after they were due",
             to.saturating_duration_since(due).as_secs_f64(),
         ),
-        ("leases that expire together: put p99 ÷ quiet", slowdown(0.99, &baseline, &during)),
+        ("leases that expire together: put p99 ÷ baseline", slowdown(0.99, &baseline, &during)),
         ("leases that expire together: slowest put, ms", to_f64(during.max()) / 1e3),
     ])
 }
@@ -219,7 +217,7 @@ fn expiry(endpoint: &Endpoint, leased_keys: i64) -> io::Result<(Instant, Instant
         }
         std::thread::sleep(Duration::from_millis(10));
     }
-    Err(io::Error::other("the leases do not expire"))
+    Err(io::Error::other("the leases did not expire in time"))
 }
 
 fn count_leased_keys(endpoint: &Endpoint) -> io::Result<i64> {
@@ -238,7 +236,7 @@ fn count_leased_keys(endpoint: &Endpoint) -> io::Result<i64> {
 pub fn compaction(server: &Server, revisions: u64) -> io::Result<Vec<Figure>> {
     let endpoint = server.unix();
     let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
-    pipeline(&endpoint, "/etcdserverpb.KV/Put", (revisions, SMALL_REQUEST_BYTES), |number| {
+    pipeline(&endpoint, "/etcdserverpb.KV/Put", revisions, SMALL_REQUEST_BYTES, |number| {
         put(key(number % 10_000), &value).encode_to_vec()
     })?;
     // Otherwise a checkpoint could start during the measurement.
@@ -249,14 +247,17 @@ pub fn compaction(server: &Server, revisions: u64) -> io::Result<Vec<Figure>> {
             let during = foreground_while(&endpoint, |_| !job.is_finished())?;
             // The smaller state triggers a checkpoint and the deletion of old files.
             let after = foreground_for(&endpoint, Duration::from_secs(1))?;
-            Ok((during, (job.join().expect("asking does not panic")?, after)))
+            Ok((during, (job.join().expect("the compaction thread does not panic")?, after)))
         })
     })?;
     Ok(vec![
         ("compaction: s", took.as_secs_f64()),
-        ("compaction: put p99 ÷ quiet", slowdown(0.99, &baseline, &during)),
-        ("compaction: the same in the second after it", slowdown(0.99, &baseline, &after)),
-        ("compaction: slowest put of both, ms", to_f64(during.max().max(after.max())) / 1e3),
+        ("compaction: put p99 ÷ baseline", slowdown(0.99, &baseline, &during)),
+        ("compaction: put p99 in the next second ÷ baseline", slowdown(0.99, &baseline, &after)),
+        (
+            "compaction: slowest put during or after, ms",
+            to_f64(during.max().max(after.max())) / 1e3,
+        ),
     ])
 }
 
@@ -267,7 +268,7 @@ fn compact(endpoint: &Endpoint, revision: u64) -> io::Result<Duration> {
     let request = CompactionRequest { revision, physical: true }.encode_to_vec();
     let from = Instant::now();
     if connection.unary(&header_block("/etcdserverpb.KV/Compact"), &request)?.is_empty() {
-        return Err(io::Error::other("the compaction was refused"));
+        return Err(io::Error::other("the compaction failed"));
     }
     Ok(from.elapsed())
 }
@@ -281,7 +282,7 @@ pub fn idle(server: &Server, seconds: u64) -> io::Result<Vec<Figure>> {
     let cpu = (server.cpu()? - cpu).as_secs_f64() / Duration::from_secs(seconds).as_secs_f64();
     Ok(vec![
         ("idle: % of a core", cpu * 100.0),
-        ("idle: log writes", to_f64(server.wal_syncs()? - flushes)),
+        ("idle: WAL syncs", to_f64(server.wal_syncs()? - flushes)),
         ("idle: bytes written", to_f64(server.written_bytes()? - written)),
         ("idle: resident MB", megabytes(server.resident_bytes()?)),
     ])

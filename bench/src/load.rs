@@ -95,7 +95,7 @@ pub fn run_while(
     shape: Shape,
     should_continue: impl Fn(Duration) -> bool,
 ) -> io::Result<Outcome> {
-    let histogram = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("sound bounds");
+    let histogram = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("valid bounds");
     let mut run = Run {
         workload,
         headers: workload.header_block(),
@@ -135,11 +135,11 @@ pub fn run_while(
     while clients.iter().any(|client| !client.started.is_empty()) {
         let count = epoll::wait(&poll, &mut events, Some(&RESPONSE_TIME_MAX))?;
         if count == 0 {
-            let text = format!("no answer in {RESPONSE_S_MAX} s");
+            let text = format!("no response in {RESPONSE_S_MAX} s");
             return Err(io::Error::new(io::ErrorKind::TimedOut, text));
         }
         for event in &events[..count] {
-            let index = usize::try_from(event.data.u64()).expect("an index of ours");
+            let index = usize::try_from(event.data.u64()).expect("the event data is an index");
             let client = &mut clients[index];
             responses.clear();
             client.connection.receive(&mut responses)?;

@@ -44,7 +44,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[command(
     name = "ringbolt-bench",
     version,
-    about = "Measures etcd v3 servers: lean, interleaved, black box"
+    about = "Load generator and benchmark for etcd v3 servers"
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -141,13 +141,13 @@ fn main() -> ExitCode {
         Command::Man => print_man_page(),
         Command::Load { endpoint, workload, connections, streams, seconds, value_bytes } => {
             let shape = Shape { connections, streams, value_bytes };
-            let target = Endpoint::parse(&endpoint);
-            let run = load::run(&target, workload, shape, Duration::from_secs(seconds));
-            let refused = run.and_then(|outcome| {
+            let address = Endpoint::parse(&endpoint);
+            let run = load::run(&address, workload, shape, Duration::from_secs(seconds));
+            let result = run.and_then(|outcome| {
                 println!("{}", outcome.line());
                 outcome.failure().map_or(Ok(()), |reason| Err(std::io::Error::other(reason)))
             });
-            refused.map_err(|error| std::io::Error::other(format!("{endpoint}: {error}")))
+            result.map_err(|error| std::io::Error::other(format!("{endpoint}: {error}")))
         }
     };
     match result {

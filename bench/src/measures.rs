@@ -50,7 +50,8 @@ enum SocketKind {
 const fn load(
     name: &'static str,
     workload: Workload,
-    (connections, streams): (usize, usize),
+    connections: usize,
+    streams: usize,
     socket: SocketKind,
 ) -> Measure {
     Measure {
@@ -72,20 +73,20 @@ const fn fan_out(name: &'static str, watchers: usize, connections: usize) -> Mea
 
 /// Measures with full durability on both servers. One client shows latency, many show throughput.
 pub const SAFE: &[Measure] = &[
-    load("put, 1 client, TCP", Workload::Put, (1, 1), SocketKind::Tcp),
+    load("put, 1 client, TCP", Workload::Put, 1, 1, SocketKind::Tcp),
     with_probe(
         RawProbe::WriteAndPing,
-        load("put, 1 client, Unix", Workload::Put, (1, 1), SocketKind::Unix),
+        load("put, 1 client, Unix", Workload::Put, 1, 1, SocketKind::Unix),
     ),
-    load("put, 100 × 1, TCP", Workload::Put, (100, 1), SocketKind::Tcp),
-    load("put, 8 × 125, TCP", Workload::Put, (8, 125), SocketKind::Tcp),
-    load("put, 64 × 1, TCP", Workload::Put, (64, 1), SocketKind::Tcp),
-    load("put, 64 × 1, Unix", Workload::Put, (64, 1), SocketKind::Unix),
-    load("update, 100 × 1, TCP", Workload::Update, (100, 1), SocketKind::Tcp),
-    load("get, 1 client, Unix", Workload::Get, (1, 1), SocketKind::Unix),
-    load("get, 100 × 1, TCP", Workload::Get, (100, 1), SocketKind::Tcp),
-    load("get, 64 × 1, TCP", Workload::Get, (64, 1), SocketKind::Tcp),
-    load("get, 64 × 1, Unix", Workload::Get, (64, 1), SocketKind::Unix),
+    load("put, 100 × 1, TCP", Workload::Put, 100, 1, SocketKind::Tcp),
+    load("put, 8 × 125, TCP", Workload::Put, 8, 125, SocketKind::Tcp),
+    load("put, 64 × 1, TCP", Workload::Put, 64, 1, SocketKind::Tcp),
+    load("put, 64 × 1, Unix", Workload::Put, 64, 1, SocketKind::Unix),
+    load("update, 100 × 1, TCP", Workload::Update, 100, 1, SocketKind::Tcp),
+    load("get, 1 client, Unix", Workload::Get, 1, 1, SocketKind::Unix),
+    load("get, 100 × 1, TCP", Workload::Get, 100, 1, SocketKind::Tcp),
+    load("get, 64 × 1, TCP", Workload::Get, 64, 1, SocketKind::Tcp),
+    load("get, 64 × 1, Unix", Workload::Get, 64, 1, SocketKind::Unix),
     fan_out("event, 1 watcher", 1, 1),
     fan_out("event, 1000 watchers on 10", 1000, 10),
     fan_out("event, 10000 watchers on 50", 10_000, 50),
@@ -97,7 +98,8 @@ pub const VOLATILE: &[Measure] = &[with_probe(
     load(
         "put, memory ÷ etcd --unsafe-no-fsync, 1 client, Unix",
         Workload::Put,
-        (1, 1),
+        1,
+        1,
         SocketKind::Unix,
     ),
 )];
@@ -108,7 +110,8 @@ impl Measure {
     pub fn take(
         &self,
         server: &Server,
-        (seconds, directory): (u64, &Path),
+        seconds: u64,
+        directory: &Path,
     ) -> io::Result<Vec<(&'static str, f64)>> {
         let before = self.raw.medians_us(directory)?;
         let mut figures = self.take_without_probes(server, seconds)?;
@@ -135,7 +138,7 @@ impl Measure {
         match self.operation {
             Operation::Load { workload, connections, streams } => {
                 let shape = Shape { connections, streams, value_bytes: VALUE_BYTES };
-                self.load(server, (&endpoint, workload, shape), seconds)
+                self.load(server, &endpoint, workload, shape, seconds)
             }
             Operation::Fanout(fanout) => event(&endpoint, fanout, seconds),
         }
@@ -144,7 +147,9 @@ impl Measure {
     fn load(
         &self,
         server: &Server,
-        (endpoint, workload, shape): (&Endpoint, Workload, Shape),
+        endpoint: &Endpoint,
+        workload: Workload,
+        shape: Shape,
         seconds: u64,
     ) -> io::Result<Vec<(&'static str, f64)>> {
         let before = server.cpu()?;
@@ -177,7 +182,7 @@ impl RawProbe {
                 let write = median(probe::durable_writes(directory)?);
                 let both = median(probe::durable_ping_pong(directory)?);
                 vec![
-                    ("p50 over a raw server that writes and answers, µs", both),
+                    ("p50 over a raw round trip with a durable write, µs", both),
                     (added, write + median(probe::ping_pong()?)),
                 ]
             }

@@ -64,7 +64,7 @@ impl Drop for ProbeFile {
 }
 
 fn latencies() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("sound bounds")
+    Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("valid bounds")
 }
 
 /// Measures one-byte round trips to another thread over a Unix socket, in microseconds.

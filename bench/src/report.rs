@@ -67,7 +67,7 @@ fn median(values: &[f64]) -> f64 {
 pub fn table(rows: &[Row]) -> String {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED);
-    table.set_header(["measure", "etcd", "ringbolt", "ratio", "lowest", "highest", "floor"]);
+    table.set_header(["measure", "etcd", "ringbolt", "ratio", "lowest", "highest", "target"]);
     for row in rows {
         let ratios = row.ratios();
         let mut ours = row.ours.clone();

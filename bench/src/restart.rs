@@ -27,19 +27,19 @@ pub fn restarts(server: &mut Server, prefix: &str, keys: usize) -> io::Result<Ve
     let (before, _) = server.checkpoints()?;
     let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
     let puts = u64::try_from(puts_before_checkpoint(keys)).expect("few keys");
-    pipeline(&server.tcp(), "/etcdserverpb.KV/Put", (puts, 2 * VALUE_BYTES), |number| {
+    pipeline(&server.tcp(), "/etcdserverpb.KV/Put", puts, 2 * VALUE_BYTES, |number| {
         put(numbered_key(prefix, number), &value).encode_to_vec()
     })?;
     server.stop()?;
     if server.checkpoints()? != (before, false) {
-        return Err(io::Error::other("a checkpoint came while the log was filled"));
+        return Err(io::Error::other("a checkpoint started while the WAL was being filled"));
     }
-    let log = server.start()?;
+    let wal = server.start()?;
     server.stop()?;
     let ms = |took: Duration| took.as_secs_f64() * 1e3;
     Ok(vec![
         ("restart, all in the checkpoint: ms to the first read", ms(checkpoint)),
-        ("restart, nearly all in the log: ms to the first read", ms(log)),
+        ("restart, nearly all in the WAL: ms to the first read", ms(wal)),
     ])
 }
 
@@ -56,7 +56,7 @@ pub fn force_checkpoint(server: &Server) -> io::Result<()> {
     let noop = noop_txn();
     let request_bytes = 2 * CHECKPOINT_TXN_BYTES;
     for _ in 0..CHECKPOINT_TXNS_MAX.div_ceil(CHECKPOINT_TXNS) {
-        pipeline(&server.tcp(), "/etcdserverpb.KV/Txn", (CHECKPOINT_TXNS, request_bytes), |_| {
+        pipeline(&server.tcp(), "/etcdserverpb.KV/Txn", CHECKPOINT_TXNS, request_bytes, |_| {
             noop.clone()
         })?;
         let (mut newest, mut is_writing) = server.checkpoints()?;
@@ -68,7 +68,7 @@ pub fn force_checkpoint(server: &Server) -> io::Result<()> {
             return Ok(());
         }
     }
-    Err(io::Error::other("no checkpoint begins, however long the log is"))
+    Err(io::Error::other("the server wrote no checkpoint although its WAL kept growing"))
 }
 
 /// Returns a large transaction whose compare always fails, so it grows the WAL but not the store.

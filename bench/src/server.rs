@@ -89,7 +89,7 @@ impl Server {
             std::thread::sleep(Duration::from_millis(1));
         }
         let status = self.status_and_log_tail();
-        Err(io::Error::other(format!("{} does not become ready: {status}", self.binary.display())))
+        Err(io::Error::other(format!("{} did not become ready: {status}", self.binary.display())))
     }
 
     fn read(&self, key: &str) -> io::Result<RangeResponse> {
@@ -100,7 +100,7 @@ impl Server {
         let response =
             connection.unary(&header_block("/etcdserverpb.KV/Range"), &request.encode_to_vec())?;
         if response.is_empty() {
-            return Err(io::Error::other("refused"));
+            return Err(io::Error::other("the read failed"));
         }
         RangeResponse::decode(&response[..]).map_err(io::Error::other)
     }
@@ -168,14 +168,15 @@ impl Server {
         stream.read_to_string(&mut text)?;
         let name = "etcd_disk_wal_fsync_duration_seconds_count ";
         let count = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-        count.ok_or_else(|| io::Error::other("no count of flushes in /metrics"))
+        count.ok_or_else(|| io::Error::other("/metrics has no WAL fsync count"))
     }
 
     /// Describes the process status and the end of its log, for an error message.
     pub fn status_and_log_tail(&mut self) -> String {
         let ended = self.child.as_mut().and_then(|child| child.try_wait().ok().flatten());
-        let ended =
-            ended.map_or("the server runs".to_owned(), |status| format!("it ended: {status}"));
+        let ended = ended.map_or("the server is running".to_owned(), |status| {
+            format!("the server exited: {status}")
+        });
         format!("{ended}; {}", self.log_tail())
     }
 

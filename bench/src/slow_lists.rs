@@ -30,15 +30,22 @@ const BYTES_PER_S: u64 = 1_000_000;
 /// A lister that has read this much has received more than just the frames that precede the list.
 const LIST_STARTED_BYTES: u64 = 4096;
 const PREFIX: &str = "/large";
-/// The measure name and gRPC method of each way to list.
-pub const METHODS: &[(&str, &str)] = &[
-    ("slow lists, unary Range", "/etcdserverpb.KV/Range"),
-    ("slow lists, RangeStream", "/etcdserverpb.KV/RangeStream"),
+/// The unary and the streaming way to list.
+pub const METHODS: &[ListMethod] = &[
+    ListMethod { name: "slow lists, unary Range", path: "/etcdserverpb.KV/Range" },
+    ListMethod { name: "slow lists, RangeStream", path: "/etcdserverpb.KV/RangeStream" },
 ];
+
+/// A gRPC method that lists keys, and the name of its measure in the report.
+pub struct ListMethod {
+    name: &'static str,
+    path: &'static str,
+}
 
 /// Runs ten clients that list `keys` keys with one of the [`METHODS`], until each has read a whole
 /// list. The server must be fresh, because memory freed by earlier lists would hide the growth.
-pub fn measure(server: &Server, keys: usize, (name, path): (&str, &str)) -> io::Result<Vec<Note>> {
+pub fn measure(server: &Server, keys: usize, method: &ListMethod) -> io::Result<Vec<Note>> {
+    let &ListMethod { name, path } = method;
     fill(server, PREFIX, keys)?;
     // Otherwise a checkpoint could start during the measurement.
     force_checkpoint(server)?;
@@ -54,9 +61,9 @@ pub fn measure(server: &Server, keys: usize, (name, path): (&str, &str)) -> io::
     let (during, stats) = foreground_latency_during(&endpoint, || read_slowly(server, path, keys))?;
     let history = history_bytes(before.saturating_sub(empty), baseline.len(), &during);
     let extra = peak_without_history(&stats.resident_bytes, history).saturating_sub(before);
-    let ((label, slower), ratio) = slowdown_note(name, ("p99", 0.99), &baseline, &during);
+    let ((label, slower), ratio) = slowdown_note(name, "p99", 0.99, &baseline, &during);
     let memory = format!(
-        "{} MiB beside {} MiB of the witness's history, {}",
+        "{} MiB, excluding {} MiB for the foreground puts, {}",
         extra >> 20,
         history >> 20,
         upper_bound_text(
@@ -141,8 +148,8 @@ impl ListerStats {
         let served = min >= SLOW_READ_MB_PER_S_MIN && self.rejected == 0 && self.done == LISTERS;
         format!(
             "{min:.2} to {max:.2} MB/s each, at least {SLOW_READ_MB_PER_S_MIN:.2}: {}; the last \
-             began after {:.2} s, {} had a whole list after {:.0} s, {} lists asked for, {} \
-             refused{reason}",
+             started after {:.2} s, {} had a whole list after {:.0} s, {} lists requested, {} \
+             rejected{reason}",
             met_text(served),
             self.last_started.as_secs_f64(),
             self.done,
@@ -266,7 +273,7 @@ mod tests {
     /// Half as many puts use half as much memory.
     #[test]
     fn history_is_proportional_to_the_put_count() {
-        let mut during = Histogram::<u64>::new(3).expect("sound");
+        let mut during = Histogram::<u64>::new(3).expect("valid precision");
         during.record_n(7, 500).expect("in bounds");
         assert_eq!(history_bytes(1000, 1000, &during), 500);
         assert_eq!(history_bytes(1000, 0, &during), 500_000);

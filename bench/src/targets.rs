@@ -39,20 +39,20 @@ const TARGETS: &[(&str, Target)] = &[
     ("event, 1000 watchers on 10: p99 µs", RatioMax(0.1)),
     ("event, 10000 watchers on 50: p50 µs", RatioMax(0.1)),
     ("large store: resident MB", OursMax(480.0)),
-    ("large store: list of 10 000 keys, all there are, ms", RatioMax(0.125)),
-    ("large store: the same of the first of all keys ÷ that", OursMax(1.2)),
+    ("large store: list of a 10 000-key prefix, ms", RatioMax(0.125)),
+    ("large store: first 10 000 of all keys ÷ that list", OursMax(1.2)),
     ("restart, all in the checkpoint: ms to the first read", OursMax(1000.0)),
-    ("restart, nearly all in the log: ms to the first read", OursMax(2000.0)),
+    ("restart, nearly all in the WAL: ms to the first read", OursMax(2000.0)),
     ("idle: % of a core", OursMax(0.1)),
-    ("idle: log writes", OursMax(0.0)),
+    ("idle: WAL syncs", OursMax(0.0)),
     ("idle: bytes written", OursMax(0.0)),
     ("idle: resident MB", OursMax(20.0)),
     ("leases that expire together: s after they were due", OursMax(3.0)),
-    ("leases that expire together: put p99 ÷ quiet", OursMax(2.0)),
+    ("leases that expire together: put p99 ÷ baseline", OursMax(2.0)),
     ("compaction: s", OursMax(1.0)),
-    ("compaction: put p99 ÷ quiet", OursMax(1.5)),
+    ("compaction: put p99 ÷ baseline", OursMax(1.5)),
     ("idle connections, a watcher each: resident MB", OursMax(500.0)),
-    ("idle connections, a watcher each: put p50 ÷ quiet", OursMax(1.1)),
+    ("idle connections, a watcher each: put p50 ÷ baseline", OursMax(1.1)),
 ];
 
 /// Returns the target for a report row, if it has one.
@@ -93,7 +93,7 @@ mod tests {
         assert!(
             target.is_met(300.0, 0.7) && !target.is_met(1.0, 0.71) && !target.is_met(1.0, f64::NAN)
         );
-        let target = of("idle: log writes").expect("it has one");
+        let target = of("idle: WAL syncs").expect("it has one");
         assert!(target.is_met(0.0, f64::NAN) && !target.is_met(f64::NAN, 0.0));
         assert!(of("put, 1 client, TCP: p50 µs").is_none());
     }

@@ -18,7 +18,11 @@ use ringbolt_io::select::{Engine, driver};
 use ringbolt_io::{Executor, error_text};
 
 #[derive(Parser)]
-#[command(name = "ringbolt-tuning", version, about = "Measures what a machine gives a store")]
+#[command(
+    name = "ringbolt-tuning",
+    version,
+    about = "Measures the disk and socket latency of a machine"
+)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,

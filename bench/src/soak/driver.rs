@@ -62,7 +62,7 @@ pub struct Stats {
 impl Stats {
     fn new() -> Stats {
         Stats {
-            put_us: Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("sound bounds"),
+            put_us: Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("valid bounds"),
             completed: 0,
             failed: 0,
             errors: Vec::new(),
@@ -169,7 +169,7 @@ impl Driver {
         let limit = Instant::now() + Duration::from_secs(RESPONSE_S_MAX);
         while self.clients.iter().any(|client| !client.started.is_empty()) {
             if Instant::now() > limit {
-                return Err(io::Error::other("calls are not answered"));
+                return Err(io::Error::other("timed out waiting for responses"));
             }
             self.wait(Duration::from_millis(100))?;
         }
@@ -220,7 +220,7 @@ impl Driver {
             if number == TIMER {
                 continue;
             }
-            let index = usize::try_from(number).expect("an index of ours");
+            let index = usize::try_from(number).expect("the event data is an index");
             match index.checked_sub(self.clients.len()) {
                 None => self.read_responses(index)?,
                 Some(watcher) => self.watchers[watcher].read_events(&mut self.stats)?,
@@ -259,8 +259,8 @@ fn object_revisions(endpoint: &Endpoint) -> io::Result<Vec<i64>> {
         ..RangeRequest::default()
     };
     let headers = header_block("/etcdserverpb.KV/Range");
-    let answer = Connection::open(endpoint)?.unary(&headers, &request.encode_to_vec())?;
-    let response = RangeResponse::decode(&answer[..]).map_err(io::Error::other)?;
+    let received = Connection::open(endpoint)?.unary(&headers, &request.encode_to_vec())?;
+    let response = RangeResponse::decode(&received[..]).map_err(io::Error::other)?;
     Ok(response.kvs.iter().map(|kv| kv.mod_revision).collect())
 }
 
@@ -294,12 +294,12 @@ impl Watcher {
     }
 
     /// Checks that the watch is alive and in revision order. Returns the number of events.
-    fn check_response(&mut self, answer: &Response) -> Result<u64, String> {
-        if answer.error.is_some() || answer.message.is_empty() {
-            return Err(format!("the stream ended: {:?}", answer.error));
+    fn check_response(&mut self, received: &Response) -> Result<u64, String> {
+        if received.error.is_some() || received.message.is_empty() {
+            return Err(format!("the stream ended: {:?}", received.error));
         }
         let response =
-            WatchResponse::decode(&answer.message[..]).map_err(|error| error.to_string())?;
+            WatchResponse::decode(&received.message[..]).map_err(|error| error.to_string())?;
         if response.canceled {
             return Err(format!("canceled: {}", response.cancel_reason));
         }

@@ -196,8 +196,8 @@ impl Mix {
     }
 
     fn check(&mut self, call: Call, response: &Response) -> Result<(), String> {
-        if let Some(complaint) = &response.error {
-            return Err(complaint.clone());
+        if let Some(error) = &response.error {
+            return Err(error.clone());
         }
         let message = &response.message[..];
         let min = match call {
@@ -206,7 +206,7 @@ impl Mix {
             _ => 1,
         };
         if message.len() < min {
-            return Err(format!("an answer of {} bytes", message.len()));
+            return Err(format!("a response of {} bytes", message.len()));
         }
         let wrong = |error: prost::DecodeError| error.to_string();
         match call {
@@ -217,13 +217,13 @@ impl Mix {
                 let succeeded = owned.update_from(message);
                 *known = owned.revision;
                 if !succeeded {
-                    return Err("somebody else wrote the key".to_owned());
+                    return Err("another client wrote the key".to_owned());
                 }
             }
             Call::Create(slot) => {
                 self.churn[slot].known = true;
                 if !TxnResponse::decode(message).map_err(wrong)?.succeeded {
-                    return Err("the key was there".to_owned());
+                    return Err("the key already existed".to_owned());
                 }
             }
             Call::Delete(slot) => {
@@ -308,7 +308,7 @@ mod tests {
                 Call::Grant | Call::Leased => "lease",
             };
             *counts.entry(name).or_insert(0) += 1;
-            mix.finish(call, &correct_response(call, revision)).expect("a right answer");
+            mix.finish(call, &correct_response(call, revision)).expect("a correct response");
         }
         let shares =
             [("put", 30), ("get", 30), ("update", 20), ("churn", 15), ("lease", 4), ("list", 1)];

@@ -89,12 +89,15 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     server.start()?;
     let result = soak(&server, arguments);
     let result = result.map_err(|error| {
-        io::Error::other(format!("the soak broke off: {error}; {}", server.status_and_log_tail()))
+        io::Error::other(format!(
+            "the soak test was aborted: {error}; {}",
+            server.status_and_log_tail()
+        ))
     });
     let checks = result?;
     server.stop()?;
     if checks.iter().any(|check| check.met == Some(false)) {
-        return Err(io::Error::other("the soak is not passed"));
+        return Err(io::Error::other("the soak test failed"));
     }
     Ok(())
 }
@@ -113,7 +116,7 @@ fn soak(server: &Server, arguments: &Arguments) -> io::Result<Vec<Check>> {
         "capacity {capacity:.0} calls/s; {rate:.0} calls/s ({} %) for {} minutes",
         arguments.percent, arguments.minutes
     );
-    let mut run = Run::begin(server, arguments, (admin, speed), rate);
+    let mut run = Run::begin(server, arguments, admin, speed, rate);
     run.all_windows(&mut driver, rate)?;
     run.bar.finish_and_clear();
     let checks = verdict::evaluate(&run.samples, run.compactions_early);
@@ -201,6 +204,16 @@ impl Speed {
     }
 }
 
+/// The timing and the pacer's counts of a finished window.
+#[derive(Clone, Copy)]
+struct Window {
+    /// The window's end, relative to the start of the load.
+    at: Duration,
+    took: Duration,
+    due: u64,
+    skipped: u64,
+}
+
 /// The state of the open-loop phase.
 struct Run<'a> {
     server: &'a Server,
@@ -221,7 +234,8 @@ impl<'a> Run<'a> {
     fn begin(
         server: &'a Server,
         arguments: &Arguments,
-        (admin, speed): (Admin, Speed),
+        admin: Admin,
+        speed: Speed,
         rate: f64,
     ) -> Run<'a> {
         let windows = (arguments.minutes * 60).div_ceil(arguments.window_seconds);
@@ -264,25 +278,21 @@ impl<'a> Run<'a> {
                 Pace::Closed => (0, 0),
             };
             let (due, skipped) = (all.0 - before.0, all.1 - before.1);
-            self.close_window(driver.take_stats(), (at, took), (due, skipped))?;
+            self.close_window(driver.take_stats(), Window { at, took, due, skipped })?;
             before = all;
         }
         driver.drain()?;
-        let rest = driver.take_stats();
-        self.show_errors(&rest);
+        let remaining = driver.take_stats();
+        self.show_errors(&remaining);
         if let Some(last) = self.samples.last_mut() {
-            last.errors += rest.failed;
-            last.completed += rest.completed;
+            last.errors += remaining.failed;
+            last.completed += remaining.completed;
         }
         Ok(())
     }
 
-    fn close_window(
-        &mut self,
-        stats: Stats,
-        (at, took): (Duration, Duration),
-        (due, skipped): (u64, u64),
-    ) -> io::Result<()> {
+    fn close_window(&mut self, stats: Stats, window: Window) -> io::Result<()> {
+        let Window { at, took, due, skipped } = window;
         self.show_errors(&stats);
         let status = self.admin.status()?;
         let speed_percent = self.speed.percent();
@@ -319,7 +329,7 @@ impl<'a> Run<'a> {
             self.compactions_early += 1;
         }
         if is_rejected {
-            self.bar.suspend(|| println!("error: a compaction was refused"));
+            self.bar.suspend(|| println!("error: a compaction failed"));
         }
         Ok(u64::from(is_rejected))
     }
@@ -344,7 +354,7 @@ impl<'a> Run<'a> {
         let driven: f64 = samples.iter().map(|sample| sample.per_second).sum();
         let driven = driven / to_f64(self.windows).max(1.0);
         let rate_line = format!(
-            "{driven:.0} of {rate:.0} asked ({}), {} skipped",
+            "{driven:.0} of {rate:.0} requested ({}), {} skipped",
             format_percent(completed_share(samples).unwrap_or(0)),
             sum(|sample| sample.skipped)
         );
@@ -353,7 +363,7 @@ impl<'a> Run<'a> {
         };
         let slowest = samples.iter().map(|sample| sample.speed_percent).min().unwrap_or(0);
         let speed = format!(
-            "{} % of that at the capacity in the median window, {slowest} % in the slowest",
+            "{} % of its initial speed in the median window, {slowest} % in the slowest",
             median(|sample| sample.speed_percent).0
         );
         vec![
@@ -390,7 +400,7 @@ impl Check {
         let word = match self.met {
             Some(true) => "passed",
             Some(false) => "FAILED",
-            None => "untold",
+            None => "skipped",
         };
         format!("{word}: {}", self.text)
     }

@@ -84,12 +84,12 @@ fn completed_calls(samples: &[Sample]) -> Check {
     let completed = samples.iter().map(|sample| sample.completed).sum();
     let all = share(completed, samples.iter().map(expected).sum());
     let (Some(all), Some(worst)) = (all, worst) else {
-        return Check { text: "answered: no calls were due".to_owned(), met: None };
+        return Check { text: "completed: no calls were due".to_owned(), met: None };
     };
     let (all_min, worst_min) = (SOAK_COMPLETED_PERCENT_MIN, SOAK_WINDOW_COMPLETED_PERCENT_MIN);
     let text = format!(
-        "answered: {} of the calls that were due and that the machine could bear, {} in the worst \
-         window; at least {all_min} % and {worst_min} %",
+        "completed: {} of the calls that were due and feasible at the machine's speed, {} in the \
+         worst window; at least {all_min} % and {worst_min} %",
         format_percent(all),
         format_percent(worst)
     );
@@ -131,7 +131,7 @@ fn flat_memory(samples: &[Sample], compactions: u64) -> Check {
         max / 1_000_000
     );
     if compactions < SOAK_COMPACTIONS_MIN {
-        let text = format!("{text} (not judged: {compactions} compactions in the first third)");
+        let text = format!("{text} (not checked: {compactions} compactions in the first third)");
         return Check { text, met: None };
     }
     Check { text, met: Some(largest <= max) }
@@ -272,7 +272,7 @@ mod tests {
         assert_eq!(met(&samples), [Some(true), Some(false), Some(true), Some(true)]);
         let text = &evaluate(&samples, 10)[1].text;
         assert!(
-            text.starts_with("answered: 99.96 % of the calls that were due and")
+            text.starts_with("completed: 99.96 % of the calls that were due and")
                 && text.contains(" 89.90 % in the worst window"),
             "{text}"
         );
