@@ -106,7 +106,7 @@ fn limits_config(s: &Settings) -> LimitsConfig {
         max_txn_ops: s.uint("max-txn-ops"),
         max_request_bytes: s.uint("max-request-bytes").min(limits::REQUEST_BYTES_MAX),
         max_concurrent_streams: u32::try_from(s.uint("max-concurrent-streams"))
-            .expect("the kind admits 32 bits"),
+            .expect("the flag is a Uint32"),
     }
 }
 
@@ -189,7 +189,7 @@ fn keyspaces(
     let fsync = if settings.flag("unsafe-no-fsync") {
         Fsync::NoFsync
     } else {
-        Fsync::parse(&settings.text("fsync")).expect("the table admits only the known words")
+        Fsync::parse(&settings.text("fsync")).expect("the flag table allows only known modes")
     };
     let mut all = vec![Keyspace {
         name: keyspace::DEFAULT_NAME.to_owned(),
@@ -291,7 +291,7 @@ fn log_config(settings: &Settings) -> LogConfig {
 /// `660`, `0660` and `0o660` are the same octal mode.
 fn parse_mode(text: &str) -> Result<u32, String> {
     let digits = text.strip_prefix("0o").or_else(|| text.strip_prefix("0O")).unwrap_or(text);
-    let advice = "write 0600 for the owner alone, or 0660 to let the group in";
+    let advice = "write 0600 for the owner alone, or 0660 to include the group";
     let Some(mode) = u32::from_str_radix(digits, 8).ok().filter(|mode| *mode <= 0o777) else {
         return Err(format!("--unix-socket-mode: {text:?} is no octal mode up to 0777; {advice}"));
     };

@@ -89,7 +89,7 @@ pub fn config_file(environment: &[(String, String)]) -> Result<Option<String>, E
 /// Neither prefix takes precedence, so setting both is an error even if the values are equal.
 fn both_prefixes(flag: &str, (key, text): &(String, String), other: &(String, String)) -> EnvError {
     EnvError::BothPrefixes(format!(
-        "{key}={text:?} and {}={:?} both stand for --{flag}; keep one and take the other away: \
+        "{key}={text:?} and {}={:?} both set --{flag}; remove one of them, for example: \
          unset {}",
         other.0, other.1, other.0
     ))

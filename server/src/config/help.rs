@@ -46,36 +46,36 @@ pub fn go_arch() -> &'static str {
 pub fn usage(personality: Personality) -> String {
     let name = personality.name();
     // The `recover` command does not exist under the name `etcd`.
-    let second = match personality {
-        Personality::Etcd => "etcd --version\n    Print the versions.",
+    let second_command = match personality {
+        Personality::Etcd => "etcd --version\n    Print version information.",
         Personality::Ringbolt => {
             "ringbolt recover --accept-loss --directory=<path>\n    \
-             Give up what lies behind the damage in a log, as a refused start spells it."
+             Discard the part of a WAL after a corruption. The failed start prints the command."
         }
     };
     format!(
         "Usage:
 
   {name} [flags]
-    Serve: the flags are those of etcd 3.7 and a few of our own.
+    Start the server. It accepts the flags of etcd 3.7 and some of its own.
 
-  {second}
+  {second_command}
 
   {name} -h | --help
-    Print every flag with its default; --version prints the versions.
+    List all flags with their defaults. --version prints version information.
 
   {name} --config-file <path>
-    Take the settings from a YAML or JSON file. Flags and environment variables
-    have no effect then.
-    Keys are the flags' names. Durations and sizes may have a unit: 100ms, 10m, 8GB
+    Read the settings from a YAML or JSON file. Flags and environment variables
+    are then ignored.
+    Keys are the flag names. Durations and sizes may have a unit: 100ms, 10m, 8GB
     (8 x 1000^3 bytes), 8GiB (8 x 1024^3). A bare duration is in nanoseconds, except
     heartbeat-interval and election-timeout, which are in milliseconds.
 
-  Every flag can be given as an environment variable: --listen-client-urls is
+  Every flag can also be set as an environment variable: --listen-client-urls is
   ETCD_LISTEN_CLIENT_URLS or RINGBOLT_LISTEN_CLIENT_URLS.
 
-  What etcd's 'gateway' and 'grpc-proxy' do is not part of this program: clients and
-  load balancers connect to the listeners themselves.
+  etcd's 'gateway' and 'grpc-proxy' commands are not included: clients and
+  load balancers connect directly to the listeners.
 
 "
     )
@@ -126,8 +126,8 @@ pub(crate) fn displayed_default(flag: &Flag, personality: Personality) -> &'stat
 
 /// Returns a help line for a flag that is unsupported or has no effect, or else an empty string.
 pub(crate) fn support_note(flag: &Flag) -> String {
-    if let Some(what) = unsupported_feature(flag) {
-        return format!("\n    Refused: {what} is not supported by this build.");
+    if let Some(feature) = unsupported_feature(flag) {
+        return format!("\n    Refused: {feature} is not supported by this build.");
     }
     match NO_EFFECT.iter().find(|(name, _)| *name == flag.name) {
         Some((_, reason)) => format!("\n    No effect: {reason}."),
@@ -150,12 +150,13 @@ pub fn nearest_of<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> 
     if size > FLAG_NAME_CHARS_MAX {
         return None;
     }
-    let begins = |candidate: &str| size >= FLAG_PREFIX_CHARS_MIN && candidate.starts_with(name);
+    let is_prefix_of =
+        |candidate: &str| size >= FLAG_PREFIX_CHARS_MIN && candidate.starts_with(name);
     let mut nearest: Option<(usize, &str)> = None;
     for candidate in candidates {
         let min = nearest.map_or(usize::MAX, |(min, _)| min);
         let Some(better) = min.checked_sub(1) else { break };
-        let max = if begins(candidate) { better } else { better.min(size / 3) };
+        let max = if is_prefix_of(candidate) { better } else { better.min(size / 3) };
         if let Some(distance) = edit_distance(name, candidate, max) {
             nearest = Some((distance, candidate));
         }
@@ -205,9 +206,9 @@ mod tests {
         assert!(ours.contains("--listen-client-urls 'http://localhost:2379,unix://"));
         assert!(theirs.contains("--data-dir '${name}.etcd'"));
         assert!(theirs.contains("--listen-client-urls 'http://localhost:2379'"));
-        let refused = "Its key.\n    Refused: TLS is not supported by this build.\n";
+        let refused = "--client-cert-file.\n    Refused: TLS is not supported by this build.\n";
         assert!(ours.contains(refused) && theirs.contains(refused));
-        assert!(ours.contains("    No effect: a single member has nobody to ask.\n"));
+        assert!(ours.contains("    No effect: a single member needs no votes.\n"));
         assert!(usage(Personality::Ringbolt).contains("ringbolt recover --accept-loss"));
         assert!(!usage(Personality::Etcd).contains("recover"));
     }

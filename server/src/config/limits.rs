@@ -16,8 +16,8 @@ pub const KEYSPACE_NAME_CHARS_MAX: usize = 63;
 pub const SHARDS_MAX: u64 = 256;
 /// Minimum `--memory-budget`. A smaller budget could not serve even a few connections.
 pub const MEMORY_BUDGET_MIN: u64 = 16 * 1024 * 1024;
-/// Cap on `--max-request-bytes`. Each WAL segment must hold the largest request, and three segments
-/// are preallocated.
+/// Cap on `--max-request-bytes`. Each WAL segment must hold the largest request, and the active
+/// segment and two spares are preallocated.
 pub const REQUEST_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Maximum total size of a configuration file's keys after expanding aliases and merge keys.
 pub const YAML_KEY_BYTES_MAX: usize = 4 * CONFIG_FILE_BYTES_MAX;

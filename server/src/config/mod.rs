@@ -292,7 +292,8 @@ pub fn load(input: &Input<'_>) -> Outcome {
             if is_default && personality == Personality::Ringbolt && !urls.iter().any(Url::is_unix)
             {
                 let fields = vec![("data-dir", config.data_dir.display().to_string().into())];
-                let message = "there is no Unix socket: in this directory its path is too long";
+                let message =
+                    "there is no Unix socket: its path in the data directory would be too long";
                 notices.push(Notice::warn(message, fields));
             }
             notices.push(running_notice(input));

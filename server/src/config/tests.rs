@@ -29,14 +29,14 @@ pub(super) fn load_args(line: &[&str]) -> Outcome {
 fn expect_exit(outcome: Outcome) -> Exit {
     match outcome {
         Outcome::Exit(exit) => exit,
-        Outcome::Run(config, _) => panic!("it would run: {config:?}"),
+        Outcome::Run(config, _) => panic!("expected an exit, got {config:?}"),
     }
 }
 
 pub(super) fn expect_run(outcome: Outcome) -> (Config, Vec<Notice>) {
     match outcome {
         Outcome::Run(config, notices) => (*config, notices),
-        Outcome::Exit(exit) => panic!("it stopped: {exit:?}"),
+        Outcome::Exit(exit) => panic!("expected a start, got {exit:?}"),
     }
 }
 
@@ -66,7 +66,7 @@ fn wildcard_listener_advertises_the_default_route_address() {
     ]));
     assert_eq!(url::to_strings(&config.cluster.initial_advertise_peer_urls), [peer]);
     let line = notices.iter().find(|one| one.message == "detected default host for advertise");
-    assert_eq!(line.expect("it is told").fields, [("host", "192.0.2.7".into())]);
+    assert_eq!(line.expect("the line is logged").fields, [("host", "192.0.2.7".into())]);
     let (config, _) = expect_run(load_file("listen-client-urls: http://0.0.0.0:23790"));
     let advertised = url::to_strings(&config.default_keyspace().advertise_client_urls);
     assert_eq!(advertised, ["http://192.0.2.7:23790"]);
@@ -78,12 +78,12 @@ fn wildcard_listener_advertises_the_default_route_address() {
 /// Logging settings that etcd accepts are accepted.
 #[test]
 fn log_settings() {
-    let taken: &[&[&str]] = &[
+    let accepted: &[&[&str]] = &[
         &["etcd", "--log-level=warning"],
         &["etcd", "--enable-log-rotation", "--log-outputs=stderr,/tmp/e.log"],
         &["etcd", "--log-outputs=default,default"],
     ];
-    for line in taken {
+    for line in accepted {
         expect_run(load_args(line));
     }
     assert_eq!(expect_run(load_file("log-outputs: []")).0.log.outputs, ["default"]);
@@ -387,8 +387,8 @@ fn defaults() {
     assert_eq!(config.data_dir, Path::new("default.ringbolt"));
     let urls = url::to_strings(&config.default_keyspace().listen_client_urls);
     assert_eq!(urls, ["http://localhost:2379", "unix://default.ringbolt/client.sock"]);
-    let spare = config.default_keyspace().optional_url.as_ref();
-    assert_eq!(spare.map(Url::to_string).as_ref(), Some(&urls[1]));
+    let optional = config.default_keyspace().optional_url.as_ref();
+    assert_eq!(optional.map(Url::to_string).as_ref(), Some(&urls[1]));
     assert_eq!(config.default_keyspace().quota_bytes, None);
 }
 
@@ -442,14 +442,14 @@ fn unknown_variables_only_warn() {
     let (_, notices) =
         expect_run(load_with(&["ringbolt"], &environment, Err("no such file or directory")));
     for (key, text, nearest) in rows {
-        let told = notices.iter().find(|notice| {
+        let warning = notices.iter().find(|notice| {
             let assignment = notice.fields.first().map(|(_, value)| value);
             assignment.is_some_and(|value| *value == format!("{key}={text}"))
         });
-        let told = told.expect("each is told");
-        assert_eq!(told.level, Level::Warn);
-        assert_eq!(told.message, "unrecognized environment variable");
-        let hint = told.fields.get(1).map(|(name, value)| (*name, value.as_str()));
+        let warning = warning.expect("each variable is reported");
+        assert_eq!(warning.level, Level::Warn);
+        assert_eq!(warning.message, "unrecognized environment variable");
+        let hint = warning.fields.get(1).map(|(name, value)| (*name, value.as_str()));
         assert_eq!(hint, nearest.map(|nearest| ("nearest", Some(nearest))), "{key}");
     }
 }
@@ -468,8 +468,8 @@ fn a_conflict_of_two_variables_names_both_and_their_values() {
         assert_eq!((ended.code, notice.level), (1, Level::Fatal));
         assert_eq!(notice.message, "conflicting environment variables");
         let error = format!(
-            "{one}=\"x\" and {other}=\"y\" both stand for --{flag}; keep one and take the other \
-             away: unset {other}"
+            "{one}=\"x\" and {other}=\"y\" both set --{flag}; remove one of them, for \
+             example: unset {other}"
         );
         assert_eq!(notice.fields[0].1, error);
     }
@@ -614,7 +614,7 @@ fn configurations_that_etcd_accepts_are_accepted() {
     let (config, _) = expect_run(load_args(&named));
     assert_eq!(config.cluster.initial_cluster, "n1=http://localhost:2380");
     let (nameless, _) = expect_run(load_args(&["etcd", "--name="]));
-    let refused = validate::bootstrap(&nameless, &|_| None).expect_err("nobody has that name");
+    let refused = validate::bootstrap(&nameless, &|_| None).expect_err("no member has that name");
     assert!(refused.starts_with("couldn't find local name \"\""), "{refused}");
 
     let (config, _) = expect_run(load_file(
@@ -712,8 +712,8 @@ fn extra_keyspace_advertises_a_reachable_address() {
     assert_eq!(both, ["http://192.0.2.7:2479", "unix://e.sock"]);
     assert_eq!(advertised("http://[::]:2479"), ["http://192.0.2.7:2479"]);
     assert_eq!(advertised("http://127.0.0.1:2479"), ["http://127.0.0.1:2479"]);
-    let told = "http://0.0.0.0:2479,advertise-client-urls=http://a:1,http://b:2,fsync=memory";
-    assert_eq!(advertised(told), ["http://a:1", "http://b:2"]);
+    let explicit = "http://0.0.0.0:2479,advertise-client-urls=http://a:1,http://b:2,fsync=memory";
+    assert_eq!(advertised(explicit), ["http://a:1", "http://b:2"]);
 }
 
 /// `--version` prints etcd's four lines, plus one as `ringbolt`. `--help` lists every flag.
@@ -739,10 +739,10 @@ fn keyspaces_share_no_directory_under_another_name() {
     let base = std::env::temp_dir().join(format!("ringbolt-places-{}", std::process::id()));
     std::fs::create_dir_all(base.join("x")).expect("a directory");
     std::os::unix::fs::symlink("x", base.join("y")).expect("a link");
-    let refusal = |data: &str, first: &str, second: &str| {
-        let text = |name: &str, place: &str| {
-            let place = base.join(place);
-            format!("{name},listen-client-urls=unix://@{name},data-dir={}", place.display())
+    let rejection = |data: &str, first: &str, second: &str| {
+        let text = |name: &str, directory: &str| {
+            let path = base.join(directory);
+            format!("{name},listen-client-urls=unix://@{name},data-dir={}", path.display())
         };
         let data = base.join(data).display().to_string();
         let (one, two) = (text("one", first), text("two", second));
@@ -750,10 +750,10 @@ fn keyspaces_share_no_directory_under_another_name() {
         verify_error(load_args(&line))
     };
     for second in ["x", "y", "./x/../x", "y/../y", "x/inside", "y/inside"] {
-        let error = refusal("data", "x", second);
+        let error = rejection("data", "x", second);
         assert!(error.contains("--keyspace two:") && error.contains("belongs to one"), "{error}");
     }
-    let error = refusal("data", "data", "y");
+    let error = rejection("data", "data", "y");
     assert!(error.contains("--keyspace one:") && error.contains("belongs to default"), "{error}");
-    std::fs::remove_dir_all(&base).expect("it is ours");
+    std::fs::remove_dir_all(&base).expect("the test created it");
 }

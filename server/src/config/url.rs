@@ -256,15 +256,15 @@ mod tests {
     /// TCP URLs and the three forms of Unix URL map to the right addresses.
     #[test]
     fn bind_addresses() {
-        let place = |text: &str| Url::parse(text).expect("a good URL").bind_address();
+        let address = |text: &str| Url::parse(text).expect("a good URL").bind_address();
         let tcp = |host: &str, port: &str| BindAddress::Tcp(host.to_owned(), port.to_owned());
-        assert_eq!(place("http://127.0.0.1:2379"), tcp("127.0.0.1", "2379"));
-        assert_eq!(place("http://[::1]:2379"), tcp("::1", "2379"));
-        assert_eq!(place("http://user:secret@127.0.0.1:2379"), tcp("127.0.0.1", "2379"));
-        assert_eq!(place("unix:///run/x.sock"), BindAddress::Unix("/run/x.sock".into()));
-        assert_eq!(place("unix://x.sock"), BindAddress::Unix("x.sock".into()));
-        assert_eq!(place("unix://a/x.sock"), BindAddress::Unix("a/x.sock".into()));
-        assert_eq!(place("unix://@x"), BindAddress::Abstract("x".to_owned()));
+        assert_eq!(address("http://127.0.0.1:2379"), tcp("127.0.0.1", "2379"));
+        assert_eq!(address("http://[::1]:2379"), tcp("::1", "2379"));
+        assert_eq!(address("http://user:secret@127.0.0.1:2379"), tcp("127.0.0.1", "2379"));
+        assert_eq!(address("unix:///run/x.sock"), BindAddress::Unix("/run/x.sock".into()));
+        assert_eq!(address("unix://x.sock"), BindAddress::Unix("x.sock".into()));
+        assert_eq!(address("unix://a/x.sock"), BindAddress::Unix("a/x.sock".into()));
+        assert_eq!(address("unix://@x"), BindAddress::Abstract("x".to_owned()));
     }
 
     /// A TCP listener needs an IP address or `localhost`.

@@ -14,8 +14,9 @@ const TLS_VERSIONS: [&str; 2] = ["TLS1.2", "TLS1.3"];
 /// The error after which etcd logs a second warning.
 pub const NO_ADVERTISE: &str =
     "--advertise-client-urls is required when --listen-client-urls is set explicitly";
-const DEFAULT_NAME_WARNING: &str = "it isn't recommended to use default name, please set a value for \
-     --name. Note that etcd might run into issue when multiple members have the same default name";
+const DEFAULT_NAME_WARNING: &str = "it isn't recommended to use default name, please set a \
+     value for --name. Note that etcd might run into issue when multiple members have the same \
+     default name";
 
 /// Runs the checks that etcd runs before it starts, then Ringbolt's own. Adds warnings to
 /// `notices`.
@@ -188,14 +189,14 @@ fn features(settings: &Settings) -> Result<(), String> {
 }
 
 fn tls_versions(settings: &Settings) -> Result<(), String> {
-    let place = |version: &str| TLS_VERSIONS.iter().position(|known| *known == version);
+    let position = |version: &str| TLS_VERSIONS.iter().position(|known| *known == version);
     let unknown = |version: &str| {
         format!("unexpected TLS version {version:?} (must be one of: TLS1.2, TLS1.3)")
     };
     let (lowest, highest) = (settings.text("tls-min-version"), settings.text("tls-max-version"));
-    let from = if lowest.is_empty() { Some(0) } else { place(&lowest) };
+    let from = if lowest.is_empty() { Some(0) } else { position(&lowest) };
     let from = from.ok_or_else(|| unknown(&lowest))?;
-    let to = if highest.is_empty() { Some(1) } else { place(&highest) };
+    let to = if highest.is_empty() { Some(1) } else { position(&highest) };
     let to = to.ok_or_else(|| unknown(&highest))?;
     if from > to {
         return Err(format!("min version ({lowest}) is greater than max version ({highest})"));
@@ -246,13 +247,13 @@ pub fn unsupported_feature(flag: &Flag) -> Option<&'static str> {
 
 /// Rejects settings that request an unsupported feature, rather than ignoring them.
 fn reject_unsupported(settings: &Settings) -> Result<(), String> {
-    let refuse = |flag: &str, what: &str| {
+    let reject = |flag: &str, feature: &str| {
         let reason = "this build serves plaintext single members";
-        Err(format!("--{flag}: {reason}; {what} is not supported"))
+        Err(format!("--{flag}: {reason}; {feature} is not supported"))
     };
     for flag in flags().filter(|flag| !settings.is_default(flag)) {
-        if let Some(what) = unsupported_feature(&flag) {
-            return refuse(flag.name, what);
+        if let Some(feature) = unsupported_feature(&flag) {
+            return reject(flag.name, feature);
         }
     }
     let listeners = [
@@ -263,44 +264,44 @@ fn reject_unsupported(settings: &Settings) -> Result<(), String> {
     ];
     for name in listeners {
         if let Some(url) = settings.urls(name).iter().find(|url| url.is_tls()) {
-            return refuse(name, &format!("TLS ({url})"));
+            return reject(name, &format!("TLS ({url})"));
         }
     }
     if settings.text("auth-token").starts_with("jwt") {
-        return refuse("auth-token", "a token kind other than simple");
+        return reject("auth-token", "a token type other than simple");
     }
     Ok(())
 }
 
 /// Flags that are accepted but have no effect, each with the reason.
 pub const NO_EFFECT: [(&str, &str); 27] = [
-    ("discovery-srv-name", "it only qualifies --discovery-srv"),
-    ("enable-distributed-tracing", "this build records and sends no traces"),
-    ("enable-pprof", "there are no Go profiles; /debug/pprof/ answers 404"),
+    ("discovery-srv-name", "it applies only to --discovery-srv"),
+    ("enable-distributed-tracing", "this build does not support tracing"),
+    ("enable-pprof", "there are no Go profiles; /debug/pprof/ returns 404"),
     ("memory-mlock", "there is no mapped database file to lock"),
-    ("bootstrap-defrag-threshold-megabytes", "nothing here needs a defrag"),
-    ("max-wals", "log segments are recycled, not kept by count"),
-    ("max-snapshots", "one checkpoint is kept, and what the next one needs"),
+    ("bootstrap-defrag-threshold-megabytes", "the store never needs defragmentation"),
+    ("max-wals", "WAL segments are recycled automatically"),
+    ("max-snapshots", "only the latest checkpoint is kept"),
     ("backend-bbolt-freelist-type", "there is no bbolt file"),
-    ("backend-batch-interval", "there is no backend batch"),
-    ("backend-batch-limit", "there is no backend batch"),
+    ("backend-batch-interval", "there is no bbolt backend"),
+    ("backend-batch-limit", "there is no bbolt backend"),
     ("force-new-cluster", "a single member already is a cluster of one"),
-    ("corrupt-check-time", "a single member has nobody to compare with"),
-    ("compact-hash-check-time", "a single member has nobody to compare with"),
-    ("auth-token-ttl", "authentication is not part of this build"),
-    ("bcrypt-cost", "authentication is not part of this build"),
-    ("snapshot-count", "a checkpoint is due by bytes of log, not by entries"),
+    ("corrupt-check-time", "a single member has no peers to compare with"),
+    ("compact-hash-check-time", "a single member has no peers to compare with"),
+    ("auth-token-ttl", "this build does not support authentication"),
+    ("bcrypt-cost", "this build does not support authentication"),
+    ("snapshot-count", "checkpoints are triggered by WAL size, not by entry count"),
     ("snapshot-catchup-entries", "a single member has no followers"),
-    ("initial-election-tick-advance", "a single member leads at once"),
-    ("pre-vote", "a single member has nobody to ask"),
-    ("strict-reconfig-check", "membership does not change in this build"),
-    ("max-learners", "membership does not change in this build"),
-    ("compaction-batch-limit", "removal is cut into slices by time"),
-    ("compaction-sleep-interval", "removal is cut into slices by time"),
+    ("initial-election-tick-advance", "a single member becomes leader immediately"),
+    ("pre-vote", "a single member needs no votes"),
+    ("strict-reconfig-check", "this build does not support membership changes"),
+    ("max-learners", "this build does not support membership changes"),
+    ("compaction-batch-limit", "compaction runs in time slices"),
+    ("compaction-sleep-interval", "compaction runs in time slices"),
     ("raft-read-timeout", "a single member has no peers"),
     ("raft-write-timeout", "a single member has no peers"),
-    ("downgrade-check-time", "downgrades are not part of this build"),
-    ("feature-gates", "no gate switches anything in this server"),
+    ("downgrade-check-time", "this build does not support downgrades"),
+    ("feature-gates", "feature gates do not change this server's behaviour"),
 ];
 
 /// Warns about deprecated flags, and about each flag in [`NO_EFFECT`] with a non-default value.
@@ -447,11 +448,11 @@ fn duplicates(config: &Config, members: &[(String, Url)]) -> Result<(), String> 
 /// Checks that this member's URLs in `--initial-cluster` match its advertised peer URLs. Host names
 /// are resolved only if the lists differ without resolution.
 fn advertised_peer_urls(config: &Config, own: &[&Url], resolve: Resolve<'_>) -> Result<(), String> {
-    let announced: Vec<&Url> = config.cluster.initial_advertise_peer_urls.iter().collect();
-    if resolved_urls(own, &|_| None) == resolved_urls(&announced, &|_| None) {
+    let advertised_urls: Vec<&Url> = config.cluster.initial_advertise_peer_urls.iter().collect();
+    if resolved_urls(own, &|_| None) == resolved_urls(&advertised_urls, &|_| None) {
         return Ok(());
     }
-    let (ours, theirs) = (resolved_urls(&announced, resolve), resolved_urls(own, resolve));
+    let (ours, theirs) = (resolved_urls(&advertised_urls, resolve), resolved_urls(own, resolve));
     if ours == theirs {
         return Ok(());
     }
@@ -471,7 +472,7 @@ fn advertised_peer_urls(config: &Config, own: &[&Url], resolve: Resolve<'_>) -> 
 /// Returns the sorted URLs with host names replaced by canonical IP addresses. As in etcd,
 /// `localhost` is not resolved.
 fn resolved_urls(urls: &[&Url], resolve: Resolve<'_>) -> Vec<String> {
-    let place = |url: &&Url| {
+    let resolve_url = |url: &&Url| {
         let BindAddress::Tcp(host, port) = url.bind_address() else { return url.to_string() };
         let ip: Option<IpAddr> = match host.as_str() {
             "localhost" => None,
@@ -484,7 +485,7 @@ fn resolved_urls(urls: &[&Url], resolve: Resolve<'_>) -> Vec<String> {
         };
         Url { host, ..(*url).clone() }.to_string()
     };
-    let mut places: Vec<String> = urls.iter().map(place).collect();
-    places.sort();
-    places
+    let mut resolved: Vec<String> = urls.iter().map(resolve_url).collect();
+    resolved.sort();
+    resolved
 }

@@ -91,7 +91,7 @@ static DEFAULTS: LazyLock<Settings> = LazyLock::new(|| {
     let default = |flag: Flag| {
         let value = match flag.kind {
             Kind::Repeated => Value::List(Vec::new()),
-            kind => Value::parse(kind, flag.default).expect("defaults of the table are sound"),
+            kind => Value::parse(kind, flag.default).expect("the defaults in the table are valid"),
         };
         (flag.name, (value, Source::Default))
     };

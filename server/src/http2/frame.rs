@@ -107,7 +107,8 @@ impl FrameHeader {
 
     /// Appends the header to `out`.
     pub fn put(self, out: &mut BytesMut) {
-        let length = u32::try_from(self.length).expect("frames are cut to the peer's frame size");
+        let length =
+            u32::try_from(self.length).expect("a frame is limited to the client's frame size");
         let [zero, a, b, c] = length.to_be_bytes();
         assert_eq!(zero, 0, "a frame length has 24 bits");
         let [d, e, f, g] = self.stream.0.to_be_bytes();
@@ -152,7 +153,7 @@ pub fn put_goaway(out: &mut BytesMut, last: StreamId, code: ErrorCode, text: &st
 
 /// Appends a WINDOW_UPDATE frame.
 pub fn put_window_update(out: &mut BytesMut, stream: StreamId, increment: u32) {
-    assert!(increment > 0, "a window grows by something");
+    assert!(increment > 0, "a window increment must be positive");
     put_header(out, 4, kind::WINDOW_UPDATE, 0, stream);
     out.put_u32(increment);
 }

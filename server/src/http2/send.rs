@@ -216,7 +216,7 @@ impl Http2 {
 
     /// Returns credit to the stream only, for bytes whose connection credit was already returned.
     pub fn return_stream_credit(&mut self, id: StreamId, size: usize) {
-        let size = u32::try_from(size).expect("no more is consumed than a window holds");
+        let size = u32::try_from(size).expect("consumed bytes are bounded by the window");
         let Some(stream) = self.streams.get_mut(&id) else { return };
         stream.unreturned_credit += size;
         let quarter = i64::from(crate::limits::STREAM_WINDOW_BYTES / 4);
@@ -231,7 +231,7 @@ impl Http2 {
     /// returned to it.
     pub fn withhold_stream_credit(&mut self, id: StreamId, size: usize) {
         self.return_connection_credit(size);
-        let size = u32::try_from(size).expect("no more is consumed than a window holds");
+        let size = u32::try_from(size).expect("consumed bytes are bounded by the window");
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.unreturned_credit += size;
         }
@@ -239,7 +239,7 @@ impl Http2 {
 
     /// Returns credit to the connection only, so that other streams can make progress.
     pub fn return_connection_credit(&mut self, size: usize) {
-        let size = u32::try_from(size).expect("no more is consumed than a window holds");
+        let size = u32::try_from(size).expect("consumed bytes are bounded by the window");
         self.unreturned_credit += size;
         if self.unreturned_credit >= CONNECTION_WINDOW_BYTES / 4 {
             let increment = std::mem::take(&mut self.unreturned_credit);
@@ -363,14 +363,14 @@ impl Http2 {
         self.send_window -= signed;
         let mut left = size;
         while let Some(SendItem::Data { prefix, bytes, .. }) = stream.queue.front_mut() {
-            let from_head = left.min(prefix.len());
-            let from_bytes = (left - from_head).min(bytes.len());
-            self.output.write_small(|out| out.put_slice(&prefix[..from_head]));
-            prefix.advance(from_head);
+            let from_prefix = left.min(prefix.len());
+            let from_bytes = (left - from_prefix).min(bytes.len());
+            self.output.write_small(|out| out.put_slice(&prefix[..from_prefix]));
+            prefix.advance(from_prefix);
             if from_bytes > 0 {
                 self.output.write_payload(bytes.split_to(from_bytes));
             }
-            left -= from_head + from_bytes;
+            left -= from_prefix + from_bytes;
             if !prefix.is_empty() || !bytes.is_empty() {
                 break;
             }
@@ -379,7 +379,7 @@ impl Http2 {
                 break;
             }
         }
-        assert_eq!(left, 0, "a frame is cut to what is queued");
+        assert_eq!(left, 0, "a frame never exceeds the queued payload");
         if stream.send_window <= 0 || self.send_window <= 0 {
             // The stream is blocked on flow control, possibly indefinitely.
             self.retained_bytes -= stream.release_sent_bytes();

@@ -141,7 +141,7 @@ impl Logger {
                 logger: "",
                 caller: &short_caller(file!(), line!()),
                 module: module_path!(),
-                message: "log lines were lost: an output took no more",
+                message: "log lines were lost: an output could not keep up",
                 fields: &fields,
             }));
         }

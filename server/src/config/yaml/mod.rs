@@ -144,7 +144,8 @@ impl<'a> Keys<'a> {
 
 fn convert(flag: &Flag, node: &Node, document: &Document) -> Result<Value, FileError> {
     let wrong = |node: &Node| FileError::Verify(type_error::of_value(node, flag));
-    let default = || Value::parse(flag.kind, flag.default).expect("defaults are sound");
+    let default =
+        || Value::parse(flag.kind, flag.default).expect("the defaults in the table are valid");
     let value = match (flag.kind, &node.content) {
         (Kind::Bool, Content::Plain(text)) => scalar::boolean(text).map(Value::Bool),
         (Kind::Uint | Kind::Uint32 | Kind::Int | Kind::Duration, _) => number(flag, node),

@@ -73,17 +73,17 @@ fn null_leaves_the_default() {
 /// A store that an earlier release created under a normalized name is not silently abandoned.
 #[test]
 fn a_store_under_the_normalized_name_is_not_abandoned() {
-    let refusal = verify_error(load_with_stores("data-dir: 3.10", &["3.1"]));
-    assert!(refusal.contains("write `data-dir: \"3.1\"` to keep that data"), "{refusal}");
-    let refusal = verify_error(load_with_stores("name: 007", &["7.etcd"]));
-    assert!(refusal.contains("write `name: \"7\"` to keep that data"), "{refusal}");
+    let message = verify_error(load_with_stores("data-dir: 3.10", &["3.1"]));
+    assert!(message.contains("write `data-dir: \"3.1\"` to keep that data"), "{message}");
+    let message = verify_error(load_with_stores("name: 007", &["7.etcd"]));
+    assert!(message.contains("write `name: \"7\"` to keep that data"), "{message}");
     for (typed, read) in [("1234e56", "1.234e+59"), ("1e17", "1e+17"), ("1e3", "1000")] {
-        let refusal = verify_error(load_with_stores(&format!("data-dir: {typed}"), &[read]));
-        assert!(refusal.contains(&format!("write `data-dir: \"{read}\"`")), "{refusal}");
+        let message = verify_error(load_with_stores(&format!("data-dir: {typed}"), &[read]));
+        assert!(message.contains(&format!("write `data-dir: \"{read}\"`")), "{message}");
     }
     for key in ["Data-Dir", "Name"] {
-        let refusal = verify_error(load_with_stores(&format!("{key}: d"), &["default.etcd"]));
-        assert!(refusal.contains(&format!("an earlier release ignored `{key}`")), "{refusal}");
+        let message = verify_error(load_with_stores(&format!("{key}: d"), &["default.etcd"]));
+        assert!(message.contains(&format!("an earlier release ignored `{key}`")), "{message}");
     }
     for (text, stores) in [("data-dir: '3.10'", &["3.1"][..]), ("data-dir: 3.10", &["3.1", "3.10"])]
     {
@@ -113,8 +113,8 @@ fn socket_modes() {
         ("6.6e2", "is no octal mode"),
     ];
     for (text, part) in rows {
-        for refusal in sources(text).map(verify_error) {
-            assert!(refusal.contains(part), "{refusal}");
+        for message in sources(text).map(verify_error) {
+            assert!(message.contains(part), "{message}");
         }
     }
 }
@@ -169,11 +169,11 @@ fn layouts() {
 /// Every ignored part of a file produces a warning that names it.
 #[test]
 fn ignored_parts_are_named() {
-    let told = |text, part| warned(load_with_stores(text, &[]), part);
-    assert_eq!(told("name: a\nname: b\n", "repeated"), [json!(["name (line 2 counts)"])]);
-    assert_eq!(told("name: a\nName: b\n", "repeated"), [json!(["name (line 1 counts)"])]);
-    assert_eq!(told("name: a\n---\nname: b\n", "first YAML document"), [3]);
-    assert!(told("---\nname: a\n---\n", "first YAML document").is_empty());
+    let warnings = |text, part| warned(load_with_stores(text, &[]), part);
+    assert_eq!(warnings("name: a\nname: b\n", "repeated"), [json!(["name (line 2 counts)"])]);
+    assert_eq!(warnings("name: a\nName: b\n", "repeated"), [json!(["name (line 1 counts)"])]);
+    assert_eq!(warnings("name: a\n---\nname: b\n", "first YAML document"), [3]);
+    assert!(warnings("---\nname: a\n---\n", "first YAML document").is_empty());
     let hint = "(write client-cert-auth on an indented line below client-transport-security)";
     for key in ["client-cert-auth", "client-transport-security.client-cert-auth"] {
         let unknown = warned(load_with_stores(&format!("{key}: true"), &[]), "unknown keys");

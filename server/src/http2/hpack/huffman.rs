@@ -89,8 +89,8 @@ impl Code {
             let value = u32::try_from((bits >> (have - length)) & ((1 << length) - 1)).ok()?;
             let offset = value.wrapping_sub(self.first[index]);
             if offset < self.count[index] {
-                let place = usize::try_from(self.start[index] + offset).ok()?;
-                return Some((self.symbols[place], length));
+                let position = usize::try_from(self.start[index] + offset).ok()?;
+                return Some((self.symbols[position], length));
             }
         }
         None

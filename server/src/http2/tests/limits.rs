@@ -145,7 +145,7 @@ fn window_changes_over_many_streams() {
         client.send(&mut http, NOW);
     }
     assert_eq!(http.ended_by(), CALM);
-    assert!((50..500).contains(&taken), "{taken} walks over 10 000 streams");
+    assert!((50..500).contains(&taken), "{taken} scans of 10 000 streams");
 }
 
 /// Oversized header lists are costly and never legitimate, so a few of them close the connection.

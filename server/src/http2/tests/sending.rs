@@ -95,7 +95,7 @@ fn unsent_tails_of_several_streams_do_not_retain_their_responses() {
     client.send(&mut http, NOW);
     let mut sent = 0;
     while sent < 3 * (SIZE - 1) {
-        assert!(http.buffered_bytes() >= SIZE, "the last one is held whole");
+        assert!(http.buffered_bytes() >= SIZE, "the last response is retained in full");
         sent += frames(&mut http).iter().map(|(header, _)| header.length).sum::<usize>();
     }
     assert!(frames(&mut http).is_empty());
@@ -170,9 +170,9 @@ fn output_is_bounded() {
         http.poll_output(&mut batch, &mut writable);
         assert!(batch.len() <= OUTPUT_SLICES_MAX);
         let size: usize = batch.iter().map(Bytes::len).sum();
-        let most = OUTPUT_PENDING_BYTES_MAX + FRAME_SENT_BYTES_MAX + 100;
-        assert!(size <= most, "{size} bytes at once");
-        assert!(sent <= written + most + STREAM_QUEUE_BYTES_MAX + 30_000);
+        let max = OUTPUT_PENDING_BYTES_MAX + FRAME_SENT_BYTES_MAX + 100;
+        assert!(size <= max, "{size} bytes at once");
+        assert!(sent <= written + max + STREAM_QUEUE_BYTES_MAX + 30_000);
         assert!(size > 0 && !batch.is_empty());
         written += size;
         assert!(writable.is_empty() || writable == [one]);
@@ -259,7 +259,7 @@ fn closed_streams_do_not_accumulate_in_the_blocked_list() {
     }
     assert!(
         http.window_blocked.len() <= BLOCKED_STREAMS_SLACK + 3,
-        "{} wait",
+        "{} blocked streams",
         http.window_blocked.len()
     );
 }
@@ -296,17 +296,17 @@ proptest! {
             }
         };
         for (index, size, increment) in steps {
-            let (id, place) = (StreamId(1 + 2 * index), usize::try_from(index).unwrap());
-            let from = streams[place].0;
+            let (id, slot) = (StreamId(1 + 2 * index), usize::try_from(index).unwrap());
+            let from = streams[slot].0;
             let bytes: Vec<u8> =
                 (from..from + size).map(|at| u8::try_from(at % 251).unwrap()).collect();
-            streams[place].0 += size;
+            streams[slot].0 += size;
             let (head, rest) = bytes.split_at(size.min(5));
             http.send_data(id, head, Bytes::copy_from_slice(rest), false).unwrap();
             check(&mut http, &mut streams, &mut connection);
             if size % 2 == 0 {
                 client.window(id.0, increment);
-                streams[place].2 += i64::from(increment);
+                streams[slot].2 += i64::from(increment);
             } else {
                 client.window(0, increment);
                 connection += i64::from(increment);
