@@ -1,11 +1,11 @@
-//! Compiles the `.proto` texts to prost types, and to the table of `schema.rs`. No protoc is
-//! needed: protox does it.
+//! Compiles the `.proto` files into prost types and into the tables of `schema.rs`. It uses protox,
+//! so this crate does not need `protoc`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-/// Protobuf package and our module for it.
+/// Maps each protobuf package to its Rust module.
 const MODULES: [(&str, &str); 7] = [
     ("authpb", "authpb"),
     ("etcdserverpb", "etcdserverpb"),
@@ -59,7 +59,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Number, type, whether it is repeated, and the full name of its message.
+/// A field's number, its type, whether it is repeated, and the full name of its message type.
 type Field<'a> = (i32, i32, bool, &'a str);
 
 #[derive(Default)]
@@ -90,7 +90,7 @@ impl Tables {
     }
 }
 
-/// How a field is on the wire. The numbers are those of `FieldDescriptorProto.type`.
+/// The Rust expression for a field's `Kind`. The numbers are `FieldDescriptorProto.type` values.
 fn kind((_, kind, repeated, message): &Field<'_>) -> String {
     match kind {
         3 | 4 | 5 | 8 | 13 | 14 | 17 | 18 if *repeated => "Kind::Numbers".to_owned(),
@@ -102,12 +102,12 @@ fn kind((_, kind, repeated, message): &Field<'_>) -> String {
     }
 }
 
-/// The name of a message's table.
+/// The name of the static that holds a message's schema.
 fn constant(full_name: &str) -> String {
     full_name[1..].replace('.', "_").to_uppercase()
 }
 
-/// A message's name as prost spells it: `HashKVRequest` is `HashKvRequest`.
+/// Converts a message name to prost's capitalization: `HashKVRequest` becomes `HashKvRequest`.
 fn camel(name: &str) -> String {
     let characters: Vec<char> = name.chars().collect();
     let upper = |at: usize| characters.get(at).is_some_and(|c| c.is_uppercase());

@@ -1,7 +1,7 @@
-//! The etcd v3 wire contract as prost types, and the table of its methods.
+//! The etcd v3 API as prost types, and the table of its gRPC methods.
 //!
-//! Every `bytes` field is a [`bytes::Bytes`], so decoding from a `Bytes` buffer copies nothing:
-//! a decoded key or value shares the receive buffer until somebody copies it out.
+//! Every `bytes` field is a [`bytes::Bytes`], so decoding from a `Bytes` buffer copies nothing. A
+//! decoded key or value keeps the whole receive buffer alive until it is copied or dropped.
 
 pub mod limits;
 pub mod method;
@@ -31,7 +31,7 @@ mod generated {
     pub mod v3electionpb {
         include!(concat!(env!("OUT_DIR"), "/v3electionpb.rs"));
     }
-    /// `leasepb`: leases in a snapshot.
+    /// `leasepb`: leases as stored in an etcd snapshot file.
     pub mod leasepb {
         include!(concat!(env!("OUT_DIR"), "/leasepb.rs"));
     }

@@ -1,6 +1,6 @@
-//! Every limit of the messages.
+//! The nesting limits of Go's protobuf decoder, which etcd uses.
 
-/// Messages in each other, the outermost counted, that Go takes.
+/// The maximum depth of nested messages that Go accepts, counting the outermost.
 pub const MESSAGE_DEPTH_MAX: usize = 10_000;
-/// Groups in each other that Go skips.
+/// The maximum depth of nested groups that Go skips.
 pub const GROUP_DEPTH_MAX: usize = 10_001;

@@ -1,7 +1,7 @@
-//! The method table: every RPC of the contract, its path, how it streams and what it asks of the
-//! caller when authentication is on. Nothing else in the project spells a method path.
+//! The method table: every RPC of the etcd API, with its path, its streaming mode and the access
+//! that it requires under authentication. The server takes all method paths from this table.
 
-/// How messages flow in a method.
+/// The streaming mode of a gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// One request, one response.
@@ -12,33 +12,34 @@ pub enum Mode {
     Bidi,
 }
 
-/// What a caller must hold when authentication is on. Anything not listed is denied.
+/// The access that a method requires when authentication is enabled. The server does not implement
+/// authentication, so nothing enforces this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// Served without credentials.
     Open,
     /// Any authenticated user.
     User,
-    /// A user that holds the role `root`.
+    /// A user with the role `root`.
     Admin,
-    /// Permissions on the keys of the request, decided where it is applied.
+    /// A user with permission for the keys in the request.
     Keys,
 }
 
-/// One RPC of the contract.
+/// One row of the method table.
 #[derive(Debug)]
 pub struct Method {
-    /// Which RPC this is.
+    /// The method's identifier, which is also its index in [`METHODS`].
     pub name: Name,
-    /// The `:path` of its calls.
+    /// The HTTP/2 `:path` of the method.
     pub path: &'static str,
-    /// The full service name, as in metrics.
+    /// The full service name, as used in metric labels.
     pub service: &'static str,
-    /// The bare method name, as in metrics.
+    /// The method name without the service, as used in metric labels.
     pub method: &'static str,
-    /// How its messages flow.
+    /// Whether requests and responses are streamed.
     pub mode: Mode,
-    /// What it asks of the caller.
+    /// The access that the caller needs.
     pub access: Access,
 }
 
@@ -151,7 +152,7 @@ pub enum Name {
     HealthList,
 }
 
-/// The table, sorted as the contract lists it.
+/// All methods, grouped by service and indexed by [`Name`].
 pub const METHODS: &[Method] = &[
     Method {
         name: Name::Range,
@@ -571,7 +572,7 @@ pub const METHODS: &[Method] = &[
     },
 ];
 
-/// Finds the method of a `:path`.
+/// Looks up a method by its HTTP/2 `:path`.
 #[must_use]
 pub fn find(path: &[u8]) -> Option<&'static Method> {
     METHODS.iter().find(|method| method.path.as_bytes() == path)
@@ -581,7 +582,7 @@ pub fn find(path: &[u8]) -> Option<&'static Method> {
 mod tests {
     use super::*;
 
-    /// The enum's order and the table's order are one: a name indexes its row.
+    /// The enum and the table have the same order, so that a `Name` indexes its row.
     #[test]
     fn names_index_the_table() {
         for (index, method) in METHODS.iter().enumerate() {

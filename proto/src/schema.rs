@@ -1,46 +1,46 @@
-//! What each message's fields are on the wire: a table made of the `.proto` texts.
+//! The wire types of each message's fields, generated from the `.proto` files by `build.rs`.
 //!
-//! prost's types do not show it, and [`crate::wire`] must know it before prost decodes.
+//! [`crate::wire`] needs them before prost decodes, and prost's types do not expose them.
 
 /// The fields of a message.
 #[derive(Debug)]
 pub struct Schema {
-    /// In order of their numbers.
+    /// The fields, by ascending number.
     pub fields: &'static [Field],
 }
 
-/// One field.
+/// One field of a message.
 #[derive(Debug)]
 pub struct Field {
-    /// Its number.
+    /// The field number in the `.proto` file.
     pub number: u32,
-    /// What it holds.
+    /// The field's encoding.
     pub kind: Kind,
 }
 
-/// How a field is on the wire.
+/// How a field is encoded on the wire.
 #[derive(Clone, Copy, Debug)]
 pub enum Kind {
     /// A varint.
     Number,
-    /// Varints, one by one or packed.
+    /// Repeated varints, packed or unpacked.
     Numbers,
-    /// Any bytes.
+    /// A `bytes` field.
     Bytes,
-    /// UTF-8.
+    /// A `string` field, which must be valid UTF-8.
     Text,
-    /// A message.
+    /// A nested message with this schema.
     Message(&'static Schema),
 }
 
-/// A message whose fields are known here.
+/// A message type that has a [`Schema`]. `build.rs` implements it for all generated messages.
 pub trait Described {
-    /// They.
+    /// The schema of this message type.
     const SCHEMA: &'static Schema;
 }
 
 impl Schema {
-    /// What a field holds; `None` when nobody knows it.
+    /// Returns the kind of field `number`, or `None` if the message has no such field.
     #[must_use]
     pub fn kind_of(&self, number: u64) -> Option<Kind> {
         let field = self.fields.iter().find(|field| u64::from(field.number) == number);
@@ -54,7 +54,7 @@ include!(concat!(env!("OUT_DIR"), "/schema.rs"));
 mod tests {
     use super::*;
 
-    /// A transaction's operations are messages that hold a transaction.
+    /// The schema is recursive: a transaction's operations can contain a transaction.
     #[test]
     fn txn_holds_itself() {
         let txn = crate::etcdserverpb::TxnRequest::SCHEMA;
@@ -63,7 +63,7 @@ mod tests {
         assert!(std::ptr::eq(txn, nested));
     }
 
-    /// Scalars, lists of numbers, and a name that prost spells otherwise.
+    /// Checks scalar and repeated fields, and a message whose name prost capitalizes differently.
     #[test]
     fn kinds() {
         let watch = crate::etcdserverpb::WatchCreateRequest::SCHEMA;

@@ -1,13 +1,14 @@
-//! A request's bytes before prost decodes them.
+//! Validates a request's protobuf bytes, and strips the fields that prost must not see.
 //!
-//! etcd's decoder is Go's, and prost differs from it in three ways that a client can see: a known
-//! field of another wire type is unknown to Go and an error to prost; Go takes 10 000 messages in
-//! each other, prost takes 100 or overflows the stack; and Go skips groups of any depth. So the
-//! bytes are walked first, in a loop and not by recursion, in the order in which Go would find
-//! fault with them. What prost must not see is left out; most requests have nothing of the kind and
-//! are passed on as they are.
+//! etcd uses Go's protobuf decoder, which differs from prost in three ways that a client can see:
+//! - Go treats a known field with the wrong wire type as unknown; prost fails.
+//! - Go accepts 10 000 nested messages; prost accepts 100, or overflows the stack.
+//! - Go skips deeply nested groups.
 //!
-//! Source: the protobuf encoding text; answers of etcd 3.7.3, `tests/compare/wire.txt`.
+//! [`sanitize`] therefore parses the bytes first, without recursion, and reports errors in the same
+//! order as Go. Most requests have nothing to strip and are returned without a copy.
+//!
+//! Source: the protobuf encoding specification; responses of etcd 3.7.3 (`tests/compare/wire.txt`).
 
 use bytes::Bytes;
 
@@ -15,7 +16,7 @@ use crate::limits::{GROUP_DEPTH_MAX, MESSAGE_DEPTH_MAX};
 use crate::schema::{Kind, Schema};
 
 const FIELD_NUMBER_MAX: u64 = (1 << 29) - 1;
-/// Inside a group that is skipped, Go takes numbers up to this.
+/// The highest field number that Go accepts inside a group that it skips.
 const SKIPPED_NUMBER_MAX: u64 = (1 << 31) - 1;
 
 /// Wire types.
@@ -26,22 +27,22 @@ const GROUP: u8 = 3;
 const GROUP_END: u8 = 4;
 const FIXED_32: u8 = 5;
 
-/// Why bytes are no such message.
+/// The reason why bytes are not a valid message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WireError {
-    /// They are no fields.
+    /// The wire format is malformed.
     Invalid,
-    /// More than [`MESSAGE_DEPTH_MAX`] messages in each other.
+    /// Messages are nested deeper than [`MESSAGE_DEPTH_MAX`].
     TooDeep,
-    /// A text that is not UTF-8.
+    /// A string field is not valid UTF-8.
     InvalidUtf8,
 }
 
-/// Checks a message and leaves out what prost must not see: known fields of a wrong wire type,
-/// groups, and messages more than `deep_max` deep in each other.
+/// Validates a message and strips what prost must not see: known fields with the wrong wire type,
+/// groups, and messages nested deeper than `depth_max`.
 ///
 /// # Errors
-/// The first fault, in the order of the bytes.
+/// The first error, in byte order.
 pub fn sanitize(
     bytes: Bytes,
     schema: &'static Schema,
@@ -57,24 +58,24 @@ pub fn sanitize(
     Ok(rebuild(&bytes, &tokens))
 }
 
-/// What a walk comes by, in order.
+/// The items that [`walk`] emits, in byte order.
 #[derive(Clone, Copy, Debug)]
 enum Token {
-    /// A field that stays: from, to.
+    /// A field to keep, with its start and end offsets.
     Kept(usize, usize),
-    /// A field that is left out.
+    /// A field to strip.
     Stripped,
-    /// The head of a message that stays: from, where its length begins.
+    /// The start of a nested message to keep: the offsets of its tag and of its length.
     Open(usize, usize),
-    /// Its end.
+    /// The end of the innermost open message.
     Close,
 }
 
-/// A message that is being walked.
+/// One entry of the stack of nested messages.
 struct Level {
     schema: &'static Schema,
     end: usize,
-    /// It stays.
+    /// False if the message is too deep to keep. It is still validated.
     kept: bool,
 }
 
@@ -127,7 +128,8 @@ fn walk(
                 true
             }
             (_, GROUP) => reader.group(number).map(|()| false)?,
-            // prost skips what it does not know as well.
+            // Unknown fields can stay, because prost skips them too. Known ones have the wrong
+            // type.
             (known, wire) => reader.value(wire).map(|()| known.is_none())?,
         };
         at = reader.at;
@@ -137,9 +139,10 @@ fn walk(
     }
 }
 
-/// The message of what stays, made from its end so that every length is known when it is written.
+/// Rebuilds the message without the stripped fields. It writes backwards, so that the length of
+/// each nested message is known by the time its prefix is written.
 fn rebuild(bytes: &[u8], tokens: &[Token]) -> Bytes {
-    // What stays, with lengths that are no longer than they were, fits where all of it was.
+    // Stripping never makes a length prefix longer, so the result fits in the original size.
     let mut out = vec![0; bytes.len()];
     let mut at = out.len();
     let mut put = |token: &[u8], at: &mut usize| {
@@ -164,7 +167,7 @@ fn rebuild(bytes: &[u8], tokens: &[Token]) -> Bytes {
     Bytes::from(out).slice(at..)
 }
 
-/// Reads one message's bytes, to its end and no further.
+/// A bounds-checked reader over the bytes of one message.
 struct Reader<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -177,7 +180,7 @@ impl<'a> Reader<'a> {
         Ok(*byte)
     }
 
-    /// At most ten bytes, of which the last holds one bit.
+    /// Reads a varint of at most ten bytes, the tenth of which may hold only one bit.
     fn varint(&mut self) -> Result<u64, WireError> {
         let mut value = 0;
         for shift in (0..64).step_by(7) {
@@ -203,7 +206,7 @@ impl<'a> Reader<'a> {
         Ok((number, wire))
     }
 
-    /// A length within what is left.
+    /// Reads a length prefix and checks that this many bytes remain.
     fn size(&mut self) -> Result<usize, WireError> {
         let size = usize::try_from(self.varint()?).map_err(|_| WireError::Invalid)?;
         if size > self.bytes.len() - self.at {
@@ -236,7 +239,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// A value that is no group.
+    /// Skips a value of any wire type other than a group.
     fn value(&mut self, wire: u8) -> Result<(), WireError> {
         match wire {
             VARINT => self.varint().map(|_| ()),
@@ -247,7 +250,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A group to its end.
+    /// Skips to the end of the group with this field number, including nested groups.
     fn group(&mut self, number: u64) -> Result<(), WireError> {
         let mut open = vec![number];
         while let Some(innermost) = open.last() {

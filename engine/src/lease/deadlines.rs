@@ -1,16 +1,16 @@
-//! The leader's half: when each lease ends by its own clock.
+//! The leader-local lease state: each lease's expiry time on the leader's monotonic clock.
 //!
-//! A deadline exists for each lease of the table while this member leads. Its life:
+//! While this member is leader, every lease in the table has a deadline with this lifecycle:
 //!
 //! ```text
-//!              grant, lead                    due                      forget (revoke applied)
-//!   (nothing) ────────────► Running ───────────────────► Revoking ────────────────────► (nothing)
-//!                            │   ▲                        │    ▲
-//!                            └───┘ renew                  └────┘ due again after the retry time
+//!           grant, promote              due               remove (revoke applied)
+//!   (none) ───────────────► Running ──────────► Revoking ────────────────────────► (none)
+//!                            │   ▲               │    ▲
+//!                            └───┘ renew         └────┘ due, after the retry interval
 //! ```
 //!
-//! A lease that was handed out for revocation is never renewed: its holder may have been told
-//! already that it is over. If the proposal was lost, the lease comes due again.
+//! A lease in `Revoking` is never renewed, because its holder may already have been told that it
+//! expired. If the revoke proposal is lost, the lease becomes due again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,10 +19,10 @@ use ringbolt_io::time::MonoTime;
 
 use crate::types::LeaseId;
 
-/// Ends of leases in the order (end, id). Lives on the keyspace's home shard; never crosses.
+/// The deadlines of all leases, ordered by (time, id). Used only on the keyspace's home shard.
 #[derive(Clone, Debug, Default)]
 pub struct Deadlines {
-    /// Every deadline once, by the moment at which something has to be done about it.
+    /// One entry per lease, ordered by its `due_at`.
     order: BTreeSet<(MonoTime, LeaseId)>,
     by_id: BTreeMap<LeaseId, Deadline>,
     retry: Duration,
@@ -30,41 +30,42 @@ pub struct Deadlines {
 
 #[derive(Clone, Copy, Debug)]
 struct Deadline {
-    /// Where this deadline stands in `order`.
+    /// The lease's key in `order`: its expiry, or while revoking the time of the next retry.
     due_at: MonoTime,
-    /// The end of the lease. Differs from `at` only while revoking.
+    /// When the lease expires. Differs from `due_at` only while revoking.
     expiry: MonoTime,
     ttl: Duration,
     revoking: bool,
 }
 
-/// What became of a keep-alive.
+/// The result of a keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
-    /// The lease has its full time to live again. Unit: seconds.
+    /// The lease has been extended to its full TTL.
     Renewed {
-        /// The granted time to live.
+        /// The granted TTL. Unit: seconds.
         ttl_s: i64,
     },
-    /// Its time has passed: it is being revoked. The caller waits until it is gone, then answers
-    /// a time to live of 0.
+    /// The lease has expired and will be revoked. The caller waits for the revocation, and then
+    /// responds with a TTL of 0.
     Expired,
-    /// There is no such lease.
+    /// The lease does not exist.
     Unknown,
 }
 
 impl Deadlines {
-    /// No deadlines yet. A lease that came due comes due again after `retry` unless it was
-    /// forgotten by then.
+    /// Creates an empty set. A lease that [`Deadlines::due`] has returned becomes due again after
+    /// `retry`, unless it is removed first.
     #[must_use]
     pub fn new(retry: Duration) -> Deadlines {
         Deadlines { retry, ..Deadlines::default() }
     }
 
-    /// Starts over as a leader: each lease gets its full time to live plus `grace`, which is one
-    /// election timeout. Ends may so come later than the holder expects, never earlier.
+    /// Resets all deadlines when this member becomes leader. Each lease gets its full TTL plus
+    /// `grace`, one election timeout. A lease may thus expire later than its holder expects, but
+    /// never earlier.
     ///
-    /// Source: etcd, leases after a leader change or a restart.
+    /// Source: etcd's behaviour after a leader change or a restart.
     pub fn promote(
         &mut self,
         leases: impl Iterator<Item = (LeaseId, i64)>,
@@ -77,18 +78,18 @@ impl Deadlines {
         }
     }
 
-    /// Forgets everything: this member does not lead.
+    /// Drops all deadlines, for a member that is no longer leader.
     pub fn clear(&mut self) {
         self.order.clear();
         self.by_id.clear();
     }
 
-    /// A lease was granted. Unit: seconds from `now`.
+    /// Starts the deadline of a newly granted lease, `ttl_s` seconds from `now`.
     pub fn grant(&mut self, id: LeaseId, ttl_s: i64, now: MonoTime) {
         self.set(id, seconds(ttl_s), now + seconds(ttl_s));
     }
 
-    /// A holder asked to keep its lease. Nothing is written: only this clock changes.
+    /// Extends a lease to its full TTL from `now`. The renewal is neither replicated nor persisted.
     ///
     /// Source: etcd `LeaseKeepAlive`.
     pub fn renew(&mut self, id: LeaseId, now: MonoTime) -> Renewal {
@@ -102,7 +103,7 @@ impl Deadlines {
         Renewal::Renewed { ttl_s: i64::try_from(deadline.ttl.as_secs()).unwrap_or(i64::MAX) }
     }
 
-    /// The lease is gone from the table.
+    /// Drops the deadline of a lease that has been revoked.
     pub fn remove(&mut self, id: LeaseId) {
         if let Some(deadline) = self.by_id.remove(&id) {
             let was_ordered = self.order.remove(&(deadline.due_at, id));
@@ -110,10 +111,10 @@ impl Deadlines {
         }
     }
 
-    /// Leases whose time has passed, in the order (end, id), at most `count_max`. The caller
-    /// proposes to revoke them. What is left over comes with the next call.
+    /// Returns up to `count_max` leases that are due, in (due time, id) order, and marks them as
+    /// revoking. The caller proposes their revocation. The next call returns any that are left.
     ///
-    /// Cost: O(log n) for each lease handed out, nothing for those that are not due.
+    /// Cost: O(log n) per returned lease; leases that are not due are not visited.
     pub fn due(&mut self, now: MonoTime, count_max: usize) -> Vec<LeaseId> {
         let mut due = Vec::new();
         while due.len() < count_max {
@@ -132,42 +133,42 @@ impl Deadlines {
         due
     }
 
-    /// Whether the lease was handed out by [`Deadlines::due`] and not granted anew since.
+    /// True if [`Deadlines::due`] has returned the lease and its id has not been granted again.
     #[must_use]
     pub fn is_revoking(&self, id: LeaseId) -> bool {
         self.by_id.get(&id).is_some_and(|deadline| deadline.revoking)
     }
 
-    /// When [`Deadlines::due`] will have something at the earliest.
+    /// The earliest time at which [`Deadlines::due`] will return a lease.
     #[must_use]
     pub fn next(&self) -> Option<MonoTime> {
         self.order.first().map(|(at, _)| *at)
     }
 
-    /// How long the lease still has; zero when its time has passed. `None` when it is unknown.
+    /// The lease's remaining time: zero if it has expired, `None` if the lease is unknown.
     #[must_use]
     pub fn remaining(&self, id: LeaseId, now: MonoTime) -> Option<Duration> {
         self.by_id.get(&id).map(|deadline| deadline.expiry.since(now))
     }
 
-    /// The ids in the order of their ends, as `LeaseLeases` lists them.
+    /// The lease ids by ascending due time, which is the order that `LeaseLeases` returns.
     pub fn ids(&self) -> impl Iterator<Item = LeaseId> {
         self.order.iter().map(|(_, id)| *id)
     }
 
-    /// How many leases are watched over.
+    /// The number of leases that have a deadline.
     #[must_use]
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// Whether there is none.
+    /// True if no lease has a deadline.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }
 
-    /// Checks the whole structure: both indexes hold the same. O(n).
+    /// Checks that `order` and `by_id` agree. O(n).
     pub fn check(&self) {
         assert_eq!(self.order.len(), self.by_id.len(), "both indexes hold the same leases");
         for (id, deadline) in &self.by_id {

@@ -1,6 +1,6 @@
-//! What a proposer decides about a lease before it is granted: its id and its time to live.
+//! The id and the TTL of a new lease, which the proposer chooses before it proposes the grant.
 //!
-//! Both travel in the log entry, so that every member applies the same numbers.
+//! Both are part of the Raft entry, so every member applies the same values.
 
 use std::time::Duration;
 
@@ -8,40 +8,39 @@ use ringbolt_io::time::WallTime;
 
 use crate::types::{LeaseId, MemberId};
 
-/// Bits of the counter at the low end of an id.
+/// The width of the counter in the low bits of an id.
 const COUNTER_BITS: u32 = 8;
-/// Bits of time and counter together, below the member's sixteen.
+/// The width of the sequence number (timestamp and counter). The member id is above it.
 const LOW_BITS: u32 = 48;
 
-/// Picks the id of a lease whose client left the choice to the server.
+/// Generates an id for a `LeaseGrant` whose request has id 0.
 ///
-/// *Shape*: the member's id, the wall clock and the ticket of the id before (0 at first) in; a
-/// positive id, never 0, and its ticket out. Whether the id is in use is seen at apply.
+/// `previous` is the sequence number that the last call returned, initially 0. Returns a positive
+/// id and its sequence number. Apply checks whether the id is already in use.
 ///
 /// ```text
-///   bit 63   62 .. 48            47 .. 8                          7 .. 0
-///   0        member id, low 15   milliseconds since the epoch     counter: together the ticket
+///   bit 63   62 .. 48            47 .. 8                        7 .. 0
+///   0        member id, low 15   milliseconds since the epoch   counter
+///                                └───────── sequence number ──────────┘
 /// ```
 ///
-/// More than 256 leases in one millisecond borrow from the next one. Ids run ahead of the clock by
-/// no more than that, so that those of a life that begins soon after are others. Source: etcd
-/// `LeaseGrant`, id 0.
+/// After 256 leases in one millisecond, the counter overflows into the next millisecond. Ids get
+/// ahead of the clock only in that case, so a quick restart does not reuse them.
 #[must_use]
 pub fn choose_id(member: MemberId, now: WallTime, previous: u64) -> (LeaseId, u64) {
     let low_mask = (1_u64 << LOW_BITS) - 1;
     let milliseconds = now.0 / 1_000_000;
     let sequence = (milliseconds << COUNTER_BITS).max(previous.wrapping_add(1));
     let id = ((member.0 & 0xffff) << LOW_BITS | (sequence & low_mask)) & (u64::MAX >> 1);
-    // Zero means "no lease". It would take a member id that ends in sixteen zero bits (or one) and
-    // a clock at the epoch.
+    // Id 0 means "no lease". It would need a sequence number of 0 and a member id whose low 15 bits
+    // are zero.
     (LeaseId(i64::try_from(id.max(1)).expect("63 bits fit an i64")), sequence)
 }
 
-/// The least time to live a lease can have: 1.5 times the ticks of an election timeout, in whole
-/// ticks, and then in whole seconds rounded up. A shorter lease could end before a new leader was
-/// found.
+/// The minimum TTL of a lease: 1.5 election timeouts, rounded down to whole ticks and then up to
+/// whole seconds. A shorter lease could expire before a new leader is elected.
 ///
-/// Unit: seconds. 2 with the default of ten ticks of 100 ms.
+/// Unit: seconds. The default of ten ticks of 100 ms gives 2.
 #[must_use]
 pub fn ttl_min_s(tick: Duration, election_ticks: usize) -> i64 {
     let ticks = u128::try_from(election_ticks.saturating_mul(3) / 2).unwrap_or(u128::MAX);
@@ -49,9 +48,8 @@ pub fn ttl_min_s(tick: Duration, election_ticks: usize) -> i64 {
     i64::try_from(milliseconds.div_ceil(1000)).unwrap_or(i64::MAX)
 }
 
-/// The time to live a grant really gets: what was asked for, but at least the minimum. Zero and
-/// negative requests get the minimum too. A time that is too large stays as it is: apply refuses
-/// it.
+/// The TTL that a grant gets: the requested TTL, raised to the minimum. This also covers zero and
+/// negative requests. A TTL above the maximum is not changed here; apply rejects it.
 ///
 /// Unit: seconds. Source: etcd `LeaseGrantResponse.TTL`.
 #[must_use]
@@ -63,7 +61,7 @@ pub fn effective_ttl_s(requested_s: i64, min_s: i64) -> i64 {
 mod tests {
     use super::*;
 
-    /// Ids are positive, carry the member's low bits and follow the clock and the counter.
+    /// An id consists of the low bits of the member id, the timestamp and the counter.
     #[test]
     fn an_id_is_member_time_and_counter() {
         let member = MemberId(0x8e9e_05c5_2164_694d);
@@ -76,14 +74,14 @@ mod tests {
             assert_eq!(id.0, first.0 + count);
             sequence = next;
         }
-        // The 257th lease of a millisecond borrowed from the next one.
+        // The 257th lease of a millisecond overflowed into the next millisecond.
         let later = WallTime(now.0 + 1_000_000);
         assert_eq!(choose_id(member, later, 0).0.0, first.0 + 256);
         assert_eq!(choose_id(member, later, sequence).0.0, first.0 + 257);
     }
 
-    /// Ids ran ahead of the clock by all the leases of a life: one that began soon after gave out
-    /// the same again.
+    /// Ids must not drift ahead of the clock with the number of leases granted, or a process that
+    /// restarts soon afterwards would issue the same ids again.
     #[test]
     fn ids_are_not_reused_after_a_restart() {
         let at = |ms: u64| WallTime((1_700_000_000_000 + ms) * 1_000_000);
@@ -95,7 +93,7 @@ mod tests {
         assert!(first > last);
     }
 
-    /// The sign bit is cut off, and zero is never chosen.
+    /// The sign bit is cleared, and zero is never chosen.
     #[test]
     fn an_id_is_positive() {
         let (top, _) = choose_id(MemberId(u64::MAX), WallTime(u64::MAX), u64::MAX);
@@ -104,7 +102,7 @@ mod tests {
         assert_eq!(choose_id(MemberId(0x8000), WallTime(0), u64::MAX), (LeaseId(1), 0));
     }
 
-    /// 1.5 election timeouts, rounded up to seconds; short requests are raised to it.
+    /// The minimum TTL is 1.5 election timeouts, rounded up to seconds. Shorter TTLs are raised.
     #[test]
     fn a_short_ttl_is_raised() {
         let tick = Duration::from_millis;

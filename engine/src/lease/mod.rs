@@ -1,18 +1,17 @@
-//! Leases: who holds which keys until when.
+//! Leases: their TTLs, attached keys and expiry times.
 //!
-//! Two halves that never mix:
+//! Replicated state and leader-local state are kept apart:
 //!
-//! * [`LeaseTable`] is replicated. It knows which leases exist, their granted time to live and the
-//!   keys attached to each. It has no clock: it changes only when a command is applied, so it is
-//!   the same on every member at the same raft index.
-//! * [`Deadlines`] is local to a leader. It knows *when* each lease ends, by the leader's own
-//!   monotonic clock, and is rebuilt with full times to live whenever a member starts to lead.
+//! * [`LeaseTable`] is replicated. It holds each lease's granted TTL and attached keys. It has no
+//! clock and changes only when a command is applied, so it is identical on all members at the same
+//! Raft index. * [`Deadlines`] exists only on the leader. It holds each lease's expiry time on the
+//! leader's monotonic clock, and is rebuilt with full TTLs whenever a member becomes leader.
 //!
 //! ```text
-//!   LeaseGrant applied ──► LeaseTable::grant ──► Deadlines::grant
-//!   LeaseKeepAlive     ──────────────────────► Deadlines::renew      (nothing is logged)
-//!   time passes        ──────────────────────► Deadlines::due ──► propose LeaseRevoke
-//!   LeaseRevoke applied ─► LeaseTable::revoke ─► Deadlines::forget
+//!   LeaseGrant applied ───► LeaseTable::grant ───► Deadlines::grant
+//!   LeaseKeepAlive ──────────────────────────────► Deadlines::renew (no Raft entry)
+//!   time passes ─────────────────────────────────► Deadlines::due ──► propose LeaseRevoke
+//!   LeaseRevoke applied ──► LeaseTable::revoke ──► Deadlines::remove
 //! ```
 
 mod deadlines;

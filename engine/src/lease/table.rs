@@ -1,13 +1,13 @@
-//! The replicated half: which leases exist and which keys hang on each.
+//! The replicated lease state: which leases exist, and which keys are attached to each.
 //!
-//! Invariants, asserted or checked by number:
+//! Invariants ([`LeaseTable::check`] checks L1, `State::check` checks L2):
 //!
-//! * L1: a key is attached to at most one lease, the one its live version names.
-//! * L2: every live key that names a lease is attached to it, and the lease exists.
-//! * L3: the table changes only by applied commands; it has no clock.
+//! * L1: a key is attached to at most one lease, the one recorded in its live version.
+//! * L2: every live key with a lease id is attached to that lease, and the lease exists.
+//! * L3: only applied commands change the table; it has no clock.
 //!
-//! The caller (`state`) keeps L1 and L2 by telling each change of a key's lease: the table does
-//! not know the keys' versions.
+//! The table cannot see the keys' versions. Its caller, `state`, maintains L1 and L2 by calling
+//! `attach` and `detach` whenever a key's lease changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::error::Reason;
 use crate::limits::LEASE_TTL_S_MAX;
 use crate::types::LeaseId;
 
-/// One lease as it was granted.
+/// One lease: its granted TTL and its attached keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
     ttl_s: i64,
@@ -33,7 +33,7 @@ pub struct LeaseTable {
 }
 
 impl Lease {
-    /// The granted time to live. Unit: seconds.
+    /// The granted TTL, not the remaining time. Unit: seconds.
     #[must_use]
     pub fn ttl_s(&self) -> i64 {
         self.ttl_s
@@ -44,7 +44,7 @@ impl Lease {
         self.keys.iter()
     }
 
-    /// Whether the key hangs on it.
+    /// True if `key` is attached to this lease.
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
         self.keys.contains(key)
@@ -52,16 +52,16 @@ impl Lease {
 }
 
 impl LeaseTable {
-    /// A table without leases.
+    /// Creates an empty table.
     #[must_use]
     pub fn new() -> LeaseTable {
         LeaseTable::default()
     }
 
-    /// Grants a lease.
+    /// Adds a lease without keys.
     ///
-    /// *Errors*, in this order: [`Reason::LeaseNotFound`] for id 0 (a proposer always fills it in),
-    /// [`Reason::LeaseTtlTooLarge`], [`Reason::LeaseExists`]. Nothing changed then.
+    /// *Errors*, in this order: [`Reason::LeaseNotFound`] for id 0 (a proposer always sets the id),
+    /// [`Reason::LeaseTtlTooLarge`], [`Reason::LeaseExists`]. An error leaves the table unchanged.
     /// Source: etcd `LeaseGrant`.
     pub fn grant(&mut self, id: LeaseId, ttl_s: i64) -> Result<(), Reason> {
         if id == LeaseId(0) {
@@ -77,10 +77,10 @@ impl LeaseTable {
         Ok(())
     }
 
-    /// Removes a lease and gives back its keys in byte order. The caller deletes them, all in one
-    /// revision. The id may be granted again at once.
+    /// Removes a lease and returns its keys in byte order. The caller deletes them, all in one
+    /// revision. The id can be granted again immediately.
     ///
-    /// *Errors*: [`Reason::LeaseNotFound`]; nothing changed then.
+    /// *Errors*: [`Reason::LeaseNotFound`], which leaves the table unchanged.
     pub fn revoke(&mut self, id: LeaseId) -> Result<BTreeSet<Bytes>, Reason> {
         let lease = self.leases.remove(&id).ok_or(Reason::LeaseNotFound)?;
         self.attached_count -= lease.keys.len();
@@ -88,29 +88,28 @@ impl LeaseTable {
         Ok(lease.keys)
     }
 
-    /// Whether the lease exists.
+    /// True if the lease exists. An expired lease exists until its revocation is applied.
     #[must_use]
     pub fn contains(&self, id: LeaseId) -> bool {
         self.leases.contains_key(&id)
     }
 
-    /// The lease of this id.
+    /// Looks up a lease by id.
     #[must_use]
     pub fn get(&self, id: LeaseId) -> Option<&Lease> {
         self.leases.get(&id)
     }
 
-    /// Hangs a key on a lease; a key that already hangs there stays. Id 0 is no lease: nothing
-    /// happens.
+    /// Attaches a key to a lease. Does nothing if it is already attached, or if `id` is 0 (no
+    /// lease).
     ///
-    /// A lease that does not exist is our own mistake: the command was checked before it changed
-    /// anything.
+    /// Panics if the lease does not exist: apply checks that before it changes anything.
     pub fn attach(&mut self, id: LeaseId, key: &[u8]) {
         if id == LeaseId(0) {
             return;
         }
         let lease = self.leases.get_mut(&id).expect("a put's lease was checked before the put");
-        // Looked up before it is copied: a key that is put again under its lease costs no memory.
+        // Check before copying the key, so that repeated puts under one lease do not allocate.
         if !lease.keys.contains(key) {
             lease.keys.insert(Bytes::copy_from_slice(key));
             self.attached_count += 1;
@@ -118,8 +117,8 @@ impl LeaseTable {
         }
     }
 
-    /// Takes a key off its lease. Id 0 is no lease, and a lease that is just being revoked has
-    /// left the table already: nothing happens.
+    /// Detaches a key from a lease. Does nothing if the lease is not in the table, which is the
+    /// case for id 0 (no lease) and for a lease that is being revoked.
     pub fn detach(&mut self, id: LeaseId, key: &[u8]) {
         if let Some(lease) = self.leases.get_mut(&id)
             && lease.keys.remove(key)
@@ -129,36 +128,36 @@ impl LeaseTable {
         }
     }
 
-    /// All leases in the order of their ids.
+    /// Iterates over all leases by ascending id.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (LeaseId, &Lease)> {
         self.leases.iter().map(|(id, lease)| (*id, lease))
     }
 
-    /// How many leases there are.
+    /// The number of leases.
     #[must_use]
     pub fn len(&self) -> usize {
         self.leases.len()
     }
 
-    /// Whether there is no lease.
+    /// True if there are no leases.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.leases.is_empty()
     }
 
-    /// How many keys hang on leases.
+    /// The number of attached keys, over all leases.
     #[must_use]
     pub fn attached_count(&self) -> usize {
         self.attached_count
     }
 
-    /// Bytes of those keys, which the table has copies of.
+    /// The total size of the attached keys, of which the table holds its own copies.
     #[must_use]
     pub fn attached_bytes(&self) -> usize {
         self.attached_bytes
     }
 
-    /// Checks the whole table: count and bytes of attached keys, and L1. O(keys).
+    /// Checks L1, and the count and total size of the attached keys. O(keys).
     pub fn check(&self) {
         let mut seen = BTreeSet::new();
         for (id, lease) in &self.leases {
@@ -177,7 +176,7 @@ impl LeaseTable {
 mod tests {
     use super::*;
 
-    /// Rules 8.1, 8.2 and 8.4: what grant and revoke refuse, and in which order.
+    /// Grant and revoke return etcd's errors, in etcd's order of precedence.
     #[test]
     fn grant_and_revoke_refuse() {
         let mut table = LeaseTable::new();
@@ -195,7 +194,7 @@ mod tests {
         table.check();
     }
 
-    /// Keys come back sorted by bytes; attaching twice and detaching twice change nothing more.
+    /// Keys are returned in byte order, and attach and detach are idempotent.
     #[test]
     fn keys_are_attached_and_detached() {
         let mut table = LeaseTable::new();

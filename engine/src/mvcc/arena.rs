@@ -1,15 +1,15 @@
-//! Slots numbered in u32, in pages, so that growth never copies what is there already.
+//! An arena with `u32` indexes. Slots are allocated in pages, so growth never copies them.
 
 const PAGE_SLOTS: usize = 1024;
 
-/// A table whose freed slots are used again, the last freed first.
+/// A table of slots. Freed slots are reused in LIFO order.
 #[derive(Debug)]
 pub(super) struct Arena<T> {
     pages: Vec<Vec<T>>,
-    /// In pages as well; none is empty.
+    /// The free list, also split into pages. No page is empty.
     free: Vec<Vec<u32>>,
     free_count: usize,
-    /// Slots ever used; the next one when none is free.
+    /// The number of slots ever allocated, and thus the next index if the free list is empty.
     used: u32,
 }
 
@@ -34,7 +34,7 @@ impl<T: Default> Arena<T> {
         index
     }
 
-    /// Frees a slot and hands out what it held.
+    /// Frees a slot and returns its item.
     pub(super) fn remove(&mut self, index: u32) -> T {
         match self.free.last_mut() {
             Some(page) if page.len() < PAGE_SLOTS => page.push(index),
@@ -66,7 +66,7 @@ impl<T: Default> Arena<T> {
         &mut self.pages[index as usize / PAGE_SLOTS][index as usize % PAGE_SLOTS]
     }
 
-    /// How many slots are in use.
+    /// The number of slots in use.
     pub(super) fn len(&self) -> usize {
         self.used as usize - self.free_count
     }
@@ -74,7 +74,7 @@ impl<T: Default> Arena<T> {
 
 #[cfg(test)]
 mod tests {
-    //! Proves that slots are reused and pages join without a gap.
+    //! Tests that freed slots are reused and that indexes are contiguous across pages.
     use super::*;
 
     #[test]

@@ -1,16 +1,19 @@
-//! Compaction: at once in what reads may see, in slices in what memory holds.
+//! Compaction of the store's history.
 //!
-//! A pass follows each compaction, one after the other, along the revision log:
+//! [`Mvcc::compact`] takes effect for readers at once. *Removal*, which frees the compacted
+//! versions, follows in bounded slices ([`Mvcc::compact_slice`]). Each compaction gets one removal
+//! pass over the revision log, and the passes run in order:
 //!
 //! ```text
-//! Idle ─schedule─► Look ─► Sweep ─► Tidy ─► Idle, or Look of the next that waits
+//! Idle ─schedule─► Probe ─► Sweep ─► Repack ─► Idle, or Probe of the next queued compaction
 //! ```
 //!
-//! `Look` finds out whether the compaction keeps anything, which its hash depends on. `Sweep` walks
-//! the records up to this compaction once, for all of it comes from far memory. Each goes into the
-//! store's hash, as `HashKV` defines it for a compaction, and makes its predecessor needless, which
-//! has been hashed; a deletion below the compacted revision is needless itself (contract 6.2; at
-//! exactly that revision it stays). `Tidy` gives back the memory of the holes.
+//! - `Probe` finds out whether the compaction keeps any record, because its hash depends on that.
+//! - `Sweep` hashes and removes in a single scan, because the records are not in the CPU cache. It
+//!   feeds each record up to the compacted revision into the compaction's `HashKV` hash, and then
+//!   removes the record's predecessor, which is already hashed. It also removes tombstones below
+//!   the compacted revision; as in etcd, a tombstone at exactly that revision stays.
+//! - `Repack` frees the memory of the holes that the sweep left in the revision log.
 
 use ringbolt_io::planted::{self, Planted};
 use std::collections::VecDeque;
@@ -25,22 +28,22 @@ use super::revision_log::{Cursor, NO_RECORD, RepackCursor};
 use super::scan::ScanCursor;
 use super::view::Kind;
 
-/// Steps that the removal of a key counts for beside its record: it searches the tree.
+/// The extra cost, in steps, of removing a key with its last record: that needs a tree search.
 const KEY_STEPS: usize = 3;
 
-/// What compaction has done and has yet to do.
+/// The progress of removal: the current pass and the queued compactions.
 #[derive(Debug)]
 pub(super) struct Compaction {
-    /// Removal is complete up to this compaction.
+    /// The revision of the last compaction whose sweep is complete.
     swept: Revision,
     pass: Option<Pass>,
-    /// What `Look` of the pass found.
+    /// The result of the current pass's `Probe` stage: whether any key is live at its target.
     keeps_any: bool,
     queued: VecDeque<Revision>,
     paused: bool,
-    /// No compaction above this revision begins to remove.
+    /// The lowest pinned revision. No pass starts for a compaction above it.
     pinned: Option<Revision>,
-    /// Versions removed since the store was made or loaded.
+    /// The number of versions removed since the store was created or loaded.
     removed_count: u64,
     pub(super) hashes: CompactionHashes,
 }
@@ -75,24 +78,26 @@ impl Default for Compaction {
 
 impl Compaction {
     pub(super) fn schedule(&mut self, target: Revision) {
-        // One pass can do the work of several; only a hash is not remembered then.
+        // If the queue is full, replace its last entry. The new pass removes the same versions, and
+        // only the cached hash of the replaced compaction is lost.
         if self.queued.len() == COMPACTIONS_WAITING_MAX {
             self.queued.pop_back();
         }
         self.queued.push_back(target);
     }
 
-    /// A store was loaded that was swept at `compacted` when it was written.
+    /// Initializes a loaded store. A checkpoint omits compacted versions, so no pass is needed.
     pub(super) fn loaded(&mut self, compacted: Revision) {
         self.swept = compacted;
     }
 }
 
 impl Mvcc {
-    /// Makes `at` the compacted revision: reads below it fail from now on. Memory is given back by
-    /// [`Mvcc::compact_slice`].
+    /// Compacts at revision `at`: reads below it fail from now on. The old versions are freed
+    /// later, by [`Mvcc::compact_slice`].
     ///
-    /// Errors: `Compacted`, `FutureRevision`. Source: contract 6.1.
+    /// Errors, as in etcd: `Compacted` if `at` is at or below the compacted revision,
+    /// `FutureRevision` if it is above the current revision.
     pub fn compact(&mut self, at: Revision) -> Result<(), Reason> {
         if at <= self.compacted {
             return Err(Reason::Compacted);
@@ -105,8 +110,8 @@ impl Mvcc {
         Ok(())
     }
 
-    /// Goes on with removal by about `steps` records. True when there is more to do and removal is
-    /// neither paused nor held.
+    /// Advances removal by about `steps` records. Returns true if work remains and removal is
+    /// neither paused nor blocked by a pin.
     pub fn compact_slice(&mut self, steps: usize) -> bool {
         let mut left = steps;
         while left > 0 && !self.compaction.paused {
@@ -123,13 +128,13 @@ impl Mvcc {
         self.has_pending_removal() && !self.compaction.paused && !self.removal_is_blocked()
     }
 
-    /// Lets no compaction above `lowest` begin to remove: reads at that revision go on. One that
-    /// has begun is below every read that is still allowed.
+    /// Blocks the removal pass of any compaction above `lowest`, so that reads at that revision can
+    /// finish. A pass that is already running is at or below every revision that is still readable.
     pub fn set_lowest_pin(&mut self, lowest: Option<Revision>) {
         self.compaction.pinned = lowest;
     }
 
-    /// Whether the next compaction waits for reads below it.
+    /// True if the next removal pass cannot start because a read has pinned an older revision.
     #[must_use]
     pub fn removal_is_blocked(&self) -> bool {
         let next = self.compaction.queued.front();
@@ -137,19 +142,19 @@ impl Mvcc {
             && next.zip(self.compaction.pinned).is_some_and(|(next, pinned)| *next > pinned)
     }
 
-    /// Holds back removal while a checkpoint streams; `false` lets it go on. The compacted
-    /// revision may move on meanwhile.
+    /// Pauses or resumes removal. It must be paused while a checkpoint is being exported. The
+    /// compacted revision can still advance.
     pub fn pause_removal(&mut self, paused: bool) {
         self.compaction.paused = paused;
     }
 
-    /// Whether removal has work left, paused or not.
+    /// True if removal has work left, even if it is paused or blocked.
     #[must_use]
     pub fn has_pending_removal(&self) -> bool {
         self.compaction.pass.is_some() || !self.compaction.queued.is_empty()
     }
 
-    /// How many versions compaction has removed since the store was made or loaded.
+    /// The number of versions that compaction has removed since the store was created or loaded.
     #[must_use]
     pub fn removed_count(&self) -> u64 {
         self.compaction.removed_count
@@ -185,7 +190,7 @@ impl Mvcc {
         Some(Pass { target, stage })
     }
 
-    /// True when it is known whether anything is live at `target`.
+    /// Advances the `Probe` stage. Returns true once it is known whether a key is live at `target`.
     fn probe_step(&mut self, scan: &mut ScanCursor, target: Revision, left: &mut usize) -> bool {
         let Some(any) = self.any_live_step(scan, target, *left) else {
             *left = 0;
@@ -196,14 +201,15 @@ impl Mvcc {
         true
     }
 
-    /// Whether a deletion at exactly `target` is kept.
+    /// True if the compaction keeps a tombstone, which it does only for one at exactly `target`.
     fn keeps_tombstone(&self, target: Revision) -> bool {
         let at_target = self.events(target).take_while(|event| event.main == target);
         let mut tombstones = at_target.filter(|event| event.kind == Kind::Delete);
         tombstones.any(|event| self.is_last_at(&event, target))
     }
 
-    /// True when every record up to `target` is in the hash, and nothing is left to remove for it.
+    /// Advances the `Sweep` stage. Returns true once all records up to `target` are hashed and the
+    /// obsolete ones are removed.
     fn sweep_step(
         &mut self,
         (hasher, next): (&mut Hasher, &mut Cursor),
@@ -240,7 +246,7 @@ impl Mvcc {
         false
     }
 
-    /// True when the log has no more memory to give back.
+    /// Advances the `Repack` stage. Returns true once it has reached the end of the revision log.
     fn repack_step(&mut self, repack: &mut RepackCursor, left: &mut usize) -> bool {
         while *left > 0 {
             let Some(moved) = self.log.repack_step(&mut self.keys, repack) else { return true };

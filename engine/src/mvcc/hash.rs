@@ -1,14 +1,16 @@
-//! `HashKV`, byte for byte as etcd computes it.
+//! `HashKV`, which must produce exactly the same hash as etcd.
 //!
-//! The hash is CRC-32C over the bucket name, then over the stored records in (main, sub) order:
-//! first the record's key in etcd's file, then its value there.
+//! The hash is a CRC-32C over the bucket name, followed by the stored records in (main, sub) order.
+//! Each record contributes the key and then the value that it has in etcd's bbolt file:
 //!
 //! ```text
-//! key    u64 main (big-endian) | '_' | u64 sub (big-endian) | 't' for a deletion
-//! value  mvccpb.KeyValue, fields in order, zero fields left out; a deletion has the key alone
+//! key    u64 main (big-endian) | '_' | u64 sub (big-endian) | 't' for a tombstone
+//! value  mvccpb.KeyValue, fields in order, zero fields omitted; a tombstone has only the key
 //! ```
 //!
-//! Source: contract 12.5 and 12.6.
+//! `Hasher::feed` lists the records that are skipped. Like etcd, the store caches the hashes of its
+//! last ten compactions, and returns the cached hash for such a revision even if it has been
+//! compacted since. `tests/hash_vectors.rs` checks all this against responses from etcd.
 
 use std::collections::VecDeque;
 
@@ -20,21 +22,21 @@ use super::range::KeyRange;
 use super::scan::ScanCursor;
 use super::view::{EventRef, HashKv, Kind};
 
-/// The name of etcd's bucket of versions; it seeds the hash.
+/// The name of etcd's bbolt bucket for key-values. It is the first input to the hash.
 const BUCKET: &[u8] = b"key";
 
-/// A `HashKV` that is being taken in steps.
+/// The state of a `HashKV` that is computed in steps by [`Mvcc::hash_step`].
 #[derive(Clone, Debug)]
 pub struct HashWalk {
-    /// The revision as it was asked for; `None`: what compactions remembered does not count.
+    /// The revision in the request. `None` bypasses the cache of compaction hashes.
     requested: Option<i64>,
     hasher: Hasher,
-    /// Whether anything is live at the hash's revision is still being found out.
+    /// The scan for a key that is live at the hash's revision; `None` once it has finished.
     probe: Option<ScanCursor>,
     next: (Revision, u32),
 }
 
-/// The hashes of the last compactions, oldest first.
+/// The cached hashes of the most recent compactions, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct CompactionHashes {
     hashes: VecDeque<HashKv>,
@@ -53,26 +55,29 @@ impl CompactionHashes {
     }
 }
 
-/// A hash in the making.
+/// Accumulates the hash of the records up to `revision`.
 #[derive(Clone, Debug)]
 pub(super) struct Hasher {
     crc: u32,
     compacted: Revision,
     revision: Revision,
-    /// Whether anything is kept at `revision`; with nothing kept etcd skips nothing.
+    /// True if a compaction at `revision` would keep any record. If not, etcd does not apply the
+    /// rule that skips records at or below `compacted`.
     pub(super) keeps_any: bool,
     scratch: Vec<u8>,
 }
 
 impl Hasher {
-    /// `keeps_any` is set before the first record is fed.
+    /// Starts a hash. The caller must set `keeps_any` before it feeds the first record.
     pub(super) fn new(compacted: Revision, revision: Revision) -> Hasher {
         let crc = crc32c::crc32c(BUCKET);
         Hasher { crc, compacted, revision, keeps_any: false, scratch: Vec::with_capacity(64) }
     }
 
-    /// Takes the next stored record. `kept` tells whether a compaction at the hash's revision
-    /// keeps it.
+    /// Hashes the next record. `kept` says whether a compaction at the hash's revision keeps it.
+    ///
+    /// Like etcd, this skips records above the hash's revision, records at or below the compacted
+    /// revision that are not kept, and tombstones at exactly the compacted revision.
     pub(super) fn feed(&mut self, event: &EventRef<'_>, kept: bool) {
         if event.main > self.revision
             || (event.main <= self.compacted && self.keeps_any && !kept)
@@ -114,9 +119,10 @@ impl Hasher {
 }
 
 impl Mvcc {
-    /// The hash of the store's records up to `revision`; 0 is the current revision.
+    /// Hashes the store's records up to `revision`; 0 means the current revision. As in etcd, a
+    /// negative revision gives the hash of no records.
     ///
-    /// Errors: `FutureRevision`, `Compacted`. Source: contract 12.5, 12.6.
+    /// Errors: `FutureRevision`; `Compacted`, unless a hash is cached for that revision.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, Reason> {
         let mut walk = self.hash_walk(revision)?;
         loop {
@@ -126,8 +132,8 @@ impl Mvcc {
         }
     }
 
-    /// The hash of everything that is stored now, whatever compactions remembered: equal contents
-    /// have equal hashes, also after a restart.
+    /// Hashes the current contents, bypassing the cache of compaction hashes. Equal contents
+    /// therefore have equal hashes, even across a restart.
     #[must_use]
     pub fn hash_now(&self) -> HashKv {
         let mut walk = self.walk_to(None, self.revision());
@@ -137,13 +143,13 @@ impl Mvcc {
         }
     }
 
-    /// Begins to take the hash of [`Mvcc::hash_kv`] in steps, between which writes may go on.
+    /// Starts computing [`Mvcc::hash_kv`] in steps. Writes may continue between the steps.
     ///
     /// Errors: as [`Mvcc::hash_kv`].
     pub fn hash_walk(&self, revision: i64) -> Result<HashWalk, Reason> {
         let compacted = self.compacted();
         let at = match revision {
-            // The first step answers it.
+            // The first `hash_step` will return the cached hash.
             requested if self.compaction.hashes.find(requested).is_some() => Revision(requested),
             0 => self.revision(),
             requested if requested > self.revision().0 => return Err(Reason::FutureRevision),
@@ -159,10 +165,10 @@ impl Mvcc {
         HashWalk { requested, hasher, probe, next: (Revision(0), 0) }
     }
 
-    /// Goes on by `records`, of which one with a large value counts as several; the hash when it is
-    /// complete. A compaction between two steps makes the walk begin again.
+    /// Hashes up to `records` more records; a record with a large value counts as several. Returns
+    /// the hash once it is complete. A compaction between two steps restarts the walk.
     ///
-    /// Errors: `Compacted`, when the revision was compacted meanwhile.
+    /// Errors: `Compacted`, if the requested revision has been compacted in the meantime.
     pub fn hash_step(&self, walk: &mut HashWalk, records: usize) -> Result<Option<HashKv>, Reason> {
         let cached = walk.requested.and_then(|requested| self.compaction.hashes.find(requested));
         if cached.is_some() {
@@ -228,7 +234,7 @@ fn put_bytes_field(out: &mut Vec<u8>, tag: u8, bytes: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    //! The hashes the contract names; those taken from a real etcd are in `tests/hash_vectors.rs`.
+    //! Tests etcd's hashes for an empty store. `tests/hash_vectors.rs` covers longer histories.
     use super::*;
 
     #[test]

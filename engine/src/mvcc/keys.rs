@@ -1,18 +1,19 @@
-//! The key table: each key once, with the newest version of its chain.
+//! The key table: stores each key once, with the head of its version chain.
 
 use bytes::Bytes;
 
 use super::arena::Arena;
 use super::revision_log::NO_RECORD;
 
-/// A key's number. Numbers of keys that are gone are used again.
+/// An index into the key table. The ids of removed keys are reused.
 pub(super) type KeyId = u32;
 
-/// One key.
+/// An entry of the key table.
 #[derive(Debug)]
 pub(super) struct Key {
     pub(super) bytes: Bytes,
-    /// The newest version, a deletion too; [`NO_RECORD`] only between two steps of the writer.
+    /// The record of the newest version, which may be a tombstone. It is [`NO_RECORD`] only
+    /// briefly, while the key is being added or removed.
     pub(super) head: u32,
 }
 
@@ -22,5 +23,5 @@ impl Default for Key {
     }
 }
 
-/// Every key that has a version.
+/// The key table, which holds every key that has at least one record.
 pub(super) type Keys = Arena<Key>;

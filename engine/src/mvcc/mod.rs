@@ -1,7 +1,11 @@
-//! Keys, their versions, and the revision log.
+//! The in-memory MVCC store: keys, their versions, and the revision log.
 //!
-//! Knows no leases beyond their number, no watchers, no clock and no disk: the same calls in the
-//! same order give the same store on every member.
+//! A B+tree (`tree`) indexes the key table (`keys`), and each key points to its chain of versions
+//! in the revision log (`revision_log`). A delete appends a tombstone, and `compaction` removes old
+//! versions and tombstones.
+//!
+//! The store treats a lease as a plain id and has no watchers, clock or disk. It is deterministic:
+//! the same calls in the same order produce the same store on every member.
 
 mod arena;
 mod compaction;

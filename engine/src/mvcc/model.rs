@@ -1,5 +1,5 @@
-//! The store as plainly as it can be written: a list of changes that is never shortened, replayed
-//! for every question.
+//! A naive reference model of the store, for tests: an append-only list of changes that is replayed
+//! for every query.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::range::KeyRange;
 use super::view::{HashKv, Kind};
 use crate::{LeaseId, Reason, Revision};
 
-/// One change. The key-value is as [`super::EventRef::kv`] gives it.
+/// One put or delete. `kv` has the form that [`super::EventRef::kv`] returns.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Change {
     pub(super) sub: u32,
@@ -25,7 +25,7 @@ impl Change {
     }
 }
 
-/// The model.
+/// The model's state. Compaction only moves `compacted`; it never shortens `log`.
 #[derive(Debug)]
 pub(super) struct Model {
     pub(super) revision: Revision,
@@ -44,7 +44,7 @@ impl Model {
         }
     }
 
-    /// Every key live at `at`.
+    /// Returns all keys that are live at revision `at`.
     pub(super) fn state(&self, at: Revision) -> BTreeMap<Bytes, KeyValue> {
         let mut state = BTreeMap::new();
         for change in self.log.iter().take_while(|change| change.main() <= at) {
@@ -61,7 +61,7 @@ impl Model {
         self.state(at).into_values().filter(|kv| range.contains(&kv.key)).collect()
     }
 
-    /// Adds a put to the change of revision `revision + 1`. Returns what it replaces.
+    /// Adds a put to the open transaction, at `revision + 1`. Returns the replaced key-value.
     pub(super) fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> Option<KeyValue> {
         let main = self.revision.next();
         let key = Bytes::copy_from_slice(key);
@@ -80,7 +80,7 @@ impl Model {
         previous
     }
 
-    /// Adds a deletion to the change of revision `revision + 1`. Returns what it removes.
+    /// Adds a delete to the open transaction, at `revision + 1`. Returns the deleted key-value.
     pub(super) fn delete(&mut self, key: &[u8]) -> Option<KeyValue> {
         let main = self.revision.next();
         let previous = self.state(main).remove(key)?;
@@ -90,7 +90,7 @@ impl Model {
         Some(previous)
     }
 
-    /// Ends the change.
+    /// Ends the open transaction and returns the current revision.
     pub(super) fn finish(&mut self) -> Revision {
         if self.log.last().is_some_and(|change| change.main() > self.revision) {
             self.revision = self.revision.next();
@@ -117,7 +117,7 @@ impl Model {
         let _ = self.compact(compacted);
     }
 
-    /// The changes a store holds whose removal is complete.
+    /// The changes that the real store must still contain once compaction has finished removal.
     pub(super) fn stored(&self) -> Vec<&Change> {
         self.log.iter().filter(|change| self.is_kept(change, self.compacted)).collect()
     }
@@ -170,7 +170,8 @@ impl Model {
         }
     }
 
-    /// Contract 6.2.
+    /// True if a compaction at `at` keeps `change`: it is newer than `at`, or it is the last change
+    /// of its key up to `at` and is either a put or a tombstone at exactly `at`.
     fn is_kept(&self, change: &Change, at: Revision) -> bool {
         let revision = (change.main(), change.sub);
         let newer = self.log.iter().any(|other| {

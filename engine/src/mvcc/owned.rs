@@ -1,23 +1,23 @@
-//! Bytes the store owns, in as little memory as the allocator gives.
+//! Copies keys and values into `Bytes` with the smallest allocator footprint.
 //!
-//! `Bytes` made from a vector allocates its count at the first clone: a second allocation of 32
-//! bytes for each value that was ever read. An owner that holds the bytes beside the count needs
-//! none, but its 16 bytes of head may push a value into the next size class. The cheaper one of the
-//! two is taken: a 240-byte value is held inline (256), one of 256 bytes is not (256 + 32, not
-//! 320).
+//! A `Bytes` made from a vector allocates its reference count on the first clone, which costs a
+//! second allocation of 32 bytes for every value that was ever read. `Bytes::from_owner` stores the
+//! bytes inline with the count, but its 16-byte header may push the value into the next size class.
+//! [`owned`] picks the smaller layout: a 240-byte value is stored inline (256 bytes), a 256-byte
+//! value is not (256 + 32 instead of 320).
 
 use bytes::Bytes;
 
-/// Above this a second, small allocation no longer matters.
+/// The largest value stored inline. For larger values the second allocation is negligible.
 const INLINE_BYTES_MAX: usize = 512;
-/// What an owner costs beside its bytes: the count and how to drop it.
+/// The header of an inline allocation: the reference count and the drop function.
 const INLINE_HEADER_BYTES: usize = 16;
-/// The count of bytes that are held apart from it, once they were cloned.
+/// The separate allocation for the reference count, made on the first clone.
 const REFCOUNT_BYTES: usize = 32;
-/// Up to here size classes are 16 bytes apart; above, there are four to a doubling.
+/// Size classes are 16 bytes apart up to this size. Above it, there are four per doubling.
 const FINE_CLASS_BYTES_MAX: usize = 64;
 
-/// A copy of `bytes` that shares its memory with nothing but its own clones.
+/// Copies `bytes` into a new allocation, so that the store never keeps a request buffer alive.
 pub(super) fn owned(bytes: &[u8]) -> Bytes {
     macro_rules! by_size {
         ($($units:literal)*) => {
@@ -31,13 +31,13 @@ pub(super) fn owned(bytes: &[u8]) -> Bytes {
     by_size!(1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31 32)
 }
 
-/// Whether one allocation with the count costs no more than two.
+/// True if the inline layout needs no more memory than a value plus a separate reference count.
 fn is_cheaper_inline(size: usize) -> bool {
     let one = class_bytes(size.next_multiple_of(16) + INLINE_HEADER_BYTES);
     one <= class_bytes(size) + REFCOUNT_BYTES
 }
 
-/// The size class of an allocation. Source: the bins of mimalloc, which jemalloc's equal.
+/// Rounds `size` up to its allocator size class. Source: mimalloc's bins; jemalloc's are the same.
 fn class_bytes(size: usize) -> usize {
     if size <= FINE_CLASS_BYTES_MAX {
         return size.next_multiple_of(16);
@@ -57,7 +57,7 @@ fn inline<const N: usize>(bytes: &[u8]) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    //! Proves that a copy holds the bytes at and around every size class.
+    //! Tests that copies are exact at and around every size class.
     use super::*;
 
     #[test]
@@ -70,7 +70,7 @@ mod tests {
         }
     }
 
-    /// Sizes just below, at and above a class, and which way is cheaper there.
+    /// Checks the size classes, and the chosen layout, around class boundaries.
     #[test]
     fn picks_the_smaller_layout() {
         assert_eq!([48, 64, 65, 128, 129, 272].map(class_bytes), [48, 64, 80, 128, 160, 320]);

@@ -1,17 +1,17 @@
-//! Looking ahead: what a long walk needs soon is asked of the memory together.
+//! Software prefetch for long scans.
 //!
-//! Neighbours in key order were written at different times, and neighbours in time belong to
-//! different keys: keys, records and values of a walk lie far apart, and each tells where the next
-//! one is. A walk that takes one after the other waits several times for each; a processor waits
-//! for a dozen at once as long as none depends on another:
+//! Adjacent keys were written at different times, and adjacent records belong to different keys. A
+//! scan therefore chases pointers from key to record to value, with a cache miss at each step. The
+//! CPU can overlap about a dozen misses if the loads are independent, so scans load a batch of keys
+//! one stage at a time:
 //!
 //! ```text
 //! one by one   key ~~~ record ~~~ value ~~~ key ~~~ record ~~~ value ~~~ key ~~~ …
-//! together     key ~~~ record ~~~ value ~~~
-//!              key ~~~ record ~~~ value ~~~    and all of them are near
+//! batched      key ~~~ record ~~~ value ~~~
+//!              key ~~~ record ~~~ value ~~~    (~~~ is a cache miss)
 //!              key ~~~ record ~~~ value ~~~
 //! ```
-//! To read a byte is all it takes. Nothing here changes what a walk finds.
+//! A prefetch here is an ordinary load whose result is discarded. It never changes a scan's result.
 
 use smallvec::SmallVec;
 
@@ -22,26 +22,26 @@ use super::tree::Walk;
 use super::view::{EventRef, Values};
 use crate::Revision;
 
-/// Neighbours that are asked for at once: about as many reads as a core has under way.
+/// Items prefetched per batch: roughly the number of cache misses a core can have in flight.
 pub(super) const PREFETCH_BATCH: usize = 16;
 
 type RecordBatch = SmallVec<[RecordId; PREFETCH_BATCH]>;
 
-/// The keys of a walk, looked at ahead: one, two, four … so that a short read takes hardly more
-/// than it hands out.
+/// A tree walk that prefetches its keys' newest versions. The batch size doubles from 1 up to
+/// [`PREFETCH_BATCH`], so that a short read prefetches little more than it returns.
 #[derive(Debug)]
 pub(super) struct PrefetchingWalk<'a> {
     mvcc: &'a Mvcc,
     walk: Walk<'a>,
     values: Values,
-    /// The first `count` of them were looked at together, and `given` of these handed out.
+    /// The current batch: `count` keys are prefetched, and `consumed` of them have been returned.
     keys: [KeyId; PREFETCH_BATCH],
     count: usize,
     consumed: usize,
 }
 
 impl<'a> PrefetchingWalk<'a> {
-    /// `values` tells whether the newest values of the keys are read, too.
+    /// Wraps `walk`. `values` selects whether values are prefetched too.
     pub(super) fn new(mvcc: &'a Mvcc, walk: Walk<'a>, values: Values) -> PrefetchingWalk<'a> {
         PrefetchingWalk { mvcc, walk, values, keys: [0; PREFETCH_BATCH], count: 0, consumed: 0 }
     }
@@ -73,14 +73,14 @@ impl Iterator for PrefetchingWalk<'_> {
 }
 
 impl Mvcc {
-    /// Brings near the newest versions of these keys.
+    /// Prefetches the newest version of each key.
     fn prefetch_newest(&self, keys: &[KeyId], values: Values) {
         let newest = keys.iter().map(|id| self.keys.get(*id).head);
         let newest: RecordBatch = newest.filter(|id| *id != NO_RECORD).collect();
         self.log.prefetch(&self.keys, &newest, values);
     }
 
-    /// The changes from (main, sub) on, for a walk that goes far.
+    /// Like [`Mvcc::events_at`], with prefetching, for long scans of the revision log.
     pub(super) fn events_prefetched(
         &self,
         from: (Revision, u32),
@@ -98,13 +98,13 @@ impl Mvcc {
         std::iter::from_fn(next).map(|id| self.event(id))
     }
 
-    /// Brings near the next records, whole, and what the removal of their predecessors changes. For
-    /// how many records that is.
+    /// Prefetches the next batch of records for the compaction sweep, and the predecessors that the
+    /// sweep will remove. Returns the number of records in the batch.
     pub(super) fn prefetch_sweep(&self, cursor: Cursor) -> usize {
         let next: RecordBatch = self.log.iter_at(cursor).take(PREFETCH_BATCH).collect();
         self.log.prefetch(&self.keys, &next, Values::Full);
         let older = next.iter().map(|id| self.log.get(*id).prev).filter(|id| *id != NO_RECORD);
-        // Their values are freed, which the allocator notes in the first bytes of each.
+        // Prefetch their values too: the allocator writes to the start of a block that is freed.
         self.log.prefetch(&self.keys, &older.collect::<RecordBatch>(), Values::Full);
         next.len()
     }

@@ -1,4 +1,4 @@
-//! Which keys a request names.
+//! Key ranges, as requests specify them with `key` and `range_end`.
 
 use bytes::Bytes;
 
@@ -7,9 +7,9 @@ use bytes::Bytes;
 /// Source: etcd `rpc.proto` `RangeRequest.key` and `range_end`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct KeyRange {
-    /// The first key, part of the range.
+    /// The inclusive lower bound.
     pub start: Bytes,
-    /// Where the range ends.
+    /// The upper bound, or [`End::Single`] for one key.
     pub end: End,
 }
 
@@ -18,15 +18,15 @@ pub struct KeyRange {
 pub enum End {
     /// Only `start` itself.
     Single,
-    /// Every key from `start` on that is smaller than this one.
+    /// The half-open interval from `start` up to, but excluding, this key.
     Before(Bytes),
     /// Every key from `start` on.
     Unbounded,
 }
 
 impl KeyRange {
-    /// The range a request means by `key` and `range_end`: an empty end is the single key, one
-    /// zero byte is "from key on", anything else is the first key behind the range.
+    /// Converts a request's `key` and `range_end`. An empty `range_end` means the single key, `\0`
+    /// means all keys from `key` on, and any other value is the exclusive upper bound.
     #[must_use]
     pub fn from_wire(key: &Bytes, range_end: &Bytes) -> KeyRange {
         let end = match range_end.as_ref() {
@@ -37,13 +37,13 @@ impl KeyRange {
         KeyRange { start: key.clone(), end }
     }
 
-    /// The range of one key.
+    /// The range that contains only `key`.
     #[must_use]
     pub fn single(key: Bytes) -> KeyRange {
         KeyRange { start: key, end: End::Single }
     }
 
-    /// Every key there is.
+    /// The range that contains all keys.
     #[must_use]
     pub fn everything() -> KeyRange {
         KeyRange { start: Bytes::new(), end: End::Unbounded }
@@ -60,7 +60,7 @@ impl KeyRange {
         KeyRange { start, end: End::Before(end.into()) }
     }
 
-    /// Whether no key at all can be in it: `range_end` at or below `key`.
+    /// True if the range cannot contain any key, because its end is at or below its start.
     #[must_use]
     pub fn is_empty_interval(&self) -> bool {
         match &self.end {
@@ -69,7 +69,7 @@ impl KeyRange {
         }
     }
 
-    /// Whether `key` is in it.
+    /// True if `key` lies within the range.
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
@@ -82,7 +82,7 @@ impl KeyRange {
 
 #[cfg(test)]
 mod tests {
-    //! Proves that the wire forms of contract section 1 mean what the table says.
+    //! Tests each form of `range_end` (empty, `\0`, a bound, an inverted bound), and prefixes.
     use super::*;
 
     fn wire(key: &'static [u8], end: &'static [u8]) -> KeyRange {

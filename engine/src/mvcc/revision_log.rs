@@ -1,20 +1,22 @@
-//! The revision log: every version record, ordered by (main, sub), in chunks.
+//! The revision log: the records of all versions, ordered by (main, sub) and stored in chunks.
 //!
-//! A record's number is its place: chunk and slot. Records of a key are chained by these numbers,
-//! newest first from the key table, and backwards too, so that a record can move:
+//! A record's id encodes its location: chunk and slot. The records of one key form a doubly linked
+//! *version chain*. The key table points to the newest record and `prev` leads to older ones. The
+//! `next` links make it possible to move a record:
 //!
 //! ```text
-//! key table      log
-//! a ─ head ───► (9,0) put ──prev──► (7,1) delete ──prev──► (4,0) put
-//!                     ◄──next──           ◄──next──
+//! key table      revision log
+//! a ─ head ───► (9,0) put ──prev──► (7,1) tombstone ──prev──► (4,0) put
+//!                         ◄──next──                 ◄──next──
 //! ```
 //!
-//! Removal leaves a hole in its chunk; [`Log::repack_step`] later closes holes and joins neighbours.
+//! Removing a record leaves a hole in its chunk. [`RevisionLog::repack_step`] later closes the
+//! holes and merges adjacent chunks.
 //!
-//! Invariants, checked by [`Log::check`]:
-//! L1 records ascend by (main, sub) through `order`, holes included;
-//! L2 `prev` and `next` of neighbours in a chain name each other; mains and subs fall along `prev`;
-//! L3 a chunk knows how many of its records are no holes.
+//! Invariants, checked by [`RevisionLog::check`]:
+//! - L1: records, including holes, ascend by (main, sub) through the chunks listed in `order`.
+//! - L2: neighbours in a chain point to each other, and (main, sub) descends along `prev`.
+//! - L3: a chunk's `live` equals the number of its records that are not holes.
 
 use bytes::Bytes;
 
@@ -24,50 +26,48 @@ use super::prefetch::PREFETCH_BATCH;
 use super::view::{Kind, Values};
 use crate::{LeaseId, Revision};
 
-/// A record's number: chunk, then slot in the low bits.
+/// The id of a record: the chunk in the high bits, the slot in the low [`SLOT_BITS`].
 pub(super) type RecordId = u32;
 
-/// No record, no key, no chunk.
+/// The null record id, which ends a version chain.
 pub(super) const NO_RECORD: u32 = u32::MAX;
 const NO_KEY: u32 = u32::MAX;
 const NO_CHUNK: u32 = u32::MAX;
 
-/// Few slots in tests, so that small logs have many chunks.
+/// Log2 of the records per chunk. Small in tests, so that small logs have many chunks.
 const SLOT_BITS: u32 = if cfg!(test) { 3 } else { 9 };
 const CHUNK_RECORDS: usize = 1 << SLOT_BITS;
 
-/// So many holes are dropped in the time in which a record is moved.
+/// Cost model for repacking: dropping this many holes takes as long as moving one record.
 const HOLES_PER_MOVE: usize = 32;
 
-/// What the memory gives at once.
 const CACHE_LINE_BYTES: usize = 64;
-/// Lines of a value that are asked for ahead; behind them the processor sees by itself where it
-/// goes on.
+/// The cache lines of a value that are prefetched. The hardware prefetcher takes over after them.
 const VALUE_PREFETCH_LINES: usize = 4;
 
-/// `extra` of a put that created its key and has no lease: create is main, version is 1.
+/// `extra` of a put that created its key without a lease: `create` equals main, `version` is 1.
 const EXTRA_CREATION: u32 = u32::MAX;
-/// `extra` of a deletion.
+/// `extra` of a tombstone.
 const EXTRA_TOMBSTONE: u32 = u32::MAX - 1;
 
-/// One version, 56 bytes.
+/// The stored form of one version, 56 bytes.
 #[derive(Debug)]
 struct Record {
     value: Bytes,
-    /// Main revision above the chunk's base.
+    /// The main revision, as an offset from the chunk's `base`.
     main: u32,
     sub: u32,
     key: KeyId,
     prev: RecordId,
     next: RecordId,
-    /// Place in `extras`, or one of the two constants.
+    /// An index into `extras`, or [`EXTRA_CREATION`] or [`EXTRA_TOMBSTONE`].
     extra: u32,
 }
 
 const _: () = assert!(size_of::<Record>() == 56);
 
 impl Default for Record {
-    /// A hole.
+    /// A hole, which is recognized by `key == NO_KEY`.
     fn default() -> Record {
         Record {
             value: Bytes::new(),
@@ -81,7 +81,7 @@ impl Default for Record {
     }
 }
 
-/// What most records do without.
+/// Fields stored out of line, because tombstones and creations without a lease do not need them.
 #[derive(Clone, Copy, Debug, Default)]
 struct Extra {
     create: Revision,
@@ -96,14 +96,15 @@ struct Chunk {
     live: usize,
 }
 
-/// Where a chunk lies in the log: at or below its first record, above every earlier one.
+/// A chunk's entry in `order`. Its (main, sub) is at or below the chunk's first record, and above
+/// all records of earlier chunks.
 #[derive(Clone, Copy, Debug)]
 struct Span {
     main: i64,
     sub: u32,
-    /// [`NO_CHUNK`] once a tidying pass emptied it; the span goes when the pass ends.
+    /// [`NO_CHUNK`] once repacking has freed the chunk. The span is dropped when the pass ends.
     chunk: u32,
-    /// For an emptied span: the one before it whose chunk took over its records.
+    /// For a freed chunk: the index of the preceding span, which holds any records that were left.
     merged_into: Option<u32>,
 }
 
@@ -120,7 +121,7 @@ pub(super) struct Entry {
     pub(super) value: Bytes,
 }
 
-/// A version as it lies in the log.
+/// The decoded form of a record, borrowed from the revision log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Version<'a> {
     pub(super) main: Revision,
@@ -135,17 +136,17 @@ pub(super) struct Version<'a> {
     pub(super) next: RecordId,
 }
 
-/// Where a record stands among all, wherever it is moved to: main and sub revision.
+/// Main and sub revision. Unlike a [`RecordId`], this still identifies a record after it moves.
 pub(super) type FullRevision = (Revision, u32);
 
-/// Where a tidying pass stands: the next span to look at, and the last one that stayed.
+/// The progress of a repacking pass: the next span to examine, and the last span that was kept.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RepackCursor {
     next: usize,
     last_kept: Option<usize>,
 }
 
-/// The log.
+/// The revision log. `order` lists the chunks by ascending revision.
 #[derive(Debug, Default)]
 pub(super) struct RevisionLog {
     chunks: Arena<Chunk>,
@@ -154,19 +155,19 @@ pub(super) struct RevisionLog {
     records: u64,
 }
 
-/// What a search in a chain found.
+/// The result of a bounded search along a version chain.
 #[derive(Debug)]
 pub(super) enum ChainSearch<'a> {
-    /// The newest record at the revision.
+    /// The newest version at or below the revision.
     Found(Version<'a>),
-    /// Nothing so old.
+    /// The key has no version at or below the revision.
     NotFound,
-    /// It was looked at as much as was allowed; it goes on behind the record at this place.
+    /// The scan budget ran out. The search can resume at the predecessor of this version.
     Paused(FullRevision),
 }
 
 impl RevisionLog {
-    /// Appends a version and chains it as its key's newest.
+    /// Appends a version and links it as the head of its key's chain.
     pub(super) fn append(&mut self, keys: &mut Keys, entry: Entry) -> RecordId {
         let extra = self.extra_of(&entry);
         let chunk = self.chunk_for(entry.main.0, entry.sub);
@@ -193,8 +194,9 @@ impl RevisionLog {
         id
     }
 
-    /// Reads a little of everything that a reader of these records reads, so that it is near then.
-    /// None of the reads of one round waits for another: see `ahead`.
+    /// Prefetches these records with their keys, their successors and, if requested, their values.
+    /// The loads within each loop are independent, so their cache misses overlap; see
+    /// `prefetch.rs`.
     pub(super) fn prefetch(&self, keys: &Keys, ids: &[RecordId], values: Values) {
         let records = || ids.iter().map(|id| self.record(*id));
         let lines = if values == Values::Full { VALUE_PREFETCH_LINES } else { 0 };
@@ -220,13 +222,13 @@ impl RevisionLog {
         std::hint::black_box(sink);
     }
 
-    /// The main revision of a record.
+    /// Returns only the main revision of a record, which is cheaper than [`RevisionLog::get`].
     pub(super) fn main(&self, id: RecordId) -> Revision {
         let chunk = self.chunks.get(id >> SLOT_BITS);
         Revision(chunk.base + i64::from(chunk.records[slot_of(id)].main))
     }
 
-    /// A record.
+    /// Decodes a record. Panics if `id` refers to a hole.
     pub(super) fn get(&self, id: RecordId) -> Version<'_> {
         let chunk = self.chunks.get(id >> SLOT_BITS);
         let record = &chunk.records[slot_of(id)];
@@ -253,7 +255,7 @@ impl RevisionLog {
         }
     }
 
-    /// The record of a chain that was the newest at revision `at`.
+    /// Follows the chain from `id` to the newest version at or below revision `at`.
     pub(super) fn at(&self, mut id: RecordId, at: Revision) -> Option<Version<'_>> {
         while id != NO_RECORD {
             let version = self.get(id);
@@ -265,7 +267,7 @@ impl RevisionLog {
         None
     }
 
-    /// As `at`, of which each record beyond the first costs one of `looks`.
+    /// Like [`RevisionLog::at`], but each newer version that is skipped costs one of `scan_budget`.
     pub(super) fn at_bounded(
         &self,
         mut id: RecordId,
@@ -286,36 +288,36 @@ impl RevisionLog {
         ChainSearch::NotFound
     }
 
-    /// The version of `key` at a place, if it is there.
+    /// Returns the version at (main, sub), if it still exists and belongs to `key`.
     pub(super) fn find(&self, (main, sub): FullRevision, key: KeyId) -> Option<Version<'_>> {
         let version = self.get(self.iter_from(main, sub).next()?);
         let matches = (version.main, version.sub, version.key) == (main, sub, key);
         matches.then_some(version)
     }
 
-    /// The numbers of the records from (main, sub) on.
+    /// Iterates over the record ids from (main, sub) on.
     pub(super) fn iter_from(&self, main: Revision, sub: u32) -> LogIter<'_> {
         self.iter_at(self.cursor(main, sub))
     }
 
-    /// The numbers of the records from a cursor on.
+    /// Iterates over the record ids from `cursor` on.
     pub(super) fn iter_at(&self, cursor: Cursor) -> LogIter<'_> {
         LogIter { log: self, cursor }
     }
 
-    /// A cursor before the first record at or behind (main, sub). Records may be removed while it
-    /// is in use, but not moved.
+    /// Returns a cursor at the first record at or after (main, sub). The cursor stays valid if
+    /// records are removed, but not if they are moved.
     pub(super) fn cursor(&self, main: Revision, sub: u32) -> Cursor {
         let (span, slot) = self.position(main, sub);
         Cursor { span, slot }
     }
 
-    /// The record at the cursor, which goes on behind it.
+    /// Returns the record at the cursor, skipping holes, and advances the cursor past it.
     pub(super) fn step(&self, cursor: &mut Cursor) -> Option<RecordId> {
         loop {
             let span = self.order.get(cursor.span)?;
             let held = (span.chunk != NO_CHUNK).then(|| self.chunks.get(span.chunk));
-            // A chunk of holes is passed in one step: there may be thousands.
+            // Skip a chunk that has only holes in one step: there may be thousands of them.
             let held = held.filter(|held| held.live > 0);
             let Some(record) = held.and_then(|held| held.records.get(cursor.slot)) else {
                 cursor.span += 1;
@@ -330,13 +332,13 @@ impl RevisionLog {
         }
     }
 
-    /// About how many records lie at or behind `main`; never less.
+    /// An upper bound on the number of records at or after `main`, rounded up to whole chunks.
     pub(super) fn count_from(&self, main: Revision) -> usize {
         let (span, _) = self.position(main, 0);
         (self.order.len() - span) * CHUNK_RECORDS
     }
 
-    /// Takes a record out of its chain and leaves a hole. Returns its value.
+    /// Unlinks a record from its chain, leaving a hole. Returns the record's value.
     pub(super) fn remove(&mut self, keys: &mut Keys, id: RecordId) -> Bytes {
         let Version { key, prev, next, .. } = self.get(id);
         self.link(keys, key, (prev, prev), (next, next));
@@ -353,15 +355,16 @@ impl RevisionLog {
         value
     }
 
-    /// Looks at the next chunk of a tidying pass: frees it if empty, joins it with the one before
-    /// or closes its holes if that is worth it. Returns how many records were moved, or what took
-    /// as long; nothing when the pass is over. Numbers of records may change.
+    /// Repacks the next chunk: frees it if it is empty, merges it into the previous chunk if both
+    /// fit, or else closes its holes if they make up a quarter of it. Record ids may change.
+    ///
+    /// Returns the cost in records moved, or `None` when the pass is complete.
     pub(super) fn repack_step(
         &mut self,
         keys: &mut Keys,
         repack: &mut RepackCursor,
     ) -> Option<usize> {
-        // The last chunk still grows.
+        // The last chunk is left alone, because appends still go there.
         if repack.next + 1 >= self.order.len() {
             self.order.retain(|span| span.chunk != NO_CHUNK);
             return None;
@@ -433,8 +436,8 @@ impl RevisionLog {
         }
     }
 
-    /// Place of the first record at or behind (main, sub), or of the log's end: span and slot. The
-    /// slot may be one behind the span's last record.
+    /// Returns the span and slot of the first record at or after (main, sub), or of the end of the
+    /// log. The slot may be one past the span's last record.
     fn position(&self, main: Revision, sub: u32) -> (usize, usize) {
         let after = self.order.partition_point(|span| (span.main, span.sub) <= (main.0, sub));
         let Some(mut span) = after.checked_sub(1) else { return (0, 0) };
@@ -449,7 +452,8 @@ impl RevisionLog {
         (span, slot)
     }
 
-    /// The chunk a record of `main` goes into.
+    /// Returns the chunk to append to. Starts a new one if the last chunk is full, or if `main` is
+    /// too far from its base for a `u32` offset.
     fn chunk_for(&mut self, main: i64, sub: u32) -> u32 {
         if let Some(span) = self.order.last() {
             let chunk = self.chunks.get(span.chunk);
@@ -477,8 +481,8 @@ impl RevisionLog {
         extra
     }
 
-    /// Sets what the neighbours of a record in its chain point at: the older one, given with what
-    /// to call it from the newer side, and the newer one likewise.
+    /// Updates the chain around a record that is removed or moved. The older neighbour `prev` gets
+    /// `new_next`; the newer neighbour `next`, or else the key's head, gets `new_prev`.
     fn link(
         &mut self,
         keys: &mut Keys,
@@ -509,7 +513,7 @@ impl RevisionLog {
             && u32::try_from(right.base + reach - left.base).is_ok()
     }
 
-    /// Moves the records of `right` behind those of `left`. Returns how many records moved.
+    /// Moves the records of chunk `right` to the end of chunk `left`. Returns the number moved.
     fn merge(&mut self, keys: &mut Keys, left: u32, right: u32) -> usize {
         let mut moved = 0;
         let (base, live) = (self.chunks.get(right).base, self.chunks.get(right).live);
@@ -521,7 +525,8 @@ impl RevisionLog {
         let shift = base - held.base;
         for slot in 0..self.chunks.get(right).records.len() {
             self.prefetch_links(keys, right, slot);
-            // One at a time: a neighbour in the chain that has not moved yet is where it was.
+            // Move and relink one record at a time, so that all links stay valid even if a
+            // neighbour in the chain is in the same chunk.
             let mut record = std::mem::take(&mut self.chunks.get_mut(right).records[slot]);
             if record.key == NO_KEY {
                 continue;
@@ -538,13 +543,13 @@ impl RevisionLog {
         moved
     }
 
-    /// Closes the holes of a chunk. Returns how many records moved.
+    /// Moves a chunk's records over its holes and shrinks it. Returns the number of records moved.
     fn close_holes(&mut self, keys: &mut Keys, chunk: u32) -> usize {
         let mut filled = 0;
         let mut moved = 0;
         for slot in 0..self.chunks.get(chunk).records.len() {
             self.prefetch_links(keys, chunk, slot);
-            // One at a time, as in `join`.
+            // Move and relink one record at a time, for the same reason as in `merge`.
             let records = &mut self.chunks.get_mut(chunk).records;
             if records[slot].key == NO_KEY {
                 continue;
@@ -564,7 +569,8 @@ impl RevisionLog {
         moved
     }
 
-    /// For records that are about to move, a group at a time: reads what names them.
+    /// At the start of each batch of slots, prefetches the links that point to the batch's records,
+    /// because moving the records will update them.
     fn prefetch_links(&self, keys: &Keys, chunk: u32, slot: usize) {
         if !slot.is_multiple_of(PREFETCH_BATCH) {
             return;
@@ -583,7 +589,7 @@ impl RevisionLog {
         std::hint::black_box(sink);
     }
 
-    /// Tells the neighbours of a record that moved its number.
+    /// Points the chain neighbours of a moved record at its new id.
     fn relink(&mut self, keys: &mut Keys, id: RecordId) {
         let Record { key, prev, next, .. } = *self.record_mut(id);
         self.link(keys, key, (prev, id), (next, id));
@@ -598,14 +604,14 @@ impl RevisionLog {
     }
 }
 
-/// A place in the log, good until records move.
+/// A position in the revision log. Repacking invalidates it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cursor {
     span: usize,
     slot: usize,
 }
 
-/// The numbers of records in log order.
+/// Iterates over record ids in (main, sub) order.
 #[derive(Clone, Debug)]
 pub(super) struct LogIter<'a> {
     log: &'a RevisionLog,

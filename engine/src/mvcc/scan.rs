@@ -1,9 +1,12 @@
-//! Walking over a range in pieces of bounded work.
+//! Range scans in steps of bounded work.
 //!
-//! At an older revision most of a walk may be keys that did not exist yet, or versions that are
-//! newer: they cost a look each, so looks are what a piece is measured in. A piece may end inside
-//! the versions of one key. The next goes on behind the last one that was looked at: it is newer
-//! than what is read, so no compaction removes it as long as the read is valid.
+//! A scan at an old revision may spend most of its time skipping keys that did not exist yet, and
+//! newer versions. A step is therefore limited by a *scan budget* of keys and versions examined,
+//! not by the number of results.
+//!
+//! A step may end within one key's version chain. The next step resumes after the last version
+//! examined. That version is newer than the revision being read, so compaction cannot remove it
+//! while the read is valid.
 
 use super::Mvcc;
 use super::prefetch::PrefetchingWalk;
@@ -12,22 +15,22 @@ use super::revision_log::{ChainSearch, FullRevision, NO_RECORD};
 use super::view::{Values, VersionRef, live};
 use crate::Revision;
 
-/// What is left of a walk.
+/// The remainder of a range scan, from which [`Mvcc::scan_step`] resumes.
 #[derive(Clone, Debug)]
 pub struct ScanCursor {
     range: KeyRange,
-    /// The last version of the range's first key that was looked at.
+    /// The last version examined, if the scan stopped within the chain of the range's first key.
     last_scanned: Option<FullRevision>,
 }
 
-/// What a visitor wants.
+/// A visitor's instruction to the scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScanAction {
-    /// The next key.
+    /// Continue with the next key.
     Continue,
-    /// To see this very key again in the next piece.
+    /// End this step. The next step visits the same key again.
     Pause,
-    /// Nothing more.
+    /// End the scan.
     Stop,
 }
 
@@ -38,9 +41,11 @@ impl From<KeyRange> for ScanCursor {
 }
 
 impl Mvcc {
-    /// As [`Mvcc::visit`], one piece of it: looks at about `looks` keys and versions, one at least,
-    /// and takes from `looks` what it did. What is left, if anything is and the visitor wants it.
-    /// `values` tells whether the visitor reads them; they are there in any case.
+    /// Runs one step of a scan like [`Mvcc::visit`]. Examines about `scan_budget` keys and
+    /// versions, at least one, and subtracts them from the budget.
+    ///
+    /// Returns the cursor for the next step, or `None` if the range is exhausted or the visitor
+    /// stopped. `values` only controls prefetching: the visitor always has access to the values.
     #[must_use]
     pub fn scan_step(
         &self,
@@ -84,9 +89,9 @@ impl Mvcc {
         None
     }
 
-    /// The first revision from `from` on that changed a key of `range`; the greatest there is if
-    /// none did. Nothing when it takes more than `looks` to know. What is left of these is given
-    /// back.
+    /// Returns the first revision at or after `from` that changed a key of `range`, or `i64::MAX`
+    /// if there is none. Subtracts the keys and versions examined from `scan_budget`, and returns
+    /// `None` if the budget runs out.
     #[must_use]
     pub fn first_change(
         &self,
@@ -111,7 +116,8 @@ impl Mvcc {
         Some(first)
     }
 
-    /// Goes on to look whether any key was live at `at`. The answer when it is known.
+    /// Runs one step of the search for a key that was live at `at`. Returns whether there is one,
+    /// or `None` if more steps are needed.
     pub(super) fn any_live_step(
         &self,
         scan: &mut ScanCursor,

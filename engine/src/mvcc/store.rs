@@ -1,12 +1,12 @@
-//! The store: key table, tree and revision log joined.
+//! [`Mvcc`]: combines the key table, the B+tree and the revision log, and serves reads.
 //!
 //! Invariants, checked by [`Mvcc::check`]:
-//! M1 a key is in table and tree exactly while it has a record in the log;
-//! M2 a key's bit in the tree is set exactly when its newest record is a put;
-//! M3 every record's revision is at most REV, or that of the change in progress;
-//! M4 the accounted sizes are the sums over keys and records;
-//! M5 a put continues its predecessor: same create, version one more; after none or a deletion it
-//!    creates.
+//! - M1: a key is in the table and the tree if and only if it has a record in the revision log.
+//! - M2: a key's live bit in the tree is set if and only if its newest record is a put.
+//! - M3: no record is above the current revision, except those of the open write transaction.
+//! - M4: the accounted sizes equal the sums over all keys and records.
+//! - M5: a put that follows a put has the same create revision and the next version. Any other put
+//!   creates the key, unless compaction has removed its predecessor.
 
 use std::ops::ControlFlow;
 
@@ -23,15 +23,15 @@ use super::tree::Tree;
 use super::view::{EventRef, Kind, Values, VersionRef, live};
 use crate::{Reason, Revision};
 
-/// Bytes accounted for each record beside its value: the record and its share of the allocator.
+/// Bytes accounted per record in addition to its value: the record and allocator overhead.
 const RECORD_BYTES: u64 = 80;
-/// Bytes accounted for each key beside its name: table, tree and allocator.
+/// Bytes accounted per key in addition to the key itself: table, tree and allocator overhead.
 const KEY_BYTES: u64 = 80;
 
-/// A store without clock and disk: keys, their versions, and the revision log.
+/// The in-memory multi-version key-value store of one keyspace.
 ///
-/// It lives on one core and has one writer. Reads are pinned to a revision by their caller and may
-/// be cut into pieces between writes.
+/// It lives on one core and has one writer. Each read names the revision to read at, so a long read
+/// can be split into steps with writes in between.
 #[derive(Debug)]
 pub struct Mvcc {
     pub(super) revision: Revision,
@@ -40,10 +40,10 @@ pub struct Mvcc {
     pub(super) tree: Tree,
     pub(super) log: RevisionLog,
     pub(super) size: u64,
-    /// Bytes of all records in a checkpoint stream.
+    /// The total size of all records when encoded in a checkpoint stream.
     pub(super) stream_bytes: u64,
     pub(super) compaction: Compaction,
-    /// Main revision of the last record, which a change in progress has already above REV.
+    /// The main revision of the last record. Exceeds `revision` during a write transaction.
     pub(super) written: Revision,
 }
 
@@ -54,7 +54,7 @@ impl Default for Mvcc {
 }
 
 impl Mvcc {
-    /// An empty store at revision 1, never compacted.
+    /// Creates an empty store at revision 1.
     #[must_use]
     pub fn new() -> Mvcc {
         Mvcc {
@@ -70,46 +70,48 @@ impl Mvcc {
         }
     }
 
-    /// The current revision.
+    /// The current revision, which excludes an open write transaction.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// The compacted revision; -1 for never.
+    /// The compacted revision; -1 if the store was never compacted.
     #[must_use]
     pub fn compacted(&self) -> Revision {
         self.compacted
     }
 
-    /// Accounted bytes of keys, values and history. Falls as removal proceeds, so members may
-    /// differ for a while: nothing that is applied may depend on it.
+    /// The accounted size of keys, values and history. It falls as compaction removes versions in
+    /// the background, so it can differ between members, and apply must not depend on it.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.size
     }
 
-    /// Bytes of an export that begins now, at most: what removal has not reached yet counts too.
+    /// An upper bound on the record bytes of an export that starts now. It includes compacted
+    /// versions that have not been removed yet.
     #[must_use]
     pub fn export_bytes_max(&self) -> u64 {
         self.stream_bytes
     }
 
-    /// Keys that are live now.
+    /// The number of live keys at the current revision.
     #[must_use]
     pub fn keys_count(&self) -> u64 {
         self.tree.live().into()
     }
 
-    /// Keys that versions are kept of, live or not.
+    /// The number of keys in the index, including deleted keys that still have a tombstone.
     #[must_use]
     pub fn indexed_keys_count(&self) -> u64 {
         self.keys.len() as u64
     }
 
-    /// The revision a read that asked for `requested` reads at.
+    /// Resolves a request's revision. As in etcd, zero or a negative number means the current
+    /// revision, and the compacted revision itself is readable.
     ///
-    /// Errors: `FutureRevision`, `Compacted`. Source: contract 2.3.
+    /// Errors: `FutureRevision` above the current revision, `Compacted` below the compacted one.
     pub fn check_revision(&self, requested: i64) -> Result<Revision, Reason> {
         match Revision(requested) {
             at if at.0 <= 0 => Ok(self.revision),
@@ -126,16 +128,17 @@ impl Mvcc {
         Some(self.live_at(self.keys.get(id), at)?.to_kv(Values::Full))
     }
 
-    /// About how many changes were made after revision `at`; never fewer.
+    /// An upper bound on the number of puts and deletes after revision `at`.
     #[must_use]
     pub fn changes_since(&self, at: Revision) -> usize {
         if at >= self.written { 0 } else { self.log.count_from(at.next()) }
     }
 
-    /// How many keys of `range` were live at revision `at`.
+    /// Counts the keys of `range` that were live at revision `at`.
     ///
-    /// At the current revision the tree knows. At an older one the events since then correct that
-    /// number, unless the range is the shorter walk.
+    /// The tree's subtree counts give the result for the current revision. For an older revision,
+    /// this either walks the range or corrects the current count by the events since `at`,
+    /// whichever is shorter.
     #[must_use]
     pub fn count(&self, range: &KeyRange, at: Revision) -> u64 {
         let now = self.tree.count(&self.keys, range);
@@ -153,7 +156,7 @@ impl Mvcc {
         live
     }
 
-    /// The keys of `range` live at revision `at` in key order, `limit` at most; 0 is no limit.
+    /// Returns the first `limit` keys of `range` that were live at revision `at`; 0 means no limit.
     #[must_use]
     pub fn range(
         &self,
@@ -170,8 +173,8 @@ impl Mvcc {
         found
     }
 
-    /// Shows the keys of `range` live at revision `at` in key order, until told to break. A read
-    /// in pieces goes on with a range that starts at the last key and a zero byte.
+    /// Calls `visitor` for each key of `range` that was live at revision `at`, in key order, until
+    /// it breaks. To resume, start a new range at the last key plus a zero byte.
     pub fn visit(
         &self,
         range: &KeyRange,
@@ -190,20 +193,20 @@ impl Mvcc {
         }
     }
 
-    /// The changes from revision `from` on, ordered by (main, sub).
+    /// Iterates over the events from revision `from` on, in (main, sub) order.
     pub fn events(&self, from: Revision) -> impl Iterator<Item = EventRef<'_>> {
         self.events_at((from, 0))
     }
 
-    /// What the event's key held just before the event's revision; nothing for a creation, or when
-    /// that revision is compacted. Source: contract 7.8.
+    /// Returns a watch event's `prev_kv`: the key's value at the revision before the event. As in
+    /// etcd, there is none for a creation, or if that revision has been compacted.
     #[must_use]
     pub fn previous(&self, event: &EventRef<'_>) -> Option<KeyValue> {
         self.previous_since(event, self.compacted)
     }
 
-    /// The same for a reader whose versions are pinned since `compacted` was the compacted
-    /// revision.
+    /// Like [`Mvcc::previous`], for a reader that pinned its versions when the compacted revision
+    /// was `compacted`. Later compactions do not affect the result.
     #[must_use]
     pub fn previous_since(&self, event: &EventRef<'_>, compacted: Revision) -> Option<KeyValue> {
         let before = Revision(event.main.0 - 1);
@@ -214,7 +217,8 @@ impl Mvcc {
         Some(self.live(&version)?.to_kv(Values::Full))
     }
 
-    /// Jumps to `revision` with everything below `compacted` compacted. Removal is the usual one.
+    /// Applies a revision fence: jumps to `revision`, and compacts at `compacted` if that is above
+    /// the compacted revision. Old versions are removed as after any compaction.
     pub fn fence(&mut self, revision: Revision, compacted: Revision) {
         assert!(revision >= self.revision, "{revision} behind {}", self.revision);
         assert!(compacted <= revision, "{compacted} above {revision}");
@@ -225,7 +229,7 @@ impl Mvcc {
         }
     }
 
-    /// Checks the whole structure, O(n); panics at the first flaw.
+    /// Checks all invariants in O(n), and panics at the first violation.
     pub fn check(&self) {
         assert!(self.compacted <= self.revision);
         self.log.check(&self.keys);
@@ -243,12 +247,12 @@ impl Mvcc {
         assert_eq!(stream, self.stream_bytes, "M4");
     }
 
-    /// The changes from (main, sub) on.
+    /// Iterates over the events from (main, sub) on.
     pub(crate) fn events_at(&self, from: (Revision, u32)) -> impl Iterator<Item = EventRef<'_>> {
         self.log.iter_from(from.0, from.1).map(|id| self.event(id))
     }
 
-    /// The event that is record `id`.
+    /// Returns record `id` as an event.
     pub(super) fn event(&self, id: RecordId) -> EventRef<'_> {
         let version = self.log.get(id);
         EventRef {
@@ -264,19 +268,20 @@ impl Mvcc {
         }
     }
 
-    /// Whether a compaction at `at` keeps this event: contract 6.2.
+    /// True if a compaction at `at` keeps this event. etcd keeps all events above `at`, and each
+    /// key's last event up to `at` unless that is a tombstone below `at`.
     pub(super) fn is_kept(&self, event: &EventRef<'_>, at: Revision) -> bool {
         let stays = event.kind == Kind::Put || event.main == at;
         event.main > at || (stays && self.is_last_at(event, at))
     }
 
-    /// Whether no later change of the event's key is at or below `at`.
+    /// True if the event is the last change of its key at or below revision `at`.
     pub(super) fn is_last_at(&self, event: &EventRef<'_>, at: Revision) -> bool {
         let next = self.log.get(event.record).next;
         event.main <= at && (next == NO_RECORD || self.log.main(next) > at)
     }
 
-    /// Appends a version of a key that is in the table.
+    /// Appends a version of a key that is already in the key table, and accounts for its size.
     pub(super) fn append(&mut self, entry: Entry) {
         assert!(entry.main >= self.written, "{} behind {}", entry.main, self.written);
         self.written = entry.main;
@@ -285,13 +290,14 @@ impl Mvcc {
         self.log.append(&mut self.keys, entry);
     }
 
-    /// Adds a key to the table. It has no version yet.
+    /// Adds a key without versions to the key table. The caller inserts it into the tree.
     pub(super) fn add_key(&mut self, key: Bytes) -> KeyId {
         self.size += KEY_BYTES + key.len() as u64;
         self.keys.insert(Key { bytes: key, head: NO_RECORD })
     }
 
-    /// Removes a record, and its key with the last one. True when the key went.
+    /// Removes a record, and also its key if no record is left. Returns true if the key was
+    /// removed.
     pub(super) fn remove_record(&mut self, id: RecordId) -> bool {
         let key = self.log.get(id).key;
         let value = self.log.remove(&mut self.keys, id);
@@ -316,8 +322,8 @@ impl Mvcc {
         live(self.keys.get(version.key), version)
     }
 
-    /// Undoes, in the number of live keys, what happened after `at`: each key counts at its first
-    /// change behind `at`.
+    /// Derives the live count at revision `at` from the current count `now`, by undoing the changes
+    /// since then. Each key is handled once, at its first change after `at`.
     fn corrected_count(&self, range: &KeyRange, at: Revision, now: u64) -> u64 {
         let mut count = now;
         for id in self.log.iter_from(at.next(), 0) {
@@ -365,7 +371,7 @@ impl Mvcc {
     }
 }
 
-/// Bytes of a record in a checkpoint stream.
+/// The encoded size of a record in a checkpoint stream.
 fn stream_bytes(key: &[u8], value: &[u8]) -> u64 {
     (RECORD_HEADER_BYTES + key.len() + value.len()) as u64
 }

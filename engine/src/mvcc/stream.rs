@@ -1,8 +1,9 @@
-//! The checkpoint stream of a store: export by cursor, import by chunk.
+//! Export and import of the store as a stream of chunks, for checkpoints.
 //!
-//! The stream is pinned when its cursor is made: it holds what a compaction at the pinned compacted
-//! revision keeps, then every event up to the pinned revision. Writes may go on meanwhile; removal
-//! has to be paused from before the cursor is made until the stream ends.
+//! Creating the cursor fixes the stream's revision and compacted revision. The stream contains the
+//! versions that survive that compaction, then all events up to that revision. Writes may continue
+//! during an export, but removal must be paused from before the cursor is created until the stream
+//! ends ([`Mvcc::pause_removal`]).
 
 use crate::Revision;
 use crate::limits::{COUNTER_MAX, EXPORT_SCAN_VERSIONS_MAX};
@@ -14,7 +15,7 @@ use super::format::{
 };
 use super::view::Kind;
 
-/// Where an export stands.
+/// The position of an export in progress.
 #[derive(Clone, Debug)]
 pub struct ExportCursor {
     revision: Revision,
@@ -25,7 +26,7 @@ pub struct ExportCursor {
 }
 
 impl ExportCursor {
-    /// A stream of the store as it is now.
+    /// Starts an export of the store at its current revision.
     #[must_use]
     pub fn new(mvcc: &Mvcc) -> ExportCursor {
         ExportCursor {
@@ -37,7 +38,7 @@ impl ExportCursor {
         }
     }
 
-    /// The revision the stream is pinned to.
+    /// The store's revision when the export started. The stream contains nothing newer.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
@@ -45,9 +46,11 @@ impl ExportCursor {
 }
 
 impl Mvcc {
-    /// The next chunk of the stream, of `max_bytes` unless one record alone is larger; nothing
-    /// after the last. It is short, or empty, where most records are not needed any more. An empty
-    /// store has one chunk too.
+    /// Returns the next chunk of the stream, or `None` after the last. An empty store has one
+    /// chunk.
+    ///
+    /// A chunk has at most `max_bytes`, unless a single record is larger. The work per call is
+    /// bounded, so a chunk can be short or empty where most records are already compacted.
     #[must_use]
     pub fn export(&self, cursor: &mut ExportCursor, max_bytes: usize) -> Option<Vec<u8>> {
         if cursor.ended {
@@ -81,8 +84,8 @@ impl Mvcc {
     }
 }
 
-/// A chunk of an export, read but not yet judged. To read one is pure work that may be done on
-/// another core than the store's.
+/// A decoded chunk whose records are not yet validated. Decoding does not need the store, so it can
+/// run on another thread.
 #[derive(Debug)]
 pub struct Chunk {
     header: ChunkHeader,
@@ -90,9 +93,9 @@ pub struct Chunk {
 }
 
 impl Chunk {
-    /// Reads the records of a chunk and copies their bytes.
+    /// Decodes a chunk, copying its keys and values.
     ///
-    /// Errors: what is wrong with the chunk, in words; the source of the bytes is corrupt.
+    /// Errors: a message that describes the corruption.
     pub fn read(chunk: &[u8]) -> Result<Chunk, String> {
         let mut reader = chunk_reader(chunk);
         let header = take_header(&mut reader)?;
@@ -110,8 +113,8 @@ impl Chunk {
     }
 }
 
-/// Builds a store from the chunks of an export. It takes foreign bytes: every flaw is an error,
-/// after which the importer is of no further use.
+/// Builds a store from the chunks of an export. The input is untrusted: any inconsistency is
+/// reported as an error, after which the importer must be discarded.
 #[derive(Debug, Default)]
 pub struct Importer {
     mvcc: Mvcc,
@@ -121,22 +124,22 @@ pub struct Importer {
 }
 
 impl Importer {
-    /// An importer that waits for the first chunk.
+    /// Creates an importer that expects the first chunk of a stream.
     #[must_use]
     pub fn new() -> Importer {
         Importer::default()
     }
 
-    /// Takes the next chunk.
+    /// Decodes, validates and imports the next chunk.
     ///
-    /// Errors: what is wrong with the chunk, in words; the source of the bytes is corrupt.
+    /// Errors: a message that describes the corruption.
     pub fn feed(&mut self, chunk: &[u8]) -> Result<(), String> {
         self.feed_decoded(Chunk::read(chunk)?)
     }
 
-    /// As `feed`, of a chunk that was read already.
+    /// Like [`Importer::feed`], for a chunk that is already decoded.
     ///
-    /// Errors: as `feed`.
+    /// Errors: a message that describes the corruption.
     pub fn feed_decoded(&mut self, chunk: Chunk) -> Result<(), String> {
         self.check_chunk_header(&chunk.header)?;
         for record in chunk.records {
@@ -146,7 +149,7 @@ impl Importer {
         Ok(())
     }
 
-    /// The store.
+    /// Ends the import and returns the store.
     ///
     /// Errors: the last chunk was never fed.
     pub fn finish(self) -> Result<Mvcc, String> {
@@ -217,7 +220,8 @@ impl Importer {
     }
 }
 
-/// Whether `record` may follow the last version (kind, create, version) of its key in a stream.
+/// Checks that `record` is a valid successor of `last`, the (kind, create revision, version) of the
+/// key's previous record in the stream.
 pub(super) fn check_follows(
     record: &Record,
     compacted: Revision,

@@ -1,4 +1,4 @@
-//! What reads of the store hand out: versions, events, hashes.
+//! The types that reads of the store return: versions, events and hashes.
 
 use bytes::Bytes;
 use ringbolt_proto::mvccpb::KeyValue;
@@ -7,13 +7,13 @@ use super::keys::Key;
 use super::revision_log::Version;
 use crate::{LeaseId, Revision};
 
-/// Whether a read hands out values.
+/// Whether a read returns values or only keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Values {
-    /// Key-values whole.
+    /// Complete key-values.
     Full,
-    /// Key-values with an empty value. The lease is still filled: contract 2.9, where it is 0, is
-    /// the caller's, because it depends on the sort target.
+    /// Key-values with an empty value. The lease field is still set: etcd zeroes it unless the
+    /// range is sorted by value, and only the caller knows the sort target.
     KeysOnly,
 }
 
@@ -26,7 +26,7 @@ pub struct VersionRef<'a> {
     pub create: Revision,
     /// Revision of this version.
     pub mod_: Revision,
-    /// 1 at creation, one more with every put.
+    /// 1 when the key is created, incremented by every put.
     pub version: i64,
     /// The attached lease, 0 for none.
     pub lease: LeaseId,
@@ -35,7 +35,7 @@ pub struct VersionRef<'a> {
 }
 
 impl VersionRef<'_> {
-    /// This version as the API's message; key and value are shared, not copied.
+    /// Converts the version to the API's `KeyValue`. Key and value are shared, not copied.
     #[must_use]
     pub fn to_kv(&self, values: Values) -> KeyValue {
         KeyValue {
@@ -52,21 +52,21 @@ impl VersionRef<'_> {
     }
 }
 
-/// What an event did to its key.
+/// The type of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// The key has a value from here on.
+    /// The key was created or updated.
     Put,
-    /// The key is gone from here on.
+    /// The key was deleted. The record in the revision log is a tombstone.
     Delete,
 }
 
-/// One change, borrowed from the revision log.
+/// One put or delete, borrowed from the revision log.
 #[derive(Clone, Copy, Debug)]
 pub struct EventRef<'a> {
-    /// Revision of the change.
+    /// The main revision: that of the transaction that made the change.
     pub main: Revision,
-    /// Position inside the revision, from 0.
+    /// The sub revision: the position of the change within its transaction, from 0.
     pub sub: i64,
     /// Put or delete.
     pub kind: Kind,
@@ -80,13 +80,13 @@ pub struct EventRef<'a> {
     pub lease: LeaseId,
     /// The value; empty for a delete.
     pub value: &'a Bytes,
-    /// Where the record lies in the revision log.
+    /// The id of the event's record in the revision log.
     pub(super) record: u32,
 }
 
 impl EventRef<'_> {
-    /// The event's key-value: whole for a put (contract 7.11), key and `mod_revision` alone for a
-    /// delete (7.10).
+    /// The key-value that a watcher receives: complete for a put, only the key and `mod_revision`
+    /// for a delete, as in etcd.
     #[must_use]
     pub fn kv(&self) -> KeyValue {
         KeyValue {
@@ -99,25 +99,25 @@ impl EventRef<'_> {
         }
     }
 
-    /// Whether this put created its key.
+    /// True if the event is a put that created its key.
     #[must_use]
     pub fn is_creation(&self) -> bool {
         self.kind == Kind::Put && self.create == self.main
     }
 }
 
-/// The answer to `HashKV`.
+/// The result of `HashKV`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
     /// CRC-32C over the revision records.
     pub hash: u32,
-    /// The compacted revision the hash was taken with; -1 for never.
+    /// The compacted revision at the time of hashing; -1 if the store was never compacted.
     pub compact_revision: i64,
-    /// The revision up to which records were taken.
+    /// The highest revision that the hash covers.
     pub hash_revision: i64,
 }
 
-/// The version as a reader sees it; nothing for a deletion.
+/// Returns the reader's view of a version, or `None` if the version is a tombstone.
 pub(super) fn live<'a>(key: &'a Key, version: &Version<'a>) -> Option<VersionRef<'a>> {
     (version.kind == Kind::Put).then_some(VersionRef {
         key: &key.bytes,

@@ -1,4 +1,4 @@
-//! A change of the store: puts and deletes that share a revision.
+//! Write transactions (puts and deletes that share a revision), and loading from a checkpoint.
 
 use bytes::Bytes;
 use ringbolt_proto::mvccpb::KeyValue;
@@ -14,9 +14,9 @@ use super::view::{Kind, Values};
 use crate::limits::SHARED_VALUE_BYTES_MIN;
 use crate::{LeaseId, Revision};
 
-/// A change in progress. Its reads see what it did so far; nobody else can look meanwhile.
+/// An open write transaction. Its reads see its own writes, and it borrows the store exclusively.
 ///
-/// It must be finished: what it did cannot be undone.
+/// There is no rollback: once it has changed anything, the caller must call [`Write::finish`].
 #[derive(Debug)]
 pub struct Write<'a> {
     mvcc: &'a mut Mvcc,
@@ -33,12 +33,12 @@ impl Drop for Write<'_> {
 }
 
 impl Mvcc {
-    /// Begins the change that becomes revision `revision() + 1`.
+    /// Begins a write transaction at revision `revision() + 1`.
     pub fn begin(&mut self) -> Write<'_> {
         Write { main: self.revision.next(), sub: 0, finished: false, mvcc: self }
     }
 
-    /// Sets the revisions of a store that is being loaded.
+    /// Sets the current and the compacted revision of a store that is being loaded.
     pub(super) fn load_revisions(&mut self, revision: Revision, compacted: Revision) {
         self.revision = revision;
         self.compacted = compacted;
@@ -47,13 +47,14 @@ impl Mvcc {
 
     /// Adds a record to a store that is being loaded.
     ///
-    /// Errors: in words, why the record cannot follow what was loaded before it.
+    /// Errors: a message that says why the record cannot follow the key's previous version.
     pub(super) fn load(&mut self, record: Record, compacted: Revision) -> Result<(), &'static str> {
         let position = self.tree.locate(&self.keys, &record.key);
         let existing = self.tree.key_at(&position);
         let last = existing.map(|id| self.log.get(self.keys.get(id).head));
         check_follows(&record, compacted, last.map(|last| (last.kind, last.create, last.version)))?;
-        // A put that kept its value shares it, as it did when it was applied.
+        // A large value that equals the previous one shares its memory, as a put with
+        // `ignore_value` did when it was applied.
         let shared =
             last.filter(|last| is_worth_sharing(last.value) && *last.value == record.value);
         let value = shared.map_or(record.value, |last| last.value.clone());
@@ -87,55 +88,56 @@ impl Mvcc {
     }
 }
 
-/// Whether a value is worth a comparison to be held once.
+/// True if a value is large enough to be worth comparing with its predecessor for sharing.
 fn is_worth_sharing(value: &[u8]) -> bool {
     value.len() >= SHARED_VALUE_BYTES_MIN
 }
 
 impl Write<'_> {
-    /// The revision the change gets if it changes anything.
+    /// The revision that the transaction gets if it changes anything.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.main
     }
 
-    /// Whether it changed anything so far.
+    /// True if the transaction has put or deleted a key.
     #[must_use]
     pub fn changed(&self) -> bool {
         self.sub > 0
     }
 
-    /// The store, for reads at older revisions from inside the change.
+    /// The underlying store, for reads at older revisions from within the transaction.
     #[must_use]
     pub fn mvcc(&self) -> &Mvcc {
         self.mvcc
     }
 
-    /// The live version of `key` as the change left it.
+    /// Returns the live version of `key`, including the transaction's own writes.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<KeyValue> {
         self.mvcc.get(key, self.main)
     }
 
-    /// As [`Mvcc::count`], of the state inside the change.
+    /// Like [`Mvcc::count`], including the transaction's own writes.
     #[must_use]
     pub fn count(&self, range: &KeyRange) -> u64 {
         self.mvcc.count(range, self.main)
     }
 
-    /// As [`Mvcc::range`], of the state inside the change.
+    /// Like [`Mvcc::range`], including the transaction's own writes.
     #[must_use]
     pub fn range(&self, range: &KeyRange, limit: usize, values: Values) -> Vec<KeyValue> {
         self.mvcc.range(range, self.main, limit, values)
     }
 
-    /// Gives `key` a version with these bytes, copied. Returns the lease of the one it replaces.
+    /// Writes a new version of `key` with a copy of `value`. Returns the lease of the replaced
+    /// version, or `None` if the key was not live.
     pub fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> Option<LeaseId> {
         self.put_shared(key, owned(value), lease)
     }
 
-    /// As `put`, with bytes that a version of the store has already: both share them, or a small
-    /// request could fill the memory with copies.
+    /// Like [`Write::put`], but shares `value` with a version that is already in the store.
+    /// Otherwise small requests with `ignore_value` could fill memory with copies of a large value.
     pub fn put_shared(&mut self, key: &[u8], value: Bytes, lease: LeaseId) -> Option<LeaseId> {
         assert!(!key.is_empty(), "an empty key is refused before it is proposed");
         let position = self.mvcc.tree.locate(&self.mvcc.keys, key);
@@ -164,7 +166,8 @@ impl Write<'_> {
         previous.map(|(.., lease)| lease)
     }
 
-    /// Deletes `key`. Returns the version that was live; nothing changes when there was none.
+    /// Deletes `key` by appending a tombstone, and returns the version that was live. If the key is
+    /// not live, changes nothing and returns `None`.
     pub fn delete(&mut self, key: &[u8]) -> Option<KeyValue> {
         let position = self.mvcc.tree.locate(&self.mvcc.keys, key);
         let id = self.mvcc.tree.key_at(&position)?;
@@ -184,7 +187,7 @@ impl Write<'_> {
         Some(previous)
     }
 
-    /// Ends the change. Returns the store's revision: one more if anything changed.
+    /// Ends the transaction and returns the store's revision, which advances if anything changed.
     pub fn finish(mut self) -> Revision {
         self.finished = true;
         if self.changed() {
@@ -193,7 +196,7 @@ impl Write<'_> {
         self.mvcc.revision
     }
 
-    /// The key's newest version, if that is a put.
+    /// Returns the key's newest version, or `None` if that is a tombstone.
     fn newest(&self, id: KeyId) -> Option<KeyValue> {
         let key = self.mvcc.keys.get(id);
         assert!(key.head != NO_RECORD, "M1");

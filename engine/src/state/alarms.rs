@@ -1,4 +1,4 @@
-//! Alarms: what makes the whole cluster refuse writes until an operator clears it.
+//! Alarms (`NOSPACE`, `CORRUPT`), which make the cluster reject writes until they are cleared.
 
 use std::collections::BTreeSet;
 
@@ -8,39 +8,39 @@ use ringbolt_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, Ala
 use crate::limits::ALARMS_MAX;
 use crate::types::MemberId;
 
-/// The alarms that are raised, by (kind, member). They outlive restarts.
+/// The active alarms, ordered by (type, member). They are replicated and survive restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Alarms {
     raised: BTreeSet<(i32, MemberId)>,
 }
 
 impl Alarms {
-    /// Whether any member raised "no space": writes that add data are refused cluster-wide.
+    /// True if any member has a `NOSPACE` alarm. The cluster then rejects writes that add data.
     #[must_use]
     pub fn no_space(&self) -> bool {
         self.any(AlarmType::Nospace)
     }
 
-    /// Whether any member raised "corrupt": every write is refused.
+    /// True if any member has a `CORRUPT` alarm. The cluster then rejects all changes to data.
     #[must_use]
     pub fn corrupt(&self) -> bool {
         self.any(AlarmType::Corrupt)
     }
 
-    /// Raises an alarm; what is raised already stays. `NONE` is no alarm.
+    /// Activates an alarm. Does nothing if it is already active, or if the type is `NONE`.
     pub fn raise(&mut self, member: MemberId, alarm: i32) {
         if alarm != AlarmType::None as i32 {
             self.raised.insert((alarm, member));
         }
     }
 
-    /// All alarms by (kind, member).
+    /// Iterates over the active alarms in (type, member) order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (i32, MemberId)> {
         self.raised.iter().copied()
     }
 
-    /// Applies an alarm command and says what it concerned. An action outside the enum concerns
-    /// nothing.
+    /// Applies an `AlarmRequest` and returns the alarms that it listed, activated or deactivated.
+    /// An unknown action returns an empty list.
     ///
     /// Source: etcd `Maintenance.Alarm`.
     pub fn apply(&mut self, request: &AlarmRequest) -> AlarmResponse {
@@ -65,9 +65,10 @@ impl Alarms {
         AlarmResponse { header: None, alarms: affected.into_iter().map(to_wire).collect() }
     }
 
-    /// Whoever may raise one may name any member and any kind, and each is told of for ever.
+    /// Limits the number of alarms. A client can raise one for any member id and type, and each
+    /// stays in memory and in responses until it is cleared.
     fn has_capacity(&self, member: MemberId, alarm: i32) -> bool {
-        // What refuses writes is raised all the same.
+        // The first `NOSPACE` or `CORRUPT` alarm is always accepted, because it must stop writes.
         let refuses = |kind: AlarmType| alarm == kind as i32 && !self.any(kind);
         self.raised.len() < ALARMS_MAX
             || self.raised.contains(&(alarm, member))
@@ -90,7 +91,7 @@ mod tests {
     const NO_SPACE: i32 = AlarmType::Nospace as i32;
     const CORRUPT: i32 = AlarmType::Corrupt as i32;
 
-    /// Rule 11.8, row by row: (action, member, alarm) and what it answers.
+    /// Each row is a request (action, member, alarm) and the alarms that etcd returns for it.
     #[test]
     fn the_alarm_request() {
         let (get, activate, deactivate) = (0, 1, 2);
@@ -122,8 +123,8 @@ mod tests {
         assert!(!alarms.no_space());
     }
 
-    /// Alarms in the name of members that do not exist, by the million, were kept and told of in
-    /// each answer that shows alarms.
+    /// A client must not be able to raise millions of alarms for nonexistent members: each takes
+    /// memory and appears in every response that lists alarms.
     #[test]
     fn alarms_are_limited() {
         let mut alarms = Alarms::default();

@@ -1,8 +1,8 @@
-//! Apply: one match over the commands.
+//! Applies committed commands to the state.
 //!
-//! * A1: a command is checked whole before it changes anything; an error means nothing changed.
-//! * A2: the result depends on the state and the command alone.
-//! * A3: each index is applied once, in order.
+//! * A1: a command is fully checked before it changes anything, so an error changes no data.
+//! * A2: the result depends only on the state and the command.
+//! * A3: each Raft index is applied once, in order.
 
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{
@@ -17,10 +17,12 @@ use crate::error::Reason;
 use crate::types::{LeaseId, RaftIndex, Revision, Term};
 
 impl State {
-    /// Applies the command at `index`, which is above every index applied before.
+    /// Applies the command at `index`, which must be above the last applied index.
     ///
     /// *Order*: when this returns, the change is visible to every read of this state.
-    /// *Errors*: the reason the client gets; nothing changed but the applied index.
+    ///
+    /// *Errors*: the reason to report to the client. Only the applied index and term and the
+    /// rolling hash have changed.
     pub fn apply(
         &mut self,
         index: RaftIndex,
@@ -59,8 +61,8 @@ impl State {
         }
     }
 
-    /// What raised alarms refuse. A corrupt cluster refuses every change of data; one without
-    /// space those that add data.
+    /// Checks a command against the active alarms. `CORRUPT` rejects all changes to data, and
+    /// `NOSPACE` rejects those that add data.
     ///
     /// *Errors*: [`Reason::Corrupt`], [`Reason::NoSpace`]. Source: etcd, alarms.
     pub fn check_alarms(&self, command: &Command) -> Result<(), Reason> {
@@ -123,8 +125,8 @@ impl State {
         }))
     }
 
-    /// Removes the lease first, then deletes its keys in byte order, all in one revision. A lease
-    /// without keys makes no revision.
+    /// Removes the lease, then deletes its keys in byte order, all in one revision. Revoking a
+    /// lease without keys does not advance the revision.
     fn lease_revoke(&mut self, request: LeaseRevokeRequest) -> Result<Reply, Reason> {
         let id = LeaseId(request.id);
         let keys = self.leases.revoke(id)?;

@@ -1,5 +1,5 @@
-//! One change of the store while it is made: keys, the leases they hang on, and the rolling hash
-//! move together, or not at all.
+//! A write transaction on the state. It updates the keys, their lease attachments and the rolling
+//! hash together.
 
 use std::ops::ControlFlow;
 
@@ -15,7 +15,7 @@ use crate::lease::LeaseTable;
 use crate::mvcc::{KeyRange, Mvcc, Write};
 use crate::types::{LeaseId, Revision};
 
-/// A change in progress. Everything in it was checked before: nothing here can fail.
+/// An open write transaction. Its operations were checked beforehand, so none of them can fail.
 #[derive(Debug)]
 pub(super) struct Change<'a> {
     write: Write<'a>,
@@ -24,7 +24,7 @@ pub(super) struct Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    /// Begins the change that gets the next revision.
+    /// Begins a write transaction at the next revision.
     pub(super) fn begin(state: &'a mut State) -> Change<'a> {
         Change {
             write: state.mvcc.begin(),
@@ -33,7 +33,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Writes a key. Source: etcd `rpc.proto` `PutRequest`.
+    /// Writes a key and updates its lease attachment. Source: etcd `rpc.proto` `PutRequest`.
     pub(super) fn put(&mut self, request: &PutRequest) -> PutResponse {
         let reuses_previous = request.ignore_value || request.ignore_lease;
         let needs_previous = reuses_previous || request.prev_kv;
@@ -86,27 +86,27 @@ impl<'a> Change<'a> {
         DeleteRangeResponse { header: header(self.view().1), deleted, prev_kvs }
     }
 
-    /// Deletes one key and leaves its lease to the caller.
+    /// Deletes one key. The caller must detach it from its lease.
     pub(super) fn delete(&mut self, key: &[u8]) -> Option<KeyValue> {
         let previous = self.write.delete(key)?;
         self.rolling_hash.delete(self.write.revision(), key);
         Some(previous)
     }
 
-    /// The state inside the change, and the revision at which it is read: one more than the
-    /// store's as soon as anything changed.
+    /// Returns the store and the revision at which reads see this transaction's writes. That is the
+    /// next revision once anything has changed.
     pub(super) fn view(&self) -> (&Mvcc, Revision) {
         let mvcc = self.write.mvcc();
         (mvcc, if self.write.changed() { self.write.revision() } else { mvcc.revision() })
     }
 
-    /// Ends the change and gives the store's revision.
+    /// Ends the transaction and returns the store's revision.
     pub(super) fn finish(self) -> Revision {
         self.write.finish()
     }
 }
 
-/// A header that holds a revision; the server fills in the rest.
+/// A response header with only the revision set. The server fills in the other fields.
 pub(super) fn header(revision: Revision) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision: revision.0, ..ResponseHeader::default() })
 }

@@ -1,4 +1,4 @@
-//! Commands: what a proposer asks the group to do, and what applying it answers.
+//! Commands, the payloads of Raft entries, and the replies that applying them produces.
 
 use ringbolt_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, DeleteRangeRequest,
@@ -9,80 +9,82 @@ use ringbolt_proto::etcdserverpb::{
 use super::members::{Member, Members};
 use crate::types::{MemberId, Revision};
 
-/// One change of the store, as it stands in the log.
+/// One operation on the state, as it is stored in a Raft entry.
 ///
-/// Everything that could come out differently on another member or in a replay (ids, times) was
-/// chosen by the proposer and is part of it.
+/// The proposer resolves all nondeterministic inputs, such as ids, and stores them in the command.
+/// Every member and every replay therefore gets the same result.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
-    /// Changes nothing; raft's own first entry of a term is read as this.
+    /// A no-op. The empty entry that a new Raft leader appends decodes to this.
     Nothing,
     /// Writes one key.
     Put(PutRequest),
     /// Deletes a range of keys.
     DeleteRange(DeleteRangeRequest),
-    /// Compares, then runs one of two lists of operations.
+    /// Evaluates the compares, then runs the success or the failure operations.
     Txn(TxnRequest),
-    /// Gives up the history before a revision.
+    /// Compacts the history below a revision.
     Compact(CompactionRequest),
-    /// Grants a lease. The id is chosen and the time to live already raised to the minimum.
+    /// Grants a lease. The proposer has chosen the id and raised the TTL to the minimum.
     LeaseGrant(LeaseGrantRequest),
-    /// Ends a lease and deletes its keys.
+    /// Revokes a lease and deletes its keys.
     LeaseRevoke(LeaseRevokeRequest),
-    /// Reads, raises or clears alarms.
+    /// Lists, activates or deactivates alarms.
     Alarm(AlarmRequest),
-    /// Jumps ahead in revisions because history may have been shortened: watchers start over.
+    /// A revision fence: skips ahead and compacts, because recent history may have been lost.
+    /// Watchers get `Compacted` and must list again.
     Fence {
-        /// The revision the store is at afterwards.
+        /// The store's revision after the fence.
         revision: Revision,
-        /// The compacted revision afterwards.
+        /// The compacted revision after the fence.
         compacted: Revision,
     },
-    /// A member tells its name and where clients reach it.
+    /// Publishes a member's name and client URLs.
     MemberAttributes {
-        /// Who tells.
+        /// The member that the attributes belong to.
         member: MemberId,
-        /// Its name.
+        /// The member's `--name`.
         name: String,
-        /// Its client URLs.
+        /// The member's advertised client URLs.
         client_urls: Vec<String>,
     },
-    /// Replaces the whole member record. The first command of a fresh store.
+    /// Replaces the member list, but not the running Raft node's configuration. It is the first
+    /// command of a new store.
     Membership(Members),
-    /// Sets the version all members speak, as `X.Y.0`.
+    /// Sets the cluster version, in the form `X.Y.0`.
     ClusterVersion(String),
 }
 
-/// What applying a command answers. Headers hold only the revision (where the contract wants one);
-/// the server fills in ids and term.
+/// The result of applying a command. Response headers hold only the revision, where etcd sets one.
+/// The server fills in the cluster id, the member id and the term.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// Answer to [`Command::Put`].
+    /// The result of [`Command::Put`].
     Put(PutResponse),
-    /// Answer to [`Command::DeleteRange`].
+    /// The result of [`Command::DeleteRange`].
     DeleteRange(DeleteRangeResponse),
-    /// Answer to [`Command::Txn`].
+    /// The result of [`Command::Txn`].
     Txn(TxnResponse),
-    /// Answer to [`Command::Compact`].
+    /// The result of [`Command::Compact`].
     Compact(CompactionResponse),
-    /// Answer to [`Command::LeaseGrant`].
+    /// The result of [`Command::LeaseGrant`].
     LeaseGrant(LeaseGrantResponse),
-    /// Answer to [`Command::LeaseRevoke`].
+    /// The result of [`Command::LeaseRevoke`].
     LeaseRevoke(LeaseRevokeResponse),
-    /// Answer to [`Command::Alarm`].
+    /// The result of [`Command::Alarm`].
     Alarm(AlarmResponse),
-    /// Answer to the commands that only members send.
+    /// The result of an internal command, which has no client to respond to.
     Done,
 }
 
 impl Command {
-    /// A record with this one member, as a fresh single-member store begins.
+    /// The `Membership` command that bootstraps a single-member cluster.
     #[must_use]
     pub fn first_member(member: Member) -> Command {
         Command::Membership(Members::of([member]))
     }
 
-    /// What metrics call its apply; `None` for what clients of etcd know nothing of.
+    /// The command's label in the apply metrics; `None` if etcd has no such operation.
     #[must_use]
     pub fn apply_name(&self) -> Option<&'static str> {
         Some(match self {

@@ -1,26 +1,26 @@
-//! The keys that a list of deletes names, in a form that answers "is this key one of them?".
+//! The set of keys covered by a transaction's deletes, for detecting conflicts with its puts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Points and disjoint intervals of keys, borrowed from a request. Every question costs a logarithm
-/// of its size.
+/// Single keys and disjoint key intervals, borrowed from a request. A lookup costs O(log n).
 #[derive(Debug, Default)]
 pub(super) struct Deletes<'a> {
     points: BTreeSet<&'a [u8]>,
-    /// Start to end of intervals that do not touch each other.
+    /// Maps start to exclusive end. Intervals that overlap or touch are merged.
     intervals: BTreeMap<&'a [u8], &'a [u8]>,
-    /// Every key from here on.
+    /// If set, all keys from this one on are covered.
     unbounded_from: Option<&'a [u8]>,
 }
 
 impl<'a> Deletes<'a> {
-    /// How many pieces it has.
+    /// The number of stored single keys and intervals.
     pub(super) fn len(&self) -> usize {
         self.points.len() + self.intervals.len() + usize::from(self.unbounded_from.is_some())
     }
 
-    /// Adds what a delete names: an empty `end` is the single key, an inverted interval nothing. An
-    /// `end` of one zero byte is taken literally, so it is nothing as well.
+    /// Adds a delete's range. An empty `end` means a single key, and an inverted interval is
+    /// ignored. An `end` of `\0` is taken literally, as in etcd's duplicate check, so it is ignored
+    /// too.
     pub(super) fn insert(&mut self, start: &'a [u8], end: &'a [u8]) {
         if end.is_empty() {
             self.points.insert(start);
@@ -42,8 +42,8 @@ impl<'a> Deletes<'a> {
         self.intervals.insert(start, end);
     }
 
-    /// As [`Deletes::insert`], but an `end` of one zero byte means every key from `start` on, as it
-    /// does when the delete runs.
+    /// Like [`Deletes::insert`], but an `end` of `\0` covers all keys from `start` on, as it does
+    /// when the delete is applied.
     pub(super) fn insert_as_applied(&mut self, start: &'a [u8], end: &'a [u8]) {
         if end == [0] {
             self.unbounded_from = Some(self.unbounded_from.map_or(start, |from| from.min(start)));
@@ -52,7 +52,7 @@ impl<'a> Deletes<'a> {
         }
     }
 
-    /// Adds everything of another one. Walks `other`.
+    /// Adds all ranges of `other`. This iterates over `other`, so it should be the smaller set.
     pub(super) fn extend(&mut self, other: Deletes<'a>) {
         self.points.extend(other.points);
         for (start, end) in other.intervals {
@@ -63,14 +63,14 @@ impl<'a> Deletes<'a> {
         }
     }
 
-    /// Whether the key is named.
+    /// True if a delete covers `key`.
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         self.points.contains(key)
             || self.intervals.range(..=key).next_back().is_some_and(|(_, end)| key < *end)
             || self.unbounded_from.is_some_and(|start| start <= key)
     }
 
-    /// Whether any of these keys is named. Walks the smaller of the two.
+    /// True if a delete covers any of `keys`. Iterates over the smaller of the two sets.
     pub(super) fn intersects(&self, keys: &BTreeSet<&[u8]>) -> bool {
         if keys.len() <= self.len() {
             return keys.iter().any(|key| self.contains(key));
@@ -92,7 +92,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever was added in whatever order, a key is named exactly if one piece names it.
+        /// After any sequence of inserts, a key is covered if and only if one of the ranges has it.
         #[test]
         fn agrees_with_a_list(
             ranges in prop::collection::vec((word(), word()), 0..8),

@@ -1,5 +1,9 @@
-//! Who belongs to the cluster: one record, from which both the member list that clients see and
-//! raft's configuration are read. There is no second place that could disagree.
+//! The cluster's member list, and the derivation of member and cluster ids.
+//!
+//! `MemberList` responds from this list, and at startup Raft's configuration is derived from it.
+//! The running Raft node then keeps its own copy, and nothing synchronizes the two:
+//! `Command::Membership` changes only this list, and a Raft configuration change only the node.
+//! They agree because a cluster currently has one fixed member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,49 +12,49 @@ use sha1::{Digest, Sha1};
 
 use crate::types::{ClusterId, MemberId};
 
-/// One member.
+/// One member of the cluster, with the fields of etcd's `Member` and its Raft id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// Its id, derived from its URLs when it was added.
+    /// The member id, derived from the peer URLs when the member was added.
     pub id: MemberId,
-    /// Its number in raft's configuration. Equal to the id until a member that lost its memory
-    /// comes back under another number.
+    /// The member's id in Raft's configuration. It currently always equals `id`. The field lets a
+    /// member that has lost its state rejoin under a new Raft id.
     pub raft_id: u64,
-    /// Its name; empty until it has started once.
+    /// The member's name; empty until it has started once.
     pub name: String,
-    /// Where other members reach it.
+    /// The URLs that other members connect to.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it; empty until it has started once.
+    /// The URLs that clients connect to; empty until the member has started once.
     pub client_urls: Vec<String>,
-    /// Whether it only listens: a learner has no vote.
+    /// True for a learner, which receives entries but does not vote.
     pub is_learner: bool,
 }
 
-/// All members, and the ids that may never come back.
+/// The current members, and the ids of removed members, which must never be reused.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     members: BTreeMap<MemberId, Member>,
     removed: BTreeSet<MemberId>,
 }
 
-/// Raft's configuration as this record implies it: raft ids in ascending order.
+/// The Raft configuration that a member list implies, as Raft ids in ascending order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfState {
-    /// Members with a vote.
+    /// The voting members.
     pub voters: Vec<u64>,
-    /// Members without one.
+    /// The non-voting members.
     pub learners: Vec<u64>,
 }
 
 impl Members {
-    /// A record of these members.
+    /// Creates a list of these members, with no removed ids.
     #[must_use]
     pub fn of(members: impl IntoIterator<Item = Member>) -> Members {
         let members = members.into_iter().map(|member| (member.id, member)).collect();
         Members { members, removed: BTreeSet::new() }
     }
 
-    /// Adds a member; false if its id is taken.
+    /// Adds a member. Returns false, and changes nothing, if a current member has the same id.
     pub fn insert(&mut self, member: Member) -> bool {
         let is_free = !self.members.contains_key(&member.id);
         if is_free {
@@ -59,14 +63,14 @@ impl Members {
         is_free
     }
 
-    /// Notes that this id was a member once and never comes back.
+    /// Removes a member and records its id as removed.
     pub fn mark_removed(&mut self, id: MemberId) {
         self.members.remove(&id);
         self.removed.insert(id);
     }
 
-    /// A member told its name and client URLs. Unknown members are ignored: they were removed
-    /// while they told it.
+    /// Sets a member's name and client URLs. An unknown id is ignored, because the member may have
+    /// been removed while its proposal was in flight.
     pub fn set_attributes(&mut self, id: MemberId, name: &str, client_urls: &[String]) {
         if let Some(member) = self.members.get_mut(&id) {
             name.clone_into(&mut member.name);
@@ -74,35 +78,35 @@ impl Members {
         }
     }
 
-    /// One member.
+    /// Looks up a current member by id.
     #[must_use]
     pub fn get(&self, id: MemberId) -> Option<&Member> {
         self.members.get(&id)
     }
 
-    /// All members by ascending id.
+    /// Iterates over the current members by ascending id.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Member> {
         self.members.values()
     }
 
-    /// Ids of former members, ascending.
+    /// Iterates over the ids of removed members in ascending order.
     pub fn removed(&self) -> impl ExactSizeIterator<Item = MemberId> {
         self.removed.iter().copied()
     }
 
-    /// How many members there are.
+    /// The number of current members, including learners.
     #[must_use]
     pub fn len(&self) -> usize {
         self.members.len()
     }
 
-    /// Whether there is none: a store that has not applied its first command.
+    /// True if there are no members, as in a store that has not applied its first command.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
-    /// Raft's configuration.
+    /// Derives the Raft configuration from the list.
     #[must_use]
     pub fn conf_state(&self) -> ConfState {
         let mut conf_state = ConfState::default();
@@ -116,7 +120,7 @@ impl Members {
         conf_state
     }
 
-    /// The list as clients get it, by ascending id. Source: etcd `MemberListResponse.members`.
+    /// The members as API messages, by ascending id. Source: etcd `MemberListResponse.members`.
     #[must_use]
     pub fn to_wire(&self) -> Vec<etcdserverpb::Member> {
         let member = |member: &Member| etcdserverpb::Member {
@@ -130,21 +134,21 @@ impl Members {
     }
 }
 
-/// The id of a member of a cluster's first configuration: its sorted peer URLs and the cluster's
-/// token, hashed. Source: etcd, static bootstrap.
+/// Derives the id of an initial member from the SHA-1 of its sorted peer URLs and the cluster
+/// token. Source: etcd's static bootstrap.
 #[must_use]
 pub fn bootstrap_member_id(peer_urls: &[String], cluster_token: &str) -> MemberId {
     MemberId(hash_urls(peer_urls, cluster_token))
 }
 
-/// The id of a member that is added later: its sorted peer URLs and the time, hashed.
-/// `now_s` is whole seconds since the epoch. Source: etcd `MemberAdd`.
+/// Derives the id of a member added at runtime from the SHA-1 of its sorted peer URLs and `now_s`,
+/// the Unix time in seconds. Source: etcd `MemberAdd`.
 #[must_use]
 pub fn added_member_id(peer_urls: &[String], now_s: u64) -> MemberId {
     MemberId(hash_urls(peer_urls, &now_s.to_string()))
 }
 
-/// The id of a cluster: the ids of its first members, ascending, hashed.
+/// Derives the cluster id from the SHA-1 of the initial members' sorted ids, as etcd does.
 #[must_use]
 pub fn cluster_id(members: &[MemberId]) -> ClusterId {
     let mut ids: Vec<_> = members.to_vec();
@@ -181,7 +185,7 @@ mod tests {
         texts.iter().map(|&text| text.to_owned()).collect()
     }
 
-    /// Rule 10.2, with the ids every default installation of etcd has.
+    /// The default configuration yields the same member and cluster ids as a default etcd.
     #[test]
     fn ids_are_etcds() {
         let member = bootstrap_member_id(&urls(&["http://localhost:2380"]), "etcd-cluster");
@@ -189,7 +193,7 @@ mod tests {
         assert_eq!(cluster_id(&[member]).to_string(), "cdf818194e3a8c32");
     }
 
-    /// The order of URLs and members does not matter; token and time do.
+    /// Ids depend on the token and the time, but not on the order of URLs or members.
     #[test]
     fn ids_do_not_depend_on_order() {
         let first = urls(&["http://a:1", "http://b:1"]);
@@ -201,7 +205,7 @@ mod tests {
         assert_eq!(cluster_id(&[one, two]), cluster_id(&[two, one]));
     }
 
-    /// One record gives both views, and a removed id stays known.
+    /// The API list and the Raft configuration reflect the same members, and removed ids are kept.
     #[test]
     fn member_list_and_conf_state_agree() {
         let member = |id, raft_id, is_learner| Member {

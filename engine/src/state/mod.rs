@@ -1,14 +1,14 @@
-//! Apply: the one place where a command changes the store.
+//! The replicated state machine. [`State::apply`] is the only place where commands change it.
 //!
 //! ```text
-//!   request ──► validate ──► admit (quota, alarms) ──► Command ──► encode ──► the log
-//!   the log ──► decode ──► State::apply ──► Reply
-//!   request ──► validate ──► read::range, read::txn, RangeCursor, RangeStream
+//!   write request ──► validate ──► admit (quota, alarms) ──► Command ──► encode ──► Raft log
+//!   Raft log ───────► decode ────► State::apply ──► Reply
+//!   read request ───► validate ──► read::range, read::txn, RangeCursor, RangeStream
 //! ```
 //!
-//! [`State`] is a function of the log: same entries, same state, on every member. It joins keys
-//! ([`crate::mvcc`]) and leases ([`crate::lease`]), which do not know each other, and holds the
-//! small records beside them: alarms, members, the cluster's version.
+//! [`State`] is deterministic: the same entries produce the same state on every member. It ties
+//! together keys ([`crate::mvcc`]) and leases ([`crate::lease`]), which do not depend on each
+//! other. It also holds the alarms, the member list and the cluster version.
 
 mod apply;
 mod change;
@@ -49,48 +49,48 @@ pub use read::{Budget, RangeCursor, RangeStream, Step, StreamStep};
 pub use rolling_hash::RollingHash;
 pub use validate::Limits;
 
-/// Bytes accounted for each lease: its place in the table and among the deadlines.
+/// Bytes accounted per lease, for its entries in the lease table and in the deadlines.
 const LEASE_BYTES: u64 = 256;
-/// Bytes accounted for each key that hangs on a lease, beside the copy: its place there.
+/// Bytes accounted per attached key for its entry in the lease, in addition to the key's copy.
 const ATTACHED_BYTES: u64 = 128;
 
-/// Bytes accounted for an empty store: its members and versions. Never 0, because etcdctl divides
-/// by the size that `Status` tells.
+/// Bytes accounted for an empty store's members and versions. It must not be 0, because etcdctl
+/// divides by the size that `Status` reports.
 const STATE_BYTES: u64 = 4096;
-/// Bytes of a checkpoint beside keys and leases, at most: members, alarms, heads of file and end.
+/// An upper bound on the other bytes of a checkpoint: members, alarms, file header and trailer.
 const METADATA_BYTES: u64 = 64 * 1024;
-/// Bytes of a lease in a checkpoint.
+/// The encoded size of one lease in a checkpoint.
 const METADATA_LEASE_BYTES: u64 = 16;
 
-/// What an operator decides about a keyspace, as far as its state is concerned.
+/// The part of a keyspace's configuration that concerns its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StateConfig {
-    /// Operations in one level of a transaction at most.
+    /// The maximum number of operations in one level of a transaction.
     pub max_txn_ops: usize,
-    /// Serialized size of a proposal at most. Unit: bytes.
+    /// The maximum encoded size of a proposal. Unit: bytes.
     pub max_request_bytes: usize,
     /// The space quota as configured: 0 for the default, negative for none. Unit: bytes.
     pub quota_bytes: i64,
-    /// The least time to live of a lease: [`crate::lease::ttl_min_s`]. Unit: seconds.
+    /// The minimum TTL of a lease, from [`crate::lease::ttl_min_s`]. Unit: seconds.
     pub min_lease_ttl_s: i64,
-    /// The members a fresh store begins with.
+    /// The initial members of a new store.
     pub members: Members,
 }
 
-/// Everything a keyspace holds at one raft index. Lives on the keyspace's home shard.
+/// The complete state of a keyspace at one Raft index. Lives on the keyspace's home shard.
 #[derive(Debug)]
 pub struct State {
     /// Keys and their history.
     pub mvcc: Mvcc,
-    /// Leases and the keys that hang on them.
+    /// Leases and their attached keys.
     pub leases: LeaseTable,
-    /// Raised alarms.
+    /// The active alarms.
     pub alarms: Alarms,
-    /// Who belongs to the cluster.
+    /// The cluster's member list.
     pub members: Members,
-    /// The version all members speak, as `X.Y.0`; empty until the leader has set it.
+    /// The cluster version, in the form `X.Y.0`; empty until the leader has set it.
     pub cluster_version: String,
-    /// The operator's decisions.
+    /// The local configuration, which is not replicated.
     pub config: StateConfig,
     applied: RaftIndex,
     applied_term: Term,
@@ -99,14 +99,14 @@ pub struct State {
     page_counts: PageCounts,
 }
 
-/// What a slice of removal left to do.
+/// Whether compaction has versions left to remove after [`State::compact_slice`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RemovalStatus {
-    /// Nothing, or a checkpoint streams.
+    /// Nothing is left, or removal is paused for a checkpoint.
     Done,
-    /// More at once.
+    /// More work is ready now.
     More,
-    /// More when the reads have ended that need what comes next.
+    /// Work is left, but must wait for reads that have pinned an older revision.
     Blocked,
 }
 
@@ -133,7 +133,7 @@ impl StateConfig {
 }
 
 impl State {
-    /// The state of a store whose log is empty.
+    /// Creates the state of a new store, before any entry is applied.
     #[must_use]
     pub fn new(config: StateConfig) -> State {
         State {
@@ -151,25 +151,26 @@ impl State {
         }
     }
 
-    /// The last index that was applied.
+    /// The Raft index of the last applied entry.
     #[must_use]
     pub fn applied(&self) -> RaftIndex {
         self.applied
     }
 
-    /// The term of that index.
+    /// The Raft term of the last applied entry.
     #[must_use]
     pub fn applied_term(&self) -> Term {
         self.applied_term
     }
 
-    /// The hash of everything applied so far; equal on every member at the same index.
+    /// The digest of all applied entries. It is equal on all members at the same index.
     #[must_use]
     pub fn rolling_hash(&self) -> RollingHash {
         self.rolling_hash
     }
 
-    /// Accounted bytes of keys, values, history and leases: `dbSize` and `dbSizeInUse`.
+    /// The accounted size of keys, values, history and leases; reported as `dbSize` and
+    /// `dbSizeInUse`.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         let (leases, attached) = (self.leases.len(), self.leases.attached_count());
@@ -179,22 +180,22 @@ impl State {
         STATE_BYTES + self.mvcc.size_bytes() + leases
     }
 
-    /// Bytes of a checkpoint of this moment, at most.
+    /// An upper bound on the size of a checkpoint taken now.
     #[must_use]
     pub fn checkpoint_bytes(&self) -> u64 {
         let keys = self.mvcc.export_bytes_max();
-        // Heads of chunks and of their frames are a hundredth of what they frame, at most.
+        // Chunk headers and their framing add at most 1 % to the records; allow 1/64.
         keys + keys / 64 + METADATA_BYTES + METADATA_LEASE_BYTES * self.leases.len() as u64
     }
 
-    /// The time to live a lease has here, in seconds. The least one may have been shorter when it
-    /// was granted.
+    /// A lease's TTL in seconds, raised to the current minimum. The minimum may have been lower
+    /// when the lease was granted.
     #[must_use]
     pub fn effective_ttl_s(&self, lease: &Lease) -> i64 {
         effective_ttl_s(lease.ttl_s(), self.config.min_lease_ttl_s)
     }
 
-    /// Asked before a command is proposed: is there room for it, and do alarms let it pass?
+    /// Checks a command against the quota and the active alarms before it is proposed.
     ///
     /// *Errors*: [`Reason::NoSpace`], [`Reason::Corrupt`].
     pub fn admit(&self, command: &Command) -> Result<(), Reason> {
@@ -204,7 +205,7 @@ impl State {
         self.check_alarms(command)
     }
 
-    /// Whether a command would grow the store to its quota or beyond. Source: etcd, quota.
+    /// True if the command's cost would bring the store to or above its quota, as etcd checks it.
     #[must_use]
     pub fn exceeds_quota(&self, command: &Command) -> bool {
         let cost = quota::cost_bytes(command);
@@ -212,14 +213,14 @@ impl State {
         cost > 0 && quota.is_some_and(|quota| self.size_bytes() + cost >= quota)
     }
 
-    /// Whether three quarters of the quota are used.
+    /// True if at least three quarters of the quota are used.
     #[must_use]
     pub fn nears_quota(&self) -> bool {
         let quota = quota::effective_quota_bytes(self.config.quota_bytes);
         quota.is_some_and(|quota| self.size_bytes() >= quota / 4 * 3)
     }
 
-    /// The command that tells the cluster that this member has no space left.
+    /// The command that raises the `NOSPACE` alarm for `member`.
     #[must_use]
     pub fn no_space_alarm(member: MemberId) -> Command {
         Command::Alarm(AlarmRequest {
@@ -229,14 +230,14 @@ impl State {
         })
     }
 
-    /// Keeps the versions of `at` in place until the pin is dropped, or `until` at the longest. For
-    /// reads that were begun at a revision and should end there.
+    /// Keeps revision `at` readable until the pin is dropped or the time `until` passes. This lets
+    /// a read in steps finish despite a compaction.
     #[must_use]
     pub fn pin(&self, at: Revision, until: MonoTime) -> Pin {
         self.pins.pin(at, until)
     }
 
-    /// Removes compacted versions, `steps` at most, but none that a pin needs.
+    /// Removes about `steps` compacted versions, but none that a pinned read needs.
     pub fn compact_slice(&mut self, steps: usize, now: MonoTime) -> RemovalStatus {
         self.mvcc.set_lowest_pin(self.pins.lowest(now));
         match self.mvcc.compact_slice(steps) {
@@ -246,7 +247,8 @@ impl State {
         }
     }
 
-    /// Checks the whole state: its parts, and that keys and leases agree. O(keys).
+    /// Checks the invariants of the store and the lease table, and that the two agree (L2).
+    /// O(keys).
     pub fn check(&self) {
         self.mvcc.check();
         self.leases.check();

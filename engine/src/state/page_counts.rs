@@ -1,12 +1,13 @@
-//! How much is left of lists that are read page by page.
+//! A cache of the remaining key counts of paginated lists.
 //!
-//! Each page of a list tells how many keys there are from its first one on, and the pages behind
-//! the first are read at a revision that is soon an old one: to count there means to walk over all
-//! that is left. But the page before knew it, and a revision never changes.
+//! Each page reports `count`, the number of keys from its first key to the end of the range. Later
+//! pages read at the first page's revision, which soon becomes historical, and counting there means
+//! scanning the whole remainder. The previous page already determined that number, and the contents
+//! of a revision never change, so it is cached.
 //!
 //! ```text
-//! page 1   k00 … k49    count 1000 ─► behind k49 come 950, the first of them k50
-//! page 2   k49\0 …      no key before k50 at this revision: count 950
+//! page 1   k00 … k49    count 1000 ─► cache: 950 keys remain, starting with k50
+//! page 2   k49\0 …      its first key at this revision is k50, so its count is 950
 //! ```
 
 use std::cell::RefCell;
@@ -18,7 +19,7 @@ use crate::limits::{LIST_PAGE_KEY_BYTES_MAX, LIST_PAGE_SCAN_KEYS_MAX, LIST_PAGES
 use crate::mvcc::{End, KeyRange, Mvcc, ScanAction, Values};
 use crate::types::Revision;
 
-/// What is known of the last pages of one keyspace.
+/// The cached counts for the most recent pages of one keyspace.
 #[derive(Debug, Default)]
 pub(super) struct PageCounts(RefCell<VecDeque<Page>>);
 
@@ -26,20 +27,20 @@ pub(super) struct PageCounts(RefCell<VecDeque<Page>>);
 struct Page {
     at: Revision,
     end: End,
-    /// The first key behind it.
+    /// The first key after the page.
     next: Bytes,
-    /// Keys from that one on.
+    /// The number of keys from `next` to `end`.
     remaining: u64,
-    /// The list has gone on behind it.
+    /// True once the list has moved past this page, which makes the entry the first to be evicted.
     superseded: bool,
 }
 
 impl PageCounts {
-    /// A page at `at` has ended before `next`, from which on there are `left` keys up to `end`.
+    /// Records that, at revision `at`, `remaining` keys lie between `next` (inclusive) and `end`.
     pub(super) fn insert(&self, at: Revision, end: End, next: Bytes, remaining: u64) {
         let end = match end {
             End::Before(last) if last.len() > LIST_PAGE_KEY_BYTES_MAX => return,
-            // It came with a request, and would keep all that was read with it.
+            // Copy the key, so that the cache does not keep the request's receive buffer alive.
             End::Before(last) => End::Before(Bytes::copy_from_slice(&last)),
             end => end,
         };
@@ -54,21 +55,23 @@ impl PageCounts {
             return;
         }
         if pages.len() == LIST_PAGES_MAX {
-            // Quick lists make room of their own pages, not of a slow one's last.
+            // Evict superseded entries first, so that fast lists do not push out a slow list's
+            // entry.
             let superseded = pages.iter().position(|page| page.superseded);
             pages.remove(superseded.unwrap_or(0));
         }
         pages.push_back(Page { at, end, next, remaining, superseded: false });
     }
 
-    /// A list at `at` has come to its `end`.
+    /// Marks all entries of a completed list as superseded.
     pub(super) fn finish_list(&self, at: Revision, end: &End) {
         let mut pages = self.0.borrow_mut();
         let of_list = pages.iter_mut().filter(|page| page.at == at && page.end == *end);
         of_list.for_each(|page| page.superseded = true);
     }
 
-    /// How many keys `range` had at `at`, if a page ended where it begins.
+    /// Returns the number of keys in `range` at revision `at`, if a cached page ends right before
+    /// the range's first key.
     pub(super) fn remaining(&self, mvcc: &Mvcc, at: Revision, range: &KeyRange) -> Option<u64> {
         let pages = self.0.borrow();
         let of_list = pages.iter().filter(|page| page.at == at && page.end == range.end);

@@ -1,12 +1,12 @@
-//! Revisions that unfinished reads still need.
+//! Pins, which keep compaction from removing versions that an unfinished read still needs.
 //!
 //! ```text
-//! pin(at, until) ─► live ──► dropped: the read ended
-//!                     └────► expired: removal goes on and the read ends as compacted
+//! pin(at, until) ─► live ──► dropped: the read has finished
+//!                     └────► expired: removal proceeds, and the read fails with `Compacted`
 //! ```
-//! A compaction's removal begins only when no live pin is below its revision. Reads that come later
-//! are never below it, so removal waits for the reads that were there and for no others. An answer
-//! that keeps versions while its client reads gives a revision below it up at once.
+//! A compaction starts removing versions only when no live pin is below its revision. New reads
+//! cannot start below that revision, so removal waits only for the reads that were already running.
+//! A caller that pins an already compacted revision must release the pin at once.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use ringbolt_io::MonoTime;
 
 use crate::types::Revision;
 
-/// The live pins of one keyspace. Lives on its home shard; clones name the same pins.
+/// The live pins of one keyspace, on its home shard. Clones share the same table.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pins(Rc<RefCell<Table>>);
 
@@ -26,7 +26,7 @@ struct Table {
     next: u64,
 }
 
-/// Keeps the versions of its revision in place while it is live.
+/// A guard that keeps one revision readable until it is dropped, is released or expires.
 #[derive(Debug)]
 pub struct Pin {
     pins: Pins,
@@ -42,11 +42,11 @@ impl Pins {
         Pin { pins: self.clone(), key }
     }
 
-    /// The lowest revision that is pinned. What has expired is no longer.
+    /// Returns the lowest pinned revision, after dropping the expired pins below it.
     pub(super) fn lowest(&self, now: MonoTime) -> Option<Revision> {
         let live = &mut self.0.borrow_mut().live;
         while let Some(lowest) = live.first_entry() {
-            // One above a live one is in nobody's way: it can be read on as long as that one is.
+            // Expired pins above a live one block nothing, so they can stay live until it ends.
             if *lowest.get() > now {
                 return Some(lowest.key().0);
             }
@@ -57,18 +57,18 @@ impl Pins {
 }
 
 impl Pin {
-    /// The revision.
+    /// The pinned revision.
     #[must_use]
     pub fn at(&self) -> Revision {
         self.key.0
     }
 
-    /// Gives the revision up before the read has ended.
+    /// Releases the pin early. The read fails with `Compacted` if a compaction passes its revision.
     pub fn release(&self) {
         self.pins.0.borrow_mut().live.remove(&self.key);
     }
 
-    /// Whether its revision can still be read, compacted or not.
+    /// True if the pin still keeps its revision readable, even if that has been compacted.
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.pins.0.borrow().live.contains_key(&self.key)
@@ -85,7 +85,7 @@ impl Drop for Pin {
 mod tests {
     use super::*;
 
-    /// The lowest live one counts; a dropped and an expired one do not.
+    /// `lowest` ignores pins that were dropped or have expired.
     #[test]
     fn the_lowest_live_pin_counts() {
         let pins = Pins::default();

@@ -1,24 +1,24 @@
-//! What a command costs against the space quota.
+//! The cost of commands against the space quota.
 //!
-//! The quota is a question asked before a command is proposed; nothing that is applied depends on
-//! it, because members may differ in how much compaction has removed already.
+//! The quota is checked before a command is proposed. Apply must not depend on it, because members
+//! can differ in how much their compactions have removed so far.
 
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
 use super::Command;
 
-/// Cost of a put beside its key and value. Unit: bytes. etcd's number.
+/// The cost of a put in addition to its key and value, as in etcd. Unit: bytes.
 const PUT_COST_BYTES: u64 = 256;
-/// Cost of a lease. Unit: bytes. etcd's number.
+/// The cost of a lease grant, as in etcd. Unit: bytes.
 const GRANT_COST_BYTES: u64 = 64;
-/// The key in which Kubernetes notes up to where it compacts next, and what its value may take.
+/// The key that the Kubernetes compactor updates before each compaction. Its value is a revision.
 const COMPACT_REV_KEY: &str = "compact_rev_key";
 const COMPACT_REV_VALUE_BYTES_MAX: usize = 64;
-/// The quota when none is configured. Unit: bytes. etcd's number.
+/// etcd's default quota. Unit: bytes.
 const QUOTA_DEFAULT_BYTES: u64 = 2 * 1024 * 1024 * 1024;
 
-/// The quota an operator's setting means: 0 is the default, a negative number is none.
+/// Interprets the configured quota: 0 selects the default, and a negative value disables it.
 /// Source: etcd `--quota-backend-bytes`.
 #[must_use]
 pub fn effective_quota_bytes(configured: i64) -> Option<u64> {
@@ -28,7 +28,7 @@ pub fn effective_quota_bytes(configured: i64) -> Option<u64> {
     }
 }
 
-/// What a command adds to the store at most. 0: it passes whatever the quota.
+/// The bytes that a command is charged against the quota. A command that costs 0 always passes.
 #[must_use]
 pub fn cost_bytes(command: &Command) -> u64 {
     match command {
@@ -39,8 +39,8 @@ pub fn cost_bytes(command: &Command) -> u64 {
     }
 }
 
-/// Whether a command gives space back on a full disk: a compaction, or the note without which
-/// Kubernetes does not ask for one. Source: k8s-usage, compaction.
+/// True if a command is needed to free space on a full disk: a compaction, or the transaction on
+/// `compact_rev_key` that Kubernetes must complete before it requests a compaction.
 #[must_use]
 pub fn frees_space(command: &Command) -> bool {
     let is_compactor_op = |op: &RequestOp| match &op.request {
@@ -63,7 +63,7 @@ fn put_cost(request: &PutRequest) -> u64 {
     PUT_COST_BYTES + request.key.len() as u64 + request.value.len() as u64
 }
 
-/// The dearer of the two branches, nested transactions included.
+/// The cost of the more expensive branch, including nested transactions.
 pub(super) fn txn_cost(request: &TxnRequest) -> u64 {
     let branch = |ops: &[RequestOp]| -> u64 {
         let cost = |op: &RequestOp| match &op.request {
@@ -83,8 +83,8 @@ mod tests {
     use super::*;
     use crate::state::tests::script;
 
-    /// Kubernetes writes a note before it compacts: on a disk that was full of history the note was
-    /// refused, and nothing was ever compacted.
+    /// Kubernetes writes `compact_rev_key` before it compacts. If a full disk rejected that write,
+    /// the history that fills the disk would never be compacted.
     #[test]
     fn commands_that_free_space() {
         let frees = |text: &str| match script::request(text) {
@@ -99,7 +99,7 @@ mod tests {
         }
     }
 
-    /// Rule 11.2: operations and what they cost.
+    /// A put costs 256 bytes plus key and value, a grant 64, and a transaction its costlier branch.
     #[test]
     fn costs() {
         let cost = |text: &str| match script::request(text) {
@@ -123,7 +123,7 @@ mod tests {
         assert_eq!(cost_bytes(&Command::Nothing), 0);
     }
 
-    /// Rule 11.1.
+    /// `--quota-backend-bytes` has the same special values as in etcd.
     #[test]
     fn zero_is_the_default_quota_and_negative_is_none() {
         assert_eq!(effective_quota_bytes(0), Some(2_147_483_648));

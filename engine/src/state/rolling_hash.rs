@@ -1,17 +1,19 @@
-//! The rolling hash: one number for everything that was ever applied.
+//! The rolling hash: a 64-bit digest of everything that has been applied.
 //!
-//! Each applied index mixes its number and its effects into the hash, so two members that applied
-//! the same log to the same effect have the same hash at the same index, and members that differ
-//! once differ from then on. It is compared between members and kept in checkpoints. It guards
-//! against our own mistakes and broken memory, not against an adversary.
+//! Each applied entry mixes its Raft index and its effects into the hash. Two replicas that applied
+//! the same entries with the same effects have the same hash at the same index, and a divergence
+//! persists. The hash is designed to reveal bugs and memory corruption; it is not cryptographic.
+//!
+//! Checkpoints store the hash, `Maintenance.Hash` returns its low 32 bits, and the simulation
+//! checks it. Members do not compare it with each other.
 
 use crate::types::{LeaseId, RaftIndex, Revision};
 
-/// The hash up to some index.
+/// The digest of all entries up to some Raft index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RollingHash(u64);
 
-/// What an effect begins with, so that different effects with equal numbers differ.
+/// A tag that is hashed before each effect, so that different effects with equal fields differ.
 #[derive(Clone, Copy)]
 #[repr(u64)]
 enum Effect {
@@ -25,13 +27,13 @@ enum Effect {
 }
 
 impl RollingHash {
-    /// The hash of a checkpoint.
+    /// Restores the hash from the value stored in a checkpoint.
     #[must_use]
     pub fn resume(value: u64) -> RollingHash {
         RollingHash(value)
     }
 
-    /// The hash as a number.
+    /// The value to store in a checkpoint or to report.
     #[must_use]
     pub fn value(self) -> u64 {
         self.0
@@ -62,7 +64,8 @@ impl RollingHash {
         self.effect(Effect::Revoke, &[word(lease.0)]);
     }
 
-    /// Alarms, members and versions change rarely: their command's bytes stand for the effect.
+    /// Hashes a change of alarms, members or version. These are rare, so their encoded bytes stand
+    /// in for the effect.
     pub(super) fn record(&mut self, bytes: &[u8]) {
         self.effect(Effect::Record, &[sum(bytes)]);
     }
@@ -74,8 +77,8 @@ impl RollingHash {
         }
     }
 
-    /// Multiplying by an odd number and folding the high half down moves every input bit into
-    /// every bit of the hash after two rounds.
+    /// Mixes in one word. Multiplying by an odd constant and folding the high bits down spreads
+    /// each input bit over the whole hash within two rounds.
     fn mix(&mut self, word: u64) {
         let mixed = (self.0 ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.0 = (mixed ^ (mixed >> 29)).rotate_left(17);
@@ -86,7 +89,7 @@ fn word(number: i64) -> u64 {
     number.cast_unsigned()
 }
 
-/// Length and checksum of some bytes in one number.
+/// Packs the length and the CRC-32 of `bytes` into one word.
 fn sum(bytes: &[u8]) -> u64 {
     (bytes.len() as u64) << 32 | u64::from(crc32fast::hash(bytes))
 }
@@ -95,7 +98,7 @@ fn sum(bytes: &[u8]) -> u64 {
 mod tests {
     use super::*;
 
-    /// Every number of an effect matters, and so does the order of effects.
+    /// The hash depends on every field of an effect, and on the order of effects.
     #[test]
     fn every_field_changes_the_hash() {
         let put = |revision, key: &[u8], value: &[u8], lease| {

@@ -1,8 +1,8 @@
-//! How many keys a transaction would look at while it is applied.
+//! Estimates how many keys a transaction will scan when it is applied.
 //!
-//! It is applied in one piece, and at every start again until a checkpoint holds what came of it.
-//! One that would take minutes is refused before it is proposed; as with the quota, nothing that is
-//! applied depends on that.
+//! Apply cannot be interrupted, and every restart repeats it until a checkpoint covers the entry. A
+//! transaction that would take minutes is therefore rejected before it is proposed. As with the
+//! quota, apply never depends on the estimate.
 
 use bytes::Bytes;
 use ringbolt_proto::etcdserverpb::compare::TargetUnion;
@@ -14,11 +14,11 @@ use crate::limits::TXN_SCAN_KEY_VALUE_BYTES;
 use crate::mvcc::{KeyRange, Mvcc, ScanAction, Values};
 use crate::types::Revision;
 
-/// Keys and versions that are looked at to judge one transaction.
+/// The most keys and versions that the estimator itself scans for one transaction.
 const ESTIMATE_SCAN_KEYS_MAX: usize = 50_000;
 
-/// Keys and versions that compares and ranges would look at, at most. Deletes are left out: however
-/// many there are, a key is deleted once.
+/// Returns an upper bound on the keys and versions that the compares and ranges will scan. The keys
+/// of deletes are not counted, because a key can be deleted only once.
 #[must_use]
 pub fn estimate_txn(mvcc: &Mvcc, txn: &TxnRequest) -> u64 {
     Estimator { mvcc, scan_budget: ESTIMATE_SCAN_KEYS_MAX }.txn(txn)
@@ -26,7 +26,7 @@ pub fn estimate_txn(mvcc: &Mvcc, txn: &TxnRequest) -> u64 {
 
 struct Estimator<'a> {
     mvcc: &'a Mvcc,
-    /// What may still be looked at here. Without any, the most that is possible is taken for true.
+    /// The estimator's remaining scan budget. Once it is spent, the worst case is assumed.
     scan_budget: usize,
 }
 
@@ -38,7 +38,7 @@ impl Estimator<'_> {
         compares.saturating_add(branches[0].max(branches[1]))
     }
 
-    /// Each value that is looked at is compared as far as it is equal.
+    /// The cost of a compare. Long values cost more, because equal ones are compared in full.
     fn compare(&self, compare: &Compare) -> u64 {
         let each = match &compare.target_union {
             Some(TargetUnion::Value(value)) => 1 + value.len() / TXN_SCAN_KEY_VALUE_BYTES,
@@ -77,8 +77,9 @@ impl Estimator<'_> {
         }
     }
 
-    /// At a revision that was asked for, dead keys and newer versions are looked at too. The
-    /// transaction's own puts make the newest one old, and those before it a future one.
+    /// The cost of a range at an explicit revision, which also scans deleted keys and newer
+    /// versions. Any explicit revision may be historical by apply time: the transaction's own puts
+    /// supersede the current revision, and earlier proposals can supersede a future one.
     fn historical_range(&mut self, request: &RangeRequest) -> u64 {
         if Revision(request.revision) < self.mvcc.compacted() {
             return 1; // It is refused.
@@ -103,7 +104,7 @@ impl Estimator<'_> {
         count + dead + self.mvcc.changes_since(at) as u64
     }
 
-    /// Keys of a range. Most are a single one, which costs nothing to know.
+    /// The number of live keys in a range. A single key, the common case, needs no index lookup.
     fn count(&self, key: &Bytes, range_end: &Bytes) -> u64 {
         if range_end.is_empty() {
             return 1;
@@ -145,7 +146,7 @@ mod tests {
         mvcc
     }
 
-    /// Levels multiply: a small request can ask for more than an hour of work.
+    /// Nesting multiplies the cost, so a small request can demand more than an hour of work.
     #[test]
     fn ranges_in_nested_transactions_add_up() {
         let mvcc = hundred_keys();
@@ -161,7 +162,7 @@ mod tests {
         assert_eq!(cost(vec![deep]), 50 * 50 * 50 * 100);
     }
 
-    /// Comparing long values that are equal took minutes, though few keys were looked at.
+    /// Comparing long, equal values can take minutes even for few keys, so their size must count.
     #[test]
     fn long_values_cost_more() {
         let all = Bytes::from_static(b"\0");
@@ -180,8 +181,8 @@ mod tests {
         assert_eq!((cost(100), cost(10 * TXN_SCAN_KEY_VALUE_BYTES)), (100, 1100));
     }
 
-    /// A put of the same transaction makes the newest revision an old one: what was deleted, and
-    /// no compaction has removed, is looked at then.
+    /// A put in the same transaction makes the current revision historical. A range at that
+    /// revision then scans all tombstones that compaction has not removed.
     #[test]
     fn tombstones_count_at_an_explicit_revision() {
         let mut mvcc = hundred_keys();
@@ -190,7 +191,7 @@ mod tests {
             write.delete(&[b'k', number]);
             write.finish();
         }
-        // Those before it in the log make a future one the newest.
+        // Earlier proposals can make a future revision current, so the same holds for those.
         for ahead in 0..3 {
             let ops = vec![range(mvcc.revision().0 + ahead, 0, false)];
             let txn = TxnRequest { success: ops, ..TxnRequest::default() };

@@ -1,14 +1,13 @@
-//! Transactions: which way they go, whether they may, and what they do.
+//! Evaluation of `Txn` requests, in three steps:
 //!
-//! Three steps, each a function of its own:
+//! 1. [`choose`] evaluates the compares against the state *before* the transaction, including those
+//!    of nested transactions in the chosen branch. The result is the operations to run.
+//! 2. [`check`] checks those operations before anything changes. An error fails the whole
+//!    transaction.
+//! 3. [`apply`] runs the operations in order, and cannot fail. Each sees the effects of the earlier
+//!    ones.
 //!
-//! 1. [`choose`]: every compare, also those of nested transactions on the way, is evaluated against
-//!    the state *before* the transaction. The result is the list of operations that will run.
-//! 2. [`check`]: those operations are checked, still before anything changed. An error here is the
-//!    answer of the whole transaction.
-//! 3. [`apply`]: they run in order and cannot fail. Later ones see what earlier ones did.
-//!
-//! A transaction that only reads takes steps 1 and 2 as a [`super::read::TxnCursor`], in pieces.
+//! A read-only transaction runs incrementally instead, as a [`super::read::TxnCursor`].
 
 use std::cmp::Ordering;
 
@@ -28,7 +27,7 @@ use crate::lease::LeaseTable;
 use crate::mvcc::{KeyRange, Mvcc, ScanAction, ScanCursor, Values, VersionRef};
 use crate::types::{LeaseId, Revision};
 
-/// A transaction whose compares are decided: only the operations that run are left.
+/// The branch of a transaction that its compares selected, with nested transactions resolved.
 #[derive(Debug)]
 pub(super) struct Branch<'a> {
     pub(super) succeeded: bool,
@@ -43,7 +42,7 @@ enum BranchOp<'a> {
     Txn(Branch<'a>),
 }
 
-/// Step 1. Source: etcd `rpc.proto` `TxnRequest`, `Compare`.
+/// Step 1: selects the branch. Source: etcd `rpc.proto` `TxnRequest`, `Compare`.
 pub(super) fn choose<'a>(mvcc: &Mvcc, request: &'a TxnRequest) -> Branch<'a> {
     let mut unlimited = Budget::UNLIMITED;
     let holds = |compare| {
@@ -52,7 +51,7 @@ pub(super) fn choose<'a>(mvcc: &Mvcc, request: &'a TxnRequest) -> Branch<'a> {
     };
     let succeeded = request.compare.iter().all(holds);
     let branch = if succeeded { &request.success } else { &request.failure };
-    // An operation without a request was refused by the validation.
+    // Validation has already rejected operations without a request.
     let ops = branch.iter().filter_map(|op| op.request.as_ref()).map(|request| match request {
         Request::RequestRange(request) => BranchOp::Range(request),
         Request::RequestPut(request) => BranchOp::Put(request),
@@ -62,16 +61,18 @@ pub(super) fn choose<'a>(mvcc: &Mvcc, request: &'a TxnRequest) -> Branch<'a> {
     Branch { succeeded, ops: ops.collect() }
 }
 
-/// Step 2. *Errors*, of the first operation that has one: [`Reason::FutureRevision`],
+/// Step 2: checks the selected operations against the state.
+///
+/// *Errors*, from the first operation that fails: [`Reason::FutureRevision`],
 /// [`Reason::Compacted`], [`Reason::LeaseNotFound`], [`Reason::KeyNotFound`].
 pub(super) fn check(mvcc: &Mvcc, leases: &LeaseTable, chosen: &Branch<'_>) -> Result<(), Reason> {
     let mut deletes = any_reuses_previous(chosen).then(Deletes::default);
     check_level(mvcc, leases, chosen, &mut deletes)
 }
 
-/// `deletes` collects what the transaction deletes before the operation that is checked, if any of
-/// its puts keeps something. A delete "from key on" slips through the check for keys written twice
-/// and leaves a later put nothing to keep a value or a lease of.
+/// Checks one nesting level. If any put has `ignore_value` or `ignore_lease`, `deletes` collects
+/// the ranges deleted so far. The duplicate key check misses a delete with a `range_end` of `\0`,
+/// so such a delete could remove the key that a later put needs.
 fn check_level<'a>(
     mvcc: &Mvcc,
     leases: &LeaseTable,
@@ -107,15 +108,15 @@ fn any_reuses_previous(chosen: &Branch<'_>) -> bool {
     })
 }
 
-/// Whether a put keeps something of the version it replaces.
+/// True if a put takes its value or its lease from the version that it replaces.
 fn reuses_previous(put: &PutRequest) -> bool {
     put.ignore_value || put.ignore_lease
 }
 
-/// `now` is the newest revision the transaction knows.
+/// Checks the revision of a range within a transaction whose current revision is `now`.
 ///
-/// A negative revision is below every compacted revision, but -1 is that of a store that was never
-/// compacted: it is let through and reads the newest state. Source: etcd, observed.
+/// A negative revision fails as compacted, except for -1 on a store that was never compacted, where
+/// it equals the compacted revision and reads the current state. Source: observed in etcd.
 pub(super) fn check_range(mvcc: &Mvcc, now: Revision, range: &RangeRequest) -> Result<(), Reason> {
     match range.revision {
         0 => Ok(()),
@@ -125,7 +126,7 @@ pub(super) fn check_range(mvcc: &Mvcc, now: Revision, range: &RangeRequest) -> R
     }
 }
 
-/// What a put asks of the store: its lease exists, and so does its key if it keeps something of it.
+/// Checks that a put's lease exists, and that its key exists if the put reuses value or lease.
 pub(super) fn check_put(mvcc: &Mvcc, leases: &LeaseTable, put: &PutRequest) -> Result<(), Reason> {
     if put.lease != 0 && !leases.contains(LeaseId(put.lease)) {
         return Err(Reason::LeaseNotFound);
@@ -136,7 +137,8 @@ pub(super) fn check_put(mvcc: &Mvcc, leases: &LeaseTable, put: &PutRequest) -> R
     Ok(())
 }
 
-/// Step 3. Inner headers hold only a revision; that of a nested transaction is all zero.
+/// Step 3: runs the operations. The header of each inner response holds only a revision, and that
+/// of a nested transaction is all zero.
 pub(super) fn apply(change: &mut Change<'_>, chosen: &Branch<'_>) -> TxnResponse {
     let response = |op: &BranchOp<'_>| match op {
         BranchOp::Range(request) => {
@@ -162,21 +164,21 @@ fn collect_responses(
     TxnResponse { header, succeeded: chosen.succeeded, responses }
 }
 
-/// `now` is the revision of the state the transaction sees; a range at an older one does not see
-/// what the transaction did, though its header says `now`.
+/// Reads a range within a transaction that sees revision `now`. A range at an older revision does
+/// not see the transaction's writes, but its header still shows `now`.
 fn read_range(mvcc: &Mvcc, now: Revision, request: &RangeRequest) -> RangeResponse {
     let at = if request.revision > 0 { Revision(request.revision) } else { now };
     select(mvcc, at, now, request)
 }
 
-/// A compare as it is being evaluated: whether it holds for every key of its range. A range without
-/// keys compares as a key that does not exist: zeros, and never equal nor unequal to any value.
+/// Evaluates one compare incrementally. A compare holds if it holds for every key in its range. An
+/// empty range compares like a missing key: its numbers are zero, and any value compare fails.
 #[derive(Debug)]
 pub(super) struct CompareCursor<'a> {
     compare: &'a Compare,
-    /// What is left of the range.
+    /// The part of the range that is not yet scanned.
     scan: ScanCursor,
-    /// Whether it had a key so far.
+    /// True once the scan has found a key.
     found_key: bool,
 }
 
@@ -186,8 +188,8 @@ impl<'a> CompareCursor<'a> {
         CompareCursor { compare, scan: range.into(), found_key: false }
     }
 
-    /// Looks at further keys as they were at revision `at`, and takes from `left` what it did.
-    /// Whether the compare holds, when that is known.
+    /// Compares more keys at revision `at`, and subtracts the work from `left`. Returns whether the
+    /// compare holds, or `None` if more steps are needed.
     pub(super) fn step(&mut self, mvcc: &Mvcc, at: Revision, left: &mut Budget) -> Option<bool> {
         let CompareCursor { compare, scan, found_key } = self;
         let reads_values = compare.target == CompareTarget::Value as i32;
@@ -226,7 +228,7 @@ fn holds_for(compare: &Compare, version: Option<&VersionRef<'_>>) -> bool {
             version.value.as_ref().cmp(wanted)
         }
         Ok(target) => {
-            // The target decides; a member of the union that does not fit it reads as zero.
+            // `target` selects the field. A `target_union` of another type counts as zero.
             let wanted = match (target, union) {
                 (Target::Version, Some(Union::Version(number)))
                 | (Target::Create, Some(Union::CreateRevision(number)))

@@ -1,7 +1,7 @@
-//! What is checked before a request is proposed or read, in etcd's order.
+//! Validation of requests before they are proposed or read, with errors in etcd's order.
 //!
-//! These checks need only the request. What depends on the store (leases, revisions, existing
-//! keys) is decided at apply.
+//! These checks need only the request. Checks that depend on the store (leases, revisions, existing
+//! keys) happen at apply or when the read starts.
 
 use std::collections::BTreeSet;
 
@@ -17,12 +17,12 @@ use super::deletes::Deletes;
 use crate::error::Reason;
 use crate::limits::{COUNTER_MAX, PROPOSAL_OVERHEAD_BYTES, TXN_LEVELS_MAX};
 
-/// The limits an operator sets on requests.
+/// The configurable limits on requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Operations in one level of a transaction at most.
+    /// The maximum number of operations in one level of a transaction (`--max-txn-ops`).
     pub max_txn_ops: usize,
-    /// Serialized size of a proposal at most. Unit: bytes.
+    /// The maximum encoded size of a proposal (`--max-request-bytes`). Unit: bytes.
     pub max_request_bytes: usize,
 }
 
@@ -46,7 +46,7 @@ pub fn range(request: &RangeRequest, _limits: &Limits) -> Result<(), Reason> {
     Ok(())
 }
 
-/// Checks a `RangeStream`: as [`range`], and then what only a unary `Range` can do.
+/// Checks a `RangeStream` like [`range`], and also rejects custom sort orders and revision filters.
 pub fn range_stream(request: &RangeRequest, limits: &Limits) -> Result<(), Reason> {
     range(request, limits)?;
     let is_natural = match SortOrder::try_from(request.sort_order) {
@@ -83,13 +83,13 @@ pub fn put(request: &PutRequest, _limits: &Limits) -> Result<(), Reason> {
     Ok(())
 }
 
-/// Checks a `DeleteRange`.
+/// Checks that a `DeleteRange` has a key.
 pub fn delete_range(request: &DeleteRangeRequest, _limits: &Limits) -> Result<(), Reason> {
     if request.key.is_empty() { Err(Reason::EmptyKey) } else { Ok(()) }
 }
 
-/// Checks a `Txn`: sizes and each operation at every level of both branches, then that no key is
-/// written twice by one branch. Source: etcd `rpc.proto` `TxnRequest`.
+/// Checks a `Txn`: first the operation counts and each operation, at every level of both branches;
+/// then that no branch writes a key twice. Source: etcd `rpc.proto` `TxnRequest`.
 pub fn txn(request: &TxnRequest, limits: &Limits) -> Result<(), Reason> {
     txn_level(request, limits.max_txn_ops, limits, 1)?;
     written_keys(&request.success)?;
@@ -97,7 +97,7 @@ pub fn txn(request: &TxnRequest, limits: &Limits) -> Result<(), Reason> {
     Ok(())
 }
 
-/// Checks the size of a proposal: the request as it would stand in etcd's own log entry.
+/// Checks the size of a proposal, including the overhead that it would have in etcd's Raft entry.
 ///
 /// Unit: bytes. *Errors*: [`Reason::RequestTooLarge`].
 pub fn size(request: &impl Message, limits: &Limits) -> Result<(), Reason> {
@@ -107,10 +107,10 @@ pub fn size(request: &impl Message, limits: &Limits) -> Result<(), Reason> {
     Ok(())
 }
 
-/// Checks a command of the log: what a member of this release could have proposed, whatever the
-/// limits were at that time.
+/// Checks that a command read from the WAL is one that this release could have proposed. The
+/// configurable limits are not applied, because they may have changed since.
 ///
-/// *Errors*: what it holds instead, in words. The log was written by somebody else.
+/// *Errors*: a description of the invalid command. Such a WAL was not written by this software.
 pub fn stored(command: &Command) -> Result<(), String> {
     let limits = Limits { max_txn_ops: usize::MAX, max_request_bytes: usize::MAX };
     let checked = match command {
@@ -132,24 +132,24 @@ pub fn stored(command: &Command) -> Result<(), String> {
     checked.map_err(|reason| format!("a request that is refused ({reason:?})"))
 }
 
-/// Whether a transaction only reads: every operation of both branches is a `Range`. A nested
-/// transaction makes it a write, whatever it holds.
+/// True if every operation in both branches is a `Range`. As in etcd, any nested transaction makes
+/// the transaction a write, whatever it contains.
 #[must_use]
 pub fn is_read_only(request: &TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure);
     ops.all(|op| matches!(op.request, Some(Request::RequestRange(_))))
 }
 
-/// Whether a read-only transaction asks for no linearizable read: every `Range` is serializable.
-/// True also for one without operations.
+/// True if every operation is a serializable `Range`, so that no linearizable read is needed. Also
+/// true for a transaction without operations.
 #[must_use]
 pub fn is_serializable(request: &TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure);
     ops.all(|op| matches!(&op.request, Some(Request::RequestRange(range)) if range.serializable))
 }
 
-/// `level` counts from 1. A transaction whose operations may lie deeper than is decoded is refused
-/// as one of too many, which below etcd's default limit it always is.
+/// Checks one nesting level, counted from 1. Nesting beyond the depth that is decoded fails with
+/// `TooManyOps`. With etcd's default limit, such a transaction has too many operations anyway.
 fn txn_level(
     request: &TxnRequest,
     ops_max: usize,
@@ -177,25 +177,26 @@ fn txn_level(
     Ok(())
 }
 
-/// Keys one branch puts and intervals it deletes.
+/// The keys that one branch puts and the ranges that it deletes.
 ///
-/// Both sides are ordered, and two of them are compared by walking the smaller one, so that a
-/// request of a megabyte costs no more than its size and a logarithm at any depth.
+/// Both sets are ordered, and intersections and unions iterate over the smaller operand. This keeps
+/// the check near O(n log n) in the request size at any nesting depth.
 #[derive(Default)]
 struct Written<'a> {
     puts: BTreeSet<&'a [u8]>,
     deletes: Deletes<'a>,
 }
 
-/// The keys a list of operations writes, or [`Reason::DuplicateKey`].
+/// Collects the keys that `ops` write, or fails with [`Reason::DuplicateKey`] if a put overlaps
+/// another put or a delete. The order of the checks is etcd's:
 ///
-/// 1. The deletes of this level count for everything below.
-/// 2. Nested transactions follow in order; the two branches of one never run together, so they
-///    may put the same key.
-/// 3. The puts of this level come last.
+/// 1. This level's deletes are collected first, so they conflict with all nested puts.
+/// 2. Nested transactions follow in order. The two branches of one never both run, so they may put
+///    the same key.
+/// 3. This level's puts are checked last.
 ///
-/// A delete "from key on" is not seen: its end, one zero byte, is below every start.
-/// Source: etcd 3.7 `Txn`, observed.
+/// A delete with a `range_end` of `\0` is not detected, because the end is taken literally and the
+/// range is then empty. Source: observed in etcd 3.7.
 fn written_keys(ops: &[RequestOp]) -> Result<Written<'_>, Reason> {
     let mut written = Written::default();
     for op in ops {
@@ -210,7 +211,7 @@ fn written_keys(ops: &[RequestOp]) -> Result<Written<'_>, Reason> {
             if written.conflicts_with(&then.puts) {
                 return Err(Reason::DuplicateKey);
             }
-            // What the then-branch puts as well was found free just now.
+            // Keys that both branches put were just checked with the success branch.
             subtract(&mut otherwise.puts, &then.puts);
             if written.conflicts_with(&otherwise.puts) {
                 return Err(Reason::DuplicateKey);
@@ -230,7 +231,7 @@ fn written_keys(ops: &[RequestOp]) -> Result<Written<'_>, Reason> {
     Ok(written)
 }
 
-/// Takes `away` out of `keys` by walking the smaller of the two.
+/// Removes the keys in `away` from `keys`, iterating over the smaller set.
 fn subtract<'a>(keys: &mut BTreeSet<&'a [u8]>, away: &BTreeSet<&'a [u8]>) {
     if away.len() < keys.len() {
         for key in away {

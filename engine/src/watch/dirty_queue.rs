@@ -1,4 +1,4 @@
-//! The line of a stream: which of its watchers have something to pull.
+//! The queue of a watch stream's *dirty* watchers: those that may have events to pull.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -7,27 +7,27 @@ use ringbolt_io::local::Notify;
 
 use super::WatcherKey;
 
-/// What a stream of watchers shares with the hub.
+/// A FIFO queue of dirty watchers. The hub pushes, and the stream's task pops.
 #[derive(Default)]
 pub struct DirtyQueue {
     inner: RefCell<Inner>,
-    /// Rings when a watcher of the stream became dirty.
+    /// Notified whenever a watcher of the stream becomes dirty.
     pub notify: Notify,
 }
 
-/// Watchers by their tickets, which are counted up.
+/// The queue. Each entry has a *ticket*, a sequence number that allows removal in O(1).
 #[derive(Default)]
 struct Inner {
-    /// Who left has an empty place: closing it would cost as much as the line is long.
+    /// A removed watcher leaves an empty slot, because closing the gap would cost O(n).
     slots: VecDeque<Option<WatcherKey>>,
-    /// The ticket of the first place.
+    /// The ticket of the first slot.
     first: u64,
-    /// How many places are not empty.
+    /// The number of occupied slots.
     count: usize,
 }
 
 impl DirtyQueue {
-    /// The next watcher that has something to pull, in the order they became dirty.
+    /// Pops the watcher that has been dirty the longest.
     pub fn next_dirty(&self) -> Option<WatcherKey> {
         let mut inner = self.inner.borrow_mut();
         while let Some(slot) = inner.slots.pop_front() {
@@ -40,7 +40,7 @@ impl DirtyQueue {
         None
     }
 
-    /// The first watcher in line, if it is one that `fits`; else it stays there.
+    /// Pops the watcher in the first slot, but only if it satisfies `predicate`.
     pub(super) fn next_if(&self, predicate: impl FnOnce(WatcherKey) -> bool) -> Option<WatcherKey> {
         let mut inner = self.inner.borrow_mut();
         let key = inner.slots.front().copied().flatten().filter(|key| predicate(*key))?;
@@ -50,24 +50,24 @@ impl DirtyQueue {
         Some(key)
     }
 
-    /// Nobody pulls any more.
+    /// Empties the queue when the stream ends.
     pub fn clear(&self) {
         self.inner.borrow_mut().clear();
     }
 
-    /// How many watchers have something to pull.
+    /// The number of queued watchers.
     #[must_use]
     pub fn dirty_count(&self) -> usize {
         self.inner.borrow().count
     }
 
-    /// Whether some watcher has something to pull.
+    /// True if any watcher is queued.
     #[must_use]
     pub fn has_dirty(&self) -> bool {
         self.dirty_count() > 0
     }
 
-    /// Puts a watcher at the end of the line; gives its ticket.
+    /// Appends a watcher, notifies the stream, and returns the watcher's ticket.
     pub(super) fn push(&self, key: WatcherKey) -> u64 {
         let mut inner = self.inner.borrow_mut();
         let ticket = inner.first + inner.slots.len() as u64;
@@ -78,7 +78,7 @@ impl DirtyQueue {
         ticket
     }
 
-    /// Takes a watcher out, if its turn has not come yet.
+    /// Removes the watcher with this ticket, unless it has already been popped.
     pub(super) fn remove(&self, ticket: u64) {
         let mut inner = self.inner.borrow_mut();
         let index = ticket.checked_sub(inner.first).and_then(|index| usize::try_from(index).ok());

@@ -1,4 +1,4 @@
-//! The bytes of watch responses. An event is encoded once and goes into each response.
+//! Protobuf encoding for watch responses. An event is encoded once and shared by all responses.
 
 use bytes::{Bytes, BytesMut};
 use prost::encoding::message;
@@ -13,14 +13,15 @@ const WATCH_ID_FIELD: u32 = 2;
 /// Field number of `WatchResponse.events`.
 pub const WATCH_EVENTS_FIELD: u32 = 11;
 
-/// A watch id as a field of a `WatchResponse`, behind its header.
+/// Appends the `watch_id` field of a `WatchResponse`, which follows the header. 0 is omitted.
 pub fn watch_id(id: i64, out: &mut Vec<u8>) {
     if id != 0 {
         prost::encoding::int64::encode(WATCH_ID_FIELD, &id, out);
     }
 }
 
-/// What a watcher is shown of a change, when everything before `compacted` is.
+/// Builds the `Event` message for a change. `prev_kv` is omitted if the revision before the event
+/// is below `compacted`.
 pub(super) fn event(
     event: &EventRef<'_>,
     prev_kv: bool,
@@ -35,21 +36,21 @@ pub(super) fn event(
     Event { r#type: kind.into(), kv: Some(event.kv()), prev_kv }
 }
 
-/// One event as a `WatchResponse.events` field.
+/// Encodes an event as one `WatchResponse.events` field.
 pub(super) fn field(event: &Event) -> Bytes {
     let mut out = BytesMut::with_capacity(field_bytes(event));
     message::encode(WATCH_EVENTS_FIELD, event, &mut out);
     out.freeze()
 }
 
-/// The size of that field.
+/// The encoded size of an event as a `WatchResponse.events` field.
 pub(super) fn field_bytes(event: &Event) -> usize {
     message::encoded_len(WATCH_EVENTS_FIELD, event)
 }
 
 impl Batch {
-    /// The events from number `from` up to `to` as fields of a `WatchResponse`: with the other
-    /// fields before them they are a whole response.
+    /// Returns the batch's events `from..to` as encoded fields, without copying. Appending them to
+    /// the other fields of a `WatchResponse` makes a complete response.
     #[must_use]
     pub fn encoded(&self, from: usize, to: usize) -> Bytes {
         assert!(from <= to && to <= self.ends.len(), "events {from}..{to} of {}", self.ends.len());

@@ -1,10 +1,10 @@
-//! The revision log as a watcher sees it that is behind its ring.
+//! Reads events from the revision log, for a watcher that has fallen behind its group's ring.
 //!
 //! ```text
-//! small revisions ──► encoded together, up to what may be held for one client
-//! a larger one    ──► not encoded: its client gets it as `Unheld`, which reads it as it is sent
+//! small revisions       ──► encoded into one batch, up to the byte limit of the pull
+//! an oversized revision ──► `StreamedEvents`, read from the store while the response is sent
 //! ```
-//! Thousands of clients may wait for the same large event, and read slowly: the store has it once.
+//! Streaming keeps a single copy of a large event, even if thousands of slow clients wait for it.
 
 use std::ops::ControlFlow;
 
@@ -16,18 +16,18 @@ use crate::limits::{WATCH_HISTORY_EVENTS_MAX, WATCH_HISTORY_SCAN_MAX};
 use crate::mvcc::{EventRef, Mvcc};
 use crate::types::Revision;
 
-/// What a watcher finds.
+/// The result of reading history for one watcher.
 pub(super) enum History {
     Nothing,
-    /// Events of whole revisions.
+    /// The encoded events of one or more whole revisions.
     Encoded(Batch),
-    /// A revision whose events are too many to be held, or to be looked at in one go: there may be
-    /// none for this watcher.
+    /// A revision that is too large to buffer, or to scan in one step. It may turn out to have no
+    /// event for this watcher.
     Streamed(Revision),
 }
 
-/// Reads the events of `spec` from revision `from` on and before `until`; gives the revision at
-/// which the next reading goes on.
+/// Reads the events that match `spec` in the range `revisions`, with bounded work. Returns the
+/// revision at which the next read must start, and the events found.
 pub(super) fn read(
     spec: &Spec,
     mvcc: &Mvcc,
@@ -36,10 +36,10 @@ pub(super) fn read(
 ) -> (Revision, History) {
     let mut bytes = Vec::new();
     let mut batch = Batch { last: from, events: Bytes::new(), ends: Vec::new() };
-    // What there was before the events of `batch.last`.
+    // The batch's byte count, event count and last revision before `batch.last` was added.
     let mut before = (0, 0, from);
     let (mut reached, mut revision, mut is_streamed) = (until, from, false);
-    // Events that were looked at, and those of the same revision.
+    // Count the events scanned, both in total and within the current revision.
     let (mut events, mut scanned, mut scanned_in_revision) = (mvcc.events(from), 0, 0);
     while let Some(event) = events.next() {
         if event.main >= until {
@@ -47,14 +47,14 @@ pub(super) fn read(
         }
         let is_new_revision = event.main != std::mem::replace(&mut revision, event.main);
         scanned_in_revision = if is_new_revision { 0 } else { scanned_in_revision + 1 };
-        // What is compacted already nobody keeps for a slow reader.
+        // Streaming pins the preceding revision, which is impossible once that is compacted.
         let can_stream = event.main > mvcc.compacted();
         let is_long = scanned_in_revision == WATCH_HISTORY_SCAN_MAX && can_stream && !is_streamed;
         let is_wanted = spec.matches(&event);
         let is_full =
             is_streamed || bytes.len() >= bytes_max || batch.ends.len() >= WATCH_HISTORY_EVENTS_MAX;
-        // Where it goes on is where the next event is: a compaction of what lies between takes
-        // nothing from it.
+        // When the batch is full, scan on to the next matching event and resume there. A compaction
+        // of the revisions in between then does not cancel the watcher.
         let is_next = is_wanted && event.main != batch.last;
         let is_lookahead_spent = is_streamed && scanned_in_revision == WATCH_HISTORY_SCAN_MAX;
         if (is_full && is_next)
@@ -77,11 +77,11 @@ pub(super) fn read(
         if is_long || is_large {
             is_streamed = before.1 == 0;
             if is_streamed {
-                // It may have a million more.
+                // Skip the remainder of the revision, which may have a million more events.
                 events = mvcc.events(batch.last.next());
                 continue;
             }
-            // It comes alone next time.
+            // Take this revision out of the batch again. The next read will stream it on its own.
             reached = event.main;
             bytes.truncate(before.0);
             batch.ends.truncate(before.1);
@@ -99,36 +99,37 @@ pub(super) fn read(
     (reached, found)
 }
 
-/// How much comes of a revision.
+/// The number and the encoded size of a sequence of events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventsSize {
-    /// Events.
+    /// The number of events.
     pub events: usize,
-    /// Their bytes as `WatchResponse.events` fields.
+    /// Their total size, encoded as `WatchResponse.events` fields.
     pub bytes: usize,
 }
 
-/// A count of events that goes in steps.
+/// The progress of a size measurement, which [`StreamedEvents::measure_step`] advances.
 #[derive(Debug)]
 pub struct SizeCursor {
-    /// What was counted.
+    /// The events counted so far.
     pub size: EventsSize,
-    /// Position of the first of them.
+    /// The sub revision of the first event counted.
     first: u32,
-    /// Position of the next change in the revision.
+    /// The sub revision at which the measurement continues.
     sub: u32,
 }
 
-/// The events of one revision for one watcher, read from the store one by one while they are sent.
+/// One watcher's events of one oversized revision, read from the store one at a time as they are
+/// sent.
 ///
-/// Whoever has it keeps everything behind [`Unheld::floor`] in the store until the last one.
+/// The caller must pin [`StreamedEvents::pin_revision`] until it has read the last event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamedEvents {
     spec: Spec,
     revision: Revision,
-    /// What was compacted when it was pulled: no previous value of that time is shown.
+    /// The compacted revision at the time of the pull. It decides which `prev_kv` are sent.
     compacted: Revision,
-    /// Position of the next change in the revision.
+    /// The sub revision at which reading continues.
     sub: u32,
 }
 
@@ -138,25 +139,27 @@ impl StreamedEvents {
         StreamedEvents { spec, revision, compacted: mvcc.compacted(), sub: 0 }
     }
 
-    /// The revision whose versions it needs, and all later ones.
+    /// The revision to pin: the one before the events, which holds their `prev_kv`.
     #[must_use]
     pub fn pin_revision(&self) -> Revision {
         Revision(self.revision.0 - 1)
     }
 
-    /// Begins to measure how many of the events that are left take fewer than a number of bytes.
+    /// Starts measuring how many of the remaining events fit into one message.
     #[must_use]
     pub fn measure(&self) -> SizeCursor {
         SizeCursor { size: EventsSize::default(), first: self.sub, sub: self.sub }
     }
 
-    /// Goes on with the first event that was counted: what lies before it is not looked at again.
+    /// Skips to the first event that `measure` counted, to avoid rescanning the changes before it.
     pub fn seek_to_first(&mut self, measure: &SizeCursor) {
         self.sub = measure.first;
     }
 
-    /// Measures on, for a step of some hundred microseconds. At the end it tells whether there are
-    /// events that take the message to `bytes_max` bytes or beyond; the first one never does.
+    /// Continues the measurement for a few hundred microseconds.
+    ///
+    /// Returns `Break(true)` if the next event would bring the message to `bytes_max` or more, and
+    /// `Break(false)` at the end of the revision. The first event is always counted.
     pub fn measure_step(
         &self,
         measure: &mut SizeCursor,
@@ -188,7 +191,7 @@ impl StreamedEvents {
         ControlFlow::Break(false)
     }
 
-    /// The next event; it shares its bytes with the store.
+    /// Returns the next event. Its keys and values share their bytes with the store.
     pub fn next(&mut self, mvcc: &Mvcc) -> Option<Event> {
         let event = self.remaining(mvcc).next()?;
         let message = self.to_event(&event, mvcc);

@@ -1,5 +1,5 @@
-//! Which groups a key belongs to: exact keys by hash, short prefixes by hash of each length in use,
-//! other ranges by an interval tree.
+//! Finds the watcher groups whose range contains a key. Single keys and short prefixes are in hash
+//! maps, with one lookup per prefix length in use. All other ranges are in an interval tree.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +14,11 @@ use crate::watch::interval_tree::IntervalTree;
 
 type Groups = SmallVec<[usize; 2]>;
 
-/// The index over the ranges of all groups of a hub.
+/// An index over the key ranges of a hub's groups.
 pub(super) struct Index {
     exact: HashMap<Bytes, Groups, SeededHasher>,
     prefixes: HashMap<Bytes, Groups, SeededHasher>,
-    /// How many prefixes there are of each length.
+    /// The number of indexed prefixes of each length.
     prefix_lengths: BTreeMap<usize, usize>,
     ranges: IntervalTree,
 }
@@ -32,7 +32,7 @@ enum Shape {
 fn shape(range: &KeyRange) -> Shape {
     match &range.end {
         End::Single => Shape::Exact,
-        // A key is hashed once for each length in use: long ones are left to the tree.
+        // Every prefix length in use costs one hash per event, so long prefixes go in the tree.
         End::Before(end)
             if range.start.len() <= WATCH_PREFIX_BYTES_MAX && is_prefix(&range.start, end) =>
         {
@@ -42,10 +42,10 @@ fn shape(range: &KeyRange) -> Shape {
     }
 }
 
-/// Whether `end` is `start` with its last byte that is not 0xff raised by one and the rest cut.
+/// True if the range from `start` to `end` holds exactly the keys with the prefix `start`.
 fn is_prefix(start: &[u8], end: &[u8]) -> bool {
     let Some(last) = start.iter().rposition(|byte| *byte != 0xff) else { return false };
-    // A trailing 0xff is cut from the end, so the range holds more than the prefix itself.
+    // A `start` that ends in 0xff is treated as a general range.
     last + 1 == start.len()
         && end.len() == start.len()
         && end[..last] == start[..last]
@@ -102,7 +102,7 @@ impl Index {
         }
     }
 
-    /// Appends the groups that `key` belongs to.
+    /// Appends to `out` the groups whose range contains `key`.
     pub(super) fn matching(&self, key: &[u8], out: &mut Vec<usize>) {
         if let Some(groups) = self.exact.get(key) {
             out.extend_from_slice(groups);
@@ -120,8 +120,8 @@ impl Index {
 mod tests {
     use super::*;
 
-    /// Watchers of thousands of long prefixes made every key of a transaction cost as many hashes
-    /// of it: one client could hold up the shard for seconds.
+    /// Long prefixes must not cost one hash per length for each written key. Otherwise one client
+    /// with thousands of long prefixes could stall the shard for seconds.
     #[test]
     fn long_prefixes_use_the_interval_tree() {
         let mut index = Index::new(SeededHasher(1));

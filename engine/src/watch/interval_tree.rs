@@ -1,10 +1,13 @@
-//! The ranges that are neither a key nor a short prefix, as an interval tree.
+//! An interval tree for the watched ranges that are neither a single key nor a short prefix.
+//!
+//! The tree is implicit in a vector sorted by range start: the middle node of any slice is the root
+//! of that subtree. Changes are batched:
 //!
 //! ```text
-//! insert ─► fresh (looked through) ──(many)──► order (by start: a balanced tree by position)
-//! remove ─► a hole ──(half of them)──► gone with the next sort
+//! insert ─► `unsorted`, searched linearly ──(too many)──► moved to `sorted` by `rebuild`
+//! remove ─► node marked `removed` ──(over half of the nodes)──► dropped by `rebuild`
 //! ```
-//! - N1 A node's `furthest` is the greatest end of the nodes below it, holes included.
+//! - N1: a node's `end_max` is the greatest range end in its subtree, including removed nodes.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -14,14 +17,14 @@ use bytes::Bytes;
 use crate::limits::WATCH_RANGES_UNSORTED_MIN;
 use crate::mvcc::End;
 
-/// Fresh ranges are sorted in once they are more than this part of all.
+/// The tree is rebuilt when `unsorted` exceeds its minimum by this fraction (1/n) of `sorted`.
 const UNSORTED_DIVISOR: usize = 16;
 
-/// Every range with its group.
+/// The watched ranges, each with its group.
 #[derive(Default)]
 pub(super) struct IntervalTree {
     sorted: Vec<Node>,
-    /// By group: a client that goes takes thousands out.
+    /// Keyed by group for fast removal: a client that disconnects may remove thousands of ranges.
     unsorted: BTreeMap<usize, (Bytes, End)>,
     removed_count: usize,
 }
@@ -57,7 +60,7 @@ impl IntervalTree {
         }
     }
 
-    /// Appends the groups whose range has `key`.
+    /// Appends to `out` the groups whose range contains `key`.
     pub(super) fn matching(&self, key: &[u8], out: &mut Vec<usize>) {
         let has_key = |(start, end): &(Bytes, End)| start <= key && is_before(key, end);
         let unsorted = self.unsorted.iter().filter(|(_, range)| has_key(range));
@@ -78,7 +81,7 @@ impl IntervalTree {
     }
 }
 
-/// The middle one of some nodes is their root.
+/// Searches the subtree `nodes`, whose root is its middle node.
 fn matching(nodes: &[Node], key: &[u8], out: &mut Vec<usize>) {
     let Some(root) = nodes.get(nodes.len() / 2) else { return };
     if !is_before(key, &root.end_max) {
@@ -93,7 +96,7 @@ fn matching(nodes: &[Node], key: &[u8], out: &mut Vec<usize>) {
     }
 }
 
-/// Makes N1 true of some nodes; gives the greatest end.
+/// Establishes N1 for the subtree `nodes`, and returns its greatest range end.
 fn compute_end_max(nodes: &mut [Node]) -> Option<End> {
     let middle = nodes.len() / 2;
     let (before, rest) = nodes.split_at_mut(middle);
@@ -130,7 +133,7 @@ mod tests {
     }
 
     proptest! {
-        /// The tree finds what a look at every range finds, whatever came and went.
+        /// After any inserts and removals, a lookup finds the same groups as a linear scan.
         #[test]
         fn agrees_with_a_linear_scan(
             steps in prop::collection::vec((any::<u8>(), any::<u8>(), any::<bool>()), 1..400),
@@ -164,8 +167,8 @@ mod tests {
         }
     }
 
-    /// Thousands of ranges that do not have the key are passed over, not looked at one by one: of
-    /// the nodes, only those on one way down are.
+    /// A lookup must prune the subtrees that cannot contain the key, instead of visiting thousands
+    /// of ranges one by one.
     #[test]
     fn lookup_prunes_subtrees() {
         let mut ranges = IntervalTree::default();
@@ -180,7 +183,8 @@ mod tests {
         let below = |nodes: &[Node]| {
             nodes.iter().filter(|node| is_before(b"k/09000", &node.end_max)).count()
         };
-        // A node is looked at when something below it ends behind the key: a tenth, and the ways.
+        // A node can be entered only if its subtree ends after the key. That holds for a tenth of
+        // the nodes, plus their ancestors.
         assert!(below(&ranges.sorted) < 1100);
     }
 }

@@ -1,24 +1,25 @@
-//! Watchers as cursors into the revision log.
+//! Watchers, implemented as cursors into the revision log.
 //!
-//! A watcher never owns a queue of events. It is a position ([`Watcher::next`]: the first revision
-//! it has not been given) and a place in a group of watchers with the same range and filters. Each
-//! event is matched once per group when it is published and kept, encoded, in the group's short
-//! ring; a watcher that is behind its ring reads the revision log instead. A slow client is an old
-//! cursor, nothing more.
+//! A watcher has no event queue of its own, only a position: [`Watcher::next`], the first revision
+//! that it has not received. Watchers with the same range and filters form a *group*. Publishing
+//! matches each event once per group and appends it, encoded, to the group's *ring*, a short buffer
+//! of recent events. The group's watchers are marked *dirty*, and their streams then pull the
+//! events. A watcher that has fallen behind the ring reads the revision log (*history*) instead, so
+//! a slow client needs no extra memory and never applies backpressure to writes.
 //!
-//! Invariants, each asserted in `check` or tested by its number:
-//! - V1 Events of one revision that match a watcher leave in one batch, unless it asked for
+//! Invariants, each asserted in [`Hub::check`] or tested under its number:
+//! - V1: a watcher gets the matching events of one revision in one batch, unless it requested
 //!   fragments.
-//! - V2 A watcher's batches are strictly increasing in revision, without gap or repeat, and none is
-//!   below its start.
-//! - V3 A watcher that is not dirty has been given every matching event up to the published
-//!   revision: a progress answer taken then is true.
-//! - V4 A group's ring holds every matching event from `ring_from` to the published revision.
-//! - V5 A watcher whose next revision was compacted away before it got there is told and dropped.
+//! - V2: a watcher's batches have strictly increasing revisions, without gaps or duplicates, and
+//!   none is below its start revision.
+//! - V3: a watcher that is not dirty has received every matching event up to the published
+//!   revision, so a progress notification for it is correct.
+//! - V4: a group's ring holds every matching event from `ring_from` to the published revision.
+//! - V5: a watcher that needs a compacted revision gets [`Pull::Compacted`] and no more events.
 //!
 //! ```text
 //! created ──► behind (next < ring_from: pulls history) ──► live (pulls the ring) ──► idle
-//!    │               │ compacted passes next                      ▲  publish marks dirty │
+//!    │               │ next < compacted revision                  ▲  publish marks dirty │
 //!    │               ▼                                            └──────────────────────┘
 //!    └─────────► cancelled
 //! ```
@@ -52,10 +53,10 @@ use history::History;
 pub use history::{EventsSize, SizeCursor, StreamedEvents};
 use index::Index;
 
-/// What a watcher wants to see. Watchers with equal specs share a group.
+/// The key range and the filters of a watcher. Watchers with equal specs share a group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Spec {
-    /// The keys.
+    /// The watched keys.
     pub range: KeyRange,
     /// Drops PUT events.
     pub no_put: bool,
@@ -65,53 +66,53 @@ pub struct Spec {
     pub prev_kv: bool,
 }
 
-/// Names a watcher of a hub.
+/// A handle to a watcher in a [`Hub`]. It is unrelated to the client's watch id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct WatcherKey(usize);
 
 /// Encoded events of one or more whole revisions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// The last revision in it.
+    /// The revision of the last event.
     pub last: Revision,
     /// Events as `WatchResponse.events` fields, ready to be appended to a response.
     pub events: Bytes,
-    /// Where each event ends in `events`.
+    /// The end offset of each event in `events`.
     pub ends: Vec<u32>,
 }
 
-/// What a watcher got.
+/// The result of [`Hub::pull`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Pull {
-    /// Events; `header` is the revision for the response's header. More may follow.
+    /// A batch of encoded events. More may follow.
     Events {
-        /// What its stream calls the watcher.
+        /// The watch id within the watcher's stream.
         id: i64,
-        /// Revision for the header: not below the last event, never above what was published.
+        /// The header revision: at least that of the last event, at most the published one.
         header: Revision,
         /// The events, shared by all watchers of the group.
         batch: Rc<Batch>,
-        /// Where it stood, if these are all that there is for it: see [`Hub::pull_same_position`].
+        /// The watcher's old position, if the batch caught it up: see [`Hub::pull_same_position`].
         position: Option<WatcherPosition>,
     },
-    /// Events of one revision that are more than was asked for, or hard to find: there may be none.
-    /// More may follow.
+    /// One revision that is too large to buffer or to scan at once, so the caller streams it from
+    /// the store. It may have no matching event. More revisions may follow.
     Streamed {
-        /// As of `Events`.
+        /// The header revision, as in `Events`.
         header: Revision,
-        /// The events.
+        /// The reader of the revision's events.
         events: StreamedEvents,
-        /// How much they are, if that is known already.
+        /// The number and size of all the events, if already known.
         size: Option<EventsSize>,
     },
-    /// Nothing now; the watcher has moved on and is dirty no more, or is asked again when it is.
+    /// No events in this pull. If the watcher is still behind, it has been queued again.
     Nothing,
-    /// Its history was compacted at this revision: it gets nothing more. Its key stays its own
-    /// until whoever created it cancels it.
+    /// The watcher needs history below this compacted revision, and gets no more events. Its key
+    /// stays reserved until the caller cancels it.
     Compacted(Revision),
 }
 
-/// Where a watcher stood before it was given the newest events of its group.
+/// A watcher's group and position before a pull that caught it up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WatcherPosition {
     group: usize,
@@ -120,21 +121,21 @@ pub struct WatcherPosition {
 }
 
 struct Watcher {
-    /// What its stream calls it. Kept here, because a pull looks at this memory anyhow.
+    /// The watch id within its stream. Stored here because a pull reads this struct anyway.
     id: i64,
-    /// It was given events since somebody asked.
+    /// True if the watcher received events since the last round of periodic progress.
     had_events: bool,
     group: usize,
-    /// Its place among the watchers of the group.
+    /// The watcher's index in its group's `watchers`.
     group_index: usize,
     next: Revision,
-    /// What the client asked for; 0 when it asked for the present.
+    /// The requested start revision; 0 if the client watches from the current revision.
     start: Revision,
     dirty: bool,
-    /// Looks that were spent on finding where history has something for it, and are not made up for
-    /// yet by reading on.
+    /// The cost of the last [`Group::first_to_read`] that history reads have not yet amortized. The
+    /// search is not repeated until this reaches zero.
     scan_debt: usize,
-    /// Its ticket for the line of its stream, if it is dirty.
+    /// The watcher's ticket in its stream's dirty queue, valid while it is dirty.
     ticket: u64,
     queue: Rc<DirtyQueue>,
 }
@@ -145,20 +146,20 @@ struct Group {
     ring: VecDeque<Rc<Batch>>,
     ring_from: Revision,
     ring_bytes: usize,
-    /// How many of its watchers are dirty.
+    /// The number of dirty watchers in the group.
     dirty: usize,
-    /// The revision that is being published.
+    /// The batch of the revision that is being published.
     open_batch: Option<OpenBatch>,
-    /// It has events of the revisions that are being published.
+    /// True during a publish, once an event has matched the group.
     touched: bool,
 }
 
-/// A batch to which events of its revision are still added.
+/// A batch that is still collecting the events of its revision.
 struct OpenBatch {
     revision: Revision,
-    /// The only event, shared with other groups.
+    /// The first event. While it is the only one, its bytes are shared with other groups.
     first: Bytes,
-    /// All events, once there are several.
+    /// All events concatenated, once there is more than one.
     joined: Vec<u8>,
     ends: Vec<u32>,
 }
@@ -170,18 +171,19 @@ pub struct Hub {
     index: Index,
     watchers: Slab<Watcher>,
     published: Revision,
-    /// Bytes in all rings.
+    /// The accounted size of all rings.
     rings_bytes: usize,
-    /// The most that it has been.
+    /// The highest value that `rings_bytes` has had.
     #[cfg(test)]
     rings_bytes_peak: usize,
     events_sent: u64,
-    /// A pull looked through history since somebody asked.
+    /// True if a pull has read history since the last [`Hub::take_read_history`].
     read_history: bool,
 }
 
 impl Hub {
-    /// A hub over a store that stands at `revision`. `seed` is a number that clients do not know.
+    /// Creates a hub for a store at `revision`. `seed` seeds the hash maps, and must be unknown to
+    /// clients so that they cannot force collisions.
     #[must_use]
     pub fn new(revision: Revision, seed: u64) -> Hub {
         Hub {
@@ -198,33 +200,33 @@ impl Hub {
         }
     }
 
-    /// The revision up to which events have been shown. The answer to a creation has it: a watcher
-    /// that begins with the present gets everything above it.
+    /// The revision up to which events have been published. It goes in the header of a create
+    /// response: a watcher without a start revision gets all events above it.
     #[must_use]
     pub fn published(&self) -> Revision {
         self.published
     }
 
-    /// How many watchers there are.
+    /// The number of watchers, over all streams.
     #[must_use]
     pub fn watchers_count(&self) -> usize {
         self.watchers.len()
     }
 
-    /// How many watchers have something to pull.
+    /// The number of dirty watchers. O(watchers).
     #[must_use]
     pub fn dirty_count(&self) -> usize {
         self.watchers.iter().filter(|(_, watcher)| watcher.dirty).count()
     }
 
-    /// How many events have been handed to watchers.
+    /// The total number of events delivered to watchers.
     #[must_use]
     pub fn events_sent(&self) -> u64 {
         self.events_sent
     }
 
-    /// Adds a watcher that wants events from `start` on; `None` means from the next revision.
-    /// It is dirty at once when there may be history for it. Its stream calls it `id`.
+    /// Adds a watcher for events from `start` on; `None` means from the next revision. `id` is its
+    /// watch id within the stream. If `start` is already published, the watcher starts out dirty.
     pub fn create(
         &mut self,
         queue: &Rc<DirtyQueue>,
@@ -274,7 +276,7 @@ impl Hub {
         group
     }
 
-    /// Removes a watcher. Nothing of it is pulled afterwards.
+    /// Removes a watcher from its group and its dirty queue. The last watcher removes the group.
     pub fn cancel(&mut self, key: WatcherKey) {
         let Some(watcher) = self.watchers.try_remove(key.0) else { return };
         let group = &mut self.groups[watcher.group];
@@ -296,16 +298,16 @@ impl Hub {
         }
     }
 
-    /// The revision that a round of periodic progress may show a watcher: it has been given
-    /// everything up to it. `None` when it is behind, or was given events since the last round.
+    /// Returns the revision for a watcher's periodic progress notification, up to which it has
+    /// received all events. `None` if it is not synced, or got events since the last round.
     pub fn periodic_progress(&mut self, key: WatcherKey) -> Option<Revision> {
         let watcher = self.watchers.get_mut(key.0)?;
         let had_events = std::mem::take(&mut watcher.had_events);
         (!had_events && self.is_synced(key)).then_some(self.published)
     }
 
-    /// The revision that the answer to a progress request may show on a stream with these watchers:
-    /// each has been given everything up to it. `None` when one is behind, or there is none.
+    /// Returns the revision for the response to a progress request on a stream with these watchers.
+    /// `None` if any of them is not synced, or if there are none.
     #[must_use]
     pub fn requested_progress(
         &self,
@@ -315,28 +317,28 @@ impl Hub {
         (keys.len() > 0 && keys.all(|key| self.is_synced(key))).then_some(self.published)
     }
 
-    /// Whether a pull looked through history since [`Hub::take_read_history`]: that takes longer than
-    /// an event that is ready, so others should have their turn.
+    /// True if a pull has read history since the last [`Hub::take_read_history`]. That is much
+    /// slower than reading a ring, so the caller should yield to other tasks.
     #[must_use]
     pub fn has_read_history(&self) -> bool {
         self.read_history
     }
 
-    /// As [`Hub::has_read_history`], once: the caller gives others their turn now.
+    /// Returns and clears [`Hub::has_read_history`]. Called when the caller is about to yield.
     pub fn take_read_history(&mut self) -> bool {
         std::mem::take(&mut self.read_history)
     }
 
-    /// Whether a watcher has been given everything up to the published revision and is not waiting
-    /// for a revision to come (rule V3).
+    /// True if the watcher has received all events up to the published revision (V3), and its start
+    /// revision is not in the future.
     fn is_synced(&self, key: WatcherKey) -> bool {
         self.watchers
             .get(key.0)
             .is_some_and(|watcher| !watcher.dirty && watcher.start <= self.published)
     }
 
-    /// Shows every event after the published revision up to the store's own. Each event is matched
-    /// and encoded once; watchers are only told to look.
+    /// Publishes all events up to the store's current revision. Each event is matched and encoded
+    /// once and appended to the rings. Watchers are only marked dirty; they pull the events later.
     pub fn publish(&mut self, mvcc: &Mvcc) {
         let from = self.published.next();
         self.published = mvcc.revision();
@@ -392,8 +394,9 @@ impl Hub {
         }
     }
 
-    /// Over the budget, rings above their share pay, whoever waits for them: others would pay for
-    /// readers that never come. They pay for some time ahead, since all are looked through.
+    /// When over budget, evicts from the rings above their quota, even unread events, so that
+    /// stalled watchers cannot starve other groups. Evicts down to 7/8 of the budget, to amortize
+    /// the scan over all groups.
     fn evict(&mut self) {
         if self.rings_bytes <= WATCH_RINGS_BYTES_MAX {
             return;
@@ -409,19 +412,19 @@ impl Hub {
         }
     }
 
-    /// What each ring may hold whoever reads it.
+    /// The bytes that each ring may keep in any case: an equal share of the budget, with a cap.
     fn ring_quota(&self) -> usize {
         (WATCH_RINGS_BYTES_MAX / self.groups.len().max(1)).min(WATCH_RING_BYTES_MAX)
     }
 
-    /// Has the watchers of a group look; `first` is the first revision that is there for them.
+    /// Marks a group's watchers dirty. `first` is the revision of the group's first new event.
     fn wake_group(&mut self, group: usize, first: Revision) {
         let Group { watchers, dirty, .. } = &mut self.groups[group];
         for key in watchers.iter() {
             let watcher = &mut self.watchers[key.0];
             if !watcher.dirty {
-                // It was given everything before (V3). Its place is from when it last pulled, and a
-                // compaction may have passed that since without taking anything from it.
+                // An idle watcher has all events before `first` (V3), but `next` dates from its
+                // last pull. Advance it, or a harmless compaction since then could cancel it.
                 watcher.next = watcher.next.max(first);
                 watcher.mark_dirty(*key);
                 *dirty += 1;
@@ -437,9 +440,11 @@ impl Hub {
         }
     }
 
-    /// Drops what the ring of a group holds above its share of the budget. While all rings are
-    /// within the budget, the newest batches stay for the watchers that wait for them, or the one
-    /// however large it is: who finds them gone reads history, and that may be compacted.
+    /// Trims a group's ring to its quota and to the limit on batches.
+    ///
+    /// While watchers are dirty and the rings are within budget, the newest few batches stay, or a
+    /// single batch of any size. Without them the watchers would need history, which may be
+    /// compacted.
     fn trim(&mut self, group: usize) {
         let quota = self.ring_quota();
         let group = &mut self.groups[group];
@@ -454,10 +459,11 @@ impl Hub {
         }
     }
 
-    /// Gives a watcher that came from `DirtyQueue::next_dirty` its next events, of whole revisions,
-    /// `bytes_max` of them at most. A larger revision is `Unheld`, or whole all the same when it is
-    /// compacted already. The caller pulls until `Nothing`.
-    /// A watcher that still has more afterwards goes to the back of its stream's dirty line.
+    /// Returns the next events of a watcher popped by [`DirtyQueue::next_dirty`]: whole revisions,
+    /// up to `bytes_max` bytes. A larger revision is returned as [`Pull::Streamed`], or as an
+    /// oversized batch if it is already compacted and so cannot be pinned.
+    ///
+    /// A watcher with more events to read is queued again, at the back of its dirty queue.
     pub fn pull(&mut self, key: WatcherKey, mvcc: &Mvcc, bytes_max: usize) -> Pull {
         let Some(watcher) = self.watchers.get_mut(key.0) else { return Pull::Nothing };
         let id = watcher.group;
@@ -477,7 +483,8 @@ impl Hub {
         }
         if watcher.next < group.ring_from {
             if watcher.next < mvcc.compacted() {
-                // It misses events for good, so it is never again in sync nor told to look.
+                // Events are lost. Leave the watcher dirty but not queued, so that it never counts
+                // as synced and is never woken again.
                 watcher.dirty = true;
                 group.dirty += 1;
                 return Pull::Compacted(mvcc.compacted());
@@ -507,9 +514,11 @@ impl Hub {
         Pull::Events { id, header: batch.last, batch, position }
     }
 
-    /// Gives the first watcher in line the events that [`Hub::pull`] has just given another one, if
-    /// it stands where that one `stood`; itself, and what its stream calls it. Most watchers of a
-    /// range stand together: one search finds the events of all.
+    /// Fast path for fan-out: pops the next dirty watcher if it is at `position`, and advances it
+    /// past `batch`, which [`Hub::pull`] has just returned for another watcher at that position.
+    /// Returns its key and watch id.
+    ///
+    /// Most watchers of a group are at the same position, so one ring lookup serves them all.
     pub fn pull_same_position(
         &mut self,
         queue: &DirtyQueue,
@@ -557,7 +566,7 @@ impl Hub {
         if next <= self.published {
             self.mark_dirty(key);
         }
-        // Whoever goes on behind the header misses nothing: what comes later lies above it.
+        // All undelivered events are above the header, so a client can safely resume after it.
         let header = Revision((reached.0 - 1).min(self.published.0));
         match found {
             History::Nothing => Pull::Nothing,
@@ -587,12 +596,12 @@ impl Hub {
         Pull::Streamed { header, events, size }
     }
 
-    /// Counts events of an `Unheld` as handed to a watcher.
+    /// Adds events sent from a [`StreamedEvents`] to [`Hub::events_sent`].
     pub fn count_sent(&mut self, events: usize) {
         self.events_sent += events as u64;
     }
 
-    /// Checks V2, V3, V4 and the rings' budget over the whole structure.
+    /// Checks V2, V3, V4 and the memory budget of the rings, for all groups and watchers.
     pub fn check(&self) {
         let rings_bytes: usize = self.groups.iter().map(|(_, group)| group.ring_bytes).sum();
         assert_eq!(self.rings_bytes, rings_bytes);
@@ -633,7 +642,7 @@ impl Spec {
 }
 
 impl Watcher {
-    /// Puts it in line; `key` is its own.
+    /// Marks the watcher dirty and queues it. `key` must be this watcher's key.
     fn mark_dirty(&mut self, key: WatcherKey) {
         self.dirty = true;
         self.ticket = self.queue.push(key);
@@ -641,8 +650,8 @@ impl Watcher {
 }
 
 impl Group {
-    /// Appends an event to the batch of its revision; gives the bytes that takes. However many a
-    /// revision has, each is copied once.
+    /// Appends an event to the batch of its revision, and returns the bytes added to the ring. The
+    /// cost is linear in the size of the revision.
     fn add(&mut self, revision: Revision, event: &Bytes) -> usize {
         let mut bytes = event.len() + size_of::<u32>();
         if let Some(open_batch) =
@@ -664,9 +673,10 @@ impl Group {
         bytes
     }
 
-    /// Drops the ring and what the rest of the revisions up to `published` would add to it; gives
-    /// its bytes. The events of one revision are joined for each group anew: thousands of ranges
-    /// that have the same large values would hold gigabytes before the revision is whole.
+    /// Empties the ring and skips the remaining events up to `published`. Returns the bytes freed.
+    ///
+    /// This bounds memory during a publish. Each group concatenates its own copy of a revision's
+    /// events, so thousands of ranges over the same large values could otherwise take gigabytes.
     fn discard_ring(&mut self, published: Revision) -> usize {
         self.ring.clear();
         self.open_batch = None;
@@ -674,10 +684,12 @@ impl Group {
         std::mem::take(&mut self.ring_bytes)
     }
 
-    /// From where on history has something for a watcher that stands at `next`. Most ranges are
-    /// quiet, and all their watchers come back at once when a client connects anew: each would read
-    /// everybody's changes. The keys of the range know better, if they are not more than what is
-    /// saved by that. And how many looks it took.
+    /// Returns the revision at which a watcher at `next` should start reading history, and the
+    /// number of keys and versions scanned to find it.
+    ///
+    /// Most ranges are quiet, and a client that reconnects resumes all its watchers at once. Each
+    /// would scan the changes to all keys. Looking up the range's first change in the index avoids
+    /// that, and is abandoned if it costs more than half of the changes that it could skip.
     fn first_to_read(&self, next: Revision, mvcc: &Mvcc) -> (Revision, usize) {
         let changes = mvcc.changes_since(next);
         if changes <= WATCH_HISTORY_SCAN_MAX {
@@ -689,7 +701,7 @@ impl Group {
         (first.map_or(next, |first| first.min(self.ring_from)), scan_max - left)
     }
 
-    /// Drops the oldest batch of the ring; gives its bytes.
+    /// Drops the oldest batch of the ring, and returns the bytes freed.
     fn drop_oldest(&mut self) -> usize {
         let old = self.ring.pop_front().expect("bytes are those of batches");
         let bytes = WATCH_BATCH_BYTES + size_of_val(&old.ends[..]) + old.events.len();
@@ -698,7 +710,7 @@ impl Group {
         bytes
     }
 
-    /// The revision that was published last is whole.
+    /// Moves the open batch, whose revision is complete, into the ring.
     fn seal(&mut self) {
         let Some(OpenBatch { revision, first, joined, ends }) = self.open_batch.take() else {
             return;
@@ -707,9 +719,10 @@ impl Group {
         self.ring.push_back(Rc::new(Batch { last: revision, events, ends }));
     }
 
-    /// Where in the ring the batches from `next` on begin.
+    /// The index in the ring of the first batch at or after revision `next`.
     fn ring_index(&self, next: Revision) -> usize {
-        // Most watchers want the newest batch or none: the old ones lie far apart in memory.
+        // Most watchers need only the newest batch, or none. That avoids the cache misses of a
+        // binary search.
         let newest = self.ring.iter().rev().take(2);
         let wanted = newest.take_while(|batch| batch.last >= next).count();
         if wanted < 2 {
@@ -718,14 +731,14 @@ impl Group {
         self.ring.partition_point(|batch| batch.last < next)
     }
 
-    /// Where a watcher goes on that has everything below `next`, which is in the ring: at the first
-    /// batch it has not read, if there is one. A compaction of what lies between takes nothing from
-    /// it.
+    /// The revision of the first batch at or after `next`, which must not be below `ring_from`. A
+    /// watcher that resumes there is not affected by a compaction of the revisions in between.
     fn first_unread(&self, next: Revision) -> Option<Revision> {
         self.ring.get(self.ring_index(next)).map(|unread| unread.last)
     }
 
-    /// The batches from `next` on, joined up to about `bytes_max`; `None` when there are none.
+    /// Concatenates the batches from `next` on, up to `bytes_max` but at least one. Returns `None`
+    /// if there are none.
     fn read_ring(&self, next: Revision, bytes_max: usize) -> Option<Rc<Batch>> {
         let first = self.ring_index(next);
         let mut batches = self.ring.range(first..);

@@ -1,5 +1,5 @@
-//! A hub against a plain list of events: whatever is written, compacted and pulled in whatever
-//! order, a watcher gets exactly the events its spec and start name, in whole revisions.
+//! Tests the hub against a plain list of events. For any order of writes, compactions and pulls, a
+//! watcher must get exactly the events that match its spec and start revision, in whole revisions.
 
 use std::ops::ControlFlow;
 use std::rc::Rc;
@@ -42,7 +42,7 @@ fn decode(batch: &Batch) -> Vec<Event> {
     response.events
 }
 
-/// What a watcher gets, held or not, with its header.
+/// Decodes the result of a pull, encoded or streamed, into its header revision and events.
 fn events(pulled: Pull, mvcc: &Mvcc) -> Option<(Revision, Vec<Event>)> {
     match pulled {
         Pull::Events { header, batch, .. } => Some((header, decode(&batch))),
@@ -84,14 +84,14 @@ fn drain(
     got
 }
 
-/// The revisions of the events that `drain` gives.
+/// Drains the queue and returns the revision of each event.
 fn revisions(hub: &mut Hub, mvcc: &Mvcc, queue: &DirtyQueue) -> Vec<i64> {
     let events = drain(hub, mvcc, queue).into_iter().flat_map(|(_, _, events)| events);
     events.map(|event| event.kv.expect("an event has a key").mod_revision).collect()
 }
 
-/// Live events of one revision come in one batch, with the revision as header; other keys do not
-/// wake a watcher.
+/// The events of one revision arrive in one batch, with that revision in the header. Changes to
+/// other keys do not wake a watcher.
 #[test]
 fn live_events_come_once_and_whole() {
     let mut mvcc = Mvcc::new();
@@ -111,9 +111,9 @@ fn live_events_come_once_and_whole() {
     assert!(hub.is_synced(prefix) && hub.is_synced(exact));
 }
 
-/// Progress says that nothing is missing: a round of it leaves out who was given events since the
-/// last one, and no answer comes while a single watcher of the stream is behind. The simulation
-/// judged a rule of its own, and the server's met single tests alone.
+/// A progress notification promises that no event is outstanding. Periodic progress skips watchers
+/// that got events since the last round, and a progress request gets no response while any watcher
+/// of the stream is behind.
 #[test]
 fn progress_is_reported_only_for_synced_watchers() {
     let mut mvcc = Mvcc::new();
@@ -136,7 +136,7 @@ fn progress_is_reported_only_for_synced_watchers() {
     assert_eq!(hub.periodic_progress(busy), None);
 }
 
-/// A watcher with a start in the future is silent, and not in sync, until that revision is there.
+/// A watcher with a future start revision gets no events, and is not synced, until that revision.
 #[test]
 fn a_future_start_waits() {
     let mut mvcc = Mvcc::new();
@@ -152,7 +152,7 @@ fn a_future_start_waits() {
     }
 }
 
-/// V5: history that was compacted away before a watcher got there ends it with the revision.
+/// V5: a watcher whose next revision is compacted gets `Compacted` with the compacted revision.
 #[test]
 fn a_watcher_behind_a_compaction_gets_compacted() {
     let mut mvcc = Mvcc::new();
@@ -173,8 +173,8 @@ fn a_watcher_behind_a_compaction_gets_compacted() {
     assert_eq!(hub.watchers_count(), 1);
 }
 
-/// A compaction passes the place of a watcher whose key was quiet, and then its group's ring drops
-/// an event before the watcher pulls. It missed nothing, and gets both events from history.
+/// A compaction passes an idle watcher's position, and then the ring drops an event before the
+/// watcher pulls. The compaction removed none of its events, so it gets both from history.
 #[test]
 fn a_quiet_watcher_is_not_compacted_away() {
     let mut mvcc = Mvcc::new();
@@ -192,8 +192,8 @@ fn a_quiet_watcher_is_not_compacted_away() {
     assert_eq!(revisions(&mut hub, &mvcc, &queue), [7, 8]);
 }
 
-/// A watcher that has not read its last events yet keeps them when the present is compacted, though
-/// they are more than the share of its ring.
+/// A watcher's last few unread events stay in the ring even above the ring's quota, so they survive
+/// a compaction at the current revision.
 #[test]
 fn a_slightly_slow_watcher_is_not_compacted_away() {
     let mut mvcc = Mvcc::new();
@@ -209,8 +209,8 @@ fn a_slightly_slow_watcher_is_not_compacted_away() {
     assert_eq!(revisions(&mut hub, &mvcc, &queue), [2, 3, 4]);
 }
 
-/// A client that connects anew brings watchers of quiet keys back to where they were: none of them
-/// reads what happened to all the others.
+/// After a client reconnects, its watchers resume at old revisions. A watcher of a quiet range must
+/// catch up without scanning the changes to all other keys.
 #[test]
 fn a_quiet_range_skips_unrelated_history() {
     let mut mvcc = Mvcc::new();
@@ -241,8 +241,8 @@ fn a_quiet_range_skips_unrelated_history() {
     }
 }
 
-/// Readers that never come keep no more than their share once all rings are full: a slightly slow
-/// one has its unread events all the same.
+/// When the rings are over budget, the rings of stalled watchers are cut to their quota. A slightly
+/// slow watcher in another group keeps its unread events.
 #[test]
 fn stalled_watchers_do_not_evict_other_groups() {
     let mut mvcc = Mvcc::new();
@@ -268,9 +268,8 @@ fn stalled_watchers_do_not_evict_other_groups() {
     assert_eq!(events.sum::<usize>(), 3);
 }
 
-/// A stream that was told of a compaction may take its time before it cancels the watcher, because
-/// its client is slow: meanwhile nobody else's watcher gets the same key, and none is cancelled for
-/// it.
+/// A stream with a slow client may cancel a compacted watcher late. Until then the watcher's key
+/// must not be reused, or the late cancel would remove another watcher.
 #[test]
 fn a_compacted_watchers_key_is_not_reused_before_cancel() {
     let mut mvcc = Mvcc::new();
@@ -291,8 +290,8 @@ fn a_compacted_watchers_key_is_not_reused_before_cancel() {
     assert_eq!(drain(&mut hub, &mvcc, &other).len(), 1);
 }
 
-/// A range delete of 100 000 keys is one revision: each event is copied once, not once for every
-/// event before it.
+/// A range delete of 100 000 keys is one revision. Building its batch must copy each event once,
+/// not once per later event.
 #[test]
 fn a_revision_of_many_events_is_concatenated_once() {
     const KEYS: usize = 100_000;
@@ -316,8 +315,8 @@ fn a_revision_of_many_events_is_concatenated_once() {
     assert!(keys.eq(names.iter().map(|name| name.as_bytes())));
 }
 
-/// A client with many watchers of one range goes: each leaves its group and its stream without a
-/// search among the others.
+/// When a client with many watchers of one range disconnects, each watcher is removed from its
+/// group and its dirty queue without a linear search.
 #[test]
 fn cancelling_many_watchers_takes_linear_time() {
     const WATCHERS: usize = 50_000;
@@ -328,7 +327,7 @@ fn cancelling_many_watchers_takes_linear_time() {
     put(&mut mvcc, &["k"], "v");
     hub.publish(&mvcc);
     assert_eq!(hub.dirty_count(), WATCHERS);
-    // One by one while the others wait for their turn, and then the stream as a whole.
+    // Cancel half of them while they are still queued, then clear the queue and cancel the others.
     let (early, late) = keys[..WATCHERS - 1].split_at(WATCHERS / 2);
     for key in early {
         hub.cancel(*key);
@@ -343,8 +342,8 @@ fn cancelling_many_watchers_takes_linear_time() {
     assert_eq!((hub.watchers_count(), queue.has_dirty()), (1, false));
 }
 
-/// Each group kept its newest batch for ever: a client with many watchers of large keys, deleted
-/// and compacted since, held gigabytes that no account showed.
+/// A ring must not keep even its newest batch beyond the budget. Otherwise many watchers of large
+/// values could hold gigabytes that are not accounted anywhere.
 #[test]
 fn rings_keep_to_their_budget() {
     const VALUE: usize = 1 << 20;
@@ -379,8 +378,8 @@ fn measure(events: &StreamedEvents, mvcc: &Mvcc, bytes_max: usize) -> (EventsSiz
     }
 }
 
-/// A pull looked at all events of a revision, twice: those of a large prefix that is deleted kept a
-/// shard busy for seconds, once for each watcher.
+/// A pull must not scan all events of a huge revision at once. Deleting a large prefix would then
+/// stall the shard for seconds per watcher.
 #[test]
 fn a_revision_of_many_events_is_measured_in_steps() {
     let mut mvcc = Mvcc::new();
@@ -402,7 +401,7 @@ fn a_revision_of_many_events_is_measured_in_steps() {
     assert_eq!(measured.size.events, WATCH_HISTORY_SCAN_MAX);
     assert_eq!(measure(&events, &mvcc, usize::MAX).0.events, names.len());
     assert_eq!(revisions(&mut hub, &mvcc, &queue), [3]);
-    // Nor are all looked at for one that wants the last of them, or none.
+    // The same limit applies to a watcher that matches only one of the events, or none.
     for (range, wanted) in [(spec("k999", "l"), 1), (spec("j", "k1"), 1), (spec("kz", ""), 0)] {
         let key = hub.create(&queue, 0, range, Some(Revision(2)));
         assert_eq!(queue.next_dirty(), Some(key));
@@ -416,9 +415,9 @@ fn a_revision_of_many_events_is_measured_in_steps() {
     }
 }
 
-/// Each of a thousand watchers that never read had its own copy of a large event: one put could
-/// take gigabytes. It is read from the store now, in messages as large as wanted, and stays what it
-/// was although everything is compacted and written again meanwhile.
+/// A large revision is streamed from the store, in messages of the requested size. A copy per
+/// stalled watcher could make one put take gigabytes. While the revision is pinned, later writes
+/// and compactions do not change its events.
 #[test]
 fn a_large_revision_is_streamed_from_the_store() {
     let mut mvcc = Mvcc::new();
@@ -454,8 +453,8 @@ fn a_large_revision_is_streamed_from_the_store() {
     }
 }
 
-/// Thousands of overlapping ranges had each its own copy of all large events of a revision before
-/// anybody looked at the budget: one transaction could take gigabytes.
+/// The budget must be enforced during a publish, not only after it. Otherwise thousands of
+/// overlapping ranges would each copy all large events of one transaction.
 #[test]
 fn a_revision_of_large_events_keeps_rings_to_their_budget() {
     let mut mvcc = Mvcc::new();
@@ -473,7 +472,7 @@ fn a_revision_of_large_events_keeps_rings_to_their_budget() {
     assert!(got.iter().all(|(_, _, events)| events.len() == 3));
 }
 
-/// A ring that overflows sends its watcher to the revision log and back without a gap.
+/// When its ring overflows, a watcher reads the revision log and returns to the ring with no gap.
 #[test]
 fn an_overflowing_ring_loses_nothing() {
     let mut mvcc = Mvcc::new();
@@ -488,7 +487,7 @@ fn an_overflowing_ring_loses_nothing() {
     assert_eq!(revisions(&mut hub, &mvcc, &queue), (2..=5001).collect::<Vec<i64>>());
 }
 
-/// Changes `k` more often than a ring remembers.
+/// Writes `k` more times than a ring has batches.
 fn overflow(mvcc: &mut Mvcc, hub: &mut Hub) {
     for _ in 0..2 * WATCH_RING_BATCHES_MAX {
         put(mvcc, &["k"], "v");
@@ -496,8 +495,8 @@ fn overflow(mvcc: &mut Mvcc, hub: &mut Hub) {
     }
 }
 
-/// A slow watcher was told that its history is compacted, and its client listed anew, although
-/// nothing was compacted that it had not read.
+/// A compaction between two of a slow watcher's events removes nothing that it has yet to read. The
+/// watcher must not get `Compacted`, which would force its client to list again.
 #[test]
 fn a_slow_watcher_survives_compaction_between_its_events() {
     let mut mvcc = Mvcc::new();
@@ -512,13 +511,13 @@ fn a_slow_watcher_survives_compaction_between_its_events() {
     let first = events(hub.pull(key, &mvcc, 1), &mvcc).expect("the first event");
     assert_eq!((first.0, first.1.len()), (Revision(2), 1));
     mvcc.compact(Revision(5)).expect("5 of 6 can be compacted");
-    // The ring lets go of what was not read.
+    // Push the unread event out of the ring.
     overflow(&mut mvcc, &mut hub);
     let last = mvcc.revision().0;
     assert_eq!(revisions(&mut hub, &mvcc, &queue), (6..=last).collect::<Vec<i64>>());
 }
 
-/// The same for one that still reads history: its place was among the changes of others.
+/// A watcher that is still reading history survives a compaction that covers only other keys.
 #[test]
 fn an_unsynced_watcher_survives_compaction_of_unrelated_changes() {
     let mut mvcc = Mvcc::new();
@@ -533,14 +532,14 @@ fn an_unsynced_watcher_survives_compaction_of_unrelated_changes() {
         assert_eq!(got[0].kv.as_ref().map(|kv| kv.mod_revision), Some(at));
         mvcc.compact(Revision(compacted)).expect("that far can be compacted");
     }
-    // Nothing waits for it now, and its ring has come and gone before it looks again.
+    // The watcher has no unread event. Overflow the ring before it pulls again.
     overflow(&mut mvcc, &mut hub);
     let last = mvcc.revision().0;
     assert_eq!(revisions(&mut hub, &mvcc, &queue), (8..=last).collect::<Vec<i64>>());
 }
 
-/// Many watchers of different ranges and tiny events held several times the budget: only the bytes
-/// of the events were counted.
+/// The budget must count the overhead of each batch, not only the event bytes. Otherwise many
+/// groups with tiny events would hold several times the budget.
 #[test]
 fn rings_of_tiny_events_keep_to_their_budget() {
     let mut mvcc = Mvcc::new();
@@ -591,12 +590,12 @@ struct Expected {
     spec: Spec,
     from: Revision,
     got: Vec<Event>,
-    /// Of the last response.
+    /// The header revision of the last response.
     header: i64,
 }
 
 impl Expected {
-    /// Everything this watcher should have by now.
+    /// All events that this watcher should have received by now.
     fn all(&self, mvcc: &Mvcc) -> Vec<Event> {
         mvcc.events(self.from)
             .filter(|event| self.spec.range.contains(event.key))
@@ -613,8 +612,8 @@ impl Expected {
     }
 }
 
-/// A header was ahead of events that its watcher had not been sent yet, and could go down: whoever
-/// went on behind it missed them.
+/// Pulls once for the next dirty watcher. Checks that no header revision gets ahead of unsent
+/// events, because a client that resumed after that header would miss them.
 fn pull_one(hub: &mut Hub, mvcc: &Mvcc, queue: &DirtyQueue, watchers: &mut [Expected]) -> bool {
     let Some(key) = queue.next_dirty() else { return false };
     if let Some((header, events)) = events(hub.pull(key, mvcc, 64), mvcc) {

@@ -1,4 +1,4 @@
-//! Sifting, by example.
+//! Tests `sanitize` on example encodings.
 
 use prost::Message;
 
@@ -11,7 +11,7 @@ fn put(bytes: &[u8]) -> Result<PutRequest, WireError> {
     Ok(PutRequest::decode(sanitized).expect("what was sifted decodes"))
 }
 
-/// Transactions in each other, `levels` of them.
+/// Encodes a transaction that is nested `levels` deep.
 fn nested(levels: usize) -> Bytes {
     let mut bytes = vec![];
     for _ in 1..levels {
@@ -25,7 +25,7 @@ fn nested(levels: usize) -> Bytes {
     bytes.into()
 }
 
-/// How deep a decoded transaction is, without recursion.
+/// Returns the nesting depth of a decoded transaction, without recursion.
 fn levels(txn: &TxnRequest) -> usize {
     let (mut count, mut at) = (1, txn);
     while let Some(RequestOp { request: Some(Request::RequestTxn(inner)) }) = at.success.first() {
@@ -35,7 +35,7 @@ fn levels(txn: &TxnRequest) -> usize {
     count
 }
 
-/// A sound request is passed on as the same memory.
+/// A valid request is returned in its original buffer.
 #[test]
 fn valid_bytes_are_not_copied() {
     let bytes = Bytes::from_static(b"\x0a\x01k\x12\x01v\x18\x07\xf8\x7f\x01");
@@ -43,7 +43,7 @@ fn valid_bytes_are_not_copied() {
     assert_eq!(sanitized.as_ptr(), bytes.as_ptr());
 }
 
-/// A known field of a wrong wire type was `Internal`; etcd takes it for an unknown one.
+/// As in etcd, a known field with the wrong wire type is ignored like an unknown field.
 #[test]
 fn wrong_wire_type_is_unknown() {
     let key = PutRequest { key: "k".into(), ..PutRequest::default() };
@@ -51,12 +51,12 @@ fn wrong_wire_type_is_unknown() {
     assert_eq!(put(b"\x0a\x01k\x1d\x01\x02\x03\x04"), Ok(key.clone()));
     assert_eq!(put(b"\x0a\x01k\x19\x01\x02\x03\x04\x05\x06\x07\x08"), Ok(key.clone()));
     assert_eq!(put(b"\x0a\x01k\x1a\x01v"), Ok(key));
-    // But it has to be whole.
+    // The field must still be well-formed.
     assert_eq!(put(b"\x0a\x01k\x1d\x01\x02\x03"), Err(WireError::Invalid));
     assert_eq!(put(b"\x0a\x01k\x1e"), Err(WireError::Invalid));
 }
 
-/// A wrong field deep inside changes every length around it.
+/// Stripping a nested field updates the length of every enclosing message.
 #[test]
 fn enclosing_lengths_shrink_when_a_field_is_stripped() {
     let beyond = Bytes::from_static(b"\x12\x07\x12\x06\x0a\x01k\x10\x01");
@@ -66,7 +66,7 @@ fn enclosing_lengths_shrink_when_a_field_is_stripped() {
     assert_eq!(&sanitized[..], b"\x12\x05\x12\x03\x0a\x01k");
 }
 
-/// Groups are skipped at any depth that Go skips, closed in order, and never decoded.
+/// Groups are stripped up to the depth that Go skips, and must be closed in the right order.
 #[test]
 fn groups() {
     let key = PutRequest { key: "k".into(), ..PutRequest::default() };
@@ -81,8 +81,8 @@ fn groups() {
     assert_eq!(put(&vec![0x0b; 2 << 20]), Err(WireError::Invalid));
 }
 
-/// Transactions in each other were `Internal` from 50 levels on. Only so many messages as were
-/// asked for are decoded; as many as Go takes are taken; more are too deep.
+/// Nesting is accepted up to Go's limit, but only `depth_max` levels reach prost. Nesting beyond
+/// Go's limit fails with `TooDeep`.
 #[test]
 fn depth() {
     let sanitized = sanitize(nested(60), TxnRequest::SCHEMA, 1000).expect("not deep");
@@ -95,7 +95,7 @@ fn depth() {
     assert_eq!(sanitize(nested(20_000), TxnRequest::SCHEMA, 100), Err(WireError::TooDeep));
 }
 
-/// The first fault is told, in the order of the bytes.
+/// If there are several errors, the first in byte order is reported.
 #[test]
 fn the_first_error_is_reported() {
     let schema = crate::etcdserverpb::MemberAddRequest::SCHEMA;
@@ -114,7 +114,7 @@ fn the_first_error_is_reported() {
     );
 }
 
-/// Packed numbers, one by one, and broken.
+/// A repeated integer field may be packed or unpacked; malformed packing is an error.
 #[test]
 fn packed_numbers() {
     let schema = crate::etcdserverpb::WatchCreateRequest::SCHEMA;

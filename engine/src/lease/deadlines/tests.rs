@@ -1,5 +1,4 @@
-//! Deadlines beside a sorted list: the same questions get the same answers, whatever happened
-//! before. Then the rules one by one.
+//! Tests `Deadlines` against a sorted list as a model, followed by one test per expiry rule.
 
 use proptest::prelude::*;
 
@@ -32,7 +31,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The model: one row for each lease, sorted when a question needs it.
+/// The model: one row per lease, sorted on demand.
 #[derive(Default)]
 struct Model {
     rows: Vec<Row>,
@@ -80,7 +79,7 @@ impl Model {
 }
 
 proptest! {
-    /// Any history of grants, renewals, waits and revocations: both sides agree at each step.
+    /// `Deadlines` and the model agree after each step of any sequence of operations.
     #[test]
     fn agrees_with_a_sorted_list(steps in prop::collection::vec(step(), 0..60)) {
         let mut deadlines = Deadlines::new(RETRY);
@@ -124,8 +123,8 @@ proptest! {
     }
 }
 
-/// Rules 8.7 and 8.8: a renewal gives the whole time again; once the time has passed, or the
-/// lease was handed out, it is never renewed, though it still exists.
+/// A renewal restores the full TTL. A lease that has expired, or is being revoked, is never
+/// renewed, even though it still exists.
 #[test]
 fn an_expired_lease_is_not_renewed() {
     let mut deadlines = Deadlines::new(RETRY);
@@ -141,7 +140,7 @@ fn an_expired_lease_is_not_renewed() {
     assert_eq!(deadlines.remaining(LeaseId(1), at(20)), None);
 }
 
-/// A revocation that was lost on its way to the log is asked for again.
+/// If the revoke proposal is lost, the lease becomes due again after the retry interval.
 #[test]
 fn a_lost_revocation_is_repeated() {
     let mut deadlines = Deadlines::new(RETRY);
@@ -151,7 +150,7 @@ fn a_lost_revocation_is_repeated() {
     assert_eq!(deadlines.due(at(17), 100), [LeaseId(1)]);
 }
 
-/// Rule 8.13: after a restart every lease has its full time to live and one election timeout.
+/// As in etcd, a new leader gives every lease its full TTL plus one election timeout.
 #[test]
 fn a_new_leader_resets_every_ttl() {
     let mut deadlines = Deadlines::new(RETRY);
@@ -168,8 +167,8 @@ fn a_new_leader_resets_every_ttl() {
     assert_eq!(deadlines.ids().collect::<Vec<_>>(), [LeaseId(2), LeaseId(1)]);
 }
 
-/// A hundred thousand leases that end together leave in portions, in the order of their ids, and
-/// each portion costs only its own size.
+/// 100 000 leases that expire at once are returned in batches, by ascending id. The cost of a batch
+/// depends only on its size.
 #[test]
 fn mass_expiry_is_handed_out_in_batches() {
     let mut deadlines = Deadlines::new(RETRY);
@@ -190,7 +189,7 @@ fn mass_expiry_is_handed_out_in_batches() {
     assert!(deadlines.is_empty());
 }
 
-/// A time to live near the largest number of seconds does not overflow the clock.
+/// The maximum TTL does not overflow the monotonic clock.
 #[test]
 fn a_huge_ttl_does_not_overflow() {
     let mut deadlines = Deadlines::new(RETRY);

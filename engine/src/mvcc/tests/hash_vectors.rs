@@ -1,4 +1,4 @@
-//! `HashKV` against the answers of a real etcd: `hash_vectors.txt` tells how they were taken.
+//! Compares `HashKV` with responses recorded from etcd. `hash_vectors.txt` describes the recording.
 
 use bytes::Bytes;
 

@@ -1,5 +1,5 @@
-//! Reads in pieces see what reads in one go see, however small the pieces are and whatever removal
-//! does between them.
+//! Tests that scans and hashes done in steps give the same result as those done at once, for any
+//! step size and with compaction running between the steps.
 
 use std::ops::ControlFlow;
 
@@ -7,7 +7,7 @@ use super::super::{KeyRange, Mvcc, ScanAction, ScanCursor, Values};
 use crate::limits::HASH_STEP_RECORDS;
 use crate::{LeaseId, Revision};
 
-/// A number of chance.
+/// Returns a pseudo-random number less than `below`, from a linear congruential generator.
 fn random_below(state: &mut u64, below: u64) -> u64 {
     *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
     (*state >> 33) % below
@@ -17,7 +17,7 @@ fn random_store(seed: u64) -> Mvcc {
     let mut mvcc = Mvcc::new();
     let mut state = seed;
     for round in 0..600 {
-        // A few keys have long histories, many come late.
+        // A few keys get long version chains; many others are created late.
         let key = match random_below(&mut state, 3) {
             0 => format!("a{}", random_below(&mut state, 3)),
             _ => format!("k{:03}", random_below(&mut state, 1 + round / 2)),
@@ -42,7 +42,7 @@ fn read_all(mvcc: &Mvcc, range: &KeyRange, at: Revision) -> Vec<(Vec<u8>, Revisi
     seen
 }
 
-/// Pieces of one to seven looks, with pauses by the visitor and removal between them.
+/// Scans with budgets of 1 to 7, random pauses by the visitor, and removal between steps.
 #[test]
 fn incremental_scan_matches_full_scan() {
     for seed in 1..40 {
@@ -87,8 +87,8 @@ fn incremental_scan_matches_full_scan() {
     }
 }
 
-/// A read at an older revision passes newer versions while removal goes on. It began the key again
-/// whenever a record had moved, and came to an end only when removal had.
+/// A scan at an old revision must resume within a key's version chain even if compaction has moved
+/// records. If it restarted at the head, it could not finish until compaction did.
 #[test]
 fn scan_of_a_hot_key_progresses_during_compaction() {
     let mut mvcc = Mvcc::new();
@@ -112,7 +112,7 @@ fn scan_of_a_hot_key_progresses_during_compaction() {
     assert_eq!(seen, Some(Revision(1000)));
 }
 
-/// Large values make a hash of few records long: it goes in pieces of about a megabyte.
+/// Large values count against a hash step's budget, so a step covers about a megabyte.
 #[test]
 fn hash_steps_are_bounded_by_value_bytes() {
     let mut mvcc = Mvcc::new();
@@ -133,7 +133,7 @@ fn hash_steps_are_bounded_by_value_bytes() {
     assert_eq!(steps, 7, "of three values each, and a last one of two");
 }
 
-/// A hash in pieces of one record is the hash in one go.
+/// Hashing one record per step gives the same hash as a single pass.
 #[test]
 fn incremental_hash_matches_full_hash() {
     for seed in 1..20 {

@@ -1,4 +1,4 @@
-//! The contract's rules of revisions, versions and compaction on small stores.
+//! Tests etcd's rules for revisions, versions and compaction on small stores.
 
 mod hash_vectors;
 mod incremental;
@@ -24,8 +24,8 @@ fn delete(mvcc: &mut Mvcc, key: &[u8]) -> Revision {
     write.finish()
 }
 
-/// Generations of key `a`: put at 2 and 3, delete at 4, put at 5. Reads at each revision, then
-/// compaction at 4, which keeps the deletion's record and nothing before it.
+/// Key `a` is put at revisions 2 and 3, deleted at 4 and put again at 5. Reads at each revision,
+/// then compacts at 4, which keeps the tombstone and nothing older.
 #[test]
 fn generations_of_a_key() {
     let mut mvcc = Mvcc::new();
@@ -59,7 +59,7 @@ fn generations_of_a_key() {
     assert_eq!(log, [(4, 0, Kind::Delete), (5, 0, Kind::Put)]);
 }
 
-/// All changes of one transaction share a revision and are told apart by sub, in order.
+/// All changes of a transaction share the main revision, and get ascending sub revisions.
 #[test]
 fn transaction_shares_a_revision() {
     let mut mvcc = Mvcc::new();
@@ -82,7 +82,7 @@ fn transaction_shares_a_revision() {
     assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (0, 3, 0));
 }
 
-/// A fence moves the revision and forgets what lies below it.
+/// A revision fence advances the revision and compacts the history below it.
 #[test]
 fn fence_jumps() {
     let mut mvcc = Mvcc::new();
@@ -97,9 +97,9 @@ fn fence_jumps() {
     assert_eq!(put(&mut mvcc, b"a", b"3"), Revision(1001));
 }
 
-/// A store that was never compacted takes a compaction at revision 0, as etcd's does, and from then
-/// on answers the hash of 0, which means the newest revision, with what that compaction remembered.
-/// What a restart kept was compared by that answer.
+/// As in etcd, a store that was never compacted accepts a compaction at revision 0. From then on
+/// `hash_kv(0)` returns that compaction's cached hash instead of the current one. `hash_now` must
+/// still reflect the contents, because it is used to compare stores across a restart.
 #[test]
 fn a_compaction_at_revision_0_does_not_hide_what_is_stored() {
     let mut mvcc = Mvcc::new();
@@ -113,8 +113,8 @@ fn a_compaction_at_revision_0_does_not_hide_what_is_stored() {
     assert_ne!(mvcc.hash_now().hash, empty.hash);
 }
 
-/// A checkpoint that begins before removal has ended passes over all that is compacted. It did so
-/// in one go, and a million versions held up everybody else.
+/// An export that starts before removal has finished must skip the compacted versions. It must do
+/// so in bounded steps, or a million versions would stall the shard.
 #[test]
 fn export_skips_compacted_versions_in_bounded_steps() {
     let mut mvcc = Mvcc::new();
@@ -135,7 +135,7 @@ fn export_skips_compacted_versions_in_bounded_steps() {
     assert_eq!(copy.get(b"hot", last), mvcc.get(b"hot", last));
 }
 
-/// An export read back in small chunks is the same store.
+/// Exporting in small chunks and importing them reproduces the store.
 #[test]
 fn export_round_trip() {
     let mut mvcc = Mvcc::new();

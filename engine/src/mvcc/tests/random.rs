@@ -1,5 +1,5 @@
-//! Random histories against the model: after each step the structure is checked whole, and reads,
-//! counts, events and hashes at a random revision are compared.
+//! Property tests against the reference model. After each random step, all invariants are checked,
+//! and reads, counts and events at a random revision are compared. Hashes are compared at the end.
 
 use std::ops::ControlFlow;
 
@@ -20,20 +20,20 @@ enum Change {
 #[derive(Clone, Debug)]
 enum Step {
     Txn(Vec<Change>),
-    /// Compacts at this part (of 255) of the revisions that are left, or fails.
+    /// Compacts at this fraction (n/255) of the uncompacted revisions. The compaction may fail.
     Compact(u8),
     Slice(usize),
     Pause(bool),
     Fence(u8, u8),
-    /// Goes on with an export and import of itself, in chunks of this size.
+    /// Replaces the store with an export and import of itself, in chunks of this size.
     Reload(usize),
 }
 
-/// What is looked at after a step.
+/// The reads to compare with the model after a step.
 #[derive(Clone, Debug)]
 struct Query {
     range: KeyRange,
-    /// The revision, as a part of those that are left.
+    /// The revision to read at, as a fraction (n/255) of the uncompacted revisions.
     at: u8,
     limit: usize,
     key: Vec<u8>,
@@ -117,7 +117,7 @@ proptest! {
         compare_hashes(&mvcc, &model);
     }
 
-    /// A reader of foreign bytes answers with an error or a sound store, never a panic.
+    /// Importing corrupt bytes yields an error or a consistent store, never a panic.
     #[test]
     fn garbage_never_panics(
         changes in prop::collection::vec(change(), 1..20),
@@ -209,7 +209,7 @@ fn reload(mvcc: &mut Mvcc, max_bytes: usize) -> Mvcc {
     importer.finish().expect("the last chunk was fed")
 }
 
-/// A revision that can be read, or one to three ahead.
+/// Maps `fraction` (n/255) to a revision between the oldest readable one and three in the future.
 fn revision_at_fraction(model: &Model, fraction: u8) -> Revision {
     let lowest = model.compacted.0.max(1);
     Revision(lowest + (model.revision.0 + 3 - lowest) * i64::from(fraction) / 255)
@@ -231,7 +231,7 @@ fn compare(mvcc: &Mvcc, model: &Model, query: &Query) {
     compare_events(mvcc, model, at.next());
 }
 
-/// A read in pieces of three gives what the whole gives.
+/// Checks that reading in pages of three keys returns the same keys as one read.
 fn compare_pages(
     mvcc: &Mvcc,
     range: &KeyRange,

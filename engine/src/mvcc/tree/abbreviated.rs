@@ -1,16 +1,19 @@
-//! The sorted keys of a node, cut to what tells them apart: the prefix all of them share is kept
-//! once, and the eight bytes behind it as one number. A search compares numbers; only keys whose
-//! numbers are equal are compared in full.
+//! Abbreviated keys, which speed up the search within a tree node.
+//!
+//! The prefix that all keys of the node share is stored once. The next eight bytes of each key are
+//! stored as one big-endian integer, its *abbreviation*. A search compares these integers, and
+//! compares full keys only where they are equal.
 //!
 //! ```text
-//! keys    /registry/pods/a  /registry/pods/bb  /registry/pods/bbbbbbbbbb
-//! prefix  "/registry/pods/"
-//! heads   0x61000000_00000000  0x62620000_00000000  0x62626262_62626262
+//! keys           /registry/pods/a     /registry/pods/bb    /registry/pods/bbbbbbbbbb
+//! prefix         "/registry/pods/"
+//! abbreviations  0x61000000_00000000  0x62620000_00000000  0x62626262_62626262
 //! ```
 
 use std::cmp::Ordering;
 
-/// Prefix and heads of the keys of a node. The keys themselves are the node's.
+/// The common prefix and the abbreviations of a node's keys. The node owns the full keys and
+/// supplies them through a `key_at` closure.
 #[derive(Debug, Default)]
 pub(super) struct AbbreviatedKeys {
     prefix: Box<[u8]>,
@@ -22,14 +25,14 @@ impl AbbreviatedKeys {
         AbbreviatedKeys { prefix: Box::default(), abbreviations: Vec::with_capacity(count) }
     }
 
-    /// Heads of `count` sorted keys.
+    /// Recomputes the prefix and the abbreviations from `count` sorted keys.
     pub(super) fn rebuild<'a>(&mut self, count: usize, key_at: impl Fn(usize) -> &'a [u8]) {
         let shared = if count < 2 { 0 } else { common_prefix_len(key_at(0), key_at(count - 1)) };
         self.prefix = if shared == 0 { Box::default() } else { key_at(0)[..shared].into() };
         self.refill(count, key_at);
     }
 
-    /// Where `key` is, or where it would be.
+    /// Binary search: returns `Ok` with the index of `key`, or `Err` with its insertion point.
     pub(super) fn search<'a>(
         &self,
         key: &[u8],
@@ -43,7 +46,7 @@ impl AbbreviatedKeys {
         let abbreviation = abbreviate(key, shared);
         let mut low = self.abbreviations.partition_point(|&other| other < abbreviation);
         let equal = |other: &u64| *other == abbreviation;
-        // Mostly there is one at most.
+        // Usually at most one abbreviation is equal, which saves the second binary search.
         let mut high = low
             + match &self.abbreviations[low..] {
                 [one, other, ..] if equal(one) && equal(other) => {
@@ -63,11 +66,12 @@ impl AbbreviatedKeys {
         Err(low)
     }
 
-    /// Notes that the key at `index`, already among the node's keys, is new.
+    /// Adds the abbreviation of the key that the node has just inserted at `index`.
     pub(super) fn insert<'a>(&mut self, index: usize, key_at: impl Fn(usize) -> &'a [u8]) {
         if self.abbreviations.len() == 1 {
-            // One key alone has no prefix. Without one the heads of keys that arrive in order are
-            // all equal, and each search compares the keys in full.
+            // A single key has no common prefix, so compute it now that there are two. With an
+            // empty prefix, ascending keys would all get the same abbreviation, and every search
+            // would compare full keys.
             return self.rebuild(2, key_at);
         }
         let key = key_at(index);
@@ -84,12 +88,12 @@ impl AbbreviatedKeys {
         self.abbreviations.remove(index);
     }
 
-    /// Forgets the keys from `count` on.
+    /// Keeps only the first `count` abbreviations.
     pub(super) fn truncate(&mut self, count: usize) {
         self.abbreviations.truncate(count);
     }
 
-    /// Checks that prefix and heads are those of the node's keys.
+    /// Asserts that the prefix and the abbreviations match the node's keys (T4).
     pub(super) fn check<'a>(&self, count: usize, key_at: impl Fn(usize) -> &'a [u8]) {
         assert_eq!(self.abbreviations.len(), count);
         for index in 0..count {
@@ -107,12 +111,11 @@ impl AbbreviatedKeys {
     }
 }
 
-/// How many leading bytes two keys share.
 pub(super) fn common_prefix_len(one: &[u8], other: &[u8]) -> usize {
     one.iter().zip(other).take_while(|(a, b)| a == b).count()
 }
 
-/// The eight bytes of `key` behind `skip`, the first the most significant; zeros where it ends.
+/// The eight bytes of `key` from offset `skip` as a big-endian integer, padded with zeros.
 fn abbreviate(key: &[u8], skip: usize) -> u64 {
     let tail = &key[skip..];
     if let Some(bytes) = tail.first_chunk::<8>() {
@@ -125,7 +128,7 @@ fn abbreviate(key: &[u8], skip: usize) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    //! Proves the search on keys whose heads tie: zero bytes, prefixes of one another.
+    //! Tests keys with equal abbreviations: trailing zero bytes, and prefixes of other keys.
     use super::*;
 
     #[test]
@@ -154,8 +157,8 @@ mod tests {
         assert_eq!(abbreviated.search(b"q", |index| keys[index]), Err(keys.len()));
     }
 
-    /// Keys that arrive in order, as a node that grows at its end sees them: their heads differ, so
-    /// no search compares them in full.
+    /// Keys that are appended to a node in ascending order get distinct abbreviations, so a search
+    /// does not have to compare all of them in full.
     #[test]
     fn ascending_keys_get_distinct_abbreviations() {
         let keys: Vec<String> = (0..128).map(|number| format!("/registry/{number:013}")).collect();

@@ -1,18 +1,19 @@
-//! An inner node: children, the keys that part them, and the live keys below each.
+//! An inner node of the B+tree: its children, their separator keys, and the number of live keys in
+//! each child's subtree.
 //!
-//! Parting key `i` is above every key of child `i` and at or below every key of child `i + 1`.
+//! Separator `i` is greater than every key in child `i`, and at most every key in child `i + 1`.
 
 use super::abbreviated::AbbreviatedKeys;
 use ringbolt_io::planted::{self, Planted};
 
-/// Children of an inner node at most. Few in tests, so that small trees grow high.
+/// The maximum fanout. Small in tests, so that small trees have several levels.
 pub(super) const CHILDREN_MAX: usize = if cfg!(test) { 6 } else { 64 };
-/// Below this an inner node joins a neighbour if both fit into one.
+/// An inner node with fewer children is merged with a sibling if both fit into one node.
 pub(super) const CHILDREN_MERGE_THRESHOLD: usize = CHILDREN_MAX / 3;
 
 const _: () = assert!(CHILDREN_MERGE_THRESHOLD < CHILDREN_MAX / 2);
 
-/// An inner node of the tree.
+/// An inner node. `counts[i]` is the number of live keys in the subtree of `children[i]`.
 #[derive(Debug, Default)]
 pub(super) struct Inner {
     abbreviated: AbbreviatedKeys,
@@ -22,7 +23,7 @@ pub(super) struct Inner {
 }
 
 impl Inner {
-    /// A node with one child.
+    /// Creates a node with a single child, whose subtree has `count` live keys.
     pub(super) fn new(child: u32, count: u32) -> Inner {
         Inner { children: vec![child], counts: vec![count], ..Inner::default() }
     }
@@ -35,7 +36,7 @@ impl Inner {
         self.children[index]
     }
 
-    /// The child below which `key` belongs.
+    /// Returns the index of the child whose subtree covers `key`.
     pub(super) fn search(&self, key: &[u8]) -> usize {
         match self.abbreviated.search(key, |index| &self.separators[index]) {
             Ok(index) => index + 1,
@@ -43,12 +44,12 @@ impl Inner {
         }
     }
 
-    /// Live keys below the node.
+    /// The number of live keys in the node's subtree.
     pub(super) fn live(&self) -> u32 {
         self.counts.iter().sum()
     }
 
-    /// Live keys below the children before `index`.
+    /// The number of live keys in the subtrees of the children before `index`.
     pub(super) fn live_before(&self, index: usize) -> u32 {
         self.counts[..index].iter().sum()
     }
@@ -64,7 +65,7 @@ impl Inner {
         self.counts[index] = count;
     }
 
-    /// Puts a child to the right of child `left`.
+    /// Inserts a child to the right of child `left`.
     pub(super) fn insert(&mut self, left: usize, separator: Box<[u8]>, child: u32, count: u32) {
         assert!(self.len() < CHILDREN_MAX, "a full node is split first");
         self.separators.insert(left, separator);
@@ -74,7 +75,7 @@ impl Inner {
         self.counts.insert(left + 1, count);
     }
 
-    /// Removes a child; its neighbour's keys may then lie where its own did.
+    /// Removes a child and one separator, so that a sibling takes over the child's key range.
     pub(super) fn remove(&mut self, index: usize) {
         self.children.remove(index);
         self.counts.remove(index);
@@ -85,8 +86,8 @@ impl Inner {
         }
     }
 
-    /// Moves the children from `index` on into a node of their own. Returns it and the key that
-    /// parts the two.
+    /// Moves the children from `index` on into a new node. Returns the new node and the separator
+    /// between the two.
     pub(super) fn split(&mut self, index: usize) -> (Inner, Box<[u8]>) {
         let mut right = Inner {
             abbreviated: AbbreviatedKeys::default(),
@@ -100,7 +101,7 @@ impl Inner {
         (right, separator)
     }
 
-    /// Takes over the children of the node to the right, parted from ours by `parting`.
+    /// Appends the children of the right sibling. `separator` is the parent's key between the two.
     pub(super) fn merge(&mut self, separator: Box<[u8]>, right: Inner) {
         self.separators.push(separator);
         self.separators.extend(right.separators);
@@ -109,7 +110,7 @@ impl Inner {
         self.rebuild();
     }
 
-    /// The key that parts child `left` from the next one.
+    /// The separator between child `left` and its right sibling.
     pub(super) fn separator(&self, left: usize) -> &[u8] {
         &self.separators[left]
     }

@@ -1,20 +1,20 @@
-//! A leaf: up to 128 keys, one bit each for "live".
+//! A leaf of the B+tree: up to 128 key ids, and a bitmap of the keys that are live.
 
 use super::super::keys::{KeyId, Keys};
 use super::abbreviated::{AbbreviatedKeys, common_prefix_len};
 
-/// Keys of a leaf at most: one bit each in a `u128`. Few in tests, so that small ones split too.
+/// The capacity of a leaf, limited by its `u128` bitmap. Small in tests, to exercise splits.
 pub(super) const LEAF_KEYS_MAX: usize = if cfg!(test) { 8 } else { 128 };
-/// Below this a leaf joins a neighbour if both fit well into one.
+/// A leaf with fewer keys is merged with a sibling, subject to [`LEAF_KEYS_MERGED_MAX`].
 pub(super) const LEAF_KEYS_MERGE_THRESHOLD: usize = LEAF_KEYS_MAX / 4;
-/// Keys of two leaves that may be joined, at most: room for growth stays.
+/// The maximum size of a merged leaf. It is below the capacity, so that the leaf can still grow.
 pub(super) const LEAF_KEYS_MERGED_MAX: usize = LEAF_KEYS_MAX / 4 * 3;
 
 const _: () = assert!(LEAF_KEYS_MAX <= u128::BITS as usize);
 const _: () = assert!(LEAF_KEYS_MERGE_THRESHOLD < LEAF_KEYS_MERGED_MAX);
 const _: () = assert!(LEAF_KEYS_MERGED_MAX < LEAF_KEYS_MAX);
 
-/// A leaf of the tree.
+/// A leaf. Bit `i` of `live` is set if the key `ids[i]` is live.
 #[derive(Debug, Default)]
 pub(super) struct Leaf {
     abbreviated: AbbreviatedKeys,
@@ -43,17 +43,17 @@ impl Leaf {
         self.live >> index & 1 == 1
     }
 
-    /// Live keys of the leaf.
+    /// The number of live keys in the leaf.
     pub(super) fn live(&self) -> u32 {
         self.live.count_ones()
     }
 
-    /// Live keys before `index`.
+    /// The number of live keys before `index`.
     pub(super) fn live_before(&self, index: usize) -> u32 {
         (self.live & low_bits(index)).count_ones()
     }
 
-    /// The first live key at or behind `index`; past the last key if there is none.
+    /// The index of the first live key at or after `index`; 128 if there is none.
     pub(super) fn next_live(&self, index: usize) -> usize {
         let ahead = self.live & !low_bits(index);
         ahead.trailing_zeros() as usize
@@ -79,7 +79,7 @@ impl Leaf {
         self.live = low | (self.live >> index >> 1) << index;
     }
 
-    /// Whether the bit changed.
+    /// Sets the live bit of the key at `index`. Returns true if the bit changed.
     pub(super) fn set_live(&mut self, index: usize, live: bool) -> bool {
         let was = self.is_live(index);
         let bit = 1 << index;
@@ -87,8 +87,8 @@ impl Leaf {
         was != live
     }
 
-    /// Moves the keys from `index` on into a leaf of their own. Returns it and the shortest key
-    /// that parts the two.
+    /// Moves the keys from `index` on into a new leaf. Returns the new leaf and the shortest
+    /// separator between the two.
     pub(super) fn split(&mut self, keys: &Keys, index: usize) -> (Leaf, Box<[u8]>) {
         let mut right = Leaf::new();
         right.ids.extend_from_slice(&self.ids[index..]);
@@ -104,7 +104,7 @@ impl Leaf {
         (right, separator)
     }
 
-    /// Takes over the keys of the leaf to the right.
+    /// Appends the keys of the right sibling.
     pub(super) fn merge(&mut self, keys: &Keys, right: &Leaf) {
         self.live |= right.live << self.len();
         self.ids.extend_from_slice(&right.ids);

@@ -1,12 +1,16 @@
-//! The index: a B+tree over the key table, which counts the live keys below each node.
+//! The key index: a B+tree over the key table that counts the live keys in each subtree.
+//!
+//! A key is *live* if its newest version is a put. A deleted key stays in the tree until compaction
+//! removes its tombstone.
 //!
 //! Invariants, checked by [`Tree::check`]:
-//! T1 every key of the table is in exactly one leaf, leaves in key order;
-//! T2 a key's bit is set exactly when its newest version is a put (checked by the store);
-//! T3 the count beside a child is the number of set bits below it;
-//! T4 prefix and heads of a node are those of its keys.
+//! - T1: every key of the table is in exactly one leaf, and the leaves are in key order.
+//! - T2: a key's live bit is set if and only if its newest version is a put (checked by
+//!   `Mvcc::check`).
+//! - T3: the count stored with a child equals the number of live bits set in its subtree.
+//! - T4: the prefix and the abbreviations of a node match its keys.
 //!
-//! One writer, no locks; nodes lie in arenas and name each other by number.
+//! The tree has one writer and no locks. Nodes live in arenas and refer to each other by index.
 
 mod abbreviated;
 mod inner;
@@ -23,20 +27,20 @@ use inner::{CHILDREN_MAX, CHILDREN_MERGE_THRESHOLD, Inner};
 use leaf::{LEAF_KEYS_MAX, LEAF_KEYS_MERGE_THRESHOLD, LEAF_KEYS_MERGED_MAX, Leaf};
 pub(super) use walk::Walk;
 
-/// The steps from the root to a leaf: inner node and the child taken.
+/// The path from the root to a leaf: each inner node, with the index of the child taken.
 type Path = SmallVec<[(u32, usize); 8]>;
 
-/// The index of keys.
+/// The B+tree. Leaves store key ids, so methods that compare keys also take the key table.
 #[derive(Debug)]
 pub(super) struct Tree {
     leaves: Arena<Leaf>,
     inners: Arena<Inner>,
     root: u32,
-    /// Levels of inner nodes above the leaves.
+    /// The number of levels of inner nodes; 0 if the root is a leaf.
     height: usize,
 }
 
-/// Where a key is, or where it would be.
+/// The result of [`Tree::locate`]: the position of a key, or its insertion point.
 #[derive(Debug)]
 pub(super) struct Position {
     path: Path,
@@ -51,7 +55,7 @@ impl Tree {
         Tree { leaves, inners: Arena::default(), root, height: 0 }
     }
 
-    /// The number of `key`, if it is in the tree.
+    /// Returns the id of `key`, if it is in the tree.
     pub(super) fn find(&self, keys: &Keys, key: &[u8]) -> Option<KeyId> {
         let mut node = self.root;
         for _ in 0..self.height {
@@ -62,7 +66,7 @@ impl Tree {
         leaf.search(keys, key).ok().map(|index| leaf.id(index))
     }
 
-    /// Where `key` is, for a change there.
+    /// Searches for `key` and records the path, so that the caller can modify the tree there.
     pub(super) fn locate(&self, keys: &Keys, key: &[u8]) -> Position {
         let mut path = Path::new();
         let mut node = self.root;
@@ -75,12 +79,12 @@ impl Tree {
         Position { path, leaf: node, found: self.leaves.get(node).search(keys, key) }
     }
 
-    /// The key at a spot.
+    /// Returns the id of the located key, or `None` if it is not in the tree.
     pub(super) fn key_at(&self, position: &Position) -> Option<KeyId> {
         position.found.ok().map(|index| self.leaves.get(position.leaf).id(index))
     }
 
-    /// Inserts `id`, a live key, at the spot that was located for it.
+    /// Inserts `id` as a live key at the position that [`Tree::locate`] returned for it.
     pub(super) fn insert(&mut self, keys: &Keys, position: Position, id: KeyId) {
         let Position { path, leaf, found } = position;
         let index = found.expect_err("a key is inserted once");
@@ -89,12 +93,13 @@ impl Tree {
             self.adjust_counts(&path, 1);
             return;
         }
-        // Keys that arrive in order fill their leaves: the split is at the new key then.
+        // An append splits at the end of the leaf, so that ascending keys leave full leaves.
         let ascending = index == LEAF_KEYS_MAX;
         let middle = if ascending { LEAF_KEYS_MAX - 1 } else { LEAF_KEYS_MAX / 2 };
         let (right, separator) = self.leaves.get_mut(leaf).split(keys, middle);
         let right = self.leaves.insert(right);
-        // Between the halves the parting key decides: it is shorter than the key it was cut from.
+        // A key between the two halves is placed by the separator, which may be smaller than the
+        // first key of the right half.
         let left_half = index < middle || keys.get(id).bytes.as_ref() < separator.as_ref();
         if left_half {
             self.leaves.get_mut(leaf).insert(keys, index, id);
@@ -104,7 +109,7 @@ impl Tree {
         self.propagate_split(path, separator, leaf, right);
     }
 
-    /// Sets whether the key found at a spot is live.
+    /// Sets the live bit of the located key and updates the counts above it.
     pub(super) fn set_live(&mut self, position: &Position, live: bool) {
         let index = position.found.expect("only a key of the tree lives or dies");
         if self.leaves.get_mut(position.leaf).set_live(index, live) {
@@ -112,7 +117,7 @@ impl Tree {
         }
     }
 
-    /// Removes a key.
+    /// Removes `key`, which must be in the tree, and rebalances if its leaf becomes underfull.
     pub(super) fn remove(&mut self, keys: &Keys, key: &[u8]) {
         let Position { path, leaf, found } = self.locate(keys, key);
         let index = found.expect("a key is removed once");
@@ -128,7 +133,7 @@ impl Tree {
         }
     }
 
-    /// Live keys in `range`.
+    /// Counts the live keys in `range` in O(log n).
     pub(super) fn count(&self, keys: &Keys, range: &KeyRange) -> u64 {
         let total = match &range.end {
             End::Single => {
@@ -138,21 +143,21 @@ impl Tree {
             End::Before(end) => self.rank(keys, end),
             End::Unbounded => self.live(),
         };
-        // An inverted range has its end's rank at or below its start's.
+        // The subtraction saturates so that an inverted range counts as empty.
         total.saturating_sub(self.rank(keys, &range.start)).into()
     }
 
-    /// The keys of `range` in order, dead ones too.
+    /// Iterates over the keys of `range` in order, including deleted keys.
     pub(super) fn walk(&self, keys: &Keys, range: &KeyRange) -> Walk<'_> {
         Walk::new(self, keys, range)
     }
 
-    /// Live keys.
+    /// The number of live keys in the tree.
     pub(super) fn live(&self) -> u32 {
         self.live_below(self.root, self.height)
     }
 
-    /// Live keys below `key`.
+    /// The number of live keys that are smaller than `key`.
     fn rank(&self, keys: &Keys, key: &[u8]) -> u32 {
         let mut rank = 0;
         let mut node = self.root;
@@ -171,7 +176,7 @@ impl Tree {
         if height == 0 { self.leaves.get(node).live() } else { self.inners.get(node).live() }
     }
 
-    /// Adds to the counts on the way to a leaf.
+    /// Adds `change` to the live count of every subtree along `path`.
     fn adjust_counts(&mut self, path: &[(u32, usize)], change: i32) {
         for &(node, index) in path {
             let inner = self.inners.get_mut(node);
@@ -180,8 +185,8 @@ impl Tree {
         }
     }
 
-    /// Hangs `right` beside `left` after a split, splitting upwards as long as nodes are full, and
-    /// brings the counts on the way up to date.
+    /// Inserts the new node `right` next to `left` after a split. Splits full ancestors in turn,
+    /// and updates the live counts along `path`.
     fn propagate_split(&mut self, mut path: Path, separator: Box<[u8]>, left: u32, right: u32) {
         let mut pending = Some((separator, right));
         let mut left = left;
@@ -203,8 +208,8 @@ impl Tree {
         self.height += 1;
     }
 
-    /// Inserts a child to the right of child `left` of `node`. Returns what a split of `node`
-    /// leaves to be hung beside it.
+    /// Inserts a child to the right of child `left` of `node`. If that splits `node`, returns the
+    /// separator and the new sibling, which the caller must insert into the parent.
     fn insert_child(
         &mut self,
         node: u32,
@@ -227,7 +232,8 @@ impl Tree {
         Some((promoted, self.inners.insert(right)))
     }
 
-    /// Joins nodes on the way that became small with a neighbour, removes empty ones.
+    /// Walks up `path`, removing empty nodes and merging underfull ones with a sibling. Then drops
+    /// root levels that have a single child.
     fn rebalance(&mut self, keys: &Keys, mut path: Path) {
         let mut level = 0;
         while let Some((node, index)) = path.pop() {
@@ -260,13 +266,13 @@ impl Tree {
         }
     }
 
-    /// Whether two neighbours would make one good node.
+    /// True if two siblings fit into one node. `level` is 0 for leaves.
     fn can_merge(&self, left: u32, right: u32, level: usize) -> bool {
         let total = self.len_of(left, level) + self.len_of(right, level);
         total <= if level == 0 { LEAF_KEYS_MERGED_MAX } else { CHILDREN_MAX }
     }
 
-    /// Joins child `left` of `node` and the one to its right.
+    /// Merges child `left` of `node` with its right sibling.
     fn merge(&mut self, keys: &Keys, node: u32, left: usize, level: usize) {
         let inner = self.inners.get_mut(node);
         let count = inner.count(left) + inner.count(left + 1);
@@ -295,7 +301,7 @@ impl Tree {
         if level == 0 { self.leaves.get(node).len() } else { self.inners.get(node).len() }
     }
 
-    /// Checks T1, T3 and T4; `seen` is called with each key and its bit, in order.
+    /// Checks T1, T3 and T4. Calls `seen` with each key and its live bit, in key order.
     pub(super) fn check(&self, keys: &Keys, seen: &mut dyn FnMut(KeyId, bool)) {
         let mut nodes = (0, 0);
         self.check_below(keys, (self.root, self.height), (None, None), &mut nodes, seen);

@@ -1,20 +1,20 @@
-//! Walking the keys of a range in order.
+//! In-order iteration over a key range of the B+tree.
 
 use super::super::keys::{KeyId, Keys};
 use super::super::range::{End, KeyRange};
 use super::{Path, Position, Tree};
 
-/// The keys of a range, each with its live bit. The end is found once, so that a step compares no
-/// keys.
+/// Iterates over the keys of a range, each with its live bit. The end position is located up front,
+/// so advancing compares no keys.
 #[derive(Clone, Debug)]
 pub(in crate::mvcc) struct Walk<'a> {
     tree: &'a Tree,
     path: Path,
     leaf: u32,
     index: usize,
-    /// Where the walk ends: way to the leaf, and index there. The end of the tree if there is none.
+    /// The exclusive end position: path to its leaf, and index in that leaf. `None` if unbounded.
     end: Option<(Path, usize)>,
-    /// Where it ends in this leaf.
+    /// The exclusive end index within the current leaf.
     stop: usize,
     done: bool,
     live_only: bool,
@@ -37,12 +37,12 @@ impl<'a> Walk<'a> {
         walk
     }
 
-    /// Passes over dead keys, whole subtrees of them at a time.
+    /// Makes the walk skip deleted keys, including whole subtrees without a live key.
     pub(in crate::mvcc) fn live_only(self) -> Walk<'a> {
         Walk { live_only: true, ..self }
     }
 
-    /// Goes on to the first key of the next leaf.
+    /// Advances to the first key of the next leaf.
     fn next_leaf(&mut self) {
         let levels = self.path.len();
         while let Some((node, index)) = self.path.pop() {
@@ -62,14 +62,14 @@ impl<'a> Walk<'a> {
         self.done = true;
     }
 
-    /// The first child of `node` from `index` on that the walk goes into.
+    /// The first child of `node`, from `index` on, that the walk must descend into.
     fn next_child(&self, node: u32, index: usize) -> Option<usize> {
         let inner = self.tree.inners.get(node);
         (index..inner.len()).find(|&index| !self.live_only || inner.count(index) > 0)
     }
 
-    /// Finds where the walk ends in the leaf it came to; a walk that passes over dead leaves may
-    /// have passed the end.
+    /// Sets `stop` for the current leaf. A live-only walk may have skipped the leaf that holds the
+    /// end position, in which case it is done.
     fn set_stop(&mut self) {
         self.stop = self.tree.leaves.get(self.leaf).len();
         let Some((end, index)) = &self.end else { return };
@@ -86,7 +86,7 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// The children taken from the root on.
+/// The child indexes of a path. Their lexicographic order is the order of the leaves.
 type Steps = smallvec::SmallVec<[usize; 8]>;
 
 impl Iterator for Walk<'_> {

@@ -1,5 +1,5 @@
-//! Apply as a function of the log: the same commands give the same state, hash and answers, and
-//! keys and leases always agree. What each request does is told by the scripts in `testdata`.
+//! Tests that apply is deterministic (same state, hash and replies for the same commands), and that
+//! keys and leases stay consistent. The scripts in `testdata` cover the semantics of each request.
 
 use proptest::prelude::*;
 use ringbolt_proto::etcdserverpb::request_op::Request;
@@ -51,7 +51,7 @@ fn any_command() -> impl Strategy<Value = Command> {
 }
 
 proptest! {
-    /// A1 and A2, and L2 at every step (`Store::apply` checks the whole state).
+    /// Checks A1 and A2, and L2 after every command (`Store::apply` checks the whole state).
     #[test]
     fn the_same_log_gives_the_same_state(
         commands in prop::collection::vec(any_command(), 0..60),
@@ -72,7 +72,7 @@ proptest! {
     }
 }
 
-/// A refused command moves the applied index and the rolling hash, nothing else.
+/// A rejected command changes only the applied index and the rolling hash.
 #[test]
 fn a_rejected_command_advances_the_applied_index() {
     let mut store = Store::new();
@@ -83,8 +83,8 @@ fn a_rejected_command_advances_the_applied_index() {
     assert_eq!(store.state.mvcc.revision(), Revision(1));
 }
 
-/// A delete "from key on" is not seen by the check for keys written twice; a later put that wants
-/// to keep what was deleted has nothing to keep. etcd 3.7.3 stops the whole server here.
+/// The duplicate key check misses a delete with a `range_end` of `\0`. A later put that reuses the
+/// deleted key's value or lease must fail with `KeyNotFound`. etcd 3.7.3 crashes in this case.
 #[test]
 fn a_put_cannot_reuse_a_key_the_transaction_deleted() {
     let mut store = Store::new();
@@ -100,8 +100,8 @@ fn a_put_cannot_reuse_a_key_the_transaction_deleted() {
     assert!(store.apply(&command(kept)).is_ok());
 }
 
-/// The quota is asked before a proposal: sizes at and below it, commands without cost, and the
-/// alarm that follows.
+/// Admission enforces the quota: at and below the limit, for commands without a cost, and with the
+/// `NOSPACE` alarm active.
 #[test]
 fn quota_is_checked_at_admission() {
     let mut store = Store::new();
@@ -122,7 +122,7 @@ fn quota_is_checked_at_admission() {
     assert!(!store.state.exceeds_quota(&put));
 }
 
-/// What only members send: the member record, their attributes, the version, a fence.
+/// Applies the internal commands: membership, member attributes, cluster version and fence.
 #[test]
 fn internal_commands() {
     let mut store = Store::new();
@@ -149,7 +149,7 @@ fn internal_commands() {
     assert_eq!(store.play("put a 1"), ["put at 101"]);
 }
 
-/// A fresh store has the members of its configuration until the log says otherwise.
+/// A new store has the configured members until a `Membership` command replaces them.
 #[test]
 fn a_fresh_store_has_its_configured_members() {
     let member = Member { id: MemberId(5), raft_id: 5, ..Member::default() };
@@ -158,7 +158,7 @@ fn a_fresh_store_has_its_configured_members() {
     assert_eq!(State::new(config).members, members);
 }
 
-/// A3.
+/// A3: applying the same index twice panics.
 #[test]
 #[should_panic(expected = "A3")]
 fn an_index_is_applied_once() {

@@ -1,4 +1,4 @@
-//! Each kind of command comes back from its bytes; the bytes are fixed; garbage is refused.
+//! Tests the command encoding: round trip, golden bytes, and rejection of malformed input.
 
 use proptest::prelude::*;
 use ringbolt_proto::etcdserverpb::request_op::Request;
@@ -64,7 +64,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The golden bytes: a change here is a change of the format and needs a new version number.
+/// Golden bytes. A change here is a format change, and needs a new format version.
 #[test]
 fn commands_match_golden_bytes() {
     for (command, expected) in examples() {
@@ -74,8 +74,8 @@ fn commands_match_golden_bytes() {
     }
 }
 
-/// Every command cut short anywhere, or with a byte too many, is refused or is another valid
-/// protobuf message; our own kinds always refuse.
+/// A truncated command never decodes to the original. A protobuf body may still decode to another
+/// valid message; the internal kinds always reject truncation and trailing bytes.
 #[test]
 fn a_truncated_command_is_rejected() {
     assert_eq!(Command::decode(Bytes::new()), Ok(Command::Nothing));
@@ -96,7 +96,7 @@ fn a_truncated_command_is_rejected() {
     }
 }
 
-/// Unknown version, kind and flags are named.
+/// The error identifies the unknown version, kind or flags.
 #[test]
 fn an_unknown_header_is_refused() {
     for (bytes, text) in [
@@ -108,7 +108,7 @@ fn an_unknown_header_is_refused() {
     }
 }
 
-/// A count larger than the bytes behind it does not allocate.
+/// A count that exceeds the remaining bytes is rejected before anything is allocated for it.
 #[test]
 fn a_wrong_count_is_refused() {
     let bytes = [1, 10, 0, 0, 0xff, 0xff, 0xff, 0xff];
@@ -116,8 +116,8 @@ fn a_wrong_count_is_refused() {
     assert_eq!(error, "command Membership: count 4294967295 does not fit 0 bytes");
 }
 
-/// Groups or transactions in each other, in an entry whose checksum held, overflowed the stack. The
-/// deepest transaction that may be proposed is still read.
+/// Deeply nested groups or transactions must not overflow the stack, even in an entry with a valid
+/// checksum. The deepest transaction that can be proposed must still decode.
 #[test]
 fn depth_does_not_overflow_the_stack() {
     let groups = [&[1, 1, 0, 0][..], &vec![0x7b; 1 << 20]].concat();
@@ -136,7 +136,7 @@ fn depth_does_not_overflow_the_stack() {
 }
 
 proptest! {
-    /// No bytes make the decoder panic, and what it accepts it also writes.
+    /// The decoder never panics, and any command that it accepts survives a round trip.
     #[test]
     fn garbage_never_panics(kind in 0_u8..14, body in prop::collection::vec(any::<u8>(), 0..80)) {
         let mut bytes = BytesMut::new();

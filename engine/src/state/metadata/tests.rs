@@ -1,4 +1,4 @@
-//! A checkpoint of the rest comes back as it was; its bytes are fixed; broken ones are refused.
+//! Tests the checkpoint metadata: round trip, golden bytes, and rejection of corrupt input.
 
 use ringbolt_proto::etcdserverpb::{AlarmRequest, PutRequest};
 
@@ -46,7 +46,8 @@ fn import(store: &Store, bytes: &[u8]) -> Result<State, String> {
     State::import_metadata(StateConfig::default(), copy_of(&store.state.mvcc), bytes)
 }
 
-/// Everything comes back, the keys on their leases too, and both go on alike.
+/// The imported state equals the original, including attached keys, and applies the next command
+/// identically.
 #[test]
 fn state_round_trips() {
     let mut store = store();
@@ -67,7 +68,7 @@ fn state_round_trips() {
     assert_eq!(other.rolling_hash(), store.state.rolling_hash());
 }
 
-/// The golden bytes, the rolling hash left out.
+/// Compares the encoding with golden bytes, except for the rolling hash.
 #[test]
 fn metadata_matches_golden_bytes() {
     let bytes = store().state.export_metadata();
@@ -82,7 +83,7 @@ fn metadata_matches_golden_bytes() {
     assert_eq!(hex(&bytes[28..]), expected.replace(' ', ""));
 }
 
-/// Cut anywhere, or with a byte too many, it is refused.
+/// Metadata that is truncated, has a trailing byte or has an unknown version is rejected.
 #[test]
 fn truncated_metadata_is_rejected() {
     let store = store();
@@ -98,7 +99,7 @@ fn truncated_metadata_is_rejected() {
     assert_eq!(error, Some("state format 2, this build reads 1".to_owned()));
 }
 
-/// A key whose lease is missing means that keys and rest are not of one checkpoint.
+/// A key whose lease is missing shows that keys and metadata come from different checkpoints.
 #[test]
 fn a_missing_lease_is_refused() {
     let mut store = Store::new();
@@ -110,7 +111,7 @@ fn a_missing_lease_is_refused() {
     assert_eq!(error, Some("key b\"a\" names lease 7, which is missing".to_owned()));
 }
 
-/// No flipped bit makes the reader panic.
+/// Flipping any single bit never makes the import panic.
 #[test]
 fn corrupt_metadata_never_panics() {
     let store = store();
@@ -122,8 +123,8 @@ fn corrupt_metadata_never_panics() {
     }
 }
 
-/// Puts that keep a large value had each a copy of it: a small request could fill the memory, and
-/// so could the start after it.
+/// A put with `ignore_value` shares a large value with the previous version, also after a reload.
+/// Otherwise small requests could fill memory with copies.
 #[test]
 fn ignore_value_shares_the_stored_value() {
     let mut store = Store::new();

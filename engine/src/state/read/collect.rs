@@ -1,4 +1,4 @@
-//! What a range keeps of the keys it walks over: filters, order and limit.
+//! Applies a `RangeRequest`'s filters, sort order and limit to the keys of a scan.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,26 +13,26 @@ use super::cursor::Budget;
 use super::encoded::EncodedKvs;
 use crate::mvcc::{Values, VersionRef};
 
-/// Takes versions in key order, gives key-values in the order of the request.
+/// Receives versions in key order, and emits key-values in the requested order.
 ///
-/// With a limit it never holds more than one key above it, whatever the order: a sorted range
-/// drops what can no longer be among the first. Equal sort keys stay in key order.
+/// It never buffers more than `limit + 1` key-values: a sorted range keeps only the best ones so
+/// far. Ties stay in key order.
 #[derive(Debug)]
 pub(super) struct Collector {
     filters: Filters,
     order: Order,
     values: Values,
-    /// Key-values wanted at most; `usize::MAX` is all.
+    /// The maximum number of key-values to return; `usize::MAX` for no limit.
     limit: usize,
-    /// Whether the walk may end as soon as more than `limit` were taken.
+    /// True if the scan can stop as soon as more than `limit` keys have matched.
     stops_early: bool,
     keys_only: bool,
     hides_lease: bool,
-    /// Key-values that passed the filters so far.
+    /// The number of key-values that have passed the filters.
     matched: usize,
-    /// Key-values of a sorted range that left so far.
+    /// The number of key-values of a sorted range that have been emitted.
     emitted: usize,
-    /// The key behind the limit, where that cut in key order.
+    /// The first key beyond the limit. Set only for results in key order.
     next: Option<Bytes>,
     buffer: Buffer,
 }
@@ -44,7 +44,7 @@ enum Buffer {
     Sorted(BTreeMap<(SortKey, usize), KeyValue>),
 }
 
-/// Where a key-value stands in a sorted range. One range uses one variant.
+/// The key by which a key-value is sorted. All key-values of one range use the same variant.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum SortKey {
     Ascending(i64),
@@ -59,7 +59,8 @@ enum Order {
     By { target: SortTarget, descending: bool },
 }
 
-/// Inclusive bounds; 0 is no bound. A negative lower bound lets all pass, a negative upper none.
+/// The request's revision filters: inclusive bounds, where 0 means no bound. A negative minimum
+/// passes every key, and a negative maximum none.
 #[derive(Clone, Copy, Debug)]
 struct Filters {
     mod_min: i64,
@@ -85,7 +86,7 @@ impl Filters {
 }
 
 impl Collector {
-    /// Prepares for a request that was validated.
+    /// Creates a collector for a validated request.
     pub(super) fn new(request: &RangeRequest) -> Collector {
         let target = SortTarget::try_from(request.sort_target).unwrap_or(SortTarget::Key);
         let sort_order = SortOrder::try_from(request.sort_order).unwrap_or(SortOrder::None);
@@ -96,8 +97,8 @@ impl Collector {
             }
             (SortOrder::Descend, target) => Order::By { target, descending: true },
         };
-        // The revision and the order of a keys-only range come from the index alone, which knows
-        // no leases. Source: etcd 3.7, observed.
+        // etcd serves a keys-only range from its index, which has no leases, unless the range is
+        // sorted by value. The lease is then reported as 0. Source: observed in etcd 3.7.
         let needs_values = !request.keys_only || target == SortTarget::Value;
         let buffer = match order {
             Order::Key => Buffer::InKeyOrder(Vec::new()),
@@ -118,8 +119,8 @@ impl Collector {
             order,
             values: if needs_values { Values::Full } else { Values::KeysOnly },
             limit,
-            // Without an explicit order and filters the limit cuts in key order, and what is left
-            // is sorted. Source: etcd, observed.
+            // Without an explicit sort order or filters, etcd applies the limit in key order first
+            // and sorts afterwards. Source: observed in etcd.
             stops_early: order == Order::Key || (sort_order == SortOrder::None && !filters.any()),
             keys_only: request.keys_only,
             hides_lease: !needs_values,
@@ -130,14 +131,14 @@ impl Collector {
         }
     }
 
-    /// Encodes what it takes, in key order, and holds about `buffer_bytes_max` bytes of it.
+    /// Switches to encoding key-values as they arrive, buffering about `buffer_bytes_max` bytes.
     pub(super) fn encoded(mut self, buffer_bytes_max: usize) -> Collector {
         assert!(self.is_in_key_order(), "what is sorted is encoded when it is");
         self.buffer = Buffer::Encoded(EncodedKvs::new(buffer_bytes_max));
         self
     }
 
-    /// What was encoded so far.
+    /// The key-values encoded so far. Panics unless [`Collector::encoded`] was called.
     pub(super) fn encoding(&mut self) -> &mut EncodedKvs {
         match &mut self.buffer {
             Buffer::Encoded(encoded) => encoded,
@@ -145,7 +146,7 @@ impl Collector {
         }
     }
 
-    /// What was encoded.
+    /// Returns the encoded key-values. Panics unless [`Collector::encoded`] was called.
     pub(super) fn into_encoded(self) -> EncodedKvs {
         match self.buffer {
             Buffer::Encoded(encoded) => encoded,
@@ -153,33 +154,34 @@ impl Collector {
         }
     }
 
-    /// Whether it reads the values of what it is given.
+    /// Whether the collector reads values, and thus whether the scan should prefetch them.
     pub(super) fn values(&self) -> Values {
         self.values
     }
 
-    /// Whether a further key would change nothing but `more`, which is known by now.
+    /// True if further keys cannot change the result, including its `more` flag.
     pub(super) fn is_full(&self) -> bool {
         self.stops_early && self.matched > self.limit
     }
 
-    /// Whether keys leave in the order in which they came: then they can leave at once.
+    /// True if the result is in key order, so that key-values can be emitted during the scan.
     pub(super) fn is_in_key_order(&self) -> bool {
         self.order == Order::Key
     }
 
-    /// Where the next page begins, and how many keys this one has, if all of them passed.
+    /// Returns the first key of the next page and the number of keys in this page. `None` if there
+    /// is no next page, or if filters make that number useless for counting.
     pub(super) fn next_page(&mut self) -> Option<(Bytes, u64)> {
         let next = self.next.take().filter(|_| !self.filters.any())?;
         Some((next, self.limit as u64))
     }
 
-    /// Whether more keys passed the filters than the limit lets through.
+    /// The response's `more` flag: true if more keys passed the filters than the limit allows.
     pub(super) fn more(&self) -> bool {
         self.matched > self.limit
     }
 
-    /// Takes one version. Breaks when no further one is wanted.
+    /// Adds one version. Returns `Break` once no more are needed.
     pub(super) fn push(&mut self, version: &VersionRef<'_>) -> ControlFlow<()> {
         if self.is_full() {
             return ControlFlow::Break(());
@@ -189,7 +191,7 @@ impl Collector {
         }
         self.matched += 1;
         match &mut self.buffer {
-            // The one behind the limit only tells that there is more.
+            // The key beyond the limit is not returned; it only shows that there are more.
             Buffer::InKeyOrder(kvs) if self.matched <= self.limit => {
                 let mut kv = version.to_kv(self.values);
                 if self.hides_lease {
@@ -208,7 +210,8 @@ impl Collector {
             Buffer::Sorted(sorted) => {
                 let rank = sort_key(self.order, version);
                 sorted.insert((rank, self.matched), version.to_kv(self.values));
-                // A range that is cut in key order keeps one too many until it is sorted.
+                // If the limit applies in key order, etcd sorts `limit + 1` keys and then
+                // truncates.
                 let capacity =
                     if self.stops_early { self.limit.saturating_add(1) } else { self.limit };
                 if sorted.len() > capacity {
@@ -219,8 +222,8 @@ impl Collector {
         if self.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
-    /// Gives what may leave now, within `budget`. Sorted ranges give only after the walk; in key
-    /// order the walk has kept to the budget's bytes already.
+    /// Emits buffered key-values within `budget`. For a sorted range, call this only after the
+    /// scan. For key order, the scan has already enforced the byte limit.
     pub(super) fn take(&mut self, budget: Budget) -> Vec<KeyValue> {
         let count_max = budget.keys;
         match &mut self.buffer {
@@ -246,7 +249,7 @@ impl Collector {
         }
     }
 
-    /// Whether everything kept has left.
+    /// True if all buffered key-values have been emitted.
     pub(super) fn is_drained(&self) -> bool {
         match &self.buffer {
             Buffer::InKeyOrder(kvs) => kvs.is_empty(),

@@ -1,11 +1,11 @@
-//! A range in steps.
+//! Runs a `Range` in steps of bounded work.
 //!
 //! ```text
-//!             step                    step                  step
-//!   Walking ────────► Walking ... ──────────► Emptying ... ──────► Done
-//!     │ keys of the range, counted and kept      │ sorted keys leave
-//!     └─ keys in key order leave at once
+//!              step                    step                  step
+//!   Scanning ────────► Scanning ... ──────────► Draining ... ──────► Done
 //! ```
+//! While scanning, the cursor counts and collects keys. Results in key order are returned by the
+//! step that finds them. Results in any other order are buffered, and drained after the scan.
 
 use std::ops::ControlFlow;
 use std::rc::Rc;
@@ -22,54 +22,54 @@ use crate::mvcc::{End, KeyRange, Mvcc, ScanAction, ScanCursor, Values};
 use crate::state::{Pin, State};
 use crate::types::Revision;
 
-/// How much one step may do.
+/// The limits on the work of one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
-    /// Keys it looks at, and keys it hands out, at most.
+    /// The maximum number of live keys that the step visits, and of keys that it returns.
     pub keys: usize,
-    /// Bytes of keys and values it hands out; the key that exceeds it is the last of the step.
+    /// The bytes of keys and values to return. The key that crosses the limit ends the step.
     pub bytes: usize,
 }
 
 impl Budget {
-    /// One step of a read that shares its core with writes: about 200 µs.
+    /// The budget for a read that shares its core with writes: about 200 µs per step.
     pub const STEP: Budget = Budget { keys: RANGE_STEP_KEYS_MAX, bytes: RANGE_STEP_BYTES_MAX };
-    /// Everything at once.
+    /// No limit: the read finishes in one step.
     pub const UNLIMITED: Budget = Budget { keys: usize::MAX, bytes: usize::MAX };
 }
 
-/// What a step brought.
+/// The result of one step.
 #[derive(Debug, PartialEq)]
 pub enum Step {
-    /// Key-values, possibly none, and there is more to do.
+    /// The next key-values, possibly none. More steps are needed.
     More(Vec<KeyValue>),
-    /// The end: header (revision only), count, more, and the last key-values.
+    /// The final step: the header (revision only), `count`, `more` and the last key-values.
     Last(RangeResponse),
 }
 
-/// A range that is being read. It belongs to one request and lives on the keyspace's home shard.
+/// A range read in progress. It belongs to one request and lives on the keyspace's home shard.
 ///
-/// Concatenating the key-values of all steps gives the answer. A cursor made by
-/// [`RangeCursor::unary`] pins its revision: a compaction that passes it does not end the read.
+/// The response consists of the key-values of all steps, concatenated. A cursor opened by
+/// [`RangeCursor::unary`] pins its revision, so a compaction does not make the read fail.
 #[derive(Debug)]
 pub struct RangeCursor {
     at: Revision,
     header: Revision,
-    /// What is still to be walked.
+    /// The part of the range that is not yet scanned; `None` once the scan is complete.
     scan: Option<ScanCursor>,
     collector: Collector,
     count: u64,
     is_counted: bool,
     count_only: bool,
-    /// Where the range ends, if it is read page by page.
+    /// The end of the range, if the request may be one page of a paginated list.
     pages_end: Option<End>,
     pin: Option<Rc<Pin>>,
-    /// Keys, versions and changes it looked at so far.
+    /// The number of keys, versions and events scanned so far.
     scanned_keys: usize,
 }
 
 impl RangeCursor {
-    /// Opens a unary `Range` that was validated. Its revision is pinned, `until` at the longest.
+    /// Opens a validated unary `Range` and pins its revision. The pin expires at `until`.
     ///
     /// *Errors*: [`Reason::FutureRevision`], [`Reason::Compacted`].
     pub fn unary(
@@ -82,9 +82,9 @@ impl RangeCursor {
         RangeCursor::pinned(state, request, pin)
     }
 
-    /// Opens a range at the revision of a pin, whatever the request says.
+    /// Opens a range at the revision of `pin`, ignoring the revision in the request.
     ///
-    /// *Errors*: [`Reason::Compacted`]: the pin has expired, and the revision is gone.
+    /// *Errors*: [`Reason::Compacted`] if the pin has expired and its revision has been compacted.
     pub fn pinned(
         state: &State,
         request: &RangeRequest,
@@ -96,7 +96,7 @@ impl RangeCursor {
         Ok(cursor)
     }
 
-    /// As `at`, of a range that may go on where another one ended: that one knew its count.
+    /// Like [`RangeCursor::at`], but uses the cached count if the range continues an earlier page.
     pub(super) fn page(state: &State, at: Revision, request: &RangeRequest) -> RangeCursor {
         let mut cursor = RangeCursor::at(&state.mvcc, at, state.mvcc.revision(), request);
         if !cursor.is_counted && !cursor.count_only && cursor.pages_end.is_some() {
@@ -108,8 +108,8 @@ impl RangeCursor {
         cursor
     }
 
-    /// As [`RangeCursor::pinned`], to go on with a range whose count is known already: nothing is
-    /// looked at but what is handed out, and `count` of the answer is 0.
+    /// Like [`RangeCursor::pinned`], for continuing a range whose count is already known. It does
+    /// not scan beyond the limit to count, and the response's `count` is 0.
     ///
     /// *Errors*: as [`RangeCursor::pinned`].
     pub fn continued(
@@ -133,13 +133,13 @@ impl RangeCursor {
         })
     }
 
-    /// The pin of this range, to go on at its revision; none for a stream.
+    /// The cursor's pin, for opening more cursors at the same revision. `None` for a stream.
     #[must_use]
     pub fn pin(&self) -> Option<Rc<Pin>> {
         self.pin.clone()
     }
 
-    /// Opens a cursor at a readable revision.
+    /// Opens a cursor at `at`, which must be readable, without pinning it.
     pub(in crate::state) fn at(
         mvcc: &Mvcc,
         at: Revision,
@@ -151,7 +151,7 @@ impl RangeCursor {
         let is_counted = since <= RANGE_COUNT_BACK_MAX;
         let count = if is_counted { mvcc.count(&range, at) } else { 0 };
         let needs_walk = !is_counted || (!request.count_only && count > 0);
-        // Who asks for one wants the revision, or to know whether there is any.
+        // A request with limit 1 is a probe for the revision or for any key, not a page of a list.
         let is_page = request.limit > 1 && range.end != End::Single;
         RangeCursor {
             at,
@@ -167,49 +167,49 @@ impl RangeCursor {
         }
     }
 
-    /// Shows this revision in its header, not the newest one.
+    /// Sets the revision for the response header, instead of the current revision.
     pub(super) fn with_header(mut self, header: Revision) -> RangeCursor {
         self.header = header;
         self
     }
 
-    /// Encodes key-values as it finds them, instead of handing them out, and holds about `buffer_bytes_max`
-    /// bytes of them. The range is in key order.
+    /// Makes the cursor encode key-values during the scan instead of returning them, and buffer
+    /// about `buffer_bytes_max` bytes. The range must be in key order.
     #[must_use]
     pub fn encoded(mut self, buffer_bytes_max: usize) -> RangeCursor {
         self.collector = self.collector.encoded(buffer_bytes_max);
         self
     }
 
-    /// How much work it was so far: keys, versions and changes that were looked at.
+    /// The work done so far: the number of keys, versions and events scanned.
     pub(super) fn scanned_keys(&self) -> usize {
         self.scanned_keys
     }
 
-    /// What was encoded so far.
+    /// The key-values encoded so far.
     ///
     /// # Panics
-    /// [`RangeCursor::encoded`] was not asked for.
+    /// If [`RangeCursor::encoded`] was not called.
     pub fn encoding(&mut self) -> &mut EncodedKvs {
         self.collector.encoding()
     }
 
-    /// What was encoded.
+    /// Consumes the cursor and returns the encoded key-values.
     ///
     /// # Panics
-    /// [`RangeCursor::encoded`] was not asked for.
+    /// If [`RangeCursor::encoded`] was not called.
     #[must_use]
     pub fn into_encoded(self) -> EncodedKvs {
         self.collector.into_encoded()
     }
 
-    /// Whether a compaction has passed its revision, and no pin keeps that readable.
+    /// True if the cursor's revision has been compacted and no live pin keeps it readable.
     pub(super) fn is_compacted(&self, state: &State) -> bool {
         let is_pinned = self.pin.as_ref().is_some_and(|pin| pin.is_live());
         !is_pinned && self.at < state.mvcc.compacted()
     }
 
-    /// Does the next portion of work.
+    /// Runs one step within `budget`.
     ///
     /// *Errors*: [`Reason::Compacted`] if the revision was compacted meanwhile and is not pinned.
     pub fn step(&mut self, state: &State, budget: Budget) -> Result<Step, Reason> {
@@ -230,7 +230,7 @@ impl RangeCursor {
         Ok(step)
     }
 
-    /// As [`RangeCursor::step`], at a revision that cannot go away.
+    /// Like [`RangeCursor::step`], for a caller that knows that the revision is still readable.
     pub(super) fn walk(&mut self, mvcc: &Mvcc, budget: Budget) -> Step {
         if let Some(scan) = self.scan.take() {
             self.scan = self.visit(mvcc, scan, budget);
@@ -253,8 +253,8 @@ impl RangeCursor {
         Step::Last(RangeResponse { header, kvs, more, count })
     }
 
-    /// Walks on and gives what is left. Keys that did not exist at the revision and versions that
-    /// are newer count as looks, so that a step at an old revision is as short as any.
+    /// Continues the scan and returns its remainder. Skipped keys and newer versions count against
+    /// the scan budget, so a step at an old revision takes no longer than any other.
     fn visit(&mut self, mvcc: &Mvcc, scan: ScanCursor, budget: Budget) -> Option<ScanCursor> {
         let mut seen_keys = 0_usize;
         let mut seen_bytes = 0_usize;
@@ -285,13 +285,13 @@ impl RangeCursor {
         scan
     }
 
-    /// Nothing more is wanted; the walk goes on only to count.
+    /// Once the collector needs no more keys, the scan continues only if it still has to count.
     fn action_when_full(&self) -> ScanAction {
         if self.is_counted { ScanAction::Stop } else { ScanAction::Continue }
     }
 }
 
-/// *Errors*: [`Reason::Compacted`]: the pin has expired, and its revision is gone.
+/// Fails with [`Reason::Compacted`] if the pin has expired and its revision has been compacted.
 pub(super) fn check_pin(state: &State, pin: &Pin) -> Result<(), Reason> {
     if !pin.is_live() {
         state.mvcc.check_revision(pin.at().0)?;

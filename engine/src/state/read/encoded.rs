@@ -1,8 +1,8 @@
-//! The key-values of a list in the form in which they are sent.
+//! Encodes the key-values of a range response directly into protobuf wire format.
 //!
-//! A long list is encoded as it is walked: each key and value is read once and copied once, and
-//! nothing of the store is shared meanwhile. The length of the whole answer stands before its first
-//! byte, so what is more than may be held is only measured, and walked again later.
+//! A long list is encoded during the scan. Each key and value is read and copied once, and the
+//! result holds no references into the store. gRPC sends a message's length before its first byte,
+//! so key-values beyond the buffer limit are only measured, and scanned again later.
 
 use std::collections::VecDeque;
 
@@ -21,32 +21,32 @@ const MOD_FIELD: u8 = 3;
 const VERSION_FIELD: u8 = 4;
 const VALUE_FIELD: u8 = 5;
 const LEASE_FIELD: u8 = 6;
-/// Bytes of the tag of any of them.
+/// The size of a field tag. All these field numbers fit into one byte.
 const TAG_BYTES: usize = 1;
-/// Room for a tag and a varint of ten bytes at most, in one register.
+/// Space for a tag and a varint of up to ten bytes, rounded up to one 16-byte store.
 const TAGGED_VARINT_BYTES: usize = 16;
 
-/// Key-values as field 2 of an encoded `RangeResponse`, in key order: the first ones themselves, of
-/// the others the number and the size.
+/// The encoded `kvs` field of a `RangeResponse`, in key order. The first key-values are buffered;
+/// of the remaining ones, only the count and the size are recorded.
 #[derive(Debug)]
 pub struct EncodedKvs {
-    /// Some 64 KiB each, cut between key-values.
+    /// The buffered key-values, in chunks of about 64 KiB that end at key-value boundaries.
     pub chunks: VecDeque<Vec<u8>>,
-    /// Bytes of the pieces.
+    /// The total size of `chunks`.
     pub buffered_bytes: usize,
-    /// Key-values in the pieces.
+    /// The number of key-values in `chunks`.
     pub buffered_count: usize,
-    /// Bytes of key-values that are not held.
+    /// The encoded size of the key-values that were measured but not buffered.
     pub remaining_bytes: usize,
-    /// Key-values that are not held.
+    /// The number of key-values that were measured but not buffered.
     pub remaining_count: usize,
-    /// The first key that is not held, or would be the next one behind the limit.
+    /// The first key that is not buffered. If all are buffered, the first key beyond the limit.
     pub next_key: Option<Bytes>,
     buffer_bytes_max: usize,
 }
 
 impl EncodedKvs {
-    /// Holds key-values until they are `buffer_bytes_max` bytes or a little more.
+    /// Creates an encoder that stops buffering once it holds `buffer_bytes_max` bytes or more.
     pub(super) fn new(buffer_bytes_max: usize) -> EncodedKvs {
         EncodedKvs {
             chunks: VecDeque::new(),
@@ -59,7 +59,7 @@ impl EncodedKvs {
         }
     }
 
-    /// Holds no more than so many bytes from now on, or what it holds already.
+    /// Lowers the buffer limit to `bytes`. Key-values that are already buffered stay.
     pub fn limit_buffer(&mut self, bytes: usize) {
         self.buffer_bytes_max = self.buffer_bytes_max.min(bytes);
     }
@@ -75,7 +75,7 @@ impl EncodedKvs {
         }
         if self.chunks.back().is_none_or(|chunk| chunk.len() >= RANGE_CHUNK_BYTES) {
             let buffer = RANGE_CHUNK_BYTES + RANGE_CHUNK_SLACK_BYTES;
-            // The first piece of what may be a short list grows with it.
+            // The first chunk is not preallocated, because the list may be short.
             self.chunks.push_back(match self.chunks.is_empty() {
                 true => Vec::new(),
                 false => Vec::with_capacity(buffer),
@@ -90,21 +90,20 @@ impl EncodedKvs {
         self.buffered_count += 1;
     }
 
-    /// Takes note of where a later walk goes on.
+    /// Records the key at which a later scan must resume, unless one is already recorded.
     pub(super) fn set_next_key(&mut self, version: &VersionRef<'_>) {
         self.next_key.get_or_insert_with(|| version.key.clone());
     }
 }
 
-/// A key-value as an element of `RangeResponse.kvs`: key and value as the store has them, and what
-/// is written around them.
+/// One element of `RangeResponse.kvs`, ready to encode. Key and value are borrowed from the store.
 struct Element<'a> {
     key: &'a [u8],
-    /// Create revision, mod revision and version, each behind its field.
+    /// Create revision, mod revision and version, each paired with its field number.
     numbers: [(u8, i64); 3],
     value: &'a [u8],
     lease: i64,
-    /// Bytes of the `KeyValue`.
+    /// The encoded size of the `KeyValue`, without its tag and length prefix.
     body_bytes: usize,
 }
 
@@ -141,24 +140,24 @@ impl<'a> Element<'a> {
     }
 }
 
-/// Bytes of a field with this number; 0 is not written.
+/// The encoded size of an integer field. proto3 omits a zero.
 fn number_bytes(number: i64) -> usize {
     if number == 0 { 0 } else { TAG_BYTES + encoded_len_varint(number.cast_unsigned()) }
 }
 
-/// Bytes of a field of `len` bytes; an empty one is not written.
+/// The encoded size of a length-delimited field of `len` bytes. proto3 omits an empty one.
 fn delimited_bytes(len: usize) -> usize {
     if len == 0 { 0 } else { TAG_BYTES + encoded_len_varint(len as u64) + len }
 }
 
-/// What stands before `len` bytes.
+/// Appends the tag and the length of a length-delimited field, unless `len` is 0.
 #[inline]
 fn put_length_prefix(out: &mut Vec<u8>, field: u8, len: usize) {
     put_tagged(out, field << 3 | 2, len as u64);
 }
 
-/// A tag and a varint, unless that is 0. Room is made once and written in place: to append the
-/// bytes one by one, or to gather them elsewhere first, takes as long as to copy the value.
+/// Appends a tag and a varint, unless `number` is 0. The buffer is extended once and written in
+/// place: pushing byte by byte, or using a temporary, costs as much as copying the value.
 #[inline]
 fn put_tagged(out: &mut Vec<u8>, tag: u8, mut number: u64) {
     if number == 0 {
@@ -186,7 +185,8 @@ mod tests {
     use crate::types::{LeaseId, Revision};
 
     proptest! {
-        /// The bytes are those of the message, and what is not held is measured to the byte.
+        /// The encoding equals prost's, and the size of an unbuffered key-value is measured
+        /// exactly.
         #[test]
         fn encoding_matches_prost(
             key in proptest::collection::vec(any::<u8>(), 1..200),

@@ -1,4 +1,4 @@
-//! What clients ask about leases without changing them.
+//! Read-only lease requests: `LeaseTimeToLive` and `LeaseLeases`.
 
 use ringbolt_io::time::MonoTime;
 use ringbolt_proto::etcdserverpb::{
@@ -10,9 +10,9 @@ use crate::lease::Deadlines;
 use crate::state::State;
 use crate::types::LeaseId;
 
-/// Answers `LeaseTimeToLive` on a leader: whole seconds left, the granted time, and the keys if
-/// wanted. An unknown lease is no error: its time to live is -1. A lease whose time has passed but
-/// that is not revoked yet has 0.
+/// Builds the `LeaseTimeToLive` response on the leader: the remaining whole seconds, the granted
+/// TTL and, if requested, the keys. An unknown lease is not an error and has TTL -1. A lease that
+/// has expired but is not yet revoked has TTL 0.
 ///
 /// Source: etcd `rpc.proto` `LeaseTimeToLiveResponse`.
 #[must_use]
@@ -39,8 +39,7 @@ pub fn lease_time_to_live(
     response
 }
 
-/// Answers `LeaseLeases`: the ids, on a leader in the order in which the leases end, elsewhere in
-/// the order of the ids.
+/// Builds the `LeaseLeases` response. The leader lists the ids by expiry, other members by id.
 #[must_use]
 pub fn lease_leases(state: &State, deadlines: &Deadlines) -> LeaseLeasesResponse {
     let status = |id: LeaseId| LeaseStatus { id: id.0 };

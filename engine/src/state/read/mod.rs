@@ -1,9 +1,9 @@
-//! Reads: `Range` in full, in one piece or in steps, and transactions that only read.
+//! The read path: `Range`, `RangeStream`, read-only transactions and lease queries.
 //!
-//! A read fixes its revision when it is opened and then walks the index by a [`RangeCursor`], a
-//! bounded number of keys at a time. Between two steps anything may happen to the store: versions
-//! at the fixed revision do not change, and a compaction either leaves them in place until the read
-//! ends (a unary `Range` pins its revision) or ends it (`RangeStream`).
+//! A read fixes its revision when it is opened, and then scans the index with a [`RangeCursor`], a
+//! bounded number of keys per step. Writes between steps do not affect the versions at that
+//! revision. A compaction either waits for the read (a unary `Range` pins its revision) or makes it
+//! fail (`RangeStream`).
 
 mod collect;
 mod cursor;
@@ -26,20 +26,20 @@ pub use leases::{lease_leases, lease_time_to_live};
 pub use stream::{RangeStream, StreamStep};
 pub use txn::TxnCursor;
 
-/// Answers a `Range` in one go. For ranges that may be large use [`RangeCursor::unary`], which does
-/// the same in steps.
+/// Runs a validated `Range` in one call. For a range that may be large, use [`RangeCursor::unary`],
+/// which does the same in steps.
 ///
-/// The request was validated. *Errors*: [`Reason::FutureRevision`], [`Reason::Compacted`].
+/// *Errors*: [`Reason::FutureRevision`], [`Reason::Compacted`].
 /// Source: etcd `rpc.proto` `RangeRequest`, `RangeResponse`.
 pub fn range(state: &State, request: &RangeRequest) -> Result<RangeResponse, Reason> {
     let at = state.mvcc.check_revision(request.revision)?;
     Ok(select(&state.mvcc, at, state.mvcc.revision(), request))
 }
 
-/// Answers a transaction whose every operation is a `Range`, in one go; [`TxnCursor`] does the same
-/// in steps. It does not pass through the log.
+/// Runs a read-only transaction in one call, without a Raft proposal. [`TxnCursor`] does the same
+/// in steps.
 ///
-/// The request was validated and [`super::validate::is_read_only`] holds.
+/// The request must be validated and satisfy [`super::validate::is_read_only`].
 /// *Errors*: [`Reason::FutureRevision`], [`Reason::Compacted`].
 pub fn txn(state: &State, request: &TxnRequest) -> Result<TxnResponse, Reason> {
     let mut cursor = TxnCursor::open(state, request, MonoTime(u64::MAX));
@@ -50,8 +50,8 @@ pub fn txn(state: &State, request: &TxnRequest) -> Result<TxnResponse, Reason> {
     }
 }
 
-/// Reads a range at a revision that is known to be readable; `header` is what the answer's header
-/// shows. `at` above the store's revision reads the state inside a change.
+/// Reads a range at `at`, which must be readable, and puts `header` in the response header. An `at`
+/// above the store's revision sees the writes of the open write transaction.
 pub(super) fn select(
     mvcc: &Mvcc,
     at: Revision,

@@ -1,4 +1,4 @@
-//! `RangeStream`: a range in messages, each sent as soon as it is read.
+//! `RangeStream`: returns a range as a series of messages, each sent as soon as it is read.
 
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
@@ -9,30 +9,32 @@ use crate::error::Reason;
 use crate::limits::{RANGE_CHUNK_BYTES, RANGE_STEP_KEYS_MAX, RANGE_STREAM_FIRST_KEYS};
 use crate::state::State;
 
-/// What a step of a stream brought.
+/// The result of one step of a [`RangeStream`].
 #[derive(Debug, PartialEq)]
 pub enum StreamStep {
-    /// Nothing to send yet: keys were only counted or sorted.
+    /// Nothing to send yet, because the step only counted or sorted keys.
     Working,
-    /// A message of key-values alone.
+    /// A message that has only key-values.
     Chunk(RangeResponse),
-    /// The last message: header (revision only), count, more and the last key-values. It has some
-    /// if the stream has any: a client that wanted so many may read no further.
+    /// The last message: the header (revision only), `count`, `more` and the last key-values. It
+    /// has key-values unless the whole stream has none, because a client may stop reading at its
+    /// limit.
     Last(RangeResponse),
 }
 
-/// A stream that is being read. Lives on the keyspace's home shard; may wait for its client as long
-/// as it likes. No revision is held for it: if its own is compacted meanwhile it ends.
+/// A `RangeStream` in progress, on the keyspace's home shard. It does not pin its revision, so it
+/// can wait for a slow client indefinitely, but fails if the revision is compacted.
 ///
-/// Chunks begin small and grow while they stay below half of a piece, so that the first keys arrive
-/// early, a long list needs few messages, and a client that reads slowly makes little wait for it.
-/// With a sort target other than the key, the range is read and sorted before the first chunk.
+/// Chunks start small and double while they stay below half of the target size. The first keys thus
+/// arrive early, a long list needs few messages, and little is buffered for a slow client. With a
+/// sort target other than the key, the range is read and sorted before the first chunk.
+///
 /// Source: etcd 3.7 `rpc.proto` `RangeStream`.
 #[derive(Debug)]
 pub struct RangeStream {
     cursor: RangeCursor,
-    /// The last key-value that was read: whether it goes into the last message shows only when more
-    /// are found, or the end.
+    /// The last key-value read. It is withheld until the next step, so that the last message is
+    /// never left without a key-value.
     lookahead: Option<KeyValue>,
     chunk_keys: usize,
     chunk_bytes: usize,
@@ -52,13 +54,13 @@ impl RangeStream {
         })
     }
 
-    /// Whether the next step would end the stream with [`Reason::Compacted`].
+    /// True if the next step would fail with [`Reason::Compacted`].
     #[must_use]
     pub fn is_compacted(&self, state: &State) -> bool {
         self.cursor.is_compacted(state)
     }
 
-    /// Bytes that are held until the next step, beside the key-values that wait in sorted order.
+    /// The bytes kept between steps, not counting the sort buffer of a sorted range.
     #[must_use]
     pub fn buffered_bytes(&self) -> usize {
         self.lookahead.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len())
@@ -95,7 +97,7 @@ impl RangeStream {
         }
     }
 
-    /// Chooses how many keys the next chunk has by the size of this one.
+    /// Adapts the number of keys per chunk to `size`, the encoded size of the last chunk.
     fn adjust(&mut self, size: usize) {
         if size < self.chunk_bytes / 2 {
             self.chunk_keys = (self.chunk_keys * 2).min(RANGE_STEP_KEYS_MAX);

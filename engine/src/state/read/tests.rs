@@ -1,5 +1,5 @@
-//! A range in steps gives what the same range gives in one go, whatever happens in between; and the
-//! rules of `RangeStream`, contract section 2b.
+//! Tests that a read in steps returns the same result as a read in one call, despite concurrent
+//! writes and compactions. Also tests etcd's rules for `RangeStream`.
 
 use proptest::prelude::*;
 use prost::Message;
@@ -26,7 +26,7 @@ fn parse(text: &str) -> RangeRequest {
     request
 }
 
-/// Forty keys, some of them written again, some deleted: revisions 2 to 61.
+/// A store with 40 keys, of which ten are overwritten and ten deleted, at revisions 2 to 61.
 fn store() -> Store {
     let mut store = Store::new();
     for index in 0..40 {
@@ -39,7 +39,7 @@ fn store() -> Store {
     store
 }
 
-/// Puts many keys in one revision.
+/// Puts `count` keys in one revision.
 fn put_many(store: &mut Store, prefix: &str, count: usize) {
     let put = |index| {
         let key = format!("{prefix}{index}").into();
@@ -51,7 +51,7 @@ fn put_many(store: &mut Store, prefix: &str, count: usize) {
     store.apply(&txn).expect("puts without a condition");
 }
 
-/// Changes so much elsewhere that what was before is counted key by key.
+/// Writes so many other keys that a range at an earlier revision must be counted by scanning.
 fn put_elsewhere(store: &mut Store) {
     put_many(store, "a", RANGE_COUNT_BACK_MAX + 1);
 }
@@ -98,7 +98,7 @@ fn any_range() -> impl Strategy<Value = RangeRequest> {
     )
 }
 
-/// The plain reading of section 2: everything, filtered, sorted, cut.
+/// A naive model of etcd's `Range`: reads all keys, then filters, sorts and applies the limit.
 fn model(state: &State, request: &RangeRequest) -> RangeResponse {
     use crate::mvcc::{KeyRange, Values};
     let at = state.mvcc.check_revision(request.revision).expect("the revision exists");
@@ -143,7 +143,7 @@ fn model(state: &State, request: &RangeRequest) -> RangeResponse {
         _ => (),
     }
     if request.sort_order == 2 {
-        // Reversed, but equal ones in key order: reverse before a stable sort on the target.
+        // Sort in descending order. The sort is stable, so ties stay in key order.
         kvs.sort_by(|one, two| match request.sort_target {
             1 => two.version.cmp(&one.version),
             2 => two.create_revision.cmp(&one.create_revision),
@@ -168,7 +168,7 @@ fn model(state: &State, request: &RangeRequest) -> RangeResponse {
 }
 
 proptest! {
-    /// Any request, read in one go and in steps of any size, is what the plain reading gives.
+    /// Any request gives the model's response, whether read in one call or in steps of any size.
     #[test]
     fn stepped_range_matches_the_model(
         request in any_range(),
@@ -190,7 +190,7 @@ proptest! {
     }
 }
 
-/// Walks an encoding cursor to its end, in steps of any size.
+/// Runs an encoding cursor to completion with the given budget per step.
 fn encode(mut cursor: RangeCursor, state: &State, budget: Budget) -> (RangeResponse, EncodedKvs) {
     let (last, _) = run(&mut cursor, state, budget);
     assert_eq!(last.kvs, []);
@@ -198,8 +198,8 @@ fn encode(mut cursor: RangeCursor, state: &State, budget: Budget) -> (RangeRespo
 }
 
 proptest! {
-    /// A list that is encoded while it is walked, whatever part of it is held, and that is then
-    /// walked again for the rest, has the bytes of the message.
+    /// For any buffer size, the bytes encoded during the scan, plus those from rescanning the
+    /// unbuffered remainder, decode to the expected response.
     #[test]
     fn encoded_range_matches_prost(
         request in any_range(),
@@ -234,8 +234,8 @@ proptest! {
     }
 }
 
-/// A unary range does not see what is written between its steps, and a compaction does not take
-/// its versions away: removal waits for it.
+/// A unary range does not see writes between its steps, and its pin blocks compaction from removing
+/// its versions.
 #[test]
 fn a_unary_range_reads_one_revision() {
     let mut store = store();
@@ -259,7 +259,7 @@ fn a_unary_range_reads_one_revision() {
     store.state.check();
 }
 
-/// A transaction that only reads gives in steps what it gives in one go, and sees one moment.
+/// A read-only transaction in steps sees only the revision at which it was opened.
 #[test]
 fn a_read_only_transaction_reads_one_revision() {
     let mut store = store();
@@ -289,8 +289,8 @@ fn a_read_only_transaction_reads_one_revision() {
     }
 }
 
-/// The compares of a transaction that only reads go in steps too, by keys and by the bytes of the
-/// values they look at, and see the moment at which it was opened.
+/// The compares of a read-only transaction also run in steps, bounded by keys and by value bytes,
+/// and see the revision at which the transaction was opened.
 #[test]
 fn read_only_compares_run_in_steps() {
     let text = [
@@ -325,7 +325,7 @@ fn read_only_compares_run_in_steps() {
     }
 }
 
-/// What one revision did to many keys is not undone in one go to count those before it.
+/// Counting at the revision before a large delete must not undo all its changes in one step.
 #[test]
 fn a_count_before_a_large_change_runs_in_steps() {
     let mut store = Store::new();
@@ -339,8 +339,8 @@ fn a_count_before_a_large_change_runs_in_steps() {
     assert!(steps >= 4, "{steps} steps");
 }
 
-/// Removal waits for the reads that were there when the compaction came, not for later ones, and
-/// for none longer than its pin lasts: then the read ends as compacted.
+/// Removal waits for reads that started before the compaction, not for later ones, and only until
+/// their pins expire. Such a read then fails with `Compacted`.
 #[test]
 fn an_expired_pin_unblocks_removal() {
     let mut store = store();
@@ -366,8 +366,8 @@ fn an_expired_pin_unblocks_removal() {
     store.state.check();
 }
 
-/// A long list reads the rest of its keys again, a few at a time, while others write: each time it
-/// looks at those few, not at the whole rest to count it.
+/// A long list rereads its unbuffered keys a few at a time, with writes in between. Each reread
+/// must scan only those keys, instead of counting the whole remainder.
 #[test]
 fn a_continued_range_does_not_count() {
     let mut store = Store::new();
@@ -387,8 +387,8 @@ fn a_continued_range_does_not_count() {
     assert!(counted.1 > 3, "the other has looked at all: {} steps", counted.1);
 }
 
-/// The pages of a list are read at the revision of the first one, while others write: each knows
-/// from the one before how many keys are left, and looks at no more than it hands out.
+/// Later pages of a list are read at the first page's revision, with writes in between. Each takes
+/// its count from the previous page, and scans only the keys that it returns.
 #[test]
 fn a_page_is_not_counted_again() {
     let mut store = Store::new();
@@ -410,7 +410,7 @@ fn a_page_is_not_counted_again() {
         left -= 10;
         request.key = [&got.kvs[9].key[..], b"\0"].concat().into();
     }
-    // Somewhere else nobody knows.
+    // A range that does not continue a page has no cached count.
     request.key = "k00100".into();
     let cursor = RangeCursor::unary(&store.state, &request, UNTIL);
     let (got, steps) = run(&mut cursor.expect("it is there"), &store.state, Budget::STEP);
@@ -437,10 +437,11 @@ fn chunks(stream: &mut RangeStream, state: &State) -> Vec<RangeResponse> {
     }
 }
 
-/// Rules 2b.2 to 2b.7: ten keys, then twenty, then the rest; only the last message has a header,
-/// the count and more; all of them together are the unary answer. The last one has key-values if
-/// any has: a client may stop once it has as many as it asked for. That holds too where the rest of
-/// the range is only counted, in steps.
+/// As in etcd, the first chunk has ten keys and the next twenty. Only the last message has a
+/// header, `count` and `more`, and all messages together equal the unary response.
+///
+/// The last message has key-values unless the stream has none, because a client may stop reading
+/// once it has reached its limit. This also holds if the remaining keys are counted in steps.
 #[test]
 fn stream_chunks_add_up_to_the_unary_range() {
     let mut store = store();
@@ -448,7 +449,7 @@ fn stream_chunks_add_up_to_the_unary_range() {
     let mut stream = RangeStream::open(&store.state, &parse("get k \\0")).expect("newest");
     let sizes: Vec<_> = chunks(&mut stream, &store.state).iter().map(|c| c.kvs.len()).collect();
     assert_eq!(sizes, [10, 20]);
-    // Behind the others, and not there yet at the older revisions.
+    // These keys sort after the others, and do not exist at the older revisions.
     put_many(&mut store, "kx", 4 * RANGE_STEP_KEYS_MAX);
     check_streams(&store.state);
 }
@@ -493,7 +494,7 @@ fn check_streams(state: &State) {
     }
 }
 
-/// A sort target without an order sorts ascending over all chunks, not within each.
+/// A sort target without a sort order sorts ascending across all chunks, not within each.
 #[test]
 fn a_stream_is_sorted_across_its_chunks() {
     let mut store = Store::new();
@@ -510,7 +511,7 @@ fn a_stream_is_sorted_across_its_chunks() {
     assert_eq!(keys, expected.iter().collect::<Vec<_>>());
 }
 
-/// A stream of keys alone has no values, even when it is sorted by them.
+/// A keys-only stream has no values, even if it is sorted by value.
 #[test]
 fn a_stream_of_keys_has_no_values() {
     let store = store();
@@ -521,8 +522,8 @@ fn a_stream_of_keys_has_no_values() {
     assert!(kvs.all(|kv| kv.value.is_empty()));
 }
 
-/// Rules 2b.3 and 2b.4: writes during the stream are invisible; a compaction above its revision
-/// ends it, one at its revision does not.
+/// A stream does not see later writes. A compaction above its revision ends it with `Compacted`; a
+/// compaction at its revision does not.
 #[test]
 fn a_stream_is_pinned_to_its_revision() {
     let mut store = store();
@@ -554,7 +555,7 @@ fn a_stream_is_pinned_to_its_revision() {
     assert_eq!(RangeStream::open(&store.state, &future).err(), Some(Reason::FutureRevision));
 }
 
-/// Chunks of large values stay near the size of a request.
+/// With large values, a chunk stays close to the maximum request size.
 #[test]
 fn a_stream_of_large_values_has_small_chunks() {
     let mut store = Store::new();
@@ -568,7 +569,7 @@ fn a_stream_of_large_values_has_small_chunks() {
     assert!(sizes.iter().all(|size| *size <= 2), "{sizes:?}");
 }
 
-/// Rules 8.11 and 8.12: known, unknown and ended leases, with and without keys.
+/// `LeaseTimeToLive` for live, expired and unknown leases, and the order of `LeaseLeases`.
 #[test]
 fn lease_time_to_live_and_lease_list() {
     let mut store = Store::new();

@@ -1,8 +1,8 @@
-//! A transaction that only reads, in steps.
+//! Runs a read-only transaction in steps of bounded work.
 //!
 //! ```text
 //!             step                 step                 step
-//!   Comparing ────► ... a branch is chosen ────► Reading ────► ... the answer
+//!   Comparing ────► ... a branch is chosen ────► Reading ────► ... the response
 //! ```
 
 use std::collections::VecDeque;
@@ -22,31 +22,30 @@ use crate::error::Reason;
 use crate::state::{Pin, State};
 use crate::types::Revision;
 
-/// A transaction whose every operation is a `Range`, as it is being read. Compares and ranges see
-/// the moment at which it was opened, whatever happens between two steps. Belongs to one request
-/// and lives on the keyspace's home shard.
+/// A read-only transaction in progress. Its compares and ranges see the revision at which it was
+/// opened, regardless of writes between steps. It belongs to one request and lives on the
+/// keyspace's home shard.
 #[derive(Debug)]
 pub struct TxnCursor<'a> {
     request: &'a TxnRequest,
-    /// The newest revision when it was opened.
+    /// A pin of the revision that was current when the transaction was opened.
     now: Rc<Pin>,
     until: MonoTime,
     /// Compares that are not evaluated yet.
     compares: VecDeque<CompareCursor<'a>>,
-    /// Whether all of them held, once that is known.
+    /// Whether all compares held; `None` while they are being evaluated.
     succeeded: Option<bool>,
-    /// Ranges of the chosen branch whose turn has not come, and their revisions.
+    /// The ranges of the chosen branch that have not started, each with a pin of its revision.
     pending: VecDeque<(&'a RangeRequest, Rc<Pin>)>,
-    /// The one that is being read.
+    /// The range that is being read.
     range: Option<RangeCursor>,
-    /// What it gave so far.
+    /// The key-values that the current range has returned so far.
     kvs: Vec<KeyValue>,
     responses: Vec<ResponseOp>,
 }
 
 impl<'a> TxnCursor<'a> {
-    /// Opens a validated transaction of ranges alone. Its revisions are pinned, `until` at the
-    /// longest.
+    /// Opens a validated, read-only transaction. Its pins expire at `until`.
     #[must_use]
     pub fn open(state: &State, request: &'a TxnRequest, until: MonoTime) -> TxnCursor<'a> {
         TxnCursor {
@@ -62,11 +61,11 @@ impl<'a> TxnCursor<'a> {
         }
     }
 
-    /// Does the next portion of work: many small compares and ranges, or a part of a large one. The
-    /// answer when nothing is left, its header the revision only.
+    /// Runs one step: many small compares and ranges, or part of a large one. Returns the response
+    /// once it is complete, with only the revision set in its header.
     ///
-    /// *Errors*: [`Reason::FutureRevision`]; [`Reason::Compacted`], also when a pin has expired and
-    /// its revision is gone.
+    /// *Errors*: [`Reason::FutureRevision`]; [`Reason::Compacted`], also if a pin has expired and
+    /// its revision has been compacted.
     pub fn step(&mut self, state: &State, budget: Budget) -> Result<Option<TxnResponse>, Reason> {
         let mut left = budget;
         if self.succeeded.is_none() {
@@ -104,7 +103,7 @@ impl<'a> TxnCursor<'a> {
         }))
     }
 
-    /// Goes on with the compares. Whether all hold, when that is known.
+    /// Continues evaluating the compares. Returns whether all hold, or `None` if steps remain.
     fn compare(&mut self, state: &State, left: &mut Budget) -> Result<Option<bool>, Reason> {
         check_pin(state, &self.now)?;
         while let Some(compare) = self.compares.front_mut() {
@@ -121,7 +120,7 @@ impl<'a> TxnCursor<'a> {
         Ok(Some(true))
     }
 
-    /// Takes a branch. The revisions of all its ranges are checked before the first one is read.
+    /// Selects a branch. Checks and pins the revisions of all its ranges before any is read.
     fn choose(&mut self, state: &State, succeeded: bool) -> Result<(), Reason> {
         let now = self.now.at();
         let branch = if succeeded { &self.request.success } else { &self.request.failure };
@@ -138,7 +137,7 @@ impl<'a> TxnCursor<'a> {
         Ok(())
     }
 
-    /// Opens the next range, if there is one: that counts its keys, and is work as well.
+    /// Opens the next range, if any. This is done lazily because opening a range counts its keys.
     fn open_next(&mut self, state: &State) -> Result<Option<RangeCursor>, Reason> {
         let Some((request, pin)) = self.pending.pop_front() else { return Ok(None) };
         let range = RangeCursor::pinned(state, request, pin)?;

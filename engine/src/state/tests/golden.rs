@@ -1,10 +1,10 @@
 //! Golden scripts: each file under `testdata` is a tutorial that is also a test.
 //!
-//! A file is a list of blocks: lines of `#` comment, one request, a line of four dashes, the whole
-//! answer, an empty line. The runner plays the requests on a fresh store and compares the answers.
-//! With `RINGBOLT_GOLDEN=write` in the environment it writes them into the file instead.
+//! A file consists of blocks: `#` comment lines, one request, a line of four dashes, the expected
+//! response, and an empty line. The runner executes the requests on a new store and compares the
+//! responses. With `RINGBOLT_GOLDEN=write` in the environment, it rewrites the file instead.
 //!
-//! Beside the requests of `script.rs` there are:
+//! In addition to the requests of `script.rs`, a script can use:
 //!
 //! ```text
 //!   compact REVISION          grant ID TTL           revoke ID          lease ID (its keys)
@@ -26,7 +26,7 @@ use crate::lease::effective_ttl_s;
 use crate::state::{Command, RemovalStatus, Reply, State, StateConfig, read, validate};
 use crate::types::{LeaseId, RaftIndex, Term};
 
-/// Plays one file.
+/// Runs the script `testdata/<name>`.
 fn play(name: &str) {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src/state/testdata").join(name);
     let text = std::fs::read_to_string(&path).expect("the script is there");
@@ -54,7 +54,7 @@ fn play(name: &str) {
     }
 }
 
-/// A store as a server would use it: validate, admit, apply.
+/// A state that is driven as the server would drive it, but without Raft: validate, then apply.
 pub(crate) struct Store {
     pub(crate) state: State,
     index: u64,
@@ -65,7 +65,7 @@ impl Store {
         Store { state: State::new(StateConfig::default()), index: 0 }
     }
 
-    /// Applies a command as the next index.
+    /// Encodes, decodes and applies a command at the next index, then checks all invariants.
     pub(crate) fn apply(&mut self, command: &Command) -> Result<Reply, Reason> {
         self.index += 1;
         let command = Command::decode(command.encode()).expect("what was encoded decodes");
@@ -74,7 +74,7 @@ impl Store {
         reply
     }
 
-    /// Plays one request and shows its answer.
+    /// Runs one request and returns its response as lines of text.
     pub(crate) fn play(&mut self, text: &str) -> Vec<String> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let response = match words[..] {

@@ -1,4 +1,4 @@
-//! What the tests of `state` share: a language for requests and answers, and the scripts in it.
+//! Test support for `state`: a text format for requests and responses, and the golden scripts.
 
 pub(super) mod golden;
 pub(super) mod script;

@@ -1,11 +1,11 @@
-//! A small language for tests: requests as lines of text, answers as lines of text.
+//! A line-based text format for requests and responses in tests.
 //!
 //! ```text
 //!   put KEY VALUE [lease=ID] [prev] [ignore-value] [ignore-lease]
 //!   get KEY [END] [limit=N] [rev=N] [sort=TARGET] [order=asc|desc] [keys] [count]
 //!                 [min-mod=N] [max-mod=N] [min-create=N] [max-create=N]
 //!   del KEY [END] [prev]
-//!   txn                     then, each indented by two more blanks:
+//!   txn                     followed by these lines, indented by two more spaces:
 //!     if TARGET KEY[..END] OP VALUE        TARGET: version create mod value lease; OP: = != < >
 //!     then REQUEST
 //!     else REQUEST
@@ -23,7 +23,7 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_proto::mvccpb::KeyValue;
 
-/// Reads a transaction from its lines, the `txn` line left out.
+/// Parses the body of a transaction, without the `txn` line.
 pub(crate) fn txn(text: &str) -> TxnRequest {
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
     let indent = lines.first().map_or(0, |line| indent_of(line));
@@ -33,7 +33,7 @@ pub(crate) fn txn(text: &str) -> TxnRequest {
     txn
 }
 
-/// Reads one request of possibly several lines.
+/// Parses one request, which may span several lines.
 pub(crate) fn request(text: &str) -> Request {
     let lines: Vec<&str> = text.lines().collect();
     let (first, mut rest) = lines.split_first().expect("a request has a line");
@@ -176,12 +176,12 @@ fn parse_compare(text: &str) -> Compare {
     }
 }
 
-/// A revision header as text.
+/// Formats the revision of a response header.
 fn at(header: Option<&ResponseHeader>) -> String {
     header.map_or("at -".to_owned(), |header| format!("at {}", header.revision))
 }
 
-/// One key-value as text.
+/// Formats one key-value.
 pub(crate) fn show_kv(kv: &KeyValue) -> String {
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let lease = if kv.lease == 0 { String::new() } else { format!(" lease={}", kv.lease) };
@@ -195,13 +195,13 @@ pub(crate) fn show_kv(kv: &KeyValue) -> String {
     )
 }
 
-/// The answer to a put.
+/// Appends the lines of a put response to `out`.
 pub(crate) fn show_put(response: &PutResponse, out: &mut Vec<String>, indent: &str) {
     out.push(format!("{indent}put {}", at(response.header.as_ref())));
     out.extend(response.prev_kv.iter().map(|kv| format!("{indent}  prev {}", show_kv(kv))));
 }
 
-/// The answer to a range.
+/// Appends the lines of a range response to `out`.
 pub(crate) fn show_range(response: &RangeResponse, out: &mut Vec<String>, indent: &str) {
     let more = if response.more { " more" } else { "" };
     let at = at(response.header.as_ref());
@@ -209,14 +209,14 @@ pub(crate) fn show_range(response: &RangeResponse, out: &mut Vec<String>, indent
     out.extend(response.kvs.iter().map(|kv| format!("{indent}  {}", show_kv(kv))));
 }
 
-/// The answer to a delete.
+/// Appends the lines of a delete response to `out`.
 pub(crate) fn show_delete(response: &DeleteRangeResponse, out: &mut Vec<String>, indent: &str) {
     let at = at(response.header.as_ref());
     out.push(format!("{indent}delete {at} deleted={}", response.deleted));
     out.extend(response.prev_kvs.iter().map(|kv| format!("{indent}  prev {}", show_kv(kv))));
 }
 
-/// The answer to a transaction.
+/// Appends the lines of a transaction response to `out`, indenting the nested responses.
 pub(crate) fn show_txn(response: &TxnResponse, out: &mut Vec<String>, indent: &str) {
     let branch = if response.succeeded { "then" } else { "else" };
     out.push(format!("{indent}txn {} {branch}", at(response.header.as_ref())));

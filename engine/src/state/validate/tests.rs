@@ -1,4 +1,5 @@
-//! Table tests of the checks that need no store: contract sections 2, 2b, 3, 4 and 5.
+//! Table tests of etcd's validation rules for `Range`, `RangeStream`, `Put`, `DeleteRange` and
+//! `Txn`.
 
 use proptest::prelude::*;
 use ringbolt_proto::etcdserverpb::Compare;
@@ -16,7 +17,7 @@ fn check(text: &str) -> Result<(), Reason> {
     }
 }
 
-/// Rules 2.1, 3.1 and 4.1: one line each, the first fault wins.
+/// Validates single requests. If several checks fail, the first in etcd's order wins.
 #[test]
 fn single_requests() {
     for (text, expected) in [
@@ -37,7 +38,7 @@ fn single_requests() {
     }
 }
 
-/// Rule 2b.1: key and enums, then the order, then the filters.
+/// `RangeStream` checks the key and the enums first, then the sort order, then the filters.
 #[test]
 fn range_streams() {
     for (text, expected) in [
@@ -56,7 +57,7 @@ fn range_streams() {
     }
 }
 
-/// Rule 5.2: operations are checked as requests of their own, in both branches, at every level.
+/// Each operation of a transaction is validated like a request, in both branches at every level.
 #[test]
 fn operations() {
     for (text, expected) in [
@@ -73,7 +74,7 @@ fn operations() {
     }
 }
 
-/// Rule 5.1: the widest list of a level counts, and leaves so much less to the levels below.
+/// The longest list of a level counts against the limit, and nested levels get what remains.
 #[test]
 fn operations_are_limited() {
     let puts = |count: usize| -> Vec<RequestOp> {
@@ -101,7 +102,7 @@ fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-/// Rules 5.12 and 5.13, case by case.
+/// etcd's duplicate key rule, case by case.
 #[test]
 fn duplicate_keys() {
     for (text, is_duplicate) in [
@@ -117,19 +118,19 @@ fn duplicate_keys() {
         ("then del a z\nthen del k", false),
         ("then get k\nthen put k 1", false),
         ("else del a z\nelse put k 1", true),
-        // Both branches of one nested transaction may put a key, two siblings may not.
+        // Both branches of a nested transaction may put the same key, but two siblings may not.
         ("then txn\n  then put k 1\n  else put k 2", false),
         ("then txn\n  then put k 1\nthen txn\n  then put k 2", true),
         ("then txn\n  then put k 1\nthen txn\n  else put k 2", true),
         ("then txn\n  else put k 1\nthen put k 2", true),
-        // Deletes of the level above and of earlier siblings count, those of later ones do not.
+        // A put conflicts with deletes of its parent and of earlier siblings, not of later ones.
         ("then txn\n  then put k 1\nthen del k", true),
         ("then txn\n  else put k 1\nthen del a z", true),
         ("then txn\n  then del k\nthen txn\n  then put k 1", true),
         ("then txn\n  then put k 1\nthen txn\n  then del k", false),
         ("then txn\n  then del a z\n  else put k 1", false),
         ("then txn\n  then del k\nthen put k 1", true),
-        // Intervals that touch are one.
+        // Adjacent intervals are merged.
         ("then del a c\nthen del c e\nthen put d 1", true),
         ("then del a c\nthen del d e\nthen put c 1", false),
     ] {
@@ -138,7 +139,7 @@ fn duplicate_keys() {
     }
 }
 
-/// Rule 5.14.
+/// A transaction is read-only if it has only ranges, and serializable if all of them are.
 #[test]
 fn read_only_transactions() {
     for (text, read_only, serializable) in [
@@ -160,7 +161,7 @@ fn read_only_transactions() {
     }
 }
 
-/// Rule 0.9: the limit holds for the proposal with its header, not for the value alone.
+/// The size limit applies to the whole proposal with its header, not only to the value.
 #[test]
 fn size_limit_includes_the_proposal_overhead() {
     let limits = Limits::default();
@@ -175,7 +176,7 @@ fn size_limit_includes_the_proposal_overhead() {
     assert_eq!(size(&put(fits + 1), &limits), Err(Reason::RequestTooLarge));
 }
 
-/// Rule 5.13 word by word, with plain lists: the model of `written_keys`.
+/// A deleted range in `model`, the naive version of `written_keys` that uses plain lists.
 type Interval = (Vec<u8>, Vec<u8>);
 
 fn model(ops: &[RequestOp]) -> Option<(Vec<Vec<u8>>, Vec<Interval>)> {
@@ -245,7 +246,7 @@ fn any_op() -> impl Strategy<Value = RequestOp> {
 }
 
 proptest! {
-    /// The ordered sets decide as the plain lists do.
+    /// `written_keys` accepts exactly the transactions that the naive model accepts.
     #[test]
     fn duplicate_keys_agree_with_the_rule(ops in prop::collection::vec(any_op(), 0..5)) {
         prop_assert_eq!(written_keys(&ops).is_ok(), model(&ops).is_some());
