@@ -98,7 +98,7 @@ fn kind((_, kind, repeated, message): &Field<'_>) -> String {
         9 => "Kind::Text".to_owned(),
         12 => "Kind::Bytes".to_owned(),
         11 => format!("Kind::Message(&{})", constant(message)),
-        other => panic!("fields of type {other} are not in the contract"),
+        other => panic!("fields of type {other} are not supported"),
     }
 }
 

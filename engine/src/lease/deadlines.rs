@@ -124,7 +124,7 @@ impl Deadlines {
             }
             self.order.pop_first();
             let deadline = self.by_id.get_mut(&id).expect("each ordered id has a deadline");
-            assert_eq!(deadline.due_at, at, "an id stands in the order where it says");
+            assert_eq!(deadline.due_at, at, "order and by_id agree on the due time");
             deadline.revoking = true;
             deadline.due_at = now + self.retry.max(Duration::from_nanos(1));
             self.order.insert((deadline.due_at, id));
@@ -172,11 +172,14 @@ impl Deadlines {
     pub fn check(&self) {
         assert_eq!(self.order.len(), self.by_id.len(), "both indexes hold the same leases");
         for (id, deadline) in &self.by_id {
-            assert!(self.order.contains(&(deadline.due_at, *id)), "{id:?} is ordered at its time");
-            assert!(deadline.due_at >= deadline.expiry, "{id:?} is not handled before its end");
+            assert!(
+                self.order.contains(&(deadline.due_at, *id)),
+                "{id:?} is in the order at its due time"
+            );
+            assert!(deadline.due_at >= deadline.expiry, "{id:?} is not due before its expiry");
             assert!(
                 deadline.revoking || deadline.due_at == deadline.expiry,
-                "{id:?} is handled at its end"
+                "{id:?} is due at its expiry"
             );
         }
     }

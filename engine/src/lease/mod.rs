@@ -2,10 +2,11 @@
 //!
 //! Replicated state and leader-local state are kept apart:
 //!
-//! * [`LeaseTable`] is replicated. It holds each lease's granted TTL and attached keys. It has no
-//! clock and changes only when a command is applied, so it is identical on all members at the same
-//! Raft index. * [`Deadlines`] exists only on the leader. It holds each lease's expiry time on the
-//! leader's monotonic clock, and is rebuilt with full TTLs whenever a member becomes leader.
+//! - [`LeaseTable`] is replicated. It holds each lease's granted TTL and attached keys. It has no
+//!   clock and changes only when a command is applied, so it is identical on all members at the
+//!   same Raft index.
+//! - [`Deadlines`] exists only on the leader. It holds each lease's expiry time on the leader's
+//!   monotonic clock, and is rebuilt with full TTLs whenever a member becomes leader.
 //!
 //! ```text
 //!   LeaseGrant applied ───► LeaseTable::grant ───► Deadlines::grant

@@ -163,7 +163,10 @@ impl LeaseTable {
         for (id, lease) in &self.leases {
             assert_ne!(*id, LeaseId(0), "lease 0 means no lease");
             for key in &lease.keys {
-                assert!(seen.insert(key), "L1: {key:?} hangs on two leases, one is {id:?}");
+                assert!(
+                    seen.insert(key),
+                    "L1: {key:?} is attached to two leases, including {id:?}"
+                );
             }
         }
         assert_eq!(seen.len(), self.attached_count, "count of attached keys");

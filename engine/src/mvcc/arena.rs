@@ -26,7 +26,7 @@ impl<T: Default> Arena<T> {
             return index;
         }
         let index = self.used;
-        self.used = index.checked_add(1).expect("memory ends before 2^32 slots do");
+        self.used = index.checked_add(1).expect("memory runs out before 2^32 slots");
         if (index as usize).is_multiple_of(PAGE_SLOTS) {
             self.pages.push(Vec::with_capacity(PAGE_SLOTS));
         }

@@ -119,7 +119,7 @@ impl Mvcc {
             let done = match &mut pass.stage {
                 Stage::Probe { scan } => self.probe_step(scan, pass.target, &mut left),
                 Stage::Sweep { hasher, next } => {
-                    self.sweep_step((hasher, next), pass.target, &mut left)
+                    self.sweep_step(hasher, next, pass.target, &mut left)
                 }
                 Stage::Repack(repack) => self.repack_step(repack, &mut left),
             };
@@ -212,7 +212,8 @@ impl Mvcc {
     /// obsolete ones are removed.
     fn sweep_step(
         &mut self,
-        (hasher, next): (&mut Hasher, &mut Cursor),
+        hasher: &mut Hasher,
+        next: &mut Cursor,
         target: Revision,
         left: &mut usize,
     ) -> bool {

@@ -1,4 +1,4 @@
-//! The bytes of the checkpoint stream: every version of a store, oldest first, in chunks.
+//! The encoding of the checkpoint stream: all versions of a store, oldest first, in chunks.
 //!
 //! ```text
 //! chunk (little-endian)
@@ -23,9 +23,9 @@
 //!  48       key, then value
 //! ```
 //!
-//! A chunk is valid when its records fill it exactly, reserved bytes are zero and records ascend
-//! by (main, sub). A torn chunk cannot be told from a short one here: whoever stores chunks frames
-//! them with length and checksum. A reader takes format 1 only.
+//! A chunk is valid if its records fill it exactly, its reserved bytes are zero and its records
+//! ascend by (main, sub). Chunks have no checksum: the checkpoint file frames each one with a
+//! length and a checksum. The decoder accepts only format 1.
 
 use bytes::Bytes;
 
@@ -35,16 +35,16 @@ use crate::{LeaseId, Revision};
 use super::owned::owned;
 use super::view::{EventRef, Kind};
 
-/// The format this code writes and reads.
+/// The format version that this build writes and reads.
 const FORMAT: u8 = 1;
 const FLAG_FIRST: u8 = 1;
 const FLAG_LAST: u8 = 2;
-/// Bytes before the first record of a chunk.
+/// The size of a chunk's header, which precedes its first record.
 pub(super) const CHUNK_HEADER_BYTES: usize = 24;
-/// Bytes of a record before its key.
+/// The size of a record's fixed fields, which precede its key.
 pub(super) const RECORD_HEADER_BYTES: usize = 48;
 
-/// What a chunk says about the stream.
+/// The decoded header of a chunk. All chunks of a stream have the same two revisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ChunkHeader {
     pub(super) first: bool,
@@ -54,7 +54,7 @@ pub(super) struct ChunkHeader {
     pub(super) compacted: Revision,
 }
 
-/// One decoded version, with bytes of its own.
+/// One decoded version, which owns copies of its key and value.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) main: Revision,
@@ -78,7 +78,7 @@ pub(super) fn start_chunk(first: bool, revision: Revision, compacted: Revision) 
     out
 }
 
-/// Completes a chunk that [`start_chunk`] began.
+/// Writes the record count and the last flag into a chunk begun by [`start_chunk`].
 pub(super) fn finish_chunk(chunk: &mut [u8], records: u32, last: bool) {
     chunk[4..8].copy_from_slice(&records.to_le_bytes());
     if last {
@@ -86,15 +86,15 @@ pub(super) fn finish_chunk(chunk: &mut [u8], records: u32, last: bool) {
     }
 }
 
-/// The bytes an event takes in a chunk.
+/// The encoded size of an event's record.
 pub(super) fn record_bytes(event: &EventRef<'_>) -> usize {
     RECORD_HEADER_BYTES + event.key.len() + event.value.len()
 }
 
-/// Appends one record.
+/// Appends an event to a chunk as one record.
 pub(super) fn put_record(out: &mut Vec<u8>, event: &EventRef<'_>) {
     let size = |bytes: &[u8]| u32::try_from(bytes.len()).expect("a request is far below 4 GiB");
-    let sub = u32::try_from(event.sub).expect("the writer counts subs in u32");
+    let sub = u32::try_from(event.sub).expect("sub revisions are stored as u32");
     out.extend_from_slice(&event.main.0.to_le_bytes());
     out.extend_from_slice(&sub.to_le_bytes());
     out.extend_from_slice(&[u8::from(event.kind == Kind::Delete), 0, 0, 0]);
@@ -157,7 +157,7 @@ pub(super) fn take_record(reader: &mut Reader<'_>) -> Result<Record, String> {
 
 #[cfg(test)]
 mod tests {
-    //! Holds the bytes of a chunk, and proves that no cut or flipped byte makes the reader panic.
+    //! Tests the golden bytes of a chunk, its round trip, and that any truncation is an error.
     use bytes::Bytes;
 
     use super::*;

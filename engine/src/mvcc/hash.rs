@@ -139,7 +139,7 @@ impl Mvcc {
         let mut walk = self.walk_to(None, self.revision());
         match self.hash_step(&mut walk, usize::MAX) {
             Ok(Some(hash)) => hash,
-            _ => unreachable!("the current revision is there, and one step takes all of it"),
+            _ => unreachable!("one unlimited step hashes the current revision"),
         }
     }
 
@@ -193,7 +193,7 @@ impl Mvcc {
                 break;
             }
             if left == 0 {
-                let sub = u32::try_from(event.sub).expect("the writer counts subs in u32");
+                let sub = u32::try_from(event.sub).expect("sub revisions are stored as u32");
                 *next = (event.main, sub);
                 return Ok(None);
             }

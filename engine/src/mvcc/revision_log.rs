@@ -108,6 +108,13 @@ struct Span {
     merged_into: Option<u32>,
 }
 
+/// The two links of a version chain: to the older and to the newer record.
+#[derive(Clone, Copy)]
+struct Links {
+    prev: RecordId,
+    next: RecordId,
+}
+
 /// A version to append.
 #[derive(Debug)]
 pub(super) struct Entry {
@@ -170,14 +177,14 @@ impl RevisionLog {
     /// Appends a version and links it as the head of its key's chain.
     pub(super) fn append(&mut self, keys: &mut Keys, entry: Entry) -> RecordId {
         let extra = self.extra_of(&entry);
-        let chunk = self.chunk_for(entry.main.0, entry.sub);
-        let held = self.chunks.get_mut(chunk);
-        let slot = u32::try_from(held.records.len()).expect("chunks are small");
-        let id = chunk << SLOT_BITS | slot;
-        let main = u32::try_from(entry.main.0 - held.base).expect("chunk_for saw to it");
+        let chunk_id = self.chunk_for(entry.main.0, entry.sub);
+        let chunk = self.chunks.get_mut(chunk_id);
+        let slot = u32::try_from(chunk.records.len()).expect("chunks are small");
+        let id = chunk_id << SLOT_BITS | slot;
+        let main = u32::try_from(entry.main.0 - chunk.base).expect("chunk_for checked the offset");
         let key = keys.get_mut(entry.key);
         let prev = std::mem::replace(&mut key.head, id);
-        held.records.push(Record {
+        chunk.records.push(Record {
             value: entry.value,
             main,
             sub: entry.sub,
@@ -186,7 +193,7 @@ impl RevisionLog {
             next: NO_RECORD,
             extra,
         });
-        held.live += 1;
+        chunk.live += 1;
         self.records += 1;
         if prev != NO_RECORD {
             self.record_mut(prev).next = id;
@@ -232,7 +239,7 @@ impl RevisionLog {
     pub(super) fn get(&self, id: RecordId) -> Version<'_> {
         let chunk = self.chunks.get(id >> SLOT_BITS);
         let record = &chunk.records[slot_of(id)];
-        assert!(record.key != NO_KEY, "a number that outlived its record");
+        assert!(record.key != NO_KEY, "the record id refers to a hole");
         let main = Revision(chunk.base + i64::from(record.main));
         let (kind, extra) = match record.extra {
             EXTRA_CREATION => {
@@ -316,10 +323,10 @@ impl RevisionLog {
     pub(super) fn step(&self, cursor: &mut Cursor) -> Option<RecordId> {
         loop {
             let span = self.order.get(cursor.span)?;
-            let held = (span.chunk != NO_CHUNK).then(|| self.chunks.get(span.chunk));
+            let chunk = (span.chunk != NO_CHUNK).then(|| self.chunks.get(span.chunk));
             // Skip a chunk that has only holes in one step: there may be thousands of them.
-            let held = held.filter(|held| held.live > 0);
-            let Some(record) = held.and_then(|held| held.records.get(cursor.slot)) else {
+            let chunk = chunk.filter(|chunk| chunk.live > 0);
+            let Some(record) = chunk.and_then(|chunk| chunk.records.get(cursor.slot)) else {
                 cursor.span += 1;
                 cursor.slot = 0;
                 continue;
@@ -341,7 +348,8 @@ impl RevisionLog {
     /// Unlinks a record from its chain, leaving a hole. Returns the record's value.
     pub(super) fn remove(&mut self, keys: &mut Keys, id: RecordId) -> Bytes {
         let Version { key, prev, next, .. } = self.get(id);
-        self.link(keys, key, (prev, prev), (next, next));
+        let neighbours = Links { prev, next };
+        self.link(keys, key, neighbours, neighbours);
         let chunk = self.chunks.get_mut(id >> SLOT_BITS);
         let record = &mut chunk.records[slot_of(id)];
         record.key = NO_KEY;
@@ -375,9 +383,9 @@ impl RevisionLog {
         if chunk == NO_CHUNK {
             return Some(0);
         }
-        let held = self.chunks.get(chunk);
-        if held.live == 0 {
-            let holes = held.records.len();
+        let contents = self.chunks.get(chunk);
+        if contents.live == 0 {
+            let holes = contents.records.len();
             self.chunks.remove(chunk);
             self.drop_span(index, repack.last_kept);
             return Some(holes / HOLES_PER_MOVE);
@@ -389,7 +397,7 @@ impl RevisionLog {
             return Some(self.merge(keys, self.order[kept].chunk, chunk));
         }
         repack.last_kept = Some(index);
-        let sparse = held.live * 4 <= held.records.len() * 3;
+        let sparse = contents.live * 4 <= contents.records.len() * 3;
         Some(if sparse { self.close_holes(keys, chunk) } else { 0 })
     }
 
@@ -463,7 +471,7 @@ impl RevisionLog {
         }
         let records = Vec::with_capacity(CHUNK_RECORDS);
         let chunk = self.chunks.insert(Chunk { base: main, records, live: 0 });
-        assert!(chunk < NO_CHUNK >> SLOT_BITS, "memory ends before record numbers do");
+        assert!(chunk < NO_CHUNK >> SLOT_BITS, "out of record ids");
         self.order.push(Span { main, sub, chunk, merged_into: None });
         chunk
     }
@@ -477,26 +485,21 @@ impl RevisionLog {
             return EXTRA_CREATION;
         }
         let extra = self.extras.insert(Extra { create, version, lease });
-        assert!(extra < EXTRA_TOMBSTONE, "memory ends before extra numbers do");
+        assert!(extra < EXTRA_TOMBSTONE, "out of indexes for extras");
         extra
     }
 
     /// Updates the chain around a record that is removed or moved. The older neighbour `prev` gets
-    /// `new_next`; the newer neighbour `next`, or else the key's head, gets `new_prev`.
-    fn link(
-        &mut self,
-        keys: &mut Keys,
-        key: KeyId,
-        (prev, new_prev): (RecordId, RecordId),
-        (next, new_next): (RecordId, RecordId),
-    ) {
+    /// `new.next`; the newer neighbour `next`, or else the key's head, gets `new.prev`.
+    fn link(&mut self, keys: &mut Keys, key: KeyId, neighbours: Links, new: Links) {
+        let Links { prev, next } = neighbours;
         if prev != NO_RECORD {
-            self.record_mut(prev).next = new_next;
+            self.record_mut(prev).next = new.next;
         }
         if next == NO_RECORD {
-            keys.get_mut(key).head = new_prev;
+            keys.get_mut(key).head = new.prev;
         } else {
-            self.record_mut(next).prev = new_prev;
+            self.record_mut(next).prev = new.prev;
         }
     }
 
@@ -520,9 +523,9 @@ impl RevisionLog {
         if self.chunks.get(left).records.len() + live > CHUNK_RECORDS {
             moved += self.close_holes(keys, left);
         }
-        let held = self.chunks.get_mut(left);
-        held.records.reserve_exact(live);
-        let shift = base - held.base;
+        let target = self.chunks.get_mut(left);
+        target.records.reserve_exact(live);
+        let shift = base - target.base;
         for slot in 0..self.chunks.get(right).records.len() {
             self.prefetch_links(keys, right, slot);
             // Move and relink one record at a time, so that all links stay valid even if a
@@ -531,11 +534,12 @@ impl RevisionLog {
             if record.key == NO_KEY {
                 continue;
             }
-            let held = self.chunks.get_mut(left);
-            record.main = u32::try_from(shift + i64::from(record.main)).expect("may_join saw");
-            let slot = u32::try_from(held.records.len()).expect("chunks are small");
-            held.records.push(record);
-            held.live += 1;
+            let target = self.chunks.get_mut(left);
+            record.main = u32::try_from(shift + i64::from(record.main))
+                .expect("can_merge checked the offset");
+            let slot = u32::try_from(target.records.len()).expect("chunks are small");
+            target.records.push(record);
+            target.live += 1;
             self.relink(keys, left << SLOT_BITS | slot);
             moved += 1;
         }
@@ -562,10 +566,10 @@ impl RevisionLog {
             }
             filled += 1;
         }
-        let held = self.chunks.get_mut(chunk);
-        assert_eq!(filled, held.live, "L3");
-        held.records.truncate(filled);
-        held.records.shrink_to_fit();
+        let contents = self.chunks.get_mut(chunk);
+        assert_eq!(filled, contents.live, "L3");
+        contents.records.truncate(filled);
+        contents.records.shrink_to_fit();
         moved
     }
 
@@ -592,7 +596,7 @@ impl RevisionLog {
     /// Points the chain neighbours of a moved record at its new id.
     fn relink(&mut self, keys: &mut Keys, id: RecordId) {
         let Record { key, prev, next, .. } = *self.record_mut(id);
-        self.link(keys, key, (prev, id), (next, id));
+        self.link(keys, key, Links { prev, next }, Links { prev: id, next: id });
     }
 
     fn record(&self, id: RecordId) -> &Record {

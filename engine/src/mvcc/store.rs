@@ -220,8 +220,12 @@ impl Mvcc {
     /// Applies a revision fence: jumps to `revision`, and compacts at `compacted` if that is above
     /// the compacted revision. Old versions are removed as after any compaction.
     pub fn fence(&mut self, revision: Revision, compacted: Revision) {
-        assert!(revision >= self.revision, "{revision} behind {}", self.revision);
-        assert!(compacted <= revision, "{compacted} above {revision}");
+        assert!(
+            revision >= self.revision,
+            "fence to {revision} is below revision {}",
+            self.revision
+        );
+        assert!(compacted <= revision, "fence compacts {compacted}, above its revision {revision}");
         self.revision = revision;
         if compacted > self.compacted {
             self.compacted = compacted;
@@ -283,7 +287,12 @@ impl Mvcc {
 
     /// Appends a version of a key that is already in the key table, and accounts for its size.
     pub(super) fn append(&mut self, entry: Entry) {
-        assert!(entry.main >= self.written, "{} behind {}", entry.main, self.written);
+        assert!(
+            entry.main >= self.written,
+            "revision {} appended after {}",
+            entry.main,
+            self.written
+        );
         self.written = entry.main;
         self.size += RECORD_BYTES + entry.value.len() as u64;
         self.stream_bytes += stream_bytes(&self.keys.get(entry.key).bytes, &entry.value);

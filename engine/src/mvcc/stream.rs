@@ -66,7 +66,7 @@ impl Mvcc {
                 scan_budget < EXPORT_SCAN_VERSIONS_MAX && self.is_kept(&event, cursor.compacted);
             let is_full = records > 0 && chunk.len() + record_bytes(&event) > max_bytes;
             if scan_budget == EXPORT_SCAN_VERSIONS_MAX || (is_kept && is_full) {
-                let sub = u32::try_from(event.sub).expect("the writer counts subs in u32");
+                let sub = u32::try_from(event.sub).expect("sub revisions are stored as u32");
                 cursor.next = (event.main, sub);
                 last = false;
                 break;
@@ -107,7 +107,7 @@ impl Chunk {
         }
         let rest = reader.remaining();
         if !rest.is_empty() {
-            return Err(format!("{} bytes behind the last record of a chunk", rest.len()));
+            return Err(format!("{} trailing bytes after the last record of a chunk", rest.len()));
         }
         Ok(Chunk { header, records })
     }
@@ -161,7 +161,7 @@ impl Importer {
 
     fn check_chunk_header(&mut self, header: &ChunkHeader) -> Result<(), String> {
         if self.ended {
-            return Err("chunk behind the last one".into());
+            return Err("chunk after the last chunk".into());
         }
         if header.first != self.pinned.is_none() {
             return Err("first chunk of a checkpoint stream missing or repeated".into());
@@ -172,10 +172,13 @@ impl Importer {
             || header.compacted > header.revision
             || header.revision.0.cast_unsigned() > COUNTER_MAX
         {
-            return Err(format!("stream of revision {}, compacted {}", pinned.0, pinned.1));
+            return Err(format!(
+                "invalid stream revisions: current {}, compacted {}",
+                pinned.0, pinned.1
+            ));
         }
         if *self.pinned.get_or_insert(pinned) != pinned {
-            return Err("chunks of two checkpoint streams mixed".into());
+            return Err("chunk belongs to another checkpoint stream".into());
         }
         if header.first {
             self.mvcc.load_revisions(header.revision, header.compacted);
@@ -186,7 +189,7 @@ impl Importer {
     fn import_record(&mut self, record: Record) -> Result<(), String> {
         let position = (record.main, record.sub);
         let invalid = |what: &str| Err(format!("record ({}, {}): {what}", position.0, position.1));
-        let (revision, compacted) = self.pinned.expect("the head of the chunk was taken");
+        let (revision, compacted) = self.pinned.expect("the chunk header was checked first");
         if record.main <= Revision::FIRST || record.main > revision {
             return invalid("revision outside the stream");
         }
@@ -197,9 +200,9 @@ impl Importer {
             return invalid("empty key");
         }
         if record.version.cast_unsigned() > COUNTER_MAX {
-            return invalid("version");
+            return invalid("version out of range");
         }
-        let live = match record.kind {
+        let is_valid = match record.kind {
             Kind::Put => record.version > 0 && record.create.0 > 0 && record.create <= record.main,
             Kind::Delete => {
                 record.version == 0
@@ -208,11 +211,11 @@ impl Importer {
                     && record.value.is_empty()
             }
         };
-        if !live {
-            return invalid("fields do not fit its kind");
+        if !is_valid {
+            return invalid("fields are invalid for the record kind");
         }
         if record.main < compacted && record.kind == Kind::Delete {
-            return invalid("deletion below the compacted revision");
+            return invalid("tombstone below the compacted revision");
         }
         self.mvcc.load(record, compacted).or_else(invalid)?;
         self.last_revision = Some(position);
@@ -228,18 +231,22 @@ pub(super) fn check_follows(
     last: Option<(Kind, Revision, i64)>,
 ) -> Result<(), &'static str> {
     if record.main <= compacted {
-        return if last.is_none() { Ok(()) } else { Err("second version below the compaction") };
+        return if last.is_none() {
+            Ok(())
+        } else {
+            Err("more than one compacted version of the key")
+        };
     }
     match (record.kind, last) {
         (Kind::Put, Some((Kind::Put, create, version))) => {
             let follows = record.create == create && version.checked_add(1) == Some(record.version);
-            if follows { Ok(()) } else { Err("does not continue its key") }
+            if follows { Ok(()) } else { Err("does not follow the previous version") }
         }
         (Kind::Put, _) => {
             let first = record.create == record.main && record.version == 1;
-            if first { Ok(()) } else { Err("begins its key in the middle") }
+            if first { Ok(()) } else { Err("new key with wrong version or create revision") }
         }
         (Kind::Delete, Some((Kind::Put, ..))) => Ok(()),
-        (Kind::Delete, _) => Err("deletes what does not exist"),
+        (Kind::Delete, _) => Err("tombstone for a key that is not live"),
     }
 }

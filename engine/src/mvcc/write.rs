@@ -28,7 +28,7 @@ pub struct Write<'a> {
 impl Drop for Write<'_> {
     fn drop(&mut self) {
         let is_valid = self.finished || self.sub == 0 || std::thread::panicking();
-        assert!(is_valid, "a change that was never finished");
+        assert!(is_valid, "a write transaction was dropped without finish");
     }
 }
 

@@ -131,10 +131,10 @@ mod tests {
         let raise = |member_id| AlarmRequest { action: 1, member_id, alarm: 7 };
         let raised = (1..=2000).filter(|member| !alarms.apply(&raise(*member)).alarms.is_empty());
         assert_eq!(raised.count(), ALARMS_MAX);
-        assert_eq!(alarms.apply(&raise(1)).alarms.len(), 1, "it is there already");
+        assert_eq!(alarms.apply(&raise(1)).alarms.len(), 1, "an active alarm needs no capacity");
         for alarm in [NO_SPACE, CORRUPT] {
             alarms.apply(&AlarmRequest { alarm, ..raise(1) });
         }
-        assert!(alarms.no_space() && alarms.corrupt(), "what refuses writes is always raised");
+        assert!(alarms.no_space() && alarms.corrupt(), "these two are accepted at the limit");
     }
 }

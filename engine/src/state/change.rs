@@ -40,16 +40,16 @@ impl<'a> Change<'a> {
         let previous = needs_previous.then(|| self.write.get(&request.key)).flatten();
         assert!(!reuses_previous || previous.is_some(), "the key's existence was checked");
         let value = match &previous {
-            Some(kept) if request.ignore_value => &kept.value,
+            Some(previous) if request.ignore_value => &previous.value,
             _ => &request.value,
         };
         let lease = match &previous {
-            Some(kept) if request.ignore_lease => LeaseId(kept.lease),
+            Some(previous) if request.ignore_lease => LeaseId(previous.lease),
             _ => LeaseId(request.lease),
         };
         let lease_before = match &previous {
-            Some(kept) if request.ignore_value => {
-                self.write.put_shared(&request.key, kept.value.clone(), lease)
+            Some(previous) if request.ignore_value => {
+                self.write.put_shared(&request.key, previous.value.clone(), lease)
             }
             _ => self.write.put(&request.key, value, lease),
         };
@@ -76,7 +76,7 @@ impl<'a> Change<'a> {
         });
         let mut prev_kvs = Vec::new();
         for key in &keys {
-            let previous = self.delete(key).expect("the key was there a moment ago");
+            let previous = self.delete(key).expect("the scan just found the key");
             self.leases.detach(LeaseId(previous.lease), key);
             if request.prev_kv {
                 prev_kvs.push(previous);

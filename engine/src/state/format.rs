@@ -1,18 +1,18 @@
-//! The bytes of a command in the log.
+//! The encoding of a [`Command`] as the payload of a Raft entry.
 //!
 //! ```text
-//!   offset  size  what
+//!   offset  size  field
 //!   0       1     format version, 1
 //!   1       1     kind, see `Kind`
-//!   2       2     flags, little-endian; none is defined: 0
-//!   4       ...   body, to the end: the request as a protobuf message of etcd's API, or for our
-//!                 own kinds the fields listed at `encode_body`
+//!   2       2     flags, little-endian; none are defined, so 0
+//!   4       ...   body, to the end: the protobuf request of etcd's API or, for the internal
+//!                 kinds, the fields listed in `Command::encode`
 //! ```
 //!
-//! An entry of no bytes at all is [`Command::Nothing`]: raft appends one when a term begins.
-//! A command is valid when version, kind and flags are known and the body parses to its end. There
-//! is no checksum: the log has its own around each batch. Integers of our own kinds are
-//! little-endian and of fixed width; a text is a `u32` length and its UTF-8 bytes.
+//! An empty entry, which a new Raft leader appends, decodes to [`Command::Nothing`]. A command is
+//! valid if its version, kind and flags are known and its body parses completely. It has no
+//! checksum, because the WAL checksums each batch. In the internal kinds, integers are fixed-width
+//! little-endian, and a text is a `u32` length followed by UTF-8 bytes.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -25,12 +25,12 @@ use crate::codec::Reader;
 use crate::limits::TXN_MESSAGE_DEPTH_MAX;
 use crate::types::{MemberId, Revision};
 
-/// The version this build writes. It reads no other.
+/// The format version that this build writes, and the only one that it reads.
 pub const COMMAND_FORMAT_VERSION: u8 = 1;
-/// Bytes before the body.
+/// The size of the header that precedes a command's body.
 pub const COMMAND_HEADER_SIZE: usize = 4;
 
-/// Kinds of commands on disk. A number is never given twice.
+/// The stored tag of each command. A number must never be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 enum Kind {
@@ -49,7 +49,7 @@ enum Kind {
 }
 
 impl Command {
-    /// The command's bytes for the log, in one allocation of exactly their size.
+    /// Encodes the command for a Raft entry. A client request takes one exactly sized allocation.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         match self {
@@ -83,10 +83,10 @@ impl Command {
         }
     }
 
-    /// Reads a command back. Keys and values share `bytes`; nothing is copied.
+    /// Decodes a command. Keys and values share `bytes` and are not copied.
     ///
-    /// *Errors*: a text that says what is wrong. The entry passed the log's checksum, so it was
-    /// written by another version or by a mistake of ours: the caller stops.
+    /// *Errors*: a description of the problem. The entry has passed the WAL's checksum, so it comes
+    /// from another version or from a bug, and the caller must stop.
     pub fn decode(mut bytes: Bytes) -> Result<Command, String> {
         if bytes.is_empty() {
             return Ok(Command::Nothing);
@@ -140,7 +140,7 @@ fn header(out: &mut BytesMut, kind: Kind) {
 fn encode_request(kind: Kind, request: &impl Message) -> Bytes {
     let mut out = BytesMut::with_capacity(COMMAND_HEADER_SIZE + request.encoded_len());
     header(&mut out, kind);
-    request.encode(&mut out).expect("the buffer has room for the encoded length");
+    request.encode(&mut out).expect("the buffer has capacity for the encoded length");
     out.freeze()
 }
 
@@ -187,11 +187,12 @@ fn decode_body(kind: Kind, body: Bytes) -> Result<Command, String> {
 }
 
 fn parse<M: Message + Described + Default>(body: Bytes) -> Result<M, String> {
-    // prost follows messages and groups on the stack, to any depth; each level takes a byte.
+    // prost recurses into nested messages and groups without a limit, so check the depth first.
+    // Each level takes at least one byte, so a short body cannot be too deep.
     if body.len() > TXN_MESSAGE_DEPTH_MAX {
         let validated = wire::sanitize(body.clone(), M::SCHEMA, TXN_MESSAGE_DEPTH_MAX);
         if !validated.is_ok_and(|validated| validated.len() == body.len()) {
-            return Err("fields that no request has, or too deep in each other".into());
+            return Err("malformed or too deeply nested fields".into());
         }
     }
     M::decode(body).map_err(|error| error.to_string())
@@ -211,7 +212,7 @@ pub(super) fn put_texts(out: &mut BytesMut, texts: &[String]) {
     }
 }
 
-/// Writes a member record:
+/// Writes a member list:
 ///
 /// ```text
 ///   u32 count, then for each member in the order of ids:
@@ -234,7 +235,7 @@ pub(super) fn put_members(out: &mut BytesMut, members: &Members) {
     }
 }
 
-/// Reads the record that `put_members` writes.
+/// Reads the member list that `put_members` writes.
 pub(super) fn take_members(reader: &mut Reader<'_>) -> Result<Members, String> {
     let mut members = Members::default();
     for _ in 0..reader.count(29)? {

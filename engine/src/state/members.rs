@@ -222,7 +222,7 @@ mod tests {
         let expected = ConfState { voters: vec![3, 9], learners: vec![2] };
         assert_eq!(members.conf_state(), expected);
         members.set_attributes(MemberId(3), "c", &urls(&["http://c:2379"]));
-        members.set_attributes(MemberId(77), "nobody", &[]);
+        members.set_attributes(MemberId(77), "unknown", &[]);
         assert_eq!(members.get(MemberId(3)).map(|member| member.name.as_str()), Some("c"));
         members.mark_removed(MemberId(3));
         assert_eq!(members.get(MemberId(3)), None);

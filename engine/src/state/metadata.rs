@@ -1,22 +1,22 @@
-//! What a checkpoint holds beside the keys.
+//! Checkpoint metadata: the encoding of all replicated state other than the keys.
 //!
 //! ```text
-//!   size  what
+//!   size  field
 //!   4     format version, u32: 1
-//!   8     applied raft index, u64
-//!   8     its term, u64
+//!   8     applied Raft index, u64
+//!   8     term of that entry, u64
 //!   8     rolling hash, u64
 //!   ...   cluster version: u32 length, UTF-8
-//!   4     count of leases, u32; then for each, by ascending id:
-//!   16      id i64, granted time to live i64 (seconds)
-//!   4     count of alarms, u32; then for each, by (kind, member):
-//!   12      kind i32 (never 0), member u64
-//!   ...   member record, as in the command that replaces it (`format.rs`)
+//!   4     number of leases, u32; then for each, by ascending id:
+//!   16      id i64, granted TTL i64 (seconds)
+//!   4     number of alarms, u32; then for each, by (type, member):
+//!   12      type i32 (never 0), member u64
+//!   ...   member list, as in `Command::Membership` (`format.rs`)
 //! ```
 //!
-//! Little-endian. Valid when the version is known and every count fits what is left, to the last
-//! byte. The checkpoint file has its own checksums. Which key hangs on which lease is not stored:
-//! each live key names its lease.
+//! Integers are little-endian. The metadata is valid if its version is known and its fields use up
+//! the bytes exactly. The checkpoint file provides the checksums. Lease attachments are not stored:
+//! they are rebuilt from the lease id of each live key.
 
 use std::ops::ControlFlow;
 
@@ -29,11 +29,11 @@ use crate::lease::LeaseTable;
 use crate::mvcc::{KeyRange, Mvcc};
 use crate::types::{LeaseId, MemberId, RaftIndex, Term};
 
-/// The version this build writes. It reads no other.
+/// The format version that this build writes, and the only one that it reads.
 pub const METADATA_FORMAT_VERSION: u32 = 1;
 
 impl State {
-    /// The state beside the keys as it is now, for a checkpoint at [`State::applied`].
+    /// Encodes the current metadata, for a checkpoint at index [`State::applied`].
     #[must_use]
     pub fn export_metadata(&self) -> Vec<u8> {
         let mut out = BytesMut::with_capacity(64 + 16 * self.leases.len());
@@ -56,10 +56,10 @@ impl State {
         out.to_vec()
     }
 
-    /// Joins the keys and the rest of a checkpoint.
+    /// Rebuilds the state from a checkpoint's imported keys and its metadata.
     ///
-    /// *Errors*: what does not fit, as a text. The checkpoint is corrupt or of another version; the
-    /// caller names the file and does not go on with it.
+    /// *Errors*: a description of the problem. The checkpoint is corrupt or from another version;
+    /// the caller must report the file and not use it.
     pub fn import_metadata(config: StateConfig, mvcc: Mvcc, bytes: &[u8]) -> Result<State, String> {
         let mut reader = Reader::new(bytes);
         let version = reader.u32()?;
@@ -97,7 +97,7 @@ fn take_leases(reader: &mut Reader<'_>) -> Result<LeaseTable, String> {
     for _ in 0..reader.count(16)? {
         let (id, ttl_s) = (LeaseId(reader.i64()?), reader.i64()?);
         if ttl_s < 1 {
-            return Err(format!("lease {:x} of {ttl_s} s", id.0));
+            return Err(format!("lease {:x} has an invalid TTL of {ttl_s} s", id.0));
         }
         leases.grant(id, ttl_s).map_err(|reason| format!("lease {:x}: {reason:?}", id.0))?;
     }
@@ -109,7 +109,7 @@ fn take_alarms(reader: &mut Reader<'_>) -> Result<Alarms, String> {
     for _ in 0..reader.count(12)? {
         let (alarm, member) = (reader.i32()?, MemberId(reader.u64()?));
         if alarm == 0 {
-            return Err("an alarm of no kind".to_owned());
+            return Err("an alarm has type NONE".to_owned());
         }
         alarms.raise(member, alarm);
     }

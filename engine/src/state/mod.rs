@@ -257,11 +257,19 @@ impl State {
         self.mvcc.visit(&everything, self.mvcc.revision(), &mut |version| {
             if version.lease.0 != 0 {
                 let lease = self.leases.get(version.lease).expect("L2: the lease of a key exists");
-                assert!(lease.contains(version.key), "L2: {:?} hangs on its lease", version.key);
+                assert!(
+                    lease.contains(version.key),
+                    "L2: {:?} is attached to its lease",
+                    version.key
+                );
                 attached += 1;
             }
             std::ops::ControlFlow::Continue(())
         });
-        assert_eq!(attached, self.leases.attached_count(), "L2: no lease holds a dead key");
+        assert_eq!(
+            attached,
+            self.leases.attached_count(),
+            "L2: no deleted key is attached to a lease"
+        );
     }
 }

@@ -116,12 +116,12 @@ mod tests {
         ] {
             assert_ne!(first, other);
         }
-        let mut there = RollingHash::default();
-        there.delete(Revision(2), b"a");
-        there.delete(Revision(3), b"b");
-        let mut second = RollingHash::default();
-        second.delete(Revision(3), b"b");
-        second.delete(Revision(2), b"a");
-        assert_ne!(there, second);
+        let mut forward = RollingHash::default();
+        forward.delete(Revision(2), b"a");
+        forward.delete(Revision(3), b"b");
+        let mut reversed = RollingHash::default();
+        reversed.delete(Revision(3), b"b");
+        reversed.delete(Revision(2), b"a");
+        assert_ne!(forward, reversed);
     }
 }

@@ -156,7 +156,7 @@ mod tests {
         let one = Bytes::from(vec![b'k', 7]);
         let old = RangeRequest { key: one, revision: 50, ..RangeRequest::default() };
         let old = RequestOp { request: Some(Request::RequestRange(old)) };
-        assert_eq!(cost(vec![old.clone(), old]), 4, "whatever else was changed since");
+        assert_eq!(cost(vec![old.clone(), old]), 4, "changes to other keys do not count");
         let level = |op: &RequestOp| nested(vec![op.clone(); 50]);
         let deep = level(&level(&level(&range(0, 0, false))));
         assert_eq!(cost(vec![deep]), 50 * 50 * 50 * 100);

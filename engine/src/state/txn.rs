@@ -47,7 +47,7 @@ pub(super) fn choose<'a>(mvcc: &Mvcc, request: &'a TxnRequest) -> Branch<'a> {
     let mut unlimited = Budget::UNLIMITED;
     let holds = |compare| {
         let result = CompareCursor::new(compare).step(mvcc, mvcc.revision(), &mut unlimited);
-        result.expect("without a limit one piece is all")
+        result.expect("an unlimited budget finishes in one step")
     };
     let succeeded = request.compare.iter().all(holds);
     let branch = if succeeded { &request.success } else { &request.failure };
@@ -140,7 +140,7 @@ pub(super) fn check_put(mvcc: &Mvcc, leases: &LeaseTable, put: &PutRequest) -> R
 /// Step 3: runs the operations. The header of each inner response holds only a revision, and that
 /// of a nested transaction is all zero.
 pub(super) fn apply(change: &mut Change<'_>, chosen: &Branch<'_>) -> TxnResponse {
-    let response = |op: &BranchOp<'_>| match op {
+    let run_op = |op: &BranchOp<'_>| match op {
         BranchOp::Range(request) => {
             let (mvcc, now) = change.view();
             Response::ResponseRange(read_range(mvcc, now, request))
@@ -151,14 +151,14 @@ pub(super) fn apply(change: &mut Change<'_>, chosen: &Branch<'_>) -> TxnResponse
         }
         BranchOp::Txn(nested) => Response::ResponseTxn(apply(change, nested)),
     };
-    collect_responses(chosen, response)
+    collect_responses(chosen, run_op)
 }
 
 fn collect_responses(
     chosen: &Branch<'_>,
-    answer: impl FnMut(&BranchOp<'_>) -> Response,
+    run_op: impl FnMut(&BranchOp<'_>) -> Response,
 ) -> TxnResponse {
-    let responses = chosen.ops.iter().map(answer);
+    let responses = chosen.ops.iter().map(run_op);
     let responses = responses.map(|response| ResponseOp { response: Some(response) }).collect();
     let header = Some(ResponseHeader::default());
     TxnResponse { header, succeeded: chosen.succeeded, responses }

@@ -124,12 +124,12 @@ pub fn stored(command: &Command) -> Result<(), String> {
             return if is_valid {
                 Ok(())
             } else {
-                Err(format!("a fence to {revision}, {compacted}"))
+                Err(format!("an invalid fence to {revision}, {compacted}"))
             };
         }
         _ => Ok(()),
     };
-    checked.map_err(|reason| format!("a request that is refused ({reason:?})"))
+    checked.map_err(|reason| format!("an invalid request ({reason:?})"))
 }
 
 /// True if every operation in both branches is a `Range`. As in etcd, any nested transaction makes

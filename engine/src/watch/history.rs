@@ -6,7 +6,7 @@
 //! ```
 //! Streaming keeps a single copy of a large event, even if thousands of slow clients wait for it.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use ringbolt_proto::mvccpb::Event;
@@ -26,12 +26,12 @@ pub(super) enum History {
     Streamed(Revision),
 }
 
-/// Reads the events that match `spec` in the range `revisions`, with bounded work. Returns the
-/// revision at which the next read must start, and the events found.
+/// Reads the events that match `spec` in the revisions `from..until`, with bounded work. Returns
+/// the revision at which the next read must start, and the events found.
 pub(super) fn read(
     spec: &Spec,
     mvcc: &Mvcc,
-    (from, until): (Revision, Revision),
+    Range { start: from, end: until }: Range<Revision>,
     bytes_max: usize,
 ) -> (Revision, History) {
     let mut bytes = Vec::new();
@@ -135,7 +135,7 @@ pub struct StreamedEvents {
 
 impl StreamedEvents {
     pub(super) fn new(spec: Spec, revision: Revision, mvcc: &Mvcc) -> StreamedEvents {
-        assert!(revision > mvcc.compacted(), "{revision} may go while it is read");
+        assert!(revision > mvcc.compacted(), "{revision} is compacted and cannot be pinned");
         StreamedEvents { spec, revision, compacted: mvcc.compacted(), sub: 0 }
     }
 
@@ -212,5 +212,5 @@ impl StreamedEvents {
 }
 
 fn sub_revision(event: &EventRef<'_>) -> u32 {
-    u32::try_from(event.sub).expect("a log counts its changes in 32 bits")
+    u32::try_from(event.sub).expect("sub revisions are stored as u32")
 }

@@ -5,7 +5,7 @@
 //! matches each event once per group and appends it, encoded, to the group's *ring*, a short buffer
 //! of recent events. The group's watchers are marked *dirty*, and their streams then pull the
 //! events. A watcher that has fallen behind the ring reads the revision log (*history*) instead, so
-//! a slow client needs no extra memory and never applies backpressure to writes.
+//! a slow client builds up no backlog in memory and never applies backpressure to writes.
 //!
 //! Invariants, each asserted in [`Hub::check`] or tested under its number:
 //! - V1: a watcher gets the matching events of one revision in one batch, unless it requested
@@ -127,7 +127,7 @@ struct Watcher {
     had_events: bool,
     group: usize,
     /// The watcher's index in its group's `watchers`.
-    group_index: usize,
+    index_in_group: usize,
     next: Revision,
     /// The requested start revision; 0 if the client watches from the current revision.
     start: Revision,
@@ -245,7 +245,7 @@ impl Hub {
             id,
             had_events: false,
             group,
-            group_index: self.groups[group].watchers.len(),
+            index_in_group: self.groups[group].watchers.len(),
             next,
             start: start.unwrap_or(Revision(0)),
             dirty: false,
@@ -284,9 +284,9 @@ impl Hub {
             watcher.queue.remove(watcher.ticket);
             group.dirty -= 1;
         }
-        group.watchers.swap_remove(watcher.group_index);
-        if let Some(moved) = group.watchers.get(watcher.group_index) {
-            self.watchers[moved.0].group_index = watcher.group_index;
+        group.watchers.swap_remove(watcher.index_in_group);
+        if let Some(moved) = group.watchers.get(watcher.index_in_group) {
+            self.watchers[moved.0].index_in_group = watcher.index_in_group;
         }
         if group.watchers.is_empty() {
             let group = self.groups.remove(watcher.group);
@@ -496,7 +496,7 @@ impl Hub {
             watcher.next = self.published.next();
             return Pull::Nothing;
         };
-        assert!(batch.last >= watcher.next, "a ring gave revision {} again", batch.last);
+        assert!(batch.last >= watcher.next, "the ring returned revision {} twice", batch.last);
         let unread = group.first_unread(batch.last.next());
         let position =
             WatcherPosition { group: watcher.group, next: watcher.next, published: self.published };
@@ -507,7 +507,7 @@ impl Hub {
         }
         if batch.events.len() > bytes_max && batch.last > mvcc.compacted() {
             let size = EventsSize { events: batch.ends.len(), bytes: batch.events.len() };
-            return self.pull_streamed(key, (batch.last, batch.last), Some(size), mvcc);
+            return self.pull_streamed(key, batch.last, batch.last, Some(size), mvcc);
         }
         let position = unread.is_none().then_some(position);
         self.record_sent(key, &batch);
@@ -550,9 +550,8 @@ impl Hub {
             0 => group.first_to_read(watcher.next, mvcc),
             scan_debt => (watcher.next, scan_debt),
         };
-        let span = (from, group.ring_from);
-        let (reached, found) = history::read(&group.spec, mvcc, span, bytes_max);
-        assert!(reached > watcher.next, "history gave no progress at {}", watcher.next);
+        let (reached, found) = history::read(&group.spec, mvcc, from..group.ring_from, bytes_max);
+        assert!(reached > watcher.next, "the history read made no progress at {}", watcher.next);
         let next = if reached < group.ring_from {
             reached
         } else {
@@ -574,7 +573,7 @@ impl Hub {
                 self.record_sent(key, &batch);
                 Pull::Events { id, header, batch: Rc::new(batch), position: None }
             }
-            History::Streamed(revision) => self.pull_streamed(key, (revision, header), None, mvcc),
+            History::Streamed(revision) => self.pull_streamed(key, revision, header, None, mvcc),
         }
     }
 
@@ -586,7 +585,8 @@ impl Hub {
     fn pull_streamed(
         &mut self,
         key: WatcherKey,
-        (revision, header): (Revision, Revision),
+        revision: Revision,
+        header: Revision,
         size: Option<EventsSize>,
         mvcc: &Mvcc,
     ) -> Pull {
@@ -616,10 +616,10 @@ impl Hub {
                 last = batch.last;
             }
             assert!(last <= self.published, "group {id} is ahead of what was published");
-            assert!(group.open_batch.is_none(), "group {id} holds back a revision");
-            for (group_index, key) in group.watchers.iter().enumerate() {
+            assert!(group.open_batch.is_none(), "group {id} has an unsealed batch");
+            for (index_in_group, key) in group.watchers.iter().enumerate() {
                 let watcher = &self.watchers[key.0];
-                assert_eq!((watcher.group, watcher.group_index), (id, group_index));
+                assert_eq!((watcher.group, watcher.index_in_group), (id, index_in_group));
                 if !watcher.dirty && watcher.start <= self.published {
                     assert!(watcher.next > last, "idle watcher {key:?} has not seen {last}");
                 }
@@ -703,7 +703,7 @@ impl Group {
 
     /// Drops the oldest batch of the ring, and returns the bytes freed.
     fn drop_oldest(&mut self) -> usize {
-        let old = self.ring.pop_front().expect("bytes are those of batches");
+        let old = self.ring.pop_front().expect("a ring with bytes has a batch");
         let bytes = WATCH_BATCH_BYTES + size_of_val(&old.ends[..]) + old.events.len();
         self.ring_bytes -= bytes;
         self.ring_from = old.last.next();

@@ -358,7 +358,7 @@ fn rings_keep_to_their_budget() {
         hub.publish(&mvcc);
         assert_eq!(drain(&mut hub, &mvcc, &quick).len(), 1);
     }
-    assert_eq!(hub.rings_bytes, 0, "everybody has got it");
+    assert_eq!(hub.rings_bytes, 0, "every watcher has pulled");
     for number in 0..40 {
         let key = format!("slow{number}");
         hub.create(&slow, 0, spec(&key, ""), None);
@@ -425,8 +425,9 @@ fn a_large_revision_is_streamed_from_the_store() {
     let queue = Rc::new(DirtyQueue::default());
     put(&mut mvcc, &["k/1", "k/2", "k/3"], "before");
     hub.publish(&mvcc);
-    let behind = Spec { prev_kv: true, ..spec("k/", "k0") };
-    let keys = [Some(Revision(2)), None].map(|start| hub.create(&queue, 0, behind.clone(), start));
+    let with_prev = Spec { prev_kv: true, ..spec("k/", "k0") };
+    let keys =
+        [Some(Revision(2)), None].map(|start| hub.create(&queue, 0, with_prev.clone(), start));
     put(&mut mvcc, &["k/1", "k/2", "k/3"], &"v".repeat(1000));
     hub.publish(&mvcc);
     let small = events(hub.pull(keys[0], &mvcc, 2000), &mvcc).expect("it comes first, alone");

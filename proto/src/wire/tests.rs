@@ -8,7 +8,7 @@ use crate::schema::Described;
 
 fn put(bytes: &[u8]) -> Result<PutRequest, WireError> {
     let sanitized = sanitize(Bytes::copy_from_slice(bytes), PutRequest::SCHEMA, 100)?;
-    Ok(PutRequest::decode(sanitized).expect("what was sifted decodes"))
+    Ok(PutRequest::decode(sanitized).expect("sanitized bytes decode"))
 }
 
 /// Encodes a transaction that is nested `levels` deep.
@@ -39,7 +39,7 @@ fn levels(txn: &TxnRequest) -> usize {
 #[test]
 fn valid_bytes_are_not_copied() {
     let bytes = Bytes::from_static(b"\x0a\x01k\x12\x01v\x18\x07\xf8\x7f\x01");
-    let sanitized = sanitize(bytes.clone(), PutRequest::SCHEMA, 100).expect("sound");
+    let sanitized = sanitize(bytes.clone(), PutRequest::SCHEMA, 100).expect("valid");
     assert_eq!(sanitized.as_ptr(), bytes.as_ptr());
 }
 
@@ -62,7 +62,7 @@ fn enclosing_lengths_shrink_when_a_field_is_stripped() {
     let beyond = Bytes::from_static(b"\x12\x07\x12\x06\x0a\x01k\x10\x01");
     assert_eq!(sanitize(beyond, TxnRequest::SCHEMA, 100), Err(WireError::Invalid));
     let bytes = Bytes::from_static(b"\x12\x07\x12\x05\x0a\x01k\x10\x01");
-    let sanitized = sanitize(bytes, TxnRequest::SCHEMA, 100).expect("sound");
+    let sanitized = sanitize(bytes, TxnRequest::SCHEMA, 100).expect("valid");
     assert_eq!(&sanitized[..], b"\x12\x05\x12\x03\x0a\x01k");
 }
 
@@ -86,11 +86,11 @@ fn groups() {
 #[test]
 fn depth() {
     let sanitized = sanitize(nested(60), TxnRequest::SCHEMA, 1000).expect("not deep");
-    assert_eq!(levels(&TxnRequest::decode(sanitized).expect("sound")), 60);
+    assert_eq!(levels(&TxnRequest::decode(sanitized).expect("valid")), 60);
     let sanitized = sanitize(nested(60), TxnRequest::SCHEMA, 100).expect("not deep");
-    assert_eq!(levels(&TxnRequest::decode(sanitized).expect("sound")), 50);
+    assert_eq!(levels(&TxnRequest::decode(sanitized).expect("valid")), 50);
     let sanitized = sanitize(nested(5000), TxnRequest::SCHEMA, 100).expect("9999 messages");
-    assert_eq!(levels(&TxnRequest::decode(sanitized).expect("sound")), 50);
+    assert_eq!(levels(&TxnRequest::decode(sanitized).expect("valid")), 50);
     assert_eq!(sanitize(nested(5001), TxnRequest::SCHEMA, 100), Err(WireError::TooDeep));
     assert_eq!(sanitize(nested(20_000), TxnRequest::SCHEMA, 100), Err(WireError::TooDeep));
 }

@@ -63,7 +63,7 @@ fn incremental_scan_matches_full_scan() {
             let whole = read_all(&mvcc, &range, at);
             let mut seen = Vec::new();
             let mut scan = Some(ScanCursor::from(range));
-            let mut pieces = 0;
+            let mut scan_steps = 0;
             while let Some(from) = scan.take() {
                 let mut scan_budget =
                     1 + usize::try_from(random_below(&mut state, 7)).expect("small");
@@ -78,8 +78,8 @@ fn incremental_scan_matches_full_scan() {
                 });
                 let steps = usize::try_from(random_below(&mut state, 4)).expect("small");
                 mvcc.compact_slice(steps);
-                pieces += 1;
-                assert!(pieces < 100_000, "seed {seed}: a walk that never ends");
+                scan_steps += 1;
+                assert!(scan_steps < 100_000, "seed {seed}: a walk that never ends");
             }
             assert_eq!(seen, whole, "seed {seed}, at {at}");
         }
@@ -106,7 +106,7 @@ fn scan_of_a_hot_key_progresses_during_compaction() {
             ScanAction::Continue
         });
         steps += 1;
-        assert!(steps <= 11, "it begins again");
+        assert!(steps <= 11, "the scan restarted");
         mvcc.compact_slice(20);
     }
     assert_eq!(seen, Some(Revision(1000)));
@@ -130,7 +130,7 @@ fn hash_steps_are_bounded_by_value_bytes() {
         }
     };
     assert_eq!(Ok(hash), mvcc.hash_kv(0));
-    assert_eq!(steps, 7, "of three values each, and a last one of two");
+    assert_eq!(steps, 7, "six steps of three values, and one of two");
 }
 
 /// Hashing one record per step gives the same hash as a single pass.

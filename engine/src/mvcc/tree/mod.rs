@@ -48,6 +48,15 @@ pub(super) struct Position {
     found: Result<usize, usize>,
 }
 
+/// A subtree to check. Its keys must be at least `low` and less than `high`.
+#[derive(Clone, Copy)]
+struct Subtree<'a> {
+    node: u32,
+    height: usize,
+    low: Option<&'a [u8]>,
+    high: Option<&'a [u8]>,
+}
+
 impl Tree {
     pub(super) fn new() -> Tree {
         let mut leaves = Arena::default();
@@ -111,7 +120,7 @@ impl Tree {
 
     /// Sets the live bit of the located key and updates the counts above it.
     pub(super) fn set_live(&mut self, position: &Position, live: bool) {
-        let index = position.found.expect("only a key of the tree lives or dies");
+        let index = position.found.expect("the key is in the tree");
         if self.leaves.get_mut(position.leaf).set_live(index, live) {
             self.adjust_counts(&position.path, if live { 1 } else { -1 });
         }
@@ -196,7 +205,7 @@ impl Tree {
             self.inners.get_mut(node).set_count(index, left_count);
             if let Some((separator, right)) = pending.take() {
                 let count = self.live_below(right, level);
-                pending = self.insert_child(node, index, (separator, right, count));
+                pending = self.insert_child(node, index, separator, right, count);
             }
             left = node;
             level += 1;
@@ -214,7 +223,9 @@ impl Tree {
         &mut self,
         node: u32,
         left: usize,
-        (separator, child, count): (Box<[u8]>, u32, u32),
+        separator: Box<[u8]>,
+        child: u32,
+        count: u32,
     ) -> Option<(Box<[u8]>, u32)> {
         let inner = self.inners.get_mut(node);
         if inner.len() < CHILDREN_MAX {
@@ -304,18 +315,19 @@ impl Tree {
     /// Checks T1, T3 and T4. Calls `seen` with each key and its live bit, in key order.
     pub(super) fn check(&self, keys: &Keys, seen: &mut dyn FnMut(KeyId, bool)) {
         let mut nodes = (0, 0);
-        self.check_below(keys, (self.root, self.height), (None, None), &mut nodes, seen);
+        let root = Subtree { node: self.root, height: self.height, low: None, high: None };
+        self.check_below(keys, root, &mut nodes, seen);
         assert_eq!(nodes, (self.leaves.len(), self.inners.len()), "nodes without a parent");
     }
 
     fn check_below(
         &self,
         keys: &Keys,
-        (node, height): (u32, usize),
-        (low, high): (Option<&[u8]>, Option<&[u8]>),
+        subtree: Subtree<'_>,
         nodes: &mut (usize, usize),
         seen: &mut dyn FnMut(KeyId, bool),
     ) {
+        let Subtree { node, height, low, high } = subtree;
         if height == 0 {
             nodes.0 += 1;
             let leaf = self.leaves.get(node);
@@ -331,7 +343,8 @@ impl Tree {
             let from = if index == 0 { low } else { Some(inner.separator(index - 1)) };
             let to = if index + 1 == inner.len() { high } else { Some(inner.separator(index)) };
             let child = inner.child(index);
-            self.check_below(keys, (child, height - 1), (from, to), nodes, seen);
+            let subtree = Subtree { node: child, height: height - 1, low: from, high: to };
+            self.check_below(keys, subtree, nodes, seen);
             assert_eq!(inner.count(index), self.live_below(child, height - 1), "T3");
         }
     }

@@ -59,10 +59,13 @@ proptest! {
         let mut first = Store::new();
         let mut second = Store::new();
         for command in &commands {
-            let before = (first.state.mvcc.revision(), first.state.export_metadata().split_off(28));
+            let contents = |state: &State| {
+                (state.mvcc.revision(), state.export_metadata().split_off(28))
+            };
+            let before = contents(&first.state);
             let reply = first.apply(command);
             if reply.is_err() {
-                let after = (first.state.mvcc.revision(), first.state.export_metadata().split_off(28));
+                let after = contents(&first.state);
                 prop_assert_eq!(before, after, "A1: an error changed something");
             }
             prop_assert_eq!(&reply, &second.apply(command));

@@ -132,7 +132,8 @@ fn ignore_value_shares_the_stored_value() {
     store.play(&format!("put a {value}"));
     store.play("put a - ignore-value");
     for mvcc in [&store.state.mvcc, &copy_of(&store.state.mvcc)] {
-        let [first, second] = [2, 3].map(|at| mvcc.get(b"a", Revision(at)).expect("it is there"));
+        let [first, second] =
+            [2, 3].map(|at| mvcc.get(b"a", Revision(at)).expect("the revision exists"));
         assert_eq!((first.version, second.version), (1, 2));
         assert_eq!(first.value.len(), value.len());
         assert_eq!(first.value.as_ptr(), second.value.as_ptr());

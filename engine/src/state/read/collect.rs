@@ -133,7 +133,7 @@ impl Collector {
 
     /// Switches to encoding key-values as they arrive, buffering about `buffer_bytes_max` bytes.
     pub(super) fn encoded(mut self, buffer_bytes_max: usize) -> Collector {
-        assert!(self.is_in_key_order(), "what is sorted is encoded when it is");
+        assert!(self.is_in_key_order(), "a sorted range cannot be encoded during the scan");
         self.buffer = Buffer::Encoded(EncodedKvs::new(buffer_bytes_max));
         self
     }
@@ -142,7 +142,9 @@ impl Collector {
     pub(super) fn encoding(&mut self) -> &mut EncodedKvs {
         match &mut self.buffer {
             Buffer::Encoded(encoded) => encoded,
-            Buffer::InKeyOrder(_) | Buffer::Sorted(_) => unreachable!("it was told to encode"),
+            Buffer::InKeyOrder(_) | Buffer::Sorted(_) => {
+                unreachable!("the collector is not encoding")
+            }
         }
     }
 
@@ -150,7 +152,9 @@ impl Collector {
     pub(super) fn into_encoded(self) -> EncodedKvs {
         match self.buffer {
             Buffer::Encoded(encoded) => encoded,
-            Buffer::InKeyOrder(_) | Buffer::Sorted(_) => unreachable!("it was told to encode"),
+            Buffer::InKeyOrder(_) | Buffer::Sorted(_) => {
+                unreachable!("the collector is not encoding")
+            }
         }
     }
 

@@ -81,7 +81,7 @@ impl EncodedKvs {
                 false => Vec::with_capacity(buffer),
             });
         }
-        let chunk = self.chunks.back_mut().expect("there is one now");
+        let chunk = self.chunks.back_mut().expect("a chunk was pushed above");
         if size + TAGGED_VARINT_BYTES > RANGE_CHUNK_SLACK_BYTES {
             chunk.reserve_exact(size + TAGGED_VARINT_BYTES);
         }

@@ -400,7 +400,8 @@ fn a_page_is_not_counted_again() {
     let mut left = 4 * RANGE_STEP_KEYS_MAX - 1;
     for page in 0..5 {
         let cursor = RangeCursor::unary(&store.state, &request, UNTIL);
-        let (got, steps) = run(&mut cursor.expect("it is there"), &store.state, Budget::STEP);
+        let (got, steps) =
+            run(&mut cursor.expect("the revision exists"), &store.state, Budget::STEP);
         assert_eq!((got.count, steps), (i64::try_from(left).expect("few"), 1), "page {page}");
         if page == 0 {
             request.revision = store.state.mvcc.revision().0;
@@ -413,7 +414,7 @@ fn a_page_is_not_counted_again() {
     // A range that does not continue a page has no cached count.
     request.key = "k00100".into();
     let cursor = RangeCursor::unary(&store.state, &request, UNTIL);
-    let (got, steps) = run(&mut cursor.expect("it is there"), &store.state, Budget::STEP);
+    let (got, steps) = run(&mut cursor.expect("the revision exists"), &store.state, Budget::STEP);
     assert_eq!(got.count, i64::try_from(4 * RANGE_STEP_KEYS_MAX - 100).expect("few"));
     assert!(steps > 1);
 }
