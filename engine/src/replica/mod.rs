@@ -214,20 +214,8 @@ impl Replica {
     /// # Errors
     /// As `submit_for`, or the error that the command itself ended with.
     pub async fn propose(&self, command: Command) -> Result<Reply, Error> {
-        self.propose_before(command, None).await
-    }
-
-    /// As `propose`, with a deadline for reaching Raft.
-    ///
-    /// # Errors
-    /// As `propose`.
-    pub async fn propose_before(
-        &self,
-        command: Command,
-        deadline: Option<MonoTime>,
-    ) -> Result<Reply, Error> {
         let physical = matches!(&command, Command::Compact(request) if request.physical);
-        let result = wait_for_result(self.submit(command, deadline)).await;
+        let result = wait_for_result(self.submit(command, None)).await;
         if physical && matches!(&result, Ok(_) | Err(Error::Refuse(Reason::Compacted))) {
             self.history_removed().await;
         }

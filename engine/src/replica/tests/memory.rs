@@ -63,7 +63,8 @@ fn limits_refuse_before_anything_happens() {
         assert_eq!(refused, Err(Error::Refuse(Reason::RequestTooLarge)));
 
         let past = io.now();
-        let late = replica.propose_before(put("late", "x"), Some(past)).await;
+        let receipt = replica.submit(put("late", "x"), Some(past)).expect("admitted");
+        let late = receipt.await.expect("a result");
         assert_eq!(late, Err(Error::Refuse(Reason::DeadlineExceeded)));
 
         let mut receipts = Vec::new();
