@@ -145,7 +145,8 @@ pub const RANGE_STREAM_FIRST_KEYS: usize = 10;
 pub const HASH_STEP_RECORDS: usize = 500;
 /// This many value bytes count as one more record, so a step hashes at most about a megabyte.
 pub const HASH_RECORD_BYTES: usize = 2048;
-/// Minimum value size at which equal versions of a key share one allocation.
+/// When a checkpoint is loaded, consecutive versions of a key with equal values share one
+/// allocation if the value is at least this large.
 pub const SHARED_VALUE_BYTES_MIN: usize = 4096;
 /// The number of past compactions whose hash `HashKV` can still return, as in etcd.
 pub const COMPACTION_HASHES_KEPT: usize = 10;
