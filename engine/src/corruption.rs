@@ -1,27 +1,27 @@
-//! What is said of bytes that are not what was written.
+//! The report of corrupt data in a WAL, manifest or checkpoint file.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// A place in a file whose bytes are wrong.
+/// The location and description of corrupt data.
 ///
-/// Shape: owned text, made where the bytes were read and logged where the error is consumed. The
-/// bytes are left as they were found. What to do: repair the member from its peers, or give up what
-/// follows the place with `ringbolt recover --accept-loss`.
+/// The code that reads the data creates the report and leaves the file unchanged; the code that
+/// handles the error logs it. The operator can restore the member, or drop the data from that point
+/// on with `ringbolt recover --accept-loss`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Corruption {
-    /// The file.
+    /// The corrupt or missing file.
     pub file: PathBuf,
-    /// Where in it, in bytes.
+    /// Byte offset in the file.
     pub offset: u64,
-    /// What should stand there.
+    /// A noun phrase for the valid content, shown after "expected".
     pub expected: String,
-    /// What stands there.
+    /// A noun phrase for the actual content.
     pub found: String,
 }
 
 impl Corruption {
-    /// A corruption of `file` at `offset`.
+    /// A report that displays as `file @ offset: found, expected expected`.
     #[must_use]
     pub fn new(
         file: &Path,

@@ -1,4 +1,4 @@
-//! The checkpoint files of a directory.
+//! Names, lists and removes the checkpoint files of a directory.
 
 use std::io;
 use std::path::Path;
@@ -7,17 +7,16 @@ use ringbolt_io::Io;
 
 use crate::types::RaftIndex;
 
-/// End of a checkpoint's file name.
 const SUFFIX: &str = ".checkpoint";
-/// End of the name of one whose writing was not finished.
+/// Suffix of a checkpoint that is still being written, or whose writer crashed.
 const PARTIAL_SUFFIX: &str = ".checkpoint.partial";
 
-/// The name of a checkpoint: its index, and a number drawn for this file alone.
+/// The file name of a checkpoint: its index, and a random number that makes the name unique (S2).
 pub(super) fn file_name(index: RaftIndex, drawn: u64) -> String {
     format!("{:020}-{drawn:016x}{SUFFIX}", index.0)
 }
 
-/// The index in the name of a checkpoint.
+/// The index in a checkpoint's file name; `None` for any other name.
 fn index_of(name: &str) -> Option<RaftIndex> {
     let (index, drawn) = name.strip_suffix(SUFFIX)?.split_once('-')?;
     let whole = index.len() == 20 && drawn.len() == 16;
@@ -31,21 +30,21 @@ pub fn is_checkpoint(name: &str) -> bool {
     index_of(name).is_some()
 }
 
-/// The whole checkpoints in `directory`, by index.
+/// The index and file name of each finished checkpoint in `directory`, in index order.
 ///
 /// # Errors
-/// The system's.
+/// The directory cannot be read.
 pub async fn list(io: &Io, directory: &Path) -> io::Result<Vec<(RaftIndex, String)>> {
     let names = io.disk().read_dir(directory).await?;
     let known = names.into_iter().filter_map(|name| index_of(&name).map(|index| (index, name)));
     Ok(known.collect())
 }
 
-/// Removes every checkpoint but `keep`, and every unfinished one; gives how many. Only when the
-/// record that names `keep` is durable (S3), and while none is being written.
+/// Removes all checkpoints except `keep`, including unfinished ones, and returns their number. Call
+/// it only when the checkpoint record of `keep` is durable (S3) and none is being written.
 ///
 /// # Errors
-/// The system's. What stays is removed the next time.
+/// An I/O error. The next call removes the remaining files.
 pub async fn remove_stale(io: &Io, directory: &Path, keep: Option<&str>) -> io::Result<usize> {
     let mut count = 0;
     for name in io.disk().read_dir(directory).await? {

@@ -1,44 +1,42 @@
-//! The bytes of a checkpoint file. Little-endian.
+//! The on-disk format of a checkpoint: a header, chunks and a footer. Integers are little-endian.
 //!
 //! ```text
-//! head    0  4  magic "RBCP"
+//! header  0  4  magic "RBCP"
 //!         4  2  format version, 1
 //!         6  2  zeros
 //!         8  4  crc32 of bytes 0..8 and 12..64
 //!        12  4  zeros
 //!        16  8  cluster id
-//!        24  8  index      the last entry whose effect is in here
+//!        24  8  index      of the last entry included
 //!        32  8  term       of that entry
-//!        40  8  revision   of the store at it
-//!        48  8  compacted  revision at it; -1 is never
+//!        40  8  revision   of the store at that index
+//!        48  8  compacted  revision at that index; -1 if never compacted
 //!        56  8  zeros
 //!
-//! chunk   0  1  section: 1 mvcc, 2 the rest, 255 the end
-//!         1  1  flags: 1 the piece goes on in the next chunk
+//! chunk   0  1  section: 1 mvcc, 2 metadata, 255 footer
+//!         1  1  flags: 1 the payload continues in the next chunk
 //!         2  2  zeros
 //!         4  4  n, bytes of data, 1 MiB at most
 //!         8  4  crc32 of bytes 0..8 and the data
 //!        12  n  data
 //!
-//! end           a chunk of section 255, n = 24: 8 how many chunks before it, 8 bytes of
-//!               their data, 8 root hash. The file ends behind it.
+//! footer        a chunk of section 255, n = 24: 8 number of earlier chunks, 8 total size of
+//!               their data, 8 root hash. It ends the file.
 //! ```
 //!
-//! The root hash folds the head's checksum and then, for each chunk in order, its first twelve
-//! bytes. The log names it, so a file of another state, however whole, is not taken for this one.
-//! A file that is not whole has no end chunk, or bytes behind it: it is corrupt, never shortened.
+//! The root hash combines the header's checksum with each chunk's 12-byte header, in order. The
+//! WAL's checkpoint record stores it, so an intact checkpoint of another state is rejected. A file
+//! without a footer, or with bytes after it, is corrupt; it is never loaded in part.
 
 use crate::codec::{header_checksum, u16_at, u32_at, u64_at};
 use crate::limits::COUNTER_MAX;
 use crate::types::{ClusterId, RaftIndex, Revision, Term};
 
-/// Version of this format.
+/// The only format version that this build reads and writes.
 pub(super) const VERSION: u16 = 1;
-/// Bytes of the head.
 pub(super) const HEADER_BYTES: usize = 64;
-/// Bytes before a chunk's data.
 pub(super) const CHUNK_HEADER_BYTES: usize = 12;
-/// Bytes of data of the end chunk.
+/// Size of the footer's data, without its chunk header.
 pub(super) const FOOTER_BYTES: usize = 24;
 
 const MAGIC: [u8; 4] = *b"RBCP";
@@ -46,41 +44,40 @@ const SECTION_FOOTER: u8 = 255;
 const FLAG_MORE: u8 = 1;
 const ROOT_SEED: u64 = 0x5242_4350_726f_6f74;
 
-/// What a checkpoint says of itself.
+/// Identifies the state that a checkpoint holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Whose state it is.
+    /// The cluster that the state belongs to.
     pub cluster_id: ClusterId,
-    /// The last entry whose effect it holds.
+    /// The last entry that the checkpoint includes.
     pub index: RaftIndex,
-    /// That entry's term.
+    /// The term of that entry.
     pub term: Term,
-    /// The store's revision.
+    /// The store's revision at `index`.
     pub revision: Revision,
-    /// The store's compacted revision.
+    /// The store's compacted revision at `index`.
     pub compacted: Revision,
 }
 
-/// A part of the state.
+/// The part of the state that a payload belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Section {
-    /// The versions of all keys, as `Mvcc::export` gives them.
+    /// The versions of all keys, as encoded by `Mvcc::export`.
     Mvcc,
-    /// Leases, alarms, members, versions.
+    /// Leases, alarms, members and the cluster version.
     Metadata,
 }
 
-/// The head of a chunk as it was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ChunkHeader {
-    /// `None` is the end.
+    /// `None` for the footer.
     pub section: Option<Section>,
     pub more: bool,
     pub size: usize,
     pub checksum: u32,
 }
 
-/// The data of the end chunk.
+/// Totals over all chunks, which detect missing or reordered ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Footer {
     pub chunks: u64,
@@ -108,10 +105,8 @@ impl Header {
         bytes
     }
 
-    /// Reads a head. `Ok(Err(version))` is a whole head of another version.
-    ///
-    /// # Errors
-    /// What is expected and what stands there instead.
+    /// Decodes a header. `Ok(Err(version))` is an intact header of another format version. `Err` is
+    /// the pair of expected and found for a corruption report.
     pub(super) fn decode(
         bytes: &[u8; HEADER_BYTES],
     ) -> Result<Result<Header, u16>, (String, String)> {
@@ -141,7 +136,7 @@ impl Header {
     }
 }
 
-/// The head of a chunk with `data`. `section` `None` is the end.
+/// Encodes the header of a chunk with `data`. `section` is `None` for the footer.
 pub(super) fn encode_chunk_header(
     section: Option<Section>,
     more: bool,
@@ -161,7 +156,7 @@ pub(super) fn encode_chunk_header(
     header
 }
 
-/// The checksum a chunk should carry.
+/// The CRC-32 of a chunk's section, flags, length and data.
 pub(super) fn chunk_checksum(header: &[u8; CHUNK_HEADER_BYTES], data: &[u8]) -> u32 {
     let mut checksum = crc32fast::Hasher::new();
     checksum.update(&header[..8]);
@@ -169,10 +164,7 @@ pub(super) fn chunk_checksum(header: &[u8; CHUNK_HEADER_BYTES], data: &[u8]) -> 
     checksum.finalize()
 }
 
-/// Reads the head of a chunk.
-///
-/// # Errors
-/// What stands there instead.
+/// Decodes a chunk header without verifying its checksum. Fails for an unknown section.
 pub(super) fn decode_chunk_header(
     header: &[u8; CHUNK_HEADER_BYTES],
 ) -> Result<ChunkHeader, String> {
@@ -200,18 +192,18 @@ impl Footer {
     }
 }
 
-/// The root hash of a file that has only its head so far.
+/// The root hash before the first chunk.
 pub(super) fn initial_root(header: &[u8; HEADER_BYTES]) -> u64 {
     mix(ROOT_SEED ^ u64::from(u32_at(header, 8)))
 }
 
-/// The root hash with one more chunk.
+/// Adds one chunk to the root hash.
 pub(super) fn extend_root(root: u64, header: &[u8; CHUNK_HEADER_BYTES]) -> u64 {
     let root = mix(root ^ u64_at(header, 0));
     mix(root ^ u64::from(u32_at(header, 8)))
 }
 
-/// A bijection of 64-bit numbers that spreads every bit (the finalizer of SplitMix64).
+/// The finalizer of SplitMix64: a bijection in which every input bit affects all output bits.
 fn mix(number: u64) -> u64 {
     let number = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

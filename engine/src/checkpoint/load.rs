@@ -1,4 +1,4 @@
-//! Loading a checkpoint: everything is verified, pieces are handed on in order.
+//! Loads a checkpoint: verifies it and passes its payloads to the caller in order.
 
 use std::fmt;
 use std::io;
@@ -12,23 +12,23 @@ use crate::checkpoint::unpack::{Unpacked, Unpacker};
 use crate::corruption::Corruption;
 use crate::limits::CHECKPOINT_CHUNKS_AHEAD;
 
-/// Why a checkpoint was not loaded. What was handed on of it must be thrown away.
+/// Why a checkpoint could not be loaded. The caller must discard the payloads it has received.
 #[derive(Debug)]
 pub enum LoadError {
-    /// Its bytes are wrong; the file is left as it is.
+    /// The file is corrupt or missing. It was not changed.
     Corrupt(Corruption),
-    /// Written by a later version.
+    /// A later release wrote the file.
     Version {
-        /// The file.
+        /// The checkpoint.
         file: PathBuf,
-        /// Its format version.
+        /// The unsupported format version.
         version: u16,
     },
-    /// The system refused.
+    /// Opening or reading the file failed.
     Io {
-        /// The file.
+        /// The checkpoint.
         file: PathBuf,
-        /// The system's error.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -55,9 +55,9 @@ impl fmt::Display for LoadError {
 
 impl std::error::Error for LoadError {}
 
-/// Loads the checkpoint `file` of `directory`, whose root hash is `root` as the log names it
-/// (`None`: not named anywhere, as a file that a peer sent). Every verified piece goes to
-/// `consume`, which says in words what is wrong with it.
+/// Loads the checkpoint `file` in `directory` and passes each verified payload to `consume`, whose
+/// error is reported as corruption. `root` is the root hash from the WAL's checkpoint record, or
+/// `None` if there is no record, as for a file received from a peer.
 ///
 /// # Errors
 /// `Corrupt` with file and offset, `Version`, `Io`.
@@ -74,21 +74,21 @@ pub async fn load(
     taken.await.map(|(header, _)| header)
 }
 
-/// Reads the checkpoint `file` of `directory` through and gives its head and its root hash, as the
-/// log would name it.
+/// Verifies the whole checkpoint `file` in `directory`. Returns its header and root hash, from
+/// which a checkpoint record can be built.
 ///
 /// # Errors
-/// As `load`.
+/// The same as `load`.
 pub async fn inspect(io: &Io, directory: &Path, file: &str) -> Result<(Header, u64), LoadError> {
     load_prepared(io, &directory.join(file), None, |_, _| (), |()| Ok(())).await
 }
 
-/// As `load`, and gives the root hash as well. Each verified piece first goes through `prepare`,
-/// which is pure and runs beside the shard; `consume` gets what becomes of it. Others of the shard
-/// run meanwhile.
+/// Like `load`, but also returns the root hash. Each verified payload first goes through `prepare`,
+/// a pure function that runs on a worker thread; `consume` gets the result on the shard. Yields
+/// regularly to the shard's other tasks.
 ///
 /// # Errors
-/// As `load`.
+/// The same as `load`.
 pub async fn load_prepared<P: Send + 'static>(
     io: &Io,
     path: &Path,
@@ -118,7 +118,7 @@ pub async fn load_prepared<P: Send + 'static>(
         while !is_read && worker.in_flight() < CHECKPOINT_CHUNKS_AHEAD {
             let next = reader.next(spent.take()).await.map_err(failed)?;
             is_read = next.is_none();
-            // Of an empty file no byte ever comes: it is told so all the same.
+            // An empty file yields no buffer. Feed an empty one, so that the unpacker reports it.
             let is_empty = is_read && reader.size() == 0;
             if let Some(bytes) = next.or_else(|| is_empty.then(|| AlignedBuffer::zeroed(0))) {
                 worker.submit(bytes);

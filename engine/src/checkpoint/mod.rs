@@ -1,18 +1,20 @@
-//! Checkpoint files: the state at one raft index.
+//! Checkpoint files: the complete state at one Raft index.
 //!
-//! Rules, and where each is kept:
-//! - S1 A file has its name only when all of it is durable: it is written as `.partial`, synced,
-//!   renamed, and the directory is synced. `Writer::finish`, over `BulkWriter`.
-//! - S2 A name is never used twice, so a checkpoint the log names is never overwritten, and a write
-//!   of a process that died never lands in a file of this one. `Writer::create`.
-//! - S3 The log names a file with its root hash only after S1, and other checkpoint files go only
-//!   when that record is durable: the caller's order, `create` → `finish` → `Writer::append_checkpoint`
-//!   of the log → `clean`.
-//! - S4 Nothing is handed on unverified: a piece when its chunks' checksums hold, the whole when
-//!   the root hash is the one the log names. Whoever consumes pieces throws them away when `load`
-//!   fails. `load`.
+//! The state is written as a series of opaque *payloads*. On disk, a payload is split into one or
+//! more checksummed *chunks*. See `docs/decisions/checkpoints-and-disk-space.md`.
 //!
-//! Memory: one chunk while writing, a few reads and their pieces while loading.
+//! Invariants, with the code that enforces them:
+//! - S1 A file gets its final name only when it is durable. It is written as `.partial`, synced and
+//!   renamed, and then the directory is synced: `Writer::finish`, through `BulkWriter`.
+//! - S2 A name is never reused. A checkpoint that the WAL refers to is thus never overwritten, and
+//!   a killed process's write cannot land in a new file: `Writer::create`.
+//! - S3 The WAL gets a checkpoint record only after S1, and other checkpoints are removed only when
+//!   that record is durable. The caller keeps this order: `Writer::create`, `Writer::finish`,
+//!   `Wal::append_checkpoint`, `remove_stale`.
+//! - S4 `load` passes on a payload only if its chunk checksums match, and succeeds only if the root
+//!   hash matches the checkpoint record. If it fails, the caller discards all payloads.
+//!
+//! Memory use is one chunk while writing, and a few read buffers and their payloads while loading.
 
 mod files;
 mod format;

@@ -1,5 +1,5 @@
-//! Checkpoints over a simulated disk: what is written is read, what is damaged is named, and a
-//! crash at any operation leaves either the old file or a whole new one.
+//! Checkpoints on a simulated disk: payloads round-trip, corruption is located, and a crash at any
+//! operation leaves the old checkpoint and at most a complete new one.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -39,7 +39,7 @@ impl Rig {
         Rig { world, machine }
     }
 
-    /// Runs a process until `main` ends or the process crashes (`None`); it is killed then.
+    /// Runs `main` in a new process and then kills it. Returns `None` if the process crashed first.
     fn run<T: 'static, F: Future<Output = T> + 'static>(
         &mut self,
         main: impl FnOnce(Io) -> F,
@@ -100,7 +100,7 @@ async fn read(io: &Io, file: &str, root: Option<u64>) -> Result<(Header, Payload
     Ok((header, payloads))
 }
 
-/// The bytes of a small checkpoint, field by field as they are drawn.
+/// A small checkpoint matches the diagram in `format`, field by field.
 #[test]
 fn golden() {
     let mut rig = Rig::new(1);
@@ -132,7 +132,7 @@ const GOLDEN_CHUNK_CHECKSUM: u32 = 0x9f13_7a75;
 const GOLDEN_FOOTER_CHECKSUM: u32 = 0xfefd_335c;
 const GOLDEN_ROOT: u64 = 0xa442_93b6_87ba_67c9;
 
-/// Pieces come back as they went in, however large, whatever crash follows.
+/// Payloads of any size are loaded unchanged after a power loss.
 #[test]
 fn payloads_round_trip() {
     let mut rig = Rig::new(2);
@@ -148,8 +148,8 @@ fn payloads_round_trip() {
     });
 }
 
-/// A flipped bit in every byte of a small file, and a cut at every length, are found; the error
-/// names the chunk, never a place behind the damage. Another root hash than the log's is found too.
+/// Every flipped bit is detected and reported at the offset of its chunk. A wrong file length and a
+/// root hash that differs from the checkpoint record are detected too.
 #[test]
 fn every_corruption_is_detected() {
     let mut rig = Rig::new(3);
@@ -193,8 +193,8 @@ fn every_corruption_is_detected() {
     });
 }
 
-/// Fails or crashes at the n-th operation, n = 1, 2, 3 …: the checkpoint before stays whole, a new
-/// one that is listed is whole, and what was not finished is cleaned up.
+/// Crashes at the n-th operation, for n = 1, 2, 3 … The previous checkpoint stays intact, a new one
+/// is complete if it is listed, and `remove_stale` removes unfinished files.
 #[test]
 fn a_crash_at_any_operation_leaves_only_complete_files() {
     let mut names = std::collections::BTreeSet::new();
@@ -235,7 +235,7 @@ fn a_crash_at_any_operation_leaves_only_complete_files() {
     }
 }
 
-/// A failed write gives the checkpoint up and nothing else.
+/// A checkpoint that fails with ENOSPC can be discarded and leaves the previous one intact.
 #[test]
 fn enospc_fails_only_the_new_checkpoint() {
     let mut rig = Rig::new(5);
@@ -256,8 +256,8 @@ fn enospc_fails_only_the_new_checkpoint() {
     });
 }
 
-/// A checkpoint that fails at its end leaves nothing. It left its file, and each later attempt had
-/// another name: a disk that failed now and then filled up.
+/// A failed checkpoint removes its file. Every attempt has a new name, so leftovers would fill a
+/// disk that fails intermittently.
 #[test]
 fn a_checkpoint_that_cannot_be_finished_leaves_nothing() {
     for n in 0.. {

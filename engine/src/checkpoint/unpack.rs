@@ -1,5 +1,5 @@
-//! From the bytes of a checkpoint file to its pieces, each verified: pure, so that it may run
-//! beside the shard.
+//! Decodes and verifies the bytes of a checkpoint file. It does no I/O, so it can run on a worker
+//! thread.
 
 use std::path::PathBuf;
 
@@ -11,40 +11,40 @@ use crate::checkpoint::load::LoadError;
 use crate::corruption::Corruption;
 use crate::limits::{CHECKPOINT_CHUNK_BYTES_MAX, CHECKPOINT_PIECE_BYTES_MAX};
 
-/// A file that is unpacked front to back.
+/// A streaming decoder for one checkpoint file.
 pub(super) struct Unpacker {
     path: PathBuf,
     /// Size of the file in bytes.
     size: u64,
-    /// Its root hash as the log names it.
+    /// The expected root hash, from the checkpoint record.
     root: Option<u64>,
-    /// The beginning of a head or chunk whose rest has not come yet.
+    /// The first bytes of a header or chunk that continues in the next buffer.
     partial: Vec<u8>,
-    /// Where in the file what comes next begins.
+    /// File offset of the next header or chunk.
     position: u64,
     header: Option<Header>,
-    /// What the end chunk has to say.
+    /// The running totals, which the footer must match.
     totals: Footer,
-    /// The chunks so far of a piece that has several.
+    /// The data so far of a payload that spans several chunks.
     payload: Vec<u8>,
-    /// The section of a piece that is not whole yet.
+    /// The section of that incomplete payload.
     open_section: Option<Section>,
 }
 
-/// What some bytes of the file gave.
+/// The result of feeding one buffer.
 pub(super) struct Unpacked<P> {
-    /// What became of each verified piece, and where its last chunk begins.
+    /// Each prepared payload, with the file offset of its last chunk.
     pub payloads: Vec<(u64, P)>,
-    /// What comes behind them: more; the end, with head and root hash; or what is wrong there.
+    /// `None` if more input is needed; otherwise the header and root hash, or the error.
     pub outcome: Option<Result<(Header, u64), LoadError>>,
 }
 
 enum Step {
-    /// So many bytes were a head or a chunk.
+    /// A header or chunk of this size was decoded.
     Consumed(usize),
-    /// The head or chunk that begins here has so many bytes, or more.
+    /// The next header or chunk needs at least this many bytes.
     Needs(usize),
-    /// That was the end.
+    /// The footer was verified; carries the root hash.
     End(Header, u64),
 }
 
@@ -63,8 +63,8 @@ impl Unpacker {
         }
     }
 
-    /// Takes the next bytes of the file, and hands each verified piece to `prepare`. Nothing more
-    /// may be fed once it told an end.
+    /// Consumes the next bytes of the file and passes each verified payload to `prepare`. Must not
+    /// be called again after it has returned an outcome.
     pub(super) fn feed<P>(
         &mut self,
         mut bytes: &[u8],
@@ -93,7 +93,7 @@ impl Unpacker {
         Unpacked { payloads, outcome }
     }
 
-    /// Takes the head or chunk that `left` begins with.
+    /// Decodes the header or chunk at the start of `left`.
     fn step(
         &mut self,
         left: &[u8],
@@ -147,8 +147,8 @@ impl Unpacker {
         Ok(Step::Consumed(size))
     }
 
-    /// `left` is too short for `what`, of `size` bytes. That is so for good when the file ends
-    /// with it.
+    /// Handles input that is shorter than the `size` bytes of `what`: asks for more, or reports
+    /// corruption if the file ends here.
     fn needs(&self, size: usize, left: &[u8], what: &str) -> Result<Step, LoadError> {
         if self.position + (left.len() as u64) < self.size {
             return Ok(Step::Needs(size));
@@ -182,7 +182,7 @@ impl Unpacker {
         Ok(chunk)
     }
 
-    /// `data` is that of the end chunk, which ends at `behind`.
+    /// Verifies the footer's `data`. `behind` is the file offset at which the footer ends.
     fn check_footer(&self, data: &[u8], behind: u64) -> Result<(), LoadError> {
         let at = self.position;
         let Ok(bytes) = <&[u8; FOOTER_BYTES]>::try_from(data) else {

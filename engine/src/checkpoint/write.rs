@@ -1,4 +1,4 @@
-//! Writing a checkpoint, piece by piece.
+//! Writes a checkpoint, one payload at a time.
 
 use std::io;
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::checkpoint::format::{
 };
 use crate::limits::{CHECKPOINT_CHUNK_BYTES_MAX, CHECKPOINT_PIECE_BYTES_MAX};
 
-/// A checkpoint being written. Nothing of it counts before `finish`.
+/// A checkpoint being written. Recovery ignores its file until `finish` has renamed it.
 pub struct Writer {
     bulk: BulkWriter,
     file: String,
@@ -22,24 +22,24 @@ pub struct Writer {
     root: u64,
 }
 
-/// A checkpoint that is durable and has its name.
+/// A finished, durable checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// Its file name in the directory.
+    /// The file name within the checkpoint directory.
     pub file: String,
-    /// Its root hash, to be named in the log.
+    /// The root hash, for the WAL's checkpoint record.
     pub root: u64,
-    /// Its size in bytes.
+    /// The file size.
     pub bytes: u64,
 }
 
 impl Writer {
-    /// Starts a checkpoint in `directory`, under a name of its own (S2), in the space of the file
-    /// `room` if there is one.
+    /// Starts a checkpoint in `directory` under a unique name (S2). If `reserve` is given, that
+    /// preallocated file is reused for it.
     ///
     /// # Errors
-    /// The system's; [`ringbolt_io::is_full`] tells a full disk. Never stops the log: try again
-    /// later.
+    /// An I/O error; [`ringbolt_io::is_disk_full`] identifies ENOSPC. It does not affect the WAL,
+    /// and the caller may retry later.
     pub async fn create(
         io: &Io,
         directory: &Path,
@@ -56,10 +56,10 @@ impl Writer {
         Ok(Writer { bulk, file, chunks: 0, bytes: 0, root: initial_root(&bytes) })
     }
 
-    /// Appends one piece of a section; `load` hands on the same pieces in the same order.
+    /// Appends one payload to `section`. `load` returns the same payloads in the same order.
     ///
     /// # Errors
-    /// The system's. The caller then discards.
+    /// An I/O error. The caller must then call `discard`.
     pub async fn write_payload(&mut self, section: Section, payload: &[u8]) -> io::Result<()> {
         assert!(payload.len() <= CHECKPOINT_PIECE_BYTES_MAX, "a piece of {} bytes", payload.len());
         let mut rest = payload;
@@ -87,10 +87,10 @@ impl Writer {
         Ok(())
     }
 
-    /// Ends the checkpoint: durable in content and name when it returns (S1).
+    /// Writes the footer and renames the file. Its content and name are durable on return (S1).
     ///
     /// # Errors
-    /// The system's. What was written is then stale; `clean` removes it.
+    /// An I/O error. `remove_stale` removes any file that is left.
     pub async fn finish(self) -> io::Result<Written> {
         let Writer { mut bulk, file, chunks, bytes, root } = self;
         let end = Footer { chunks, bytes, root }.encode();
@@ -106,10 +106,10 @@ impl Writer {
         Ok(Written { file, root, bytes })
     }
 
-    /// Gives the checkpoint up.
+    /// Abandons the checkpoint and removes its file.
     ///
     /// # Errors
-    /// The system's; `clean` removes what stays.
+    /// An I/O error. `remove_stale` removes any file that is left.
     pub async fn discard(self) -> io::Result<()> {
         self.bulk.discard().await
     }

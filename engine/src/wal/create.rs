@@ -1,4 +1,4 @@
-//! Making a log: segments of zeros first, the mark file last.
+//! Creates an empty WAL: first a zeroed segment, then the manifest.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use crate::wal::manifest::{MANIFEST_FILE, Manifest, encode_file};
 use crate::wal::segment::{FreeSegment, file_name, number_of, segment_bytes_min};
 use crate::wal::types::{CheckpointDirectory, Identity, Mode, OpenError, WalConfig};
 
-/// Makes an empty log. The mark file comes last and whole: without it there is no log.
+/// The manifest is renamed into place last, so the WAL comes into existence atomically.
 pub(super) async fn create(
     io: &Io,
     directory: &Path,
@@ -27,11 +27,11 @@ pub(super) async fn create(
         return Err(OpenError::Exists(directory.to_path_buf()));
     }
     disk.create_dir_all(directory).await.map_err(io_error(directory))?;
-    // Its own name, and that of the directory it is in: both may be new.
+    // Both the directory and its parent may be new, so sync both of their entries.
     for parent in directory.ancestors().skip(1).take(2) {
         if !parent.as_os_str().is_empty() {
             match disk.sync_dir(parent).await {
-                // One that may not be read cannot be synced either.
+                // A directory that we may not read cannot be synced.
                 Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {}
                 synced => synced.map_err(io_error(parent))?,
             }
@@ -72,7 +72,7 @@ pub(super) async fn create(
         unused_count: u32::from(!segments.is_empty()),
         segments,
     };
-    // A name of its own until it is whole: what a process that died was about to rename is not it.
+    // The temporary name is random, so that a killed process's rename cannot pick up this file.
     let path = directory.join(format!("{MANIFEST_FILE}-{:016x}", io.random_u64()));
     let mut writer = BulkWriter::create(io, &path).await.map_err(io_error(&path))?;
     writer.write(&encode_file(&manifest)).await.map_err(io_error(&path))?;
@@ -81,14 +81,15 @@ pub(super) async fn create(
     disk.sync_dir(directory).await.map_err(io_error(directory))
 }
 
-/// Removes what an unfinished `create` left; gives a number no file there has. An operation of the
-/// process that died may still happen, so no name of it is used again, and marks go first: once
-/// they are gone nothing can become the mark file but ours. Segments with batches and no mark file
-/// are a log whose mark was lost: they are kept.
+/// Removes the files of an interrupted `create` and returns an unused segment number.
+///
+/// A killed process may still have an operation in flight. Its file names are therefore not reused,
+/// and its temporary manifests are removed first, so that none can still be renamed into place.
+/// Segments with data belong to a WAL that lost its manifest: they are kept, and this fails.
 async fn clear_unfinished(io: &Io, directory: &Path) -> Result<u32, OpenError> {
     let mut names = io.disk().read_dir(directory).await.map_err(io_error(directory))?;
     let mut number = 1;
-    // A log is found before anything of it is removed.
+    // Check every file before removing any.
     let is_wal_data =
         |name: &&String| number_of(name).is_some() || name.ends_with(CHECKPOINT_SUFFIX);
     for name in names.iter().filter(is_wal_data) {
@@ -117,7 +118,8 @@ async fn ensure_zeroed(io: &Io, directory: &Path, name: &str) -> Result<(), Open
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         opened => opened.map_err(io_error(&path))?,
     };
-    // What an unfinished `create` leaves is zeros from end to end; rot may have taken any header.
+    // An interrupted `create` leaves only zeros. Read the whole file, because corruption may have
+    // zeroed any batch header.
     let mut offset = 0;
     loop {
         let (result, mut buffer) =

@@ -1,10 +1,10 @@
-//! What an operator should know of the file system that a log lies on, said once at each open.
+//! Startup warnings about file systems that are unsuitable for a WAL.
 
 use std::path::Path;
 
 use ringbolt_io::Io;
 
-/// Names a file system that copies on write or lies over another, and buffered log files (W8).
+/// Warns of a copy-on-write file system, of overlayfs, and of missing direct I/O (W8).
 pub(super) async fn warn_if_unsuitable(io: &Io, directory: &Path, direct: bool) {
     let path = directory.display();
     if let Ok(kind) = io.disk().file_system(directory).await {

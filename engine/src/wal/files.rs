@@ -8,25 +8,25 @@ use crate::wal::manifest::MANIFEST_FILE;
 use crate::wal::segment::number_of;
 use crate::wal::types::OpenError;
 
-/// End of the name of a file whose writing was not finished.
+/// Suffix of a file that is still being written, or whose writer crashed.
 pub(super) const PARTIAL_SUFFIX: &str = ".partial";
-/// What the name of a checkpoint holds, which only a log can name.
+/// Suffix of a checkpoint file. One that exists proves that there was a WAL.
 pub(super) const CHECKPOINT_SUFFIX: &str = ".checkpoint";
 
-/// Whether `directory` holds a log.
+/// Whether `directory` has a WAL, which is the case exactly if it has a manifest.
 pub(super) async fn exists(io: &Io, directory: &Path) -> Result<bool, OpenError> {
     let path = directory.join(MANIFEST_FILE);
     let size = io.disk().size(&path).await.map_err(io_error(&path))?;
     Ok(size.is_some())
 }
 
-/// Whether a file of that name is a segment or a mark that did not get its final name.
+/// Whether `name` is a segment or manifest that was never renamed to its final name.
 pub(super) fn is_unfinished(name: &str) -> bool {
     let segment = name.strip_suffix(PARTIAL_SUFFIX).and_then(number_of);
     segment.is_some() || name.strip_prefix(MANIFEST_FILE).is_some_and(|rest| rest.starts_with('-'))
 }
 
-/// Removes a file that may be gone already, by the hand of a process that died.
+/// Removes a file. It may be gone already, if a killed process had its removal in flight.
 pub(super) async fn remove_if_exists(io: &Io, path: &Path) -> Result<(), OpenError> {
     match io.disk().remove(path).await {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(io_error(path)(error)),

@@ -7,7 +7,8 @@ use ringbolt_io::File;
 
 use crate::wal::shared::Shared;
 
-/// Flushes a `NoFsync` log: every interval, and at once for what asked for it.
+/// The flusher task. It syncs written batches after `flush_interval`, or at once if an append
+/// requires a sync.
 pub(super) async fn run_flusher(shared: Rc<Shared>) {
     loop {
         let (dirty, stop) = {

@@ -1,8 +1,8 @@
-//! The bytes of a log segment.
+//! The on-disk format of a WAL segment.
 //!
-//! A segment is a file of whole 4 KiB blocks. Batches follow each other from block 0 without a gap;
-//! each begins on a block and is padded with zeros to the end of its last one. The first batch of a
-//! segment is its start: it names what came before. Little-endian throughout.
+//! A segment is a file of 4 KiB blocks. Batches follow each other from block 0 without gaps; each
+//! is block-aligned and padded with zeros. The first batch of a segment is its *start batch*, which
+//! links it to the previous segment. All integers are little-endian.
 //!
 //! ```text
 //! batch   0  4  magic "RBWB"
@@ -10,14 +10,14 @@
 //!         6  2  record count (65535 at most)
 //!         8  4  crc32 of bytes 0..8 and 12..128
 //!        12  4  crc32 of bytes 128.. to the end of the last block, padding included
-//!        16  8  log id            drawn once per log
-//!        24  8  sequence          of this batch, from 1, without a gap
-//!        32  8  epoch             of the open that wrote it
-//!        40  8  salt              of this life of the segment
-//!        48  8  segment sequence  of the start of this segment: what an older segment holds at or
-//!                                 above it was cut and does not exist
-//!        56  8  chain             checksums of the batch before: header's << 32 | body's
-//!        64  8  watermark         every batch up to it was durable when this one was formed
+//!        16  8  log id            random, fixed when the WAL is created
+//!        24  8  sequence          of this batch: consecutive, from 1
+//!        32  8  epoch             of the run that wrote it
+//!        40  8  salt              random, per segment generation
+//!        48  8  segment sequence  of this segment's start batch; batches with this or a higher
+//!                                 sequence in older segments are void
+//!        56  8  chain             checksums of the previous batch: header << 32 | body
+//!        64  8  watermark         last batch that was durable when this one was encoded
 //!        72  8  term
 //!        80  8  vote
 //!        88  8  commit
@@ -25,20 +25,20 @@
 //!       100 28  zeros
 //!       128     records
 //!
-//! record  0  1  what: 1 entry, 2 checkpoint, 3 start
+//! record  0  1  type: 1 entry, 2 checkpoint, 3 start
 //!         1  1  kind of an entry, else 0
 //!         2  2  zeros
-//!         4  4  n, bytes that follow this head
+//!         4  4  n, length of the payload
 //!         8  n  entry:       8 index, 8 term, data
 //!               checkpoint:  8 index, 8 term, 8 root hash, file name
 //!               start:       8 number of the previous segment (0: none), 8 its salt,
 //!                            8 sequence of its last batch, 8 chain of its last batch
 //! ```
 //!
-//! A batch is valid when both checksums hold, log id and salt are the segment's, sequence and chain
-//! follow from the batch before. A torn tail is a block where that fails above the watermark: zeros
-//! (nothing arrived), a batch of another salt (an earlier life), or a checksum that does not hold.
-//! Checksums are CRC-32 as `crc32fast` computes it (IEEE polynomial).
+//! A batch is valid if both checksums match, its log id and salt are those of the segment, and its
+//! sequence and chain follow from the previous batch. An invalid batch above the watermark is a
+//! torn tail: zeros (never written), another salt (an earlier generation of a recycled segment), or
+//! a checksum mismatch. Checksums are CRC-32 with the IEEE polynomial (`crc32fast`).
 
 use bytes::Bytes;
 use ringbolt_io::planted::{self, Planted};
@@ -48,17 +48,17 @@ use crate::limits::{COUNTER_MAX, WAL_RECORD_BYTES_MAX};
 use crate::types::{RaftIndex, Term};
 use crate::wal::types::{Checkpoint, Entry, HardState};
 
-/// Where batches begin.
+/// The alignment of batches, suitable for direct I/O.
 pub const BLOCK_BYTES: usize = 4096;
-/// Version of this format.
+/// The only format version that this build reads and writes.
 pub const VERSION: u16 = 1;
-/// Bytes of a batch header.
+/// Size of a batch header, including reserved bytes.
 pub const HEADER_BYTES: usize = 128;
-/// Bytes of a record's head.
+/// Size of a record's type, kind and length fields.
 pub const RECORD_HEADER_BYTES: usize = 8;
-/// Bytes an entry takes besides its data.
+/// Encoded size of an entry without its data.
 pub const ENTRY_OVERHEAD_BYTES: usize = RECORD_HEADER_BYTES + 16;
-/// Records one batch holds at most.
+/// The limit of the header's 16-bit record count.
 pub const BATCH_RECORDS_MAX: usize = 0xffff;
 
 const MAGIC: [u8; 4] = *b"RBWB";
@@ -73,81 +73,67 @@ const TYPE_START: u8 = 3;
 const _: () = assert!(HEADER_BYTES + RECORD_HEADER_BYTES + START_BYTES <= BLOCK_BYTES);
 const _: () = assert!(HEADER_USED_BYTES <= HEADER_BYTES);
 
-/// The header of a batch.
+/// The header of a batch. The module's diagram describes the fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
-    /// The log.
     pub log_id: u64,
-    /// The batch.
     pub sequence: u64,
-    /// The open that wrote it.
     pub epoch: u64,
-    /// This life of the segment.
     pub salt: u64,
-    /// Sequence of the segment's start.
     pub segment_sequence: u64,
-    /// Chain value of the batch before.
     pub chain: u64,
-    /// Every batch up to it was durable when this one was formed.
     pub watermark: u64,
-    /// Hard state once this batch is there.
+    /// The hard state as of this batch.
     pub hard_state: HardState,
 }
 
-/// What a segment's start says of the segment before.
+/// The start record: links a segment to the end of the previous one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SegmentStart {
     /// Number of the previous segment; 0 when this is the first.
     pub previous: u64,
-    /// Its salt.
+    /// Salt of the previous segment.
     pub salt: u64,
-    /// The last batch of it that exists.
+    /// Sequence number of its last valid batch.
     pub sequence: u64,
     /// Chain value of that batch.
     pub chain: u64,
 }
 
-/// One record of a batch.
+/// One record of a batch. `Start` occurs only as the first record of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
-    /// A raft entry.
     Entry(Entry),
-    /// Names a checkpoint.
     Checkpoint(Checkpoint),
-    /// Begins a segment.
     Start(SegmentStart),
 }
 
-/// A batch as it was read.
+/// A batch whose checksums have been verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decoded {
-    /// Its header.
     pub header: Header,
-    /// Its chain value, which the next batch repeats.
+    /// The chain value that the next batch must carry.
     pub chain: u64,
-    /// Bytes it takes, padding included.
+    /// Encoded size, including padding.
     pub size: usize,
-    /// Its records.
     pub records: Vec<Record>,
 }
 
-/// The first look at a block: enough to know how much more to read.
+/// A verified batch header, which tells how many bytes the whole batch has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peek {
-    /// The header, whose checksum holds.
     pub header: Header,
-    /// Format version.
     pub version: u16,
-    /// Bytes the batch takes, padding included.
+    /// Encoded size of the batch, including padding.
     pub size: usize,
 }
 
-/// Why bytes are not a batch. The text completes "found …".
+/// Describes the bytes that were found in place of a valid batch, for a corruption report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DecodeError(pub String);
 
 impl Record {
-    /// Bytes this record takes.
+    /// Encoded size, including the record header.
     #[must_use]
     pub fn size(&self) -> usize {
         RECORD_HEADER_BYTES
@@ -158,7 +144,7 @@ impl Record {
             }
     }
 
-    /// The raft entry, if it is one.
+    /// The Raft entry, if this is an entry record.
     #[must_use]
     pub fn entry(&self) -> Option<&Entry> {
         match self {
@@ -168,13 +154,13 @@ impl Record {
     }
 }
 
-/// Bytes of a batch whose records take `body_bytes`, padding included.
+/// Encoded size of a batch with `body_bytes` of records, including header and padding.
 #[must_use]
 pub fn batch_size(body_bytes: usize) -> usize {
     (HEADER_BYTES + body_bytes).next_multiple_of(BLOCK_BYTES)
 }
 
-/// Writes a batch into `into`, which is exactly as long as the batch; gives its chain value.
+/// Encodes a batch into `into`, which must have exactly its size. Returns its chain value.
 pub fn encode(header: &Header, records: &[Record], into: &mut [u8]) -> u64 {
     let body_bytes: usize = records.iter().map(Record::size).sum();
     assert_eq!(into.len(), batch_size(body_bytes), "a batch fills whole blocks");
@@ -211,7 +197,7 @@ pub fn encode(header: &Header, records: &[Record], into: &mut [u8]) -> u64 {
     seal(into)
 }
 
-/// Sets both checksums; gives the chain value.
+/// Fills in both checksums and returns the chain value.
 fn seal(batch: &mut [u8]) -> u64 {
     let body = crc32fast::hash(&batch[HEADER_BYTES..]);
     batch[12..16].copy_from_slice(&body.to_le_bytes());
@@ -256,10 +242,7 @@ fn encode_record(record: &Record, out: &mut Encoder<'_>) {
     }
 }
 
-/// Looks at the header of a batch. `block` holds at least `HEADER_BYTES`.
-///
-/// # Errors
-/// What stands there instead.
+/// Verifies and decodes a batch header. `block` must have at least `HEADER_BYTES`.
 pub fn peek(block: &[u8]) -> Result<Peek, DecodeError> {
     assert!(block.len() >= HEADER_BYTES, "a header's worth of bytes");
     if block[..4] != MAGIC {
@@ -297,10 +280,7 @@ pub fn peek(block: &[u8]) -> Result<Peek, DecodeError> {
     Ok(Peek { header, version, size: batch_size(body_bytes) })
 }
 
-/// Reads a whole batch; `batch` is exactly the size that `peek` told.
-///
-/// # Errors
-/// What stands there instead.
+/// Verifies and decodes a batch. `batch` must have exactly the size that `peek` returned.
 pub fn decode(batch: &[u8]) -> Result<Decoded, DecodeError> {
     let Peek { header, version, size } = peek(batch)?;
     assert_eq!(batch.len(), size, "the caller reads what peek told");
@@ -314,7 +294,7 @@ pub fn decode(batch: &[u8]) -> Result<Decoded, DecodeError> {
     }
     let body_bytes = usize::try_from(u32_at(batch, 96)).expect("32 bits fit");
     let count = u16_at(batch, 6);
-    // Entries share one copy: they are read together and, once applied, let go of together.
+    // All entries share one allocation: they are applied and dropped at about the same time.
     let body = Bytes::copy_from_slice(&batch[HEADER_BYTES..HEADER_BYTES + body_bytes]);
     let mut records = Vec::with_capacity(usize::from(count).min(body_bytes / RECORD_HEADER_BYTES));
     let mut reader = record_reader(&body);
@@ -361,7 +341,7 @@ fn decode_record(reader: &mut Reader<'_>, body: &Bytes) -> Result<Record, String
     }
 }
 
-/// Nothing counts as far as that: whoever wrote it was not counting.
+/// Rejects counters that no real WAL can reach, so that later arithmetic cannot overflow.
 fn check_counters<const COUNT: usize>(counters: [u64; COUNT]) -> Result<(), String> {
     match counters.iter().find(|counter| **counter > COUNTER_MAX) {
         Some(counter) => Err(format!("a counter of {counter}")),

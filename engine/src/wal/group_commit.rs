@@ -20,7 +20,7 @@ use crate::wal::state::{EncodedBatch, InFlight};
 use crate::wal::types::{Failure, Mode};
 
 impl Shared {
-    /// Forms and submits batches while fewer than K are in flight (W3).
+    /// Encodes and submits batches while fewer than K are in flight (W3).
     pub fn submit(&self) {
         let mut submitted = false;
         let mut state = self.state.borrow_mut();
@@ -53,7 +53,7 @@ impl Shared {
         }
     }
 
-    /// Polls every write in flight; true when one came back.
+    /// Polls every write in flight. Returns whether any completed or failed.
     fn poll_in_flight(&self, context: &mut Context<'_>) -> bool {
         let mut state = self.state.borrow_mut();
         let mut in_flight = std::mem::take(&mut state.in_flight);
@@ -71,7 +71,7 @@ impl Shared {
                     }
                 }
                 Err(error) => {
-                    // W7: it stays in flight for ever, so nothing behind it is acknowledged.
+                    // W7: the write stays in flight forever, so no later one is acknowledged.
                     write.future = Some(Box::pin(std::future::pending()));
                     if state.failure.is_none() {
                         let (file, offset) = (write.path.clone(), Some(write.offset));

@@ -1,7 +1,8 @@
-//! What goes on beside the commit path: preparing and releasing segments, marks, zeroing, flushing.
+//! The WAL maintenance task: prepares and releases segments, writes the manifest, and starts the
+//! zeroing, reserve and disposal tasks.
 //!
-//! One task owns the mark file, so marks are written one after the other. Nothing here is on the
-//! way of an acknowledgement, but for the flush that `NoFsync` owes a changed vote.
+//! This task owns the manifest file, which serializes manifest writes. It runs off the commit path:
+//! an append waits for it only if no segment is ready.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,7 +20,7 @@ use crate::wal::shared::Shared;
 use crate::wal::types::{Failure, Mode, OpenError};
 use crate::wal::zeroing::start_zeroing_if_needed;
 
-/// Looks after segments and marks until the log is closed or fails.
+/// Runs until the WAL is closed or fails, then hands the manifest file back.
 pub(super) async fn run(shared: Rc<Shared>) {
     let mut manifest_file = shared.manifest_file.borrow_mut().take().expect("one keeper per log");
     if let Err(error) = run_until_closed(&shared, &mut manifest_file).await {
@@ -29,8 +30,7 @@ pub(super) async fn run(shared: Rc<Shared>) {
     *shared.manifest_file.borrow_mut() = Some(manifest_file);
 }
 
-/// # Errors
-/// Of a mark: the log has failed (W7).
+/// An error stops the WAL (W7).
 async fn run_until_closed(shared: &Rc<Shared>, manifest_file: &mut ManifestFile) -> io::Result<()> {
     let io = shared.io.clone();
     let (mut idle_since, mut last) = (io.now(), 0);
@@ -59,7 +59,8 @@ async fn run_until_closed(shared: &Rc<Shared>, manifest_file: &mut ManifestFile)
             (state.config.manifest_idle_interval, state.last_sequence)
         };
         if last != newest {
-            // Somebody writes: the next batch vouches for this one, and a mark would be in its way.
+            // The WAL is busy. The next batch header will carry the watermark, and a manifest write
+            // would only delay that batch.
             (last, idle_since) = (newest, io.now());
         }
         let due = idle_since + wait;
@@ -76,7 +77,7 @@ async fn run_until_closed(shared: &Rc<Shared>, manifest_file: &mut ManifestFile)
     }
 }
 
-/// Takes the oldest segments out of the log: first out of the mark, then out of use.
+/// Releases the oldest segments. They leave the manifest before they are recycled or deleted.
 async fn release_segments(
     shared: &Rc<Shared>,
     manifest_file: &mut ManifestFile,
@@ -95,7 +96,7 @@ async fn release_segments(
         for _ in 0..count {
             let segment = state.sealed.pop_front().expect("only this task takes segments out");
             let free = FreeSegment { number: segment.number, size: segment.size };
-            // One too small for the largest entry is never written to again.
+            // A segment that is too small for the largest entry is never reused.
             let is_usable = segment.size >= state.constants.segment_bytes_min;
             if segment.size >= wanted || (is_usable && state.unused_count() < WAL_SEGMENTS_SPARE) {
                 state.free.push_back(free);
@@ -109,9 +110,8 @@ async fn release_segments(
     Ok(true)
 }
 
-/// Removes free segments beyond the spare ones when the next checkpoint finds no space without
-/// them, or when a larger state left more than the log ever fills again: first out of the mark,
-/// then off the disk.
+/// Deletes free segments beyond the spare ones, if the checkpoint reserve needs their space or the
+/// state has shrunk so far that they will not be filled again. They leave the manifest first.
 async fn remove_surplus_segments(
     shared: &Rc<Shared>,
     manifest_file: &mut ManifestFile,
@@ -120,7 +120,7 @@ async fn remove_surplus_segments(
     let manifest = {
         let mut state = shared.state.borrow_mut();
         let short = state.reserve_needs_segments();
-        // A surplus goes one by one: until its turn a segment may be of use again.
+        // Delete a surplus one segment at a time: the others may yet be needed again.
         let disposal_is_idle = shared.disposal.is_idle();
         while state.unused_count() > WAL_SEGMENTS_SPARE
             && (short || (disposal_is_idle && paths.is_empty() && state.has_surplus()))
@@ -142,9 +142,9 @@ async fn remove_surplus_segments(
     Ok(true)
 }
 
-/// Cuts unused segments down to the least size when the next checkpoint finds no space without what
-/// they hold: large ones, left from a better time, would keep it waiting for ever. They are in no
-/// mark meanwhile, so that nothing a process that died still does can touch one in use.
+/// Truncates unused segments to the minimum size if the checkpoint reserve needs their space;
+/// otherwise large spare segments could block the checkpoint forever. They are left out of the
+/// manifest meanwhile, so that a killed process's truncation cannot hit a segment in use.
 async fn shrink_unused_segments(
     shared: &Rc<Shared>,
     manifest_file: &mut ManifestFile,
@@ -152,7 +152,7 @@ async fn shrink_unused_segments(
     let (large, next, min_size, manifest) = {
         let mut state = shared.state.borrow_mut();
         let min_size = state.new_segment_bytes_min();
-        // What waits was promised a place in them.
+        // Pending appends were admitted on the basis of the current segment sizes.
         if !state.reserve_needs_segments()
             || state.has_pending()
             || state.largest_unused_bytes() <= min_size
@@ -162,7 +162,8 @@ async fn shrink_unused_segments(
         let (large, small) = state.free.iter().partition(|free| free.size > min_size);
         state.free = small;
         let large: VecDeque<FreeSegment> = large;
-        // After the others: a start finds an unused segment at any time, if there are two.
+        // The prepared segment is truncated last and separately. With two unused segments, recovery
+        // then finds one in the manifest at any moment.
         let next = if large.is_empty() { state.next.take() } else { None };
         (large, next, min_size, state.manifest(0, None))
     };
@@ -184,8 +185,9 @@ async fn shrink_unused_segments(
     Ok(true)
 }
 
-/// Cuts an unused segment, durably: a mark may say so. Gives its size, `before` where the system
-/// refuses; `None` when nobody can tell and the file was removed.
+/// Truncates an unused segment durably, so that the manifest may record the new size. Returns the
+/// size, which is `before` if the truncation failed. If the sync failed the size is unknown: the
+/// file is removed and `None` returned.
 async fn truncate_segment(shared: &Shared, path: &Path, before: u64, after: u64) -> Option<u64> {
     let Ok(file) = truncate_file(&shared.io, path, after).await else {
         let wait = shared.state.borrow().config.retry_interval;
@@ -199,7 +201,7 @@ async fn truncate_segment(shared: &Shared, path: &Path, before: u64, after: u64)
     None
 }
 
-/// Removes segments that no mark lists. A file that stays is found at the next open.
+/// Deletes segments that the manifest no longer lists. The next open removes any that remain.
 async fn remove_all(shared: &Shared, paths: &[PathBuf]) {
     for path in paths {
         if !shared.disposal.dispose(path).await
@@ -211,7 +213,7 @@ async fn remove_all(shared: &Shared, paths: &[PathBuf]) {
     }
 }
 
-/// Makes the next segment ready: opened, locked, salted, named in the mark.
+/// Prepares the next segment: opens and locks it, gives it a new salt and lists it in the manifest.
 async fn prepare_next_segment(
     shared: &Rc<Shared>,
     manifest_file: &mut ManifestFile,
@@ -249,7 +251,7 @@ async fn prepare_next_segment(
     Ok(true)
 }
 
-/// Names the free segments in a mark and `next` among them: from then on it may be written to.
+/// Writes a manifest that lists the free segments and `next`. Only then may `next` be written to.
 async fn install_next_segment(
     shared: &Rc<Shared>,
     manifest_file: &mut ManifestFile,
@@ -276,7 +278,7 @@ async fn open_free(shared: &Shared, free: FreeSegment, direct: bool) -> Result<S
     Ok(Segment::new_generation(&shared.io, free, file, path))
 }
 
-/// Writes a mark when somebody waits for one.
+/// Serves the callers that wait in `Wal::write_manifest`.
 async fn write_requested_manifest(
     shared: &Rc<Shared>,
     manifest_file: &mut ManifestFile,
@@ -293,7 +295,7 @@ async fn write_requested_manifest(
     Ok(true)
 }
 
-/// The last mark of a log in order. Every task has ended.
+/// Writes the final manifest, with the clean-shutdown flag. All tasks must have ended.
 pub(super) async fn write_clean_shutdown(shared: &Shared) -> Result<(), Failure> {
     let mut manifest_file =
         shared.manifest_file.borrow_mut().take().expect("the keeper gave the marks back");

@@ -1,8 +1,9 @@
-//! The mark file: what a log knows of itself besides its segments.
+//! The manifest: the WAL's identity, segment list, watermark and revision ceiling.
 //!
-//! Two slots of 4 KiB, written in turn, so that a torn write leaves the other one whole. The valid
-//! slot with the greater serial holds. Each mark is written to both slots, one after the other,
-//! before it is relied upon: one bad slot never loses it. Little-endian.
+//! The file is named `mark`. It has two 4 KiB slots that are written alternately, so a torn write
+//! leaves the other slot intact. The valid slot with the higher serial wins. Every manifest is
+//! written to both slots before it is relied on, so it survives the corruption of either. All
+//! integers are little-endian.
 //!
 //! ```text
 //! slot    0  4  magic "RBMK"
@@ -10,9 +11,9 @@
 //!         6  2  segment count, n
 //!         8  4  crc32 of bytes 0..8 and 12..4096
 //!        12  1  mode: 0 safe, 1 unsafe-no-fsync, 2 memory
-//!        13  1  flags: 1 clean, 2 history was shortened and not fenced yet
+//!        13  1  flags: 1 clean shutdown, 2 history was shortened and not fenced yet
 //!        14  2  zeros
-//!        16  8  serial of this mark
+//!        16  8  serial of this slot write
 //!        24  8  epoch
 //!        32  8  log id
 //!        40  8  cluster id
@@ -21,12 +22,12 @@
 //!        64 16  boot id
 //!        80  8  revision ceiling
 //!        88  8  watermark
-//!        96  8  end: last sequence (of a clean log: there is nothing after it)
-//!       104  8  end: offset behind it in the last but `spare` segment
-//!       112  4  spare: how many of the listed segments are not begun
+//!        96  8  end: last sequence (final after a clean shutdown)
+//!       104  8  end: offset after that batch in the last segment in use
+//!       112  4  number of unused segments at the end of the list
 //!       116 12  zeros
-//!       128 16n segments: 4 number, 4 size in blocks, 8 salt; those of the log, oldest first, then
-//!               the prepared one, then free ones with salt 0
+//!       128 16n segments: 4 number, 4 size in blocks, 8 salt. First those in use, oldest first,
+//!               then the prepared one, then the free ones with salt 0
 //! ```
 
 use std::collections::BTreeSet;
@@ -42,9 +43,9 @@ use crate::types::{ClusterId, MemberId, Revision};
 use crate::wal::format::BLOCK_BYTES;
 use crate::wal::types::{Identity, Mode, OpenError};
 
-/// Name of the mark file in the log's directory.
+/// File name of the manifest in the WAL directory.
 pub const MANIFEST_FILE: &str = "mark";
-/// Bytes of a slot.
+/// Each slot has a block of its own, so that writing one cannot tear the other.
 pub const SLOT_BYTES: usize = BLOCK_BYTES;
 
 const MAGIC: [u8; 4] = *b"RBMK";
@@ -56,64 +57,63 @@ const FLAG_SHORTENED: u8 = 2;
 
 const _: () = assert!(FIXED_BYTES + WAL_SEGMENTS_MAX * SEGMENT_BYTES <= SLOT_BYTES);
 
-/// One segment as a mark names it.
+/// An entry of the manifest's segment list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentEntry {
-    /// Its number, from 1; the file is named after it.
+    /// Starts at 1 and determines the file name.
     pub number: u32,
-    /// Its size in blocks.
+    /// The file size in blocks.
     pub blocks: u32,
-    /// The salt of this life.
+    /// Identifies the segment's current generation; 0 for a free segment.
     pub salt: u64,
 }
 
-/// The content of a slot.
+/// The decoded contents of one slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// Grows with each mark.
+    /// Incremented by every slot write.
     pub serial: u64,
-    /// Counts the opens that write batches.
+    /// Incremented by every open, and stored in the batches of that run.
     pub epoch: u64,
-    /// Drawn when the log was made.
+    /// Random, fixed when the WAL is created.
     pub log_id: u64,
-    /// Whose log it is.
     pub identity: Identity,
-    /// Counts the opens, in memory mode too.
+    /// Counts the opens, including those in memory mode.
     pub incarnation: u64,
-    /// The boot of the machine in which it was last open.
+    /// The machine's boot id at the last open.
     pub boot_id: [u8; 16],
-    /// The mode it was last open in.
+    /// The mode of the last open.
     pub mode: Mode,
-    /// Closed in order: nothing was lost and nothing follows `end_sequence`.
+    /// The WAL was closed: all batches are durable and none follows `end_sequence`.
     pub clean_shutdown: bool,
-    /// Acknowledged history was given up and the revisions not fenced yet.
+    /// Acknowledged history may have been lost, and no revision fence is recorded yet.
     pub shortened: bool,
-    /// No revision above it was given out.
+    /// No higher revision was issued.
     pub revision_ceiling: Revision,
-    /// Every batch up to it is durable.
+    /// All batches up to this sequence number are durable.
     pub watermark: u64,
-    /// The last batch written.
+    /// Sequence number of the last batch.
     pub end_sequence: u64,
-    /// The offset behind it.
+    /// The offset after that batch in its segment.
     pub end_offset: u64,
-    /// Segments at the end of the list that are not begun.
+    /// The number of prepared and free segments at the end of `segments`.
     pub unused_count: u32,
-    /// The segments, oldest first.
+    /// Segments in use, oldest first, then the unused ones.
     pub segments: Vec<SegmentEntry>,
 }
 
-/// What was read of the two slots.
+/// The condition of the two slots when the file was loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Slots {
-    /// Both say the same.
+    /// Both are valid and equal apart from the serial.
     Agree,
-    /// Both are whole.
+    /// Both are valid, but one is older.
     Differ,
-    /// One, or none.
+    /// At most one is valid.
     Damaged,
 }
 
-/// The open mark file.
+/// The open manifest file, and the serial that determines which slot is written next.
 pub struct ManifestFile {
     file: File,
     path: PathBuf,
@@ -122,7 +122,7 @@ pub struct ManifestFile {
 }
 
 impl Manifest {
-    /// The bytes of a slot.
+    /// Encodes one slot, including its checksum.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         assert!(self.segments.len() <= WAL_SEGMENTS_MAX, "a mark names WAL_SEGMENTS_MAX segments");
@@ -167,10 +167,8 @@ impl Manifest {
         out
     }
 
-    /// Reads a slot. `Ok(Err(version))` is a slot of another version that is whole.
-    ///
-    /// # Errors
-    /// What stands there instead.
+    /// Decodes one slot. `Ok(Err(version))` is an intact slot of another format version. `Err`
+    /// describes the invalid content.
     pub fn decode(slot: &[u8]) -> Result<Result<Manifest, u16>, String> {
         if slot.len() != SLOT_BYTES {
             return Err(format!("{} bytes", slot.len()));
@@ -236,7 +234,7 @@ impl Manifest {
     }
 }
 
-/// Each segment is a file of its own.
+/// Segment numbers must be in range and unique.
 fn check_numbers(segments: &[SegmentEntry]) -> Result<(), String> {
     let mut seen = BTreeSet::new();
     for SegmentEntry { number, .. } in segments {
@@ -248,11 +246,11 @@ fn check_numbers(segments: &[SegmentEntry]) -> Result<(), String> {
 }
 
 impl ManifestFile {
-    /// Takes an open mark file over and reads it: the newest whole slot. One that cannot be read is
-    /// a bad one.
+    /// Loads the newest valid slot of `file`. An unreadable slot counts as damaged.
     ///
     /// # Errors
-    /// `Corrupt` when no slot is whole, `Version` when a later release wrote one, `Io`.
+    /// `Corrupt` if no slot is valid, `Version` if a later release wrote one, `Io` if both are
+    /// unreadable.
     pub async fn load(file: File, path: &Path) -> Result<(ManifestFile, Manifest), OpenError> {
         let mut newest: Option<Manifest> = None;
         let (mut damaged, mut read_errors, mut read) = (Vec::new(), Vec::new(), Slots::Damaged);
@@ -308,37 +306,32 @@ impl ManifestFile {
         Ok((manifest_file, manifest))
     }
 
-    /// Takes an open mark file over whatever it holds.
+    /// Wraps `file` without reading it, to replace its contents.
     #[must_use]
     pub fn overwrite(file: File, path: &Path) -> ManifestFile {
         ManifestFile { file, path: path.to_path_buf(), serial: 0, read: Slots::Damaged }
     }
 
-    /// Writes down once more what was read, if both slots did not say it: the write of the newer
-    /// one may have failed, and nobody may act on what a loss of power takes back.
-    ///
-    /// # Errors
-    /// The system's.
+    /// Rewrites the loaded manifest unless both slots already agree. The write of the newer slot
+    /// may not have reached the disk, and recovery must not act on data that a power loss can undo.
     pub async fn sync_slots(&mut self, manifest: &Manifest) -> io::Result<()> {
         match self.read {
             Slots::Agree => return Ok(()),
-            // Its own slot first: the other one may be the only one that is durable.
+            // Rewrite the newer slot first: the older one may be the only durable copy.
             Slots::Differ => self.serial -= 1,
             Slots::Damaged => {}
         }
         self.write_both(manifest).await
     }
 
-    /// Writes a mark to both slots: what it says may be relied upon when it returns.
-    ///
-    /// # Errors
-    /// The system's. The log has then failed (W7).
+    /// Writes `manifest` durably to both slots, one after the other. On error the caller must stop
+    /// the WAL (W7).
     pub async fn write_both(&mut self, manifest: &Manifest) -> io::Result<()> {
         self.write_one(manifest).await?;
         self.write_one(manifest).await
     }
 
-    /// Writes a mark to the older slot.
+    /// Writes the older slot.
     async fn write_one(&mut self, manifest: &Manifest) -> io::Result<()> {
         self.serial += 1;
         let bytes = Manifest { serial: self.serial, ..manifest.clone() }.encode();
@@ -348,14 +341,14 @@ impl ManifestFile {
         self.file.write_at(buffer, offset, Durability::Disk).await.0
     }
 
-    /// Its path.
+    /// The path, for error reports.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 }
 
-/// The bytes of a fresh mark file.
+/// The contents of a new manifest file, with `manifest` in both slots.
 #[must_use]
 pub fn encode_file(manifest: &Manifest) -> Vec<u8> {
     let slots = [0, 1].map(|serial| Manifest { serial, ..manifest.clone() }.encode());
@@ -389,7 +382,7 @@ mod tests {
         }
     }
 
-    /// The bytes of a mark, field by field as they are drawn.
+    /// The encoding matches the module's diagram, field by field.
     #[test]
     fn golden() {
         let bytes = sample().encode();
@@ -417,7 +410,7 @@ mod tests {
         assert_eq!(Manifest::decode(&bytes), Ok(Ok(sample())));
     }
 
-    /// A flipped bit anywhere is noticed, and another version is told apart from rot.
+    /// Any flipped bit is detected, and another format version is not mistaken for corruption.
     #[test]
     fn every_flipped_bit_is_detected() {
         let bytes = sample().encode();

@@ -1,30 +1,34 @@
-//! The log of one keyspace: entries, hard state and checkpoint names, durable in order.
+//! The write-ahead log (WAL) of one keyspace: Raft entries, hard state and checkpoint records.
 //!
-//! Rules, where each is kept and which test demands it:
-//! - W1 A record is acknowledged only when every earlier record of its log is durable (`NoFsync`:
-//!   when the write of every earlier record has completed). Asserted in `Log::acknowledge` and
-//!   `Log::flushed`; `tests/crash`, `tests/history`.
-//! - W2 Segments are zeroed once and recycled for ever; the commit path never extends a file.
-//!   Asserted in `Log::form`; drawn in `segment`; `tests/life`: `segments_are_recycled`.
-//! - W3 At most K batches are in flight and nothing waits for a timer. `Inner::submit`;
-//!   `tests/life`: `group_commit_batches_appends_while_writes_are_in_flight`.
-//! - W4 A block is written once in a life of its segment, but for a recovery that writes what it
-//!   found there again, byte for byte; batches start on a block. Asserted in `Log::form`;
-//!   `tests/life`: `recovery_starts_a_new_segment_unless_shut_down_cleanly`.
-//! - W5 Each batch header carries what `format` draws, the mark file what `mark` draws. Asserted in
-//!   `Log::encode_batch`; golden tests of both; `tests/damage`: `one_manifest_slot_is_enough`.
-//! - W6 Damage at or below the watermark refuses to open, above it is a torn tail and cut; recovery
-//!   goes on in a fresh segment and makes durable what it read. `scan::walk`, `recover::open`;
-//!   `tests/damage`, `tests/crash`.
-//! - W7 A failed write or sync of the log stops it, and so does the want of a segment to write to
-//!   that a broken disk cannot give; a full disk outside a log write does not. `Inner::collect`,
-//!   `Inner::fail`, `keeper::zero`; `tests/crash`, `tests/life`: `a_failed_write_stops_the_wal`,
-//!   `tests/space`: `a_broken_disk_stops_a_wal_without_segments`.
-//! - W8 All of a log's reads and writes are direct, or all are buffered: `segment::open_file`. The
-//!   lock is on the very files written through: `segment::lock`; `tests/life`:
-//!   `a_second_open_waits_for_the_lock`, `direct_and_buffered_are_never_mixed`, `tests/real`.
+//! A WAL is a series of preallocated segment files (`format`, `segment`) and a `manifest` that
+//! lists them. Appends are batched by `group_commit`. The *watermark* is the last batch known to be
+//! durable; batch headers and the manifest store it, so that recovery can tell a torn tail from
+//! corruption. Entry data is opaque to this module. See `docs/decisions/wal.md`.
 //!
-//! The module knows no commands: an entry's data is opaque.
+//! Invariants, with the code that enforces them and the tests that check them:
+//! - W1 A record is acknowledged only when all earlier records are durable (`NoFsync`: when their
+//!   writes have completed). Asserted in `WalState::acknowledge` and `WalState::advance_durable`.
+//!   Tests: `tests/crash`, `tests/history`.
+//! - W2 A segment is zeroed once and then recycled; the commit path never extends a file. Asserted
+//!   in `WalState::next_batch`. Test: `segments_are_recycled`.
+//! - W3 At most K batches are in flight, and no append waits for a timer: `Shared::submit`. Test:
+//!   `group_commit_batches_appends_while_writes_are_in_flight`.
+//! - W4 Batches are block-aligned, and a block is written once per segment generation. Only
+//!   recovery rewrites blocks, with identical bytes. Asserted in `WalState::next_batch`. Test:
+//!   `recovery_starts_a_new_segment_unless_shut_down_cleanly`.
+//! - W5 Batch headers and the manifest have the layouts shown in `format` and `manifest`, and a
+//!   header's watermark covers only earlier batches. Asserted in `WalState::encode_batch`. Tests:
+//!   the golden tests of both modules, `one_manifest_slot_is_enough`.
+//! - W6 A bad batch at or below the watermark fails the open; above it, the batch is a torn tail
+//!   and is dropped. Recovery makes the batches it read durable and continues in a new segment:
+//!   `recovery::scan::walk`, `open::open`. Tests: `tests/corruption`, `tests/crash`.
+//! - W7 A failed WAL write or sync stops the WAL, as does a disk error that leaves it without a
+//!   segment to write to. ENOSPC outside a WAL write does not: `Shared::poll_in_flight`,
+//!   `Shared::fail`, `zeroing::zero_segment`. Tests: `tests/crash`, `a_failed_write_stops_the_wal`,
+//!   `a_broken_disk_stops_a_wal_without_segments`.
+//! - W8 A WAL uses direct I/O for all of its files or for none (`segment::open_file`), and locks
+//!   the same open files that it writes to (`segment::lock`). Tests: `tests/real`,
+//!   `a_second_open_waits_for_the_lock`, `direct_and_buffered_are_never_mixed`.
 
 mod create;
 mod file_system;

@@ -1,13 +1,13 @@
-//! Opening and repairing a log (W6).
+//! Opens a WAL by running the steps of `recovery`, and of `repair` if loss is accepted (W6).
 //!
 //! ```text
-//! lock ─► read the mark ─► scan every listed segment ─► walk the chain
-//!      ─► acknowledged and bad: refuse, nothing changed
-//!      ─► otherwise: flush what was read ─► mark (new epoch, list) ─► start of a fresh segment
+//! lock ─► load the manifest ─► scan the listed segments ─► walk the checksum chain
+//!      ─► a batch at or below the watermark is bad: fail, with no file changed
+//!      ─► otherwise: sync the batches ─► write the manifest (new epoch) ─► start a new segment
 //! ```
 //!
-//! The tail of the old segment is never written again: the start of the fresh one names the last
-//! batch that exists. Only a log that was closed in order goes on in the segment it ended in.
+//! After a crash the tail of the last segment is never overwritten; the new segment's start record
+//! identifies the last valid batch. Only after a clean shutdown do appends continue in place.
 
 use std::path::Path;
 use std::time::Duration;
@@ -30,41 +30,40 @@ use crate::wal::segment::{lock, segment_bytes_min};
 use crate::wal::state::{Constants, WalState};
 use crate::wal::types::{Mode, OpenError, Recovered, TornTail, WalConfig};
 
-/// An opened log.
 pub(super) struct Opened {
     pub state: WalState,
     pub manifest_file: ManifestFile,
     pub recovered: Recovered,
 }
 
-/// The mode in which the log in `directory` was last opened.
+/// Reads the mode of the last open from the manifest, without locking it.
 pub(super) async fn last_mode(io: &Io, directory: &Path) -> Result<Mode, OpenError> {
     let path = directory.join(MANIFEST_FILE);
     let file = io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?;
     Ok(ManifestFile::load(file, &path).await?.1.mode)
 }
 
-/// A log that nobody else opens while this lives: its mark file is locked.
+/// An exclusive lock on a WAL's manifest. No other process can open the WAL while it is held.
 pub struct WalLock {
     manifest_file: File,
-    /// Until then the locks of its segments are waited for.
+    /// The end of the wait for locks, which also applies to the segments.
     deadline: MonoTime,
 }
 
-/// Locks a log that is there.
+/// Locks an existing WAL, waiting up to `WAL_LOCK_WAIT_MS` for a killed process to release it.
 pub(super) async fn lock_wal(io: &Io, directory: &Path) -> Result<WalLock, OpenError> {
     if !exists(io, directory).await? {
         return Err(OpenError::Missing(directory.to_path_buf()));
     }
     let until = io.now() + Duration::from_millis(WAL_LOCK_WAIT_MS);
     let path = directory.join(MANIFEST_FILE);
-    // The mark file decides for all: direct where the file system takes it, else buffered (W8).
+    // Whether the manifest supports direct I/O decides the mode for all files (W8).
     let manifest_file = io.disk().open(&path, OpenFlags::WAL).await.map_err(io_error(&path))?;
     lock(io, &manifest_file, &path, until).await?;
     Ok(WalLock { manifest_file, deadline: until })
 }
 
-/// Opens a claimed log and recovers what it holds.
+/// Recovers a locked WAL and prepares it for appends.
 pub(super) async fn open(
     io: &Io,
     directory: &Path,
@@ -104,7 +103,7 @@ pub(super) async fn open(
         segment_bytes_min: segment_bytes_min(&config),
     };
     let mut state = WalState::new(config, constants, &manifest);
-    // Written down at once: a second crash before the fence must not forget the loss.
+    // This open persists the flag, so a second crash before the fence cannot hide the loss.
     state.shortened |= may_have_lost_writes(&manifest, boot_id);
     if state.config.mode == Mode::Memory {
         manifest_file.write_both(&state.manifest(0, None)).await.map_err(io_error(&path))?;
@@ -134,8 +133,8 @@ pub(super) async fn open(
     Ok(Opened { state, manifest_file, recovered })
 }
 
-/// Whether the mode the log was last open in may have lost acknowledged state since. A log that was
-/// made and never opened has acknowledged nothing.
+/// Whether the previous run may have lost acknowledged writes because of its mode. A WAL that was
+/// created but never opened has acknowledged none.
 fn may_have_lost_writes(manifest: &Manifest, boot_id: [u8; 16]) -> bool {
     match manifest.mode {
         Mode::Safe => false,
@@ -146,7 +145,7 @@ fn may_have_lost_writes(manifest: &Manifest, boot_id: [u8; 16]) -> bool {
     }
 }
 
-/// Whether acknowledged batches are missing.
+/// Whether the chain ends below the watermark, or not at the end that a clean shutdown recorded.
 fn misses_durable_batches(walk: &Walk, manifest: &Manifest) -> bool {
     let last = walk.end.map_or(0, |(sequence, _)| sequence);
     last < walk.watermark || (manifest.clean_shutdown && last != manifest.end_sequence)

@@ -52,13 +52,13 @@ impl WalState {
         self.segment_pressure() >= SegmentPressure::NearlyFull || self.started_low_on_space
     }
 
-    /// Whether the list takes `count` segments beside those in use, the active and the next.
+    /// Whether the list can take `count` segments in addition to the sealed, active and next ones.
     pub fn list_has_capacity(&self, count: usize) -> bool {
         self.sealed.len() + 2 + count <= WAL_SEGMENTS_MAX
     }
 
-    /// Whether an ordinary write of `bytes` may be proposed: the last unused segment is the reserve
-    /// of what gives space back, and the next checkpoint must find its room.
+    /// Whether an ordinary write of `bytes` may be proposed. The checkpoint reserve must not be
+    /// short, and the last unused segment is kept for operations that free space.
     pub fn admits_write(&self, bytes: usize) -> bool {
         let Some(active) = &self.active else { return true };
         if self.reservation.is_short() {
@@ -72,9 +72,9 @@ impl WalState {
         self.unused_count() >= WAL_SEGMENTS_SPARE - 1 && self.offset + needed <= active.size
     }
 
-    /// Whether a proposal of `bytes` may go into the log now, behind `ahead` bytes of others: what
-    /// it would take must be there, and `kept` bytes at the end of the last segment. One that
-    /// nothing is ahead of always finds its place in an unused segment.
+    /// Whether a proposal of `bytes`, queued after `ahead` bytes, fits in the active segment or an
+    /// unused one with `kept` bytes to spare. A proposal with nothing queued before it fits in any
+    /// unused segment.
     pub fn has_capacity(&self, ahead: usize, bytes: usize, kept: u64) -> bool {
         let Some(active) = &self.active else { return true };
         let before = self.pending_bytes + ahead;
@@ -82,7 +82,7 @@ impl WalState {
         if needed <= active.size - self.offset {
             return true;
         }
-        // With a full list none of the free ones is made ready any more.
+        // While the list is full, free segments are not prepared and so do not count.
         let free = self
             .free
             .iter()
@@ -92,13 +92,13 @@ impl WalState {
         unused.any(|size| before == 0 || needed <= size)
     }
 
-    /// Whether the spare segments are not there and do not come by themselves.
+    /// Whether spare segments are missing and cannot be created, or the list is nearly full.
     pub fn is_short_of_space(&self) -> bool {
         let full = self.zeroing_failed.get() && self.unused_count() < WAL_SEGMENTS_SPARE;
         full || self.segment_pressure() >= SegmentPressure::NearlyFull
     }
 
-    /// Whether the free segments are more than twice what the log fills between two checkpoints.
+    /// Whether the free segments exceed twice the WAL space used between two checkpoints.
     pub fn has_surplus(&self) -> bool {
         let free: u64 = self.free.iter().map(|free| free.size).sum();
         let filled = self.config.segment_bytes_max.max(self.reservation.checkpoint_bytes());
@@ -115,8 +115,8 @@ impl WalState {
         self.config.shares_file_system() && self.reservation.is_short()
     }
 
-    /// How many of the oldest segments nobody needs any more. Short of space, the reserve for slow
-    /// followers goes too.
+    /// The number of oldest segments that can be released. Segments are retained for slow followers
+    /// only while space is not short.
     pub fn releasable_count(&self) -> usize {
         let below = self.released.min(self.checkpoint_durable + 1);
         let of =
@@ -144,9 +144,9 @@ impl WalState {
     }
 }
 
-/// What records of so many bytes take in the log at most, in however many batches they leave.
+/// An upper bound on the WAL space for `records_bytes`, however they are split into batches.
 fn encoded_bytes_max(records_bytes: usize, batch_bytes_max: usize) -> u64 {
-    // Of two batches in a row the second begins with what the first had no room for.
+    // Two consecutive batches exceed `batch_bytes_max` together, or they would have been one.
     let further = 2 * records_bytes / batch_bytes_max;
     (batch_size(records_bytes) + further * (HEADER_BYTES + BLOCK_BYTES)) as u64
 }
@@ -155,8 +155,8 @@ fn encoded_bytes_max(records_bytes: usize, batch_bytes_max: usize) -> u64 {
 mod tests {
     use super::*;
 
-    /// Many large writes that waited together were counted as one batch and written as many: the
-    /// last segment of a full disk was too small for them, and what frees space found no place.
+    /// A backlog of large appends is written as many batches, each with a header and padding. An
+    /// underestimate would overfill the last segment of a full disk, and block freeing space.
     #[test]
     fn the_size_of_a_backlog_includes_the_overhead_of_every_batch() {
         const BATCH_BYTES_MAX: usize = 1 << 20;

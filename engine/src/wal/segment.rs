@@ -1,17 +1,18 @@
-//! Segment files and their life.
+//! Segment files and their lifecycle.
 //!
 //! ```text
-//!            zero_file                prepare                 switch
-//!   Empty ──────────────► Zeroed ──────────────► Prepared ─────────────► Active
-//!  (.partial)         final name, unused   listed, new salt, locked        │ switch
-//!                           ▲                                              ▼
-//!                           └────────── release ◄──────────────────────  Sealed
-//!                             Recycled: as Zeroed, but with the blocks of an earlier life,
-//!                             which the new salt makes foreign
+//!            zero_file          prepare_next_segment          rotate_segment
+//!   Empty ─────────────► Free ───────────────────────► Prepared ──────────► Active
+//!  (.partial)             ▲                     new salt, locked, listed      │ rotate_segment
+//!                         │                                                   ▼
+//!                         └─────────────── release_segments ───────────────  Sealed
 //! ```
 //!
-//! Where a segment stands is where it is kept: `Log::free` holds the zeroed and recycled ones,
-//! `Log::next` the prepared one, `Log::active` the active one, `Log::sealed` the sealed ones.
+//! Each pass through the cycle is a *generation*. A recycled segment is not zeroed again: its new
+//! salt invalidates the batches of earlier generations.
+//!
+//! A segment's state is given by the field of `WalState` that holds it: `free`, `next` (prepared),
+//! `active` or `sealed`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,35 +26,32 @@ use crate::wal::format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES, batch_size};
 use crate::wal::manifest::SegmentEntry;
 use crate::wal::types::{OpenError, WalConfig};
 
-/// End of a segment's file name.
 const SUFFIX: &str = ".wal";
 
-/// A zeroed or recycled segment that waits for use. The mark lists it with salt 0. A file that is
-/// listed nowhere goes at the next open, and nobody touches it again, since its removal may come
-/// from a process that has died; only the process that took it off the list may put it back.
+/// A zeroed or recycled segment that is ready for use. The manifest lists it with salt 0.
+///
+/// An unlisted segment is deleted at the next open and never reused, because a killed process may
+/// still have its removal in flight. Only the process that unlisted a segment may list it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FreeSegment {
-    /// Its number.
     pub number: u32,
-    /// Its size in bytes.
+    /// File size in bytes.
     pub size: u64,
 }
 
-/// A segment of this log: prepared, active or sealed.
+/// A prepared, active or sealed segment, with its file open.
 pub struct Segment {
-    /// Its number.
     pub number: u32,
-    /// The salt of this life.
+    /// Identifies the current generation.
     pub salt: u64,
-    /// Its size in bytes.
+    /// File size in bytes.
     pub size: u64,
-    /// The open, locked file.
+    /// Locked for as long as it is open.
     pub file: File,
-    /// Its path.
     pub path: PathBuf,
-    /// Sequence of its start; 0 while it is only prepared.
+    /// Sequence number of the start batch; 0 while the segment is only prepared.
     pub first_sequence: u64,
-    /// Sequence of its last batch so far.
+    /// Sequence number of the latest batch.
     pub last_sequence: u64,
     /// The first entry index written to it; 0 when there is none.
     pub first_index: u64,
@@ -62,7 +60,7 @@ pub struct Segment {
 }
 
 impl FreeSegment {
-    /// As a mark names it.
+    /// The entry for the manifest's list, where salt 0 means free.
     #[must_use]
     pub fn manifest_entry(&self) -> SegmentEntry {
         let blocks = u32::try_from(self.size / BLOCK_BYTES as u64).expect("below 16 TiB");
@@ -71,7 +69,7 @@ impl FreeSegment {
 }
 
 impl Segment {
-    /// A free segment that begins a life under a salt of its own.
+    /// Starts a new generation of a free segment, with a random salt.
     #[must_use]
     pub fn new_generation(io: &Io, free: FreeSegment, file: File, path: PathBuf) -> Segment {
         assert!(free.size.is_multiple_of(BLOCK_BYTES as u64), "a segment is whole blocks");
@@ -88,14 +86,14 @@ impl Segment {
         }
     }
 
-    /// As a mark names it.
+    /// The entry for the manifest's list.
     #[must_use]
     pub fn manifest_entry(&self) -> SegmentEntry {
         let blocks = u32::try_from(self.size / BLOCK_BYTES as u64).expect("below 16 TiB");
         SegmentEntry { number: self.number, blocks, salt: self.salt }
     }
 
-    /// Takes note of an entry written to it.
+    /// Updates the index range for an entry written to this segment.
     pub fn note_index(&mut self, index: u64) {
         if self.first_index == 0 {
             self.first_index = index;
@@ -104,24 +102,24 @@ impl Segment {
     }
 }
 
-/// The least size of a segment: its start and the largest entry.
+/// The smallest usable segment: it holds a start batch and the largest entry.
 pub fn segment_bytes_min(config: &WalConfig) -> u64 {
     (BLOCK_BYTES + batch_size(ENTRY_OVERHEAD_BYTES + config.entry_bytes_max)) as u64
 }
 
-/// A salt for a new life. 0 marks the free segments of a mark's list.
+/// The salt for a new generation. Never 0, which denotes a free segment in the manifest.
 #[must_use]
 pub fn random_salt(io: &Io) -> u64 {
     io.random_u64().max(1)
 }
 
-/// The file name of a segment.
+/// The file name of a segment, such as `00000007.wal`.
 #[must_use]
 pub fn file_name(number: u32) -> String {
     format!("{number:08}{SUFFIX}")
 }
 
-/// The number in a segment's file name.
+/// The inverse of `file_name`; `None` for any other name.
 #[must_use]
 pub fn number_of(name: &str) -> Option<u32> {
     let digits = name.strip_suffix(SUFFIX)?;
@@ -135,10 +133,8 @@ pub fn is_segment(name: &str) -> bool {
     number_of(name).is_some()
 }
 
-/// Opens a file of the log, in the one way all of them are read and written (W8).
-///
-/// # Errors
-/// `Io`.
+/// Opens a segment for direct or buffered I/O. Fails if direct I/O is requested and the file does
+/// not support it, because a WAL never mixes the two (W8).
 pub async fn open_file(io: &Io, path: &Path, direct: bool) -> Result<File, OpenError> {
     let failed = |source| OpenError::Io { file: path.to_path_buf(), source };
     let how = OpenFlags { direct, ..OpenFlags::WAL };
@@ -150,11 +146,8 @@ pub async fn open_file(io: &Io, path: &Path, direct: bool) -> Result<File, OpenE
     Ok(file)
 }
 
-/// Zeroes a segment of the usual size, or of a half, a quarter … of it down to the least, as the
-/// disk has room; gives its size.
-///
-/// # Errors
-/// The system's; [`is_full`] when not even the least fits.
+/// Creates a zeroed segment of `preferred` bytes, halving the size on ENOSPC down to `min_size`.
+/// Returns the size, or ENOSPC if even the smallest does not fit.
 pub async fn zero_largest_fitting(
     io: &Io,
     path: &Path,
@@ -172,11 +165,8 @@ pub async fn zero_largest_fitting(
     }
 }
 
-/// The usual size, or a half, a quarter … of it, so that `kept` bytes stay free beside it; whether
-/// even that leaves them.
-///
-/// # Errors
-/// The system's.
+/// Halves `preferred`, down to `min_size`, until a segment of that size leaves `keep_free` bytes of
+/// the disk free. Returns the size and whether it does leave them.
 pub async fn largest_size_leaving(
     io: &Io,
     directory: &Path,
@@ -195,15 +185,16 @@ pub async fn largest_size_leaving(
     Ok((size, free >= size + keep_free))
 }
 
-/// Half of a segment, in whole blocks.
+/// Half of `size`, rounded down to whole blocks.
 fn half(size: u64) -> u64 {
     size / 2 / BLOCK_BYTES as u64 * BLOCK_BYTES as u64
 }
 
-/// Takes a file's lock, which a process that was killed keeps while its writes still land.
+/// Locks a file, retrying up to `until`: a killed process keeps its lock while its writes are still
+/// in flight.
 ///
 /// # Errors
-/// `Busy` when it is held at `until` still, `Io`.
+/// `Busy` if the lock is still held at `until`, `Io`.
 pub async fn lock(io: &Io, file: &File, path: &Path, until: MonoTime) -> Result<(), OpenError> {
     loop {
         match file.lock().await {
@@ -223,7 +214,7 @@ pub async fn lock(io: &Io, file: &File, path: &Path, until: MonoTime) -> Result<
 mod tests {
     use super::*;
 
-    /// Names and numbers agree, and nothing else is taken for a segment.
+    /// Segment names round-trip, and similar names are not taken for segments.
     #[test]
     fn names() {
         assert_eq!(file_name(7), "00000007.wal");

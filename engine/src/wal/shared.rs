@@ -22,7 +22,7 @@ pub(super) struct Shared {
     /// Counts requests for a manifest write. `manifests_written` is the last request served.
     pub manifests_requested: Cell<u64>,
     pub manifests_written: Cell<u64>,
-    /// The maintenance task is sleeping until it persists the watermark, and needs no wakeup for it.
+    /// The maintenance task already has a timer to persist the watermark, and needs no wakeup.
     pub idle_timer_armed: Cell<bool>,
     pub zeroing: SingletonTask,
     pub reserver: Rc<Reserver>,

@@ -1,7 +1,7 @@
-//! The state of an open log: what was appended, what is in flight, what is durable.
+//! The in-memory state of an open WAL: pending, in-flight and durable batches, and the segments.
 //!
-//! Plain data and plain functions: nothing here waits. `writer` submits what `form` gives and tells
-//! `complete` what came back; `keeper` looks after segments and marks.
+//! This module does no I/O. `group_commit` writes the batches that `next_batch` encodes and reports
+//! completions; `maintenance` manages the segments and the manifest.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -31,20 +31,19 @@ use crate::wal::types::{
     Batch, Checkpoint, Entry, Failure, Gauges, HardState, Identity, Mode, Ticket, WalConfig,
 };
 
-/// Bytes between two samples of where in the log an index stands.
+/// WAL bytes between two entries of `WalState::samples`.
 const SAMPLE_BYTES: u64 = 64 * 1024;
 
-/// A write that was submitted.
 type WriteFuture = Pin<Box<dyn Future<Output = (io::Result<()>, AlignedBuffer)>>>;
 
-/// What waits for a batch, in order.
+/// An item in the queue for the next batches. `End` marks the end of one append.
 enum Pending {
     HardState(HardState),
     Record(Record),
     End { ticket: Ticket, must_sync: bool },
 }
 
-/// One write in flight: one batch, or a segment's start and the batch behind it.
+/// A submitted write of one batch, preceded by a start batch if it begins a segment.
 pub(super) struct InFlight {
     pub sequence: u64,
     pub offset: u64,
@@ -53,7 +52,7 @@ pub(super) struct InFlight {
     pub future: Option<WriteFuture>,
 }
 
-/// A write to submit.
+/// A write that is ready to submit.
 pub(super) struct EncodedBatch {
     pub file: File,
     pub path: PathBuf,
@@ -62,7 +61,7 @@ pub(super) struct EncodedBatch {
     pub sequence: u64,
 }
 
-/// What never changes while the log is open.
+/// Values that are fixed while the WAL is open.
 #[derive(Clone)]
 pub(super) struct Constants {
     pub log_id: u64,
@@ -85,34 +84,35 @@ pub(super) struct WalState {
     pub next_number: u32,
     /// The last attempt to create a segment failed. Shared with `Disposal`.
     pub zeroing_failed: Rc<Cell<bool>>,
-    /// No segment was ready for this life, which made one in the space of the next checkpoint, or
-    /// none is ready for the next one.
+    /// Recovery found no free segment and had to create one, possibly from the checkpoint reserve,
+    /// or it left neither a segment nor the space for one to the next run.
     pub started_low_on_space: bool,
     pub reservation: Rc<Reservation>,
-    /// Where the next batch begins in the active segment, bytes.
+    /// Byte offset of the next batch in the active segment.
     pub offset: u64,
-    /// Bytes of every segment sealed since open: with `offset` the position in the log.
+    /// Total size of the segments sealed so far. Adding `offset` gives the WAL position.
     pub sealed_bytes: u64,
+    /// Pairs of Raft index and WAL position, to estimate `checkpoint_position`.
     samples: VecDeque<(u64, u64)>,
     checkpoint_position: u64,
     // Batches.
     pub last_sequence: u64,
     pub chain: u64,
-    /// Every batch up to it has been written.
+    /// All batches up to this sequence number have been written.
     pub completed: u64,
-    /// Every batch up to it is durable: the watermark.
+    /// The watermark: all batches up to this sequence number are durable.
     pub durable: u64,
-    /// The watermark of the last mark.
+    /// The watermark in the last manifest written.
     pub manifest_watermark: u64,
     pub in_flight: VecDeque<InFlight>,
-    /// How long the last writes took, until somebody asks; the first ones of many.
+    /// Write latencies since the last `take_write_times`. Further ones are dropped when it is full.
     pub write_times: Vec<Duration>,
     buffers: Vec<AlignedBuffer>,
     pending: VecDeque<Pending>,
     pub pending_bytes: usize,
-    /// Sequences that are acknowledged only once flushed.
+    /// Sequence numbers of the batches that need an fsync before they are acknowledged.
     must_sync: VecDeque<u64>,
-    /// Which append ends with which batch.
+    /// For each unacknowledged batch, the last append that ends in it.
     append_ends: VecDeque<(u64, Ticket)>,
     pub last_ticket: Ticket,
     pub acknowledged: Ticket,
@@ -125,9 +125,9 @@ pub(super) struct WalState {
     /// Index of the newest checkpoint whose record is durable.
     pub checkpoint_durable: u64,
     pub released: u64,
-    /// Somebody may still want entries below a checkpoint.
+    /// Followers may still need entries below the checkpoint.
     pub has_followers: bool,
-    // Marks.
+    // Manifest fields and shutdown.
     pub revision_ceiling: RevisionCeiling,
     pub shortened: bool,
     pub failure: Option<Failure>,
@@ -135,7 +135,7 @@ pub(super) struct WalState {
 }
 
 impl WalState {
-    /// A log that holds nothing yet; recovery fills it.
+    /// An empty state, for recovery to fill.
     pub fn new(config: WalConfig, constants: Constants, manifest: &Manifest) -> WalState {
         let segment_bytes = config.segment_bytes_first.max(constants.segment_bytes_min);
         let reservation = Rc::new(Reservation::new(config.segment_bytes_first, segment_bytes));
@@ -183,7 +183,7 @@ impl WalState {
         }
     }
 
-    /// Sets the content that recovery found, durable all of it.
+    /// Sets the recovered contents, which are all durable.
     pub fn restore(&mut self, state: HardState, checkpoint: Option<&Checkpoint>, last_index: u64) {
         self.appended = state;
         self.hard_state = state;
@@ -193,7 +193,7 @@ impl WalState {
         self.note_checkpoint_position(self.checkpoint_durable);
     }
 
-    /// Sets the last batch there is, durable with all before it.
+    /// Sets the last batch, and marks it and all earlier batches durable.
     pub fn restore_end(&mut self, sequence: u64, chain: u64) {
         self.last_sequence = sequence;
         self.chain = chain;
@@ -203,7 +203,7 @@ impl WalState {
 
     // Appending.
 
-    /// Takes an append in; its ticket.
+    /// Queues an append for the next group commit and returns its ticket.
     pub fn append(&mut self, batch: Batch) -> Ticket {
         let Batch { entries, hard_state, must_sync } = batch;
         let voted = hard_state.is_some_and(|state| {
@@ -218,7 +218,7 @@ impl WalState {
             self.pending.push_back(Pending::HardState(state));
         }
         if entries.is_empty() && !voted && !must_sync {
-            // A commit alone waits for the next batch that has a reason of its own.
+            // A new commit index alone is not worth a write; the next batch carries it.
             return self.last_ticket;
         }
         for entry in entries {
@@ -227,7 +227,7 @@ impl WalState {
         self.end_append(must_sync || voted)
     }
 
-    /// Takes the name of a checkpoint in. It is acknowledged once flushed, in every mode.
+    /// Queues a checkpoint record. In every mode, it is acknowledged only after an fsync.
     pub fn append_checkpoint(&mut self, checkpoint: Checkpoint) -> Ticket {
         assert!(checkpoint.index.0 >= self.checkpoint_durable, "checkpoints never go back");
         self.last_index = self.last_index.max(checkpoint.index.0);
@@ -262,21 +262,21 @@ impl WalState {
         ticket
     }
 
-    /// Whether something waits that deserves a batch.
+    /// Whether anything but a commit-index update is queued.
     pub fn has_pending(&self) -> bool {
         self.pending.iter().any(|item| !matches!(item, Pending::HardState(_)))
     }
 
-    /// Gives up what waits: it was never written, so never acknowledged.
+    /// Drops the queued appends. They were never written, and so never acknowledged.
     pub fn drop_pending(&mut self) {
         self.pending.clear();
         self.pending_bytes = 0;
     }
 
-    // Forming batches.
+    // Encoding batches.
 
-    /// The next write, when something waits and there is room for it. W2: it lies within the size
-    /// of the active segment. W4: it begins where the one before ended.
+    /// Encodes the next write, if appends are pending and a segment has space for them. The write
+    /// lies within the active segment (W2) and starts where the previous one ended (W4).
     pub fn next_batch(&mut self) -> Option<EncodedBatch> {
         if self.failure.is_some() || !self.has_pending() {
             return None;
@@ -309,7 +309,8 @@ impl WalState {
         Some(EncodedBatch { file, path, buffer, offset, sequence: self.last_sequence })
     }
 
-    /// How many waiting items fit in `room` bytes as one batch, and the bytes of their records.
+    /// The number of pending items that fit in one batch of at most `capacity` bytes, and the size
+    /// of their records.
     fn count_fitting(&self, capacity: u64) -> (usize, usize) {
         let capacity = usize::try_from(capacity).unwrap_or(usize::MAX);
         if capacity < BLOCK_BYTES {
@@ -321,7 +322,7 @@ impl WalState {
             let more = body + record.size();
             let full = more > self.config.batch_bytes_max || records == BATCH_RECORDS_MAX;
             if HEADER_BYTES + more > capacity || (full && records > 0) {
-                // A hard state alone is no reason to split: count it to what follows.
+                // A hard state alone does not make a batch; it goes with the next record.
                 return if records == 0 { (0, 0) } else { (count, body) };
             }
             (body, records) = (more, records + 1);
@@ -329,7 +330,7 @@ impl WalState {
         (self.pending.len(), body)
     }
 
-    /// Takes `count` waiting items for the batch that is numbered next.
+    /// Dequeues `count` items for the next batch and returns their records.
     fn take_pending(&mut self, count: usize) -> Vec<Record> {
         let sequence = self.last_sequence + 1;
         let mut records = Vec::with_capacity(count);
@@ -376,7 +377,7 @@ impl WalState {
         self.chain = encode(&header, records, into);
     }
 
-    /// What a header or a mark tells of how far the log is durable.
+    /// The watermark to store in a batch header or the manifest.
     fn watermark(&self) -> u64 {
         if planted::is(Planted::WatermarkNotAdvanced) { 0 } else { self.durable }
     }
@@ -397,14 +398,14 @@ impl WalState {
         }
     }
 
-    /// The records of a segment's start. The newest checkpoint is named in each, so that releasing
-    /// old segments never loses it.
+    /// The records of a segment's start batch. Each repeats the newest checkpoint record, so that
+    /// releasing old segments never loses it.
     pub fn start_records(&self, start: SegmentStart) -> Vec<Record> {
         let checkpoint = self.checkpoint.clone().map(Record::Checkpoint);
         [Record::Start(start)].into_iter().chain(checkpoint).collect()
     }
 
-    /// Seals the active segment and goes on in the prepared one.
+    /// Seals the active segment and activates the prepared one. Returns `None` if none is prepared.
     fn rotate_segment(&mut self) -> Option<SegmentStart> {
         let next = self.next.take()?;
         let sealed = self.active.replace(next).expect("an open log has an active segment");
@@ -430,7 +431,7 @@ impl WalState {
         buffer
     }
 
-    /// Takes a buffer back.
+    /// Keeps the buffer of a completed write for reuse, unless it is large or enough are kept.
     pub fn recycle_buffer(&mut self, buffer: AlignedBuffer) {
         let fits = buffer.capacity() <= WAL_BUFFER_KEPT_BYTES_MAX;
         if fits && self.buffers.len() < WAL_BUFFERS_KEPT {
@@ -440,7 +441,7 @@ impl WalState {
 
     // Completion.
 
-    /// Advances past every write that has come back; true when something moved.
+    /// Retires completed writes in submission order. Returns whether there was progress.
     pub fn advance_completed(&mut self) -> bool {
         let before = (self.completed, self.acknowledged);
         while self.in_flight.front().is_some_and(|write| write.future.is_none()) {
@@ -456,7 +457,7 @@ impl WalState {
         before != (self.completed, self.acknowledged)
     }
 
-    /// Every batch up to `sequence` is durable.
+    /// Records that all batches up to `sequence` are durable.
     pub fn advance_durable(&mut self, sequence: u64) {
         assert!(sequence <= self.completed, "W1: durable before it was written");
         assert!(sequence >= self.durable, "the watermark never falls");
@@ -475,8 +476,8 @@ impl WalState {
         self.acknowledge();
     }
 
-    /// W1: acknowledges in order, up to the first batch that is not written, or not flushed where
-    /// that was asked.
+    /// W1: acknowledges appends in order, up to the first batch that is not yet written or still
+    /// needs its fsync.
     fn acknowledge(&mut self) {
         let unflushed = self.must_sync.front().map_or(u64::MAX, |needed| needed - 1);
         let limit = self.completed.min(unflushed);
@@ -490,30 +491,31 @@ impl WalState {
         }
     }
 
-    /// Whether an append waits for a flush.
+    /// Whether a written batch is waiting for an fsync to be acknowledged.
     pub fn flush_is_urgent(&self) -> bool {
         self.must_sync.front().is_some_and(|needed| *needed <= self.completed)
     }
 
     // Space.
 
-    /// Segments that nothing was written to yet.
+    /// The number of free and prepared segments.
     pub fn unused_count(&self) -> usize {
         self.free.len() + usize::from(self.next.is_some())
     }
 
-    /// Bytes of the largest segment that nothing was written to yet.
+    /// The size of the largest free or prepared segment; 0 if there is none.
     pub fn largest_unused_bytes(&self) -> u64 {
         let next = self.next.iter().map(|segment| segment.size);
         self.free.iter().map(|free| free.size).chain(next).max().unwrap_or(0)
     }
 
-    /// Whether what waits has nowhere to be written: nothing is in flight that could make room.
+    /// Whether appends are pending with no write in flight and no segment prepared for them.
     pub fn is_stalled(&self) -> bool {
         self.in_flight.is_empty() && self.next.is_none() && self.has_pending()
     }
 
-    /// The size of the next segment to zero: they grow as the log does.
+    /// The size of the next segment to create. Sizes double as the WAL grows, up to a limit that
+    /// depends on the size of the state.
     pub fn next_segment_bytes(&self) -> u64 {
         let active = self.active.as_ref().map_or(0, |segment| segment.size);
         let grown = if self.sealed_bytes > 0 { active * 2 } else { active };
@@ -521,7 +523,7 @@ impl WalState {
         grown.min(max_size).min(self.config.segment_bytes_max).max(self.new_segment_bytes_min())
     }
 
-    /// The least size of a segment to zero.
+    /// The smallest size at which a segment is created, even on a nearly full disk.
     pub fn new_segment_bytes_min(&self) -> u64 {
         self.config.segment_bytes_first.max(self.constants.segment_bytes_min)
     }
@@ -536,8 +538,8 @@ impl WalState {
         self.active.as_ref().map_or(0, |segment| segment.max_index)
     }
 
-    /// Remembers where in the log an index stands: the highest one before `position`. A segment may
-    /// begin without any (0).
+    /// Samples `index` as the highest Raft index before the WAL `position`. `index` is 0 if the
+    /// current segment has no entry yet.
     pub fn sample(&mut self, index: u64, position: u64) {
         let last = self.samples.back().map_or(0, |(_, position)| *position);
         if position >= last + SAMPLE_BYTES {
@@ -556,12 +558,12 @@ impl WalState {
         }
     }
 
-    /// Log space taken since the newest checkpoint.
+    /// WAL bytes written after the newest checkpoint's index, estimated from the samples.
     pub fn bytes_since_checkpoint(&self) -> u64 {
         self.position() - self.checkpoint_position
     }
 
-    /// What an operator sees.
+    /// The current values for metrics and status.
     pub fn gauges(&self) -> Gauges {
         let held = || self.sealed.iter().chain(&self.active);
         let oldest = held().map(|segment| segment.first_index).find(|index| *index > 0);
@@ -579,14 +581,15 @@ impl WalState {
         }
     }
 
-    // Marks.
+    // Manifest.
 
-    /// Whether a mark would tell more than the last one, and nothing more is on its way.
+    /// Whether the WAL is idle and its watermark is ahead of the manifest's.
     pub fn has_unpersisted_watermark(&self) -> bool {
         self.in_flight.is_empty() && self.manifest_watermark < self.durable
     }
 
-    /// A mark of this moment that leaves out the `released` oldest segments and lists `prepared`.
+    /// A manifest of the current state, with the `released` oldest segments no longer in use and
+    /// with `prepared` as the next segment.
     pub fn manifest(&self, released: usize, prepared: Option<&Segment>) -> Manifest {
         let spare = self.next.as_ref().or(prepared);
         let begun = self.sealed.iter().skip(released).chain(&self.active);
@@ -620,7 +623,7 @@ impl WalState {
     }
 }
 
-/// The size of a segment at most for a state of so many bytes: a power of two, so whole blocks.
+/// The maximum segment size for a state of `state_bytes`. A power of two, and so block-aligned.
 fn segment_bytes_for(state_bytes: u64) -> u64 {
     let half = (state_bytes / 2).min(WAL_SEGMENT_BYTES_MAX);
     half.max(WAL_SEGMENT_BYTES_SMALL_STATE).next_power_of_two()
@@ -632,7 +635,7 @@ const _: () = assert!(WAL_SEGMENT_BYTES_SMALL_STATE.is_power_of_two());
 mod tests {
     use super::*;
 
-    /// A segment that were no whole number of blocks would have a batch behind its end.
+    /// A batch is padded to whole blocks, so it could overrun a segment that is not block-aligned.
     #[test]
     fn segment_sizes_are_block_aligned_for_any_state_size() {
         for state_bytes in (0..400_u64).map(|number| number * 1_234_567).chain([u64::MAX]) {

@@ -1,4 +1,4 @@
-//! What goes into the log and what comes out of it.
+//! The WAL's public types: records, configuration, recovery results and errors.
 
 use std::fmt;
 use std::io;
@@ -18,124 +18,124 @@ use crate::limits::{
 };
 use crate::types::{ClusterId, MemberId, RaftIndex, Revision, Term};
 
-/// What must be true before a record is acknowledged. `--fsync`, per keyspace.
+/// The durability a record has when it is acknowledged. Set per keyspace by `--fsync`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// It is on stable storage.
+    /// The record is on stable storage.
     Safe,
-    /// Its write has completed: it survives this process. A flush follows within the interval.
+    /// The record survives a process crash. An fsync follows within `flush_interval`.
     NoFsync,
-    /// Nothing: there is no log, only the mark file.
+    /// None: records are not written, and only the manifest exists.
     Memory,
 }
 
-/// One entry of the raft log. `data` is opaque here.
+/// One entry of the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its position; an entry replaces everything at its index and above.
+    /// Appending an entry replaces all entries at its index and above.
     pub index: RaftIndex,
-    /// The term it was proposed in.
+    /// The term of the leader that created the entry.
     pub term: Term,
-    /// What `data` is, in the owner's terms.
+    /// The type of `data`. The WAL stores it without interpreting it.
     pub kind: u8,
-    /// The payload.
+    /// The payload, opaque to the WAL.
     pub data: Bytes,
 }
 
-/// Raft's hard state.
+/// The Raft state that must survive a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
-    /// The current term.
+    /// The latest term this member has seen.
     pub term: Term,
-    /// The raft id voted for in it; 0 is nobody.
+    /// The Raft id voted for in `term`; 0 if none.
     pub vote: u64,
-    /// The highest index known committed.
+    /// The highest index known to be committed.
     pub commit: RaftIndex,
 }
 
-/// What is appended together.
+/// The input of one `Wal::append`. Group commit may merge or split appends on disk.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
-    /// Consecutive entries. When the first is at or below the last index of the log, it replaces
-    /// the suffix from there; it is never above the index after the last one.
+    /// Consecutive entries. The first index is at most one past the WAL's last index; if it is
+    /// lower, the entries replace the existing suffix.
     pub entries: Vec<Entry>,
-    /// The hard state from now on. One that changes nothing but `commit` costs no write of its own.
+    /// The new hard state. A change of `commit` alone causes no write.
     pub hard_state: Option<HardState>,
-    /// Acknowledged only when flushed, in `NoFsync` mode too. A changed term or vote always is.
+    /// Requires an fsync before acknowledgement even in `NoFsync` mode, as a new term or vote does.
     pub must_sync: bool,
 }
 
-/// Names an append. Tickets of one log grow; one is acknowledged with all before it.
+/// Identifies an append. Tickets increase and are acknowledged in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// The record that names a checkpoint.
+/// A checkpoint record: the WAL's reference to a checkpoint file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// The last entry whose effect it holds.
+    /// The last entry that the checkpoint includes.
     pub index: RaftIndex,
-    /// That entry's term.
+    /// The term of that entry.
     pub term: Term,
-    /// The root hash of the file.
+    /// The root hash that the file must have.
     pub root: u64,
     /// The file's name in the checkpoint directory.
     pub file: String,
 }
 
-/// Whose log it is.
+/// The member that a WAL belongs to, fixed when the WAL is created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster.
+    /// The cluster id reported in response headers.
     pub cluster_id: ClusterId,
-    /// The member.
+    /// The etcd member id, which is never 0.
     pub member_id: MemberId,
 }
 
 /// The directory of the checkpoints and their reserve, when it is not the WAL's own.
 #[derive(Clone, Debug)]
 pub struct CheckpointDirectory {
-    /// The directory. No file is renamed or linked between it and the WAL's.
+    /// No file is renamed or linked between this directory and the WAL's.
     pub path: PathBuf,
     /// Whether segments and checkpoints compete for the same free space.
     pub shares_file_system: bool,
 }
 
-/// How a log is kept.
+/// The settings of a WAL. They may differ from one open to the next.
 #[derive(Clone, Debug)]
 pub struct WalConfig {
-    /// When a record is acknowledged.
+    /// The durability required before a record is acknowledged.
     pub mode: Mode,
-    /// Size of the first segments, bytes; whole blocks.
+    /// Size of the first segments; a multiple of the block size.
     pub segment_bytes_first: u64,
-    /// Size segments grow to, bytes.
+    /// The size up to which new segments grow.
     pub segment_bytes_max: u64,
-    /// Bytes of records a batch gathers.
+    /// Record bytes per batch. A single larger record gets a batch of its own.
     pub batch_bytes_max: usize,
-    /// Bytes of the largest entry the owner will append.
+    /// Size of the largest entry that will be appended.
     pub entry_bytes_max: usize,
-    /// Batches in flight.
+    /// K: the number of concurrent writes beyond which appends wait for a group commit.
     pub batches_in_flight_max: usize,
-    /// How often `NoFsync` flushes.
+    /// How long `NoFsync` mode waits before it syncs a written batch.
     pub flush_interval: Duration,
-    /// Shortest time between two marks of an idle log.
+    /// How long the WAL must be idle before its watermark is written to the manifest.
     pub manifest_idle_interval: Duration,
-    /// Wait between two attempts to zero a segment.
+    /// Delay before retrying a failed segment operation or reserve allocation.
     pub retry_interval: Duration,
-    /// Entries kept below a checkpoint for slow followers.
+    /// Entries retained below a checkpoint for slow followers.
     pub catch_up_entries: u64,
-    /// Bytes of segments kept for them at most.
+    /// Limit on the size of the segments retained for slow followers.
     pub catch_up_bytes_max: u64,
-    /// Names this boot of the machine. `None` asks the system.
+    /// Overrides the kernel's boot id.
     pub boot_id: Option<[u8; 16]>,
-    /// What the owner says of a stored entry, before anything is changed: what it holds instead of
-    /// what it could have been given, if so. The log itself knows no commands.
+    /// Validates each stored entry during recovery, before any file is changed. The error describes
+    /// the invalid content. This is a callback because the WAL does not parse entries.
     pub validate_entry: fn(Identity, &Entry) -> Result<(), String>,
     /// Where checkpoints are; `None` means beside the segments.
     pub checkpoints: Option<CheckpointDirectory>,
 }
 
 impl WalConfig {
-    /// The defaults of a mode.
+    /// The default settings for `mode`.
     #[must_use]
     pub fn new(mode: Mode) -> WalConfig {
         WalConfig {
@@ -169,62 +169,62 @@ impl WalConfig {
     }
 }
 
-/// What the owner of a log whose loss is accepted knows beside it.
+/// Facts from outside the WAL that `Wal::accept_loss` needs for a repair.
 pub struct RepairHints<'a> {
-    /// Whose log it is when no mark tells, by the raft id it voted for last; 0 is nobody.
+    /// Derives the identity from the WAL's last vote (a Raft id, or 0) if the manifest is lost.
     pub identity: &'a dyn Fn(u64) -> Identity,
-    /// The newest whole checkpoint that lies in the directory: the log may have lost its name.
+    /// The newest intact checkpoint on disk, in case the WAL has lost its record.
     pub checkpoint: Option<Checkpoint>,
 }
 
-/// A torn tail that recovery cut off. None of it was ever acknowledged.
+/// An incomplete write above the watermark, which recovery dropped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TornTail {
-    /// The segment.
+    /// The segment that holds it.
     pub file: PathBuf,
-    /// Where the first batch that was dropped began or should have begun, in bytes.
+    /// Byte offset at which the first dropped batch began or should have begun.
     pub offset: u64,
-    /// The last batch that was kept.
+    /// Sequence number of the last batch that was kept.
     pub sequence: u64,
-    /// What stood there.
+    /// A description of the bytes at `offset`.
     pub found: String,
 }
 
-/// What an open found.
+/// The contents and history of a WAL, as recovery found them.
 #[derive(Clone, Debug)]
 pub struct Recovered {
     /// The newest hard state; `commit` is clamped to the last index.
     pub hard_state: HardState,
-    /// The entries that are kept, consecutive, superseded ones left out. They may begin below the
-    /// checkpoint (the reserve for slow followers), never above the index after it.
+    /// The retained entries, consecutive and without superseded ones. The first is at most one past
+    /// the checkpoint, and may be below it if entries were retained for slow followers.
     pub entries: Vec<Entry>,
-    /// The newest checkpoint that was named.
+    /// The newest checkpoint record.
     pub checkpoint: Option<Checkpoint>,
-    /// Whether the log was closed by `close`.
+    /// Whether the previous run ended with a successful `close`.
     pub clean_shutdown: bool,
-    /// This boot of the machine.
+    /// The current boot id of the machine.
     pub boot_id: [u8; 16],
-    /// The boot in which the log was last open.
+    /// The boot id of the previous run.
     pub previous_boot_id: [u8; 16],
-    /// The mode in which it was last open.
+    /// The mode of the previous run.
     pub previous_mode: Mode,
-    /// No revision above this one was ever given out.
+    /// No revision above this one was ever issued.
     pub revision_ceiling: Revision,
-    /// Whose log it is.
+    /// The member that the WAL belongs to.
     pub identity: Identity,
-    /// Counts the opens of this log; part of the peer handshake.
+    /// Counts the opens of this WAL; part of the peer handshake.
     pub incarnation: u64,
-    /// History was or may have been shortened (by `accept_loss`, by a loss of power in `NoFsync`
-    /// mode, by a restart in memory mode) and no fence has been reported since.
+    /// Acknowledged history may have been lost (through `accept_loss`, a power loss in `NoFsync`
+    /// mode or a restart in memory mode), and no revision fence has been recorded since.
     pub shortened: bool,
-    /// The tail that was cut off.
+    /// The incomplete write that was dropped, if any.
     pub torn_tail: Option<TornTail>,
-    /// Where the entries stand: of each batch the first index, its file and its offset.
+    /// First index, file and offset of each batch with entries, for corruption reports.
     pub batch_locations: Vec<(RaftIndex, Rc<Path>, u64)>,
 }
 
 impl Recovered {
-    /// What is said of an entry that cannot be what was written.
+    /// A corruption report for the entry at `index`, with the file and offset of its batch.
     #[must_use]
     pub fn corruption(&self, index: RaftIndex, expected: &str, found: &str) -> Corruption {
         let location = self.batch_locations.iter().rev().find(|(first, ..)| *first <= index);
@@ -232,50 +232,50 @@ impl Recovered {
         Corruption::new(file, offset, expected, format!("entry {}: {found}", index.0))
     }
 
-    /// Whether acknowledged state may be missing: then this member must not vote on the strength
-    /// of what it has, and a sole voter fences its revisions. It stays so over further crashes
-    /// until `fenced` is called.
+    /// Whether acknowledged state may be missing. If so, this member must not vote on the basis of
+    /// its Raft log, and a sole voter must commit a revision fence. The flag survives further
+    /// crashes until `Wal::record_fence` is called.
     #[must_use]
     pub fn may_have_lost(&self) -> bool {
         self.shortened
     }
 }
 
-/// What an operator sees of a log.
+/// The state of a WAL for metrics and status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gauges {
     /// Appends that are not acknowledged yet.
     pub durable_lag: u64,
-    /// Batches in flight.
+    /// Writes that were submitted and are not yet retired.
     pub batches_in_flight: usize,
-    /// Bytes that wait for a batch.
+    /// Bytes of records queued for the next group commit.
     pub waiting_bytes: usize,
-    /// Segments that hold entries.
+    /// Sealed and active segments.
     pub segments: usize,
-    /// Zeroed or recycled segments that wait for use.
+    /// Zeroed or recycled segments that are ready for use.
     pub segments_free: usize,
     /// The oldest index kept; 0 when there is none.
     pub oldest_index: RaftIndex,
-    /// Log space taken since the newest checkpoint, in bytes.
+    /// WAL bytes written after the newest checkpoint's index.
     pub bytes_since_checkpoint: u64,
-    /// Log space taken in all, in bytes.
+    /// Total size of the sealed and active segments.
     pub bytes: u64,
-    /// Log space filled so far in bytes, padding and what recovery found included. Only grows.
+    /// The WAL position in bytes, including padding and recovered segments. Never decreases.
     pub written_bytes: u64,
-    /// Space set aside for the next checkpoint, in bytes.
+    /// Disk space reserved for the next checkpoint.
     pub reserve_bytes: u64,
 }
 
-/// Why a log stopped (W7). It takes no more appends and acknowledges nothing more.
+/// The I/O error that stopped a WAL (W7). No further append is written or acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// The file.
+    /// The segment or manifest that failed.
     pub file: PathBuf,
-    /// Where, in bytes; `None` for a sync.
+    /// Byte offset of a failed batch write; `None` for other operations.
     pub offset: Option<u64>,
-    /// The kind of the system's error.
+    /// The kind of the I/O error.
     pub kind: io::ErrorKind,
-    /// Its text.
+    /// The message of the I/O error.
     pub text: String,
 }
 
@@ -292,37 +292,37 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Why a log could not be opened.
+/// Why a WAL could not be created or opened.
 #[derive(Debug)]
 pub enum OpenError {
-    /// There is no log here; `create` makes one.
+    /// The directory has no WAL; use `create`.
     Missing(PathBuf),
-    /// There is one already.
+    /// `create` found an existing WAL.
     Exists(PathBuf),
-    /// Another process holds it, for longer than a dying one needs.
+    /// Another process holds the lock for longer than a killed process would.
     Busy(PathBuf),
-    /// Bytes that were acknowledged are wrong. Nothing was changed.
+    /// Acknowledged data is corrupt. No file was changed.
     Corrupt(Corruption),
-    /// As `Corrupt`, where loss is accepted: what is left is nothing to go on from.
+    /// Even after accepting the loss, the remaining data cannot form a valid state.
     Unrecoverable(Corruption),
-    /// As `Unrecoverable`, where neither a segment nor a checkpoint is: nothing was stored here.
+    /// `accept_loss` found neither a segment nor a checkpoint to recover.
     Empty(PathBuf),
-    /// Written by a later version.
+    /// A later release wrote the WAL.
     Version {
-        /// The file.
+        /// The segment or manifest.
         file: PathBuf,
-        /// Its format version.
+        /// The unsupported format version.
         version: u16,
     },
-    /// The directory holds a log, which memory mode would abandon.
+    /// Memory mode was requested, which would abandon the existing segments.
     Mode(PathBuf),
-    /// Its list of segments is full: nothing more can be written.
+    /// The manifest's segment list is full, so recovery cannot start a segment.
     TooManySegments(PathBuf),
-    /// The system refused.
+    /// A file operation failed.
     Io {
         /// The file or directory.
         file: PathBuf,
-        /// The system's error.
+        /// The underlying error.
         source: io::Error,
     },
 }

@@ -1,11 +1,4 @@
-//! The face of an open log: append, wait, name a checkpoint, release, close.
-//!
-//! ```text
-//! append ─► waiting ─► form ─► in flight (at most K) ─► completed ─► durable ─► acknowledged
-//! ```
-//!
-//! No timers: a batch is formed at once while fewer than K are in flight (W3); otherwise entries
-//! gather until one comes back.
+//! `Wal`, the public interface: open, append, wait for durability, release segments, close.
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -30,7 +23,7 @@ use crate::wal::types::{
 };
 use crate::wal::{create, files, maintenance};
 
-/// An open log. Clones are handles to the same log; it stays on its shard.
+/// A handle to an open WAL. Clones refer to the same WAL; none may leave its shard.
 #[derive(Clone)]
 pub struct Wal {
     shared: Rc<Shared>,
@@ -39,10 +32,10 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Makes a log in `directory`, which is made too, and opens it.
+    /// Creates `directory` and an empty WAL in it, and opens the WAL.
     ///
     /// # Errors
-    /// `Exists` when there is one, `Corrupt` when segments lie there without a mark file, `Io`.
+    /// `Exists` if there is a WAL already, `Corrupt` if there is data but no manifest, `Io`.
     pub async fn create(
         io: &Io,
         directory: &Path,
@@ -53,11 +46,11 @@ impl Wal {
         Wal::open(io, directory, config).await
     }
 
-    /// Opens the log in `directory` and recovers what it holds (W6). When it returns, all of that
-    /// is durable and nobody else writes the log.
+    /// Opens and recovers the WAL in `directory` (W6). On return, the recovered records are durable
+    /// and the WAL is locked against other processes.
     ///
     /// # Errors
-    /// `Missing`, `Busy`, `Corrupt`, `Version`, `Mode`, `Io`: the log is as it was.
+    /// `Missing`, `Busy`, `Corrupt`, `Version`, `Mode`, `Io`. The WAL's contents are unchanged.
     pub async fn open(
         io: &Io,
         directory: &Path,
@@ -67,7 +60,7 @@ impl Wal {
         Wal::open_locked(io, directory, config, lock).await
     }
 
-    /// Locks the log in `directory`: from then on nobody else changes what lies there.
+    /// Locks the WAL in `directory`, so that no other process changes its files.
     ///
     /// # Errors
     /// `Missing`, `Busy`, `Io`.
@@ -75,10 +68,10 @@ impl Wal {
         open::lock_wal(io, directory).await
     }
 
-    /// As `open`, of a log that was claimed.
+    /// Like `open`, for a WAL that the caller has already locked.
     ///
     /// # Errors
-    /// As `open`.
+    /// The same as `open`.
     pub async fn open_locked(
         io: &Io,
         directory: &Path,
@@ -89,14 +82,14 @@ impl Wal {
         Ok(Wal::start(io, directory, opened))
     }
 
-    /// Opens a log whose acknowledged records are damaged and gives up the entries from the first
-    /// damaged one on: `ringbolt recover --accept-loss`. Damage to what the newest checkpoint
-    /// covers costs none. A mark file that is gone, or has no whole slot, is made anew from the
-    /// segments. The log says so (`Recovered::shortened`) until `fenced` is called.
+    /// Opens a corrupt WAL and drops its entries from the first corrupt one on, for `ringbolt
+    /// recover --accept-loss`. Corruption in entries that the newest checkpoint covers loses
+    /// nothing. A missing or corrupt manifest is rebuilt from the segments. `Recovered::shortened`
+    /// stays set until `record_fence` is called.
     ///
     /// # Errors
-    /// As `open`; in place of `Corrupt` `Unrecoverable`, where there is neither a mark nor any batch
-    /// that names its member, or none that goes on from a checkpoint that is there.
+    /// The same as `open`, with `Unrecoverable` in place of `Corrupt`: neither a manifest nor a
+    /// batch identifies the member, or the remaining entries do not follow an existing checkpoint.
     pub async fn accept_loss(
         io: &Io,
         directory: &Path,
@@ -109,7 +102,7 @@ impl Wal {
         Ok(Wal::start(io, directory, opened.map_err(into_unrecoverable)?))
     }
 
-    /// Whether `directory` holds a log.
+    /// Whether `directory` has a WAL manifest.
     ///
     /// # Errors
     /// `Io`.
@@ -117,7 +110,7 @@ impl Wal {
         files::exists(io, directory).await
     }
 
-    /// The mode in which the log in `directory` was last opened. Nothing is changed or locked.
+    /// The mode in which the WAL in `directory` was last opened. Read-only; takes no lock.
     ///
     /// # Errors
     /// `Corrupt`, `Version`, `Io`.
@@ -139,8 +132,9 @@ impl Wal {
         (Wal { shared, tasks: Rc::new(RefCell::new(tasks)) }, recovered)
     }
 
-    /// Appends. Submitted at once while fewer than K batches are in flight. Dropping the ticket
-    /// forgets the answer, never the act. After a failure the ticket is never acknowledged.
+    /// Appends `batch`. It is submitted at once if fewer than K writes are in flight, and otherwise
+    /// joins the next group commit. Dropping the ticket does not cancel the append. After a failure
+    /// the ticket is never acknowledged.
     pub fn append(&self, batch: Batch) -> Ticket {
         tracing::trace!(target: "path", "Wal::append");
         let ticket = self.shared.state.borrow_mut().append(batch);
@@ -148,29 +142,29 @@ impl Wal {
         ticket
     }
 
-    /// Names a checkpoint whose file is durable. Its ticket is acknowledged once the record is
-    /// flushed, in every mode: only then are older checkpoint files stale.
+    /// Appends the record of a checkpoint whose file is durable. In every mode, the ticket is
+    /// acknowledged only after an fsync; older checkpoint files are needed until then.
     pub fn append_checkpoint(&self, checkpoint: Checkpoint) -> Ticket {
         let ticket = self.shared.state.borrow_mut().append_checkpoint(checkpoint);
         self.shared.submit();
         ticket
     }
 
-    /// The last ticket that is acknowledged; all before it are too.
+    /// The highest acknowledged ticket. All lower tickets are acknowledged too.
     #[must_use]
     pub fn durable(&self) -> Ticket {
         self.shared.state.borrow().acknowledged
     }
 
-    /// Rings `bell` whenever `durable`, `failure` or `accepts` may have changed.
+    /// Notifies `notify` whenever `durable`, `failure` or `admits_write` may have changed.
     pub fn set_notify(&self, notify: Rc<Notify>) {
         self.shared.wakeups.set_owner(notify);
     }
 
-    /// Waits for durability of `ticket`.
+    /// Waits until `ticket` is acknowledged.
     ///
     /// # Errors
-    /// The failure that stopped the log.
+    /// The failure that stopped the WAL.
     pub async fn wait_durable(&self, ticket: Ticket) -> Result<(), Failure> {
         std::future::poll_fn(|context| {
             let state = self.shared.state.borrow();
@@ -186,61 +180,61 @@ impl Wal {
         .await
     }
 
-    /// Why the log stopped, once it has (W7).
+    /// The error that stopped the WAL (W7), if any.
     #[must_use]
     pub fn failure(&self) -> Option<Failure> {
         self.shared.state.borrow().failure.clone()
     }
 
-    /// Whether an ordinary write of `bytes` may be proposed. False is etcd's NOSPACE: only what
-    /// gives space back (compact, delete, revoke) and consensus may still append. It becomes true
-    /// by itself when space returns.
+    /// Whether an ordinary write of `bytes` may be proposed. False corresponds to etcd's NOSPACE:
+    /// only consensus and operations that free space (compact, delete, revoke) may still append.
+    /// The condition clears itself when space is available again.
     #[must_use]
     pub fn admits_write(&self, bytes: usize) -> bool {
         self.shared.state.borrow().admits_write(bytes)
     }
 
-    /// Whether a proposal of `bytes` finds its place in the log now, behind `ahead` bytes of
-    /// others, and leaves `kept` bytes of it. The owner is told when that changes.
+    /// Whether a proposal of `bytes`, queued after `ahead` bytes of other proposals, fits in the
+    /// segments that exist now with `kept` bytes to spare. The owner is notified of changes.
     #[must_use]
     pub fn has_capacity(&self, ahead: usize, bytes: usize, kept: u64) -> bool {
         self.shared.state.borrow().has_capacity(ahead, bytes, kept)
     }
 
-    /// Keeps space for a checkpoint of at most `bytes`: while the disk has none, `accepts` is
-    /// false. Cheap.
+    /// Reserves disk space for a checkpoint of at most `bytes`, in the background. While that
+    /// fails, `admits_write` is false. Cheap enough to call for every write.
     pub fn reserve_checkpoint_space(&self, bytes: u64) {
         if self.shared.state.borrow().config.mode != Mode::Memory {
             self.shared.reserver.set_checkpoint_bytes(bytes);
         }
     }
 
-    /// Gives the space that is kept to a checkpoint that begins now: the file to write it in, if
-    /// there is one. `return_reserve` ends that.
+    /// Lends the reserved space to a new checkpoint until `return_reserve`. Returns the
+    /// preallocated file to write it into, if there is one.
     pub async fn take_reserve(&self) -> Option<PathBuf> {
         self.shared.reserver.take_reserve().await
     }
 
-    /// Bytes that are set aside for it, and that nobody else can take.
+    /// Bytes that are preallocated for the next checkpoint. Waits for an allocation in flight.
     pub async fn reserved_bytes(&self) -> u64 {
         self.shared.reserver.preallocated_bytes().await
     }
 
-    /// The checkpoint is there, or it was given up: space is kept for the next. `before` is a
-    /// checkpoint file, and its size, that this log's owner wrote since open and needs no more:
-    /// its space is kept without going back to the disk.
+    /// Ends `take_reserve`, whether the checkpoint succeeded or not. `previous` is the path and
+    /// size of an obsolete checkpoint written since this WAL was opened. Its file becomes the next
+    /// reserve, so its space is never exposed to other users of the disk.
     pub async fn return_reserve(&self, previous: Option<(&Path, u64)>) {
         self.shared.reserver.return_reserve(previous).await;
     }
 
-    /// Removes a segment or a checkpoint so that no write waits long for its space to go back.
-    /// Where that cannot be done, or the disk is nearly full, the file stays.
+    /// Deletes a segment or checkpoint gradually, so that freeing its blocks does not stall WAL
+    /// writes. Leaves the file in place if that is not possible or the disk is nearly full.
     pub async fn dispose(&self, path: &Path) {
         self.shared.disposal.dispose(path).await;
     }
 
-    /// Entries below `index` are not needed any more. Segments that hold nothing else are recycled,
-    /// but for the reserve of slow followers, and never past the newest durable checkpoint.
+    /// Declares the entries below `index` obsolete. Segments with only such entries are recycled,
+    /// unless slow followers may need them or no durable checkpoint covers them.
     pub fn release_before(&self, index: RaftIndex) {
         let mut state = self.shared.state.borrow_mut();
         state.released = state.released.max(index.0);
@@ -248,7 +242,7 @@ impl Wal {
         self.shared.wakeups.maintenance.notify();
     }
 
-    /// The oldest segments, with nothing but what the newest checkpoint covers.
+    /// The number of oldest segments whose entries are all covered by the newest checkpoint.
     #[cfg(test)]
     pub fn covered_segments(&self) -> usize {
         let state = self.shared.state.borrow();
@@ -256,21 +250,21 @@ impl Wal {
         state.sealed.iter().take_while(|segment| newest > 0 && segment.max_index <= newest).count()
     }
 
-    /// Whether there is anybody for whom entries below a checkpoint are kept: not for a sole voter.
+    /// Sets whether entries below a checkpoint are retained for followers. A sole voter has none.
     pub fn set_has_followers(&self, has_followers: bool) {
         self.shared.state.borrow_mut().has_followers = has_followers;
     }
 
-    /// The revision ceiling: none above it may be given out yet.
+    /// The highest revision that may be issued without another `reserve_revisions`.
     #[must_use]
     pub fn revision_ceiling(&self) -> Revision {
         self.shared.state.borrow().revision_ceiling.durable()
     }
 
-    /// Raises the ceiling to at least `up_to`, by whole blocks. Durable when it returns.
+    /// Raises the revision ceiling to at least `up_to`, in whole blocks. Durable on return.
     ///
     /// # Errors
-    /// The failure that stopped the log.
+    /// The failure that stopped the WAL.
     pub async fn reserve_revisions(&self, up_to: Revision) -> Result<(), Failure> {
         let Some(ceiling) = self.shared.state.borrow_mut().revision_ceiling.request(up_to) else {
             return Ok(());
@@ -280,25 +274,26 @@ impl Wal {
         Ok(())
     }
 
-    /// The fence that follows lost history is committed. Durable when it returns.
+    /// Clears the `shortened` flag once the revision fence is committed. Durable on return.
     ///
     /// # Errors
-    /// The failure that stopped the log.
+    /// The failure that stopped the WAL.
     pub async fn record_fence(&self) -> Result<(), Failure> {
         self.shared.state.borrow_mut().shortened = false;
         self.write_manifest().await
     }
 
-    /// Writes down how much is durable. What a record replaced may go once this has returned, not
-    /// before: a record that nothing vouches for is taken for a torn tail if it rots.
+    /// Writes the current watermark to the manifest. Call this before deleting data that a record
+    /// supersedes: if a record above the stored watermark is corrupted, recovery takes it for a
+    /// torn tail and drops it.
     ///
     /// # Errors
-    /// The failure that stopped the log.
+    /// The failure that stopped the WAL.
     pub async fn persist_watermark(&self) -> Result<(), Failure> {
         self.write_manifest().await
     }
 
-    /// Writes a mark of this moment and waits for it.
+    /// Has the maintenance task write a manifest of the current state, and waits for it.
     async fn write_manifest(&self) -> Result<(), Failure> {
         let wanted = self.shared.manifests_requested.get() + 1;
         self.shared.manifests_requested.set(wanted);
@@ -316,7 +311,7 @@ impl Wal {
         .await
     }
 
-    /// Whether the files of the log are read and written past the page cache: all or none (W8).
+    /// Whether the WAL uses direct I/O. That holds for all of its files or for none (W8).
     #[must_use]
     pub fn is_direct(&self) -> bool {
         let state = self.shared.state.borrow();
@@ -328,60 +323,61 @@ impl Wal {
         direct
     }
 
-    /// What an operator sees.
+    /// The current values for metrics and status.
     #[must_use]
     pub fn gauges(&self) -> Gauges {
         self.shared.state.borrow().gauges()
     }
 
-    /// Whether so many segments are in use that a checkpoint must let go of some.
+    /// Whether so many segments are in use that a checkpoint is due to release some.
     #[must_use]
     pub fn has_many_segments(&self) -> bool {
         self.shared.state.borrow().segment_pressure() >= SegmentPressure::CheckpointDue
     }
 
-    /// How long each write took that came back since the last question: from when the disk was
-    /// given it until it was as durable as the mode says.
+    /// Takes the latencies of the writes completed since the last call, each from submission until
+    /// it was as durable as the mode requires. At most `WAL_WRITE_TIMES_MAX` are kept.
     #[must_use]
     pub fn take_write_times(&self) -> Vec<Duration> {
         std::mem::take(&mut self.shared.state.borrow_mut().write_times)
     }
 
-    /// Whether a checkpoint is in a hurry: writes are refused until it is there, or soon.
+    /// Whether writes are refused until a checkpoint completes, or soon will be.
     #[must_use]
     pub fn needs_checkpoint_urgently(&self) -> bool {
         self.shared.state.borrow().needs_checkpoint_urgently()
     }
 
-    /// Whether a checkpoint should come before anything is appended: another life as short as those
-    /// before may find no segment, or no space for one.
+    /// Whether to checkpoint before the first append. Every unclean restart uses up a segment, and
+    /// the next one might find the segment list or the disk full.
     #[must_use]
     pub fn needs_checkpoint_at_startup(&self) -> bool {
         self.shared.state.borrow().needs_checkpoint_at_startup()
     }
 
-    /// Whether only what frees space may go on: one more life without a checkpoint is one too many.
+    /// Whether only the list entries kept for recovery are left. No further segment is prepared
+    /// until a checkpoint releases some.
     #[must_use]
     pub fn is_segment_list_full(&self) -> bool {
         self.shared.state.borrow().segment_pressure() == SegmentPressure::Full
     }
 
-    /// Log space taken since the newest checkpoint, in bytes.
+    /// WAL bytes written after the newest checkpoint's index: what a restart would replay.
     #[must_use]
     pub fn bytes_since_checkpoint(&self) -> u64 {
         self.shared.state.borrow().bytes_since_checkpoint()
     }
 
-    /// Writes out what waits, flushes, marks the log clean and lets go of its files. Nothing may
-    /// be appended afterwards. What waits for a segment on a full disk is dropped: it was never
-    /// acknowledged.
+    /// Writes pending appends, flushes, sets the clean-shutdown flag and closes the files. No
+    /// append may follow. Appends that wait for a segment on a full disk are dropped; they were
+    /// never acknowledged.
     ///
     /// # Errors
-    /// The failure that stopped the log; it is then not clean.
+    /// The failure that stopped the WAL. The clean-shutdown flag is then not set.
     pub async fn close(&self) -> Result<(), Failure> {
         let shared = &self.shared;
         std::future::poll_fn(|context| shared.poll_drained(context)).await;
-        // Space that returns now must not bring it into a log that is about to be clean.
+        // If space became free now, these appends would be written during the shutdown.
         shared.state.borrow_mut().drop_pending();
         if shared.state.borrow().config.mode == Mode::NoFsync {
             flush_now(shared).await;
@@ -407,7 +403,7 @@ impl Wal {
     }
 }
 
-/// What is corrupt where loss is accepted is nothing to go on from.
+/// Corruption that remains after accepting the loss cannot be repaired.
 fn into_unrecoverable(error: OpenError) -> OpenError {
     match error {
         OpenError::Corrupt(corruption) => OpenError::Unrecoverable(corruption),

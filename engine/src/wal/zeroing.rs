@@ -13,7 +13,7 @@ use crate::wal::segment::{FreeSegment, file_name, largest_size_leaving, zero_lar
 use crate::wal::shared::Shared;
 use crate::wal::types::Mode;
 
-/// Starts the zeroing of a segment when fewer than the spare ones are there. One at a time.
+/// Starts zeroing one segment if there are too few spare segments and no zeroing is running.
 pub(super) fn start_zeroing_if_needed(shared: &Rc<Shared>) {
     let state = shared.state.borrow();
     let enough = state.config.mode == Mode::Memory || state.unused_count() >= WAL_SEGMENTS_SPARE;
@@ -24,9 +24,9 @@ pub(super) fn start_zeroing_if_needed(shared: &Rc<Shared>) {
     shared.zeroing.start(&shared.io, "wal zeroing", zero_segment(shared.clone()));
 }
 
-/// Zeroes one segment, a smaller one where there is no room for the usual size. A full disk is
-/// waited for: it never stops the log, only ordinary writes. A broken one stops it once there is
-/// no other segment to write to (W7).
+/// Zeroes one segment, smaller than usual if space is short. ENOSPC is retried: it blocks ordinary
+/// writes but never stops the WAL. A disk error stops the WAL once appends are pending and no other
+/// segment is left (W7).
 async fn zero_segment(shared: Rc<Shared>) {
     let (number, wait) = {
         let mut state = shared.state.borrow_mut();
@@ -56,12 +56,12 @@ async fn zero_segment(shared: Rc<Shared>) {
         shared.io.sleep(wait).await;
         let state = shared.state.borrow();
         if state.unused_count() >= WAL_SEGMENTS_SPARE {
-            // A checkpoint gave some back meanwhile.
+            // A checkpoint released segments in the meantime.
             state.zeroing_failed.set(false);
             return;
         }
     };
-    // A start on a full disk may have used the headroom; there is space again.
+    // Recovery on a full disk may have used the headroom. Restore it now that there is space.
     let headroom_bytes = shared.state.borrow().headroom_bytes();
     headroom::reserve(&shared.io, &shared.directory, headroom_bytes).await;
     let mut state = shared.state.borrow_mut();
@@ -72,13 +72,12 @@ async fn zero_segment(shared: Rc<Shared>) {
     shared.wakeups.notify_waiters();
 }
 
-/// Zeroes a segment in the space that the reserve leaves; gives its size.
+/// Zeroes a segment without taking the space that the checkpoint reserve needs. Returns its size.
 async fn zero_beside_reserve(shared: &Shared, path: &Path) -> io::Result<u64> {
     let (preferred, min_size, keep_free) = {
         let state = shared.state.borrow();
         (state.next_segment_bytes(), state.new_segment_bytes_min(), state.bytes_owed_to_reserve())
     };
-    // The reserve of the next checkpoint comes first: it has yet to find its space.
     let (size, fits) =
         largest_size_leaving(&shared.io, &shared.directory, preferred, min_size, keep_free).await?;
     if !fits {

@@ -1,4 +1,4 @@
-//! The bytes of a batch, as drawn and for ever.
+//! Tests of the batch format. Existing WALs depend on the golden bytes staying the same.
 
 use bytes::Bytes;
 use proptest::collection::vec as vec_of;
@@ -35,7 +35,7 @@ fn batch(header: &Header, records: &[Record]) -> (Vec<u8>, u64) {
     (bytes, chain)
 }
 
-/// Every byte where the drawing says.
+/// The encoding matches the diagram in `format`, field by field.
 #[test]
 fn golden() {
     let (bytes, chain) = batch(&header(), &records());
@@ -63,7 +63,7 @@ fn golden() {
     assert_eq!(chain, 0x051d_3962_c24f_4182, "header's checksum, then the body's");
 }
 
-/// A flipped bit anywhere, padding included, is noticed.
+/// The checksums cover every byte, including the padding.
 #[test]
 fn every_flipped_bit_is_detected() {
     let (bytes, chain) = batch(&header(), &records());
@@ -77,7 +77,7 @@ fn every_flipped_bit_is_detected() {
     }
 }
 
-/// A batch of another version is whole, told apart from rot, and not read.
+/// A batch of another format version passes its checksums but is not decoded.
 #[test]
 fn another_version_is_not_reported_as_corruption() {
     let (mut bytes, _) = batch(&header(), &records());
@@ -87,7 +87,7 @@ fn another_version_is_not_reported_as_corruption() {
     assert_eq!(decode(&bytes), Err(DecodeError("format version 2".into())));
 }
 
-/// Lengths and kinds that do not fit are told, never followed, though the checksums hold.
+/// Record lengths, counts and types are validated even if the checksums match.
 #[test]
 fn invalid_lengths_and_types_are_rejected() {
     for (at, byte) in [(128, 9), (132, 200), (6, 9), (6, 1), (132, 1), (96, 20)] {
@@ -101,7 +101,7 @@ fn invalid_lengths_and_types_are_rejected() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// What is written is read.
+    /// Decoding is the inverse of encoding.
     #[test]
     fn round_trip(
         numbers in proptest::array::uniform10(0..=COUNTER_MAX),
@@ -134,8 +134,8 @@ proptest! {
     }
 }
 
-/// Whatever its checksums say, nothing counts to where one more is too many: a sequence, an index
-/// or a term at the end of its numbers ended the start in an overflow.
+/// A huge sequence number, index or term is rejected even if the checksums match, because recovery
+/// would overflow when incrementing it.
 #[test]
 fn counters_near_overflow_are_rejected() {
     let too_large = COUNTER_MAX + 1;

@@ -20,7 +20,7 @@ use crate::wal::segment::{
 use crate::wal::state::WalState;
 use crate::wal::types::OpenError;
 
-/// The free segments the mark lists, as far as they are there.
+/// The free segments in the manifest whose files exist with the listed size.
 pub async fn listed_free(
     context: &Context<'_>,
     manifest: &Manifest,
@@ -37,10 +37,11 @@ pub async fn listed_free(
     Ok(free)
 }
 
-/// Takes the unused segments that are large enough, and the reserve of an earlier life; removes
-/// unfinished files (checkpoints too) and segments that no mark lists. Gives those that the mark
-/// lists and nobody needs: they may go only when a mark without them is durable, or a start that
-/// fails would be the last.
+/// Adopts the `unused` segments that are large enough, and the reserve of an earlier run. Removes
+/// unfinished files, including checkpoints, and unlisted segments.
+///
+/// Returns the segments that are listed but obsolete. The caller may delete them only after writing
+/// a manifest without them; otherwise a failure of this open would break every later one.
 pub async fn reclaim_files(
     context: &Context<'_>,
     state: &mut WalState,
@@ -79,10 +80,10 @@ pub async fn reclaim_files(
         let other = context.checkpoint_directory;
         io.disk().sync_dir(other).await.map_err(io_error(other))?;
     }
-    // Where no earlier one tells: the state is not larger than the log that it comes from.
+    // Until a checkpoint size is known, assume that the state is no larger than the WAL.
     state.reservation.set_estimate(state.sealed.iter().map(|segment| segment.size).sum());
     if is_freed {
-        // A file system may give the space back only then.
+        // A file system may free the blocks only when the removal is durable.
         io.disk().sync_dir(directory).await.map_err(io_error(directory))?;
     }
     Ok(obsolete)
@@ -96,10 +97,10 @@ async fn adopt_reserve(context: &Context<'_>, state: &WalState) -> Result<bool, 
     let names = io.disk().read_dir(directory).await.map_err(io_error(directory))?;
     for name in names.iter().filter(|name| is_reserve(name) || name.contains(CHECKPOINT_SUFFIX)) {
         let path = directory.join(name);
-        // The next checkpoint needs as much: no segment takes it meanwhile.
+        // Each of these files indicates the next checkpoint's size, which segments must leave free.
         let bytes = io.disk().size(&path).await.map_err(io_error(&path))?.unwrap_or(0);
         if is_reserve(name) {
-            // It grew from run to run, with or without a checkpoint.
+            // The reserve tracks the size of the state even if no checkpoint was ever written.
             state.reservation.note_reserve(bytes);
             reserves.push((bytes, path));
         } else if name.ends_with(PARTIAL_SUFFIX) {
@@ -115,7 +116,8 @@ async fn adopt_reserve(context: &Context<'_>, state: &WalState) -> Result<bool, 
     Ok(taken_over.map_err(io_error(directory))? || is_freed)
 }
 
-/// The next segment to write to, which no mark names yet: a free one, or one that is made.
+/// Opens the next segment to write to, a free one or a new one. The caller must list it in the
+/// manifest before writing to it.
 pub async fn acquire_segment(
     context: &Context<'_>,
     state: &mut WalState,
@@ -127,7 +129,7 @@ pub async fn acquire_segment(
     let free = match state.free.pop_front() {
         Some(free) => {
             let (min_size, kept) = (state.new_segment_bytes_min(), state.bytes_owed_to_reserve());
-            // The next life finds none, and no space for one.
+            // Check whether the next run would find neither a free segment nor space for one.
             state.started_low_on_space = state.free.is_empty() && !state.sealed.is_empty() && {
                 let beside = largest_size_leaving(io, directory, min_size, min_size, kept).await;
                 !beside.map_err(io_error(directory))?.1
@@ -145,7 +147,7 @@ pub async fn acquire_segment(
     Ok(Segment::new_generation(io, free, file, path))
 }
 
-/// Makes a segment in the space that there is, or in what an earlier life had set aside.
+/// Creates a segment. On a full disk it takes the space from the reserve or the headroom.
 pub async fn create_segment(
     context: &Context<'_>,
     state: &mut WalState,
@@ -155,14 +157,13 @@ pub async fn create_segment(
     state.next_number += 1;
     let path = directory.join(file_name(number));
     let (preferred, min_size) = (state.next_segment_bytes(), state.new_segment_bytes_min());
-    // What it leaves is all that the next checkpoint may find on a full disk.
+    // Leave space for the next checkpoint if possible; on a full disk it will get no more.
     let kept = state.bytes_owed_to_reserve();
     let beside = largest_size_leaving(io, directory, preferred, min_size, kept).await;
     let (size, _) = beside.map_err(io_error(directory))?;
     let mut made = zero_largest_fitting(io, &path, size, min_size).await;
     if made.as_ref().is_err_and(is_disk_full) {
         let is_released = if state.config.shares_file_system() {
-            // A little more than the segment: the file system has a part of its own.
             let (reserve_directory, bytes) =
                 (context.checkpoint_directory, headroom::bytes_for(min_size));
             let released = state.reservation.release(io, reserve_directory, bytes).await;
@@ -174,7 +175,7 @@ pub async fn create_segment(
             made = zero_largest_fitting(io, &path, min_size, min_size).await;
         }
     }
-    // The files of a process that was killed give their space back when its last write landed.
+    // A killed process's deleted files keep their space until its last write has completed.
     let until = io.now() + STARTUP_SPACE_WAIT_MAX;
     while made.as_ref().is_err_and(is_disk_full) && !state.sealed.is_empty() && io.now() < until {
         io.sleep(STARTUP_SPACE_POLL_INTERVAL).await;

@@ -9,12 +9,11 @@ use crate::wal::files::io_error;
 use crate::wal::format::BLOCK_BYTES;
 use crate::wal::types::OpenError;
 
-/// Where Linux tells which boot this is.
 const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
 
-/// Which boot of the machine this is. Where nobody tells, each open counts as another boot: that
-/// errs on the side of having lost something. A failed read tells nothing, neither this nor that:
-/// it is an error, for a fence that nothing needs makes every client list anew.
+/// Reads the boot id. If the system has none, returns a random one, so that every open counts as a
+/// reboot and assumes loss. A read error is returned rather than treated that way, because a
+/// needless revision fence makes every client re-list.
 pub async fn boot_id(io: &Io) -> Result<[u8; 16], OpenError> {
     let path = Path::new(BOOT_ID_FILE);
     let file = match io.disk().open(path, OpenFlags::READ).await {
@@ -27,7 +26,7 @@ pub async fn boot_id(io: &Io) -> Result<[u8; 16], OpenError> {
     Ok(parse_boot_id(&buffer[..count]).unwrap_or_else(|| random_boot_id(io)))
 }
 
-/// Whether a system without this file, or one that hides it, answered so.
+/// Whether the error means that the system lacks or hides the boot id file.
 fn is_unavailable(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
     matches!(error.kind(), NotFound | NotADirectory | PermissionDenied)

@@ -6,7 +6,7 @@ use ringbolt_io::{Io, MonoTime};
 
 use crate::wal::types::RepairHints;
 
-/// Where a recovery works.
+/// The directories under recovery, and the deadline for acquiring file locks.
 pub struct Context<'a> {
     pub io: &'a Io,
     pub directory: &'a Path,
@@ -14,11 +14,11 @@ pub struct Context<'a> {
     pub lock_deadline: MonoTime,
 }
 
-/// What to do about damage below the watermark.
+/// How to handle corruption at or below the watermark.
 #[derive(Clone, Copy)]
 pub enum LossPolicy<'a> {
-    /// Refuse to open.
+    /// Fail the open.
     Refuse,
-    /// Cut there, and say so in the mark.
+    /// Truncate the WAL there and set the manifest's `shortened` flag.
     Accept(&'a RepairHints<'a>),
 }

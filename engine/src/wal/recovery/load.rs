@@ -16,7 +16,7 @@ use crate::wal::segment::{file_name, lock, open_file};
 use crate::wal::state::WalState;
 use crate::wal::types::OpenError;
 
-/// Opens, locks and scans the listed segments.
+/// Opens, locks and scans the listed segments other than the free ones, oldest first.
 pub async fn scan_listed(
     context: &Context<'_>,
     manifest: &Manifest,
@@ -36,7 +36,7 @@ pub async fn scan_listed(
         if size != Some(wanted) {
             if matches!(loss, LossPolicy::Refuse) {
                 let found = size.map_or("no file".into(), |size| format!("{size} bytes"));
-                // A file that is too short is damaged where it ends.
+                // Report a short file at the offset where it ends.
                 let offset = size.unwrap_or(0).min(wanted);
                 let wanted = format!("a segment of {wanted} bytes");
                 return Err(Corruption::new(&path, offset, wanted, found).into());
@@ -51,17 +51,17 @@ pub async fn scan_listed(
         lock(io, &file, &path, until).await?;
         let whole = u64::from(listed.blocks) * BLOCK_BYTES as u64;
         if size != Some(whole) {
-            // Loss is accepted: what is left of the file is the segment from now on.
+            // Loss is accepted: the remaining whole blocks become the segment.
             file.truncate(whole).await.map_err(io_error(&path))?;
         }
         if matches!(loss, LossPolicy::Accept(_)) {
             zero_unreadable(io, &file, &path, whole).await?;
         }
-        // A log that was closed in order has nothing behind its end.
+        // After a clean shutdown, scan only up to the recorded end.
         let behind_end = manifest.segments.len() - at;
         let end = match behind_end.checked_sub(spare + 1) {
             None if manifest.clean_shutdown => Some(0),
-            // An end inside a block leaves that block out, and is then found too short.
+            // An unaligned end is rounded down; the chain then ends early, which is detected.
             Some(0) if manifest.clean_shutdown => {
                 Some(manifest.end_offset & !(BLOCK_BYTES as u64 - 1))
             }
@@ -74,10 +74,9 @@ pub async fn scan_listed(
     Ok(scans)
 }
 
-/// What was read may so far live only in the device's cache: it is flushed. What no watermark
-/// covers is first written once more, byte for byte: after a flush that failed the system may hold
-/// it for clean, so that no later flush would write it out (as Linux does after an error of
-/// write-back).
+/// Syncs the recovered batches, which may so far be only in a volatile cache. Batches above the
+/// watermark are first rewritten with identical bytes: after a failed writeback Linux marks pages
+/// clean, so a sync alone would not write them.
 pub async fn make_durable(scans: &[Scan], walk: &Walk) -> Result<(), OpenError> {
     for (scan, accepted) in scans.iter().zip(&walk.accepted) {
         let Some(file) = &scan.file else { continue };
@@ -99,8 +98,8 @@ pub async fn make_durable(scans: &[Scan], walk: &Walk) -> Result<(), OpenError> 
     Ok(())
 }
 
-/// Where loss is accepted: blocks that the disk does not give back become zeros, or the log would
-/// be refused for them at each start.
+/// Overwrites unreadable blocks with zeros when loss is accepted. Otherwise they would fail every
+/// later open.
 async fn zero_unreadable(io: &Io, file: &File, path: &Path, size: u64) -> Result<(), OpenError> {
     for part in (0..size).step_by(WAL_READ_BYTES) {
         if is_readable(io, file, part, WAL_READ_BYTES).await.map_err(io_error(path))? {
@@ -117,10 +116,7 @@ async fn zero_unreadable(io: &Io, file: &File, path: &Path, size: u64) -> Result
     Ok(())
 }
 
-/// Whether the medium gives these bytes back, now or after a moment.
-///
-/// # Errors
-/// Any other than of the medium.
+/// Whether a range can be read within a few attempts. Errors other than media errors are returned.
 async fn is_readable(io: &Io, file: &File, offset: u64, len: usize) -> std::io::Result<bool> {
     for _ in 0..WAL_READ_TRIES {
         match file.read_at(AlignedBuffer::zeroed(len), offset).await.0 {

@@ -1,4 +1,4 @@
-//! From the batches of a log to its content: hard state, entries, checkpoint.
+//! Replays the valid batches into the WAL's contents: hard state, entries and checkpoint record.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -10,7 +10,7 @@ use crate::wal::format::{Decoded, Record};
 use crate::wal::recovery::scan::{Scan, Walk};
 use crate::wal::types::{Checkpoint, Entry, HardState, OpenError};
 
-/// What a log holds.
+/// The logical contents of a WAL, without superseded entries.
 #[derive(Clone, Debug, Default)]
 pub struct Content {
     pub hard_state: HardState,
@@ -21,7 +21,7 @@ pub struct Content {
 }
 
 impl Decoded {
-    /// The indexes of its entries, in order.
+    /// The Raft indexes of the batch's entries, in order.
     pub fn indexes(&self) -> impl Iterator<Item = u64> + '_ {
         self.records.iter().filter_map(Record::entry).map(|entry| entry.index.0)
     }
@@ -30,8 +30,8 @@ impl Decoded {
 /// Replays the accepted batches in order.
 ///
 /// # Errors
-/// `Corrupt` when an entry does not follow from what came before it: its batch is intact, so it was
-/// written so.
+/// `Corrupt` if a record is invalid or does not follow from the earlier ones. Its checksum matched,
+/// so this cannot be a torn write.
 pub fn replay(scans: &[Scan], walk: &Walk) -> Result<Content, OpenError> {
     let mut content = Content::default();
     let accepted = scans.iter().zip(&walk.accepted);
@@ -84,14 +84,15 @@ pub fn replay(scans: &[Scan], walk: &Walk) -> Result<Content, OpenError> {
 }
 
 impl Content {
-    /// The last index the log knows of.
+    /// The index of the last entry or of the checkpoint, whichever is higher.
     pub fn last_index(&self) -> u64 {
         let entry = self.entries.last().map_or(0, |entry| entry.index.0);
         let checkpoint = self.checkpoint.as_ref().map_or(RaftIndex(0), |named| named.index);
         entry.max(checkpoint.0)
     }
 
-    /// An entry replaces everything at its index and above.
+    /// Adds an entry, replacing all entries at its index and above. The error is the pair of
+    /// expected and found for a corruption report.
     pub fn push_entry(&mut self, entry: &Entry) -> Result<(), (String, String)> {
         if let Some(first) = self.entries.first() {
             let kept = entry.index.0.saturating_sub(first.index.0);
@@ -110,7 +111,7 @@ impl Content {
         Ok(())
     }
 
-    /// A checkpoint beyond the last entry, or of another history, leaves no entry standing.
+    /// Sets the checkpoint. Drops all entries if it is past the last one or conflicts in its term.
     fn set_checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), (String, String)> {
         let name = &checkpoint.file;
         let is_file = !name.contains(['/', '\0']) && !["", ".", ".."].contains(&name.as_str());
@@ -122,7 +123,7 @@ impl Content {
         let at = index.checked_sub(first).and_then(|at| usize::try_from(at).ok());
         let same = match at {
             Some(at) => self.entries.get(at).is_some_and(|entry| entry.term == checkpoint.term),
-            // Everything kept lies above the checkpoint: what it covers was released before.
+            // All retained entries are above the checkpoint; the covered ones were released.
             None => true,
         };
         if !same {

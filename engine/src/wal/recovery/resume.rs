@@ -22,7 +22,7 @@ pub struct Scanned {
     pub walk: Walk,
 }
 
-/// Makes the log ready to append: in place after a clean stop, else in a fresh segment.
+/// Prepares the WAL for appends: in place after a clean shutdown, otherwise in a new segment.
 pub async fn resume(
     context: &Context<'_>,
     state: &mut WalState,
@@ -37,9 +37,9 @@ pub async fn resume(
         start_of_empty_segment(&scans, &walk, ended_at).filter(|_| !manifest.clean_shutdown)
     {
         if state.shortened && ended_at.is_some_and(|end| scans[end - 1].truncated) {
-            break; // It tells where a damaged log was cut.
+            break; // This start record marks where a corrupt WAL was truncated.
         }
-        // A start with nothing behind it: the fresh one says the same, and this segment is free.
+        // The segment has only its start batch, which the new segment will repeat. Free it.
         (sequence, chain) = (start.sequence, start.chain);
         ended_at = ended_at.map(|end| end - 1);
     }
@@ -72,8 +72,8 @@ pub async fn resume(
     state.restore(content.hard_state, content.checkpoint.as_ref(), last_index);
     let obsolete = reclaim_files(context, state, manifest, unused).await?;
     if in_place && !state.has_capacity(0, BLOCK_BYTES, WAL_TAIL_RESERVE_BYTES) {
-        // On a full disk nothing would find a place, not even what gives space back: what is set
-        // aside for a checkpoint does. Where it is too little, the log can be read all the same.
+        // On a full disk, not even operations that free space could be logged, so create a segment
+        // from the checkpoint reserve. If that fails, the store can still serve reads.
         if let Ok(free) = create_segment(context, state).await {
             state.free.push_back(free);
             state.started_low_on_space = true;
@@ -93,7 +93,7 @@ pub async fn resume(
     Ok(())
 }
 
-/// The start of segment `at` when the log holds nothing else of it, and others before it.
+/// The start record of segment `at`, if that segment has no other valid batch and is not the first.
 fn start_of_empty_segment(scans: &[Scan], walk: &Walk, at: Option<usize>) -> Option<SegmentStart> {
     let at = at.filter(|at| *at > 0 && walk.accepted[*at] == 1)?;
     let (_, batch) = scans[at].contents.batches.first()?;
@@ -103,7 +103,7 @@ fn start_of_empty_segment(scans: &[Scan], walk: &Walk, at: Option<usize>) -> Opt
     }
 }
 
-/// A scanned segment of which the first `count` batches are part of the log.
+/// Builds the `Segment` for a scan whose first `count` batches are valid.
 fn restore_segment(scan: Scan, count: usize, state: &mut WalState) -> Segment {
     let size = scan.size();
     let batches = scan.contents.batches.iter().take(count);
@@ -132,7 +132,7 @@ fn restore_segment(scan: Scan, count: usize, state: &mut WalState) -> Segment {
     segment
 }
 
-/// Seals what there is and begins a fresh segment. Its start is durable when this returns.
+/// Activates a new segment after the sealed ones. Its start batch is durable on return.
 async fn start_new_segment(
     context: &Context<'_>,
     state: &mut WalState,

@@ -1,7 +1,8 @@
-//! Reading the segments of a log: which batches are there, and how far they hang together.
+//! Reads the segments and finds where the checksum chain ends.
 //!
-//! `scan` finds every intact batch of a segment, also behind a bad one: those tell how much was
-//! durable. `walk` then follows the chain and says where it ends and whether it may end there (W6).
+//! `scan` finds every intact batch of a segment, even after a bad one, because later batches carry
+//! the watermark. `walk` then follows the chain and reports its end and the highest watermark; an
+//! end below the watermark is corruption (W6).
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,34 +17,34 @@ use crate::wal::manifest::{MANIFEST_FILE, Manifest, SegmentEntry};
 use crate::wal::recovery::search::{Chunk, Gap, Search, SearchResult, SegmentContents};
 use crate::wal::types::OpenError;
 
-/// A listed segment as it was read.
+/// The result of reading one listed segment.
 pub struct Scan {
     pub entry: SegmentEntry,
     pub path: PathBuf,
     /// The open, locked file; `None` when it is missing and loss is accepted.
     pub file: Option<File>,
     pub contents: SegmentContents,
-    /// A later segment says that what this one holds at its end does not exist.
+    /// A later segment's start voids some batches at the end of this one.
     pub truncated: bool,
 }
 
-/// How far the chain goes.
+/// The result of following the checksum chain.
 #[derive(Debug)]
 pub struct Walk {
-    /// How many batches of each segment are part of the log.
+    /// For each segment, the number of leading batches that are in the chain.
     pub accepted: Vec<usize>,
-    /// The last batch of the log: its sequence and chain value.
+    /// Sequence number and chain value of the last batch in the chain.
     pub end: Option<(u64, u64)>,
-    /// The greatest watermark of any header that exists, and of the mark.
+    /// The highest watermark in the manifest or in any batch header that is not void.
     pub watermark: u64,
-    /// Where the chain ends, and what stands there.
+    /// Where the chain ends and why. Reported as corruption if that is too early.
     pub stop: Corruption,
-    /// Something follows that was begun and not finished.
+    /// There is evidence of a write after the end of the chain.
     pub torn: bool,
 }
 
 impl Scan {
-    /// A listed segment that is not there.
+    /// A scan without a file or batches.
     pub fn missing(listed: SegmentEntry, path: PathBuf) -> Scan {
         Scan {
             entry: listed,
@@ -54,28 +55,28 @@ impl Scan {
         }
     }
 
-    /// Size in bytes.
+    /// The segment's size in bytes, according to its list entry.
     pub fn size(&self) -> u64 {
         u64::from(self.entry.blocks) * BLOCK_BYTES as u64
     }
 
-    /// Sequence of the segment's start, from any of its batches.
+    /// Sequence number of the segment's start batch, which every batch header repeats.
     fn first_sequence(&self) -> Option<u64> {
         self.contents.batches.first().map(|(_, batch)| batch.header.segment_sequence)
     }
 
-    /// Every whole header, also of a batch that is not whole.
+    /// All intact headers, including those of batches with a bad body.
     fn headers(&self) -> impl Iterator<Item = &Header> {
         self.contents.batches.iter().map(|(_, batch)| &batch.header).chain(&self.contents.torn)
     }
 
-    /// Bytes that its first `count` batches take.
+    /// The offset after the first `count` batches.
     pub fn size_of(&self, count: usize) -> u64 {
         let last = count.checked_sub(1).and_then(|last| self.contents.batches.get(last));
         last.map_or(0, |(offset, batch)| offset + batch.size as u64)
     }
 
-    /// What the log's owner said against a record of the batch at `offset`.
+    /// Why `validate_entry` rejected the record at `place` in the batch at `offset`, if it did.
     pub fn rejection(&self, offset: u64, place: usize) -> Option<&str> {
         let rejected = self.contents.rejected.as_ref();
         let rejected = rejected.filter(|(at, record, _)| (*at, *record) == (offset, place));
@@ -91,12 +92,11 @@ impl Scan {
     }
 }
 
-/// Finds every intact batch of one segment. The shard reads ahead of the search, which runs beside
-/// it.
+/// Finds every intact batch of one segment. The shard reads ahead while `worker` decodes.
 ///
 /// # Errors
-/// `Corrupt` for a block that the medium has lost; `Io`; `Version` for a batch of a later release,
-/// which must never be taken for a torn one.
+/// `Corrupt` for an unreadable block; `Io`; `Version` for a batch of a later release, which must
+/// never be taken for a torn write.
 pub async fn scan(
     worker: &mut Offload<Chunk, SearchResult>,
     listed: SegmentEntry,
@@ -141,8 +141,8 @@ pub async fn scan(
     }
 }
 
-/// Why a part of a segment did not come. A block that the medium has lost is damage like any other:
-/// it is named, with the way out. One that comes when it is asked for again was not lost.
+/// Retries a failed read block by block. A block with a persistent media error is reported as
+/// corruption, with its offset and the advice to repair; any other failure is an I/O error.
 async fn classify_read_error(
     file: &File,
     path: &Path,
@@ -162,7 +162,7 @@ async fn classify_read_error(
     OpenError::Io { file: path.to_path_buf(), source }
 }
 
-/// All that was asked for: a short read goes on where it ended.
+/// Continues a short read until the buffer is full.
 async fn complete_read(
     file: &File,
     (result, mut buffer): (std::io::Result<usize>, AlignedBuffer),
@@ -170,7 +170,7 @@ async fn complete_read(
 ) -> std::io::Result<AlignedBuffer> {
     let mut filled = result?;
     while filled < buffer.len() {
-        // What is read again is read whole.
+        // Direct I/O must resume at a block boundary.
         filled = filled / BLOCK_BYTES * BLOCK_BYTES;
         let rest = AlignedBuffer::zeroed(buffer.len() - filled);
         let (result, rest) = file.read_at(rest, offset + filled as u64).await;
@@ -184,7 +184,7 @@ async fn complete_read(
     Ok(buffer)
 }
 
-/// Follows the chain through the segments.
+/// Follows the checksum chain through the segments, after dropping void batches from `scans`.
 pub fn walk(scans: &mut [Scan], manifest: &Manifest) -> Walk {
     drop_truncated_batches(scans);
     let watermark = scans.iter().flat_map(Scan::headers).map(|header| header.watermark);
@@ -203,8 +203,9 @@ pub fn walk(scans: &mut [Scan], manifest: &Manifest) -> Walk {
             end = Some((batch.header.sequence, batch.chain));
         }
         if accepted[at] == 0 && at > 0 {
-            // Nothing of this segment follows. Where the chain broke: here, when the one before is
-            // whole by what this one says of it or by what stands behind its last batch.
+            // No batch of this segment is in the chain. Report the break here if the previous
+            // segment is complete, judging by this segment's first sequence number or, lacking
+            // that, by which of the two has been written to after the end of the chain.
             let before: &Scan = &scans[at - 1];
             let behind = before.size_of(accepted[at - 1]);
             let whole = match scan.first_sequence() {
@@ -217,7 +218,7 @@ pub fn walk(scans: &mut [Scan], manifest: &Manifest) -> Walk {
             break;
         }
         stop = Some(describe_chain_end(scan, offset, end));
-        // What lies behind a cut does not matter, whatever it is: the next start says so.
+        // If the next segment's start continues the chain from here, ignore the rest of this one.
         let cut_here = scans.get(at + 1).and_then(|next| next.contents.batches.first());
         let cut_here = cut_here
             .is_some_and(|(place, batch)| *place == 0 && follows(end, at + 1, 0, batch, scans));
@@ -234,8 +235,8 @@ pub fn walk(scans: &mut [Scan], manifest: &Manifest) -> Walk {
     Walk { accepted, end, watermark, stop, torn }
 }
 
-/// A later segment that was begun names the first sequence it holds: what an older one holds from
-/// there on was cut off and does not exist, nor do the watermarks in it.
+/// Drops the batches that an earlier recovery cut off, with their watermarks: those at or above the
+/// first sequence number of a later segment.
 fn drop_truncated_batches(scans: &mut [Scan]) {
     let mut limit = u64::MAX;
     for scan in scans.iter_mut().rev() {
@@ -243,13 +244,13 @@ fn drop_truncated_batches(scans: &mut [Scan]) {
         let before = scan.headers().count();
         scan.contents.batches.retain(|(_, batch)| batch.header.sequence < limit);
         scan.contents.torn.retain(|header| header.sequence < limit);
-        // Looked at several times where a loss is accepted.
+        // Keep the flag once set: a repair walks the same scans more than once.
         scan.truncated |= scan.headers().count() < before;
         limit = first.map_or(limit, |first| first.min(limit));
     }
 }
 
-/// Whether `batch`, at `offset` of segment `at`, is the one after `end`.
+/// Whether `batch`, at `offset` of segment `at`, continues the chain that ends at `end`.
 fn follows(end: Option<(u64, u64)>, at: usize, offset: u64, batch: &Decoded, all: &[Scan]) -> bool {
     let start = match batch.records.first() {
         Some(Record::Start(start)) if offset == 0 => Some(start),
@@ -259,7 +260,7 @@ fn follows(end: Option<(u64, u64)>, at: usize, offset: u64, batch: &Decoded, all
         return false;
     }
     let Some((sequence, chain)) = end else {
-        // The oldest segment kept: what came before it was released.
+        // The oldest segment starts the chain; its predecessor was released.
         return at == 0;
     };
     let header = &batch.header;

@@ -1,4 +1,4 @@
-//! From the bytes of a segment to its batches: pure, so that it may run beside the shard.
+//! Finds the batches in a segment's bytes. It does no I/O, so it can run on a worker thread.
 
 use std::path::PathBuf;
 
@@ -10,42 +10,42 @@ use crate::wal::types::{Entry, Identity, OpenError};
 
 const ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
-/// What the owner of a log says of an entry, and whose log it is.
+/// `WalConfig::validate_entry` and the identity to pass to it.
 pub type Validator = (Identity, fn(Identity, &Entry) -> Result<(), String>);
 
-/// What a segment holds.
+/// The intact batches of a segment, and the gaps between them.
 #[derive(Debug, Default)]
 pub struct SegmentContents {
     /// The intact batches, by offset.
     pub batches: Vec<(u64, Decoded)>,
-    /// Whole headers of batches that are not whole: what they say was durable still was.
+    /// Intact headers of batches with a bad body. Their watermarks still count.
     pub torn: Vec<Header>,
-    /// What stands at the offsets where batches end.
+    /// The offset and description of each gap between or after the intact batches.
     pub gaps: Vec<(u64, Gap)>,
-    /// The first entry that the owner of the log refuses: offset of the batch, place among its
-    /// records, and what it holds. Nothing behind it is ever replayed.
+    /// The first entry that the validator rejected: batch offset, position in the batch, and
+    /// reason. Replay never gets past it.
     pub rejected: Option<(u64, usize, String)>,
 }
 
-/// What is not a batch of this life.
+/// Bytes that are not a valid batch of the segment's current generation.
 #[derive(Debug)]
 pub struct Gap {
     pub found: String,
-    /// Zeros or an earlier life: nothing of this life ever arrived there.
+    /// The block has zeros or a batch of an earlier generation, so this generation never wrote it.
     pub unwritten: bool,
 }
 
-/// The next bytes of a segment.
+/// The next bytes of a segment, as sent to the worker.
 pub struct Chunk {
-    /// Where a segment begins: what is looked for in it.
+    /// Set on the first chunk of each segment.
     pub begin: Option<Search>,
     pub bytes: AlignedBuffer,
 }
 
-/// A part that was searched: its buffer, and what the segment holds when that was its last.
+/// The chunk's buffer for reuse and, after a segment's last chunk, the segment's contents.
 pub type SearchResult = Result<(AlignedBuffer, Option<SegmentContents>), OpenError>;
 
-/// Searches segments, one after the other, part by part.
+/// Returns the worker function, which takes the chunks of one segment after another, in order.
 pub fn searcher() -> impl FnMut(Chunk) -> SearchResult + Send + 'static {
     let mut current: Option<Search> = None;
     move |chunk| {
@@ -60,17 +60,17 @@ pub fn searcher() -> impl FnMut(Chunk) -> SearchResult + Send + 'static {
     }
 }
 
-/// A search for every intact batch of one segment.
+/// The state of the search through one segment.
 pub struct Search {
     pub path: PathBuf,
-    /// Bytes to look through, whole blocks.
+    /// The number of bytes to search; a multiple of the block size.
     pub size: u64,
     pub log_id: u64,
     pub salt: u64,
     pub validator: Validator,
-    /// Where the next batch begins or should.
+    /// Where the next batch is expected.
     offset: u64,
-    /// Bytes from `offset` on that are not a whole batch yet.
+    /// Buffered bytes from `offset` on that do not yet form a complete batch.
     bytes: Vec<u8>,
     after_batch: bool,
     contents: SegmentContents,
@@ -83,11 +83,12 @@ enum Probe {
         header: Option<Header>,
         skip: usize,
     },
-    /// The rest of the batch is still to come.
+    /// The batch continues in the next chunk.
     Incomplete,
 }
 
 impl Search {
+    /// A search of the first `size` bytes for batches with this `log_id` and `salt`.
     pub fn new(path: PathBuf, size: u64, log_id: u64, salt: u64, check: Validator) -> Self {
         let bytes = Vec::with_capacity(2 * WAL_READ_BYTES);
         let found = SegmentContents::default();
@@ -104,10 +105,10 @@ impl Search {
         }
     }
 
-    /// Takes the next bytes, whole blocks.
+    /// Consumes the next whole blocks.
     ///
     /// # Errors
-    /// `Version` for a batch of a later release, which must never be taken for a torn one.
+    /// `Version` for a batch of a later release, which must never be taken for a torn write.
     fn feed(&mut self, bytes: &[u8]) -> Result<(), OpenError> {
         self.bytes.extend_from_slice(bytes);
         let mut consumed = 0;
@@ -137,7 +138,7 @@ impl Search {
         Ok(())
     }
 
-    /// What stands at the next offset, of which `bytes` are known, a block at least.
+    /// Classifies the data at `offset`. `bytes` starts there and has at least one block.
     fn probe(&self, bytes: &[u8]) -> Result<Probe, OpenError> {
         let none = |bad, header, skip| Ok(Probe::Gap { bad, header, skip });
         let bad = |found: String, header, skip| none(Gap { found, unwritten: false }, header, skip);
@@ -166,13 +167,13 @@ impl Search {
         let Some(batch) = bytes.get(..peeked.size) else { return Ok(Probe::Incomplete) };
         match decode(batch) {
             Ok(batch) => Ok(Probe::Batch(batch)),
-            // The header is whole, so its extent is known: nothing inside it is a batch of its own.
+            // The header is intact, so skip the whole body: entry data could look like a batch.
             Err(error) => bad(error.0, Some(peeked.header), peeked.size),
         }
     }
 
-    /// Notes what the owner of the log refuses first. Whether that matters the chain decides: what
-    /// was cut off may be anything.
+    /// Records the first entry that the validator rejects. It is not an error yet, because the
+    /// batch may turn out not to be in the chain.
     fn validate_entries(&mut self, batch: &Decoded) {
         if self.contents.rejected.is_some() {
             return;

@@ -20,7 +20,8 @@ use crate::wal::repair::salvage::salvage;
 use crate::wal::state::WalState;
 use crate::wal::types::{OpenError, RepairHints, WalConfig};
 
-/// Where loss is accepted, an empty mark file stands for the one that is gone, if there is a log.
+/// Creates an empty file for a missing manifest, so that it can be locked and then rebuilt. Fails
+/// without creating it if the segments do not allow a rebuild.
 pub async fn ensure_manifest_file(
     io: &Io,
     directory: &Path,
@@ -36,7 +37,7 @@ pub async fn ensure_manifest_file(
     io.disk().sync_dir(directory).await.map_err(io_error(directory))
 }
 
-/// A mark made anew, in both slots of the file.
+/// Rebuilds the manifest from the segments and writes it to both slots of `file`.
 pub async fn write_rebuilt_manifest(
     io: &Io,
     directory: &Path,
@@ -51,7 +52,7 @@ pub async fn write_rebuilt_manifest(
     Ok((manifest_file, manifest))
 }
 
-/// As `scan_listed`, where a loss is accepted. `mark` is the new one of a log that is written anew.
+/// Like `scan_listed`, with loss accepted. If `salvage` rewrites the WAL, `manifest` is replaced.
 pub async fn scan_salvaged(
     context: &Context<'_>,
     manifest_file: &mut ManifestFile,
@@ -60,8 +61,8 @@ pub async fn scan_salvaged(
     hints: &RepairHints<'_>,
 ) -> Result<Vec<Scan>, OpenError> {
     let (path, loss) = (manifest_file.path().to_path_buf(), LossPolicy::Accept(hints));
-    // Whatever the watermarks say: the last batch, of which none of them tells, may be gone.
-    // Written down first: what the disk has lost is zeroed next, and looks whole then.
+    // Always assume loss: no watermark covers the last batch, so it can vanish undetected. Persist
+    // the flag first, because zeroing unreadable blocks erases the evidence of the damage.
     (state.shortened, manifest.shortened) = (true, true);
     manifest_file.sync_slots(manifest).await.map_err(io_error(&path))?;
     manifest_file.write_both(manifest).await.map_err(io_error(&path))?;

@@ -1,16 +1,18 @@
-//! A mark file made anew from the headers of the segments: the way out when both of its slots are
-//! bad or it is gone.
+//! Rebuilds the manifest from the batch headers when it is missing or both slots are corrupt.
 //!
-//! What only the mark knew is put together again, or replaced by what is safe:
+//! Each field is either reconstructed or given a safe value:
 //!
 //! ```text
-//! segments    those whose starts name each other, back from the newest one; the others are free.
-//!             Where a start is lost the sequences of the segments tell
-//! log id      of any intact batch          epoch       above every one found
-//! watermark   0: the batches carry theirs  clean       no
-//! identity    asked of the owner           incarnation far above what opens could have counted
-//! ceiling     0: unknown, which makes the fence jump further than any log could have gone
-//! shortened   yes: revisions are fenced before anybody is served
+//! segments          linked backwards from the newest through their start records, or through
+//!                   sequence numbers where a start record is lost; all others are free
+//! log id            from the newest segment
+//! epoch             the highest of the segments' first batches; the open increments it
+//! watermark         0; the batch headers have their own
+//! clean shutdown    no
+//! identity          from `RepairHints::identity`
+//! incarnation       higher than any real count of opens
+//! revision ceiling  0, meaning unknown: the fence then skips more revisions than a WAL can hold
+//! shortened         yes, so a revision fence is committed before any request is served
 //! ```
 
 use std::collections::BTreeMap;
@@ -27,13 +29,12 @@ use crate::wal::manifest::{MANIFEST_FILE, Manifest, SegmentEntry};
 use crate::wal::segment::{file_name, number_of};
 use crate::wal::types::{Identity, OpenError, WalConfig};
 
-/// Whether there is nothing but mark files, if that.
 async fn has_only_manifests(io: &Io, directory: &Path) -> std::io::Result<bool> {
     let names = io.disk().read_dir(directory).await?;
     Ok(names.iter().all(|name| name.starts_with(MANIFEST_FILE)))
 }
 
-/// A segment file as its first intact batch tells of it.
+/// A segment file, described by its first intact batch.
 struct SegmentFile {
     number: u32,
     blocks: u32,
@@ -43,24 +44,24 @@ struct SegmentFile {
 /// The first intact batch of a segment.
 struct FirstBatch {
     header: Header,
-    /// When it is the start that belongs there.
+    /// The start record, if the batch is at offset 0 and has one.
     start: Option<SegmentStart>,
 }
 
 impl FirstBatch {
-    /// Grows with time. What an earlier open wrote and a later one gave up may have the greater
-    /// sequence.
+    /// Orders batches by time. The epoch comes first, because a batch that a later run abandoned
+    /// may have a higher sequence number than that run's batches.
     fn write_order(&self) -> (u64, u64) {
         (self.header.epoch, self.header.sequence)
     }
 }
 
-/// A mark for the segments in `directory`. `identity` is asked with the raft id that the log voted
-/// for last, 0 if for nobody.
+/// Builds a manifest for the segments in `directory`. `identity` is called with the Raft id that
+/// the WAL last voted for, or 0.
 ///
 /// # Errors
-/// `Corrupt` when no segment holds an intact batch or none tells whose log it is, `Empty` when there
-/// is no segment at all, `Io`.
+/// `Corrupt` if no batch is intact or the member cannot be identified, `Empty` if the directory has
+/// no data at all, `Io`.
 pub(super) async fn rebuild(
     io: &Io,
     directory: &Path,
@@ -74,7 +75,7 @@ pub(super) async fn rebuild(
     let firsts = || found.iter().filter_map(|found| Some((found, found.first.as_ref()?)));
     let lost =
         |found| Corruption::new(&directory.join(MANIFEST_FILE), 0, "a mark file", found).into();
-    // Several logs never share a directory; rot cannot make a header that is whole.
+    // Any intact header is ours: WALs never share a directory, and bit rot cannot forge one.
     let Some((segment, newest)) = firsts().max_by_key(|(_, first)| first.write_order()) else {
         return Err(lost("none, nor any batch of a log"));
     };
@@ -102,8 +103,8 @@ pub(super) async fn rebuild(
     Ok(Manifest { unused_count: count_free(&manifest.segments), ..manifest })
 }
 
-/// Whom the log voted for last, by the batches of its newest segment: the first ones of a log were
-/// written before it voted at all.
+/// The last vote in the newest segment. The first batch is not enough, because a new WAL writes
+/// batches before its first vote.
 async fn last_vote(io: &Io, directory: &Path, newest: &SegmentFile) -> Result<u64, OpenError> {
     let path = directory.join(file_name(newest.number));
     let file = io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?;
@@ -116,7 +117,8 @@ async fn last_vote(io: &Io, directory: &Path, newest: &SegmentFile) -> Result<u6
                 vote = header.hard_state.vote;
                 block += (size / BLOCK_BYTES).max(1) as u64;
             }
-            // Its end, most likely; or a bad block, behind which the first vote may stand.
+            // Probably the end of the data. Without a vote yet, keep looking: it may be a bad
+            // block.
             _ if vote > 0 => break,
             _ => block += 1,
         }
@@ -124,7 +126,7 @@ async fn last_vote(io: &Io, directory: &Path, newest: &SegmentFile) -> Result<u6
     Ok(vote)
 }
 
-/// The segments of the log, oldest first, then the free ones.
+/// The segment list: those in use, oldest first, then the free ones.
 fn order_segments(found: &[SegmentFile], log_id: u64) -> Vec<SegmentEntry> {
     let of_log = |found: &&SegmentFile| {
         found.first.as_ref().is_some_and(|first| first.header.log_id == log_id)
@@ -140,7 +142,7 @@ fn order_segments(found: &[SegmentFile], log_id: u64) -> Vec<SegmentEntry> {
         in_use.push(SegmentEntry { number: segment.number, blocks: segment.blocks, salt });
         let first = segment.first.as_ref();
         let before = match first.and_then(|first| first.start) {
-            // What came before was released and used again when its salt is another.
+            // A predecessor with another salt was released and recycled, so the chain ends here.
             Some(start) => u32::try_from(start.previous).ok().and_then(|number| {
                 let before = *remaining.get(&number)?;
                 let known = before.first.as_ref().map(|first| first.header.salt);
@@ -160,8 +162,8 @@ fn order_segments(found: &[SegmentFile], log_id: u64) -> Vec<SegmentEntry> {
     in_use.into_iter().chain(free).collect()
 }
 
-/// Where the start of a segment is lost, any of its batches still tells the sequence it had: the
-/// newest segment begun below it came before, with its salt.
+/// Finds the predecessor, and its salt, of a segment whose start record is lost. Every batch header
+/// has its segment's first sequence number; the predecessor is the newest segment with a lower one.
 fn newest_before<'a>(
     remaining: &BTreeMap<u32, &'a SegmentFile>,
     header: &Header,
@@ -180,14 +182,13 @@ fn count_free(segments: &[SegmentEntry]) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-/// Every segment file, by number.
 async fn list_segments(io: &Io, directory: &Path) -> Result<Vec<SegmentFile>, OpenError> {
     let mut found = Vec::new();
     for name in io.disk().read_dir(directory).await.map_err(io_error(directory))? {
         let Some(number) = number_of(&name) else { continue };
         let path = directory.join(&name);
         let file = io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?;
-        // A file that was cut is a segment of what is left of it.
+        // A truncated file counts as a segment of its remaining whole blocks.
         let blocks = u32::try_from(file.size_at_open() / BLOCK_BYTES as u64).unwrap_or(u32::MAX);
         let first = first_batch(&file, &path, blocks).await?;
         found.push(SegmentFile { number, blocks, first });
@@ -195,7 +196,7 @@ async fn list_segments(io: &Io, directory: &Path) -> Result<Vec<SegmentFile>, Op
     Ok(found)
 }
 
-/// The first intact batch of a file. Where a block is bad the next one is looked at.
+/// The first intact batch of a file, skipping bad blocks.
 async fn first_batch(
     file: &File,
     path: &Path,
@@ -221,7 +222,7 @@ async fn first_batch(
     Ok(None)
 }
 
-/// What the disk has lost reads as zeros: they are no batch.
+/// Reads exactly `len` bytes. A range with a media error reads as zeros.
 async fn read(
     file: &File,
     path: &Path,
@@ -244,10 +245,9 @@ async fn read(
 mod tests {
     use super::*;
 
-    /// After a loss of power the log went on in segment 3. What segment 2 still holds of before has
-    /// the greater sequence: it was taken for the end of the log, and segment 3 for free.
-    /// With the start of segment 3 lost too, it was taken for the first one, and segment 1 for
-    /// free.
+    /// After a power loss the WAL continued from segment 1 in segment 3. The abandoned segment 2
+    /// has a higher sequence number, but must come out as free, even if segment 3 has lost its
+    /// start.
     #[test]
     fn an_abandoned_segment_is_not_taken_for_the_newest() {
         let found = |number: u32, epoch: u64, sequence: u64, previous: u64| {

@@ -1,15 +1,14 @@
-//! What a damaged log still holds behind the damage, where its loss is accepted.
+//! Salvages the intact entries that follow a corrupt batch.
 //!
-//! A batch that is lost breaks the chain, and with it the way to everything behind it. But what it
-//! held may be in the newest checkpoint, or it may have held no entry at all: then the entries
-//! behind it still go on from what there is, and they are written anew.
+//! A lost batch breaks the checksum chain and so hides all later batches. But if it had no entries,
+//! or the newest checkpoint covers them, the later entries are still usable and are rewritten:
 //!
 //! ```text
-//! gather ─► write them to segments that no log uses ─► a mark that names those alone ─► open
+//! collect entries ─► write them to unused segments ─► write a manifest of only those ─► open
 //! ```
 //!
-//! Until that mark is there the log is as it was, but for what the disk has lost, so that a process
-//! that dies meanwhile has lost nothing, and the next one does the same again.
+//! Until that manifest is written the old segments are unchanged, apart from zeroed unreadable
+//! blocks. A crash during the salvage therefore loses nothing, and the next attempt repeats it.
 
 use std::path::{Path, PathBuf};
 
@@ -29,11 +28,11 @@ use crate::wal::segment::{number_of, segment_bytes_min};
 use crate::wal::state::{Constants, WalState};
 use crate::wal::types::{Batch, Checkpoint, HardState, OpenError, RepairHints, WalConfig};
 
-/// Writes anew what `scans` hold, if that is more than their chain leads to; gives the mark that
-/// makes it the log. The scans are used up then.
+/// Rewrites the entries in `scans` if that recovers more than the checksum chain does. In that
+/// case, empties `scans` and returns the manifest that switches to the new segments.
 ///
 /// # Errors
-/// `Io`, `TooManySegments`: the log is as it was.
+/// `Io`, `TooManySegments`. The existing WAL is unchanged.
 pub(super) async fn salvage(
     context: &Context<'_>,
     scans: &mut Vec<Scan>,
@@ -55,12 +54,12 @@ pub(super) async fn salvage(
         return Ok(None);
     }
     let last = batches(scans).map(|batch| batch.header.sequence).max().unwrap_or(0);
-    // All of their batches are in memory: not for longer than needed.
+    // Free the batches early; the scans hold the whole WAL in memory.
     scans.clear();
     let mut rewritten = empty_state(context, manifest, state, &content).await?;
     rewritten.restore_end(last, 0);
     if let Err(error) = write(context, &mut rewritten, content).await {
-        // What it wrote so far takes the space that the next try needs.
+        // Remove the partial copy, or it would take the space that the next attempt needs.
         drop(rewritten);
         remove_unlisted(context.io, context.directory, manifest).await?;
         return Err(error);
@@ -69,8 +68,8 @@ pub(super) async fn salvage(
     Ok(Some(Manifest { incarnation, boot_id, mode, ..rewritten.manifest(0, None) }))
 }
 
-/// The entries that go on from `checkpoint`, or from the first one, up to the first that is missing
-/// or that `check` refuses.
+/// Collects the entries after `checkpoint`, or from index 1, up to the first one that is missing or
+/// fails validation.
 fn collect_entries(
     scans: &[Scan],
     checkpoint: Option<Checkpoint>,
@@ -79,7 +78,7 @@ fn collect_entries(
     let (covered, term) =
         checkpoint.as_ref().map_or_else(Default::default, |named| (named.index, named.term));
     let mut content = Content { checkpoint, ..Content::default() };
-    // A block that the disk wrote to a wrong place may have left a batch behind later ones.
+    // Sort, because a misdirected write may have put a batch after later ones.
     let mut sorted: Vec<&Decoded> = batches(scans).collect();
     sorted.sort_by_key(|batch| (batch.header.sequence, batch.header.epoch));
     let entries = sorted.iter().flat_map(|batch| &batch.records).filter_map(Record::entry);
@@ -89,7 +88,7 @@ fn collect_entries(
             break;
         }
     }
-    // A vote is never forgotten, whatever else is.
+    // Keep the newest term and vote even if entries are lost: Raft must never vote twice.
     let newest = sorted.last();
     let HardState { term: voted_in, vote, commit } =
         newest.map(|batch| batch.header.hard_state).unwrap_or_default();
@@ -99,7 +98,7 @@ fn collect_entries(
     content
 }
 
-/// The newest checkpoint that is there, as a batch names it or the owner knows it.
+/// The newest checkpoint whose file exists, among the checkpoint records and the hint.
 async fn newest_checkpoint(
     context: &Context<'_>,
     scans: &[Scan],
@@ -120,7 +119,7 @@ async fn newest_checkpoint(
     Ok(newest.cloned())
 }
 
-/// Whether what a log holds begins somewhere: at its first entry, or at a checkpoint that is there.
+/// Whether `content` starts at index 1 or at a checkpoint whose file exists.
 async fn has_base(context: &Context<'_>, content: &Content) -> Result<bool, OpenError> {
     match &content.checkpoint {
         Some(checkpoint) => checkpoint_exists(context, checkpoint).await,
@@ -140,8 +139,8 @@ fn batches(scans: &[Scan]) -> impl Iterator<Item = &Decoded> {
     scans.iter().flat_map(|scan| &scan.contents.batches).map(|(_, batch)| batch)
 }
 
-/// A log for `content`, with the free segments of the old one. It takes every entry, also one
-/// larger than any that may be appended today.
+/// An empty WAL state for rewriting `content`, with the old WAL's free segments. Its entry size
+/// limit is raised if stored entries exceed the configured one.
 async fn empty_state(
     context: &Context<'_>,
     manifest: &Manifest,
@@ -160,7 +159,7 @@ async fn empty_state(
     let free = listed_free(context, manifest).await?.into_iter();
     rewritten.free = free.filter(|free| free.size >= segment_bytes_min).collect();
     rewritten.next_number = remove_unlisted(context.io, context.directory, manifest).await?;
-    // On a full disk it gives its space to the segments.
+    // On a full disk, the new segments take their space from the reserve.
     let reserves = reserves(context).await?;
     let taken_over =
         rewritten.reservation.adopt(context.io, context.checkpoint_directory, reserves).await;
@@ -170,7 +169,7 @@ async fn empty_state(
     Ok(rewritten)
 }
 
-/// What was set aside for the next checkpoint, with its sizes.
+/// The size and path of each reserve file.
 async fn reserves(context: &Context<'_>) -> Result<Vec<(u64, PathBuf)>, OpenError> {
     let (disk, directory) = (context.io.disk(), context.checkpoint_directory);
     let mut reserves = Vec::new();
@@ -184,8 +183,8 @@ async fn reserves(context: &Context<'_>) -> Result<Vec<(u64, PathBuf)>, OpenErro
     Ok(reserves)
 }
 
-/// Removes the segments that no mark lists, as one that died here leaves them; gives a number that
-/// no file there has.
+/// Removes unlisted segments, such as those of an interrupted salvage. Returns an unused segment
+/// number.
 async fn remove_unlisted(io: &Io, directory: &Path, manifest: &Manifest) -> Result<u32, OpenError> {
     let mut last = 0;
     for name in io.disk().read_dir(directory).await.map_err(io_error(directory))? {
@@ -200,7 +199,7 @@ async fn remove_unlisted(io: &Io, directory: &Path, manifest: &Manifest) -> Resu
     Ok(last.saturating_add(1))
 }
 
-/// Writes the entries to the segments of `log`, each write durable when the next one begins.
+/// Writes the entries to new segments of `state`. Each write is durable before the next begins.
 async fn write(
     context: &Context<'_>,
     state: &mut WalState,

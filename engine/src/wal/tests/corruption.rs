@@ -1,5 +1,5 @@
-//! Rot in every region of a log: below the watermark it refuses to open, names the place and
-//! changes nothing; above it the tail is cut.
+//! Corruption in every part of a WAL. At or below the watermark, the open fails with the location
+//! and changes no file. Above it, the tail is dropped.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use crate::wal::format::{BLOCK_BYTES, decode, peek};
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, SLOT_BYTES};
 use crate::wal::{Batch, Checkpoint, Identity, Mode, OpenError, Recovered, RepairHints, Wal};
 
-/// A log over several segments. When `idle`, everything in it was marked durable before the power
-/// went; else the last batch was not known durable to anybody.
+/// A WAL of several segments after a power loss. If `idle`, the manifest's watermark covers all
+/// batches; otherwise no watermark covers the last one.
 pub(super) fn rig_with_wal(idle: bool) -> Rig {
     let mut rig = Rig::new(30);
     for (first, last) in [(1, 12), (13, 21)] {
@@ -38,7 +38,7 @@ fn manifest_of(rig: &Rig) -> Manifest {
     manifest_file.max_by_key(|manifest| manifest.serial).expect("one is whole")
 }
 
-/// Name and offset of every batch of the log, in order.
+/// File name, offset and size of every batch, in order.
 pub(super) fn batches(rig: &Rig) -> Vec<(String, u64, usize)> {
     let mut recovered = Vec::new();
     for listed in manifest_of(rig).segments {
@@ -59,7 +59,7 @@ pub(super) fn batches(rig: &Rig) -> Vec<(String, u64, usize)> {
     recovered
 }
 
-/// The first entry of the batch at `offset`.
+/// The index of the first entry in the batch at `offset`.
 pub(super) fn first_entry(rig: &Rig, name: &str, offset: u64) -> Option<u64> {
     let bytes = &rig.read_file(name)[usize::try_from(offset).expect("small")..];
     let size = peek(bytes).expect("a batch").size;
@@ -80,8 +80,8 @@ fn expect_corruption(rig: &mut Rig) -> crate::Corruption {
     }
 }
 
-/// Every region of every batch, magic, version, both checksums, each header field, the records and
-/// the padding: a flipped bit refuses, with file and offset of the batch, and twice the same way.
+/// A flipped bit in any region of a batch (magic, version, checksums, header fields, records,
+/// padding) fails the open with the batch's file and offset, and does so again on a retry.
 #[test]
 fn corruption_below_the_watermark_fails_the_open() {
     let mut rig = rig_with_wal(true);
@@ -89,7 +89,7 @@ fn corruption_below_the_watermark_fails_the_open() {
     assert!(places.len() > 20, "{places:?}");
     let regions = [0, 4, 6, 8, 12, 16, 24, 40, 48, 56, 64, 72, 80, 96, 120, 128, 140, 300, 4095];
     for (count, (name, offset, size)) in places.iter().enumerate() {
-        // Every region of some batches, two regions of the others.
+        // Test all regions of some batches, and two regions of the others.
         let all = count % 7 == 0 || count + 1 == places.len();
         let from = if all { 0 } else { count % (regions.len() - 1) };
         for region in &regions[from..if all { regions.len() } else { from + 2 }] {
@@ -103,14 +103,14 @@ fn corruption_below_the_watermark_fails_the_open() {
             assert_eq!(expect_corruption(&mut rig), corruption);
             let after: Vec<_> = rig.segments().iter().map(|name| rig.read_file(name)).collect();
             assert!(before == after, "nothing was changed");
-            // The same bit turned back makes the log whole again.
+            // Flipping the bit back restores the WAL.
             assert!(rig.world.damage(rig.machine, &path, at, Damage::FlipBit(3)));
         }
     }
     assert_eq!(open(&mut rig).expect("whole again").entries.len(), 21);
 }
 
-/// A batch that reads as zeros is as bad as one with a flipped bit.
+/// A zeroed batch below the watermark is corruption, not the end of the WAL.
 #[test]
 fn zeroed_blocks_below_the_watermark_fail_the_open() {
     let places = batches(&rig_with_wal(true));
@@ -123,8 +123,7 @@ fn zeroed_blocks_below_the_watermark_fail_the_open() {
     }
 }
 
-/// The last batch, of which nothing says that it was durable, is a torn tail; every other batch is
-/// vouched for by the ones behind it.
+/// Only the last batch can be a torn tail: every other is covered by a later batch's watermark.
 #[test]
 fn corruption_above_the_watermark_is_a_torn_tail() {
     let mut rig = rig_with_wal(false);
@@ -146,7 +145,7 @@ fn corruption_above_the_watermark_is_a_torn_tail() {
     assert_eq!(open(&mut rig).expect("sound").entries.len(), 20, "and stays cut");
 }
 
-/// The header of a torn last batch still tells what was durable before it: nothing of that is cut.
+/// If the last batch has an intact header, corruption below its watermark still fails the open.
 #[test]
 fn the_watermark_of_a_torn_batch_still_counts() {
     let mut rig = rig_with_wal(false);
@@ -159,7 +158,7 @@ fn the_watermark_of_a_torn_batch_still_counts() {
     assert_eq!(expect_corruption(&mut rig).offset, before);
 }
 
-/// A listed segment that is missing or of another size is corruption; so is a log without its mark.
+/// A missing or truncated segment is corruption, and so is a missing manifest.
 #[test]
 fn missing_files_fail_the_open() {
     let names = ["00000001.wal", "00000002.wal", MANIFEST_FILE];
@@ -184,7 +183,7 @@ fn missing_files_fail_the_open() {
     }
 }
 
-/// One bad slot of the mark file never loses what a mark promised; two bad slots refuse.
+/// One corrupt manifest slot loses no data; two fail the open.
 #[test]
 fn one_manifest_slot_is_enough() {
     for slot in 0..2u64 {
@@ -211,8 +210,8 @@ fn one_manifest_slot_is_enough() {
     }
 }
 
-/// What an idle log was marked with does not hang on one slot: with the last batch damaged and
-/// either slot gone, the other one vouches for it.
+/// An idle WAL writes its watermark to both slots, so corruption of the last batch is detected even
+/// if either slot is lost.
 #[test]
 fn either_slot_holds_the_watermark_of_an_idle_wal() {
     let mut rig = rig_with_wal(true);
@@ -226,9 +225,8 @@ fn either_slot_holds_the_watermark_of_an_idle_wal() {
     }
 }
 
-/// A block that the disk does not give back, behind the end of the log, or in one slot of the mark:
-/// the first was a dead end for `recover` too, and the second stopped each start. The refusal said
-/// "input/output error" of a whole segment, and nothing of a way out.
+/// An unreadable block, even past the end of the WAL, is reported as corruption with its offset.
+/// `accept_loss` repairs it, also when manifest slots are unreadable too.
 #[test]
 fn an_unreadable_block_can_be_repaired() {
     let mut rig = rig_with_wal(true);
@@ -240,7 +238,7 @@ fn an_unreadable_block_can_be_repaired() {
     });
     let refused = expect_corruption(&mut rig);
     assert_eq!((refused.file, refused.offset), (directory().join(&name), behind));
-    // And with the whole mark lost besides.
+    // First with one manifest slot unreadable, then with both.
     for slots in [1..2, 0..2] {
         rig.world.disk_faults(rig.machine, |faults| {
             let slots = slots.map(|slot| (MANIFEST_FILE.to_owned(), slot * SLOT_BYTES as u64));
@@ -256,9 +254,8 @@ fn an_unreadable_block_can_be_repaired() {
     }
 }
 
-/// `accept_loss` gives up the entries from the damaged one on, says so until the fence, and the log
-/// is sound from then on. A damaged start of a segment holds no entry, and took every one behind it
-/// along; that of the first segment left an empty log.
+/// `accept_loss` drops the entries from the corrupt one on, reports the loss until the fence, and
+/// leaves a usable WAL. A corrupt start batch has no entries and so loses none.
 #[test]
 fn accept_loss_keeps_the_entries_before_the_corruption() {
     let places = batches(&rig_with_wal(true));
@@ -290,7 +287,7 @@ fn accept_loss_keeps_the_entries_before_the_corruption() {
     }
 }
 
-/// A record that looks like a batch of this very segment, inside an entry, is not one.
+/// Entry data that is a copy of a real batch is not mistaken for one.
 #[test]
 fn an_entry_that_looks_like_a_batch_is_data() {
     let mut rig = Rig::new(32);
@@ -309,17 +306,15 @@ fn an_entry_that_looks_like_a_batch_is_data() {
     assert_eq!(open(&mut rig).expect("sound").entries.len(), 2);
 }
 
-/// The logs of these tests never vote.
+/// These tests never vote, so the identity cannot be derived from the vote.
 fn fixed_identity(_voted_for: u64) -> Identity {
     IDENTITY
 }
 
-/// Nobody knows of a checkpoint.
 pub(super) const NO_CHECKPOINT: RepairHints<'static> =
     RepairHints { identity: &fixed_identity, checkpoint: None };
 
-/// A log without any whole mark refuses; accepting the loss makes the mark anew from the segments'
-/// headers and loses no entry, also when the oldest segment or a recycled one was damaged besides.
+/// Without a valid manifest the open fails. `accept_loss` rebuilds it and loses no entry.
 #[test]
 fn accept_loss_rebuilds_a_lost_manifest() {
     for gone in [true, false] {
@@ -351,8 +346,7 @@ fn accept_loss_rebuilds_a_lost_manifest() {
     }
 }
 
-/// As above with segments that were released and are used again: their earlier lives are not taken
-/// for the log.
+/// The rebuild does not mistake earlier generations of recycled segments for current data.
 #[test]
 fn a_lost_manifest_is_rebuilt_over_recycled_segments() {
     let mut rig = Rig::new(37);
@@ -387,8 +381,8 @@ fn a_lost_manifest_is_rebuilt_over_recycled_segments() {
     });
 }
 
-/// A log whose start was released, and that lost the only name of its checkpoint, has nothing to
-/// go on from: accepting the loss says so, and does not send its owner round in a circle.
+/// A WAL that has released its first entries and lost its only checkpoint record cannot be
+/// repaired. The error must not suggest `--accept-loss` again.
 #[test]
 fn losing_the_only_checkpoint_record_is_unrecoverable() {
     let mut rig = Rig::new(38);
@@ -416,7 +410,7 @@ fn losing_the_only_checkpoint_record_is_unrecoverable() {
     assert!(!error.to_string().contains("--accept-loss"), "{error}");
 }
 
-/// A log whose mark file is gone is never taken for an unfinished one, whatever block of it rotted.
+/// A WAL without a manifest is not taken for an interrupted `create`, even if block 0 is zeroed.
 #[test]
 fn a_wal_without_manifest_and_start_record_is_not_overwritten() {
     let mut rig = Rig::new(38);
@@ -436,8 +430,8 @@ fn a_wal_without_manifest_and_start_record_is_not_overwritten() {
     assert_eq!(rig.world.list(rig.machine, &directory()), names, "nothing was removed");
 }
 
-/// A file that was cut right behind what a watermark covers lost an acknowledged batch that nothing
-/// vouched for: accepting that is told too, so that no revision is given out twice.
+/// Truncating a segment just above the watermark loses an acknowledged batch. `accept_loss` must
+/// report that too, so that no revision is issued twice.
 #[test]
 fn an_accepted_loss_above_the_watermark_is_reported() {
     let mut rig = rig_with_wal(false);

@@ -1,5 +1,5 @@
-//! Fails the n-th operation, n = 1, 2, 3 … until nothing fails, then recovers and checks; and again
-//! with a crash inside the recovery.
+//! Crashes at the n-th disk operation, for n = 1, 2, 3 … until the workload completes. Each crash
+//! is followed by a second one during recovery, and the result is checked against the model.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -15,7 +15,7 @@ use crate::wal::{Batch, Checkpoint, Failure, Mode, OpenError, Wal};
 
 type Shared = Rc<RefCell<History>>;
 
-/// Prints how to repeat a failing run.
+/// Prints the parameters of a run if it panics.
 struct FailureContext(String);
 
 impl Drop for FailureContext {
@@ -26,25 +26,25 @@ impl Drop for FailureContext {
     }
 }
 
-/// A power cut at every operation, `Safe`.
+/// In `Safe` mode, every acknowledged record survives a power cut.
 #[test]
 fn safe_survives_a_power_cut_at_every_operation() {
     crash_at_every_operation(Mode::Safe, CrashKind::Power, 1);
 }
 
-/// A kill at every operation, `Safe`.
+/// In `Safe` mode, every acknowledged record survives `kill -9`.
 #[test]
 fn safe_survives_a_kill_at_every_operation() {
     crash_at_every_operation(Mode::Safe, CrashKind::Process, 2);
 }
 
-/// A power cut at every operation, `NoFsync`: what was flushed is there.
+/// In `NoFsync` mode, every flushed record survives a power cut.
 #[test]
 fn no_fsync_survives_a_power_cut_at_every_operation() {
     crash_at_every_operation(Mode::NoFsync, CrashKind::Power, 3);
 }
 
-/// A kill at every operation, `NoFsync`: what was acknowledged is there.
+/// In `NoFsync` mode, every acknowledged record survives `kill -9`.
 #[test]
 fn no_fsync_survives_a_kill_at_every_operation() {
     crash_at_every_operation(Mode::NoFsync, CrashKind::Process, 4);
@@ -60,7 +60,7 @@ fn crash_at_every_operation(mode: Mode, kind: CrashKind, seed: u64) {
         if crashed {
             reached = n;
         } else if n > reached + 8 {
-            // Each run draws its own acts: some end before others.
+            // Workloads are random and differ in length, so one that completes is not the end.
             break;
         }
     }
@@ -68,7 +68,7 @@ fn crash_at_every_operation(mode: Mode, kind: CrashKind, seed: u64) {
     assert!(seen.torn_tails > 0 && seen.checkpoints > 0 && seen.released > 0, "{seen:?}");
 }
 
-/// What the runs came across: a suite that never sees a torn tail proves nothing about one.
+/// Coverage counters, which prove that the runs reached the interesting cases.
 #[derive(Debug, Default)]
 struct Seen {
     torn_tails: usize,
@@ -76,7 +76,7 @@ struct Seen {
     released: usize,
 }
 
-/// A write or sync that fails stops the log or the open, and nothing acknowledged is missing later.
+/// A failed write or sync stops the WAL or fails the open, and loses no acknowledged record.
 #[test]
 fn survives_a_failure_of_every_write_and_sync() {
     for (mode, seed) in [(Mode::Safe, 5), (Mode::NoFsync, 6)] {
@@ -94,8 +94,8 @@ fn survives_a_failure_of_every_write_and_sync() {
     }
 }
 
-/// After a flush that failed the system may hold for clean what is not on the medium; what the next
-/// recovery shows of it survives a loss of power all the same.
+/// After a failed flush, the page cache may hold data that is marked clean but is not on disk.
+/// Records that the next recovery returns must still survive a power loss.
 #[test]
 fn batches_recovered_after_a_failed_flush_are_durable() {
     for (mode, seed) in [(Mode::Safe, 7), (Mode::NoFsync, 8)] {
@@ -114,7 +114,7 @@ fn batches_recovered_after_a_failed_flush_are_durable() {
     }
 }
 
-/// How one process of a run ends, if nothing else ends it.
+/// How a process ends if no injected crash ends it first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum End {
     Kill,
@@ -122,8 +122,8 @@ enum End {
     Close,
 }
 
-/// One run: a life with a crash at operation `n`, a life with a crash in its recovery, a life
-/// without, a clean end. False when the first life made fewer operations.
+/// Runs four processes: one that crashes at operation `n`, one that crashes early, one without an
+/// injected crash and one that closes cleanly. Returns whether the first reached operation `n`.
 fn crash_at(seed: u64, mode: Mode, kind: CrashKind, n: u64, seen: &mut Seen) -> bool {
     let mut rig = Rig::new(seed);
     let history = Shared::default();
@@ -142,7 +142,7 @@ fn crash_at(seed: u64, mode: Mode, kind: CrashKind, n: u64, seen: &mut Seen) -> 
     crashed
 }
 
-/// A life without a fault, and a look at what it left.
+/// Runs a process that closes cleanly, then reopens the WAL and checks it.
 fn finish(rig: &mut Rig, mode: Mode, history: &Shared) {
     run_process(rig, mode, history, 4, End::Close);
     let known = history.clone();
@@ -156,7 +156,7 @@ fn finish(rig: &mut Rig, mode: Mode, history: &Shared) {
     assert!(opened.is_some(), "nothing crashed it");
 }
 
-/// One process: opens, checks, works, ends. True when a crash ended it.
+/// Opens the WAL, checks it, runs the workload and ends. Returns whether an injected crash hit.
 fn run_process(rig: &mut Rig, mode: Mode, history: &Shared, rounds: u64, end: End) -> bool {
     let shared = history.clone();
     let seed = rig.world.random();
@@ -221,8 +221,7 @@ async fn work(
     Ok(())
 }
 
-/// The next acts of a run: entries at the end, a new term with or without another suffix, or a
-/// checkpoint.
+/// Chooses the next append: new entries, a new term that may replace a suffix, or a checkpoint.
 fn random_operations(history: &History, rng: &mut Rng) -> (Vec<Operation>, Option<Checkpoint>) {
     let model = &history.model;
     let (last, term) = (model.last_index(), model.state.term.0);

@@ -1,12 +1,11 @@
-//! The model: what was asked of a log, in order, and what it may look like after a crash.
+//! The model of a WAL: the operations appended to it, and the states allowed after a crash.
 //!
-//! A log keeps a prefix of what was asked, at least as long as what it acknowledged.
+//! Recovery must return a prefix of the operations that includes all acknowledged ones.
 
 use std::collections::BTreeMap;
 
 use crate::wal::{Checkpoint, Entry, HardState, Recovered, Ticket};
 
-/// One thing asked of a log.
 #[derive(Clone, Debug)]
 pub(super) enum Operation {
     Entry(Entry),
@@ -14,7 +13,7 @@ pub(super) enum Operation {
     Checkpoint(Checkpoint),
 }
 
-/// What a prefix of the acts amounts to.
+/// The state after a prefix of the operations.
 #[derive(Clone, Default)]
 pub(super) struct Model {
     pub state: HardState,
@@ -25,14 +24,14 @@ pub(super) struct Model {
 #[derive(Default)]
 pub(super) struct History {
     operations: Vec<Operation>,
-    /// How many acts are acknowledged, and how many by an append that asked for a flush.
+    /// The number of acknowledged operations; `flushed` counts those known to be synced.
     pub acknowledged: usize,
     pub flushed: usize,
     tickets: Vec<(Ticket, usize, bool)>,
-    /// Torn tails and logs without their first entries that were met.
+    /// Recoveries that found a torn tail; `released` counts those that found entries released.
     pub torn_tails: usize,
     pub released: usize,
-    /// The state after every act.
+    /// The state after all operations.
     pub model: Model,
 }
 
@@ -52,8 +51,8 @@ impl Model {
         self.entries.last_key_value().map_or(0, |(index, _)| *index)
     }
 
-    /// Entries below the checkpoint may be gone; nothing else may differ but a commit that rose
-    /// without a write.
+    /// Entries below the checkpoint may be missing, and the commit index may differ because it is
+    /// written lazily. Everything else must be equal.
     fn matches(&self, recovered: &Recovered) -> bool {
         let named = self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index.0);
         let first = recovered.entries.first().map_or(named + 1, |entry| entry.index.0);
@@ -70,7 +69,7 @@ impl Model {
 }
 
 impl History {
-    /// Notes acts that are about to be appended.
+    /// Records operations that are about to be appended.
     pub fn record(&mut self, operations: Vec<Operation>) {
         for operation in operations {
             self.model.apply(&operation);
@@ -78,12 +77,12 @@ impl History {
         }
     }
 
-    /// Notes the ticket of everything asked so far.
+    /// Records the ticket that covers all operations so far.
     pub fn record_ticket(&mut self, ticket: Ticket, must_sync: bool) {
         self.tickets.push((ticket, self.operations.len(), must_sync));
     }
 
-    /// Notes that a log acknowledged up to `ticket`.
+    /// Records that the WAL acknowledged all tickets up to `ticket`.
     pub fn acknowledge(&mut self, ticket: Ticket) {
         for (_, operations, must_sync) in self.tickets.iter().filter(|(noted, ..)| *noted <= ticket)
         {
@@ -94,12 +93,12 @@ impl History {
         }
     }
 
-    /// What was acknowledged and not flushed may be gone from now on.
+    /// Allows the next recovery to lose operations that were acknowledged but not flushed.
     pub fn lose_unflushed(&mut self) {
         self.acknowledged = self.flushed;
     }
 
-    /// Checks what an open found, and goes on from there.
+    /// Checks that `recovered` matches an allowed prefix, and continues from that prefix.
     pub fn recover(&mut self, recovered: &Recovered) {
         let mut model = Model::default();
         let mut best = None;

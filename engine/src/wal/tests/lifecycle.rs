@@ -1,4 +1,4 @@
-//! One log through opens, closes and failures, rule by rule.
+//! The WAL's invariants across opens, closes and failures.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::{IDENTITY, Rig, directory, entries, hard_state, open_or_create, tiny}
 use crate::types::{RaftIndex, Revision, Term};
 use crate::wal::{Batch, Checkpoint, Mode, OpenError, Ticket, Wal, WalConfig};
 
-/// W3: with K batches in flight what comes gathers, and then goes out together.
+/// W3: while K batches are in flight, appends accumulate and are then written together.
 #[test]
 fn group_commit_batches_appends_while_writes_are_in_flight() {
     let mut rig = Rig::new(1);
@@ -26,7 +26,7 @@ fn group_commit_batches_appends_while_writes_are_in_flight() {
     });
 }
 
-/// A commit alone costs no write; the next batch carries it. Recovery clamps it.
+/// The next batch carries a new commit index, and recovery clamps it to the last entry.
 #[test]
 fn a_commit_index_alone_causes_no_write() {
     let mut rig = Rig::new(2);
@@ -49,8 +49,8 @@ fn a_commit_index_alone_causes_no_write() {
     });
 }
 
-/// W6: recovery leaves every byte of the old segment alone and goes on in another; a log that was
-/// closed goes on where it ended.
+/// W4, W6: after a crash, recovery leaves the old segment unchanged and starts another. After a
+/// clean shutdown, appends continue in place.
 #[test]
 fn recovery_starts_a_new_segment_unless_shut_down_cleanly() {
     let mut rig = Rig::new(3);
@@ -82,7 +82,7 @@ fn recovery_starts_a_new_segment_unless_shut_down_cleanly() {
     });
 }
 
-/// `NoFsync` loses at most what the interval covers, and never a vote.
+/// `NoFsync` loses at most one flush interval of appends, and never a vote.
 #[test]
 fn no_fsync_flushes_within_the_interval_and_votes_at_once() {
     for wait_ms in [0, 100] {
@@ -108,7 +108,7 @@ fn no_fsync_flushes_within_the_interval_and_votes_at_once() {
     }
 }
 
-/// After kill -9 the same boot goes on: `NoFsync` has lost nothing and knows it.
+/// After `kill -9` without a reboot, `NoFsync` has lost nothing and reports no loss.
 #[test]
 fn no_fsync_loses_nothing_to_a_kill() {
     let mut rig = Rig::new(5);
@@ -123,8 +123,8 @@ fn no_fsync_loses_nothing_to_a_kill() {
     });
 }
 
-/// A boot id that cannot be read was taken for that of another boot: a store that had lost nothing
-/// fenced its revisions, at once or at the next start. It refuses to open instead.
+/// A read error on the boot id fails the open. Treating it as a reboot would cause a needless
+/// revision fence, in this run or the next.
 #[test]
 fn an_unreadable_boot_id_is_not_taken_for_a_reboot() {
     let mut refused = 0;
@@ -153,7 +153,7 @@ fn an_unreadable_boot_id_is_not_taken_for_a_reboot() {
     assert!(refused > 0, "some boot ids were not read");
 }
 
-/// The revision ceiling rises by blocks and survives everything once reserved.
+/// The revision ceiling rises in whole blocks and is durable, even in memory mode.
 #[test]
 fn ceiling_survives_power_loss() {
     let mut rig = Rig::new(6);
@@ -173,7 +173,7 @@ fn ceiling_survives_power_loss() {
     });
 }
 
-/// Memory mode has a mark file and nothing else, acknowledges at once, and does not abandon a log.
+/// Memory mode writes only the manifest, acknowledges at once, and refuses to abandon segments.
 #[test]
 fn memory_mode_writes_no_segments() {
     let mut rig = Rig::new(7);
@@ -197,7 +197,7 @@ fn memory_mode_writes_no_segments() {
     });
 }
 
-/// W7: after a failed write nothing more is acknowledged, and the failure stays.
+/// W7: after a failed write, no append is acknowledged and every call returns the same failure.
 #[test]
 fn a_failed_write_stops_the_wal() {
     let mut rig = Rig::new(8);
@@ -223,7 +223,7 @@ fn a_failed_write_stops_the_wal() {
     });
 }
 
-/// Two processes never have the same log; the second gives up after ten seconds.
+/// A WAL cannot be open twice; the second open gives up after ten seconds.
 #[test]
 fn a_second_open_waits_for_the_lock() {
     let mut rig = Rig::new(9);
@@ -244,8 +244,8 @@ fn a_second_open_waits_for_the_lock() {
     });
 }
 
-/// A log that runs for long with checkpoints lives in a bounded number of files, and their earlier
-/// lives never come back.
+/// W2: with regular checkpoints the number of files is bounded, and recovery never returns entries
+/// from an earlier generation of a segment.
 #[test]
 fn segments_are_recycled() {
     let mut rig = Rig::new(10);
@@ -280,7 +280,7 @@ async fn checkpoint(wal: &Wal, index: u64) {
     wal.release_before(index);
 }
 
-/// What has gathered goes out in one batch, the last commit of many with it.
+/// Of several commit-index updates, the next batch stores the last.
 #[test]
 fn commit_index_updates_are_coalesced() {
     let mut rig = Rig::new(12);
@@ -301,7 +301,7 @@ fn commit_index_updates_are_coalesced() {
     });
 }
 
-/// A log that crashes at every start does not grow with each of them.
+/// A crash loop does not add a segment with every restart.
 #[test]
 fn restarts_without_appends_use_no_space() {
     let mut rig = Rig::new(11);
@@ -317,7 +317,7 @@ fn restarts_without_appends_use_no_space() {
     assert!(sizes.iter().all(|count| *count <= 5), "{sizes:?}");
 }
 
-/// W8: where no file takes direct I/O the log is buffered whole, and as durable.
+/// W8: without direct I/O all files are buffered, and appends are just as durable.
 #[test]
 fn the_wal_is_buffered_where_direct_io_is_unsupported() {
     let mut rig = Rig::new(28);
@@ -334,8 +334,8 @@ fn the_wal_is_buffered_where_direct_io_is_unsupported() {
     }
 }
 
-/// W8: never mixed. A log whose mark takes direct I/O and whose segments refuse it does not open;
-/// one whose mark refuses it is buffered, whatever its segments would take.
+/// W8: the open fails if the manifest supports direct I/O and the segments do not. If the manifest
+/// does not, all files are buffered.
 #[test]
 fn direct_and_buffered_are_never_mixed() {
     let mut rig = Rig::new(29);

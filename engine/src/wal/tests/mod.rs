@@ -1,4 +1,4 @@
-//! The log against a model, over a simulated disk and over a real one.
+//! WAL tests on a simulated disk and on a real one, and their harness.
 
 mod corruption;
 mod crash;
@@ -25,10 +25,10 @@ use crate::wal::{Batch, Entry, HardState, Identity, Mode, OpenError, Recovered, 
 pub(super) const IDENTITY: Identity =
     Identity { cluster_id: ClusterId(0xc1), member_id: MemberId(0xe1) };
 
-/// Work that waits for the process of a rig.
+/// Futures waiting to be spawned in the rig's process.
 type Inbox = Rc<RefCell<Vec<Pin<Box<dyn Future<Output = ()>>>>>>;
 
-/// One machine of a simulated world, with a directory for a log.
+/// One simulated machine with a directory for a WAL.
 pub(super) struct Rig {
     pub world: World,
     pub machine: MachineId,
@@ -44,7 +44,8 @@ impl Rig {
         Rig { world, machine, inbox: Inbox::default() }
     }
 
-    /// Runs a process until `main` ends or the process crashes (`None`). The process lives on.
+    /// Starts a process and runs `main` in it. Returns `None` if the process crashes first;
+    /// otherwise the process stays alive.
     pub fn run<T: 'static, F: Future<Output = T> + 'static>(
         &mut self,
         main: impl FnOnce(Io) -> F,
@@ -58,7 +59,7 @@ impl Rig {
         self.run_more(&io.expect("started"), main)
     }
 
-    /// Runs more in a living process.
+    /// Runs `main` in the process that is already running.
     pub fn run_more<T: 'static, F: Future<Output = T> + 'static>(
         &mut self,
         io: &Io,
@@ -78,7 +79,7 @@ impl Rig {
         slot.borrow_mut().take()
     }
 
-    /// As `run`, then kill -9.
+    /// Like `run`, followed by `kill -9`.
     pub fn run_and_kill<T: 'static, F: Future<Output = T> + 'static>(
         &mut self,
         main: impl FnOnce(Io) -> F,
@@ -98,7 +99,7 @@ impl Rig {
     }
 }
 
-/// Starts what comes into the inbox: a process that sleeps hears nothing else from outside.
+/// Spawns the inbox's futures. It polls, because the test cannot wake a simulated process.
 async fn run_inbox(io: Io, inbox: Inbox) {
     loop {
         let work = std::mem::take(&mut *inbox.borrow_mut());
@@ -113,7 +114,7 @@ pub(super) fn directory() -> PathBuf {
     PathBuf::from("/data/log")
 }
 
-/// Tiny segments, so that every transition happens soon.
+/// Tiny segments, so that rotation and recycling happen after a few appends.
 pub(super) fn tiny(mode: Mode) -> WalConfig {
     WalConfig {
         segment_bytes_first: 16 * 1024,

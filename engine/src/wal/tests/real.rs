@@ -1,4 +1,4 @@
-//! The log on a real file system, under each real driver.
+//! The WAL on a real file system, with the epoll driver.
 
 use ringbolt_io::Executor;
 use ringbolt_io::select::{Engine, driver};
@@ -7,8 +7,8 @@ use super::{IDENTITY, entries, hard_state};
 use crate::types::{RaftIndex, Revision};
 use crate::wal::{Batch, Mode, OpenError, Ticket, Wal, WalConfig};
 
-/// Append, wait, die; append, close; open. Proves that the simulated disk and the real one agree
-/// about what the log asks of them: direct I/O, locks, names, sizes.
+/// Appends and reopens, first without and then with a clean shutdown. Checks that a real disk
+/// behaves like the simulated one in direct I/O, locks, names and sizes.
 #[test]
 fn survives_on_a_real_disk() {
     for mode in [Mode::Safe, Mode::NoFsync] {
@@ -56,7 +56,7 @@ fn survives_on_a_real_disk() {
     }
 }
 
-/// A checkpoint that somebody had linked elsewhere was cut and written over, and so was that copy.
+/// A linked checkpoint may be a backup, so it must be neither truncated nor reused as the reserve.
 #[test]
 fn a_linked_file_is_not_disposed_of() {
     let directory = std::env::temp_dir().join("ringbolt-wal-links");

@@ -1,4 +1,4 @@
-//! Where a loss is accepted, only what was damaged is lost, and what hung on it alone.
+//! `accept_loss` loses only the corrupt entries and the entries that depend on them.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::wal::format::BLOCK_BYTES;
 use crate::wal::manifest::{MANIFEST_FILE, SLOT_BYTES};
 use crate::wal::{Checkpoint, Mode, OpenError, Recovered, RepairHints, Wal};
 
-/// What the checkpoint covers.
+/// The index of the checkpoint.
 const COVERED: u64 = 30;
 const LAST: u64 = 50;
 
@@ -20,7 +20,7 @@ fn checkpoint() -> Checkpoint {
     Checkpoint { index: RaftIndex(COVERED), term: Term(1), root: 1, file: "c".to_owned() }
 }
 
-/// A log of many segments that names a checkpoint in its midst. The oldest ones were released.
+/// A WAL of many segments with a checkpoint in the middle. The oldest segments were released.
 fn rig_with_checkpoint() -> Rig {
     let mut rig = Rig::new(40);
     rig.world.make_dir(rig.machine, &directory());
@@ -41,7 +41,7 @@ fn rig_with_checkpoint() -> Rig {
     rig
 }
 
-/// Accepts the loss; what was found, `None` when a crash came between.
+/// Runs `accept_loss`. Returns `None` if an injected crash interrupted it.
 fn accept(rig: &mut Rig) -> Option<Recovered> {
     rig.run_and_kill(|io| async move {
         let known = RepairHints { checkpoint: Some(checkpoint()), ..NO_CHECKPOINT };
@@ -50,7 +50,7 @@ fn accept(rig: &mut Rig) -> Option<Recovered> {
     })
 }
 
-/// The checkpoint and every entry above it up to `last` are there.
+/// Asserts that the checkpoint and exactly the entries after it up to `last` were recovered.
 fn assert_holds(recovered: &Recovered, last: u64) {
     assert_eq!(recovered.checkpoint, Some(checkpoint()));
     let above = recovered.entries.iter().filter(|entry| entry.index.0 > COVERED);
@@ -64,8 +64,7 @@ fn open(rig: &mut Rig) -> Recovered {
     opened.expect("nothing crashed it")
 }
 
-/// Rot in an entry that the newest checkpoint covers took every entry above the checkpoint along,
-/// though all of them were whole. Now the first entry lost is the first that is damaged above it.
+/// The first entry lost is the first corrupt one above the checkpoint.
 #[test]
 fn corruption_below_the_checkpoint_loses_no_entry() {
     for (name, offset, _) in batches(&rig_with_checkpoint()) {
@@ -79,7 +78,7 @@ fn corruption_below_the_checkpoint_loses_no_entry() {
     }
 }
 
-/// The disk wrote an earlier batch over a later one. It does not take back what stands between.
+/// A copy of an earlier batch, written over a later one, must not supersede the entries in between.
 #[test]
 fn a_misdirected_write_supersedes_no_entry() {
     let places = batches(&rig_with_checkpoint());
@@ -103,7 +102,7 @@ fn a_misdirected_write_supersedes_no_entry() {
     }
 }
 
-/// A process that accepts a loss dies at each of its operations: the next one finds as much.
+/// After a crash at any point of a salvage, the next attempt recovers the same entries.
 #[test]
 fn a_salvage_survives_a_crash_at_every_operation() {
     for kind in [CrashKind::Process, CrashKind::Power] {
@@ -125,9 +124,9 @@ fn a_salvage_survives_a_crash_at_every_operation() {
     }
 }
 
-/// The last write, of which nothing tells, was in a block that the disk has lost. A process that
-/// accepted the loss zeroed the block and died: the next start took the rest for a torn tail, said
-/// nothing of a loss, and gave the revision of that write out again.
+/// The last batch, above the watermark, is in an unreadable block. If a repair zeroes the block and
+/// crashes, the next open must still report the loss. Otherwise it would see only a torn tail and
+/// issue that batch's revision again.
 #[test]
 fn the_loss_is_recorded_before_unreadable_blocks_are_zeroed() {
     for count in 1.. {
@@ -152,8 +151,8 @@ fn the_loss_is_recorded_before_unreadable_blocks_are_zeroed() {
     }
 }
 
-/// With the mark lost and the first block of one segment besides, everything before that segment
-/// was taken for free space.
+/// If the manifest and one segment's start batch are both lost, the earlier segments must not be
+/// taken for free ones.
 #[test]
 fn a_rebuilt_manifest_lists_segments_before_a_lost_start_record() {
     let places = batches(&rig_with_checkpoint());

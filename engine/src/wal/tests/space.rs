@@ -1,5 +1,5 @@
-//! A full disk: ordinary writes are refused, the reserve serves what gives space back, and service
-//! resumes by itself.
+//! ENOSPC: ordinary writes are refused, the spare segment takes the operations that free space, and
+//! writes resume without intervention.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ fn append(wal: &Wal, index: u64) -> crate::wal::Ticket {
     wal.append(Batch { entries, ..Batch::default() })
 }
 
-/// Fills the disk, finds the refusal while the reserve still takes writes, then once gets space by
-/// a checkpoint and once by a larger disk.
+/// Fills the disk and checks that writes are refused while one spare segment is left. Space then
+/// returns through a checkpoint in one run, and through a larger disk in the other.
 #[test]
 fn writes_are_refused_before_the_spare_segment_is_used_and_resume() {
     for by_release in [true, false] {
         let mut rig = Rig::new(20);
-        // The tiny log begins with three segments of 16 KiB and a mark of 8 KiB.
+        // The tiny WAL starts with three 16 KiB segments and an 8 KiB manifest.
         rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(60 * 1024));
         let filled = rig.run(|io| async move {
             let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
@@ -34,7 +34,7 @@ fn writes_are_refused_before_the_spare_segment_is_used_and_resume() {
             }
             assert!(wal.failure().is_none(), "a full disk never stops a log");
             assert_eq!(wal.gauges().segments_free, 1, "the reserve is untouched");
-            // What gives space back, and consensus, may go on.
+            // Consensus and operations that free space may still append.
             index += 1;
             wal.wait_durable(append(&wal, index)).await.expect("the reserve takes it");
             assert!(!wal.admits_write(3_000));
@@ -64,8 +64,8 @@ fn writes_are_refused_before_the_spare_segment_is_used_and_resume() {
     }
 }
 
-/// A refusal of the disk was remembered after it no longer mattered: when the next checkpoint
-/// needed more, ordinary writes were refused on a disk with room before it was asked.
+/// An allocation failure is forgotten once the reserve is large enough. When it next has to grow,
+/// writes are not refused before a new allocation has been tried.
 #[test]
 fn a_stale_allocation_failure_does_not_block_writes() {
     let mut rig = Rig::new(23);
@@ -96,8 +96,8 @@ fn a_stale_allocation_failure_does_not_block_writes() {
     });
 }
 
-/// After an orderly stop on a full disk the log went on in a segment that was full, without another
-/// one: not even what gives space back found a place, and the start never ended.
+/// If the last segment and the disk are both full, the open must create a segment from the reserve.
+/// Otherwise not even operations that free space could be logged, and startup would hang.
 #[test]
 fn a_full_wal_on_a_full_disk_has_capacity_after_a_clean_shutdown() {
     let mut rig = Rig::new(24);
@@ -128,7 +128,7 @@ fn a_full_wal_on_a_full_disk_has_capacity_after_a_clean_shutdown() {
     });
 }
 
-/// With no segment left at all what is appended waits, and is written once there is room.
+/// Without any segment, appends stay pending and are written once there is space.
 #[test]
 fn appends_wait_when_no_segment_is_left() {
     let mut rig = Rig::new(21);
@@ -159,8 +159,8 @@ fn appends_wait_when_no_segment_is_left() {
     });
 }
 
-/// A log that has no segment left and cannot make one, for another reason than space, stops (W7).
-/// It happened on a file system that had failed under the zeroing: all who waited, waited for ever.
+/// W7: if no segment is left and creating one fails for another reason than ENOSPC, the WAL stops,
+/// so that pending appends do not wait forever.
 #[test]
 fn a_broken_disk_stops_a_wal_without_segments() {
     let mut rig = Rig::new(22);
@@ -187,8 +187,8 @@ fn a_broken_disk_stops_a_wal_without_segments() {
     });
 }
 
-/// A start that finds no room for what its flags ask for takes nothing away: with the flags of
-/// before, and room for a segment, the log opens and holds everything.
+/// An open whose larger entry limit does not fit the disk fails without harm: with the previous
+/// limit and space for a segment, all entries are recovered.
 #[test]
 fn an_open_that_fails_with_enospc_loses_nothing() {
     for seed in 0..8 {
@@ -219,8 +219,8 @@ fn an_open_that_fails_with_enospc_loses_nothing() {
     }
 }
 
-/// Ordinary writes end while the list of segments has room for what frees them. All of it could be
-/// taken: the record that names a checkpoint then had nowhere to go.
+/// Ordinary writes are refused before the segment list is full, so that the checkpoint record that
+/// releases segments can still be appended.
 #[test]
 fn the_last_list_slots_are_kept_for_freeing_space() {
     let mut rig = Rig::new(24);
@@ -245,8 +245,8 @@ fn the_last_list_slots_are_kept_for_freeing_space() {
     });
 }
 
-/// Segments from before a larger limit of requests counted as spare ones when they were released,
-/// though the largest entry does not fit them: no other was zeroed, and writes waited for ever.
+/// After the entry limit is raised, released segments that are too small for it must not count as
+/// spare. Otherwise no new segment would be zeroed and appends would wait forever.
 #[test]
 fn undersized_segments_do_not_count_as_spare() {
     let mut rig = Rig::new(25);
@@ -286,8 +286,8 @@ fn undersized_segments_do_not_count_as_spare() {
     });
 }
 
-/// Unused segments that had grown in a better time kept their space from the next checkpoint: on a
-/// full disk it waited for ever, and every ordinary write with it.
+/// On a full disk, large unused segments give up space to the checkpoint reserve. Otherwise the
+/// checkpoint and all ordinary writes would wait forever.
 #[test]
 fn unused_segments_shrink_for_the_checkpoint_reserve() {
     let mut rig = Rig::new(26);
@@ -325,7 +325,7 @@ fn unused_segments_shrink_for_the_checkpoint_reserve() {
     });
 }
 
-/// What is disposed of goes slowly only while nobody needs its space.
+/// Gradual deletion frees the remaining space at once when the disk becomes full.
 #[test]
 fn a_full_disk_does_not_wait_for_disposal() {
     const BYTES: u64 = 1 << 20;
@@ -347,8 +347,8 @@ fn a_full_disk_does_not_wait_for_disposal() {
     assert!(rig.world.used_bytes(rig.machine) < BYTES / 4);
 }
 
-/// A start on a full disk was refused while the last write of a killed process still held the
-/// space of its unfinished checkpoint.
+/// On a full disk, the open waits briefly for space: a killed process's last write can keep its
+/// deleted, unfinished checkpoint allocated.
 #[test]
 fn an_open_waits_for_space_held_by_a_killed_process() {
     let mut rig = Rig::new(10);
