@@ -1,8 +1,8 @@
-//! An echo server over the HTTP/2 and gRPC stack, for conformance tools and for measuring the
-//! stack alone: unary calls answer with their request, streams with each message, HTTP with a line.
+//! An echo server on the HTTP/2 and gRPC stack, for conformance tools and for measuring the stack
+//! alone. A gRPC call gets its own messages back, and an HTTP request gets one fixed line.
 //!
 //! ```text
-//! echo [address, default 127.0.0.1:2399] [io engine: auto, uring, epoll] [streams at once]
+//! echo [address, default 127.0.0.1:2399] [io engine: auto, uring, epoll] [max concurrent streams]
 //! ```
 
 use std::process::ExitCode;
@@ -28,7 +28,7 @@ struct Echo {
 impl Service for Echo {
     fn call(self: Rc<Self>, mut call: Call) {
         if call.method.mode != Mode::Bidi {
-            let message = call.requests.try_next().expect("a single request is whole");
+            let message = call.requests.try_next().expect("a unary request is complete");
             return call.responder.unary(message);
         }
         self.io.spawn("echo", async move {
@@ -45,8 +45,8 @@ impl Service for Echo {
 impl HttpService for Echo {
     fn http1(self: Rc<Self>, stream: Stream, _: Vec<u8>, _: Rc<BudgetShare>) -> LocalFuture {
         Box::pin(async move {
-            let answer = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n";
-            let _ = stream.write(vec![Bytes::from_static(answer.as_bytes())]).await;
+            let response = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n";
+            let _ = stream.write(vec![Bytes::from_static(response.as_bytes())]).await;
         })
     }
 
@@ -61,7 +61,7 @@ async fn accept(io: Io, address: Address, concurrent_streams_max: u32) -> std::i
     let listener = io.listen(&address, &how)?;
     println!("echo on {}", listener.address());
     let echo = Rc::new(Echo { io: io.clone() });
-    let parts = ListenerContext {
+    let context = ListenerContext {
         share: BudgetShare::new(64 << 20),
         service: echo.clone(),
         web: Some(echo),
@@ -69,8 +69,8 @@ async fn accept(io: Io, address: Address, concurrent_streams_max: u32) -> std::i
         message_bytes_max: 2 * 1024 * 1024,
     };
     loop {
-        let (stream, peer) = listener.accept().await?;
-        let connection = Connection::new(&io, stream, ClientInfo::from(peer), parts.clone());
+        let (stream, client) = listener.accept().await?;
+        let connection = Connection::new(&io, stream, ClientInfo::from(client), context.clone());
         io.spawn("connection", connection.serve());
     }
 }

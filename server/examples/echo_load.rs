@@ -1,4 +1,4 @@
-//! Keeps an echo server busy and tells what each request cost it.
+//! A load generator for the `echo` example. It reports the server's CPU time per request.
 //!
 //! ```text
 //! echo_load <address> <pid of the server> <connections> <streams each> <seconds>
@@ -20,7 +20,7 @@ use ringbolt_server::http2::frame::{
 
 const MESSAGE_BYTES: usize = 280;
 
-/// What Go's client sends first: literals that go into the table.
+/// The first header block of a Go client: literals that are added to the HPACK dynamic table.
 fn first_block() -> BytesMut {
     let mut out = BytesMut::new();
     out.put_slice(&[0x83, 0x86]);

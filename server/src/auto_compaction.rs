@@ -1,9 +1,9 @@
-//! Automatic compaction. Source: etcd 3.7, rule 12.11 of the contract.
+//! Automatic compaction (`--auto-compaction-mode`), with the schedule of etcd 3.7.
 //!
-//! - `periodic`: the revision is noted every tenth of min(period, 1 h). When a period has passed
-//!   since the last compaction (the first time: since the start), history up to the revision noted
-//!   a period ago goes; from then on every min(period, 1 h).
-//! - `revision`: every five minutes all but the last N revisions go.
+//! - `periodic`: the revision is sampled every tenth of min(period, 1 h). The first compaction runs
+//!   one period after the start, and later ones every min(period, 1 h). Each compacts to the
+//!   revision that was sampled one period earlier.
+//! - `revision`: every five minutes, all but the last N revisions are compacted.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -25,23 +25,23 @@ const SAMPLES_PER_INTERVAL: u32 = 10;
 /// Lower bound of the time between two checks, however short the retention is.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// When to compact to which revision. Pure: time and revision are arguments.
+/// Decides when to compact and to which revision. It is pure: time and revision are arguments.
 #[derive(Debug)]
 pub enum Schedule {
-    /// By time.
+    /// Retains history for a period of time.
     Periodic {
         /// How long history is kept.
         period: Duration,
-        /// Revisions noted, oldest first.
+        /// The sampled revisions, oldest first.
         samples: VecDeque<i64>,
-        /// The last compaction, or the start.
+        /// The time of the last compaction, or of the start.
         last: MonoTime,
         /// Time until the next compaction, counted from `last`.
         wait: Duration,
         /// The revision of the last compaction.
         compacted: i64,
     },
-    /// By count.
+    /// Retains a number of revisions.
     Revision {
         /// How many revisions are kept.
         kept: i64,
@@ -51,7 +51,8 @@ pub enum Schedule {
 }
 
 impl Schedule {
-    /// The schedule of a mode and its retention (nanoseconds or revisions); none when it is 0.
+    /// `retention` is in nanoseconds or revisions, depending on `mode`. Returns `None` if it is 0,
+    /// which disables automatic compaction.
     #[must_use]
     pub fn new(mode: &str, retention: i64, now: MonoTime) -> Option<Schedule> {
         if retention <= 0 {
@@ -67,7 +68,7 @@ impl Schedule {
         })
     }
 
-    /// Time between two looks.
+    /// The time between two checks whether a compaction is due.
     #[must_use]
     pub fn interval(&self) -> Duration {
         match self {
@@ -76,7 +77,7 @@ impl Schedule {
         }
     }
 
-    /// Notes the revision as it is when an interval begins.
+    /// Records the current revision at the beginning of an interval.
     pub fn sample(&mut self, revision: i64) {
         let interval = self.interval();
         if let Schedule::Periodic { period, samples, .. } = self {
@@ -105,7 +106,7 @@ impl Schedule {
         }
     }
 
-    /// History up to `revision` is gone.
+    /// Records a completed compaction to `revision`.
     pub fn finished(&mut self, now: MonoTime, revision: i64) {
         match self {
             Schedule::Periodic { period, last, wait, compacted, .. } => {
@@ -134,7 +135,7 @@ impl Schedule {
     }
 }
 
-/// Compacts by the schedule, for ever. Only the leader does.
+/// Proposes compactions on schedule while this member is the leader. Never returns.
 pub async fn run(io: Io, replica: Rc<Replica>, mut schedule: Schedule) {
     let revision = || replica.state().mvcc.revision().0;
     loop {
@@ -149,7 +150,6 @@ pub async fn run(io: Io, replica: Rc<Replica>, mut schedule: Schedule) {
         log::info(&format!("starting auto {kind} compaction"), fields());
         let began = io.now();
         let request = CompactionRequest { revision: target, physical: false };
-        // Receipt: the compaction is applied.
         let outcome = replica.propose(Command::Compact(request)).await;
         let took = ("took", GoDuration::from_std(io.now().since(began)).to_string().into());
         match outcome {
@@ -173,8 +173,8 @@ mod tests {
 
     const MINUTE: u64 = 60_000_000_000;
 
-    /// Runs a schedule for some intervals, one revision written in each, and notes (minute,
-    /// target) of every compaction.
+    /// Runs a schedule with one write per interval. Returns the minute and target revision of each
+    /// compaction.
     fn simulate(mut schedule: Schedule, intervals: u64) -> Vec<(u64, i64)> {
         let mut compactions = Vec::new();
         let mut revision = 1;
@@ -191,7 +191,7 @@ mod tests {
         compactions
     }
 
-    /// The first compaction comes after a whole period, the others every hour.
+    /// The first compaction runs after a whole period, and later ones every min(period, 1 h).
     #[test]
     fn periodic() {
         let long = Schedule::new("periodic", 3 * 3_600_000_000_000, MonoTime(0)).expect("on");
@@ -203,7 +203,7 @@ mod tests {
         assert_eq!(simulate(short, 30), [(10, 1), (20, 10), (30, 20)]);
     }
 
-    /// Nothing goes before there is more than is kept, and nothing twice.
+    /// Compaction starts when the retention is exceeded, and never repeats a revision.
     #[test]
     fn by_revision() {
         let schedule = Schedule::new("revision", 3, MonoTime(0)).expect("on");

@@ -56,17 +56,17 @@ impl Step {
         }
     }
 
-    /// A failure of this step.
+    /// A failure of this step. `error` gives the cause and the operator's next step.
     #[must_use]
     pub fn failed(self, error: String) -> FatalError {
         FatalError { step: self, error }
     }
 }
 
-/// Why the server cannot start or go on.
+/// An error that prevents the server from starting or continuing.
 #[derive(Debug, PartialEq, Eq)]
 pub struct FatalError {
-    /// What failed.
+    /// The step that failed.
     pub step: Step,
     /// The cause and the next step.
     pub error: String,
@@ -93,17 +93,17 @@ pub fn quoted(path: &Path) -> String {
     if text.chars().all(is_plain) { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
-/// The next step after a system error on `path`.
+/// Advice for the operator after an I/O error on `path`.
 #[must_use]
 pub fn next_step(error: &io::Error, path: &Path) -> String {
     let nearest = path.ancestors().find(|path| path.is_dir());
     let directory = quoted(nearest.unwrap_or(Path::new(".")));
     match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-            format!("see its space with: df -h {directory}, free some and start again")
+            format!("check the free space with: df -h {directory}, free some and start again")
         }
         ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
-            format!("see who may write there with: ls -la {directory}")
+            format!("check the permissions with: ls -la {directory}")
         }
         ErrorKind::NotADirectory | ErrorKind::AlreadyExists | ErrorKind::IsADirectory => {
             format!(
@@ -114,13 +114,13 @@ pub fn next_step(error: &io::Error, path: &Path) -> String {
     }
 }
 
-/// A system error on `path` with its next step.
+/// Formats an I/O error on `path`, followed by advice for the operator.
 #[must_use]
 pub fn io_error_text(path: &Path, error: &io::Error) -> String {
     format!("{}: {}; {}", path.display(), error_text(error), next_step(error, path))
 }
 
-/// A setting that etcd refuses at start. etcd's text stays in front.
+/// The error for a setting that etcd rejects at startup: etcd's text, followed by advice.
 #[must_use]
 pub fn setting(error: String) -> FatalError {
     const NEXT_STEPS: [(&str, &str); 6] = [
@@ -133,13 +133,13 @@ pub fn setting(error: String) -> FatalError {
     ];
     let next = NEXT_STEPS.iter().find(|(start, _)| error.starts_with(start));
     Step::Settings.failed(match next {
-        // Texts that are not etcd's come with their next step.
+        // Our own texts already contain advice, after a semicolon.
         Some((_, next)) if !error.contains("; ") => format!("{error}; {next}"),
         _ => error,
     })
 }
 
-/// A keyspace that does not open.
+/// The error for a keyspace that failed to open, with advice that depends on the cause.
 #[must_use]
 pub fn keyspace(name: &str, config: &ReplicaConfig, error: &OpenError) -> FatalError {
     let text = match error {

@@ -1,4 +1,4 @@
-//! What the HTTP endpoints learn of a keyspace, read from its replica.
+//! The status source of the HTTP endpoints: health, versions, members and metrics of a keyspace.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -16,7 +16,7 @@ use crate::web::status::{
     Alarm, CollectFuture, Member, RaftStatus, ReadFuture, StatusSource, Versions,
 };
 
-/// The facts of one keyspace, on its shard.
+/// Reads the status of one keyspace. It lives on the keyspace's home shard.
 pub struct KeyspaceStatus {
     replica: Rc<Replica>,
     hub: Rc<RefCell<Hub>>,
@@ -25,7 +25,7 @@ pub struct KeyspaceStatus {
 }
 
 impl KeyspaceStatus {
-    /// Facts read from a replica and its counters.
+    /// `home` is needed to collect the counters of connections on other shards before a scrape.
     #[must_use]
     pub fn new(
         replica: Rc<Replica>,
@@ -64,7 +64,7 @@ impl StatusSource for KeyspaceStatus {
     }
 
     fn read_serializable(&self) -> Result<(), String> {
-        // What is in memory can be read unless the log has failed: then nothing is believed (W7).
+        // The in-memory state is readable unless the WAL has failed (invariant W7).
         match self.replica.status().failure {
             None => Ok(()),
             Some(_) => Err(error::status(&ringbolt_engine::Error::Stop).message.into_owned()),
@@ -74,7 +74,6 @@ impl StatusSource for KeyspaceStatus {
     fn read_linearizable(&self) -> ReadFuture {
         let replica = self.replica.clone();
         Box::pin(async move {
-            // Receipt: the read point.
             let mut outcome = replica.read_barrier().await;
             if replica.is_wal_stalled() {
                 outcome = Err(Reason::Timeout.into());

@@ -1,4 +1,4 @@
-//! The `ringbolt` program, which is also `etcd` when it is called so.
+//! The `ringbolt` binary. When it is invoked as `etcd`, it uses etcd's defaults.
 
 use std::ffi::{OsStr, OsString};
 use std::io::Write;
@@ -11,7 +11,7 @@ use ringbolt_server::config::limits::CONFIG_FILE_BYTES_MAX;
 use ringbolt_server::config::{self, Exit, Input, LogConfig, Outcome, Personality, help};
 use ringbolt_server::{log, start};
 
-/// Small values of one shard come and go by the million: free lists of its own, no lock.
+/// Shards allocate millions of small values. mimalloc serves them from lock-free per-thread lists.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -33,14 +33,14 @@ fn run() -> ExitCode {
     for (key, text) in std::env::vars_os() {
         match (key.into_string(), text.into_string()) {
             (Ok(key), Ok(text)) => environment.push((key, text)),
-            // A path that was read otherwise would be another one, and its store an empty one.
+            // A lossy conversion could change a path and silently start an empty store.
             (Ok(key), Err(text)) if ["ETCD_", "RINGBOLT_"].iter().any(|p| key.starts_with(p)) => {
                 return reject_non_utf8(&key, &text);
             }
             _ => {}
         }
     }
-    // As `etcd` there are no such commands: each would be a positional argument there.
+    // Invoked as `etcd`, there are no subcommands: etcd rejects them as positional arguments.
     let is_etcd = arguments.first().is_some_and(|name| name.rsplit('/').next() == Some("etcd"));
     match arguments.get(1).map(String::as_str) {
         Some("recover") if !is_etcd => return recover::run(&arguments[2..]),
@@ -54,14 +54,14 @@ fn run() -> ExitCode {
         default_host: &process::default_host,
     };
     match config::load(&input) {
-        // Only --help names the two commands: the usage behind an error keeps etcd's length.
-        Outcome::Exit(stop) if stop.stderr == help::usage(Personality::Ringbolt) => {
-            print_and_exit(&Exit { stderr: stop.stderr + manual::USAGE, ..stop })
+        // Only `--help` lists `completion` and `man`. The usage after an error keeps etcd's length.
+        Outcome::Exit(exit) if exit.stderr == help::usage(Personality::Ringbolt) => {
+            print_and_exit(&Exit { stderr: exit.stderr + manual::USAGE, ..exit })
         }
-        Outcome::Exit(stop) => print_and_exit(&stop),
+        Outcome::Exit(exit) => print_and_exit(&exit),
         Outcome::Run(config, notices) => {
-            if let Err(why) = log::open(&config.log) {
-                return fail_flag_check(&why);
+            if let Err(error) = log::open(&config.log) {
+                return fail_flag_check(&error);
             }
             start::run(*config, &notices, arguments)
         }
@@ -72,27 +72,27 @@ fn read_file(path: &Path) -> Result<String, String> {
     process::read_text(path, CONFIG_FILE_BYTES_MAX).map_err(|error| ringbolt_io::error_text(&error))
 }
 
-/// Says what there is to say and ends.
-fn print_and_exit(stop: &Exit) -> ExitCode {
-    // A closed pipe is no reason to end otherwise.
-    let _closed = std::io::stdout().write_all(stop.stdout.as_bytes());
-    let _closed = std::io::stderr().write_all(stop.stderr.as_bytes());
-    if !stop.notices.is_empty() {
+/// Prints the output and log lines of an early exit, and returns its exit code.
+fn print_and_exit(exit: &Exit) -> ExitCode {
+    // A closed pipe must not change the exit code.
+    let _closed = std::io::stdout().write_all(exit.stdout.as_bytes());
+    let _closed = std::io::stderr().write_all(exit.stderr.as_bytes());
+    if !exit.notices.is_empty() {
         log::open(&LogConfig::default()).expect("standard error needs no opening");
     }
-    for notice in &stop.notices {
+    for notice in &exit.notices {
         log::write(notice);
     }
-    ExitCode::from(stop.code)
+    ExitCode::from(exit.code)
 }
 
-/// What the system gave is no text.
+/// Rejects an argument or environment variable that is not valid UTF-8.
 fn reject_non_utf8(what: &str, given: &OsStr) -> ExitCode {
     fail_flag_check(&format!("{what} is not UTF-8: {given:?}; use a path or name that is"))
 }
 
-fn fail_flag_check(why: &str) -> ExitCode {
+fn fail_flag_check(error: &str) -> ExitCode {
     log::open(&LogConfig::default()).expect("standard error needs no opening");
-    log::warn("failed to verify flags", vec![("error", why.into())]);
+    log::warn("failed to verify flags", vec![("error", error.into())]);
     ExitCode::FAILURE
 }

@@ -1,8 +1,8 @@
-//! The versions this server shows.
+//! The etcd versions that this server reports.
 
-/// The etcd version whose contract is served; clients decide features from it.
+/// The etcd release whose API is implemented. Clients use it to detect features.
 pub const SERVER_VERSION: &str = "3.7.3";
-/// The cluster version.
+/// The cluster version that a new cluster starts with. As in etcd, its patch level is 0.
 pub const CLUSTER_VERSION: &str = "3.7.0";
-/// The storage version.
+/// The storage version in `Status` and `/version`. It does not describe our file formats.
 pub const STORAGE_VERSION: &str = "3.7.0";

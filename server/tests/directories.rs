@@ -10,7 +10,7 @@ use support::Harness;
 const WAL: &str = "--wal-dir=wal";
 const EVENTS: &str = "--keyspace=events,listen-client-urls=unix://e.sock";
 
-/// A harness whose store holds one key and was killed.
+/// A harness whose server wrote one key and was then killed.
 fn with_data(name: &str, flags: &[&str]) -> Harness {
     let harness = Harness::new(name);
     harness.start(flags).put("key", "first value");

@@ -1,4 +1,4 @@
-//! The program as a process: what it prints, what it answers, and how it ends.
+//! Tests the built binary as a process: its log, HTTP responses, signals and exit codes.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::linux::net::SocketAddrExt;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// A directory of its own, gone with the test.
+/// A temporary directory that is removed on drop.
 struct TempDir(PathBuf);
 
 impl TempDir {
@@ -25,7 +25,7 @@ impl TempDir {
 
 impl Drop for TempDir {
     fn drop(&mut self) {
-        let _stays_behind = std::fs::remove_dir_all(&self.0);
+        let _best_effort = std::fs::remove_dir_all(&self.0);
     }
 }
 
@@ -39,7 +39,7 @@ fn run(dir: &TempDir, called: &str, arguments: &[&str]) -> Output {
     program(&dir.0, called).args(arguments).output().expect("the program starts")
 }
 
-/// The lines of a log, as JSON.
+/// Parses each line of a log as JSON.
 fn lines(text: &[u8]) -> Vec<Value> {
     let text = String::from_utf8_lossy(text);
     text.lines().map(|line| serde_json::from_str(line).expect("a line is JSON")).collect()
@@ -78,7 +78,7 @@ impl Server {
         Server { child, log, seen: Vec::new() }
     }
 
-    /// Reads the log until a message.
+    /// Reads the log up to the first line with this message.
     fn wait_for(&mut self, message: &str) {
         loop {
             let mut line = String::new();
@@ -100,36 +100,36 @@ fn get(dir: &TempDir, path: &str) -> String {
 
 fn http_request(dir: &TempDir, method: &str, path: &str) -> String {
     let mut stream = UnixStream::connect(dir.0.join("c.sock")).expect("the server listens");
-    stream.set_read_timeout(Some(Duration::from_secs(60))).expect("some time is a time");
+    stream.set_read_timeout(Some(Duration::from_secs(60))).expect("the timeout is not zero");
     let request = format!("{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("the server reads");
     let mut response = String::new();
-    stream.read_to_string(&mut response).expect("the server answers");
+    stream.read_to_string(&mut response).expect("the server responds");
     response
 }
 
-/// Whoever read the log and stopped, a terminal or a collector, stopped the server at its next
-/// line: nothing was answered any more, and it could only be killed.
+/// If the reader of standard error stalls, the server must keep responding and stop on SIGTERM.
 #[test]
 fn an_unread_log_pipe_does_not_block_the_server() {
     let dir = TempDir::new("unread");
     let mut server = Server::start(&dir);
     server.wait_for("successfully notified init daemon");
-    rustix::pipe::fcntl_setpipe_size(server.log.get_ref(), 4096).expect("a page is enough");
+    rustix::pipe::fcntl_setpipe_size(server.log.get_ref(), 4096).expect("a pipe of one page");
     for _ in 0..80 {
-        // Each is told in the log.
+        // Each rejected request writes a log line.
         assert!(http_request(&dir, "POST", "/health").starts_with("HTTP/1.1 405"));
     }
     assert!(get(&dir, "/health").contains("true"));
-    kill_process(Pid::from_child(&server.child), Signal::TERM).expect("it is our child");
-    let status = server.child.wait().expect("it ends");
+    kill_process(Pid::from_child(&server.child), Signal::TERM).expect("the child is signaled");
+    let status = server.child.wait().expect("the process exits");
     assert_eq!(status.signal(), Some(Signal::TERM.as_raw()));
 }
 
-/// Ready means ready; the stop is clean, removes the sockets, and is a death by the same signal.
+/// The server responds as soon as it logs that it is ready. On a signal it shuts down cleanly,
+/// removes its sockets, and ends by that signal.
 #[test]
 fn starts_serves_and_stops_on_a_signal() {
-    let dir = TempDir::new("life");
+    let dir = TempDir::new("signals");
     for (signal, word) in [(Signal::TERM, "terminated"), (Signal::INT, "interrupt")] {
         let mut server = Server::start(&dir);
         server.wait_for("ready to serve client requests");
@@ -137,11 +137,11 @@ fn starts_serves_and_stops_on_a_signal() {
         assert!(get(&dir, "/metrics").contains("\netcd_server_has_leader 1\n"));
         server.wait_for("successfully notified init daemon");
         let id = Pid::from_child(&server.child);
-        kill_process(id, signal).expect("it is our child");
+        kill_process(id, signal).expect("the child is signaled");
         server.wait_for("received signal; shutting down");
         server.wait_for("closing etcd server");
         server.wait_for("closed etcd server");
-        let status = server.child.wait().expect("it ends");
+        let status = server.child.wait().expect("the process exits");
         assert_eq!(status.signal(), Some(signal.as_raw()), "{word}");
         assert!(!dir.0.join("c.sock").exists() && !dir.0.join("p.sock").exists());
         let order = [
@@ -161,7 +161,7 @@ fn starts_serves_and_stops_on_a_signal() {
     }
 }
 
-/// systemd hears of the begin and of the end, at a path and at an abstract address alike.
+/// systemd is notified of readiness and shutdown, at a socket path or an abstract address.
 #[test]
 fn notify_sockets() {
     let dir = TempDir::new("notify");
@@ -181,16 +181,16 @@ fn notify_sockets() {
         let mut datagram = [0u8; 64];
         let size = manager.recv(&mut datagram).expect("a datagram");
         assert_eq!(&datagram[..size], b"READY=1\n", "{name}");
-        kill_process(Pid::from_child(&server.child), Signal::TERM).expect("it is our child");
+        kill_process(Pid::from_child(&server.child), Signal::TERM).expect("the child is signaled");
         server.wait_for("closed etcd server");
         let size = manager.recv(&mut datagram).expect("a datagram");
         assert_eq!(&datagram[..size], b"STOPPING=1\n", "{name}");
-        server.child.wait().expect("it ends");
+        server.child.wait().expect("the process exits");
     }
 }
 
-/// Connections beyond the first of a keyspace live on other shards; they are answered from its
-/// home, also all at once, and a stop ends them.
+/// Connections after the first live on other shards. The home shard serves their concurrent
+/// requests, and shutdown closes them.
 #[test]
 fn connections_on_every_shard() {
     let dir = TempDir::new("shards");
@@ -204,11 +204,13 @@ fn connections_on_every_shard() {
             (0..9).map(|_| UnixStream::connect(&socket).expect("the server listens")).collect();
         for _ in 0..3 {
             for client in &mut clients {
-                client.write_all(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n").expect("it reads");
+                client
+                    .write_all(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n")
+                    .expect("the server reads");
             }
             for client in &mut clients {
                 let mut response = [0; 1024];
-                let size = client.read(&mut response).expect("the server answers");
+                let size = client.read(&mut response).expect("the server responds");
                 let response = String::from_utf8_lossy(&response[..size]);
                 assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
             }
@@ -224,9 +226,9 @@ fn connections_on_every_shard() {
         // The tenth is the scrape itself.
         assert_eq!(count(home) + count(remote), 10, "{metrics}");
         assert!(count(remote) >= 6, "{metrics}");
-        kill_process(Pid::from_child(&server.child), Signal::TERM).expect("it is our child");
+        kill_process(Pid::from_child(&server.child), Signal::TERM).expect("the child is signaled");
         server.wait_for("closed etcd server");
-        let status = server.child.wait().expect("it ends");
+        let status = server.child.wait().expect("the process exits");
         assert_eq!(status.signal(), Some(Signal::TERM.as_raw()));
         for mut client in clients {
             assert_eq!(client.read(&mut [0; 16]).expect("a clean end"), 0);
@@ -234,7 +236,7 @@ fn connections_on_every_shard() {
     }
 }
 
-/// Exit codes and where the words go.
+/// Each case has etcd's exit code and writes to the same stream as etcd.
 #[test]
 fn version_and_flag_errors_exit_before_the_start() {
     let dir = TempDir::new("ends");
@@ -258,7 +260,7 @@ fn version_and_flag_errors_exit_before_the_start() {
     assert_eq!(log[1]["error"], "\"version\" is not a valid flag");
 }
 
-/// A directory that is etcd's or no directory at all: refused before anything is bound.
+/// An etcd directory or a regular file is refused before any listener is bound.
 #[test]
 fn foreign_data_directories_are_refused() {
     let dir = TempDir::new("directories");
@@ -285,23 +287,23 @@ fn foreign_data_directories_are_refused() {
     assert_eq!(last["dir"], "file");
 }
 
-/// One flipped bit in the file that marks a data directory was taken for a later release, and
-/// nothing was said that led out of it. The command that is named now does.
+/// One flipped bit can make the marker look like a later release's. The error must give a command
+/// that repairs it.
 #[test]
 fn the_suggested_command_repairs_a_damaged_marker() {
     let dir = TempDir::new("marker");
     let start_and_stop = || {
         let mut server = Server::start(&dir);
         server.wait_for("ready to serve client requests");
-        kill_process(Pid::from_child(&server.child), Signal::TERM).expect("it is our child");
+        kill_process(Pid::from_child(&server.child), Signal::TERM).expect("the child is signaled");
         server.wait_for("closed etcd server");
-        server.child.wait().expect("it ends");
+        server.child.wait().expect("the process exits");
     };
     start_and_stop();
     for damaged in ["ringbolt data 3\n", "ringbolt dcta 1\n"] {
-        std::fs::write(dir.0.join("data/ringbolt"), damaged).expect("it is there");
+        std::fs::write(dir.0.join("data/ringbolt"), damaged).expect("the marker is writable");
         let error = fatal(&dir, &["--data-dir=data"]);
-        let (_, command) = error.rsplit_once("with: ").expect("a way out");
+        let (_, command) = error.rsplit_once("with: ").expect("a repair command");
         let mut shell = Command::new("sh");
         let status = shell.args(["-c", command]).current_dir(&dir.0).status();
         assert!(status.expect("a shell").success(), "{error}");
@@ -309,8 +311,8 @@ fn the_suggested_command_repairs_a_damaged_marker() {
     }
 }
 
-/// A start that failed waited 8.5 s: the shard closed its keyspaces, which the other shards hold on
-/// to until they are told to stop, before it said that anything was wrong.
+/// A shard must report a failure before it closes its keyspaces. Otherwise it waits 8.5 s for the
+/// other shards, which keep their channels open until they are told to stop.
 #[test]
 fn a_start_that_fails_stops_all_shards_at_once() {
     let dir = TempDir::new("fails");
@@ -329,7 +331,7 @@ fn a_start_that_fails_stops_all_shards_at_once() {
     assert!(stopping.is_some() && stopping < closed, "{log:#?}");
 }
 
-/// The text of the last line of a start that failed.
+/// Runs a start that must fail, and returns the `error` field of its last log line.
 fn fatal(dir: &TempDir, flags: &[&str]) -> String {
     let output = run(dir, "etcd", flags);
     assert_eq!(output.status.code(), Some(1), "{flags:?}");
@@ -339,13 +341,13 @@ fn fatal(dir: &TempDir, flags: &[&str]) -> String {
     last["error"].as_str().expect("a text").to_owned()
 }
 
-/// "address already in use" was all that was said of a port or a socket that somebody holds: now
-/// who holds it and which flag chooses another stand behind it.
+/// "address already in use" is followed by a command that shows the owner and by the flag to
+/// change.
 #[test]
 fn an_address_in_use_names_a_command_and_the_flag() {
     let dir = TempDir::new("held");
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let port = listener.local_addr().expect("it is bound").port();
+    let port = listener.local_addr().expect("a bound address").port();
     let url = format!("http://127.0.0.1:{port}");
     let common = ["--fsync=memory", "--listen-peer-urls=unix://p.sock"];
     let own = "--listen-client-urls=unix://own.sock";

@@ -1,4 +1,4 @@
-//! The server's allocator, in a process of its own.
+//! Tests the server's allocator. It needs its own process, because it measures resident memory.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ fn resident_pages() -> u64 {
     sizes.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("a number")
 }
 
-/// The shard that had removed a history gave its memory back itself, and every call waited.
+/// Returning memory to the OS is slow. A shard that did it after a compaction would stall its
+/// calls.
 #[test]
 fn freed_memory_is_returned_by_the_background_thread() {
     ringbolt_io::process::purge_in_background().unwrap();

@@ -1,6 +1,6 @@
-//! The data directory before anything is opened in it: whose is it, and can it be written?
+//! Identifies, creates and locks the data directory before any keyspace is opened in it.
 //!
-//! The file `ringbolt` in it says who made it and in which layout:
+//! The marker file `ringbolt` identifies the directory as ours and gives its layout version:
 //!
 //! ```text
 //! ringbolt data 1\n
@@ -27,7 +27,7 @@ use crate::config::resolve_path;
 use crate::fatal::{FatalError, Step, io_error_text, next_step};
 use crate::limits::MARKER_BYTES_MAX;
 
-/// The file that tells whose a data directory is.
+/// The name of the marker file. The running server also holds a lock on it.
 pub const MARKER: &str = "ringbolt";
 const MARKER_PREFIX: &str = "ringbolt data ";
 /// The folder that holds the directories of the keyspaces.
@@ -38,20 +38,20 @@ const OUTSIDE: &str = ".separate-wal";
 const LAYOUT: u32 = 1;
 /// The layout with separate WAL directories, and the newest one.
 const LAYOUT_SEPARATE_WAL: u32 = 2;
-/// Names that are ours, or of nobody's concern.
+/// The entries of a data directory that cause no warning.
 const KNOWN: [&str; 4] = [MARKER, KEYSPACES, "client.sock", "lost+found"];
 
-/// What a data directory was before the start.
+/// The state of the data directory before startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DirectoryState {
-    /// No store of ours; perhaps its marker, where an earlier start ended before it made one.
+    /// There is no store yet. An interrupted first start may have left the marker.
     Empty,
-    /// A store of ours.
+    /// A Ringbolt store exists.
     Member,
 }
 
 impl DirectoryState {
-    /// etcd's word for it.
+    /// The value of etcd's log field `dir-type`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -61,11 +61,12 @@ impl DirectoryState {
     }
 }
 
-/// Looks who made the directory, without changing it. Files that are nobody's give a notice,
-/// except for the folders that lead to one of the WAL directories `wals`.
+/// Determines the state of the directory without changing it. Each unknown entry adds a warning to
+/// `notices`, except folders that contain one of the WAL directories `wals`.
 ///
 /// # Errors
-/// It cannot be listed, belongs to etcd, or was written by a later release.
+/// The directory cannot be listed or belongs to etcd, or its marker is damaged or from a later
+/// release.
 pub fn identify(
     path: &Path,
     wals: &[PathBuf],
@@ -104,7 +105,7 @@ pub fn identify(
     }
     let text = match process::read_text(&path.join(MARKER), MARKER_BYTES_MAX) {
         Ok(text) => text,
-        // No text at all: damaged, as below.
+        // Invalid UTF-8 is reported below as a damaged marker.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => "binary data".to_owned(),
         Err(error) => {
             return Err(failed(io_error_text(&path.join(MARKER), &error)));
@@ -117,9 +118,9 @@ pub fn identify(
              {KEYSPACES}/ is missing. Restore it from a copy, or start with another --data-dir; if \
              a later release wrote this directory, start that release"
         ))),
-        // What the flags say of the cluster is checked until there is a store to go on from.
+        // The bootstrap flags are validated on every start until a store exists.
         Some(LAYOUT | LAYOUT_SEPARATE_WAL) => Ok(default_store(path)),
-        // The first start ended before it was written: there was no space, for example.
+        // The first start failed before it wrote the marker's text, for example with ENOSPC.
         None if text.is_empty() && !has(KEYSPACES) => Ok(DirectoryState::Empty),
         Some(later) if later > LAYOUT_SEPARATE_WAL => Err(failed(format!(
             "data directory {shown}: the file {MARKER} says layout {later}, which a later release \
@@ -140,7 +141,7 @@ fn default_store(path: &Path) -> DirectoryState {
     let is_preliminary = |name: &String| [PENDING, UNFINISHED].contains(&name.as_str());
     match process::list(&keyspace::directory(path, DEFAULT_NAME)) {
         Ok(names) if names.iter().flatten().all(is_preliminary) => DirectoryState::Empty,
-        // What is wrong with it the store itself says.
+        // If the directory cannot be listed, the engine reports that when it opens the store.
         _ => DirectoryState::Member,
     }
 }
@@ -176,7 +177,7 @@ fn has_separate_wal(path: &Path) -> bool {
 /// directory elsewhere, where later starts do not find its record.
 ///
 /// # Errors
-/// The system's error and the next step.
+/// An I/O error, formatted with advice for the operator.
 pub fn raise_layout(path: &Path, is_outside: bool) -> Result<(), FatalError> {
     let keyspaces = path.join(KEYSPACES);
     let mut made = process::create_private_dir(&keyspaces);
@@ -190,7 +191,7 @@ pub fn raise_layout(path: &Path, is_outside: bool) -> Result<(), FatalError> {
 /// Marks the data directory as layout 1 again if no keyspace has a separate WAL any more.
 ///
 /// # Errors
-/// The system's error and the next step.
+/// An I/O error, formatted with advice for the operator.
 pub fn lower_layout(path: &Path) -> Result<(), FatalError> {
     if has_separate_wal(path) { Ok(()) } else { change_layout(path, LAYOUT_SEPARATE_WAL, LAYOUT) }
 }
@@ -219,11 +220,11 @@ fn layout_of(text: &str) -> Option<u32> {
     text.strip_prefix(MARKER_PREFIX)?.trim().parse().ok()
 }
 
-/// What mends a marker. One flipped bit makes it that of another layout; everything else in the
-/// directory has checksums of its own. Without a character that a line of the log would escape.
+/// Explains how to rewrite a damaged marker. The marker is the only file without a checksum, so one
+/// flipped bit can look like another layout. The text avoids characters that the JSON log escapes.
 fn repair_hint(path: &Path) -> String {
     let layout = if has_separate_wal(path) { LAYOUT_SEPARATE_WAL } else { LAYOUT };
-    // In quotes, or a path with a space names another file.
+    // The path is quoted below, because it may contain spaces.
     let marker = path.join(MARKER).display().to_string().replace('\'', r"'\''");
     format!(
         "If no later release ever ran here, only the file {MARKER} is damaged; write it anew with: \
@@ -231,10 +232,10 @@ fn repair_hint(path: &Path) -> String {
     )
 }
 
-/// Makes the directory if needed, tries to write in it, and marks it as ours.
+/// Creates the directory if needed, checks that it is writable, and writes the marker.
 ///
 /// # Errors
-/// etcd's text: it cannot be made or written.
+/// The directory cannot be created or written. The message begins with etcd's text.
 pub fn claim(path: &Path, state: DirectoryState) -> Result<(), String> {
     let failed = |what: &str, at: &Path, error: &io::Error| {
         let (next, at) = (next_step(error, at), at.display());
@@ -243,12 +244,12 @@ pub fn claim(path: &Path, state: DirectoryState) -> Result<(), String> {
     process::create_private_dir(path).map_err(|error| failed("mkdir", path, &error))?;
     let touched = path.join(".touch");
     match process::check_writable(&touched) {
-        // A member that is there has space of its own set aside.
+        // An existing store can start on a full disk, because it has reserved space.
         Err(error) if state == DirectoryState::Member && is_disk_full(&error) => {}
         tried => tried.map_err(|error| failed("open", &touched, &error))?,
     }
     let (marker, text) = (path.join(MARKER), marker_text(LAYOUT));
-    // One that is whole is let be: written anew it could be lost.
+    // Do not rewrite an intact marker: a crash during the write could destroy it.
     let is_intact = |old: String| old == text || old == marker_text(LAYOUT_SEPARATE_WAL);
     let has_marker = process::read_text(&marker, MARKER_BYTES_MAX).is_ok_and(is_intact);
     if state == DirectoryState::Empty && !has_marker {
@@ -257,11 +258,11 @@ pub fn claim(path: &Path, state: DirectoryState) -> Result<(), String> {
     Ok(())
 }
 
-/// Keeps other processes out of the directory as long as this one lives: two could make the same
-/// new log, each removing what the other one began.
+/// Locks the directory until this process exits. Otherwise two processes could create the same WAL,
+/// each deleting the other's unfinished files.
 ///
 /// # Errors
-/// Another process has it.
+/// Another process still holds the lock after `LOCK_TIME_MAX`, or the marker cannot be opened.
 pub fn lock(path: &Path) -> Result<(), String> {
     let marker = path.join(MARKER);
     match process::lock_until_exit(&marker, LOCK_TIME_MAX) {
@@ -270,7 +271,7 @@ pub fn lock(path: &Path) -> Result<(), String> {
              --data-dir",
             path.display()
         )),
-        held => held.map_err(|error| format!("lock {}", io_error_text(&marker, &error))),
+        locked => locked.map_err(|error| format!("lock {}", io_error_text(&marker, &error))),
     }
 }
 
@@ -286,7 +287,7 @@ mod tests {
         process::write_text(path, text).expect("a temporary file");
     }
 
-    /// Empty, ours, etcd's, later and damaged directories.
+    /// Follows a directory from an interrupted first start to a store, then damages its marker.
     #[test]
     fn identifies_empty_own_newer_and_damaged_directories() {
         let path = fresh("owners");
@@ -324,7 +325,7 @@ mod tests {
         put(&path.join(MARKER), "ringbolt data 4\n");
         let refusal = identify(&path, &[], &mut notices).expect_err("a later layout");
         assert!(refusal.error.contains("a later release"), "{refusal:?}");
-        // One flipped bit makes a 3 of a 1: whoever reads this must learn which file to look at.
+        // One flipped bit turns layout 1 into 3, so the message must name the file.
         put(&path.join(MARKER), "ringbolt data 3\n");
         let refusal = identify(&path, &[], &mut notices).expect_err("a damaged layout");
         assert!(refusal.error.contains("the file ringbolt says layout 3"), "{refusal:?}");
@@ -333,7 +334,7 @@ mod tests {
         assert!(refusal.error.contains("damaged"), "{refusal:?}");
     }
 
-    /// An etcd directory is left alone, with a way out in the text.
+    /// The refusal explains how to migrate the data. Empty `member/` folders do not count.
     #[test]
     fn an_etcd_directory_is_refused() {
         let path = fresh("etcd");
@@ -345,7 +346,7 @@ mod tests {
         assert!(refusal.error.contains("etcdctl make-mirror"), "{refusal:?}");
     }
 
-    /// A file is no directory, in etcd's words.
+    /// Both `identify` and `claim` reject a path that is a regular file or lies below one.
     #[test]
     fn a_file_is_refused_with_etcds_text() {
         let path = fresh("file");

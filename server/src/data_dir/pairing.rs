@@ -27,7 +27,7 @@ use crate::fatal::io_error_text;
 
 /// The record in a keyspace's directory.
 pub const WAL_RECORD: &str = "wal-dir";
-/// Its name until the keyspace has opened once.
+/// The name of that record until the keyspace has opened for the first time.
 pub const PENDING: &str = "wal-dir.pending";
 /// The operator's request to pair the keyspace with an existing WAL.
 pub const ADOPT: &str = "wal-dir.adopt";
@@ -41,7 +41,7 @@ pub const UNFINISHED: &str = "record.partial";
 /// One side's record of a pair.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Equal on both sides.
+    /// The random id of the pair, equal in both records.
     pub id: u64,
     /// Raised by every successful start. A copy made before that start has a lower one.
     pub generation: u64,
@@ -59,7 +59,7 @@ impl Record {
         })
     }
 
-    /// Whether the other side was at `path`.
+    /// Whether the record names `path` as the other directory of the pair.
     #[must_use]
     pub fn points_to(&self, path: &Path) -> bool {
         self.path.to_string_lossy() == resolve_path(path).to_string_lossy()
@@ -68,7 +68,7 @@ impl Record {
     /// Writes the record atomically and durably.
     ///
     /// # Errors
-    /// The system's error and the next step.
+    /// An I/O error, formatted with advice for the operator.
     pub fn write(&self, directory: &Path, name: &str) -> Result<(), String> {
         let (id, path) = (format!("{:016x}", self.id), self.path.to_string_lossy());
         let text = format!("{}\n", json!({"id": id, "generation": self.generation, "path": path}));
@@ -80,7 +80,7 @@ impl Record {
 
 /// The file names in a directory; none if it does not exist.
 pub struct Listing {
-    /// The directory.
+    /// The directory that was listed.
     pub path: PathBuf,
     /// The names, sorted.
     pub names: Vec<String>,
@@ -90,7 +90,7 @@ impl Listing {
     /// Lists `path`.
     ///
     /// # Errors
-    /// The system's error and the next step.
+    /// An I/O error, formatted with advice for the operator.
     pub fn of(path: &Path) -> Result<Listing, String> {
         let names = process::list(path).map_err(|error| io_error_text(path, &error))?;
         Ok(Listing { path: path.to_path_buf(), names: names.unwrap_or_default() })
@@ -103,38 +103,39 @@ impl Listing {
         names.iter().filter_map(|name| Listing::of(&path.join(name)).ok()).collect()
     }
 
-    /// Whether it holds a file called `name`. A keyspace's folder may have any of the names here.
+    /// Whether the directory has a file `name`. Folders do not count, because a keyspace may be
+    /// named like one of these files.
     #[must_use]
     pub fn has(&self, name: &str) -> bool {
         self.names.iter().any(|known| known == name) && !self.path.join(name).is_dir()
     }
 
-    /// Whether it holds a WAL segment.
+    /// Whether the directory has a WAL segment.
     #[must_use]
     pub fn has_segments(&self) -> bool {
         self.names.iter().any(|name| wal::is_segment(name))
     }
 
-    /// Whether it holds a WAL segment or a manifest.
+    /// Whether the directory has a WAL segment or a manifest.
     #[must_use]
     pub fn has_wal(&self) -> bool {
         self.has(wal::MANIFEST_FILE) || self.has_segments()
     }
 
-    /// Whether it holds a checkpoint.
+    /// Whether the directory has a checkpoint.
     #[must_use]
     pub fn has_checkpoint(&self) -> bool {
         self.names.iter().any(|name| checkpoint::is_checkpoint(name))
     }
 
-    /// Whether it is the directory of a keyspace that has data, here or in a WAL directory.
+    /// Whether this is the directory of a keyspace that has data, here or in a WAL directory.
     #[must_use]
     pub fn is_keyspace(&self) -> bool {
         let has_data = self.has_wal() || self.has_checkpoint() || self.has(WAL_RECORD);
         has_data && !self.has(DATA_RECORD)
     }
 
-    /// Whether it holds a WAL file of etcd: `<16 hex>-<16 hex>.wal`.
+    /// Whether the directory has one of etcd's WAL files: `<16 hex>-<16 hex>.wal`.
     #[must_use]
     pub fn has_etcd_wal(&self) -> bool {
         let is_hex = |part: &str| part.len() == 16 && part.bytes().all(|b| b.is_ascii_hexdigit());
@@ -145,7 +146,7 @@ impl Listing {
     /// The record called `name`; `None` if it is missing or damaged.
     ///
     /// # Errors
-    /// The system's error and the next step.
+    /// An I/O error, formatted with advice for the operator.
     pub fn record(&self, name: &str) -> Result<Option<Record>, String> {
         if !self.has(name) {
             return Ok(None);
@@ -162,7 +163,7 @@ impl Listing {
 /// Renames a file of `directory` durably, if it exists.
 ///
 /// # Errors
-/// The system's error and the next step.
+/// An I/O error, formatted with advice for the operator.
 pub fn rename(directory: &Path, from: &str, to: &str) -> Result<(), String> {
     sync_after(fs::rename(directory.join(from), directory.join(to)), directory)
 }
@@ -170,7 +171,7 @@ pub fn rename(directory: &Path, from: &str, to: &str) -> Result<(), String> {
 /// Removes a file of `directory` durably, if it exists.
 ///
 /// # Errors
-/// The system's error and the next step.
+/// An I/O error, formatted with advice for the operator.
 pub fn remove(directory: &Path, name: &str) -> Result<(), String> {
     sync_after(fs::remove_file(directory.join(name)), directory)
 }

@@ -11,7 +11,7 @@ use crate::config::notice::Notice;
 use crate::config::{Config, resolve_path};
 use crate::fatal::quoted;
 
-/// One warning for each finding.
+/// Returns a warning for each unserved keyspace, unused WAL directory and ineffective setting.
 #[must_use]
 pub fn notices(config: &Config) -> Vec<Notice> {
     let mut notices = Vec::new();

@@ -33,13 +33,13 @@ use crate::config::{Config, resolve_path};
 use crate::fatal::{FatalError, Step, io_error_text, quoted, recover_command};
 use crate::log;
 
-/// What a start has to write for a keyspace with a separate WAL directory.
+/// The records that startup must write for a keyspace with a separate WAL directory.
 enum Action {
     /// Pair the two directories for a new WAL, under this id.
     Create(u64),
     /// Pair the keyspace with the WAL that is there.
     Adopt,
-    /// Nothing before the keyspace has opened: the two are a pair.
+    /// The two directories are already paired. Nothing is written until the keyspace has opened.
     Keep,
 }
 
@@ -53,7 +53,7 @@ pub fn path(config: &Config, keyspace: &Keyspace) -> Option<PathBuf> {
     (is_separate && keyspace.fsync != Fsync::Memory).then_some(path)
 }
 
-/// A WAL directory as the engine takes it. Both directories exist.
+/// Describes a WAL directory for the engine. Both directories must exist.
 #[must_use]
 pub fn describe(directory: &Path, path: PathBuf) -> WalDirectory {
     let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
@@ -91,7 +91,8 @@ pub fn claim(config: &Config) -> Result<(), FatalError> {
     }
     for_each(config, |keyspace| match path(config, keyspace) {
         Some(wal) => pair(config, keyspace, &wal),
-        // A first start with a WAL directory served nobody, and the flag is gone.
+        // An interrupted first start had a WAL directory but served no client, and the flag has
+        // been removed since.
         None if keyspace.directory.join(PENDING).exists() => {
             pairing::remove(&keyspace.directory, PENDING)
         }
@@ -103,7 +104,7 @@ pub fn claim(config: &Config) -> Result<(), FatalError> {
 /// Makes the pair final. Called when the keyspace is open, before it serves a client (D2, D4).
 ///
 /// # Errors
-/// The system's error and the next step.
+/// An I/O error, formatted with advice for the operator.
 pub fn confirm(keyspace: &Keyspace, wal: &Path) -> Result<(), FatalError> {
     let directory = &keyspace.directory;
     pairing::rename(directory, PENDING, WAL_RECORD)
@@ -149,7 +150,7 @@ fn refusal(keyspace: &Keyspace, error: &str) -> FatalError {
     Step::WalDirectory.failed(format!("keyspace {}: {error}", keyspace.name))
 }
 
-/// The setting that puts the WAL of `keyspace` into `wal`.
+/// The flag that puts the WAL of `keyspace` into `wal`, for error messages.
 fn flag(keyspace: &Keyspace, wal: &Path) -> String {
     match wal.parent() {
         Some(root) if wal.ends_with(&keyspace.name) => format!("--wal-dir={}", quoted(root)),
@@ -166,7 +167,7 @@ fn move_command(from: &Listing, to: &Path) -> String {
     format!("mv {files}{}/ && sync", quoted(to))
 }
 
-/// The next step if the records do not prove that the two directories are a pair.
+/// The advice to give if the records do not prove that the two directories are a pair.
 fn adopt_hint(data: &Listing) -> String {
     let request = quoted(&data.path.join(ADOPT));
     format!("If you are sure that the two belong together, pair them with: touch {request}")
@@ -190,7 +191,7 @@ fn check_overlap(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<(),
     Ok(())
 }
 
-/// Checks a keyspace that the settings give no separate WAL directory.
+/// Checks a keyspace that is configured without a separate WAL directory.
 fn check_not_separate(keyspace: &Keyspace) -> Result<(), String> {
     // The engine reports a directory that cannot be listed.
     let Ok(data) = Listing::of(&keyspace.directory) else { return Ok(()) };
@@ -201,8 +202,8 @@ fn check_not_separate(keyspace: &Keyspace) -> Result<(), String> {
     if data.has(ADOPT) {
         let request = quoted(&data.path.join(ADOPT));
         return Err(format!(
-            "its WAL is being moved out of {data_path}; start with --wal-dir, or move the files back \
-             and remove {request}"
+            "its WAL is being moved out of {data_path}; start with --wal-dir, or move the files \
+             back and remove {request}"
         ));
     }
     if !data.has(WAL_RECORD) {
@@ -275,7 +276,7 @@ fn decide(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<Action, St
     decide_unpaired(&data, &wal)
 }
 
-/// The keyspace has served clients from a separate WAL: this must be that WAL, and its newest copy.
+/// Checks a keyspace that has used a separate WAL: `wal` must be the newest copy of that WAL.
 fn decide_paired(keyspace: &Keyspace, data: &Listing, wal: &Listing) -> Result<Action, String> {
     let (data_path, wal_path) = (data.path.display(), wal.path.display());
     let Some(ours) = data.record(WAL_RECORD)? else {
@@ -294,8 +295,8 @@ fn decide_paired(keyspace: &Keyspace, data: &Listing, wal: &Listing) -> Result<A
     };
     if !wal.has_wal() {
         return Err(format!(
-            "WAL directory {wal_path} is missing or empty, but {data_path} has data, and its WAL was \
-             in {last}; {remedy}"
+            "WAL directory {wal_path} is missing or empty, but {data_path} has data, and its WAL \
+             was in {last}; {remedy}"
         ));
     }
     let Some(theirs) = wal.record(DATA_RECORD)? else {
@@ -338,7 +339,7 @@ fn differs_from_original(ours: &Record, data: &Listing, wal: &Listing) -> bool {
     is_ours && manifest(&ours.path).is_some_and(|original| Some(original) != manifest(&wal.path))
 }
 
-/// The keyspace has no final record, or the operator asked for a new one.
+/// Checks a keyspace that has no final record, or whose operator has requested adoption.
 fn decide_unpaired(data: &Listing, wal: &Listing) -> Result<Action, String> {
     let (data_path, wal_path) = (data.path.display(), wal.path.display());
     let theirs = wal.record(DATA_RECORD)?;
@@ -355,8 +356,8 @@ fn decide_unpaired(data: &Listing, wal: &Listing) -> Result<Action, String> {
             ));
         }
         return Err(format!(
-            "its WAL is in {data_path}, not in {wal_path}; start without the WAL directory, or move \
-             the WAL while no server runs, with: mkdir -p -m 700 {} && touch {} && {}",
+            "its WAL is in {data_path}, not in {wal_path}; start without the WAL directory, or \
+             move the WAL while no server runs, with: mkdir -p -m 700 {} && touch {} && {}",
             quoted(&wal.path),
             quoted(&data.path.join(ADOPT)),
             move_command(data, &wal.path)
@@ -413,7 +414,7 @@ fn pair(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<(), String> 
         }
         Action::Keep => {}
     }
-    // Without a manifest the engine would take unused segments for an unfinished first start.
+    // Without a manifest, the engine would mistake unused segments for an unfinished first start.
     if !Listing::of(wal)?.has(MANIFEST_FILE) {
         return Err(format!(
             "the manifest {} is missing; restore both directories from the same copy, or rebuild \

@@ -1,7 +1,7 @@
-//! Every metric of one keyspace, by etcd's names, and our own behind them.
+//! All metric families of a keyspace: etcd's under their original names, and our `ringbolt_*`.
 //!
-//! Families of Go's runtime, of bbolt's inner life, of the v2 store and of the gRPC proxy are left
-//! out: there is nothing here they could tell the truth about.
+//! The families of the Go runtime, bbolt's internals, the v2 store and the gRPC proxy are omitted,
+//! because they have no counterpart here.
 
 use ringbolt_engine::replica::{Replica, Status};
 use ringbolt_engine::watch::Hub;
@@ -19,7 +19,7 @@ use crate::version::SERVER_VERSION;
 
 const LEASE: &str = "etcdserverpb.Lease";
 
-/// The text of a scrape.
+/// Renders all families in the Prometheus text format.
 pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
     let mut out = Exposition::default();
     let status = replica.status();
@@ -52,7 +52,7 @@ fn histogram(out: &mut Exposition, name: &'static str, help: &'static str, from:
     out.histogram(name, help, &[], (bounds, &counts, sum));
 }
 
-/// A family of etcd that never sees an observation here.
+/// Writes one of etcd's histograms that never has an observation here.
 fn empty_histogram(
     out: &mut Exposition,
     name: &'static str,
@@ -81,7 +81,7 @@ fn server(out: &mut Exposition, metrics: &Metrics, replica: &Replica, status: &S
     }
     let help = "The version of this server, as a label.";
     out.value(Kind::Gauge, "etcd_server_version", help, &[("server_version", SERVER_VERSION)], 1.0);
-    let help = "What stands for a Go version, as a label.";
+    let help = "A placeholder for the Go version, as a label.";
     let labels = [("server_go_version", GO_VERSION)];
     out.value(Kind::Gauge, "etcd_server_go_version", help, &labels, 1.0);
     let help = "The id of this member, as a label.";
@@ -93,33 +93,33 @@ fn server(out: &mut Exposition, metrics: &Metrics, replica: &Replica, status: &S
         "1 when a leader is known.",
         flag(status.leader.is_some()),
     );
-    gauge(out, "etcd_server_is_leader", "1 when this member leads.", flag(is_leader));
+    gauge(out, "etcd_server_is_leader", "1 when this member is the leader.", flag(is_leader));
     let own = state.members.get(status.member_id);
     let is_learner = own.is_some_and(|member| member.is_learner);
-    gauge(out, "etcd_server_is_learner", "1 when this member has no vote.", flag(is_learner));
+    gauge(out, "etcd_server_is_learner", "1 when this member is a learner.", flag(is_learner));
     for (alarm, member) in state.alarms.iter() {
         let kind = AlarmType::try_from(alarm)
             .map_or(alarm.to_string(), |kind| kind.as_str_name().to_owned());
         let member = member.to_string();
         let labels = [("alarm_type", kind.as_str()), ("server_id", member.as_str())];
-        let help = "Alarms that are raised.";
+        let help = "Active alarms.";
         out.value(Kind::Gauge, "etcd_debugging_server_alarms", help, &labels, 1.0);
     }
     for member in state.members.iter() {
         let other = member.id.to_string();
         let labels = [("Local", id.as_str()), ("Remote", other.as_str())];
-        let help = "Members known, this one included.";
+        let help = "Known members, including this one.";
         out.value(Kind::Gauge, "etcd_network_known_peers", help, &labels, 1.0);
     }
     for (name, stage, _) in GATES {
         let labels = [("name", *name), ("stage", stage.label())];
         let open = flag(metrics.info.gates.is_enabled(name));
-        let help = "1 for each feature gate that is open.";
+        let help = "1 for each enabled feature gate.";
         out.value(Kind::Gauge, "etcd_server_feature_enabled", help, &labels, open);
     }
-    // As etcd's: a zero would be a store that is infinitely full to whoever divides by it.
+    // -1 as in etcd. Alerts divide by the quota, so 0 would make the store look full.
     let quota = metrics.info.quota_bytes.map_or(-1.0, float);
-    let help = "The space quota in force; -1 without one.";
+    let help = "The space quota in bytes; -1 if there is none.";
     gauge(out, "etcd_server_quota_backend_bytes", help, quota);
 }
 
@@ -129,18 +129,18 @@ fn proposals(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let name = "etcd_server_proposals_committed_total";
     gauge(out, name, "The last index committed.", float(status.commit));
     let waiting = float(u64::try_from(status.proposals_waiting).unwrap_or(0));
-    gauge(out, "etcd_server_proposals_pending", "Proposals without an answer.", waiting);
-    let help = "Proposals whose time was over before their answer.";
+    gauge(out, "etcd_server_proposals_pending", "Proposals that wait for their result.", waiting);
+    let help = "Proposals that timed out.";
     counter(out, "etcd_server_proposals_failed_total", help, status.proposals_failed);
-    // A sole voter sees one leader in its life, and has nobody to send heartbeats to.
+    // A sole voter sees one leader per run and sends no heartbeats.
     let seen = u64::from(status.leader.is_some());
     counter(out, "etcd_server_leader_changes_seen_total", "Changes of leader seen.", seen);
     let name = "etcd_server_heartbeat_send_failures_total";
-    counter(out, name, "Heartbeats that left too late.", 0);
+    counter(out, name, "Heartbeats that were sent late.", 0);
     let name = "etcd_server_learner_promote_successes";
     counter(out, name, "Learners this leader promoted.", 0);
-    counter(out, "etcd_server_read_indexes_failed_total", "Read points that failed.", 0);
-    counter(out, "etcd_server_slow_read_indexes_total", "Read points that were slow.", 0);
+    counter(out, "etcd_server_read_indexes_failed_total", "Failed ReadIndex requests.", 0);
+    counter(out, "etcd_server_slow_read_indexes_total", "Slow ReadIndex requests.", 0);
     let name = "etcd_server_snapshot_apply_in_progress_total";
     gauge(out, name, "1 while a leader's snapshot is applied.", 0.0);
     for ((op, success), times) in metrics.stages.entries.borrow().iter() {
@@ -148,24 +148,24 @@ fn proposals(out: &mut Exposition, metrics: &Metrics, status: &Status) {
         let success = if *success { "true" } else { "false" };
         let labels = [("version", "v3"), ("op", *op), ("success", success)];
         let name = "etcd_server_apply_duration_seconds";
-        let help = "Time to apply one entry, by what it asks for.";
+        let help = "Time to apply one entry, by operation.";
         out.histogram(name, help, &labels, (bounds, &counts, sum));
     }
     let slow = metrics.stages.slow_applies.get() + metrics.keys.slow_reads.get();
-    counter(out, "etcd_server_slow_apply_total", "Slow reads, and turns of slow applies.", slow);
+    counter(out, "etcd_server_slow_apply_total", "Slow reads and slow apply batches.", slow);
 }
 
 fn store(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let keys = &metrics.keys;
-    counter(out, "etcd_mvcc_put_total", "Puts done for clients.", keys.puts.get());
+    counter(out, "etcd_mvcc_put_total", "Puts executed.", keys.puts.get());
     counter(
         out,
         "etcd_mvcc_delete_total",
-        "Deletes, those of ended leases included.",
+        "Deletes, including the keys of revoked leases.",
         keys.deletes.get(),
     );
-    counter(out, "etcd_mvcc_range_total", "Ranges done for clients.", keys.ranges.get());
-    let help = "Transactions of more than one operation.";
+    counter(out, "etcd_mvcc_range_total", "Ranges executed.", keys.ranges.get());
+    let help = "Transactions with more than one operation.";
     counter(out, "etcd_mvcc_txn_total", help, keys.txns.get());
     let size = float(status.db_size_bytes);
     let help = "Accounted bytes of keys, values, history and leases.";
@@ -179,28 +179,33 @@ fn store(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let live = float(status.keys_count);
     gauge(out, "etcd_debugging_mvcc_keys_total", "Keys that exist.", live);
     let name = "etcd_mvcc_hash_duration_seconds";
-    empty_histogram(out, name, "Time of a Hash.", (0.01, 15));
+    empty_histogram(out, name, "Duration of Hash; not measured.", (0.01, 15));
     let name = "etcd_mvcc_hash_rev_duration_seconds";
-    empty_histogram(out, name, "Time of a HashKV.", (0.01, 15));
+    empty_histogram(out, name, "Duration of HashKV; not measured.", (0.01, 15));
 }
 
 fn disk(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let stages = &metrics.stages;
     let name = "etcd_disk_wal_fsync_duration_seconds";
-    let help = "Time from a log write's submission to its durability as the mode says.";
+    let help = "Time from submitting a WAL write until it is durable in the fsync mode.";
     histogram(out, name, help, &stages.wal_write);
-    // One durable write does what etcd does as a write and a sync.
+    // One durable write replaces etcd's write and fsync, so both families show the same data.
     let name = "etcd_disk_wal_write_duration_seconds";
     histogram(out, name, help, &stages.wal_write);
     let written = status.wal.written_bytes.saturating_sub(metrics.wal_bytes_at_open.get());
     let written = float(written);
-    gauge(out, "etcd_disk_wal_write_bytes_total", "Bytes written to the log.", written);
+    gauge(out, "etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.", written);
     let name = "etcd_disk_backend_commit_duration_seconds";
-    histogram(out, name, "Time a turn takes to apply its entries.", &stages.turn_apply);
+    histogram(out, name, "Time to apply one batch of entries.", &stages.turn_apply);
     let name = "etcd_disk_backend_snapshot_duration_seconds";
-    histogram(out, name, "Time of a checkpoint.", &stages.checkpoint);
+    histogram(out, name, "Time to write a checkpoint.", &stages.checkpoint);
     let name = "etcd_disk_backend_defrag_duration_seconds";
-    empty_histogram(out, name, "Time of a defrag; nothing here needs one.", (0.1, 13));
+    empty_histogram(
+        out,
+        name,
+        "Duration of defragmentation, which Ringbolt does not need.",
+        (0.1, 13),
+    );
     gauge(out, "etcd_disk_defrag_inflight", "1 during a defrag.", 0.0);
     let name = "etcd_snap_db_fsync_duration_seconds";
     empty_histogram(out, name, "Time to sync a received snapshot.", (0.001, 14));
@@ -219,12 +224,12 @@ fn wal(out: &mut Exposition, status: &Status) {
     let rows = [
         (
             "ringbolt_log_writes_in_flight",
-            "Log writes that are not durable yet.",
+            "WAL writes that are not durable yet.",
             count(status.writes_in_flight),
         ),
         (
             "ringbolt_log_durable_lag_entries",
-            "Entries logged but not committed.",
+            "Raft entries appended but not committed.",
             float(status.last.saturating_sub(status.commit)),
         ),
         (
@@ -234,27 +239,31 @@ fn wal(out: &mut Exposition, status: &Status) {
         ),
         (
             "ringbolt_log_batches_in_flight",
-            "Batches on their way to the disk.",
+            "WAL batches being written.",
             count(log.batches_in_flight),
         ),
-        ("ringbolt_log_waiting_bytes", "Bytes that wait for a batch.", count(log.waiting_bytes)),
-        ("ringbolt_log_segments", "Segments that hold entries.", count(log.segments)),
+        (
+            "ringbolt_log_waiting_bytes",
+            "Bytes waiting for the next group commit.",
+            count(log.waiting_bytes),
+        ),
+        ("ringbolt_log_segments", "WAL segments that hold entries.", count(log.segments)),
         (
             "ringbolt_log_segments_free",
-            "Segments that are ready for use.",
+            "Preallocated WAL segments that are free.",
             count(log.segments_free),
         ),
         (
             "ringbolt_log_oldest_index",
-            "The oldest entry kept; 0 without one.",
+            "Index of the oldest entry in the WAL; 0 if there is none.",
             float(log.oldest_index.0),
         ),
         (
             "ringbolt_log_bytes_since_checkpoint",
-            "Log space taken since the newest checkpoint.",
+            "WAL bytes used since the newest checkpoint.",
             float(log.bytes_since_checkpoint),
         ),
-        ("ringbolt_log_bytes", "Log space taken in all.", float(log.bytes)),
+        ("ringbolt_log_bytes", "Total WAL bytes used.", float(log.bytes)),
     ];
     for (name, help, value) in rows {
         gauge(out, name, help, value);
@@ -268,11 +277,11 @@ fn watches(out: &mut Exposition, metrics: &Metrics, hub: &Hub) {
     let watchers = count(hub.watchers_count());
     gauge(out, "etcd_debugging_mvcc_watcher_total", "Watchers that exist.", watchers);
     let behind = count(hub.dirty_count());
-    let help = "Watchers that have something to catch up with.";
+    let help = "Watchers with undelivered events.";
     gauge(out, "etcd_debugging_mvcc_slow_watcher_total", help, behind);
     // A watcher is a cursor into the history: no event is ever queued for it.
     gauge(out, "etcd_debugging_mvcc_pending_events_total", "Events queued for watchers.", 0.0);
-    let help = "Events handed to watchers.";
+    let help = "Events sent to watchers.";
     counter(out, "etcd_debugging_mvcc_events_total", help, hub.events_sent());
 }
 
@@ -282,10 +291,10 @@ fn leases(out: &mut Exposition, metrics: &Metrics) {
     counter(out, "etcd_debugging_lease_granted_total", "Leases granted to clients.", granted);
     let entries = metrics.stages.entries.borrow();
     let revoked = entries.get(&("LeaseRevoke", true)).map_or(0, Histogram::count);
-    let help = "Leases that ended, by a client's wish or by themselves.";
+    let help = "Leases revoked by a client or on expiry.";
     counter(out, "etcd_debugging_lease_revoked_total", help, revoked);
     let renewed = rpcs.sent(LEASE, "LeaseKeepAlive");
-    counter(out, "etcd_debugging_lease_renewed_total", "Keep-alives answered.", renewed);
+    counter(out, "etcd_debugging_lease_renewed_total", "Keep-alive responses sent.", renewed);
 }
 
 fn health(out: &mut Exposition, metrics: &Metrics) {
@@ -326,9 +335,9 @@ fn process_figures(out: &mut Exposition, metrics: &Metrics, figures: &ProcessSta
     let name = "process_virtual_memory_max_bytes";
     gauge(out, name, "Limit of virtual memory.", float(figures.virtual_limit_bytes));
     let name = "process_network_receive_bytes_total";
-    counter(out, name, "Bytes received by the network name space.", figures.network_received_bytes);
+    counter(out, name, "Bytes received by the network namespace.", figures.network_received_bytes);
     let name = "process_network_transmit_bytes_total";
-    counter(out, name, "Bytes sent by the network name space.", figures.network_sent_bytes);
+    counter(out, name, "Bytes sent by the network namespace.", figures.network_sent_bytes);
     gauge(out, "promhttp_metric_handler_requests_in_flight", "Scrapes in progress.", 1.0);
     for (code, count) in [("200", metrics.scrapes.get()), ("500", 0), ("503", 0)] {
         let name = "promhttp_metric_handler_requests_total";
@@ -336,20 +345,20 @@ fn process_figures(out: &mut Exposition, metrics: &Metrics, figures: &ProcessSta
     }
 }
 
-/// What etcd does not have: where a write spends its time, and how this process runs.
+/// Families that etcd does not have: the stage latencies of a write, and the process's settings.
 fn ringbolt_families(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let stages = &metrics.stages;
     let rows =
         [("queued", &stages.queued), ("durable", &stages.durable), ("applied", &stages.applied)];
     for (stage, histogram) in rows {
         let (bounds, counts, sum) = histogram.snapshot();
-        let help = "Time of a write in each stage: in the queue, until durable, until applied.";
+        let help = "Time of a write in each stage: queued, until durable, until applied.";
         let name = "ringbolt_stage_duration_seconds";
         out.histogram(name, help, &[("stage", stage)], (bounds, &counts, sum));
     }
     let info = &metrics.info;
     let labels = [("fsync", info.fsync.as_str()), ("keyspace", info.keyspace.as_str())];
-    let help = "The keyspace these figures are of, as labels.";
+    let help = "The name and fsync mode of the keyspace, as labels.";
     out.value(Kind::Gauge, "ringbolt_keyspace_info", help, &labels, 1.0);
     let help = "1 for the io engine in use.";
     let labels = [("engine", info.io_engine)];
@@ -359,26 +368,26 @@ fn ringbolt_families(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let safe = flag(info.fsync == Fsync::Safe);
     gauge(out, "ringbolt_writes_are_durable", help, safe);
     let failed = flag(status.failure.is_some());
-    gauge(out, "ringbolt_log_failed", "1 once a log write has failed.", failed);
+    gauge(out, "ringbolt_log_failed", "1 once a WAL write has failed.", failed);
 }
 
-/// Who is connected, where that lives, and what clients make the process hold.
+/// The connections and memory budget usage of the keyspace.
 fn client_usage(out: &mut Exposition, metrics: &Metrics) {
     let usage = metrics.usage_source.borrow().as_ref().map(|source| source()).unwrap_or_default();
     let size = |number: usize| float(u64::try_from(number).unwrap_or(u64::MAX));
     let rows = [("home", usage.connections_home), ("other shards", usage.connections_remote)];
     for (place, number) in rows {
-        let help = "Connections of the keyspace, by where they live.";
+        let help = "Connections of the keyspace, on its home shard and on other shards.";
         let labels = [("place", place)];
         out.value(Kind::Gauge, "ringbolt_connections", help, &labels, size(number));
     }
-    let help = "The keyspace's part of the memory budget.";
+    let help = "The keyspace's share of the memory budget.";
     gauge(out, "ringbolt_memory_budget_bytes", help, size(usage.budget_bytes));
-    let help = "How full the fullest shard's part of that is: calls are refused from 0.75 on.";
+    let help = "Highest used fraction of any shard's memory budget; calls are rejected from 0.75.";
     gauge(out, "ringbolt_memory_fullest_ratio", help, usage.fill_ratio_max);
     for (owner, name) in OWNERS {
-        let help = "What clients make the process hold beside the store, by owner.";
-        let held = size(usage.held[owner as usize]);
-        out.value(Kind::Gauge, "ringbolt_memory_held_bytes", help, &[("owner", name)], held);
+        let help = "Memory held for clients, excluding the store, by owner.";
+        let used = size(usage.used[owner as usize]);
+        out.value(Kind::Gauge, "ringbolt_memory_held_bytes", help, &[("owner", name)], used);
     }
 }

@@ -1,62 +1,63 @@
-//! Counters and histograms of one shard: plain cells, read when somebody scrapes.
+//! Counters and histograms. Each belongs to one shard, so they are plain cells without atomics.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-/// A number that only grows.
+/// A monotonic counter that saturates at `u64::MAX`.
 #[derive(Debug, Default)]
 pub struct Counter(Cell<u64>);
 
 impl Counter {
-    /// One more.
+    /// Adds 1.
     pub fn increment(&self) {
         self.add(1);
     }
 
-    /// Some more.
+    /// Adds `count`.
     pub fn add(&self, count: u64) {
         self.0.set(self.0.get().saturating_add(count));
     }
 
-    /// The number now.
+    /// The total since the last reset.
     #[must_use]
     pub fn get(&self) -> u64 {
         self.0.get()
     }
 
-    /// Back to zero, after the number was taken elsewhere.
+    /// Resets the counter after its value has been merged into another.
     pub fn reset(&self) {
         self.0.set(0);
     }
 }
 
-/// Observations in buckets.
+/// A Prometheus histogram. The counts are per bucket, not cumulative.
 #[derive(Debug)]
 pub struct Histogram {
     bounds: Vec<f64>,
     counts: RefCell<Vec<u64>>,
-    /// The bucket of the last observation: most often the next one is of it too.
+    /// The bucket of the last observation. The next one usually falls into it, which saves a
+    /// search.
     last: Cell<usize>,
     sum: Cell<f64>,
 }
 
 impl Histogram {
-    /// Buckets with these upper bounds, and one above them.
+    /// Creates one bucket for each upper bound, in ascending order, and one for `+Inf`.
     #[must_use]
     pub fn new(bounds: Vec<f64>) -> Histogram {
-        assert!(bounds.is_sorted(), "bounds grow: {bounds:?}");
+        assert!(bounds.is_sorted(), "bounds must be sorted: {bounds:?}");
         let counts = RefCell::new(vec![0; bounds.len() + 1]);
         Histogram { bounds, counts, last: Cell::new(0), sum: Cell::new(0.0) }
     }
 
-    /// Prometheus' `ExponentialBuckets`: the first bound, the factor, how many.
+    /// Creates buckets like Prometheus's `ExponentialBuckets`.
     #[must_use]
     pub fn exponential(first: f64, factor: f64, count: usize) -> Histogram {
         let bounds = std::iter::successors(Some(first), |bound| Some(bound * factor));
         Histogram::new(bounds.take(count).collect())
     }
 
-    /// One observation.
+    /// Records a value in the first bucket whose bound is not below it.
     pub fn observe(&self, value: f64) {
         let last = self.last.get();
         let is_above = last == 0 || self.bounds[last - 1] < value;
@@ -67,33 +68,33 @@ impl Histogram {
         self.sum.set(self.sum.get() + value);
     }
 
-    /// One duration, in seconds.
+    /// Records a duration in seconds.
     pub fn observe_time(&self, time: Duration) {
         self.observe(time.as_secs_f64());
     }
 
     /// Adds the observations of a histogram with the same bounds.
     pub fn merge(&self, other: &Histogram) {
-        assert_eq!(self.bounds.len(), other.bounds.len(), "only equal histograms add up");
+        assert_eq!(self.bounds.len(), other.bounds.len(), "merged histograms have equal bounds");
         for (own, other) in self.counts.borrow_mut().iter_mut().zip(other.counts.borrow().iter()) {
             *own += other;
         }
         self.sum.set(self.sum.get() + other.sum.get());
     }
 
-    /// Back to no observations, after they were taken elsewhere.
+    /// Resets the histogram after its observations have been merged into another.
     pub fn reset(&self) {
         self.counts.borrow_mut().fill(0);
         self.sum.set(0.0);
     }
 
-    /// How many observations there are.
+    /// The number of observations in all buckets.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.counts.borrow().iter().sum()
     }
 
-    /// Bounds, counts per bucket, sum.
+    /// The upper bounds, the count of each bucket, and the sum of all observations.
     #[must_use]
     pub fn snapshot(&self) -> (&[f64], Vec<u64>, f64) {
         (&self.bounds, self.counts.borrow().clone(), self.sum.get())
@@ -104,7 +105,7 @@ impl Histogram {
 mod tests {
     use super::*;
 
-    /// A value on a bound belongs to the bucket below it, as `le` says.
+    /// Upper bounds are inclusive, as the label `le` requires.
     #[test]
     fn buckets() {
         let histogram = Histogram::exponential(0.001, 2.0, 3);

@@ -1,7 +1,7 @@
-//! Counters of one keyspace and the text of `/metrics`.
+//! The metrics of one keyspace, and the text of `/metrics`.
 //!
-//! Everything here lives on the keyspace's shard as plain cells. Gauges are read from the replica
-//! when somebody scrapes, so the path of a request touches nothing but a few counters.
+//! Counters are plain cells on the keyspace's home shard. Gauges are read from the replica during a
+//! scrape, so a request only has to increment a few counters.
 
 pub mod counter;
 pub mod rpc;
@@ -30,30 +30,30 @@ use crate::log;
 use counter::{Counter, Histogram};
 use rpc::RpcMetrics;
 
-/// Operations on keys.
+/// Counters of key operations, for the `etcd_mvcc_*_total` families.
 #[derive(Debug, Default)]
 pub struct KeyCounts {
-    /// Puts, those in transactions included.
+    /// Puts, including those in transactions.
     pub puts: Counter,
-    /// Deletes, those in transactions and of keys of ended leases included.
+    /// Deletes, including those in transactions and the keys of revoked leases.
     pub deletes: Counter,
-    /// Ranges, those in transactions included.
+    /// Ranges, including those in transactions.
     pub ranges: Counter,
-    /// Transactions of more than one operation.
+    /// Transactions with more than one operation.
     pub txns: Counter,
     /// Reads that took longer than `--warning-apply-duration`.
     pub slow_reads: Counter,
 }
 
 impl KeyCounts {
-    /// Counts what a transaction did, the transactions in it included.
+    /// Counts the operations that a transaction executed, including nested transactions.
     pub fn count_txn(&self, response: &TxnResponse) {
         if self.count_operations(response) > 1 {
             self.txns.increment();
         }
     }
 
-    /// Nesting is bounded by what the request's check admits.
+    /// The recursion is bounded, because request validation limits the nesting depth.
     fn count_operations(&self, response: &TxnResponse) -> usize {
         let mut count = 0;
         for operation in response.responses.iter().filter_map(|one| one.response.as_ref()) {
@@ -69,7 +69,7 @@ impl KeyCounts {
     }
 }
 
-/// What is known of the keyspace before it is open.
+/// The static properties of the keyspace.
 struct KeyspaceInfo {
     keyspace: String,
     fsync: Fsync,
@@ -78,52 +78,52 @@ struct KeyspaceInfo {
     io_engine: &'static str,
 }
 
-/// `livez` or `readyz`, and the check's own name.
+/// The endpoint (`livez` or `readyz`) and the name of one of its checks.
 type CheckName = (&'static str, &'static str);
 
-/// Counters of one keyspace. They live on its shard.
+/// All counters of one keyspace. They live on its home shard.
 pub struct Metrics {
     info: KeyspaceInfo,
-    /// gRPC calls.
+    /// Counters of gRPC calls, by method.
     pub rpcs: Rc<RpcMetrics>,
-    /// Operations on keys.
+    /// Counters of key operations, which the services increment.
     pub keys: Rc<KeyCounts>,
     stages: Stages,
     health: [Counter; 2],
-    /// By kind and name: failures, successes, whether the last one succeeded.
+    /// For each check: the failures, the successes, and whether the last run succeeded.
     checks: RefCell<BTreeMap<CheckName, (u64, u64, bool)>>,
     scrapes: Counter,
     usage_source: RefCell<Option<UsageSource>>,
-    /// What the log held when it was opened.
+    /// The WAL's count of written bytes when it was opened, so that the metric starts at 0.
     wal_bytes_at_open: Cell<u64>,
 }
 
-/// Gauges that others keep, looked at when somebody scrapes.
+/// Reads the current [`ClientUsage`] during a scrape.
 pub type UsageSource = Box<dyn Fn() -> ClientUsage>;
 
-/// How many of what there are now.
+/// The connections and memory that the clients of a keyspace are using.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ClientUsage {
     /// Connections on the home shard of the keyspace.
     pub connections_home: usize,
-    /// Its connections on other shards.
+    /// Connections on all other shards.
     pub connections_remote: usize,
-    /// Its part of the memory budget, on all shards.
+    /// The keyspace's share of the memory budget, summed over all shards.
     pub budget_bytes: usize,
-    /// What its clients make the process hold.
-    pub held: Usage,
-    /// How full the fullest shard's part of that budget is, from 0 to 1: calls are refused by that.
+    /// The bytes charged to that budget, by owner.
+    pub used: Usage,
+    /// The highest used fraction of any shard's share, from 0 to 1. Admission is decided per shard.
     pub fill_ratio_max: f64,
 }
 
-/// Source: etcd, which tells of a log write that takes longer than a second.
+/// Like etcd, logs a WAL write that takes longer than a second.
 fn warn_if_slow_disk(took: Duration) {
     if took > SLOW_WAL_WRITE {
         log::warn("slow fdatasync", log::slow_fields(took, SLOW_WAL_WRITE));
     }
 }
 
-/// What the replica's stage clock told.
+/// Latencies of the stages of a write, as the replica reports them.
 struct Stages {
     queued: Histogram,
     durable: Histogram,
@@ -133,12 +133,12 @@ struct Stages {
     checkpoint: Histogram,
     checkpoint_bytes: Counter,
     slow_applies: Counter,
-    /// By what was asked for and whether it was done.
+    /// Apply latencies by operation name and success.
     entries: RefCell<BTreeMap<(&'static str, bool), Histogram>>,
 }
 
 impl Metrics {
-    /// Counters at zero.
+    /// Creates the metrics of `keyspace`, with all counters at zero.
     #[must_use]
     pub fn new(config: &Config, keyspace: &Keyspace, io_engine: &'static str) -> Rc<Metrics> {
         let info = KeyspaceInfo {
@@ -174,12 +174,13 @@ impl Metrics {
         })
     }
 
-    /// From now on gauges of connections come from `census`.
+    /// Sets the source of the connection and memory gauges. Until then they are zero.
     pub fn set_usage_source(&self, source: UsageSource) {
         *self.usage_source.borrow_mut() = Some(source);
     }
 
-    /// Takes what the replica's stage clock tells. An apply slower than `slow` is counted.
+    /// Subscribes to the replica's timings. A turn whose apply stage exceeds `slow` is counted and
+    /// logged.
     pub fn observe(self: &Rc<Self>, replica: &Replica, slow: Duration) {
         self.wal_bytes_at_open.set(replica.status().wal.written_bytes);
         let metrics = Rc::downgrade(self);
@@ -219,7 +220,7 @@ impl Metrics {
         });
     }
 
-    /// The whole text of `/metrics`.
+    /// Renders the body of `/metrics` and counts the scrape.
     #[must_use]
     pub fn render(&self, replica: &Replica, hub: &Hub) -> String {
         let text = catalogue::render(self, replica, hub);

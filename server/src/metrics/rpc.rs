@@ -1,4 +1,4 @@
-//! Counters of gRPC calls, and the service that feeds them.
+//! Metrics of gRPC calls, and the service wrapper that records them.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use crate::limits::{CLIENT_VERSION_BYTES_MAX, CLIENT_VERSIONS_MAX};
 use crate::log;
 use crate::rpc::{Call, CallEvent, Service};
 
-/// Codes by name, in order of their numbers.
+/// The names of the gRPC status codes, indexed by number.
 pub const CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -39,10 +39,10 @@ pub const CODES: [&str; 17] = [
 const UNKNOWN_VERSION: &str = "unknown";
 const HANDLING_BOUNDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
-/// Counters of all methods.
+/// The call metrics of all methods, for one keyspace on one shard.
 pub struct RpcMetrics {
     methods: Vec<MethodMetrics>,
-    /// By client version: unary calls, streams.
+    /// The numbers of unary and streaming calls, by client API version.
     clients: RefCell<BTreeMap<String, (u64, u64)>>,
     /// Payload bytes from clients.
     received_bytes: Counter,
@@ -83,7 +83,7 @@ impl MethodMetrics {
 }
 
 impl RpcMetrics {
-    /// Counters at zero.
+    /// Creates zeroed counters. `extensive` (`--metrics=extensive`) adds a histogram per method.
     #[must_use]
     pub fn new(extensive: bool) -> RpcMetrics {
         let pair = |first: f64, count: usize| {
@@ -107,7 +107,7 @@ impl RpcMetrics {
         }
     }
 
-    /// Everything counted here, which begins again at zero.
+    /// Returns the current counts and resets them to zero.
     #[must_use]
     pub fn take(&self) -> RpcMetrics {
         let taken = RpcMetrics::new(self.extensive);
@@ -116,7 +116,7 @@ impl RpcMetrics {
         taken
     }
 
-    /// Adds what was counted elsewhere.
+    /// Adds the counts of another shard.
     pub fn merge(&self, other: &RpcMetrics) {
         for (own, other) in self.methods.iter().zip(&other.methods) {
             own.merge(other);
@@ -148,7 +148,7 @@ impl RpcMetrics {
         self.range.iter().for_each(Histogram::reset);
     }
 
-    /// Counts an event.
+    /// Updates the counters of the event's method.
     pub fn observe(&self, event: &CallEvent<'_>) {
         match event {
             CallEvent::Started { method, client_version } => {
@@ -203,19 +203,19 @@ impl RpcMetrics {
         }
     }
 
-    /// Calls of a method that ended well.
+    /// The number of calls of a method that ended with `OK`.
     #[must_use]
     pub fn succeeded(&self, service: &str, method: &str) -> u64 {
         self.find(service, method).map_or(0, |rpc| rpc.handled[0].get())
     }
 
-    /// Messages a method sent.
+    /// The number of response messages that a method has sent.
     #[must_use]
     pub fn sent(&self, service: &str, method: &str) -> u64 {
         self.find(service, method).map_or(0, |rpc| rpc.sent.get())
     }
 
-    /// Calls of a method that are open.
+    /// The number of calls of a method that have started but not ended.
     #[must_use]
     pub fn open(&self, service: &str, method: &str) -> u64 {
         self.find(service, method).map_or(0, |rpc| {
@@ -230,7 +230,7 @@ impl RpcMetrics {
         self.methods.get(index)
     }
 
-    /// Adds everything that is known of calls.
+    /// Writes all families about calls to `out`.
     pub fn write(&self, out: &mut Exposition) {
         for (method, rpc) in METHODS.iter().zip(&self.methods) {
             let lazy = is_lazy(method);
@@ -238,17 +238,17 @@ impl RpcMetrics {
                 write_rpc(out, method, rpc, lazy);
             }
             if let Some((kind, request)) = request_type(method).zip(rpc.request.as_ref()) {
-                let help = "Time from a request's arrival to its answer, by type.";
+                let help = "Time from the arrival of a request to its response, by type.";
                 write_pair(out, "etcd_server_request_duration_seconds", help, Some(kind), request);
             }
         }
-        let help = "Time from a range's arrival to its answer.";
+        let help = "Time from the arrival of a range request to its response.";
         write_pair(out, "etcd_server_range_duration_seconds", help, None, &self.range);
         for (version, (unary, stream)) in self.clients.borrow().iter() {
             for (kind, count) in [("stream", *stream), ("unary", *unary)] {
                 if count > 0 {
                     let labels = [("client_api_version", version.as_str()), ("type", kind)];
-                    let help = "Calls by the API version their client names.";
+                    let help = "Calls by client API version.";
                     let name = "etcd_server_client_requests_total";
                     out.value(Kind::Counter, name, help, &labels, float(count));
                 }
@@ -280,9 +280,9 @@ fn labels(method: &Method) -> [(&'static str, &'static str); 3] {
 fn write_rpc(out: &mut Exposition, method: &Method, rpc: &MethodMetrics, lazy: bool) {
     let labels = labels(method);
     let rows = [
-        ("grpc_server_started_total", "Calls that began.", &rpc.started),
-        ("grpc_server_msg_received_total", "Messages from clients.", &rpc.received),
-        ("grpc_server_msg_sent_total", "Messages to clients.", &rpc.sent),
+        ("grpc_server_started_total", "Calls started.", &rpc.started),
+        ("grpc_server_msg_received_total", "Messages received from clients.", &rpc.received),
+        ("grpc_server_msg_sent_total", "Messages sent to clients.", &rpc.sent),
     ];
     for (name, help, counter) in rows {
         out.value(Kind::Counter, name, help, &labels, float(counter.get()));
@@ -294,12 +294,12 @@ fn write_rpc(out: &mut Exposition, method: &Method, rpc: &MethodMetrics, lazy: b
         let [method, service, mode] = labels;
         let labels = [("grpc_code", *code), method, service, mode];
         let name = "grpc_server_handled_total";
-        let help = "Calls that ended, by code.";
+        let help = "Calls completed, by status code.";
         out.value(Kind::Counter, name, help, &labels, float(counter.get()));
     }
 }
 
-/// These two services exist in etcd's text only once somebody has called them.
+/// Whether a method's series appear only after its first call, as etcd's Lock and Election do.
 fn is_lazy(method: &Method) -> bool {
     matches!(method.service, "v3lockpb.Lock" | "v3electionpb.Election")
 }
@@ -308,13 +308,13 @@ fn write_handling(out: &mut Exposition, method: &Method, rpc: &MethodMetrics) {
     let Some(handling) = &rpc.handling else { return };
     let (bounds, counts, sum) = handling.snapshot();
     if !is_lazy(method) || counts.iter().any(|count| *count > 0) {
-        let help = "Time from a call's arrival to its end.";
+        let help = "Time from the start of a call to its completion.";
         let name = "grpc_server_handling_seconds";
         out.histogram(name, help, &labels(method), (bounds, &counts, sum));
     }
 }
 
-/// A histogram for failures and one for successes, each from its first observation on.
+/// Writes the histograms of failures and of successes, omitting one that has no observations.
 fn write_pair(
     out: &mut Exposition,
     name: &'static str,
@@ -333,7 +333,7 @@ fn write_pair(
     }
 }
 
-/// etcd's name for the requests of a method.
+/// The `type` label of a method in `etcd_server_request_duration_seconds`.
 fn request_type(method: &Method) -> Option<&'static str> {
     Some(match method.method {
         "Range" => "Range",
@@ -356,7 +356,7 @@ pub struct InstrumentedService {
 }
 
 impl InstrumentedService {
-    /// Counts what passes through `inner`. A unary call that takes longer than `slow` is logged.
+    /// Wraps `inner`. A unary call that takes longer than `slow` is logged.
     #[must_use]
     pub fn new(
         inner: Rc<dyn Service>,

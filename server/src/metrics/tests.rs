@@ -1,4 +1,4 @@
-//! The text of a fresh member against the facts of the contract, and what use adds to it.
+//! Compares `/metrics` of a new member with etcd 3.7's, and checks that activity is counted.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,8 +19,8 @@ use crate::grpc::Code;
 use crate::limits::CLIENT_VERSION_BYTES_MAX;
 use crate::rpc::{CallEvent, Service};
 
-/// Name and type of every family a fresh single member of etcd 3.7 shows and that has a meaning
-/// here. Families of peers, and those that appear with their first series, are not among them.
+/// The name and type of each family that a new single-member etcd 3.7 shows and that applies to
+/// Ringbolt. Peer families and families that appear with their first series are not listed.
 const FRESH: &[(&str, &str)] = &[
     ("etcd_cluster_version", "gauge"),
     ("etcd_debugging_mvcc_db_compaction_keys_total", "counter"),
@@ -103,7 +103,7 @@ fn config(arguments: &[&str]) -> Config {
     }
 }
 
-/// The text of a fresh member, after `act` on its counters.
+/// Scrapes a new member after running `act` on its metrics.
 fn scrape(arguments: &[&str], act: impl FnOnce(&Rc<Metrics>) + 'static) -> String {
     let config = config(arguments);
     let mut world = World::new(1, SimConfig::default());
@@ -125,7 +125,7 @@ fn scrape(arguments: &[&str], act: impl FnOnce(&Rc<Metrics>) + 'static) -> Strin
     });
     world.run_for(Duration::from_secs(5));
     let text = text.borrow().clone();
-    assert!(!text.is_empty(), "the scrape came to its end");
+    assert!(!text.is_empty(), "the scrape completed");
     text
 }
 
@@ -134,7 +134,7 @@ fn types(text: &str) -> BTreeMap<&str, &str> {
     lines.map(|line| line.split_once(' ').expect("a name and a type")).collect()
 }
 
-/// Every name of the contract is there with its type, and nothing under etcd's names is made up.
+/// Each of etcd's families is present with its type, and no other family uses etcd's prefixes.
 #[test]
 fn names_and_types() {
     let text = scrape(&[], |_| {});
@@ -148,13 +148,13 @@ fn names_and_types() {
             .any(|prefix| name.starts_with(prefix))
     };
     for name in found.keys().filter(|name| !optional(name)) {
-        assert!(FRESH.iter().any(|(known, _)| known == name), "{name} is not in the contract");
+        assert!(FRESH.iter().any(|(known, _)| known == name), "{name} is not a family of etcd");
     }
     let names: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")).collect();
     assert!(names.is_sorted());
 }
 
-/// Labels, values and buckets of a fresh member.
+/// A new member shows the expected labels, values and buckets.
 #[test]
 fn fresh_values() {
     let text = scrape(&[], |_| {});
@@ -188,21 +188,21 @@ fn fresh_values() {
     assert!(text.lines().any(|line| line == started));
 }
 
-/// Alerts divide the size by the quota: where none is in force it is -1, as etcd has it, not 0.
+/// Alerts divide the size by the quota, so "no quota" must be -1 as in etcd, not 0.
 #[test]
 fn a_store_without_quota_does_not_look_full() {
     let quota = |argument: &str| {
         let text = scrape(&[argument], |_| {});
         let name = "etcd_server_quota_backend_bytes ";
         let value = text.lines().find_map(|line| line.strip_prefix(name));
-        value.expect("it is always there").to_owned()
+        value.expect("the quota gauge exists").to_owned()
     };
     assert_eq!(quota("--quota-backend-bytes=-1"), "-1");
     assert_eq!(quota("--quota-backend-bytes=0"), "2.147483648e+09");
 }
 
-/// A client may send any text as its version. 64 of 60 kB each made every scrape larger by four
-/// megabytes until the next start.
+/// A client can send any text as its version. Used as labels, 64 texts of 60 kB would add 4 MB to
+/// every scrape until the next restart.
 #[test]
 fn a_long_client_version_is_no_label() {
     let text = scrape(&[], |metrics| {
@@ -221,7 +221,7 @@ fn a_long_client_version_is_no_label() {
     assert!(lines.contains(&"\"unknown\",type=\"unary\"} 2"), "{lines:?}");
 }
 
-/// What calls and checks leave behind.
+/// Calls, transactions and health checks show up in their families.
 #[test]
 fn calls_and_checks_are_counted() {
     struct Nothing;

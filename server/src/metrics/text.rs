@@ -1,18 +1,18 @@
 //! The Prometheus text format, as etcd's library writes it.
 //!
-//! Families are sorted by name, labels by name, numbers are Go's shortest floats. A family without
-//! a series has no lines at all.
+//! Families and labels are sorted by name, and numbers use Go's shortest float notation. A family
+//! without a series is omitted.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// Numbers from 10 to this power on are written with an exponent.
+/// Numbers of at least 10 to this power are written with an exponent.
 const EXPONENT_FROM: i32 = 6;
 
-/// The type of a family, as its `# TYPE` line says it.
+/// The type of a family in its `# TYPE` line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Only grows.
+    /// A value that never decreases.
     Counter,
     /// Any number. Some names that end in `_total` have this type in etcd.
     Gauge,
@@ -30,7 +30,7 @@ impl Kind {
     }
 }
 
-/// Families being gathered for one scrape.
+/// Collects the families of one scrape.
 #[derive(Default)]
 pub struct Exposition {
     families: BTreeMap<&'static str, Family>,
@@ -46,7 +46,7 @@ struct Family {
 pub type Labels<'a> = &'a [(&'static str, &'a str)];
 
 impl Exposition {
-    /// Adds one series of one value.
+    /// Adds one series of a counter or gauge.
     pub fn value(
         &mut self,
         kind: Kind,
@@ -59,7 +59,7 @@ impl Exposition {
         series(lines, name, labels, None, value);
     }
 
-    /// Adds one histogram: upper bounds, observations in each bucket (one more than bounds), sum.
+    /// Adds one histogram. `counts` is per bucket and has one more element than `bounds`.
     pub fn histogram(
         &mut self,
         name: &'static str,
@@ -85,7 +85,7 @@ impl Exposition {
         &mut self.families.entry(name).or_insert_with(fresh).lines
     }
 
-    /// The whole text.
+    /// Renders the families, sorted by name.
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = String::with_capacity(64 * 1024);
@@ -108,14 +108,14 @@ fn series(lines: &mut String, name: &str, labels: Labels<'_>, bound: Option<&str
         for (index, (label, text)) in all.iter().enumerate() {
             let comma = if index == 0 { "" } else { "," };
             let text = text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            write!(lines, "{comma}{label}=\"{text}\"").expect("a string takes everything");
+            write!(lines, "{comma}{label}=\"{text}\"").expect("writing to a string cannot fail");
         }
         lines.push('}');
     }
-    writeln!(lines, " {}", number(value)).expect("a string takes everything");
+    writeln!(lines, " {}", number(value)).expect("writing to a string cannot fail");
 }
 
-/// A count as a float. Past 2^53 the last digits are lost, as in every scrape.
+/// Converts a count to a float. Counts above 2^53 lose precision, as always in Prometheus.
 #[must_use]
 pub fn float(count: u64) -> f64 {
     const HALF: u64 = 1 << 32;
@@ -148,7 +148,7 @@ pub fn number(value: f64) -> String {
 mod tests {
     use super::*;
 
-    /// Numbers as etcd writes them.
+    /// Numbers are formatted as Go formats them.
     #[test]
     fn numbers() {
         let rows = [
@@ -173,7 +173,7 @@ mod tests {
         assert_eq!(number(float(4_294_967_297)), "4.294967297e+09");
     }
 
-    /// Families and labels are sorted, buckets add up, `le` stands among the labels.
+    /// Families and labels are sorted, buckets are cumulative, and `le` is sorted with the labels.
     #[test]
     fn families() {
         let mut exposition = Exposition::default();

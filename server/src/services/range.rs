@@ -78,13 +78,13 @@ pub(super) fn read_latest_key(state: &State, range: &RangeRequest) -> Option<Ran
     if !range.range_end.is_empty() {
         return None;
     }
-    let plain = RangeRequest {
+    let simple = RangeRequest {
         // A limit has no effect on one key. Kubernetes sends `limit: 1` with each get.
         limit: range.limit.max(0),
         serializable: range.serializable,
         ..RangeRequest::default()
     };
-    if (RangeRequest { key: Bytes::new(), range_end: Bytes::new(), ..*range }) != plain {
+    if (RangeRequest { key: Bytes::new(), range_end: Bytes::new(), ..*range }) != simple {
         return None;
     }
     let revision = state.mvcc.revision();

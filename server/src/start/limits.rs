@@ -1,42 +1,40 @@
-//! Limits of start and stop.
+//! Limits and timeouts of startup and shutdown.
 
 use std::time::Duration;
 
 use ringbolt_engine::limits::WAL_SEGMENTS_MAX;
 
-/// File descriptors that connections leave to the process at least. Source: etcd, "fd limit" of the
-/// contract.
+/// File descriptors that connections may never use. etcd reserves the same number.
 pub const FILES_RESERVED: usize = 150;
-/// The same for each shard: its rings.
+/// File descriptors reserved for each shard's I/O driver.
 pub const SHARD_FILES: usize = 2;
-/// The same for each keyspace: every segment of its log, its listeners and mark, two bulk jobs, and
-/// [`ADMIN_CONNECTIONS_MAX`].
+/// File descriptors reserved for each keyspace: all WAL segments, the listeners, the manifest, two
+/// bulk jobs, and [`ADMIN_CONNECTIONS_MAX`].
 pub const KEYSPACE_FILES: usize = WAL_SEGMENTS_MAX + ADMIN_CONNECTIONS_MAX + 24;
-/// Connections of the ports for metrics and peers beside all others.
+/// Connections that the metrics and peer ports may accept beyond the client connection limit.
 pub const ADMIN_CONNECTIONS_MAX: usize = 32;
-/// What requests on each of those ports may hold: clients that fill their own budget shut out no
-/// probe.
+/// The separate memory budget of each of the metrics and peer ports, so that health probes still
+/// work when clients have exhausted theirs.
 pub const ADMIN_BUDGET_BYTES: usize = 4 * 1024 * 1024;
-/// Time a stop waits for open calls before it closes their connections.
+/// How long shutdown waits for open calls before it closes their connections.
 pub const DRAIN_TIME_MAX: Duration = Duration::from_millis(500);
-/// Time a stop waits for answers that clients on other shards still wait for: as long as a write
-/// may take.
+/// How long shutdown waits for the responses to relayed calls: the default timeout of a write.
 pub const RESPONSE_TIME_MAX: Duration = Duration::from_secs(7);
-/// How often a stop looks whether the calls are done.
+/// How often shutdown checks whether the calls have finished.
 pub const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Time a stop waits for all shards to close their keyspaces.
+/// How long the coordinator waits for the next shard to exit during shutdown.
 pub const STOP_TIME_MAX: Duration = Duration::from_secs(30);
-/// Orders a shard may be behind.
+/// Capacity of a shard's mailbox for commands.
 pub const SHARD_COMMANDS_MAX: usize = 4;
-/// Connections that may be on their way to another shard.
-pub const ARRIVALS_MAX: usize = 1024;
-/// Time a first start waits for host names of the cluster. Source: semantics 10.10.
+/// Capacity of a shard's mailbox for connections that other shards hand off.
+pub const HANDOFFS_MAX: usize = 1024;
+/// How long the first start retries resolving the cluster's host names. Same as in etcd.
 pub const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
-/// Time a start waits for an address that is in use.
+/// How long startup retries an address that is in use.
 pub const BIND_TIME_MAX: Duration = Duration::from_secs(2);
-/// Pause between two tries to bind.
+/// Pause between two attempts to bind.
 pub const BIND_PAUSE: Duration = Duration::from_millis(10);
-/// Pause after an accept that failed, out of file descriptors for example.
+/// Backoff after a failed accept, for example when file descriptors have run out.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 const _: () = assert!(DRAIN_POLL_INTERVAL.as_millis() < DRAIN_TIME_MAX.as_millis());

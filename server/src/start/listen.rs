@@ -1,4 +1,4 @@
-//! Listeners: from URLs to bound sockets, and from sockets to connections.
+//! Binds listen URLs and accepts their connections.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -17,19 +17,19 @@ use crate::log;
 use crate::relay::Placement;
 use crate::rpc::{ClientInfo, ListenerContext};
 
-/// A bound socket and what is served on it.
+/// A listening socket.
 pub struct BoundListener {
-    /// The URL it was asked for with.
+    /// The URL from the configuration.
     pub url: Url,
     listener: Listener,
 }
 
-/// Binds a URL. An address that is in use is tried again for a moment: after a kill -9 the system
-/// still ends the old process's rings, and with them its sockets, when the next one starts.
+/// Binds a URL. An address that is in use is retried briefly: after `kill -9`, the kernel may still
+/// be tearing down the old process's io_uring instances, which keep its sockets open.
 ///
 /// # Errors
-/// Go's text, `listen tcp 127.0.0.1:2379: bind: address already in use`, and behind it what to do:
-/// `flag` is where the URL was asked for.
+/// Go's text, such as `listen tcp 127.0.0.1:2379: bind: address already in use`, followed by a
+/// hint. `flag` is the flag that named the URL.
 pub async fn bind(
     io: &Io,
     url: &Url,
@@ -47,8 +47,9 @@ pub async fn bind(
             let ip = if host == "localhost" {
                 IpAddr::V4(Ipv4Addr::LOCALHOST)
             } else {
-                host.parse()
-                    .map_err(|_| format!("listen tcp: {host} is no IP address; correct {flag}"))?
+                host.parse().map_err(|_| {
+                    format!("listen tcp: {host} is not an IP address; correct {flag}")
+                })?
             };
             let port = match port.as_str() {
                 "" => 0,
@@ -78,9 +79,9 @@ pub async fn bind(
                 io.sleep(BIND_PAUSE).await;
             }
             Err(error) => {
-                let next = bind_hint(&error, &address, &shown, flag);
+                let hint = bind_hint(&error, &address, &shown, flag);
                 return Err(format!(
-                    "listen {network} {shown}: bind: {}{next}",
+                    "listen {network} {shown}: bind: {}{hint}",
                     error_text(&error)
                 ));
             }
@@ -88,12 +89,12 @@ pub async fn bind(
     }
 }
 
-/// What to do about an address that cannot be had: the command that shows why, and the way round.
+/// The hint for a failed bind: a command that shows the cause, and the flag to change.
 fn bind_hint(error: &io::Error, address: &Address, shown: &str, flag: &str) -> String {
-    let why = match (error.kind(), address) {
-        // Not the system's text but one of our own: the file is there, its owner was refused.
+    let diagnosis = match (error.kind(), address) {
+        // A custom error means that the socket was created but its owner could not be changed.
         (ErrorKind::PermissionDenied, Address::Unix(_)) if error.get_ref().is_some() => {
-            return "; a process may give it to groups of its own only: see them with: id; or \
+            return "; a process can assign a socket only to its own groups (list them with: id); \
                     choose another owner with --unix-socket-owner"
                 .to_owned();
         }
@@ -102,7 +103,7 @@ fn bind_hint(error: &io::Error, address: &Address, shown: &str, flag: &str) -> S
         }
         (ErrorKind::AddrInUse, Address::Unix(_)) => {
             let (socket, other) = (format!("ss -lxp src {shown}"), format!("ls -l {shown}"));
-            format!("; see who holds it with: {socket} (where it is no socket: {other})")
+            format!("; see who holds it with: {socket} (if it is not a socket: {other})")
         }
         (ErrorKind::AddrInUse, Address::Abstract(_)) => {
             format!("; see who holds it with: ss -lxp src {shown}")
@@ -111,7 +112,7 @@ fn bind_hint(error: &io::Error, address: &Address, shown: &str, flag: &str) -> S
             "; see the addresses of this machine with: ip -brief address".to_owned()
         }
         (ErrorKind::PermissionDenied, Address::Tcp(_)) => {
-            "; see which ports are free to all with: sysctl net.ipv4.ip_unprivileged_port_start"
+            "; see the first unprivileged port with: sysctl net.ipv4.ip_unprivileged_port_start"
                 .to_owned()
         }
         (ErrorKind::NotFound | ErrorKind::PermissionDenied, Address::Unix(path)) => {
@@ -121,21 +122,20 @@ fn bind_hint(error: &io::Error, address: &Address, shown: &str, flag: &str) -> S
         }
         _ => String::new(),
     };
-    format!("{why}; or choose another address with {flag}")
+    format!("{diagnosis}; or choose another address with {flag}")
 }
 
-/// Connections of one keyspace that may be open, where so many keyspaces and shards share the files
-/// that the process may open.
+/// The connection limit of each keyspace, given the process's limit of open `files`.
 #[must_use]
 pub fn connections_max(files: u64, keyspaces: usize, shards: usize) -> usize {
     let files = usize::try_from(files).unwrap_or(usize::MAX);
     let reserved = FILES_RESERVED + shards * SHARD_FILES + keyspaces * KEYSPACE_FILES;
-    // Where there are few, clients have half: most logs never have all their segments.
+    // Under a low limit, reserve only half: a WAL rarely reaches its maximum number of segments.
     let left = files.saturating_sub(reserved.min(files / 2).max(FILES_RESERVED));
     (left / keyspaces.max(1)).max(1)
 }
 
-/// Accepts until the task is dropped, which closes the listener.
+/// The accept loop, which pauses at the connection limit. Dropping it closes the listener.
 pub async fn accept(io: Io, bound: BoundListener, context: ListenerContext, placement: Placement) {
     let mut has_warned = false;
     loop {
@@ -145,15 +145,15 @@ pub async fn accept(io: Io, bound: BoundListener, context: ListenerContext, plac
                 ("address", bound.url.address().into()),
                 ("connections", placement.open_max.into()),
             ];
-            let why = "clients wait for others to go: no more connections fit the limit of open \
-                       files";
-            log::warn(why, fields);
+            log::warn(
+                "connection limit reached; raise the limit of open files to accept more",
+                fields,
+            );
         }
         while placement.open() >= placement.open_max {
-            // Receipt: a connection has ended. Those of other shards ring no bell here.
+            // Only connections of this shard notify when they close, so poll for the others.
             let _ended_or_not = io.timeout(ACCEPT_PAUSE, placement.local.freed.notified()).await;
         }
-        // Bytes: a client comes.
         match bound.listener.accept().await {
             Ok((stream, client)) => {
                 if let Some((stream, client)) = placement.place(stream, ClientInfo::from(client)) {
@@ -179,20 +179,20 @@ mod tests {
 
     use super::*;
 
-    /// Clients that only stayed connected took the last files: a log that grew had none for its
-    /// next segment, and every write waited for as long as they stayed.
+    /// Idle connections must not use up the file descriptors. Without one for its next segment, the
+    /// WAL would block every write.
     #[test]
     fn connections_leave_file_descriptors_for_the_wal() {
         for (files, keyspaces, shards) in [(1024, 1, 1), (20_000, 1, 2), (65_536, 9, 8)] {
-            let most = connections_max(files, keyspaces, shards) * keyspaces;
-            let left = usize::try_from(files).unwrap() - most;
+            let connections = connections_max(files, keyspaces, shards) * keyspaces;
+            let left = usize::try_from(files).unwrap() - connections;
             assert!(left >= 150 + keyspaces * WAL_SEGMENTS_MAX, "{left} of {files}");
         }
         assert!(connections_max(20_000, 1, 2) > 19_000);
         assert_eq!([400, 250, 150].map(|files| connections_max(files, 1, 1)), [200, 100, 1]);
     }
 
-    /// A group that the process is not in was answered with a look at the socket's directory.
+    /// Both errors are `PermissionDenied`, but the directory is irrelevant if `chown` failed.
     #[test]
     fn a_denied_owner_and_a_denied_directory_get_different_hints() {
         let address = Address::Unix("/run/s".into());

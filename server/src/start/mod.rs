@@ -1,13 +1,12 @@
-//! From settings to a running server, and back.
+//! Startup and shutdown: wires the configuration, shards, listeners and services together.
 //!
-//! The main thread is the coordinator: it makes the shards, hears what becomes of them, and waits
-//! for a signal. Keyspaces are spread over shards by their number; connections of a keyspace may
-//! live on any shard.
+//! The main thread is the coordinator. It spawns the shards, receives their reports, and waits for
+//! a signal. Keyspaces get their home shards round-robin. A connection may live on any shard.
 //!
 //! ```text
-//! check directory ─► make shards ─► all bound ─► open ─► all ready ─► notify init ─► signal
-//!                                                                                      │
-//! die by the same signal ◄─ "closed etcd server" ◄─ all closed ◄─ order: stop ◄────────┘
+//! check directory ─► spawn shards ─► all bound ─► open ─► all ready ─► notify systemd ─► signal
+//!                                                                                          │
+//! re-raise the signal ◄─ "closed etcd server" ◄─ all closed ◄─ send `Stop` ◄───────────────┘
 //! ```
 
 mod limits;
@@ -33,43 +32,41 @@ use crate::relay::Handoff;
 use crate::{budget, log};
 use limits::{RESOLVE_TIME_MAX, STOP_TIME_MAX};
 
-/// What a shard or the signal thread tells the coordinator.
+/// A message from a shard or the signal thread to the coordinator.
 enum Report {
-    /// All listeners of a shard are bound; it waits for orders.
+    /// A shard has bound all its listeners and waits for a command.
     Bound(ShardHandle),
-    /// All keyspaces of a shard serve.
+    /// All keyspaces of a shard are serving.
     Ready,
-    /// The start failed.
+    /// A shard failed to start.
     Failed(FatalError),
-    /// A log failed (W7): the cause.
+    /// A WAL write or sync failed (invariant W7), with the cause.
     WalFailed(String),
-    /// A shard broke an invariant: its thread is gone, and the process goes with it.
+    /// A shard's thread panicked. The process must exit.
     Panicked,
-    /// A shard's thread has ended, whatever it had closed.
+    /// A shard's thread has exited, cleanly or not.
     Ended,
     /// SIGTERM or SIGINT.
     Signal(i32),
 }
 
-/// A shard that waits for orders.
+/// The mailboxes of a shard.
 struct ShardHandle {
-    /// Its number.
     shard: usize,
-    /// Where orders go.
     commands: mailbox::Sender<ShardCommand>,
-    /// Where connections from other shards go.
-    arrivals: mailbox::Sender<Handoff>,
+    /// Receives the connections that other shards hand off.
+    handoffs: mailbox::Sender<Handoff>,
 }
 
-/// What the coordinator tells a shard.
+/// A message from the coordinator to a shard.
 enum ShardCommand {
-    /// Open the keyspaces and serve. These are the other shards' places for connections.
+    /// Open the keyspaces and serve. Carries the handoff mailboxes of the other shards.
     Open(Vec<mailbox::Sender<Handoff>>),
-    /// Stop serving and close.
+    /// Drain the connections and close the keyspaces.
     Stop,
 }
 
-/// Runs the server until it is told to stop.
+/// Runs the server until a signal or a fatal error. After a signal the process ends by that signal.
 #[must_use]
 pub fn run(config: Config, notices: &[Notice], command_line: Vec<String>) -> ExitCode {
     for notice in notices {
@@ -88,7 +85,7 @@ pub fn run(config: Config, notices: &[Notice], command_line: Vec<String>) -> Exi
     }
 }
 
-/// The signal that ended it.
+/// Starts the server and waits until it has stopped. Returns the signal that stopped it.
 fn serve(config: &Config, command_line: Vec<String>) -> Result<i32, FatalError> {
     let exhausted = |error: String| {
         let next = "check the limits on threads, memory and open files with: ulimit -a";
@@ -118,7 +115,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<i32, FatalError> 
     unused::notices(config).iter().for_each(log::write);
     signals::hand_over_to_coordinator();
     let shards = spawn_shards(config, &command_line, &sender).map_err(exhausted)?;
-    // Without it the shards give memory back themselves.
+    // If the thread cannot be spawned, the shards return freed memory to the OS themselves.
     let _no_thread = process::purge_in_background();
     let outcome = coordinate(config, shards, &reports);
     log::info("closed etcd server", startup_log::closing(config));
@@ -129,7 +126,7 @@ fn bootstrap_failed(error: &FatalError) {
     log::error("bootstrap failed", vec![("error", error.error.as_str().into())]);
 }
 
-/// Looks at the data directory and says what was found.
+/// Inspects the data directory without changing it, and logs the findings and durability warnings.
 fn prepare(config: &Config) -> Result<DirectoryState, FatalError> {
     let directory = config.data_dir.display().to_string();
     let fields = || vec![("data-dir", directory.as_str().into())];
@@ -164,18 +161,18 @@ fn prepare(config: &Config) -> Result<DirectoryState, FatalError> {
     Ok(found)
 }
 
-/// How many threads serve.
+/// The number of shards: `--shards`, or a default based on the cores.
 fn shard_count(config: &Config) -> usize {
     match (config.shards, process::cores()) {
-        // One core is left to the clients and to the kernel, unless a keyspace needs it.
+        // With two cores, leave one to the clients and the kernel unless a keyspace needs it.
         (0, cores @ ..=2) => cores.min(config.keyspaces.len()).max(1),
         (0, cores) => cores,
         (configured, _) => configured,
     }
 }
 
-/// One keyspace's part of the memory budget: on its home, which holds the watchers of all shards
-/// and what is read for them, and on each other shard.
+/// One keyspace's share of the memory budget on its home shard and on each other shard. The home
+/// shard gets half, because it holds all watchers and the data read for all connections.
 fn share_bytes(config: &Config) -> (usize, usize) {
     let memory = process::memory_bytes().unwrap_or(0);
     let all = budget::process_bytes(config.memory_budget_bytes, memory);
@@ -186,11 +183,11 @@ fn share_bytes(config: &Config) -> (usize, usize) {
         0 => (keyspace, 0),
         others => (keyspace / 2, keyspace / 2 / others),
     };
-    // However many cores there are, the largest request finds room.
+    // The largest request must fit, however many shards divide the budget.
     (home.max(bytes_min), remote.max(bytes_min))
 }
 
-/// Starts the threads; returns how many.
+/// Spawns the shard threads and returns their number.
 fn spawn_shards(
     config: &Config,
     command_line: &[String],
@@ -199,7 +196,7 @@ fn spawn_shards(
     let count = shard_count(config);
     for shard in 0..count {
         let keyspaces = (0..config.keyspaces.len()).filter(|index| index % count == shard);
-        let plan = shard::ShardConfig {
+        let shard_config = shard::ShardConfig {
             shard,
             config: config.clone(),
             keyspaces: keyspaces.collect(),
@@ -211,14 +208,14 @@ fn spawn_shards(
             .name(format!("shard-{shard}"))
             .spawn(move || {
                 let _guard = ExitGuard { reports: reports.clone() };
-                shard::run(plan, reports);
+                shard::run(shard_config, reports);
             })
             .map_err(|error| format!("shard {shard}: {}", error_text(&error)))?;
     }
     Ok(count)
 }
 
-/// Lives as long as a shard's thread, and tells when and how that ends.
+/// Reports the exit or panic of a shard's thread when it is dropped.
 struct ExitGuard {
     reports: Sender<Report>,
 }
@@ -232,7 +229,7 @@ impl Drop for ExitGuard {
     }
 }
 
-/// Hears reports from the start to the end; gives the signal that ended it.
+/// The coordinator's loop. Returns the signal that stopped the server.
 fn coordinate(
     config: &Config,
     shards: usize,
@@ -255,18 +252,20 @@ fn coordinate(
                 }
             }
             Report::Ended => group.alive -= 1,
-            Report::Failed(refusal) => {
+            Report::Failed(error) => {
                 group.stop(config, reports);
-                return Err(refusal);
+                return Err(error);
             }
             Report::WalFailed(cause) => {
-                // W7: what the file holds is unknown, so nothing more is written, not even a mark.
-                let next = "what was not flushed to the disk may be lost; check it, then start \
+                // W7: the file's contents are unknown, so write nothing more, not even the
+                // manifest.
+                let next = "writes that were not flushed may be lost; check the disk, then start \
                             again";
                 return Err(Step::WriteWal.failed(format!("{cause}; {next}")));
             }
             Report::Panicked => {
-                // The panic itself is on standard error. Other shards may hold what it broke.
+                // The panic message is on standard error. Skip the clean shutdown, because other
+                // shards may depend on the broken state.
                 let error = "a shard panicked; see standard error".to_owned();
                 return Err(Step::Serve.failed(error));
             }
@@ -275,8 +274,7 @@ fn coordinate(
                 log::info("received signal; shutting down", fields);
                 signals::notify_stopping();
                 if group.bound.len() < shards || (ready < shards && config.keyspaces.len() == 1) {
-                    // Nobody is served yet. What is being read may take long, and nothing is lost
-                    // if it is left at once.
+                    // No client is served yet. Recovery may take long and is safe to interrupt.
                     return Ok(signal);
                 }
                 group.stop(config, reports);
@@ -286,22 +284,22 @@ fn coordinate(
     }
 }
 
-/// The shards, as the coordinator sees them.
+/// The coordinator's view of the shards.
 struct Shards {
-    /// Those that are bound.
+    /// The shards that have bound their listeners.
     bound: Vec<ShardHandle>,
-    /// Threads that have not ended.
+    /// The number of threads that have not exited.
     alive: usize,
 }
 
 impl Shards {
-    /// Tells every shard to open its keyspaces, and where the others are.
+    /// Tells every shard to open its keyspaces, and gives it the other shards' mailboxes.
     fn open(&self) {
         for handle in &self.bound {
             let others = self.bound.iter().filter(|other| other.shard != handle.shard);
-            let others_arrivals = others.map(|other| other.arrivals.clone()).collect();
-            // A shard that is gone needs no order; its mailbox is never full of two.
-            let _gone = handle.commands.try_send(ShardCommand::Open(others_arrivals));
+            let handoffs = others.map(|other| other.handoffs.clone()).collect();
+            // This fails only if the shard has exited: its mailbox has capacity for both commands.
+            let _gone = handle.commands.try_send(ShardCommand::Open(handoffs));
         }
     }
 
@@ -310,7 +308,7 @@ impl Shards {
         log::info("closing etcd server", startup_log::closing(config));
         log::info("skipped leadership transfer for single voting member cluster", vec![]);
         for handle in &self.bound {
-            // As in `open`.
+            // This fails only if the shard has exited.
             let _gone = handle.commands.try_send(ShardCommand::Stop);
         }
         while self.alive > 0 {

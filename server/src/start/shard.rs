@@ -1,9 +1,9 @@
-//! One shard: a thread with its driver, the keyspaces homed on it, and their listeners.
+//! One shard: a thread with its I/O driver, the keyspaces whose home it is, and their listeners.
 //!
 //! ```text
-//! bind listeners ─► open replicas ─► accept ─► (order: stop) ─► drain ─► close replicas
+//! bind listeners ─► open replicas ─► accept ─► (`Stop`) ─► drain ─► close replicas
 //! ```
-//! Listeners are bound before data is opened: a port in use must not cost a recovery.
+//! Listeners are bound first, so that a port in use fails the start before a long recovery.
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
@@ -17,7 +17,7 @@ use ringbolt_io::local::until_cancelled;
 use ringbolt_io::{Executor, Io, TaskHandle, mailbox, make_driver, process};
 
 use super::limits::{
-    ADMIN_BUDGET_BYTES, ADMIN_CONNECTIONS_MAX, ARRIVALS_MAX, DRAIN_POLL_INTERVAL, DRAIN_TIME_MAX,
+    ADMIN_BUDGET_BYTES, ADMIN_CONNECTIONS_MAX, DRAIN_POLL_INTERVAL, DRAIN_TIME_MAX, HANDOFFS_MAX,
     RESPONSE_TIME_MAX, SHARD_COMMANDS_MAX,
 };
 use super::listen::{BoundListener, accept, bind, connections_max};
@@ -34,28 +34,37 @@ use crate::grpc::{Code, Status};
 use crate::keyspace_status::KeyspaceStatus;
 use crate::limits::CLOSE_TIME_MAX;
 use crate::metrics::rpc::InstrumentedService;
-use crate::metrics::{ClientUsage, Metrics};
+use crate::metrics::{ClientUsage, Metrics, UsageSource};
 use crate::relay::{Handoff, Home, Placement, RemoteKeyspaces, RemoteSettings, RemoteShard};
 use crate::rpc::{Call, HttpService, ListenerContext, Service, message_bytes_max};
 use crate::version::CLUSTER_VERSION;
 use crate::web::{HttpServer, Port, Router, Settings as WebSettings};
 use crate::{http2, log, services};
 
-/// What a shard is told when it is made.
+/// The arguments of a shard's thread.
 pub struct ShardConfig {
-    /// Its number.
+    /// The shard's index, from 0.
     pub shard: usize,
-    /// All settings.
+    /// The configuration of the whole process.
     pub config: Config,
-    /// Which of the keyspaces are homed here.
+    /// The keyspaces whose home this shard is, as indexes into `config.keyspaces`.
     pub keyspaces: Vec<usize>,
     /// The command line, for `/debug/vars`.
     pub command_line: Vec<String>,
-    /// Seed of its random numbers.
+    /// The seed of the shard's random number generator.
     pub seed: u64,
 }
 
-/// Everything of one keyspace that stops with it.
+/// The shard-wide values that each keyspace needs in order to open.
+struct ShardContext {
+    io: Io,
+    shard_config: ShardConfig,
+    /// The handoff mailboxes of the other shards.
+    other_shards: Vec<mailbox::Sender<Handoff>>,
+    reports: Sender<Report>,
+}
+
+/// The parts of an open keyspace that shutdown has to stop.
 struct RunningKeyspace {
     name: String,
     replica: Rc<Replica>,
@@ -64,7 +73,7 @@ struct RunningKeyspace {
     tasks: Vec<TaskHandle>,
 }
 
-/// Sockets of one keyspace, by what is served on them.
+/// The listeners of one keyspace, by kind of port.
 struct Sockets {
     client: Vec<BoundListener>,
     http: Vec<BoundListener>,
@@ -80,7 +89,7 @@ pub fn run(shard_config: ShardConfig, reports: Sender<Report>) {
         crate::config::IoEngine::Epoll => ringbolt_io::Engine::Epoll,
     };
     let (driver, reason) = match make_driver(engine, shard_config.seed) {
-        Ok(made) => made,
+        Ok(chosen) => chosen,
         Err(error) => {
             let next = match engine {
                 ringbolt_io::Engine::Uring => "allow io_uring, or start with --io-engine=auto",
@@ -105,7 +114,7 @@ pub fn run(shard_config: ShardConfig, reports: Sender<Report>) {
     executor.run(serve(io, shard_config, reports));
 }
 
-/// The root task: from bind to close.
+/// The shard's root task: binds, opens, serves until `Stop`, and closes.
 async fn serve(io: Io, shard_config: ShardConfig, reports: Sender<Report>) {
     let send_report = |report: Report| {
         let _coordinator_may_be_gone = reports.send(report);
@@ -118,31 +127,27 @@ async fn serve(io: Io, shard_config: ShardConfig, reports: Sender<Report>) {
         }
     }
     let (commands, inbox) = mailbox::mailbox(&io, SHARD_COMMANDS_MAX);
-    let (arrivals, arriving) = mailbox::mailbox(&io, ARRIVALS_MAX);
-    send_report(Report::Bound(super::ShardHandle {
-        shard: shard_config.shard,
-        commands,
-        arrivals,
-    }));
-    // Receipt: every shard has its sockets, or the start is given up.
+    let (handoffs, handoff_inbox) = mailbox::mailbox(&io, HANDOFFS_MAX);
+    let handle = super::ShardHandle { shard: shard_config.shard, commands, handoffs };
+    send_report(Report::Bound(handle));
+    // The coordinator sends `Open` when all shards are bound, or `Stop` if one has failed.
     let Some(ShardCommand::Open(other_shards)) = inbox.receive().await else { return };
     let remote_connections = Rc::new(RemoteKeyspaces::default());
-    let receiving = remote_connections.clone().receive(
-        io.clone(),
-        remote_settings(&shard_config.config),
-        arriving,
-    );
-    let receiving = io.spawn("arrivals", receiving);
-    let mut opening = Opening::begin(&io, shard_config, bound, other_shards, &reports);
+    let settings = remote_settings(&shard_config.config);
+    let receiving = remote_connections.clone().receive(io.clone(), settings, handoff_inbox);
+    let receiving = io.spawn("handoffs", receiving);
+    let shard =
+        ShardContext { io: io.clone(), shard_config, other_shards, reports: reports.clone() };
+    let mut opening = Opening::begin(&Rc::new(shard), bound);
     let mut command = pin!(inbox.receive());
-    // Receipt: all are open or cannot be, or the order to stop; one may still read then.
+    // `Stop` may arrive while a keyspace is still recovering.
     let opened = until_cancelled(command.as_mut(), opening.wait()).await;
     match opened {
-        // First, so that the other shards are told to stop: to close waits for them.
+        // Report before closing: `close` waits for the other shards, which must be told to stop.
         Some(Some(error)) => send_report(Report::Failed(error)),
         Some(None) => {
             send_report(Report::Ready);
-            // Receipt: the order to stop, or the coordinator is gone.
+            // Serve until `Stop` arrives or the coordinator exits.
             let _stop_either_way = command.await;
         }
         None => {}
@@ -151,7 +156,7 @@ async fn serve(io: Io, shard_config: ShardConfig, reports: Sender<Report>) {
     close(&io, opening.abort_pending(), &remote_connections).await;
 }
 
-/// Keyspaces that are opened side by side: a long recovery of one does not hold up the others.
+/// Opens keyspaces concurrently, so that a long recovery of one does not delay the others.
 struct Opening {
     tasks: Vec<TaskHandle>,
     running: Rc<RefCell<Vec<RunningKeyspace>>>,
@@ -159,27 +164,19 @@ struct Opening {
 }
 
 impl Opening {
-    fn begin(
-        io: &Io,
-        shard_config: ShardConfig,
-        bound: Vec<(usize, Sockets)>,
-        other_shards: Vec<mailbox::Sender<Handoff>>,
-        reports: &Sender<Report>,
-    ) -> Opening {
-        let (shard_config, other_shards) = (Rc::new(shard_config), Rc::new(other_shards));
+    fn begin(shard: &Rc<ShardContext>, bound: Vec<(usize, Sockets)>) -> Opening {
         let running: Rc<RefCell<Vec<RunningKeyspace>>> = Rc::default();
         let failure: Rc<RefCell<Option<FatalError>>> = Rc::default();
         let mut tasks = Vec::new();
         for (index, sockets) in bound {
             let (running, failure) = (running.clone(), failure.clone());
-            let (task_io, reports) = (io.clone(), reports.clone());
-            let (shard_config, other_shards) = (shard_config.clone(), other_shards.clone());
-            tasks.push(io.spawn("open", async move {
-                match open(&task_io, &shard_config, index, sockets, (&other_shards, &reports)).await
-                {
+            let task_shard = shard.clone();
+            tasks.push(shard.io.spawn("open", async move {
+                match open(&task_shard, index, sockets).await {
                     Ok(keyspace) => running.borrow_mut().push(keyspace),
                     Err(error) => {
-                        // The others may take long.
+                        // Log now: the fatal error follows only when the other keyspaces have
+                        // opened.
                         log::error(
                             "cannot open a keyspace",
                             vec![("error", error.error.as_str().into())],
@@ -192,7 +189,7 @@ impl Opening {
         Opening { tasks, running, failure }
     }
 
-    /// Waits until each is open or cannot be; why, if one cannot.
+    /// Waits until every keyspace has opened or failed. Returns the first failure.
     async fn wait(&mut self) -> Option<FatalError> {
         for task in &mut self.tasks {
             task.await;
@@ -200,7 +197,7 @@ impl Opening {
         self.failure.borrow_mut().take()
     }
 
-    /// Gives up those that are not open yet; the others.
+    /// Aborts the keyspaces that are still opening and returns those that are open.
     fn abort_pending(&self) -> Vec<RunningKeyspace> {
         self.tasks.iter().for_each(TaskHandle::abort);
         self.running.take()
@@ -210,7 +207,7 @@ impl Opening {
 async fn bind_all(io: &Io, config: &Config, index: usize) -> Result<Sockets, String> {
     let keyspace = &config.keyspaces[index];
     let is_default = keyspace.name == DEFAULT_NAME;
-    // Ports that etcd knows once belong to the default keyspace.
+    // The peer, metrics and client HTTP ports exist once per process, on the default keyspace.
     let shared = |urls: &[Url]| if is_default { urls.to_vec() } else { Vec::new() };
     let client_flag = match is_default {
         true => "--listen-client-urls".to_owned(),
@@ -224,12 +221,12 @@ async fn bind_all(io: &Io, config: &Config, index: usize) -> Result<Sockets, Str
     })?;
     let http = shared(&config.listen_client_http_urls);
     let metrics = shared(&config.listen_metrics_urls);
-    let spare = keyspace.optional_url.as_slice();
+    let optional = keyspace.optional_url.as_slice();
     let required: Vec<Url> =
-        keyspace.listen_client_urls.iter().filter(|url| !spare.contains(url)).cloned().collect();
+        keyspace.listen_client_urls.iter().filter(|url| !optional.contains(url)).cloned().collect();
     let mut client = bind_each(io, config, &required, &client_flag).await?;
-    match bind_each(io, config, spare, &client_flag).await {
-        Ok(spare) => client.extend(spare),
+    match bind_each(io, config, optional, &client_flag).await {
+        Ok(optional) => client.extend(optional),
         Err(error) => log::warn("there is no Unix socket", vec![("error", error.into())]),
     }
     Ok(Sockets {
@@ -260,14 +257,14 @@ fn replica_config(config: &Config, keyspace: &Keyspace) -> ReplicaConfig {
         Fsync::Memory => Mode::Memory,
     };
     let cluster = &config.cluster;
-    let texts = crate::config::url::to_strings;
+    let to_strings = crate::config::url::to_strings;
     let token = &cluster.initial_cluster_token;
     let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
     let ticks = cluster.election_timeout.as_millis() / cluster.heartbeat_interval.as_millis();
     ReplicaConfig {
-        peer_urls: texts(&cluster.initial_advertise_peer_urls),
-        client_urls: texts(&keyspace.advertise_client_urls),
-        // Each keyspace is a cluster of its own.
+        peer_urls: to_strings(&cluster.initial_advertise_peer_urls),
+        client_urls: to_strings(&keyspace.advertise_client_urls),
+        // Each keyspace is a separate Raft cluster and needs its own cluster id.
         cluster_token: match keyspace.name.as_str() {
             DEFAULT_NAME => token.clone(),
             name => format!("{token}/{name}"),
@@ -285,7 +282,7 @@ fn replica_config(config: &Config, keyspace: &Keyspace) -> ReplicaConfig {
     }
 }
 
-/// As flags give it: negative for none.
+/// The quota in the form of `--quota-backend-bytes`: negative if there is none.
 fn quota(keyspace: &Keyspace) -> i64 {
     keyspace.quota_bytes.map_or(-1, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX))
 }
@@ -308,26 +305,26 @@ async fn open_replica(
     Ok(replica)
 }
 
-/// Opens a keyspace and serves it.
+/// Opens a keyspace and spawns its background tasks and listeners.
 async fn open(
-    io: &Io,
-    shard_config: &ShardConfig,
+    shard: &ShardContext,
     index: usize,
     sockets: Sockets,
-    (other_shards, reports): (&[mailbox::Sender<Handoff>], &Sender<Report>),
 ) -> Result<RunningKeyspace, FatalError> {
+    let ShardContext { io, shard_config, other_shards, reports } = shard;
     let config = &shard_config.config;
     let keyspace = &config.keyspaces[index];
     let replica = open_replica(io, config, keyspace).await?;
     let metrics = Metrics::new(config, keyspace, io.engine_name());
     metrics.observe(&replica, config.warning_apply_duration);
     super::startup_log::opened(config, keyspace, &replica);
-    let mut tasks = vec![io.spawn("failure", report_wal_failure(replica.clone(), reports.clone()))];
+    let on_failure = report_wal_failure(replica.clone(), reports.clone());
+    let mut tasks = vec![io.spawn("wal-failure", on_failure)];
     let retention = validate::compaction_retention(
         &config.compaction.auto_mode,
         &config.compaction.auto_retention,
     )
-    .expect("checked before the shards were made");
+    .expect("validated before the shards were spawned");
     if let Some(schedule) = Schedule::new(&config.compaction.auto_mode, retention, io.now()) {
         let compaction = auto_compaction::run(io.clone(), replica.clone(), schedule);
         tasks.push(io.spawn("auto-compaction", compaction));
@@ -335,23 +332,10 @@ async fn open(
     let connections = Rc::new(Connections::default());
     let contexts = port_contexts(io, shard_config, keyspace, &replica, &metrics);
     let mut remote = Vec::new();
-    for arrivals in other_shards {
-        remote.push(connect_shard(io, &contexts, index, arrivals).await);
+    for handoffs in other_shards {
+        remote.push(connect_shard(io, &contexts, index, handoffs).await);
     }
-    let (local, home) = (connections.clone(), contexts.home.clone());
-    let (share, remote_count) = (contexts.client.share.clone(), remote.len());
-    let (_, remote_bytes) = super::share_bytes(config);
-    metrics.set_usage_source(Box::new(move || {
-        let (held, held_remote) = (share.usage(), home.usage());
-        ClientUsage {
-            connections_home: local.open_count(),
-            connections_remote: home.connections_open(),
-            budget_bytes: share.bytes() + remote_count * remote_bytes,
-            held: std::array::from_fn(|owner| held[owner] + held_remote[owner]),
-            fill_ratio_max: ratio(held.iter().sum(), share.bytes())
-                .max(ratio(home.usage_max(), remote_bytes)),
-        }
-    }));
+    metrics.set_usage_source(usage_source(config, &contexts, connections.clone(), remote.len()));
     super::startup_log::ready(&sockets.client, config);
     let files = process::open_files_limit();
     let open_max = connections_max(files, config.keyspaces.len(), super::shard_count(config));
@@ -363,18 +347,14 @@ async fn open(
         (sockets.peer, &contexts.peer, &[], admin_max),
     ] {
         for bound in list {
-            let (local, remote) = (connections.clone(), remote.to_vec());
-            let home_min = config.home_connections;
-            let next = Cell::new(0);
-            let home = contexts.home.clone();
             let placement = Placement {
                 keyspace: index,
                 open_max,
-                local,
-                home,
-                home_min,
-                remote_shards: remote,
-                next,
+                local: connections.clone(),
+                home: contexts.home.clone(),
+                home_min: config.home_connections,
+                remote_shards: remote.to_vec(),
+                next: Cell::new(0),
             };
             let task = accept(io.clone(), bound, context.clone(), placement);
             tasks.push(io.spawn("listener", task));
@@ -384,24 +364,47 @@ async fn open(
     Ok(RunningKeyspace { name, replica, connections, home: contexts.home, tasks })
 }
 
-/// Opens the way to another shard.
+/// Sums the connections and memory of a keyspace over its home shard and `remote_count` others.
+fn usage_source(
+    config: &Config,
+    contexts: &PortContexts,
+    local: Rc<Connections>,
+    remote_count: usize,
+) -> UsageSource {
+    let (home, share) = (contexts.home.clone(), contexts.client.share.clone());
+    let (_, remote_bytes) = super::share_bytes(config);
+    Box::new(move || {
+        let (used, used_remote) = (share.usage(), home.usage());
+        ClientUsage {
+            connections_home: local.open_count(),
+            connections_remote: home.connections_open(),
+            budget_bytes: share.bytes() + remote_count * remote_bytes,
+            used: std::array::from_fn(|owner| used[owner] + used_remote[owner]),
+            fill_ratio_max: ratio(used.iter().sum(), share.bytes())
+                .max(ratio(home.usage_max(), remote_bytes)),
+        }
+    })
+}
+
+/// Opens the relay channel over which another shard sends the keyspace's calls to this one.
 async fn connect_shard(
     io: &Io,
     contexts: &PortContexts,
     keyspace: usize,
-    arrivals: &mailbox::Sender<Handoff>,
+    handoffs: &mailbox::Sender<Handoff>,
 ) -> RemoteShard {
-    let (lane, required) = contexts.home.open(contexts.router.clone());
-    // Room: the lane must be there before its connections. A shard that is stopping takes none.
-    let _gone = arrivals.send(io, Handoff::Channel { keyspace, to_home: required }).await;
-    RemoteShard { handoffs: arrivals.clone(), channel: lane }
+    let (channel, to_home) = contexts.home.open(contexts.router.clone());
+    // Wait for mailbox capacity: the channel must arrive before any connection that uses it. The
+    // send fails only if the other shard is stopping.
+    let _gone = handoffs.send(io, Handoff::Channel { keyspace, to_home }).await;
+    RemoteShard { handoffs: handoffs.clone(), channel }
 }
 
-/// What is served on each kind of port.
+/// The services of each kind of port.
 struct PortContexts {
-    /// Serves connections of the client port that live on other shards.
+    /// Serves the calls of client connections that live on other shards.
     home: Rc<Home>,
-    /// And their requests that are not gRPC.
+    /// Serves the plain HTTP requests of those connections.
     router: Option<Rc<Router>>,
     client: ListenerContext,
     http: ListenerContext,
@@ -457,7 +460,7 @@ fn port_contexts(
     };
     let http_only =
         |port: Port| ListenerContext { service: Rc::new(NoGrpc), web: web(port), ..client.clone() };
-    // Silent connections to one of these ports shut nobody out of the other.
+    // Each port has its own budget, so idle connections to one cannot exhaust the other.
     let admin = |port: Port| ListenerContext {
         share: BudgetShare::new(ADMIN_BUDGET_BYTES),
         ..http_only(port)
@@ -485,11 +488,11 @@ fn remote_settings(config: &Config) -> RemoteSettings {
     }
 }
 
-/// The limits of HTTP/2 from flags.
+/// The HTTP/2 stream limit and keepalive settings from the `--grpc-*` and stream flags.
 fn http2_limits(config: &Config) -> http2::Limits {
     let streams = config.limits.max_concurrent_streams;
     http2::Limits {
-        // None means no limit, as in grpc-go.
+        // 0 means no limit, as in grpc-go.
         concurrent_streams_max: if streams == 0 { u32::MAX } else { streams },
         keepalive_interval: never_if_zero(config.keepalive.interval),
         keepalive_timeout: never_if_zero(config.keepalive.timeout),
@@ -501,7 +504,7 @@ fn never_if_zero(time: Duration) -> Duration {
     if time.is_zero() { Duration::from_secs(u64::from(u32::MAX)) } else { time }
 }
 
-/// A port without gRPC answers a call as a server that never had the method.
+/// The service of a port without gRPC: it rejects every call as an unknown service.
 struct NoGrpc;
 
 impl Service for NoGrpc {
@@ -511,19 +514,19 @@ impl Service for NoGrpc {
     }
 }
 
-#[allow(clippy::cast_precision_loss, reason = "a ratio for people")]
-fn ratio(held: usize, of: usize) -> f64 {
-    held as f64 / of.max(1) as f64
+#[allow(clippy::cast_precision_loss, reason = "a gauge needs no exact ratio")]
+fn ratio(used: usize, total: usize) -> f64 {
+    used as f64 / total.max(1) as f64
 }
 
-/// W7: a log that failed ends the process.
+/// Waits for a WAL failure and reports it, which ends the process (invariant W7).
 async fn report_wal_failure(replica: Rc<Replica>, reports: Sender<Report>) {
-    // Receipt: never, unless the log fails.
     let cause = replica.failed().await;
     let _coordinator_may_be_gone = reports.send(Report::WalFailed(cause));
 }
 
-/// Backwards: no more clients, the open calls, their answers, the connections, the replicas.
+/// Shuts down in reverse order of startup: stops accepting, drains the open calls, sends their
+/// responses, then closes the replicas and the connections.
 async fn close(io: &Io, running: Vec<RunningKeyspace>, remote_connections: &RemoteKeyspaces) {
     for keyspace in &running {
         for task in &keyspace.tasks {
@@ -539,26 +542,26 @@ async fn close(io: &Io, running: Vec<RunningKeyspace>, remote_connections: &Remo
         running.iter().any(has_pending) || remote_connections.has_pending_responses()
     })
     .await;
-    // Answers may still be on their way. A client that has read them closes by itself.
-    let leaving = || running.iter().any(|keyspace| keyspace.connections.any_closing());
-    wait_while(io, CLOSE_TIME_MAX, || leaving() || remote_connections.is_draining()).await;
-    // A write that was taken is answered, however long the disk takes.
+    // Responses may still be in transit. A client that has read them closes its connection.
+    let closing = || running.iter().any(|keyspace| keyspace.connections.any_closing());
+    wait_while(io, CLOSE_TIME_MAX, || closing() || remote_connections.is_draining()).await;
+    // An accepted write gets its response, even if the disk is slow.
     wait_while(io, RESPONSE_TIME_MAX, || remote_connections.awaits_home_responses()).await;
     remote_connections.close();
-    // The other shards stop too: their lanes end once they have answered their clients.
-    let joined = || running.iter().any(|keyspace| keyspace.home.is_connected());
-    wait_while(io, DRAIN_TIME_MAX + CLOSE_TIME_MAX + RESPONSE_TIME_MAX, joined).await;
+    // The other shards are stopping too. They close their channels once their calls have ended.
+    let connected = || running.iter().any(|keyspace| keyspace.home.is_connected());
+    wait_while(io, DRAIN_TIME_MAX + CLOSE_TIME_MAX + RESPONSE_TIME_MAX, connected).await;
     for keyspace in &running {
-        // Durability: what was taken is logged, and the log says that nothing is missing.
+        // Makes all accepted writes durable and sets the clean-shutdown flag.
         keyspace.replica.close().await;
         keyspace.connections.close();
         log::info("closed keyspace", vec![("keyspace", keyspace.name.as_str().into())]);
     }
-    // The last frames leave before the sockets close.
+    // Let the last frames be written before the sockets close.
     io.sleep(DRAIN_POLL_INTERVAL).await;
 }
 
-/// Waits until something is over, for `time_max` at most.
+/// Polls `busy` until it is false, for at most `time_max`.
 async fn wait_while(io: &Io, time_max: Duration, busy: impl Fn() -> bool) {
     let until = io.now() + time_max;
     while busy() && io.now() < until {

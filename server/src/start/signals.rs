@@ -1,4 +1,4 @@
-//! SIGTERM and SIGINT, systemd, and death by a signal.
+//! Signal handling and systemd notifications.
 
 use std::ffi::OsStr;
 use std::os::linux::net::SocketAddrExt;
@@ -18,25 +18,25 @@ use signal_hook::low_level::emulate_default_handler;
 use super::Report;
 use crate::log;
 
-/// Go's word for a signal.
+/// Go's name for SIGINT or SIGTERM, as etcd logs it.
 #[must_use]
 pub fn name(signal: i32) -> &'static str {
     if signal == SIGINT { "interrupt" } else { "terminated" }
 }
 
-/// Signals that end a process unless it says otherwise, and that Go's runtime ignores: a file that
-/// reaches its size limit is an error of its write, not the end of the member.
+/// Ignores the signals that are fatal by default but that Go's runtime ignores. For example, a
+/// write beyond the file size limit must return an error instead of killing the process.
 pub fn ignore_like_go() {
     for signal in [SIGXFSZ, SIGXCPU, SIGUSR1, SIGUSR2, SIGALRM, SIGVTALRM] {
         let _keeps_default_on_error = signal_hook::flag::register(signal, Arc::default());
     }
 }
 
-/// A start goes on, and nothing is open: a signal ends the process at once.
+/// No keyspace is open yet, so a signal ends the process at once.
 const STARTING: u8 = 0;
-/// Somebody listens to reports.
+/// The coordinator receives signals and shuts down cleanly.
 const COORDINATED: u8 = 1;
-/// A signal has come before that.
+/// A signal arrived during `STARTING`, and the signal thread is ending the process.
 const DYING: u8 = 2;
 static STAGE: AtomicU8 = AtomicU8::new(STARTING);
 
@@ -44,18 +44,18 @@ fn enter(stage: u8) -> bool {
     STAGE.compare_exchange(STARTING, stage, Ordering::SeqCst, Ordering::SeqCst).is_ok()
 }
 
-/// From now on the reports are heard. Does not return once a signal has come.
+/// Routes signals to the coordinator from now on. Never returns if a signal has already arrived.
 pub fn hand_over_to_coordinator() {
     while !enter(COORDINATED) {
         std::thread::park();
     }
 }
 
-/// Reports the first signal, or ends the process while nothing is open yet. Later ones change
-/// nothing, as with etcd: whoever signals a group of processes may reach this one twice.
+/// Spawns the thread that reports the first SIGTERM or SIGINT, or ends the process if nothing is
+/// open yet. As in etcd, later signals are ignored: signaling a process group may deliver two.
 ///
 /// # Errors
-/// The system's.
+/// The handlers could not be installed or the thread could not be spawned.
 pub fn spawn_listener(reports: Sender<Report>) -> std::io::Result<()> {
     let mut signals = Signals::new([SIGTERM, SIGINT])?;
     let wait = move || {
@@ -74,8 +74,8 @@ pub fn spawn_listener(reports: Sender<Report>) -> std::io::Result<()> {
     std::thread::Builder::new().name("signals".to_owned()).spawn(wait).map(|_| ())
 }
 
-/// Ends the process as the signal would have, so that a parent sees it. Process 1 cannot die of a
-/// signal it does not handle: it exits, which is why this may return.
+/// Ends the process by `signal`, so that the parent sees it in the exit status. PID 1 cannot be
+/// killed by an unhandled signal, so this returns there and the caller must exit.
 pub fn reraise(signal: i32) {
     profile::write_counters();
     if !process::is_pid_1() {
@@ -83,7 +83,7 @@ pub fn reraise(signal: i32) {
     }
 }
 
-/// Tells the init daemon that clients can come.
+/// Tells systemd that the server is ready for clients.
 pub fn notify_ready() {
     log::info("notifying init daemon", vec![]);
     match notify(b"READY=1\n") {
@@ -95,12 +95,12 @@ pub fn notify_ready() {
     }
 }
 
-/// Tells the init daemon that the end has begun.
+/// Tells systemd that shutdown has begun.
 pub fn notify_stopping() {
     let _best_effort = notify(b"STOPPING=1\n");
 }
 
-/// Sends to the socket that `NOTIFY_SOCKET` names, if any: a path, or behind `@` an abstract name.
+/// Sends to `NOTIFY_SOCKET` if it is set: a path, or an abstract socket name after `@`.
 fn notify(state: &[u8]) -> std::io::Result<()> {
     let Some(name) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else {
         return Ok(());

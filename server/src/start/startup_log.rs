@@ -1,4 +1,4 @@
-//! The log lines of start and stop, in etcd's words and with etcd's keys.
+//! The log lines of startup and shutdown, with etcd's messages and keys.
 
 use ringbolt_engine::replica::Replica;
 use serde_json::Value;
@@ -13,7 +13,7 @@ use crate::config::{Config, validate};
 use crate::log;
 use crate::version::SERVER_VERSION;
 
-/// Before anything is bound.
+/// Logs the configuration, before any listener is bound.
 pub fn starting(config: &Config, is_initialized: bool) {
     log::info(
         "configuring peer listeners",
@@ -103,7 +103,7 @@ fn more_settings(config: &Config) -> Fields {
     ]
 }
 
-/// A keyspace is open and leads.
+/// Logs that a keyspace has opened and that this member is its leader.
 pub fn opened(config: &Config, keyspace: &Keyspace, replica: &Replica) {
     let status = replica.status();
     let member = status.member_id.to_string();
@@ -155,7 +155,7 @@ pub fn opened(config: &Config, keyspace: &Keyspace, replica: &Replica) {
     log::info("published local member to cluster through raft", with_member(published));
 }
 
-/// Clients are accepted from now on.
+/// Logs that the client listeners are accepting connections.
 pub fn ready(clients: &[BoundListener], config: &Config) {
     for _ in clients {
         log::info("ready to serve client requests", vec![]);

@@ -72,7 +72,7 @@ impl Harness {
     pub fn fail(&self, flags: &[&str]) -> Value {
         let (mut server, is_ready) = self.launch(flags);
         assert!(!is_ready, "{flags:?} starts");
-        assert_eq!(server.child.wait().expect("it ends").code(), Some(1));
+        assert_eq!(server.child.wait().expect("the process exits").code(), Some(1));
         let line = server.log.pop().expect("a line");
         assert_eq!(line["level"], "fatal", "{line}");
         line

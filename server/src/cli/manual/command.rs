@@ -38,7 +38,7 @@ pub(super) fn recover() -> Command {
         .require_equals(true)
         .value_name("DIR")
         .value_hint(ValueHint::DirPath)
-        .help("Directory of the keyspace, as the refused start named it. Required.");
+        .help("Directory of the keyspace, as named in the startup error. Required.");
     let fsync = option("fsync")
         .require_equals(true)
         .value_name("MODE")

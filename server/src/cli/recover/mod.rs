@@ -1,12 +1,14 @@
-//! `ringbolt recover`: what an operator does with a log that does not open.
+//! `ringbolt recover`: repairs a corrupt WAL that prevents a keyspace from starting.
 //!
 //! ```text
 //! ringbolt recover --accept-loss --directory=DIR [--fsync=safe|unsafe-no-fsync]
 //! ```
-//! DIR is the directory of one keyspace, as the refused start named it; a separate WAL directory is
-//! found through the record there. The first damaged entry
-//! that no checkpoint covers is given up, and all behind it. The next start jumps ahead in
-//! revisions, so that no revision is given out twice and every watcher and cache lists again.
+//! DIR is the directory of one keyspace, as named by the startup error. A separate WAL directory is
+//! found through the record in DIR.
+//!
+//! The command discards the first corrupt entry that no checkpoint covers, and all later entries.
+//! The next start skips ahead in revisions (the revision fence), so that no revision is reused and
+//! every watcher and cache lists again.
 
 mod target;
 
@@ -25,7 +27,7 @@ use crate::data_dir::wal_dir;
 
 const USAGE: &str = "usage: ringbolt recover --accept-loss --directory=DIR \
                      [--fsync=safe|unsafe-no-fsync]\n\
-                     DIR is the directory of one keyspace, as the refused start named it, for \
+                     DIR is the directory of one keyspace, as named in the startup error, for \
                      example default.ringbolt/keyspaces/default";
 
 struct Options {
@@ -33,8 +35,8 @@ struct Options {
     mode: Mode,
 }
 
-/// Runs the command with what stands behind `recover`. Gives 2 for wrong arguments, 1 when the log
-/// could not be recovered.
+/// Runs the command with the arguments after `recover`. Exits with 2 for wrong arguments and with 1
+/// if the WAL could not be recovered.
 #[must_use]
 pub fn run(arguments: &[String]) -> ExitCode {
     if arguments.iter().any(|word| ["-h", "-help", "--help"].contains(&word.as_str())) {
@@ -43,8 +45,8 @@ pub fn run(arguments: &[String]) -> ExitCode {
     }
     let options = match parse(arguments) {
         Ok(options) => options,
-        Err(why) => {
-            eprintln!("ringbolt recover: {why}\n{USAGE}");
+        Err(error) => {
+            eprintln!("ringbolt recover: {error}\n{USAGE}");
             return ExitCode::from(2);
         }
     };
@@ -53,8 +55,8 @@ pub fn run(arguments: &[String]) -> ExitCode {
             println!("{text}");
             ExitCode::SUCCESS
         }
-        Err(why) => {
-            eprintln!("ringbolt recover: {why}");
+        Err(error) => {
+            eprintln!("ringbolt recover: {error}");
             ExitCode::FAILURE
         }
     }
@@ -69,23 +71,23 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
             ("directory", path) if !path.is_empty() => directory = Some(PathBuf::from(path)),
             ("fsync", "safe") => mode = Mode::Safe,
             ("fsync", "unsafe-no-fsync") => mode = Mode::NoFsync,
-            _ => return Err(format!("{argument:?} is not understood")),
+            _ => return Err(format!("unknown or invalid argument {argument:?}")),
         }
     }
     if !accepted {
-        return Err("it gives up acknowledged writes, so --accept-loss must be said".to_owned());
+        return Err("recovery discards acknowledged writes; confirm with --accept-loss".to_owned());
     }
     let directory = directory.ok_or("--directory is missing")?;
     Ok(Options { directory, mode })
 }
 
-/// Refuses to touch the log of a server that runs.
+/// Takes the lock of the data directory. Fails if a server is running on it.
 fn lock(directory: &Path) -> Result<(), String> {
-    // The log is in `keyspaces/<name>` of a data directory, unless a flag led it elsewhere.
+    // A keyspace is in `keyspaces/<name>` of the data directory, unless a flag put it elsewhere.
     let marker = directory.join("../..").join(MARKER);
     match process::lock_until_exit(&marker, Duration::ZERO) {
         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-            Err(format!("{}: a server runs on it; stop it first", directory.display()))
+            Err(format!("{}: a server is running on it; stop it first", directory.display()))
         }
         _ => Ok(()),
     }
@@ -107,29 +109,36 @@ fn recover(options: Options) -> Result<String, String> {
     let executor = Executor::new(driver);
     let io = executor.io();
     executor.run(async move {
-        let place = options.directory.display();
-        // To open it here would begin a log that the next start in memory mode refuses.
+        let shown = options.directory.display();
+        // Opening it here would create a WAL, which the next start in memory mode would reject.
         if matches!(Wal::last_mode(&io, &wal).await, Ok(Mode::Memory)) {
-            return Err(format!("{place}: a keyspace of --fsync=memory has no log to recover"));
+            return Err(format!("{shown}: a keyspace of --fsync=memory has no log to recover"));
         }
         open(&io, &wal, config).await.map_err(|error| error.to_string())
     })
 }
 
-/// Opens the log as it is, and only if that is refused for its damage, without what is damaged.
+/// Tries a normal open first. Data is discarded only if that fails because of corruption.
 async fn open(io: &Io, wal: &Path, config: WalConfig) -> Result<String, Box<dyn Error>> {
-    let place = config.checkpoint_directory(wal);
+    let directory = config.checkpoint_directory(wal);
     match Wal::open(io, wal, config.clone()).await {
         Ok((writer, recovered)) => {
             close(&writer, wal).await?;
             if let Some(checkpoint) = &recovered.checkpoint {
-                checkpoint::load(io, place, &checkpoint.file, Some(checkpoint.root), |_, _| Ok(()))
-                    .await?;
+                checkpoint::load(io, directory, &checkpoint.file, Some(checkpoint.root), |_, _| {
+                    Ok(())
+                })
+                .await?;
             }
-            return Ok(format!("{}: nothing is damaged, nothing was given up", place.display()));
+            return Ok(format!(
+                "{}: nothing is damaged, nothing was discarded",
+                directory.display()
+            ));
         }
         Err(OpenError::Corrupt(corruption)) => println!("wal {corruption}"),
-        Err(OpenError::Missing(_)) => println!("{}: no mark file", wal.display()),
+        Err(OpenError::Missing(_)) => {
+            println!("{}: the manifest (the file mark) is missing", wal.display())
+        }
         Err(OpenError::Io { file, source }) if is_media_error(&source) => {
             println!("{}: {}", file.display(), error_text(&source));
         }
@@ -137,24 +146,24 @@ async fn open(io: &Io, wal: &Path, config: WalConfig) -> Result<String, Box<dyn 
     }
     let (writer, recovered) = accept_loss(io, wal, config.clone()).await?;
     close(&writer, wal).await?;
-    Ok(outcome(place, &recovered))
+    Ok(outcome(directory, &recovered))
 }
 
-async fn close(writer: &Wal, place: &Path) -> Result<(), OpenError> {
+async fn close(writer: &Wal, directory: &Path) -> Result<(), OpenError> {
     writer.close().await.map_err(|failure| OpenError::Io {
-        file: place.to_path_buf(),
+        file: directory.to_path_buf(),
         source: std::io::Error::other(failure.to_string()),
     })
 }
 
-fn outcome(place: &Path, recovered: &Recovered) -> String {
+fn outcome(directory: &Path, recovered: &Recovered) -> String {
     let entry = recovered.entries.last().map_or(0, |entry| entry.index.0);
     let checkpoint = recovered.checkpoint.as_ref().map_or(0, |named| named.index.0);
     let last = entry.max(checkpoint);
     format!(
-        "{}: gave up what could not be kept; the last entry kept is {last}. Start the server: \
+        "{}: discarded the unrecoverable entries; the last entry kept is {last}. Start the server: \
          its revision jumps ahead once, so that every watcher and cache lists again",
-        place.display()
+        directory.display()
     )
 }
 
@@ -166,7 +175,7 @@ mod tests {
         line.split(' ').map(str::to_owned).collect()
     }
 
-    /// Nothing is given up by accident.
+    /// The command discards data, so it has no defaults that could run it by accident.
     #[test]
     fn accept_loss_and_directory_are_required() {
         assert!(parse(&words("--directory=d")).is_err());

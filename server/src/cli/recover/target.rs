@@ -1,4 +1,4 @@
-//! What `--directory` names: a keyspace's directory, or something else that is explained.
+//! Checks that `--directory` names a keyspace's directory, and explains the mistake if it does not.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use crate::fatal::recover_command;
 /// Checks that `directory` is a keyspace's and returns its separate WAL directory, if it has one.
 ///
 /// # Errors
-/// What the directory is instead, and the command to run.
+/// The directory is not a keyspace's. The message says what it is and which command to run.
 pub(super) fn wal_directory(directory: &Path) -> Result<Option<PathBuf>, String> {
     let shown = directory.display();
     if !directory.is_dir() {
@@ -49,7 +49,7 @@ fn general_hint() -> String {
     )
 }
 
-/// Says what a directory is that is not a keyspace's.
+/// The error for a directory that is not a keyspace's: what it is, and which directory to name.
 fn explain(found: &Listing) -> String {
     let shown = found.path.display();
     let owner = |wal: &Listing| Some(wal.record(DATA_RECORD).ok()??.path);
