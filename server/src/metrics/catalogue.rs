@@ -48,8 +48,8 @@ fn counter(out: &mut Exposition, name: &'static str, help: &'static str, value: 
 }
 
 fn histogram(out: &mut Exposition, name: &'static str, help: &'static str, from: &Histogram) {
-    let (bounds, counts, sum) = from.snapshot();
-    out.histogram(name, help, &[], (bounds, &counts, sum));
+    let buckets = from.snapshot();
+    out.histogram(name, help, &[], buckets);
 }
 
 /// Writes one of etcd's histograms that never has an observation here.
@@ -144,12 +144,12 @@ fn proposals(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let name = "etcd_server_snapshot_apply_in_progress_total";
     gauge(out, name, "1 while a leader's snapshot is applied.", 0.0);
     for ((op, success), times) in metrics.stages.entries.borrow().iter() {
-        let (bounds, counts, sum) = times.snapshot();
+        let buckets = times.snapshot();
         let success = if *success { "true" } else { "false" };
         let labels = [("version", "v3"), ("op", *op), ("success", success)];
         let name = "etcd_server_apply_duration_seconds";
         let help = "Time to apply one entry, by operation.";
-        out.histogram(name, help, &labels, (bounds, &counts, sum));
+        out.histogram(name, help, &labels, buckets);
     }
     let slow = metrics.stages.slow_applies.get() + metrics.keys.slow_reads.get();
     counter(out, "etcd_server_slow_apply_total", "Slow reads and slow apply batches.", slow);
@@ -351,10 +351,10 @@ fn ringbolt_families(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let rows =
         [("queued", &stages.queued), ("durable", &stages.durable), ("applied", &stages.applied)];
     for (stage, histogram) in rows {
-        let (bounds, counts, sum) = histogram.snapshot();
+        let buckets = histogram.snapshot();
         let help = "Time of a write in each stage: queued, until durable, until applied.";
         let name = "ringbolt_stage_duration_seconds";
-        out.histogram(name, help, &[("stage", stage)], (bounds, &counts, sum));
+        out.histogram(name, help, &[("stage", stage)], buckets);
     }
     let info = &metrics.info;
     let labels = [("fsync", info.fsync.as_str()), ("keyspace", info.keyspace.as_str())];

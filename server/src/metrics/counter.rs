@@ -41,6 +41,16 @@ pub struct Histogram {
     sum: Cell<f64>,
 }
 
+/// The contents of a histogram at one moment.
+pub struct Buckets<'a> {
+    /// The upper bounds, in ascending order and without `+Inf`.
+    pub bounds: &'a [f64],
+    /// The observations in each bucket. The last element is the `+Inf` bucket.
+    pub counts: Vec<u64>,
+    /// The sum of all observed values.
+    pub sum: f64,
+}
+
 impl Histogram {
     /// Creates one bucket for each upper bound, in ascending order, and one for `+Inf`.
     #[must_use]
@@ -94,10 +104,10 @@ impl Histogram {
         self.counts.borrow().iter().sum()
     }
 
-    /// The upper bounds, the count of each bucket, and the sum of all observations.
+    /// Copies the current counts, for a scrape.
     #[must_use]
-    pub fn snapshot(&self) -> (&[f64], Vec<u64>, f64) {
-        (&self.bounds, self.counts.borrow().clone(), self.sum.get())
+    pub fn snapshot(&self) -> Buckets<'_> {
+        Buckets { bounds: &self.bounds, counts: self.counts.borrow().clone(), sum: self.sum.get() }
     }
 }
 
@@ -112,7 +122,7 @@ mod tests {
         for value in [0.001, 0.0015, 0.0016, 0.004, 1.0, 2.0, 0.001, 0.0005] {
             histogram.observe(value);
         }
-        let (bounds, counts, sum) = histogram.snapshot();
+        let Buckets { bounds, counts, sum } = histogram.snapshot();
         assert_eq!(bounds, [0.001, 0.002, 0.004]);
         assert_eq!(counts, [3, 2, 1, 2]);
         assert!((sum - 3.0096).abs() < 1e-12);

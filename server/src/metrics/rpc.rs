@@ -306,11 +306,11 @@ fn is_lazy(method: &Method) -> bool {
 
 fn write_handling(out: &mut Exposition, method: &Method, rpc: &MethodMetrics) {
     let Some(handling) = &rpc.handling else { return };
-    let (bounds, counts, sum) = handling.snapshot();
-    if !is_lazy(method) || counts.iter().any(|count| *count > 0) {
+    let buckets = handling.snapshot();
+    if !is_lazy(method) || buckets.counts.iter().any(|count| *count > 0) {
         let help = "Time from the start of a call to its completion.";
         let name = "grpc_server_handling_seconds";
-        out.histogram(name, help, &labels(method), (bounds, &counts, sum));
+        out.histogram(name, help, &labels(method), buckets);
     }
 }
 
@@ -323,13 +323,13 @@ fn write_pair(
     pair: &[Histogram; 2],
 ) {
     for (succeeded, histogram) in ["false", "true"].into_iter().zip(pair) {
-        let (bounds, counts, sum) = histogram.snapshot();
-        if counts.iter().all(|count| *count == 0) {
+        let buckets = histogram.snapshot();
+        if buckets.counts.iter().all(|count| *count == 0) {
             continue;
         }
         let mut labels = vec![("success", succeeded)];
         labels.extend(kind.map(|kind| ("type", kind)));
-        out.histogram(name, help, &labels, (bounds, &counts, sum));
+        out.histogram(name, help, &labels, buckets);
     }
 }
 

@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use super::counter::Buckets;
+
 /// Numbers of at least 10 to this power are written with an exponent.
 const EXPONENT_FROM: i32 = 6;
 
@@ -59,14 +61,15 @@ impl Exposition {
         series(lines, name, labels, None, value);
     }
 
-    /// Adds one histogram. `counts` is per bucket and has one more element than `bounds`.
+    /// Adds one histogram. Its buckets are written as cumulative counts.
     pub fn histogram(
         &mut self,
         name: &'static str,
         help: &'static str,
         labels: Labels<'_>,
-        (bounds, counts, sum): (&[f64], &[u64], f64),
+        buckets: Buckets<'_>,
     ) {
+        let Buckets { bounds, counts, sum } = buckets;
         assert_eq!(bounds.len() + 1, counts.len(), "the last bucket has no bound");
         let lines = self.family(Kind::Histogram, name, help);
         let (bucket, total) = (format!("{name}_bucket"), counts.iter().sum::<u64>());
@@ -179,7 +182,8 @@ mod tests {
         let mut exposition = Exposition::default();
         exposition.value(Kind::Gauge, "b_total", "B.", &[], 2.0);
         let labels = [("op", "x\"y"), ("a", "1")];
-        exposition.histogram("a_seconds", "A.", &labels, (&[0.5, 1.0], &[1, 2, 3], 4.5));
+        let buckets = Buckets { bounds: &[0.5, 1.0], counts: vec![1, 2, 3], sum: 4.5 };
+        exposition.histogram("a_seconds", "A.", &labels, buckets);
         let text = "# HELP a_seconds A.\n# TYPE a_seconds histogram\n\
              a_seconds_bucket{a=\"1\",le=\"0.5\",op=\"x\\\"y\"} 1\n\
              a_seconds_bucket{a=\"1\",le=\"1\",op=\"x\\\"y\"} 3\n\
