@@ -21,7 +21,7 @@ pub struct Corruption {
 }
 
 impl Corruption {
-    /// A report that displays as `file @ offset: found, expected expected`.
+    /// A report that displays as `FILE @ OFFSET: FOUND, expected EXPECTED`.
     #[must_use]
     pub fn new(
         file: &Path,

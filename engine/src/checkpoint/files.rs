@@ -12,16 +12,16 @@ const SUFFIX: &str = ".checkpoint";
 const PARTIAL_SUFFIX: &str = ".checkpoint.partial";
 
 /// The file name of a checkpoint: its index, and a random number that makes the name unique (S2).
-pub(super) fn file_name(index: RaftIndex, drawn: u64) -> String {
-    format!("{:020}-{drawn:016x}{SUFFIX}", index.0)
+pub(super) fn file_name(index: RaftIndex, random: u64) -> String {
+    format!("{:020}-{random:016x}{SUFFIX}", index.0)
 }
 
 /// The index in a checkpoint's file name; `None` for any other name.
 fn index_of(name: &str) -> Option<RaftIndex> {
-    let (index, drawn) = name.strip_suffix(SUFFIX)?.split_once('-')?;
-    let whole = index.len() == 20 && drawn.len() == 16;
+    let (index, random) = name.strip_suffix(SUFFIX)?.split_once('-')?;
+    let has_lengths = index.len() == 20 && random.len() == 16;
     let index = index.parse().ok().map(RaftIndex);
-    index.filter(|_| whole && drawn.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    index.filter(|_| has_lengths && random.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 /// Whether `name` is the file name of a finished checkpoint.
@@ -36,8 +36,9 @@ pub fn is_checkpoint(name: &str) -> bool {
 /// The directory cannot be read.
 pub async fn list(io: &Io, directory: &Path) -> io::Result<Vec<(RaftIndex, String)>> {
     let names = io.disk().read_dir(directory).await?;
-    let known = names.into_iter().filter_map(|name| index_of(&name).map(|index| (index, name)));
-    Ok(known.collect())
+    let checkpoints =
+        names.into_iter().filter_map(|name| index_of(&name).map(|index| (index, name)));
+    Ok(checkpoints.collect())
 }
 
 /// Removes all checkpoints except `keep`, including unfinished ones, and returns their number. Call

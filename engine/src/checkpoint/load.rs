@@ -43,7 +43,7 @@ impl fmt::Display for LoadError {
             ),
             LoadError::Version { file, version } => write!(
                 f,
-                "{}: format version {version} is of a later release; start that release",
+                "{}: format version {version} was written by a later release; start that release",
                 file.display()
             ),
             LoadError::Io { file, source } => {
@@ -69,8 +69,8 @@ pub async fn load(
     mut consume: impl FnMut(Section, &[u8]) -> Result<(), String>,
 ) -> Result<Header, LoadError> {
     let path = directory.join(file);
-    let whole = |section, data: &[u8]| (section, data.to_vec());
-    let taken = load_prepared(io, &path, root, whole, |(section, data)| consume(section, &data));
+    let copy = |section, data: &[u8]| (section, data.to_vec());
+    let taken = load_prepared(io, &path, root, copy, |(section, data)| consume(section, &data));
     taken.await.map(|(header, _)| header)
 }
 
@@ -113,10 +113,10 @@ pub async fn load_prepared<P: Send + 'static>(
         (payloads, outcome, bytes)
     };
     let mut worker = Offload::start(io, unpack);
-    let (mut spent, mut is_read) = (None, false);
+    let (mut spare_buffer, mut is_read) = (None, false);
     loop {
         while !is_read && worker.in_flight() < CHECKPOINT_CHUNKS_AHEAD {
-            let next = reader.next(spent.take()).await.map_err(failed)?;
+            let next = reader.next(spare_buffer.take()).await.map_err(failed)?;
             is_read = next.is_none();
             // An empty file yields no buffer. Feed an empty one, so that the unpacker reports it.
             let is_empty = is_read && reader.size() == 0;
@@ -125,9 +125,9 @@ pub async fn load_prepared<P: Send + 'static>(
             }
         }
         let (payloads, outcome, bytes) = worker.next_output().await;
-        spent = Some(bytes);
+        spare_buffer = Some(bytes);
         for (at, payload) in payloads {
-            consume(payload).map_err(|found| corrupt(at, "a piece that can be taken in", found))?;
+            consume(payload).map_err(|found| corrupt(at, "a valid payload", found))?;
         }
         if let Some(end) = outcome {
             return end;

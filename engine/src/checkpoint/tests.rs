@@ -74,12 +74,12 @@ fn payloads() -> Payloads {
     let exact = vec![8; CHECKPOINT_CHUNK_BYTES_MAX];
     let mvcc = [b"first".to_vec(), Vec::new(), large, exact];
     let mut payloads: Payloads = mvcc.into_iter().map(|payload| (Section::Mvcc, payload)).collect();
-    payloads.push((Section::Metadata, b"the rest".to_vec()));
+    payloads.push((Section::Metadata, b"metadata".to_vec()));
     payloads
 }
 
 fn small_payloads() -> Payloads {
-    vec![(Section::Mvcc, vec![3; 5_000]), (Section::Metadata, b"the rest".to_vec())]
+    vec![(Section::Mvcc, vec![3; 5_000]), (Section::Metadata, b"metadata".to_vec())]
 }
 
 async fn write(io: &Io, header: Header, payloads: &Payloads) -> std::io::Result<Written> {
@@ -105,26 +105,28 @@ async fn read(io: &Io, file: &str, root: Option<u64>) -> Result<(Header, Payload
 fn golden() {
     let mut rig = Rig::new(1);
     let written = rig.run(|io| async move {
-        write(&io, HEADER, &vec![(Section::Metadata, b"data".to_vec())]).await.expect("room")
+        write(&io, HEADER, &vec![(Section::Metadata, b"data".to_vec())])
+            .await
+            .expect("the disk has space")
     });
-    let written = written.expect("nothing crashed it");
+    let written = written.expect("no crash was injected");
     let bytes = rig.world.read_file(rig.machine, &directory().join(&written.file)).expect("there");
-    let mut drawn = b"RBCP\x01\x00\x00\x00".to_vec();
-    drawn.extend_from_slice(&GOLDEN_HEADER_CHECKSUM.to_le_bytes());
-    drawn.extend_from_slice(&[0; 4]);
+    let mut expected = b"RBCP\x01\x00\x00\x00".to_vec();
+    expected.extend_from_slice(&GOLDEN_HEADER_CHECKSUM.to_le_bytes());
+    expected.extend_from_slice(&[0; 4]);
     for number in [0x11, 0x12, 0x13, 0x14, u64::MAX, 0] {
-        drawn.extend_from_slice(&number.to_le_bytes());
+        expected.extend_from_slice(&number.to_le_bytes());
     }
-    drawn.extend_from_slice(&[2, 0, 0, 0, 4, 0, 0, 0]);
-    drawn.extend_from_slice(&GOLDEN_CHUNK_CHECKSUM.to_le_bytes());
-    drawn.extend_from_slice(b"data");
-    drawn.extend_from_slice(&[255, 0, 0, 0, 24, 0, 0, 0]);
-    drawn.extend_from_slice(&GOLDEN_FOOTER_CHECKSUM.to_le_bytes());
+    expected.extend_from_slice(&[2, 0, 0, 0, 4, 0, 0, 0]);
+    expected.extend_from_slice(&GOLDEN_CHUNK_CHECKSUM.to_le_bytes());
+    expected.extend_from_slice(b"data");
+    expected.extend_from_slice(&[255, 0, 0, 0, 24, 0, 0, 0]);
+    expected.extend_from_slice(&GOLDEN_FOOTER_CHECKSUM.to_le_bytes());
     for number in [1, 4, GOLDEN_ROOT] {
-        drawn.extend_from_slice(&number.to_le_bytes());
+        expected.extend_from_slice(&number.to_le_bytes());
     }
-    assert_eq!(bytes, drawn);
-    assert_eq!((written.root, written.bytes), (GOLDEN_ROOT, drawn.len() as u64));
+    assert_eq!(bytes, expected);
+    assert_eq!((written.root, written.bytes), (GOLDEN_ROOT, expected.len() as u64));
 }
 
 const GOLDEN_HEADER_CHECKSUM: u32 = 0x1b19_1f28;
@@ -136,15 +138,18 @@ const GOLDEN_ROOT: u64 = 0xa442_93b6_87ba_67c9;
 #[test]
 fn payloads_round_trip() {
     let mut rig = Rig::new(2);
-    let written = rig.run(|io| async move { write(&io, HEADER, &payloads()).await.expect("room") });
-    let written = written.expect("nothing crashed it");
+    let written =
+        rig.run(
+            |io| async move { write(&io, HEADER, &payloads()).await.expect("the disk has space") },
+        );
+    let written = written.expect("no crash was injected");
     rig.world.crash(rig.machine, CrashKind::Power);
     rig.run(|io| async move {
         let listed = list(&io, &directory()).await.expect("readable");
         assert_eq!(listed, vec![(HEADER.index, written.file.clone())]);
         let (header, read) = read(&io, &written.file, Some(written.root)).await.expect("whole");
         assert_eq!(header, HEADER);
-        assert!(read == payloads(), "the same pieces");
+        assert!(read == payloads(), "the same payloads");
     });
 }
 
@@ -154,33 +159,38 @@ fn payloads_round_trip() {
 fn every_corruption_is_detected() {
     let mut rig = Rig::new(3);
     let small = vec![(Section::Mvcc, b"some".to_vec()), (Section::Metadata, b"data".to_vec())];
-    let written = rig.run(|io| async move { write(&io, HEADER, &small).await.expect("room") });
-    let written = written.expect("nothing crashed it");
+    let written =
+        rig.run(|io| async move { write(&io, HEADER, &small).await.expect("the disk has space") });
+    let written = written.expect("no crash was injected");
     let path = directory().join(&written.file);
-    let whole = rig.world.read_file(rig.machine, &path).expect("there");
+    let intact = rig.world.read_file(rig.machine, &path).expect("there");
     let chunk_starts = [0, 64, 80, 96];
-    let bits = (0..whole.len() as u64).flat_map(|at| (0..8).map(move |bit| (at, bit)));
+    let bits = (0..intact.len() as u64).flat_map(|at| (0..8).map(move |bit| (at, bit)));
     for (at, bit) in bits {
         assert!(rig.world.damage(rig.machine, &path, at, Damage::FlipBit(bit)));
         let (file, root) = (written.file.clone(), written.root);
         let error = rig.run(|io| async move { read(&io, &file, Some(root)).await.err() });
-        let error = error.expect("nothing crashed it").expect("noticed");
+        let error = error.expect("no crash was injected").expect("noticed");
         let LoadError::Corrupt(corruption) = error else { panic!("{error}") };
-        let start = chunk_starts.iter().rev().find(|start| **start <= at).expect("the head");
+        let start = chunk_starts
+            .iter()
+            .rev()
+            .find(|start| **start <= at)
+            .expect("offset 0 starts the header");
         assert_eq!(corruption.file, path);
         assert_eq!(corruption.offset, *start, "bit {bit} of byte {at}: {corruption}");
         assert!(rig.world.damage(rig.machine, &path, at, Damage::FlipBit(bit)));
     }
-    for len in [0, 1, 63, 64, 70, 79, 80, 90, 96, 100, whole.len() - 1, whole.len() + 1] {
-        let mut cut = whole.clone();
-        cut.resize(len, 0);
-        rig.world.make_file(rig.machine, &path, &cut);
+    for len in [0, 1, 63, 64, 70, 79, 80, 90, 96, 100, intact.len() - 1, intact.len() + 1] {
+        let mut resized = intact.clone();
+        resized.resize(len, 0);
+        rig.world.make_file(rig.machine, &path, &resized);
         let (file, root) = (written.file.clone(), written.root);
         let error = rig.run(|io| async move { read(&io, &file, Some(root)).await.err() });
-        let error = error.expect("nothing crashed it");
+        let error = error.expect("no crash was injected");
         assert!(matches!(error, Some(LoadError::Corrupt(_))), "{len} bytes: {error:?}");
     }
-    rig.world.make_file(rig.machine, &path, &whole);
+    rig.world.make_file(rig.machine, &path, &intact);
     rig.run(|io| async move {
         read(&io, &written.file, Some(written.root)).await.expect("whole");
         read(&io, &written.file, None).await.expect("whole");
@@ -200,14 +210,16 @@ fn a_crash_at_any_operation_leaves_only_complete_files() {
     let mut names = std::collections::BTreeSet::new();
     for n in 1.. {
         let mut rig = Rig::new(40 + n);
-        let old =
-            rig.run(|io| async move { write(&io, HEADER, &small_payloads()).await.expect("room") });
-        let old = old.expect("nothing crashed it");
+        let old = rig.run(|io| async move {
+            write(&io, HEADER, &small_payloads()).await.expect("the disk has space")
+        });
+        let old = old.expect("no crash was injected");
         let kind = if n % 2 == 0 { CrashKind::Power } else { CrashKind::Process };
         rig.world.crash_after_ops(rig.machine, n, kind);
         let next = Header { index: RaftIndex(99), ..HEADER };
-        let new =
-            rig.run(|io| async move { write(&io, next, &small_payloads()).await.expect("room") });
+        let new = rig.run(|io| async move {
+            write(&io, next, &small_payloads()).await.expect("the disk has space")
+        });
         let known = new.clone();
         let file = old.file.clone();
         let listed = rig.run(move |io| async move {
@@ -215,7 +227,8 @@ fn a_crash_at_any_operation_leaves_only_complete_files() {
             assert_eq!(header, HEADER);
             let listed = list(&io, &directory()).await.expect("readable");
             for (index, file) in &listed {
-                let (header, found) = read(&io, file, None).await.expect("listed, so whole");
+                let (header, found) =
+                    read(&io, file, None).await.expect("a listed checkpoint is complete");
                 assert_eq!((header.index, found == small_payloads()), (*index, true));
             }
             if let Some(new) = &known {
@@ -224,7 +237,7 @@ fn a_crash_at_any_operation_leaves_only_complete_files() {
             remove_stale(&io, &directory(), Some(&old.file)).await.expect("writable");
             listed
         });
-        assert!(listed.expect("nothing crashed it").len() > usize::from(new.is_some()));
+        assert!(listed.expect("no crash was injected").len() > usize::from(new.is_some()));
         rig.world.crash(rig.machine, CrashKind::Power);
         assert_eq!(rig.world.list(rig.machine, Path::new("/data")), vec![file.clone()]);
         assert!(names.insert(file), "S2: a name is never used twice");
@@ -241,11 +254,11 @@ fn enospc_fails_only_the_new_checkpoint() {
     let mut rig = Rig::new(5);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(64 * 1024));
     rig.run(|io| async move {
-        let kept = write(&io, HEADER, &small_payloads()).await.expect("room");
+        let kept = write(&io, HEADER, &small_payloads()).await.expect("the disk has space");
         let mut writer =
-            Writer::create(&io, &directory(), HEADER, None).await.expect("room for a head");
+            Writer::create(&io, &directory(), HEADER, None).await.expect("the header fits");
         let full = writer.write_payload(Section::Mvcc, &vec![1; 1 << 20]).await;
-        assert_eq!(full.expect_err("no room").kind(), std::io::ErrorKind::StorageFull);
+        assert_eq!(full.expect_err("ENOSPC").kind(), std::io::ErrorKind::StorageFull);
         writer.discard().await.expect("it can be removed");
         assert_eq!(
             list(&io, &directory()).await.expect("readable"),
@@ -265,7 +278,7 @@ fn a_checkpoint_that_cannot_be_finished_leaves_nothing() {
         rig.world.disk_faults(rig.machine, |faults| faults.fail_after = Some(n));
         let written = rig.run(|io| async move { write(&io, HEADER, &small_payloads()).await.ok() });
         let left = rig.world.list(rig.machine, &directory());
-        match written.expect("nothing crashed it") {
+        match written.expect("no crash was injected") {
             Some(written) => {
                 assert_eq!(left, vec![written.file]);
                 assert!(n > 1, "only {n} operations");

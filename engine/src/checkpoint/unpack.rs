@@ -71,25 +71,25 @@ impl Unpacker {
         prepare: &impl Fn(Section, &[u8]) -> P,
     ) -> Unpacked<P> {
         let mut payloads = Vec::new();
-        let mut cut = std::mem::take(&mut self.partial);
+        let mut partial = std::mem::take(&mut self.partial);
         let outcome = loop {
-            let left = if cut.is_empty() { bytes } else { &cut };
+            let left = if partial.is_empty() { bytes } else { &partial };
             let mut keep =
                 |at, section, payload: &[u8]| payloads.push((at, prepare(section, payload)));
             match self.step(left, &mut keep) {
-                Ok(Step::Consumed(size)) if cut.is_empty() => bytes = &bytes[size..],
-                Ok(Step::Consumed(_)) => cut.clear(),
+                Ok(Step::Consumed(size)) if partial.is_empty() => bytes = &bytes[size..],
+                Ok(Step::Consumed(_)) => partial.clear(),
                 Ok(Step::Needs(_)) if bytes.is_empty() => break None,
                 Ok(Step::Needs(size)) => {
-                    let (now, later) = bytes.split_at(bytes.len().min(size - cut.len()));
-                    cut.extend_from_slice(now);
+                    let (now, later) = bytes.split_at(bytes.len().min(size - partial.len()));
+                    partial.extend_from_slice(now);
                     bytes = later;
                 }
                 Ok(Step::End(header, root)) => break Some(Ok((header, root))),
                 Err(error) => break Some(Err(error)),
             }
         };
-        self.partial = cut;
+        self.partial = partial;
         Unpacked { payloads, outcome }
     }
 
@@ -101,7 +101,7 @@ impl Unpacker {
     ) -> Result<Step, LoadError> {
         let Some(header) = self.header else {
             let Some(bytes) = left.first_chunk::<HEADER_BYTES>() else {
-                return self.needs(HEADER_BYTES, left, "a head");
+                return self.needs(HEADER_BYTES, left, "a header");
             };
             self.header = Some(self.decode_header(bytes)?);
             self.totals.root = initial_root(bytes);
@@ -124,7 +124,7 @@ impl Unpacker {
         }
         let follows = self.open_section.is_none_or(|section| chunk.section == Some(section));
         if !follows || self.payload.len() + data.len() > CHECKPOINT_PIECE_BYTES_MAX {
-            return Err(self.corrupt(at, "the piece's next chunk", "another one"));
+            return Err(self.corrupt(at, "the payload's next chunk", "a different chunk"));
         }
         let Some(section) = chunk.section else {
             self.check_footer(data, at + size as u64)?;
@@ -182,12 +182,12 @@ impl Unpacker {
         Ok(chunk)
     }
 
-    /// Verifies the footer's `data`. `behind` is the file offset at which the footer ends.
-    fn check_footer(&self, data: &[u8], behind: u64) -> Result<(), LoadError> {
+    /// Verifies the footer's `data`. `end_offset` is the file offset at which the footer ends.
+    fn check_footer(&self, data: &[u8], end_offset: u64) -> Result<(), LoadError> {
         let at = self.position;
         let Ok(bytes) = <&[u8; FOOTER_BYTES]>::try_from(data) else {
-            let found = format!("an end of {} bytes", data.len());
-            return Err(self.corrupt(at, "the end", found));
+            let found = format!("a footer of {} bytes", data.len());
+            return Err(self.corrupt(at, "the footer", found));
         };
         let (end, totals) = (Footer::decode(bytes), self.totals);
         if end != totals {
@@ -197,9 +197,9 @@ impl Unpacker {
             let found = format!("root hash {:016x}", end.root);
             return Err(self.corrupt(at, format!("root hash {root:016x}"), found));
         }
-        if behind != self.size {
-            let found = format!("{} bytes", self.size - behind);
-            return Err(self.corrupt(behind, "the end of the file", found));
+        if end_offset != self.size {
+            let found = format!("{} bytes", self.size - end_offset);
+            return Err(self.corrupt(end_offset, "the end of the file", found));
         }
         Ok(())
     }

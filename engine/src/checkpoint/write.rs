@@ -61,7 +61,11 @@ impl Writer {
     /// # Errors
     /// An I/O error. The caller must then call `discard`.
     pub async fn write_payload(&mut self, section: Section, payload: &[u8]) -> io::Result<()> {
-        assert!(payload.len() <= CHECKPOINT_PIECE_BYTES_MAX, "a piece of {} bytes", payload.len());
+        assert!(
+            payload.len() <= CHECKPOINT_PIECE_BYTES_MAX,
+            "a payload of {} bytes",
+            payload.len()
+        );
         let mut rest = payload;
         loop {
             let (data, left) = rest.split_at(rest.len().min(CHECKPOINT_CHUNK_BYTES_MAX));

@@ -43,7 +43,7 @@ pub(super) async fn create(
         if let Some(name) = names.iter().find(|name| name.ends_with(CHECKPOINT_SUFFIX)) {
             let found = format!("no file, though {} exists", path.join(name).display());
             return Err(
-                Corruption::new(&directory.join(MANIFEST_FILE), 0, "a mark file", found).into()
+                Corruption::new(&directory.join(MANIFEST_FILE), 0, "a manifest", found).into()
             );
         }
     }
@@ -129,9 +129,9 @@ async fn ensure_zeroed(io: &Io, directory: &Path, name: &str) -> Result<(), Open
             return Ok(());
         }
         if buffer.iter().any(|byte| *byte != 0) {
-            let found = format!("no file, though {name} holds a log");
+            let found = format!("no file, though {name} holds WAL data");
             let manifest = directory.join(MANIFEST_FILE);
-            return Err(Corruption::new(&manifest, 0, "a mark file", found).into());
+            return Err(Corruption::new(&manifest, 0, "a manifest", found).into());
         }
         offset += buffer.len() as u64;
     }

@@ -13,22 +13,21 @@ pub(super) async fn warn_if_unsuitable(io: &Io, directory: &Path, direct: bool) 
             tracing::warn!(
                 directory = %path,
                 file_system,
-                "this file system copies on write: each write of the log costs metadata writes \
-                 too, and space set aside for a checkpoint is no promise; ext4 or xfs suit better"
+                "this file system copies on write: every WAL write also writes metadata, and \
+                 space reserved for a checkpoint is not guaranteed; prefer ext4 or xfs"
             );
         } else if file_system == "overlayfs" {
             tracing::warn!(
                 directory = %path,
                 file_system,
-                "this is a container's own layer: it goes with the container; use a volume"
+                "the WAL is on a container's writable layer and is lost with it; use a volume"
             );
         }
     }
     if !direct {
         tracing::warn!(
             directory = %path,
-            "this file system refuses direct I/O: all files of the log are read and written \
-             buffered"
+            "this file system refuses direct I/O: the WAL uses buffered I/O"
         );
     }
 }

@@ -187,7 +187,7 @@ pub fn encode(header: &Header, records: &[Record], into: &mut [u8]) -> u64 {
         out.put_u64(number);
     }
     out.put(&body_bytes.to_le_bytes());
-    assert_eq!(out.at, HEADER_USED_BYTES, "the drawing and the code agree");
+    assert_eq!(out.at, HEADER_USED_BYTES, "the header matches its diagram");
     out.at = HEADER_BYTES;
     for record in records {
         encode_record(record, &mut out);
@@ -244,7 +244,7 @@ fn encode_record(record: &Record, out: &mut Encoder<'_>) {
 
 /// Verifies and decodes a batch header. `block` must have at least `HEADER_BYTES`.
 pub fn peek(block: &[u8]) -> Result<Peek, DecodeError> {
-    assert!(block.len() >= HEADER_BYTES, "a header's worth of bytes");
+    assert!(block.len() >= HEADER_BYTES, "the block holds a full header");
     if block[..4] != MAGIC {
         let zero = block[..HEADER_BYTES].iter().all(|byte| *byte == 0);
         let bytes = &block[..4];
@@ -283,7 +283,7 @@ pub fn peek(block: &[u8]) -> Result<Peek, DecodeError> {
 /// Verifies and decodes a batch. `batch` must have exactly the size that `peek` returned.
 pub fn decode(batch: &[u8]) -> Result<Decoded, DecodeError> {
     let Peek { header, version, size } = peek(batch)?;
-    assert_eq!(batch.len(), size, "the caller reads what peek told");
+    assert_eq!(batch.len(), size, "the caller passes the size from peek");
     let stored = u32_at(batch, 12);
     let computed = crc32fast::hash(&batch[HEADER_BYTES..]);
     if stored != computed && !planted::is(Planted::TornTailAccepted) {
@@ -328,7 +328,7 @@ fn decode_record(reader: &mut Reader<'_>, body: &Bytes) -> Result<Record, String
             let root = fields.u64()?;
             check_counters([index.0, term.0])?;
             let file = String::from_utf8(fields.remaining().to_vec())
-                .map_err(|_| "a checkpoint's name that is not text")?;
+                .map_err(|_| "a checkpoint name that is not UTF-8")?;
             Ok(Record::Checkpoint(Checkpoint { index, term, root, file }))
         }
         TYPE_START => Ok(Record::Start(SegmentStart {

@@ -24,7 +24,7 @@ impl Shared {
     pub fn submit(&self) {
         let mut submitted = false;
         let mut state = self.state.borrow_mut();
-        assert!(!state.stopping, "nothing is appended to a closed log");
+        assert!(!state.stopping, "append to a closed WAL");
         while state.in_flight.len() < state.config.batches_in_flight_max {
             let (sealed, has_pending) = (state.sealed.len(), state.has_pending());
             let batch = state.next_batch();

@@ -22,7 +22,8 @@ use crate::wal::zeroing::start_zeroing_if_needed;
 
 /// Runs until the WAL is closed or fails, then hands the manifest file back.
 pub(super) async fn run(shared: Rc<Shared>) {
-    let mut manifest_file = shared.manifest_file.borrow_mut().take().expect("one keeper per log");
+    let mut manifest_file =
+        shared.manifest_file.borrow_mut().take().expect("there is one maintenance task per WAL");
     if let Err(error) = run_until_closed(&shared, &mut manifest_file).await {
         let path = manifest_file.path().to_path_buf();
         shared.fail(&path, &error);
@@ -94,7 +95,7 @@ async fn release_segments(
         state.manifest_watermark = state.manifest_watermark.max(manifest.watermark);
         let wanted = state.next_segment_bytes();
         for _ in 0..count {
-            let segment = state.sealed.pop_front().expect("only this task takes segments out");
+            let segment = state.sealed.pop_front().expect("only this task removes sealed segments");
             let free = FreeSegment { number: segment.number, size: segment.size };
             // A segment that is too small for the largest entry is never reused.
             let is_usable = segment.size >= state.constants.segment_bytes_min;
@@ -196,7 +197,7 @@ async fn truncate_segment(shared: &Shared, path: &Path, before: u64, after: u64)
     };
     let Err(error) = file.sync().await else { return Some(after) };
     let error = error_text(&error);
-    tracing::warn!(file = %path.display(), %error, "an unused segment was not cut");
+    tracing::warn!(file = %path.display(), %error, "cannot truncate an unused WAL segment");
     remove_all(shared, &[path.to_path_buf()]).await;
     None
 }
@@ -208,7 +209,7 @@ async fn remove_all(shared: &Shared, paths: &[PathBuf]) {
             && let Err(error) = shared.io.disk().remove(path).await
         {
             let error = error_text(&error);
-            tracing::warn!(file = %path.display(), %error, "a released segment was not removed");
+            tracing::warn!(file = %path.display(), %error, "cannot remove a released WAL segment");
         }
     }
 }
@@ -230,7 +231,7 @@ async fn prepare_next_segment(
         let Some(at) = state.free.iter().position(|free| free.size >= min_size) else {
             return Ok(false);
         };
-        (state.free.remove(at).expect("looked at"), state.constants.direct)
+        (state.free.remove(at).expect("checked above"), state.constants.direct)
     };
     let segment = match open_free(shared, free, direct).await {
         Ok(segment) => segment,
@@ -240,7 +241,7 @@ async fn prepare_next_segment(
             return Err(source);
         }
         Err(error) => {
-            tracing::warn!(%error, "a free segment could not be opened");
+            tracing::warn!(%error, "cannot open a free WAL segment");
             shared.state.borrow_mut().free.push_back(free);
             let wait = shared.state.borrow().config.retry_interval;
             shared.io.sleep(wait).await;
@@ -297,15 +298,21 @@ async fn write_requested_manifest(
 
 /// Writes the final manifest, with the clean-shutdown flag. All tasks must have ended.
 pub(super) async fn write_clean_shutdown(shared: &Shared) -> Result<(), Failure> {
-    let mut manifest_file =
-        shared.manifest_file.borrow_mut().take().expect("the keeper gave the marks back");
+    let mut manifest_file = shared
+        .manifest_file
+        .borrow_mut()
+        .take()
+        .expect("the maintenance task returned the manifest file");
     if let Some(failure) = &shared.state.borrow().failure {
         return Err(failure.clone());
     }
     let manifest = {
         let mut state = shared.state.borrow_mut();
         state.drop_pending();
-        assert_eq!(state.durable, state.last_sequence, "a clean log is durable to its end");
+        assert_eq!(
+            state.durable, state.last_sequence,
+            "all batches are durable at a clean shutdown"
+        );
         state.manifest(0, None)
     };
     let result = manifest_file.write_both(&Manifest { clean_shutdown: true, ..manifest }).await;

@@ -125,7 +125,7 @@ impl Manifest {
     /// Encodes one slot, including its checksum.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        assert!(self.segments.len() <= WAL_SEGMENTS_MAX, "a mark names WAL_SEGMENTS_MAX segments");
+        assert!(self.segments.len() <= WAL_SEGMENTS_MAX, "too many segments for a manifest");
         let count = u16::try_from(self.segments.len()).expect("checked above");
         let mode = match self.mode {
             Mode::Safe => 0,
@@ -295,11 +295,13 @@ impl ManifestFile {
                 });
             }
             let found = damaged.join(" and ");
-            return Err(Corruption::new(path, 0, "a whole mark in one of two slots", found).into());
+            return Err(
+                Corruption::new(path, 0, "a valid manifest in one of two slots", found).into()
+            );
         };
         if let Some(found) = damaged.first() {
             let file = path.display();
-            tracing::warn!(%file, found, "one of two marks is damaged; the other one is used");
+            tracing::warn!(%file, found, "one manifest slot is corrupt; using the other");
         }
         let manifest_file =
             ManifestFile { file, path: path.to_path_buf(), serial: manifest.serial, read };

@@ -159,8 +159,8 @@ fn refuse_loss(walk: &Walk, manifest: &Manifest, loss: LossPolicy<'_>) -> Result
 }
 
 fn torn_tail(manifest: &Manifest, walk: &Walk) -> Option<TornTail> {
-    let gone = walk.torn && !manifest.clean_shutdown;
-    gone.then(|| TornTail {
+    let is_torn = walk.torn && !manifest.clean_shutdown;
+    is_torn.then(|| TornTail {
         file: walk.stop.file.clone(),
         offset: walk.stop.offset,
         sequence: walk.end.map_or(0, |(sequence, _)| sequence),

@@ -73,12 +73,12 @@ impl WalState {
     }
 
     /// Whether a proposal of `bytes`, queued after `ahead` bytes, fits in the active segment or an
-    /// unused one with `kept` bytes to spare. A proposal with nothing queued before it fits in any
+    /// unused one with `margin` bytes left. A proposal with nothing queued before it fits in any
     /// unused segment.
-    pub fn has_capacity(&self, ahead: usize, bytes: usize, kept: u64) -> bool {
+    pub fn has_capacity(&self, ahead: usize, bytes: usize, margin: u64) -> bool {
         let Some(active) = &self.active else { return true };
         let before = self.pending_bytes + ahead;
-        let needed = encoded_bytes_max(before + bytes, self.config.batch_bytes_max) + kept;
+        let needed = encoded_bytes_max(before + bytes, self.config.batch_bytes_max) + margin;
         if needed <= active.size - self.offset {
             return true;
         }
@@ -119,19 +119,20 @@ impl WalState {
     /// only while space is not short.
     pub fn releasable_count(&self) -> usize {
         let below = self.released.min(self.checkpoint_durable + 1);
-        let of =
+        let is_obsolete =
             |segment: &&Segment| segment.max_index < below && segment.last_sequence < self.durable;
-        let candidates = self.sealed.iter().take_while(of).count();
-        let mut kept: u64 = self.sealed.iter().take(candidates).map(|segment| segment.size).sum();
+        let candidates = self.sealed.iter().take_while(is_obsolete).count();
+        let mut retained_bytes: u64 =
+            self.sealed.iter().take(candidates).map(|segment| segment.size).sum();
         let mut count = 0;
         for segment in self.sealed.iter().take(candidates) {
             let near = segment.max_index + self.config.catch_up_entries >= below;
             let wanted = self.has_followers && near && segment.max_index > 0;
             let wanted = wanted && !self.is_short_of_space();
-            if wanted && kept <= self.config.catch_up_bytes_max {
+            if wanted && retained_bytes <= self.config.catch_up_bytes_max {
                 break;
             }
-            kept -= segment.size;
+            retained_bytes -= segment.size;
             count += 1;
         }
         count
@@ -147,8 +148,8 @@ impl WalState {
 /// An upper bound on the WAL space for `records_bytes`, however they are split into batches.
 fn encoded_bytes_max(records_bytes: usize, batch_bytes_max: usize) -> u64 {
     // Two consecutive batches exceed `batch_bytes_max` together, or they would have been one.
-    let further = 2 * records_bytes / batch_bytes_max;
-    (batch_size(records_bytes) + further * (HEADER_BYTES + BLOCK_BYTES)) as u64
+    let extra_batches = 2 * records_bytes / batch_bytes_max;
+    (batch_size(records_bytes) + extra_batches * (HEADER_BYTES + BLOCK_BYTES)) as u64
 }
 
 #[cfg(test)]

@@ -140,7 +140,7 @@ pub async fn open_file(io: &Io, path: &Path, direct: bool) -> Result<File, OpenE
     let how = OpenFlags { direct, ..OpenFlags::WAL };
     let file = io.disk().open(path, how).await.map_err(failed)?;
     if direct && !file.is_direct() {
-        let text = "this file refuses direct I/O and the log's other files take it";
+        let text = "this file refuses direct I/O, but the WAL's other files use it";
         return Err(failed(io::Error::new(io::ErrorKind::Unsupported, text)));
     }
     Ok(file)

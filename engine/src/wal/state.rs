@@ -210,7 +210,7 @@ impl WalState {
             state.term != self.appended.term || state.vote != self.appended.vote
         });
         if let Some(state) = hard_state {
-            assert!(state.term >= self.appended.term, "a term never falls");
+            assert!(state.term >= self.appended.term, "the term never decreases");
             self.appended = state;
             if matches!(self.pending.back(), Some(Pending::HardState(_))) {
                 self.pending.pop_back();
@@ -229,7 +229,7 @@ impl WalState {
 
     /// Queues a checkpoint record. In every mode, it is acknowledged only after an fsync.
     pub fn append_checkpoint(&mut self, checkpoint: Checkpoint) -> Ticket {
-        assert!(checkpoint.index.0 >= self.checkpoint_durable, "checkpoints never go back");
+        assert!(checkpoint.index.0 >= self.checkpoint_durable, "checkpoint indexes never decrease");
         self.last_index = self.last_index.max(checkpoint.index.0);
         self.push_record(Record::Checkpoint(checkpoint));
         self.end_append(true)
@@ -281,28 +281,29 @@ impl WalState {
         if self.failure.is_some() || !self.has_pending() {
             return None;
         }
-        let capacity = self.active.as_ref().expect("an open log has one").size - self.offset;
+        let capacity =
+            self.active.as_ref().expect("an open WAL has an active segment").size - self.offset;
         let (mut count, mut body) = self.count_fitting(capacity);
         let mut start = None;
         if count == 0 {
             start = Some(self.rotate_segment()?);
-            let active = self.active.as_ref().expect("just switched");
+            let active = self.active.as_ref().expect("the segment was just rotated");
             (count, body) = self.count_fitting(active.size - BLOCK_BYTES as u64);
             assert!(count > 0, "a segment holds the largest entry");
         }
-        let lead = if start.is_some() { BLOCK_BYTES } else { 0 };
-        let mut buffer = self.take_buffer(lead + batch_size(body));
+        let start_bytes = if start.is_some() { BLOCK_BYTES } else { 0 };
+        let mut buffer = self.take_buffer(start_bytes + batch_size(body));
         if let Some(start) = start {
-            self.encode_batch(&self.start_records(start), &mut buffer[..lead]);
+            self.encode_batch(&self.start_records(start), &mut buffer[..start_bytes]);
         }
         let records = self.take_pending(count);
-        self.encode_batch(&records, &mut buffer[lead..]);
+        self.encode_batch(&records, &mut buffer[start_bytes..]);
         self.note_records(&records);
         let offset = self.offset;
         self.offset += buffer.len() as u64;
-        let active = self.active.as_ref().expect("an open log has one");
-        assert!(self.offset <= active.size, "W2: a batch behind the end of its segment");
-        assert!(offset.is_multiple_of(BLOCK_BYTES as u64), "W4: a batch begins on a block");
+        let active = self.active.as_ref().expect("an open WAL has an active segment");
+        assert!(self.offset <= active.size, "W2: a batch must not extend its segment");
+        assert!(offset.is_multiple_of(BLOCK_BYTES as u64), "W4: a batch is block-aligned");
         let (file, path) = (active.file.clone(), active.path.clone());
         let position = self.position();
         self.sample(self.last_written_index(), position);
@@ -357,7 +358,7 @@ impl WalState {
 
     /// Encodes the next batch of the active segment.
     pub fn encode_batch(&mut self, records: &[Record], into: &mut [u8]) {
-        let active = self.active.as_mut().expect("an open log has an active segment");
+        let active = self.active.as_mut().expect("an open WAL has an active segment");
         self.last_sequence += 1;
         if active.first_sequence == 0 {
             active.first_sequence = self.last_sequence;
@@ -373,7 +374,7 @@ impl WalState {
             watermark: self.watermark(),
             hard_state: self.hard_state,
         };
-        assert!(self.durable < self.last_sequence, "W5: a watermark names earlier batches");
+        assert!(self.durable < self.last_sequence, "W5: the watermark covers only earlier batches");
         self.chain = encode(&header, records, into);
     }
 
@@ -386,14 +387,14 @@ impl WalState {
         for record in records {
             match record {
                 Record::Entry(entry) => {
-                    let active = self.active.as_mut().expect("an open log has one");
+                    let active = self.active.as_mut().expect("an open WAL has an active segment");
                     active.note_index(entry.index.0);
                 }
                 Record::Checkpoint(checkpoint) => {
                     self.checkpoints_written.push_back((self.last_sequence, checkpoint.index.0));
                     self.checkpoint = Some(checkpoint.clone());
                 }
-                Record::Start(_) => unreachable!("starts are written by themselves"),
+                Record::Start(_) => unreachable!("a start record has its own batch"),
             }
         }
     }
@@ -408,7 +409,7 @@ impl WalState {
     /// Seals the active segment and activates the prepared one. Returns `None` if none is prepared.
     fn rotate_segment(&mut self) -> Option<SegmentStart> {
         let next = self.next.take()?;
-        let sealed = self.active.replace(next).expect("an open log has an active segment");
+        let sealed = self.active.replace(next).expect("an open WAL has an active segment");
         let start = SegmentStart {
             previous: u64::from(sealed.number),
             salt: sealed.salt,
@@ -445,8 +446,8 @@ impl WalState {
     pub fn advance_completed(&mut self) -> bool {
         let before = (self.completed, self.acknowledged);
         while self.in_flight.front().is_some_and(|write| write.future.is_none()) {
-            let write = self.in_flight.pop_front().expect("looked at");
-            assert!(write.sequence > self.completed, "flights are in order");
+            let write = self.in_flight.pop_front().expect("checked above");
+            assert!(write.sequence > self.completed, "in-flight writes are in sequence order");
             self.completed = write.sequence;
         }
         if self.config.mode == Mode::Safe {
@@ -459,8 +460,8 @@ impl WalState {
 
     /// Records that all batches up to `sequence` are durable.
     pub fn advance_durable(&mut self, sequence: u64) {
-        assert!(sequence <= self.completed, "W1: durable before it was written");
-        assert!(sequence >= self.durable, "the watermark never falls");
+        assert!(sequence <= self.completed, "W1: a batch is written before it is durable");
+        assert!(sequence >= self.durable, "the watermark never decreases");
         self.durable = sequence;
         while self.must_sync.front().is_some_and(|needed| *needed <= sequence) {
             self.must_sync.pop_front();
@@ -550,7 +551,7 @@ impl WalState {
 
     fn note_checkpoint_position(&mut self, index: u64) {
         while self.samples.front().is_some_and(|(sampled, _)| *sampled <= index) {
-            let (_, position) = self.samples.pop_front().expect("looked at");
+            let (_, position) = self.samples.pop_front().expect("checked above");
             self.checkpoint_position = position;
         }
         if index >= self.last_index {
@@ -565,17 +566,17 @@ impl WalState {
 
     /// The current values for metrics and status.
     pub fn gauges(&self) -> Gauges {
-        let held = || self.sealed.iter().chain(&self.active);
-        let oldest = held().map(|segment| segment.first_index).find(|index| *index > 0);
+        let in_use = || self.sealed.iter().chain(&self.active);
+        let oldest = in_use().map(|segment| segment.first_index).find(|index| *index > 0);
         Gauges {
             durable_lag: self.last_ticket.0 - self.acknowledged.0,
             batches_in_flight: self.in_flight.len(),
             waiting_bytes: self.pending_bytes,
-            segments: held().count(),
+            segments: in_use().count(),
             segments_free: self.unused_count(),
             oldest_index: RaftIndex(oldest.unwrap_or(0)),
             bytes_since_checkpoint: self.bytes_since_checkpoint(),
-            bytes: held().map(|segment| segment.size).sum(),
+            bytes: in_use().map(|segment| segment.size).sum(),
             written_bytes: self.position(),
             reserve_bytes: self.reservation.reserved_bytes(),
         }
@@ -592,17 +593,17 @@ impl WalState {
     /// with `prepared` as the next segment.
     pub fn manifest(&self, released: usize, prepared: Option<&Segment>) -> Manifest {
         let spare = self.next.as_ref().or(prepared);
-        let begun = self.sealed.iter().skip(released).chain(&self.active);
+        let in_use = self.sealed.iter().skip(released).chain(&self.active);
         let mut segments: Vec<SegmentEntry> =
-            begun.chain(spare).map(Segment::manifest_entry).collect();
+            in_use.chain(spare).map(Segment::manifest_entry).collect();
         let wanted = self.next_segment_bytes();
         let kept = self.sealed.iter().take(released).filter(|segment| segment.size >= wanted);
         let kept = kept.map(|segment| SegmentEntry { salt: 0, ..segment.manifest_entry() });
         let free = self.free.iter().map(FreeSegment::manifest_entry).chain(kept);
         let capacity = WAL_SEGMENTS_MAX - segments.len();
-        let begun = segments.len() - usize::from(spare.is_some());
+        let in_use = segments.len() - usize::from(spare.is_some());
         segments.extend(free.take(capacity));
-        let spare = u32::try_from(segments.len() - begun).expect("at most WAL_SEGMENTS_MAX");
+        let spare = u32::try_from(segments.len() - in_use).expect("at most WAL_SEGMENTS_MAX");
         Manifest {
             serial: 0,
             epoch: self.constants.epoch,

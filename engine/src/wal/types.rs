@@ -330,10 +330,10 @@ pub enum OpenError {
 impl fmt::Display for OpenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            OpenError::Missing(path) => write!(f, "{}: no log here", path.display()),
-            OpenError::Exists(path) => write!(f, "{}: holds a log already", path.display()),
+            OpenError::Missing(path) => write!(f, "{}: no WAL found", path.display()),
+            OpenError::Exists(path) => write!(f, "{}: already holds a WAL", path.display()),
             OpenError::Busy(path) => {
-                write!(f, "{}: another process holds this log", path.display())
+                write!(f, "{}: another process has locked this WAL", path.display())
             }
             OpenError::Corrupt(corruption) => write!(
                 f,
@@ -343,30 +343,30 @@ impl fmt::Display for OpenError {
             ),
             OpenError::Unrecoverable(corruption) => write!(
                 f,
-                "wal {corruption}; accepting the loss does not help: what is left of this log \
-                 follows nothing that is there whole; restore this directory from a copy"
+                "wal {corruption}; accepting the loss does not help: the remaining entries do not \
+                 follow an intact checkpoint; restore this directory from a copy"
             ),
             OpenError::Empty(path) => write!(
                 f,
                 "{}: there is nothing to recover, neither a segment nor a checkpoint (a keyspace \
-                 of --fsync=memory has none); remove this directory, and the next start makes it \
-                 anew",
+                 with --fsync=memory has none); remove this directory, and the next start \
+                 recreates it",
                 path.display()
             ),
             OpenError::Version { file, version } => write!(
                 f,
-                "{}: format version {version} is of a later release; start that release",
+                "{}: format version {version} was written by a later release; start that release",
                 file.display()
             ),
             OpenError::Mode(path) => write!(
                 f,
-                "{}: holds a log, which --fsync=memory would abandon; move it away first",
+                "{}: holds a WAL, which --fsync=memory would abandon; move it away first",
                 path.display()
             ),
             OpenError::TooManySegments(path) => write!(
                 f,
-                "{}: this log has all {WAL_SEGMENTS_MAX} segments that it may have: that many \
-                 starts ended before they wrote a checkpoint; restore this directory from a copy",
+                "{}: the WAL has reached its limit of {WAL_SEGMENTS_MAX} segments, because too \
+                 many runs ended before writing a checkpoint; restore this directory from a copy",
                 path.display()
             ),
             OpenError::Io { file, source } => {

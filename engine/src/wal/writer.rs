@@ -195,10 +195,10 @@ impl Wal {
     }
 
     /// Whether a proposal of `bytes`, queued after `ahead` bytes of other proposals, fits in the
-    /// segments that exist now with `kept` bytes to spare. The owner is notified of changes.
+    /// segments that exist now with `margin` bytes left over. The owner is notified of changes.
     #[must_use]
-    pub fn has_capacity(&self, ahead: usize, bytes: usize, kept: u64) -> bool {
-        self.shared.state.borrow().has_capacity(ahead, bytes, kept)
+    pub fn has_capacity(&self, ahead: usize, bytes: usize, margin: u64) -> bool {
+        self.shared.state.borrow().has_capacity(ahead, bytes, margin)
     }
 
     /// Reserves disk space for a checkpoint of at most `bytes`, in the background. While that
@@ -295,11 +295,11 @@ impl Wal {
 
     /// Has the maintenance task write a manifest of the current state, and waits for it.
     async fn write_manifest(&self) -> Result<(), Failure> {
-        let wanted = self.shared.manifests_requested.get() + 1;
-        self.shared.manifests_requested.set(wanted);
+        let request = self.shared.manifests_requested.get() + 1;
+        self.shared.manifests_requested.set(request);
         self.shared.wakeups.maintenance.notify();
         std::future::poll_fn(|context| {
-            if self.shared.manifests_written.get() >= wanted {
+            if self.shared.manifests_written.get() >= request {
                 return Poll::Ready(Ok(()));
             }
             if let Some(failure) = self.failure() {
@@ -318,7 +318,11 @@ impl Wal {
         let open = state.sealed.iter().chain(&state.active).chain(&state.next);
         let direct = state.constants.direct;
         for segment in open {
-            assert_eq!(segment.file.is_direct(), direct, "W8: never mixed");
+            assert_eq!(
+                segment.file.is_direct(),
+                direct,
+                "W8: direct and buffered I/O are never mixed"
+            );
         }
         direct
     }

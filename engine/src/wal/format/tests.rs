@@ -148,14 +148,14 @@ fn counters_near_overflow_are_rejected() {
         Header { hard_state: HardState { commit: RaftIndex(u64::MAX), ..state }, ..header() },
     ] {
         let (bytes, _) = batch(&header, &records());
-        let bad = peek(&bytes).expect_err("it counts too far");
+        let bad = peek(&bytes).expect_err("the counter is too large");
         assert!(bad.0.starts_with("a counter of "), "{bad:?}");
     }
     for (index, term) in [(too_large, 1), (1, too_large)] {
         let (index, term) = (RaftIndex(index), Term(term));
         let entry = Entry { index, term, kind: 0, data: Bytes::new() };
         let (bytes, _) = batch(&header(), &[Record::Entry(entry)]);
-        let bad = decode(&bytes).expect_err("it counts too far");
+        let bad = decode(&bytes).expect_err("the counter is too large");
         assert!(bad.0.starts_with("a counter of "), "{bad:?}");
     }
 }

@@ -26,8 +26,8 @@ pub async fn listed_free(
     manifest: &Manifest,
 ) -> Result<Vec<FreeSegment>, OpenError> {
     let mut free = Vec::new();
-    for listed in manifest.segments.iter().filter(|listed| listed.salt == 0) {
-        let (number, size) = (listed.number, u64::from(listed.blocks) * BLOCK_BYTES as u64);
+    for entry in manifest.segments.iter().filter(|entry| entry.salt == 0) {
+        let (number, size) = (entry.number, u64::from(entry.blocks) * BLOCK_BYTES as u64);
         let path = context.directory.join(file_name(number));
         let found = context.io.disk().size(&path).await.map_err(io_error(&path))?;
         if found == Some(size) {
@@ -62,11 +62,12 @@ pub async fn reclaim_files(
             continue;
         };
         state.next_number = state.next_number.max(number.saturating_add(1));
-        let in_log = state.sealed.iter().chain(&state.active).any(|kept| kept.number == number);
-        if in_log || state.free.iter().any(|free| free.number == number) {
+        let in_use =
+            state.sealed.iter().chain(&state.active).any(|segment| segment.number == number);
+        if in_use || state.free.iter().any(|free| free.number == number) {
             continue;
         }
-        if manifest.segments.iter().any(|listed| file_name(listed.number) == name) {
+        if manifest.segments.iter().any(|entry| file_name(entry.number) == name) {
             obsolete.push(path);
         } else {
             remove_if_exists(io, &path).await?;
@@ -112,8 +113,8 @@ async fn adopt_reserve(context: &Context<'_>, state: &WalState) -> Result<bool, 
             state.reservation.note_checkpoint(bytes);
         }
     }
-    let taken_over = state.reservation.adopt(io, directory, reserves).await;
-    Ok(taken_over.map_err(io_error(directory))? || is_freed)
+    let adopted = state.reservation.adopt(io, directory, reserves).await;
+    Ok(adopted.map_err(io_error(directory))? || is_freed)
 }
 
 /// Opens the next segment to write to, a free one or a new one. The caller must list it in the
@@ -128,11 +129,13 @@ pub async fn acquire_segment(
     }
     let free = match state.free.pop_front() {
         Some(free) => {
-            let (min_size, kept) = (state.new_segment_bytes_min(), state.bytes_owed_to_reserve());
+            let (min_size, keep_free) =
+                (state.new_segment_bytes_min(), state.bytes_owed_to_reserve());
             // Check whether the next run would find neither a free segment nor space for one.
             state.started_low_on_space = state.free.is_empty() && !state.sealed.is_empty() && {
-                let beside = largest_size_leaving(io, directory, min_size, min_size, kept).await;
-                !beside.map_err(io_error(directory))?.1
+                let fitting =
+                    largest_size_leaving(io, directory, min_size, min_size, keep_free).await;
+                !fitting.map_err(io_error(directory))?.1
             };
             free
         }
@@ -158,11 +161,11 @@ pub async fn create_segment(
     let path = directory.join(file_name(number));
     let (preferred, min_size) = (state.next_segment_bytes(), state.new_segment_bytes_min());
     // Leave space for the next checkpoint if possible; on a full disk it will get no more.
-    let kept = state.bytes_owed_to_reserve();
-    let beside = largest_size_leaving(io, directory, preferred, min_size, kept).await;
-    let (size, _) = beside.map_err(io_error(directory))?;
-    let mut made = zero_largest_fitting(io, &path, size, min_size).await;
-    if made.as_ref().is_err_and(is_disk_full) {
+    let keep_free = state.bytes_owed_to_reserve();
+    let fitting = largest_size_leaving(io, directory, preferred, min_size, keep_free).await;
+    let (size, _) = fitting.map_err(io_error(directory))?;
+    let mut created = zero_largest_fitting(io, &path, size, min_size).await;
+    if created.as_ref().is_err_and(is_disk_full) {
         let is_released = if state.config.shares_file_system() {
             let (reserve_directory, bytes) =
                 (context.checkpoint_directory, headroom::bytes_for(min_size));
@@ -172,14 +175,15 @@ pub async fn create_segment(
             headroom::release(io, directory).await.map_err(io_error(directory))?
         };
         if is_released {
-            made = zero_largest_fitting(io, &path, min_size, min_size).await;
+            created = zero_largest_fitting(io, &path, min_size, min_size).await;
         }
     }
     // A killed process's deleted files keep their space until its last write has completed.
     let until = io.now() + STARTUP_SPACE_WAIT_MAX;
-    while made.as_ref().is_err_and(is_disk_full) && !state.sealed.is_empty() && io.now() < until {
+    while created.as_ref().is_err_and(is_disk_full) && !state.sealed.is_empty() && io.now() < until
+    {
         io.sleep(STARTUP_SPACE_POLL_INTERVAL).await;
-        made = zero_largest_fitting(io, &path, min_size, min_size).await;
+        created = zero_largest_fitting(io, &path, min_size, min_size).await;
     }
-    Ok(FreeSegment { number, size: made.map_err(io_error(&path))? })
+    Ok(FreeSegment { number, size: created.map_err(io_error(&path))? })
 }

@@ -24,42 +24,42 @@ pub async fn scan_listed(
     loss: LossPolicy<'_>,
 ) -> Result<Vec<Scan>, OpenError> {
     let Context { io, directory, lock_deadline: until, .. } = *context;
-    let check = (manifest.identity, state.config.validate_entry);
-    let mut aside = Offload::start(io, searcher());
+    let validator = (manifest.identity, state.config.validate_entry);
+    let mut worker = Offload::start(io, searcher());
     let mut scans = Vec::with_capacity(manifest.segments.len());
-    let spare = usize::try_from(manifest.unused_count).unwrap_or(usize::MAX);
-    let begun = manifest.segments.iter().copied().enumerate();
-    for (at, mut listed) in begun.filter(|(_, listed)| listed.salt != 0) {
-        let path = directory.join(file_name(listed.number));
-        let wanted = u64::from(listed.blocks) * BLOCK_BYTES as u64;
+    let unused = usize::try_from(manifest.unused_count).unwrap_or(usize::MAX);
+    let entries = manifest.segments.iter().copied().enumerate();
+    for (at, mut entry) in entries.filter(|(_, entry)| entry.salt != 0) {
+        let path = directory.join(file_name(entry.number));
+        let expected = u64::from(entry.blocks) * BLOCK_BYTES as u64;
         let size = io.disk().size(&path).await.map_err(io_error(&path))?;
-        if size != Some(wanted) {
+        if size != Some(expected) {
             if matches!(loss, LossPolicy::Refuse) {
                 let found = size.map_or("no file".into(), |size| format!("{size} bytes"));
                 // Report a short file at the offset where it ends.
-                let offset = size.unwrap_or(0).min(wanted);
-                let wanted = format!("a segment of {wanted} bytes");
-                return Err(Corruption::new(&path, offset, wanted, found).into());
+                let offset = size.unwrap_or(0).min(expected);
+                let expected = format!("a segment of {expected} bytes");
+                return Err(Corruption::new(&path, offset, expected, found).into());
             }
-            listed.blocks = u32::try_from(size.unwrap_or(0) / BLOCK_BYTES as u64).unwrap_or(0);
-            if listed.blocks == 0 {
-                scans.push(Scan::missing(listed, path));
+            entry.blocks = u32::try_from(size.unwrap_or(0) / BLOCK_BYTES as u64).unwrap_or(0);
+            if entry.blocks == 0 {
+                scans.push(Scan::missing(entry, path));
                 continue;
             }
         }
         let file = open_file(io, &path, state.constants.direct).await?;
         lock(io, &file, &path, until).await?;
-        let whole = u64::from(listed.blocks) * BLOCK_BYTES as u64;
-        if size != Some(whole) {
+        let file_bytes = u64::from(entry.blocks) * BLOCK_BYTES as u64;
+        if size != Some(file_bytes) {
             // Loss is accepted: the remaining whole blocks become the segment.
-            file.truncate(whole).await.map_err(io_error(&path))?;
+            file.truncate(file_bytes).await.map_err(io_error(&path))?;
         }
         if matches!(loss, LossPolicy::Accept(_)) {
-            zero_unreadable(io, &file, &path, whole).await?;
+            zero_unreadable(io, &file, &path, file_bytes).await?;
         }
         // After a clean shutdown, scan only up to the recorded end.
-        let behind_end = manifest.segments.len() - at;
-        let end = match behind_end.checked_sub(spare + 1) {
+        let remaining = manifest.segments.len() - at;
+        let end = match remaining.checked_sub(unused + 1) {
             None if manifest.clean_shutdown => Some(0),
             // An unaligned end is rounded down; the chain then ends early, which is detected.
             Some(0) if manifest.clean_shutdown => {
@@ -67,9 +67,9 @@ pub async fn scan_listed(
             }
             _ => None,
         };
-        let size = end.unwrap_or(whole).min(whole);
-        let search = Search::new(path, size, manifest.log_id, listed.salt, check);
-        scans.push(scan(&mut aside, listed, &file, search).await?);
+        let size = end.unwrap_or(file_bytes).min(file_bytes);
+        let search = Search::new(path, size, manifest.log_id, entry.salt, validator);
+        scans.push(scan(&mut worker, entry, &file, search).await?);
     }
     Ok(scans)
 }
@@ -84,11 +84,11 @@ pub async fn make_durable(scans: &[Scan], walk: &Walk) -> Result<(), OpenError> 
             if batch.header.sequence > walk.watermark {
                 let buffer = AlignedBuffer::zeroed(batch.size);
                 let (result, buffer) = file.read_at(buffer, *offset).await;
-                let whole = result.and_then(|count| match count == batch.size {
+                let read = result.and_then(|count| match count == batch.size {
                     true => Ok(()),
                     false => Err(std::io::ErrorKind::UnexpectedEof.into()),
                 });
-                whole.map_err(io_error(&scan.path))?;
+                read.map_err(io_error(&scan.path))?;
                 let written = file.write_at(buffer, *offset, Durability::Disk).await.0;
                 written.map_err(io_error(&scan.path))?;
             }
@@ -101,12 +101,12 @@ pub async fn make_durable(scans: &[Scan], walk: &Walk) -> Result<(), OpenError> 
 /// Overwrites unreadable blocks with zeros when loss is accepted. Otherwise they would fail every
 /// later open.
 async fn zero_unreadable(io: &Io, file: &File, path: &Path, size: u64) -> Result<(), OpenError> {
-    for part in (0..size).step_by(WAL_READ_BYTES) {
-        if is_readable(io, file, part, WAL_READ_BYTES).await.map_err(io_error(path))? {
+    for chunk in (0..size).step_by(WAL_READ_BYTES) {
+        if is_readable(io, file, chunk, WAL_READ_BYTES).await.map_err(io_error(path))? {
             continue;
         }
-        let end = size.min(part + WAL_READ_BYTES as u64);
-        for block in (part..end).step_by(BLOCK_BYTES) {
+        let end = size.min(chunk + WAL_READ_BYTES as u64);
+        for block in (chunk..end).step_by(BLOCK_BYTES) {
             if !is_readable(io, file, block, BLOCK_BYTES).await.map_err(io_error(path))? {
                 let zeros = AlignedBuffer::zeroed(BLOCK_BYTES);
                 file.write_at(zeros, block, Durability::Disk).await.0.map_err(io_error(path))?;

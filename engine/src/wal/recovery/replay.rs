@@ -63,22 +63,24 @@ pub fn replay(scans: &[Scan], walk: &Walk) -> Result<Content, OpenError> {
             }
         }
     }
-    let named = content.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index.0);
-    if let Some(first) = content.entries.first().filter(|first| first.index.0 > named + 1) {
-        let expected = format!("entry {} or one before it", named + 1);
+    let checkpoint_index = content.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index.0);
+    if let Some(first) =
+        content.entries.first().filter(|first| first.index.0 > checkpoint_index + 1)
+    {
+        let expected = format!("entry {} or one before it", checkpoint_index + 1);
         let found = format!("entry {}", first.index.0);
         return Err(Corruption::new(&walk.stop.file, 0, expected, found).into());
     }
     let term = content.checkpoint.as_ref().map_or(Term(0), |checkpoint| checkpoint.term);
-    let above = content.entries.iter().find(|entry| entry.index.0 > named);
+    let above = content.entries.iter().find(|entry| entry.index.0 > checkpoint_index);
     if let Some(first) = above.filter(|first| first.term < term) {
         let expected = format!("an entry of term {} or later", term.0);
         let found = format!("entry {} of term {}", first.index.0, first.term.0);
         return Err(Corruption::new(&walk.stop.file, 0, expected, found).into());
     }
     let last = content.entries.last().map(|entry| entry.index);
-    let named = content.checkpoint.as_ref().map(|checkpoint| checkpoint.index);
-    let last = last.max(named).unwrap_or_default();
+    let checkpoint_index = content.checkpoint.as_ref().map(|checkpoint| checkpoint.index);
+    let last = last.max(checkpoint_index).unwrap_or_default();
     content.hard_state.commit = content.hard_state.commit.min(last);
     Ok(content)
 }
@@ -87,7 +89,8 @@ impl Content {
     /// The index of the last entry or of the checkpoint, whichever is higher.
     pub fn last_index(&self) -> u64 {
         let entry = self.entries.last().map_or(0, |entry| entry.index.0);
-        let checkpoint = self.checkpoint.as_ref().map_or(RaftIndex(0), |named| named.index);
+        let checkpoint =
+            self.checkpoint.as_ref().map_or(RaftIndex(0), |checkpoint| checkpoint.index);
         entry.max(checkpoint.0)
     }
 

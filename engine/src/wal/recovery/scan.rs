@@ -45,14 +45,8 @@ pub struct Walk {
 
 impl Scan {
     /// A scan without a file or batches.
-    pub fn missing(listed: SegmentEntry, path: PathBuf) -> Scan {
-        Scan {
-            entry: listed,
-            path,
-            file: None,
-            contents: SegmentContents::default(),
-            truncated: false,
-        }
+    pub fn missing(entry: SegmentEntry, path: PathBuf) -> Scan {
+        Scan { entry, path, file: None, contents: SegmentContents::default(), truncated: false }
     }
 
     /// The segment's size in bytes, according to its list entry.
@@ -76,10 +70,10 @@ impl Scan {
         last.map_or(0, |(offset, batch)| offset + batch.size as u64)
     }
 
-    /// Why `validate_entry` rejected the record at `place` in the batch at `offset`, if it did.
-    pub fn rejection(&self, offset: u64, place: usize) -> Option<&str> {
+    /// Why `validate_entry` rejected the record at `position` in the batch at `offset`, if it did.
+    pub fn rejection(&self, offset: u64, position: usize) -> Option<&str> {
         let rejected = self.contents.rejected.as_ref();
-        let rejected = rejected.filter(|(at, record, _)| (*at, *record) == (offset, place));
+        let rejected = rejected.filter(|(at, record, _)| (*at, *record) == (offset, position));
         rejected.map(|(.., found)| found.as_str())
     }
 
@@ -99,11 +93,11 @@ impl Scan {
 /// never be taken for a torn write.
 pub async fn scan(
     worker: &mut Offload<Chunk, SearchResult>,
-    listed: SegmentEntry,
+    entry: SegmentEntry,
     file: &File,
     search: Search,
 ) -> Result<Scan, OpenError> {
-    let mut scan = Scan::missing(listed, search.path.clone());
+    let mut scan = Scan::missing(entry, search.path.clone());
     scan.file = Some(file.clone());
     let size = search.size;
     if size == 0 {
@@ -146,17 +140,16 @@ pub async fn scan(
 async fn classify_read_error(
     file: &File,
     path: &Path,
-    part: Range<u64>,
+    range: Range<u64>,
     source: std::io::Error,
 ) -> OpenError {
-    let blocks = part.step_by(BLOCK_BYTES).take(WAL_READ_BYTES / BLOCK_BYTES);
+    let blocks = range.step_by(BLOCK_BYTES).take(WAL_READ_BYTES / BLOCK_BYTES);
     for block in blocks.filter(|_| is_media_error(&source)) {
         let (result, _) = file.read_at(AlignedBuffer::zeroed(BLOCK_BYTES), block).await;
         if let Err(error) = result
             && is_media_error(&error)
         {
-            return Corruption::new(path, block, "a block that can be read", error_text(&error))
-                .into();
+            return Corruption::new(path, block, "a readable block", error_text(&error)).into();
         }
     }
     OpenError::Io { file: path.to_path_buf(), source }
@@ -194,8 +187,8 @@ pub fn walk(scans: &mut [Scan], manifest: &Manifest) -> Walk {
     let mut stop = None;
     for (at, scan) in scans.iter().enumerate() {
         let mut offset = 0;
-        for (place, batch) in &scan.contents.batches {
-            if *place != offset || !follows(end, at, offset, batch, scans) {
+        for (position, batch) in &scan.contents.batches {
+            if *position != offset || !follows(end, at, offset, batch, scans) {
                 break;
             }
             accepted[at] += 1;
@@ -207,22 +200,23 @@ pub fn walk(scans: &mut [Scan], manifest: &Manifest) -> Walk {
             // segment is complete, judging by this segment's first sequence number or, lacking
             // that, by which of the two has been written to after the end of the chain.
             let before: &Scan = &scans[at - 1];
-            let behind = before.size_of(accepted[at - 1]);
-            let whole = match scan.first_sequence() {
+            let previous_end = before.size_of(accepted[at - 1]);
+            let is_previous_complete = match scan.first_sequence() {
                 Some(first) => end.is_some_and(|(last, _)| first == last + 1),
-                None => before.is_unwritten_at(behind) && !scan.is_unwritten_at(0),
+                None => before.is_unwritten_at(previous_end) && !scan.is_unwritten_at(0),
             };
-            if whole {
+            if is_previous_complete {
                 stop = Some(describe_chain_end(scan, 0, end));
             }
             break;
         }
         stop = Some(describe_chain_end(scan, offset, end));
         // If the next segment's start continues the chain from here, ignore the rest of this one.
-        let cut_here = scans.get(at + 1).and_then(|next| next.contents.batches.first());
-        let cut_here = cut_here
-            .is_some_and(|(place, batch)| *place == 0 && follows(end, at + 1, 0, batch, scans));
-        if accepted[at] < scan.contents.batches.len() && !cut_here {
+        let next_continues = scans.get(at + 1).and_then(|next| next.contents.batches.first());
+        let next_continues = next_continues.is_some_and(|(position, batch)| {
+            *position == 0 && follows(end, at + 1, 0, batch, scans)
+        });
+        if accepted[at] < scan.contents.batches.len() && !next_continues {
             break;
         }
     }
@@ -278,9 +272,9 @@ fn follows(end: Option<(u64, u64)>, at: usize, offset: u64, batch: &Decoded, all
 fn describe_chain_end(scan: &Scan, offset: u64, end: Option<(u64, u64)>) -> Corruption {
     let expected = match end {
         Some((sequence, chain)) => format!("batch {} with chain {chain:016x}", sequence + 1),
-        None => "the start of the log".into(),
+        None => "the first batch of the WAL".into(),
     };
-    let found = match scan.contents.batches.iter().find(|(place, _)| *place == offset) {
+    let found = match scan.contents.batches.iter().find(|(position, _)| *position == offset) {
         Some((_, batch)) => {
             format!("batch {} with chain {:016x}", batch.header.sequence, batch.header.chain)
         }

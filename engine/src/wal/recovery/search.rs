@@ -52,7 +52,7 @@ pub fn searcher() -> impl FnMut(Chunk) -> SearchResult + Send + 'static {
         if let Some(search) = chunk.begin {
             current = Some(search);
         }
-        let search = current.as_mut().expect("the first part of a segment begins a search");
+        let search = current.as_mut().expect("a segment's first chunk begins a search");
         search.feed(&chunk.bytes)?;
         let is_done = search.offset >= search.size;
         let found = is_done.then(|| std::mem::take(&mut search.contents));
@@ -89,7 +89,7 @@ enum Probe {
 
 impl Search {
     /// A search of the first `size` bytes for batches with this `log_id` and `salt`.
-    pub fn new(path: PathBuf, size: u64, log_id: u64, salt: u64, check: Validator) -> Self {
+    pub fn new(path: PathBuf, size: u64, log_id: u64, salt: u64, validator: Validator) -> Self {
         let bytes = Vec::with_capacity(2 * WAL_READ_BYTES);
         let found = SegmentContents::default();
         Search {
@@ -97,7 +97,7 @@ impl Search {
             size,
             log_id,
             salt,
-            validator: check,
+            validator,
             offset: 0,
             bytes,
             after_batch: true,
@@ -151,7 +151,7 @@ impl Search {
             Err(error) => return bad(error.0, None, BLOCK_BYTES),
         };
         if peeked.header.log_id != self.log_id || peeked.header.salt != self.salt {
-            return unwritten("a batch of an earlier life of the segment");
+            return unwritten("a batch of an earlier generation of the segment");
         }
         if peeked.version != VERSION {
             let file = self.path.clone();
@@ -178,10 +178,10 @@ impl Search {
         if self.contents.rejected.is_some() {
             return;
         }
-        let (identity, check) = self.validator;
+        let (identity, validator) = self.validator;
         for (position, record) in batch.records.iter().enumerate() {
             let Record::Entry(entry) = record else { continue };
-            if let Err(found) = check(identity, entry) {
+            if let Err(found) = validator(identity, entry) {
                 self.contents.rejected = Some((self.offset, position, found));
                 return;
             }

@@ -74,14 +74,14 @@ pub(super) async fn rebuild(
     }
     let firsts = || found.iter().filter_map(|found| Some((found, found.first.as_ref()?)));
     let lost =
-        |found| Corruption::new(&directory.join(MANIFEST_FILE), 0, "a mark file", found).into();
+        |found| Corruption::new(&directory.join(MANIFEST_FILE), 0, "a manifest", found).into();
     // Any intact header is ours: WALs never share a directory, and bit rot cannot forge one.
     let Some((segment, newest)) = firsts().max_by_key(|(_, first)| first.write_order()) else {
-        return Err(lost("none, nor any batch of a log"));
+        return Err(lost("no manifest and no intact batch"));
     };
     let identity = identity(last_vote(io, directory, segment).await?);
     if identity.member_id == MemberId(0) {
-        return Err(lost("none, nor any batch that names its member"));
+        return Err(lost("no manifest and no batch that identifies the member"));
     }
     let manifest = Manifest {
         serial: 0,
@@ -128,12 +128,12 @@ async fn last_vote(io: &Io, directory: &Path, newest: &SegmentFile) -> Result<u6
 
 /// The segment list: those in use, oldest first, then the free ones.
 fn order_segments(found: &[SegmentFile], log_id: u64) -> Vec<SegmentEntry> {
-    let of_log = |found: &&SegmentFile| {
+    let is_ours = |found: &&SegmentFile| {
         found.first.as_ref().is_some_and(|first| first.header.log_id == log_id)
     };
     let mut remaining: BTreeMap<u32, &SegmentFile> =
         found.iter().map(|found| (found.number, found)).collect();
-    let last = found.iter().filter(of_log);
+    let last = found.iter().filter(is_ours);
     let mut last = last.max_by_key(|found| found.first.as_ref().map(FirstBatch::write_order));
     let mut salt = last.and_then(|found| found.first.as_ref()).map_or(0, |first| first.header.salt);
     let mut in_use = Vec::new();
@@ -178,7 +178,7 @@ fn newest_before<'a>(
 }
 
 fn count_free(segments: &[SegmentEntry]) -> u32 {
-    let count = segments.iter().filter(|listed| listed.salt == 0).count();
+    let count = segments.iter().filter(|entry| entry.salt == 0).count();
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
@@ -269,11 +269,9 @@ mod tests {
                 first.start = None;
                 first.header.sequence += 1;
             }
-            let listed: Vec<(u32, u64)> = order_segments(&found, 9)
-                .iter()
-                .map(|listed| (listed.number, listed.salt))
-                .collect();
-            assert_eq!(listed, [(1, 1), (3, 3), (2, 0)]);
+            let list: Vec<(u32, u64)> =
+                order_segments(&found, 9).iter().map(|entry| (entry.number, entry.salt)).collect();
+            assert_eq!(list, [(1, 1), (3, 3), (2, 0)]);
         }
     }
 }

@@ -73,10 +73,11 @@ pub(super) async fn salvage(
 fn collect_entries(
     scans: &[Scan],
     checkpoint: Option<Checkpoint>,
-    (identity, check): Validator,
+    (identity, validate): Validator,
 ) -> Content {
-    let (covered, term) =
-        checkpoint.as_ref().map_or_else(Default::default, |named| (named.index, named.term));
+    let (covered, term) = checkpoint
+        .as_ref()
+        .map_or_else(Default::default, |checkpoint| (checkpoint.index, checkpoint.term));
     let mut content = Content { checkpoint, ..Content::default() };
     // Sort, because a misdirected write may have put a batch after later ones.
     let mut sorted: Vec<&Decoded> = batches(scans).collect();
@@ -84,7 +85,7 @@ fn collect_entries(
     let entries = sorted.iter().flat_map(|batch| &batch.records).filter_map(Record::entry);
     for entry in entries.filter(|entry| entry.index > covered) {
         let follows = entry.index.0 <= content.last_index() + 1 && entry.term >= term;
-        if !follows || check(identity, entry).is_err() || content.push_entry(entry).is_err() {
+        if !follows || validate(identity, entry).is_err() || content.push_entry(entry).is_err() {
             break;
         }
     }
@@ -105,12 +106,12 @@ async fn newest_checkpoint(
     hints: &RepairHints<'_>,
 ) -> Result<Option<Checkpoint>, OpenError> {
     let records = batches(scans).flat_map(|batch| &batch.records);
-    let named = records.filter_map(|record| match record {
-        Record::Checkpoint(named) => Some(named),
+    let recorded = records.filter_map(|record| match record {
+        Record::Checkpoint(checkpoint) => Some(checkpoint),
         _ => None,
     });
     let mut newest: Option<&Checkpoint> = None;
-    for checkpoint in named.chain(&hints.checkpoint) {
+    for checkpoint in recorded.chain(&hints.checkpoint) {
         let newer = newest.is_none_or(|one| one.index < checkpoint.index);
         if newer && checkpoint_exists(context, checkpoint).await? {
             newest = Some(checkpoint);
@@ -161,9 +162,9 @@ async fn empty_state(
     rewritten.next_number = remove_unlisted(context.io, context.directory, manifest).await?;
     // On a full disk, the new segments take their space from the reserve.
     let reserves = reserves(context).await?;
-    let taken_over =
+    let adopted =
         rewritten.reservation.adopt(context.io, context.checkpoint_directory, reserves).await;
-    taken_over.map_err(io_error(context.checkpoint_directory))?;
+    adopted.map_err(io_error(context.checkpoint_directory))?;
     let covered = content.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index.0);
     rewritten.restore(content.hard_state, content.checkpoint.as_ref(), covered);
     Ok(rewritten)
@@ -192,7 +193,7 @@ async fn remove_unlisted(io: &Io, directory: &Path, manifest: &Manifest) -> Resu
             continue;
         };
         last = last.max(number);
-        if !manifest.segments.iter().any(|listed| listed.number == number) {
+        if !manifest.segments.iter().any(|entry| entry.number == number) {
             remove_if_exists(io, &directory.join(name)).await?;
         }
     }

@@ -35,42 +35,42 @@ fn manifest_of(rig: &Rig) -> Manifest {
     let bytes = rig.read_file(MANIFEST_FILE);
     let manifest_file =
         bytes.chunks(SLOT_BYTES).filter_map(|slot| Manifest::decode(slot).ok()?.ok());
-    manifest_file.max_by_key(|manifest| manifest.serial).expect("one is whole")
+    manifest_file.max_by_key(|manifest| manifest.serial).expect("one slot is valid")
 }
 
 /// File name, offset and size of every batch, in order.
 pub(super) fn batches(rig: &Rig) -> Vec<(String, u64, usize)> {
-    let mut recovered = Vec::new();
+    let mut locations = Vec::new();
     for listed in manifest_of(rig).segments {
         let name = format!("{:08}.wal", listed.number);
         let bytes = rig.read_file(&name);
         let mut offset = 0;
-        while let Ok(head) = peek(&bytes[offset..]) {
-            if head.header.salt != listed.salt {
+        while let Ok(peeked) = peek(&bytes[offset..]) {
+            if peeked.header.salt != listed.salt {
                 break;
             }
-            recovered.push((name.clone(), offset as u64, head.size));
-            offset += head.size;
+            locations.push((name.clone(), offset as u64, peeked.size));
+            offset += peeked.size;
             if offset == bytes.len() {
                 break;
             }
         }
     }
-    recovered
+    locations
 }
 
 /// The index of the first entry in the batch at `offset`.
 pub(super) fn first_entry(rig: &Rig, name: &str, offset: u64) -> Option<u64> {
     let bytes = &rig.read_file(name)[usize::try_from(offset).expect("small")..];
     let size = peek(bytes).expect("a batch").size;
-    decode(&bytes[..size]).expect("a whole one").indexes().next()
+    decode(&bytes[..size]).expect("the batch is intact").indexes().next()
 }
 
 fn open(rig: &mut Rig) -> Result<Recovered, OpenError> {
     let opened = rig.run_and_kill(|io| async move {
         open_or_create(&io, tiny(Mode::Safe)).await.map(|(_, recovered)| recovered)
     });
-    opened.expect("nothing crashed it")
+    opened.expect("no crash was injected")
 }
 
 fn expect_corruption(rig: &mut Rig) -> crate::Corruption {
@@ -85,12 +85,12 @@ fn expect_corruption(rig: &mut Rig) -> crate::Corruption {
 #[test]
 fn corruption_below_the_watermark_fails_the_open() {
     let mut rig = rig_with_wal(true);
-    let places = batches(&rig);
-    assert!(places.len() > 20, "{places:?}");
+    let locations = batches(&rig);
+    assert!(locations.len() > 20, "{locations:?}");
     let regions = [0, 4, 6, 8, 12, 16, 24, 40, 48, 56, 64, 72, 80, 96, 120, 128, 140, 300, 4095];
-    for (count, (name, offset, size)) in places.iter().enumerate() {
+    for (count, (name, offset, size)) in locations.iter().enumerate() {
         // Test all regions of some batches, and two regions of the others.
-        let all = count % 7 == 0 || count + 1 == places.len();
+        let all = count % 7 == 0 || count + 1 == locations.len();
         let from = if all { 0 } else { count % (regions.len() - 1) };
         for region in &regions[from..if all { regions.len() } else { from + 2 }] {
             assert!(region < size);
@@ -107,14 +107,14 @@ fn corruption_below_the_watermark_fails_the_open() {
             assert!(rig.world.damage(rig.machine, &path, at, Damage::FlipBit(3)));
         }
     }
-    assert_eq!(open(&mut rig).expect("whole again").entries.len(), 21);
+    assert_eq!(open(&mut rig).expect("the WAL is intact again").entries.len(), 21);
 }
 
 /// A zeroed batch below the watermark is corruption, not the end of the WAL.
 #[test]
 fn zeroed_blocks_below_the_watermark_fail_the_open() {
-    let places = batches(&rig_with_wal(true));
-    for (name, offset, _) in places.iter().step_by(4) {
+    let locations = batches(&rig_with_wal(true));
+    for (name, offset, _) in locations.iter().step_by(4) {
         let mut rig = rig_with_wal(true);
         let path = directory().join(name);
         assert!(rig.world.damage(rig.machine, &path, *offset, Damage::ZeroBlock));
@@ -127,10 +127,10 @@ fn zeroed_blocks_below_the_watermark_fail_the_open() {
 #[test]
 fn corruption_above_the_watermark_is_a_torn_tail() {
     let mut rig = rig_with_wal(false);
-    let mut places = batches(&rig);
-    let (name, offset, _) = places.pop().expect("a log");
+    let mut locations = batches(&rig);
+    let (name, offset, _) = locations.pop().expect("the WAL has batches");
     assert!(offset > BLOCK_BYTES as u64, "a start would share the write of the last batch");
-    for (name, offset, _) in places {
+    for (name, offset, _) in locations {
         let path = directory().join(name);
         assert!(rig.world.damage(rig.machine, &path, offset + 40, Damage::FlipBit(0)));
         assert_eq!(expect_corruption(&mut rig).offset, offset);
@@ -140,18 +140,18 @@ fn corruption_above_the_watermark_is_a_torn_tail() {
     assert!(rig.world.damage(rig.machine, &path, offset + 40, Damage::FlipBit(0)));
     let recovered = open(&mut rig).expect("a torn tail");
     assert_eq!(recovered.entries, entries(1..=20).entries);
-    let cut = recovered.torn_tail.expect("it is told");
+    let cut = recovered.torn_tail.expect("the torn tail is reported");
     assert_eq!((cut.file, cut.offset), (path, offset));
-    assert_eq!(open(&mut rig).expect("sound").entries.len(), 20, "and stays cut");
+    assert_eq!(open(&mut rig).expect("sound").entries.len(), 20, "the torn tail stays dropped");
 }
 
 /// If the last batch has an intact header, corruption below its watermark still fails the open.
 #[test]
 fn the_watermark_of_a_torn_batch_still_counts() {
     let mut rig = rig_with_wal(false);
-    let mut places = batches(&rig);
-    let (name, last, _) = places.pop().expect("a log");
-    let (_, before, _) = places.pop().expect("of many batches");
+    let mut locations = batches(&rig);
+    let (name, last, _) = locations.pop().expect("the WAL has batches");
+    let (_, before, _) = locations.pop().expect("the WAL has several batches");
     let path = directory().join(name);
     assert!(rig.world.damage(rig.machine, &path, before + 140, Damage::FlipBit(0)));
     assert!(rig.world.damage(rig.machine, &path, last + 140, Damage::FlipBit(0)));
@@ -166,14 +166,16 @@ fn missing_files_fail_the_open() {
         let mut rig = rig_with_wal(true);
         let path = directory().join(name);
         let gone = path.clone();
-        rig.run_and_kill(|io| async move { io.disk().remove(&gone).await.expect("it is there") });
+        rig.run_and_kill(
+            |io| async move { io.disk().remove(&gone).await.expect("the file exists") },
+        );
         let corruption = expect_corruption(&mut rig);
         assert_eq!(corruption.file, path, "{corruption}");
         let short = path.clone();
         let mut rig = rig_with_wal(true);
         rig.run_and_kill(|io| async move {
             let file = io.disk().open(&short, ringbolt_io::OpenFlags::WAL).await.expect("there");
-            file.truncate(4096).await.expect("it is ours");
+            file.truncate(4096).await.expect("the test owns the file");
             file.sync().await.expect("sound");
         });
         match name {
@@ -199,7 +201,7 @@ fn one_manifest_slot_is_enough() {
         let path = directory().join(MANIFEST_FILE);
         let offset = slot * SLOT_BYTES as u64 + 30;
         assert!(rig.world.damage(rig.machine, &path, offset, Damage::FlipBit(1)));
-        let recovered = open(&mut rig).expect("the other slot holds");
+        let recovered = open(&mut rig).expect("the other slot is valid");
         assert_eq!(recovered.entries.len(), 15);
         assert_eq!(recovered.revision_ceiling, Revision(1 << 20));
         for slot in 0..2u64 {
@@ -215,7 +217,7 @@ fn one_manifest_slot_is_enough() {
 #[test]
 fn either_slot_holds_the_watermark_of_an_idle_wal() {
     let mut rig = rig_with_wal(true);
-    let (name, last, _) = batches(&rig).pop().expect("a log");
+    let (name, last, _) = batches(&rig).pop().expect("the WAL has batches");
     let (batch, manifest) = (directory().join(name), directory().join(MANIFEST_FILE));
     assert!(rig.world.damage(rig.machine, &batch, last + 40, Damage::FlipBit(3)));
     for slot in [0, SLOT_BYTES as u64] {
@@ -230,24 +232,24 @@ fn either_slot_holds_the_watermark_of_an_idle_wal() {
 #[test]
 fn an_unreadable_block_can_be_repaired() {
     let mut rig = rig_with_wal(true);
-    let (name, last, size) = batches(&rig).pop().expect("a log");
-    let behind = last + size as u64;
+    let (name, last, size) = batches(&rig).pop().expect("the WAL has batches");
+    let past_end = last + size as u64;
     rig.world.disk_faults(rig.machine, |faults| {
         faults.unreadable =
-            vec![(name.clone(), behind), (MANIFEST_FILE.to_owned(), SLOT_BYTES as u64)];
+            vec![(name.clone(), past_end), (MANIFEST_FILE.to_owned(), SLOT_BYTES as u64)];
     });
     let refused = expect_corruption(&mut rig);
-    assert_eq!((refused.file, refused.offset), (directory().join(&name), behind));
+    assert_eq!((refused.file, refused.offset), (directory().join(&name), past_end));
     // First with one manifest slot unreadable, then with both.
     for slots in [1..2, 0..2] {
         rig.world.disk_faults(rig.machine, |faults| {
             let slots = slots.map(|slot| (MANIFEST_FILE.to_owned(), slot * SLOT_BYTES as u64));
-            faults.unreadable = slots.chain([(name.clone(), behind)]).collect();
+            faults.unreadable = slots.chain([(name.clone(), past_end)]).collect();
         });
         rig.run_and_kill(|io| async move {
             let opened =
                 Wal::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await;
-            let (_, recovered) = opened.expect("a way out");
+            let (_, recovered) = opened.expect("the repair succeeds");
             assert_eq!(recovered.entries.len(), 21);
         });
         assert_eq!(open(&mut rig).expect("sound").entries.len(), 21);
@@ -258,8 +260,8 @@ fn an_unreadable_block_can_be_repaired() {
 /// leaves a usable WAL. A corrupt start batch has no entries and so loses none.
 #[test]
 fn accept_loss_keeps_the_entries_before_the_corruption() {
-    let places = batches(&rig_with_wal(true));
-    for (name, offset, _) in places {
+    let locations = batches(&rig_with_wal(true));
+    for (name, offset, _) in locations {
         let mut rig = rig_with_wal(true);
         let path = directory().join(&name);
         let kept = first_entry(&rig, &name, offset).map_or(21, |lost| lost - 1);
@@ -323,7 +325,7 @@ fn accept_loss_rebuilds_a_lost_manifest() {
         let place = path.clone();
         rig.run_and_kill(move |io| async move {
             if gone {
-                io.disk().remove(&place).await.expect("it is there");
+                io.disk().remove(&place).await.expect("the file exists");
                 io.disk().sync_dir(&directory()).await.expect("sound");
             }
         });
@@ -335,12 +337,12 @@ fn accept_loss_rebuilds_a_lost_manifest() {
         rig.run_and_kill(|io| async move {
             let opened =
                 Wal::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await;
-            let (wal, recovered) = opened.expect("the segments tell everything");
+            let (wal, recovered) = opened.expect("the manifest is rebuilt");
             assert_eq!(recovered.entries, entries(1..=21).entries);
             assert!(recovered.shortened && recovered.revision_ceiling == Revision(0));
             wal.close().await.expect("sound");
         });
-        let recovered = open(&mut rig).expect("whole again");
+        let recovered = open(&mut rig).expect("the WAL is intact again");
         assert_eq!(recovered.entries.len(), 21);
         assert!(recovered.shortened, "until the fence");
     }
@@ -357,8 +359,8 @@ fn a_lost_manifest_is_rebuilt_over_recycled_segments() {
                 wal.wait_durable(wal.append(entries(index..=index))).await.expect("sound");
                 if index % 10 == 0 {
                     let (at, file) = (RaftIndex(index), "c".to_owned());
-                    let named = Checkpoint { index: at, term: Term(1), root: 1, file };
-                    let ticket = wal.append_checkpoint(named);
+                    let checkpoint_record = Checkpoint { index: at, term: Term(1), root: 1, file };
+                    let ticket = wal.append_checkpoint(checkpoint_record);
                     wal.wait_durable(ticket).await.expect("sound");
                     wal.release_before(RaftIndex(index + 1));
                     io.sleep(Duration::from_millis(200)).await;
@@ -366,7 +368,7 @@ fn a_lost_manifest_is_rebuilt_over_recycled_segments() {
             }
             (wal.gauges().oldest_index, 60)
         })
-        .expect("nothing crashed it");
+        .expect("no crash was injected");
     assert!(first > RaftIndex(10), "segments were released");
     let path = directory().join(MANIFEST_FILE);
     for slot in [0, SLOT_BYTES as u64] {
@@ -375,8 +377,11 @@ fn a_lost_manifest_is_rebuilt_over_recycled_segments() {
     expect_corruption(&mut rig);
     rig.run_and_kill(move |io| async move {
         let opened = Wal::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await;
-        let (_, recovered) = opened.expect("the segments tell everything");
-        assert_eq!(recovered.checkpoint.map(|named| named.index), Some(RaftIndex(60)));
+        let (_, recovered) = opened.expect("the manifest is rebuilt");
+        assert_eq!(
+            recovered.checkpoint.map(|checkpoint_record| checkpoint_record.index),
+            Some(RaftIndex(60))
+        );
         assert_eq!(recovered.entries.last().map(|entry| entry.index), Some(RaftIndex(last)));
     });
 }
@@ -398,14 +403,14 @@ fn losing_the_only_checkpoint_record_is_unrecoverable() {
         io.sleep(Duration::from_secs(1)).await;
         assert!(wal.gauges().oldest_index > RaftIndex(1), "segments were released");
     });
-    let (name, named, _) = batches(&rig).pop().expect("a log");
+    let (name, checkpoint_record, _) = batches(&rig).pop().expect("the WAL has batches");
     let path = directory().join(name);
-    assert!(rig.world.damage(rig.machine, &path, named + 140, Damage::FlipBit(3)));
-    assert_eq!(expect_corruption(&mut rig).offset, named);
+    assert!(rig.world.damage(rig.machine, &path, checkpoint_record + 140, Damage::FlipBit(3)));
+    assert_eq!(expect_corruption(&mut rig).offset, checkpoint_record);
     let accepted = rig.run_and_kill(|io| async move {
         Wal::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await.err()
     });
-    let error = accepted.expect("nothing crashed it").expect("refused");
+    let error = accepted.expect("no crash was injected").expect("refused");
     assert!(matches!(error, OpenError::Unrecoverable(_)), "{error}");
     assert!(!error.to_string().contains("--accept-loss"), "{error}");
 }
@@ -417,7 +422,7 @@ fn a_wal_without_manifest_and_start_record_is_not_overwritten() {
     rig.run_and_kill(|io| async move {
         let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         wal.wait_durable(wal.append(entries(1..=3))).await.expect("sound");
-        io.disk().remove(&directory().join(MANIFEST_FILE)).await.expect("it is there");
+        io.disk().remove(&directory().join(MANIFEST_FILE)).await.expect("the file exists");
         io.disk().sync_dir(&directory()).await.expect("sound");
     });
     let path = directory().join("00000001.wal");
@@ -435,12 +440,12 @@ fn a_wal_without_manifest_and_start_record_is_not_overwritten() {
 #[test]
 fn an_accepted_loss_above_the_watermark_is_reported() {
     let mut rig = rig_with_wal(false);
-    let (name, offset, _) = batches(&rig).pop().expect("a log");
+    let (name, offset, _) = batches(&rig).pop().expect("the WAL has batches");
     let path = directory().join(name);
     rig.run_and_kill(move |io| async move {
         let how = ringbolt_io::OpenFlags::WAL;
-        let file = io.disk().open(&path, how).await.expect("it is there");
-        file.truncate(offset).await.expect("it is ours");
+        let file = io.disk().open(&path, how).await.expect("the file exists");
+        file.truncate(offset).await.expect("the test owns the file");
         file.sync().await.expect("sound");
     });
     expect_corruption(&mut rig);

@@ -148,12 +148,12 @@ fn finish(rig: &mut Rig, mode: Mode, history: &Shared) {
     let known = history.clone();
     let opened = rig.run_and_kill(move |io| async move {
         let (_, recovered) = open_or_create(&io, tiny(mode)).await.expect("nothing is wrong");
-        assert!(recovered.clean_shutdown, "the log was closed");
+        assert!(recovered.clean_shutdown, "the WAL was closed");
         let mut history = known.borrow_mut();
         assert_eq!(history.model.state.term, recovered.hard_state.term);
         history.recover(&recovered);
     });
-    assert!(opened.is_some(), "nothing crashed it");
+    assert!(opened.is_some(), "no crash was injected");
 }
 
 /// Opens the WAL, checks it, runs the workload and ends. Returns whether an injected crash hit.
@@ -211,8 +211,8 @@ async fn work(
         }
         shared.borrow_mut().acknowledge(wal.durable());
         let durable = wal.durable() >= ticket;
-        if let (Some(named), true) = (&shared.borrow().model.checkpoint, durable) {
-            wal.release_before(named.index);
+        if let (Some(checkpoint), true) = (&shared.borrow().model.checkpoint, durable) {
+            wal.release_before(checkpoint.index);
         }
         if let Some(failure) = wal.failure() {
             return Err(failure);
@@ -225,12 +225,12 @@ async fn work(
 fn random_operations(history: &History, rng: &mut Rng) -> (Vec<Operation>, Option<Checkpoint>) {
     let model = &history.model;
     let (last, term) = (model.last_index(), model.state.term.0);
-    let named = model.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index.0);
+    let covered = model.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index.0);
     let mut operations = Vec::new();
     let mut first = last + 1;
     match rng.below(8) {
-        0 if last > named + 2 => {
-            let index = named + 1 + rng.below(last - named);
+        0 if last > covered + 2 => {
+            let index = covered + 1 + rng.below(last - covered);
             let checkpoint = Checkpoint {
                 index: RaftIndex(index),
                 term: model.entries[&index].term,
@@ -242,7 +242,7 @@ fn random_operations(history: &History, rng: &mut Rng) -> (Vec<Operation>, Optio
         1 => {
             let term = term + 1 + rng.below(2);
             operations.push(Operation::State(hard_state(term, rng.below(3), last)));
-            first -= rng.below(last - named + 1);
+            first -= rng.below(last - covered + 1);
         }
         _ => {}
     }
@@ -265,7 +265,7 @@ fn batch(operations: Vec<Operation>) -> Batch {
         match operation {
             Operation::Entry(entry) => batch.entries.push(entry),
             Operation::State(state) => batch.hard_state = Some(state),
-            Operation::Checkpoint(_) => unreachable!("a checkpoint is named by itself"),
+            Operation::Checkpoint(_) => unreachable!("a checkpoint record is appended separately"),
         }
     }
     batch

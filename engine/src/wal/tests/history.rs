@@ -54,13 +54,13 @@ impl Model {
     /// Entries below the checkpoint may be missing, and the commit index may differ because it is
     /// written lazily. Everything else must be equal.
     fn matches(&self, recovered: &Recovered) -> bool {
-        let named = self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index.0);
-        let first = recovered.entries.first().map_or(named + 1, |entry| entry.index.0);
-        let last = recovered.entries.last().map_or(named, |entry| entry.index.0);
+        let covered = self.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index.0);
+        let first = recovered.entries.first().map_or(covered + 1, |entry| entry.index.0);
+        let last = recovered.entries.last().map_or(covered, |entry| entry.index.0);
         let state = recovered.hard_state;
         (state.term, state.vote) == (self.state.term, self.state.vote)
             && recovered.checkpoint == self.checkpoint
-            && first <= named + 1
+            && first <= covered + 1
             && last == self.last_index()
             && recovered.entries.iter().zip(first..).all(|(entry, index)| entry.index.0 == index)
             && recovered.entries.iter().all(|entry| self.entries.get(&entry.index.0) == Some(entry))
@@ -113,7 +113,7 @@ impl History {
         let Some((count, model)) = best else {
             let indexes: Vec<u64> = recovered.entries.iter().map(|entry| entry.index.0).collect();
             panic!(
-                "no prefix of {} acts from {} on is what was found: {:?}, entries {indexes:?}, \
+                "no prefix of {} operations from {} on was recovered: {:?}, entries {indexes:?}, \
                  checkpoint {:?}, cut {:?}; the model ends at {:?}, {:?}, {:?}",
                 self.operations.len(),
                 self.acknowledged,

@@ -21,7 +21,7 @@ fn group_commit_batches_appends_while_writes_are_in_flight() {
         assert_eq!((gauges.batches_in_flight, gauges.durable_lag), (2, 6));
         assert_eq!(gauges.waiting_bytes, 4 * 124, "four entries wait");
         wal.wait_durable(Ticket(3)).await.expect("sound");
-        assert!(wal.durable() == Ticket(6), "what had gathered went out as one batch");
+        assert!(wal.durable() == Ticket(6), "the pending appends formed one batch");
         assert_eq!(wal.gauges().durable_lag, 0);
     });
 }
@@ -37,7 +37,7 @@ fn a_commit_index_alone_causes_no_write() {
         wal.wait_durable(first).await.expect("sound");
         let state = Some(hard_state(1, 1, 2));
         let again = wal.append(Batch { hard_state: state, ..Batch::default() });
-        assert_eq!(again, first, "nothing of its own to wait for");
+        assert_eq!(again, first, "a commit index gets no ticket of its own");
         assert_eq!(wal.gauges().batches_in_flight, 0);
         let state = Some(hard_state(1, 1, 9));
         let next = wal.append(Batch { hard_state: state, ..entries(3..=3) });
@@ -73,7 +73,7 @@ fn recovery_starts_a_new_segment_unless_shut_down_cleanly() {
         assert_eq!((recovered.clean_shutdown, recovered.incarnation), (true, 3));
         assert!(!recovered.may_have_lost());
         wal.wait_durable(wal.append(entries(5..=5))).await.expect("sound");
-        assert_eq!(wal.gauges().segments, 2, "no segment was given away");
+        assert_eq!(wal.gauges().segments, 2, "no new segment was started");
     });
     rig.world.crash(rig.machine, CrashKind::Power);
     rig.run(|io| async move {
@@ -99,7 +99,7 @@ fn no_fsync_flushes_within_the_interval_and_votes_at_once() {
         rig.run(move |io| async move {
             let (_, recovered) = open_or_create(&io, tiny(Mode::NoFsync)).await.expect("sound");
             assert_eq!((recovered.hard_state.term, recovered.hard_state.vote), (Term(3), 2));
-            assert!(recovered.may_have_lost(), "the machine booted and the log was not closed");
+            assert!(recovered.may_have_lost(), "a reboot without a clean shutdown");
             assert!(!recovered.entries.is_empty());
             if wait_ms > 0 {
                 assert_eq!(recovered.entries.len(), 2);
@@ -207,7 +207,7 @@ fn a_failed_write_stops_the_wal() {
         io.sleep(Duration::from_secs(3)).await;
         (io, wal)
     });
-    let (io, wal) = started.expect("nothing crashed it");
+    let (io, wal) = started.expect("no crash was injected");
     rig.world.disk_faults(rig.machine, |faults| faults.fail_after = Some(0));
     rig.run_more(&io, move |io| async move {
         let ticket = wal.append(entries(2..=2));
@@ -343,7 +343,7 @@ fn direct_and_buffered_are_never_mixed() {
     let refused = rig.run_and_kill(|io| async move {
         open_or_create(&io, tiny(Mode::Safe)).await.err().expect("mixed")
     });
-    let text = refused.expect("nothing crashed it").to_string();
+    let text = refused.expect("no crash was injected").to_string();
     assert!(text.contains(".wal: this file refuses direct I/O"), "{text}");
     rig.world.disk_faults(rig.machine, |faults| faults.refuse_direct = Some("mark"));
     let buffered = rig.run_and_kill(|io| async move {
@@ -352,5 +352,5 @@ fn direct_and_buffered_are_never_mixed() {
         io.sleep(Duration::from_secs(1)).await;
         wal.is_direct()
     });
-    assert_eq!(buffered, Some(false), "every file of the log is opened as the mark is");
+    assert_eq!(buffered, Some(false), "all files use the manifest's I/O mode");
 }

@@ -18,7 +18,7 @@ fn survives_on_a_real_disk() {
         let (home, first) = (directory.clone(), config.clone());
         run(move |io| async move {
             let created = Wal::create(&io, &home, IDENTITY, first).await;
-            let (wal, recovered) = created.expect("a log can be made here");
+            let (wal, recovered) = created.expect("the WAL is created");
             assert!(recovered.entries.is_empty());
             let state = Some(hard_state(1, 7, 2));
             let ticket = wal.append(Batch { hard_state: state, ..entries(1..=3) });
@@ -31,7 +31,7 @@ fn survives_on_a_real_disk() {
         let (home, second) = (directory.clone(), config.clone());
         run(move |io| async move {
             let opened = Wal::open(&io, &home, second).await;
-            let (wal, recovered) = opened.expect("the log is sound");
+            let (wal, recovered) = opened.expect("healthy WAL");
             assert_eq!(recovered.entries, entries(1..=3).entries);
             assert_eq!(recovered.hard_state, hard_state(1, 7, 2));
             assert!(!recovered.clean_shutdown && !recovered.may_have_lost());
@@ -52,7 +52,7 @@ fn survives_on_a_real_disk() {
             assert_eq!(wal.gauges().oldest_index, RaftIndex(1));
             wal.close().await.expect("a healthy disk");
         });
-        std::fs::remove_dir_all(&directory).expect("it is ours");
+        std::fs::remove_dir_all(&directory).expect("the test owns the file");
     }
 }
 
@@ -64,7 +64,7 @@ fn a_linked_file_is_not_disposed_of() {
     let home = directory.clone();
     run(move |io| async move {
         let created = Wal::create(&io, &home, IDENTITY, super::tiny(Mode::Safe)).await;
-        let (wal, _) = created.expect("a log can be made here");
+        let (wal, _) = created.expect("the WAL is created");
         for name in ["alone", "copy", "target"] {
             std::fs::write(home.join(name), name).expect("writable");
         }
@@ -75,10 +75,10 @@ fn a_linked_file_is_not_disposed_of() {
             assert_eq!(home.join(name).exists(), name != "alone", "{name}");
         }
         wal.return_reserve(Some((&home.join("hard"), 4))).await;
-        assert_eq!(wal.take_reserve().await, None, "nor is it the room of the next");
+        assert_eq!(wal.take_reserve().await, None, "a linked file does not become the reserve");
         wal.close().await.expect("a healthy disk");
     });
-    std::fs::remove_dir_all(&directory).expect("it is ours");
+    std::fs::remove_dir_all(&directory).expect("the test owns the file");
 }
 
 fn run<F: Future<Output = ()> + 'static>(main: impl FnOnce(ringbolt_io::Io) -> F) {

@@ -61,7 +61,7 @@ fn open(rig: &mut Rig) -> Recovered {
     let opened = rig.run_and_kill(|io| async move {
         open_or_create(&io, tiny(Mode::Safe)).await.expect("sound").1
     });
-    opened.expect("nothing crashed it")
+    opened.expect("no crash was injected")
 }
 
 /// The first entry lost is the first corrupt one above the checkpoint.
@@ -73,7 +73,7 @@ fn corruption_below_the_checkpoint_loses_no_entry() {
         let last = damaged.map_or(LAST, |index| index - 1);
         let path = directory().join(name);
         assert!(rig.world.damage(rig.machine, &path, offset + 40, Damage::FlipBit(1)));
-        assert_holds(&accept(&mut rig).expect("nothing crashed it"), last);
+        assert_holds(&accept(&mut rig).expect("no crash was injected"), last);
         assert_holds(&open(&mut rig), last);
     }
 }
@@ -81,8 +81,8 @@ fn corruption_below_the_checkpoint_loses_no_entry() {
 /// A copy of an earlier batch, written over a later one, must not supersede the entries in between.
 #[test]
 fn a_misdirected_write_supersedes_no_entry() {
-    let places = batches(&rig_with_checkpoint());
-    for three in places.windows(3).filter(|three| three[0].0 == three[2].0 && three[0].1 > 0) {
+    let locations = batches(&rig_with_checkpoint());
+    for three in locations.windows(3).filter(|three| three[0].0 == three[2].0 && three[0].1 > 0) {
         let mut rig = rig_with_checkpoint();
         let (name, from, size) = three[0].clone();
         let (_, to, lost_size) = three[2];
@@ -93,12 +93,12 @@ fn a_misdirected_write_supersedes_no_entry() {
         let bytes = rig.read_file(&name)[from..from + size].to_vec();
         rig.run_and_kill(move |io| async move {
             let path = directory().join(name);
-            let file = io.disk().open(&path, OpenFlags::WAL).await.expect("it is there");
+            let file = io.disk().open(&path, OpenFlags::WAL).await.expect("the file exists");
             let mut buffer = AlignedBuffer::zeroed(BLOCK_BYTES);
             buffer.copy_from_slice(&bytes);
             file.write_at(buffer, to, Durability::Disk).await.0.expect("sound");
         });
-        assert_holds(&accept(&mut rig).expect("nothing crashed it"), last);
+        assert_holds(&accept(&mut rig).expect("no crash was injected"), last);
     }
 }
 
@@ -114,7 +114,7 @@ fn a_salvage_survives_a_crash_at_every_operation() {
             assert!(rig.world.damage(rig.machine, &path, offset + 40, Damage::FlipBit(1)));
             rig.world.crash_after_ops(rig.machine, count, kind);
             let finished = accept(&mut rig).is_some();
-            assert_holds(&accept(&mut rig).expect("nothing crashed it"), LAST);
+            assert_holds(&accept(&mut rig).expect("no crash was injected"), LAST);
             assert_holds(&open(&mut rig), LAST);
             if finished {
                 assert!(count > 60, "only {count} operations");
@@ -131,7 +131,7 @@ fn a_salvage_survives_a_crash_at_every_operation() {
 fn the_loss_is_recorded_before_unreadable_blocks_are_zeroed() {
     for count in 1.. {
         let mut rig = rig_with_wal(false);
-        let (name, offset, _) = batches(&rig).pop().expect("a log");
+        let (name, offset, _) = batches(&rig).pop().expect("the WAL has batches");
         rig.world.disk_faults(rig.machine, |faults| faults.unreadable = vec![(name, offset)]);
         rig.world.crash_after_ops(rig.machine, count, CrashKind::Process);
         let accepted = rig.run_and_kill(|io| async move {
@@ -140,7 +140,7 @@ fn the_loss_is_recorded_before_unreadable_blocks_are_zeroed() {
         let opened = rig.run_and_kill(|io| async move {
             open_or_create(&io, tiny(Mode::Safe)).await.map(|(_, recovered)| recovered.shortened)
         });
-        match opened.expect("nothing crashed it") {
+        match opened.expect("no crash was injected") {
             Ok(shortened) => assert!(shortened, "after {count} operations"),
             Err(error) => assert!(matches!(error, OpenError::Corrupt(_)), "{error}"),
         }
@@ -155,15 +155,15 @@ fn the_loss_is_recorded_before_unreadable_blocks_are_zeroed() {
 /// taken for free ones.
 #[test]
 fn a_rebuilt_manifest_lists_segments_before_a_lost_start_record() {
-    let places = batches(&rig_with_checkpoint());
-    for (name, ..) in places.into_iter().filter(|(_, offset, _)| *offset == 0) {
+    let locations = batches(&rig_with_checkpoint());
+    for (name, ..) in locations.into_iter().filter(|(_, offset, _)| *offset == 0) {
         let mut rig = rig_with_checkpoint();
         let manifest = directory().join(MANIFEST_FILE);
         for slot in [0, SLOT_BYTES as u64] {
             assert!(rig.world.damage(rig.machine, &manifest, slot + 20, Damage::FlipBit(1)));
         }
         assert!(rig.world.damage(rig.machine, &directory().join(name), 0, Damage::ZeroBlock));
-        assert_holds(&accept(&mut rig).expect("nothing crashed it"), LAST);
+        assert_holds(&accept(&mut rig).expect("no crash was injected"), LAST);
         assert_holds(&open(&mut rig), LAST);
     }
 }

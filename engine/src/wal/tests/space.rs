@@ -32,22 +32,26 @@ fn writes_are_refused_before_the_spare_segment_is_used_and_resume() {
                 io.sleep(Duration::from_millis(100)).await;
                 assert!(index < 100, "a full disk is noticed");
             }
-            assert!(wal.failure().is_none(), "a full disk never stops a log");
-            assert_eq!(wal.gauges().segments_free, 1, "the reserve is untouched");
+            assert!(wal.failure().is_none(), "ENOSPC does not stop the WAL");
+            assert_eq!(wal.gauges().segments_free, 1, "the spare segment is untouched");
             // Consensus and operations that free space may still append.
             index += 1;
-            wal.wait_durable(append(&wal, index)).await.expect("the reserve takes it");
+            wal.wait_durable(append(&wal, index)).await.expect("the spare segment takes it");
             assert!(!wal.admits_write(3_000));
             (io, wal, index)
         });
-        let (io, wal, index) = filled.expect("nothing crashed it");
+        let (io, wal, index) = filled.expect("no crash was injected");
         if by_release {
             rig.run_more(&io, move |io| async move {
                 let (at, term) = (RaftIndex(index), Term(1));
                 let file = "checkpoint".to_owned();
-                let named = Checkpoint { index: at, term, root: 1, file };
-                wal.wait_durable(wal.append_checkpoint(named)).await.expect("the reserve");
-                wal.wait_durable(append(&wal, index + 1)).await.expect("the reserve");
+                let checkpoint_record = Checkpoint { index: at, term, root: 1, file };
+                wal.wait_durable(wal.append_checkpoint(checkpoint_record))
+                    .await
+                    .expect("the spare segment takes it");
+                wal.wait_durable(append(&wal, index + 1))
+                    .await
+                    .expect("the spare segment takes it");
                 wal.release_before(RaftIndex(index + 1));
                 io.sleep(Duration::from_secs(3)).await;
                 assert!(wal.admits_write(3_000), "{:?}", wal.gauges());
@@ -76,23 +80,23 @@ fn a_stale_allocation_failure_does_not_block_writes() {
         assert!(wal.admits_write(1), "{:?}", wal.gauges());
         (io, wal)
     });
-    let (io, wal) = opened.expect("nothing crashed it");
+    let (io, wal) = opened.expect("no crash was injected");
     let used = rig.world.used_bytes(rig.machine);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
     let refused = rig.run_more(&io, move |io| async move {
         wal.reserve_checkpoint_space(5_000_000);
         io.sleep(Duration::from_secs(5)).await;
-        assert!(!wal.admits_write(1), "the next checkpoint has no room");
+        assert!(!wal.admits_write(1), "the next checkpoint has no space");
         wal.reserve_checkpoint_space(50_000);
         io.sleep(Duration::from_secs(5)).await;
         assert!(wal.admits_write(1), "{:?}", wal.gauges());
         (io, wal)
     });
-    let (io, wal) = refused.expect("nothing crashed it");
+    let (io, wal) = refused.expect("no crash was injected");
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = None);
     rig.run_more(&io, move |_| async move {
         wal.reserve_checkpoint_space(5_000_000);
-        assert!(wal.admits_write(1), "there is room, and nobody has asked yet");
+        assert!(wal.admits_write(1), "no allocation has failed yet");
     });
 }
 
@@ -107,7 +111,7 @@ fn a_full_wal_on_a_full_disk_has_capacity_after_a_clean_shutdown() {
         io.sleep(Duration::from_secs(5)).await;
         (io, wal)
     });
-    let (io, wal) = opened.expect("nothing crashed it");
+    let (io, wal) = opened.expect("no crash was injected");
     let used = rig.world.used_bytes(rig.machine);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
     rig.run_more(&io, |io| async move {
@@ -118,7 +122,7 @@ fn a_full_wal_on_a_full_disk_has_capacity_after_a_clean_shutdown() {
             io.sleep(Duration::from_millis(100)).await;
             assert!(index < 100, "a full disk is noticed");
         }
-        wal.close().await.expect("in order");
+        wal.close().await.expect("a clean shutdown");
     });
     rig.world.crash(rig.machine, ringbolt_io::sim::CrashKind::Process);
     rig.run(|io| async move {
@@ -146,10 +150,10 @@ fn appends_wait_when_no_segment_is_left() {
         assert!(!wal.admits_write(1));
         (io, wal, last)
     });
-    let (io, wal, last) = filled.expect("nothing crashed it");
+    let (io, wal, last) = filled.expect("no crash was injected");
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = None);
     rig.run_more(&io, move |_| async move {
-        wal.wait_durable(last).await.expect("room came back");
+        wal.wait_durable(last).await.expect("space is available again");
         wal.close().await.expect("sound");
     });
     rig.world.crash(rig.machine, ringbolt_io::sim::CrashKind::Power);
@@ -171,17 +175,17 @@ fn a_broken_disk_stops_a_wal_without_segments() {
         let tickets: Vec<_> = (1..=20).map(|index| append(&wal, index)).collect();
         let last = tickets[19];
         io.sleep(Duration::from_secs(5)).await;
-        assert!(wal.failure().is_none() && wal.durable() < last, "it waits for room");
+        assert!(wal.failure().is_none() && wal.durable() < last, "the append waits for space");
         (io, wal, last)
     });
-    let (io, wal, last) = filled.expect("nothing crashed it");
+    let (io, wal, last) = filled.expect("no crash was injected");
     rig.world.disk_faults(rig.machine, |faults| {
         faults.capacity_bytes = None;
         faults.sync_error_ppm = 1_000_000;
     });
     rig.run_more(&io, move |io| async move {
         io.sleep(Duration::from_secs(5)).await;
-        let failure = wal.failure().expect("no segment comes: it stops");
+        let failure = wal.failure().expect("the WAL stops without a segment");
         assert!(failure.file.to_string_lossy().ends_with(".wal"), "{failure}");
         assert_eq!(wal.wait_durable(last).await, Err(failure));
     });
@@ -207,7 +211,7 @@ fn an_open_that_fails_with_enospc_loses_nothing() {
             let larger = larger.clone();
             let refused =
                 rig.run_and_kill(|io| async move { open_or_create(&io, larger).await.err() });
-            let text = refused.expect("nothing crashed it").expect("no room").to_string();
+            let text = refused.expect("no crash was injected").expect("ENOSPC").to_string();
             assert!(text.contains("no storage space"), "{text}");
         }
         rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = None);
@@ -234,11 +238,14 @@ fn the_last_list_slots_are_kept_for_freeing_space() {
         assert!(wal.has_many_segments(), "a checkpoint was due long before");
         for _ in 0..30 {
             index += 1;
-            wal.wait_durable(append(&wal, index)).await.expect("kept for it");
+            wal.wait_durable(append(&wal, index)).await.expect("list entries are kept for this");
         }
         let (at, term) = (RaftIndex(index), Term(1));
-        let named = Checkpoint { index: at, term, root: 1, file: "checkpoint".to_owned() };
-        wal.wait_durable(wal.append_checkpoint(named)).await.expect("kept for it");
+        let checkpoint_record =
+            Checkpoint { index: at, term, root: 1, file: "checkpoint".to_owned() };
+        wal.wait_durable(wal.append_checkpoint(checkpoint_record))
+            .await
+            .expect("list entries are kept for this");
         wal.release_before(RaftIndex(index + 1));
         io.sleep(Duration::from_secs(3)).await;
         assert!(wal.admits_write(3_000) && !wal.has_many_segments(), "{:?}", wal.gauges());
@@ -262,27 +269,27 @@ fn undersized_segments_do_not_count_as_spare() {
         let larger = WalConfig { entry_bytes_max: 60 * 1024, ..tiny(Mode::Safe) };
         let (wal, _) = open_or_create(&io, larger).await.expect("sound");
         let (index, term) = (RaftIndex(40), Term(1));
-        let named = Checkpoint { index, term, root: 1, file: "checkpoint".to_owned() };
-        wal.wait_durable(wal.append_checkpoint(named)).await.expect("sound");
+        let checkpoint_record = Checkpoint { index, term, root: 1, file: "checkpoint".to_owned() };
+        wal.wait_durable(wal.append_checkpoint(checkpoint_record)).await.expect("sound");
         io.sleep(Duration::from_secs(2)).await;
         (io, wal)
     });
-    let (io, wal) = opened.expect("nothing crashed it");
+    let (io, wal) = opened.expect("no crash was injected");
     let used = rig.world.used_bytes(rig.machine);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
     let filled = rig.run_more(&io, |io| async move {
         let tickets: Vec<_> = (41..=200).map(|index| append(&wal, index)).collect();
         let last = tickets[tickets.len() - 1];
         io.sleep(Duration::from_secs(5)).await;
-        assert!(wal.durable() < last, "it waits for room");
+        assert!(wal.durable() < last, "the append waits for space");
         wal.release_before(RaftIndex(41));
         io.sleep(Duration::from_secs(5)).await;
         (wal, last)
     });
-    let (wal, last) = filled.expect("nothing crashed it");
+    let (wal, last) = filled.expect("no crash was injected");
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = None);
     rig.run_more(&io, move |_| async move {
-        wal.wait_durable(last).await.expect("room came back");
+        wal.wait_durable(last).await.expect("space is available again");
     });
 }
 
@@ -300,13 +307,13 @@ fn unused_segments_shrink_for_the_checkpoint_reserve() {
             io.sleep(Duration::from_millis(1)).await;
         }
         let (index, term) = (RaftIndex(600), Term(1));
-        let named = Checkpoint { index, term, root: 1, file: "checkpoint".to_owned() };
-        wal.wait_durable(wal.append_checkpoint(named)).await.expect("sound");
+        let checkpoint_record = Checkpoint { index, term, root: 1, file: "checkpoint".to_owned() };
+        wal.wait_durable(wal.append_checkpoint(checkpoint_record)).await.expect("sound");
         wal.release_before(RaftIndex(601));
         io.sleep(Duration::from_secs(2)).await;
         (io, wal)
     });
-    let (io, wal) = opened.expect("nothing crashed it");
+    let (io, wal) = opened.expect("no crash was injected");
     let used = rig.world.used_bytes(rig.machine);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
     rig.run_more(&io, |io| async move {
@@ -315,7 +322,7 @@ fn unused_segments_shrink_for_the_checkpoint_reserve() {
         assert!(wal.admits_write(3_000), "{:?}", wal.gauges());
         assert!(wal.gauges().segments_free >= 2, "{:?}", wal.gauges());
         for index in 601..=603 {
-            wal.wait_durable(append(&wal, index)).await.expect("it goes on");
+            wal.wait_durable(append(&wal, index)).await.expect("appends continue");
         }
     });
     rig.world.crash(rig.machine, ringbolt_io::sim::CrashKind::Power);
@@ -333,13 +340,13 @@ fn a_full_disk_does_not_wait_for_disposal() {
     let opened = rig.run(|io| async move {
         let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
         let path = directory().join("large");
-        ringbolt_io::bulk::zero_file(&io, &path, BYTES).await.expect("room");
+        ringbolt_io::bulk::zero_file(&io, &path, BYTES).await.expect("the disk has space");
         wal.dispose(&path).await;
         assert_eq!(io.disk().size(&path).await.expect("sound"), None);
         io.sleep(Duration::from_secs(1)).await;
         wal
     });
-    let _wal = opened.expect("nothing crashed it");
+    let _wal = opened.expect("no crash was injected");
     let used = rig.world.used_bytes(rig.machine);
     assert!(used > BYTES / 2, "{used} bytes");
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
@@ -362,8 +369,9 @@ fn an_open_waits_for_space_held_by_a_killed_process() {
     let used = rig.world.used_bytes(rig.machine);
     rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = Some(used));
     assert!((0..10).any(|_| rig.run_and_kill(run).flatten().is_none()), "segments are used up");
-    let lived = rig.run(|io| async move {
-        let file = io.disk().open(held, ringbolt_io::OpenFlags::CREATE).await.expect("it is there");
+    let reopened = rig.run(|io| async move {
+        let file =
+            io.disk().open(held, ringbolt_io::OpenFlags::CREATE).await.expect("the file exists");
         let late = io.clone();
         io.spawn("late", async move {
             late.sleep(Duration::from_secs(1)).await;
@@ -371,5 +379,5 @@ fn an_open_waits_for_space_held_by_a_killed_process() {
         });
         run(io).await
     });
-    assert!(lived.flatten().is_some());
+    assert!(reopened.flatten().is_some());
 }
