@@ -23,13 +23,13 @@ listen-peer-urls: http://127.0.0.1:2380
 
 # Writes are refused above this size. All data is in memory, and a start needs up to 1.8 times
 # the size of the store. The default is 2 GiB.
-#quota-backend-bytes: 2147483648
+#quota-backend-bytes: 2GiB
 
 # History grows until it is compacted. kube-apiserver compacts by itself; other clients need this.
 #auto-compaction-retention: 1h
 
-# For Kubernetes: progress notifications every five seconds (in nanoseconds).
-#watch-progress-notify-interval: 5000000000
+# For Kubernetes: progress notifications every five seconds.
+#watch-progress-notify-interval: 5s
 
 # A second store in the same process, with its own WAL, listeners and fsync mode.
 #keyspace:
