@@ -21,7 +21,7 @@ if [ $# -gt 0 ]; then
     exit
 fi
 if is_quick; then
-    attack untimed --io-engine=auto --untimed "${alone[@]}"
+    attack untimed --io-engine=auto --untimed rapid-reset continuation ping hpack-bomb garbage smuggling nested-txn
     exit
 fi
 find_engines

@@ -68,10 +68,12 @@ build_all() { # build_all PEER...: the server, and these peers beside it
     if [ $# -gt 0 ]; then
         bash tests/suites/peers.sh "$@" >"$RESULTS/peers.log" 2>&1 &
     fi
+    # Link-time optimization uses one core per program, so programs are built together.
     if is_quick; then
-        # Link-time optimization uses one core per program: two programs take the time of one.
         build --bin sim
         build_tools
+    elif [ "$*" = all ]; then
+        build --workspace --bins
     else
         build
     fi

@@ -1,83 +1,94 @@
-//! The mechanical rules of the tree, checked over its text: arrows between crates, sizes of files
-//! and functions, heads and docs, where unsafe may stand, words that do not merge.
+//! Mechanical rules, checked on the source text: dependencies between crates and modules, sizes of
+//! files and functions, doc comments, where unsafe code is allowed, and banned words.
 //!
-//! Each rule is a function from the sources to complaints; a test demands that there are none. The
-//! rules themselves are tested at the end on small texts that break them.
+//! Each rule maps sources to violations, and a test asserts that there are none. The rules
+//! themselves are tested at the end, on small texts that break them.
 
+mod layers;
 mod rules;
 mod source;
 
 use source::Source;
 
-fn complaints_of(rule: impl Fn(&Source) -> Vec<String>) -> Vec<String> {
+fn violations_of(rule: impl Fn(&Source) -> Vec<String>) -> Vec<String> {
     let sources = source::all();
     assert!(sources.len() > 20, "only {} sources found: the walk is broken", sources.len());
     sources.iter().flat_map(rule).collect()
 }
 
-fn demand_none(complaints: &[String]) {
-    assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
+fn assert_none(violations: &[String]) {
+    assert!(violations.is_empty(), "\n{}\n", violations.join("\n"));
 }
 
 #[test]
 fn crates_point_one_way() {
-    demand_none(&rules::crate_arrows());
+    assert_none(&rules::crate_arrows());
 }
 
 #[test]
-fn modules_do_not_know_what_they_must_not() {
-    demand_none(&complaints_of(rules::module_arrows));
+fn modules_have_no_forbidden_imports() {
+    assert_none(&violations_of(rules::module_arrows));
+}
+
+#[test]
+fn imports_point_down_the_layers() {
+    assert_none(&violations_of(layers::imports_point_down));
+}
+
+#[test]
+fn components_of_the_replica_do_not_use_it() {
+    assert_none(&violations_of(rules::replica_components));
 }
 
 #[test]
 fn files_functions_lines_and_parameters_are_small() {
-    demand_none(&complaints_of(rules::sizes));
+    assert_none(&violations_of(rules::sizes));
 }
 
 #[test]
-fn every_file_has_a_head_and_every_public_item_a_doc() {
-    demand_none(&complaints_of(rules::documentation));
+fn every_file_has_a_module_doc_and_every_public_item_a_doc() {
+    assert_none(&violations_of(rules::documentation));
 }
 
 #[test]
-fn unsafe_stands_only_where_it_may_and_says_why() {
-    demand_none(&complaints_of(rules::unsafe_code));
+fn unsafe_code_is_confined_and_justified() {
+    assert_none(&violations_of(rules::unsafe_code));
 }
 
 #[test]
-fn no_word_that_does_not_merge() {
-    demand_none(&complaints_of(rules::words));
+fn no_banned_words() {
+    assert_none(&violations_of(rules::words));
 }
 
 #[test]
 fn no_unwrap_in_engine_and_server() {
-    demand_none(&complaints_of(rules::unwraps));
+    assert_none(&violations_of(rules::unwraps));
 }
 
 #[test]
-fn nothing_below_the_server_touches_the_world() {
-    demand_none(&complaints_of(rules::determinism));
+fn code_below_the_server_is_deterministic() {
+    assert_none(&violations_of(rules::determinism));
 }
 
 #[test]
 fn the_nine_functions_of_a_put_exist() {
-    demand_none(&rules::put_path(&source::all()));
+    assert_none(&rules::put_path(&source::all()));
 }
 
 #[test]
 fn each_dependency_says_why() {
-    demand_none(&rules::dependency_reasons());
+    assert_none(&rules::dependency_reasons());
 }
 
 mod rules_can_fail {
-    use super::rules;
     use super::source::Source;
+    use super::{layers, rules};
 
     fn source(path: &str, text: &str) -> Source {
         Source { path: path.to_owned(), text: text.to_owned() }
     }
 
-    /// A rule that never complains proves nothing.
+    /// A rule that cannot fail proves nothing.
     #[test]
     fn on_texts_that_break_them() {
         let long = format!("//! Head.\nfn long() {{\n{}}}\n", "    call();\n".repeat(71));
@@ -96,5 +107,24 @@ mod rules_can_fail {
         assert_eq!(rules::determinism(&source("engine/src/a.rs", clock)).len(), 1);
         let arrow = "//! Head.\nuse crate::lease::LeaseTable;\n";
         assert_eq!(rules::module_arrows(&source("engine/src/mvcc/a.rs", arrow)).len(), 1);
+        let whole = "//! Head.\nuse super::ReplicaConfig;\nimpl Replica {}\n";
+        assert_eq!(
+            rules::replica_components(&source("engine/src/replica/lessor.rs", whole)).len(),
+            1
+        );
+    }
+
+    #[test]
+    fn on_imports_that_point_up() {
+        for (path, text, count) in [
+            ("server/src/rpc/call.rs", "use crate::grpc::Status;\nuse super::Call;", 0),
+            ("server/src/rpc/call.rs", "use crate::{\n    grpc::{A, B},\n    metrics::C,\n};", 1),
+            ("server/src/rpc/call.rs", "fn f() { super::super::web::g() }", 1),
+            ("server/src/unlisted.rs", "", 1),
+            ("engine/src/wal/state.rs", "use super::{format, writer::Wal};", 1),
+            ("engine/src/wal/repair/mod.rs", "use crate::wal::Wal;", 1),
+        ] {
+            assert_eq!(layers::imports_point_down(&source(path, text)).len(), count, "{text}");
+        }
     }
 }

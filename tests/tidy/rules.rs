@@ -1,4 +1,4 @@
-//! The rules. Each gives one line per complaint: where, what, and what would be right.
+//! The rules. Each returns one line per violation, with its place.
 
 use crate::source::{Source, root};
 
@@ -23,19 +23,26 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("tests/fuzz", &["ringbolt-engine", "ringbolt-io", "ringbolt-proto", "ringbolt-server"]),
 ];
 
-/// `(module, what it may not name)`.
-const NOT_KNOWN: &[(&str, &[&str])] = &[
+/// A module and the paths that it may not mention.
+const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
     ("engine/src/mvcc/", &["crate::lease", "crate::watch", "crate::state", "crate::wal"]),
     ("engine/src/lease/", &["crate::mvcc", "crate::watch", "crate::state", "crate::wal"]),
     ("engine/src/watch/", &["crate::lease", "crate::state", "crate::wal", "crate::replica"]),
     ("engine/src/wal/", &["crate::mvcc", "crate::lease", "crate::watch", "crate::state"]),
     ("engine/src/state/", &["crate::watch", "crate::wal", "crate::replica"]),
+    ("engine/src/space/", &["crate::mvcc", "crate::lease", "crate::watch", "crate::state"]),
     ("engine/consensus/", &["ringbolt_io", "std::fs", "std::net"]),
+    ("engine/io/src/sim/", &["crate::system", "crate::epoll", "crate::uring"]),
+    ("engine/io/src/system/", &["crate::epoll", "crate::uring"]),
     (
         "server/src/http2/",
         &["ringbolt_engine", "ringbolt_proto", "crate::services", "crate::config"],
     ),
 ];
+
+/// The components that `Replica` joins. They take narrow inputs, never the replica itself.
+const REPLICA_COMPONENTS: &[&str] =
+    &["admission", "proposals", "read_index", "lessor", "checkpointer", "compactor"];
 
 /// Files outside `engine/io` may not hold unsafe code; inside it these may.
 const UNSAFE_FILES: &[&str] = &[
@@ -46,7 +53,6 @@ const UNSAFE_FILES: &[&str] = &[
     "engine/io/src/epoll/",
     "engine/io/src/bulk/",
     "engine/io/src/system/",
-    "engine/io/src/real/",
     "engine/io/src/select.rs",
     "engine/io/examples/probe.rs",
     "engine/io/src/tests",
@@ -65,7 +71,7 @@ pub fn crate_arrows() -> Vec<String> {
         for line in used {
             let name = line.split(['.', ' ', '=']).next().unwrap_or_default();
             if !allowed.contains(&name) {
-                out.push(format!("{folder}/Cargo.toml: {name} is an arrow that points back"));
+                out.push(format!("{folder}/Cargo.toml: may not depend on {name}"));
             }
         }
     }
@@ -74,19 +80,32 @@ pub fn crate_arrows() -> Vec<String> {
 
 pub fn module_arrows(source: &Source) -> Vec<String> {
     let mut out = Vec::new();
-    for (module, hidden) in NOT_KNOWN {
+    for (module, hidden) in FORBIDDEN_IMPORTS {
         if !source.path.starts_with(module) || source.is_test() {
             continue;
         }
         for (number, line) in source.code_lines() {
             for name in hidden.iter().filter(|name| line.contains(**name)) {
                 if !line.trim_start().starts_with("//") {
-                    out.push(format!("{}:{number}: {module} knows no {name}", source.path));
+                    out.push(format!("{}:{number}: {module} may not use {name}", source.path));
                 }
             }
         }
     }
     out
+}
+
+pub fn replica_components(source: &Source) -> Vec<String> {
+    let is_component = |name: &&str| source.path == format!("engine/src/replica/{name}.rs");
+    if !REPLICA_COMPONENTS.iter().any(is_component) {
+        return Vec::new();
+    }
+    let names_replica = |line: &str| {
+        let code = line.split("//").next().unwrap_or_default();
+        code.split(|c: char| !c.is_alphanumeric()).any(|word| word == "Replica")
+    };
+    let lines = source.code_lines().into_iter().filter(|(_, line)| names_replica(line));
+    lines.map(|(number, _)| format!("{}:{number}: uses Replica", source.path)).collect()
 }
 
 pub fn sizes(source: &Source) -> Vec<String> {
@@ -174,7 +193,7 @@ pub fn documentation(source: &Source) -> Vec<String> {
     }
     let lines = source.code_lines();
     for (index, (number, line)) in lines.iter().enumerate() {
-        // A run of constants has one doc over it, on the module or type that holds them.
+        // Consecutive constants share one doc comment, on the first or on the enclosing item.
         let in_a_run = index > 0 && line.contains("pub const ") && {
             let above = lines[index - 1].1;
             above.contains("pub const ") || above.trim_end().ends_with('{')
@@ -232,7 +251,7 @@ pub fn unsafe_code(source: &Source) -> Vec<String> {
     out
 }
 
-/// What names one machine or one registry, spelled in halves so that this file holds neither.
+/// A machine-specific path and a registry host, split so that this file contains neither.
 const MACHINE_PATH: &str = concat!("/wo", "rk/");
 const REGISTRY: &str = concat!("crates", ".io");
 
@@ -240,7 +259,7 @@ pub fn words(source: &Source) -> Vec<String> {
     if source.path.starts_with("tests/tidy") && source.path != "tests/tidy/sample.rs" {
         return Vec::new();
     }
-    // The marks of unfinished work stand here because this rule looks for them.
+    // These markers of unfinished work appear here only because this rule searches for them.
     let banned =
         ["TODO", "FIXME", "XXX", "todo!(", "unimplemented!(", "#[ignore", MACHINE_PATH, REGISTRY];
     let mut out = Vec::new();
@@ -272,7 +291,7 @@ pub fn determinism(source: &Source) -> Vec<String> {
     if !below || source.path.starts_with("engine/io/") || source.is_test() {
         return Vec::new();
     }
-    let world = [
+    let nondeterministic = [
         "std::time::Instant",
         "std::time::SystemTime",
         "Instant::now",
@@ -289,7 +308,7 @@ pub fn determinism(source: &Source) -> Vec<String> {
     ];
     let mut out = Vec::new();
     for (number, line) in source.code_lines() {
-        for name in world.iter().filter(|name| line.contains(**name)) {
+        for name in nondeterministic.iter().filter(|name| line.contains(**name)) {
             if !line.trim_start().starts_with("//") {
                 out.push(format!("{}:{number}: {name} below the server", source.path));
             }
@@ -305,7 +324,7 @@ const PUT_PATH: &[(&str, &str)] = &[
     ("server/src/services/", "fn call"),
     ("server/src/services/writes.rs", "fn put"),
     ("engine/src/replica/", "fn submit_for"),
-    ("engine/src/replica/", "fn turn"),
+    ("engine/src/replica/turn.rs", "fn turn"),
     ("engine/consensus/src/", "fn step"),
     ("engine/src/wal/", "fn append"),
     ("engine/src/state/", "fn apply"),

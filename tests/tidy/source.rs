@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 pub struct Source {
     /// Path from the root of the tree.
     pub path: String,
-    /// What is in it.
+    /// Its content.
     pub text: String,
 }
 
@@ -54,7 +54,7 @@ impl Source {
             || self.path.contains("/benches/")
     }
 
-    /// Lines with their numbers, up to where the file's tests begin.
+    /// The numbered lines before the file's inline test module.
     pub fn code_lines(&self) -> Vec<(usize, &str)> {
         let mut lines = Vec::new();
         for (index, line) in self.text.lines().enumerate() {
@@ -66,7 +66,7 @@ impl Source {
         lines
     }
 
-    /// Whether the line after `index` declares a test module that lies in a file of its own.
+    /// Whether the line after `index` declares a test module in a separate file.
     fn next_is_outline_module(&self, index: usize) -> bool {
         let next = self.text.lines().nth(index + 1).unwrap_or_default();
         !next.trim_end().ends_with('{')
