@@ -95,6 +95,8 @@ mod rules_can_fail {
         assert_eq!(rules::sizes(&source("engine/src/a.rs", &long)).len(), 1);
         let many = "//! Head.\nfn many(a: u8, b: u8, c: u8, d: u8, e: u8, f: u8, g: u8) {}\n";
         assert_eq!(rules::sizes(&source("engine/src/a.rs", many)).len(), 1);
+        let hidden = "//! Head.\nfn f((a, b): (u8, u8), c: u8, d: u8, e: u8, f: u8, g: u8) {}\n";
+        assert_eq!(rules::sizes(&source("engine/src/a.rs", hidden)).len(), 1);
         assert_eq!(rules::documentation(&source("engine/src/a.rs", "pub fn bare() {}\n")).len(), 2);
         let bare = "//! Head.\nfn f() {\n    unsafe { g() }\n}\n";
         assert_eq!(rules::unsafe_code(&source("engine/src/a.rs", bare)).len(), 1);

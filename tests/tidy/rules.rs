@@ -158,11 +158,15 @@ fn function_length(lines: &[&str]) -> usize {
     lines.len()
 }
 
+/// A tuple pattern counts as one parameter per element.
 fn parameter_count(lines: &[&str]) -> usize {
     let text: String = lines.iter().take(20).flat_map(|line| [line.trim(), " "]).collect();
     let Some(open) = text.find('(') else { return 0 };
     let (mut depth, mut count, mut pending) = (0i32, 0usize, false);
+    let mut in_pattern = false;
     for (character, next) in text[open..].chars().zip(text[open..].chars().skip(1)) {
+        in_pattern = depth > 1 && in_pattern || depth == 1 && !pending && character == '(';
+        count += usize::from(in_pattern && character == ',');
         match character {
             '(' | '[' | '<' | '{' => depth += 1,
             ')' | ']' | '}' => depth -= 1,
