@@ -144,7 +144,7 @@ pub enum Name {
     ElectionObserve,
     /// `/v3electionpb.Election/Resign`
     ElectionResign,
-    /// `/grpc.health.v1.Health/Validator`
+    /// `/grpc.health.v1.Health/Check`
     HealthCheck,
     /// `/grpc.health.v1.Health/Watch`
     HealthWatch,
