@@ -80,7 +80,8 @@ impl LeaseTable {
     /// Removes a lease and returns its keys in byte order. The caller deletes them, all in one
     /// revision. The id can be granted again immediately.
     ///
-    /// *Errors*: [`Reason::LeaseNotFound`], which leaves the table unchanged.
+    /// # Errors
+    /// [`Reason::LeaseNotFound`], which leaves the table unchanged.
     pub fn revoke(&mut self, id: LeaseId) -> Result<BTreeSet<Bytes>, Reason> {
         let lease = self.leases.remove(&id).ok_or(Reason::LeaseNotFound)?;
         self.attached_count -= lease.keys.len();

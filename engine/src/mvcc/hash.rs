@@ -122,7 +122,8 @@ impl Mvcc {
     /// Hashes the store's records up to `revision`; 0 means the current revision. As in etcd, a
     /// negative revision gives the hash of no records.
     ///
-    /// Errors: `FutureRevision`; `Compacted`, unless a hash is cached for that revision.
+    /// # Errors
+    /// `FutureRevision`; `Compacted`, unless a hash is cached for that revision.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, Reason> {
         let mut walk = self.hash_walk(revision)?;
         loop {
@@ -145,7 +146,8 @@ impl Mvcc {
 
     /// Starts computing [`Mvcc::hash_kv`] in steps. Writes may continue between the steps.
     ///
-    /// Errors: as [`Mvcc::hash_kv`].
+    /// # Errors
+    /// As [`Mvcc::hash_kv`].
     pub fn hash_walk(&self, revision: i64) -> Result<HashWalk, Reason> {
         let compacted = self.compacted();
         let at = match revision {
@@ -168,7 +170,8 @@ impl Mvcc {
     /// Hashes up to `records` more records; a record with a large value counts as several. Returns
     /// the hash once it is complete. A compaction between two steps restarts the walk.
     ///
-    /// Errors: `Compacted`, if the requested revision has been compacted in the meantime.
+    /// # Errors
+    /// `Compacted`, if the requested revision has been compacted in the meantime.
     pub fn hash_step(&self, walk: &mut HashWalk, records: usize) -> Result<Option<HashKv>, Reason> {
         let cached = walk.requested.and_then(|requested| self.compaction.hashes.find(requested));
         if cached.is_some() {

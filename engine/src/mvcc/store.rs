@@ -111,7 +111,8 @@ impl Mvcc {
     /// Resolves a request's revision. As in etcd, zero or a negative number means the current
     /// revision, and the compacted revision itself is readable.
     ///
-    /// Errors: `FutureRevision` above the current revision, `Compacted` below the compacted one.
+    /// # Errors
+    /// `FutureRevision` above the current revision, `Compacted` below the compacted one.
     pub fn check_revision(&self, requested: i64) -> Result<Revision, Reason> {
         match Revision(requested) {
             at if at.0 <= 0 => Ok(self.revision),

@@ -95,7 +95,8 @@ pub struct Chunk {
 impl Chunk {
     /// Decodes a chunk, copying its keys and values.
     ///
-    /// Errors: a message that describes the corruption.
+    /// # Errors
+    /// A message that describes the corruption.
     pub fn read(chunk: &[u8]) -> Result<Chunk, String> {
         let mut reader = chunk_reader(chunk);
         let header = take_header(&mut reader)?;
@@ -132,14 +133,16 @@ impl Importer {
 
     /// Decodes, validates and imports the next chunk.
     ///
-    /// Errors: a message that describes the corruption.
+    /// # Errors
+    /// A message that describes the corruption.
     pub fn feed(&mut self, chunk: &[u8]) -> Result<(), String> {
         self.feed_decoded(Chunk::read(chunk)?)
     }
 
     /// Like [`Importer::feed`], for a chunk that is already decoded.
     ///
-    /// Errors: a message that describes the corruption.
+    /// # Errors
+    /// A message that describes the corruption.
     pub fn feed_decoded(&mut self, chunk: Chunk) -> Result<(), String> {
         self.check_chunk_header(&chunk.header)?;
         for record in chunk.records {
@@ -151,7 +154,8 @@ impl Importer {
 
     /// Ends the import and returns the store.
     ///
-    /// Errors: the last chunk was never fed.
+    /// # Errors
+    /// The last chunk was never fed.
     pub fn finish(self) -> Result<Mvcc, String> {
         if !self.ended {
             return Err("checkpoint stream without its last chunk".into());

@@ -47,7 +47,8 @@ impl Mvcc {
 
     /// Adds a record to a store that is being loaded.
     ///
-    /// Errors: a message that says why the record cannot follow the key's previous version.
+    /// # Errors
+    /// A message that says why the record cannot follow the key's previous version.
     pub(super) fn load(&mut self, record: Record, compacted: Revision) -> Result<(), &'static str> {
         let position = self.tree.locate(&self.keys, &record.key);
         let existing = self.tree.key_at(&position);

@@ -21,7 +21,8 @@ impl State {
     ///
     /// *Order*: when this returns, the change is visible to every read of this state.
     ///
-    /// *Errors*: the reason to report to the client. Only the applied index and term and the
+    /// # Errors
+    /// The reason to report to the client. Only the applied index and term and the
     /// rolling hash have changed.
     pub fn apply(
         &mut self,
@@ -64,7 +65,8 @@ impl State {
     /// Checks a command against the active alarms. `CORRUPT` rejects all changes to data, and
     /// `NOSPACE` rejects those that add data.
     ///
-    /// *Errors*: [`Reason::Corrupt`], [`Reason::NoSpace`]. Source: etcd, alarms.
+    /// # Errors
+    /// [`Reason::Corrupt`], [`Reason::NoSpace`]. Source: etcd, alarms.
     pub fn check_alarms(&self, command: &Command) -> Result<(), Reason> {
         let changes_data = matches!(
             command,

@@ -85,7 +85,8 @@ impl Command {
 
     /// Decodes a command. Keys and values share `bytes` and are not copied.
     ///
-    /// *Errors*: a description of the problem. The entry has passed the WAL's checksum, so it comes
+    /// # Errors
+    /// A description of the problem. The entry has passed the WAL's checksum, so it comes
     /// from another version or from a bug, and the caller must stop.
     pub fn decode(mut bytes: Bytes) -> Result<Command, String> {
         if bytes.is_empty() {

@@ -58,7 +58,8 @@ impl State {
 
     /// Rebuilds the state from a checkpoint's imported keys and its metadata.
     ///
-    /// *Errors*: a description of the problem. The checkpoint is corrupt or from another version;
+    /// # Errors
+    /// A description of the problem. The checkpoint is corrupt or from another version;
     /// the caller must report the file and not use it.
     pub fn import_metadata(config: StateConfig, mvcc: Mvcc, bytes: &[u8]) -> Result<State, String> {
         let mut reader = Reader::new(bytes);

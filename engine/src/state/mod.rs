@@ -197,7 +197,8 @@ impl State {
 
     /// Checks a command against the quota and the active alarms before it is proposed.
     ///
-    /// *Errors*: [`Reason::NoSpace`], [`Reason::Corrupt`].
+    /// # Errors
+    /// [`Reason::NoSpace`], [`Reason::Corrupt`].
     pub fn admit(&self, command: &Command) -> Result<(), Reason> {
         if self.exceeds_quota(command) {
             return Err(Reason::NoSpace);

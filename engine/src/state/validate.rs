@@ -110,7 +110,8 @@ pub fn size(request: &impl Message, limits: &Limits) -> Result<(), Reason> {
 /// Checks that a command read from the WAL is one that this release could have proposed. The
 /// configurable limits are not applied, because they may have changed since.
 ///
-/// *Errors*: a description of the invalid command. Such a WAL was not written by this software.
+/// # Errors
+/// A description of the invalid command. Such a WAL was not written by this software.
 pub fn stored(command: &Command) -> Result<(), String> {
     let limits = Limits { max_txn_ops: usize::MAX, max_request_bytes: usize::MAX };
     let checked = match command {

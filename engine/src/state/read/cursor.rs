@@ -71,7 +71,8 @@ pub struct RangeCursor {
 impl RangeCursor {
     /// Opens a validated unary `Range` and pins its revision. The pin expires at `until`.
     ///
-    /// *Errors*: [`Reason::FutureRevision`], [`Reason::Compacted`].
+    /// # Errors
+    /// [`Reason::FutureRevision`], [`Reason::Compacted`].
     pub fn unary(
         state: &State,
         request: &RangeRequest,
@@ -84,7 +85,8 @@ impl RangeCursor {
 
     /// Opens a range at the revision of `pin`, ignoring the revision in the request.
     ///
-    /// *Errors*: [`Reason::Compacted`] if the pin has expired and its revision has been compacted.
+    /// # Errors
+    /// [`Reason::Compacted`] if the pin has expired and its revision has been compacted.
     pub fn pinned(
         state: &State,
         request: &RangeRequest,
@@ -111,7 +113,8 @@ impl RangeCursor {
     /// Like [`RangeCursor::pinned`], for continuing a range whose count is already known. It does
     /// not scan beyond the limit to count, and the response's `count` is 0.
     ///
-    /// *Errors*: as [`RangeCursor::pinned`].
+    /// # Errors
+    /// As [`RangeCursor::pinned`].
     pub fn continued(
         state: &State,
         request: &RangeRequest,
@@ -211,7 +214,8 @@ impl RangeCursor {
 
     /// Runs one step within `budget`.
     ///
-    /// *Errors*: [`Reason::Compacted`] if the revision was compacted meanwhile and is not pinned.
+    /// # Errors
+    /// [`Reason::Compacted`] if the revision was compacted meanwhile and is not pinned.
     pub fn step(&mut self, state: &State, budget: Budget) -> Result<Step, Reason> {
         if self.is_compacted(state) {
             return Err(Reason::Compacted);

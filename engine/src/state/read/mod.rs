@@ -29,7 +29,8 @@ pub use txn::TxnCursor;
 /// Runs a validated `Range` in one call. For a range that may be large, use [`RangeCursor::unary`],
 /// which does the same in steps.
 ///
-/// *Errors*: [`Reason::FutureRevision`], [`Reason::Compacted`].
+/// # Errors
+/// [`Reason::FutureRevision`], [`Reason::Compacted`].
 /// Source: etcd `rpc.proto` `RangeRequest`, `RangeResponse`.
 pub fn range(state: &State, request: &RangeRequest) -> Result<RangeResponse, Reason> {
     let at = state.mvcc.check_revision(request.revision)?;
@@ -40,7 +41,9 @@ pub fn range(state: &State, request: &RangeRequest) -> Result<RangeResponse, Rea
 /// in steps.
 ///
 /// The request must be validated and satisfy [`super::validate::is_read_only`].
-/// *Errors*: [`Reason::FutureRevision`], [`Reason::Compacted`].
+///
+/// # Errors
+/// [`Reason::FutureRevision`], [`Reason::Compacted`].
 pub fn txn(state: &State, request: &TxnRequest) -> Result<TxnResponse, Reason> {
     let mut cursor = TxnCursor::open(state, request, MonoTime(u64::MAX));
     loop {

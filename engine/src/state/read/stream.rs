@@ -43,7 +43,8 @@ pub struct RangeStream {
 impl RangeStream {
     /// Opens a stream for a request that passed [`crate::state::validate::range_stream`].
     ///
-    /// *Errors*: [`Reason::FutureRevision`], [`Reason::Compacted`].
+    /// # Errors
+    /// [`Reason::FutureRevision`], [`Reason::Compacted`].
     pub fn open(state: &State, request: &RangeRequest) -> Result<RangeStream, Reason> {
         let at = state.mvcc.check_revision(request.revision)?;
         Ok(RangeStream {
@@ -68,7 +69,8 @@ impl RangeStream {
 
     /// Reads the next message.
     ///
-    /// *Errors*: [`Reason::Compacted`] ends the stream.
+    /// # Errors
+    /// [`Reason::Compacted`] ends the stream.
     pub fn step(&mut self, state: &State) -> Result<StreamStep, Reason> {
         let budget = Budget {
             keys: self.chunk_keys + usize::from(self.lookahead.is_none()),

@@ -64,7 +64,8 @@ impl<'a> TxnCursor<'a> {
     /// Runs one step: many small compares and ranges, or part of a large one. Returns the response
     /// once it is complete, with only the revision set in its header.
     ///
-    /// *Errors*: [`Reason::FutureRevision`]; [`Reason::Compacted`], also if a pin has expired and
+    /// # Errors
+    /// [`Reason::FutureRevision`]; [`Reason::Compacted`], also if a pin has expired and
     /// its revision has been compacted.
     pub fn step(&mut self, state: &State, budget: Budget) -> Result<Option<TxnResponse>, Reason> {
         let mut left = budget;

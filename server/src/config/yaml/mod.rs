@@ -235,7 +235,7 @@ fn ambiguity_warning(flag: &Flag, node: &Node) -> Option<Notice> {
     Some(Notice::warn(message, vec![("key", key), ("line", node.line.into()), ("value", value)]))
 }
 
-/// Release `07c6cab` read `data-dir: 3.10` as `3.1` and ignored `Data-Dir:`. Fails if that reading
+/// Earlier releases read `data-dir: 3.10` as `3.1` and ignored `Data-Dir:`. Fails if that reading
 /// leads to an existing store and the current one does not, so that an upgrade never starts empty
 /// by accident.
 fn check_store_is_found(
