@@ -209,20 +209,22 @@ impl WalState {
         let voted = hard_state.is_some_and(|state| {
             state.term != self.appended.term || state.vote != self.appended.vote
         });
-        if let Some(state) = hard_state {
-            assert!(state.term >= self.appended.term, "the term never decreases");
-            self.appended = state;
-            if matches!(self.pending.back(), Some(Pending::HardState(_))) {
-                self.pending.pop_back();
-            }
-            self.pending.push_back(Pending::HardState(state));
-        }
-        if entries.is_empty() && !voted && !must_sync {
-            // A new commit index alone is not worth a write; the next batch carries it.
-            return self.last_ticket;
+        let is_commit_only = entries.is_empty() && !voted && !must_sync;
+        // An append can be split over several batches, and a crash can fall between them. So the
+        // term goes before its entries, but the commit index goes after them: until they are
+        // written, it would cover the stale entries that they replace.
+        if let Some(state) = hard_state.filter(|_| voted) {
+            self.push_hard_state(HardState { commit: self.appended.commit, ..state });
         }
         for entry in entries {
             self.push_entry(entry);
+        }
+        if let Some(state) = hard_state {
+            self.push_hard_state(state);
+        }
+        if is_commit_only {
+            // A new commit index alone is not worth a write; the next batch carries it.
+            return self.last_ticket;
         }
         self.end_append(must_sync || voted)
     }
@@ -233,6 +235,15 @@ impl WalState {
         self.last_index = self.last_index.max(checkpoint.index.0);
         self.push_record(Record::Checkpoint(checkpoint));
         self.end_append(true)
+    }
+
+    fn push_hard_state(&mut self, state: HardState) {
+        assert!(state.term >= self.appended.term, "the term never decreases");
+        self.appended = state;
+        if matches!(self.pending.back(), Some(Pending::HardState(_))) {
+            self.pending.pop_back();
+        }
+        self.pending.push_back(Pending::HardState(state));
     }
 
     fn push_entry(&mut self, entry: Entry) {

@@ -1,5 +1,6 @@
 //! WAL tests on a simulated disk and on a real one, and their harness.
 
+mod commit_index;
 mod corruption;
 mod crash;
 mod history;
