@@ -8,7 +8,7 @@ use raft::{RawNode, Ready, StateRole};
 use crate::limits::{COMMITTED_BYTES_MAX, MESSAGE_BYTES_MAX, MESSAGES_IN_FLIGHT_MAX};
 use crate::log::{RaftLog, from_conf_state, from_raft};
 use crate::logger;
-use crate::read_index::ReadIndexQueue;
+use crate::read_index::{self, ReadIndexQueue};
 use crate::types::{
     Change, ChangeKind, Config, DeferredMessages, Effects, Entry, EntryKind, HardState, Inputs,
     Membership, Message, Role, SnapshotMetadata, Status, Stored,
@@ -322,7 +322,7 @@ impl Node {
         }
         if self.reads.needs_request() && raft.leader_id != 0 {
             let number = self.reads.start_request();
-            self.raw.read_index(number.to_le_bytes().to_vec());
+            self.raw.read_index(read_index::context(&self.config, number));
         }
     }
 
@@ -354,8 +354,10 @@ impl Node {
         let restore = ready.snapshot().clone();
         self.take_messages(&mut ready, effects);
         for state in ready.take_read_states() {
-            let Ok(context) = <[u8; 8]>::try_from(state.request_ctx.as_slice()) else { continue };
-            let reads = self.reads.complete_request(u64::from_le_bytes(context));
+            let Some(number) = read_index::own_number(&self.config, &state.request_ctx) else {
+                continue;
+            };
+            let reads = self.reads.complete_request(number);
             effects.read_ready.extend(reads.into_iter().map(|read| (read, state.index)));
         }
         if !restore.is_empty() {

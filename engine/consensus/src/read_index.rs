@@ -7,6 +7,20 @@
 //! ```
 
 use crate::limits::READS_WAITING_MAX;
+use crate::types::Config;
+
+/// The context of request `number`: member id, seed and number. It must be unique in the cluster
+/// and across restarts. The leader drops a request whose context is already pending, and a delayed
+/// response to an earlier process would give a newer read a stale index.
+pub(crate) fn context(config: &Config, number: u64) -> Vec<u8> {
+    [config.id, config.seed, number].map(u64::to_le_bytes).concat()
+}
+
+/// The number in a response's context, if this process sent the request.
+pub(crate) fn own_number(config: &Config, response: &[u8]) -> Option<u64> {
+    let number = u64::from_le_bytes(*response.last_chunk()?);
+    (response == context(config, number)).then_some(number)
+}
 
 /// The ids of the reads that have no read index yet.
 #[derive(Default)]

@@ -13,7 +13,8 @@ pub struct Config {
     pub heartbeat_ticks: usize,
     /// Enables Pre-Vote: a candidate polls the voters before it increments its term.
     pub pre_vote: bool,
-    /// Seeds the randomized election timeouts.
+    /// Seeds the randomized election timeouts, and tells this process's `ReadIndex` requests from
+    /// those of earlier ones. It must differ at every start.
     pub seed: u64,
 }
 

@@ -162,6 +162,47 @@ fn a_lost_read_index_request_is_retried() {
     assert_eq!(group.members[&follower].reads.iter().map(|read| read.0).collect::<Vec<_>>(), [21]);
 }
 
+/// C5: raft-rs drops a `ReadIndex` request whose context is already pending, so the first reads of
+/// two members must have different contexts. Both complete without a retry.
+#[test]
+fn read_index_requests_of_different_members_do_not_collide() {
+    let mut group = Group::new(&[1, 2, 3], 5);
+    group.elect();
+    for id in 1..=3 {
+        group.step(id, read(20 + id));
+    }
+    group.settle();
+    for (id, member) in &group.members {
+        assert_eq!(member.reads.iter().map(|read| read.0).collect::<Vec<_>>(), [20 + id]);
+    }
+}
+
+/// C5: a response that was delayed across a restart must not complete a newer read, which would
+/// then miss the writes in between.
+#[test]
+fn a_read_index_response_from_before_a_restart_is_ignored() {
+    let mut group = Group::new(&[1, 2, 3], 5);
+    let leader = group.elect();
+    let follower = if leader == 1 { 2 } else { 1 };
+    group.step(follower, read(21));
+    // Deliver the request, the leader's two heartbeats and their responses.
+    for _ in 0..5 {
+        group.deliver_one();
+    }
+    let (_, delayed) = group.net.pop_front().expect("the response to the follower");
+    assert_eq!(delayed.to, follower);
+    group.step(leader, propose(&["later"]));
+    group.settle();
+    group.members.get_mut(&follower).expect("a member").crash(follower);
+    group.tick(leader, 1);
+    group.settle();
+    group.step(follower, read(22));
+    group.step(follower, Inputs { messages: vec![delayed.data], ..Inputs::default() });
+    group.settle();
+    let commit = group.members[&leader].node.status().commit;
+    assert_eq!(group.members[&follower].reads, [(22, commit)]);
+}
+
 /// The stored commit index is clamped to the last entry, and the term is raised to that entry's.
 #[test]
 fn stored_hard_state_is_clamped_to_the_log() {
