@@ -203,7 +203,9 @@ impl Proposals {
     /// whose entries another leader has overwritten fail with `LeaderChanged`.
     pub(super) fn take_in_flight(&mut self, index: u64, term: u64) -> Option<InFlight> {
         while let Some(first) = self.in_flight.front() {
-            if first.index > index {
+            // Terms never decrease along the log, so a proposal of an earlier term is lost even if
+            // its index is still ahead.
+            if first.index > index && first.term >= term {
                 return None;
             }
             let first = self.in_flight.pop_front().expect("the queue is not empty");
@@ -294,6 +296,23 @@ mod tests {
         assert!(proposals.regranted_leases().is_empty());
         push(&mut proposals, [grant(8)]);
         assert_eq!(proposals.regranted_leases(), BTreeSet::from([LeaseId(8)]));
+    }
+
+    /// A member proposed at index 11 in term 2, was deposed, lost that entry, and now proposes at
+    /// index 9 in term 4. The stale proposal must not hide the new one when index 9 is applied.
+    #[test]
+    fn a_proposal_of_an_earlier_term_does_not_hide_later_ones() {
+        let mut proposals = Proposals::default();
+        push(&mut proposals, [(); 2].map(|()| Command::Put(PutRequest::default())));
+        for (index, term) in [(11, 2), (9, 4)] {
+            let waiting = proposals.remove_waiting(0);
+            proposals.push_in_flight(waiting, index, term, MonoTime(0));
+        }
+        assert!(proposals.take_in_flight(7, 2).is_none());
+        assert_eq!(proposals.in_flight(), 2, "both can still be committed");
+        let applied = proposals.take_in_flight(9, 4).expect("the proposal of term 4");
+        assert_eq!((applied.index, applied.term), (9, 4));
+        assert_eq!((proposals.len(), proposals.bytes()), (0, 0));
     }
 
     /// On a full disk, deletes and revocations that do not fit must not block the compaction that
