@@ -37,7 +37,13 @@ pub async fn truncate_file(io: &Io, path: &Path, size: u64) -> io::Result<File> 
 
 /// Whether the reserve file of an earlier run can be reused: no killed process still has it locked,
 /// and all of its blocks are allocated. A copy of the data directory may have made it sparse.
+///
+/// It must also have no other name. A reserve becomes a checkpoint by two renames. If a power loss
+/// keeps only the second, both names remain, and writing to the reserve destroys that checkpoint.
 pub(super) async fn is_usable(io: &Io, path: &Path, bytes: u64) -> bool {
+    if !io.disk().is_only_name(path).await.unwrap_or(false) {
+        return false;
+    }
     let flags = OpenFlags { write: true, ..OpenFlags::READ };
     let Ok(file) = io.disk().open(path, flags).await else { return false };
     file.lock().await.is_ok() && file.allocate(bytes).await.is_ok()

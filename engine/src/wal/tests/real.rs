@@ -81,6 +81,29 @@ fn a_linked_file_is_not_disposed_of() {
     std::fs::remove_dir_all(&directory).expect("the test owns the file");
 }
 
+/// After a power loss, a reserve's name can refer to the same file as a checkpoint. Adopting that
+/// reserve would let the next checkpoint overwrite or truncate the other.
+#[test]
+fn a_linked_reserve_is_not_adopted() {
+    let directory = std::env::temp_dir().join("ringbolt-wal-linked-reserve");
+    let _ = std::fs::remove_dir_all(&directory);
+    let home = directory.clone();
+    run(move |io| async move {
+        let created = Wal::create(&io, &home, IDENTITY, super::tiny(Mode::Safe)).await;
+        created.expect("the WAL is created").0.close().await.expect("a healthy disk");
+        let (other, content) = (home.join("other"), vec![7; 1 << 20]);
+        std::fs::write(&other, &content).expect("writable");
+        std::fs::hard_link(&other, home.join("0000000000000001.reserve")).expect("writable");
+        let (wal, _) = Wal::open(&io, &home, super::tiny(Mode::Safe)).await.expect("it opens");
+        if let Some(reserve) = wal.take_reserve().await {
+            std::fs::write(reserve, "the next checkpoint").expect("writable");
+        }
+        assert!(std::fs::read(&other).expect("readable") == content, "the other file changed");
+        wal.close().await.expect("a healthy disk");
+    });
+    std::fs::remove_dir_all(&directory).expect("the test owns the file");
+}
+
 fn run<F: Future<Output = ()> + 'static>(main: impl FnOnce(ringbolt_io::Io) -> F) {
     let (driver, _) = driver(Engine::Epoll, 1).expect("epoll is everywhere");
     let executor = Executor::new(driver);

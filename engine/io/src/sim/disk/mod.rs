@@ -460,7 +460,7 @@ impl FileSystem {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(FsResult::Size(None)),
                 Err(error) => Err(error),
             },
-            FsCall::IsOnlyName(path) => self.namespace.file(path).map(|_| FsResult::Bool(true)),
+            FsCall::IsOnlyName(path) => self.namespace.is_only_name(path).map(FsResult::Bool),
             FsCall::FreeBytes(_) => {
                 let capacity = self.faults.capacity_bytes.filter(|_| !self.faults.is_quota);
                 let capacity = capacity.unwrap_or(1 << 40);

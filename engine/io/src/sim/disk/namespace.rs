@@ -58,6 +58,12 @@ impl Namespace {
         }
     }
 
+    /// A file has two names if a power loss kept the later of two renames and lost the earlier.
+    pub(super) fn is_only_name(&self, path: &Path) -> io::Result<bool> {
+        let file = Entry::File(self.file(path)?);
+        Ok(self.cached.values().filter(|entry| **entry == file).count() == 1)
+    }
+
     pub(super) fn create(&mut self, path: &Path, inode: InodeId, sequence: u64) -> io::Result<()> {
         let path = absolute(path);
         self.directory(&parent(&path))?;
