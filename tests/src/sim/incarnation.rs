@@ -464,7 +464,7 @@ mod tests {
             pace: Some(Pace::Dense),
         };
         let mut run = Run::<ReplicaStore>::new(&options, Some(load));
-        for round in 0..60 {
+        for round in 0..120 {
             run.start();
             let reached = run.run_to(&[Stage::Idle]);
             let outcome =
