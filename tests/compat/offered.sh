@@ -216,6 +216,11 @@ check_beside_server() { # what needs a running server, all at once: each waits f
     while read -r code text words; do
         read -ra words <<<"$words"
         [ -x "$BIN_DIR/${words[0]}" ] || fail "no $BIN_DIR/${words[0]}: build it, or set BIN_DIR"
+        if [ "${words[1]:-}" = load ]; then
+            # One at a time: the loads share keys, and an update fails if another load writes its key.
+            expect_exit "$code" "$text" "$BIN_DIR/${words[0]}" "${words[@]:1}"
+            continue
+        fi
         expect_exit "$code" "$text" "$BIN_DIR/${words[0]}" "${words[@]:1}" &
         pids+=($!)
     done < <(rows tools)
