@@ -42,7 +42,7 @@ pub(super) async fn salvage(
 ) -> Result<Option<Manifest>, OpenError> {
     let walk = walk(scans, manifest);
     let reached = match replay(scans, &walk) {
-        Ok(content) if walk.end.is_some() && has_base(context, &content).await? => {
+        Ok(content) if walk.end.is_some() && has_base(context, &content, hints).await? => {
             content.last_index()
         }
         _ => 0,
@@ -120,9 +120,16 @@ async fn newest_checkpoint(
     Ok(newest.cloned())
 }
 
-/// Whether `content` starts at index 1 or at a checkpoint whose file exists.
-async fn has_base(context: &Context<'_>, content: &Content) -> Result<bool, OpenError> {
+/// Whether `content` starts at index 1, or at a checkpoint that exists and is not superseded.
+/// A superseded checkpoint's file is reused as the reserve, and a power loss can restore its name.
+async fn has_base(
+    context: &Context<'_>,
+    content: &Content,
+    hints: &RepairHints<'_>,
+) -> Result<bool, OpenError> {
+    let newest = hints.checkpoint.as_ref().map(|checkpoint| checkpoint.index);
     match &content.checkpoint {
+        Some(checkpoint) if newest > Some(checkpoint.index) => Ok(false),
         Some(checkpoint) => checkpoint_exists(context, checkpoint).await,
         None => Ok(content.entries.first().is_none_or(|first| first.index == RaftIndex(1))),
     }
