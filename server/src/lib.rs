@@ -15,6 +15,7 @@ pub mod cli;
 pub mod config;
 pub mod connection;
 mod data_dir;
+pub mod discovery;
 pub mod error;
 mod fatal;
 pub mod grpc;

@@ -64,7 +64,7 @@ refused "a data directory whose marker is damaged" 1 'is damaged .*write it anew
 touch "$WORK/file"
 : >"$WORK/held" # a file where the socket of the other members would be
 refused "a first start whose peer address is taken" 1 'already in use' --data-dir="$WORK/begun" "${away[@]}" --listen-peer-urls="unix://$WORK/held"
-refused "a cluster to join, after a start that made no store" 1 'cannot join a cluster' --data-dir="$WORK/begun" "${away[@]}" --initial-cluster-state=existing
+refused "a cluster without this member, after a start that made no store" 1 'find local name' --data-dir="$WORK/begun" "${away[@]}" --initial-cluster=other=http://127.0.0.1:23990
 refused "data directory is a file" 1 "$WORK/file" --data-dir="$WORK/file" "${away[@]}"
 not_writable() { # not_writable COMMAND...: starts the server as somebody who may not write here
     local status=0

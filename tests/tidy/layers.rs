@@ -17,7 +17,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "server/src/",
         "limits version config log fatal budget http http2 http1 grpc error rpc data_dir cli \
-         auto_compaction connection metrics web services relay keyspace_status start",
+         discovery auto_compaction connection metrics web services relay keyspace_status start",
     ),
 ];
 

@@ -10,8 +10,8 @@ use super::number::GoDuration;
 use super::url::{BindAddress, Scheme, Url};
 use super::value::{Settings, Source};
 use super::{
-    ClusterConfig, CompactionConfig, Config, IoEngine, KeepaliveConfig, LimitsConfig, LogConfig,
-    Personality, SocketConfig, limits, table,
+    ClusterConfig, CompactionConfig, Config, Discovery, DiscoveryService, IoEngine,
+    KeepaliveConfig, LimitsConfig, LogConfig, Personality, SocketConfig, limits, table,
 };
 
 /// The member name used when `--name` is empty.
@@ -79,17 +79,24 @@ impl Config {
 }
 
 fn cluster(s: &Settings) -> ClusterConfig {
+    let discovery = discovery(s);
     ClusterConfig {
         initial_advertise_peer_urls: s.urls("initial-advertise-peer-urls"),
         initial_cluster: initial_cluster(s),
         initial_cluster_state: s.text("initial-cluster-state"),
-        initial_cluster_token: s.text("initial-cluster-token"),
+        initial_cluster_token: match &discovery {
+            Some(Discovery::Service(service)) => service.token.clone(),
+            _ => s.text("initial-cluster-token"),
+        },
+        discovery,
         heartbeat_interval: Duration::from_millis(s.uint("heartbeat-interval")),
         election_timeout: Duration::from_millis(s.uint("election-timeout")),
         initial_election_tick_advance: s.flag("initial-election-tick-advance"),
         pre_vote: s.flag("pre-vote"),
         strict_reconfig_check: s.flag("strict-reconfig-check"),
         force_new_cluster: s.flag("force-new-cluster"),
+        max_learners: usize::try_from(s.int("max-learners")).unwrap_or(0),
+        auto_promote_learners: s.flag("auto-promote-learners"),
         snapshot_count: s.uint("snapshot-count"),
         snapshot_catchup_entries: s.uint("snapshot-catchup-entries"),
         max_wals: s.uint("max-wals"),
@@ -100,9 +107,27 @@ fn cluster(s: &Settings) -> ClusterConfig {
     }
 }
 
+fn discovery(s: &Settings) -> Option<Discovery> {
+    let (endpoints, domain) = (s.list("discovery-endpoints"), s.text("discovery-srv"));
+    if endpoints.is_empty() {
+        let service_suffix = s.text("discovery-srv-name");
+        return (!domain.is_empty()).then_some(Discovery::Srv { domain, service_suffix });
+    }
+    let time = |flag: &str| s.duration(flag).to_std();
+    Some(Discovery::Service(DiscoveryService {
+        endpoints,
+        token: s.text("discovery-token"),
+        dial_timeout: time("discovery-dial-timeout"),
+        request_timeout: time("discovery-request-timeout"),
+        keepalive_time: time("discovery-keepalive-time"),
+        keepalive_timeout: time("discovery-keepalive-timeout"),
+        user: s.text("discovery-user"),
+        password: s.text("discovery-password"),
+    }))
+}
+
 fn limits_config(s: &Settings) -> LimitsConfig {
     LimitsConfig {
-        max_learners: s.int("max-learners"),
         max_txn_ops: s.uint("max-txn-ops"),
         max_request_bytes: s.uint("max-request-bytes").min(limits::REQUEST_BYTES_MAX),
         max_concurrent_streams: u32::try_from(s.uint("max-concurrent-streams"))

@@ -12,6 +12,7 @@
 
 pub mod gates;
 pub mod help;
+pub mod initial_cluster;
 pub mod keyspace;
 pub mod limits;
 pub mod notice;
@@ -160,13 +161,18 @@ pub struct ClusterConfig {
     pub initial_advertise_peer_urls: Vec<Url>,
     pub initial_cluster: String,
     pub initial_cluster_state: String,
+    /// The token from which ids are derived. As in etcd, `--discovery-token` takes its place.
     pub initial_cluster_token: String,
+    /// The source of the initial members, if it is not `--initial-cluster`.
+    pub discovery: Option<Discovery>,
     pub heartbeat_interval: Duration,
     pub election_timeout: Duration,
     pub initial_election_tick_advance: bool,
     pub pre_vote: bool,
     pub strict_reconfig_check: bool,
     pub force_new_cluster: bool,
+    pub max_learners: usize,
+    pub auto_promote_learners: bool,
     pub snapshot_count: u64,
     pub snapshot_catchup_entries: u64,
     pub max_wals: u64,
@@ -176,11 +182,46 @@ pub struct ClusterConfig {
     pub downgrade_check_time: GoDuration,
 }
 
-/// Limits on requests, streams and learners.
+impl ClusterConfig {
+    /// Returns true for `--initial-cluster-state=existing`.
+    #[must_use]
+    pub fn is_joining(&self) -> bool {
+        self.initial_cluster_state == "existing"
+    }
+}
+
+/// A way to find the initial members.
+#[derive(Clone, Debug)]
+pub enum Discovery {
+    /// `--discovery-endpoints`: the members register in another cluster.
+    Service(DiscoveryService),
+    /// `--discovery-srv`: DNS SRV records list the members.
+    Srv {
+        /// The domain of the records.
+        domain: String,
+        /// `--discovery-srv-name`, which may be empty.
+        service_suffix: String,
+    },
+}
+
+/// The `--discovery-*` flags of v3 discovery. A zero duration disables the timer.
+#[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "fields are named as the flags that `table` describes")]
+pub struct DiscoveryService {
+    pub endpoints: Vec<String>,
+    pub token: String,
+    pub dial_timeout: Duration,
+    pub request_timeout: Duration,
+    pub keepalive_time: Duration,
+    pub keepalive_timeout: Duration,
+    pub user: String,
+    pub password: String,
+}
+
+/// Limits on requests and streams.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "fields are named as the flags that `table` describes")]
 pub struct LimitsConfig {
-    pub max_learners: i64,
     pub max_txn_ops: u64,
     pub max_request_bytes: u64,
     pub max_concurrent_streams: u32,

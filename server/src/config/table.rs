@@ -126,9 +126,9 @@ const ROWS: &[Row] = &[
     ("advertise-client-urls", Urls, "http://localhost:2379", "=", Clustering,
      "Client URLs that this member advertises in the member list."),
     ("initial-cluster", Text, "default=http://localhost:2380", "=", Clustering,
-     "Members at bootstrap, as comma-separated name=url pairs. This build allows one member."),
+     "Members at bootstrap, as comma-separated name=url pairs. Ignored once data exists."),
     ("initial-cluster-state", Word(&["new", "existing"]), "new", "=", Clustering,
-     "new bootstraps a cluster; existing is not supported. Ignored once data exists."),
+     "new bootstraps a cluster; existing joins one. Ignored once data exists."),
     ("initial-cluster-token", Text, "etcd-cluster", "=", Clustering,
      "Token that gives a new cluster and its members unique ids."),
     ("strict-reconfig-check", Bool, "true", "=", Clustering,
@@ -369,6 +369,8 @@ const ROWS: &[Row] = &[
      "Serve an additional store; can be repeated. Format: \
       NAME,listen-client-urls=URLS[,KEY=VALUE...], where KEY is advertise-client-urls, fsync, \
       data-dir, wal-dir or quota-backend-bytes."),
+    ("auto-promote-learners", Bool, "false", "=", Ringbolt,
+     "While this member leads, promote each learner to a voter once it has caught up."),
     ("unix-socket-mode", Text, "0600", "=", Ringbolt,
      "Octal permissions of Unix socket files. Group and others may not have more than \
       the owner."),

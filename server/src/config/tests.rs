@@ -325,14 +325,17 @@ fn unsupported_features_are_rejected() {
             "--listen-client-urls: ",
         ),
         (&["--listen-metrics-urls=unixs://m"], "--listen-metrics-urls: "),
-        (&["--discovery-srv", "example.com"], "--discovery-srv: "),
-        (&["--discovery-endpoints", "x", "--discovery-token", "t"], "--discovery-endpoints: "),
+        (&["--discovery-endpoints=https://a:1", "--discovery-token=t"], "--discovery-endpoints: "),
+        (
+            &["--discovery-endpoints=a:1", "--discovery-token=t", "--discovery-cacert=f"],
+            "--discovery-cacert: ",
+        ),
         (&["--auth-token", "jwt,pub-key=x"], "--auth-token: "),
     ];
     for (arguments, start) in rows {
         let error = verify_error(load_args(&[&["etcd"], *arguments].concat()));
         let rest = error.strip_prefix(start);
-        let names = "this build serves plaintext single members";
+        let names = "this build serves plaintext; ";
         assert!(rest.is_some_and(|rest| rest.starts_with(names)), "{error}");
     }
     let harmless = ["--cert-file=", "--auto-tls=false", "--cipher-suites=X", "--auth-token=simple"];
@@ -583,8 +586,8 @@ fn start_errors() {
         err("error setting up initial cluster: URL scheme must be http, https, unix, or unixs: ")
     );
     assert_eq!(
-        start(&["--initial-cluster", "m1=http://a:1,m2=http://a:1"]),
-        err("initial cluster m1=http://a:1,m2=http://a:1 has duplicate url")
+        start(&["--initial-cluster", "m2=http://localhost:2380,m1=http://localhost:2380"]),
+        err("initial cluster m1=http://localhost:2380,m2=http://localhost:2380 has duplicate url")
     );
     assert_eq!(
         start(&["--initial-cluster", "m1=http://a:1"]),
@@ -601,7 +604,7 @@ fn start_errors() {
     assert_eq!(start(&["--cipher-suites", suites]), Ok(()));
     let unknown = err("unexpected TLS cipher suite \"foo\"");
     assert_eq!(start(&["--cipher-suites", &format!("{suites},foo")]), unknown);
-    assert!(start(&["--initial-cluster", "m1=http://a:1,m2=http://a:2"]).is_err());
+    assert_eq!(start(&["--initial-cluster", "m1=http://localhost:2380,m2=http://a:2"]), Ok(()));
     assert_eq!(validate::compaction_retention("revision", "10m"), Ok(600_000_000_000));
     assert_eq!(validate::compaction_retention("periodic", "2"), Ok(7_200_000_000_000));
 }

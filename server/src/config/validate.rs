@@ -1,16 +1,18 @@
 //! Validation of parsed settings, with etcd's messages and in etcd's order.
 
-use std::net::IpAddr;
-
 use super::Config;
+use super::initial_cluster::{self, InitialCluster};
 use super::notice::Notice;
 use super::number::GoDuration;
 use super::table::{Flag, Group, flags};
-use super::url::{BindAddress, Url, to_strings};
+use super::url::{Url, to_strings};
 use super::value::{Settings, Source};
 
 const ELECTION_MS_MAX: u64 = 50_000;
 const TLS_VERSIONS: [&str; 2] = ["TLS1.2", "TLS1.3"];
+/// The flags that enable TLS towards `--discovery-endpoints`.
+const DISCOVERY_TLS: [&str; 4] =
+    ["discovery-insecure-transport", "discovery-cert", "discovery-key", "discovery-cacert"];
 /// The error after which etcd logs a second warning.
 pub const NO_ADVERTISE: &str =
     "--advertise-client-urls is required when --listen-client-urls is set explicitly";
@@ -237,18 +239,13 @@ pub fn unsupported_feature(flag: &Flag) -> Option<&'static str> {
     let harmless = ["cors", "host-whitelist", "self-signed-cert-validity", "cipher-suites"];
     let is_harmless = harmless.contains(&flag.name) || flag.name.starts_with("tls-");
     let is_tls = flag.group == Group::Security || flag.name.starts_with("peer-skip-");
-    match flag.name {
-        _ if is_tls && !is_harmless => Some("TLS"),
-        // The other discovery flags have no effect without these two.
-        "discovery-endpoints" | "discovery-srv" => Some("discovery"),
-        _ => None,
-    }
+    (is_tls && !is_harmless).then_some("TLS")
 }
 
 /// Rejects settings that request an unsupported feature, rather than ignoring them.
 fn reject_unsupported(settings: &Settings) -> Result<(), String> {
     let reject = |flag: &str, feature: &str| {
-        let reason = "this build serves plaintext single members";
+        let reason = "this build serves plaintext";
         Err(format!("--{flag}: {reason}; {feature} is not supported"))
     };
     for flag in flags().filter(|flag| !settings.is_default(flag)) {
@@ -267,6 +264,16 @@ fn reject_unsupported(settings: &Settings) -> Result<(), String> {
             return reject(name, &format!("TLS ({url})"));
         }
     }
+    let endpoints = settings.list("discovery-endpoints");
+    let is_tls = |endpoint: &&String| ["https:", "unixs:"].iter().any(|s| endpoint.starts_with(s));
+    if let Some(endpoint) = endpoints.iter().find(is_tls) {
+        return reject("discovery-endpoints", &format!("TLS ({endpoint})"));
+    }
+    let requests_tls =
+        |flag: &Flag| DISCOVERY_TLS.contains(&flag.name) && !settings.is_default(flag);
+    if let Some(flag) = flags().find(requests_tls).filter(|_| !endpoints.is_empty()) {
+        return reject(flag.name, "TLS");
+    }
     if settings.text("auth-token").starts_with("jwt") {
         return reject("auth-token", "a token type other than simple");
     }
@@ -274,8 +281,8 @@ fn reject_unsupported(settings: &Settings) -> Result<(), String> {
 }
 
 /// Flags that are accepted but have no effect, each with the reason.
-pub const NO_EFFECT: [(&str, &str); 27] = [
-    ("discovery-srv-name", "it applies only to --discovery-srv"),
+pub const NO_EFFECT: [(&str, &str); 23] = [
+    ("discovery-insecure-skip-tls-verify", "this build does not support TLS"),
     ("enable-distributed-tracing", "this build does not support tracing"),
     ("enable-pprof", "there are no Go profiles; /debug/pprof/ returns 404"),
     ("memory-mlock", "there is no mapped database file to lock"),
@@ -285,22 +292,18 @@ pub const NO_EFFECT: [(&str, &str); 27] = [
     ("backend-bbolt-freelist-type", "there is no bbolt file"),
     ("backend-batch-interval", "there is no bbolt backend"),
     ("backend-batch-limit", "there is no bbolt backend"),
-    ("force-new-cluster", "a single member already is a cluster of one"),
-    ("corrupt-check-time", "a single member has no peers to compare with"),
-    ("compact-hash-check-time", "a single member has no peers to compare with"),
+    ("corrupt-check-time", "members compare their hashes all the time"),
+    ("compact-hash-check-time", "members compare their hashes all the time"),
     ("auth-token-ttl", "this build does not support authentication"),
     ("bcrypt-cost", "this build does not support authentication"),
     ("snapshot-count", "checkpoints are triggered by WAL size, not by entry count"),
-    ("snapshot-catchup-entries", "a single member has no followers"),
-    ("initial-election-tick-advance", "a single member becomes leader immediately"),
-    ("pre-vote", "a single member needs no votes"),
-    ("strict-reconfig-check", "this build does not support membership changes"),
-    ("max-learners", "this build does not support membership changes"),
+    ("snapshot-catchup-entries", "the log kept for followers is limited by size, not by entries"),
+    ("initial-election-tick-advance", "the delay of the first election is not configurable"),
     ("compaction-batch-limit", "compaction runs in time slices"),
     ("compaction-sleep-interval", "compaction runs in time slices"),
-    ("raft-read-timeout", "a single member has no peers"),
-    ("raft-write-timeout", "a single member has no peers"),
-    ("downgrade-check-time", "this build does not support downgrades"),
+    ("raft-read-timeout", "the timeouts of peer connections are not configurable"),
+    ("raft-write-timeout", "the timeouts of peer connections are not configurable"),
+    ("downgrade-check-time", "the interval of the version check is not configurable"),
     ("feature-gates", "feature gates do not change this server's behaviour"),
 ];
 
@@ -315,8 +318,11 @@ fn warn_no_effect(settings: &Settings, notices: &mut Vec<Notice>) {
              The default value is enforced, ignoring user input.";
         notices.push(Notice::warn(text, vec![]));
     }
+    let srv_name = ("discovery-srv-name", "it applies only to --discovery-srv");
+    let srv_name = settings.text("discovery-srv").is_empty().then_some(&srv_name);
     for flag in flags().filter(|flag| !settings.is_default(flag)) {
-        if let Some((name, reason)) = NO_EFFECT.iter().find(|(name, _)| *name == flag.name) {
+        let mut rows = NO_EFFECT.iter().chain(srv_name);
+        if let Some((name, reason)) = rows.find(|(name, _)| *name == flag.name) {
             let fields = vec![("flag", format!("--{name}").into()), ("reason", (*reason).into())];
             notices.push(Notice::warn("flag has no effect in this server", fields));
         }
@@ -389,103 +395,15 @@ pub fn compaction_retention(mode: &str, text: &str) -> Result<i64, String> {
     }
 }
 
-/// Resolves a host name to its first address.
-pub type Resolve<'a> = &'a dyn Fn(&str) -> Option<IpAddr>;
-
-/// Validates `--initial-cluster` as etcd does when there is no data yet, and rejects a cluster with
-/// other members.
+/// Validates `--initial-cluster` as etcd does when there is no data yet. A list that comes from
+/// discovery is validated when it has arrived.
 ///
 /// # Errors
 /// The `error` field of the "discovery failed" log line.
-pub fn bootstrap(config: &Config, resolve: Resolve<'_>) -> Result<(), String> {
-    let members = members(&config.cluster.initial_cluster)?;
-    let own: Vec<&Url> =
-        members.iter().filter(|(name, _)| *name == config.name).map(|(_, url)| url).collect();
-    if own.is_empty() {
-        let name = &config.name;
-        return Err(format!(
-            "couldn't find local name {name:?} in the initial cluster configuration"
-        ));
-    }
-    duplicates(config, &members)?;
-    let others = members.iter().any(|(name, _)| *name != config.name);
-    if others {
-        return Err("--initial-cluster: this build serves plaintext single members; name this \
-             member only"
-            .to_owned());
-    }
-    if config.cluster.initial_cluster_state == "existing" {
-        return Err("--initial-cluster-state=existing: this build serves plaintext single \
-             members and cannot join a cluster; use new"
-            .to_owned());
-    }
-    advertised_peer_urls(config, &own, resolve)
-}
-
-fn members(text: &str) -> Result<Vec<(String, Url)>, String> {
-    let mut members = Vec::new();
-    for part in text.split(',').filter(|part| !part.is_empty()) {
-        let (name, url) = part.split_once('=').unwrap_or((part, ""));
-        let url =
-            Url::parse(url).map_err(|reason| format!("error setting up initial cluster: {reason}"));
-        members.push((name.trim().to_owned(), url?));
-    }
-    Ok(members)
-}
-
-fn duplicates(config: &Config, members: &[(String, Url)]) -> Result<(), String> {
-    let mut urls: Vec<&Url> = members.iter().map(|(_, url)| url).collect();
-    urls.sort();
-    if urls.windows(2).any(|pair| pair[0] == pair[1]) {
-        return Err(format!(
-            "initial cluster {} has duplicate url",
-            config.cluster.initial_cluster
-        ));
-    }
-    Ok(())
-}
-
-/// Checks that this member's URLs in `--initial-cluster` match its advertised peer URLs. Host names
-/// are resolved only if the lists differ without resolution.
-fn advertised_peer_urls(config: &Config, own: &[&Url], resolve: Resolve<'_>) -> Result<(), String> {
-    let advertised_urls: Vec<&Url> = config.cluster.initial_advertise_peer_urls.iter().collect();
-    if resolved_urls(own, &|_| None) == resolved_urls(&advertised_urls, &|_| None) {
+pub fn bootstrap(config: &Config, resolve: initial_cluster::Resolve<'_>) -> Result<(), String> {
+    if config.cluster.discovery.is_some() {
         return Ok(());
     }
-    let (ours, theirs) = (resolved_urls(&advertised_urls, resolve), resolved_urls(own, resolve));
-    if ours == theirs {
-        return Ok(());
-    }
-    let mut listed: Vec<String> = own.iter().map(|url| format!("{}={url}", config.name)).collect();
-    listed.sort();
-    let difference = ours.iter().zip(&theirs).find(|(ours, theirs)| ours != theirs);
-    let difference = difference
-        .map(|(ours, theirs)| format!(" (resolved urls: {ours:?} != {theirs:?})"))
-        .unwrap_or_default();
-    Err(format!(
-        "--initial-cluster has {} but missing from --initial-advertise-peer-urls={}{difference}",
-        listed.join(","),
-        to_strings(&config.cluster.initial_advertise_peer_urls).join(","),
-    ))
-}
-
-/// Returns the sorted URLs with host names replaced by canonical IP addresses. As in etcd,
-/// `localhost` is not resolved.
-fn resolved_urls(urls: &[&Url], resolve: Resolve<'_>) -> Vec<String> {
-    let resolve_url = |url: &&Url| {
-        let BindAddress::Tcp(host, port) = url.bind_address() else { return url.to_string() };
-        let ip: Option<IpAddr> = match host.as_str() {
-            "localhost" => None,
-            host => host.parse().ok().or_else(|| resolve(host)),
-        };
-        let host = match ip.map(|ip| ip.to_canonical()) {
-            Some(IpAddr::V6(ip)) => format!("[{ip}]:{port}"),
-            Some(IpAddr::V4(ip)) => format!("{ip}:{port}"),
-            None => url.host.clone(),
-        };
-        Url { host, ..(*url).clone() }.to_string()
-    };
-    let mut resolved: Vec<String> = urls.iter().map(resolve_url).collect();
-    resolved.sort();
-    resolved
+    let list = InitialCluster::parse(&config.cluster.initial_cluster)?;
+    list.check(config, resolve)
 }

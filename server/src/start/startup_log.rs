@@ -96,7 +96,7 @@ fn more_settings(config: &Config) -> Fields {
         ("auto-compaction-retention", retention.as_str().into()),
         ("auto-compaction-interval", retention.as_str().into()),
         ("downgrade-check-interval", cluster.downgrade_check_time.to_string().into()),
-        ("max-learners", config.limits.max_learners.into()),
+        ("max-learners", cluster.max_learners.into()),
         ("fsync", default.fsync.as_str().into()),
         ("flush-interval", time(config.flush_interval)),
         ("keyspaces", names.into()),
