@@ -10,7 +10,7 @@ use crate::client::{Connection, Endpoint, header_block};
 use crate::limits::{BULK_KEYS_PER_TXN, CALL_BYTES_IN_FLIGHT, CALLS_IN_FLIGHT};
 use crate::measures::VALUE_BYTES;
 use crate::server::Server;
-use crate::workload::put;
+use crate::workload::{KEYS, key, put};
 
 /// Upper bound on the size of one transaction sent by [`fill`].
 const TXN_BYTES: usize = 40_000;
@@ -40,12 +40,20 @@ pub fn pipeline(
         connection.flush()?;
         responses.clear();
         connection.receive(&mut responses)?;
-        if responses.iter().any(|response| response.message.is_empty()) {
-            return Err(io::Error::other(format!("{path} failed")));
+        if let Some(failed) = responses.iter().find(|response| response.message.is_empty()) {
+            return Err(io::Error::other(format!("{path} failed: {}", failed.reason())));
         }
         completed += u64::try_from(responses.len()).unwrap_or(0);
     }
     Ok(())
+}
+
+/// Writes the keys of the get workload, so that gets find them even if no put measure ran first.
+pub fn preload(server: &Server) -> io::Result<()> {
+    let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
+    pipeline(&server.unix(), "/etcdserverpb.KV/Put", KEYS, 2 * VALUE_BYTES, |number| {
+        put(key(number), &value).encode_to_vec()
+    })
 }
 
 /// Returns a 20-byte key: `prefix`, a slash and the zero-padded number.

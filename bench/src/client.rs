@@ -8,6 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use prost::Message;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, connect, socket_with};
 
 use crate::limits::{READ_BYTES, RESPONSE_S_MAX};
@@ -79,6 +80,13 @@ pub struct Response {
     pub message: Vec<u8>,
     /// The call's error, if it can be read without HPACK tables.
     pub error: Option<String>,
+}
+
+impl Response {
+    /// Returns the error of a failed call, for a message.
+    pub fn reason(&self) -> &str {
+        self.error.as_deref().unwrap_or("no readable reason was given")
+    }
 }
 
 /// How a connection handles received messages.
@@ -179,6 +187,14 @@ impl Connection {
             unacknowledged: 0,
             mode: ReceiveMode::Unary,
             counted: 0,
+        }
+    }
+
+    /// Replaces the default timeout of each blocking read.
+    pub fn set_read_timeout(&mut self, time: Duration) -> io::Result<()> {
+        match &self.socket {
+            Socket::Tcp(socket) => socket.set_read_timeout(Some(time)),
+            Socket::Unix(socket) => socket.set_read_timeout(Some(time)),
         }
     }
 
@@ -381,8 +397,28 @@ impl Connection {
         responses.push(Response { stream, message: body.unwrap_or_default(), error });
     }
 
-    /// Makes one call and waits for its response message, which is empty if the call failed.
+    /// Calls the method `path` and decodes its response. A gRPC error is returned as an error.
+    pub fn request<R: Message + Default>(
+        &mut self,
+        path: &str,
+        request: &impl Message,
+    ) -> io::Result<R> {
+        let response = self.unary(&header_block(path), &request.encode_to_vec());
+        let response = response.map_err(|error| io::Error::other(format!("{path}: {error}")))?;
+        R::decode(&response[..]).map_err(io::Error::other)
+    }
+
+    /// Makes one call and waits for its response message. A gRPC error is returned as an error.
     pub fn unary(&mut self, headers: &[u8], message: &[u8]) -> io::Result<Vec<u8>> {
+        let response = self.exchange(headers, message)?;
+        if response.message.is_empty() {
+            return Err(io::Error::other(format!("the call failed: {}", response.reason())));
+        }
+        Ok(response.message)
+    }
+
+    /// Makes one call and waits for its result. Only a failure of the connection is an error.
+    pub fn exchange(&mut self, headers: &[u8], message: &[u8]) -> io::Result<Response> {
         let stream = self.call(headers, message);
         self.flush()?;
         let mut responses = Vec::new();
@@ -391,7 +427,7 @@ impl Connection {
             self.flush()?;
             if let Some(response) = responses.iter().position(|response| response.stream == stream)
             {
-                return Ok(responses.swap_remove(response).message);
+                return Ok(responses.swap_remove(response));
             }
         }
     }

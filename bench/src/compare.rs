@@ -10,21 +10,21 @@ use prost::Message;
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use crate::CompareArguments;
-use crate::bulk::{fill, pipeline};
+use crate::bulk::{fill, preload};
 use crate::client::{Connection, header_block};
 use crate::idle_connections;
 use crate::interference::{self, Figure, Note};
 use crate::limits::SETTLE_S;
-use crate::measures::{Measure, SAFE, VALUE_BYTES, VOLATILE, megabytes};
+use crate::measures::{Measure, SAFE, VOLATILE, megabytes};
 use crate::probe;
 use crate::report::{self, Row};
 use crate::restart;
 use crate::server::Server;
 use crate::slow_lists;
-use crate::workload::{KEYS, LIST_KEYS, key, put};
+use crate::workload::LIST_KEYS;
 
 /// Ringbolt's port is etcd's port plus this offset.
-const PORT_OFFSET: u16 = 100;
+pub const PORT_OFFSET: u16 = 100;
 /// Duration of the idle measurement.
 const IDLE_S: u64 = 30;
 /// Repetitions of each list request, of which the median is reported.
@@ -60,16 +60,26 @@ pub fn run(arguments: &CompareArguments) -> io::Result<()> {
     if !run.probes.ping.is_empty() {
         println!("{}", run.probes.text());
     }
-    let is_compared = run.rows.iter().any(|row| !row.etcd.is_empty());
+    conclude(arguments, &run.rows, slow_lists::missed(&run.notes))
+}
+
+/// Writes the plot, prints the number of targets met, and applies `--strict`. `missed_in_notes` is
+/// the number of missed targets that have no row.
+pub fn conclude(
+    arguments: &CompareArguments,
+    rows: &[Row],
+    missed_in_notes: usize,
+) -> io::Result<()> {
+    let is_compared = rows.iter().any(|row| !row.etcd.is_empty());
     if let (Some(path), true) = (&arguments.plot, is_compared) {
-        report::plot(&run.rows, path).map_err(|error| io::Error::other(error.to_string()))?;
+        report::plot(rows, path).map_err(|error| io::Error::other(error.to_string()))?;
         println!("plot: {}", path.display());
     }
-    let (target_count, missed) = report::count_targets(&run.rows);
+    let (target_count, missed) = report::count_targets(rows);
     if target_count > 0 {
         println!("{} of {target_count} targets are met", target_count - missed);
     }
-    match slow_lists::missed(&run.notes) + missed {
+    match missed_in_notes + missed {
         missed if missed > 0 && arguments.strict => {
             Err(io::Error::other(format!("{missed} targets were missed or could not be measured")))
         }
@@ -133,8 +143,7 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn is_selected(&self, name: &str) -> bool {
-        let only = &self.arguments.only;
-        only.is_empty() || only.iter().any(|part| name.contains(part.as_str()))
+        self.arguments.is_selected(name)
     }
 
     /// Returns true only if `--only` names the measure. Used for long-running measures.
@@ -166,13 +175,8 @@ impl Run<'_> {
         }
         etcd.start()?;
         ours.start()?;
-        for server in [&etcd, &ours] {
-            // Preload the keys, so that gets find them even if no put measure ran first.
-            let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
-            pipeline(&server.unix(), "/etcdserverpb.KV/Put", KEYS, 2 * VALUE_BYTES, |number| {
-                put(key(number), &value).encode_to_vec()
-            })?;
-        }
+        preload(&etcd)?;
+        preload(&ours)?;
         self.probes.measure(self.arguments)?;
         for round in 0..self.arguments.rounds {
             for measure in measures {
@@ -201,12 +205,7 @@ impl Run<'_> {
     }
 
     fn add(&mut self, name: &str, ours: bool, value: f64) {
-        let index = self.rows.iter().position(|row| row.measure == name).unwrap_or_else(|| {
-            self.rows.push(Row { measure: name.to_owned(), ..Row::default() });
-            self.rows.len() - 1
-        });
-        let row = &mut self.rows[index];
-        if ours { row.ours.push(value) } else { row.etcd.push(value) }
+        report::add(&mut self.rows, name, ours, value);
     }
 
     fn add_ours(&mut self, figures: Vec<Figure>) {
@@ -352,8 +351,6 @@ fn check_list(connection: &mut Connection, prefix: &str) -> io::Result<()> {
 
 fn time_list(connection: &mut Connection, prefix: &str) -> io::Result<Duration> {
     let start = Instant::now();
-    if request_list(connection, prefix)?.is_empty() {
-        return Err(io::Error::other("a list request failed"));
-    }
+    request_list(connection, prefix)?;
     Ok(start.elapsed())
 }

@@ -267,9 +267,7 @@ fn compact(endpoint: &Endpoint, revision: u64) -> io::Result<Duration> {
     let revision = i64::try_from(revision).expect("few revisions");
     let request = CompactionRequest { revision, physical: true }.encode_to_vec();
     let from = Instant::now();
-    if connection.unary(&header_block("/etcdserverpb.KV/Compact"), &request)?.is_empty() {
-        return Err(io::Error::other("the compaction failed"));
-    }
+    connection.unary(&header_block("/etcdserverpb.KV/Compact"), &request)?;
     Ok(from.elapsed())
 }
 

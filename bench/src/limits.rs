@@ -29,6 +29,26 @@ pub const EXPIRY_S_MAX: u64 = 120;
 /// Time that a server gets to finish background work before it is measured.
 pub const SETTLE_S: u64 = 10;
 
+// Clusters
+
+/// Timeout for a cluster to agree on a leader, and to accept a new member.
+pub const STABLE_S_MAX: u64 = 30;
+/// A member counts as caught up if it answers a linearizable read within this time.
+pub const MEMBER_CALL_TIME_MAX: std::time::Duration = std::time::Duration::from_millis(250);
+/// Polling interval for a member's readiness and memory.
+pub const MEMBER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
+/// During a failover, another put is sent after this time without an acknowledgement.
+pub const FAILOVER_RETRY: std::time::Duration = std::time::Duration::from_millis(5);
+/// Duration of the writes before the leader is signalled. A member that was restarted in the
+/// previous trial connects to the other follower meanwhile.
+pub const FAILOVER_WARM_UP: std::time::Duration = std::time::Duration::from_millis(150);
+/// Duration of the writes after the first acknowledgement in the new term.
+pub const FAILOVER_TAIL: std::time::Duration = std::time::Duration::from_millis(50);
+/// Timeout for a failover.
+pub const FAILOVER_S_MAX: u64 = 15;
+/// Number of connections that fill the store before a member joins.
+pub const JOIN_FILL_CONNECTIONS: u64 = 4;
+
 // Soak test
 
 /// Number of connections that generate the load.

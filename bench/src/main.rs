@@ -1,12 +1,14 @@
 //! A black-box load generator: it uses only the wire protocol and does not link the engine.
 //!
 //! - `compare` starts etcd and Ringbolt, measures both in interleaved rounds along with raw disk
-//!   and socket probes, and prints the ratios and their spread.
+//!   and socket probes, and prints the ratios and their spread. With `--members 3` it measures
+//!   clusters instead: failover, throughput and a joining member.
 //! - `soak` puts Ringbolt under load for hours and checks that it stays stable.
 //! - `load` sends load to a server that is already running.
 
 mod bulk;
 mod client;
+mod cluster;
 mod compare;
 mod fanout;
 mod idle_connections;
@@ -99,6 +101,16 @@ pub struct CompareArguments {
     /// Directory on the disk to measure. The servers' data directories are created in it.
     #[arg(long, default_value = ".")]
     directory: PathBuf,
+    /// Members per cluster. With 3, the measures are "failover" (leader "killed", stopped by
+    /// "SIGTERM" or "frozen"), loads "at the leader", and "a member joins".
+    #[arg(long, value_enum, default_value = "1")]
+    members: Members,
+    /// With --members 3: number of trials of each failover; 0 skips those measures.
+    #[arg(long, default_value_t = 10)]
+    trials: usize,
+    /// With --members 3: size of the store that a member joins, in MB; 0 skips that measure.
+    #[arg(long, default_value_t = 2000)]
+    join_megabytes: u32,
     /// Number of rounds. Each round runs every measure once on each server.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
@@ -126,6 +138,7 @@ pub struct CompareArguments {
     #[arg(long)]
     strict: bool,
     /// Client port of etcd. Ringbolt uses this port + 100. Each also uses the next port for peers.
+    /// With --members 3, each uses eight consecutive ports.
     #[arg(long, default_value_t = 26790, value_parser = clap::value_parser!(u16).range(1..65_000))]
     port: u16,
     /// Writes an SVG bar chart of the ratios to etcd to this file.
@@ -133,9 +146,28 @@ pub struct CompareArguments {
     plot: Option<PathBuf>,
 }
 
+/// The cluster sizes that `compare` has measures for.
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum Members {
+    #[value(name = "1")]
+    One,
+    #[value(name = "3")]
+    Three,
+}
+
+impl CompareArguments {
+    /// Returns true if `--only` is absent or matches the measure's name.
+    fn is_selected(&self, name: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|part| name.contains(part.as_str()))
+    }
+}
+
 fn main() -> ExitCode {
     let result = match Arguments::parse().command {
-        Command::Compare(arguments) => compare::run(&arguments),
+        Command::Compare(arguments) => match arguments.members {
+            Members::One => compare::run(&arguments),
+            Members::Three => cluster::run(&arguments),
+        },
         Command::Soak(arguments) => soak::run(&arguments),
         Command::Completion { shell } => print_completion(shell),
         Command::Man => print_man_page(),

@@ -14,8 +14,10 @@ use crate::probe;
 use crate::server::Server;
 use crate::workload::Workload;
 
-/// Size of every written value.
+/// Size of a written value, unless the measure names another.
 pub const VALUE_BYTES: usize = 256;
+/// Size of a typical Kubernetes pod object.
+pub const POD_BYTES: usize = 10_000;
 
 /// A workload with its concurrency and socket type.
 pub struct Measure {

@@ -38,6 +38,16 @@ impl Row {
     }
 }
 
+/// Appends a value to the row called `name`, which is created if needed.
+pub fn add(rows: &mut Vec<Row>, name: &str, is_ours: bool, value: f64) {
+    let index = rows.iter().position(|row| row.measure == name).unwrap_or_else(|| {
+        rows.push(Row { measure: name.to_owned(), ..Row::default() });
+        rows.len() - 1
+    });
+    let row = &mut rows[index];
+    if is_ours { row.ours.push(value) } else { row.etcd.push(value) }
+}
+
 /// Returns the number of rows that have a target, and the number that miss it.
 pub fn count_targets(rows: &[Row]) -> (usize, usize) {
     let results: Vec<bool> = rows.iter().filter_map(|row| Some(row.target()?.1)).collect();
@@ -55,7 +65,8 @@ pub fn notes_table(rows: &[(String, String)]) -> String {
     table.to_string()
 }
 
-fn median(values: &[f64]) -> f64 {
+/// Returns the median, or NaN if there are no values.
+pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     let at = |index: usize| sorted.get(index).copied().unwrap_or(f64::NAN);

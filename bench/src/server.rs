@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use prost::Message;
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use rustix::process::{Pid, Signal, kill_process};
 
-use crate::client::{Connection, Endpoint, header_block};
+use crate::client::{Connection, Endpoint};
 use crate::limits::READY_S_MAX;
 
 /// An etcd or Ringbolt process. Dropping it kills the process and deletes its directory.
@@ -19,7 +19,10 @@ pub struct Server {
     binary: PathBuf,
     directory: PathBuf,
     port: u16,
-    /// Flags in addition to the common ones in [`Server::start`].
+    name: String,
+    /// The value of `--initial-cluster`.
+    initial_cluster: String,
+    /// Flags in addition to the common ones in [`Server::spawn`].
     flags: Vec<String>,
     child: Option<Child>,
 }
@@ -32,7 +35,32 @@ impl Server {
         let _ = std::fs::remove_dir_all(directory);
         std::fs::create_dir_all(directory)?;
         let directory = directory.canonicalize()?;
-        Ok(Server { binary, directory, port, flags: Vec::new(), child: None })
+        let (name, initial_cluster) = ("m".to_owned(), format!("m={}", Server::peer_url_for(port)));
+        Ok(Server {
+            binary,
+            directory,
+            port,
+            name,
+            initial_cluster,
+            flags: Vec::new(),
+            child: None,
+        })
+    }
+
+    /// Makes the server the member `name` of a cluster, instead of its only member.
+    pub fn in_cluster(mut self, name: String, initial_cluster: String) -> Server {
+        (self.name, self.initial_cluster) = (name, initial_cluster);
+        self
+    }
+
+    /// Returns the peer URL of a server with this client port.
+    pub fn peer_url_for(port: u16) -> String {
+        format!("http://127.0.0.1:{}", port + 1)
+    }
+
+    /// Returns the URL that other members connect to.
+    pub fn peer_url(&self) -> String {
+        Server::peer_url_for(self.port)
     }
 
     /// Adds a command-line flag.
@@ -56,34 +84,39 @@ impl Server {
         Endpoint::Unix(self.directory.join("sock"))
     }
 
-    /// Starts the process and returns the time until its first successful linearizable read.
-    pub fn start(&mut self) -> io::Result<Duration> {
-        let (client, peer) = (self.port, self.port + 1);
-        let begin = Instant::now();
+    /// Starts the process without waiting for it to become ready.
+    pub fn spawn(&mut self) -> io::Result<()> {
+        let (client, peer) = (self.port, self.peer_url());
         let log = std::fs::File::create(self.directory.join("log"))?;
         let child = Command::new(&self.binary)
-            .arg("--name=m")
+            .arg(format!("--name={}", self.name))
             .arg(format!("--data-dir={}", self.directory.join("data").display()))
             .arg(format!(
                 "--listen-client-urls=http://127.0.0.1:{client},unix://{}",
                 self.directory.join("sock").display()
             ))
             .arg(format!("--advertise-client-urls=http://127.0.0.1:{client}"))
-            .arg(format!("--listen-peer-urls=http://127.0.0.1:{peer}"))
-            .arg(format!("--initial-advertise-peer-urls=http://127.0.0.1:{peer}"))
-            .arg(format!("--initial-cluster=m=http://127.0.0.1:{peer}"))
+            .arg(format!("--listen-peer-urls={peer}"))
+            .arg(format!("--initial-advertise-peer-urls={peer}"))
+            .arg(format!("--initial-cluster={}", self.initial_cluster))
             .arg("--quota-backend-bytes=8589934592")
             .args(&self.flags)
             .stdout(Stdio::null())
             .stderr(log)
             .spawn()?;
         self.child = Some(child);
+        Ok(())
+    }
+
+    /// Starts the process and returns the time until its first successful linearizable read.
+    pub fn start(&mut self) -> io::Result<Duration> {
+        let begin = Instant::now();
+        self.spawn()?;
         while begin.elapsed() < Duration::from_secs(READY_S_MAX) {
             if self.read("ready").is_ok() {
                 return Ok(begin.elapsed());
             }
-            let ended = self.child.as_mut().map(|child| child.try_wait());
-            if !matches!(ended, Some(Ok(None))) {
+            if !self.is_running() {
                 break;
             }
             std::thread::sleep(Duration::from_millis(1));
@@ -96,22 +129,34 @@ impl Server {
         let request =
             RangeRequest { key: key.as_bytes().to_vec().into(), ..RangeRequest::default() };
         // Use the Unix socket, because the TCP port might belong to another server.
-        let mut connection = Connection::open(&self.unix())?;
-        let response =
-            connection.unary(&header_block("/etcdserverpb.KV/Range"), &request.encode_to_vec())?;
-        if response.is_empty() {
-            return Err(io::Error::other("the read failed"));
+        Connection::open(&self.unix())?.request("/etcdserverpb.KV/Range", &request)
+    }
+
+    /// Returns true if the process was started and has not exited.
+    pub fn is_running(&mut self) -> bool {
+        self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
+    }
+
+    /// Sends a signal to the process, if it is running.
+    pub fn signal(&mut self, signal: Signal) -> io::Result<()> {
+        if let (true, Some(child)) = (self.is_running(), &self.child) {
+            kill_process(Pid::from_child(child), signal)?;
         }
-        RangeResponse::decode(&response[..]).map_err(io::Error::other)
+        Ok(())
     }
 
     /// Sends SIGTERM and waits for the process to exit.
     pub fn stop(&mut self) -> io::Result<()> {
-        let Some(mut child) = self.child.take() else { return Ok(()) };
-        if let Some(id) = i32::try_from(child.id()).ok().and_then(rustix::process::Pid::from_raw) {
-            rustix::process::kill_process(id, rustix::process::Signal::TERM)?;
+        self.signal(Signal::TERM)?;
+        self.child.take().map_or(Ok(()), |mut child| child.wait().map(|_| ()))
+    }
+
+    /// Sends SIGKILL and waits for the process to exit.
+    pub fn kill(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            let _ = child.kill();
+            let _ = child.wait();
         }
-        child.wait().map(|_| ())
     }
 
     /// Returns the resident set size.
@@ -223,10 +268,7 @@ fn disk_bytes(directory: &Path) -> io::Result<u64> {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if let Some(child) = &mut self.child {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.kill();
         let _ = std::fs::remove_dir_all(&self.directory);
     }
 }

@@ -53,6 +53,16 @@ const TARGETS: &[(&str, Target)] = &[
     ("compaction: put p99 ÷ baseline", OursMax(1.5)),
     ("idle connections, a watcher each: resident MB", OursMax(500.0)),
     ("idle connections, a watcher each: put p50 ÷ baseline", OursMax(1.1)),
+    // Three members.
+    ("failover, leader killed: ms without a write, median", OursMax(300.0)),
+    ("failover, leader stopped by SIGTERM: ms without a write, median", OursMax(50.0)),
+    ("failover, leader frozen: ms without a write, median", RatioMax(1.0)),
+    ("at the leader, put, 1 client: p50 µs", RatioMax(0.6)),
+    ("at the leader, update, 100 × 1: calls/s", RatioMin(6.0)),
+    ("at the leader, put, 8 × 125: calls/s", RatioMin(8.0)),
+    ("at the leader, get, 100 × 1: calls/s", RatioMin(4.0)),
+    ("a member joins under load: s until caught up", OursMax(30.0)),
+    ("a member joins under load: leader's extra resident MiB", OursMax(256.0)),
 ];
 
 /// Returns the target for a report row, if it has one.

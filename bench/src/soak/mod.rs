@@ -185,8 +185,8 @@ impl Admin {
         }
         let request = CompactionRequest { revision, physical: false }.encode_to_vec();
         let response =
-            self.connection.unary(&header_block("/etcdserverpb.KV/Compact"), &request)?;
-        Ok(Some(response.is_empty()))
+            self.connection.exchange(&header_block("/etcdserverpb.KV/Compact"), &request)?;
+        Ok(Some(response.message.is_empty()))
     }
 }
 

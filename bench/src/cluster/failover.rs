@@ -1,0 +1,165 @@
+//! Measures the time without an acknowledged write when the leader fails.
+//!
+//! The client keeps a put in flight on each of the two followers. If a put fails or has no response
+//! after [`FAILOVER_RETRY`], it sends another. A late response still counts, so the result depends
+//! neither on a server's request timeout nor on whether it drops or queues writes without a leader.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use prost::Message;
+use ringbolt_proto::etcdserverpb::PutResponse;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::Signal;
+
+use super::members::Cluster;
+use crate::CompareArguments;
+use crate::client::{Connection, header_block};
+use crate::limits::{FAILOVER_RETRY, FAILOVER_S_MAX, FAILOVER_TAIL, FAILOVER_WARM_UP};
+use crate::measures::VALUE_BYTES;
+use crate::report::{self, Row};
+use crate::workload::{key, put};
+
+/// The interval at which retries are checked while no response arrives.
+const TICK: Timespec = Timespec { tv_sec: 0, tv_nsec: 1_000_000 };
+
+const FAULTS: [(&str, Signal); 3] = [
+    ("failover, leader killed", Signal::KILL),
+    ("failover, leader stopped by SIGTERM", Signal::TERM),
+    ("failover, leader frozen", Signal::STOP),
+];
+
+/// Runs the trials of each selected fault on both clusters alternately.
+pub fn measure(arguments: &CompareArguments, rows: &mut Vec<Row>) -> io::Result<()> {
+    let faults: Vec<_> = FAULTS.iter().filter(|(name, _)| arguments.is_selected(name)).collect();
+    if faults.is_empty() || arguments.trials == 0 {
+        return Ok(());
+    }
+    let mut clusters = Cluster::start_both(arguments)?;
+    for (name, signal) in faults {
+        let mut gaps_ms = [Vec::new(), Vec::new()];
+        for _ in 0..arguments.trials {
+            for (cluster, gaps_ms) in clusters.iter_mut().zip(&mut gaps_ms) {
+                let gap = trial(cluster, *signal).map_err(|error| cluster.explain(&error))?;
+                gaps_ms.push(gap.as_secs_f64() * 1e3);
+            }
+        }
+        for (cluster, gaps_ms) in clusters.iter().zip(gaps_ms) {
+            let longest = gaps_ms.iter().copied().fold(0.0, f64::max);
+            for (figure, value) in [("median", report::median(&gaps_ms)), ("longest", longest)] {
+                let name = format!("{name}: ms without a write, {figure}");
+                report::add(rows, &name, cluster.is_ours, value);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Signals the leader, returns the longest time between two acknowledgements, and then brings the
+/// old leader back.
+fn trial(cluster: &mut Cluster, signal: Signal) -> io::Result<Duration> {
+    let leader = cluster.wait_for_leader()?;
+    let followers = cluster.members.iter().enumerate().filter(|(index, _)| *index != leader.index);
+    let connections = followers.map(|(_, member)| Connection::open(&member.tcp()));
+    let mut writer = Writer::new(connections.collect::<io::Result<_>>()?);
+    writer.write_for(FAILOVER_WARM_UP)?;
+    if writer.term != leader.term {
+        return Err(io::Error::other("the leader changed before it was signalled"));
+    }
+
+    let member = &mut cluster.members[leader.index];
+    writer.longest_gap = Duration::ZERO;
+    member.signal(signal)?;
+    writer.write_until(|writer| writer.term > leader.term)?;
+    writer.write_for(FAILOVER_TAIL)?;
+
+    if signal == Signal::STOP {
+        member.signal(Signal::CONT)?;
+    } else {
+        member.kill();
+        member.spawn()?;
+    }
+    // The member recovers now, so that it does not disturb the other cluster's trial.
+    cluster.wait_for_leader()?;
+    Ok(writer.longest_gap)
+}
+
+struct Writer {
+    /// A connection to each follower, and the time when its next put is due.
+    followers: Vec<(Connection, Instant)>,
+    headers: Vec<u8>,
+    request: Vec<u8>,
+    acknowledged_at: Instant,
+    longest_gap: Duration,
+    /// The highest Raft term in an acknowledgement.
+    term: u64,
+}
+
+impl Writer {
+    fn new(connections: Vec<Connection>) -> Writer {
+        let now = Instant::now();
+        Writer {
+            followers: connections.into_iter().map(|connection| (connection, now)).collect(),
+            headers: header_block("/etcdserverpb.KV/Put"),
+            request: put(key(0), &Bytes::from(vec![b'v'; VALUE_BYTES])).encode_to_vec(),
+            acknowledged_at: now,
+            longest_gap: Duration::ZERO,
+            term: 0,
+        }
+    }
+
+    /// Writes until the first acknowledgement after `time` has passed.
+    fn write_for(&mut self, time: Duration) -> io::Result<()> {
+        let end = Instant::now() + time;
+        self.write_until(|writer| writer.acknowledged_at >= end)
+    }
+
+    fn write_until(&mut self, is_done: impl Fn(&Writer) -> bool) -> io::Result<()> {
+        let begin = Instant::now();
+        while !is_done(self) {
+            if begin.elapsed().as_secs() >= FAILOVER_S_MAX {
+                return Err(io::Error::other(format!("no failover in {FAILOVER_S_MAX} s")));
+            }
+            self.send_due()?;
+            self.receive()?;
+        }
+        Ok(())
+    }
+
+    fn send_due(&mut self) -> io::Result<()> {
+        let now = Instant::now();
+        for (connection, due) in &mut self.followers {
+            if now >= *due && connection.has_window(2 * self.request.len()) {
+                connection.call(&self.headers, &self.request);
+                *due = now + FAILOVER_RETRY;
+            }
+            connection.flush()?;
+        }
+        Ok(())
+    }
+
+    /// Waits up to one tick for responses and records the acknowledgements among them.
+    fn receive(&mut self) -> io::Result<()> {
+        let sockets = self.followers.iter().map(|(socket, _)| PollFd::new(socket, PollFlags::IN));
+        let mut sockets: Vec<PollFd> = sockets.collect();
+        poll(&mut sockets, Some(&TICK))?;
+        let ready: Vec<bool> = sockets.iter().map(|socket| !socket.revents().is_empty()).collect();
+        let mut responses = Vec::new();
+        for ((connection, due), is_ready) in self.followers.iter_mut().zip(ready) {
+            if is_ready {
+                connection.receive(&mut responses)?;
+            }
+            for response in responses.drain(..) {
+                let response = PutResponse::decode(&response.message[..]);
+                // A failed call has an empty message, and therefore no header.
+                let Some(header) = response.map_err(io::Error::other)?.header else { continue };
+                let now = Instant::now();
+                self.longest_gap = self.longest_gap.max(now - self.acknowledged_at);
+                self.term = self.term.max(header.raft_term);
+                (self.acknowledged_at, *due) = (now, now);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,135 @@
+//! Starts the members of a cluster and finds its leader.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Instant;
+
+use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
+
+use crate::CompareArguments;
+use crate::client::Connection;
+use crate::compare::PORT_OFFSET;
+use crate::limits::{MEMBER_CALL_TIME_MAX, MEMBER_POLL_INTERVAL, STABLE_S_MAX};
+use crate::server::Server;
+
+const MEMBERS: u16 = 3;
+
+/// Three members on loopback ports. Dropping it kills them and deletes their directories.
+pub struct Cluster {
+    /// The members, in the order of their ports.
+    pub members: Vec<Server>,
+    /// False for the etcd cluster.
+    pub is_ours: bool,
+    binary: PathBuf,
+    directory: PathBuf,
+    port: u16,
+}
+
+/// The leader that all members agree on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Leader {
+    /// Its position in [`Cluster::members`].
+    pub index: usize,
+    /// Its Raft term.
+    pub term: u64,
+}
+
+impl Cluster {
+    /// Starts the members on empty data directories, without waiting for an election.
+    pub fn spawn(arguments: &CompareArguments, is_ours: bool) -> io::Result<Cluster> {
+        let (binary, port) = if is_ours {
+            (arguments.ours.clone(), arguments.port + PORT_OFFSET)
+        } else {
+            (arguments.etcd.clone(), arguments.port)
+        };
+        let directory = arguments.directory.clone();
+        let mut cluster = Cluster { members: Vec::new(), is_ours, binary, directory, port };
+        for number in 0..MEMBERS {
+            let mut member = cluster.prepare(number, MEMBERS)?;
+            member.spawn()?;
+            cluster.members.push(member);
+        }
+        Ok(cluster)
+    }
+
+    /// Starts the etcd cluster and the Ringbolt cluster, and waits until both have a leader.
+    pub fn start_both(arguments: &CompareArguments) -> io::Result<[Cluster; 2]> {
+        let mut clusters = [Cluster::spawn(arguments, false)?, Cluster::spawn(arguments, true)?];
+        for cluster in &mut clusters {
+            cluster.wait_for_leader().map_err(|error| cluster.explain(&error))?;
+        }
+        Ok(clusters)
+    }
+
+    /// Prepares a fourth member, which can be started after a `MemberAdd` call.
+    pub fn prepare_joiner(&self) -> io::Result<Server> {
+        Ok(self.prepare(MEMBERS, MEMBERS + 1)?.with_flag("--initial-cluster-state=existing"))
+    }
+
+    fn prepare(&self, number: u16, member_count: u16) -> io::Result<Server> {
+        let port = |number: u16| self.port + 2 * number;
+        let peers: Vec<String> = (0..member_count)
+            .map(|number| format!("m{number}={}", Server::peer_url_for(port(number))))
+            .collect();
+        let side = if self.is_ours { "ours" } else { "etcd" };
+        let directory = self.directory.join(format!("bench-{side}-{number}"));
+        let server = Server::new(&self.binary, &directory, port(number))?;
+        Ok(server.in_cluster(format!("m{number}"), peers.join(",")))
+    }
+
+    /// Waits until every member has caught up and all name the same leader.
+    pub fn wait_for_leader(&mut self) -> io::Result<Leader> {
+        let begin = Instant::now();
+        loop {
+            let error = match self.leader() {
+                Ok(leader) => return Ok(leader),
+                Err(error) => error,
+            };
+            let has_exit = self.members.iter_mut().any(|member| !member.is_running());
+            if has_exit || begin.elapsed().as_secs() >= STABLE_S_MAX {
+                return Err(io::Error::other(format!("the cluster did not become ready: {error}")));
+            }
+            std::thread::sleep(MEMBER_POLL_INTERVAL);
+        }
+    }
+
+    fn leader(&self) -> io::Result<Leader> {
+        let mut statuses: Vec<StatusResponse> = Vec::new();
+        for member in &self.members {
+            let mut connection = connect_if_caught_up(member)?;
+            statuses.push(
+                connection
+                    .request("/etcdserverpb.Maintenance/Status", &StatusRequest::default())?,
+            );
+        }
+        let (id, term) = (statuses[0].leader, statuses[0].raft_term);
+        let is_agreed = statuses.iter().all(|other| (other.leader, other.raft_term) == (id, term));
+        let index = statuses
+            .iter()
+            .position(|status| status.header.as_ref().is_some_and(|header| header.member_id == id));
+        match index {
+            Some(index) if is_agreed => Ok(Leader { index, term }),
+            _ => Err(io::Error::other("the members do not agree on a leader")),
+        }
+    }
+
+    /// Adds the binary and the state of every member to an error.
+    pub fn explain(&mut self, error: &io::Error) -> io::Error {
+        let mut text = format!("{}: {error}", self.binary.display());
+        for (number, member) in self.members.iter_mut().enumerate() {
+            text += &format!("\nm{number}: {}", member.status_and_log_tail());
+        }
+        io::Error::other(text)
+    }
+}
+
+/// Connects and makes a linearizable read with a short timeout. It succeeds only if the member has
+/// applied everything that was committed when the read began.
+pub fn connect_if_caught_up(member: &Server) -> io::Result<Connection> {
+    // Use the Unix socket, because the TCP port might belong to another server.
+    let mut connection = Connection::open(&member.unix())?;
+    connection.set_read_timeout(MEMBER_CALL_TIME_MAX)?;
+    let request = RangeRequest { key: "ready".into(), ..RangeRequest::default() };
+    let _: RangeResponse = connection.request("/etcdserverpb.KV/Range", &request)?;
+    Ok(connection)
+}

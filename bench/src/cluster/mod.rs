@@ -1,0 +1,44 @@
+//! `compare --members 3`: measures a three-member cluster of each server, with default timeouts and
+//! full durability. All members and the client share this machine.
+
+mod failover;
+mod join;
+mod members;
+mod throughput;
+
+use std::io;
+use std::time::Instant;
+
+use crate::report::{self, Row};
+use crate::{CompareArguments, compare};
+
+/// A group of measures that starts its own clusters and adds its figures to the rows.
+type Part = fn(&CompareArguments, &mut Vec<Row>) -> io::Result<()>;
+
+const PARTS: [(&str, Part); 3] =
+    [("failover", failover::measure), ("throughput", throughput::measure), ("join", join::measure)];
+
+/// Runs the selected measures and prints the report. If one group of measures fails, the others
+/// still run and are reported.
+pub fn run(arguments: &CompareArguments) -> io::Result<()> {
+    let (mut rows, mut failed) = (Vec::new(), Vec::new());
+    for (name, measure) in PARTS {
+        let (begin, rows_before) = (Instant::now(), rows.len());
+        if let Err(error) = measure(arguments, &mut rows) {
+            eprintln!("{name}: {error}");
+            failed.push(name);
+        } else if rows.len() > rows_before {
+            eprintln!("{name}: measured in {:.1} s", begin.elapsed().as_secs_f64());
+        }
+    }
+    if !rows.is_empty() {
+        println!("{}", report::table(&rows));
+    }
+    if !failed.is_empty() {
+        return Err(io::Error::other(format!("could not measure {}", failed.join(", "))));
+    }
+    if rows.is_empty() {
+        return Err(io::Error::other("nothing was measured: check --only (see --help)"));
+    }
+    compare::conclude(arguments, &rows, 0)
+}

@@ -1,0 +1,77 @@
+//! Measures the latency and throughput of a cluster, with all clients on the leader over TCP.
+
+use std::io;
+use std::time::Duration;
+
+use super::members::Cluster;
+use crate::CompareArguments;
+use crate::bulk::preload;
+use crate::interference::Figure;
+use crate::load::{self, Shape};
+use crate::measures::{POD_BYTES, VALUE_BYTES, to_f64};
+use crate::report::{self, Row};
+use crate::workload::Workload;
+
+/// Ordered by the volume written, so that background work left by a load cannot slow a lighter one.
+const LOADS: [(&str, Workload, Shape); 5] = [
+    ("at the leader, get, 100 × 1", Workload::Get, shape(100, 1, VALUE_BYTES)),
+    ("at the leader, put, 1 client", Workload::Put, shape(1, 1, VALUE_BYTES)),
+    ("at the leader, update, 100 × 1", Workload::Update, shape(100, 1, VALUE_BYTES)),
+    ("at the leader, put, 8 × 125", Workload::Put, shape(8, 125, VALUE_BYTES)),
+    ("at the leader, update of 10 KB, 100 × 1", Workload::Update, shape(100, 1, POD_BYTES)),
+];
+
+const fn shape(connections: usize, streams: usize, value_bytes: usize) -> Shape {
+    Shape { connections, streams, value_bytes }
+}
+
+/// Runs the rounds of each selected load on both clusters alternately.
+pub fn measure(arguments: &CompareArguments, rows: &mut Vec<Row>) -> io::Result<()> {
+    let loads: Vec<_> = LOADS.iter().filter(|(name, ..)| arguments.is_selected(name)).collect();
+    if loads.is_empty() || arguments.rounds == 0 {
+        return Ok(());
+    }
+    let mut clusters = Cluster::start_both(arguments)?;
+    for cluster in &mut clusters {
+        let leader = cluster.wait_for_leader();
+        let loaded = leader.and_then(|leader| preload(&cluster.members[leader.index]));
+        loaded.map_err(|error| cluster.explain(&error))?;
+    }
+    let time = Duration::from_secs(arguments.seconds);
+    for (name, workload, shape) in loads {
+        for round in 0..arguments.rounds {
+            // Alternate which cluster goes first.
+            for index in [round % 2, 1 - round % 2] {
+                let cluster = &mut clusters[index];
+                let figures = take(cluster, *workload, *shape, time);
+                for (figure, value) in figures.map_err(|error| cluster.explain(&error))? {
+                    report::add(rows, &format!("{name}: {figure}"), cluster.is_ours, value);
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+fn take(
+    cluster: &mut Cluster,
+    workload: Workload,
+    shape: Shape,
+    time: Duration,
+) -> io::Result<Vec<Figure>> {
+    let leader = cluster.wait_for_leader()?;
+    let outcome = load::run(&cluster.members[leader.index].tcp(), workload, shape, time)?;
+    if let Some(reason) = outcome.failure() {
+        return Err(io::Error::other(reason));
+    }
+    // This also lets the followers catch up before the other cluster is measured.
+    if cluster.wait_for_leader()? != leader {
+        return Err(io::Error::other("the leader changed under load"));
+    }
+    let at = |quantile: f64| to_f64(outcome.latency_us.value_at_quantile(quantile));
+    let mut figures = vec![("p50 µs", at(0.5)), ("p99 µs", at(0.99))];
+    if shape.connections > 1 {
+        figures.insert(0, ("calls/s", outcome.per_second()));
+    }
+    Ok(figures)
+}
