@@ -25,6 +25,7 @@ pub struct World {
     core: Shared,
     machines: Vec<Vec<Shard>>,
     turns: u64,
+    last_turn: MachineId,
 }
 
 struct Shard {
@@ -42,7 +43,7 @@ impl World {
         let sector = config.sector_bytes;
         assert!(sector == 512 || sector == 4096, "a sector has 512 or 4096 bytes, not {sector}");
         let core = Rc::new(RefCell::new(Core::new(seed, config)));
-        World { core, machines: Vec::new(), turns: 0 }
+        World { core, machines: Vec::new(), turns: 0, last_turn: MachineId(0) }
     }
 
     /// Adds a machine with an empty disk, accurate clocks and no process.
@@ -211,6 +212,7 @@ impl World {
     }
 
     fn turn(&mut self, machine: usize, index: usize, due: u64) {
+        self.last_turn = MachineId(machine);
         let shard = &mut self.machines[machine][index];
         {
             let mut core = self.core.borrow_mut();
@@ -348,6 +350,12 @@ impl World {
     #[must_use]
     pub fn now(&self) -> Duration {
         Duration::from_nanos(self.core.borrow().now)
+    }
+
+    /// Returns the machine that ran the most recent turn, to attribute log lines to it.
+    #[must_use]
+    pub fn last_turn(&self) -> MachineId {
+        self.last_turn
     }
 
     /// Returns the hash of all events so far. Runs with the same seed have the same hash.
