@@ -119,8 +119,6 @@ fn discovery(s: &Settings) -> Option<Discovery> {
         token: s.text("discovery-token"),
         dial_timeout: time("discovery-dial-timeout"),
         request_timeout: time("discovery-request-timeout"),
-        keepalive_time: time("discovery-keepalive-time"),
-        keepalive_timeout: time("discovery-keepalive-timeout"),
         user: s.text("discovery-user"),
         password: s.text("discovery-password"),
     }))

@@ -208,7 +208,7 @@ mod tests {
         assert!(theirs.contains("--listen-client-urls 'http://localhost:2379'"));
         let refused = "--client-cert-file.\n    Refused: TLS is not supported by this build.\n";
         assert!(ours.contains(refused) && theirs.contains(refused));
-        assert!(ours.contains("    No effect: a single member needs no votes.\n"));
+        assert!(ours.contains("    No effect: there is no bbolt file.\n"));
         assert!(usage(Personality::Ringbolt).contains("ringbolt recover --accept-loss"));
         assert!(!usage(Personality::Etcd).contains("recover"));
     }

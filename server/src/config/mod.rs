@@ -27,7 +27,7 @@ mod args;
 mod build;
 mod env;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod yaml;
 
 pub(crate) use build::resolve_path;
@@ -212,8 +212,6 @@ pub struct DiscoveryService {
     pub token: String,
     pub dial_timeout: Duration,
     pub request_timeout: Duration,
-    pub keepalive_time: Duration,
-    pub keepalive_timeout: Duration,
     pub user: String,
     pub password: String,
 }

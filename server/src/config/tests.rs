@@ -22,7 +22,7 @@ pub(super) fn load_with(
     })
 }
 
-pub(super) fn load_args(line: &[&str]) -> Outcome {
+pub(crate) fn load_args(line: &[&str]) -> Outcome {
     load_with(line, &[], Err("no such file or directory"))
 }
 
@@ -33,7 +33,7 @@ fn expect_exit(outcome: Outcome) -> Exit {
     }
 }
 
-pub(super) fn expect_run(outcome: Outcome) -> (Config, Vec<Notice>) {
+pub(crate) fn expect_run(outcome: Outcome) -> (Config, Vec<Notice>) {
     match outcome {
         Outcome::Run(config, notices) => (*config, notices),
         Outcome::Exit(exit) => panic!("expected a start, got {exit:?}"),

@@ -281,7 +281,9 @@ fn reject_unsupported(settings: &Settings) -> Result<(), String> {
 }
 
 /// Flags that are accepted but have no effect, each with the reason.
-pub const NO_EFFECT: [(&str, &str); 23] = [
+pub const NO_EFFECT: [(&str, &str); 25] = [
+    ("discovery-keepalive-time", "each request to the discovery service has its own connection"),
+    ("discovery-keepalive-timeout", "each request to the discovery service has its own connection"),
     ("discovery-insecure-skip-tls-verify", "this build does not support TLS"),
     ("enable-distributed-tracing", "this build does not support tracing"),
     ("enable-pprof", "there are no Go profiles; /debug/pprof/ returns 404"),

@@ -1,27 +1,45 @@
-//! Finds the members of a cluster for a member that has no data yet.
+//! Finds the members of a cluster for a member that has no data yet: in `--initial-cluster`, in
+//! DNS (`srv`), or through a discovery service (`registry`). All I/O here blocks.
 
+mod client;
+mod dns;
 mod limits;
+mod registry;
+mod srv;
+mod unary;
 
 use ringbolt_io::process;
 
-use crate::config::Config;
 use crate::config::initial_cluster::InitialCluster;
+use crate::config::{Config, Discovery};
 use crate::log;
 
 /// Returns the name and the sorted peer URLs of each initial member, including this one, after
-/// etcd's checks. Blocks the calling thread. Ids derive from
-/// `config.cluster.initial_cluster_token`.
+/// etcd's checks. Ids derive from `config.cluster.initial_cluster_token`. With a discovery service
+/// it waits, without a time limit, until all members have registered.
 ///
 /// # Errors
 /// The `error` field of the "discovery failed" log line.
 pub fn initial_members(config: &Config) -> Result<Vec<(String, Vec<String>)>, String> {
-    if config.cluster.discovery.is_some() {
-        return Err("this build does not support discovery; use --initial-cluster".to_owned());
-    }
-    let list = InitialCluster::parse(&config.cluster.initial_cluster)?;
     let on_failure = |host: &str| {
         log::warn("failed to resolve URL Host", vec![("host", host.into())]);
     };
-    list.check(config, &process::retrying_resolver(limits::RESOLVE_TIME_MAX, on_failure))?;
+    let resolve = process::retrying_resolver(limits::RESOLVE_TIME_MAX, on_failure);
+    let list = match &config.cluster.discovery {
+        None => InitialCluster::parse(&config.cluster.initial_cluster)?,
+        Some(Discovery::Service(_)) if config.cluster.is_joining() => {
+            let reason = "discovery URL should not be set when joining existing initial cluster";
+            return Err(reason.to_owned());
+        }
+        Some(Discovery::Service(service)) => registry::join(config, service)
+            .map_err(|reason| format!("failed to join discovery cluster ({reason})"))?,
+        Some(Discovery::Srv { domain, service_suffix }) => {
+            let targets = srv::targets(&dns::Resolver::of_system(), domain, service_suffix);
+            targets
+                .and_then(|targets| srv::cluster(config, &targets, &resolve, &process::resolve))
+                .map_err(|reason| format!("error setting up initial cluster: {reason}"))?
+        }
+    };
+    list.check(config, &resolve)?;
     Ok(list.members())
 }

@@ -1,0 +1,86 @@
+//! v3 discovery, with the built binary as the discovery service.
+
+#[allow(dead_code, reason = "the other test binaries use the rest")]
+mod support;
+
+use ringbolt_server::config::{self, Input, Outcome};
+use ringbolt_server::discovery::initial_members;
+use support::Harness;
+
+type Members = Vec<(String, Vec<String>)>;
+
+/// Runs discovery for a member that advertises `host`. The first endpoint has no server.
+fn discover(harness: &Harness, name: &str, host: &str, more: &[&str]) -> Result<Members, String> {
+    let root = harness.path.display();
+    let mut arguments = vec![
+        "etcd".to_owned(),
+        format!("--name={name}"),
+        format!("--initial-advertise-peer-urls=http://{host}:2380"),
+        format!("--discovery-endpoints=unix://{root}/none.sock,unix://{root}/c.sock"),
+        "--discovery-token=t".to_owned(),
+    ];
+    arguments.extend(more.iter().map(|flag| (*flag).to_owned()));
+    let Outcome::Run(config, _) = config::load(&Input {
+        arguments: &arguments,
+        environment: &[],
+        read_file: &|_| Err("no such file or directory".to_owned()),
+        default_host: &|| None,
+    }) else {
+        panic!("invalid flags: {arguments:?}");
+    };
+    assert_eq!(config.cluster.initial_cluster_token, "t");
+    initial_members(&config)
+}
+
+/// Three members race for two places.
+#[test]
+fn the_first_members_form_the_cluster() {
+    let harness = Harness::new("discovery");
+    let service = harness.start(&[]);
+    service.put("/_etcd/registry/t/_config/size", "2");
+    service.put("/_etcd/registry/t/members/junk", "no member");
+    let outcomes = std::thread::scope(|scope| {
+        let harness = &harness;
+        let join = |name| scope.spawn(move || discover(harness, name, name, &[]));
+        ["a", "b", "c"].map(join).map(|thread| thread.join().expect("no panic"))
+    });
+    let (joined, late): (Vec<_>, Vec<_>) = outcomes.into_iter().partition(Result::is_ok);
+    assert!(matches!(&late[..], [Err(error)] if error.contains("cluster is full")), "{late:?}");
+    assert_eq!(joined[0], joined[1]);
+    let members = joined[0].clone().expect("partitioned");
+    assert_eq!(members.len(), 2);
+    let (name, urls) = &members[0];
+    assert_eq!(*urls, [format!("http://{name}:2380")]);
+    assert_eq!(discover(&harness, name, name, &[]), joined[0], "a repeated first start");
+}
+
+/// The key is the one that etcd 3.7 writes for the same URL and token. Credentials do no harm to a
+/// service without authentication.
+#[test]
+fn a_member_registers_under_etcds_id() {
+    let harness = Harness::new("registration");
+    let service = harness.start(&[]);
+    service.put("/_etcd/registry/t/_config/size", "1");
+    let flags = ["--initial-advertise-peer-urls=http://127.0.0.1:21112", "--discovery-user=a:b"];
+    discover(&harness, "m1", "unused", &flags).expect("a cluster of one");
+    let key = "/_etcd/registry/t/members/b585886634af1ad0";
+    assert!(service.holds(key, "m1=http://127.0.0.1:21112"));
+}
+
+#[test]
+fn mistakes_end_the_start() {
+    let harness = Harness::new("mistakes");
+    let service = harness.start(&[]);
+    let assert_fails = |flags: &[&str], text: &str| {
+        let error = discover(&harness, "a", "a", flags).expect_err(text);
+        assert!(error.contains(text), "{error}");
+    };
+    assert_fails(&["--initial-cluster-state=existing"], "should not be set when joining");
+    assert_fails(&["--discovery-endpoints=nowhere"], "--discovery-endpoints: URL address");
+    assert_fails(&[], "size key not found");
+    service.put("/_etcd/registry/t/_config/size", "0");
+    assert_fails(&[], "size key is bad");
+    service.put("/_etcd/registry/t/_config/size", "2");
+    service.put("/_etcd/registry/t/members/1", "a=http://other:2380");
+    assert_fails(&[], "have the same name");
+}
