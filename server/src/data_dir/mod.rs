@@ -3,10 +3,17 @@
 //! The marker file `ringbolt` identifies the directory as ours and gives its layout version:
 //!
 //! ```text
-//! ringbolt data 1\n
+//! ringbolt data 3\n
 //! ```
-//! Each keyspace has a directory of its own below `keyspaces/`, with its own lock. Layout 2 differs
-//! from layout 1 only in that some keyspace has a separate WAL directory (see `wal_dir`).
+//! Each keyspace has a directory of its own below `keyspaces/`, with its own lock.
+//!
+//! | layout | contents |
+//! |---|---|
+//! | 1 | a single member; every WAL is in its keyspace's directory |
+//! | 2 | the same, but some keyspace has a separate WAL directory (see `wal_dir`) |
+//! | 3 | the WAL entries and checkpoints of a cluster member; WALs are in either place |
+//!
+//! All three open. Opening a keyspace writes the formats of layout 3, so `upgrade` comes first.
 
 mod limits;
 pub mod pairing;
@@ -20,7 +27,7 @@ use std::path::{Path, PathBuf};
 use ringbolt_io::{error_text, is_disk_full, process};
 
 use self::limits::{LOCK_TIME_MAX, MEMBER_DEPTH_MAX};
-use self::pairing::{ADOPT, PENDING, UNFINISHED, WAL_RECORD};
+use self::pairing::{PENDING, UNFINISHED};
 use crate::config::keyspace::{self, DEFAULT_NAME};
 use crate::config::notice::Notice;
 use crate::config::resolve_path;
@@ -32,12 +39,12 @@ pub const MARKER: &str = "ringbolt";
 const MARKER_PREFIX: &str = "ringbolt data ";
 /// The folder that holds the directories of the keyspaces.
 pub const KEYSPACES: &str = "keyspaces";
-/// An empty folder in `keyspaces/` that keeps the layout at 2; see `raise_layout`.
-const OUTSIDE: &str = ".separate-wal";
-/// The layout in which every WAL is in its keyspace's directory.
-const LAYOUT: u32 = 1;
-/// The layout with separate WAL directories, and the newest one.
+/// The oldest layout.
+const LAYOUT_FIRST: u32 = 1;
+/// The oldest layout that allows separate WAL directories.
 const LAYOUT_SEPARATE_WAL: u32 = 2;
+/// The layout that this release writes.
+const LAYOUT: u32 = 3;
 /// The entries of a data directory that cause no warning.
 const KNOWN: [&str; 4] = [MARKER, KEYSPACES, "client.sock", "lost+found"];
 
@@ -112,19 +119,19 @@ pub fn identify(
         }
     };
     match layout_of(&text) {
-        // This release creates the folder before it writes that layout.
+        // The folder is created before that layout is written.
         Some(LAYOUT_SEPARATE_WAL) if !has(KEYSPACES) => Err(failed(format!(
             "data directory {shown}: the file {MARKER} says layout {LAYOUT_SEPARATE_WAL}, but \
              {KEYSPACES}/ is missing. Restore it from a copy, or start with another --data-dir; if \
              a later release wrote this directory, start that release"
         ))),
         // The bootstrap flags are validated on every start until a store exists.
-        Some(LAYOUT | LAYOUT_SEPARATE_WAL) => Ok(default_store(path)),
+        Some(LAYOUT_FIRST..=LAYOUT) => Ok(default_store(path)),
         // The first start failed before it wrote the marker's text, for example with ENOSPC.
         None if text.is_empty() && !has(KEYSPACES) => Ok(DirectoryState::Empty),
-        Some(later) if later > LAYOUT_SEPARATE_WAL => Err(failed(format!(
+        Some(later) if later > LAYOUT => Err(failed(format!(
             "data directory {shown}: the file {MARKER} says layout {later}, which a later release \
-             wrote; this one knows up to {LAYOUT_SEPARATE_WAL}. Start that release, or another \
+             wrote; this one knows up to {LAYOUT}. Start that release, or another \
              --data-dir. {}",
             repair_hint(path)
         ))),
@@ -160,49 +167,34 @@ fn holds_files(path: &Path, depth: usize) -> bool {
     names.any(|name| depth == 0 || holds_files(&path.join(name), depth - 1))
 }
 
-/// Whether a keyspace of the data directory may have a separate WAL directory.
-fn has_separate_wal(path: &Path) -> bool {
-    let keyspaces = path.join(KEYSPACES);
-    let Ok(names) = process::list(&keyspaces) else { return true };
-    names.iter().flatten().any(|name| {
-        let has = |file: &&str| match fs::metadata(keyspaces.join(name).join(file)) {
-            Ok(_) => true,
-            Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
-        };
-        name == OUTSIDE || [WAL_RECORD, PENDING, ADOPT].iter().any(has)
-    })
-}
-
-/// Marks the data directory as layout 2. `is_outside`: a keyspace with a separate WAL has its own
-/// directory elsewhere, where later starts do not find its record.
+/// Marks a data directory of layout 1 as layout 2. The caller holds its lock.
 ///
 /// # Errors
 /// An I/O error, formatted with advice for the operator.
-pub fn raise_layout(path: &Path, is_outside: bool) -> Result<(), FatalError> {
+pub fn allow_separate_wal(path: &Path) -> Result<(), FatalError> {
     let keyspaces = path.join(KEYSPACES);
-    let mut made = process::create_private_dir(&keyspaces);
-    if is_outside {
-        made = made.and_then(|()| process::create_private_dir(&keyspaces.join(OUTSIDE)));
-    }
-    made.map_err(|error| Step::DataDirectory.failed(io_error_text(&keyspaces, &error)))?;
-    change_layout(path, LAYOUT, LAYOUT_SEPARATE_WAL)
+    process::create_private_dir(&keyspaces)
+        .map_err(|error| Step::DataDirectory.failed(io_error_text(&keyspaces, &error)))?;
+    raise_layout(path, LAYOUT_SEPARATE_WAL)
 }
 
-/// Marks the data directory as layout 1 again if no keyspace has a separate WAL any more.
+/// Durably marks the data directory with this release's layout, which earlier releases refuse. The
+/// caller holds its lock and has opened no keyspace yet.
 ///
 /// # Errors
 /// An I/O error, formatted with advice for the operator.
-pub fn lower_layout(path: &Path) -> Result<(), FatalError> {
-    if has_separate_wal(path) { Ok(()) } else { change_layout(path, LAYOUT_SEPARATE_WAL, LAYOUT) }
+pub fn upgrade(path: &Path) -> Result<(), FatalError> {
+    raise_layout(path, LAYOUT)
 }
 
 /// Overwrites the marker in place: a rename would drop its lock, and a truncation could leave it
 /// empty after a crash.
-fn change_layout(path: &Path, from: u32, to: u32) -> Result<(), FatalError> {
+fn raise_layout(path: &Path, to: u32) -> Result<(), FatalError> {
     let (marker, text) = (path.join(MARKER), marker_text(to));
     let change = || {
-        if layout_of(&process::read_text(&marker, MARKER_BYTES_MAX)?) != Some(from) {
-            return Ok(());
+        if layout_of(&process::read_text(&marker, MARKER_BYTES_MAX)?) >= Some(to) {
+            // A killed process may have written it without a sync.
+            return fs::File::open(&marker)?.sync_all();
         }
         let mut file = fs::OpenOptions::new().write(true).open(&marker)?;
         file.write_all(text.as_bytes())?;
@@ -223,12 +215,11 @@ fn layout_of(text: &str) -> Option<u32> {
 /// Explains how to rewrite a damaged marker. The marker is the only file without a checksum, so one
 /// flipped bit can look like another layout. The text avoids characters that the JSON log escapes.
 fn repair_hint(path: &Path) -> String {
-    let layout = if has_separate_wal(path) { LAYOUT_SEPARATE_WAL } else { LAYOUT };
     // The path is quoted below, because it may contain spaces.
     let marker = path.join(MARKER).display().to_string().replace('\'', r"'\''");
     format!(
         "If no later release ever ran here, only the file {MARKER} is damaged; write it anew with: \
-         echo {MARKER_PREFIX}{layout} > '{marker}'"
+         echo {MARKER_PREFIX}{LAYOUT} > '{marker}'"
     )
 }
 
@@ -250,7 +241,7 @@ pub fn claim(path: &Path, state: DirectoryState) -> Result<(), String> {
     }
     let (marker, text) = (path.join(MARKER), marker_text(LAYOUT));
     // Do not rewrite an intact marker: a crash during the write could destroy it.
-    let is_intact = |old: String| old == text || old == marker_text(LAYOUT_SEPARATE_WAL);
+    let is_intact = |old: String| (LAYOUT_FIRST..=LAYOUT).any(|known| old == marker_text(known));
     let has_marker = process::read_text(&marker, MARKER_BYTES_MAX).is_ok_and(is_intact);
     if state == DirectoryState::Empty && !has_marker {
         process::write_text(&marker, &text).map_err(|error| failed("open", &marker, &error))?;
@@ -320,15 +311,17 @@ mod tests {
         put(&path.join("stranger"), "");
         assert_eq!(identify(&path, &[], &mut notices), Ok(DirectoryState::Member));
         assert_eq!(notices.len(), 1);
-        put(&path.join(MARKER), "ringbolt data 2\n");
-        assert_eq!(identify(&path, &[], &mut notices), Ok(DirectoryState::Member));
+        for layout in LAYOUT_FIRST..=LAYOUT {
+            put(&path.join(MARKER), &marker_text(layout));
+            assert_eq!(identify(&path, &[], &mut notices), Ok(DirectoryState::Member));
+        }
         put(&path.join(MARKER), "ringbolt data 4\n");
         let refusal = identify(&path, &[], &mut notices).expect_err("a later layout");
         assert!(refusal.error.contains("a later release"), "{refusal:?}");
-        // One flipped bit turns layout 1 into 3, so the message must name the file.
-        put(&path.join(MARKER), "ringbolt data 3\n");
+        // One flipped bit turns layout 3 into 7, so the message must name the file.
+        put(&path.join(MARKER), "ringbolt data 7\n");
         let refusal = identify(&path, &[], &mut notices).expect_err("a damaged layout");
-        assert!(refusal.error.contains("the file ringbolt says layout 3"), "{refusal:?}");
+        assert!(refusal.error.contains("the file ringbolt says layout 7"), "{refusal:?}");
         put(&path.join(MARKER), "junk");
         let refusal = identify(&path, &[], &mut notices).expect_err("a damaged marker");
         assert!(refusal.error.contains("damaged"), "{refusal:?}");

@@ -128,11 +128,18 @@ impl Listing {
         self.names.iter().any(|name| checkpoint::is_checkpoint(name))
     }
 
+    /// Whether this is the directory of a keyspace that has had other members. The engine repairs
+    /// such a keyspace from them.
+    #[must_use]
+    pub fn has_peers(&self) -> bool {
+        self.has("members")
+    }
+
     /// Whether this is the directory of a keyspace that has data, here or in a WAL directory.
     #[must_use]
     pub fn is_keyspace(&self) -> bool {
         let has_data = self.has_wal() || self.has_checkpoint() || self.has(WAL_RECORD);
-        has_data && !self.has(DATA_RECORD)
+        (has_data || self.has_peers()) && !self.has(DATA_RECORD)
     }
 
     /// Whether the directory has one of etcd's WAL files: `<16 hex>-<16 hex>.wal`.

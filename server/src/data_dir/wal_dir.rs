@@ -1,9 +1,10 @@
 //! Separate WAL directories: where each keyspace's WAL is, and whether it belongs to the keyspace.
 //!
-//! - D1 The data directory's marker says layout 2 before any record is written, so a release that
-//!   knows only layout 1 refuses the directory.
+//! - D1 The data directory's marker says layout 2 or later before any record is written, so a
+//!   release that knows only layout 1 refuses the directory.
 //! - D2 A client is served only when both records (`pairing`) are durable under their final names.
-//!   From then on neither side starts without the other.
+//!   From then on neither side starts without the other, except that a member of a cluster gets a
+//!   lost WAL back from its peers.
 //! - D3 A refusal by `check` changes no file.
 //! - D4 Each start raises the generation in both records, and only after the keyspace has opened.
 //!   So an earlier copy of either side is recognized, and a failed start changes no owner.
@@ -28,7 +29,7 @@ use ringbolt_io::process;
 
 use super::limits::LOCK_TIME_MAX;
 use super::pairing::{self, ADOPT, DATA_RECORD, LOCK, Listing, PENDING, Record, WAL_RECORD};
-use crate::config::keyspace::{self, Fsync, Keyspace};
+use crate::config::keyspace::{Fsync, Keyspace};
 use crate::config::{Config, resolve_path};
 use crate::fatal::{FatalError, Step, io_error_text, quoted, recover_command};
 use crate::log;
@@ -39,6 +40,9 @@ enum Action {
     Create(u64),
     /// Pair the keyspace with the WAL that is there.
     Adopt,
+    /// The WAL is lost, and the engine will repair the keyspace from its peers. Gives the new WAL
+    /// directory the identity in the keyspace's record.
+    Replace(Record),
     /// The two directories are already paired. Nothing is written until the keyspace has opened.
     Keep,
 }
@@ -82,12 +86,8 @@ pub fn check(config: &Config) -> Result<(), FatalError> {
 pub fn claim(config: &Config) -> Result<(), FatalError> {
     // Another process may have changed the directories before it gave up the lock.
     check(config)?;
-    let separate: Vec<&Keyspace> =
-        config.keyspaces.iter().filter(|keyspace| path(config, keyspace).is_some()).collect();
-    if !separate.is_empty() {
-        let is_outside =
-            |one: &&Keyspace| one.directory != keyspace::directory(&config.data_dir, &one.name);
-        super::raise_layout(&config.data_dir, separate.iter().any(is_outside))?;
+    if config.keyspaces.iter().any(|keyspace| path(config, keyspace).is_some()) {
+        super::allow_separate_wal(&config.data_dir)?;
     }
     for_each(config, |keyspace| match path(config, keyspace) {
         Some(wal) => pair(config, keyspace, &wal),
@@ -97,8 +97,7 @@ pub fn claim(config: &Config) -> Result<(), FatalError> {
             pairing::remove(&keyspace.directory, PENDING)
         }
         None => Ok(()),
-    })?;
-    if separate.is_empty() { super::lower_layout(&config.data_dir) } else { Ok(()) }
+    })
 }
 
 /// Makes the pair final. Called when the keyspace is open, before it serves a client (D2, D4).
@@ -253,7 +252,7 @@ fn decide(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<Action, St
             root.path.display()
         ));
     }
-    if wal.has_checkpoint() || wal.has(WAL_RECORD) {
+    if wal.has_checkpoint() || wal.has_peers() || wal.has(WAL_RECORD) {
         return Err(format!("{wal_path} is a keyspace's directory; choose another WAL directory"));
     }
     if data.has_wal() && data.has(WAL_RECORD) {
@@ -294,6 +293,10 @@ fn decide_paired(keyspace: &Keyspace, data: &Listing, wal: &Listing) -> Result<A
         false => format!("start with {}, or move {last} there", flag(keyspace, &ours.path)),
     };
     if !wal.has_wal() {
+        // If the recorded WAL still exists, the flag is wrong.
+        if data.has_peers() && !Listing::of(&ours.path).is_ok_and(|last| last.has_wal()) {
+            return Ok(Action::Replace(ours));
+        }
         return Err(format!(
             "WAL directory {wal_path} is missing or empty, but {data_path} has data, and its WAL \
              was in {last}; {remedy}"
@@ -364,7 +367,7 @@ fn decide_unpaired(data: &Listing, wal: &Listing) -> Result<Action, String> {
         ));
     }
     if !wal.has_wal() {
-        if data.has_checkpoint() || data.has(ADOPT) {
+        if (data.has_checkpoint() && !data.has_peers()) || data.has(ADOPT) {
             return Err(format!(
                 "WAL directory {wal_path} is missing or empty, but {data_path} has data; name the \
                  directory that holds its WAL, or restore both from a copy"
@@ -412,10 +415,14 @@ fn pair(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<(), String> 
             let id = theirs.map_or_else(process::seed, |theirs| theirs.id);
             return write_records(data, wal, id, generation.unwrap_or(0));
         }
+        // The generation stays, so the lost WAL is accepted if it returns before the repair (D4).
+        Action::Replace(ours) => {
+            return Record { path: resolve_path(data), ..ours }.write(wal, DATA_RECORD);
+        }
         Action::Keep => {}
     }
     // Without a manifest, the engine would mistake unused segments for an unfinished first start.
-    if !Listing::of(wal)?.has(MANIFEST_FILE) {
+    if !Listing::of(wal)?.has(MANIFEST_FILE) && !Listing::of(data)?.has_peers() {
         return Err(format!(
             "the manifest {} is missing; restore both directories from the same copy, or rebuild \
              it with `{}`",

@@ -242,6 +242,9 @@ fn coordinate(
             Report::Bound(bound) => {
                 group.bound.push(bound);
                 if group.bound.len() == shards {
+                    // Not earlier: a start that cannot bind leaves the directory's layout alone.
+                    data_dir::upgrade(&config.data_dir)
+                        .inspect_err(|_| group.stop(config, reports))?;
                     group.open();
                 }
             }
