@@ -3,6 +3,7 @@
 //
 //	client checks -server BINARY [-flags "..."]     every check of checks.go
 //	client crash  -server BINARY -rounds N          kill -9 under a mixed load
+//	client failover -server BINARY -rounds N        N faults in a cluster under load
 //	client stall  -endpoint URL -pid PID            lists of 1 GB that nobody reads on
 //	client fill   -endpoint URL -noted FILE -rounds N  overwrites 16 MB N times on a full disk
 //	client holds  -endpoint URL -noted FILE         what fill noted is there
@@ -19,7 +20,7 @@ import (
 
 func main() {
 	if len(os.Args) < 2 {
-		fmt.Fprintln(os.Stderr, "usage: client checks|crash -server BINARY [flags]")
+		fmt.Fprintln(os.Stderr, "usage: client checks|crash|failover -server BINARY [flags]")
 		os.Exit(2)
 	}
 	flags := flag.NewFlagSet(os.Args[1], flag.ExitOnError)
@@ -27,11 +28,12 @@ func main() {
 	extra := flags.String("flags", "", "further flags for it, separated by spaces")
 	port := flags.Int("port", 24790, "client port; the peer port is the next one")
 	unix := flags.Bool("unix", false, "connect over the Unix socket instead of TCP")
-	rounds := flags.Int("rounds", 10, "crash: how many kills")
-	seed := flags.Int64("seed", time.Now().UnixNano(), "crash: seed of the load")
+	rounds := flags.Int("rounds", 10, "crash, failover: how many faults")
+	members := flags.Int("members", 3, "failover: size of the cluster; each member takes one port")
+	seed := flags.Int64("seed", time.Now().UnixNano(), "crash, failover: seed of the load")
 	endpoint := flags.String("endpoint", "", "stall, fill, holds: a running server")
 	pid := flags.Int("pid", 0, "stall: its process")
-	timed := flags.Bool("timed", true, "stall: judge the latency of other clients too")
+	timed := flags.Bool("timed", true, "stall: judge the latency of other clients too; failover: and gaps between renewals")
 	noted := flags.String("noted", "", "fill, holds: file of what was acknowledged")
 	only := flags.String("only", "", "checks: only those whose name contains this")
 	_ = flags.Parse(os.Args[2:])
@@ -55,6 +57,8 @@ func main() {
 		code = runChecks(server, *only)
 	case "crash":
 		code = runCrash(server, *rounds, *seed)
+	case "failover":
+		code = runFailover(server, *members, *rounds, *seed, *timed)
 	default:
 		fmt.Fprintln(os.Stderr, "no command", os.Args[1])
 	}
