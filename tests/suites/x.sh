@@ -6,7 +6,7 @@ source tests/suites/needs.sh
 source tests/suites/tier.sh
 
 SUITES=(unit lint sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
-    powercut seccomp keyspaces controlplane figures)
+    cluster failover powercut seccomp keyspaces controlplane kubeha figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
 QUICK_SUITES=(unit lint sim compare client compat package h2spec hostile badinput corruption crash)
 RESULTS=${RESULTS_DIR:-target/results}

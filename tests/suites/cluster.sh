@@ -1,0 +1,49 @@
+#!/usr/bin/env bash
+# Clusters as an operator sees them: bootstrap, membership, recovery and bad input (tests/cluster).
+#   cluster.sh [SCENARIO...]   default: all. Those of ETCD_SCENARIOS also pass with OURS set to etcd.
+set -euo pipefail
+CLIENT_PORT=${CLIENT_PORT:-24100}
+source tests/suites/lib.sh
+need curl xz
+peers etcd
+
+ETCD_SCENARIOS=(static_tcp static_unix force_new_cluster)
+# The longest come first.
+SCENARIOS=(snapshot kubeadm keyspaces auto_promote "${ETCD_SCENARIOS[@]}" damaged_wal memory strangers
+    wiped_member wrong_initial_cluster even_voters)
+AT_ONCE=4
+
+if [ $# = 1 ]; then
+    [[ " ${SCENARIOS[*]} " == *" $1 "* ]] || fail "no scenario $1; there are: ${SCENARIOS[*]}"
+    source tests/suites/members.sh
+    source tests/cluster/bootstrap.sh
+    source tests/cluster/membership.sh
+    source tests/cluster/recovery.sh
+    source tests/cluster/badinput.sh
+    "scenario_$1"
+    exit
+fi
+
+# Scenarios mostly wait, so they run side by side: each with its own directory and ten ports.
+[ $# = 0 ] || SCENARIOS=("$@")
+pids=() failed=()
+# SIGTERM, so that each scenario ends its own servers.
+trap 'kill "${pids[@]}" 2>/dev/null; wait; exit 130' INT TERM
+for scenario in "${SCENARIOS[@]}"; do
+    while [ "$(jobs -pr | wc -l)" -ge $AT_ONCE ]; do sleep 0.1; done
+    CLIENT_PORT=$((CLIENT_PORT + 10 * ${#pids[@]})) bash "$0" "$scenario" >"$WORK/$scenario" 2>&1 &
+    pids+=($!)
+done
+for i in "${!pids[@]}"; do
+    if wait "${pids[i]}"; then
+        echo "== ${SCENARIOS[i]}: passed"
+        cat "$WORK/${SCENARIOS[i]}"
+    else
+        failed+=("${SCENARIOS[i]}")
+    fi
+done
+for scenario in "${failed[@]}"; do
+    echo "== $scenario: FAILED"
+    cat "$WORK/$scenario"
+done
+[ ${#failed[@]} = 0 ] || fail "${failed[*]}"
