@@ -8,11 +8,14 @@
 //!   applies to a leader too.
 //! - C3 A member that is not the leader neither ticks nor campaigns until its last entry is
 //!   durable.
-//! - C4 A sole voter whose log has a membership change above the commit index does not campaign
-//!   until the caller confirms that the members in that change have responded.
+//! - C4 Membership changes one member at a time. A stored log with two membership entries proves
+//!   that the first is committed, so a restarted member is at most one change behind.
 //! - C5 A read gets its index only from a `ReadIndex` request sent after the read arrived, in a
 //!   term whose first entry is committed. A lost request is retried under a new number.
 //! - C6 The same seed and the same inputs give the same effects.
+//! - C7 A member that may have lost acknowledged state does not vote on what it still has
+//!   (`recovery`).
+//! - C8 No message from a peer makes raft-rs panic (`message`).
 //!
 //! ```text
 //! step:  persisted ─► messages ─► ticks ─► campaign ─► proposals ─► reads
@@ -25,16 +28,19 @@
 mod limits;
 mod log;
 mod logger;
+mod message;
 mod node;
 mod read_index;
+mod recovery;
 mod types;
 
 #[cfg(test)]
 mod tests;
 
 pub use limits::READS_WAITING_MAX;
+pub use message::{Message, MessageKind};
 pub use node::Node;
 pub use types::{
-    Change, ChangeKind, Config, DeferredMessages, Effects, Entry, EntryKind, HardState, Inputs,
-    Membership, Message, Role, SnapshotMetadata, Status, Stored,
+    Config, DeferredMessages, Effects, Entry, EntryKind, HardState, History, Inputs, Loss,
+    Membership, Need, Report, Role, Status, Stored,
 };

@@ -3,10 +3,12 @@
 /// Maximum bytes of entries in one append message. A single entry may exceed it.
 pub(crate) const MESSAGE_BYTES_MAX: u64 = 1024 * 1024;
 /// Maximum unacknowledged append messages per follower.
-pub(crate) const MESSAGES_IN_FLIGHT_MAX: usize = 256;
+pub(crate) const MESSAGES_IN_FLIGHT_MAX: usize = 64;
 /// Maximum bytes of committed entries that one step returns. A single entry may exceed it.
 pub(crate) const COMMITTED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Maximum reads that wait for a read index. The caller must enforce this limit.
 pub const READS_WAITING_MAX: usize = 64 * 1024;
+/// The largest term or index in a valid message. Incrementing it cannot overflow.
+pub(crate) const COUNTER_MAX: u64 = 1 << 62;
 
 const _: () = assert!(MESSAGE_BYTES_MAX <= COMMITTED_BYTES_MAX);

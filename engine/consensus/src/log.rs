@@ -1,10 +1,14 @@
 //! The in-memory Raft log, which implements the `Storage` trait of raft-rs.
 //!
+//! ```text
+//!   forgotten │ in the WAL; only terms are kept here │ in memory │
+//!       history.oldest                              base        last
+//! ```
+//!
 //! Invariants:
 //! - L1 Entries follow the base without a gap: entry `i` has index `base.index + 1 + i`.
 //! - L2 Terms never decrease along the log.
-//! - L3 Each payload is stored once, as shared bytes. raft-rs gets entries without payloads, except
-//!   when it builds a message for a peer.
+//! - L3 Each payload is stored once, as shared bytes. raft-rs only sees entries without payloads.
 
 use std::collections::VecDeque;
 
@@ -12,31 +16,35 @@ use bytes::Bytes;
 use raft::eraftpb::{self, ConfState, EntryType, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
-use crate::types::{Entry, EntryKind, HardState, Membership, SnapshotMetadata};
+use crate::types::{Entry, EntryKind, HardState, History, Membership, Stored};
+
+/// Bytes added to each entry's payload size when a size limit is applied.
+const ENTRY_OVERHEAD_BYTES: u64 = 96;
 
 /// The entries after `base`, which is the (index, term) of the last compacted entry.
 pub(crate) struct RaftLog {
     base: (u64, u64),
     entries: VecDeque<Entry>,
+    /// The accounted size of `entries`.
+    bytes: u64,
+    history: History,
+    /// Entries below the base, read from the WAL for the current step.
+    pub(crate) fetched: Vec<Entry>,
     initial: RaftState,
-    checkpoint: Option<SnapshotMetadata>,
 }
 
 impl RaftLog {
-    pub(crate) fn new(
-        base: (u64, u64),
-        entries: Vec<Entry>,
-        hard_state: HardState,
-        membership: &Membership,
-    ) -> RaftLog {
-        let hard_state = eraftpb::HardState {
-            term: hard_state.term,
-            vote: hard_state.vote,
-            commit: hard_state.commit,
+    pub(crate) fn new(stored: &Stored, hard_state: HardState) -> RaftLog {
+        let HardState { term, vote, commit } = hard_state;
+        let initial = RaftState {
+            hard_state: eraftpb::HardState { term, vote, commit },
+            conf_state: to_conf_state(&stored.membership),
         };
-        let initial = RaftState { hard_state, conf_state: to_conf_state(membership) };
-        let mut log = RaftLog { base, entries: VecDeque::new(), initial, checkpoint: None };
-        log.append(&entries);
+        let base = stored.base;
+        let history = stored.history.clone().unwrap_or(History { oldest: base, terms: Vec::new() });
+        let (entries, fetched) = (VecDeque::new(), Vec::new());
+        let mut log = RaftLog { base, entries, bytes: 0, history, fetched, initial };
+        log.append(&stored.entries);
         log
     }
 
@@ -44,47 +52,77 @@ impl RaftLog {
         self.entries.back().map_or(self.base.0, |entry| entry.index)
     }
 
+    /// The index of the last entry that is not in memory.
+    pub(crate) fn base(&self) -> u64 {
+        self.base.0
+    }
+
+    /// The index of the last entry that is not in the WAL either.
+    pub(crate) fn oldest(&self) -> u64 {
+        self.history.oldest.0
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// Appends entries. If the first index already exists, the log is truncated there first.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(first.index > self.base.0, "entry {} below base {}", first.index, self.base.0);
         assert!(first.index <= self.last() + 1, "gap: {} after {}", first.index, self.last());
-        let keep = self.position(first.index);
-        self.entries.truncate(keep);
+        while let Some(replaced) = self.entries.pop_back_if(|last| last.index >= first.index) {
+            self.bytes -= size(&replaced);
+        }
         for entry in entries {
             assert_eq!(entry.index, self.last() + 1, "a log has no gap");
             let before = self.entries.back().map_or(self.base.1, |last| last.term);
             assert!(entry.term >= before, "term {} after {before}", entry.term);
+            self.bytes += size(entry);
             self.entries.push_back(entry.clone());
         }
     }
 
+    /// An entry in memory or in `fetched`.
     pub(crate) fn get(&self, index: u64) -> Option<&Entry> {
-        if index <= self.base.0 { None } else { self.entries.get(self.position(index)) }
+        if index > self.base.0 {
+            return self.entries.get(usize::try_from(index - self.base.0 - 1).ok()?);
+        }
+        self.fetched.get(usize::try_from(index.checked_sub(self.fetched.first()?.index)?).ok()?)
     }
 
-    /// Drops the entries up to and including `index`.
-    pub(crate) fn compact(&mut self, index: u64) {
-        while self.base.0 < index {
+    /// Drops entries up to `index` from memory, as long as more than `bytes_kept` remain.
+    pub(crate) fn compact(&mut self, index: u64, bytes_kept: u64) {
+        while self.base.0 < index && self.bytes > bytes_kept {
             let Some(entry) = self.entries.pop_front() else { return };
+            self.bytes -= size(&entry);
+            if entry.term != self.base.1 {
+                self.history.terms.push((entry.index, entry.term));
+            }
             self.base = (entry.index, entry.term);
         }
     }
 
-    /// Replaces the whole log with a checkpoint received from the leader.
-    pub(crate) fn restore(&mut self, checkpoint: SnapshotMetadata) {
-        self.base = (checkpoint.index, checkpoint.term);
+    /// Records that the entries up to `index` cannot be read from the WAL.
+    pub(crate) fn forget(&mut self, index: u64) {
+        let index = index.min(self.base.0);
+        if index > self.oldest() {
+            self.history.oldest = (index, self.old_term(index));
+            self.history.terms.retain(|(first, _)| *first > index);
+        }
+    }
+
+    /// Replaces the whole log with a snapshot at `base`.
+    pub(crate) fn restore(&mut self, base: (u64, u64)) {
+        self.base = base;
+        self.history = History { oldest: base, terms: Vec::new() };
         self.entries.clear();
-        self.checkpoint = Some(checkpoint);
+        self.bytes = 0;
     }
 
-    /// Sets the checkpoint that serves as the Raft snapshot for lagging followers.
-    pub(crate) fn set_checkpoint(&mut self, checkpoint: SnapshotMetadata) {
-        self.checkpoint = Some(checkpoint);
-    }
-
-    fn position(&self, index: u64) -> usize {
-        usize::try_from(index - self.base.0 - 1).expect("an index in memory fits usize")
+    fn old_term(&self, index: u64) -> u64 {
+        let runs = self.history.terms.partition_point(|(first, _)| *first <= index);
+        self.history.terms[..runs].last().map_or(self.history.oldest.1, |(_, term)| *term)
     }
 }
 
@@ -98,22 +136,25 @@ impl Storage for RaftLog {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        context: GetEntriesContext,
+        _: GetEntriesContext,
     ) -> raft::Result<Vec<eraftpb::Entry>> {
-        if low <= self.base.0 {
+        if low <= self.oldest() {
             return Err(StorageError::Compacted.into());
         }
         assert!(high <= self.last() + 1, "entries up to {high} of {}", self.last());
-        let with_data = context.can_async();
+        if low < high && self.get(low).is_none() {
+            // The caller sees this through `Node::needs`.
+            return Err(StorageError::LogTemporarilyUnavailable.into());
+        }
         let budget = max_size.into().unwrap_or(u64::MAX);
         let mut used = 0u64;
         let mut found = Vec::new();
-        for entry in self.entries.range(self.position(low)..self.position(high)) {
-            used = used.saturating_add(entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES);
+        for entry in (low..high).map_while(|index| self.get(index)) {
+            used = used.saturating_add(size(entry));
             if !found.is_empty() && used > budget {
                 break;
             }
-            found.push(to_raft(entry, with_data));
+            found.push(to_raft(entry));
         }
         Ok(found)
     }
@@ -122,80 +163,54 @@ impl Storage for RaftLog {
         if index == self.base.0 {
             return Ok(self.base.1);
         }
-        if index < self.base.0 {
+        if index < self.oldest() {
             return Err(StorageError::Compacted.into());
+        }
+        if index < self.base.0 {
+            return Ok(self.old_term(index));
         }
         self.get(index).map(|entry| entry.term).ok_or(StorageError::Unavailable.into())
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.base.0 + 1)
+        Ok(self.oldest() + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {
         Ok(self.last())
     }
 
-    fn snapshot(&self, request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        let Some(checkpoint) =
-            self.checkpoint.as_ref().filter(|checkpoint| checkpoint.index >= request_index)
-        else {
-            return Err(StorageError::SnapshotTemporarilyUnavailable.into());
-        };
-        let mut snapshot = Snapshot::default();
-        let metadata = snapshot.mut_metadata();
-        metadata.index = checkpoint.index;
-        metadata.term = checkpoint.term;
-        metadata.conf_state = Some(to_conf_state(&checkpoint.membership));
-        Ok(snapshot)
+    /// Snapshots do not pass through raft-rs on the leader: the caller sees `Node::needs`, and the
+    /// follower's acknowledgement resumes replication.
+    fn snapshot(&self, _: u64, _: u64) -> raft::Result<Snapshot> {
+        Err(StorageError::SnapshotTemporarilyUnavailable.into())
     }
 }
 
-/// Bytes added to each entry's payload size when a size limit is applied.
-const ENTRY_OVERHEAD_BYTES: u64 = 16;
+fn size(entry: &Entry) -> u64 {
+    entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES
+}
 
-fn to_raft(entry: &Entry, with_data: bool) -> eraftpb::Entry {
+/// The entry for raft-rs, without its payload.
+pub(crate) fn to_raft(entry: &Entry) -> eraftpb::Entry {
     let mut raft = eraftpb::Entry { index: entry.index, term: entry.term, ..Default::default() };
     raft.set_entry_type(match entry.kind {
         EntryKind::Command => EntryType::EntryNormal,
         EntryKind::Membership => EntryType::EntryConfChangeV2,
     });
-    if with_data {
-        raft.data = entry.data.to_vec();
-    }
     raft
 }
 
-pub(crate) fn from_raft(raft: eraftpb::Entry) -> Entry {
+/// The entry that raft-rs has appended, with its payload.
+pub(crate) fn from_raft(raft: &eraftpb::Entry, data: Bytes) -> Entry {
     let kind = match raft.get_entry_type() {
         EntryType::EntryNormal => EntryKind::Command,
         EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => EntryKind::Membership,
     };
-    Entry { index: raft.index, term: raft.term, kind, data: Bytes::from(raft.data) }
+    Entry { index: raft.index, term: raft.term, kind, data }
 }
 
 pub(crate) fn to_conf_state(membership: &Membership) -> ConfState {
-    ConfState {
-        voters: membership.voters.clone(),
-        learners: membership.learners.clone(),
-        voters_outgoing: membership.voters_outgoing.clone(),
-        learners_next: membership.learners_next.clone(),
-        auto_leave: membership.auto_leave,
-    }
-}
-
-/// Sorts the ids, because raft-rs returns them in hash order (C6).
-pub(crate) fn from_conf_state(state: &ConfState) -> Membership {
-    let sorted = |ids: &[u64]| {
-        let mut ids = ids.to_vec();
-        ids.sort_unstable();
-        ids
-    };
-    Membership {
-        voters: sorted(&state.voters),
-        learners: sorted(&state.learners),
-        voters_outgoing: sorted(&state.voters_outgoing),
-        learners_next: sorted(&state.learners_next),
-        auto_leave: state.auto_leave,
-    }
+    let (voters, learners) = (membership.voters.clone(), membership.learners.clone());
+    ConfState { voters, learners, ..ConfState::default() }
 }

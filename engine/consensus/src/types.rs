@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::message::Message;
+
 /// The fixed parameters of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -28,8 +30,55 @@ pub struct Stored {
     pub hard_state: HardState,
     /// The entries after the base, without a gap.
     pub entries: Vec<Entry>,
-    /// The membership as of the base.
+    /// The newest membership that is known to be committed.
     pub membership: Membership,
+    /// The entries up to the base that can still be read from the WAL.
+    pub history: Option<History>,
+    /// What this member may have lost.
+    pub loss: Loss,
+}
+
+/// The terms of applied entries that are only in the WAL.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct History {
+    /// The (index, term) that the oldest readable entry follows.
+    pub oldest: (u64, u64),
+    /// The first index and the term of each run of entries with the same term, ascending.
+    pub terms: Vec<(u64, u64)>,
+}
+
+/// What a member may have lost of the state that it acknowledged to its peers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Loss {
+    /// Nothing.
+    #[default]
+    None,
+    /// The end of its log.
+    Entries,
+    /// Its term and vote too.
+    Everything,
+}
+
+/// What a member regularly tells all its peers, whoever leads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// Identifies the sender's process: its `Config::seed`.
+    pub run: u64,
+    /// Its current term.
+    pub term: u64,
+    /// The (term, index) of its last entry, in the order in which Raft compares logs.
+    pub log_end: (u64, u64),
+    /// Whether it has lost state and not caught up yet.
+    pub is_recovering: bool,
+}
+
+/// What a follower needs that is not in the leader's memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// The entries from this index on, from the WAL, through `Inputs::fetched`.
+    Entries(u64),
+    /// A snapshot.
+    Snapshot,
 }
 
 /// The Raft state that must survive a restart.
@@ -49,7 +98,7 @@ pub struct HardState {
 pub enum EntryKind {
     /// A state machine command. An empty one is the no-op entry of a new leader.
     Command = 0,
-    /// A membership change, to be passed to `Node::apply_membership`.
+    /// A command that changes the membership. The log holds at most one that is not applied.
     Membership = 2,
 }
 
@@ -87,59 +136,45 @@ pub struct Entry {
     pub data: Bytes,
 }
 
-/// The voters and learners of a group. During joint consensus there are two sets of voters.
+/// The voters and learners of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
     /// Voter ids, ascending.
     pub voters: Vec<u64>,
     /// Learner ids, ascending.
     pub learners: Vec<u64>,
-    /// The voters of the old configuration during joint consensus.
-    pub voters_outgoing: Vec<u64>,
-    /// Voters that become learners when joint consensus ends.
-    pub learners_next: Vec<u64>,
-    /// Whether the leader ends joint consensus automatically.
-    pub auto_leave: bool,
 }
 
 impl Membership {
     /// A membership with these voters and no learners.
     #[must_use]
     pub fn of_voters(voters: &[u64]) -> Membership {
-        Membership { voters: voters.to_vec(), ..Membership::default() }
+        Membership { voters: voters.to_vec(), learners: Vec::new() }
     }
 
     /// Whether `id` is the only voter. There may be learners.
     #[must_use]
     pub fn is_sole_voter(&self, id: u64) -> bool {
-        self.voters == [id] && self.voters_outgoing.is_empty()
+        self.voters == [id]
     }
 
     /// Whether `id` is the only member, with no learners either.
     #[must_use]
     pub fn is_alone(&self, id: u64) -> bool {
-        self.is_sole_voter(id) && self.learners.is_empty() && self.learners_next.is_empty()
+        self.is_sole_voter(id) && self.learners.is_empty()
     }
-}
 
-/// A proposed membership change.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
-    /// The changes and their Raft ids, in order. More than one uses joint consensus.
-    pub steps: Vec<(ChangeKind, u64)>,
-    /// Opaque data stored in the entry; see `Node::membership_context`.
-    pub context: Bytes,
-}
+    /// Whether `id` is a voter or a learner.
+    #[must_use]
+    pub fn contains(&self, id: u64) -> bool {
+        self.voters.contains(&id) || self.learners.contains(&id)
+    }
 
-/// The change to one member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ChangeKind {
-    /// Adds a voter, or promotes a learner.
-    AddVoter,
-    /// Adds a member that receives entries but does not vote.
-    AddLearner,
-    /// Removes the member from the group.
-    Remove,
+    /// The number of voters that form a majority.
+    #[must_use]
+    pub fn quorum(&self) -> usize {
+        self.voters.len() / 2 + 1
+    }
 }
 
 /// Everything that happened since the last step.
@@ -147,12 +182,15 @@ pub enum ChangeKind {
 pub struct Inputs {
     /// The number of clock ticks that have elapsed.
     pub ticks: u32,
-    /// Messages received from peers, each the `Message::data` that the sender produced.
-    pub messages: Vec<Bytes>,
+    /// Messages received from peers. They are untrusted: an inconsistent one is dropped.
+    pub messages: Vec<Message>,
+    /// Consecutive entries that were read from the WAL for a `Need::Entries`.
+    pub fetched: Vec<Entry>,
     /// Commands to append. Either all are accepted, in order, or none.
     pub proposals: Vec<Bytes>,
-    /// A membership change to propose.
-    pub change: Option<Change>,
+    /// A command that changes the membership, to append after `proposals`. It may add, remove or
+    /// promote one member.
+    pub change: Option<Bytes>,
     /// All steps up to this `Effects::number` are durable.
     pub persisted: Option<u64>,
     /// Every entry up to this index is applied.
@@ -161,17 +199,8 @@ pub struct Inputs {
     pub reads: Vec<u64>,
     /// Reads with ids up to this one have expired and no longer need a read index.
     pub reads_expired_up_to: u64,
-    /// Starts an election without waiting for the timeout.
+    /// Starts an election, with a Pre-Vote round, without waiting for the timeout.
     pub campaign: bool,
-}
-
-/// A message to a peer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Message {
-    /// The recipient's Raft id.
-    pub to: u64,
-    /// The encoded message, for the recipient's `Inputs::messages`.
-    pub data: Bytes,
 }
 
 /// Messages that may be sent only after a WAL write is durable (C2).
@@ -181,17 +210,6 @@ pub struct DeferredMessages {
     pub after: u64,
     /// The messages, in sending order.
     pub messages: Vec<Message>,
-}
-
-/// Describes a Raft snapshot. Its data, a checkpoint, is transferred separately.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SnapshotMetadata {
-    /// The last index that the snapshot covers.
-    pub index: u64,
-    /// The term of that index.
-    pub term: u64,
-    /// The membership as of that index.
-    pub membership: Membership,
 }
 
 /// The work that a step leaves to the caller.
@@ -205,8 +223,8 @@ pub struct Effects {
     pub hard_state: Option<HardState>,
     /// Whether the caller must make this step durable and report it in `Inputs::persisted`.
     pub must_write: bool,
-    /// A snapshot to install before the other effects of this step.
-    pub restore: Option<SnapshotMetadata>,
+    /// The (index, term) of a snapshot to install before the other effects of this step.
+    pub restore: Option<(u64, u64)>,
     /// Messages to send immediately.
     pub send: Vec<Message>,
     /// Messages to send once a given step is durable.
@@ -218,8 +236,8 @@ pub struct Effects {
     /// The log index of this step's first proposal. `None` if there were no proposals or they were
     /// dropped because this member is not the leader.
     pub proposed: Option<u64>,
-    /// Whether `Inputs::change` was appended to the log.
-    pub change_accepted: bool,
+    /// The log index of `Inputs::change`, if it was appended.
+    pub change_proposed: Option<u64>,
     /// Whether the caller must step again, even without new inputs.
     pub more: bool,
 }

@@ -1,0 +1,204 @@
+//! Operations between two steps: membership, the state of followers, and leadership transfer.
+
+use bytes::Bytes;
+use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2};
+use raft::{ProgressState, StateRole, Storage};
+
+use super::Node;
+use crate::message::{Message, MessageKind};
+use crate::types::{Entry, Loss, Membership, Need, Report};
+
+impl Node {
+    /// Makes Raft use `target`, which must be committed and have a voter. It may be ahead of this
+    /// member's log: a candidate that lacks a committed change cannot win under it.
+    pub fn set_membership(&mut self, target: Membership) {
+        assert!(!target.voters.is_empty(), "a group has a voter");
+        if self.is_leader() && !target.voters.contains(&self.config.id) {
+            // raft-rs would go on leading, and panic at its next commit.
+            let term = self.term();
+            self.raw.raft.become_follower(term, 0);
+        }
+        // One step at a time, in an order that always leaves a voter.
+        let old = std::mem::replace(&mut self.membership, target.clone());
+        let added = target.voters.iter().filter(|id| !old.voters.contains(id));
+        let learners = target.learners.iter().filter(|id| !old.learners.contains(id));
+        let removed = old.voters.iter().chain(&old.learners).filter(|id| !target.contains(**id));
+        let steps = (added.map(|id| (ConfChangeType::AddNode, *id)))
+            .chain(learners.map(|id| (ConfChangeType::AddLearnerNode, *id)))
+            .chain(removed.map(|id| (ConfChangeType::RemoveNode, *id)));
+        for (kind, node_id) in steps {
+            let mut step = ConfChangeSingle { node_id, ..ConfChangeSingle::default() };
+            step.set_change_type(kind);
+            let change = ConfChangeV2 { changes: vec![step], ..ConfChangeV2::default() };
+            self.raw.apply_conf_change(&change).expect("a single step that leaves a voter");
+        }
+        // A report describes its sender's view of one membership.
+        self.recovery.reports.clear();
+        if !target.voters.contains(&self.raw.raft.leader_id) {
+            self.raw.raft.leader_id = 0;
+        }
+    }
+
+    /// Whether `Inputs::proposals` would be appended: this member leads and is not handing over.
+    #[must_use]
+    pub fn accepts_proposals(&self) -> bool {
+        self.is_leader() && self.raw.raft.lead_transferee.is_none()
+    }
+
+    /// Whether `Inputs::change` would be appended: every earlier change is applied.
+    #[must_use]
+    pub fn accepts_change(&self) -> bool {
+        let raft = &self.raw.raft;
+        self.accepts_proposals() && raft.commit_to_current_term() && !raft.has_pending_conf()
+    }
+
+    /// On the leader, the index up to which the log of `member` is known to match.
+    #[must_use]
+    pub fn matched(&self, member: u64) -> Option<u64> {
+        let progress = self.raw.raft.prs().get(member).filter(|_| self.is_leader());
+        progress.map(|progress| progress.matched)
+    }
+
+    /// On the leader, the index of the next entry to send to `member`.
+    #[must_use]
+    pub fn next_index(&self, member: u64) -> Option<u64> {
+        let progress = self.raw.raft.prs().get(member).filter(|_| self.is_leader());
+        progress.map(|progress| progress.next_idx)
+    }
+
+    /// On the leader, what `follower` needs next if that is not in memory.
+    #[must_use]
+    pub fn needs(&self, follower: u64) -> Option<Need> {
+        let progress = self.raw.raft.prs().get(follower).filter(|_| self.is_leader())?;
+        let (log, next) = (self.raw.store(), progress.next_idx);
+        if next > log.base() || !progress.recent_active || progress.is_paused() {
+            return None;
+        }
+        Some(if next > log.oldest() { Need::Entries(next) } else { Need::Snapshot })
+    }
+
+    /// The term of the entry at `index`, if it is in memory or in the WAL.
+    #[must_use]
+    pub fn term_at(&self, index: u64) -> Option<u64> {
+        self.raw.store().term(index).ok()
+    }
+
+    pub(super) fn send_fetched(&mut self, entries: Vec<Entry>) {
+        let range = entries[0].index..entries[0].index + entries.len() as u64;
+        self.raw.mut_store().fetched = entries;
+        for follower in [&self.membership.voters[..], &self.membership.learners].concat() {
+            let mut sent_from = 0;
+            while let Some(Need::Entries(next)) = self.needs(follower) {
+                if !range.contains(&next) || std::mem::replace(&mut sent_from, next) == next {
+                    break;
+                }
+                self.raw.raft.send_append(follower);
+            }
+        }
+    }
+
+    /// Messages to `peer` were dropped. The leader stops pipelining and probes again.
+    pub fn report_unreachable(&mut self, peer: u64) {
+        self.raw.report_unreachable(peer);
+    }
+
+    /// The connection to `peer` has ended. If `peer` is the leader, this member forgets it, keeping
+    /// term and vote, so that it grants Pre-Votes at once. Returns whether it did.
+    pub fn report_disconnected(&mut self, peer: u64) -> bool {
+        self.raw.report_unreachable(peer);
+        self.recovery.reports.remove(&peer);
+        let was_leader = self.raw.raft.leader_id == peer;
+        if was_leader {
+            self.raw.raft.leader_id = 0;
+        }
+        was_leader
+    }
+
+    /// There is a new connection. A leader announces itself without waiting for the next tick.
+    pub fn report_connected(&mut self) {
+        self.raw.ping();
+    }
+
+    /// What to tell the peers.
+    #[must_use]
+    pub fn own_report(&self) -> Report {
+        let (run, is_recovering) = (self.config.seed, self.is_recovering());
+        Report { run, term: self.term(), log_end: self.log_end(), is_recovering }
+    }
+
+    /// Records the report of a peer that uses the same membership.
+    pub fn receive_report(&mut self, peer: u64, report: Report) {
+        self.recovery.reports.insert(peer, report);
+        if self.recovery.loss == Loss::Everything
+            && let Some(term) = self.recovery.highest_term(&self.membership)
+        {
+            self.raw.raft.become_follower(term.max(self.term()), 0);
+            // The real vote is unknown, so cast no other in this term.
+            self.raw.raft.vote = self.config.id;
+            self.recovery.loss = Loss::Entries;
+        }
+        if report.is_recovering && self.is_leader() {
+            self.assist_recovery(peer, report.run);
+        }
+    }
+
+    /// Forgets what an earlier run of `peer` acknowledged, and tells it how far to catch up.
+    fn assist_recovery(&mut self, peer: u64, run: u64) {
+        let last = self.raw.raft.raft_log.last_index();
+        let Some(progress) = self.raw.raft.mut_prs().get_mut(peer) else { return };
+        if self.targets.get(&peer).is_none_or(|(known, _)| *known != run) {
+            self.targets.insert(peer, (run, last));
+            (progress.matched, progress.next_idx) = (0, last + 1);
+            (progress.state, progress.paused) = (ProgressState::Probe, false);
+            progress.ins.reset();
+        }
+        let (index, target) = (self.targets[&peer].1, MessageKind::RecoveryTarget);
+        self.outbox.push(Message { index, ..self.message(target, peer) });
+    }
+
+    /// Sets the entry to append first if this member is elected after a quorum has lost state.
+    pub fn set_fence(&mut self, fence: Bytes) {
+        self.fence = Some(fence);
+    }
+
+    /// What this member has lost and not regained.
+    #[must_use]
+    pub fn loss(&self) -> Loss {
+        self.recovery.loss
+    }
+
+    /// Whether this member has lost state and not caught up yet.
+    #[must_use]
+    pub fn is_recovering(&self) -> bool {
+        self.recovery.is_recovering()
+    }
+
+    /// Whether the leader's log contradicts what is committed here. The node then ignores all
+    /// messages, and its state must be discarded.
+    #[must_use]
+    pub fn has_diverged(&self) -> bool {
+        self.has_diverged
+    }
+
+    /// Starts handing leadership to the voter `to`. Raft gives up after an election timeout.
+    pub fn transfer_leadership(&mut self, to: u64) {
+        if self.raw.raft.state == StateRole::Leader {
+            self.raw.transfer_leader(to);
+        }
+    }
+
+    /// Planted bug: commits what only this leader has stored.
+    #[doc(hidden)]
+    pub fn planted_commit_alone(&mut self) {
+        let (term, is_leader) = (self.term(), self.is_leader());
+        let log = &mut self.raw.raft.raft_log;
+        if is_leader {
+            log.maybe_commit(log.persisted, term);
+        }
+    }
+
+    /// Keeps this member from ever campaigning again, because it is about to stop.
+    pub fn retire(&mut self) {
+        self.is_retired = true;
+    }
+}

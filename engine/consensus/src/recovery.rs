@@ -1,0 +1,73 @@
+//! The amnesia rule (C7): what a member may do after it has lost acknowledged state.
+//!
+//! ```text
+//! term lost ──every voter has reported──► log lost ──holds the leader's target──► intact
+//! (ignores Raft)                          (replicates, but does not vote)
+//! ```
+//!
+//! A member without its term could vote twice in a term, or follow a deposed leader. Any candidate
+//! that it voted for has at least that term, so the highest term of all voters is a safe start.
+//!
+//! If too few voters are intact to elect a leader, a recovering member votes after all, but only
+//! for a log that is as long as that of every voter. If a whole quorum is recovering, committed
+//! entries may be gone, and the winner's first entry is a fence.
+
+use std::collections::BTreeMap;
+
+use crate::types::{Loss, Membership, Report};
+
+/// This member's loss, and the latest report of each connected peer.
+pub(crate) struct Recovery {
+    own: u64,
+    pub(crate) loss: Loss,
+    /// The leader's last index when it learned of the loss. It covers all that was acknowledged.
+    pub(crate) target: Option<u64>,
+    pub(crate) reports: BTreeMap<u64, Report>,
+}
+
+/// Permission to vote for a candidate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Permit {
+    /// No committed entry is lost.
+    Lossless,
+    /// The winner must append a fence.
+    Lossy,
+}
+
+impl Recovery {
+    pub(crate) fn new(own: u64, loss: Loss) -> Recovery {
+        Recovery { own, loss, target: None, reports: BTreeMap::new() }
+    }
+
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.loss != Loss::None
+    }
+
+    /// The reports of all other voters, if each has sent one.
+    fn all_reports(&self, membership: &Membership) -> Option<Vec<Report>> {
+        let others = membership.voters.iter().filter(|id| **id != self.own);
+        others.map(|id| self.reports.get(id).copied()).collect()
+    }
+
+    /// The highest term of any peer, once every voter has reported.
+    pub(crate) fn highest_term(&self, membership: &Membership) -> Option<u64> {
+        self.all_reports(membership)?;
+        Some(self.reports.values().map(|report| report.term).max().unwrap_or(0))
+    }
+
+    /// Whether this member may vote for a candidate, or be one, whose log ends at `log_end`.
+    pub(crate) fn permit(&self, membership: &Membership, log_end: (u64, u64)) -> Option<Permit> {
+        match self.loss {
+            Loss::None => return Some(Permit::Lossless),
+            Loss::Everything => return None,
+            Loss::Entries => {}
+        }
+        let reports = self.all_reports(membership)?;
+        let intact = reports.iter().filter(|report| !report.is_recovering).count();
+        if intact >= membership.quorum() || reports.iter().any(|report| report.log_end > log_end) {
+            return None;
+        }
+        let is_lossy = membership.voters.len() - intact >= membership.quorum();
+        Some(if is_lossy { Permit::Lossy } else { Permit::Lossless })
+    }
+}
