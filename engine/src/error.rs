@@ -49,6 +49,17 @@ pub enum Reason {
     StreamSortOrder,
     StreamRevisionFilter,
     MemoryBudget,
+    MemberExists,
+    PeerUrlExists,
+    MemberNotFound,
+    MemberNotLearner,
+    LearnerNotReady,
+    TooManyLearners,
+    NotEnoughStartedMembers,
+    BadTransferee,
+    TransferTimeout,
+    NotCapable,
+    FollowsDefault,
 }
 
 impl From<Reason> for Error {

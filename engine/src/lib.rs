@@ -13,6 +13,7 @@ pub mod error;
 pub mod lease;
 pub mod limits;
 pub mod mvcc;
+pub mod peer;
 pub mod replica;
 mod space;
 pub mod state;

@@ -265,3 +265,73 @@ pub const CHECKPOINT_CHUNK_BYTES_MAX: usize = 1024 * 1024;
 pub const CHECKPOINT_CHUNKS_AHEAD: usize = 4;
 /// Maximum size of one checkpoint payload, which the loader reassembles from chunks in memory.
 pub const CHECKPOINT_PIECE_BYTES_MAX: usize = 1024 * 1024 * 1024;
+
+// Clusters
+
+/// WAL bytes between two positions from which old entries can be read.
+pub const WAL_SEEK_INTERVAL_BYTES: u64 = 256 * 1024;
+/// Maximum members of a cluster, including learners.
+pub const MEMBERS_MAX: usize = 64;
+/// Applied entries that a leader keeps in memory for slow followers. Older ones come from the WAL.
+pub const RAFT_LOG_BYTES_MAX: u64 = 32 * 1024 * 1024;
+/// A follower keeps this fraction of `RAFT_LOG_BYTES_MAX`, in case it becomes the leader.
+pub const RAFT_LOG_FOLLOWER_DIVISOR: u64 = 16;
+/// Memory mode has no WAL to read from, so it keeps this many times as much.
+pub const RAFT_LOG_MEMORY_MODE_FACTOR: u64 = 4;
+/// A follower whose Raft log is this much above the limit takes no entries until it has applied some.
+pub const RAFT_LOG_UNAPPLIED_BYTES_MAX: u64 = 2 * PROPOSALS_BYTES_MAX as u64;
+/// Bytes of entries read from the WAL for one append message.
+pub const FETCH_BYTES: usize = 1024 * 1024;
+/// Bytes queued for one peer. Further appends are dropped, and Raft probes the peer again.
+pub const PEER_QUEUE_BYTES_MAX: usize = 96 * 1024 * 1024;
+/// Bytes of appends and proposals in one write to a peer. A heartbeat waits for at most one write.
+pub const PEER_WRITE_BYTES: usize = 256 * 1024;
+/// Bytes received from peers and not yet processed. Above it their sockets are not read.
+pub const PEER_INBOX_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Maximum size of a frame before the handshake is complete.
+pub const PEER_HANDSHAKE_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Maximum size of a frame: one entry or one value of the largest size, and some more.
+pub const PEER_FRAME_BYTES_MAX: usize = WAL_RECORD_BYTES_MAX + 16 * 1024 * 1024;
+/// A payload of at least this size is sent from its own buffer rather than copied into its frame.
+pub const PEER_SHARED_BYTES_MIN: usize = 4096;
+/// Maximum handshakes in progress for one keyspace. Further connections are closed.
+pub const PEER_HANDSHAKES_MAX: usize = 128;
+/// The time allowed for connecting and for the handshake.
+pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A connection that is silent for this long is closed. Source: etcd's `--raft-read-timeout`.
+pub const PEER_SILENCE_MAX: Duration = Duration::from_secs(5);
+/// The longest interval between two status frames, which also keep a connection alive.
+pub const PEER_STATUS_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause before a peer is dialed again. It doubles up to `PEER_REDIAL_MAX`.
+pub const PEER_REDIAL_MIN: Duration = Duration::from_millis(20);
+/// The longest pause before a peer is dialed again. A peer that starts dials by itself.
+pub const PEER_REDIAL_MAX: Duration = Duration::from_millis(640);
+/// The same warning about a peer is logged at most once in this interval.
+pub const PEER_WARNING_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a member must be connected to count as active. Source: etcd's `HealthInterval`.
+pub const PEER_HEALTH_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a joining member asks its peers before it gives up.
+pub const JOIN_TIME_MAX: Duration = Duration::from_secs(10);
+/// The pause between two rounds of questions at startup.
+pub const BOOTSTRAP_RETRY: Duration = Duration::from_millis(200);
+/// After the leader's connection has closed, the followers campaign this far apart, by rank.
+pub const FAILOVER_STAGGER: Duration = Duration::from_millis(15);
+/// How often they retry while no election has begun.
+pub const FAILOVER_RETRY: Duration = Duration::from_millis(50);
+/// How long they leave an election that has begun to finish.
+pub const FAILOVER_ELECTION_TIME: Duration = Duration::from_millis(250);
+/// How long a removed member stays, so that its peers learn of the removal.
+pub const REMOVAL_LINGER: Duration = Duration::from_millis(500);
+/// A snapshot transfer may take this long plus one second per `SNAPSHOT_BYTES_PER_S_MIN`, because
+/// the leader cannot remove compacted history meanwhile.
+pub const SNAPSHOT_TIME_MIN: Duration = Duration::from_secs(60);
+/// The slowest snapshot transfer that is allowed to finish.
+pub const SNAPSHOT_BYTES_PER_S_MIN: u64 = 1024 * 1024;
+/// Bytes of the state in one write of a snapshot transfer.
+pub const SNAPSHOT_WRITE_BYTES: usize = 512 * 1024;
+/// The pause after a snapshot transfer before another to the same member.
+pub const SNAPSHOT_PAUSE: Duration = Duration::from_secs(1);
+/// Rolling hashes of recent entries that a member keeps to compare with its peers'.
+pub const HASHES_KEPT: usize = 64 * 1024;
+/// Maximum lease requests that wait for the leader, on the follower and on the leader.
+pub const LEASE_REQUESTS_MAX: usize = 16 * 1024;

@@ -70,6 +70,41 @@ fn code_and_text(reason: Reason) -> (Code, &'static str) {
         Reason::MemoryBudget => {
             (C::ResourceExhausted, "ringbolt: memory budget of the server is used up")
         }
+        membership => membership_code_and_text(membership),
+    }
+}
+
+/// The errors of membership changes and leadership transfer.
+fn membership_code_and_text(reason: Reason) -> (Code, &'static str) {
+    use Code as C;
+    match reason {
+        Reason::MemberExists => (C::FailedPrecondition, "etcdserver: member ID already exist"),
+        Reason::PeerUrlExists => (C::FailedPrecondition, "etcdserver: Peer URLs already exists"),
+        Reason::MemberNotFound => (C::NotFound, "etcdserver: member not found"),
+        Reason::MemberNotLearner => {
+            (C::FailedPrecondition, "etcdserver: can only promote a learner member")
+        }
+        Reason::LearnerNotReady => (
+            C::FailedPrecondition,
+            "etcdserver: can only promote a learner member which is in sync with leader",
+        ),
+        Reason::TooManyLearners => {
+            (C::FailedPrecondition, "etcdserver: too many learner members in cluster")
+        }
+        Reason::NotEnoughStartedMembers => (
+            C::FailedPrecondition,
+            "etcdserver: re-configuration failed due to not enough started members",
+        ),
+        Reason::BadTransferee => (C::FailedPrecondition, "etcdserver: bad leader transferee"),
+        Reason::TransferTimeout => {
+            (C::Unknown, "etcdserver: request timed out, leader transfer took too long")
+        }
+        Reason::NotCapable => (C::FailedPrecondition, "etcdserver: not capable"),
+        Reason::FollowsDefault => (
+            C::FailedPrecondition,
+            "ringbolt: change members through an endpoint of the default keyspace",
+        ),
+        other => unreachable!("{other:?} is in the main table"),
     }
 }
 

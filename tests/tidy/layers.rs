@@ -7,11 +7,11 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "engine/src/",
         "limits types error corruption codec background mvcc lease watch state space checkpoint \
-         wal replica",
+         wal peer replica",
     ),
     (
         "engine/src/wal/",
-        "types file_system revisions format manifest segment files state create pressure \
+        "types file_system revisions format manifest segment files state create pressure reader \
          recovery shared repair flush group_commit zeroing open maintenance writer",
     ),
     (

@@ -4,7 +4,7 @@
 //! They exist only in builds with the feature `planted`. In other builds [`is`] is a constant
 //! false, and the compiler removes the code that it guards.
 
-/// Identifies a planted bug. [`NAMES`] describes each one.
+/// Identifies a planted bug. [`NAMES`] and [`CLUSTER_NAMES`] describe them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "`NAMES` describes each variant")]
 pub enum Planted {
@@ -21,6 +21,11 @@ pub enum Planted {
     RecoveryWritesBehindCut,
     RecoveryWithoutSync,
     LeasesOfAnotherIndex,
+    ReadWithoutReadIndex,
+    VoteWithLostLog,
+    CommitBeforeQuorum,
+    WatchGapAtSnapshot,
+    DeposedLeaderRevokes,
 }
 
 use Planted::{
@@ -30,7 +35,7 @@ use Planted::{
     WatermarkNotAdvanced,
 };
 
-/// Every planted bug, with the name used in reports and on the command line.
+/// The planted bugs that show on one member, with the name used in reports and on the command line.
 pub const NAMES: [(Planted, &str); 13] = [
     (AcknowledgedBeforeDurable, "acknowledged before durable"),
     (WatermarkNotAdvanced, "watermark not advanced"),
@@ -45,6 +50,15 @@ pub const NAMES: [(Planted, &str); 13] = [
     (RecoveryWritesBehindCut, "recovery writes behind its cut"),
     (RecoveryWithoutSync, "recovery without the final sync"),
     (LeasesOfAnotherIndex, "leases of another index than the keys"),
+];
+
+/// The planted bugs that show only in a cluster.
+pub const CLUSTER_NAMES: [(Planted, &str); 5] = [
+    (Planted::ReadWithoutReadIndex, "stale read without ReadIndex"),
+    (Planted::VoteWithLostLog, "vote with a lost log"),
+    (Planted::CommitBeforeQuorum, "commit before quorum"),
+    (Planted::WatchGapAtSnapshot, "watch gap at snapshot install"),
+    (Planted::DeposedLeaderRevokes, "lease revoked by a deposed leader"),
 ];
 
 #[cfg(feature = "planted")]

@@ -45,6 +45,8 @@ pub struct Mvcc {
     pub(super) compaction: Compaction,
     /// The main revision of the last record. Exceeds `revision` during a write transaction.
     pub(super) written: Revision,
+    /// The revision at which the store was imported from a checkpoint; 0 if it was not.
+    pub(crate) imported_at: Revision,
 }
 
 impl Default for Mvcc {
@@ -67,6 +69,7 @@ impl Mvcc {
             stream_bytes: 0,
             compaction: Compaction::default(),
             written: Revision(0),
+            imported_at: Revision(0),
         }
     }
 

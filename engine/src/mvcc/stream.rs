@@ -156,10 +156,11 @@ impl Importer {
     ///
     /// # Errors
     /// The last chunk was never fed.
-    pub fn finish(self) -> Result<Mvcc, String> {
+    pub fn finish(mut self) -> Result<Mvcc, String> {
         if !self.ended {
             return Err("checkpoint stream without its last chunk".into());
         }
+        self.mvcc.imported_at = self.mvcc.revision;
         Ok(self.mvcc)
     }
 

@@ -14,7 +14,7 @@ use crate::limits::{
     PROPOSAL_OVERHEAD_BYTES, PROPOSALS_BYTES_MAX, PROPOSALS_RESERVED, PROPOSALS_SCAN_KEYS_MAX,
     PROPOSALS_WAITING_MAX, TXN_SCAN_KEYS_FREE, TXN_SCAN_KEYS_MAX,
 };
-use crate::state::format::COMMAND_HEADER_SIZE;
+use crate::state::format::{COMMAND_HEADER_SIZE, ENVELOPE_SIZE};
 use crate::state::quota::{cost_bytes, frees_space};
 use crate::state::scan_cost::estimate_txn;
 use crate::state::{Command, State};
@@ -65,26 +65,21 @@ impl Admission {
         Ok(scan_keys)
     }
 
-    /// Encodes a client's command if it is within the request size limit and the queue has capacity
+    /// Checks that a client's command is within the request size limit and the queue has capacity
     /// for it. A full queue is backpressure: the error is `Retry(TooManyRequests)`.
     #[inline]
-    pub(super) fn encode_within_limits(
-        &self,
-        command: &Command,
-        proposals: &Proposals,
-    ) -> Result<Bytes, Error> {
+    pub(super) fn check_limits(&self, encoded: &Bytes, proposals: &Proposals) -> Result<(), Error> {
         if proposals.len() >= PROPOSALS_WAITING_MAX {
             return Err(Reason::TooManyRequests.into());
         }
-        let encoded = command.encode();
-        if self.is_too_large(encoded.len()) {
+        if self.is_too_large(encoded.len() - ENVELOPE_SIZE) {
             return Err(Reason::RequestTooLarge.into());
         }
         // An empty queue accepts even a command that is larger than the queue's byte limit.
         if proposals.bytes() > 0 && proposals.bytes() + encoded.len() > PROPOSALS_BYTES_MAX {
             return Err(Reason::TooManyRequests.into());
         }
-        Ok(encoded)
+        Ok(())
     }
 
     pub(super) fn is_alarm_pending(&self) -> bool {

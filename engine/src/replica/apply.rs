@@ -1,6 +1,6 @@
 //! The apply stage of a turn: runs committed entries against the state machine.
 
-use ringbolt_consensus::{Entry, EntryKind};
+use ringbolt_consensus::Entry;
 use ringbolt_io::MonoTime;
 use ringbolt_io::local::Promise;
 
@@ -10,7 +10,7 @@ use super::stage::Observation;
 use super::turn::Core;
 use crate::error::Error;
 use crate::limits::TURN_TIME_MAX;
-use crate::state::{Command, Reply, State};
+use crate::state::{Command, Envelope, Reply, State, validate};
 use crate::types::{RaftIndex, Revision, Term};
 
 /// The output of the apply stage, consumed by the publish and reply stages.
@@ -19,6 +19,8 @@ pub(super) struct Outcome {
     pub(super) from: Revision,
     pub(super) to: Revision,
     compacted: bool,
+    /// Whether the time ran out with entries left that could be applied.
+    pub(super) has_more: bool,
     pub(super) results: Vec<(Promise<ProposalResult>, ProposalResult)>,
 }
 
@@ -36,31 +38,25 @@ pub(super) struct Committed {
     pub(super) at: MonoTime,
 }
 
-/// The checks of a stored command that depend on the current state. WAL recovery has already run
-/// the stateless ones (`check_entry`).
-pub(super) fn check_stored(state: &State, command: &Command) -> Result<(), String> {
-    let now = state.mvcc.revision();
-    match command {
-        Command::Fence { revision, .. } if *revision < now => {
-            Err(format!("a fence to revision {revision}, below the current revision {now}"))
-        }
-        _ => Ok(()),
-    }
-}
-
 impl Replica {
     /// Applies committed entries in index order, until `TURN_TIME_MAX` has passed. The next turn
     /// applies the rest.
     pub(super) fn apply(&self, core: &mut Core) -> Outcome {
         let mut state = self.state.borrow_mut();
-        let (from, compacted) = (state.mvcc.revision(), state.mvcc.compacted());
+        let from = core.replaced_revision.take().unwrap_or(state.mvcc.revision());
+        let (compacted, is_alone) = (state.mvcc.compacted(), core.node.is_alone());
+        let mut has_more = false;
         let mut results = Vec::new();
         let mut count = 0;
         let start = self.io.now();
         let mut clock = start;
-        while let Some(Committed { entry, at }) = core.to_apply.pop_front() {
+        while let Some(next) = core.to_apply.front() {
+            if !is_alone && !self.is_below_ceiling(core, &state, &next.entry) {
+                break;
+            }
+            let Some(Committed { entry, at }) = core.to_apply.pop_front() else { break };
             assert_eq!(entry.index, core.applied + 1, "R2: in index order, each once");
-            let mut proposal = self.proposals.borrow_mut().take_in_flight(entry.index, entry.term);
+            let mut proposal = self.take_proposal(core, &entry);
             if let Some(proposal) = &mut proposal {
                 proposal.times.durable = at;
             }
@@ -74,12 +70,16 @@ impl Replica {
             }
             core.applied = entry.index;
             core.applied_term = entry.term;
+            if !is_alone {
+                core.hashes.record(entry.index, state.rolling_hash().value());
+            }
             count += 1;
-            if clock.since(start) > TURN_TIME_MAX {
+            if clock.since(start) > TURN_TIME_MAX || core.members_changed {
+                has_more = !core.to_apply.is_empty();
                 break;
             }
         }
-        if !core.to_apply.is_empty() {
+        if has_more || core.members_changed {
             self.signals.turn.notify();
         }
         if count > 0 {
@@ -89,7 +89,37 @@ impl Replica {
         if compacted {
             self.compactor.start(state.size_bytes());
         }
-        Outcome { from, to: state.mvcc.revision(), compacted, results }
+        Outcome { from, to: state.mvcc.revision(), compacted, has_more, results }
+    }
+
+    /// R5 on any member: whether applying `entry` stays below this member's revision ceiling. If
+    /// not, a higher one is requested, and a turn follows when it is durable.
+    fn is_below_ceiling(&self, core: &Core, state: &State, entry: &Entry) -> bool {
+        let revision = Command::fence_revision(&entry.data).unwrap_or(state.mvcc.revision().next());
+        let is_below = core.wal.as_ref().is_none_or(|wal| revision <= wal.revision_ceiling());
+        if !is_below {
+            self.signals.revision_needed.set(revision);
+            self.signals.ceiling_low.notify();
+        }
+        is_below
+    }
+
+    /// The proposal that this member made for `entry`, as the leader or through the leader.
+    #[inline]
+    fn take_proposal(&self, core: &Core, entry: &Entry) -> Option<InFlight> {
+        let mut proposals = self.proposals.borrow_mut();
+        let own = proposals.take_in_flight(entry.index, entry.term);
+        if !proposals.has_forwarded() {
+            return own;
+        }
+        if entry.term != core.applied_term {
+            proposals.lose_forwarded_before(entry.term);
+        }
+        own.or_else(|| {
+            let envelope = Envelope::of(&entry.data)?;
+            let is_own = envelope.origin == self.identity.member_id && envelope.run == self.run;
+            proposals.take_forwarded(Some(envelope.request).filter(|_| is_own)?)
+        })
     }
 
     /// Applies one entry and advances `clock`. Returns the result if a proposer waits for it, and
@@ -102,16 +132,12 @@ impl Replica {
         proposal: Option<InFlight>,
         clock: &mut MonoTime,
     ) -> Result<Option<(Promise<ProposalResult>, ProposalResult)>, String> {
-        if entry.kind == EntryKind::Membership {
-            core.node.apply_membership(entry)?;
-            return Ok(None);
-        }
         let decoded;
         let command = match &proposal {
             Some(proposal) => &proposal.command,
             None => {
                 decoded = Command::decode(entry.data.clone())?;
-                check_stored(state, &decoded)?;
+                validate::stored(&decoded)?;
                 &decoded
             }
         };
@@ -125,7 +151,7 @@ impl Replica {
             self.observe(&Observation::Entry { name, success: result.is_ok(), expired, took });
         }
         if let Ok(reply) = &result {
-            self.on_applied(command, reply);
+            self.on_applied(core, command, reply);
         }
         let Some(InFlight { promise: Some(promise), mut times, .. }) = proposal else {
             return Ok(None);
@@ -135,12 +161,16 @@ impl Replica {
         Ok(Some((promise, result.map_err(Error::from))))
     }
 
-    fn on_applied(&self, command: &Command, reply: &Reply) {
+    fn on_applied(&self, core: &mut Core, command: &Command, reply: &Reply) {
         match command {
             Command::LeaseGrant(_) | Command::LeaseRevoke(_) => {
                 self.lessor.borrow_mut().on_applied(command, reply);
             }
             Command::Alarm(_) => self.admission.set_alarm_pending(false),
+            Command::Membership(_)
+            | Command::MemberList(_)
+            | Command::MemberChange(_)
+            | Command::MemberAttributes { .. } => core.members_changed = true,
             _ => {}
         }
     }

@@ -8,7 +8,6 @@ use std::path::Path;
 use ringbolt_io::{Io, error_text};
 
 use super::config::OpenError;
-use super::storage::check_members;
 use crate::checkpoint::{self, Header, LoadError, Section};
 use crate::corruption::Corruption;
 use crate::mvcc::{Chunk, Importer};
@@ -91,7 +90,7 @@ pub(super) async fn load(
     };
     let state = state.map_err(|found| corrupt("a complete state".to_string(), found))?;
     if !state.members.is_empty() {
-        let checked = check_members(identity, &state.members);
+        let checked = state.members.validate();
         checked.map_err(|found| corrupt("the members of this WAL".to_string(), found))?;
     }
     let actual = header_of(identity, &state);

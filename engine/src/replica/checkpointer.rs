@@ -33,7 +33,7 @@ use crate::limits::{
 use crate::mvcc::ExportCursor;
 use crate::state::State;
 use crate::types::RaftIndex;
-use crate::wal::{self, Checkpoint, Failure, Identity, Wal};
+use crate::wal::{self, Checkpoint, Failure, Identity, Ticket, Wal};
 
 /// The checkpoint policy and writer of one keyspace. It writes one checkpoint at a time.
 pub(super) struct Checkpointer {
@@ -54,6 +54,12 @@ pub(super) struct Checkpointer {
     scan_cost_bytes: Cell<u64>,
     /// The Raft index of the newest checkpoint.
     last_index: Cell<RaftIndex>,
+    /// That of the one before it.
+    previous_index: Cell<RaftIndex>,
+    /// The lowest index that a connected follower still needs.
+    retained_from: Cell<Option<RaftIndex>>,
+    /// Set while a checkpoint is being written or received.
+    is_busy: Cell<bool>,
     last_finished: Cell<MonoTime>,
     /// The file name and size of the newest checkpoint, if this process wrote it.
     last_file: RefCell<Option<(String, u64)>>,
@@ -82,6 +88,15 @@ struct Completed {
     took: Duration,
 }
 
+/// The right to write a checkpoint, until it is dropped.
+pub(super) struct Exclusive<'a>(&'a Cell<bool>);
+
+impl Drop for Exclusive<'_> {
+    fn drop(&mut self) {
+        self.0.set(false);
+    }
+}
+
 enum CheckpointError {
     /// The disk has too little space, so nothing was written.
     NoSpace,
@@ -105,6 +120,9 @@ impl Checkpointer {
             unchecked_bytes: Cell::new(u64::MAX),
             scan_cost_bytes: Cell::new(0),
             last_index: Cell::default(),
+            previous_index: Cell::default(),
+            retained_from: Cell::new(None),
+            is_busy: Cell::new(false),
             last_finished: Cell::default(),
             last_file: RefCell::default(),
         }
@@ -259,6 +277,7 @@ impl Checkpointer {
     /// nothing was applied since the last checkpoint.
     async fn checkpoint(&self, store: Store<'_>) -> Result<Option<Observation>, CheckpointError> {
         let Store { wal, state, .. } = store;
+        let _exclusive = self.exclusive().await;
         if state.borrow().applied() == self.last_index.get() {
             return Ok(None);
         }
@@ -283,6 +302,45 @@ impl Checkpointer {
         self.remove_others(wal, &file).await;
         tracing::info!(file, bytes, index = index.0, ?took, "checkpoint written");
         Ok(Some(Observation::Checkpoint { bytes, took }))
+    }
+
+    /// Waits until no checkpoint is being written or received.
+    pub(super) async fn exclusive(&self) -> Exclusive<'_> {
+        while self.is_busy.replace(true) {
+            self.io.sleep(STARTUP_SPACE_POLL_INTERVAL).await;
+        }
+        Exclusive(&self.is_busy)
+    }
+
+    /// Makes a checkpoint from the leader the newest one, once its record with `ticket` is durable.
+    pub(super) async fn adopt(
+        &self,
+        wal: &Wal,
+        ticket: Ticket,
+        index: RaftIndex,
+        written: &Written,
+    ) -> Result<(), Failure> {
+        wal.wait_durable(ticket).await?;
+        wal.persist_watermark().await?;
+        self.last_index.set(index);
+        self.previous_index.set(index);
+        *self.last_file.borrow_mut() = Some((written.file.clone(), written.bytes));
+        self.release(wal);
+        self.remove_others(wal, &written.file).await;
+        Ok(())
+    }
+
+    /// Keeps the entries from `index` on for a follower, but none before the previous checkpoint.
+    pub(super) fn retain_from(&self, index: Option<RaftIndex>) {
+        self.retained_from.set(index);
+    }
+
+    /// Releases the segments that the newest checkpoint covers and no follower needs.
+    pub(super) fn release(&self, wal: &Wal) {
+        let covered = self.last_index.get().next();
+        let needed = self.retained_from.get().filter(|_| !wal.needs_checkpoint_urgently());
+        let below = needed.unwrap_or(covered).min(covered).max(self.previous_index.get().next());
+        wal.release_before(below);
     }
 
     /// Removes all checkpoints except `keep`. Deletion is gradual where possible, because a
@@ -313,25 +371,25 @@ impl Checkpointer {
         reserve: Option<&Path>,
     ) -> Result<Completed, CheckpointError> {
         let (start, scan_cost_bytes) = (self.io.now(), self.scan_cost_bytes.get());
+        let paused = store.compactor.pause(store.state);
         let pinned = self.pin(store);
         let Header { index, term, .. } = pinned.header;
         let written = self.write_file(store, pinned, reserve).await;
-        pause_removal(store, false);
+        drop(paused);
         let written = written.map_err(CheckpointError::Disk)?;
         let record = Checkpoint { index, term, root: written.root, file: written.file.clone() };
         let ticket = store.wal.append_checkpoint(record);
         store.wal.wait_durable(ticket).await.map_err(CheckpointError::Wal)?;
         store.wal.persist_watermark().await.map_err(CheckpointError::Wal)?;
-        self.last_index.set(index);
+        self.previous_index.set(self.last_index.replace(index));
         self.last_finished.set(self.io.now());
         self.scan_cost_bytes.update(|bytes| bytes - scan_cost_bytes);
-        store.wal.release_before(index.next());
+        self.release(store.wal);
         Ok(Completed { written, index, took: self.io.now().since(start) })
     }
 
-    /// Pauses history removal and captures the current state. The caller resumes the removal.
+    /// Captures the current state. The caller has paused history removal.
     fn pin(&self, store: Store<'_>) -> Pinned {
-        pause_removal(store, true);
         let state = store.state.borrow();
         Pinned {
             header: header_of(self.identity, &state),
@@ -375,11 +433,6 @@ impl Checkpointer {
         }
         writer.finish().await
     }
-}
-
-fn pause_removal(store: Store<'_>, paused: bool) {
-    store.state.borrow_mut().mvcc.pause_removal(paused);
-    store.compactor.pause(paused);
 }
 
 fn warn_not_written(error: &io::Error) {

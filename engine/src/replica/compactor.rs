@@ -20,9 +20,27 @@ pub(super) struct Compactor {
     work: Notify,
     /// During a removal, the largest state size passed to `start`.
     bytes_before: Cell<Option<u64>>,
-    /// Set while a checkpoint is being written.
-    paused: Cell<bool>,
+    /// The number of checkpoints and snapshots that are being exported.
+    pauses: Cell<usize>,
     waiters: RefCell<Vec<Promise<()>>>,
+}
+
+/// Keeps history removal paused until it is dropped.
+pub(super) struct Paused<'a> {
+    compactor: &'a Compactor,
+    state: &'a RefCell<State>,
+}
+
+impl Drop for Paused<'_> {
+    fn drop(&mut self) {
+        self.compactor.pauses.update(|count| count - 1);
+        if self.compactor.pauses.get() == 0 {
+            self.state.borrow_mut().mvcc.pause_removal(false);
+            if self.compactor.bytes_before().is_some() {
+                self.compactor.work.notify();
+            }
+        }
+    }
 }
 
 impl Compactor {
@@ -37,12 +55,11 @@ impl Compactor {
         self.bytes_before.get()
     }
 
-    /// While paused, a removal is not reported as finished. The caller also pauses it in `mvcc`.
-    pub(super) fn pause(&self, paused: bool) {
-        self.paused.set(paused);
-        if !paused && self.bytes_before().is_some() {
-            self.work.notify();
-        }
+    /// Pauses removal for an export of the state. Meanwhile it is not reported as finished.
+    pub(super) fn pause<'a>(&'a self, state: &'a RefCell<State>) -> Paused<'a> {
+        self.pauses.update(|count| count + 1);
+        state.borrow_mut().mvcc.pause_removal(true);
+        Paused { compactor: self, state }
     }
 
     /// Waits until no compacted history is left to remove.
@@ -77,7 +94,7 @@ impl Compactor {
                 RemovalStatus::More => io.yield_background().await,
                 RemovalStatus::Blocked => io.sleep(COMPACTION_BLOCKED_POLL_INTERVAL).await,
                 // Resume after the checkpoint with the same `slice`, which keeps its priority.
-                RemovalStatus::Done if self.paused.get() => self.work.notified().await,
+                RemovalStatus::Done if self.pauses.get() > 0 => self.work.notified().await,
                 RemovalStatus::Done => break,
             }
         }

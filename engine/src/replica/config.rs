@@ -17,6 +17,60 @@ pub struct WalDirectory {
     pub shares_file_system: bool,
 }
 
+/// One member of `--initial-cluster`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InitialMember {
+    /// Its `--name`.
+    pub name: String,
+    /// Its peer URLs, sorted.
+    pub peer_urls: Vec<String>,
+}
+
+/// How a keyspace without data finds its cluster. A keyspace with data ignores the lists.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Bootstrap {
+    /// Founds a cluster of these members, which include this one. Empty means this one alone.
+    New(Vec<InitialMember>),
+    /// Joins the running cluster of these members, to which this one has been added.
+    Existing(Vec<InitialMember>),
+    /// Has the same members as the default keyspace; see `Network::set_reference`.
+    Follow,
+}
+
+/// The settings that concern peers.
+#[derive(Clone, Debug)]
+pub struct ClusterConfig {
+    /// The keyspace's name, by which peers ask for it.
+    pub keyspace: String,
+    /// How to start without data.
+    pub bootstrap: Bootstrap,
+    /// Removes all other members at startup. etcd's `--force-new-cluster`.
+    pub force_new_cluster: bool,
+    /// Refuses membership changes that risk the quorum. etcd's `--strict-reconfig-check`.
+    pub strict_reconfig_check: bool,
+    /// etcd's `--max-learners`.
+    pub max_learners: usize,
+    /// Makes the leader promote a learner as soon as it has caught up.
+    pub auto_promote_learners: bool,
+    /// etcd's `--pre-vote`.
+    pub pre_vote: bool,
+}
+
+impl Default for ClusterConfig {
+    /// etcd's defaults.
+    fn default() -> ClusterConfig {
+        ClusterConfig {
+            keyspace: "default".to_owned(),
+            bootstrap: Bootstrap::New(Vec::new()),
+            force_new_cluster: false,
+            strict_reconfig_check: true,
+            max_learners: 1,
+            auto_promote_learners: false,
+            pre_vote: true,
+        }
+    }
+}
+
 /// The settings of one keyspace on this member.
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
@@ -53,6 +107,10 @@ pub struct ReplicaConfig {
     pub checkpoint_log_bytes_min: u64,
     /// The WAL's segment, batch and queue sizes; `None` for the defaults.
     pub wal: Option<WalConfig>,
+    /// The applied entries that a leader keeps in memory for slow followers.
+    pub raft_log_bytes_max: u64,
+    /// Bootstrap and membership.
+    pub cluster: ClusterConfig,
 }
 
 impl ReplicaConfig {
@@ -76,6 +134,8 @@ impl ReplicaConfig {
             quota_bytes: 0,
             checkpoint_log_bytes_min: crate::limits::CHECKPOINT_LOG_BYTES_MIN,
             wal: None,
+            raft_log_bytes_max: crate::limits::RAFT_LOG_BYTES_MAX,
+            cluster: ClusterConfig::default(),
         }
     }
 
@@ -139,6 +199,10 @@ pub enum OpenError {
     Config(String),
     /// The WAL failed, or a startup command was rejected.
     Failed(String),
+    /// The keyspace cannot found or join its cluster. The text includes the next step.
+    Bootstrap(String),
+    /// This member was removed from its cluster.
+    Removed,
 }
 
 impl fmt::Display for OpenError {
@@ -154,7 +218,12 @@ impl fmt::Display for OpenError {
                 wal.display(),
                 checkpoint.display()
             ),
-            OpenError::Config(found) | OpenError::Failed(found) => f.write_str(found),
+            OpenError::Config(found) | OpenError::Failed(found) | OpenError::Bootstrap(found) => {
+                f.write_str(found)
+            }
+            OpenError::Removed => {
+                f.write_str("the member has been permanently removed from the cluster")
+            }
         }
     }
 }

@@ -141,6 +141,16 @@ impl Lessor {
         self.term.map(|_| &self.deadlines)
     }
 
+    /// The deadlines, which are empty if this member is not the leader.
+    pub(super) fn all_deadlines(&self) -> &Deadlines {
+        &self.deadlines
+    }
+
+    /// The term in which this member leads and has applied an entry, if it does.
+    pub(super) fn term(&self) -> Option<u64> {
+        self.term
+    }
+
     /// Reads the lease clock.
     pub(super) fn now(&mut self) -> MonoTime {
         self.clock.read(self.io.now())

@@ -23,6 +23,7 @@ enum Phase {
 /// The current phase and, after a failure, its cause.
 pub(super) struct Lifecycle {
     phase: Cell<Phase>,
+    is_past_recovery: Cell<bool>,
     cause: RefCell<Option<String>>,
     bad_entry: RefCell<Option<(RaftIndex, String)>>,
     waiters: RefCell<Vec<Waker>>,
@@ -32,6 +33,7 @@ impl Lifecycle {
     pub(super) fn new() -> Lifecycle {
         Lifecycle {
             phase: Cell::new(Phase::Opening),
+            is_past_recovery: Cell::new(false),
             cause: RefCell::default(),
             bad_entry: RefCell::default(),
             waiters: RefCell::default(),
@@ -43,6 +45,21 @@ impl Lifecycle {
         if self.phase.get() == Phase::Opening {
             self.phase.set(Phase::Running);
         }
+    }
+
+    /// Notes that the fence, if one is needed, is no longer up to `Replica::ready`.
+    pub(super) fn end_recovery(&self) {
+        self.is_past_recovery.set(true);
+    }
+
+    /// Whether the leader may propose commands of its own.
+    pub(super) fn is_past_recovery(&self) -> bool {
+        self.is_past_recovery.get()
+    }
+
+    /// Whether the replica has neither closed nor failed.
+    pub(super) fn is_open(&self) -> bool {
+        matches!(self.phase.get(), Phase::Opening | Phase::Running)
     }
 
     /// Stops accepting requests.

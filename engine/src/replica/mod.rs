@@ -8,8 +8,8 @@
 //! ```
 //!
 //! This file is the public interface of [`Replica`]. `turn` and `apply` are its loop, `open` is
-//! startup and shutdown, and `tasks` wires the background tasks. The components own their state and
-//! do not depend on `Replica`:
+//! startup and shutdown (with `bootstrap` and `recover`), `tasks` wires the background tasks, and
+//! `cluster` deals with peers. The components own their state and do not depend on `Replica`:
 //!
 //! | module | job |
 //! |---|---|
@@ -32,15 +32,19 @@
 
 mod admission;
 mod apply;
+mod bootstrap;
 mod checkpoint_files;
 mod checkpointer;
+mod cluster;
 mod compactor;
 mod config;
 mod lessor;
 mod lifecycle;
+mod member_file;
 mod open;
 mod proposals;
 mod read_index;
+mod recover;
 mod replay;
 mod stage;
 mod storage;
@@ -51,32 +55,38 @@ mod time_slice;
 mod turn;
 
 use std::cell::{Cell, Ref, RefCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
+use bytes::Bytes;
 use ringbolt_io::local::{Notify, Promise, Receipt, receipt};
+use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, MonoTime, TaskHandle};
 
 use crate::error::{Error, Reason};
 use crate::lease::Deadlines;
 use crate::limits::HASH_STEP_RECORDS;
 use crate::mvcc::HashKv;
-use crate::state::{Command, Reply, State};
-use crate::types::{LeaseId, MemberId, Revision};
+use crate::state::{Command, Envelope, Reply, State};
+use crate::types::{MemberId, Revision};
 use crate::wal::{Gauges, Wal};
 
 pub use crate::wal::Identity;
-pub use config::{Mode, OpenError, ReplicaConfig, WalDirectory};
-pub use open::accept_loss;
+pub use config::{
+    Bootstrap, ClusterConfig, InitialMember, Mode, OpenError, ReplicaConfig, WalDirectory,
+};
+pub use member_file::MEMBER_FILE;
 pub use proposals::ProposalResult;
+pub use recover::accept_loss;
 pub use stage::{Observation, StageTimes};
 pub use storage::check_entry;
 
 use admission::{Admission, Rejection};
 use checkpointer::{Checkpointer, Store};
+use cluster::Cluster;
 use compactor::Compactor;
-use lessor::{KeepAlive, Lessor};
+use lessor::Lessor;
 use lifecycle::Lifecycle;
-use proposals::{NEVER, Proposals, Waiting};
+use proposals::{NEVER, Proposals, Source, Waiting};
 use read_index::PendingReads;
 use turn::{Core, View};
 
@@ -86,6 +96,13 @@ pub struct Replica {
     config: ReplicaConfig,
     identity: Identity,
     lifecycle: Lifecycle,
+    /// For the tasks that a turn spawns.
+    this: Weak<Replica>,
+    /// Identifies this process in envelopes and to peers.
+    run: u64,
+    last_request: Cell<u64>,
+    /// What `ready` still has to do.
+    startup: RefCell<Option<open::Startup>>,
 
     core: RefCell<Core>,
     state: RefCell<State>,
@@ -97,6 +114,7 @@ pub struct Replica {
     lessor: RefCell<Lessor>,
     checkpointer: Checkpointer,
     compactor: Compactor,
+    cluster: Cluster,
 
     signals: Signals,
     hooks: RefCell<Hooks>,
@@ -112,6 +130,8 @@ struct Signals {
     drained: Notify,
     /// Requests the next block of revisions, because the revision ceiling is near.
     ceiling_low: Notify,
+    /// A revision that apply waits to have reserved.
+    revision_needed: Cell<Revision>,
 }
 
 type PublishHook = Box<dyn Fn(Revision, Revision)>;
@@ -125,6 +145,7 @@ struct Hooks {
 
 /// A point-in-time view of a replica, for the Status RPC, health checks and metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Status {
     /// The id of the cluster that this member belongs to.
     pub cluster_id: crate::types::ClusterId,
@@ -136,6 +157,22 @@ pub struct Status {
     pub leader: Option<MemberId>,
     /// Whether this member is the leader and has committed an entry in its term.
     pub is_leader: bool,
+    /// The member voted for in this term.
+    pub vote: Option<MemberId>,
+    /// Whether this member is a learner.
+    pub is_learner: bool,
+    /// Whether this member may have lost data and has not caught up yet, and so does not vote.
+    pub is_recovering: bool,
+    /// How often this process has seen a new leader, including the first.
+    pub leader_changes: u64,
+    /// Snapshots from the leader that this process has installed.
+    pub snapshots_installed: u64,
+    /// Heartbeats that could not be queued for a peer.
+    pub heartbeat_send_failures: u64,
+    /// Learners that became voters while this process was the leader.
+    pub learners_promoted: u64,
+    /// Linearizable reads that timed out without a read index.
+    pub read_index_failures: u64,
     /// The highest index known to be committed.
     pub commit: u64,
     /// The last index of the Raft log.
@@ -187,9 +224,23 @@ impl Replica {
         let queued = self.io.now();
         let limit = queued + self.config.request_timeout();
         let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
-        let encoded = self.admission.encode_within_limits(&command, &self.proposals.borrow())?;
-        let (bytes, promise) = (encoded.len(), promise());
-        self.enqueue(Waiting { command, encoded, bytes, scan_keys, promise, queued, deadline });
+        let (request, encoded) = self.encode(&command);
+        self.admission.check_limits(&encoded, &self.proposals.borrow())?;
+        if encoded.len() > self.cluster.entry_bytes_max.get() {
+            return Err(Reason::RequestTooLarge.into());
+        }
+        let (bytes, promise, source) = (encoded.len(), Some(promise()), Source::Member);
+        self.enqueue(Waiting {
+            command,
+            encoded,
+            bytes,
+            scan_keys,
+            promise,
+            source,
+            request,
+            queued,
+            deadline,
+        });
         Ok(())
     }
 
@@ -245,6 +296,10 @@ impl Replica {
         if self.can_read_locally() {
             return Ok(());
         }
+        self.read_index().await
+    }
+
+    async fn read_index(&self) -> Result<(), Error> {
         let receipt = self.reads.borrow_mut().register(self.io.now())?;
         self.signals.turn.notify();
         receipt.await.unwrap_or(Err(Error::Stop))
@@ -255,7 +310,8 @@ impl Replica {
     #[must_use]
     pub fn can_read_locally(&self) -> bool {
         let view = self.view.get();
-        let alone = view.sole_voter && view.is_leader && view.commit_in_term;
+        let alone = view.sole_voter || planted::is(Planted::ReadWithoutReadIndex);
+        let alone = alone && view.is_leader && view.commit_in_term;
         alone && view.applied >= view.commit && self.lifecycle.check().is_ok()
     }
 
@@ -285,24 +341,6 @@ impl Replica {
         self.compactor.idle().await;
     }
 
-    /// Renews a lease and returns its TTL in seconds, or 0 if the lease is unknown or has expired.
-    /// An expired lease is never renewed: as in etcd's `LeaseKeepAlive`, the call waits until the
-    /// lease is revoked.
-    ///
-    /// # Errors
-    /// `Retry(NoLeader)` if this member is not the leader, `Stop`.
-    pub async fn lease_renew(&self, id: LeaseId) -> Result<i64, Error> {
-        self.lifecycle.check()?;
-        let keep_alive = self.lessor.borrow_mut().renew(id)?;
-        match keep_alive {
-            KeepAlive::Done { ttl_s } => Ok(ttl_s),
-            KeepAlive::Expired { revoked } => {
-                revoked.await;
-                Ok(0)
-            }
-        }
-    }
-
     /// Borrows the leader's lease deadlines, to compute remaining TTLs. The borrow must not be held
     /// across an await.
     ///
@@ -325,11 +363,20 @@ impl Replica {
         let view = self.view.get();
         let state = self.state.borrow();
         let (core, proposals) = (self.core.borrow(), self.proposals.borrow());
+        let counters = self.cluster.counters.get();
         Status {
             cluster_id: self.identity.cluster_id,
             member_id: self.identity.member_id,
             term: view.term,
-            leader: state.members.iter().find(|member| member.raft_id == view.leader).map(|m| m.id),
+            leader: Some(MemberId(view.leader)).filter(|id| id.0 != 0),
+            vote: Some(MemberId(core.node.hard_state().vote)).filter(|id| id.0 != 0),
+            is_learner: view.is_learner,
+            is_recovering: view.is_recovering,
+            leader_changes: counters.leader_changes,
+            snapshots_installed: counters.snapshots_installed,
+            heartbeat_send_failures: counters.heartbeat_send_failures,
+            learners_promoted: counters.learners_promoted,
+            read_index_failures: self.reads.borrow().timed_out,
             is_leader: view.is_leader && view.commit_in_term,
             commit: view.commit,
             last: view.last,
@@ -415,21 +462,53 @@ impl Replica {
     fn raise_no_space_alarm(&self) {
         if !self.state.borrow().alarms.no_space() && !self.admission.is_alarm_pending() {
             // The receipt is not needed: the state shows the alarm once it is applied.
-            let alarm = self.submit_internal(State::no_space_alarm(self.identity.member_id));
+            let alarm = self
+                .submit_internal(State::no_space_alarm(self.identity.member_id), Source::Member);
             self.admission.set_alarm_pending(alarm.is_ok());
         }
     }
 
     /// Queues a command of the replica itself, such as a lease revocation or an alarm. It bypasses
     /// the client limits, may use the queue's reserve, and has no deadline.
-    fn submit_internal(&self, command: Command) -> Result<Receipt<ProposalResult>, Error> {
+    fn submit_internal(
+        &self,
+        command: Command,
+        source: Source,
+    ) -> Result<Receipt<ProposalResult>, Error> {
         let (promise, receipt) = receipt();
         let (queued, deadline) = (self.io.now(), NEVER);
         admission::check_reserve(&self.proposals.borrow())?;
-        let encoded = command.encode();
-        let bytes = encoded.len();
-        self.enqueue(Waiting { command, encoded, bytes, scan_keys: 0, promise, queued, deadline });
+        if source == Source::Leader && !self.view.get().is_leader {
+            return Err(Reason::LeaderChanged.into());
+        }
+        let (request, encoded) = self.encode(&command);
+        let (bytes, scan_keys, promise) = (encoded.len(), 0, Some(promise));
+        self.enqueue(Waiting {
+            command,
+            encoded,
+            bytes,
+            scan_keys,
+            promise,
+            source,
+            request,
+            queued,
+            deadline,
+        });
         Ok(receipt)
+    }
+
+    /// Encodes a command in an envelope with a new request id, and returns that id too.
+    #[inline]
+    fn encode(&self, command: &Command) -> (u64, Bytes) {
+        let (origin, request) = (self.identity.member_id, self.next_request());
+        let envelope =
+            Envelope { origin, run: self.run, request, time_ns: self.io.wall().0, user: None };
+        (request, command.encode_with(Some(&envelope)))
+    }
+
+    fn next_request(&self) -> u64 {
+        self.last_request.update(|request| request + 1);
+        self.last_request.get()
     }
 
     #[inline]

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! push ──► waiting ──take_batch, push_in_flight──► in flight ──take_in_flight──► applied
-//!             └── deadline passed: dropped without effect
+//!          │  └── deadline passed: dropped without effect      │ certainly lost
+//!          └──take_to_forward──► forwarded ──take_forwarded──► applied   └─take_lost─► waiting
 //! ```
 //!
 //! Q1: the waiting and in-flight proposals together are limited to `PROPOSALS_WAITING_MAX` entries,
@@ -10,18 +11,19 @@
 //! (lease revocations, alarms) have a further reserve, so clients cannot starve them. `admission`
 //! enforces these limits.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use ringbolt_io::MonoTime;
 use ringbolt_io::local::Promise;
+use ringbolt_io::planted::{self, Planted};
 
 use super::stage::StageTimes;
 use crate::error::{Error, Reason};
-use crate::limits::{TURN_BYTES_MAX, TURN_ENTRIES_MAX};
+use crate::limits::{PEER_WRITE_BYTES, TURN_BYTES_MAX, TURN_ENTRIES_MAX};
 use crate::state::quota::frees_space;
-use crate::state::{Command, Reply};
-use crate::types::LeaseId;
+use crate::state::{Command, MemberChange, Members, Reply};
+use crate::types::{LeaseId, MemberId};
 use crate::wal::ENTRY_OVERHEAD_BYTES;
 
 /// The deadline of internal proposals, which never expire.
@@ -29,6 +31,17 @@ pub(super) const NEVER: MonoTime = MonoTime(u64::MAX);
 
 /// The reply from applying a command, or the reason why the proposal failed.
 pub type ProposalResult = Result<Reply, Error>;
+
+/// Who wants a proposal, which decides what happens to it when the leader changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// This member or its client. The proposal goes to whichever member leads.
+    Member,
+    /// This member as the leader of its current term, such as a lease revocation.
+    Leader,
+    /// A follower, which has forwarded it for the current term.
+    Peer(MemberId),
+}
 
 /// A proposal that has not been passed to Raft yet.
 pub(super) struct Waiting {
@@ -38,7 +51,10 @@ pub(super) struct Waiting {
     pub(super) bytes: usize,
     /// The estimated keys and versions that applying the command scans; 0 if negligible.
     pub(super) scan_keys: u64,
-    pub(super) promise: Promise<ProposalResult>,
+    pub(super) promise: Option<Promise<ProposalResult>>,
+    pub(super) source: Source,
+    /// The request id in the envelope.
+    pub(super) request: u64,
     pub(super) queued: MonoTime,
     /// The proposal is dropped if it has not reached Raft by this time.
     pub(super) deadline: MonoTime,
@@ -53,9 +69,25 @@ pub(super) struct InFlight {
     bytes: usize,
     scan_keys: u64,
     deadline: MonoTime,
+    source: Source,
     /// `None` once the proposer has received a timeout.
     pub(super) promise: Option<Promise<ProposalResult>>,
     pub(super) times: StageTimes,
+}
+
+impl InFlight {
+    fn new(waiting: Waiting, index: u64, term: u64, now: MonoTime) -> InFlight {
+        let Waiting { command, bytes, scan_keys, promise, source, queued, deadline, .. } = waiting;
+        let times = StageTimes { queued, proposed: now, ..StageTimes::default() };
+        InFlight { index, term, command, bytes, scan_keys, deadline, source, promise, times }
+    }
+}
+
+/// A proposal that was sent to the leader, which has not told its index.
+struct Forwarded {
+    proposal: InFlight,
+    sequence: u64,
+    encoded: Bytes,
 }
 
 /// The proposals of one group commit.
@@ -71,9 +103,17 @@ pub(super) struct Batch {
 #[derive(Default)]
 pub(super) struct Proposals {
     waiting: VecDeque<Waiting>,
+    /// Membership changes wait apart, because Raft takes only one at a time.
+    changes: VecDeque<Waiting>,
     waiting_bytes: usize,
     in_flight: VecDeque<InFlight>,
+    /// By request id.
+    forwarded: BTreeMap<u64, Forwarded>,
+    last_sequence: u64,
+    /// The size of the in-flight and the forwarded proposals.
     in_flight_bytes: usize,
+    /// Proposals to queue again, oldest first. Their encoding is gone.
+    lost: Vec<Waiting>,
     scan_keys: u64,
     timed_out: u64,
 }
@@ -81,9 +121,10 @@ pub(super) struct Proposals {
 impl Proposals {
     /// The number of waiting and in-flight proposals.
     pub(super) fn len(&self) -> usize {
-        self.waiting.len() + self.in_flight.len()
+        self.waiting.len() + self.changes.len() + self.in_flight.len() + self.forwarded.len()
     }
 
+    #[cfg(test)]
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight.len()
     }
@@ -110,7 +151,169 @@ impl Proposals {
     pub(super) fn push(&mut self, waiting: Waiting) {
         self.waiting_bytes += waiting.bytes;
         self.scan_keys += waiting.scan_keys;
-        self.waiting.push_back(waiting);
+        self.queue_for(&waiting).push_back(waiting);
+    }
+
+    /// Queues a proposal ahead of all others.
+    pub(super) fn push_front(&mut self, waiting: Waiting) {
+        self.waiting_bytes += waiting.bytes;
+        self.scan_keys += waiting.scan_keys;
+        self.queue_for(&waiting).push_front(waiting);
+    }
+
+    fn queue_for(&mut self, waiting: &Waiting) -> &mut VecDeque<Waiting> {
+        let is_change = matches!(waiting.command, Command::MemberChange(_));
+        if is_change { &mut self.changes } else { &mut self.waiting }
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty() || self.has_change()
+    }
+
+    pub(super) fn has_change(&self) -> bool {
+        !self.changes.is_empty()
+    }
+
+    pub(super) fn take_change(&mut self) -> Option<Waiting> {
+        self.changes.pop_front().inspect(|change| self.waiting_bytes -= change.bytes)
+    }
+
+    /// Whether an alarm is pending.
+    pub(super) fn has_alarm(&self) -> bool {
+        let sent = self.in_flight.iter().chain(self.forwarded.values().map(|it| &it.proposal));
+        let mut commands =
+            sent.map(|it| &it.command).chain(self.waiting.iter().map(|it| &it.command));
+        commands.any(|command| matches!(command, Command::Alarm(_)))
+    }
+
+    /// Takes the next proposals for the leader of `term`, with their sequence numbers.
+    pub(super) fn take_to_forward(&mut self, term: u64, now: MonoTime) -> Vec<(u64, Bytes)> {
+        let (mut commands, mut bytes) = (Vec::new(), 0);
+        while bytes < PEER_WRITE_BYTES {
+            let next = (!self.waiting.is_empty()).then(|| self.remove_waiting(0));
+            let Some(mut waiting) = next.or_else(|| self.take_change()) else { break };
+            if waiting.deadline <= now {
+                self.drop_expired(waiting, Reason::DeadlineExceeded);
+                continue;
+            }
+            self.last_sequence += 1;
+            let (sequence, encoded) = (self.last_sequence, std::mem::take(&mut waiting.encoded));
+            commands.push((sequence, encoded.clone()));
+            bytes += waiting.bytes;
+            self.in_flight_bytes += waiting.bytes;
+            self.scan_keys += waiting.scan_keys;
+            let (request, proposal) = (waiting.request, InFlight::new(waiting, 0, term, now));
+            self.forwarded.insert(request, Forwarded { proposal, sequence, encoded });
+        }
+        commands
+    }
+
+    /// The outstanding proposals that were forwarded in `term`, in the order of sending.
+    pub(super) fn forwarded_in(&self, term: u64) -> Vec<(u64, Bytes)> {
+        let current = self.forwarded.values().filter(|it| it.proposal.term == term);
+        let mut commands: Vec<_> = current.map(|it| (it.sequence, it.encoded.clone())).collect();
+        commands.sort_unstable_by_key(|(sequence, _)| *sequence);
+        commands
+    }
+
+    pub(super) fn has_forwarded(&self) -> bool {
+        !self.forwarded.is_empty()
+    }
+
+    /// Removes and returns the forwarded proposal with this request id.
+    pub(super) fn take_forwarded(&mut self, request: u64) -> Option<InFlight> {
+        let proposal = self.forwarded.remove(&request)?.proposal;
+        self.in_flight_bytes -= proposal.bytes;
+        self.scan_keys -= proposal.scan_keys;
+        Some(proposal)
+    }
+
+    fn take_forwarded_if(&mut self, is_wanted: impl Fn(&InFlight) -> bool) -> Vec<InFlight> {
+        let wanted = self.forwarded.iter().filter(|(_, it)| is_wanted(&it.proposal));
+        let requests: Vec<u64> = wanted.map(|(request, _)| *request).collect();
+        requests.into_iter().filter_map(|request| self.take_forwarded(request)).collect()
+    }
+
+    /// The leader has refused a forwarded proposal.
+    pub(super) fn reject(&mut self, request: u64, reason: Reason) {
+        fail(self.take_forwarded(request).and_then(|it| it.promise), reason);
+    }
+
+    /// An entry of `term` is being applied, so what was forwarded in an earlier one is lost.
+    pub(super) fn lose_forwarded_before(&mut self, term: u64) {
+        for proposal in self.take_forwarded_if(|proposal| proposal.term < term) {
+            self.lose(proposal);
+        }
+    }
+
+    fn lose(&mut self, proposal: InFlight) {
+        let InFlight { command, bytes, scan_keys, deadline, source, promise, times, .. } = proposal;
+        let (encoded, request, queued) = (Bytes::new(), 0, times.queued);
+        self.put_back(Waiting {
+            command,
+            encoded,
+            bytes,
+            scan_keys,
+            promise,
+            source,
+            request,
+            queued,
+            deadline,
+        });
+    }
+
+    /// Takes back a proposal that is certainly not in the log. It is tried again if it is this
+    /// member's own and its proposer still waits.
+    pub(super) fn put_back(&mut self, waiting: Waiting) {
+        match waiting.source {
+            Source::Member if waiting.promise.is_some() => self.lost.push(waiting),
+            _ => fail(waiting.promise, Reason::LeaderChanged),
+        }
+    }
+
+    pub(super) fn take_lost(&mut self) -> Vec<Waiting> {
+        std::mem::take(&mut self.lost)
+    }
+
+    /// This member no longer leads. Drops the waiting proposals that were meant for its term. A
+    /// lease revocation, above all, must not outlive the deadlines that it was based on.
+    pub(super) fn end_term(&mut self) {
+        let all: Vec<_> = self.waiting.drain(..).chain(self.changes.drain(..)).collect();
+        for waiting in all {
+            self.waiting_bytes -= waiting.bytes;
+            self.scan_keys -= waiting.scan_keys;
+            let is_planted = planted::is(Planted::DeposedLeaderRevokes)
+                && matches!(waiting.command, Command::LeaseRevoke(_));
+            match waiting.source == Source::Member || is_planted {
+                true => self.push(waiting),
+                false => fail(waiting.promise, Reason::LeaderChanged),
+            }
+        }
+    }
+
+    /// A snapshot covers the log up to `index`. Whether it includes a proposal is unknown.
+    pub(super) fn skip_to(&mut self, index: u64) {
+        let mut unknown = self.take_forwarded_if(|_| true);
+        for proposal in std::mem::take(&mut self.in_flight) {
+            if proposal.index > index {
+                self.in_flight.push_back(proposal);
+                continue;
+            }
+            self.in_flight_bytes -= proposal.bytes;
+            self.scan_keys -= proposal.scan_keys;
+            unknown.push(proposal);
+        }
+        unknown.into_iter().for_each(|it| fail(it.promise, Reason::TimeoutLeaderFailed));
+    }
+
+    /// This member was removed, and gets no more entries. The request that removed it succeeds.
+    pub(super) fn complete_removal(&mut self, own: MemberId, members: &Members) {
+        let removal = Command::MemberChange(MemberChange::Remove(own));
+        let requests = self.take_forwarded_if(|proposal| proposal.command == removal);
+        for promise in requests.into_iter().filter_map(|proposal| proposal.promise) {
+            promise.fulfil(Ok(Reply::Members(Box::new(members.clone()))));
+        }
+        self.fail_all(&Error::Stop);
     }
 
     /// Group commit: takes up to `count_max` waiting proposals for one Raft step and one WAL
@@ -177,7 +380,7 @@ impl Proposals {
 
     fn drop_expired(&mut self, waiting: Waiting, reason: Reason) {
         self.timed_out += 1;
-        waiting.promise.fulfil(Err(reason.into()));
+        fail(waiting.promise, reason);
     }
 
     /// Records that Raft appended a proposal from `take_batch` at `index` in `term`.
@@ -189,18 +392,13 @@ impl Proposals {
         term: u64,
         now: MonoTime,
     ) {
-        let Waiting { command, bytes, scan_keys, promise, queued, deadline, .. } = waiting;
-        let times = StageTimes { queued, proposed: now, ..StageTimes::default() };
-        let promise = Some(promise);
-        self.in_flight_bytes += bytes;
-        self.scan_keys += scan_keys;
-        let proposal =
-            InFlight { index, term, command, bytes, scan_keys, deadline, promise, times };
-        self.in_flight.push_back(proposal);
+        self.in_flight_bytes += waiting.bytes;
+        self.scan_keys += waiting.scan_keys;
+        self.in_flight.push_back(InFlight::new(waiting, index, term, now));
     }
 
     /// Removes and returns the proposal of the committed entry at `index` in `term`. Proposals
-    /// whose entries another leader has overwritten fail with `LeaderChanged`.
+    /// whose entries another leader has overwritten go to `put_back`.
     pub(super) fn take_in_flight(&mut self, index: u64, term: u64) -> Option<InFlight> {
         while let Some(first) = self.in_flight.front() {
             // Terms never decrease along the log, so a proposal of an earlier term is lost even if
@@ -214,9 +412,7 @@ impl Proposals {
             if first.index == index && first.term == term {
                 return Some(first);
             }
-            if let Some(promise) = first.promise {
-                promise.fulfil(Err(Reason::LeaderChanged.into()));
-            }
+            self.lose(first);
         }
         None
     }
@@ -224,28 +420,32 @@ impl Proposals {
     /// Fails every proposal with `error` and empties the queue.
     pub(super) fn fail_all(&mut self, error: &Error) {
         (self.waiting_bytes, self.in_flight_bytes, self.scan_keys) = (0, 0, 0);
-        for waiting in self.waiting.drain(..) {
-            waiting.promise.fulfil(Err(error.clone()));
-        }
-        for proposal in self.in_flight.drain(..) {
-            if let Some(promise) = proposal.promise {
-                promise.fulfil(Err(error.clone()));
-            }
+        let waiting =
+            self.waiting.drain(..).chain(self.changes.drain(..)).chain(self.lost.drain(..));
+        let forwarded = std::mem::take(&mut self.forwarded).into_values().map(|it| it.proposal);
+        let sent = self.in_flight.drain(..).chain(forwarded).map(|proposal| proposal.promise);
+        for promise in waiting.map(|waiting| waiting.promise).chain(sent).flatten() {
+            promise.fulfil(Err(error.clone()));
         }
     }
 
     /// Drops the waiting proposals whose deadline has passed, with `reason`. Sends `Timeout` for
     /// those proposed at or before `cutoff`, whose entries stay in the log. Internal proposals
-    /// never expire.
+    /// expire only if they were forwarded.
     pub(super) fn expire(&mut self, now: MonoTime, cutoff: MonoTime, reason: Reason) {
-        for waiting in std::mem::take(&mut self.waiting) {
+        let queues = [std::mem::take(&mut self.waiting), std::mem::take(&mut self.changes)];
+        for waiting in queues.into_iter().flatten() {
             if waiting.deadline > now {
-                self.waiting.push_back(waiting);
+                self.queue_for(&waiting).push_back(waiting);
             } else {
                 self.waiting_bytes -= waiting.bytes;
                 self.scan_keys -= waiting.scan_keys;
                 self.drop_expired(waiting, reason);
             }
+        }
+        for proposal in self.take_forwarded_if(|proposal| proposal.times.proposed <= cutoff) {
+            self.timed_out += 1;
+            fail(proposal.promise, Reason::Timeout);
         }
         for proposal in &mut self.in_flight {
             if proposal.times.proposed > cutoff {
@@ -258,6 +458,12 @@ impl Proposals {
                 promise.fulfil(Err(Reason::Timeout.into()));
             }
         }
+    }
+}
+
+fn fail(promise: Option<Promise<ProposalResult>>, reason: Reason) {
+    if let Some(promise) = promise {
+        promise.fulfil(Err(reason.into()));
     }
 }
 
@@ -278,7 +484,9 @@ mod tests {
                 encoded,
                 bytes,
                 scan_keys,
-                promise,
+                promise: Some(promise),
+                source: Source::Member,
+                request: 0,
                 queued,
                 deadline,
             });

@@ -26,9 +26,11 @@ pub(super) struct PendingReads {
     /// Reads without a read index, by id and thus oldest first.
     awaiting_index: BTreeMap<u64, WaitingRead>,
     /// Reads with a read index, by (index, id).
-    awaiting_apply: BTreeMap<(u64, u64), Promise<ReadResult>>,
+    awaiting_apply: BTreeMap<(u64, u64), WaitingRead>,
     /// Reads with ids up to this one no longer need a read index.
     expired_up_to: u64,
+    /// The number of reads that have timed out.
+    pub(super) timed_out: u64,
 }
 
 struct WaitingRead {
@@ -58,7 +60,7 @@ impl PendingReads {
     pub(super) fn set_read_indexes(&mut self, indexes: &[(u64, u64)]) {
         for (id, index) in indexes {
             if let Some(read) = self.awaiting_index.remove(id) {
-                self.awaiting_apply.insert((*index, *id), read.promise);
+                self.awaiting_apply.insert((*index, *id), read);
             }
         }
     }
@@ -69,17 +71,24 @@ impl PendingReads {
             return Vec::new();
         }
         let later = self.awaiting_apply.split_off(&(applied + 1, 0));
-        std::mem::replace(&mut self.awaiting_apply, later).into_values().collect()
+        std::mem::replace(&mut self.awaiting_apply, later)
+            .into_values()
+            .map(|read| read.promise)
+            .collect()
     }
 
-    /// Times out the reads that have been waiting for a read index since `cutoff` or earlier.
+    /// Times out the reads that have been waiting since `cutoff` or earlier.
     pub(super) fn expire(&mut self, cutoff: MonoTime) {
+        for (_, read) in self.awaiting_apply.extract_if(.., |_, read| read.since <= cutoff) {
+            read.promise.fulfil(Err(Reason::Timeout.into()));
+        }
         while let Some(first) = self.awaiting_index.first_entry() {
             if first.get().since > cutoff {
                 return;
             }
             let (id, read) = first.remove_entry();
             self.expired_up_to = id;
+            self.timed_out += 1;
             read.promise.fulfil(Err(Reason::Timeout.into()));
         }
     }
@@ -87,9 +96,10 @@ impl PendingReads {
     /// Fails every read with `error`.
     pub(super) fn fail_all(&mut self, error: &Error) {
         self.unsent.clear();
+        self.expired_up_to = self.last_id;
         let unindexed = std::mem::take(&mut self.awaiting_index).into_values();
         let indexed = std::mem::take(&mut self.awaiting_apply).into_values();
-        for promise in unindexed.map(|read| read.promise).chain(indexed).collect::<Vec<_>>() {
+        for promise in unindexed.chain(indexed).map(|read| read.promise).collect::<Vec<_>>() {
             promise.fulfil(Err(error.clone()));
         }
     }

@@ -6,7 +6,6 @@
 use ringbolt_consensus::EntryKind;
 use ringbolt_io::{Io, Offload};
 
-use super::apply::check_stored;
 use super::config::OpenError;
 use crate::limits::{REPLAY_GROUP_BYTES, TURN_CLOCK_ENTRIES, TURN_TIME_MAX};
 use crate::state::{Command, State};
@@ -54,11 +53,7 @@ pub(super) async fn replay(
                 let found = format!("entry {} is missing", expected.0);
                 return Err(OpenError::Entry { index: index.0, found });
             }
-            let checked = command.and_then(|command| {
-                check_stored(state, &command)?;
-                Ok(command)
-            });
-            let command = checked.map_err(|found| {
+            let command = command.map_err(|found| {
                 let corruption =
                     recovered.corruption(index, "an entry that can be applied", &found);
                 OpenError::Wal(corruption.into())
@@ -82,8 +77,8 @@ fn next_group(entries: &mut std::iter::Peekable<impl Iterator<Item = Entry>>) ->
 
 fn decode(entry: Entry) -> Decoded {
     let command = match EntryKind::from_byte(entry.kind) {
-        Some(EntryKind::Command) => Command::decode(entry.data),
-        _ => Err(format!("entry kind {} is unknown", entry.kind)),
+        Some(_) => Command::decode(entry.data),
+        None => Err(format!("entry kind {} is unknown", entry.kind)),
     };
     (entry.index, entry.term, command)
 }

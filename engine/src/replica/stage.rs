@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use ringbolt_io::MonoTime;
 
+use crate::types::MemberId;
+
 /// The times at which one proposal reached each stage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StageTimes {
@@ -44,6 +46,31 @@ pub enum Observation {
         /// The number of entries applied.
         count: usize,
         /// The duration of the stage.
+        took: Duration,
+    },
+    /// A peer has echoed a status frame.
+    RoundTrip {
+        /// The peer.
+        peer: MemberId,
+        /// The time since the frame was queued.
+        took: Duration,
+    },
+    /// A follower has received a snapshot from this member.
+    SnapshotSent {
+        /// The follower.
+        peer: MemberId,
+        /// The size of the snapshot.
+        bytes: u64,
+        /// The time until the follower had installed it.
+        took: Duration,
+    },
+    /// This member has received a snapshot.
+    SnapshotReceived {
+        /// The leader that sent it.
+        peer: MemberId,
+        /// The size of the snapshot.
+        bytes: u64,
+        /// The time until it was installed and durable.
         took: Duration,
     },
     /// A checkpoint was written.

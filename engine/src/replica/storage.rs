@@ -4,7 +4,7 @@
 use ringbolt_consensus as consensus;
 
 use super::config::{OpenError, ReplicaConfig};
-use crate::state::{Command, ConfState, Members, validate};
+use crate::state::{Command, validate};
 use crate::types::{RaftIndex, Term};
 use crate::wal::{Batch, CheckpointDirectory, Entry, HardState, Identity, Recovered, WalConfig};
 
@@ -25,9 +25,10 @@ pub(super) fn wal_config(config: &ReplicaConfig) -> WalConfig {
     wal
 }
 
-/// Converts the output of one Raft step to a WAL batch. `must_sync` is false because the WAL
-/// detects a change of term or vote by itself.
+/// Converts the output of one Raft step to a WAL batch. The WAL syncs a change of term or vote by
+/// itself. A membership change is synced too, so that no mode can forget who the voters are.
 pub(super) fn batch(entries: &[consensus::Entry], state: consensus::HardState) -> Batch {
+    let must_sync = entries.iter().any(|entry| entry.kind == consensus::EntryKind::Membership);
     let entries = entries.iter().map(|entry| Entry {
         index: RaftIndex(entry.index),
         term: Term(entry.term),
@@ -36,39 +37,37 @@ pub(super) fn batch(entries: &[consensus::Entry], state: consensus::HardState) -
     });
     let hard_state =
         HardState { term: Term(state.term), vote: state.vote, commit: RaftIndex(state.commit) };
-    Batch { entries: entries.collect(), hard_state: Some(hard_state), must_sync: false }
+    Batch { entries: entries.collect(), hard_state: Some(hard_state), must_sync }
 }
 
-/// Checks that a stored entry is a command that this member could have proposed. Tools that open a
+/// Checks that a stored entry is a command that a member could have proposed. Tools that open a
 /// replica's WAL directly must also set this as the WAL's `validate_entry`.
 ///
 /// # Errors
 /// A description of the invalid entry.
-pub fn check_entry(identity: Identity, entry: &Entry) -> Result<(), String> {
-    match consensus::EntryKind::from_byte(entry.kind) {
-        Some(consensus::EntryKind::Command) => {}
-        // This release never writes these. Applying one would add peers that it cannot talk to.
-        Some(consensus::EntryKind::Membership) => return Err("a Raft membership change".into()),
-        None => return Err(format!("entry kind {} is unknown", entry.kind)),
-    }
+pub fn check_entry(_: Identity, entry: &Entry) -> Result<(), String> {
+    let kind = consensus::EntryKind::from_byte(entry.kind);
+    let kind = kind.ok_or_else(|| format!("entry kind {} is unknown", entry.kind))?;
     let command = Command::decode(entry.data.clone())?;
-    validate::stored(&command)?;
-    match &command {
-        Command::Membership(members) => check_members(identity, members),
-        _ => Ok(()),
+    if (kind == consensus::EntryKind::Membership) != matches!(command, Command::MemberChange(_)) {
+        return Err("a command of the wrong entry kind".into());
     }
+    validate::stored(&command)
 }
 
-/// Checks that the owner of the WAL is the only member.
-///
-/// # Errors
-/// A description of the membership that was found.
-pub(super) fn check_members(identity: Identity, members: &Members) -> Result<(), String> {
-    let ConfState { voters, learners } = members.conf_state();
-    if voters == [identity.member_id.0] && learners.is_empty() {
-        return Ok(());
+/// The terms of the recovered entries, so that followers can be served from the WAL.
+pub(super) fn history(recovered: &Recovered) -> Option<consensus::History> {
+    let first = recovered.entries.first()?;
+    let checkpoint = recovered.checkpoint.as_ref().map_or((0, 0), |it| (it.index.0, it.term.0));
+    let follows_checkpoint = first.index.0 == checkpoint.0 + 1;
+    let oldest = if follows_checkpoint { checkpoint } else { (first.index.0, first.term.0) };
+    let mut terms: Vec<(u64, u64)> = Vec::new();
+    for entry in &recovered.entries {
+        if entry.term.0 != terms.last().map_or(oldest.1, |(_, term)| *term) {
+            terms.push((entry.index.0, entry.term.0));
+        }
     }
-    Err(format!("voters {voters:x?} and learners {learners:x?}, not {} alone", identity.member_id))
+    Some(consensus::History { oldest, terms })
 }
 
 /// Builds the initial state of the Raft node from the recovered entries after `base`.
@@ -103,7 +102,7 @@ pub(super) fn stored(
         vote: recovered.hard_state.vote,
         commit: recovered.hard_state.commit.0,
     };
-    Ok(consensus::Stored { base, hard_state, entries, membership })
+    Ok(consensus::Stored { base, hard_state, entries, membership, ..consensus::Stored::default() })
 }
 
 #[cfg(test)]
@@ -112,11 +111,11 @@ mod tests {
     use ringbolt_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
 
     use super::*;
-    use crate::state::Member;
+    use crate::state::{Member, MemberChange, Members};
     use crate::types::{ClusterId, MemberId, Revision};
 
-    /// Entries that this member cannot have written must be rejected, not applied. A foreign
-    /// membership, for example, would give the node peers that it cannot talk to.
+    /// Entries that no member can have written must be rejected, not applied. A membership
+    /// without a voter, for example, would stop Raft.
     #[test]
     fn foreign_entries_are_rejected() {
         let identity = Identity { cluster_id: ClusterId(1), member_id: MemberId(7) };
@@ -142,8 +141,8 @@ mod tests {
         }
         for foreign in [
             Command::Membership(Members::default()),
-            Command::first_member(member(8)),
-            Command::Membership(Members::of([member(7), member(8)])),
+            Command::first_member(member(0)),
+            Command::MemberChange(MemberChange::Remove(MemberId(8))),
             Command::Membership(Members::of([Member { is_learner: true, ..member(7) }])),
             Command::Put(put("")),
             fence(i64::MAX, 1),

@@ -7,6 +7,7 @@ use ringbolt_io::MonoTime;
 use ringbolt_io::local::Notify;
 
 use super::Replica;
+use super::proposals::Source;
 use crate::error::Reason;
 use crate::limits::{IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK, REVISIONS_RESERVED_BLOCK};
 use crate::types::Revision;
@@ -24,6 +25,11 @@ impl Replica {
             io.spawn("replica-checkpoints", self.clone().write_checkpoints()),
         ];
         self.tasks.borrow_mut().extend(tasks);
+        let network = &self.cluster.network;
+        network.spawn("replica-members", self.clone().save_members());
+        network.spawn("replica-duties", self.clone().perform_duties());
+        network.spawn("replica-failover", self.clone().fail_over());
+        network.spawn("replica-snapshots", self.clone().receive_snapshots());
     }
 
     /// The main task: runs a turn whenever one is requested. A wake-up queues this task behind all
@@ -41,18 +47,25 @@ impl Replica {
         }
     }
 
-    /// Ticks Raft and times out requests. A sole voter that leads needs no Raft ticks, because no
-    /// other member can be elected.
+    /// Ticks Raft and times out requests. A leader without peers needs no Raft ticks.
     async fn tick(self: Rc<Self>) {
         loop {
             let view = self.view.get();
-            let alone = view.sole_voter && view.is_leader;
+            let alone = view.is_alone && view.is_leader;
             let interval = self.config.heartbeat_interval;
             let wait = if alone { interval * IDLE_TICKS } else { interval };
             self.io.sleep(wait).await;
             if !alone {
                 self.core.borrow_mut().ticks += 1;
                 self.signals.turn.notify();
+                self.tick_peers();
+            }
+            if view.is_leader && self.lifecycle.is_past_recovery() {
+                self.cluster.duty_due.notify();
+            }
+            if self.admission.is_alarm_pending() && !self.proposals.borrow().has_alarm() {
+                // The alarm was lost on its way to the leader.
+                self.admission.set_alarm_pending(false);
             }
             self.expire_requests();
         }
@@ -105,7 +118,7 @@ impl Replica {
         let mut lessor = self.lessor.borrow_mut();
         let state = self.state.borrow();
         while let Some((id, command)) = lessor.next_revocation(&state, &regranted) {
-            match self.submit_internal(command) {
+            match self.submit_internal(command, Source::Leader) {
                 Ok(receipt) => {
                     let (replica, completed) = (self.clone(), completed.clone());
                     self.io.spawn("replica-revoke", async move {
@@ -126,7 +139,8 @@ impl Replica {
         loop {
             self.signals.ceiling_low.notified().await;
             let Some(wal) = self.wal() else { return };
-            let revision = self.state.borrow().mvcc.revision();
+            let revision =
+                self.state.borrow().mvcc.revision().max(self.signals.revision_needed.get());
             // On a failure, the next turn sees it in the WAL and stops the member.
             let _ = wal.reserve_revisions(ceiling_for(revision)).await;
             self.signals.turn.notify();

@@ -6,17 +6,20 @@
 
 use std::collections::VecDeque;
 
-use ringbolt_consensus::{Effects, Inputs, Node, Role};
+use ringbolt_consensus::{DeferredMessages, Effects, Entry, Inputs, Node, Role};
 use ringbolt_io::MonoTime;
+use ringbolt_io::planted::{self, Planted};
 
 use super::apply::{Committed, Outcome};
+use super::cluster::{Hashes, Received};
 use super::proposals::{Batch, Waiting};
 use super::stage::Observation;
 use super::{Replica, storage};
-use crate::error::{Error, Reason};
+use crate::error::Error;
 use crate::limits::{REVISIONS_RESERVED_BLOCK, TURN_STEPS_MAX, WAL_TAIL_RESERVE_BYTES};
 use crate::state::Command;
 use crate::state::quota::frees_space;
+use crate::types::Revision;
 use crate::wal::{BLOCK_BYTES, Ticket, Wal};
 
 /// The Raft node, the WAL and the entries between them. A turn borrows it mutably.
@@ -34,6 +37,39 @@ pub(super) struct Core {
     pub(super) ticks: u32,
     /// Whether the next turn starts an election.
     pub(super) campaign: bool,
+    /// Messages that wait for a WAL write, oldest first.
+    deferred: VecDeque<DeferredMessages>,
+    /// Runs of old entries that were read from the WAL for followers.
+    pub(super) fetched: Vec<Vec<Entry>>,
+    /// A snapshot for the next turn.
+    pub(super) received: Option<Received>,
+    /// The store's revision before this turn installed a snapshot.
+    pub(super) replaced_revision: Option<Revision>,
+    /// Set if this turn has applied a change to the member list.
+    pub(super) members_changed: bool,
+    pub(super) hashes: Hashes,
+}
+
+impl Core {
+    /// `base` is the (index, term) of the last applied entry.
+    pub(super) fn new(node: Node, wal: Wal, base: (u64, u64)) -> Core {
+        Core {
+            campaign: node.is_sole_voter(),
+            node,
+            wal: Some(wal),
+            writes: VecDeque::new(),
+            to_apply: VecDeque::new(),
+            applied: base.0,
+            applied_term: base.1,
+            ticks: 0,
+            deferred: VecDeque::new(),
+            fetched: Vec::new(),
+            received: None,
+            replaced_revision: None,
+            members_changed: false,
+            hashes: Hashes::default(),
+        }
+    }
 }
 
 /// The WAL append of one Raft step.
@@ -54,6 +90,9 @@ pub(super) struct View {
     pub(super) applied: u64,
     applied_term: u64,
     pub(super) is_leader: bool,
+    pub(super) is_alone: bool,
+    pub(super) is_learner: bool,
+    pub(super) is_recovering: bool,
     pub(super) sole_voter: bool,
     pub(super) commit_in_term: bool,
 }
@@ -70,23 +109,24 @@ impl Replica {
             if self.lifecycle.has_failed() {
                 return false;
             }
-            // Drain: completed WAL writes, ticks, reads, and a batch of proposals.
+            // Drain: completed WAL writes, ticks, reads, the peers' frames, and a batch of proposals.
             let (inputs, batch) = self.drain(core, now);
             // Step Raft and append its entries to the WAL.
             self.step_and_append(core, inputs, batch, now);
             // Apply the entries that are durable and committed, in index order.
             let outcome = self.apply(core);
-            self.refresh(core);
+            self.refresh(core, now);
             outcome
         };
         // Publish, then reply. No borrow is held, because the callbacks read the state.
         self.publish(&outcome);
+        let has_more = outcome.has_more;
         self.reply(outcome);
         if let Some(cause) = self.lifecycle.failure() {
             // An entry could not be applied. The entries before it were acknowledged above.
             self.stop(cause);
         }
-        !self.core.borrow().to_apply.is_empty()
+        has_more
     }
 
     /// W7: after a WAL failure the member stops before it acknowledges anything else.
@@ -97,8 +137,9 @@ impl Replica {
     }
 
     /// Stops permanently and fails all pending proposals and reads.
-    fn stop(&self, cause: String) {
+    pub(super) fn stop(&self, cause: String) {
         self.lifecycle.fail(cause);
+        self.cluster.network.disconnect_all();
         self.proposals.borrow_mut().fail_all(&Error::Stop);
         self.reads.borrow_mut().fail_all(&Error::Stop);
         self.signals.drained.notify();
@@ -116,18 +157,29 @@ impl Replica {
             reads_expired_up_to,
             ..Inputs::default()
         };
-        if !core.node.is_leader() {
+        if self.cluster.network.has_events() || !core.node.is_alone() {
+            self.receive(core, &mut inputs, now);
+            inputs.fetched = core.fetched.pop().unwrap_or_default();
+            inputs.messages.extend(core.received.as_ref().map(|it| it.message.clone()));
+        }
+        // R5: each entry may consume one revision.
+        let unapplied = self.view.get().last.saturating_sub(core.applied);
+        let unapplied = usize::try_from(unapplied).unwrap_or(usize::MAX);
+        let count_max = self.revisions_left(core).saturating_sub(unapplied);
+        if !core.node.accepts_proposals() {
             return (inputs, Vec::new());
         }
-        let mut proposals = self.proposals.borrow_mut();
-        // R5: each proposal may consume one revision.
-        let count_max = self.revisions_left(core).saturating_sub(proposals.in_flight());
         let fits = |batch_bytes, next: &Waiting| self.fits_in_wal(core, batch_bytes, next);
-        let Batch { proposals, payloads, has_more } = proposals.take_batch(now, count_max, fits);
+        let batch = self.proposals.borrow_mut().take_batch(now, count_max, fits);
+        let Batch { mut proposals, payloads, has_more } = batch;
         if has_more {
             self.signals.turn.notify();
         }
         inputs.proposals = payloads;
+        if let Some(change) = self.next_change(core) {
+            inputs.change = Some(change.encoded.clone());
+            proposals.push(change);
+        }
         (inputs, proposals)
     }
 
@@ -169,13 +221,29 @@ impl Replica {
         mut batch: Vec<Waiting>,
         now: MonoTime,
     ) {
-        for _ in 0..TURN_STEPS_MAX {
-            let effects = core.node.step(inputs);
+        for step in 1.. {
+            if planted::is(Planted::CommitBeforeQuorum) {
+                core.node.planted_commit_alone();
+            }
+            let mut effects = core.node.step(inputs);
+            // Raft accepts only the snapshot that this turn has offered to it.
+            if let Some(received) = core.received.take().filter(|_| effects.restore.is_some()) {
+                self.install(core, received);
+            }
+            if !effects.send.is_empty() {
+                self.send_messages(core, std::mem::take(&mut effects.send));
+            }
+            if !effects.send_after_durable.messages.is_empty() {
+                core.deferred.push_back(std::mem::take(&mut effects.send_after_durable));
+            }
             self.track_proposed(core, &effects, std::mem::take(&mut batch), now);
             self.append(core, &effects, now);
             self.reads.borrow_mut().set_read_indexes(&effects.read_ready);
             let committed = effects.committed.into_iter();
             core.to_apply.extend(committed.map(|entry| Committed { entry, at: now }));
+            if step == TURN_STEPS_MAX {
+                break;
+            }
             let persisted = self.newly_durable(core);
             if persisted.is_none() && !effects.more {
                 return;
@@ -185,32 +253,25 @@ impl Replica {
         self.signals.turn.notify();
     }
 
-    /// Records the log index that Raft assigned to each proposal, or fails the batch if Raft
-    /// dropped it.
+    /// Records the log index that Raft assigned to each proposal, and takes back those that it
+    /// dropped because the step has deposed this member. A membership change is the last.
     fn track_proposed(&self, core: &Core, effects: &Effects, batch: Vec<Waiting>, now: MonoTime) {
-        if batch.is_empty() {
-            return;
-        }
-        let Some(first) = effects.proposed else {
-            for waiting in batch {
-                waiting.promise.fulfil(Err(Reason::ProposalDropped.into()));
-            }
-            return;
-        };
         let term = core.node.term();
         let mut proposals = self.proposals.borrow_mut();
-        for (index, waiting) in (first..).zip(batch) {
+        for (offset, waiting) in (0..).zip(batch) {
+            let index = match waiting.command {
+                Command::MemberChange(_) => effects.change_proposed,
+                _ => effects.proposed.map(|first| first + offset),
+            };
             self.checkpointer.add_scan_cost(waiting.scan_keys);
-            proposals.push_in_flight(waiting, index, term, now);
+            match index {
+                Some(index) => proposals.push_in_flight(waiting, index, term, now),
+                None => proposals.put_back(waiting),
+            }
         }
     }
 
     fn append(&self, core: &mut Core, effects: &Effects, now: MonoTime) {
-        assert!(
-            effects.send.is_empty() && effects.send_after_durable.messages.is_empty(),
-            "a sole voter has no peers to send messages to"
-        );
-        assert!(effects.restore.is_none(), "a sole voter never receives a snapshot");
         if !effects.must_write {
             return;
         }
@@ -233,27 +294,21 @@ impl Replica {
         while let Some(write) = core.writes.pop_front_if(|write| write.ticket <= durable) {
             number = Some(write.number);
         }
+        while let Some(deferred) = core.deferred.pop_front_if(|it| Some(it.after) <= number) {
+            self.send_messages(core, deferred.messages);
+        }
         number
     }
 
-    /// Trims the in-memory Raft log and updates the `View`.
-    fn refresh(&self, core: &mut Core) {
-        let status = core.node.status();
-        let sole_voter = core.node.is_sole_voter();
-        let alone = core.node.is_alone();
-        if alone {
-            // There is no follower that could need the applied entries.
-            core.node.compact(core.applied);
+    /// Updates the `View`, trims the in-memory Raft log, and acts on a change of role.
+    fn refresh(&self, core: &mut Core, now: MonoTime) {
+        if std::mem::take(&mut core.members_changed) {
+            let members = self.state.borrow().members.clone();
+            self.learn_members(core, &members);
         }
-        if let Some(wal) = &core.wal {
-            wal.set_has_followers(!alone);
-        }
+        let (status, is_alone) = (core.node.status(), core.node.is_alone());
         let is_leader = status.role == Role::Leader;
-        if is_leader && !self.view.get().is_leader {
-            // Proposals may have queued up during the election.
-            self.signals.turn.notify();
-        }
-        self.view.set(View {
+        let before = self.view.replace(View {
             term: status.term,
             leader: status.leader,
             commit: status.commit,
@@ -261,9 +316,37 @@ impl Replica {
             applied: core.applied,
             applied_term: core.applied_term,
             is_leader,
-            sole_voter,
+            is_alone,
+            is_learner: core.node.membership().learners.contains(&self.identity.member_id.0),
+            is_recovering: core.node.is_recovering(),
+            sole_voter: core.node.is_sole_voter(),
             commit_in_term: status.commit_in_term,
         });
+        if let Some(wal) = &core.wal {
+            wal.set_has_followers(!is_alone);
+        }
+        if before.is_leader && (!is_leader || before.term != status.term) {
+            self.proposals.borrow_mut().end_term();
+            self.checkpointer.retain_from(None);
+        }
+        if is_alone && before.is_alone && before.term == status.term {
+            // There is no follower that could need the applied entries.
+            core.node.compact(core.applied, 0);
+        } else {
+            self.refresh_peers(core, before);
+        }
+        self.retry_lost();
+        if !self.proposals.borrow().has_waiting() {
+            return;
+        }
+        if !is_leader {
+            return self.forward(now);
+        }
+        // Proposals may have queued up during an election, a transfer or the previous change.
+        let has_change = self.proposals.borrow().has_change() && self.is_ready_for_change(core);
+        if has_change || !before.is_leader {
+            self.signals.turn.notify();
+        }
     }
 
     fn publish(&self, outcome: &Outcome) {
@@ -271,6 +354,9 @@ impl Replica {
         let view = self.view.get();
         let is_ready = view.is_leader && view.commit_in_term && view.applied_term == view.term;
         self.lessor.borrow_mut().set_leader_term(is_ready.then_some(view.term), &self.state);
+        if self.cluster.members_changed.take() {
+            self.publish_members();
+        }
         if !outcome.changed() {
             return;
         }

@@ -53,6 +53,24 @@ impl State {
             }
             Command::Membership(members) => {
                 self.members = members.clone();
+                // Each founder writes this entry itself, and their flags may differ in the names.
+                Ok(if members.len() > 1 { Reply::Done } else { self.recorded(command) })
+            }
+            Command::MemberList(members) => {
+                self.members = members.clone();
+                Ok(self.recorded(command))
+            }
+            Command::MemberChange(change) => {
+                self.members.change(change)?;
+                self.recorded(command);
+                Ok(Reply::Members(Box::new(self.members.clone())))
+            }
+            Command::FormatLevel(level) => {
+                self.format_level = self.format_level.max(*level);
+                Ok(self.recorded(command))
+            }
+            Command::Downgrade(target) => {
+                self.downgrade_target.clone_from(target);
                 Ok(self.recorded(command))
             }
             Command::ClusterVersion(version) => {
@@ -151,6 +169,11 @@ impl State {
     }
 
     fn fence(&mut self, revision: Revision, compacted: Revision) -> Reply {
+        // A fence is chosen before its proposer has applied the log, so it can be too low. It must
+        // still reach every watcher, including one that resumes at the next revision.
+        let lowest = self.mvcc.revision().next().next();
+        let is_low = revision < self.mvcc.revision();
+        let (revision, compacted) = if is_low { (lowest, lowest) } else { (revision, compacted) };
         self.mvcc.fence(revision, compacted);
         self.rolling_hash.compact(revision, compacted);
         Reply::Done

@@ -6,8 +6,26 @@ use ringbolt_proto::etcdserverpb::{
     LeaseRevokeResponse, PutRequest, PutResponse, TxnRequest, TxnResponse,
 };
 
-use super::members::{Member, Members};
+use super::members::{Member, MemberChange, Members};
 use crate::types::{MemberId, Revision};
+
+/// The newest format level that this build can apply. Level 1 is a single member.
+pub const FORMAT_LEVEL: u32 = 2;
+
+/// Who proposed a command, and when.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Envelope {
+    /// The member that took the request.
+    pub origin: MemberId,
+    /// A random number that identifies that member's process.
+    pub run: u64,
+    /// Unique within the run. The origin finds its waiting caller by it.
+    pub request: u64,
+    /// The origin's wall time. Unit: nanoseconds since the Unix epoch.
+    pub time_ns: u64,
+    /// The caller's user name, and the auth revision at which it was authenticated.
+    pub user: Option<(String, u64)>,
+}
 
 /// One operation on the state, as it is stored in a Raft entry.
 ///
@@ -48,11 +66,19 @@ pub enum Command {
         /// The member's advertised client URLs.
         client_urls: Vec<String>,
     },
-    /// Replaces the member list, but not the running Raft node's configuration. It is the first
-    /// command of a new store.
+    /// Sets the member list of a new store. It is the store's first command.
     Membership(Members),
     /// Sets the cluster version, in the form `X.Y.0`.
     ClusterVersion(String),
+    /// Adds, removes, promotes or moves one member.
+    MemberChange(MemberChange),
+    /// Replaces the member list by one that Raft already uses, after the entries that led to it
+    /// were lost or after `--force-new-cluster`.
+    MemberList(Members),
+    /// Sets the newest format level that every member can apply.
+    FormatLevel(u32),
+    /// Sets the version that the cluster is being downgraded to, or cancels the downgrade.
+    Downgrade(Option<String>),
 }
 
 /// The result of applying a command. Response headers hold only the revision, where etcd sets one.
@@ -73,6 +99,8 @@ pub enum Reply {
     LeaseRevoke(LeaseRevokeResponse),
     /// The result of [`Command::Alarm`].
     Alarm(AlarmResponse),
+    /// The member list after a [`Command::MemberChange`].
+    Members(Box<Members>),
     /// The result of an internal command, which has no client to respond to.
     Done,
 }
@@ -82,6 +110,16 @@ impl Command {
     #[must_use]
     pub fn first_member(member: Member) -> Command {
         Command::Membership(Members::of([member]))
+    }
+
+    /// The format level that introduced this command. It may be proposed only when the cluster has
+    /// that level, so that no member gets an entry that it cannot apply.
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        match self {
+            Command::MemberChange(_) | Command::Downgrade(_) => 2,
+            _ => 1,
+        }
     }
 
     /// The command's label in the apply metrics; `None` if etcd has no such operation.
@@ -97,7 +135,13 @@ impl Command {
             Command::Alarm(_) => "Alarm",
             Command::MemberAttributes { .. } => "ClusterMemberAttrSet",
             Command::ClusterVersion(_) => "ClusterVersionSet",
-            Command::Nothing | Command::Fence { .. } | Command::Membership(_) => return None,
+            Command::Downgrade(_) => "DowngradeInfoSet",
+            Command::Nothing
+            | Command::Fence { .. }
+            | Command::Membership(_)
+            | Command::MemberChange(_)
+            | Command::MemberList(_)
+            | Command::FormatLevel(_) => return None,
         })
     }
 }

@@ -2,11 +2,13 @@
 //!
 //! ```text
 //!   offset  size  field
-//!   0       1     format version, 1
+//!   0       1     format version: 1 without an envelope, 2 with one
 //!   1       1     kind, see `Kind`
-//!   2       2     flags, little-endian; none are defined, so 0
-//!   4       ...   body, to the end: the protobuf request of etcd's API or, for the internal
-//!                 kinds, the fields listed in `Command::encode`
+//!   2       2     flags, little-endian: 1 the envelope has a user
+//!   4       32    envelope: u64 origin, run, request id, wall time in nanoseconds
+//!   36      ...   with a user: text name, u64 auth revision
+//!   ...     ...   body, to the end: the protobuf request of etcd's API or, for the internal
+//!                 kinds, the fields listed in `Command::encode_with`
 //! ```
 //!
 //! An empty entry, which a new Raft leader appends, decodes to [`Command::Nothing`]. A command is
@@ -14,21 +16,24 @@
 //! checksum, because the WAL checksums each batch. In the internal kinds, integers are fixed-width
 //! little-endian, and a text is a `u32` length followed by UTF-8 bytes.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use ringbolt_proto::schema::Described;
 use ringbolt_proto::wire;
 
-use super::command::Command;
-use super::members::{Member, Members};
+use super::command::{Command, Envelope};
+use super::members::{Member, MemberChange, Members};
 use crate::codec::Reader;
 use crate::limits::TXN_MESSAGE_DEPTH_MAX;
 use crate::types::{MemberId, Revision};
 
-/// The format version that this build writes, and the only one that it reads.
-pub const COMMAND_FORMAT_VERSION: u8 = 1;
+/// The format version that this build writes. It also reads all earlier ones.
+pub const COMMAND_FORMAT_VERSION: u8 = 2;
 /// The size of the header that precedes a command's body.
 pub const COMMAND_HEADER_SIZE: usize = 4;
+/// The size of an envelope without a user.
+pub const ENVELOPE_SIZE: usize = 32;
+const FLAG_USER: u16 = 1;
 
 /// The stored tag of each command. A number must never be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,40 +51,72 @@ enum Kind {
     MemberAttributes = 9,
     Membership = 10,
     ClusterVersion = 11,
+    MemberChange = 12,
+    MemberList = 13,
+    FormatLevel = 14,
+    Downgrade = 15,
 }
 
 impl Command {
-    /// Encodes the command for a Raft entry. A client request takes one exactly sized allocation.
+    /// Encodes the command without an envelope, for an entry that no caller waits for.
     #[must_use]
     pub fn encode(&self) -> Bytes {
+        self.encode_with(None)
+    }
+
+    /// Encodes the command for a Raft entry. A client request takes one exactly sized allocation.
+    #[must_use]
+    pub fn encode_with(&self, envelope: Option<&Envelope>) -> Bytes {
+        let internal = |kind, body: &dyn Fn(&mut BytesMut)| {
+            let mut out = BytesMut::new();
+            header(&mut out, kind, envelope);
+            body(&mut out);
+            out.freeze()
+        };
         match self {
-            Command::Nothing => encode_internal(Kind::Nothing, |_| ()),
-            Command::Put(request) => encode_request(Kind::Put, request),
-            Command::DeleteRange(request) => encode_request(Kind::DeleteRange, request),
-            Command::Txn(request) => encode_request(Kind::Txn, request),
-            Command::Compact(request) => encode_request(Kind::Compact, request),
-            Command::LeaseGrant(request) => encode_request(Kind::LeaseGrant, request),
-            Command::LeaseRevoke(request) => encode_request(Kind::LeaseRevoke, request),
-            Command::Alarm(request) => encode_request(Kind::Alarm, request),
-            // i64 revision, i64 compacted.
-            Command::Fence { revision, compacted } => encode_internal(Kind::Fence, |out| {
+            Command::Nothing => internal(Kind::Nothing, &|_| ()),
+            Command::Put(request) => encode_request(Kind::Put, envelope, request),
+            Command::DeleteRange(request) => encode_request(Kind::DeleteRange, envelope, request),
+            Command::Txn(request) => encode_request(Kind::Txn, envelope, request),
+            Command::Compact(request) => encode_request(Kind::Compact, envelope, request),
+            Command::LeaseGrant(request) => encode_request(Kind::LeaseGrant, envelope, request),
+            Command::LeaseRevoke(request) => encode_request(Kind::LeaseRevoke, envelope, request),
+            Command::Alarm(request) => encode_request(Kind::Alarm, envelope, request),
+            Command::Fence { revision, compacted } => internal(Kind::Fence, &|out| {
                 out.put_i64_le(revision.0);
                 out.put_i64_le(compacted.0);
             }),
-            // u64 member, text name, texts client URLs.
             Command::MemberAttributes { member, name, client_urls } => {
-                encode_internal(Kind::MemberAttributes, |out| {
+                internal(Kind::MemberAttributes, &|out| {
                     out.put_u64_le(member.0);
                     put_text(out, name);
                     put_texts(out, client_urls);
                 })
             }
-            Command::Membership(members) => {
-                encode_internal(Kind::Membership, |out| put_members(out, members))
-            }
+            Command::Membership(list) => internal(Kind::Membership, &|out| put_members(out, list)),
             Command::ClusterVersion(version) => {
-                encode_internal(Kind::ClusterVersion, |out| put_text(out, version))
+                internal(Kind::ClusterVersion, &|out| put_text(out, version))
             }
+            Command::MemberChange(change) => {
+                internal(Kind::MemberChange, &|out| put_change(out, change))
+            }
+            Command::MemberList(list) => internal(Kind::MemberList, &|out| put_list(out, list)),
+            Command::FormatLevel(level) => {
+                internal(Kind::FormatLevel, &|out| out.put_u32_le(*level))
+            }
+            Command::Downgrade(target) => {
+                internal(Kind::Downgrade, &|out| put_text(out, target.as_deref().unwrap_or("")))
+            }
+        }
+    }
+
+    /// The revision that an encoded command jumps to, if it is a fence.
+    #[must_use]
+    pub fn fence_revision(encoded: &Bytes) -> Option<Revision> {
+        encoded.get(1).filter(|kind| **kind == Kind::Fence as u8)?;
+        match Command::decode(encoded.clone()) {
+            Ok(Command::Fence { revision, .. }) => Some(revision),
+            _ => None,
         }
     }
 
@@ -88,33 +125,56 @@ impl Command {
     /// # Errors
     /// A description of the problem. The entry has passed the WAL's checksum, so it comes
     /// from another version or from a bug, and the caller must stop.
-    pub fn decode(mut bytes: Bytes) -> Result<Command, String> {
+    pub fn decode(bytes: Bytes) -> Result<Command, String> {
         if bytes.is_empty() {
             return Ok(Command::Nothing);
         }
-        if bytes.len() < COMMAND_HEADER_SIZE {
-            return Err(format!("command of {} bytes is shorter than its header", bytes.len()));
-        }
-        let body = bytes.split_off(COMMAND_HEADER_SIZE);
-        let (version, kind) = (bytes[0], bytes[1]);
-        let flags = u16::from_le_bytes([bytes[2], bytes[3]]);
-        if version != COMMAND_FORMAT_VERSION {
-            return Err(format!(
-                "command format {version}, this build reads {COMMAND_FORMAT_VERSION}"
-            ));
-        }
-        if flags != 0 {
-            return Err(format!("command flags {flags:#06x} are unknown"));
-        }
+        let (_, body_at) = decode_envelope(&bytes)?;
+        let (kind, mut body) = (bytes[1], bytes);
+        body.advance(body_at);
         let kind =
             Kind::from_byte(kind).ok_or_else(|| format!("command kind {kind} is unknown"))?;
         decode_body(kind, body).map_err(|error| format!("command {kind:?}: {error}"))
     }
 }
 
+impl Envelope {
+    /// The envelope of an encoded command, if it has a valid one.
+    #[must_use]
+    pub fn of(command: &[u8]) -> Option<Envelope> {
+        decode_envelope(command).ok()?.0
+    }
+}
+
+/// Returns the envelope and the offset of the body.
+fn decode_envelope(bytes: &[u8]) -> Result<(Option<Envelope>, usize), String> {
+    let Some(&[version, _, low, high]) = bytes.first_chunk() else {
+        return Err(format!("command of {} bytes is shorter than its header", bytes.len()));
+    };
+    if !(1..=COMMAND_FORMAT_VERSION).contains(&version) {
+        return Err(format!("command format {version}, this build reads {COMMAND_FORMAT_VERSION}"));
+    }
+    let flags = u16::from_le_bytes([low, high]);
+    if flags > u16::from(version > 1) * FLAG_USER {
+        return Err(format!("command flags {flags:#06x} are unknown"));
+    }
+    if version == 1 {
+        return Ok((None, COMMAND_HEADER_SIZE));
+    }
+    let mut reader = Reader::new(&bytes[COMMAND_HEADER_SIZE..]);
+    let envelope = Envelope {
+        origin: MemberId(reader.u64()?),
+        run: reader.u64()?,
+        request: reader.u64()?,
+        time_ns: reader.u64()?,
+        user: if flags == FLAG_USER { Some((reader.text()?, reader.u64()?)) } else { None },
+    };
+    Ok((Some(envelope), bytes.len() - reader.remaining().len()))
+}
+
 impl Kind {
     fn from_byte(byte: u8) -> Option<Kind> {
-        const KINDS: [Kind; 12] = [
+        const KINDS: [Kind; 16] = [
             Kind::Nothing,
             Kind::Put,
             Kind::DeleteRange,
@@ -127,28 +187,37 @@ impl Kind {
             Kind::MemberAttributes,
             Kind::Membership,
             Kind::ClusterVersion,
+            Kind::MemberChange,
+            Kind::MemberList,
+            Kind::FormatLevel,
+            Kind::Downgrade,
         ];
         KINDS.get(usize::from(byte)).copied()
     }
 }
 
-fn header(out: &mut BytesMut, kind: Kind) {
-    out.put_u8(COMMAND_FORMAT_VERSION);
-    out.put_u8(kind as u8);
-    out.put_u16_le(0);
+fn header(out: &mut BytesMut, kind: Kind, envelope: Option<&Envelope>) {
+    let Some(Envelope { origin, run, request, time_ns, user }) = envelope else {
+        return out.put_slice(&[1, kind as u8, 0, 0]);
+    };
+    let mut fixed = [0; COMMAND_HEADER_SIZE + ENVELOPE_SIZE];
+    fixed[..3].copy_from_slice(&[COMMAND_FORMAT_VERSION, kind as u8, u8::from(user.is_some())]);
+    fixed[4..12].copy_from_slice(&origin.0.to_le_bytes());
+    fixed[12..20].copy_from_slice(&run.to_le_bytes());
+    fixed[20..28].copy_from_slice(&request.to_le_bytes());
+    fixed[28..].copy_from_slice(&time_ns.to_le_bytes());
+    out.put_slice(&fixed);
+    if let Some((name, auth_revision)) = user {
+        put_text(out, name);
+        out.put_u64_le(*auth_revision);
+    }
 }
 
-fn encode_request(kind: Kind, request: &impl Message) -> Bytes {
-    let mut out = BytesMut::with_capacity(COMMAND_HEADER_SIZE + request.encoded_len());
-    header(&mut out, kind);
-    request.encode(&mut out).expect("the buffer has capacity for the encoded length");
-    out.freeze()
-}
-
-fn encode_internal(kind: Kind, body: impl FnOnce(&mut BytesMut)) -> Bytes {
-    let mut out = BytesMut::new();
-    header(&mut out, kind);
-    body(&mut out);
+fn encode_request(kind: Kind, envelope: Option<&Envelope>, request: &impl Message) -> Bytes {
+    let header_size = COMMAND_HEADER_SIZE + envelope.map_or(0, |_| ENVELOPE_SIZE);
+    let mut out = BytesMut::with_capacity(header_size + request.encoded_len());
+    header(&mut out, kind, envelope);
+    request.encode(&mut out).expect("the buffer grows as needed");
     out.freeze()
 }
 
@@ -161,11 +230,7 @@ fn decode_body(kind: Kind, body: Bytes) -> Result<Command, String> {
         Kind::LeaseGrant => parse(body).map(Command::LeaseGrant),
         Kind::LeaseRevoke => parse(body).map(Command::LeaseRevoke),
         Kind::Alarm => parse(body).map(Command::Alarm),
-        Kind::Nothing
-        | Kind::Fence
-        | Kind::MemberAttributes
-        | Kind::Membership
-        | Kind::ClusterVersion => {
+        _ => {
             let mut reader = Reader::new(&body);
             let command = match kind {
                 Kind::Fence => Command::Fence {
@@ -179,6 +244,10 @@ fn decode_body(kind: Kind, body: Bytes) -> Result<Command, String> {
                 },
                 Kind::Membership => Command::Membership(take_members(&mut reader)?),
                 Kind::ClusterVersion => Command::ClusterVersion(reader.text()?),
+                Kind::MemberChange => Command::MemberChange(take_change(&mut reader)?),
+                Kind::MemberList => Command::MemberList(take_list(&mut reader)?),
+                Kind::FormatLevel => Command::FormatLevel(reader.u32()?),
+                Kind::Downgrade => Command::Downgrade(take_optional_text(&mut reader)?),
                 _ => Command::Nothing,
             };
             reader.finish()?;
@@ -200,7 +269,7 @@ fn parse<M: Message + Described + Default>(body: Bytes) -> Result<M, String> {
 }
 
 /// Writes a text: `u32` length, bytes.
-pub(super) fn put_text(out: &mut BytesMut, text: &str) {
+pub(crate) fn put_text(out: &mut BytesMut, text: &str) {
     out.put_u32_le(u32::try_from(text.len()).expect("names and URLs are far below 4 GiB"));
     out.put_slice(text.as_bytes());
 }
@@ -250,6 +319,51 @@ pub(super) fn take_members(reader: &mut Reader<'_>) -> Result<Members, String> {
         members.mark_removed(MemberId(reader.u64()?));
     }
     Ok(members)
+}
+
+/// Writes a member list with its version: u64 version, then as `put_members`.
+pub(crate) fn put_list(out: &mut BytesMut, members: &Members) {
+    out.put_u64_le(members.version);
+    put_members(out, members);
+}
+
+/// Reads the member list that `put_list` writes.
+pub(crate) fn take_list(reader: &mut Reader<'_>) -> Result<Members, String> {
+    let version = reader.u64()?;
+    let mut members = take_members(reader)?;
+    members.version = version;
+    Ok(members)
+}
+
+/// Reads a text, of which the empty one stands for none.
+pub(super) fn take_optional_text(reader: &mut Reader<'_>) -> Result<Option<String>, String> {
+    reader.text().map(|text| Some(text).filter(|text| !text.is_empty()))
+}
+
+/// Writes a membership change: u8 operation, u64 member id, texts peer URLs.
+fn put_change(out: &mut BytesMut, change: &MemberChange) {
+    let (operation, id, peer_urls) = match change {
+        MemberChange::Add { id, peer_urls, is_learner } => {
+            (u8::from(*is_learner), id, &peer_urls[..])
+        }
+        MemberChange::Remove(id) => (2, id, &[][..]),
+        MemberChange::Promote(id) => (3, id, &[][..]),
+        MemberChange::Update { id, peer_urls } => (4, id, &peer_urls[..]),
+    };
+    out.put_u8(operation);
+    out.put_u64_le(id.0);
+    put_texts(out, peer_urls);
+}
+
+fn take_change(reader: &mut Reader<'_>) -> Result<MemberChange, String> {
+    let (operation, id, peer_urls) = (reader.u8()?, MemberId(reader.u64()?), reader.texts()?);
+    match operation {
+        0 | 1 => Ok(MemberChange::Add { id, peer_urls, is_learner: operation == 1 }),
+        2 => Ok(MemberChange::Remove(id)),
+        3 => Ok(MemberChange::Promote(id)),
+        4 => Ok(MemberChange::Update { id, peer_urls }),
+        other => Err(format!("membership operation {other} is unknown")),
+    }
 }
 
 fn take_member(reader: &mut Reader<'_>) -> Result<Member, String> {

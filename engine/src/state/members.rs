@@ -1,15 +1,15 @@
 //! The cluster's member list, and the derivation of member and cluster ids.
 //!
-//! `MemberList` responds from this list, and at startup Raft's configuration is derived from it.
-//! The running Raft node then keeps its own copy, and nothing synchronizes the two:
-//! `Command::Membership` changes only this list, and a Raft configuration change only the node.
-//! They agree because a cluster currently has one fixed member.
+//! The list is the only record of the membership: Raft's configuration is derived from it at startup
+//! and after every change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringbolt_proto::etcdserverpb;
 use sha1::{Digest, Sha1};
 
+use crate::error::Reason;
+use crate::limits::{COUNTER_MAX, MEMBERS_MAX};
 use crate::types::{ClusterId, MemberId};
 
 /// One member of the cluster, with the fields of etcd's `Member` and its Raft id.
@@ -17,8 +17,7 @@ use crate::types::{ClusterId, MemberId};
 pub struct Member {
     /// The member id, derived from the peer URLs when the member was added.
     pub id: MemberId,
-    /// The member's id in Raft's configuration. It currently always equals `id`. The field lets a
-    /// member that has lost its state rejoin under a new Raft id.
+    /// The member's id in Raft's configuration. It always equals `id`.
     pub raft_id: u64,
     /// The member's name; empty until it has started once.
     pub name: String,
@@ -30,11 +29,41 @@ pub struct Member {
     pub is_learner: bool,
 }
 
+impl Member {
+    /// A voter that has not started yet.
+    #[must_use]
+    pub fn new(id: MemberId, peer_urls: Vec<String>) -> Member {
+        Member { id, raft_id: id.0, peer_urls, ..Member::default() }
+    }
+
+    /// Whether the member has published its client URLs, which it does once it holds data.
+    #[must_use]
+    pub fn has_published(&self) -> bool {
+        !self.client_urls.is_empty()
+    }
+}
+
+/// A change to one member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the fields are those of `Member`")]
+pub enum MemberChange {
+    /// Adds a voter or a learner.
+    Add { id: MemberId, peer_urls: Vec<String>, is_learner: bool },
+    /// Removes a member for good.
+    Remove(MemberId),
+    /// Makes a learner a voter.
+    Promote(MemberId),
+    /// Replaces a member's peer URLs.
+    Update { id: MemberId, peer_urls: Vec<String> },
+}
+
 /// The current members, and the ids of removed members, which must never be reused.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     members: BTreeMap<MemberId, Member>,
     removed: BTreeSet<MemberId>,
+    /// Counts the changes so far, so that members can tell which of two lists is newer.
+    pub version: u64,
 }
 
 /// The Raft configuration that a member list implies, as Raft ids in ascending order.
@@ -51,7 +80,98 @@ impl Members {
     #[must_use]
     pub fn of(members: impl IntoIterator<Item = Member>) -> Members {
         let members = members.into_iter().map(|member| (member.id, member)).collect();
-        Members { members, removed: BTreeSet::new() }
+        Members { members, removed: BTreeSet::new(), version: 0 }
+    }
+
+    /// Checks that `change` is possible.
+    ///
+    /// # Errors
+    /// The reason to report to the client.
+    pub fn check_change(&self, change: &MemberChange) -> Result<(), Reason> {
+        let find = |id| self.get(id).ok_or(Reason::MemberNotFound);
+        let check_urls = |id: MemberId, urls: &[String]| {
+            let mut others = self.iter().filter(|member| member.id != id);
+            let is_taken = others.any(|other| other.peer_urls.iter().any(|url| urls.contains(url)));
+            if is_taken { Err(Reason::PeerUrlExists) } else { Ok(()) }
+        };
+        match change {
+            MemberChange::Add { id, .. } if id.0 == 0 || self.is_removed(*id) => {
+                Err(Reason::MemberNotFound)
+            }
+            MemberChange::Add { id, .. } if self.get(*id).is_some() => Err(Reason::MemberExists),
+            MemberChange::Add { .. } if self.len() >= MEMBERS_MAX => Err(Reason::Unhealthy),
+            MemberChange::Add { id, peer_urls, .. } => check_urls(*id, peer_urls),
+            MemberChange::Remove(id) if !find(*id)?.is_learner && self.voters().count() == 1 => {
+                Err(Reason::NotEnoughStartedMembers)
+            }
+            MemberChange::Promote(id) if !find(*id)?.is_learner => Err(Reason::MemberNotLearner),
+            MemberChange::Remove(_) | MemberChange::Promote(_) => Ok(()),
+            MemberChange::Update { id, peer_urls } => find(*id).and(check_urls(*id, peer_urls)),
+        }
+    }
+
+    /// Makes `change` and increments the version.
+    ///
+    /// # Errors
+    /// As `check_change`. Nothing has changed then.
+    pub fn change(&mut self, change: &MemberChange) -> Result<(), Reason> {
+        self.check_change(change)?;
+        self.version += 1;
+        match change.clone() {
+            MemberChange::Add { id, peer_urls, is_learner } => {
+                self.insert(Member { is_learner, ..Member::new(id, peer_urls) });
+            }
+            MemberChange::Remove(id) => self.mark_removed(id),
+            MemberChange::Promote(id) => {
+                self.members.entry(id).and_modify(|member| member.is_learner = false);
+            }
+            MemberChange::Update { id, peer_urls } => {
+                self.members.entry(id).and_modify(|member| member.peer_urls = peer_urls);
+            }
+        }
+        Ok(())
+    }
+
+    /// The list in which `id` is the only member and a voter, for `--force-new-cluster`. Its version
+    /// is far ahead, so that it also replaces changes which this member has not seen.
+    #[must_use]
+    pub fn keeping_only(&self, id: MemberId) -> Option<Members> {
+        let mut members = self.clone();
+        members.members.get_mut(&id)?.is_learner = false;
+        self.iter().filter(|other| other.id != id).for_each(|other| members.mark_removed(other.id));
+        members.version += 1 << 16;
+        Some(members)
+    }
+
+    /// Checks a list from a file or a peer: Raft must be able to use it.
+    ///
+    /// # Errors
+    /// A description of the list.
+    pub fn validate(&self) -> Result<(), String> {
+        let has_valid_ids = self.iter().all(|one| one.id.0 != 0 && one.raft_id == one.id.0);
+        let is_in_range = self.len() <= MEMBERS_MAX && self.version <= COUNTER_MAX;
+        if has_valid_ids && is_in_range && self.voters().next().is_some() {
+            return Ok(());
+        }
+        let ConfState { voters, learners } = self.conf_state();
+        Err(format!("an invalid member list (voters {voters:x?}, learners {learners:x?})"))
+    }
+
+    /// Iterates over the members that are not learners.
+    pub fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.iter().filter(|member| !member.is_learner)
+    }
+
+    /// The number of voters that form a majority.
+    #[must_use]
+    pub fn quorum(&self) -> usize {
+        self.voters().count() / 2 + 1
+    }
+
+    /// Whether `id` was a member and has been removed.
+    #[must_use]
+    pub fn is_removed(&self, id: MemberId) -> bool {
+        self.removed.contains(&id)
     }
 
     /// Adds a member. Returns false, and changes nothing, if a current member has the same id.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   size  field
-//!   4     format version, u32: 1
+//!   4     format version, u32: 2
 //!   8     applied Raft index, u64
 //!   8     term of that entry, u64
 //!   8     rolling hash, u64
@@ -12,6 +12,9 @@
 //!   4     number of alarms, u32; then for each, by (type, member):
 //!   12      type i32 (never 0), member u64
 //!   ...   member list, as in `Command::Membership` (`format.rs`)
+//!   8     version of the member list, u64   (this and the following: not in format 1)
+//!   4     format level, u32
+//!   ...   downgrade target: u32 length, UTF-8; empty for none
 //! ```
 //!
 //! Integers are little-endian. The metadata is valid if its version is known and its fields use up
@@ -22,15 +25,15 @@ use std::ops::ControlFlow;
 
 use bytes::{BufMut, BytesMut};
 
-use super::format::{put_members, put_text, take_members};
+use super::format::{put_members, put_text, take_members, take_optional_text};
 use super::{Alarms, Members, RollingHash, State, StateConfig};
 use crate::codec::Reader;
 use crate::lease::LeaseTable;
 use crate::mvcc::{KeyRange, Mvcc};
 use crate::types::{LeaseId, MemberId, RaftIndex, Term};
 
-/// The format version that this build writes, and the only one that it reads.
-pub const METADATA_FORMAT_VERSION: u32 = 1;
+/// The format version that this build writes. It also reads all earlier ones.
+pub const METADATA_FORMAT_VERSION: u32 = 2;
 
 impl State {
     /// Encodes the current metadata, for a checkpoint at index [`State::applied`].
@@ -53,6 +56,9 @@ impl State {
             out.put_u64_le(member.0);
         }
         put_members(&mut out, &self.members);
+        out.put_u64_le(self.members.version);
+        out.put_u32_le(self.format_level);
+        put_text(&mut out, self.downgrade_target.as_deref().unwrap_or(""));
         out.to_vec()
     }
 
@@ -64,7 +70,7 @@ impl State {
     pub fn import_metadata(config: StateConfig, mvcc: Mvcc, bytes: &[u8]) -> Result<State, String> {
         let mut reader = Reader::new(bytes);
         let version = reader.u32()?;
-        if version != METADATA_FORMAT_VERSION {
+        if !(1..=METADATA_FORMAT_VERSION).contains(&version) {
             return Err(format!(
                 "state format {version}, this build reads {METADATA_FORMAT_VERSION}"
             ));
@@ -75,7 +81,12 @@ impl State {
         let cluster_version = reader.text()?;
         let mut leases = take_leases(&mut reader)?;
         let alarms = take_alarms(&mut reader)?;
-        let members: Members = take_members(&mut reader)?;
+        let mut members: Members = take_members(&mut reader)?;
+        let (mut format_level, mut downgrade_target) = (1, None);
+        if version > 1 {
+            members.version = reader.u64()?;
+            (format_level, downgrade_target) = (reader.u32()?, take_optional_text(&mut reader)?);
+        }
         reader.finish()?;
         attach_keys(&mvcc, &mut leases)?;
         let fresh = State::new(config);
@@ -85,6 +96,8 @@ impl State {
             alarms,
             members,
             cluster_version,
+            format_level,
+            downgrade_target,
             applied,
             applied_term,
             rolling_hash,

@@ -42,8 +42,8 @@ use page_counts::PageCounts;
 use pins::Pins;
 
 pub use alarms::Alarms;
-pub use command::{Command, Reply};
-pub use members::{ConfState, Member, Members};
+pub use command::{Command, Envelope, FORMAT_LEVEL, Reply};
+pub use members::{ConfState, Member, MemberChange, Members};
 pub use pins::Pin;
 pub use read::{Budget, RangeCursor, RangeStream, Step, StreamStep};
 pub use rolling_hash::RollingHash;
@@ -90,6 +90,10 @@ pub struct State {
     pub members: Members,
     /// The cluster version, in the form `X.Y.0`; empty until the leader has set it.
     pub cluster_version: String,
+    /// The newest format level that every member can apply; see [`Command::level`].
+    pub format_level: u32,
+    /// The version that the cluster is being downgraded to.
+    pub downgrade_target: Option<String>,
     /// The local configuration, which is not replicated.
     pub config: StateConfig,
     applied: RaftIndex,
@@ -142,6 +146,8 @@ impl State {
             alarms: Alarms::default(),
             members: config.members.clone(),
             cluster_version: String::new(),
+            format_level: 1,
+            downgrade_target: None,
             config,
             applied: RaftIndex(0),
             applied_term: Term(0),
@@ -198,10 +204,13 @@ impl State {
     /// Checks a command against the quota and the active alarms before it is proposed.
     ///
     /// # Errors
-    /// [`Reason::NoSpace`], [`Reason::Corrupt`].
+    /// [`Reason::NoSpace`], [`Reason::Corrupt`], [`Reason::NotCapable`].
     pub fn admit(&self, command: &Command) -> Result<(), Reason> {
         if self.exceeds_quota(command) {
             return Err(Reason::NoSpace);
+        }
+        if command.level() > self.format_level {
+            return Err(Reason::NotCapable);
         }
         self.check_alarms(command)
     }
@@ -236,6 +245,13 @@ impl State {
     #[must_use]
     pub fn pin(&self, at: Revision, until: MonoTime) -> Pin {
         self.pins.pin(at, until)
+    }
+
+    /// Replaces this state by one received from the leader. Reads in progress lose their pins, and
+    /// so fail with `Compacted` if the new state lacks their revision.
+    pub fn replace(&mut self, received: State) {
+        self.pins.clear();
+        *self = received;
     }
 
     /// Removes about `steps` compacted versions, but none that a pinned read needs.

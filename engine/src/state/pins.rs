@@ -42,6 +42,10 @@ impl Pins {
         Pin { pins: self.clone(), key }
     }
 
+    pub(super) fn clear(&self) {
+        self.0.borrow_mut().live.clear();
+    }
+
     /// Returns the lowest pinned revision, after dropping the expired pins below it.
     pub(super) fn lowest(&self, now: MonoTime) -> Option<Revision> {
         let live = &mut self.0.borrow_mut().live;

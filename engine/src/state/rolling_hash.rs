@@ -4,8 +4,8 @@
 //! the same entries with the same effects have the same hash at the same index, and a divergence
 //! persists. The hash is designed to reveal bugs and memory corruption; it is not cryptographic.
 //!
-//! Checkpoints store the hash, `Maintenance.Hash` returns its low 32 bits, and the simulation
-//! checks it. Members do not compare it with each other.
+//! Checkpoints store the hash, `Maintenance.Hash` returns its low 32 bits, and members
+//! compare it with each other.
 
 use crate::types::{LeaseId, RaftIndex, Revision};
 

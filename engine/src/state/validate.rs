@@ -119,6 +119,7 @@ pub fn stored(command: &Command) -> Result<(), String> {
         Command::DeleteRange(request) => delete_range(request, &limits),
         Command::Txn(request) => txn(request, &limits),
         Command::LeaseGrant(request) if request.ttl < 1 => Err(Reason::LeaseTtlTooLarge),
+        Command::Membership(members) | Command::MemberList(members) => return members.validate(),
         Command::Fence { revision, compacted } => {
             let is_in_range = revision.0.cast_unsigned() <= COUNTER_MAX;
             let is_valid = is_in_range && *compacted <= *revision && compacted.0 > 0;

@@ -40,6 +40,7 @@ mod maintenance;
 mod manifest;
 mod open;
 mod pressure;
+mod reader;
 mod recovery;
 mod repair;
 mod revisions;
@@ -55,6 +56,7 @@ mod zeroing;
 pub use format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES};
 pub use manifest::MANIFEST_FILE;
 pub use open::WalLock;
+pub use reader::EntryReader;
 pub use segment::is_segment;
 pub use types::{
     Batch, Checkpoint, CheckpointDirectory, Entry, Failure, Gauges, HardState, Identity, Mode,

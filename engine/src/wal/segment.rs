@@ -21,7 +21,7 @@ use std::time::Duration;
 use ringbolt_io::bulk::zero_file;
 use ringbolt_io::{File, Io, MonoTime, OpenFlags, is_disk_full};
 
-use crate::limits::{WAL_LOCK_RETRY_MS, WAL_SEGMENT_NUMBER_MAX};
+use crate::limits::{WAL_LOCK_RETRY_MS, WAL_SEEK_INTERVAL_BYTES, WAL_SEGMENT_NUMBER_MAX};
 use crate::wal::format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES, batch_size};
 use crate::wal::manifest::SegmentEntry;
 use crate::wal::types::{OpenError, WalConfig};
@@ -57,6 +57,8 @@ pub struct Segment {
     pub first_index: u64,
     /// The highest entry index written to it; 0 when there is none.
     pub max_index: u64,
+    /// A sparse index for `read_entries`: the first entry index and the offset of some batches.
+    pub seek_points: Vec<(u64, u64)>,
 }
 
 impl FreeSegment {
@@ -83,6 +85,16 @@ impl Segment {
             last_sequence: 0,
             first_index: 0,
             max_index: 0,
+            seek_points: Vec::new(),
+        }
+    }
+
+    /// Records a batch at `offset` with the entries from `index` on. Call it before `note_index`.
+    pub fn note_batch(&mut self, index: u64, offset: u64) {
+        let replaces = index <= self.max_index;
+        let is_far = |(_, last): &(u64, u64)| offset >= last + WAL_SEEK_INTERVAL_BYTES;
+        if replaces || self.seek_points.last().is_none_or(is_far) {
+            self.seek_points.push((index, offset));
         }
     }
 

@@ -309,7 +309,7 @@ impl WalState {
         }
         let records = self.take_pending(count);
         self.encode_batch(&records, &mut buffer[start_bytes..]);
-        self.note_records(&records);
+        self.note_records(&records, self.offset + start_bytes as u64);
         let offset = self.offset;
         self.offset += buffer.len() as u64;
         let active = self.active.as_ref().expect("an open WAL has an active segment");
@@ -394,7 +394,12 @@ impl WalState {
         if planted::is(Planted::WatermarkNotAdvanced) { 0 } else { self.durable }
     }
 
-    fn note_records(&mut self, records: &[Record]) {
+    fn note_records(&mut self, records: &[Record], offset: u64) {
+        // A batch that holds several appends may go back to a lower index.
+        let lowest = records.iter().filter_map(Record::entry).map(|entry| entry.index.0).min();
+        if let (Some(index), Some(active)) = (lowest, &mut self.active) {
+            active.note_batch(index, offset);
+        }
         for record in records {
             match record {
                 Record::Entry(entry) => {

@@ -14,6 +14,7 @@ use crate::wal::flush::{flush_now, run_flusher};
 use crate::wal::group_commit::run_completions;
 use crate::wal::open::{self, Opened, WalLock};
 use crate::wal::pressure::SegmentPressure;
+use crate::wal::reader::EntryReader;
 use crate::wal::recovery::context::LossPolicy;
 use crate::wal::repair::ensure_manifest_file;
 use crate::wal::shared::Shared;
@@ -148,6 +149,18 @@ impl Wal {
         let ticket = self.shared.state.borrow_mut().append_checkpoint(checkpoint);
         self.shared.submit();
         ticket
+    }
+
+    /// A reader that starts at or shortly before entry `index`. `None` if no segment has it.
+    #[must_use]
+    pub fn reader(&self, index: RaftIndex) -> Option<EntryReader> {
+        EntryReader::seek(&self.shared.state.borrow(), index)
+    }
+
+    /// The size of the largest entry that may be appended.
+    #[must_use]
+    pub fn entry_bytes_max(&self) -> usize {
+        self.shared.state.borrow().config.entry_bytes_max
     }
 
     /// The highest acknowledged ticket. All lower tickets are acknowledged too.

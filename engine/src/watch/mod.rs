@@ -345,6 +345,9 @@ impl Hub {
         if self.watchers.is_empty() || from > self.published {
             return;
         }
+        if from <= mvcc.imported_at && !planted::is(Planted::WatchGapAtSnapshot) {
+            return self.resume_from_history(from);
+        }
         let quota = self.ring_quota();
         let mut touched: Vec<(usize, Revision)> = Vec::new();
         let mut matched: Vec<usize> = Vec::new();
@@ -391,6 +394,16 @@ impl Hub {
         self.evict();
         for (group, _) in touched {
             self.trim(group);
+        }
+    }
+
+    /// After a snapshot install the events from `first` on may be compacted, or too many to match
+    /// at once. Every watcher reads them from history, which also detects a gap (V5).
+    #[cold]
+    fn resume_from_history(&mut self, first: Revision) {
+        for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
+            self.rings_bytes -= self.groups[group].discard_ring(self.published);
+            self.wake_group(group, first);
         }
     }
 

@@ -212,6 +212,9 @@ impl Metrics {
                         log::warn("apply request took too long", fields);
                     }
                 }
+                Observation::RoundTrip { .. }
+                | Observation::SnapshotSent { .. }
+                | Observation::SnapshotReceived { .. } => {}
                 Observation::Checkpoint { bytes, took } => {
                     stages.checkpoint.observe_time(*took);
                     stages.checkpoint_bytes.add(*bytes);

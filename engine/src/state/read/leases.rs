@@ -22,6 +22,18 @@ pub fn lease_time_to_live(
     request: &LeaseTimeToLiveRequest,
     now: MonoTime,
 ) -> LeaseTimeToLiveResponse {
+    let left = deadlines.remaining(LeaseId(request.id), now);
+    let remaining_s = left.map(|left| i64::try_from(left.as_secs()).unwrap_or(i64::MAX));
+    lease_with_remaining(state, request, remaining_s)
+}
+
+/// As [`lease_time_to_live`] on any member, given the remaining seconds that the leader reported.
+#[must_use]
+pub fn lease_with_remaining(
+    state: &State,
+    request: &LeaseTimeToLiveRequest,
+    remaining_s: Option<i64>,
+) -> LeaseTimeToLiveResponse {
     let id = LeaseId(request.id);
     let mut response = LeaseTimeToLiveResponse {
         header: header(state),
@@ -29,8 +41,8 @@ pub fn lease_time_to_live(
         ttl: -1,
         ..LeaseTimeToLiveResponse::default()
     };
-    if let (Some(lease), Some(left)) = (state.leases.get(id), deadlines.remaining(id, now)) {
-        response.ttl = i64::try_from(left.as_secs()).unwrap_or(i64::MAX);
+    if let (Some(lease), Some(left)) = (state.leases.get(id), remaining_s) {
+        response.ttl = left;
         response.granted_ttl = state.effective_ttl_s(lease);
         if request.keys {
             response.keys = lease.keys().cloned().collect();

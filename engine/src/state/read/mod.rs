@@ -22,7 +22,7 @@ use crate::types::Revision;
 
 pub use cursor::{Budget, RangeCursor, Step};
 pub use encoded::EncodedKvs;
-pub use leases::{lease_leases, lease_time_to_live};
+pub use leases::{lease_leases, lease_time_to_live, lease_with_remaining};
 pub use stream::{RangeStream, StreamStep};
 pub use txn::TxnCursor;
 

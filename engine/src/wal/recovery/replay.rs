@@ -126,8 +126,9 @@ impl Content {
         let at = index.checked_sub(first).and_then(|at| usize::try_from(at).ok());
         let same = match at {
             Some(at) => self.entries.get(at).is_some_and(|entry| entry.term == checkpoint.term),
-            // All retained entries are above the checkpoint; the covered ones were released.
-            None => true,
+            // All retained entries are above the checkpoint; the covered ones were released. With
+            // an older term they are a stale suffix that a snapshot from the leader has replaced.
+            None => self.entries.first().is_none_or(|first| first.term >= checkpoint.term),
         };
         if !same {
             self.entries.clear();

@@ -117,12 +117,16 @@ fn restore_segment(scan: Scan, count: usize, state: &mut WalState) -> Segment {
         last_sequence: 0,
         first_index: 0,
         max_index: 0,
+        seek_points: Vec::new(),
     };
     for (offset, batch) in batches {
         if segment.first_sequence == 0 {
             segment.first_sequence = batch.header.sequence;
         }
         segment.last_sequence = batch.header.sequence;
+        if let Some(first) = batch.indexes().next() {
+            segment.note_batch(first, *offset);
+        }
         for index in batch.indexes() {
             segment.note_index(index);
         }

@@ -1,0 +1,97 @@
+//! Reads and writes whole frames on a transport.
+
+use std::rc::Rc;
+
+use ringbolt_io::error_text;
+
+use super::format::{HEADER_BYTES, decode, encode};
+use super::frame::Frame;
+use super::transport::{Greeting, Transport};
+use crate::codec::u32_at;
+use crate::limits::{PEER_FRAME_BYTES_MAX, PEER_HANDSHAKE_BYTES_MAX, PEER_WRITE_BYTES};
+
+/// The error text for a peer URL that an HTTP server answers.
+pub(super) const SPEAKS_HTTP: &str = "an HTTP server such as etcd answers there, and etcd and \
+    Ringbolt members cannot form one cluster; start Ringbolt there, or correct the peer URL";
+
+/// A transport with its receive buffer. Errors are texts for the log.
+pub(crate) struct Connection {
+    pub(super) transport: Rc<dyn Transport>,
+    buffer: Vec<u8>,
+    /// The bytes of `buffer` that are already decoded.
+    used: usize,
+    frame_bytes_max: usize,
+}
+
+impl Connection {
+    pub(super) fn new(transport: Rc<dyn Transport>, buffer: Vec<u8>) -> Connection {
+        Connection { transport, buffer, used: 0, frame_bytes_max: PEER_HANDSHAKE_BYTES_MAX }
+    }
+
+    /// Lifts the size limit of the handshake.
+    pub(super) fn establish(&mut self) {
+        self.frame_bytes_max = PEER_FRAME_BYTES_MAX;
+    }
+
+    /// Reads and drops the greeting line.
+    pub(super) async fn skip_greeting(&mut self) -> Result<(), String> {
+        while Greeting::parse(&self.buffer) == Greeting::Incomplete {
+            self.fill().await?;
+        }
+        let end = self.buffer.iter().position(|byte| *byte == b'\n');
+        self.used = end.ok_or("no greeting")? + 1;
+        Ok(())
+    }
+
+    pub(crate) async fn send(&self, frame: &Frame) -> Result<(), String> {
+        self.transport.write(encode(frame)).await.map_err(|error| error_text(&error))
+    }
+
+    pub(crate) async fn receive(&mut self) -> Result<Frame, String> {
+        loop {
+            if let Some((frame, _)) = self.take_frame()? {
+                return Ok(frame);
+            }
+            self.fill().await?;
+        }
+    }
+
+    /// Decodes the next frame that has been received completely, and returns its size too.
+    pub(super) fn take_frame(&mut self) -> Result<Option<(Frame, usize)>, String> {
+        loop {
+            let rest = &self.buffer[self.used..];
+            if rest.len() < HEADER_BYTES {
+                return Ok(None);
+            }
+            let size = usize::try_from(u32_at(rest, 0)).unwrap_or(usize::MAX);
+            if size > self.frame_bytes_max {
+                let is_http = rest.starts_with(b"HTTP/");
+                return Err(if is_http { SPEAKS_HTTP.into() } else { "a frame too large".into() });
+            }
+            let Some(body) = rest[HEADER_BYTES..].get(..size) else { return Ok(None) };
+            if crc32fast::hash(body) != u32_at(rest, 4) {
+                return Err("a frame with a wrong checksum".into());
+            }
+            let frame = decode(body)?;
+            self.used += HEADER_BYTES + size;
+            if let Some(frame) = frame {
+                return Ok(Some((frame, HEADER_BYTES + size)));
+            }
+        }
+    }
+
+    /// Waits for more bytes.
+    pub(super) async fn fill(&mut self) -> Result<(), String> {
+        self.buffer.drain(..std::mem::take(&mut self.used));
+        if self.buffer.is_empty() {
+            self.buffer.shrink_to(8 * PEER_WRITE_BYTES);
+        }
+        let (result, buffer) = self.transport.read(std::mem::take(&mut self.buffer)).await;
+        self.buffer = buffer;
+        match result {
+            Ok(0) => Err("the connection was closed".into()),
+            Ok(_) => Ok(()),
+            Err(error) => Err(error_text(&error)),
+        }
+    }
+}

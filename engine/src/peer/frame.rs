@@ -1,0 +1,99 @@
+//! The frames of the peer protocol. `format` encodes them.
+
+use bytes::Bytes;
+use ringbolt_consensus::{Message, Report};
+
+use crate::checkpoint::{Header, Section};
+use crate::error::Reason;
+use crate::state::Members;
+use crate::types::{LeaseId, MemberId, Revision};
+use crate::wal::{Identity, Mode};
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Frame {
+    /// Opens a link or a snapshot transfer, and accepts it.
+    Hello(Hello),
+    /// Asks for `Info`. The sender need not be a member.
+    Query,
+    Info(Info),
+    /// Ends a handshake, with a text for the dialer's log.
+    Refusal(Refusal, String),
+    Raft(Message),
+    Status(Status),
+    /// Returns `Status::sent_ns`, to measure the round trip.
+    Echo(u64),
+    /// A committed member list, for a peer that has an older one.
+    Members(Members),
+    /// Commands for the leader of a term, each with an ascending sequence number.
+    Forward(u64, Vec<(u64, Bytes)>),
+    /// The leader will not append the command with this request id.
+    Rejected(u64, Reason),
+    /// Renews a lease, or asks for its remaining time.
+    LeaseRequest {
+        request: u64,
+        lease: LeaseId,
+        renews: bool,
+    },
+    /// The seconds for that request; `None` if the recipient should ask again.
+    LeaseResponse(u64, Option<i64>),
+    /// Starts a snapshot from the leader of a term.
+    SnapshotStart(u64, Header),
+    /// One payload of a checkpoint. The metadata comes last.
+    SnapshotData(Section, Bytes),
+    /// The follower has processed the snapshot.
+    SnapshotDone,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Hello {
+    pub(crate) sender: Identity,
+    pub(crate) to: MemberId,
+    /// Identifies the sender's process.
+    pub(crate) run: u64,
+    pub(crate) mode: Mode,
+    pub(crate) members_version: u64,
+    /// The sender has never received an entry, and does not know of a loss.
+    pub(crate) is_blank: bool,
+    pub(crate) is_snapshot: bool,
+}
+
+/// What a starting member can learn from a running one.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Info {
+    pub(crate) identity: Identity,
+    /// The member holds everything that it has acknowledged.
+    pub(crate) is_intact: bool,
+    pub(crate) entry_bytes_max: u64,
+    pub(crate) members: Members,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum Refusal {
+    /// The acceptor is starting, or has not learned of the dialer yet.
+    Later = 0,
+    /// The acceptor does not have this keyspace, or not yet.
+    Absent = 1,
+    /// The two members cannot work together as they are configured.
+    Mismatch = 2,
+    /// The dialer was removed from the cluster.
+    Removed = 3,
+    /// The dialer has lost the data of a member that had started.
+    Wiped = 4,
+}
+
+/// What every member regularly sends to every other.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Status {
+    pub(crate) report: Report,
+    pub(crate) members_version: u64,
+    /// The sender has shown no higher revision to a client.
+    pub(crate) ceiling: Revision,
+    /// The sender's applied index and its rolling hash there.
+    pub(crate) applied: (u64, u64),
+    pub(crate) entry_bytes_max: u64,
+    pub(crate) sent_ns: u64,
+    pub(crate) format_level: u32,
+    /// The sender's etcd version, as `X.Y.0`.
+    pub(crate) version: String,
+}

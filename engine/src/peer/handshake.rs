@@ -1,0 +1,252 @@
+//! Both sides of the handshake. It decides who may talk to this member before any Raft message.
+
+use std::rc::Rc;
+
+use ringbolt_io::{Io, error_text};
+
+use super::connection::{Connection, SPEAKS_HTTP};
+use super::format::encode;
+use super::frame::{Frame, Hello, Info, Refusal};
+use super::network::{Event, Local, Network};
+use super::transport::{Greeting, Incoming};
+use crate::limits::{
+    MEMBERS_MAX, PEER_CONNECT_TIMEOUT, PEER_HANDSHAKES_MAX, PEER_WARNING_INTERVAL,
+};
+use crate::types::MemberId;
+
+/// Why a peer gave no answer.
+#[derive(Clone, Debug)]
+pub(crate) struct Unanswered {
+    /// `None` if the peer was not reached.
+    pub(crate) refusal: Option<Refusal>,
+    pub(crate) text: String,
+}
+
+impl From<String> for Unanswered {
+    fn from(text: String) -> Unanswered {
+        Unanswered { refusal: (text == SPEAKS_HTTP).then_some(Refusal::Mismatch), text }
+    }
+}
+
+/// Tells a peer that this process does not have the keyspace that it asks for.
+pub async fn refuse_keyspace(io: &Io, incoming: Incoming) {
+    let mut connection = Connection::new(incoming.transport, incoming.received);
+    let refuse = async {
+        connection.skip_greeting().await?;
+        connection.receive().await?;
+        let text = "the peer does not have this keyspace; give every member the same --keyspace";
+        connection.send(&Frame::Refusal(Refusal::Absent, text.into())).await
+    };
+    // The dialer reports the problem, whether or not the refusal reaches it.
+    let _ = io.timeout(PEER_CONNECT_TIMEOUT, refuse).await;
+}
+
+impl Local {
+    fn hello(&self, to: MemberId, is_snapshot: bool) -> Hello {
+        let Local { identity: sender, run, mode, is_blank, .. } = *self;
+        let members_version = self.members.version;
+        Hello { sender, to, run, mode, members_version, is_blank, is_snapshot }
+    }
+
+    /// Checks a peer's hello. The text is logged on both sides.
+    fn check(&self, hello: &Hello) -> Result<(), (Refusal, String)> {
+        let (own, peer) = (self.identity, hello.sender);
+        let (id, known) = (peer.member_id, self.members.get(peer.member_id));
+        let (refusal, text) = if peer.cluster_id != own.cluster_id {
+            let text = format!(
+                "cluster ID mismatch: member {id} is of cluster {}, member {} of cluster {}; start \
+                 the wrong one on an empty data directory, with the --initial-cluster and \
+                 --initial-cluster-token of the others",
+                peer.cluster_id, own.member_id, own.cluster_id
+            );
+            (Refusal::Mismatch, text)
+        } else if self.members.is_removed(id) {
+            (Refusal::Removed, format!("member {id} was removed from the cluster; stop it"))
+        } else if hello.to != own.member_id || id == own.member_id {
+            let text = format!(
+                "member {} answers at the peer URL of member {}; correct that URL with: etcdctl \
+                 member update",
+                own.member_id, hello.to
+            );
+            (Refusal::Mismatch, text)
+        } else if hello.mode != self.mode {
+            let text = format!(
+                "members {id} and {} differ in their fsync mode; give both the same --fsync",
+                own.member_id
+            );
+            (Refusal::Mismatch, text)
+        } else if hello.is_blank && known.is_some_and(crate::state::Member::has_published) {
+            let text = format!(
+                "member {id} has lost its data; replace it with: etcdctl member remove {id}, then \
+                 etcdctl member add"
+            );
+            (Refusal::Wiped, text)
+        } else if known.is_none()
+            && (hello.members_version <= self.members.version || self.members.len() == 1)
+        {
+            (Refusal::Later, format!("member {id} is not known to member {}", own.member_id))
+        } else {
+            return Ok(());
+        };
+        Err((refusal, text))
+    }
+}
+
+impl Network {
+    /// Serves a connection from the peer port in a task of its own.
+    pub fn accept(self: &Rc<Self>, incoming: Incoming) {
+        let (network, permit) = (self.clone(), self.handshakes.clone());
+        if Rc::strong_count(&permit) > PEER_HANDSHAKES_MAX {
+            return;
+        }
+        self.spawn("peer-handshake", async move {
+            let Incoming { transport, received, from } = incoming;
+            let answer = network.answer(Connection::new(transport, received));
+            if let Some(Err(error)) = network.io.timeout(PEER_CONNECT_TIMEOUT, answer).await
+                && network.should_warn(&error)
+            {
+                tracing::warn!("remote-addr" = from, error, "rejected a peer connection");
+            }
+            drop(permit);
+        });
+    }
+
+    async fn answer(self: &Rc<Self>, mut connection: Connection) -> Result<(), String> {
+        connection.skip_greeting().await?;
+        let request = connection.receive().await?;
+        let response = self.response_to(&request)?;
+        connection.send(&response).await?;
+        match (request, response) {
+            (Frame::Hello(hello), Frame::Hello(_)) => {
+                connection.establish();
+                let peer = hello.sender.member_id;
+                if hello.is_snapshot {
+                    *self.offer.borrow_mut() = Some((peer, connection));
+                    self.on_offer.notify();
+                } else {
+                    self.add_link(connection, &hello, peer < hello.to);
+                }
+                Ok(())
+            }
+            (_, Frame::Refusal(Refusal::Later | Refusal::Absent, _)) => Ok(()),
+            (_, Frame::Refusal(_, text)) => Err(text),
+            _ => Ok(()),
+        }
+    }
+
+    fn response_to(&self, request: &Frame) -> Result<Frame, String> {
+        let local = self.local.borrow();
+        let Some(local) = local.as_ref() else {
+            let refusal = if self.is_absent.get() { Refusal::Absent } else { Refusal::Later };
+            return Ok(Frame::Refusal(refusal, "the peer is still starting".into()));
+        };
+        match request {
+            Frame::Query => Ok(Frame::Info(Info {
+                identity: local.identity,
+                is_intact: local.is_intact,
+                entry_bytes_max: local.entry_bytes_max,
+                members: local.members.clone(),
+            })),
+            Frame::Hello(_) if self.peers.borrow().len() > 4 * MEMBERS_MAX => {
+                Err("too many unknown peers".into())
+            }
+            Frame::Hello(hello) => Ok(match local.check(hello) {
+                Ok(()) => Frame::Hello(local.hello(hello.sender.member_id, hello.is_snapshot)),
+                Err((refusal, text)) => Frame::Refusal(refusal, text),
+            }),
+            _ => Err("the connection does not start with a handshake".into()),
+        }
+    }
+
+    /// Opens a connection with `request`, and returns it with the response.
+    async fn open(&self, url: &str, request: &Frame) -> Result<(Connection, Frame), Unanswered> {
+        let exchange = async {
+            let transport = self.dialer.dial(url).await.map_err(|error| error_text(&error))?;
+            let mut buffers = encode(request);
+            buffers.insert(0, Greeting::encode(&self.keyspace.borrow()));
+            transport.write(buffers).await.map_err(|error| error_text(&error))?;
+            let mut connection = Connection::new(transport, Vec::new());
+            match connection.receive().await? {
+                Frame::Refusal(refusal, text) => Err(Unanswered { refusal: Some(refusal), text }),
+                response => Ok((connection, response)),
+            }
+        };
+        let response = self.io.timeout(PEER_CONNECT_TIMEOUT, exchange).await;
+        response.unwrap_or_else(|| Err(String::from("no answer in time").into()))
+    }
+
+    /// Asks the member at one of `urls` about its cluster.
+    pub(crate) async fn query(&self, urls: &[String]) -> Result<Info, Unanswered> {
+        let mut failure = Unanswered::from(String::from("no peer URL"));
+        for url in urls {
+            match self.open(url, &Frame::Query).await {
+                Ok((_, Frame::Info(info))) => return Ok(info),
+                Ok(_) => {}
+                Err(error) => {
+                    failure = Unanswered { text: format!("{url}: {}", error.text), ..error }
+                }
+            }
+        }
+        Err(failure)
+    }
+
+    /// Dials a member for a link or a snapshot, at each of its URLs in turn. Logs a failure.
+    pub(crate) async fn connect(
+        &self,
+        peer: MemberId,
+        is_snapshot: bool,
+    ) -> Result<(Connection, Hello), String> {
+        let urls = self.local.borrow().as_ref().and_then(|own| own.members.get(peer).cloned());
+        let mut failure = String::from("not a member");
+        for url in urls.map(|member| member.peer_urls).unwrap_or_default() {
+            let Unanswered { refusal, text } = match self.greet(&url, peer, is_snapshot).await {
+                Ok(established) => return Ok(established),
+                Err(unanswered) => unanswered,
+            };
+            if refusal != Some(Refusal::Later) && self.should_warn(&format!("{url} {text}")) {
+                let keyspace = self.keyspace.borrow().clone();
+                tracing::warn!("peer-id" = %peer, url, keyspace, error = text, "cannot reach peer");
+            }
+            failure = text;
+        }
+        Err(failure)
+    }
+
+    async fn greet(
+        &self,
+        url: &str,
+        peer: MemberId,
+        is_snapshot: bool,
+    ) -> Result<(Connection, Hello), Unanswered> {
+        let stopped = || Unanswered::from(String::from("this member has stopped"));
+        let own = self.local.borrow().as_ref().ok_or_else(stopped)?.hello(peer, is_snapshot);
+        let opened = self.open(url, &Frame::Hello(own)).await;
+        if let Err(Unanswered {
+            refusal: Some(own @ (Refusal::Removed | Refusal::Wiped)), ..
+        }) = opened
+        {
+            self.push(peer, Event::Refused(own), 0);
+        }
+        let (mut connection, Frame::Hello(hello)) = opened? else {
+            return Err(String::from("an unexpected response").into());
+        };
+        let checked = self.local.borrow().as_ref().ok_or_else(stopped)?.check(&hello);
+        checked.map_err(|(refusal, text)| Unanswered { refusal: Some(refusal), text })?;
+        if hello.sender.member_id != peer {
+            return Err(String::from("another member answers").into());
+        }
+        connection.establish();
+        Ok((connection, hello))
+    }
+
+    /// Whether `text` has not been logged recently, and not too many other texts have.
+    pub(crate) fn should_warn(&self, text: &str) -> bool {
+        let (mut warned, now) = (self.warned.borrow_mut(), self.io.now());
+        warned.retain(|_, at| now.since(*at) < PEER_WARNING_INTERVAL);
+        let is_new = warned.len() < MEMBERS_MAX && !warned.contains_key(text);
+        if is_new {
+            warned.insert(text.to_owned(), now);
+        }
+        is_new
+    }
+}

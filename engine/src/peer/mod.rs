@@ -1,0 +1,25 @@
+//! The peer protocol: how the members of one keyspace connect, and what they send to each other.
+//!
+//! ```text
+//! dialer:   greeting line, Hello ─►            ─► frames …
+//! acceptor:                        Hello | Info | Refusal
+//! ```
+//!
+//! Two members keep one *link*, which both use. A query at startup and a snapshot each get a
+//! connection of their own, so a snapshot never delays a heartbeat. The server provides the sockets
+//! through [`Transport`] and [`Dialer`], so the simulation runs this same code.
+
+mod connection;
+pub(crate) mod format;
+pub(crate) mod frame;
+mod handshake;
+mod link;
+mod network;
+mod transport;
+
+pub(crate) use connection::Connection;
+pub(crate) use handshake::Unanswered;
+pub use handshake::refuse_keyspace;
+pub(crate) use network::{Event, Local};
+pub use network::{Network, PeerStatus, Reference};
+pub use transport::{Dialer, GREETING_BYTES_MAX, Greeting, Incoming, LocalFuture, Transport};

@@ -1,0 +1,349 @@
+//! The links of one keyspace to its peers, and the inbox that they fill for the replica.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+
+use ringbolt_io::local::Notify;
+use ringbolt_io::{Io, MonoTime, TaskHandle};
+
+use super::connection::Connection;
+use super::frame::{Frame, Hello, Refusal};
+use super::link::Link;
+use super::transport::Dialer;
+use crate::limits::{
+    PEER_CONNECT_TIMEOUT, PEER_INBOX_BYTES_MAX, PEER_REDIAL_MAX, PEER_REDIAL_MIN, PEER_SILENCE_MAX,
+};
+use crate::state::Members;
+use crate::types::{ClusterId, MemberId};
+use crate::wal::{Identity, Mode};
+
+/// The membership of the default keyspace, which the other keyspaces of the process follow.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reference {
+    /// The default keyspace's cluster id.
+    pub cluster_id: ClusterId,
+    /// This process's member id there.
+    pub member_id: MemberId,
+    /// Its member list.
+    pub members: Members,
+}
+
+/// The state of one peer, and counters since this process started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs, reason = "each field is named after its metric")]
+pub struct PeerStatus {
+    pub id: MemberId,
+    pub is_connected: bool,
+    pub sent_bytes: u64,
+    pub received_bytes: u64,
+    /// Frames dropped because the peer was not connected or its queue was full.
+    pub send_failures: u64,
+    /// Links that ended with an invalid frame.
+    pub receive_failures: u64,
+    pub disconnects: u64,
+    /// On the leader, the index up to which the peer's log is known to match.
+    pub matched: Option<u64>,
+    pub snapshots_sent: u64,
+    pub snapshot_send_failures: u64,
+    pub is_sending_snapshot: bool,
+    pub snapshots_received: u64,
+    pub snapshot_receive_failures: u64,
+    pub is_receiving_snapshot: bool,
+}
+
+/// What the handshake needs to know about this member.
+pub(crate) struct Local {
+    pub(crate) identity: Identity,
+    pub(crate) run: u64,
+    pub(crate) mode: Mode,
+    pub(crate) members: Members,
+    pub(crate) is_blank: bool,
+    pub(crate) is_intact: bool,
+    pub(crate) entry_bytes_max: u64,
+}
+
+/// An item of the inbox. The items of one peer are in the order in which they happened.
+pub(crate) enum Event {
+    Connected,
+    Disconnected,
+    Frame(Frame),
+    /// The peer has refused this member as `Removed` or `Wiped`.
+    Refused(Refusal),
+}
+
+#[derive(Default)]
+pub(super) struct Peer {
+    pub(super) link: Option<Rc<Link>>,
+    /// The run of the latest link.
+    pub(super) run: u64,
+    pub(super) status: PeerStatus,
+    is_dialed: bool,
+    /// Whether `status.is_connected` has held without interruption since this time.
+    active_since: MonoTime,
+}
+
+/// The peer connections of one keyspace. It lives on the keyspace's home shard.
+pub struct Network {
+    pub(super) io: Io,
+    pub(super) dialer: Rc<dyn Dialer>,
+    pub(super) keyspace: RefCell<String>,
+    /// `None` until the replica has started, and after it has closed.
+    pub(crate) local: RefCell<Option<Local>>,
+    /// Set while the keyspace waits to be created.
+    pub(crate) is_absent: Cell<bool>,
+    pub(crate) reference: RefCell<Option<Reference>>,
+    pub(super) peers: RefCell<BTreeMap<MemberId, Peer>>,
+    inbox: RefCell<VecDeque<(MemberId, Event, usize)>>,
+    inbox_bytes: Cell<usize>,
+    pub(crate) on_event: RefCell<Rc<Notify>>,
+    /// The latest connection on which a leader offers a snapshot.
+    pub(super) offer: RefCell<Option<(MemberId, Connection)>>,
+    pub(super) on_offer: Notify,
+    /// Each handshake in progress holds a clone.
+    pub(super) handshakes: Rc<()>,
+    /// When each recent warning was logged.
+    pub(super) warned: RefCell<BTreeMap<String, MonoTime>>,
+    tasks: RefCell<Vec<TaskHandle>>,
+}
+
+impl Network {
+    /// A network without links. `Replica::start` takes it into use.
+    #[must_use]
+    pub fn new(io: Io, dialer: Rc<dyn Dialer>) -> Rc<Network> {
+        Rc::new(Network {
+            io,
+            dialer,
+            keyspace: RefCell::default(),
+            local: RefCell::default(),
+            is_absent: Cell::new(false),
+            reference: RefCell::default(),
+            peers: RefCell::default(),
+            inbox: RefCell::default(),
+            inbox_bytes: Cell::new(0),
+            on_event: RefCell::default(),
+            offer: RefCell::default(),
+            on_offer: Notify::default(),
+            handshakes: Rc::default(),
+            warned: RefCell::default(),
+            tasks: RefCell::default(),
+        })
+    }
+
+    /// Tells a keyspace other than `default` the membership to follow.
+    pub fn set_reference(&self, reference: Reference) {
+        *self.reference.borrow_mut() = Some(reference);
+    }
+
+    pub(crate) fn set_keyspace(&self, name: &str) {
+        name.clone_into(&mut self.keyspace.borrow_mut());
+    }
+
+    /// Spawns a task that `close` aborts.
+    pub(crate) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + 'static) {
+        let handle = self.io.spawn(name, task);
+        let mut tasks = self.tasks.borrow_mut();
+        if tasks.len() == tasks.capacity() {
+            tasks.retain(|task| !task.is_finished());
+        }
+        tasks.push(handle);
+    }
+
+    /// Keeps a link to each other member of `members`. A link to a former member stays until it
+    /// closes, so that the member can learn of its removal.
+    pub(crate) fn set_members(self: &Rc<Self>, members: &Members) {
+        let own = {
+            let mut local = self.local.borrow_mut();
+            let Some(local) = local.as_mut() else { return };
+            local.members = members.clone();
+            local.identity.member_id
+        };
+        let mut peers = self.peers.borrow_mut();
+        peers.retain(|id, peer| peer.link.is_some() || members.get(*id).is_some());
+        for member in members.iter().filter(|member| member.id != own) {
+            if !std::mem::replace(&mut peers.entry(member.id).or_default().is_dialed, true) {
+                self.spawn("peer-dial", self.clone().keep_dialing(member.id));
+            }
+        }
+    }
+
+    async fn keep_dialing(self: Rc<Self>, peer: MemberId) {
+        let mut pause = PEER_REDIAL_MIN;
+        while self.local.borrow().as_ref().is_some_and(|own| own.members.get(peer).is_some()) {
+            if self.link(peer).is_some() {
+                pause = PEER_REDIAL_MIN;
+                self.io.sleep(PEER_REDIAL_MAX / 4).await;
+                continue;
+            }
+            let run_before = self.peers.borrow().get(&peer).map(|peer| peer.run);
+            if let Ok((connection, hello)) = self.connect(peer, false).await {
+                // A response from a process that has died since must not displace its successor.
+                let run_now = self.peers.borrow().get(&peer).map(|peer| peer.run);
+                if run_now == run_before || run_now == Some(hello.run) {
+                    self.add_link(connection, &hello, hello.to < peer);
+                }
+            }
+            self.io.sleep(pause).await;
+            pause = (pause * 2).min(PEER_REDIAL_MAX);
+        }
+    }
+
+    fn link(&self, peer: MemberId) -> Option<Rc<Link>> {
+        self.peers.borrow().get(&peer)?.link.clone()
+    }
+
+    /// Takes a connection into use. It replaces the current link, unless both sides dialed at once
+    /// and the current one is preferred.
+    pub(super) fn add_link(self: &Rc<Self>, from: Connection, hello: &Hello, is_preferred: bool) {
+        let (id, now) = (hello.sender.member_id, self.io.now());
+        if let Some(old) = self.link(id) {
+            let is_rival = old.run == hello.run && now.since(old.since) < PEER_CONNECT_TIMEOUT;
+            if is_rival && old.is_preferred && !is_preferred {
+                return;
+            }
+            old.close();
+        }
+        let link = Rc::new(Link::new(from.transport.clone(), hello.run, is_preferred, now));
+        {
+            let mut peers = self.peers.borrow_mut();
+            let peer = peers.entry(id).or_default();
+            if peer.link.replace(link.clone()).is_none() || peer.run != hello.run {
+                tracing::info!("peer-id" = %id, "peer became active");
+                peer.active_since = now;
+            }
+            (peer.run, peer.status.is_connected) = (hello.run, true);
+        }
+        self.push(id, Event::Connected, 0);
+        self.spawn("peer-write", link.clone().write());
+        self.spawn("peer-read", self.clone().read(id, link, from));
+    }
+
+    async fn read(self: Rc<Self>, id: MemberId, link: Rc<Link>, mut connection: Connection) {
+        let (cause, is_invalid) = loop {
+            match connection.take_frame() {
+                _ if link.is_closed() => return,
+                Ok(Some((frame, size))) => {
+                    self.count(id, |status| status.received_bytes += size as u64);
+                    self.push(id, Event::Frame(frame), size);
+                }
+                Ok(None) if self.inbox_bytes.get() > PEER_INBOX_BYTES_MAX => {
+                    link.resume.notified().await;
+                }
+                Ok(None) => match connection.fill().await {
+                    Ok(()) => link.last_received.set(self.io.now()),
+                    Err(cause) => break (cause, false),
+                },
+                Err(cause) => break (cause, true),
+            }
+        };
+        if !link.is_closed() {
+            self.count(id, |status| status.receive_failures += u64::from(is_invalid));
+            self.disconnect(id, &cause);
+        }
+    }
+
+    /// Closes the link to a peer. It is dialed again if it is a member.
+    pub(crate) fn disconnect(&self, id: MemberId, error: &str) {
+        let link = self.peers.borrow_mut().get_mut(&id).and_then(|peer| peer.link.take());
+        let Some(link) = link else { return };
+        link.close();
+        tracing::warn!("peer-id" = %id, error, "peer became inactive");
+        self.count(id, |status| {
+            status.is_connected = false;
+            status.disconnects += 1;
+        });
+        self.push(id, Event::Disconnected, 0);
+    }
+
+    /// Closes the links on which nothing has arrived for too long.
+    pub(crate) fn close_silent(&self, tick: std::time::Duration) {
+        let (now, limit) = (self.io.now(), PEER_SILENCE_MAX.max(3 * tick));
+        for id in self.connected() {
+            if self.link(id).is_some_and(|link| now.since(link.last_received.get()) > limit) {
+                self.disconnect(id, "the peer has been silent for too long");
+            }
+        }
+    }
+
+    pub(super) fn push(&self, from: MemberId, event: Event, size: usize) {
+        self.inbox_bytes.update(|bytes| bytes + size);
+        self.inbox.borrow_mut().push_back((from, event, size));
+        self.on_event.borrow().notify();
+    }
+
+    pub(crate) fn has_events(&self) -> bool {
+        !self.inbox.borrow().is_empty()
+    }
+
+    /// Takes the oldest event if `accept` allows it. If not, the replica is woken again.
+    pub(crate) fn pop_if(&self, accept: impl FnOnce(&Event) -> bool) -> Option<(MemberId, Event)> {
+        let mut inbox = self.inbox.borrow_mut();
+        if !accept(&inbox.front()?.1) {
+            self.on_event.borrow().notify();
+            return None;
+        }
+        let (from, event, size) = inbox.pop_front()?;
+        let before = self.inbox_bytes.replace(self.inbox_bytes.get() - size);
+        if before > PEER_INBOX_BYTES_MAX {
+            let peers = self.peers.borrow();
+            peers.values().flat_map(|peer| &peer.link).for_each(|link| link.resume.notify());
+        }
+        Some((from, event))
+    }
+
+    /// Queues a frame. Returns false if it was dropped: there is no link, or its queue is full.
+    pub(crate) fn send(&self, to: MemberId, frame: &Frame) -> bool {
+        let mut peers = self.peers.borrow_mut();
+        let Some(peer) = peers.get_mut(&to) else { return false };
+        let size = peer.link.as_ref().and_then(|link| link.push(frame));
+        peer.status.sent_bytes += size.unwrap_or(0) as u64;
+        peer.status.send_failures += u64::from(size.is_none());
+        size.is_some()
+    }
+
+    /// The peers that have a link.
+    pub(crate) fn connected(&self) -> Vec<MemberId> {
+        let peers = self.peers.borrow();
+        peers.iter().filter(|(_, peer)| peer.link.is_some()).map(|(id, _)| *id).collect()
+    }
+
+    /// Since when a peer has been connected; `None` if it is not.
+    pub(crate) fn active_since(&self, id: MemberId) -> Option<MonoTime> {
+        let peers = self.peers.borrow();
+        peers.get(&id).filter(|peer| peer.link.is_some()).map(|peer| peer.active_since)
+    }
+
+    pub(crate) fn count(&self, id: MemberId, change: impl FnOnce(&mut PeerStatus)) {
+        if let Some(peer) = self.peers.borrow_mut().get_mut(&id) {
+            change(&mut peer.status);
+        }
+    }
+
+    pub(crate) fn status(&self, id: MemberId) -> PeerStatus {
+        let status = self.peers.borrow().get(&id).map(|peer| peer.status);
+        PeerStatus { id, ..status.unwrap_or_default() }
+    }
+
+    /// Waits until a leader offers a snapshot.
+    pub(crate) async fn next_offer(&self) -> (MemberId, Connection) {
+        loop {
+            if let Some(offer) = self.offer.take() {
+                return offer;
+            }
+            self.on_offer.notified().await;
+        }
+    }
+
+    /// Closes all connections, and makes no new ones.
+    pub(crate) fn disconnect_all(&self) {
+        self.local.take();
+        self.offer.take();
+        self.peers.take().into_values().flat_map(|peer| peer.link).for_each(|link| link.close());
+    }
+
+    /// Closes all connections and aborts all tasks.
+    pub(crate) fn close(&self) {
+        self.disconnect_all();
+        self.tasks.take().iter().for_each(TaskHandle::abort);
+    }
+}

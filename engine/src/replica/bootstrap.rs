@@ -1,0 +1,303 @@
+//! Finds out which member of which cluster a keyspace without data is, and when a damaged member
+//! may discard its data. Nothing here writes a file.
+
+use std::rc::Rc;
+
+use ringbolt_io::Io;
+use ringbolt_io::local::receipt;
+
+use super::config::{Bootstrap, InitialMember, OpenError, ReplicaConfig};
+use super::member_file::{MemberFile, Phase};
+use crate::limits::{BOOTSTRAP_RETRY, JOIN_TIME_MAX};
+use crate::peer::frame::{Info, Refusal};
+use crate::peer::{Network, Reference, Unanswered};
+use crate::state::members::{bootstrap_member_id, cluster_id};
+use crate::state::{Member, Members};
+use crate::types::{ClusterId, MemberId};
+use crate::wal::Identity;
+
+/// Decides the identity and the first member list of a new store. The list is empty for a member
+/// that starts alone.
+pub(super) async fn plan(
+    io: &Io,
+    config: &ReplicaConfig,
+    network: &Rc<Network>,
+) -> Result<MemberFile, OpenError> {
+    match &config.cluster.bootstrap {
+        Bootstrap::New(initial) if initial.len() <= 1 => Ok(alone(config)),
+        Bootstrap::New(initial) => found(config, network, initial).await,
+        Bootstrap::Existing(initial) => join(io, config, network, initial).await,
+        Bootstrap::Follow => {
+            network.is_absent.set(true);
+            let file = follow(io, config, network).await;
+            network.is_absent.set(false);
+            file
+        }
+    }
+}
+
+/// The ids of a sole member, derived as in etcd from its peer URLs and the cluster token.
+fn alone(config: &ReplicaConfig) -> MemberFile {
+    let member_id = bootstrap_member_id(&config.peer_urls, &config.cluster_token);
+    let identity = Identity { cluster_id: cluster_id(&[member_id]), member_id };
+    MemberFile { identity, ..MemberFile::default() }
+}
+
+/// The message for a member that returns without the data that it had.
+pub(super) fn already_bootstrapped(id: MemberId) -> String {
+    format!(
+        "member {id} has already been bootstrapped, but its data is gone; start it on its data \
+         directory, or replace it: etcdctl member remove {id}, etcdctl member add, then start it \
+         on an empty directory with --initial-cluster-state=existing"
+    )
+}
+
+async fn found(
+    config: &ReplicaConfig,
+    network: &Rc<Network>,
+    initial: &[InitialMember],
+) -> Result<MemberFile, OpenError> {
+    let members = Members::of(initial.iter().map(|member| {
+        let id = bootstrap_member_id(&member.peer_urls, &config.cluster_token);
+        Member { name: member.name.clone(), ..Member::new(id, member.peer_urls.clone()) }
+    }));
+    members.validate().map_err(OpenError::Config)?;
+    let own = members.iter().find(|member| member.name == config.name).ok_or_else(|| {
+        OpenError::Bootstrap(format!("--initial-cluster does not name {:?}; add it", config.name))
+    })?;
+    let ids: Vec<_> = members.iter().map(|member| member.id).collect();
+    let identity = Identity { cluster_id: cluster_id(&ids), member_id: own.id };
+    for info in ask(network, others(&members, own.id)).await.into_iter().flatten() {
+        let listed = find_by_urls(&info.members, &own.peer_urls);
+        let is_ours = info.identity.cluster_id == identity.cluster_id;
+        let refusal = if is_ours && info.members.is_removed(own.id) {
+            format!(
+                "member {} was removed from this cluster; run: etcdctl member add, and start with \
+                 the flags that it prints",
+                own.id
+            )
+        } else if is_ours && info.members.get(own.id).is_some_and(Member::has_published) {
+            already_bootstrapped(own.id)
+        } else if !is_ours && listed.is_some() && info.members.iter().any(Member::has_published) {
+            format!(
+                "cluster ID mismatch: these flags make cluster {}, but the peers run cluster {}; \
+                 start with --initial-cluster={} --initial-cluster-state=existing",
+                identity.cluster_id,
+                info.identity.cluster_id,
+                as_flag(&info.members, config)
+            )
+        } else {
+            continue;
+        };
+        return Err(OpenError::Bootstrap(refusal));
+    }
+    Ok(MemberFile { phase: Phase::Founding, identity, members, ..MemberFile::default() })
+}
+
+async fn join(
+    io: &Io,
+    config: &ReplicaConfig,
+    network: &Rc<Network>,
+    initial: &[InitialMember],
+) -> Result<MemberFile, OpenError> {
+    let peers = initial.iter().filter(|member| member.name != config.name);
+    let peers: Vec<_> = peers.map(|member| member.peer_urls.clone()).collect();
+    let until = io.now() + JOIN_TIME_MAX;
+    loop {
+        let answers = ask(network, peers.clone()).await;
+        let infos = answers.iter().flatten();
+        let listing = infos.filter_map(|info| Some((info, own_entry(info, config)?)));
+        if let Some((info, own)) = listing.max_by_key(|(info, _)| info.members.version) {
+            if own.has_published() {
+                return Err(OpenError::Bootstrap(already_bootstrapped(own.id)));
+            }
+            if info.members.len() != initial.len() {
+                let expected = as_flag(&info.members, config);
+                tracing::warn!(expected, "--initial-cluster differs from the cluster's members");
+            }
+            return Ok(joining(info, own.id));
+        }
+        let is_final = |answer: &Result<Info, Unanswered>| {
+            answer.as_ref().is_err_and(|error| error.refusal == Some(Refusal::Mismatch))
+        };
+        if io.now() >= until || answers.iter().all(is_final) {
+            return Err(OpenError::Bootstrap(join_failure(config, &answers)));
+        }
+        io.sleep(BOOTSTRAP_RETRY).await;
+    }
+}
+
+fn own_entry<'a>(info: &'a Info, config: &ReplicaConfig) -> Option<&'a Member> {
+    let named = match &config.cluster.bootstrap {
+        Bootstrap::Existing(initial) => initial.iter().find(|one| one.name == config.name),
+        _ => None,
+    };
+    // The two flags may spell the same address differently.
+    find_by_urls(&info.members, &config.peer_urls)
+        .or_else(|| find_by_urls(&info.members, &named?.peer_urls))
+}
+
+fn join_failure(config: &ReplicaConfig, answers: &[Result<Info, Unanswered>]) -> String {
+    let urls = config.peer_urls.join(",");
+    if answers.iter().any(Result::is_ok) {
+        return format!(
+            "the cluster has no member with the peer URL {urls}; add it first with: etcdctl member \
+             add {} --peer-urls={urls}",
+            config.name
+        );
+    }
+    let causes: Vec<_> = answers.iter().filter_map(|answer| answer.as_ref().err()).collect();
+    let causes: String = causes.iter().map(|cause| format!(" ({})", cause.text)).collect();
+    format!(
+        "cannot fetch cluster info from peer urls: could not retrieve cluster information from the \
+         given URLs{causes}; name a running member in --initial-cluster, or found a cluster with \
+         --initial-cluster-state=new"
+    )
+}
+
+fn joining(info: &Info, member_id: MemberId) -> MemberFile {
+    MemberFile {
+        phase: Phase::Joining,
+        identity: Identity { cluster_id: info.identity.cluster_id, member_id },
+        entry_bytes_max: info.entry_bytes_max.min(crate::limits::WAL_RECORD_BYTES_MAX as u64),
+        members: info.members.clone(),
+        term: 0,
+    }
+}
+
+/// A keyspace other than `default`: joins it if a peer has it, and else founds it with the default
+/// keyspace's members, once a quorum of them is known not to have it.
+async fn follow(
+    io: &Io,
+    config: &ReplicaConfig,
+    network: &Rc<Network>,
+) -> Result<MemberFile, OpenError> {
+    loop {
+        let reference = network.reference.borrow().clone();
+        let Some(reference) = reference.filter(|reference| !reference.members.is_empty()) else {
+            io.sleep(BOOTSTRAP_RETRY / 50).await;
+            continue;
+        };
+        let (own, members) = (reference.member_id, &reference.members);
+        let own_entry = members.get(own).ok_or(OpenError::Removed)?;
+        if members.len() == 1 && is_founder(reference.cluster_id, own) {
+            return Ok(alone(config));
+        }
+        let voters = members.voters().filter(|voter| voter.id != own);
+        let answers = ask(network, voters.map(|voter| voter.peer_urls.clone()).collect()).await;
+        let is_absent = |answer: &&Result<Info, Unanswered>| {
+            answer.as_ref().is_err_and(|error| error.refusal == Some(Refusal::Absent))
+        };
+        if let Some(info) = answers.iter().flatten().max_by_key(|info| info.members.version) {
+            let mut listed = info.members.iter();
+            let cluster = info.identity.cluster_id;
+            if let Some(entry) = listed.find(|one| counterpart(&reference, cluster, one.id) == own)
+            {
+                // The default keyspace vouches for this member, so lost data is fetched again.
+                let phase = if entry.has_published() { Phase::TermLost } else { Phase::Joining };
+                return Ok(MemberFile { phase, ..joining(info, entry.id) });
+            }
+        } else if !own_entry.is_learner
+            && answers.iter().filter(is_absent).count() + 1 >= members.quorum()
+        {
+            return Ok(founding_from(config, &reference));
+        }
+        io.sleep(BOOTSTRAP_RETRY).await;
+    }
+}
+
+/// The cluster id covers the version of the list, so founders with different lists never mix.
+fn founding_from(config: &ReplicaConfig, reference: &Reference) -> MemberFile {
+    let blank = |one: &Member| Member { client_urls: Vec::new(), ..one.clone() };
+    let members = Members::of(reference.members.iter().map(blank));
+    let seed = format!("{}/{}", reference.cluster_id, reference.members.version);
+    let cluster_id = ClusterId(bootstrap_member_id(&[seed], &config.cluster.keyspace).0);
+    let identity = Identity { cluster_id, member_id: reference.member_id };
+    MemberFile { phase: Phase::Founding, identity, members, ..MemberFile::default() }
+}
+
+/// Whether `member` started its cluster alone: the cluster id is then derived from its id.
+fn is_founder(cluster: ClusterId, member: MemberId) -> bool {
+    cluster_id(&[member]) == cluster
+}
+
+/// The id in the default keyspace of a `member` of the keyspace `cluster`. It is the same, except
+/// that a process which started alone has derived an id for each keyspace.
+pub(super) fn counterpart(reference: &Reference, cluster: ClusterId, member: MemberId) -> MemberId {
+    let ids = reference.members.iter().map(|one| one.id).chain(reference.members.removed());
+    let mut founders = ids.filter(|id| is_founder(reference.cluster_id, *id));
+    founders.next().filter(|_| is_founder(cluster, member)).unwrap_or(member)
+}
+
+/// Waits until the other voters are known to hold every committed entry: every quorum then
+/// includes an intact one. Only then may a damaged member discard what it has left.
+pub(super) async fn wait_for_intact_peers(
+    io: &Io,
+    network: &Rc<Network>,
+    file: &mut MemberFile,
+    damage: &OpenError,
+) -> Result<(), OpenError> {
+    let Identity { cluster_id, member_id: own } = file.identity;
+    loop {
+        let answers = ask(network, others(&file.members, own)).await.into_iter().flatten();
+        let infos: Vec<_> = answers.filter(|info| info.identity.cluster_id == cluster_id).collect();
+        for info in &infos {
+            file.learn(&info.members);
+        }
+        if file.members.is_removed(own) {
+            return Err(OpenError::Removed);
+        }
+        let is_intact = |voter: &&Member| {
+            infos.iter().any(|info| info.is_intact && info.identity.member_id == voter.id)
+        };
+        let (voters, quorum) = (file.members.voters().count(), file.members.quorum());
+        let intact = file.members.voters().filter(is_intact).count();
+        if intact > voters - quorum {
+            return Ok(());
+        }
+        if network.should_warn("damaged") {
+            tracing::error!(
+                error = %damage,
+                intact,
+                needed = voters - quorum + 1,
+                "this member's data is damaged; start the other members, and it is repaired from them"
+            );
+        }
+        io.sleep(BOOTSTRAP_RETRY).await;
+    }
+}
+
+/// Queries all `peers` at once, each given by its URLs.
+async fn ask(network: &Rc<Network>, peers: Vec<Vec<String>>) -> Vec<Result<Info, Unanswered>> {
+    let mut receipts = Vec::new();
+    for urls in peers {
+        let ((promise, answer), asking) = (receipt(), network.clone());
+        network.spawn("peer-query", async move { promise.fulfil(asking.query(&urls).await) });
+        receipts.push(answer);
+    }
+    let mut answers = Vec::new();
+    for answer in receipts {
+        answers.extend(answer.await);
+    }
+    answers
+}
+
+fn others(members: &Members, own: MemberId) -> Vec<Vec<String>> {
+    members.iter().filter(|one| one.id != own).map(|one| one.peer_urls.clone()).collect()
+}
+
+fn find_by_urls<'a>(members: &'a Members, urls: &[String]) -> Option<&'a Member> {
+    members.iter().find(|member| member.peer_urls.iter().any(|url| urls.contains(url)))
+}
+
+/// The value of `--initial-cluster` that describes `members`.
+fn as_flag(members: &Members, config: &ReplicaConfig) -> String {
+    let pairs = members.iter().flat_map(|member| {
+        member.peer_urls.iter().map(|url| match &member.name {
+            _ if config.peer_urls.contains(url) => format!("{}={url}", config.name),
+            name if name.is_empty() => format!("{}={url}", member.id),
+            name => format!("{name}={url}"),
+        })
+    });
+    pairs.collect::<Vec<_>>().join(",")
+}

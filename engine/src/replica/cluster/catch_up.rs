@@ -1,0 +1,162 @@
+//! On the leader, serves a follower that needs more than the Raft log in memory: old entries from
+//! the WAL, or else a snapshot.
+//!
+//! A snapshot is a checkpoint, streamed from the live state while writes go on. It needs no file
+//! here, and no more memory than one write.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ringbolt_consensus::{Entry, EntryKind, Need};
+
+use crate::checkpoint::Section;
+use crate::limits::{
+    FETCH_BYTES, PEER_SILENCE_MAX, SNAPSHOT_BYTES_PER_S_MIN, SNAPSHOT_PAUSE, SNAPSHOT_TIME_MIN,
+    SNAPSHOT_WRITE_BYTES, WAL_BATCH_BYTES_MAX,
+};
+use crate::mvcc::ExportCursor;
+use crate::peer::Connection;
+use crate::peer::frame::Frame;
+use crate::replica::checkpoint_files::header_of;
+use crate::replica::turn::Core;
+use crate::replica::{Observation, Replica};
+use crate::types::{MemberId, RaftIndex};
+
+impl Replica {
+    pub(super) fn start_catch_ups(&self, core: &Core) {
+        let mut peers = self.cluster.peers.borrow_mut();
+        let mut needed = None;
+        for (&id, peer) in peers.iter_mut() {
+            if self.cluster.network.active_since(id).is_none() {
+                continue;
+            }
+            let next = core.node.next_index(id.0).unwrap_or(u64::MAX);
+            needed = Some(needed.map_or(next, |lowest: u64| lowest.min(next)));
+            let Some(need) = core.node.needs(id.0).filter(|_| !peer.is_catching_up) else {
+                continue;
+            };
+            if !core.fetched.is_empty() {
+                continue;
+            }
+            peer.is_catching_up = true;
+            self.spawn("peer-catch-up", |replica| replica.catch_up(id, need));
+        }
+        self.checkpointer.retain_from(needed.map(RaftIndex));
+    }
+
+    async fn catch_up(self: Rc<Self>, peer: MemberId, need: Need) {
+        match need {
+            Need::Entries(index) => {
+                let entries = self.read_entries(index).await;
+                let mut core = self.core.borrow_mut();
+                if entries.is_empty() {
+                    core.node.forget(index);
+                } else {
+                    core.fetched.push(entries);
+                }
+            }
+            Need::Snapshot => {
+                self.transfer_snapshot(peer).await;
+                // Its acknowledgement is still on the way, or the follower needs time.
+                self.io.sleep(SNAPSHOT_PAUSE).await;
+            }
+        }
+        if let Some(state) = self.cluster.peers.borrow_mut().get_mut(&peer) {
+            state.is_catching_up = false;
+        }
+        self.signals.turn.notify();
+    }
+
+    /// Reads consecutive entries from `first` on. An entry with the right index and term is the
+    /// right entry, wherever it is found.
+    async fn read_entries(&self, first: u64) -> Vec<Entry> {
+        let (mut entries, mut bytes, mut skipped) = (Vec::new(), 0, 0);
+        let Some(mut reader) = self.wal().and_then(|wal| wal.reader(RaftIndex(first))) else {
+            return entries;
+        };
+        while bytes < FETCH_BYTES && skipped < 16 * WAL_BATCH_BYTES_MAX {
+            let Some(stored) = reader.next().await else { break };
+            let core = self.core.borrow();
+            for entry in stored {
+                let (index, term, size) = (entry.index.0, entry.term.0, entry.data.len() + 64);
+                let is_next = index == first + entries.len() as u64;
+                match EntryKind::from_byte(entry.kind) {
+                    Some(kind) if is_next && core.node.term_at(index) == Some(term) => {
+                        entries.push(Entry { index, term, kind, data: entry.data });
+                        bytes += size;
+                    }
+                    _ => skipped += size,
+                }
+            }
+        }
+        entries
+    }
+
+    async fn transfer_snapshot(&self, peer: MemberId) {
+        let (network, start) = (&self.cluster.network, self.io.now());
+        let size = self.state.borrow().checkpoint_bytes();
+        let time_max = SNAPSHOT_TIME_MIN + Duration::from_secs(size / SNAPSHOT_BYTES_PER_S_MIN);
+        network.count(peer, |status| status.is_sending_snapshot = true);
+        let result = self.io.timeout(time_max, self.send_snapshot(peer)).await;
+        let result = result.unwrap_or(Err("the transfer took too long".into()));
+        network.count(peer, |status| {
+            status.is_sending_snapshot = false;
+            status.snapshots_sent += u64::from(result.is_ok());
+            status.snapshot_send_failures += u64::from(result.is_err());
+        });
+        let took = self.io.now().since(start);
+        match result {
+            Ok(bytes) => {
+                tracing::info!("peer-id" = %peer, bytes, ?took, "sent a snapshot");
+                self.observe(&Observation::SnapshotSent { peer, bytes, took });
+            }
+            Err(error) if network.should_warn(&format!("snapshot {peer} {error}")) => {
+                tracing::warn!("peer-id" = %peer, error, "failed to send a snapshot; trying again");
+            }
+            Err(_) => {}
+        }
+    }
+
+    async fn send_snapshot(&self, peer: MemberId) -> Result<u64, String> {
+        let (mut connection, _) = self.cluster.network.connect(peer, true).await?;
+        let (term, run) = (self.term(), self.cluster.network.active_since(peer));
+        let is_wanted = || {
+            let view = self.view.get();
+            view.is_leader && view.term == term && self.cluster.network.active_since(peer) == run
+        };
+        let paused = self.compactor.pause(&self.state);
+        let (header, metadata, mut cursor) = {
+            let state = self.state.borrow();
+            let cursor = ExportCursor::new(&state.mvcc);
+            (header_of(self.identity, &state), state.export_metadata(), cursor)
+        };
+        let (mut frame, mut bytes) = (Frame::SnapshotStart(term, header), metadata.len() as u64);
+        loop {
+            self.send_part(&connection, &frame).await?;
+            // Only a leader's state is certain not to be replaced under the cursor.
+            if !is_wanted() {
+                return Err("the leader has changed, or the peer has gone".into());
+            }
+            let payload = self.state.borrow().mvcc.export(&mut cursor, SNAPSHOT_WRITE_BYTES);
+            let Some(payload) = payload else { break };
+            bytes += payload.len() as u64;
+            frame = Frame::SnapshotData(Section::Mvcc, Bytes::from(payload));
+        }
+        drop(paused);
+        self.send_part(&connection, &Frame::SnapshotData(Section::Metadata, metadata.into()))
+            .await?;
+        let gone = async {
+            while is_wanted() {
+                self.io.sleep(SNAPSHOT_PAUSE).await;
+            }
+        };
+        let done = ringbolt_io::local::until_cancelled(gone, connection.receive()).await;
+        done.unwrap_or(Err("the peer has gone".into())).map(|_| bytes)
+    }
+
+    async fn send_part(&self, connection: &Connection, frame: &Frame) -> Result<(), String> {
+        let sent = self.io.timeout(6 * PEER_SILENCE_MAX, connection.send(frame)).await;
+        sent.unwrap_or(Err("the peer does not read".into()))
+    }
+}

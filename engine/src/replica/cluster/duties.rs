@@ -1,0 +1,103 @@
+//! What the leader proposes by itself, one command at a time: the member list after a loss, the
+//! cluster's versions, promotions, and the changes that follow the default keyspace.
+
+use std::rc::Rc;
+
+use crate::peer::Reference;
+use crate::replica::bootstrap::counterpart;
+use crate::replica::open::major_minor;
+use crate::replica::proposals::Source;
+use crate::replica::{Replica, wait_for_result};
+use crate::state::{Command, FORMAT_LEVEL, MemberChange};
+
+/// Every release that can have peers has at least this format level.
+const PEER_FORMAT_LEVEL_MIN: u32 = 2;
+
+impl Replica {
+    pub(in crate::replica) async fn perform_duties(self: Rc<Self>) {
+        loop {
+            self.cluster.duty_due.notified().await;
+            while let Some(command) = self.next_duty() {
+                let submitted = self.submit_internal(command, Source::Leader);
+                if wait_for_result(submitted).await.is_err() {
+                    break;
+                }
+            }
+        }
+    }
+
+    fn next_duty(&self) -> Option<Command> {
+        // Only a leader that has applied an entry of its own term knows the whole state.
+        self.lessor.borrow().term()?;
+        self.next_setting().or_else(|| self.next_member_change().map(Command::MemberChange))
+    }
+
+    /// The next command that brings the replicated settings up to date.
+    pub(in crate::replica) fn next_setting(&self) -> Option<Command> {
+        let (state, members, peers) = (self.state.borrow(), self.members(), self.peer_ids());
+        if !members.is_empty()
+            && (state.members.is_empty() || state.members.version < members.version)
+        {
+            return Some(Command::MemberList(members.clone()));
+        }
+        let level_of = |id| self.cluster.peer_status(id, |status| status.format_level);
+        let levels = peers.iter().map(|id| level_of(*id).unwrap_or(PEER_FORMAT_LEVEL_MIN));
+        let level = levels.fold(FORMAT_LEVEL, u32::min);
+        if level > state.format_level {
+            return Some(Command::FormatLevel(level));
+        }
+        // A member that has not been heard from keeps the version where it is.
+        let version_of = |id| self.cluster.peer_status(id, |status| status.version.clone());
+        let versions =
+            peers.iter().map(|id| version_of(*id).unwrap_or(state.cluster_version.clone()));
+        let versions = versions.chain([self.config.cluster_version()]).filter(|it| !it.is_empty());
+        let wanted =
+            versions.chain(state.downgrade_target.clone()).min_by_key(|it| major_minor(it));
+        wanted.filter(|wanted| *wanted != state.cluster_version).map(Command::ClusterVersion)
+    }
+
+    fn next_member_change(&self) -> Option<MemberChange> {
+        let changes = match &*self.cluster.network.reference.borrow() {
+            Some(reference) => self.changes_to_follow(reference),
+            None if self.config.cluster.auto_promote_learners => {
+                let members = self.members();
+                let started = members.iter().filter(|one| one.is_learner && one.has_published());
+                started.map(|learner| MemberChange::Promote(learner.id)).collect()
+            }
+            None => return None,
+        };
+        let core = self.core.borrow();
+        changes.into_iter().find(|change| self.check_on_leader(&core, change).is_ok())
+    }
+
+    /// The differences to the default keyspace. Each only moves forward, so a leader whose own
+    /// default keyspace is behind undoes nothing. A new member starts as a learner.
+    fn changes_to_follow(&self, reference: &Reference) -> Vec<MemberChange> {
+        let members = self.members();
+        let counterpart = |id| counterpart(reference, self.identity.cluster_id, id);
+        let mut changes = Vec::new();
+        for member in members.iter() {
+            let id = member.id;
+            match reference.members.get(counterpart(id)) {
+                None if reference.members.is_removed(counterpart(id)) => {
+                    changes.push(MemberChange::Remove(id));
+                }
+                Some(model) if model.peer_urls != member.peer_urls => {
+                    changes.push(MemberChange::Update { id, peer_urls: model.peer_urls.clone() });
+                }
+                Some(model) if member.is_learner && !model.is_learner => {
+                    changes.push(MemberChange::Promote(id));
+                }
+                _ => {}
+            }
+        }
+        let known: Vec<_> = members.iter().map(|one| one.id).chain(members.removed()).collect();
+        for model in reference.members.iter() {
+            if !known.iter().any(|id| counterpart(*id) == model.id) {
+                let (id, peer_urls) = (model.id, model.peer_urls.clone());
+                changes.push(MemberChange::Add { id, peer_urls, is_learner: true });
+            }
+        }
+        changes
+    }
+}

@@ -1,0 +1,150 @@
+//! Forwards proposals from a follower to the leader, so that each is applied at most once.
+//!
+//! A command is forwarded for one term, with a sequence number. The leader appends it only in that
+//! term, and only if the number is new, so a follower can safely send it again on a new link. The
+//! follower finds its caller by the envelope when it applies the entry. Once it has applied an entry
+//! of a later term instead, the command is certainly lost, and is proposed anew.
+
+use bytes::Bytes;
+use ringbolt_io::MonoTime;
+
+use crate::error::{Error, Reason};
+use crate::limits::{PROPOSALS_BYTES_MAX, PROPOSALS_RESERVED, PROPOSALS_WAITING_MAX};
+use crate::peer::frame::Frame;
+use crate::replica::Replica;
+use crate::replica::proposals::{Source, Waiting};
+use crate::replica::turn::Core;
+use crate::state::quota::{cost_bytes, frees_space};
+use crate::state::{Command, Envelope, validate};
+use crate::types::MemberId;
+
+impl Replica {
+    /// On a follower, sends the waiting proposals to the leader.
+    pub(in crate::replica) fn forward(&self, now: MonoTime) {
+        let view = self.view.get();
+        let leader = MemberId(view.leader);
+        if self.cluster.network.active_since(leader).is_none() {
+            return;
+        }
+        loop {
+            let commands = self.proposals.borrow_mut().take_to_forward(view.term, now);
+            if commands.is_empty() || !self.send_forward(leader, view.term, commands) {
+                return;
+            }
+        }
+    }
+
+    /// On a new link to the leader, repeats what may have been lost with the old one.
+    pub(super) fn resume_forwarding(&self, core: &Core, peer: MemberId) {
+        let (term, counters) = (core.node.term(), self.cluster.counters.get());
+        if counters.leader != (peer.0, term) {
+            return;
+        }
+        self.cluster.lease_requests.take();
+        let outstanding = self.proposals.borrow().forwarded_in(term);
+        for command in outstanding {
+            if !self.send_forward(peer, term, vec![command]) {
+                return;
+            }
+        }
+    }
+
+    fn send_forward(&self, leader: MemberId, term: u64, commands: Vec<(u64, Bytes)>) -> bool {
+        let is_sent = self.cluster.network.send(leader, &Frame::Forward(term, commands));
+        if !is_sent {
+            // A later frame would make the leader skip this one, so start over on a new link.
+            self.cluster.network.disconnect(leader, "the leader does not read its proposals");
+        }
+        is_sent
+    }
+
+    /// On the leader, queues the commands of a follower.
+    pub(super) fn receive_forwarded(
+        &self,
+        core: &Core,
+        from: MemberId,
+        term: u64,
+        commands: Vec<(u64, Bytes)>,
+    ) {
+        if !core.node.is_leader() || term != core.node.term() || self.members().get(from).is_none()
+        {
+            return;
+        }
+        let queued = self.io.now();
+        let deadline = queued + self.config.request_timeout();
+        for (sequence, encoded) in commands {
+            let Some(Envelope { run, request, .. }) = Envelope::of(&encoded) else { continue };
+            {
+                let mut peers = self.cluster.peers.borrow_mut();
+                let last = &mut peers.entry(from).or_default().forwarded;
+                if last.0 == run && last.1 >= sequence {
+                    continue;
+                }
+                *last = (run, sequence);
+            }
+            match self.admit_forwarded(core, &encoded) {
+                Ok(command) => self.proposals.borrow_mut().push(Waiting {
+                    command,
+                    bytes: encoded.len(),
+                    encoded,
+                    scan_keys: 0,
+                    promise: None,
+                    source: Source::Peer(from),
+                    request,
+                    queued,
+                    deadline,
+                }),
+                Err(reason) => {
+                    self.cluster.network.send(from, &Frame::Rejected(request, reason));
+                }
+            }
+        }
+    }
+
+    /// The follower has checked the request against its limits and the quota. The leader checks its
+    /// own resources, and that every member can apply the command.
+    fn admit_forwarded(&self, core: &Core, encoded: &Bytes) -> Result<Command, Reason> {
+        let command = Command::decode(encoded.clone()).map_err(|_| Reason::ProposalDropped)?;
+        validate::stored(&command).map_err(|_| Reason::ProposalDropped)?;
+        let (proposals, state) = (self.proposals.borrow(), self.state.borrow());
+        let wal = core.wal.as_ref().ok_or(Reason::ProposalDropped)?;
+        if encoded.len() > wal.entry_bytes_max().min(self.cluster.entry_bytes_max.get()) {
+            return Err(Reason::RequestTooLarge);
+        }
+        if command.level() > state.format_level {
+            return Err(Reason::NotCapable);
+        }
+        let is_full = proposals.len() >= PROPOSALS_WAITING_MAX + PROPOSALS_RESERVED / 2;
+        if is_full || proposals.bytes() > PROPOSALS_BYTES_MAX {
+            return Err(Reason::TooManyRequests);
+        }
+        wal.reserve_checkpoint_space(state.checkpoint_bytes());
+        let adds_data = cost_bytes(&command) > 0 && !frees_space(&command);
+        if adds_data && !wal.admits_write(encoded.len() + proposals.waiting_bytes()) {
+            self.checkpointer.request_space();
+            return Err(Reason::NoSpace);
+        }
+        Ok(command)
+    }
+
+    /// Refuses a proposal that has not reached Raft, whichever member took the request.
+    pub(super) fn refuse(&self, waiting: Waiting, reason: Reason) {
+        match (waiting.source, waiting.promise) {
+            (Source::Peer(peer), _) => {
+                self.cluster.network.send(peer, &Frame::Rejected(waiting.request, reason));
+            }
+            (_, Some(promise)) => promise.fulfil(Err(Error::from(reason))),
+            (_, None) => {}
+        }
+    }
+
+    /// Queues the proposals again that are certainly not in the log and never will be.
+    pub(in crate::replica) fn retry_lost(&self) {
+        let lost = self.proposals.borrow_mut().take_lost();
+        for mut waiting in lost.into_iter().rev() {
+            (waiting.request, waiting.encoded) = self.encode(&waiting.command);
+            self.proposals.borrow_mut().push_front(waiting);
+            self.signals.turn.notify();
+        }
+    }
+}

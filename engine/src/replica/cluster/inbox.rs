@@ -1,0 +1,277 @@
+//! The peers' side of a turn: frames in before the Raft step, frames out after it.
+
+use ringbolt_consensus::{Inputs, Loss, Message, MessageKind};
+use ringbolt_io::MonoTime;
+
+use crate::limits::{
+    PEER_STATUS_INTERVAL, RAFT_LOG_FOLLOWER_DIVISOR, RAFT_LOG_MEMORY_MODE_FACTOR,
+    RAFT_LOG_UNAPPLIED_BYTES_MAX, REVISIONS_UNKNOWN_MAX, WAL_RECORD_BYTES_MAX,
+    WAL_TAIL_RESERVE_BYTES,
+};
+use crate::peer::Event;
+use crate::peer::frame::{Frame, Refusal, Status};
+use crate::replica::member_file::Phase;
+use crate::replica::turn::{Core, View};
+use crate::replica::{Mode, Observation, Replica, bootstrap};
+use crate::state::{Command, FORMAT_LEVEL};
+use crate::types::{MemberId, Revision};
+
+impl Replica {
+    /// Takes the peers' events. One that acts on the Raft node at once must not overtake a message
+    /// that waits for the step, so it is left for the next turn.
+    pub(in crate::replica) fn receive(&self, core: &mut Core, inputs: &mut Inputs, now: MonoTime) {
+        let is_independent =
+            |event: &Event| matches!(event, Event::Frame(Frame::Raft(_) | Frame::Forward(..)));
+        let network = &self.cluster.network;
+        while let Some((from, event)) =
+            network.pop_if(|event| inputs.messages.is_empty() || is_independent(event))
+        {
+            match event {
+                Event::Frame(Frame::Raft(mut message)) => {
+                    (message.from, message.to) = (from.0, self.identity.member_id.0);
+                    if self.admit_message(core, &mut message) {
+                        inputs.messages.push(message);
+                    }
+                }
+                Event::Frame(frame) => self.receive_frame(core, from, frame, now),
+                Event::Connected => {
+                    network.send(from, &Frame::Status(self.own_status(core)));
+                    core.node.report_connected();
+                    self.resume_forwarding(core, from);
+                }
+                Event::Disconnected => {
+                    if core.node.report_disconnected(from.0) {
+                        self.cluster.leader_lost.notify();
+                    }
+                }
+                Event::Refused(Refusal::Removed) => self.on_removed(),
+                Event::Refused(_) if is_blank(core) => {
+                    self.stop(bootstrap::already_bootstrapped(self.identity.member_id));
+                }
+                Event::Refused(_) => {}
+            }
+        }
+    }
+
+    fn receive_frame(&self, core: &mut Core, from: MemberId, frame: Frame, now: MonoTime) {
+        match frame {
+            Frame::Status(status) => self.receive_status(core, from, status),
+            Frame::Echo(sent_ns) => {
+                let took = now.since(MonoTime(sent_ns));
+                self.observe(&Observation::RoundTrip { peer: from, took });
+            }
+            Frame::Members(members) if members.version > self.members().version => {
+                self.learn_members(core, &members);
+            }
+            Frame::Forward(term, commands) => self.receive_forwarded(core, from, term, commands),
+            Frame::Rejected(request, reason) => self.proposals.borrow_mut().reject(request, reason),
+            Frame::LeaseRequest { request, lease, renews } => {
+                self.serve_lease_request(from, request, lease, renews);
+            }
+            Frame::LeaseResponse(request, ttl_s) => {
+                if let Some(promise) = self.cluster.lease_requests.borrow_mut().remove(&request) {
+                    promise.fulfil(ttl_s);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether to step a message. Drops the entries of an append that this member cannot store now;
+    /// the leader sends them again.
+    fn admit_message(&self, core: &Core, message: &mut Message) -> bool {
+        if matches!(message.kind, MessageKind::Vote | MessageKind::PreVote) {
+            return !self.members().is_removed(MemberId(message.from));
+        }
+        let Some(wal) = core.wal.as_ref().filter(|_| !message.entries.is_empty()) else {
+            return true;
+        };
+        let sizes = || message.entries.iter().map(|entry| entry.data.len());
+        let (largest, total) = (sizes().max().unwrap_or(0), sizes().sum());
+        wal.reserve_checkpoint_space(self.state.borrow().checkpoint_bytes());
+        let is_full =
+            !wal.admits_write(0) && !wal.has_capacity(0, total, WAL_TAIL_RESERVE_BYTES / 4);
+        if is_full {
+            self.checkpointer.request_space();
+        }
+        let is_too_large = largest > wal.entry_bytes_max();
+        if is_too_large && largest < WAL_RECORD_BYTES_MAX {
+            // Segments are sized for the largest entry when the WAL is opened.
+            self.cluster.file.borrow_mut().entry_bytes_max = largest as u64;
+            self.restart_after_save(format!(
+                "the leader sent an entry of {largest} bytes, above this member's limit; start it \
+                 again, with the --max-request-bytes of the other members"
+            ));
+        }
+        let is_backlogged =
+            core.node.log_bytes() > self.log_bytes_max() + RAFT_LOG_UNAPPLIED_BYTES_MAX;
+        if is_full || is_too_large || is_backlogged {
+            message.entries.clear();
+        }
+        true
+    }
+
+    fn receive_status(&self, core: &mut Core, from: MemberId, status: Status) {
+        let (network, version) = (&self.cluster.network, self.members().version);
+        network.send(from, &Frame::Echo(status.sent_ns));
+        if status.members_version < version {
+            network.send(from, &Frame::Members(self.members().clone()));
+        }
+        let Status { report, applied, .. } = status;
+        let is_current = status.members_version == version && self.members().get(from).is_some();
+        if !is_current {
+            return;
+        }
+        self.cluster.peers.borrow_mut().entry(from).or_default().status = Some(status);
+        core.node.receive_report(from.0, report);
+        self.update_limits(core);
+        if report.term == core.node.term() && !report.is_recovering && !core.node.is_recovering() {
+            core.hashes.receive(from, applied);
+            self.check_hashes(core);
+        }
+    }
+
+    /// Derives the entry size limit and the fence from the statuses of all members.
+    pub(in crate::replica) fn update_limits(&self, core: &mut Core) {
+        let own = self.own_status(core);
+        let peers = self.cluster.peers.borrow();
+        let statuses = || peers.values().flat_map(|peer| &peer.status).chain([&own]);
+        let limit = statuses().map(|status| status.entry_bytes_max).min().unwrap_or(u64::MAX);
+        self.cluster.entry_bytes_max.set(usize::try_from(limit).unwrap_or(usize::MAX));
+        let heard =
+            |id: &u64| *id == self.identity.member_id.0 || peers.contains_key(&MemberId(*id));
+        if core.node.membership().voters.iter().all(heard) {
+            // A watcher may resume at ceiling + 1, and must get `Compacted` too.
+            let ceiling = statuses().map(|status| status.ceiling).max().unwrap_or_default();
+            let revision = ceiling.next().next();
+            core.node.set_fence(Command::Fence { revision, compacted: revision }.encode());
+        }
+    }
+
+    fn own_status(&self, core: &Core) -> Status {
+        let state = self.state.borrow();
+        let ceiling = core.wal.as_ref().map(|wal| wal.revision_ceiling()).unwrap_or_default();
+        let reached = state.mvcc.revision();
+        Status {
+            report: core.node.own_report(),
+            members_version: self.members().version,
+            // A ceiling below the revision comes from a rebuilt manifest, and says nothing.
+            ceiling: if ceiling < reached {
+                Revision(reached.0 + REVISIONS_UNKNOWN_MAX)
+            } else {
+                ceiling
+            },
+            applied: (state.applied().0, state.rolling_hash().value()),
+            entry_bytes_max: core.wal.as_ref().map_or(u64::MAX, |wal| wal.entry_bytes_max() as u64),
+            sent_ns: self.io.now().0,
+            format_level: FORMAT_LEVEL,
+            version: self.config.cluster_version(),
+        }
+    }
+
+    /// Sends this member's status to every connected peer.
+    pub(super) fn send_status(&self, core: &Core) {
+        self.cluster.status_sent.set(self.io.now());
+        let status = Frame::Status(self.own_status(core));
+        for peer in self.cluster.network.connected() {
+            self.cluster.network.send(peer, &status);
+        }
+    }
+
+    /// The periodic work between members. Elections need fresh statuses, so they go out at every
+    /// tick while there is no leader.
+    pub(in crate::replica) fn tick_peers(&self) {
+        let (core, interval) = (self.core.borrow(), self.config.heartbeat_interval);
+        self.cluster.network.close_silent(interval);
+        let is_due = self.io.now().since(self.cluster.status_sent.get()) >= PEER_STATUS_INTERVAL;
+        if is_due || !self.has_leader() || core.node.is_recovering() {
+            self.send_status(&core);
+        }
+        if core.node.loss() == Loss::Everything || (core.node.is_recovering() && !self.has_leader())
+        {
+            self.warn_of_missing_voters();
+        }
+    }
+
+    fn warn_of_missing_voters(&self) {
+        let (members, network) = (self.members(), &self.cluster.network);
+        let others = members.voters().filter(|voter| voter.id != self.identity.member_id);
+        let missing = others.filter(|voter| network.active_since(voter.id).is_none());
+        let missing = missing.map(|voter| voter.id.to_string()).collect::<Vec<_>>().join(",");
+        if !missing.is_empty() && network.should_warn("missing voters") {
+            tracing::warn!(
+                missing,
+                "this member may have lost data, and waits for all other voters; start them, or \
+                 give them up with: etcdctl member remove (without a quorum: --force-new-cluster)"
+            );
+        }
+    }
+
+    /// Sends Raft's messages.
+    pub(in crate::replica) fn send_messages(&self, core: &mut Core, messages: Vec<Message>) {
+        for message in messages {
+            let (to, kind) = (message.to, message.kind);
+            if !self.cluster.network.send(MemberId(to), &Frame::Raft(message)) {
+                core.node.report_unreachable(to);
+                let is_heartbeat = u64::from(kind == MessageKind::Heartbeat);
+                self.cluster.count(|counters| counters.heartbeat_send_failures += is_heartbeat);
+            }
+        }
+    }
+
+    /// The applied entries that a leader keeps in memory.
+    fn log_bytes_max(&self) -> u64 {
+        let factor = if self.config.mode == Mode::Memory { RAFT_LOG_MEMORY_MODE_FACTOR } else { 1 };
+        self.config.raft_log_bytes_max * factor
+    }
+
+    /// The end of a turn with peers. `before` is the view of the previous turn.
+    pub(in crate::replica) fn refresh_peers(&self, core: &mut Core, before: View) {
+        let view = self.view.get();
+        let spare = self.log_bytes_max() / RAFT_LOG_FOLLOWER_DIVISOR;
+        let members = core.node.membership();
+        let matched =
+            members.voters.iter().chain(&members.learners).map(|id| core.node.matched(*id));
+        core.node.compact(matched.flatten().min().unwrap_or(u64::MAX), spare);
+        core.node.compact(u64::MAX, self.log_bytes_max());
+        if view.is_leader {
+            self.start_catch_ups(core);
+        }
+        if (view.term, view.leader) != (before.term, before.leader) {
+            self.on_leader_change(view);
+        }
+        if before.is_recovering && !view.is_recovering {
+            self.spawn("replica-recovered", Replica::finish_recovery);
+        }
+        if let Some(local) = self.cluster.network.local.borrow_mut().as_mut() {
+            (local.is_blank, local.is_intact) = (is_blank(core), !view.is_recovering);
+        }
+        if core.node.has_diverged() {
+            self.cluster.file.borrow_mut().phase = Phase::Discarding;
+            self.restart_after_save(
+                "the voters have lost entries that this member has applied; start it again, and it \
+                 fetches their state"
+                    .into(),
+            );
+        }
+    }
+
+    /// Clears the records of the loss, so that the next start does not recover again.
+    async fn finish_recovery(self: std::rc::Rc<Self>) {
+        tracing::info!("this member has caught up with the leader, and votes again");
+        if let Some(wal) = self.wal() {
+            // On a failure, the next turn sees it in the WAL and stops the member.
+            let _ = wal.record_fence().await;
+        }
+        let mut file = self.cluster.file.borrow_mut();
+        if file.phase == Phase::TermLost {
+            file.phase = Phase::Member;
+            self.cluster.file_changed.notify();
+        }
+    }
+}
+
+/// Whether this member has at most the entry that founders write themselves.
+fn is_blank(core: &Core) -> bool {
+    !core.node.is_recovering() && core.node.status().last <= 1
+}

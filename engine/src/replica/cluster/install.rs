@@ -1,0 +1,190 @@
+//! On a follower, receives a snapshot and installs it.
+//!
+//! ```text
+//! import the state and write it as a checkpoint ─► sync the file ─► Raft accepts it
+//!   ─► append the checkpoint record, swap the state ─► record durable ─► acknowledge
+//! ```
+//!
+//! The old state serves reads until the swap, so both are in memory for a while.
+
+use std::rc::Rc;
+
+use ringbolt_consensus::{Message, MessageKind};
+use ringbolt_io::error_text;
+use ringbolt_io::local::{Promise, receipt};
+
+use crate::checkpoint::{self, Header, Section, Written};
+use crate::limits::{PEER_SILENCE_MAX, SNAPSHOT_PAUSE};
+use crate::mvcc::{Chunk, Importer};
+use crate::peer::Connection;
+use crate::peer::frame::Frame;
+use crate::replica::checkpoint_files::header_of;
+use crate::replica::tasks::ceiling_for;
+use crate::replica::turn::Core;
+use crate::replica::{Mode, Observation, Replica};
+use crate::state::State;
+use crate::types::MemberId;
+use crate::wal::{Checkpoint, Ticket, Wal};
+
+/// A snapshot that waits for the next turn.
+pub(in crate::replica) struct Received {
+    pub(in crate::replica) message: Message,
+    state: State,
+    record: Checkpoint,
+    /// Gets the ticket of the record. It is dropped if Raft has no use for the snapshot.
+    installed: Promise<Ticket>,
+}
+
+impl Replica {
+    /// The task that receives snapshots, one at a time.
+    pub(in crate::replica) async fn receive_snapshots(self: Rc<Self>) {
+        let network = &self.cluster.network;
+        loop {
+            let (peer, mut connection) = network.next_offer().await;
+            let Some(wal) = self.wal() else { return };
+            let start = self.io.now();
+            network.count(peer, |status| status.is_receiving_snapshot = true);
+            let result = self.receive_snapshot(&wal, peer, &mut connection).await;
+            network.count(peer, |status| {
+                status.is_receiving_snapshot = false;
+                status.snapshots_received += u64::from(result.is_ok());
+                status.snapshot_receive_failures += u64::from(result.is_err());
+            });
+            let took = self.io.now().since(start);
+            match result {
+                Ok(bytes) => {
+                    tracing::info!("peer-id" = %peer, bytes, ?took, "received a snapshot");
+                    self.observe(&Observation::SnapshotReceived { peer, bytes, took });
+                    // The leader also stops waiting when the connection closes.
+                    let _ = self
+                        .io
+                        .timeout(SNAPSHOT_PAUSE, connection.send(&Frame::SnapshotDone))
+                        .await;
+                }
+                Err(error) if network.should_warn(&format!("install {error}")) => {
+                    tracing::warn!("peer-id" = %peer, error, "failed to receive a snapshot");
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    async fn next_part(&self, connection: &mut Connection) -> Result<Frame, String> {
+        let frame = self.io.timeout(2 * PEER_SILENCE_MAX, connection.receive()).await;
+        frame.unwrap_or(Err("the leader stopped sending".into()))
+    }
+
+    async fn receive_snapshot(
+        &self,
+        wal: &Wal,
+        peer: MemberId,
+        connection: &mut Connection,
+    ) -> Result<u64, String> {
+        let Frame::SnapshotStart(term, header) = self.next_part(connection).await? else {
+            return Err("an unexpected frame".into());
+        };
+        // A checkpoint of the old state must not be recorded after this one.
+        let _exclusive = self.checkpointer.exclusive().await;
+        let (state, written, bytes) = self.import_and_write(wal, header, connection).await?;
+        wal.reserve_revisions(ceiling_for(header.revision)).await.map_err(|it| it.to_string())?;
+        let (index, log_term, (installed, ticket)) = (header.index.0, header.term.0, receipt());
+        let (from, to, kind) = (peer.0, self.identity.member_id.0, MessageKind::Snapshot);
+        let message = Message { kind, from, to, term, index, log_term, ..Message::default() };
+        let Written { file, root, .. } = written.clone();
+        let record = Checkpoint { index: header.index, term: header.term, root, file };
+        self.core.borrow_mut().received = Some(Received { message, state, record, installed });
+        self.signals.turn.notify();
+        let ticket = ticket.await;
+        match ticket {
+            _ if self.config.mode == Mode::Memory => {}
+            Some(ticket) => {
+                let adopted = self.checkpointer.adopt(wal, ticket, header.index, &written).await;
+                adopted.map_err(|failure| failure.to_string())?;
+            }
+            // If this fails, the next checkpoint removes the file.
+            None => drop(self.io.disk().remove(&self.config.directory.join(written.file)).await),
+        }
+        Ok(bytes)
+    }
+
+    /// Builds the state, and writes the checkpoint file unless the mode keeps none.
+    async fn import_and_write(
+        &self,
+        wal: &Wal,
+        header: Header,
+        connection: &mut Connection,
+    ) -> Result<(State, Written, u64), String> {
+        if self.config.mode == Mode::Memory {
+            let (state, bytes) = self.import(header, connection, None).await?;
+            return Ok((state, Written { file: String::new(), root: 0, bytes: 0 }, bytes));
+        }
+        let reserve = wal.take_reserve().await;
+        let result = async {
+            let directory = &self.config.directory;
+            let writer =
+                checkpoint::Writer::create(&self.io, directory, header, reserve.as_deref());
+            let mut writer = writer.await.map_err(|error| error_text(&error))?;
+            match self.import(header, connection, Some(&mut writer)).await {
+                Ok((state, bytes)) => {
+                    let written = writer.finish().await.map_err(|error| error_text(&error))?;
+                    Ok((state, written, bytes))
+                }
+                Err(error) => {
+                    let _ = writer.discard().await;
+                    Err(error)
+                }
+            }
+        };
+        let result = result.await;
+        wal.return_reserve(None).await;
+        result
+    }
+
+    async fn import(
+        &self,
+        header: Header,
+        connection: &mut Connection,
+        mut writer: Option<&mut checkpoint::Writer>,
+    ) -> Result<(State, u64), String> {
+        let (mut importer, mut bytes) = (Importer::new(), 0);
+        let metadata = loop {
+            let Frame::SnapshotData(section, data) = self.next_part(connection).await? else {
+                return Err("an unexpected frame".into());
+            };
+            bytes += data.len() as u64;
+            if let Some(writer) = &mut writer {
+                writer.write_payload(section, &data).await.map_err(|error| error_text(&error))?;
+            }
+            match section {
+                Section::Mvcc => importer.feed_decoded(Chunk::read(&data)?)?,
+                Section::Metadata => break data,
+            }
+        };
+        let config = self.state.borrow().config.clone();
+        let state = State::import_metadata(config, importer.finish()?, &metadata)?;
+        if !state.members.is_empty() {
+            state.members.validate()?;
+        }
+        if header != header_of(self.identity, &state) {
+            return Err("the state does not match its header".into());
+        }
+        Ok((state, bytes))
+    }
+
+    /// Called in the turn in which Raft has accepted the snapshot, before its other effects.
+    pub(in crate::replica) fn install(&self, core: &mut Core, received: Received) {
+        let Received { state, record, installed, .. } = received;
+        (core.applied, core.applied_term) = (record.index.0, record.term.0);
+        core.to_apply.clear();
+        core.hashes.clear();
+        if let Some(wal) = &core.wal {
+            installed.fulfil(wal.append_checkpoint(record));
+        }
+        let members = state.members.clone();
+        core.replaced_revision = Some(self.state.borrow().mvcc.revision());
+        self.state.borrow_mut().replace(state);
+        self.learn_members(core, &members);
+        self.proposals.borrow_mut().skip_to(core.applied);
+        self.cluster.count(|counters| counters.snapshots_installed += 1);
+    }
+}

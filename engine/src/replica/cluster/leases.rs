@@ -1,0 +1,147 @@
+//! Lease requests on any member. Only the leader has deadlines, so a follower asks it.
+//!
+//! The leader confirms through `ReadIndex` that it still leads before it responds. Any successor is
+//! then elected after the request was sent, and gives the lease a full TTL from that later time.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringbolt_io::local::receipt;
+use ringbolt_proto::etcdserverpb::{
+    LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
+
+use crate::error::{Error, Reason};
+use crate::limits::LEASE_REQUESTS_MAX;
+use crate::peer::frame::Frame;
+use crate::replica::Replica;
+use crate::replica::lessor::KeepAlive;
+use crate::state::read;
+use crate::types::{LeaseId, MemberId};
+
+/// The pause before a lease request is tried again while the leader changes.
+const RETRY_PAUSE: Duration = Duration::from_millis(25);
+
+impl Replica {
+    /// Renews a lease and returns its TTL in seconds, or 0 if the lease is unknown or has expired.
+    /// An expired lease is never renewed: as in etcd's `LeaseKeepAlive`, the call waits until the
+    /// lease is revoked.
+    ///
+    /// # Errors
+    /// `Retry(NoLeader)` or `Retry(Timeout)` if no leader responds in time, `Stop`.
+    pub async fn lease_renew(&self, id: LeaseId) -> Result<i64, Error> {
+        self.ask_lessor(id, true).await
+    }
+
+    /// The response to `LeaseTimeToLive`.
+    ///
+    /// # Errors
+    /// As `lease_renew`.
+    pub async fn lease_time_to_live(
+        &self,
+        request: &LeaseTimeToLiveRequest,
+    ) -> Result<LeaseTimeToLiveResponse, Error> {
+        let remaining_s = self.ask_lessor(LeaseId(request.id), false).await?;
+        if self.lessor.borrow().term().is_none() {
+            // The granted TTL and the keys come from this member's state.
+            self.read_barrier().await?;
+        }
+        let remaining_s = Some(remaining_s).filter(|seconds| *seconds >= 0);
+        Ok(read::lease_with_remaining(&self.state.borrow(), request, remaining_s))
+    }
+
+    /// The response to `LeaseLeases`, from this member's state.
+    #[must_use]
+    pub fn lease_list(&self) -> LeaseLeasesResponse {
+        read::lease_leases(&self.state.borrow(), self.lessor.borrow().all_deadlines())
+    }
+
+    /// Renews a lease or reads its remaining seconds, on whichever member leads.
+    async fn ask_lessor(&self, id: LeaseId, renews: bool) -> Result<i64, Error> {
+        self.lifecycle.check()?;
+        if self.view.get().sole_voter
+            && let Some(seconds) = self.ask_own_lessor(id, renews).await
+        {
+            return Ok(seconds);
+        }
+        let attempts = Box::pin(async {
+            loop {
+                self.lifecycle.check()?;
+                let seconds = match self.view.get().is_leader {
+                    true => self.ask_own_lessor(id, renews).await,
+                    false => self.ask_leader(id, renews).await,
+                };
+                match seconds {
+                    Some(seconds) => return Ok(seconds),
+                    None => self.io.sleep(RETRY_PAUSE).await,
+                }
+            }
+        });
+        let result = self.io.timeout(self.config.request_timeout(), attempts).await;
+        let reason = if self.has_leader() { Reason::Timeout } else { Reason::NoLeader };
+        result.unwrap_or(Err(reason.into()))
+    }
+
+    /// `None` if this member is not the leader throughout.
+    async fn ask_own_lessor(&self, id: LeaseId, renews: bool) -> Option<i64> {
+        let term = self.lessor.borrow().term()?;
+        let still_leads = || (self.lessor.borrow().term() == Some(term)).then_some(());
+        if !self.view.get().sole_voter {
+            if renews {
+                // The request arrived in time, however long the confirmation takes.
+                self.lessor.borrow_mut().renew(id).ok()?;
+            }
+            self.read_index().await.ok()?;
+            still_leads()?;
+        }
+        if !renews {
+            let now = self.lease_now();
+            let left = self.lessor.borrow().deadlines()?.remaining(id, now);
+            return Some(left.map_or(-1, |left| i64::try_from(left.as_secs()).unwrap_or(i64::MAX)));
+        }
+        let keep_alive = self.lessor.borrow_mut().renew(id).ok()?;
+        match keep_alive {
+            KeepAlive::Done { ttl_s } => Some(ttl_s),
+            KeepAlive::Expired { revoked } => {
+                revoked.await;
+                still_leads().map(|()| 0)
+            }
+        }
+    }
+
+    async fn ask_leader(&self, lease: LeaseId, renews: bool) -> Option<i64> {
+        let (request, (promise, response)) = (self.next_request(), receipt());
+        {
+            let mut waiting = self.cluster.lease_requests.borrow_mut();
+            while let Some(oldest) = waiting.first_entry().filter(|it| !it.get().is_awaited()) {
+                oldest.remove();
+            }
+            let frame = Frame::LeaseRequest { request, lease, renews };
+            let leader = MemberId(self.view.get().leader);
+            if waiting.len() >= LEASE_REQUESTS_MAX || !self.cluster.network.send(leader, &frame) {
+                return None;
+            }
+            waiting.insert(request, promise);
+        }
+        self.io.timeout(self.config.election_timeout(), response).await??
+    }
+
+    pub(super) fn serve_lease_request(
+        &self,
+        to: MemberId,
+        request: u64,
+        id: LeaseId,
+        renews: bool,
+    ) {
+        let permit = self.cluster.lease_tasks.clone();
+        if Rc::strong_count(&permit) > LEASE_REQUESTS_MAX || self.io.is_near_task_limit() {
+            self.cluster.network.send(to, &Frame::LeaseResponse(request, None));
+            return;
+        }
+        self.spawn("peer-lease", |replica| async move {
+            let seconds = replica.ask_own_lessor(id, renews).await;
+            replica.cluster.network.send(to, &Frame::LeaseResponse(request, seconds));
+            drop(permit);
+        });
+    }
+}

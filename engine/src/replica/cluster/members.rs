@@ -1,0 +1,267 @@
+//! The member list: one path changes the state, Raft, the links and the file `members` together.
+//!
+//! Raft uses the newest list that is known to be committed. That is the applied one, unless a peer
+//! has sent a newer one to a member that is behind.
+
+use std::cell::Ref;
+use std::rc::Rc;
+
+use ringbolt_consensus::Membership;
+use ringbolt_io::error_text;
+
+use crate::error::{Error, Reason};
+use crate::limits::{BOOTSTRAP_RETRY, PEER_HEALTH_INTERVAL};
+use crate::peer::Reference;
+use crate::replica::proposals::Waiting;
+use crate::replica::turn::Core;
+use crate::replica::{Bootstrap, Replica};
+use crate::state::members::added_member_id;
+use crate::state::{Command, ConfState, Member, MemberChange, Members, Reply};
+use crate::types::MemberId;
+
+/// Raft's configuration for a member list. A new store has no list yet, so `own` votes alone.
+pub(in crate::replica) fn raft_membership(members: &Members, own: MemberId) -> Membership {
+    if members.is_empty() {
+        return Membership::of_voters(&[own.0]);
+    }
+    let ConfState { voters, learners } = members.conf_state();
+    Membership { voters, learners }
+}
+
+impl Replica {
+    /// The newest member list known here. The borrow must not be held across an await.
+    pub fn members(&self) -> Ref<'_, Members> {
+        Ref::map(self.cluster.file.borrow(), |file| &file.members)
+    }
+
+    /// This keyspace's membership, for the other keyspaces of the process to follow.
+    #[must_use]
+    pub fn reference(&self) -> Reference {
+        let (cluster_id, member_id) = (self.identity.cluster_id, self.identity.member_id);
+        Reference { cluster_id, member_id, members: self.members().clone() }
+    }
+
+    /// Registers a callback that runs on this shard after each turn that changed the member list.
+    pub fn on_members(&self, callback: impl Fn(&Reference) + 'static) {
+        self.cluster.on_members.borrow_mut().push(Rc::new(Box::new(callback)));
+    }
+
+    /// Adds a member with an id derived as in etcd. Returns it with the new list.
+    ///
+    /// # Errors
+    /// As `change_members`.
+    pub async fn add_member(
+        &self,
+        peer_urls: Vec<String>,
+        is_learner: bool,
+    ) -> Result<(Member, Members), Error> {
+        // A member that is removed and added again within a second needs another id.
+        let ids = (self.io.wall().as_secs()..).map(|time| added_member_id(&peer_urls, time));
+        let id = ids.into_iter().find(|id| !self.members().is_removed(*id)).unwrap_or_default();
+        let member = Member { is_learner, ..Member::new(id, peer_urls.clone()) };
+        let members = self.change_members(MemberChange::Add { id, peer_urls, is_learner }).await?;
+        Ok((member, members))
+    }
+
+    /// Changes one member, and returns the new list.
+    ///
+    /// # Errors
+    /// `Refuse` with etcd's reason if the change is impossible or would risk the quorum, and the
+    /// errors of `propose`.
+    pub async fn change_members(&self, change: MemberChange) -> Result<Members, Error> {
+        self.lifecycle.check()?;
+        if self.config.cluster.bootstrap == Bootstrap::Follow {
+            return Err(Reason::FollowsDefault.into());
+        }
+        if self.config.cluster.strict_reconfig_check {
+            self.check_quorum_after(&change)?;
+        }
+        match self.propose(Command::MemberChange(change)).await? {
+            Reply::Members(members) => Ok(*members),
+            other => unreachable!("a membership change returned {other:?}"),
+        }
+    }
+
+    /// etcd's `--strict-reconfig-check`: enough voters have started and are connected.
+    fn check_quorum_after(&self, change: &MemberChange) -> Result<(), Reason> {
+        let (members, own, now) = (self.members(), self.identity.member_id, self.io.now());
+        let since = |id| self.cluster.network.active_since(id);
+        let is_active = |member: &&Member| {
+            let is_old = |at| now.since(at) >= PEER_HEALTH_INTERVAL;
+            member.id == own || since(member.id).is_some_and(is_old)
+        };
+        let is_started = |member: &&Member| !member.name.is_empty();
+        let (voters, quorum_of) = (members.voters().count(), |voters: usize| voters / 2 + 1);
+        let started = members.voters().filter(is_started).count();
+        let active = members.voters().filter(is_active).count();
+        let require = |holds: bool, reason| if holds { Ok(()) } else { Err(reason) };
+        match change {
+            MemberChange::Add { .. } if voters == 1 => Ok(()),
+            MemberChange::Add { is_learner, .. } => {
+                let is_safe = *is_learner || started >= quorum_of(voters + 1);
+                require(is_safe, Reason::NotEnoughStartedMembers)?;
+                require(active >= quorum_of(voters + 1), Reason::Unhealthy)
+            }
+            MemberChange::Promote(id) if members.get(*id).is_some_and(|one| one.is_learner) => {
+                require(started + 1 >= quorum_of(voters + 1), Reason::NotEnoughStartedMembers)
+            }
+            MemberChange::Remove(id) if members.get(*id).is_some_and(|one| !one.is_learner) => {
+                let left = members.voters().filter(|one| one.id != *id).filter(is_started).count();
+                require(left >= quorum_of(voters - 1), Reason::NotEnoughStartedMembers)?;
+                let is_down = *id != own && since(*id).is_none();
+                require(is_down || active > quorum_of(voters - 1), Reason::Unhealthy)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the leader can append a membership change: the previous one is applied and saved.
+    pub(in crate::replica) fn is_ready_for_change(&self, core: &Core) -> bool {
+        let (version, saved) = (self.members().version, self.cluster.saved.borrow());
+        let is_saved =
+            saved.as_ref().map_or(core.node.is_alone(), |it| it.members.version == version);
+        let state = self.state.borrow();
+        let is_applied = !state.members.is_empty() && state.members.version == version;
+        core.node.accepts_change() && is_saved && is_applied
+    }
+
+    /// On the leader, takes the next membership change that passes its checks.
+    pub(in crate::replica) fn next_change(&self, core: &Core) -> Option<Waiting> {
+        while self.proposals.borrow().has_change() && self.is_ready_for_change(core) {
+            let waiting = self.proposals.borrow_mut().take_change()?;
+            let Command::MemberChange(change) = &waiting.command else { continue };
+            match self.check_on_leader(core, change) {
+                Ok(()) => return Some(waiting),
+                Err(reason) => self.refuse(waiting, reason),
+            }
+        }
+        None
+    }
+
+    pub(super) fn check_on_leader(&self, core: &Core, change: &MemberChange) -> Result<(), Reason> {
+        let members = self.members();
+        members.check_change(change)?;
+        match change {
+            MemberChange::Add { is_learner: true, .. }
+                if self.config.cluster.bootstrap != Bootstrap::Follow
+                    && members.len() - members.voters().count()
+                        >= self.config.cluster.max_learners =>
+            {
+                Err(Reason::TooManyLearners)
+            }
+            MemberChange::Promote(id) => {
+                let matched = |id: MemberId| core.node.matched(id.0).unwrap_or(0);
+                let is_intact = self.cluster.peer_status(*id, |it| !it.report.is_recovering);
+                let is_up =
+                    is_intact == Some(true) && self.cluster.network.status(*id).is_connected;
+                // As in etcd, a learner is in sync when it has 90 % of the leader's entries.
+                let own = matched(self.identity.member_id);
+                let is_in_sync = is_up && matched(*id) >= own - own / 10;
+                if is_in_sync { Ok(()) } else { Err(Reason::LearnerNotReady) }
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Takes a committed member list into use, unless a newer one is known.
+    pub(in crate::replica) fn learn_members(&self, core: &mut Core, members: &Members) {
+        if !self.cluster.file.borrow_mut().learn(members) {
+            return;
+        }
+        let (own, cluster) = (self.identity.member_id, &self.cluster);
+        let membership = raft_membership(members, own);
+        if membership != *core.node.membership() {
+            let old = core.node.membership();
+            let promoted = old.learners.iter().filter(|id| membership.voters.contains(id)).count();
+            let promoted = if core.node.is_leader() { promoted as u64 } else { 0 };
+            cluster.count(|counters| counters.learners_promoted += promoted);
+            if membership.voters.len() != old.voters.len() {
+                warn_if_even(members);
+            }
+            tracing::info!(voters = %hex(&membership.voters), learners = %hex(&membership.learners), "membership changed");
+            let leader = core.node.status().leader;
+            core.node.set_membership(membership);
+            if leader != 0 && core.node.status().leader == 0 {
+                cluster.leader_lost.notify();
+            }
+            core.campaign |= core.node.is_sole_voter() && !core.node.is_leader();
+            self.signals.turn.notify();
+        }
+        cluster.peers.borrow_mut().retain(|id, _| members.get(*id).is_some());
+        self.update_limits(core);
+        // A member that forgot its first peer in a crash would lead alone again, so no link is made
+        // before the file exists.
+        if cluster.saved.borrow().is_some() || members.len() == 1 {
+            cluster.network.set_members(members);
+        }
+        if members.is_removed(own) {
+            // The others may need the list to elect a leader without this member.
+            for peer in cluster.network.connected() {
+                cluster.network.send(peer, &crate::peer::frame::Frame::Members(members.clone()));
+            }
+            self.on_removed();
+        }
+        cluster.members_changed.set(true);
+        cluster.file_changed.notify();
+    }
+
+    /// Announces a changed member list, at the end of the turn.
+    pub(in crate::replica) fn publish_members(&self) {
+        self.send_status(&self.core.borrow());
+        let (reference, callbacks) = (self.reference(), self.cluster.on_members.borrow().clone());
+        callbacks.iter().for_each(|callback| callback(&reference));
+    }
+
+    /// Stops this member as soon as the file `members` tells the next start what to do.
+    pub(super) fn restart_after_save(&self, cause: String) {
+        self.cluster.restart.borrow_mut().get_or_insert(cause);
+        self.cluster.file_changed.notify();
+    }
+
+    /// The task that keeps the file `members` current.
+    pub(in crate::replica) async fn save_members(self: Rc<Self>) {
+        let cluster = &self.cluster;
+        loop {
+            cluster.file_changed.notified().await;
+            let (file, restart) = (cluster.file.borrow().clone(), cluster.restart.borrow().clone());
+            let saved = cluster.saved.borrow().clone();
+            if saved.map_or(!file.is_alone(), |saved| saved != file) {
+                if let Err(error) = file.save(&self.io, &self.config.directory).await {
+                    if cluster.network.should_warn("member file") {
+                        let error = error_text(&error);
+                        tracing::warn!(error, "cannot save the member list; trying again");
+                    }
+                    self.io.sleep(BOOTSTRAP_RETRY).await;
+                    cluster.file_changed.notify();
+                    continue;
+                }
+                *cluster.saved.borrow_mut() = Some(file);
+                cluster.network.set_members(&self.members());
+                self.signals.turn.notify();
+            }
+            if let Some(cause) = restart {
+                return self.stop(cause);
+            }
+        }
+    }
+
+    /// Warns about the cluster that this member starts in.
+    pub(in crate::replica) fn warn_of_even_voters(&self) {
+        warn_if_even(&self.members());
+    }
+}
+
+fn warn_if_even(members: &Members) {
+    let voters = members.voters().count();
+    if voters > 0 && voters.is_multiple_of(2) {
+        tracing::warn!(
+            voters,
+            "an even number of voters tolerates no more failures than one fewer; add or remove one \
+             with: etcdctl member"
+        );
+    }
+}
+
+fn hex(ids: &[u64]) -> String {
+    ids.iter().map(|id| MemberId(*id).to_string()).collect::<Vec<_>>().join(",")
+}

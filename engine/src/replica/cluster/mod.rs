@@ -1,0 +1,157 @@
+//! The parts of a replica that are needed only with peers.
+//!
+//! | file | job |
+//! |---|---|
+//! | `inbox` | turns what peers send into Raft inputs, and sends Raft's messages and status frames |
+//! | `forward` | proposals from a follower to the leader |
+//! | `members` | the member list: changes, their checks, and the file `members` |
+//! | `duties` | what the leader proposes by itself |
+//! | `leadership` | fast failover, leadership transfer, removal |
+//! | `leases` | lease requests on any member |
+//! | `catch_up`, `install` | old entries and snapshots for a follower that is behind |
+//! | `hashes` | the comparison of rolling hashes |
+
+mod catch_up;
+mod duties;
+mod forward;
+mod hashes;
+mod inbox;
+mod install;
+mod leadership;
+mod leases;
+mod members;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use ringbolt_io::MonoTime;
+use ringbolt_io::local::{Notify, Promise};
+
+use super::Replica;
+use super::member_file::MemberFile;
+use crate::peer::frame::Status;
+use crate::peer::{Network, PeerStatus, Reference};
+use crate::types::MemberId;
+
+pub(super) use hashes::Hashes;
+pub(super) use install::Received;
+pub(super) use members::raft_membership;
+
+type MembersHook = Box<dyn Fn(&Reference)>;
+
+/// What a replica knows about its cluster, apart from Raft's own state.
+pub(super) struct Cluster {
+    pub(super) network: Rc<Network>,
+    /// What the file `members` should hold. Its list is the one that Raft uses.
+    pub(super) file: RefCell<MemberFile>,
+    /// What it does hold; `None` if there is no file.
+    pub(super) saved: RefCell<Option<MemberFile>>,
+    /// Set if the process must restart once the file is saved, with the reason.
+    pub(super) restart: RefCell<Option<String>>,
+    peers: RefCell<BTreeMap<MemberId, PeerState>>,
+    /// The size of the largest entry that this member and all known peers can store.
+    pub(super) entry_bytes_max: Cell<usize>,
+    status_sent: Cell<MonoTime>,
+    /// Lease requests that wait for the leader's response, by request id.
+    lease_requests: RefCell<BTreeMap<u64, Promise<Option<i64>>>>,
+    /// Each lease request that the leader serves for a peer holds a clone.
+    lease_tasks: Rc<()>,
+    is_removed: Cell<bool>,
+    removal_waiters: RefCell<Vec<Promise<()>>>,
+    on_members: RefCell<Vec<Rc<MembersHook>>>,
+    /// Set if `on_members` must be called at the end of the turn.
+    pub(super) members_changed: Cell<bool>,
+    pub(super) counters: Cell<Counters>,
+    pub(super) file_changed: Notify,
+    pub(super) duty_due: Notify,
+    leader_lost: Notify,
+}
+
+/// The events that `Status` counts.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Counters {
+    /// The last leader seen, and its term.
+    leader: (u64, u64),
+    pub(super) leader_changes: u64,
+    pub(super) snapshots_installed: u64,
+    pub(super) heartbeat_send_failures: u64,
+    pub(super) learners_promoted: u64,
+}
+
+#[derive(Default)]
+struct PeerState {
+    /// The peer's latest status frame.
+    status: Option<Status>,
+    /// The run and the sequence number of the last command that the peer forwarded.
+    forwarded: (u64, u64),
+    /// Set while old entries or a snapshot are being read for the peer.
+    is_catching_up: bool,
+}
+
+impl Cluster {
+    pub(super) fn new(
+        network: Rc<Network>,
+        file: MemberFile,
+        saved: Option<MemberFile>,
+    ) -> Cluster {
+        Cluster {
+            network,
+            file: RefCell::new(file),
+            saved: RefCell::new(saved),
+            restart: RefCell::default(),
+            peers: RefCell::default(),
+            entry_bytes_max: Cell::new(usize::MAX),
+            status_sent: Cell::default(),
+            lease_requests: RefCell::default(),
+            lease_tasks: Rc::default(),
+            is_removed: Cell::new(false),
+            removal_waiters: RefCell::default(),
+            on_members: RefCell::default(),
+            members_changed: Cell::new(false),
+            counters: Cell::default(),
+            file_changed: Notify::default(),
+            duty_due: Notify::default(),
+            leader_lost: Notify::default(),
+        }
+    }
+
+    fn count(&self, change: impl FnOnce(&mut Counters)) {
+        let mut counters = self.counters.get();
+        change(&mut counters);
+        self.counters.set(counters);
+    }
+
+    /// Reads one value of a peer's latest status.
+    fn peer_status<T>(&self, id: MemberId, read: impl FnOnce(&Status) -> T) -> Option<T> {
+        self.peers.borrow().get(&id)?.status.as_ref().map(read)
+    }
+}
+
+impl Replica {
+    /// The state of every other member.
+    #[must_use]
+    pub fn peers(&self) -> Vec<PeerStatus> {
+        let core = self.core.borrow();
+        let status = |id: MemberId| PeerStatus {
+            matched: core.node.matched(id.0),
+            ..self.cluster.network.status(id)
+        };
+        self.peer_ids().into_iter().map(status).collect()
+    }
+
+    fn peer_ids(&self) -> Vec<MemberId> {
+        let members = self.members();
+        members.iter().map(|member| member.id).filter(|id| *id != self.identity.member_id).collect()
+    }
+
+    /// Spawns a task that ends when the replica closes.
+    fn spawn<F>(&self, name: &'static str, task: impl FnOnce(Rc<Replica>) -> F)
+    where
+        F: Future<Output = ()> + 'static,
+    {
+        if let Some(replica) = self.this.upgrade() {
+            self.cluster.network.spawn(name, task(replica));
+        }
+    }
+}

@@ -1,0 +1,401 @@
+//! The local part of startup: opens or creates the WAL, loads the checkpoint, and replays the
+//! entries that are known to be committed. A member of a cluster discards damaged files, once its
+//! peers are known to have everything, and then catches up from them.
+
+use std::future::poll_fn;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::pin::pin;
+use std::rc::Rc;
+use std::task::Poll;
+
+use ringbolt_consensus::{EntryKind, History};
+use ringbolt_io::{Io, is_media_error};
+
+use super::checkpoint_files::{self, Contents};
+use super::config::{Mode, OpenError, ReplicaConfig};
+use super::member_file::{MEMBER_FILE, MemberFile, Phase};
+use super::replay::replay;
+use super::{bootstrap, storage};
+use crate::checkpoint::{self, LoadError};
+use crate::limits::{COMPACTION_STEPS_PER_SLICE_MAX, REPLAY_TIME_MAX};
+use crate::peer::Network;
+use crate::state::members::cluster_id;
+use crate::state::{Command, Members, RemovalStatus, State, StateConfig};
+use crate::types::{MemberId, RaftIndex, Term};
+use crate::wal::{self, Batch, Entry, HardState, Identity, Recovered, Wal};
+
+/// A keyspace as it was found on disk.
+pub(super) struct Restored {
+    pub(super) wal: Wal,
+    /// Its entries are those that are not applied.
+    pub(super) recovered: Recovered,
+    pub(super) state: State,
+    pub(super) history: Option<History>,
+    pub(super) file: MemberFile,
+    /// Whether `file` is on disk.
+    pub(super) is_saved: bool,
+    pub(super) is_slow_replay: bool,
+}
+
+/// Restores the keyspace, after finding its cluster if it has no data.
+pub(super) async fn restore(
+    io: &Io,
+    config: &ReplicaConfig,
+    network: &Rc<Network>,
+) -> Result<Restored, OpenError> {
+    let mut file = MemberFile::load(io, &config.directory).await;
+    let mut create = None;
+    if !Wal::exists(io, config.wal_path()).await.map_err(OpenError::Wal)? {
+        if file.is_none() {
+            let mut planned = bootstrap::plan(io, config, network).await?;
+            create = Some(planned.identity);
+            if planned.phase == Phase::TermLost {
+                planned.phase = Phase::Discarding;
+            }
+            if !planned.members.is_empty() {
+                save(io, config, &planned).await?;
+                file = Some(planned);
+            }
+        }
+        let is_new = |file: &&MemberFile| matches!(file.phase, Phase::Founding | Phase::Joining);
+        create = create.or(file.as_ref().filter(is_new).map(|file| file.identity));
+    }
+    loop {
+        if let Some(file) = file.as_ref().filter(|file| file.phase == Phase::Discarding) {
+            discard(io, config).await?;
+            create = Some(file.identity);
+        }
+        let (error, wal) = match open_and_replay(io, config, file.as_ref(), create).await {
+            Ok(restored) => return Ok(restored),
+            Err(failure) => failure,
+        };
+        let can_repair = |file: &&mut MemberFile| {
+            let is_retry = file.phase == Phase::Discarding;
+            is_damage(&error)
+                && !file.is_sole_voter()
+                && !is_retry
+                && !config.cluster.force_new_cluster
+        };
+        let Some(file) = file.as_mut().filter(can_repair) else { return Err(error) };
+        bootstrap::wait_for_intact_peers(io, network, file, &error).await?;
+        tracing::warn!(%error, "this member's data is damaged; repairing it from its peers");
+        file.phase = Phase::Discarding;
+        save(io, config, file).await?;
+        if let Some(wal) = wal {
+            // Its files are deleted next, whatever state they are in.
+            let _ = wal.close().await;
+        }
+    }
+}
+
+fn is_damage(error: &OpenError) -> bool {
+    match error {
+        OpenError::Wal(wal::OpenError::Io { source, .. })
+        | OpenError::Checkpoint(LoadError::Io { source, .. }) => {
+            is_media_error(source) || source.kind() == ErrorKind::NotFound
+        }
+        OpenError::Wal(wal::OpenError::Corrupt(_) | wal::OpenError::Missing(_))
+        | OpenError::Checkpoint(LoadError::Corrupt(_))
+        | OpenError::Entry { .. }
+        | OpenError::StaleWal { .. } => true,
+        _ => false,
+    }
+}
+
+/// Deletes the manifest, the segments and the checkpoints.
+async fn discard(io: &Io, config: &ReplicaConfig) -> Result<(), OpenError> {
+    let is_data = |name: &&String| {
+        *name == wal::MANIFEST_FILE || wal::is_segment(name) || checkpoint::is_checkpoint(name)
+    };
+    for directory in [config.wal_path(), &config.directory] {
+        let removed = async {
+            io.disk().create_dir_all(directory).await?;
+            for name in io.disk().read_dir(directory).await?.iter().filter(is_data) {
+                io.disk().remove(&directory.join(name)).await?;
+            }
+            io.disk().sync_dir(directory).await
+        };
+        let failed = |source| OpenError::Wal(wal::OpenError::Io { file: directory.into(), source });
+        removed.await.map_err(failed)?;
+    }
+    Ok(())
+}
+
+async fn save(io: &Io, config: &ReplicaConfig, file: &MemberFile) -> Result<(), OpenError> {
+    let path = config.directory.join(MEMBER_FILE);
+    let saved = file.save(io, &config.directory).await;
+    saved.map_err(|source| OpenError::Wal(wal::OpenError::Io { file: path, source }))
+}
+
+/// An error comes with the WAL if that was opened.
+async fn open_and_replay(
+    io: &Io,
+    config: &ReplicaConfig,
+    stored: Option<&MemberFile>,
+    create: Option<Identity>,
+) -> Result<Restored, (OpenError, Option<Wal>)> {
+    let opened = open_wal(io, config, stored, create).await;
+    let (wal, mut recovered, preloaded) = opened.map_err(|error| (error, None))?;
+    let identity = recovered.identity;
+    let stored = stored.filter(|file| file.identity == identity);
+    let mut file = stored.cloned().unwrap_or(MemberFile { identity, ..MemberFile::default() });
+    let restored = async {
+        if file.phase == Phase::Founding && recovered.entries.is_empty() {
+            seed(&wal, &mut recovered, &file.members).await?;
+        }
+        let history = storage::history(&recovered);
+        let mut state = load_state(io, config, &recovered, preloaded).await?;
+        let started = io.now();
+        replay_committed(io, config, &mut state, &mut recovered, &mut file).await?;
+        let is_slow_replay = io.now().since(started) > REPLAY_TIME_MAX;
+        remove_compacted(io, &mut state).await;
+        settle(config, &recovered, &mut file)?;
+        let is_saved = stored.is_some() || !file.is_alone();
+        if is_saved && stored != Some(&file) {
+            save(io, config, &file).await?;
+        }
+        Ok((state, history, is_saved, is_slow_replay))
+    };
+    match restored.await {
+        Ok((state, history, is_saved, is_slow_replay)) => {
+            Ok(Restored { wal, recovered, state, history, file, is_saved, is_slow_replay })
+        }
+        Err(error) => Err((error, Some(wal))),
+    }
+}
+
+/// Writes the first entry of a new cluster, which is the same on every founder.
+async fn seed(wal: &Wal, recovered: &mut Recovered, members: &Members) -> Result<(), OpenError> {
+    let (index, term) = (RaftIndex(1), Term(1));
+    let data = Command::Membership(members.clone()).encode();
+    recovered.entries.push(Entry { index, term, kind: EntryKind::Command.to_byte(), data });
+    recovered.hard_state = HardState { term, vote: 0, commit: index };
+    let (entries, hard_state) = (recovered.entries.clone(), Some(recovered.hard_state));
+    let ticket = wal.append(Batch { entries, hard_state, must_sync: true });
+    wal.wait_durable(ticket).await.map_err(|failure| OpenError::Failed(failure.to_string()))
+}
+
+/// Applies the entries that are known to be committed. The stored commit index may be behind.
+async fn replay_committed(
+    io: &Io,
+    config: &ReplicaConfig,
+    state: &mut State,
+    recovered: &mut Recovered,
+    file: &mut MemberFile,
+) -> Result<(), OpenError> {
+    let is_change = |entry: &&Entry| entry.kind == EntryKind::Membership.to_byte();
+    // A leader appends a membership change only after the previous one is committed.
+    let mut known = recovered.entries.iter().rev().filter(is_change).nth(1);
+    if config.cluster.force_new_cluster {
+        known = recovered.entries.last();
+    }
+    let mut commit = known.map(|entry| entry.index).unwrap_or_default();
+    loop {
+        recovered.hard_state.commit = recovered.hard_state.commit.max(commit);
+        replay(io, state, recovered).await?;
+        file.learn(&state.members);
+        // What a sole voter has stored is committed, up to the change that may end its being alone.
+        let next = recovered.entries.iter().find(is_change).or(recovered.entries.last());
+        match next.filter(|_| file.is_sole_voter()) {
+            Some(entry) => commit = entry.index,
+            None => return Ok(()),
+        }
+    }
+}
+
+/// Decides what the file `members` says for this run.
+fn settle(
+    config: &ReplicaConfig,
+    recovered: &Recovered,
+    file: &mut MemberFile,
+) -> Result<(), OpenError> {
+    let own = file.identity.member_id;
+    if config.cluster.force_new_cluster && !file.is_alone() {
+        file.members = file.members.keeping_only(own).ok_or(OpenError::Removed)?;
+        tracing::warn!("member-id" = %own, "forcing a new cluster: all other members are removed");
+    }
+    if !file.members.is_empty() && file.members.get(own).is_none() && !file.members.is_removed(own)
+    {
+        return Err(OpenError::Config(format!(
+            "the stored member list does not include this member, {own}; the directory mixes the \
+             files of two members"
+        )));
+    }
+    let has_lost_term = recovered.previous_mode == Mode::Memory && recovered.may_have_lost();
+    file.phase = match file.phase {
+        Phase::Discarding | Phase::TermLost => Phase::TermLost,
+        _ if has_lost_term => Phase::TermLost,
+        _ => Phase::Member,
+    };
+    if file.is_sole_voter() {
+        // It commits a fence by itself. No peer tells it its term, and a learner must never see the
+        // same term twice.
+        file.term +=
+            if file.phase == Phase::TermLost && file.members.version > 0 { TERM_JUMP } else { 0 };
+        file.phase = Phase::Member;
+    }
+    Ok(())
+}
+
+/// More terms than a sole voter starts between two writes of the file `members`.
+const TERM_JUMP: u64 = 1024;
+
+/// Repairs the damaged WAL in `directory`: keeps what the WAL and the newest checkpoint can still
+/// provide, and discards the rest. Implements `ringbolt recover --accept-loss`.
+///
+/// # Errors
+/// As `Wal::accept_loss`.
+pub async fn accept_loss(
+    io: &Io,
+    directory: &Path,
+    mut config: wal::WalConfig,
+) -> Result<(Wal, Recovered), wal::OpenError> {
+    config.validate_entry = storage::check_entry;
+    let file = MemberFile::load(io, config.checkpoint_directory(directory)).await;
+    if let Some(file) = &file {
+        let (home, marked) = (config.checkpoint_directory(directory), Phase::TermLost);
+        let saved = MemberFile { phase: marked, ..file.clone() }.save(io, home).await;
+        saved.map_err(|source| wal::OpenError::Io { file: home.join(MEMBER_FILE), source })?;
+    }
+    // A member that never had a peer votes for itself, and the cluster id is derived from its id.
+    let identity = |voted_for| {
+        let member_id = MemberId(voted_for);
+        let alone = Identity { cluster_id: cluster_id(&[member_id]), member_id };
+        file.as_ref().map_or(alone, |file| file.identity)
+    };
+    let checkpoints = config.checkpoint_directory(directory);
+    let checkpoint = checkpoint_files::find_newest(io, checkpoints).await;
+    let hints = wal::RepairHints { identity: &identity, checkpoint };
+    Wal::accept_loss(io, directory, config, &hints).await
+}
+
+/// Removes compacted history while the store is near its quota. Replayed history counts against the
+/// quota until it is removed, so the first write could otherwise raise a NOSPACE alarm, which only
+/// an operator can clear.
+pub(super) async fn remove_compacted(io: &Io, state: &mut State) {
+    while state.nears_quota()
+        && state.compact_slice(COMPACTION_STEPS_PER_SLICE_MAX, io.now()) == RemovalStatus::More
+    {
+        io.yield_background().await;
+    }
+}
+
+/// Opens or creates the keyspace's WAL. While a worker thread scans the WAL, the otherwise idle
+/// shard preloads the newest checkpoint.
+async fn open_wal(
+    io: &Io,
+    config: &ReplicaConfig,
+    file: Option<&MemberFile>,
+    create: Option<Identity>,
+) -> Result<(Wal, Recovered, Option<Contents>), OpenError> {
+    let (directory, mut wal_config) = (config.wal_path(), storage::wal_config(config));
+    let stored_max = file.and_then(|file| usize::try_from(file.entry_bytes_max).ok());
+    wal_config.entry_bytes_max = wal_config.entry_bytes_max.max(stored_max.unwrap_or(0));
+    if let Some(identity) = create {
+        match Wal::create(io, directory, identity, wal_config.clone()).await {
+            // Another process, which is still exiting, created the WAL after the check above.
+            Err(wal::OpenError::Exists(_)) => {}
+            Ok((wal, recovered)) => return Ok((wal, recovered, None)),
+            Err(error) => return Err(OpenError::Wal(error)),
+        }
+    }
+    // After a process crash, the WAL's directory entries may exist only in the page cache.
+    io.disk()
+        .sync_dir(directory)
+        .await
+        .map_err(|source| OpenError::Wal(wal::OpenError::Io { file: directory.into(), source }))?;
+    let lock = Wal::lock(io, directory).await.map_err(OpenError::Wal)?;
+    let open = Wal::open_locked(io, directory, wal_config, lock);
+    let opened = try_join(open, checkpoint_files::read_newest(io, &config.directory)).await;
+    let ((wal, recovered), preloaded) = opened.map_err(OpenError::Wal)?;
+    Ok((wal, recovered, preloaded))
+}
+
+/// Runs both futures concurrently and returns both outputs. Returns at once if `one` fails.
+async fn try_join<T, E, U>(
+    one: impl Future<Output = Result<T, E>>,
+    other: impl Future<Output = U>,
+) -> Result<(T, U), E> {
+    let (mut one, mut other) = (pin!(one), pin!(other));
+    let (mut first, mut second) = (None, None);
+    poll_fn(|context| {
+        if first.is_none()
+            && let Poll::Ready(done) = one.as_mut().poll(context)
+        {
+            match done {
+                Ok(done) => first = Some(done),
+                Err(error) => return Poll::Ready(Err(error)),
+            }
+        }
+        if second.is_none()
+            && let Poll::Ready(done) = other.as_mut().poll(context)
+        {
+            second = Some(done);
+        }
+        match (first.take(), second.take()) {
+            (Some(first), Some(second)) => Poll::Ready(Ok((first, second))),
+            unfinished => {
+                (first, second) = unfinished;
+                Poll::Pending
+            }
+        }
+    })
+    .await
+}
+
+/// The state to replay the WAL onto: that of its checkpoint, or an empty one if it has none.
+async fn load_state(
+    io: &Io,
+    config: &ReplicaConfig,
+    recovered: &Recovered,
+    preloaded: Option<Contents>,
+) -> Result<State, OpenError> {
+    let (directory, fresh) = (&config.directory, state_config(config));
+    refuse_stale_wal(io, config, recovered).await?;
+    let Some(record) = &recovered.checkpoint else {
+        checkpoint_files::remove_stale(io, directory, None).await;
+        return Ok(State::new(fresh));
+    };
+    let state =
+        checkpoint_files::load(io, directory, recovered.identity, record, fresh, preloaded).await?;
+    checkpoint_files::remove_stale(io, directory, Some(&record.file)).await;
+    Ok(state)
+}
+
+/// A separate WAL directory can be restored without the checkpoints. Starting from it would drop
+/// acknowledged writes and then delete the checkpoint that holds them.
+async fn refuse_stale_wal(
+    io: &Io,
+    config: &ReplicaConfig,
+    recovered: &Recovered,
+) -> Result<(), OpenError> {
+    // After a known loss a checkpoint may be ahead of the WAL, and the fence tells the clients.
+    if config.wal_directory.is_none() || recovered.may_have_lost() {
+        return Ok(());
+    }
+    let directory = &config.directory;
+    let files = checkpoint::list(io, directory).await;
+    let files = files
+        .map_err(|source| OpenError::Wal(wal::OpenError::Io { file: directory.clone(), source }))?;
+    let recorded = recovered.checkpoint.as_ref().map(|record| record.index);
+    let last = recovered.entries.last().map(|entry| entry.index).max(recorded);
+    match files.into_iter().max() {
+        Some((index, file)) if Some(index) > last => Err(OpenError::StaleWal {
+            wal: config.wal_path().to_path_buf(),
+            checkpoint: directory.join(file),
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// A new state has no members. The first bootstrap command adds this one.
+fn state_config(config: &ReplicaConfig) -> StateConfig {
+    StateConfig {
+        max_txn_ops: config.max_txn_ops,
+        max_request_bytes: config.max_request_bytes,
+        quota_bytes: config.quota_bytes,
+        min_lease_ttl_s: config.lease_ttl_min_s(),
+        members: Members::default(),
+    }
+}
