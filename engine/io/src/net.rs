@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use rustix::net::RecvFlags;
 
 use crate::driver::{Done, HandleId, Op};
 use crate::exec::Io;
@@ -110,6 +111,18 @@ impl Drop for Inner {
 /// [`Stream::detach`] and [`Io::adopt`].
 #[derive(Debug)]
 pub struct Detached(pub(crate) OwnedFd);
+
+impl Detached {
+    /// Copies the first bytes that have arrived into `buffer`, without consuming them and without
+    /// waiting. Returns their count, which is 0 at end of stream.
+    ///
+    /// # Errors
+    /// `WouldBlock` if nothing has arrived yet, or any other OS error.
+    pub fn peek(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        let (size, _) = rustix::net::recv(&self.0, buffer, RecvFlags::PEEK | RecvFlags::DONTWAIT)?;
+        Ok(size)
+    }
+}
 
 /// A connected socket. Clones share it, and it is closed when the last clone is dropped.
 #[derive(Clone)]
