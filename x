@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Everything a person does with this tree, from a machine that has git, a C compiler and Rust:
 #   ./x run [flags]    sets up, builds and runs the server (data in ./default.ringbolt)
+#   ./x run --members 3 [flags]  the same for a local cluster (data in ./cluster-3.ringbolt)
 #   ./x test           sets up and runs the quick tier: what CI runs
 #   ./x test all       runs every suite at full length
 #   ./x test SUITE…    runs the named suites at full length (TIER=quick: as in the quick tier)

@@ -125,11 +125,16 @@ run_tests() { # run_tests [all | SUITE...]
 }
 
 case ${1:-} in
-    run) shift; setup; build; say "running"; exec "$BIN" "$@" ;;
+    run) shift; setup; build; say "running"
+        case ${1:-} in
+            --members) exec bash tests/suites/local-cluster.sh "$BIN" "${@:2}" ;;
+            --members=*) exec bash tests/suites/local-cluster.sh "$BIN" "${1#*=}" "${@:2}" ;;
+            *) exec "$BIN" "$@" ;;
+        esac ;;
     test) shift; run_tests "$@" ;;
     package) setup; bash server/packaging/build.sh ;;
     suites) printf '%s\n' "${SUITES[@]}" ;;
     setup) setup; setup_tests ;;
     peers) shift; setup_tests; bash tests/suites/peers.sh "${@:-all}" ;;
-    *) sed -n 2,10p x | sed 's/^# \{0,1\}//'; exit 2 ;;
+    *) sed -n 2,11p x | sed 's/^# \{0,1\}//'; exit 2 ;;
 esac
