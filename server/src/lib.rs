@@ -5,7 +5,7 @@
 //! | layer | modules |
 //! |---|---|
 //! | wiring | [`start`] |
-//! | transport and handlers | [`relay`], [`web`], [`connection`], [`services`], [`metrics`] |
+//! | transport and handlers | `peers`, [`relay`], [`web`], [`connection`], [`services`], [`metrics`] |
 //! | calls | [`rpc`] |
 //! | codecs | [`http2`], [`grpc`], [`http1`], [`http`] |
 
@@ -26,6 +26,7 @@ mod keyspace_status;
 pub mod limits;
 pub mod log;
 pub mod metrics;
+mod peers;
 pub mod relay;
 pub mod rpc;
 pub mod services;

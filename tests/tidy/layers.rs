@@ -17,7 +17,8 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "server/src/",
         "limits version config log fatal budget http http2 http1 grpc error rpc data_dir cli \
-         discovery auto_compaction connection metrics web services relay keyspace_status start",
+         discovery auto_compaction connection metrics web services relay peers keyspace_status \
+         start",
     ),
 ];
 

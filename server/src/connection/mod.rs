@@ -37,8 +37,9 @@ use crate::limits::{CLOSE_TIME_MAX, HANDSHAKE_TIME_MAX, REQUEST_LINE_BYTES_MAX};
 use crate::rpc::state::ConnectionState;
 use crate::rpc::{ClientInfo, ListenerContext};
 
+/// The protocol that the first bytes of a connection select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Protocol {
+pub(crate) enum Protocol {
     Http2,
     Http1,
     /// The connection is closed without a response.
@@ -47,7 +48,7 @@ enum Protocol {
 
 /// Detects the protocol from the HTTP/2 preface or a complete HTTP/1 request line. Returns `None`
 /// if more bytes are needed.
-fn sniff(received: &[u8]) -> Option<Protocol> {
+pub(crate) fn sniff(received: &[u8]) -> Option<Protocol> {
     let size = received.len().min(PREFACE.len());
     if received[..size] == PREFACE[..size] {
         return (size == PREFACE.len()).then_some(Protocol::Http2);

@@ -28,6 +28,10 @@ pub const STOP_TIME_MAX: Duration = Duration::from_secs(30);
 pub const SHARD_COMMANDS_MAX: usize = 4;
 /// Capacity of a shard's mailbox for connections that other shards hand off.
 pub const HANDOFFS_MAX: usize = 1024;
+/// Capacity of a shard's mailbox for peer connections and membership changes.
+pub const PEER_MESSAGES_MAX: usize = 64;
+/// How long a removed member waits until its other keyspaces have left their groups too.
+pub const REMOVAL_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long the first start retries resolving the cluster's host names. Same as in etcd.
 pub const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long startup retries an address that is in use.

@@ -3,9 +3,10 @@
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
+use std::rc::Rc;
 
 use ringbolt_io::net::ListenOptions;
-use ringbolt_io::{Address, Io, Listener, error_text};
+use ringbolt_io::{Address, ClientAddress, Io, Listener, Stream, error_text};
 
 use super::limits::{
     ACCEPT_PAUSE, BIND_PAUSE, BIND_TIME_MAX, FILES_RESERVED, KEYSPACE_FILES, SHARD_FILES,
@@ -14,6 +15,7 @@ use crate::config::SocketConfig;
 use crate::config::url::{BindAddress, Url};
 use crate::connection::Connection;
 use crate::log;
+use crate::peers::PeerPort;
 use crate::relay::Placement;
 use crate::rpc::{ClientInfo, ListenerContext};
 
@@ -154,13 +156,26 @@ pub async fn accept(io: Io, bound: BoundListener, context: ListenerContext, plac
             // Only connections of this shard notify when they close, so poll for the others.
             let _ended_or_not = io.timeout(ACCEPT_PAUSE, placement.local.freed.notified()).await;
         }
+        let (stream, client) = next_connection(&io, &bound).await;
+        if let Some((stream, client)) = placement.place(stream, ClientInfo::from(client)) {
+            let connection = Connection::new(&io, stream, client, context.clone());
+            placement.local.clone().serve(&io, connection, || ());
+        }
+    }
+}
+
+/// The accept loop of a peer listener. It never pauses, so clients cannot lock out the peers.
+pub async fn accept_peers(io: Io, bound: BoundListener, port: Rc<PeerPort>) {
+    loop {
+        let (stream, client) = next_connection(&io, &bound).await;
+        port.accept(stream, client);
+    }
+}
+
+async fn next_connection(io: &Io, bound: &BoundListener) -> (Stream, ClientAddress) {
+    loop {
         match bound.listener.accept().await {
-            Ok((stream, client)) => {
-                if let Some((stream, client)) = placement.place(stream, ClientInfo::from(client)) {
-                    let connection = Connection::new(&io, stream, client, context.clone());
-                    placement.local.clone().serve(&io, connection, || ());
-                }
-            }
+            Ok(accepted) => return accepted,
             Err(error) => {
                 let fields = vec![
                     ("address", bound.url.address().into()),

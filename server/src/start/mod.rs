@@ -8,18 +8,27 @@
 //!                                                                                          │
 //! re-raise the signal ◄─ "closed etcd server" ◄─ all closed ◄─ send `Stop` ◄───────────────┘
 //! ```
+//! A member that is removed from its cluster stops in the same way, and exits with status 0.
 
+mod bootstrap;
+mod keyspace;
 mod limits;
 mod listen;
+mod ports;
+mod replica;
 mod shard;
 mod signals;
+mod sockets;
 mod startup_log;
+mod stop;
 
 pub use signals::ignore_like_go;
 
 use std::process::ExitCode;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::Instant;
 
+use ringbolt_engine::replica::Bootstrap;
 use ringbolt_io::{error_text, mailbox, process};
 
 use crate::config::keyspace::Fsync;
@@ -29,19 +38,23 @@ use crate::data_dir::{self, DirectoryState, unused, wal_dir};
 use crate::fatal::{self, FatalError, Step};
 use crate::limits::{MESSAGE_SLACK_BYTES, SHARE_REQUESTS_MIN};
 use crate::relay::Handoff;
-use crate::{budget, log};
-use limits::{RESOLVE_TIME_MAX, STOP_TIME_MAX};
+use crate::{budget, log, peers};
+use limits::{REMOVAL_TIME_MAX, STOP_TIME_MAX};
 
 /// A message from a shard or the signal thread to the coordinator.
 enum Report {
     /// A shard has bound all its listeners and waits for a command.
     Bound(ShardHandle),
-    /// All keyspaces of a shard are serving.
+    /// A keyspace's replica has started, so it should be closed before the process exits.
+    Started,
+    /// A keyspace is serving clients.
     Ready,
+    /// A keyspace has learned that this member was removed from the cluster.
+    Removed,
     /// A shard failed to start.
     Failed(FatalError),
-    /// A WAL write or sync failed (invariant W7), with the cause.
-    WalFailed(String),
+    /// A replica cannot continue, with the cause and the next step.
+    ReplicaFailed(String),
     /// A shard's thread panicked. The process must exit.
     Panicked,
     /// A shard's thread has exited, cleanly or not.
@@ -50,32 +63,51 @@ enum Report {
     Signal(i32),
 }
 
-/// The mailboxes of a shard.
+/// The coordinator's handle to a shard.
 struct ShardHandle {
     shard: usize,
     commands: mailbox::Sender<ShardCommand>,
-    /// Receives the connections that other shards hand off.
+    mailboxes: Mailboxes,
+}
+
+/// The mailboxes through which other shards reach a shard.
+#[derive(Clone)]
+struct Mailboxes {
+    /// The keyspaces whose home the shard is.
+    keyspaces: Vec<usize>,
+    /// Receives the client connections that other shards hand off.
     handoffs: mailbox::Sender<Handoff>,
+    /// Receives the peer connections and the membership for those keyspaces.
+    peers: mailbox::Sender<peers::Message>,
 }
 
 /// A message from the coordinator to a shard.
 enum ShardCommand {
-    /// Open the keyspaces and serve. Carries the handoff mailboxes of the other shards.
-    Open(Vec<mailbox::Sender<Handoff>>),
-    /// Drain the connections and close the keyspaces.
+    /// Open the keyspaces and serve. Carries the mailboxes of the other shards.
+    Open(Vec<Mailboxes>),
+    /// Hand over leadership, drain the connections and close the keyspaces.
     Stop,
 }
 
-/// Runs the server until a signal or a fatal error. After a signal the process ends by that signal.
+/// The cause of a graceful stop.
+enum Ending {
+    Signal(i32),
+    Removed,
+}
+
+/// Runs the server until a signal, its removal from the cluster or a fatal error. After a signal
+/// the process ends by that signal.
 #[must_use]
 pub fn run(config: Config, notices: &[Notice], command_line: Vec<String>) -> ExitCode {
     for notice in notices {
         log::write(notice);
     }
     match serve(&config, command_line) {
-        Ok(signal) => {
+        Ok(ending) => {
             log::flush();
-            signals::reraise(signal);
+            if let Ending::Signal(signal) = ending {
+                signals::reraise(signal);
+            }
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -85,8 +117,8 @@ pub fn run(config: Config, notices: &[Notice], command_line: Vec<String>) -> Exi
     }
 }
 
-/// Starts the server and waits until it has stopped. Returns the signal that stopped it.
-fn serve(config: &Config, command_line: Vec<String>) -> Result<i32, FatalError> {
+/// Starts the server and waits until it has stopped.
+fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalError> {
     let exhausted = |error: String| {
         let next = "check the limits on threads, memory and open files with: ulimit -a";
         Step::Resources.failed(format!("{error}; {next}"))
@@ -99,22 +131,14 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<i32, FatalError> 
     process::raise_open_files_limit();
     startup_log::starting(config, found == DirectoryState::Member);
     validate::start(config).map_err(fatal::setting)?;
-    if found == DirectoryState::Empty {
-        let on_failure = |host: &str| {
-            log::warn("failed to resolve URL Host", vec![("host", host.into())]);
-        };
-        let resolve = process::retrying_resolver(RESOLVE_TIME_MAX, on_failure);
-        validate::bootstrap(config, &resolve)
-            .map_err(fatal::setting)
-            .inspect_err(bootstrap_failed)?;
-    }
+    let bootstrap = bootstrap::plan(config, found).inspect_err(bootstrap_failed)?;
     wal_dir::check(config)?;
     data_dir::claim(&config.data_dir, found).map_err(unusable).inspect_err(bootstrap_failed)?;
     data_dir::lock(&config.data_dir).map_err(unusable)?;
     wal_dir::claim(config)?;
     unused::notices(config).iter().for_each(log::write);
     signals::hand_over_to_coordinator();
-    let shards = spawn_shards(config, &command_line, &sender).map_err(exhausted)?;
+    let shards = spawn_shards(config, &bootstrap, &command_line, &sender).map_err(exhausted)?;
     // If the thread cannot be spawned, the shards return freed memory to the OS themselves.
     let _no_thread = process::purge_in_background();
     let outcome = coordinate(config, shards, &reports);
@@ -190,6 +214,7 @@ fn share_bytes(config: &Config) -> (usize, usize) {
 /// Spawns the shard threads and returns their number.
 fn spawn_shards(
     config: &Config,
+    bootstrap: &Bootstrap,
     command_line: &[String],
     reports: &Sender<Report>,
 ) -> Result<usize, String> {
@@ -200,6 +225,7 @@ fn spawn_shards(
             shard,
             config: config.clone(),
             keyspaces: keyspaces.collect(),
+            bootstrap: bootstrap.clone(),
             command_line: command_line.to_vec(),
             seed: process::seed(),
         };
@@ -229,14 +255,14 @@ impl Drop for ExitGuard {
     }
 }
 
-/// The coordinator's loop. Returns the signal that stopped the server.
+/// The coordinator's loop.
 fn coordinate(
     config: &Config,
     shards: usize,
     reports: &Receiver<Report>,
-) -> Result<i32, FatalError> {
+) -> Result<Ending, FatalError> {
     let mut group = Shards { bound: Vec::new(), alive: shards };
-    let mut ready = 0;
+    let (mut ready, mut has_started) = (0, false);
     loop {
         match reports.recv().expect("the coordinator holds a sender of its own") {
             Report::Bound(bound) => {
@@ -248,9 +274,17 @@ fn coordinate(
                     group.open();
                 }
             }
+            Report::Started => has_started = true,
+            Report::Removed => {
+                startup_log::removed(config);
+                signals::notify_stopping();
+                group.await_removals(config.keyspaces.len() - 1, reports)?;
+                group.stop(config, reports);
+                return Ok(Ending::Removed);
+            }
             Report::Ready => {
                 ready += 1;
-                if ready == shards {
+                if ready == config.keyspaces.len() {
                     signals::notify_ready();
                 }
             }
@@ -259,32 +293,32 @@ fn coordinate(
                 group.stop(config, reports);
                 return Err(error);
             }
-            Report::WalFailed(cause) => {
-                // W7: the file's contents are unknown, so write nothing more, not even the
-                // manifest.
-                let next = "writes that were not flushed may be lost; check the disk, then start \
-                            again";
-                return Err(Step::WriteWal.failed(format!("{cause}; {next}")));
-            }
-            Report::Panicked => {
-                // The panic message is on standard error. Skip the clean shutdown, because other
-                // shards may depend on the broken state.
-                let error = "a shard panicked; see standard error".to_owned();
-                return Err(Step::Serve.failed(error));
-            }
+            Report::ReplicaFailed(cause) => return Err(replica_failed(cause)),
+            Report::Panicked => return Err(panicked()),
             Report::Signal(signal) => {
                 let fields = vec![("signal", signals::name(signal).into())];
                 log::info("received signal; shutting down", fields);
                 signals::notify_stopping();
-                if group.bound.len() < shards || (ready < shards && config.keyspaces.len() == 1) {
+                if group.bound.len() < shards || (!has_started && config.keyspaces.len() == 1) {
                     // No client is served yet. Recovery may take long and is safe to interrupt.
-                    return Ok(signal);
+                    return Ok(Ending::Signal(signal));
                 }
                 group.stop(config, reports);
-                return Ok(signal);
+                return Ok(Ending::Signal(signal));
             }
         }
     }
+}
+
+/// The process exits without a clean shutdown: after a failed write a file's contents are unknown,
+/// so nothing more may be written, not even the manifest (invariant W7).
+fn replica_failed(cause: String) -> FatalError {
+    Step::WriteWal.failed(cause)
+}
+
+/// The process exits without a clean shutdown, because other shards may depend on the broken state.
+fn panicked() -> FatalError {
+    Step::Serve.failed("a shard panicked; see standard error".to_owned())
 }
 
 /// The coordinator's view of the shards.
@@ -300,16 +334,36 @@ impl Shards {
     fn open(&self) {
         for handle in &self.bound {
             let others = self.bound.iter().filter(|other| other.shard != handle.shard);
-            let handoffs = others.map(|other| other.handoffs.clone()).collect();
+            let mailboxes = others.map(|other| other.mailboxes.clone()).collect();
             // This fails only if the shard has exited: its mailbox has capacity for both commands.
-            let _gone = handle.commands.try_send(ShardCommand::Open(handoffs));
+            let _gone = handle.commands.try_send(ShardCommand::Open(mailboxes));
         }
+    }
+
+    /// Waits until `count` more keyspaces have left their groups, a signal arrives, or
+    /// `REMOVAL_TIME_MAX` has passed. Those groups may need this member's vote for its own removal.
+    fn await_removals(
+        &mut self,
+        mut count: usize,
+        reports: &Receiver<Report>,
+    ) -> Result<(), FatalError> {
+        let deadline = Instant::now() + REMOVAL_TIME_MAX;
+        while count > 0 {
+            match reports.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+                Ok(Report::Removed | Report::Failed(_)) => count -= 1,
+                Ok(Report::Ended) => self.alive -= 1,
+                Ok(Report::ReplicaFailed(cause)) => return Err(replica_failed(cause)),
+                Ok(Report::Panicked) => return Err(panicked()),
+                Ok(Report::Bound(_) | Report::Started | Report::Ready) => {}
+                Ok(Report::Signal(_)) | Err(_) => break,
+            }
+        }
+        Ok(())
     }
 
     /// Stops the shards and waits until they have closed.
     fn stop(&mut self, config: &Config, reports: &Receiver<Report>) {
         log::info("closing etcd server", startup_log::closing(config));
-        log::info("skipped leadership transfer for single voting member cluster", vec![]);
         for handle in &self.bound {
             // This fails only if the shard has exited.
             let _gone = handle.commands.try_send(ShardCommand::Stop);

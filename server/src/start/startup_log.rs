@@ -10,8 +10,8 @@ use crate::config::notice::Fields;
 use crate::config::number::GoDuration;
 use crate::config::url::{Url, to_strings};
 use crate::config::{Config, validate};
-use crate::log;
 use crate::version::SERVER_VERSION;
+use crate::{fatal, log};
 
 /// Logs the configuration, before any listener is bound.
 pub fn starting(config: &Config, is_initialized: bool) {
@@ -28,7 +28,9 @@ fn urls(key: &'static str, urls: &[Url]) -> (&'static str, Value) {
     (key, to_strings(urls).into())
 }
 
-fn time(duration: std::time::Duration) -> Value {
+/// A duration in Go's notation.
+#[must_use]
+pub fn time(duration: std::time::Duration) -> Value {
     GoDuration::from_std(duration).to_string().into()
 }
 
@@ -103,26 +105,34 @@ fn more_settings(config: &Config) -> Fields {
     ]
 }
 
-/// Logs that a keyspace has opened and that this member is its leader.
-pub fn opened(config: &Config, keyspace: &Keyspace, replica: &Replica) {
+/// `fields`, preceded by the member's id and followed by the keyspace unless it is the default one.
+#[must_use]
+pub fn member_fields(keyspace: &str, replica: &Replica, fields: Fields) -> Fields {
+    let mut all = vec![("local-member-id", replica.status().member_id.to_string().into())];
+    all.extend(fields);
+    if keyspace != DEFAULT_NAME {
+        all.push(("keyspace", keyspace.into()));
+    }
+    all
+}
+
+/// The cluster version without its patch level, or etcd's placeholder before the first leader.
+fn cluster_version(replica: &Replica) -> Value {
+    let state = replica.state();
+    state.cluster_version.rsplit_once('.').map_or("to_be_decided", |(short, _)| short).into()
+}
+
+/// Logs that a keyspace's replica has started. It may not have a leader yet.
+pub fn started(config: &Config, keyspace: &Keyspace, replica: &Replica) {
     let status = replica.status();
-    let member = status.member_id.to_string();
     let cluster = status.cluster_id.to_string();
-    let with_member = |fields: Fields| -> Fields {
-        let mut all = vec![("local-member-id", member.as_str().into())];
-        all.extend(fields);
-        if keyspace.name != DEFAULT_NAME {
-            all.push(("keyspace", keyspace.name.as_str().into()));
-        }
-        all
-    };
+    let with_member = |fields| member_fields(&keyspace.name, replica, fields);
     log::info("starting local member", with_member(vec![("cluster-id", cluster.as_str().into())]));
     let revision = ("current-rev", status.revision.0.into());
     log::info("kvstore restored", with_member(vec![revision]));
-    let version = replica.state().cluster_version.clone();
-    let short = version.rsplit_once('.').map_or(version.as_str(), |(short, _)| short);
+    let version = ("cluster-version", cluster_version(replica));
     let local = ("local-server-version", SERVER_VERSION.into());
-    log::info("starting etcd server", with_member(vec![local, ("cluster-version", short.into())]));
+    log::info("starting etcd server", with_member(vec![local, version]));
     let mut addresses = vec![
         urls("initial-advertise-peer-urls", &config.cluster.initial_advertise_peer_urls),
         urls("listen-peer-urls", &config.listen_peer_urls),
@@ -139,12 +149,21 @@ pub fn opened(config: &Config, keyspace: &Keyspace, replica: &Replica) {
             log::info("serving peer traffic", vec![("address", url.address().into())]);
         }
     }
+}
+
+/// Logs that a keyspace has a leader and has published this member's attributes.
+pub fn published(config: &Config, keyspace: &Keyspace, replica: &Replica) {
+    let status = replica.status();
+    let (member, cluster) = (status.member_id, status.cluster_id.to_string());
+    let with_member = |fields| member_fields(&keyspace.name, replica, fields);
     let leader = status.leader.map_or_else(String::new, |leader| leader.to_string());
     let term = status.term;
-    log::raft(&format!("{member} became leader at term {term}"));
+    if status.leader == Some(member) {
+        log::raft(&format!("{member} became leader at term {term}"));
+    }
     let elected = format!("raft.node: {member} elected leader {leader} at term {term}");
     log::raft(&elected);
-    log::info("cluster version is updated", vec![("cluster-version", short.into())]);
+    log::info("cluster version is updated", vec![("cluster-version", cluster_version(replica))]);
     let advertised = to_strings(&keyspace.advertise_client_urls).join(" ");
     let attributes = format!("{{Name:{} ClientURLs:[{advertised}]}}", config.name);
     let published = vec![
@@ -168,6 +187,17 @@ pub fn ready(clients: &[BoundListener], config: &Config) {
         let text = "serving client traffic insecurely; this is strongly discouraged!";
         log::info(text, fields);
     }
+}
+
+/// Logs that this member was removed from its cluster.
+pub fn removed(config: &Config) {
+    let error = format!(
+        "this data directory cannot be used again; to rejoin, move {} away, run `etcdctl member \
+         add` on a remaining member, and start with the flags that it prints",
+        fatal::quoted(&config.data_dir)
+    );
+    let message = "the member has been permanently removed from the cluster";
+    log::warn(message, vec![("error", error.into())]);
 }
 
 /// The fields of "closing etcd server" and "closed etcd server".

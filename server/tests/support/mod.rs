@@ -1,5 +1,7 @@
 //! Runs the built binary in a temporary directory and talks gRPC to it over a Unix socket.
 
+#![allow(dead_code, reason = "each test binary uses a part of this module")]
+
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -9,6 +11,7 @@ use std::time::Duration;
 
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 /// A working directory that is removed with the test.
@@ -39,8 +42,8 @@ impl Harness {
         command
     }
 
-    /// Starts a server on `data` and reads its log until it is ready or has ended.
-    fn launch(&self, flags: &[&str]) -> (Server, bool) {
+    /// Starts a server on `data`, without waiting for it.
+    pub fn spawn(&self, flags: &[&str]) -> Server {
         let mut child = self
             .program()
             .args(["--data-dir=data", "--listen-peer-urls=unix://p.sock"])
@@ -50,15 +53,14 @@ impl Harness {
             .spawn()
             .expect("the program starts");
         let stderr = BufReader::new(child.stderr.take().expect("a pipe"));
-        let mut server = Server { child, stderr, log: vec![], socket: self.path.join("c.sock") };
-        while server.line("successfully notified init daemon").is_none() {
-            let mut line = String::new();
-            if server.stderr.read_line(&mut line).expect("the log can be read") == 0 {
-                return (server, false);
-            }
-            server.log.push(serde_json::from_str(&line).expect("a line is JSON"));
-        }
-        (server, true)
+        Server { child, stderr, log: vec![], socket: self.path.join("c.sock") }
+    }
+
+    /// Starts a server and reads its log until it is ready or has ended.
+    fn launch(&self, flags: &[&str]) -> (Server, bool) {
+        let mut server = self.spawn(flags);
+        let is_ready = server.read_until("successfully notified init daemon");
+        (server, is_ready)
     }
 
     /// A server that is ready.
@@ -126,7 +128,36 @@ impl Drop for Harness {
 }
 
 impl Server {
-    /// The first line of the start's log with this message.
+    /// Reads the log until it has this message. Returns false if the process ends first.
+    pub fn read_until(&mut self, message: &str) -> bool {
+        while self.line(message).is_none() {
+            let mut line = String::new();
+            if self.stderr.read_line(&mut line).expect("the log can be read") == 0 {
+                return false;
+            }
+            self.log.push(serde_json::from_str(&line).expect("a line is JSON"));
+        }
+        true
+    }
+
+    /// Sends SIGTERM, reads the rest of the log and waits for the exit.
+    pub fn terminate(&mut self) {
+        kill_process(Pid::from_child(&self.child), Signal::TERM).expect("the process exists");
+        self.read_until("closed etcd server");
+        self.child.wait().expect("the process exits");
+    }
+
+    /// Sends later calls to another socket of the working directory.
+    pub fn select_socket(&mut self, name: &str) {
+        self.socket.set_file_name(name);
+    }
+
+    /// The number of lines read so far that have this message.
+    pub fn count(&self, message: &str) -> usize {
+        self.log.iter().filter(|line| line["msg"] == message).count()
+    }
+
+    /// The first line read so far that has this message.
     pub fn line(&self, message: &str) -> Option<Value> {
         self.log.iter().find(|line| line["msg"] == message).cloned()
     }

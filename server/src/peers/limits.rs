@@ -1,0 +1,28 @@
+//! Limits and timeouts of the peer port and of outgoing peer connections.
+
+use std::time::Duration;
+
+use ringbolt_engine::peer::GREETING_BYTES_MAX;
+
+use crate::limits::REQUEST_LINE_BYTES_MAX;
+
+/// Host names that one shard resolves at the same time, each on a thread of its own.
+pub const LOOKUPS_MAX: usize = 16;
+/// Addresses of one host name that an attempt to connect tries.
+pub const ADDRESSES_MAX: usize = 8;
+/// How long a pending connect runs alone before the next address is tried too (RFC 8305 §5).
+pub const CONNECT_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// Connections to the peer port whose protocol is not known yet. One more closes the oldest.
+pub const UNIDENTIFIED_MAX: usize = 64;
+/// How long a connection to the peer port may take to send its first line.
+pub const FIRST_LINE_TIME_MAX: Duration = Duration::from_secs(5);
+/// The longest first line of a connection to the peer port.
+pub const FIRST_LINE_BYTES_MAX: usize = REQUEST_LINE_BYTES_MAX;
+/// The first pause between two looks at an incomplete first line. Each further pause doubles.
+pub const PEEK_PAUSE_MIN: Duration = Duration::from_micros(100);
+/// The longest such pause.
+pub const PEEK_PAUSE_MAX: Duration = Duration::from_millis(50);
+/// Time between two equal warnings about foreign traffic on the peer port.
+pub const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
+const _: () = assert!(GREETING_BYTES_MAX <= FIRST_LINE_BYTES_MAX);

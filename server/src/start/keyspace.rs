@@ -1,0 +1,189 @@
+//! Opens one keyspace on its home shard.
+//!
+//! ```text
+//! start the replica ─► serve metrics and peer HTTP ─► wait for a leader ─► serve clients
+//! ```
+//! The wait has no limit, and liveness probes must succeed during it.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use ringbolt_engine::replica::{OpenError, Replica, ReplicaConfig};
+use ringbolt_io::{TaskHandle, process};
+
+use super::limits::ADMIN_CONNECTIONS_MAX;
+use super::listen::{BoundListener, accept, connections_max};
+use super::ports::{PortContexts, connect_shard, port_contexts, usage_source};
+use super::replica::replica_config;
+use super::shard::Shard;
+use super::sockets::Sockets;
+use super::{Report, startup_log};
+use crate::auto_compaction::{self, Schedule};
+use crate::config::validate;
+use crate::connection::Connections;
+use crate::data_dir::wal_dir;
+use crate::metrics::Metrics;
+use crate::relay::{Home, Placement, RemoteShard};
+use crate::rpc::ListenerContext;
+use crate::{fatal, log};
+
+/// The index of the default keyspace in the configuration.
+const DEFAULT_INDEX: usize = 0;
+
+/// A keyspace whose replica has started, with the parts that shutdown has to stop.
+pub struct RunningKeyspace {
+    index: usize,
+    /// Its name.
+    pub name: String,
+    /// Its replica, which may still be waiting for a leader.
+    pub replica: Rc<Replica>,
+    /// Its connections on this shard.
+    pub connections: Rc<Connections>,
+    /// The relay endpoint of its connections on other shards.
+    pub home: Rc<Home>,
+    /// Its listeners and background tasks.
+    pub tasks: RefCell<Vec<TaskHandle>>,
+}
+
+/// Opens a keyspace and reports the outcome to the coordinator.
+pub async fn open(shard: Rc<Shard>, index: usize, sockets: Sockets) {
+    let report = start_and_serve(&shard, index, sockets).await.err().unwrap_or(Report::Ready);
+    if let Report::Failed(fatal) = &report {
+        // Log now: the fatal line follows only when the other keyspaces have closed.
+        log::error("cannot open a keyspace", vec![("error", fatal.error.as_str().into())]);
+    }
+    shard.report(report);
+}
+
+async fn start_and_serve(shard: &Rc<Shard>, index: usize, sockets: Sockets) -> Result<(), Report> {
+    let (io, config) = (&shard.io, &shard.settings.config);
+    let keyspace = &config.keyspaces[index];
+    let replica = start_replica(shard, index).await?;
+    let metrics = Metrics::new(config, keyspace, io.engine_name());
+    metrics.observe(&replica, config.warning_apply_duration);
+    startup_log::started(config, keyspace, &replica);
+    let contexts = port_contexts(io, &shard.settings, keyspace, &replica, &metrics);
+    let running = Rc::new(RunningKeyspace {
+        index,
+        name: keyspace.name.clone(),
+        replica: replica.clone(),
+        connections: Rc::default(),
+        home: contexts.home.clone(),
+        tasks: RefCell::default(),
+    });
+    let connections = running.connections.clone();
+    metrics.set_usage_source(usage_source(config, &contexts, connections, shard.handoffs.len()));
+    shard.running.borrow_mut().push(running.clone());
+    shard.report(Report::Started);
+    running.serve_admin(shard, &contexts, sockets.metrics);
+
+    if let Err(error) = replica.ready().await {
+        // A replica that has failed must not be closed: that would write to its WAL.
+        if !matches!(error, OpenError::Removed) {
+            shard.running.borrow_mut().retain(|other| other.index != index);
+            running.tasks.take().iter().for_each(TaskHandle::abort);
+        }
+        return Err(failure(&keyspace.name, replica.config(), &error));
+    }
+    startup_log::published(config, keyspace, &replica);
+    running.spawn_background_tasks(shard);
+    let mut remote = Vec::new();
+    for handoffs in &shard.handoffs {
+        remote.push(connect_shard(io, &contexts, index, handoffs).await);
+    }
+    startup_log::ready(&sockets.client, config);
+    running.listen(shard, sockets.client, &contexts.client, &remote, 0);
+    running.listen(shard, sockets.http, &contexts.http, &[], 0);
+    Ok(())
+}
+
+async fn start_replica(shard: &Shard, index: usize) -> Result<Rc<Replica>, Report> {
+    let config = &shard.settings.config;
+    let keyspace = &config.keyspaces[index];
+    let settings = replica_config(config, keyspace, &shard.settings.bootstrap);
+    let network = shard.networks.get(&keyspace.name);
+    let started = Replica::start(shard.io.clone(), settings.clone(), network).await;
+    let replica = started.map_err(|error| failure(&keyspace.name, &settings, &error))?;
+    // Blocks the shard for a few syncs, once per start.
+    if let Some(wal) = &settings.wal_directory
+        && let Err(fatal) = wal_dir::confirm(keyspace, &wal.path)
+    {
+        replica.close().await;
+        return Err(Report::Failed(fatal));
+    }
+    if index == DEFAULT_INDEX {
+        shard.networks.clone().share_membership(&replica);
+    }
+    Ok(replica)
+}
+
+fn failure(keyspace: &str, settings: &ReplicaConfig, error: &OpenError) -> Report {
+    match error {
+        OpenError::Removed => Report::Removed,
+        _ => Report::Failed(fatal::keyspace(keyspace, settings, error)),
+    }
+}
+
+impl RunningKeyspace {
+    /// Serves the metrics port and the peer port's HTTP, which exist once per process.
+    fn serve_admin(&self, shard: &Shard, contexts: &PortContexts, metrics: Vec<BoundListener>) {
+        if self.index == DEFAULT_INDEX {
+            self.listen(shard, metrics, &contexts.metrics, &[], ADMIN_CONNECTIONS_MAX);
+            let placement = self.placement(shard, &[], ADMIN_CONNECTIONS_MAX);
+            shard.peer_port.start_http(contexts.peer.clone(), placement);
+        }
+    }
+
+    fn spawn_background_tasks(&self, shard: &Rc<Shard>) {
+        let (io, compaction) = (&shard.io, &shard.settings.config.compaction);
+        let mut tasks = self.tasks.borrow_mut();
+        let (replica, reporter) = (self.replica.clone(), shard.clone());
+        tasks.push(io.spawn("replica-failure", async move {
+            reporter.report(Report::ReplicaFailed(replica.failed().await));
+        }));
+        let (replica, reporter) = (self.replica.clone(), shard.clone());
+        tasks.push(io.spawn("removal", async move {
+            replica.removed().await;
+            reporter.report(Report::Removed);
+        }));
+        let retention =
+            validate::compaction_retention(&compaction.auto_mode, &compaction.auto_retention)
+                .expect("validated before the shards were spawned");
+        if let Some(schedule) = Schedule::new(&compaction.auto_mode, retention, io.now()) {
+            let compaction = auto_compaction::run(io.clone(), self.replica.clone(), schedule);
+            tasks.push(io.spawn("auto-compaction", compaction));
+        }
+    }
+
+    /// Spawns an accept loop for each listener. See `placement` for `remote` and `extra`.
+    fn listen(
+        &self,
+        shard: &Shard,
+        listeners: Vec<BoundListener>,
+        context: &ListenerContext,
+        remote: &[RemoteShard],
+        extra: usize,
+    ) {
+        for bound in listeners {
+            let placement = self.placement(shard, remote, extra);
+            let task = accept(shard.io.clone(), bound, context.clone(), placement);
+            self.tasks.borrow_mut().push(shard.io.spawn("listener", task));
+        }
+    }
+
+    /// Places connections on this shard and on `remote`, up to `extra` beyond the clients' limit.
+    fn placement(&self, shard: &Shard, remote: &[RemoteShard], extra: usize) -> Placement {
+        let config = &shard.settings.config;
+        let files = process::open_files_limit();
+        let open_max = connections_max(files, config.keyspaces.len(), super::shard_count(config));
+        Placement {
+            keyspace: self.index,
+            open_max: open_max.saturating_add(extra),
+            local: self.connections.clone(),
+            home: self.home.clone(),
+            home_min: config.home_connections,
+            remote_shards: remote.to_vec(),
+            next: Cell::new(0),
+        }
+    }
+}

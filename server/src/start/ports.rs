@@ -1,0 +1,184 @@
+//! Builds the services behind each kind of port of a keyspace.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringbolt_engine::replica::Replica;
+use ringbolt_engine::state::Limits;
+use ringbolt_io::{Io, mailbox};
+
+use super::limits::ADMIN_BUDGET_BYTES;
+use super::replica::quota;
+use super::shard::ShardConfig;
+use crate::budget::BudgetShare;
+use crate::config::Config;
+use crate::config::keyspace::Keyspace;
+use crate::connection::Connections;
+use crate::grpc::{Code, Status};
+use crate::keyspace_status::KeyspaceStatus;
+use crate::metrics::rpc::InstrumentedService;
+use crate::metrics::{ClientUsage, Metrics, UsageSource};
+use crate::relay::{Handoff, Home, RemoteSettings, RemoteShard};
+use crate::rpc::{Call, HttpService, ListenerContext, Service, message_bytes_max};
+use crate::web::{HttpServer, Port, Router, Settings as WebSettings};
+use crate::{http2, services};
+
+/// Sums the connections and memory of a keyspace over its home shard and `remote_count` others.
+pub fn usage_source(
+    config: &Config,
+    contexts: &PortContexts,
+    local: Rc<Connections>,
+    remote_count: usize,
+) -> UsageSource {
+    let (home, share) = (contexts.home.clone(), contexts.client.share.clone());
+    let (_, remote_bytes) = super::share_bytes(config);
+    Box::new(move || {
+        let (used, used_remote) = (share.usage(), home.usage());
+        ClientUsage {
+            connections_home: local.open_count(),
+            connections_remote: home.connections_open(),
+            budget_bytes: share.bytes() + remote_count * remote_bytes,
+            used: std::array::from_fn(|owner| used[owner] + used_remote[owner]),
+            fill_ratio_max: ratio(used.iter().sum(), share.bytes())
+                .max(ratio(home.usage_max(), remote_bytes)),
+        }
+    })
+}
+
+/// Opens the relay channel over which another shard sends the keyspace's calls to this one.
+pub async fn connect_shard(
+    io: &Io,
+    contexts: &PortContexts,
+    keyspace: usize,
+    handoffs: &mailbox::Sender<Handoff>,
+) -> RemoteShard {
+    let (channel, to_home) = contexts.home.open(contexts.router.clone());
+    // Wait for mailbox capacity: the channel must arrive before any connection that uses it. The
+    // send fails only if the other shard is stopping.
+    let _gone = handoffs.send(io, Handoff::Channel { keyspace, to_home }).await;
+    RemoteShard { handoffs: handoffs.clone(), channel }
+}
+
+/// The services of each kind of port.
+pub struct PortContexts {
+    /// Serves the calls of client connections that live on other shards.
+    pub home: Rc<Home>,
+    /// Serves the plain HTTP requests of those connections.
+    router: Option<Rc<Router>>,
+    /// For the client listeners.
+    pub client: ListenerContext,
+    /// For `--listen-client-http-urls`.
+    pub http: ListenerContext,
+    /// For `--listen-metrics-urls`.
+    pub metrics: ListenerContext,
+    /// For the HTTP connections of `--listen-peer-urls`.
+    pub peer: ListenerContext,
+}
+
+/// Creates the services of a keyspace whose replica has started.
+pub fn port_contexts(
+    io: &Io,
+    shard_config: &ShardConfig,
+    keyspace: &Keyspace,
+    replica: &Rc<Replica>,
+    metrics: &Rc<Metrics>,
+) -> PortContexts {
+    let config = &shard_config.config;
+    let settings = services::Settings {
+        limits: Limits {
+            max_txn_ops: replica.config().max_txn_ops,
+            max_request_bytes: replica.config().max_request_bytes,
+        },
+        progress_interval: config.watch_progress_notify_interval,
+        quota_bytes: quota(keyspace),
+        lease_ttl_min_s: replica.config().lease_ttl_min_s(),
+        slow_read: config.warning_apply_duration,
+    };
+    let counts = metrics.keys.clone();
+    let share = BudgetShare::new(super::share_bytes(config).0);
+    let store =
+        services::Keyspace::new(io.clone(), replica.clone(), settings, counts, share.clone());
+    let hub = store.hub.clone();
+    let dispatcher = services::Dispatcher::new(store);
+    let slow = config.warning_unary_request_duration;
+    let service = InstrumentedService::new(dispatcher, metrics.clone(), slow);
+    let web_settings = Rc::new(WebSettings {
+        cors: config.cors.clone(),
+        host_whitelist: config.host_whitelist.clone(),
+        gateway: config.enable_grpc_gateway,
+        read_time_max: Duration::from_secs(5) + 2 * config.cluster.election_timeout,
+        command_line: shard_config.command_line.clone(),
+    });
+    let home = Home::new(io, service.clone(), metrics.rpcs.clone());
+    let status = KeyspaceStatus::new(replica.clone(), hub, metrics.clone(), home.clone());
+    let router = |port: Port| Router::new(io, port, status.clone(), web_settings.clone());
+    let web =
+        |port: Port| -> Option<Rc<dyn HttpService>> { Some(HttpServer::new(io, router(port))) };
+    let with_web = config.listen_client_http_urls.is_empty();
+    let client = ListenerContext {
+        service,
+        web: if with_web { web(Port::Client) } else { None },
+        http2: http2_limits(config),
+        share,
+        message_bytes_max: message_bytes_max(replica.config().max_request_bytes),
+    };
+    let http_only =
+        |port: Port| ListenerContext { service: Rc::new(NoGrpc), web: web(port), ..client.clone() };
+    // Each port has its own budget, so idle connections to one cannot exhaust the other.
+    let admin = |port: Port| ListenerContext {
+        share: BudgetShare::new(ADMIN_BUDGET_BYTES),
+        ..http_only(port)
+    };
+    PortContexts {
+        home,
+        router: with_web.then(|| router(Port::Client)),
+        http: http_only(Port::Client),
+        metrics: admin(Port::Metrics),
+        peer: admin(Port::Peer),
+        client,
+    }
+}
+
+/// The settings for connections whose keyspace has its home on another shard.
+pub fn remote_settings(config: &Config) -> RemoteSettings {
+    let request_bytes = usize::try_from(config.limits.max_request_bytes).unwrap_or(usize::MAX);
+    RemoteSettings {
+        share_bytes: super::share_bytes(config).1,
+        message_bytes_max: message_bytes_max(request_bytes),
+        http2: http2_limits(config),
+        serves_http: config.listen_client_http_urls.is_empty(),
+        metrics_extensive: config.metrics_extensive,
+        slow_call: config.warning_unary_request_duration,
+    }
+}
+
+/// The HTTP/2 stream limit and keepalive settings from the `--grpc-*` and stream flags.
+fn http2_limits(config: &Config) -> http2::Limits {
+    let streams = config.limits.max_concurrent_streams;
+    http2::Limits {
+        // 0 means no limit, as in grpc-go.
+        concurrent_streams_max: if streams == 0 { u32::MAX } else { streams },
+        keepalive_interval: never_if_zero(config.keepalive.interval),
+        keepalive_timeout: never_if_zero(config.keepalive.timeout),
+        ping_interval_min: config.keepalive.min_time,
+    }
+}
+
+fn never_if_zero(time: Duration) -> Duration {
+    if time.is_zero() { Duration::from_secs(u64::from(u32::MAX)) } else { time }
+}
+
+/// The service of a port without gRPC: it rejects every call as an unknown service.
+struct NoGrpc;
+
+impl Service for NoGrpc {
+    fn call(self: Rc<Self>, call: Call) {
+        let text = format!("unknown service {}", call.method.service);
+        call.responder.unary(Err(Status::new(Code::Unimplemented, text)));
+    }
+}
+
+#[allow(clippy::cast_precision_loss, reason = "a gauge needs no exact ratio")]
+fn ratio(used: usize, total: usize) -> f64 {
+    used as f64 / total.max(1) as f64
+}
