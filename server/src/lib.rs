@@ -5,7 +5,7 @@
 //! | layer | modules |
 //! |---|---|
 //! | wiring | [`start`] |
-//! | transport and handlers | `peers`, [`relay`], [`web`], [`connection`], [`services`], [`metrics`] |
+//! | transport and handlers | [`relay`], [`web`], [`connection`], [`services`], [`metrics`] |
 //! | calls | [`rpc`] |
 //! | codecs | [`http2`], [`grpc`], [`http1`], [`http`] |
 

@@ -32,8 +32,6 @@ pub const HANDOFFS_MAX: usize = 1024;
 pub const PEER_MESSAGES_MAX: usize = 64;
 /// How long a removed member waits until its other keyspaces have left their groups too.
 pub const REMOVAL_TIME_MAX: Duration = Duration::from_secs(10);
-/// How long the first start retries resolving the cluster's host names. Same as in etcd.
-pub const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
 /// How long startup retries an address that is in use.
 pub const BIND_TIME_MAX: Duration = Duration::from_secs(2);
 /// Pause between two attempts to bind.
