@@ -78,11 +78,9 @@ async fn start_and_serve(shard: &Rc<Shard>, index: usize, sockets: Sockets) -> R
     running.serve_admin(shard, &contexts, sockets.metrics);
 
     if let Err(error) = replica.ready().await {
-        // A replica that has failed must not be closed: that would write to its WAL.
-        if !matches!(error, OpenError::Removed) {
-            shard.running.borrow_mut().retain(|other| other.index != index);
-            running.tasks.take().iter().for_each(TaskHandle::abort);
-        }
+        // The replica has stopped itself. Closing it would write to a WAL that may have failed.
+        shard.running.borrow_mut().retain(|other| other.index != index);
+        running.tasks.take().iter().for_each(TaskHandle::abort);
         return Err(failure(&keyspace.name, replica.config(), &error));
     }
     startup_log::published(config, keyspace, &replica);
