@@ -11,7 +11,7 @@ use ringbolt_proto::etcdserverpb::AlarmType;
 use crate::error;
 use crate::metrics::Metrics;
 use crate::relay::Home;
-use crate::version::{SERVER_VERSION, STORAGE_VERSION};
+use crate::version::{SERVER_VERSION, storage_version};
 use crate::web::status::{
     Alarm, CollectFuture, Member, RaftStatus, ReadFuture, StatusSource, Versions,
 };
@@ -54,13 +54,11 @@ impl StatusSource for KeyspaceStatus {
     }
 
     fn has_leader(&self) -> bool {
-        self.replica.status().leader.is_some()
+        self.replica.has_leader()
     }
 
     fn is_learner(&self) -> bool {
-        let state = self.replica.state();
-        let own = state.members.get(self.replica.identity().member_id);
-        own.is_some_and(|member| member.is_learner)
+        self.replica.is_learner()
     }
 
     fn read_serializable(&self) -> Result<(), String> {
@@ -83,11 +81,13 @@ impl StatusSource for KeyspaceStatus {
     }
 
     fn versions(&self) -> Versions {
-        let cluster = self.replica.state().cluster_version.clone();
+        let state = self.replica.state();
+        let cluster = &state.cluster_version;
         Versions {
             server: SERVER_VERSION.to_owned(),
-            cluster: (!cluster.is_empty()).then_some(cluster),
-            storage: STORAGE_VERSION.to_owned(),
+            cluster: (!cluster.is_empty()).then(|| cluster.clone()),
+            storage: storage_version(cluster).to_owned(),
+            is_downgrading: state.downgrade_target.is_some(),
         }
     }
 
@@ -103,14 +103,17 @@ impl StatusSource for KeyspaceStatus {
     fn raft(&self) -> RaftStatus {
         let status = self.replica.status();
         let leader = status.leader.map_or(0, |leader| leader.0);
+        let own = (status.leader == Some(status.member_id)).then_some((leader, status.last));
+        let peers = self.replica.peers();
+        let others = peers.iter().filter_map(|peer| Some((peer.id.0, peer.matched?)));
         RaftStatus {
             id: status.member_id.0,
             term: status.term,
-            // A sole voter votes for itself.
-            vote: leader,
+            vote: status.vote.map_or(0, |vote| vote.0),
             commit: status.commit,
             leader,
             applied: status.applied,
+            matched: own.into_iter().chain(others).collect(),
         }
     }
 
@@ -119,7 +122,6 @@ impl StatusSource for KeyspaceStatus {
     }
 
     fn members(&self) -> Vec<Member> {
-        let state = self.replica.state();
         let row = |member: &ringbolt_engine::state::Member| Member {
             id: member.id.0,
             name: member.name.clone(),
@@ -127,7 +129,7 @@ impl StatusSource for KeyspaceStatus {
             client_urls: member.client_urls.clone(),
             is_learner: member.is_learner,
         };
-        state.members.iter().map(row).collect()
+        self.replica.members().iter().map(row).collect()
     }
 
     fn count_health(&self, healthy: bool) {

@@ -242,6 +242,14 @@ pub const RESPONSE_BYTES_MAX: usize = 0x7fff_ffff;
 pub const OUTPUT_TAIL_BYTES_MAX: usize = 32 * 1024;
 /// Memory charge of a queued request message, in addition to its payload.
 pub const QUEUED_MESSAGE_BYTES: usize = 64;
+/// Most peer URLs that a client may give one member.
+pub const PEER_URLS_MAX: usize = 64;
+/// Longest peer URL that a client may give a member.
+pub const PEER_URL_BYTES_MAX: usize = 1024;
+/// Most members, including removed ones, whose latencies are kept between two scrapes.
+pub const TIMED_PEERS_MAX: usize = 256;
+/// Streams that require a leader end after this many consecutive checks without one, as in etcd.
+pub const LEADERLESS_CHECKS_MAX: u32 = 3;
 /// Most bytes of client-supplied text that an error message echoes.
 pub const ECHOED_BYTES_MAX: usize = 256;
 /// Most bytes of a key, and roughly of a request, that a log line shows.

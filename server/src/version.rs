@@ -4,5 +4,10 @@
 pub const SERVER_VERSION: &str = "3.7.3";
 /// The cluster version that a new cluster starts with. As in etcd, its patch level is 0.
 pub const CLUSTER_VERSION: &str = "3.7.0";
-/// The storage version in `Status` and `/version`. It does not describe our file formats.
-pub const STORAGE_VERSION: &str = "3.7.0";
+
+/// The storage version in `Status` and `/version`. As in etcd, it follows the cluster version
+/// through a downgrade. It does not describe our file formats.
+#[must_use]
+pub fn storage_version(cluster_version: &str) -> &str {
+    if cluster_version.is_empty() { CLUSTER_VERSION } else { cluster_version }
+}

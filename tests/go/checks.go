@@ -467,8 +467,7 @@ func passwordNotNeeded(s *Server, _ *clientv3.Client) {
 
 // rpcsNotServed are the calls of etcd that this version of the server does not know.
 var rpcsNotServed = map[string][]string{
-	"etcdserverpb.Cluster":     {"MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"},
-	"etcdserverpb.Maintenance": {"Snapshot", "MoveLeader", "Downgrade"},
+	"etcdserverpb.Maintenance": {"Snapshot"},
 	"etcdserverpb.Auth": {
 		"AuthEnable", "AuthDisable",
 		"UserAdd", "UserGet", "UserList", "UserDelete", "UserChangePassword", "UserGrantRole", "UserRevokeRole",

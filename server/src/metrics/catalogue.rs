@@ -3,6 +3,7 @@
 //! The families of the Go runtime, bbolt's internals, the v2 store and the gRPC proxy are omitted,
 //! because they have no counterpart here.
 
+use ringbolt_engine::peer::PeerStatus;
 use ringbolt_engine::replica::{Replica, Status};
 use ringbolt_engine::watch::Hub;
 use ringbolt_io::process::{self, ProcessStats};
@@ -25,6 +26,9 @@ pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
     let status = replica.status();
     server(&mut out, metrics, replica, &status);
     proposals(&mut out, metrics, &status);
+    let peers = replica.peers();
+    raft(&mut out, metrics, &status, &peers);
+    metrics.peers.write(&mut out, status.member_id, &peers);
     store(&mut out, metrics, &status);
     let removed = replica.state().mvcc.removed_count();
     let name = "etcd_debugging_mvcc_db_compaction_keys_total";
@@ -94,8 +98,7 @@ fn server(out: &mut Exposition, metrics: &Metrics, replica: &Replica, status: &S
         flag(status.leader.is_some()),
     );
     gauge(out, "etcd_server_is_leader", "1 when this member is the leader.", flag(is_leader));
-    let own = state.members.get(status.member_id);
-    let is_learner = own.is_some_and(|member| member.is_learner);
+    let is_learner = status.is_learner;
     gauge(out, "etcd_server_is_learner", "1 when this member is a learner.", flag(is_learner));
     for (alarm, member) in state.alarms.iter() {
         let kind = AlarmType::try_from(alarm)
@@ -105,7 +108,7 @@ fn server(out: &mut Exposition, metrics: &Metrics, replica: &Replica, status: &S
         let help = "Active alarms.";
         out.value(Kind::Gauge, "etcd_debugging_server_alarms", help, &labels, 1.0);
     }
-    for member in state.members.iter() {
+    for member in replica.members().iter() {
         let other = member.id.to_string();
         let labels = [("Local", id.as_str()), ("Remote", other.as_str())];
         let help = "Known members, including this one.";
@@ -132,17 +135,6 @@ fn proposals(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     gauge(out, "etcd_server_proposals_pending", "Proposals that wait for their result.", waiting);
     let help = "Proposals that timed out.";
     counter(out, "etcd_server_proposals_failed_total", help, status.proposals_failed);
-    // A sole voter sees one leader per run and sends no heartbeats.
-    let seen = u64::from(status.leader.is_some());
-    counter(out, "etcd_server_leader_changes_seen_total", "Changes of leader seen.", seen);
-    let name = "etcd_server_heartbeat_send_failures_total";
-    counter(out, name, "Heartbeats that were sent late.", 0);
-    let name = "etcd_server_learner_promote_successes";
-    counter(out, name, "Learners this leader promoted.", 0);
-    counter(out, "etcd_server_read_indexes_failed_total", "Failed ReadIndex requests.", 0);
-    counter(out, "etcd_server_slow_read_indexes_total", "Slow ReadIndex requests.", 0);
-    let name = "etcd_server_snapshot_apply_in_progress_total";
-    gauge(out, name, "1 while a leader's snapshot is applied.", 0.0);
     for ((op, success), times) in metrics.stages.entries.borrow().iter() {
         let buckets = times.snapshot();
         let success = if *success { "true" } else { "false" };
@@ -153,6 +145,26 @@ fn proposals(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     }
     let slow = metrics.stages.slow_applies.get() + metrics.keys.slow_reads.get();
     counter(out, "etcd_server_slow_apply_total", "Slow reads and slow apply batches.", slow);
+}
+
+fn raft(out: &mut Exposition, metrics: &Metrics, status: &Status, peers: &[PeerStatus]) {
+    let name = "etcd_server_leader_changes_seen_total";
+    counter(out, name, "Changes of leader seen.", status.leader_changes);
+    let name = "etcd_server_heartbeat_send_failures_total";
+    counter(out, name, "Heartbeats that were sent late.", status.heartbeat_send_failures);
+    let name = "etcd_server_learner_promote_successes";
+    counter(out, name, "Learners this leader promoted.", status.learners_promoted);
+    let name = "etcd_server_read_indexes_failed_total";
+    counter(out, name, "Failed ReadIndex requests.", status.read_index_failures);
+    let name = "etcd_server_slow_read_indexes_total";
+    counter(out, name, "Reads whose ReadIndex timed out.", metrics.keys.read_timeouts.get());
+    let name = "etcd_server_snapshot_apply_in_progress_total";
+    let is_receiving = peers.iter().any(|peer| peer.is_receiving_snapshot);
+    gauge(out, name, "1 while a leader's snapshot is received.", flag(is_receiving));
+    let name = "ringbolt_snapshots_installed_total";
+    counter(out, name, "Snapshots that replaced the state.", status.snapshots_installed);
+    let help = "1 while this member may have lost entries and does not vote.";
+    gauge(out, "ringbolt_member_recovering", help, flag(status.is_recovering));
 }
 
 fn store(out: &mut Exposition, metrics: &Metrics, status: &Status) {
@@ -208,11 +220,11 @@ fn disk(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     );
     gauge(out, "etcd_disk_defrag_inflight", "1 during a defrag.", 0.0);
     let name = "etcd_snap_db_fsync_duration_seconds";
-    empty_histogram(out, name, "Time to sync a received snapshot.", (0.001, 14));
+    empty_histogram(out, name, "Time to sync a received snapshot; not measured.", (0.001, 14));
     let name = "etcd_snap_db_save_total_duration_seconds";
-    empty_histogram(out, name, "Time to store a received snapshot.", (0.1, 10));
+    histogram(out, name, "Time to receive and store a snapshot.", &stages.snapshot_save);
     let name = "etcd_snap_fsync_duration_seconds";
-    empty_histogram(out, name, "Time to sync a snapshot file.", (0.001, 14));
+    empty_histogram(out, name, "Time to sync a snapshot file; not measured.", (0.001, 14));
     let bytes = stages.checkpoint_bytes.get();
     counter(out, "ringbolt_checkpoint_bytes_total", "Bytes of checkpoints written.", bytes);
     wal(out, status);

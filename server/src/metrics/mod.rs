@@ -8,6 +8,7 @@ pub mod rpc;
 pub mod text;
 
 mod catalogue;
+mod peers;
 #[cfg(test)]
 mod tests;
 
@@ -28,6 +29,7 @@ use crate::config::keyspace::{Fsync, Keyspace};
 use crate::limits::SLOW_WAL_WRITE;
 use crate::log;
 use counter::{Counter, Histogram};
+use peers::{PeerTimings, Timing};
 use rpc::RpcMetrics;
 
 /// Counters of key operations, for the `etcd_mvcc_*_total` families.
@@ -43,6 +45,8 @@ pub struct KeyCounts {
     pub txns: Counter,
     /// Reads that took longer than `--warning-apply-duration`.
     pub slow_reads: Counter,
+    /// Linearizable reads that timed out while waiting for their ReadIndex.
+    pub read_timeouts: Counter,
 }
 
 impl KeyCounts {
@@ -89,6 +93,7 @@ pub struct Metrics {
     /// Counters of key operations, which the services increment.
     pub keys: Rc<KeyCounts>,
     stages: Stages,
+    peers: PeerTimings,
     health: [Counter; 2],
     /// For each check: the failures, the successes, and whether the last run succeeded.
     checks: RefCell<BTreeMap<CheckName, (u64, u64, bool)>>,
@@ -132,6 +137,7 @@ struct Stages {
     turn_apply: Histogram,
     checkpoint: Histogram,
     checkpoint_bytes: Counter,
+    snapshot_save: Histogram,
     slow_applies: Counter,
     /// Apply latencies by operation name and success.
     entries: RefCell<BTreeMap<(&'static str, bool), Histogram>>,
@@ -158,6 +164,7 @@ impl Metrics {
             turn_apply: disk(),
             checkpoint: Histogram::exponential(0.01, 2.0, 17),
             checkpoint_bytes: Counter::default(),
+            snapshot_save: Histogram::exponential(0.1, 2.0, 10),
             slow_applies: Counter::default(),
             entries: RefCell::default(),
         };
@@ -166,6 +173,7 @@ impl Metrics {
             rpcs: Rc::new(RpcMetrics::new(config.metrics_extensive)),
             keys: Rc::new(KeyCounts::default()),
             stages,
+            peers: PeerTimings::default(),
             health: Default::default(),
             checks: RefCell::default(),
             scrapes: Counter::default(),
@@ -212,9 +220,16 @@ impl Metrics {
                         log::warn("apply request took too long", fields);
                     }
                 }
-                Observation::RoundTrip { .. }
-                | Observation::SnapshotSent { .. }
-                | Observation::SnapshotReceived { .. } => {}
+                Observation::RoundTrip { peer, took } => {
+                    metrics.peers.observe(*peer, Timing::RoundTrip, *took);
+                }
+                Observation::SnapshotSent { peer, took, .. } => {
+                    metrics.peers.observe(*peer, Timing::SnapshotSend, *took);
+                }
+                Observation::SnapshotReceived { peer, took, .. } => {
+                    metrics.peers.observe(*peer, Timing::SnapshotReceive, *took);
+                    stages.snapshot_save.observe_time(*took);
+                }
                 Observation::Checkpoint { bytes, took } => {
                     stages.checkpoint.observe_time(*took);
                     stages.checkpoint_bytes.add(*bytes);

@@ -59,6 +59,10 @@ pub struct Requests(Endpoint);
 /// `Internal`.
 pub struct Responder(Endpoint);
 
+/// Ends a stream from outside its handler, which then finds the call closed.
+pub struct AbortHandle(Endpoint);
+
+#[derive(Clone)]
 enum Endpoint {
     /// The connection lives on this shard.
     Local(LocalCall),
@@ -66,6 +70,7 @@ enum Endpoint {
     Remote(Rc<RemoteCall>),
 }
 
+#[derive(Clone)]
 struct LocalCall {
     connection: Rc<ConnectionState>,
     call: Rc<CallState>,
@@ -350,6 +355,12 @@ impl Responder {
         self.end(status);
     }
 
+    /// A handle with which another task can end this call.
+    #[must_use]
+    pub fn abort_handle(&self) -> AbortHandle {
+        AbortHandle(self.0.clone())
+    }
+
     /// Whether the call has closed: the client reset it, the connection ended or the deadline
     /// passed.
     #[must_use]
@@ -413,6 +424,16 @@ impl Responder {
         match &self.0 {
             Endpoint::Local(local) => local.end(&status),
             Endpoint::Remote(call) => call.end(status),
+        }
+    }
+}
+
+impl AbortHandle {
+    /// Ends the call with `status` and wakes its handler. Does nothing if the call has ended.
+    pub fn abort(self, status: Status) {
+        match &self.0 {
+            Endpoint::Local(local) => local.end(&status),
+            Endpoint::Remote(call) => call.abort(status),
         }
     }
 }

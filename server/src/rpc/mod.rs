@@ -26,7 +26,7 @@ use ringbolt_io::{ClientAddress, Stream};
 use ringbolt_proto::method::Method;
 
 pub use self::bundle::Bundle;
-pub use self::call::{Call, Metadata, Requests, Responder, SendError};
+pub use self::call::{AbortHandle, Call, Metadata, Requests, Responder, SendError};
 pub use self::http::{HttpCall, HttpResponder};
 pub use self::state::{admission_error, overload_status};
 pub use crate::http2::StreamClosed;

@@ -200,6 +200,14 @@ impl RemoteCall {
         self.close(|call| RelayResponse::End(call, status));
     }
 
+    /// Like `end`, but while the handler is still running, which is woken.
+    pub fn abort(&self, status: Status) {
+        // The id may be reused from now on, so the handler must not return credit under it (R4).
+        self.inbox.borrow_mut().clear();
+        self.cancel(status.code);
+        self.end(status);
+    }
+
     fn close(&self, response: impl FnOnce(CallId) -> RelayResponse) {
         if self.finished.replace(true) {
             return;

@@ -1,6 +1,7 @@
 //! The `grpc.health.v1` service. A server that can respond always reports `SERVING`.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use prost::Message;
@@ -9,7 +10,7 @@ use ringbolt_proto::health::{
     health_check_response::ServingStatus,
 };
 
-use super::{decode_request, respond};
+use super::{Keyspace, decode_request, respond, role};
 use crate::grpc::{Code, Status};
 use crate::rpc::Call;
 
@@ -28,7 +29,8 @@ pub(super) async fn check(mut call: Call) {
 }
 
 /// `Health/Watch`: sends the current status, then stays open until the call closes.
-pub(super) async fn watch(mut call: Call) {
+pub(super) async fn watch(keyspace: Rc<Keyspace>, mut call: Call) {
+    let _registration = role::end_without_leader(&keyspace, &call);
     let status = match decode_request::<HealthCheckRequest>(&mut call) {
         Ok(request) if request.service.is_empty() => ServingStatus::Serving,
         Ok(_) => ServingStatus::ServiceUnknown,

@@ -11,7 +11,7 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeStreamResponse, TxnRequest
 use super::large::cost::range_cost;
 use super::range::{self, RangeResult};
 use super::writes::LargeResponse;
-use super::{Keyspace, check_canceled, decode_request, respond, run, slow_log, writes};
+use super::{Keyspace, check_canceled, decode_request, respond, role, run, slow_log, writes};
 use crate::error::{self, status_of};
 use crate::grpc::Status;
 use crate::limits::{COMPACTION_CHECK_INTERVAL, LIST_PIN_TIME_MAX, QUICK_READ_TIME};
@@ -19,7 +19,12 @@ use crate::rpc::Call;
 
 /// Waits until the local state may serve a linearizable read (Raft's ReadIndex).
 pub(super) async fn read_barrier(keyspace: &Keyspace) -> Result<(), Status> {
-    keyspace.replica.read_barrier().await.map_err(|error| error::status(&error))
+    keyspace.replica.read_barrier().await.map_err(|error| {
+        if error == Reason::Timeout.into() {
+            keyspace.counts.read_timeouts.increment();
+        }
+        error::status(&error)
+    })
 }
 
 /// A read-only `KV/Txn`, which `writes` has validated and charged. It bypasses the Raft log.
@@ -86,6 +91,9 @@ pub(super) fn range(keyspace: &Rc<Keyspace>, mut call: Call) {
             keyspace.fill_header(&mut response.header);
             respond(call, Ok(response));
         }
+        _ if !range.serializable && keyspace.replica.is_learner() => {
+            call.responder.finish(role::not_for_learner());
+        }
         _ => run(keyspace, "range", read_range(keyspace.clone(), call, range)),
     }
 }
@@ -117,6 +125,7 @@ async fn read_range(keyspace: Rc<Keyspace>, call: Call, request: RangeRequest) {
 
 /// `KV/RangeStream`
 pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
+    let _registration = role::end_without_leader(&keyspace, &call);
     let opened = async {
         let range: RangeRequest = decode_request(&mut call)?;
         validate::range_stream(&range, &keyspace.settings.limits).map_err(status_of)?;

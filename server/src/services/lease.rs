@@ -6,7 +6,6 @@ use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::lease::effective_ttl_s;
 use ringbolt_engine::limits::LEASE_TTL_S_MAX;
-use ringbolt_engine::state::read;
 use ringbolt_engine::{LeaseId, Reason};
 use ringbolt_io::local::until_cancelled;
 use ringbolt_proto::etcdserverpb::{
@@ -16,7 +15,7 @@ use ringbolt_proto::etcdserverpb::{
 use ringbolt_proto::method::Mode;
 
 use super::large::{self, buffer::BufferSource};
-use super::{Keyspace, decode_request};
+use super::{Keyspace, decode_request, role, until_client_gone};
 use crate::error;
 use crate::grpc::{Status, unmarshal};
 use crate::limits::{LEASE_ENTRIES_INLINE_MAX, RANGE_CHUNK_BYTES};
@@ -39,6 +38,7 @@ pub(super) fn prepare_grant(
 
 /// `Lease/LeaseKeepAlive`: one response for each request, until the client half-closes.
 pub(super) async fn keep_alive(keyspace: Rc<Keyspace>, mut call: Call) {
+    let _registration = role::end_without_leader(&keyspace, &call);
     while let Some(message) = call.requests.next().await {
         let request = message.and_then(|bytes| unmarshal(bytes, Mode::Bidi));
         let request: LeaseKeepAliveRequest = match request {
@@ -94,9 +94,9 @@ pub(super) async fn time_to_live(keyspace: Rc<Keyspace>, mut call: Call) {
             let keys = keyspace.replica.state().leases.get(lease).map(|lease| lease.keys().len());
             yield_if_large(&keyspace, keys.unwrap_or(0)).await;
         }
-        let (state, now) = (keyspace.replica.state(), keyspace.replica.lease_now());
-        let deadlines = keyspace.replica.deadlines().map_err(|error| error::status(&error))?;
-        let mut response = read::lease_time_to_live(&state, &deadlines, &request, now);
+        let answer =
+            until_client_gone(&call, keyspace.replica.lease_time_to_live(&request)).await?;
+        let mut response = answer.map_err(|error| error::status(&error))?;
         keyspace.fill_header(&mut response.header);
         Ok::<LeaseTimeToLiveResponse, Status>(response)
     };
@@ -110,8 +110,7 @@ pub(super) async fn leases(keyspace: Rc<Keyspace>, mut call: Call) {
         let _: LeaseLeasesRequest = decode_request(&mut call)?;
         let leases = keyspace.replica.state().leases.len();
         yield_if_large(&keyspace, leases).await;
-        let deadlines = keyspace.replica.deadlines().map_err(|error| error::status(&error))?;
-        let mut response = read::lease_leases(&keyspace.replica.state(), &deadlines);
+        let mut response = keyspace.replica.lease_list();
         keyspace.fill_header(&mut response.header);
         Ok::<LeaseLeasesResponse, Status>(response)
     };

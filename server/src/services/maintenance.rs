@@ -1,11 +1,12 @@
-//! The Maintenance service. `Alarm` is proposed by `writes`.
+//! The Maintenance service. `Alarm` is proposed by `writes`, and `Downgrade` has its own file.
 
 use std::rc::Rc;
 
 use ringbolt_engine::{MemberId, Reason};
 use ringbolt_proto::etcdserverpb::{
     AlarmType, DefragmentRequest, DefragmentResponse, DowngradeInfo, HashKvRequest, HashKvResponse,
-    HashRequest, HashResponse, StatusRequest, StatusResponse,
+    HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse, StatusRequest,
+    StatusResponse,
 };
 
 use super::{Keyspace, decode_request, respond, until_client_gone};
@@ -13,7 +14,7 @@ use crate::error;
 use crate::grpc::Status;
 use crate::limits::CONCURRENT_HASHES_MAX;
 use crate::rpc::Call;
-use crate::version::{SERVER_VERSION, STORAGE_VERSION};
+use crate::version::{SERVER_VERSION, storage_version};
 
 /// Formats an alarm for `StatusResponse.errors`.
 fn alarm_text((alarm, member): (i32, MemberId)) -> String {
@@ -47,11 +48,26 @@ pub(super) async fn status(keyspace: Rc<Keyspace>, mut call: Call) {
             raft_applied_index: status.applied,
             errors,
             db_size_in_use: size,
-            is_learner: false,
-            storage_version: STORAGE_VERSION.to_owned(),
+            is_learner: status.is_learner,
+            storage_version: storage_version(&state.cluster_version).to_owned(),
             db_size_quota: keyspace.settings.quota_bytes,
-            downgrade_info: Some(DowngradeInfo::default()),
+            downgrade_info: Some(DowngradeInfo {
+                enabled: state.downgrade_target.is_some(),
+                target_version: state.downgrade_target.clone().unwrap_or_default(),
+            }),
         })
+    };
+    let result = result.await;
+    respond(call, result);
+}
+
+/// `Maintenance/MoveLeader`: responds when the target leads. The response has no header.
+pub(super) async fn move_leader(keyspace: Rc<Keyspace>, mut call: Call) {
+    let result = async {
+        let request: MoveLeaderRequest = decode_request(&mut call)?;
+        let moved = keyspace.replica.move_leader(MemberId(request.target_id));
+        until_client_gone(&call, moved).await?.map_err(|error| error::status(&error))?;
+        Ok::<_, Status>(MoveLeaderResponse { header: None })
     };
     let result = result.await;
     respond(call, result);

@@ -6,12 +6,14 @@
 
 mod auth;
 mod cluster;
+mod downgrade;
 mod health;
 mod kv;
 mod large;
 mod lease;
 mod maintenance;
 mod range;
+mod role;
 mod slow_log;
 mod watch;
 mod writes;
@@ -35,6 +37,7 @@ use ringbolt_proto::etcdserverpb::ResponseHeader;
 use ringbolt_proto::method::Name;
 use ringbolt_proto::schema::Described;
 
+use self::role::LeaderStreams;
 use self::writes::PendingWrite;
 use crate::budget::{BudgetShare, Charge, Owner, Pressure};
 use crate::error::status_of;
@@ -63,6 +66,8 @@ pub struct Keyspace {
     lease_ticket: Cell<u64>,
     /// The calls that wait for the result of a proposal.
     completions: Rc<CompletionQueue<PendingWrite, ProposalResult>>,
+    /// The streams that end when the leader is lost.
+    leader_streams: LeaderStreams,
 }
 
 /// The configuration that the services use.
@@ -108,6 +113,7 @@ impl Keyspace {
             hashes_running: Rc::default(),
             lease_ticket: Cell::new(0),
             completions: Rc::default(),
+            leader_streams: LeaderStreams::default(),
         });
         keyspace.io.spawn("write-responses", respond_to_writes(&keyspace));
         keyspace
@@ -220,6 +226,11 @@ impl Service for Dispatcher {
         if let Some(status) = admission_error(&keyspace.share, call.method) {
             return call.responder.finish(status);
         }
+        if (home.replica.is_learner() || !home.replica.has_leader())
+            && let Some(status) = role::rejection(&home.replica, &call)
+        {
+            return call.responder.finish(status);
+        }
         match call.method.name {
             Name::Range => kv::range(&keyspace, call),
             Name::RangeStream => run(home, "range-stream", kv::range_stream(keyspace, call)),
@@ -234,16 +245,22 @@ impl Service for Dispatcher {
             Name::LeaseTimeToLive => run(home, "time-to-live", lease::time_to_live(keyspace, call)),
             Name::LeaseLeases => run(home, "leases", lease::leases(keyspace, call)),
             Name::MemberList => run(home, "member-list", cluster::member_list(keyspace, call)),
+            Name::MemberAdd => run(home, "member-add", cluster::member_add(keyspace, call)),
+            Name::MemberRemove => run(home, "remove", cluster::member_remove(keyspace, call)),
+            Name::MemberUpdate => run(home, "update", cluster::member_update(keyspace, call)),
+            Name::MemberPromote => run(home, "promote", cluster::member_promote(keyspace, call)),
             // As in etcd, the action `GET` goes through Raft too.
             Name::Alarm => writes::handle(&keyspace, call, Command::Alarm),
             Name::Status => run(home, "status", maintenance::status(keyspace, call)),
             Name::Defragment => run(home, "defragment", maintenance::defragment(keyspace, call)),
             Name::Hash => run(home, "hash", maintenance::hash(keyspace, call)),
             Name::HashKV => run(home, "hash-kv", maintenance::hash_kv(keyspace, call)),
+            Name::MoveLeader => run(home, "move-leader", maintenance::move_leader(keyspace, call)),
+            Name::Downgrade => run(home, "downgrade", downgrade::downgrade(keyspace, call)),
             Name::Authenticate => run(home, "authenticate", auth::authenticate(keyspace, call)),
             Name::AuthStatus => run(home, "auth-status", auth::status(keyspace, call)),
             Name::HealthCheck => run(home, "health-check", health::check(call)),
-            Name::HealthWatch => run(home, "health-watch", health::watch(call)),
+            Name::HealthWatch => run(home, "health-watch", health::watch(keyspace, call)),
             Name::HealthList => run(home, "health-list", health::list(call)),
             _ => reject_unimplemented(call),
         }

@@ -25,8 +25,8 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_proto::method::Mode;
 
-use super::Keyspace;
 use super::large::events::PinnedEvents;
+use super::{Keyspace, role};
 use crate::budget::{BudgetShare, Owner};
 use crate::error::status_of;
 use crate::grpc::{Code, Status, unmarshal};
@@ -51,6 +51,7 @@ const WATCH_ID_BYTES_MAX: usize = 11;
 
 /// `Watch/Watch`
 pub(super) async fn watch(keyspace: Rc<Keyspace>, call: Call) {
+    let _registration = role::end_without_leader(&keyspace, &call);
     let Call { requests, responder, .. } = call;
     let interval = keyspace.settings.progress_interval;
     let jitter = keyspace.io.random_u64() % (jitter_max_ns(interval) + 1);

@@ -9,7 +9,7 @@
 //! /members       no      no      yes    also /raft/probing, /downgrade/enabled
 //! ```
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::status::{Member, StatusSource};
 use super::{Port, Router, health};
@@ -160,9 +160,9 @@ async fn route(router: &Router, request: &Request) -> Response {
         }
         (Port::Client, _) if router.settings.gateway => gateway(request),
         (Port::Peer, "/members") => only_get(request, || members(source)),
-        (Port::Peer, "/downgrade/enabled") => {
-            only_get(request, || Response::new(200, PLAIN, "false"))
-        }
+        (Port::Peer, "/downgrade/enabled") => only_get(request, || {
+            Response::new(200, PLAIN, source.versions().is_downgrading.to_string())
+        }),
         (Port::Peer, "/raft/probing") => {
             let now = timestamp(io.wall());
             Response::new(200, PLAIN, format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n"))
@@ -261,13 +261,8 @@ fn debug_vars(router: &Router) -> Response {
     let raft = router.source.raft();
     let leads = raft.leader == raft.id;
     let hex = |id: u64| format!("{id:x}");
-    let progress = if leads {
-        let next = raft.commit + 1;
-        let own = json!({"match": raft.commit, "next": next, "state": "StateReplicate"});
-        json!({ hex(raft.id): own })
-    } else {
-        json!({})
-    };
+    let progress: Map<String, Value> =
+        raft.matched.iter().map(|(id, index)| (hex(*id), json!({"match": index}))).collect();
     let status = json!({
         "id": hex(raft.id),
         "term": raft.term,

@@ -18,6 +18,8 @@ pub struct Versions {
     pub cluster: Option<String>,
     /// The storage schema version.
     pub storage: String,
+    /// Whether a downgrade is in progress.
+    pub is_downgrading: bool,
 }
 
 /// The type of an active alarm.
@@ -59,7 +61,7 @@ pub struct Member {
 }
 
 /// The Raft state that `/debug/vars` reports.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftStatus {
     /// The id of this member.
     pub id: u64,
@@ -73,6 +75,8 @@ pub struct RaftStatus {
     pub leader: u64,
     /// The applied index.
     pub applied: u64,
+    /// On the leader, each member's id and the last index known to be in its log.
+    pub matched: Vec<(u64, u64)>,
 }
 
 /// The state and health of one keyspace. It lives on the keyspace's home shard.

@@ -49,7 +49,12 @@ impl StatusSource for FakeStatus {
     }
     fn versions(&self) -> Versions {
         let cluster = (!self.no_leader).then(|| "3.7.0".to_owned());
-        Versions { server: "3.7.3".to_owned(), cluster, storage: "3.7.0".to_owned() }
+        Versions {
+            server: "3.7.3".to_owned(),
+            cluster,
+            storage: "3.7.0".to_owned(),
+            is_downgrading: false,
+        }
     }
     fn collect_counts(&self) -> CollectFuture {
         Box::pin(std::future::ready(()))
@@ -59,7 +64,15 @@ impl StatusSource for FakeStatus {
         "a_metric 1\n".repeat(10)
     }
     fn raft(&self) -> RaftStatus {
-        RaftStatus { id: 0x10, term: 2, vote: 0x10, commit: 4, leader: 0x10, applied: 4 }
+        RaftStatus {
+            id: 0x10,
+            term: 2,
+            vote: 0x10,
+            commit: 4,
+            leader: 0x10,
+            applied: 4,
+            matched: vec![(0x10, 4), (0x11, 3)],
+        }
     }
     fn cluster_id(&self) -> u64 {
         0x0abc
@@ -285,6 +298,7 @@ fn bodies() {
     let response = get(Port::Client, FakeStatus::default(), "/debug/vars");
     assert!(response.contains("{\n\"cmdline\": [\"etcd\"],\n\"file_descriptor_limit\": "));
     assert!(response.contains("\"raftState\":\"StateLeader\""));
+    assert!(response.contains(r#""progress":{"10":{"match":4},"11":{"match":3}}"#));
 }
 
 /// `/metrics` is chunked, and compressed if the client accepts gzip.

@@ -10,8 +10,9 @@ use ringbolt_io::Address;
 use ringbolt_io::sim::{MachineId, SimConfig, World};
 use ringbolt_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, AuthStatusResponse, AuthenticateRequest, CompactionRequest,
-    DefragmentRequest, HashKvRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
-    TxnRequest, request_op::Request,
+    DefragmentRequest, HashKvRequest, LeaseGrantRequest, MemberAddRequest, MemberAddResponse,
+    MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, PutRequest, RangeRequest,
+    RequestOp, TxnRequest, request_op::Request,
 };
 
 use super::PORT;
@@ -286,4 +287,30 @@ fn a_blocked_stream_does_not_read_ahead() {
 
 fn put_one() -> PutRequest {
     PutRequest { key: "z".into(), ..PutRequest::default() }
+}
+
+/// A sole member changes its peer URL, and adds and removes a learner that never starts.
+#[test]
+fn the_cluster_service_changes_members() {
+    const INVALID: (&str, &str) = ("3", "etcdserver: given member URLs are invalid");
+    with_member((config(), settings()), async |mut client| {
+        let client = &mut client;
+        let urls = ["http://c:1", "http://b:1"].map(String::from).to_vec();
+        let add = MemberAddRequest { peer_ur_ls: urls, is_learner: true };
+        let response = unary(client, 1, "Cluster/MemberAdd", &add).await;
+        let added = MemberAddResponse::decode(response.messages()[0]).expect("a response");
+        let (header, learner) = (added.header.expect("a header"), added.member.expect("a member"));
+        assert_eq!((header.revision, added.members.len(), learner.is_learner), (0, 2, true));
+        assert_eq!(learner.peer_ur_ls, ["http://b:1", "http://c:1"]);
+        let update =
+            |url: &str| MemberUpdateRequest { id: header.member_id, peer_ur_ls: vec![url.into()] };
+        assert_eq!(unary(client, 3, "Cluster/MemberUpdate", &update("x")).await.status(), INVALID);
+        let response = unary(client, 5, "Cluster/MemberUpdate", &update("http://a:1")).await;
+        assert_eq!(response.status().0, "0");
+        let remove = MemberRemoveRequest { id: learner.id };
+        let response = unary(client, 7, "Cluster/MemberRemove", &remove).await;
+        let left = MemberRemoveResponse::decode(response.messages()[0]).expect("a response");
+        let urls: Vec<_> = left.members.iter().flat_map(|member| &member.peer_ur_ls).collect();
+        assert_eq!(urls, ["http://a:1"]);
+    });
 }

@@ -1,0 +1,104 @@
+//! The `etcd_network_*` families about the other members. Only current members have series.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ringbolt_engine::MemberId;
+use ringbolt_engine::peer::PeerStatus;
+
+use super::counter::Histogram;
+use super::text::{Exposition, Kind, float};
+use crate::limits::TIMED_PEERS_MAX;
+
+/// The latencies that the replica reports for each peer.
+#[derive(Default)]
+pub(super) struct PeerTimings(RefCell<BTreeMap<MemberId, [Histogram; 3]>>);
+
+/// What was timed. It indexes a peer's histograms and [`TIMINGS`].
+#[derive(Clone, Copy)]
+pub(super) enum Timing {
+    RoundTrip,
+    SnapshotSend,
+    SnapshotReceive,
+}
+
+/// The name, label and help of each histogram.
+const TIMINGS: [(&str, &str, &str); 3] = [
+    ("etcd_network_peer_round_trip_time_seconds", "To", "Round-trip time to a peer."),
+    ("etcd_network_snapshot_send_total_duration_seconds", "To", "Time to send a snapshot."),
+    ("etcd_network_snapshot_receive_total_duration_seconds", "From", "Time to receive a snapshot."),
+];
+
+impl PeerTimings {
+    /// Records one latency of `peer`.
+    pub(super) fn observe(&self, peer: MemberId, timing: Timing, took: Duration) {
+        let mut peers = self.0.borrow_mut();
+        // A scrape drops removed members. This bounds the map if nothing scrapes.
+        if peers.len() >= TIMED_PEERS_MAX && !peers.contains_key(&peer) {
+            peers.clear();
+        }
+        let snapshot = || Histogram::exponential(0.1, 2.0, 10);
+        let fresh = || [Histogram::exponential(0.0001, 2.0, 16), snapshot(), snapshot()];
+        peers.entry(peer).or_insert_with(fresh)[timing as usize].observe_time(took);
+    }
+
+    /// Writes all families of `peers`, as seen from the member `local`.
+    pub(super) fn write(&self, out: &mut Exposition, local: MemberId, peers: &[PeerStatus]) {
+        for peer in peers {
+            connection(out, local, peer);
+            sent(out, peer);
+            received(out, peer);
+        }
+        let mut timed = self.0.borrow_mut();
+        timed.retain(|id, _| peers.iter().any(|peer| peer.id == *id));
+        for (id, histograms) in timed.iter() {
+            for ((name, label, help), histogram) in TIMINGS.into_iter().zip(histograms) {
+                if histogram.count() > 0 {
+                    out.histogram(name, help, &[(label, &id.to_string())], histogram.snapshot());
+                }
+            }
+        }
+    }
+}
+
+fn connection(out: &mut Exposition, local: MemberId, peer: &PeerStatus) {
+    let (local, remote) = (local.to_string(), peer.id.to_string());
+    let labels = [("Local", local.as_str()), ("Remote", remote.as_str())];
+    let (name, help) = ("etcd_network_active_peers", "1 while the peer is connected.");
+    out.value(Kind::Gauge, name, help, &labels, float(peer.is_connected.into()));
+    let (name, help) = ("etcd_network_disconnected_peers_total", "Lost connections to a peer.");
+    out.value(Kind::Counter, name, help, &labels, float(peer.disconnects));
+}
+
+fn sent(out: &mut Exposition, peer: &PeerStatus) {
+    let id = peer.id.to_string();
+    let labels = [("To", id.as_str())];
+    for (name, help, count) in [
+        ("etcd_network_peer_sent_bytes_total", "Bytes sent to a peer.", peer.sent_bytes),
+        ("etcd_network_peer_sent_failures_total", "Failed sends to a peer.", peer.send_failures),
+        ("etcd_network_snapshot_send_success", "Snapshots sent.", peer.snapshots_sent),
+        ("etcd_network_snapshot_send_failures", "Snapshots not sent.", peer.snapshot_send_failures),
+    ] {
+        out.value(Kind::Counter, name, help, &labels, float(count));
+    }
+    let (name, help) = ("etcd_network_snapshot_send_inflights_total", "Snapshots being sent.");
+    out.value(Kind::Gauge, name, help, &labels, float(peer.is_sending_snapshot.into()));
+}
+
+fn received(out: &mut Exposition, peer: &PeerStatus) {
+    let id = peer.id.to_string();
+    let labels = [("From", id.as_str())];
+    let failed_snapshots = peer.snapshot_receive_failures;
+    for (name, help, count) in [
+        ("etcd_network_peer_received_bytes_total", "Bytes from a peer.", peer.received_bytes),
+        ("etcd_network_peer_received_failures_total", "Failed receives.", peer.receive_failures),
+        ("etcd_network_snapshot_receive_success", "Snapshots received.", peer.snapshots_received),
+        ("etcd_network_snapshot_receive_failures", "Snapshots not received.", failed_snapshots),
+    ] {
+        out.value(Kind::Counter, name, help, &labels, float(count));
+    }
+    let name = "etcd_network_snapshot_receive_inflights_total";
+    let receiving = float(peer.is_receiving_snapshot.into());
+    out.value(Kind::Gauge, name, "Snapshots being received.", &labels, receiving);
+}
