@@ -278,7 +278,8 @@ pub const RAFT_LOG_BYTES_MAX: u64 = 32 * 1024 * 1024;
 pub const RAFT_LOG_FOLLOWER_DIVISOR: u64 = 16;
 /// Memory mode has no WAL to read from, so it keeps this many times as much.
 pub const RAFT_LOG_MEMORY_MODE_FACTOR: u64 = 4;
-/// A follower whose Raft log is this much above the limit takes no entries until it has applied some.
+/// A follower whose Raft log is this much above the limit takes no entries until it has applied
+/// some.
 pub const RAFT_LOG_UNAPPLIED_BYTES_MAX: u64 = 2 * PROPOSALS_BYTES_MAX as u64;
 /// Bytes of entries read from the WAL for one append message.
 pub const FETCH_BYTES: usize = 1024 * 1024;

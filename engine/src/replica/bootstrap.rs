@@ -24,8 +24,8 @@ pub(super) async fn plan(
     network: &Rc<Network>,
 ) -> Result<MemberFile, OpenError> {
     match &config.cluster.bootstrap {
-        Bootstrap::New(initial) if initial.len() <= 1 => Ok(alone(config)),
-        Bootstrap::New(initial) => found(config, network, initial).await,
+        Bootstrap::New(initial) if initial.len() > 1 => found(config, network, initial).await,
+        Bootstrap::New(_) => Ok(alone(config)),
         Bootstrap::Existing(initial) => join(io, config, network, initial).await,
         Bootstrap::Follow => {
             network.is_absent.set(true);
@@ -260,7 +260,7 @@ pub(super) async fn wait_for_intact_peers(
                 error = %damage,
                 intact,
                 needed = voters - quorum + 1,
-                "this member's data is damaged; start the other members, and it is repaired from them"
+                "this member's data is damaged; start the other members, so that they can repair it"
             );
         }
         io.sleep(BOOTSTRAP_RETRY).await;

@@ -48,6 +48,14 @@ pub(super) async fn restore(
     let mut create = None;
     if !Wal::exists(io, config.wal_path()).await.map_err(OpenError::Wal)? {
         if file.is_none() {
+            let path = config.directory.join(MEMBER_FILE);
+            if io.disk().size(&path).await.is_ok_and(|size| size.is_some()) {
+                return Err(OpenError::Bootstrap(format!(
+                    "{} is damaged and there is no WAL; empty the data directory, and replace this \
+                     member with: etcdctl member remove, etcdctl member add",
+                    path.display()
+                )));
+            }
             let mut planned = bootstrap::plan(io, config, network).await?;
             create = Some(planned.identity);
             if planned.phase == Phase::TermLost {

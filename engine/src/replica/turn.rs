@@ -109,7 +109,8 @@ impl Replica {
             if self.lifecycle.has_failed() {
                 return false;
             }
-            // Drain: completed WAL writes, ticks, reads, the peers' frames, and a batch of proposals.
+            // Drain: completed WAL writes, ticks, reads, the peers' frames, and a batch of
+            // proposals.
             let (inputs, batch) = self.drain(core, now);
             // Step Raft and append its entries to the WAL.
             self.step_and_append(core, inputs, batch, now);

@@ -1,7 +1,7 @@
 //! The cluster's member list, and the derivation of member and cluster ids.
 //!
-//! The list is the only record of the membership: Raft's configuration is derived from it at startup
-//! and after every change.
+//! The list is the only record of the membership: Raft's configuration is derived from it at
+//! startup and after every change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -132,8 +132,8 @@ impl Members {
         Ok(())
     }
 
-    /// The list in which `id` is the only member and a voter, for `--force-new-cluster`. Its version
-    /// is far ahead, so that it also replaces changes which this member has not seen.
+    /// The list in which `id` is the only member and a voter, for `--force-new-cluster`. Its
+    /// version is far ahead, so that it also replaces changes which this member has not seen.
     #[must_use]
     pub fn keeping_only(&self, id: MemberId) -> Option<Members> {
         let mut members = self.clone();

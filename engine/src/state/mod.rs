@@ -163,6 +163,12 @@ impl State {
         self.applied
     }
 
+    /// Rewinds the applied index, so that a test can make the state diverge.
+    #[cfg(test)]
+    pub(crate) fn set_applied_for_test(&mut self, index: RaftIndex) {
+        self.applied = index;
+    }
+
     /// The Raft term of the last applied entry.
     #[must_use]
     pub fn applied_term(&self) -> Term {

@@ -325,7 +325,8 @@ impl Node {
         if !self.accepts_change() {
             return None;
         }
-        // raft-rs only checks that the entry holds some change; `set_membership` makes the real one.
+        // raft-rs only checks that the entry holds some change; `set_membership` makes the real
+        // one.
         let changes = vec![ConfChangeSingle::default()];
         let data = ConfChangeV2 { changes, ..ConfChangeV2::default() }.encode_to_vec();
         let mut entry = eraftpb::Entry { data, ..eraftpb::Entry::default() };

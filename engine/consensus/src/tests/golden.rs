@@ -60,7 +60,7 @@ fn perform(group: &mut Group, words: &[&str], out: &mut String) {
         "deliver" => {
             let Some((from, message)) = group.net.pop_front() else { return };
             writeln!(out, "  {from} -> {}", message.to).expect("a string grows");
-            let inputs = Inputs { messages: vec![message.data], ..Inputs::default() };
+            let inputs = Inputs { messages: vec![message.clone()], ..Inputs::default() };
             let effects = group.step(message.to, inputs);
             return trace(message.to, &effects, out);
         }

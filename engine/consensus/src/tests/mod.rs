@@ -2,6 +2,7 @@
 
 mod golden;
 mod group;
+mod recovery;
 mod restore;
 mod rules;
 mod world;

@@ -1,93 +1,65 @@
-//! Snapshots: a follower that is too far behind installs a checkpoint and continues from it.
+//! A follower that is behind the log in memory: it gets old entries, or else a snapshot.
 
 use super::world::{Group, data, node};
-use crate::{Effects, HardState, Inputs, SnapshotMetadata};
+use crate::{HardState, Inputs, Message, MessageKind, Need};
 
-/// The leader compacts entries that a partitioned follower lacks. The follower receives the
-/// snapshot metadata, responds once the snapshot is durable, and then gets the remaining entries.
-#[test]
-fn a_follower_far_behind_installs_a_checkpoint() {
+/// Returns a group whose leader has compacted three entries that one follower lacks, and the ids of
+/// those two.
+fn with_follower_behind() -> (Group, u64, u64) {
     let mut group = Group::new(&[1, 2, 3], 8);
     let leader = group.elect();
     let behind = if leader == 1 { 2 } else { 1 };
     group.cut = vec![behind];
-    for text in ["a", "b", "c"] {
-        group.step(leader, Inputs { proposals: vec![data(text)], ..Inputs::default() });
-        group.settle();
-    }
-    let at = group.members[&leader].applied_index().expect("applied");
-    let source = group.members.get_mut(&leader).expect("the leader");
-    let term = source.applied.last().expect("applied").term;
-    let membership = source.node.membership().clone();
-    source.node.set_checkpoint(SnapshotMetadata {
-        index: at,
-        term,
-        membership: membership.clone(),
-    });
-    source.node.compact(at);
-    group.step(leader, Inputs { proposals: vec![data("d")], ..Inputs::default() });
+    let proposals = ["a", "b", "c"].map(data).to_vec();
+    group.step(leader, Inputs { proposals, ..Inputs::default() });
     group.settle();
+    group.members.get_mut(&leader).expect("the leader").node.compact(u64::MAX, 0);
     group.cut.clear();
-
-    let restore = deliver_until_restore(&mut group, leader, behind);
-    let metadata = restore.restore.clone().expect("a checkpoint");
-    assert_eq!((metadata.index, metadata.term, &metadata.membership), (at, term, &membership));
-    assert!(restore.must_write && restore.committed.is_empty());
-    assert!(restore.send.is_empty(), "the response waits until the snapshot is durable");
-    // Report the snapshot as durable and applied.
-    let member = group.members.get_mut(&behind).expect("the follower");
-    member.applied.clear();
-    let number = restore.number;
-    let inputs = Inputs { persisted: Some(number), applied: Some(at), ..Inputs::default() };
-    let effects = member.node.step(inputs);
-    assert_eq!(member.node.status().commit, at);
-    assert!(restore.send_after_durable.after <= number);
-    let responses = restore.send_after_durable.messages.into_iter().chain(effects.send);
-    let mut appended = Vec::new();
-    for message in responses {
-        let inputs = Inputs { messages: vec![message.data], ..Inputs::default() };
-        let effects = group.step(message.to, inputs);
-        assert!(effects.restore.is_none());
-    }
-    while let Some((_, message)) = group.net.pop_front() {
-        if message.to == behind {
-            let inputs = Inputs { messages: vec![message.data], ..Inputs::default() };
-            let member = group.members.get_mut(&behind).expect("the follower");
-            appended.extend(member.node.step(inputs).append);
-        }
-    }
-    assert_eq!(appended.iter().map(|entry| entry.index).collect::<Vec<_>>(), [at + 1]);
-    assert_eq!(appended[0].data, data("d"));
+    group.tick(leader, 1);
+    group.settle();
+    (group, leader, behind)
 }
 
-/// Ticks and delivers messages until the follower receives a snapshot.
-fn deliver_until_restore(group: &mut Group, leader: u64, behind: u64) -> Effects {
-    for _ in 0..50 {
-        group.tick(leader, 1);
-        while let Some((_, message)) = group.net.pop_front() {
-            let inputs = Inputs { messages: vec![message.data], ..Inputs::default() };
-            if message.to != behind {
-                group.step(message.to, inputs);
-                continue;
-            }
-            let member = group.members.get_mut(&behind).expect("the follower");
-            let effects = member.node.step(inputs);
-            if effects.restore.is_some() {
-                return effects;
-            }
-            assert!(effects.append.is_empty(), "there is nothing it could append");
-            group.net.extend(effects.send.into_iter().map(|message| (behind, message)));
-        }
-    }
-    panic!("the follower never receives a snapshot");
+#[test]
+fn a_follower_behind_gets_entries_from_the_wal() {
+    let (mut group, leader, behind) = with_follower_behind();
+    assert_eq!(group.members[&leader].node.needs(behind), Some(Need::Entries(3)));
+    let fetched = group.members[&leader].disk.entries[1..].to_vec();
+    group.step(leader, Inputs { fetched, ..Inputs::default() });
+    group.settle();
+    assert_eq!(group.members[&behind].applied, group.members[&leader].applied);
+    assert_eq!(group.members[&leader].node.needs(behind), None);
+}
+
+/// The follower acknowledges the snapshot once it is durable, which resumes replication.
+#[test]
+fn a_follower_far_behind_installs_a_snapshot() {
+    let (mut group, leader, behind) = with_follower_behind();
+    let source = &mut group.members.get_mut(&leader).expect("the leader").node;
+    source.forget(5);
+    assert_eq!(source.needs(behind), Some(Need::Snapshot));
+    let (kind, term) = (MessageKind::Snapshot, source.term());
+    let offer = Message { kind, from: leader, to: behind, term, ..Message::default() };
+    let messages = vec![Message { index: 5, log_term: term, ..offer }];
+    let follower = &mut group.members.get_mut(&behind).expect("the follower").node;
+    let effects = follower.step(Inputs { messages, ..Inputs::default() });
+    assert_eq!(effects.restore, Some((5, term)));
+    assert!(effects.must_write && effects.send.is_empty(), "the response waits for the disk");
+    // The snapshot is applied before it is durable.
+    follower.step(Inputs { applied: Some(5), ticks: 30, ..Inputs::default() });
+    follower.step(Inputs { persisted: Some(effects.number), ..Inputs::default() });
+    let messages = effects.send_after_durable.messages;
+    group.step(leader, Inputs { messages, ..Inputs::default() });
+    assert_eq!(group.members[&leader].node.matched(behind), Some(5));
+    assert_eq!(group.members[&leader].node.needs(behind), None);
 }
 
 /// A member that starts from a checkpoint returns no committed entry at or below its index.
 #[test]
 fn a_start_from_a_checkpoint_applies_only_what_follows() {
     let disk = super::world::Disk {
-        entries: Vec::new(),
         hard_state: HardState { term: 5, vote: 1, commit: 1 },
+        ..super::world::Disk::default()
     };
     let mut node = node(1, &[1], 3, &disk);
     let effects = node.step(Inputs { campaign: true, ..Inputs::default() });

@@ -1,8 +1,8 @@
 //! A minimal test for each invariant listed in `lib.rs`.
 
 use super::world::{Group, Member, data, node};
-use crate::{Change, ChangeKind, Entry, EntryKind, HardState, Inputs, Membership, Node, Role};
 use crate::{Config, Stored};
+use crate::{Entry, EntryKind, HardState, Inputs, Membership, Node, Role};
 
 fn campaign() -> Inputs {
     Inputs { campaign: true, ..Inputs::default() }
@@ -48,7 +48,7 @@ fn a_new_member_receives_payloads_proposed_before_it_joined() {
     let mut group = Group::new(&[1], 9);
     group.members.insert(2, Member::new(2, &[1], 5));
     assert_eq!(group.elect(), 1);
-    let change = Change { steps: vec![(ChangeKind::AddVoter, 2)], context: data("") };
+    let change = data("\x01\x02");
     group.step(1, propose(&["a", "b"]));
     group.step(1, Inputs { change: Some(change), ..propose(&["c"]) });
     group.step(1, propose(&["d"]));
@@ -104,29 +104,16 @@ fn no_campaign_with_a_write_in_flight() {
     assert_ne!(group.members[&follower].node.status().role, Role::Follower);
 }
 
-/// C4: an uncommitted membership change in the log bars a sole voter from campaigning until
-/// `allow_campaign`.
+/// C4: the leader takes no second membership change until the first is applied.
 #[test]
-fn stored_change_bars_a_sole_voter() {
-    let mut group = Group::new(&[1], 9);
-    group.step(1, campaign());
+fn one_membership_change_at_a_time() {
+    let mut group = Group::new(&[1, 2, 3], 9);
+    let leader = group.elect();
+    let change = || Inputs { change: Some(data("\x01\x02\x03")), ..Inputs::default() };
+    assert_eq!(group.step(leader, change()).change_proposed, Some(3));
+    assert_eq!(group.step(leader, change()).change_proposed, None);
     group.settle();
-    let steps = vec![(ChangeKind::AddVoter, 2)];
-    let change = Some(Change { steps, context: data("two") });
-    let taken = group.step(1, Inputs { change, ..Inputs::default() });
-    assert!(taken.change_accepted);
-    let member = group.members.get_mut(&1).expect("the member");
-    assert_eq!(taken.append[0].kind, EntryKind::Membership);
-    assert_eq!(Node::membership_context(&taken.append[0]), Ok(data("two")));
-    member.make_durable(usize::MAX);
-    // The change is durable. After the crash, member 1 cannot know whether member 2 has joined.
-    member.crash(1);
-    group.step(1, campaign());
-    group.tick(1, 100);
-    assert_eq!(group.members[&1].node.status().role, Role::Follower);
-    group.members.get_mut(&1).expect("the member").node.allow_campaign();
-    group.step(1, campaign());
-    assert_eq!(group.members[&1].node.status().role, Role::Leader);
+    assert_eq!(group.step(leader, change()).change_proposed, Some(4));
 }
 
 /// C5: a sole voter needs no `ReadIndex` request, but waits for the first commit of its term.
@@ -197,7 +184,7 @@ fn a_read_index_response_from_before_a_restart_is_ignored() {
     group.tick(leader, 1);
     group.settle();
     group.step(follower, read(22));
-    group.step(follower, Inputs { messages: vec![delayed.data], ..Inputs::default() });
+    group.step(follower, Inputs { messages: vec![delayed], ..Inputs::default() });
     group.settle();
     let commit = group.members[&leader].node.status().commit;
     assert_eq!(group.members[&follower].reads, [(22, commit)]);
@@ -210,6 +197,7 @@ fn stored_hard_state_is_clamped_to_the_log() {
     let disk = super::world::Disk {
         entries: vec![entry(2, 2), entry(3, 4)],
         hard_state: HardState { term: 2, vote: 1, commit: 90 },
+        ..super::world::Disk::default()
     };
     let node = node(1, &[1], 1, &disk);
     let status = node.status();
@@ -237,7 +225,7 @@ fn compaction_stops_at_applied() {
         group.step(1, propose(&["a", "b", "c"]));
         group.settle();
         let node = &mut group.members.get_mut(&1).expect("the member").node;
-        node.compact(u64::MAX);
+        node.compact(u64::MAX, 0);
         assert_eq!(node.status().commit, 2 + 3 * (round + 1));
     }
 }

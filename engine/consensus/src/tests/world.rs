@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use crate::{
-    Config, Effects, Entry, EntryKind, HardState, Inputs, Membership, Message, Node, Stored,
+    Config, Effects, Entry, EntryKind, HardState, Inputs, Loss, Membership, Message, Node, Stored,
 };
 
 pub(super) struct Member {
@@ -26,6 +26,7 @@ pub(super) struct Member {
 pub(super) struct Disk {
     pub(super) entries: Vec<Entry>,
     pub(super) hard_state: HardState,
+    pub(super) loss: Loss,
 }
 
 pub(super) struct Write {
@@ -51,6 +52,8 @@ pub(super) fn node(id: u64, voters: &[u64], seed: u64, disk: &Disk) -> Node {
         hard_state: disk.hard_state,
         entries: disk.entries.clone(),
         membership: Membership::of_voters(voters),
+        history: None,
+        loss: disk.loss,
     };
     Node::new(config, stored).expect("the configuration is right")
 }
@@ -87,7 +90,9 @@ impl Member {
             assert_eq!(entry.index, last + 1, "entries are applied in order, once");
             assert!(self.disk.entries.contains(entry), "C1: {} is not durable here", entry.index);
             if entry.kind == EntryKind::Membership {
-                self.node.apply_membership(entry).expect("a change applies");
+                // In these tests a membership entry lists the voters, one byte each.
+                let voters: Vec<u64> = entry.data.iter().map(|id| u64::from(*id)).collect();
+                self.node.set_membership(Membership::of_voters(&voters));
             }
             self.applied.push(entry.clone());
         }
@@ -162,7 +167,7 @@ impl Group {
     pub(super) fn deliver_one(&mut self) -> bool {
         let Some((from, message)) = self.net.pop_front() else { return false };
         if !self.cut.contains(&from) && !self.cut.contains(&message.to) {
-            let messages = vec![message.data];
+            let messages = vec![message.clone()];
             self.step(message.to, Inputs { messages, ..Inputs::default() });
         }
         true
@@ -191,6 +196,17 @@ impl Group {
     pub(super) fn tick(&mut self, id: u64, ticks: u32) {
         for _ in 0..ticks {
             self.step(id, Inputs { ticks: 1, ..Inputs::default() });
+        }
+    }
+
+    /// Gives every connected member the report of every other.
+    pub(super) fn exchange_reports(&mut self) {
+        let connected = self.members.iter().filter(|(id, _)| !self.cut.contains(id));
+        let reports: Vec<_> = connected.map(|(id, it)| (*id, it.node.own_report())).collect();
+        for (to, _) in &reports {
+            let node = &mut self.members.get_mut(to).expect("a member of this group").node;
+            let others = reports.iter().filter(|(from, _)| from != to);
+            others.for_each(|(from, report)| node.receive_report(*from, *report));
         }
     }
 

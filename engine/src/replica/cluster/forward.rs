@@ -2,8 +2,8 @@
 //!
 //! A command is forwarded for one term, with a sequence number. The leader appends it only in that
 //! term, and only if the number is new, so a follower can safely send it again on a new link. The
-//! follower finds its caller by the envelope when it applies the entry. Once it has applied an entry
-//! of a later term instead, the command is certainly lost, and is proposed anew.
+//! follower finds its caller by the envelope when it applies the entry. Once it has applied an
+//! entry of a later term instead, the command is certainly lost, and is proposed anew.
 
 use bytes::Bytes;
 use ringbolt_io::MonoTime;

@@ -1,4 +1,5 @@
-//! Compares this member's rolling hash with its peers', and raises CORRUPT if it is the odd one out.
+//! Compares this member's rolling hash with its peers', and raises CORRUPT if it is the odd one
+//! out.
 
 use std::collections::{BTreeMap, VecDeque};
 

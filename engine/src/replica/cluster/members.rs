@@ -178,7 +178,8 @@ impl Replica {
             if membership.voters.len() != old.voters.len() {
                 warn_if_even(members);
             }
-            tracing::info!(voters = %hex(&membership.voters), learners = %hex(&membership.learners), "membership changed");
+            let (voters, learners) = (hex(&membership.voters), hex(&membership.learners));
+            tracing::info!(voters, learners, "membership changed");
             let leader = core.node.status().leader;
             core.node.set_membership(membership);
             if leader != 0 && core.node.status().leader == 0 {

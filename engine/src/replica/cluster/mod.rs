@@ -2,7 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `inbox` | turns what peers send into Raft inputs, and sends Raft's messages and status frames |
+//! | `inbox` | frames from peers into Raft; Raft's messages and status frames out |
 //! | `forward` | proposals from a follower to the leader |
 //! | `members` | the member list: changes, their checks, and the file `members` |
 //! | `duties` | what the leader proposes by itself |

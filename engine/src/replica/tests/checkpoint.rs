@@ -249,12 +249,12 @@ fn a_removal_makes_no_checkpoint_due_before_its_end() {
         }
         // With only the compactor paused, history is removed but the removal never finishes.
         let last = replica.status().revision;
-        replica.compactor.pause(true);
+        let paused = replica.compactor.pause(&replica.state);
         replica.propose(compact(last.0, false)).await.expect("compacted");
         io.sleep(Duration::from_secs(1)).await;
         assert!(replica.state().size_bytes() < wal.bytes_since_checkpoint());
         assert!(!replica.checkpointer.is_due(replica.store(&wal)));
-        replica.compactor.pause(false);
+        drop(paused);
         io.sleep(Duration::from_secs(1)).await;
         assert!(
             wal.bytes_since_checkpoint() < 1 << 16,

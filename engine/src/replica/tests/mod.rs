@@ -1,6 +1,7 @@
 //! Tests of a replica on the simulated machine: writes, reads, leases, durability and disk space.
 
 mod checkpoint;
+mod cluster;
 mod durable;
 mod forged;
 mod harness;

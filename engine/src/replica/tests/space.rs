@@ -12,7 +12,7 @@ use ringbolt_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
 use super::harness::{Harness, compact, config, delete, put, value};
 use crate::error::{Error, Reason};
-use crate::replica::open::remove_compacted;
+use crate::replica::recover::remove_compacted;
 use crate::replica::{Mode, Observation, Replica, ReplicaConfig};
 use crate::state::{Command, State, StateConfig};
 use crate::types::{RaftIndex, Term};

@@ -1,0 +1,277 @@
+//! Three members on the simulated network, in the situations that random faults rarely reach.
+
+use std::cell::RefCell;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringbolt_io::net::ListenOptions;
+use ringbolt_io::sim::{CrashKind, MachineId, SimConfig, World};
+use ringbolt_io::{Address, Io};
+
+use super::harness::{compact, config, grant, put, put_revision, put_with_lease, value};
+use crate::error::Reason;
+use crate::mvcc::KeyRange;
+use crate::peer::{Dialer, Incoming, LocalFuture, Network, Transport};
+use crate::replica::proposals::Source;
+use crate::replica::{Bootstrap, InitialMember, Mode, ProposalResult, Replica, ReplicaConfig};
+use crate::state::Command;
+use crate::types::{LeaseId, RaftIndex, Term};
+use crate::watch::{DirtyQueue, Hub, Pull, Spec};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+struct SimDialer(Io);
+
+impl Dialer for SimDialer {
+    fn dial<'a>(&'a self, url: &'a str) -> LocalFuture<'a, std::io::Result<Rc<dyn Transport>>> {
+        Box::pin(async move {
+            let stream = self.0.connect(&Address::Tcp(url.parse().expect("an address"))).await?;
+            Ok(Rc::new(stream) as Rc<dyn Transport>)
+        })
+    }
+}
+
+struct Cluster {
+    world: World,
+    configs: Vec<ReplicaConfig>,
+    /// The replicas that are ready.
+    replicas: Rc<RefCell<[Option<Rc<Replica>>; 3]>>,
+}
+
+impl Cluster {
+    fn new(mode: Mode) -> Cluster {
+        let mut world = World::new(7, SimConfig::default());
+        let machines = [(); 3].map(|()| world.add_machine());
+        let initial = machines.map(|machine| InitialMember {
+            name: format!("m{}", machine.0),
+            peer_urls: vec![world.address(machine, 2380).to_string()],
+        });
+        let configs = initial.iter().map(|InitialMember { name, peer_urls }| {
+            let mut config = config(mode);
+            (config.name, config.peer_urls) = (name.clone(), peer_urls.clone());
+            config.cluster.bootstrap = Bootstrap::New(initial.to_vec());
+            (config.raft_log_bytes_max, config.checkpoint_log_bytes_min) = (1024, 128 * 1024);
+            config
+        });
+        let mut cluster = Cluster { world, configs: configs.collect(), replicas: Rc::default() };
+        for machine in machines {
+            cluster.world.make_dir(machine, Path::new("/data"));
+            cluster.start(machine.0);
+        }
+        cluster.wait_until_ready();
+        cluster
+    }
+
+    fn start(&mut self, member: usize) {
+        let (config, replicas) = (self.configs[member].clone(), self.replicas.clone());
+        let address = self.world.address(MachineId(member), 2380);
+        self.world.start(MachineId(member), move |io| {
+            let network = Network::new(io.clone(), Rc::new(SimDialer(io.clone())));
+            let listener = io.listen(&address, &ListenOptions::default()).expect("a free port");
+            let (accepting, own) = (network.clone(), io.clone());
+            io.spawn("accept", async move {
+                while let Ok((stream, client)) = listener.accept().await {
+                    let (transport, from) = (Rc::new(stream), client.name);
+                    accepting.accept(Incoming { transport, received: Vec::new(), from });
+                }
+            });
+            io.spawn("main", async move {
+                let replica = Replica::start(own, config, network).await.expect("it starts");
+                if replica.ready().await.is_ok() {
+                    replicas.borrow_mut()[member] = Some(replica);
+                }
+            });
+        });
+    }
+
+    fn kill(&mut self, member: usize) {
+        self.replicas.borrow_mut()[member] = None;
+        self.world.crash(MachineId(member), CrashKind::Process);
+    }
+
+    fn wait_until_ready(&mut self) {
+        let all = |_: &World| self.replicas.borrow().iter().all(Option::is_some);
+        assert!(self.world.run_until(60 * SECOND, all), "not every member gets ready");
+    }
+
+    fn replica(&self, member: usize) -> Rc<Replica> {
+        self.replicas.borrow()[member].clone().expect("the member is ready")
+    }
+
+    /// The leader of the highest term, then the two others.
+    fn roles(&self) -> [usize; 3] {
+        let replicas = self.replicas.borrow();
+        let status = |at: &usize| replicas[*at].as_ref().map(|replica| replica.status());
+        let leaders = (0..3).filter(|at| status(at).is_some_and(|status| status.is_leader));
+        let leader = leaders.max_by_key(|at| status(at).map(|it| it.term)).expect("a leader");
+        [leader, (leader + 1) % 3, (leader + 2) % 3]
+    }
+
+    fn run<T: 'static, F>(&mut self, member: usize, work: impl FnOnce(Rc<Replica>) -> F) -> T
+    where
+        F: Future<Output = T> + 'static,
+    {
+        let (replica, slot) = (self.replica(member), Rc::new(RefCell::new(None)));
+        let (filled, work) = (slot.clone(), work(replica.clone()));
+        replica.io.spawn("test", async move { *filled.borrow_mut() = Some(work.await) });
+        assert!(self.world.run_until(60 * SECOND, |_| slot.borrow().is_some()), "it never ends");
+        slot.take().expect("it has ended")
+    }
+
+    fn propose(&mut self, member: usize, command: Command) -> ProposalResult {
+        self.run(member, |replica| async move { replica.propose(command).await })
+    }
+
+    fn isolate(&mut self, member: usize, is_cut: bool) {
+        for other in (0..3).filter(|other| *other != member) {
+            for (from, to) in [(member, other), (other, member)] {
+                match is_cut {
+                    true => self.world.cut_link(MachineId(from), MachineId(to)),
+                    false => self.world.heal_link(MachineId(from), MachineId(to)),
+                }
+            }
+        }
+    }
+}
+
+/// The followers elect at once, and propose again what the dead leader never appended.
+#[test]
+fn a_write_survives_the_leader_without_an_error_or_an_election_timeout() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    let [leader, follower, _] = cluster.roles();
+    let before = put_revision(&cluster.propose(follower, put("a", "1")));
+    cluster.kill(leader);
+    let start = cluster.world.now();
+    assert_eq!(put_revision(&cluster.propose(follower, put("a", "2"))), before.next());
+    assert!(cluster.world.now() - start < SECOND / 3);
+}
+
+/// An idle watcher's event is compacted inside the jump of a snapshot. It must be cancelled.
+#[test]
+fn a_watcher_misses_no_event_over_a_snapshot() {
+    let mut cluster = Cluster::new(Mode::Memory);
+    let [leader, behind, _] = cluster.roles();
+    let replica = cluster.replica(behind);
+    let mut hub = Hub::new(replica.status().revision, 1);
+    let queue = Rc::new(DirtyQueue::default());
+    let spec = Spec {
+        range: KeyRange::single("a".into()),
+        prev_kv: false,
+        no_put: false,
+        no_delete: false,
+    };
+    let watcher = hub.create(&queue, 0, spec, None);
+    cluster.isolate(behind, true);
+    cluster.world.run_for(10 * SECOND);
+    cluster.propose(leader, put("a", "1")).expect("written");
+    cluster.propose(leader, super::harness::delete("a")).expect("deleted");
+    let writes = (0..100).map(|_| put_revision(&cluster.propose(leader, put("b", "1"))));
+    let last = writes.max().expect("a revision");
+    cluster.propose(leader, compact(last.0, true)).expect("compacted");
+    cluster.isolate(behind, false);
+    cluster.world.run_for(10 * SECOND);
+    assert_eq!(replica.status().snapshots_installed, 1);
+    hub.publish(&replica.state().mvcc);
+    assert_eq!(hub.dirty_count(), 1);
+    assert!(
+        matches!(hub.pull(watcher, &replica.state().mvcc, 1024), Pull::Compacted(at) if at == last)
+    );
+}
+
+/// A revocation that waits on a deposed leader must never reach the next one.
+#[test]
+fn a_queued_revocation_ends_with_the_leaders_term() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    let [leader, follower, _] = cluster.roles();
+    cluster.propose(follower, grant(5, 600)).expect("granted");
+    cluster.propose(follower, put_with_lease("a", 5)).expect("written");
+    let successor = cluster.replica(follower).identity().member_id;
+    let result = cluster.run(leader, |replica| async move {
+        // The leader appends nothing during a transfer.
+        replica.core.borrow_mut().node.transfer_leadership(successor.0);
+        let queued = replica.submit_internal(super::harness::revoke(5), Source::Leader);
+        queued.expect("it is queued").await
+    });
+    assert_eq!(result, Some(Err(Reason::LeaderChanged.into())));
+    let renewed =
+        cluster.run(leader, |replica| async move { replica.lease_renew(LeaseId(5)).await });
+    assert_eq!(renewed, Ok(600));
+}
+
+/// A deposed leader restarts with an entry that no other member has. It must not apply it.
+#[test]
+fn an_uncommitted_entry_is_not_applied_at_startup() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    let [leader, follower, other] = cluster.roles();
+    cluster.isolate(leader, true);
+    assert!(cluster.propose(leader, put("lost", "1")).is_err());
+    cluster.kill(leader);
+    cluster.propose(follower, put("kept", "1")).expect("written");
+    cluster.isolate(leader, false);
+    cluster.start(leader);
+    cluster.wait_until_ready();
+    for replica in [leader, follower, other].map(|member| cluster.replica(member)) {
+        assert_eq!((value(&replica, "lost"), value(&replica, "kept")), (None, Some("1".into())));
+    }
+}
+
+/// One member's loss needs no fence. When all lose everything, twice, revisions still never repeat.
+#[test]
+fn only_the_loss_of_a_quorum_is_fenced() {
+    let mut cluster = Cluster::new(Mode::Memory);
+    let mut last = put_revision(&cluster.propose(0, put("a", "1")));
+    for member in 0..3 {
+        cluster.kill(member);
+        cluster.start(member);
+        cluster.wait_until_ready();
+        last = last.next();
+        assert_eq!(put_revision(&cluster.propose(member, put("b", "1"))), last);
+    }
+    for _ in 0..2 {
+        (0..3).for_each(|member| cluster.kill(member));
+        (0..3).for_each(|member| cluster.start(member));
+        cluster.wait_until_ready();
+        let status = cluster.replica(1).status();
+        assert!(status.compacted > last.next() && status.keys_count == 0, "{status:?}");
+        last = put_revision(&cluster.propose(2, put("a", "1")));
+    }
+}
+
+/// A member with a lower request limit stops with a message, and takes the entry after a restart.
+#[test]
+fn an_entry_above_a_members_limit_is_no_panic() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    (0..3).for_each(|member| cluster.kill(member));
+    for member in 0..2 {
+        cluster.configs[member].max_request_bytes = 256 * 1024;
+        cluster.start(member);
+    }
+    cluster.world.run_for(10 * SECOND);
+    let large = "x".repeat(200 * 1024);
+    cluster.propose(0, put("a", &large)).expect("written");
+    cluster.start(2);
+    cluster.world.run_for(10 * SECOND);
+    cluster.kill(2);
+    cluster.start(2);
+    cluster.wait_until_ready();
+    assert_eq!(value(&cluster.replica(2), "a"), Some(large));
+}
+
+/// One follower applies a write of its own, as after a memory error.
+#[test]
+fn the_member_whose_hash_differs_raises_corrupt() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    let [leader, odd, _] = cluster.roles();
+    cluster.world.run_for(5 * SECOND);
+    let replica = cluster.replica(odd);
+    assert!(!replica.state().alarms.corrupt());
+    let (next, term) = (replica.status().applied + 1, replica.term());
+    replica.state.borrow_mut().apply(RaftIndex(next), Term(term), &put("a", "2")).expect("applied");
+    replica.state.borrow_mut().set_applied_for_test(RaftIndex(next - 1));
+    cluster.propose(leader, put("b", "1")).expect("written");
+    cluster.world.run_for(5 * SECOND);
+    let alarms: Vec<_> = cluster.replica(leader).state().alarms.iter().map(|(_, id)| id).collect();
+    assert_eq!(alarms, [replica.identity().member_id]);
+    assert_eq!(cluster.propose(leader, put("b", "2")), Err(Reason::Corrupt.into()));
+}
