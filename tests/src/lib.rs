@@ -1,5 +1,6 @@
 //! Shared code of the whole-system test programs in `bin/`.
 
+pub mod cluster;
 pub mod compare;
 pub mod corrupt;
 pub mod disk;

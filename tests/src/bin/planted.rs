@@ -15,11 +15,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use ringbolt_io::planted::{NAMES, Planted, plant};
+use ringbolt_io::planted::{CLUSTER_NAMES, NAMES, Planted, plant};
+use tests::cluster;
 use tests::sim::control::{Found, search};
 use tests::sim::faults::FaultSet;
+use tests::sim::pace::Pace;
 use tests::sim::replica::ReplicaStore;
 use tests::sim::run::{Options, simulate};
+use tests::sim::store::Mode;
 
 /// Allocation dominates the simulation's run time.
 #[global_allocator]
@@ -50,15 +53,16 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    let names = [&NAMES[..], &CLUSTER_NAMES[..]].concat();
     let chosen = |at: &usize| arguments.only.is_none_or(|only| only == *at);
-    let chosen: Vec<usize> = (0..NAMES.len()).filter(chosen).collect();
+    let chosen: Vec<usize> = (0..names.len()).filter(chosen).collect();
     let next = AtomicUsize::new(0);
-    let rows = Mutex::new(vec![None; NAMES.len()]);
+    let rows = Mutex::new(vec![None; names.len()]);
     thread::scope(|scope| {
         for _ in 0..arguments.threads.max(1) {
             scope.spawn(|| {
                 while let Some(at) = chosen.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let found = find(NAMES[*at].0, &arguments);
+                    let found = find(names[*at].0, &arguments);
                     rows.lock().unwrap_or_else(PoisonError::into_inner)[*at] = found;
                 }
             });
@@ -68,7 +72,7 @@ fn main() -> ExitCode {
     let mut table = comfy_table::Table::new();
     table.set_header(["planted", "seeds", "seconds", "found by", "message"]);
     for at in &chosen {
-        let name = NAMES[*at].1;
+        let name = names[*at].1;
         match &rows[*at] {
             Some((Found { seed, failure, control }, took)) => {
                 let seeds = (seed - arguments.from + 1).to_string();
@@ -104,6 +108,14 @@ fn faults_for(bug: Planted) -> Option<FaultSet> {
     Some(FaultSet::parse(names).expect("names of faults"))
 }
 
+/// A cluster run for a bug. It is longer than a run of one member, since elections take seconds.
+fn cluster_options(bug: Planted, seed: u64, span: Duration) -> cluster::options::Options {
+    // In the safe mode only a damaged member loses its log.
+    let mode = (bug == Planted::VoteWithLostLog).then_some(Mode::NoFsync);
+    let (span, pace) = (4 * span, Some(Pace::Dense));
+    cluster::options::Options { seed, members: 3, span, mode, faults: None, pace }
+}
+
 /// Searches for one bug. Also returns the time taken.
 fn find(bug: Planted, arguments: &Arguments) -> Option<(Found, Duration)> {
     let (begin, from) = (Instant::now(), arguments.from);
@@ -112,7 +124,10 @@ fn find(bug: Planted, arguments: &Arguments) -> Option<(Found, Duration)> {
         let faults = faults_for(bug);
         let options = Options { seed, span, modes: None, faults, pace: None };
         assert!(plant(planted.then_some(bug)), "this program is built with the feature");
-        let failure = simulate::<ReplicaStore>(&options).failure;
+        let failure = match CLUSTER_NAMES.iter().any(|(known, _)| *known == bug) {
+            true => cluster::run::simulate(&cluster_options(bug, seed, span)).0.failure,
+            false => simulate::<ReplicaStore>(&options).failure,
+        };
         plant(None);
         failure
     })?;

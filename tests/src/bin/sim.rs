@@ -10,10 +10,14 @@
 //! sim --hours 500                  run until this many simulated hours have passed
 //! sim --crash-points 20000         crash at every operation, up to this many crash points
 //! sim --seed 12 --crash-at 31 --kind power --mode safe   replay one crash point
+//! sim --members 3 --seeds 1..50    clusters of three members
+//! sim --members 5 --seed 7 --log   one cluster run, with the log of all members
 //! ```
 //!
 //! A failing run is shrunk, also under `--twice`. A failing crash point is not: it is already a
 //! short run without other faults, and the enumeration reaches the earliest operation first.
+//!
+//! A failing cluster run is not shrunk either.
 //!
 //! A large batch of runs that draw their own faults must exercise every kind of fault, or the
 //! command fails.
@@ -27,6 +31,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 use ringbolt_io::sim::CrashKind;
+use tests::cluster;
 use tests::sim::crash_points::{Point, crash_at};
 use tests::sim::faults::{Coverage, FaultSet};
 use tests::sim::pace::Pace;
@@ -95,6 +100,22 @@ struct Arguments {
     /// Continue after a failure instead of stopping.
     #[arg(long)]
     keep_going: bool,
+    /// Simulate clusters of this many members, which have one keyspace.
+    #[arg(long, value_parser = members, conflicts_with_all = ["faults", "crash_points"])]
+    members: Option<usize>,
+    /// As --faults, for the kinds of faults of a cluster.
+    #[arg(long, value_parser = cluster::options::Faults::parse, requires = "members")]
+    cluster_faults: Option<cluster::options::Faults>,
+    /// Fail unless the cluster runs reached every kind of fault and situation.
+    #[arg(long, requires = "members")]
+    covered: bool,
+    /// Print the faults and the members' logs of a cluster run.
+    #[arg(long, requires_all = ["members", "seed"])]
+    log: bool,
+}
+
+fn members(text: &str) -> Result<usize, String> {
+    text.parse().ok().filter(|count| [3, 5].contains(count)).ok_or_else(|| "3 or 5".to_owned())
 }
 
 /// The modes of a run's keyspaces.
@@ -136,6 +157,7 @@ struct Total {
     failures: AtomicU64,
     stop: AtomicBool,
     sum: Mutex<Report>,
+    cluster: Mutex<cluster::coverage::Coverage>,
 }
 
 impl Total {
@@ -194,6 +216,9 @@ fn show_progress(total: &Total, hours: u64) {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if arguments.log {
+        cluster::log::enable();
+    }
     let begin = Instant::now();
     let total = Total::default();
     let (from, to) = match (arguments.seed, arguments.seeds) {
@@ -238,6 +263,15 @@ fn main() -> ExitCode {
 /// Whether the runs met the coverage requirement: every kind of fault for random runs, a checkpoint
 /// for crash points. Small batches are exempt.
 fn is_covered(total: &Total, arguments: &Arguments) -> bool {
+    if arguments.members.is_some() {
+        let coverage = total.cluster.lock().unwrap_or_else(PoisonError::into_inner);
+        print!("{coverage}");
+        let missing = if arguments.covered { coverage.missing() } else { Vec::new() };
+        if !missing.is_empty() {
+            println!("FAILED: these never occurred: {}", missing.join(", "));
+        }
+        return missing.is_empty();
+    }
     let points = arguments.crash_points.is_some() || arguments.crash_at.is_some();
     let beside = total.sum.lock().unwrap_or_else(PoisonError::into_inner).checkpoints;
     if arguments.crash_points.is_some_and(|wanted| wanted >= POINTS_COVERED_FROM) {
@@ -268,7 +302,10 @@ fn one_seed(seed: u64, arguments: &Arguments, total: &Total) -> bool {
         }
         (None, Some(wanted)) => enumerate(seed, wanted, arguments, total),
         (None, None) => {
-            random(seed, arguments, total);
+            match arguments.members {
+                Some(members) => random_cluster(seed, members, arguments, total),
+                None => random(seed, arguments, total),
+            }
             true
         }
     }
@@ -312,6 +349,23 @@ fn random(seed: u64, arguments: &Arguments, total: &Total) {
     if arguments.seed.is_some() {
         println!("seed {seed}: trace {:016x}, faults {}", report.trace_hash, options.faults());
     }
+}
+
+fn random_cluster(seed: u64, members: usize, arguments: &Arguments, total: &Total) {
+    let (span, pace) = (Duration::from_secs(arguments.span_s), arguments.pace);
+    let mode = modes(arguments).map(|modes| modes[0]);
+    let faults = arguments.cluster_faults.clone();
+    let options = cluster::options::Options { seed, members, span, mode, faults, pace };
+    let (mut report, coverage) = cluster::run::simulate(&options);
+    let is_repeated = arguments.twice && report.failure.is_none();
+    if is_repeated && cluster::run::simulate(&options).0.trace_hash != report.trace_hash {
+        report.failure = Some("two runs, two traces".to_owned());
+    }
+    total.cluster.lock().unwrap_or_else(PoisonError::into_inner).add(&coverage);
+    let common = Options { seed, span, modes: modes(arguments), faults: None, pace };
+    let faults = options.faults.map(|faults| format!(" --cluster-faults {faults}"));
+    let (common, faults) = (replay_of(&common, arguments.twice), faults.unwrap_or_default());
+    total.add(&report, &format!("--members {members} {common}{faults}"), arguments.keep_going);
 }
 
 /// The arguments that replay this run: the seed and every option not derived from it.

@@ -397,6 +397,17 @@ impl LeaseChecker {
         }
     }
 
+    /// Forgets which leases exist, because any grant or revocation may have been lost. Requests in
+    /// flight stay open.
+    pub fn forget(&mut self) {
+        for (id, lease) in &mut self.leases {
+            (lease.certain, lease.dead, lease.began) = (false, false, None);
+            lease.generation += 1;
+            lease.renewals.clear();
+            self.alive.insert(*id);
+        }
+    }
+
     /// Ids of the leases that may exist.
     pub fn maybe_alive(&self) -> impl Iterator<Item = i64> {
         self.alive.iter().copied()

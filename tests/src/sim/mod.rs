@@ -44,6 +44,7 @@ pub mod oracle;
 pub mod pace;
 pub mod recovery;
 pub mod replica;
+mod replicated;
 pub mod request;
 pub mod run;
 pub mod shrink;

@@ -39,6 +39,13 @@ impl Model {
         Model { revision: 1, ..Model::default() }
     }
 
+    /// A store that holds `state` at `revision`, without any history.
+    #[must_use]
+    pub fn at(revision: i64, state: Vec<KeyValue>) -> Model {
+        let keys = state.into_iter().map(|kv| (kv.key.clone(), vec![(kv.mod_revision, Some(kv))]));
+        Model { keys: keys.collect(), log: BTreeMap::new(), revision }
+    }
+
     /// The current revision.
     #[must_use]
     pub fn revision(&self) -> i64 {

@@ -72,7 +72,7 @@ pub struct Oracle {
     pub(super) model: Model,
     pub(super) leases: LeaseChecker,
     next_call: u64,
-    pending: BTreeMap<u64, Call>,
+    pub(super) pending: BTreeMap<u64, Call>,
     /// Calls with an unknown outcome. They may still take effect in this incarnation.
     pub(super) unknown: BTreeMap<u64, Call>,
     /// Revisions that no response has claimed yet, with their publication times.

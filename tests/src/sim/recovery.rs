@@ -239,7 +239,7 @@ fn visible<'a>(
 }
 
 /// Describes the first difference between two states.
-pub(super) fn difference(expected: &[KeyValue], actual: &[KeyValue]) -> String {
+pub(crate) fn difference(expected: &[KeyValue], actual: &[KeyValue]) -> String {
     let missing = expected.iter().find(|kv| !actual.contains(kv));
     let extra = actual.iter().find(|kv| !expected.contains(kv));
     format!(

@@ -68,7 +68,8 @@ impl Drop for ReplicaWatch {
     }
 }
 
-fn config(setup: &Setup) -> ReplicaConfig {
+/// The settings of a replica without peers.
+pub(crate) fn config(setup: &Setup) -> ReplicaConfig {
     let mode = match setup.mode {
         Mode::Safe => replica::Mode::Safe,
         Mode::NoFsync => replica::Mode::NoFsync,
@@ -99,6 +100,23 @@ fn wal_config(setup: &Setup) -> Option<WalConfig> {
 }
 
 impl ReplicaStore {
+    /// Puts a watch hub in front of a replica that accepts requests.
+    pub(crate) fn serving(io: &Io, replica: Rc<Replica>) -> Rc<ReplicaStore> {
+        let limits = validate::Limits {
+            max_txn_ops: replica.config().max_txn_ops,
+            max_request_bytes: replica.config().max_request_bytes,
+        };
+        let revision = replica.state().mvcc.revision();
+        let hub = Rc::new(RefCell::new(Hub::new(revision, io.random_u64())));
+        let (shown, weak) = (hub.clone(), Rc::downgrade(&replica));
+        replica.on_publish(move |_, _| {
+            if let Some(replica) = weak.upgrade() {
+                shown.borrow_mut().publish(&replica.state().mvcc);
+            }
+        });
+        Rc::new(ReplicaStore { io: io.clone(), replica, hub, limits })
+    }
+
     async fn propose(&self, command: Command) -> Result<Reply, Failure> {
         self.replica.propose(command).await.map_err(failure)
     }
@@ -179,24 +197,10 @@ impl Store for ReplicaStore {
     type Watch = ReplicaWatch;
 
     async fn open(io: &Io, setup: &Setup, stored: impl FnOnce(Stored)) -> Result<Rc<Self>, String> {
-        let config = config(setup);
-        let limits = validate::Limits {
-            max_txn_ops: config.max_txn_ops,
-            max_request_bytes: config.max_request_bytes,
-        };
         let now = io.now();
         let show = |state: &State| stored(to_stored(state, now));
-        let opened = Replica::open_inspecting(io.clone(), config, show).await;
-        let replica = opened.map_err(|error| error.to_string())?;
-        let revision = replica.state().mvcc.revision();
-        let hub = Rc::new(RefCell::new(Hub::new(revision, io.random_u64())));
-        let (shown, weak) = (hub.clone(), Rc::downgrade(&replica));
-        replica.on_publish(move |_, _| {
-            if let Some(replica) = weak.upgrade() {
-                shown.borrow_mut().publish(&replica.state().mvcc);
-            }
-        });
-        Ok(Rc::new(ReplicaStore { io: io.clone(), replica, hub, limits }))
+        let opened = Replica::open_inspecting(io.clone(), config(setup), show).await;
+        Ok(ReplicaStore::serving(io, opened.map_err(|error| error.to_string())?))
     }
 
     async fn execute(&self, request: Request) -> Outcome {
@@ -208,11 +212,8 @@ impl Store for ReplicaStore {
             }
             Request::TimeToLive(id) => {
                 let request = LeaseTimeToLiveRequest { id, keys: true };
-                let now = self.replica.lease_now();
-                let deadlines = self.replica.deadlines().map_err(failure)?;
-                let state = self.replica.state();
-                let response = read::lease_time_to_live(&state, &deadlines, &request, now);
-                Ok(Response::TimeToLive(response))
+                let response = self.replica.lease_time_to_live(&request).await;
+                response.map(Response::TimeToLive).map_err(failure)
             }
             Request::HashKv(revision) => {
                 let state = self.replica.state();
@@ -347,12 +348,14 @@ fn to_stored(state: &State, now: MonoTime) -> Stored {
     }
 }
 
-fn keys(state: &State) -> Vec<KeyValue> {
+/// Every live key.
+pub(crate) fn keys(state: &State) -> Vec<KeyValue> {
     let revision = state.mvcc.revision();
     state.mvcc.range(&KeyRange::everything(), revision, 0, mvcc::Values::Full)
 }
 
-fn events(state: &State, from: i64) -> Vec<(i64, Vec<Event>)> {
+/// The events from revision `from` on, grouped by revision.
+pub(crate) fn events(state: &State, from: i64) -> Vec<(i64, Vec<Event>)> {
     let mut all: Vec<(i64, Vec<Event>)> = Vec::new();
     for event in state.mvcc.events(Revision(from)) {
         let kind = match event.kind {

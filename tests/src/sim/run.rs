@@ -431,7 +431,7 @@ fn note_panics() {
 }
 
 /// Turns a panic, whether in the engine or in the simulation, into a failure of the run.
-pub(super) fn guarded(act: impl FnOnce() -> Report) -> Report {
+pub(crate) fn guarded(act: impl FnOnce() -> Report) -> Report {
     note_panics();
     catch_unwind(AssertUnwindSafe(act)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();

@@ -1,0 +1,279 @@
+//! Injects one fault at a time. Faults overlap, and each ends by itself after a random time.
+//!
+//! A majority may lose data only where the cluster is expected to recover without an operator: not
+//! during a membership change, and not in a run that damages files.
+
+use std::time::Duration;
+
+use ringbolt_io::sim::{CrashKind, Damage, DiskFaults, MachineId};
+
+use super::member::Process;
+use super::options::{Fault, up_to};
+use super::run::Run;
+use crate::sim::oracle::Verdict;
+use crate::sim::store::Mode;
+
+/// How a fault is ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Remedy {
+    HealLink(usize, usize),
+    EndNoise,
+    MendDisk(usize),
+}
+
+impl Run {
+    /// Injects `fault` if the cluster's state allows it.
+    pub(super) fn inject(&mut self, fault: Fault) -> Verdict {
+        let (node, span) = (self.pick(), self.draw_span());
+        tracing::info!("fault {} on m{node} for {span:?}", fault.name());
+        let is_injected = match fault {
+            Fault::Loss | Fault::Delay | Fault::Duplication => self.add_noise(fault, span),
+            Fault::Partition | Fault::OneWay => self.partition(node, fault, span),
+            Fault::Reset => {
+                let other = self.pick();
+                self.world.break_connections(MachineId(node), MachineId(other));
+                other != node
+            }
+            Fault::Pause => {
+                self.world.pause(MachineId(node), span);
+                self.paused_until = self.paused_until.max(self.world.now() + span);
+                true
+            }
+            Fault::Kill => self.crash_soon(node, CrashKind::Process, span)?,
+            Fault::Power => self.crash_soon(node, CrashKind::Power, span)?,
+            Fault::CrashAll => self.crash_all(),
+            Fault::Amnesia => self.amnesia()?,
+            Fault::Stop => self.stop(node, span),
+            Fault::Disk => self.disturb_disk(node, span),
+            Fault::Damage => {
+                // It counts when the member has stopped and a file is damaged.
+                if let Some(node) = self.bad_disk.filter(|_| self.may_damage()) {
+                    self.nodes[node].is_damage_due |= self.stop(node, span);
+                }
+                false
+            }
+            Fault::Transfer => self.transfer(node),
+            Fault::Membership => self.begin_replacement(),
+        };
+        if is_injected {
+            self.shared.count(fault.name());
+        }
+        Ok(())
+    }
+
+    pub(super) fn apply(&mut self, remedy: Remedy) {
+        tracing::debug!("{remedy:?}");
+        match remedy {
+            Remedy::HealLink(from, to) => self.world.heal_link(MachineId(from), MachineId(to)),
+            Remedy::EndNoise => {
+                let noise = &self.shared.noise;
+                [&noise.loss, &noise.delay, &noise.duplication].iter().for_each(|it| it.set(0));
+            }
+            Remedy::MendDisk(node) => {
+                self.world.disk_faults(MachineId(node), |disk| *disk = DiskFaults::default());
+            }
+        }
+    }
+
+    /// From a moment to several election timeouts.
+    fn draw_span(&mut self) -> Duration {
+        let most = [self.elections(1) / 10, self.elections(2), self.elections(6)];
+        let most = most[self.rng.index(most.len())];
+        up_to(&mut self.rng, most)
+    }
+
+    fn end_after(&mut self, span: Duration, remedy: Remedy) {
+        self.remedies.push((self.world.now() + span, remedy));
+    }
+
+    fn add_noise(&mut self, fault: Fault, span: Duration) -> bool {
+        let noise = &self.shared.noise;
+        let percent = match fault {
+            Fault::Loss => &noise.loss,
+            Fault::Delay => &noise.delay,
+            _ => &noise.duplication,
+        };
+        percent.set([2, 10, 40][self.rng.index(3)]);
+        noise.delay_us_max.set([2_000, 50_000, 1_500_000][self.rng.index(3)]);
+        self.end_after(span, Remedy::EndNoise);
+        true
+    }
+
+    fn cut(&mut self, from: usize, to: usize, span: Duration) {
+        tracing::debug!("cut m{from} -> m{to}");
+        self.world.cut_link(MachineId(from), MachineId(to));
+        self.end_after(span, Remedy::HealLink(from, to));
+    }
+
+    /// Cuts every link between `side` and the other machines.
+    pub(super) fn isolate(&mut self, side: &[usize], span: Duration) {
+        for other in (0..self.nodes.len()).filter(|other| !side.contains(other)) {
+            for node in side {
+                self.cut(*node, other, span);
+                self.cut(other, *node, span);
+            }
+        }
+    }
+
+    /// Cuts off `node`, alone or with another one, or cuts only some of its links.
+    fn partition(&mut self, node: usize, fault: Fault, span: Duration) -> bool {
+        let (is_partial, is_outbound) = (self.rng.below(3) == 0, self.rng.coin());
+        if fault == Fault::Partition && !is_partial {
+            let second = if self.rng.coin() { node } else { self.pick() };
+            self.isolate(&[node, second], span);
+            return true;
+        }
+        for other in (0..self.nodes.len()).filter(|other| *other != node) {
+            if is_partial && self.rng.coin() {
+                continue;
+            }
+            if fault == Fault::Partition || is_outbound {
+                self.cut(node, other, span);
+            }
+            if fault == Fault::Partition || !is_outbound {
+                self.cut(other, node, span);
+            }
+        }
+        true
+    }
+
+    /// Whether a crash of this kind can lose acknowledged entries of the member.
+    pub(super) fn is_lossy(&self, kind: CrashKind) -> bool {
+        match self.shared.settings.setup.mode {
+            Mode::Safe => false,
+            Mode::NoFsync => kind == CrashKind::Power,
+            Mode::Memory => true,
+        }
+    }
+
+    fn may_crash(&self, node: usize, kind: CrashKind) -> bool {
+        let may_lose_majority = !self.replacement.is_active() && self.bad_disk.is_none();
+        // Damage can go unnoticed until any later start.
+        let is_suspect = |other: &usize| {
+            let has_amnesia = self.nodes[*other].member.has_amnesia.get();
+            has_amnesia || *other == node || Some(*other) == self.bad_disk
+        };
+        let suspects = self.current().into_iter().filter(is_suspect).count();
+        !self.is_lossy(kind) || may_lose_majority || suspects < self.amnesiacs_for_loss()
+    }
+
+    /// Crashes a member now, or in the middle of one of its next operations.
+    fn crash_soon(&mut self, node: usize, kind: CrashKind, down: Duration) -> Result<bool, String> {
+        if !self.may_crash(node, kind) {
+            return Ok(false);
+        }
+        if self.rng.coin() && self.world.is_running(MachineId(node)) {
+            let target = self.world.ops_of(MachineId(node)) + self.rng.between((1, 40));
+            let limit = self.elections(1);
+            self.run_until(limit, |run| run.ops_of(MachineId(node)) >= target)?;
+        }
+        let may_crash = self.may_crash(node, kind);
+        if may_crash {
+            self.crash(node, kind, down);
+        }
+        Ok(may_crash)
+    }
+
+    fn crash_all(&mut self) -> bool {
+        let kind = if self.rng.coin() { CrashKind::Power } else { CrashKind::Process };
+        if self.is_lossy(kind) && (self.replacement.is_active() || self.bad_disk.is_some()) {
+            return false;
+        }
+        for node in self.current() {
+            let down = self.draw_span() / 4;
+            self.crash(node, kind, down);
+        }
+        true
+    }
+
+    /// Lets a bare quorum commit writes, then restarts one of its followers and cuts off the rest
+    /// of it. The follower must not help a member that missed those writes to win an election.
+    fn amnesia(&mut self) -> Result<bool, String> {
+        let Some(leader) = self.leader() else { return Ok(false) };
+        let mut others = self.current();
+        others.retain(|node| *node != leader);
+        let first = self.rng.index(others.len());
+        others.rotate_left(first);
+        let behind = others.split_off(others.len().div_ceil(2));
+        let lag = up_to(&mut self.rng, self.shared.settings.elections(1));
+        self.isolate(&behind, lag);
+        self.run_for(lag)?;
+        let forgetful = std::mem::replace(&mut others[0], leader);
+        if !self.may_crash(forgetful, CrashKind::Power) {
+            return Ok(false);
+        }
+        self.isolate(&others, self.elections(5));
+        self.crash(forgetful, CrashKind::Power, Duration::ZERO);
+        self.run_for(self.elections(3))?;
+        Ok(true)
+    }
+
+    fn stop(&mut self, node: usize, down: Duration) -> bool {
+        let is_stopping =
+            self.may_crash(node, CrashKind::Process) && self.nodes[node].member.stop(&self.shared);
+        if is_stopping {
+            self.nodes[node].start_at = self.world.now() + down;
+            self.note_loss(node, CrashKind::Process);
+        }
+        is_stopping
+    }
+
+    fn disturb_disk(&mut self, node: usize, span: Duration) -> bool {
+        // A failed write ends the process.
+        if !self.may_crash(node, CrashKind::Process) {
+            return false;
+        }
+        let capacity = self.world.used_bytes(MachineId(node)) + self.rng.below(400_000);
+        let (kind, after) = (self.rng.below(4), self.rng.below(30));
+        tracing::debug!("disk fault {kind}");
+        self.world.disk_faults(MachineId(node), |disk| match kind {
+            0 => (disk.slow_ppm, disk.slow_us) = (200_000, (1_000, 400_000)),
+            1 => disk.capacity_bytes = Some(capacity),
+            2 => disk.fail_after = Some(after),
+            _ => disk.sync_error_ppm = 300_000,
+        });
+        self.nodes[node].may_fail |= kind > 0;
+        self.shared.history.borrow_mut().oracle.set_disk_faulty();
+        self.end_after(span, Remedy::MendDisk(node));
+        true
+    }
+
+    fn may_damage(&self) -> bool {
+        self.has_formed && self.amnesiacs() == 0 && !self.replacement.is_active()
+    }
+
+    /// Flips a bit or zeroes a block in a segment or a checkpoint of a cleanly stopped member.
+    /// After a crash, damage to the last batches would look like a torn write.
+    pub(super) fn damage_file(&mut self, node: usize) {
+        let (machine, directory) = (MachineId(node), &self.shared.settings.setup.directory);
+        let mut names = self.world.list(machine, directory);
+        names.retain(|name| name.ends_with(".wal") || name.ends_with(".checkpoint"));
+        if names.is_empty() {
+            return;
+        }
+        let path = directory.join(&names[self.rng.index(names.len())]);
+        let bytes = self.world.read_file(machine, &path).unwrap_or_default();
+        let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else { return };
+        let offset = self.rng.index(last + 1) as u64;
+        let how = if self.rng.coin() { Damage::ZeroBlock } else { Damage::FlipBit(3) };
+        tracing::info!("m{node}: {how:?} in {} at {offset:#x}", path.display());
+        self.world.damage(machine, &path, offset, how);
+        self.nodes[node].member.has_amnesia.set(true);
+        self.shared.count(Fault::Damage.name());
+    }
+
+    fn transfer(&mut self, to: usize) -> bool {
+        let leader = self.leader().and_then(|leader| self.nodes[leader].member.serving());
+        let (Some(Process { io, replica }), Some(target)) =
+            (leader, self.nodes[to].member.serving())
+        else {
+            return false;
+        };
+        let to = target.replica.identity().member_id;
+        io.spawn("operator", async move {
+            let outcome = replica.move_leader(to).await;
+            tracing::info!("move leader to {to}: {outcome:?}");
+        });
+        true
+    }
+}

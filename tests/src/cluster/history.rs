@@ -1,0 +1,174 @@
+//! Merges what all members apply into one history, and checks requests and watchers against it.
+//!
+//! The first member to publish a revision adds it to the oracle's model, and every other member
+//! must publish the same events. A fence restarts the model from the fenced state. A member that is
+//! still below the last fence is not checked, because the history there may have been replaced.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ringbolt_engine::Revision;
+use ringbolt_engine::mvcc::{KeyRange, Values};
+use ringbolt_engine::state::State;
+use ringbolt_io::MonoTime;
+
+use crate::sim::oracle::{Oracle, Status, Verdict};
+use crate::sim::recovery::difference;
+use crate::sim::replica::{events, keys};
+use crate::sim::request::{Failure, Outcome, Request};
+use crate::sim::store::{Message, Setup};
+use crate::sim::watches::WatchChecker;
+
+/// Elections restart the TTLs, so there is no bound on a lease's life while faults occur.
+const LEASE_LATENESS_MAX: Duration = Duration::from_secs(1 << 30);
+
+/// A request in flight.
+#[derive(Clone, Copy)]
+pub(super) struct CallId {
+    id: u64,
+    /// The last fence when the request was sent.
+    fence: i64,
+}
+
+/// The history of the cluster's keyspace.
+pub(super) struct History {
+    pub(super) oracle: Oracle,
+    /// The highest compacted revision of any member.
+    compacted: i64,
+    /// The revision of the last fence, or 0.
+    pub(super) fence: i64,
+    /// The rolling hash at each index that was observed since the last fence.
+    hashes: BTreeMap<u64, u64>,
+    /// So many members have lost data that acknowledged writes may be gone.
+    pub(super) may_lose: bool,
+    /// A revision that is flushed on a quorum, and so survives even then.
+    pub(super) flushed: i64,
+    /// A contradiction that is excused only if a fence follows.
+    suspicion: Option<String>,
+}
+
+impl History {
+    pub(super) fn new(setup: &Setup) -> History {
+        let mut oracle = Oracle::new(setup.mode, Duration::ZERO, setup.election_timeout);
+        oracle.unwritable(LEASE_LATENESS_MAX);
+        History {
+            oracle,
+            compacted: -1,
+            fence: 0,
+            hashes: BTreeMap::new(),
+            may_lose: false,
+            flushed: 0,
+            suspicion: None,
+        }
+    }
+
+    /// Checks the state of a member that was last checked at revision `seen`.
+    pub(super) fn observe(&mut self, state: &State, seen: i64, now: MonoTime) -> Verdict {
+        if state.alarms.corrupt() {
+            return Err("alarm: CORRUPT is raised".to_owned());
+        }
+        if state.mvcc.revision().0 < self.fence {
+            return Ok(());
+        }
+        let compacted = state.mvcc.compacted().0;
+        if compacted > self.fence && !self.oracle.is_compaction_requested(compacted) {
+            self.check_fence(state).map_err(|violation| format!("durability: {violation}"))?;
+        }
+        if self.suspicion.is_some() {
+            return Ok(());
+        }
+        match self.merge(state, seen, now) {
+            Err(violation) if self.may_lose => {
+                self.suspicion = Some(violation);
+                Ok(())
+            }
+            verdict => verdict,
+        }
+    }
+
+    fn check_fence(&mut self, state: &State) -> Verdict {
+        let fence = state.mvcc.compacted().0;
+        if !self.may_lose {
+            return Err(format!("a fence to {fence}, although a quorum has lost nothing"));
+        }
+        let kept = state.mvcc.range(&KeyRange::everything(), Revision(fence), 0, Values::Full);
+        let flushed = Some(self.flushed).filter(|flushed| *flushed >= self.fence.max(1));
+        self.oracle.restart_at_fence(fence, kept, flushed)?;
+        (self.fence, self.compacted, self.suspicion) = (fence, fence, None);
+        self.hashes.clear();
+        Ok(())
+    }
+
+    fn merge(&mut self, state: &State, seen: i64, now: MonoTime) -> Verdict {
+        let (revision, compacted) = (state.mvcc.revision().0, state.mvcc.compacted().0);
+        let (index, hash) = (state.applied().0, state.rolling_hash().value());
+        let known = self.oracle.model().revision();
+        let mut shown = events(state, seen.max(compacted) + 1);
+        let new = shown.split_off(shown.partition_point(|(at, _)| *at <= known));
+        for (at, events) in &shown {
+            let expected = self.oracle.model().events(*at);
+            if expected != events {
+                return Err(format!("agreement: revision {at} is {events:?}, not {expected:?}"));
+            }
+        }
+        let other = *self.hashes.entry(index).or_insert(hash);
+        if other != hash {
+            return Err(format!("agreement: index {index} has the hashes {hash:x} and {other:x}"));
+        }
+        self.compacted = self.compacted.max(compacted);
+        if revision > known {
+            let status = Status { revision, compacted: self.compacted, now };
+            self.oracle.published(&status, new).map_err(|found| format!("oracle: {found}"))?;
+        }
+        // The events before a restart or a snapshot may be compacted, so compare the keys.
+        if seen < compacted {
+            let (expected, actual) = (self.oracle.model().state(revision), keys(state));
+            if expected != actual {
+                return Err(format!(
+                    "agreement: at {revision}, {}",
+                    difference(&expected, &actual)
+                ));
+            }
+        }
+        if self.hashes.last_key_value().is_some_and(|(last, _)| *last == index) {
+            let exists = |id| state.leases.get(ringbolt_engine::LeaseId(id)).is_some();
+            self.oracle
+                .check_leases_exist(exists, now)
+                .map_err(|found| format!("leases: {found}"))?;
+        }
+        Ok(())
+    }
+
+    /// Records that every member has recovered, so that no further fence is justified.
+    pub(super) fn all_recovered(&mut self) -> Verdict {
+        self.may_lose = false;
+        self.suspicion.take().map_or(Ok(()), |found| Err(format!("{found}, and no fence followed")))
+    }
+
+    pub(super) fn call(&mut self, request: &Request, now: MonoTime) -> CallId {
+        CallId { id: self.oracle.call(request, now), fence: self.fence }
+    }
+
+    /// Checks an outcome. That of a request which overlaps a fence counts as unknown.
+    pub(super) fn returned(&mut self, call: CallId, outcome: &Outcome, now: MonoTime) -> Verdict {
+        let is_comparable = call.fence == self.fence && self.suspicion.is_none();
+        let outcome = if is_comparable { outcome } else { &Err(Failure::Unknown) };
+        let revision = self.oracle.model().revision();
+        let status = Status { revision, compacted: self.compacted, now };
+        self.oracle.returned(call.id, outcome, &status).map_err(|found| format!("oracle: {found}"))
+    }
+
+    /// Checks a message to a watcher. No watcher may pass a fence without being cancelled.
+    pub(super) fn received(&mut self, checker: &mut WatchChecker, message: &Message) -> Verdict {
+        let is_cancelled = matches!(message, Message::Compacted(_));
+        if message.revision() < self.fence || self.suspicion.is_some() {
+            checker.next = checker.next.filter(|_| !is_cancelled);
+            return Ok(());
+        }
+        if let Some(next) = checker.next.filter(|next| *next < self.fence && !is_cancelled) {
+            return Err(format!("{message:?} at {next}, across the fence to {}", self.fence));
+        }
+        self.oracle.observe_revision(message.revision());
+        checker.received(message, self.oracle.model(), self.compacted)
+    }
+}

@@ -1,0 +1,234 @@
+//! The process of one member, and the state that all members share with the run.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringbolt_engine::MemberId;
+use ringbolt_engine::replica::{Bootstrap, Observation, OpenError, Replica, ReplicaConfig};
+use ringbolt_io::sim::Rng;
+use ringbolt_io::{Io, MonoTime};
+
+use super::clients;
+use super::coverage::Coverage;
+use super::history::History;
+use super::network::{self, Noise, peer_url};
+use super::options::Settings;
+use crate::sim::oracle::Verdict;
+use crate::sim::replica::{self, ReplicaStore};
+use crate::sim::watches::WatchChecker;
+
+/// How often a member that serves is asked whether it has recovered.
+const RECOVERY_POLL: Duration = Duration::from_millis(50);
+
+/// The checkers and switches of a run. They outlive the simulated processes.
+pub(super) struct Shared {
+    pub(super) settings: Settings,
+    pub(super) history: RefCell<History>,
+    pub(super) noise: Rc<Noise>,
+    pub(super) rng: RefCell<Rng>,
+    pub(super) coverage: RefCell<Coverage>,
+    pub(super) watches: RefCell<Vec<WatchChecker>>,
+    /// Indexes of the `watches` that are connected to no member.
+    pub(super) idle_watches: RefCell<VecDeque<usize>>,
+    /// The leader of each term since the last possible loss of terms.
+    pub(super) leaders: RefCell<BTreeMap<u64, MemberId>>,
+    pub(super) requests: Cell<u64>,
+    /// Clients send no more requests.
+    pub(super) is_quiet: Cell<bool>,
+    /// A process has changed its stage, or a check has failed.
+    pub(super) needs_attention: Cell<bool>,
+    pub(super) failure: RefCell<Option<String>>,
+}
+
+impl Shared {
+    /// Keeps the first violation.
+    pub(super) fn record(&self, member: &Member, verdict: Verdict) {
+        if let Err(violation) = verdict {
+            self.failure.borrow_mut().get_or_insert(format!("{violation}\n  on {}", member.name()));
+            self.needs_attention.set(true);
+        }
+    }
+
+    pub(super) fn count(&self, name: &'static str) {
+        self.coverage.borrow_mut().count(name);
+    }
+}
+
+/// Why a process ended by itself.
+#[derive(Clone, Debug)]
+pub(super) enum Exit {
+    Stopped,
+    Removed,
+    Failed(String),
+}
+
+/// A process whose replica has started.
+#[derive(Clone)]
+pub(super) struct Process {
+    pub(super) io: Io,
+    pub(super) replica: Rc<Replica>,
+}
+
+/// One member, across all its processes. It has the machine with its index to itself.
+pub(super) struct Member {
+    pub(super) index: usize,
+    pub(super) bootstrap: Bootstrap,
+    pub(super) process: RefCell<Option<Process>>,
+    pub(super) exit: RefCell<Option<Exit>>,
+    /// The process serves clients.
+    pub(super) is_ready: Cell<bool>,
+    /// The member may have lost acknowledged entries, and has not caught up since.
+    pub(super) has_amnesia: Cell<bool>,
+    /// The revision up to which the process was checked.
+    seen: Cell<i64>,
+    /// Acknowledged writes of this member's clients.
+    pub(super) written: Cell<u64>,
+}
+
+/// The time that all machines agree on: no wall clock drifts, and it continues over a power loss.
+pub(super) fn now(io: &Io) -> MonoTime {
+    MonoTime(io.wall().0)
+}
+
+impl Member {
+    pub(super) fn new(index: usize, bootstrap: Bootstrap) -> Rc<Member> {
+        Rc::new(Member {
+            index,
+            bootstrap,
+            process: RefCell::default(),
+            exit: RefCell::default(),
+            is_ready: Cell::new(false),
+            has_amnesia: Cell::new(false),
+            seen: Cell::new(0),
+            written: Cell::new(0),
+        })
+    }
+
+    pub(super) fn name(&self) -> String {
+        format!("m{}", self.index)
+    }
+
+    /// The process, if it serves clients.
+    pub(super) fn serving(&self) -> Option<Process> {
+        self.process.borrow().clone().filter(|_| self.is_ready.get())
+    }
+
+    fn config(&self, settings: &Settings) -> ReplicaConfig {
+        let mut config = replica::config(&settings.setup);
+        config.name = self.name();
+        config.peer_urls = vec![peer_url(self.index)];
+        config.raft_log_bytes_max = settings.raft_log_bytes_max;
+        config.cluster.bootstrap = self.bootstrap.clone();
+        config.cluster.pre_vote = settings.pre_vote;
+        config.cluster.auto_promote_learners = settings.auto_promote_learners;
+        if let Some(wal) = &mut config.wal {
+            wal.catch_up_entries = settings.catch_up_entries;
+        }
+        config
+    }
+
+    /// The main task of a process.
+    pub(super) async fn run(self: Rc<Self>, shared: Rc<Shared>, io: Io) {
+        self.seen.set(0);
+        match self.clone().serve(&shared, &io).await {
+            Ok(()) => {}
+            Err(OpenError::Removed) => self.end(&shared, Exit::Removed),
+            Err(error) => self.end(&shared, Exit::Failed(error.to_string())),
+        }
+    }
+
+    async fn serve(self: Rc<Self>, shared: &Rc<Shared>, io: &Io) -> Result<(), OpenError> {
+        let network = network::start(io, &shared.noise);
+        let replica = Replica::start(io.clone(), self.config(&shared.settings), network).await?;
+        let process = Process { io: io.clone(), replica: replica.clone() };
+        *self.process.borrow_mut() = Some(process.clone());
+        let is_recovering = replica.status().is_recovering;
+        if is_recovering {
+            self.has_amnesia.set(true);
+            shared.needs_attention.set(true);
+        }
+        self.subscribe(shared, &process);
+        self.observe(shared);
+        replica.ready().await?;
+        self.is_ready.set(true);
+        clients::spawn(shared, &self, io, &ReplicaStore::serving(io, replica.clone()));
+        while replica.status().is_recovering {
+            io.sleep(RECOVERY_POLL).await;
+        }
+        if is_recovering {
+            let has_lost_log = shared.settings.setup.mode != crate::sim::store::Mode::Safe;
+            shared.count(if has_lost_log { "recoveries" } else { "repairs" });
+        }
+        self.observe(shared);
+        self.has_amnesia.set(false);
+        shared.needs_attention.set(true);
+        Ok(())
+    }
+
+    /// Observes the replica's publications and its end.
+    fn subscribe(self: &Rc<Self>, shared: &Rc<Shared>, Process { io, replica }: &Process) {
+        let (member, all) = (self.clone(), shared.clone());
+        replica.on_publish(move |_, _| member.observe(&all));
+        let all = shared.clone();
+        replica.on_observe(move |observation| match observation {
+            Observation::SnapshotReceived { .. } => all.count("snapshots"),
+            Observation::Checkpoint { .. } => all.count("checkpoints"),
+            _ => {}
+        });
+        let (member, all, failing) = (self.clone(), shared.clone(), replica.clone());
+        io.spawn("failure", async move {
+            let cause = failing.failed().await;
+            member.end(&all, Exit::Failed(cause));
+        });
+        let (member, all, leaving) = (self.clone(), shared.clone(), replica.clone());
+        io.spawn("removal", async move {
+            leaving.removed().await;
+            member.is_ready.set(false);
+            leaving.close().await;
+            member.end(&all, Exit::Removed);
+        });
+    }
+
+    /// Checks the replica's current state against the history.
+    pub(super) fn observe(&self, shared: &Shared) {
+        let Some(Process { io, replica }) = &*self.process.borrow() else { return };
+        let state = replica.state();
+        let seen = self.seen.replace(state.mvcc.revision().0);
+        shared.record(self, shared.history.borrow_mut().observe(&state, seen, now(io)));
+    }
+
+    /// Checks that no other member has led in the term in which this one leads.
+    pub(super) fn observe_leadership(&self, shared: &Shared) {
+        let Some(Process { replica, .. }) = self.serving() else { return };
+        let status = replica.status();
+        if !status.is_leader {
+            return;
+        }
+        match shared.leaders.borrow_mut().insert(status.term, status.member_id) {
+            None => shared.count("elections"),
+            Some(other) if other == status.member_id => {}
+            Some(_) => shared.record(self, Err(format!("agreement: two leaders in {status:?}"))),
+        }
+    }
+
+    /// Begins a graceful stop, as SIGTERM does. Returns false if the process does not serve.
+    pub(super) fn stop(self: &Rc<Self>, shared: &Rc<Shared>) -> bool {
+        let Some(Process { io, replica }) = self.serving() else { return false };
+        self.is_ready.set(false);
+        let (member, shared) = (self.clone(), shared.clone());
+        io.spawn("stop", async move {
+            replica.hand_over().await;
+            replica.close().await;
+            member.end(&shared, Exit::Stopped);
+        });
+        true
+    }
+
+    fn end(&self, shared: &Shared, exit: Exit) {
+        self.is_ready.set(false);
+        self.exit.borrow_mut().get_or_insert(exit);
+        shared.needs_attention.set(true);
+    }
+}

@@ -1,0 +1,30 @@
+//! Deterministic simulation of a cluster: real replicas and the real peer protocol, on the machines
+//! and the network of one simulated world.
+//!
+//! ```text
+//! Run ── faults, membership ──► World ── machine ── member: replica, peer port, clients, watchers
+//!                                                     │ requests, responses, publications
+//!                                                     ▼
+//!                                                  History ── Oracle and WatchChecker of `sim`
+//! ```
+//!
+//! A run injects faults under load, then heals everything and demands progress and convergence.
+//! The checkers verify:
+//! - linearizability of the requests to all members, with revisions as the witness,
+//! - that all members apply the same events, and have the same rolling hash at the same index,
+//! - that history is lost only where the mode allows it, and that a fence follows every loss,
+//! - the watch guarantees, for watchers that move between members,
+//! - that no lease ends early, and that all leases end once nothing renews them,
+//! - that no member raises the CORRUPT alarm, or stops without a cause,
+//! - that a healthy majority serves, that membership changes finish, and that removed members exit.
+
+mod clients;
+pub mod coverage;
+mod faults;
+mod history;
+pub mod log;
+mod member;
+mod membership;
+mod network;
+pub mod options;
+pub mod run;

@@ -1,0 +1,109 @@
+//! Connects a member's peer protocol to the simulated sockets, through a transport that can drop,
+//! repeat and delay whole writes.
+
+use std::cell::Cell;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ringbolt_engine::peer::{Dialer, Incoming, LocalFuture, Network, Transport};
+use ringbolt_io::net::ListenOptions;
+use ringbolt_io::{Address, Io, Stream};
+
+const PEER_PORT: u16 = 2380;
+/// The first writes on a connection are its handshake, which is never dropped or repeated.
+const HANDSHAKE_WRITES: u64 = 2;
+
+/// The percentage of writes that each fault affects, on all connections of the cluster.
+#[derive(Default)]
+pub(super) struct Noise {
+    pub(super) loss: Cell<u64>,
+    pub(super) duplication: Cell<u64>,
+    pub(super) delay: Cell<u64>,
+    pub(super) delay_us_max: Cell<u64>,
+}
+
+/// The peer URL of the member on machine `index`.
+pub(super) fn peer_url(index: usize) -> String {
+    format!("http://10.0.0.{}:{PEER_PORT}", index + 1)
+}
+
+/// Binds the peer port and starts to accept connections.
+pub(super) fn start(io: &Io, noise: &Rc<Noise>) -> Rc<Network> {
+    let sockets = Rc::new(Sockets { io: io.clone(), noise: noise.clone() });
+    let network = Network::new(io.clone(), sockets.clone());
+    let address = Address::Tcp(SocketAddr::from((Ipv4Addr::UNSPECIFIED, PEER_PORT)));
+    let listener = io.listen(&address, &ListenOptions::default()).expect("the port is free");
+    let accepting = network.clone();
+    io.spawn("peer port", async move {
+        while let Ok((stream, client)) = listener.accept().await {
+            let transport = sockets.wrap(stream);
+            accepting.accept(Incoming { transport, received: Vec::new(), from: client.name });
+        }
+    });
+    network
+}
+
+struct Sockets {
+    io: Io,
+    noise: Rc<Noise>,
+}
+
+impl Sockets {
+    fn wrap(&self, stream: Stream) -> Rc<dyn Transport> {
+        let (io, noise) = (self.io.clone(), self.noise.clone());
+        Rc::new(NoisyStream { io, noise, stream, writes: Cell::new(0) })
+    }
+}
+
+impl Dialer for Sockets {
+    fn dial<'a>(&'a self, url: &'a str) -> LocalFuture<'a, io::Result<Rc<dyn Transport>>> {
+        Box::pin(async move {
+            let address = url.trim_start_matches("http://").parse().map_err(io::Error::other)?;
+            Ok(self.wrap(self.io.connect(&Address::Tcp(address)).await?))
+        })
+    }
+}
+
+struct NoisyStream {
+    io: Io,
+    noise: Rc<Noise>,
+    stream: Stream,
+    writes: Cell<u64>,
+}
+
+impl NoisyStream {
+    fn strikes(&self, percent: &Cell<u64>) -> bool {
+        percent.get() > 0 && self.io.random_u64() % 100 < percent.get()
+    }
+}
+
+impl Transport for NoisyStream {
+    fn read(&self, into: Vec<u8>) -> LocalFuture<'_, (io::Result<usize>, Vec<u8>)> {
+        Box::pin(self.stream.read(into))
+    }
+
+    fn write(&self, buffers: Vec<Bytes>) -> LocalFuture<'_, io::Result<()>> {
+        Box::pin(async move {
+            if self.strikes(&self.noise.delay) {
+                let delay_us = self.io.random_u64() % (self.noise.delay_us_max.get() + 1);
+                self.io.sleep(Duration::from_micros(delay_us)).await;
+            }
+            if self.writes.replace(self.writes.get() + 1) >= HANDSHAKE_WRITES {
+                if self.strikes(&self.noise.loss) {
+                    return Ok(());
+                }
+                if self.strikes(&self.noise.duplication) {
+                    self.stream.write(buffers.clone()).await?;
+                }
+            }
+            self.stream.write(buffers).await
+        })
+    }
+
+    fn shutdown(&self) {
+        self.stream.shutdown();
+    }
+}

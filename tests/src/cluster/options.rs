@@ -1,0 +1,202 @@
+//! The parameters of a run, and the settings that its seed draws.
+
+use std::fmt;
+use std::time::Duration;
+
+use ringbolt_io::sim::Rng;
+
+use crate::sim::pace::Pace;
+use crate::sim::store::{Mode, Setup};
+use crate::sim::workload::Mix;
+
+/// A sparse run lasts this many times its span.
+const SPARSE_SPANS: u32 = 120;
+/// The election timeout of a sparse run. Heartbeats are most of the cost of simulated time.
+const SPARSE_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A kind of fault or of operator action.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "`FAULTS` describes each variant")]
+pub enum Fault {
+    Loss,
+    Delay,
+    Duplication,
+    Partition,
+    OneWay,
+    Reset,
+    Pause,
+    Kill,
+    Power,
+    CrashAll,
+    Amnesia,
+    Stop,
+    Disk,
+    Damage,
+    Transfer,
+    Membership,
+}
+
+/// Every fault, with its name in reports and on the command line.
+pub const FAULTS: [(Fault, &str); 16] = [
+    // Whole writes of the peer protocol are dropped, delayed or repeated.
+    (Fault::Loss, "loss"),
+    (Fault::Delay, "delay"),
+    (Fault::Duplication, "duplication"),
+    // Links are cut in both directions or in one, or connections are reset.
+    (Fault::Partition, "partition"),
+    (Fault::OneWay, "one-way"),
+    (Fault::Reset, "reset"),
+    // One process is suspended, killed or loses power; or all crash together.
+    (Fault::Pause, "pause"),
+    (Fault::Kill, "kill"),
+    (Fault::Power, "power"),
+    (Fault::CrashAll, "crash-all"),
+    // A follower loses power, and can then reach only members that missed the latest writes.
+    (Fault::Amnesia, "amnesia"),
+    // A graceful stop.
+    (Fault::Stop, "stop"),
+    // A disk is slow or full, or fails a write or a sync.
+    (Fault::Disk, "disk"),
+    // A file of a stopped member is corrupted.
+    (Fault::Damage, "damage"),
+    // The operator moves the leadership, or replaces a member.
+    (Fault::Transfer, "transfer"),
+    (Fault::Membership, "membership"),
+];
+
+impl Fault {
+    /// The fault's name in [`FAULTS`].
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        FAULTS[self as usize].1
+    }
+}
+
+/// The faults that a run may inject.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Faults(pub Vec<Fault>);
+
+impl Faults {
+    /// Parses comma-separated names, or `none`.
+    ///
+    /// # Errors
+    /// A name is unknown.
+    pub fn parse(text: &str) -> Result<Faults, String> {
+        let one = |name: &str| {
+            let found = FAULTS.iter().find(|(_, known)| *known == name).map(|(fault, _)| *fault);
+            found.ok_or_else(|| format!("{name} is not one of {}", FAULTS.map(|f| f.1).join(", ")))
+        };
+        let names = text.split(',').filter(|name| *name != "none");
+        names.map(one).collect::<Result<_, _>>().map(Faults)
+    }
+}
+
+impl fmt::Display for Faults {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<_> = self.0.iter().map(|fault| fault.name()).collect();
+        f.write_str(&if names.is_empty() { "none".to_owned() } else { names.join(",") })
+    }
+}
+
+/// The parameters of a run. Unset ones are drawn from the seed.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Seed of all random choices.
+    pub seed: u64,
+    /// The number of initial voters.
+    pub members: usize,
+    /// Virtual time of faults in a dense run.
+    pub span: Duration,
+    /// The durability mode of all members.
+    pub mode: Option<Mode>,
+    /// The faults to inject.
+    pub faults: Option<Faults>,
+    /// A sparse run lasts 120 spans, with few requests and a heartbeat interval of one second.
+    pub pace: Option<Pace>,
+}
+
+/// Everything that is fixed during a run.
+#[derive(Clone, Debug)]
+pub(super) struct Settings {
+    pub(super) members: usize,
+    pub(super) setup: Setup,
+    pub(super) faults: Faults,
+    /// Virtual time of faults.
+    pub(super) span: Duration,
+    /// Maximum time between two faults.
+    pub(super) gap_max: Duration,
+    /// Maximum time between two requests of a client.
+    pub(super) think_max: Duration,
+    pub(super) mix: Mix,
+    pub(super) raft_log_bytes_max: u64,
+    pub(super) catch_up_entries: u64,
+    pub(super) pre_vote: bool,
+    pub(super) auto_promote_learners: bool,
+}
+
+impl Settings {
+    /// Draws the settings. Options replace a drawn value without changing the other draws.
+    pub(super) fn draw(options: &Options, rng: &mut Rng) -> Settings {
+        let mode = [Mode::Safe, Mode::Safe, Mode::NoFsync, Mode::Memory][rng.index(4)];
+        let pace = if rng.below(4) == 0 { Pace::Sparse } else { Pace::Dense };
+        let percent = [25, 50, 100][rng.index(3)];
+        let drawn = FAULTS.iter().map(|(fault, _)| *fault).filter(|_| rng.below(100) < percent);
+        let faults = Faults(drawn.collect());
+        let think = [50, 200, 500][rng.index(3)];
+        let (election_timeout, span, gaps, think_ms) = match options.pace.unwrap_or(pace) {
+            Pace::Dense => (Duration::from_secs(1), options.span, 2, think),
+            Pace::Sparse => {
+                (SPARSE_ELECTION_TIMEOUT, options.span * SPARSE_SPANS, 12, 20_000 + 100 * think)
+            }
+        };
+        let ttl_s = election_timeout.as_secs();
+        Settings {
+            members: options.members,
+            setup: Setup {
+                directory: "/data/default".into(),
+                mode: options.mode.unwrap_or(mode),
+                flush_interval: Duration::from_millis(rng.between((20, 900))),
+                election_timeout,
+                checkpoint_bytes: [48, 160, 480][rng.index(3)] * 1024,
+            },
+            faults: options.faults.clone().unwrap_or(faults),
+            span,
+            gap_max: election_timeout * gaps,
+            think_max: Duration::from_millis(think_ms),
+            mix: Mix {
+                lease_ttl_s: (2 * ttl_s, 6 * ttl_s),
+                compactions_percent: [10, 100][rng.index(2)],
+                ..Mix::SMALL
+            },
+            raft_log_bytes_max: [2, 16, 1024][rng.index(3)] * 1024,
+            catch_up_entries: [0, 30, 5_000][rng.index(3)],
+            pre_vote: rng.below(8) > 0,
+            auto_promote_learners: rng.below(4) == 0,
+        }
+    }
+
+    /// `count` election timeouts, the unit of all waits in a run.
+    pub(super) fn elections(&self, count: u32) -> Duration {
+        self.setup.election_timeout * count
+    }
+}
+
+/// A uniform duration up to `most`.
+pub(super) fn up_to(rng: &mut Rng, most: Duration) -> Duration {
+    Duration::from_micros(rng.below(u64::try_from(most.as_micros()).unwrap_or(0) + 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `Fault::name` indexes the table, and a printed list parses to the same faults.
+    #[test]
+    fn names_round_trip() {
+        assert!(FAULTS.iter().all(|(fault, name)| fault.name() == *name));
+        for faults in [Faults(FAULTS.map(|(fault, _)| fault).to_vec()), Faults(Vec::new())] {
+            assert_eq!(Faults::parse(&faults.to_string()), Ok(faults));
+        }
+        assert!(Faults::parse("kill,fire").is_err());
+    }
+}

@@ -1,0 +1,485 @@
+//! One run: forms a cluster, injects faults under load, heals it and checks that it converges. The
+//! run is also the supervisor that restarts processes.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringbolt_engine::replica::Bootstrap;
+use ringbolt_io::sim::{CrashKind, MachineId, Rng, SimConfig, World};
+
+use super::clients::WATCHERS_PER_MEMBER;
+use super::coverage::Coverage;
+use super::faults::Remedy;
+use super::history::History;
+use super::log;
+use super::member::{Exit, Member, Shared};
+use super::membership::{Replacement, initial_member};
+use super::options::{Fault, Options, Settings, up_to};
+use crate::sim::oracle::Verdict;
+use crate::sim::run::{Report, guarded};
+use crate::sim::store::Mode;
+use crate::sim::watches::WatchChecker;
+use crate::sim::workload::Generator;
+
+/// Election timeouts within which a healed cluster must serve.
+const PROGRESS_ELECTIONS_MAX: u32 = 90;
+/// Election timeouts without requests after which every lease has ended: the request timeout, the
+/// longest TTL, its extension by an election, and slack.
+const QUIET_ELECTIONS: u32 = 18;
+/// How long a healthy disk may take to flush, beyond the flush interval.
+const FLUSH_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// Runs one seed.
+#[must_use]
+pub fn simulate(options: &Options) -> (Report, Coverage) {
+    let mut coverage = Coverage::default();
+    let report = guarded(|| {
+        let mut run = Run::new(options);
+        let failure = run.run_to_end().err();
+        log::flush(&run.world);
+        coverage = run.shared.coverage.take();
+        run.report(failure)
+    });
+    (report, coverage)
+}
+
+/// A member as its supervisor and the operator see it.
+pub(super) struct Node {
+    pub(super) member: Rc<Member>,
+    /// When the process is started again, if it is down.
+    pub(super) start_at: Duration,
+    pub(super) has_served: bool,
+    /// The disk has failed during this process, which may therefore stop.
+    pub(super) may_fail: bool,
+    /// A file is damaged once the process has stopped.
+    pub(super) is_damage_due: bool,
+    /// The removal was requested, and whether the member was the leader then.
+    pub(super) is_leaving: bool,
+    pub(super) led_last: bool,
+    /// The operator knows that the removal has succeeded.
+    pub(super) is_removed: bool,
+    /// The process has learnt of its removal, and is not started again.
+    has_left: bool,
+}
+
+pub(super) struct Run {
+    pub(super) world: World,
+    pub(super) rng: Rng,
+    pub(super) shared: Rc<Shared>,
+    /// Every member that the cluster has had, by machine.
+    pub(super) nodes: Vec<Node>,
+    /// The ends of the current faults, with their times.
+    pub(super) remedies: Vec<(Duration, Remedy)>,
+    pub(super) paused_until: Duration,
+    pub(super) replacement: Replacement,
+    /// The only machine whose files are damaged, so that damage stays within a minority.
+    pub(super) bad_disk: Option<usize>,
+    /// Every initial member has served.
+    pub(super) has_formed: bool,
+    /// Since when all members have been able to flush, and the revision at that time.
+    flushing: Option<(Duration, i64)>,
+    crashes: u64,
+}
+
+impl Run {
+    fn new(options: &Options) -> Run {
+        let mut rng = Rng::new(options.seed);
+        let settings = Settings::draw(options, &mut rng);
+        tracing::info!("{settings:?}");
+        let sector_bytes = if rng.coin() { 512 } else { 4096 };
+        let net_ns = (20_000, [300_000, 5_000_000][rng.index(2)]);
+        let config =
+            SimConfig { sector_bytes, net_ns, trace_contents: false, ..Default::default() };
+        let mut generator = Generator::new(rng.fork(), String::new(), settings.mix);
+        let watches = 0..settings.members * WATCHERS_PER_MEMBER;
+        let checkers = watches.clone().map(|_| WatchChecker::new(generator.watch_spec(), None));
+        let damages = settings.faults.0.contains(&Fault::Damage) && rng.coin();
+        let damages = damages && settings.setup.mode != Mode::Memory;
+        let shared = Rc::new(Shared {
+            history: RefCell::new(History::new(&settings.setup)),
+            settings,
+            noise: Rc::default(),
+            rng: RefCell::new(rng.fork()),
+            coverage: RefCell::default(),
+            watches: RefCell::new(checkers.collect()),
+            idle_watches: RefCell::new(watches.collect()),
+            leaders: RefCell::default(),
+            requests: Cell::new(0),
+            is_quiet: Cell::new(false),
+            needs_attention: Cell::new(false),
+            failure: RefCell::default(),
+        });
+        Run {
+            world: World::new(options.seed, config),
+            bad_disk: damages.then(|| rng.index(options.members)),
+            rng,
+            shared,
+            nodes: Vec::new(),
+            remedies: Vec::new(),
+            paused_until: Duration::ZERO,
+            replacement: Replacement::default(),
+            has_formed: false,
+            flushing: None,
+            crashes: 0,
+        }
+    }
+
+    fn run_to_end(&mut self) -> Verdict {
+        let settings = self.shared.settings.clone();
+        for _ in 0..settings.members {
+            self.add_node(Bootstrap::New((0..settings.members).map(initial_member).collect()));
+        }
+        // Some runs inject faults into the bootstrap too.
+        if self.rng.below(6) > 0 {
+            self.demand("the cluster does not form", |run| run.has_formed)?;
+        }
+        let end = self.world.now() + settings.span;
+        while self.world.now() < end {
+            let gap = up_to(&mut self.rng, settings.gap_max);
+            self.run_for(gap)?;
+            match self.rng.below(24) {
+                0 => self.check_majority_serves()?,
+                1 => self.check_all_serve()?,
+                _ if settings.faults.0.is_empty() => {}
+                _ => {
+                    let fault = settings.faults.0[self.rng.index(settings.faults.0.len())];
+                    self.inject(fault)?;
+                }
+            }
+        }
+        self.check_all_serve()?;
+        self.shared.is_quiet.set(true);
+        self.run_for(self.elections(QUIET_ELECTIONS))?;
+        self.check_converged()
+    }
+
+    fn report(&self, failure: Option<String>) -> Report {
+        let Settings { setup, faults, .. } = &self.shared.settings;
+        let context = format!("at {:?}, mode {:?}, faults {faults}", self.world.now(), setup.mode);
+        Report {
+            failure: failure.map(|failure| format!("{failure}\n  {context}")),
+            span: self.world.now(),
+            ops: self.world.ops(),
+            requests: self.shared.requests.get(),
+            events: self.shared.watches.borrow().iter().map(|it| it.events_count).sum(),
+            checks: self.shared.history.borrow().oracle.checks(),
+            crashes: self.crashes,
+            trace_hash: self.world.trace_hash(),
+            ..Report::default()
+        }
+    }
+
+    pub(super) fn elections(&self, count: u32) -> Duration {
+        self.shared.settings.elections(count)
+    }
+
+    /// Adds a machine, whose member starts shortly.
+    pub(super) fn add_node(&mut self, bootstrap: Bootstrap) {
+        let machine = self.world.add_machine();
+        self.world.make_dir(machine, "/data".as_ref());
+        self.nodes.push(Node {
+            member: Member::new(machine.0, bootstrap),
+            start_at: self.world.now() + up_to(&mut self.rng, Duration::from_millis(300)),
+            has_served: false,
+            may_fail: false,
+            is_damage_due: false,
+            is_leaving: false,
+            led_last: false,
+            is_removed: false,
+            has_left: false,
+        });
+    }
+
+    /// The machines whose members are not known to be removed.
+    pub(super) fn current(&self) -> Vec<usize> {
+        let is_current = |node: &Node| !node.is_removed && !node.has_left;
+        (0..self.nodes.len()).filter(|node| is_current(&self.nodes[*node])).collect()
+    }
+
+    /// The member that leads in the highest term.
+    pub(super) fn leader(&self) -> Option<usize> {
+        let term = |node: usize| {
+            let status = self.nodes[node].member.serving()?.replica.status();
+            status.is_leader.then_some((status.term, node))
+        };
+        self.current().into_iter().filter_map(term).max().map(|(_, node)| node)
+    }
+
+    /// A random member, with a bias towards the leader.
+    pub(super) fn pick(&mut self) -> usize {
+        let current = self.current();
+        let any = current[self.rng.index(current.len())];
+        if self.rng.below(3) == 0 { self.leader().unwrap_or(any) } else { any }
+    }
+
+    pub(super) fn amnesiacs(&self) -> usize {
+        self.current().iter().filter(|node| self.nodes[**node].member.has_amnesia.get()).count()
+    }
+
+    /// With this many amnesiacs, the intact voters may be no quorum.
+    pub(super) fn amnesiacs_for_loss(&self) -> usize {
+        (self.shared.settings.members - usize::from(self.replacement.shrinks)).div_ceil(2)
+    }
+
+    /// Records what an end of the process of this kind may lose.
+    pub(super) fn note_loss(&mut self, node: usize, kind: CrashKind) {
+        self.flushing = None;
+        if self.is_lossy(kind) {
+            self.nodes[node].member.has_amnesia.set(true);
+        }
+    }
+
+    /// Ends the process, if there is one, and starts the next one after `down`.
+    pub(super) fn crash(&mut self, node: usize, kind: CrashKind, down: Duration) {
+        tracing::info!("m{node} ends: {kind:?}, down for {down:?}");
+        self.note_loss(node, kind);
+        self.crashes += 1;
+        self.world.crash(MachineId(node), kind);
+        let node = &mut self.nodes[node];
+        node.member.is_ready.set(false);
+        node.member.process.take();
+        node.member.exit.take();
+        node.is_damage_due = false;
+        node.start_at = self.world.now() + down;
+    }
+
+    pub(super) fn run_for(&mut self, span: Duration) -> Verdict {
+        self.run_until(span, |_| false)
+    }
+
+    /// Runs the world under supervision for `span`, or until `done`.
+    pub(super) fn run_until(&mut self, span: Duration, done: impl Fn(&World) -> bool) -> Verdict {
+        let (end, shared) = (self.world.now() + span, self.shared.clone());
+        while self.world.now() < end && !done(&self.world) {
+            self.supervise()?;
+            let now = self.world.now();
+            let starts = self.nodes.iter().map(|node| node.start_at);
+            let due = self.remedies.iter().map(|(at, _)| *at).chain(starts).filter(|at| *at > now);
+            let until = due.fold(end.min(now + self.elections(1) / 4), Duration::min);
+            let logs = tracing::enabled!(tracing::Level::INFO);
+            self.world.run_until(until - now, |world| {
+                if logs {
+                    log::flush(world);
+                }
+                shared.needs_attention.get() || done(world)
+            });
+        }
+        shared.failure.take().map_or(Ok(()), Err)
+    }
+
+    /// Ends the faults that are due, handles exits, starts processes and runs the operator.
+    fn supervise(&mut self) -> Verdict {
+        self.shared.needs_attention.set(false);
+        self.shared.failure.take().map_or(Ok(()), Err)?;
+        let now = self.world.now();
+        let due: Vec<_> = self.remedies.extract_if(.., |(at, _)| *at <= now).collect();
+        due.into_iter().for_each(|(_, remedy)| self.apply(remedy));
+        for node in 0..self.nodes.len() {
+            let member = self.nodes[node].member.clone();
+            self.nodes[node].has_served |= member.is_ready.get();
+            member.observe_leadership(&self.shared);
+            if let Some(exit) = member.exit.take() {
+                self.handle_exit(node, exit)?;
+            }
+            let is_due = self.nodes[node].start_at <= now && !self.nodes[node].has_left;
+            if is_due && !self.world.is_running(MachineId(node)) {
+                tracing::info!("m{node} starts");
+                self.nodes[node].may_fail = self.has_disk_fault(node);
+                let shared = self.shared.clone();
+                self.world.start(MachineId(node), |io| {
+                    io.spawn("member", member.run(shared, io.clone()));
+                });
+            }
+        }
+        self.has_formed |= self.nodes.iter().all(|node| node.has_served);
+        self.continue_replacement();
+        self.track_durability()
+    }
+
+    fn has_disk_fault(&self, node: usize) -> bool {
+        self.remedies.iter().any(|(_, it)| matches!(it, Remedy::MendDisk(disk) if *disk == node))
+    }
+
+    fn handle_exit(&mut self, node: usize, exit: Exit) -> Verdict {
+        tracing::info!("m{node} exits: {exit:?}");
+        let Node { may_fail, is_leaving, is_damage_due, start_at, .. } = self.nodes[node];
+        // A member that took no part in the election of a fence may be ahead of it.
+        let may_diverge =
+            self.shared.history.borrow().fence > 0 && self.nodes.len() > self.current().len();
+        match &exit {
+            Exit::Stopped => {}
+            Exit::Removed if is_leaving => self.nodes[node].has_left = true,
+            Exit::Failed(_) if may_fail || (may_diverge && is_leaving) => {}
+            Exit::Failed(cause) => return Err(format!("exit: m{node} failed: {cause}")),
+            Exit::Removed => return Err(format!("exit: m{node} left, but was never removed")),
+        }
+        let down = start_at.saturating_sub(self.world.now()).max(self.elections(1) / 20);
+        self.crash(node, CrashKind::Process, down);
+        if is_damage_due && !may_fail && matches!(exit, Exit::Stopped) {
+            self.damage_file(node);
+        }
+        Ok(())
+    }
+
+    /// Tells the history whether acknowledged writes may be lost, and which of them may not.
+    fn track_durability(&mut self) -> Verdict {
+        let (now, setup) = (self.world.now(), &self.shared.settings.setup);
+        let mut history = self.shared.history.borrow_mut();
+        match self.amnesiacs() {
+            0 => history.all_recovered()?,
+            count if count >= self.amnesiacs_for_loss() && setup.mode != Mode::Safe => {
+                history.may_lose = true;
+                self.shared.leaders.borrow_mut().clear();
+            }
+            _ => {}
+        }
+        let flushes = |node: usize| {
+            let Node { member, may_fail, .. } = &self.nodes[node];
+            member.is_ready.get() && !may_fail && !self.has_disk_fault(node)
+        };
+        let is_calm = setup.mode == Mode::NoFsync && !history.may_lose && self.paused_until <= now;
+        let current = Some((now, history.oracle.model().revision()));
+        self.flushing = match self.flushing {
+            _ if !is_calm || !self.current().into_iter().all(flushes) => None,
+            Some((since, revision)) if now >= since + setup.flush_interval + FLUSH_TIME_MAX => {
+                history.flushed = revision;
+                current
+            }
+            earlier => earlier.or(current),
+        };
+        Ok(())
+    }
+
+    /// Ends all faults, and starts the processes that are down.
+    fn heal(&mut self) {
+        tracing::info!("healing");
+        for (_, remedy) in std::mem::take(&mut self.remedies) {
+            self.apply(remedy);
+        }
+        self.nodes.iter_mut().for_each(|node| node.start_at = Duration::ZERO);
+    }
+
+    /// Runs until `holds`, and fails with `complaint` if that takes too long.
+    fn demand(&mut self, complaint: &str, holds: impl Fn(&Run) -> bool) -> Verdict {
+        let end = self.world.now() + self.elections(PROGRESS_ELECTIONS_MAX);
+        while !holds(self) {
+            if self.world.now() >= end {
+                return Err(format!("progress: {complaint}{}", self.describe()));
+            }
+            self.run_for(self.elections(1) / 4)?;
+        }
+        Ok(())
+    }
+
+    /// Demands that the clients of each of `nodes` get writes acknowledged.
+    fn demand_writes(&mut self, complaint: &str, nodes: &[usize]) -> Verdict {
+        let written = |run: &Run, node: usize| run.nodes[node].member.written.get();
+        let before: Vec<_> = nodes.iter().map(|node| (*node, written(self, *node))).collect();
+        self.demand(complaint, |run| before.iter().all(|(node, n)| written(run, *node) > n + 1))
+    }
+
+    /// Heals a bare majority, and demands that it serves without the others.
+    fn check_majority_serves(&mut self) -> Verdict {
+        if self.amnesiacs() > 0 || self.replacement.is_active() || !self.has_formed {
+            return Ok(());
+        }
+        let mut majority = self.current();
+        // These members may yet lose data, and then need more than a bare majority.
+        majority.retain(|node| Some(*node) != self.bad_disk && !self.nodes[*node].may_fail);
+        let quorum = self.shared.settings.members / 2 + 1;
+        // A member that has missed a membership change may not know the others.
+        if majority.len() < quorum || self.nodes.len() > self.shared.settings.members {
+            return Ok(());
+        }
+        while majority.len() > quorum {
+            majority.remove(self.rng.index(majority.len()));
+        }
+        self.heal();
+        self.isolate(&majority, self.elections(2 * PROGRESS_ELECTIONS_MAX));
+        self.demand_writes(&format!("the majority {majority:?} does not serve"), &majority)?;
+        self.shared.count("majority-checks");
+        self.heal();
+        Ok(())
+    }
+
+    fn check_all_serve(&mut self) -> Verdict {
+        self.heal();
+        self.demand("the healed cluster does not recover", |run| {
+            let is_done = |node: &Node| match node.is_leaving {
+                true => node.has_left,
+                false => node.member.is_ready.get() && !node.member.has_amnesia.get(),
+            };
+            !run.replacement.is_active() && run.nodes.iter().all(is_done)
+        })?;
+        self.demand_writes("the healed cluster does not serve", &self.current())
+    }
+
+    /// The final checks, after the clients have been idle for longer than any lease lives.
+    fn check_converged(&mut self) -> Verdict {
+        let position = |run: &Run, node: usize| {
+            let process = run.nodes[node].member.serving()?;
+            let state = process.replica.state();
+            let hash_kv = state.mvcc.hash_kv(0).ok().map(|hash| hash.hash);
+            let sizes = (state.members.len(), state.leases.iter().count());
+            Some((sizes, state.applied(), state.rolling_hash().value(), hash_kv))
+        };
+        let (current, members) = (self.current(), self.shared.settings.members);
+        self.demand("the members do not converge", |run| {
+            let first = position(run, current[0]);
+            first.is_some() && current.iter().all(|node| position(run, *node) == first)
+        })?;
+        for node in &current {
+            let member = &self.nodes[*node].member;
+            member.observe(&self.shared);
+            member.serving().inspect(|process| process.replica.state().check());
+        }
+        self.shared.failure.take().map_or(Ok(()), Err)?;
+        let oracle = &mut self.shared.history.borrow_mut().oracle;
+        match position(self, current[0]).map(|(sizes, ..)| sizes) {
+            Some((listed, 0)) if listed == members => {}
+            sizes => return Err(format!("end: (members, leases) are {sizes:?}")),
+        }
+        oracle.settle().map_err(|found| format!("oracle: {found}"))?;
+        oracle.check_leases_expired(&[]).map_err(|found| format!("leases: {found}"))?;
+        let watches = self.shared.watches.borrow();
+        let finished = watches.iter().try_for_each(|checker| checker.finished(oracle.model()));
+        finished.map_err(|found| format!("watches: at the end, {found}"))
+    }
+
+    /// One line for each member, for a failure message.
+    fn describe(&self) -> String {
+        let line = |node: &Node| {
+            let member = &node.member;
+            let raft = member.process.borrow().as_ref().map(|process| {
+                let it = process.replica.status();
+                format!(
+                    "{} term {} leader {:?} last {} commit {} applied {} recovering {} learner {}",
+                    it.member_id,
+                    it.term,
+                    it.leader.map(|leader| leader.to_string()),
+                    it.last,
+                    it.commit,
+                    it.applied,
+                    it.is_recovering,
+                    it.is_learner
+                )
+            });
+            let (name, is_ready, is_leaving) =
+                (member.name(), member.is_ready.get(), node.is_leaving);
+            let raft = raft.unwrap_or_else(|| "not started".to_owned());
+            format!("\n  {name}: ready {is_ready} leaving {is_leaving} {raft}")
+        };
+        let lines: String = self.nodes.iter().filter(|node| !node.has_left).map(line).collect();
+        format!("{lines}\n  {:?}", self.replacement)
+    }
+}
+
+impl Drop for Run {
+    /// Breaks the cycle between a member and the hooks of its replica.
+    fn drop(&mut self) {
+        for node in &self.nodes {
+            node.member.process.take();
+        }
+    }
+}
