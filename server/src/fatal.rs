@@ -32,9 +32,11 @@ pub enum Step {
     OpenWal,
     /// Loading a checkpoint or applying the WAL.
     OpenKeyspace,
+    /// Founding or joining a cluster.
+    Bootstrap,
     /// Writing a WAL, at any time.
     WriteWal,
-    /// A shard panicked, at any time.
+    /// A shard panicked or a replica cannot continue, at any time.
     Serve,
 }
 
@@ -51,6 +53,7 @@ impl Step {
             Step::Listen => "failed to listen",
             Step::OpenWal => "failed to open WAL",
             Step::OpenKeyspace => "failed to open keyspace",
+            Step::Bootstrap => "failed to bootstrap the member",
             Step::WriteWal => "log failed",
             Step::Serve => "server failed",
         }
@@ -133,10 +136,24 @@ pub fn setting(error: String) -> FatalError {
     ];
     let next = NEXT_STEPS.iter().find(|(start, _)| error.starts_with(start));
     Step::Settings.failed(match next {
-        // Our own texts already contain advice, after a semicolon.
-        Some((_, next)) if !error.contains("; ") => format!("{error}; {next}"),
+        Some((_, next)) if !has_advice(&error) => format!("{error}; {next}"),
         _ => error,
     })
+}
+
+/// Our own texts give their advice after a semicolon.
+fn has_advice(text: &str) -> bool {
+    text.contains("; ")
+}
+
+/// The error for a replica that has stopped. Only the causes that are the disk's lack advice.
+#[must_use]
+pub fn replica(cause: String) -> FatalError {
+    let next = "writes that were not flushed may be lost; check the disk, then start again";
+    match has_advice(&cause) {
+        true => Step::Serve.failed(cause),
+        false => Step::WriteWal.failed(format!("{cause}; {next}")),
+    }
 }
 
 /// The error for a keyspace that failed to open, with advice that depends on the cause.
@@ -165,13 +182,16 @@ pub fn keyspace(name: &str, config: &ReplicaConfig, error: &OpenError) -> FatalE
         OpenError::Entry { .. } => {
             format!("{error}; start the release that wrote it, or restore the data from a copy")
         }
-        OpenError::Failed(_) => {
+        OpenError::Failed(cause) if !has_advice(cause) => {
             format!("{error}; check the disk and the kernel log (dmesg), then start again")
         }
         _ => error.to_string(),
     };
-    let is_wal = matches!(error, OpenError::Wal(_) | OpenError::StaleWal { .. });
-    let step = if is_wal { Step::OpenWal } else { Step::OpenKeyspace };
+    let step = match error {
+        OpenError::Wal(_) | OpenError::StaleWal { .. } => Step::OpenWal,
+        OpenError::Bootstrap(_) => Step::Bootstrap,
+        _ => Step::OpenKeyspace,
+    };
     step.failed(format!("keyspace {name}: {text}"))
 }
 

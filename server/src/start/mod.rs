@@ -53,7 +53,8 @@ enum Report {
     Removed,
     /// A shard failed to start.
     Failed(FatalError),
-    /// A replica cannot continue, with the cause and the next step.
+    /// A replica cannot continue, with the cause. The process exits without a clean shutdown: after
+    /// a failed write nothing more may be written, not even the manifest (invariant W7).
     ReplicaFailed(String),
     /// A shard's thread panicked. The process must exit.
     Panicked,
@@ -293,7 +294,7 @@ fn coordinate(
                 group.stop(config, reports);
                 return Err(error);
             }
-            Report::ReplicaFailed(cause) => return Err(replica_failed(cause)),
+            Report::ReplicaFailed(cause) => return Err(fatal::replica(cause)),
             Report::Panicked => return Err(panicked()),
             Report::Signal(signal) => {
                 let fields = vec![("signal", signals::name(signal).into())];
@@ -308,12 +309,6 @@ fn coordinate(
             }
         }
     }
-}
-
-/// The process exits without a clean shutdown: after a failed write a file's contents are unknown,
-/// so nothing more may be written, not even the manifest (invariant W7).
-fn replica_failed(cause: String) -> FatalError {
-    Step::WriteWal.failed(cause)
 }
 
 /// The process exits without a clean shutdown, because other shards may depend on the broken state.
@@ -352,7 +347,7 @@ impl Shards {
             match reports.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
                 Ok(Report::Removed | Report::Failed(_)) => count -= 1,
                 Ok(Report::Ended) => self.alive -= 1,
-                Ok(Report::ReplicaFailed(cause)) => return Err(replica_failed(cause)),
+                Ok(Report::ReplicaFailed(cause)) => return Err(fatal::replica(cause)),
                 Ok(Report::Panicked) => return Err(panicked()),
                 Ok(Report::Bound(_) | Report::Started | Report::Ready) => {}
                 Ok(Report::Signal(_)) | Err(_) => break,
