@@ -328,7 +328,8 @@ fn a_start_that_fails_stops_all_shards_at_once() {
     let log = lines(&output.stderr);
     let at = |message: &str| log.iter().position(|line| line["msg"] == message);
     let (stopping, closed) = (at("closing etcd server"), at("closed keyspace"));
-    assert!(stopping.is_some() && stopping < closed, "{log:#?}");
+    // The failure does not wait for the other keyspaces, so they may never have started.
+    assert!(stopping.is_some() && (closed.is_none() || stopping < closed), "{log:#?}");
 }
 
 /// Runs a start that must fail, and returns the `error` field of its last log line.
