@@ -6,9 +6,9 @@ source tests/suites/needs.sh
 source tests/suites/tier.sh
 
 SUITES=(unit lint sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
-    cluster failover powercut seccomp keyspaces controlplane kubeha figures)
+    admin cluster failover powercut seccomp keyspaces controlplane kubeha figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
-QUICK_SUITES=(unit lint sim compare client compat package h2spec hostile badinput corruption crash)
+QUICK_SUITES=(unit lint sim compare client compat package h2spec hostile badinput corruption crash admin)
 RESULTS=${RESULTS_DIR:-target/results}
 BIN=target/server/ringbolt
 
