@@ -22,7 +22,7 @@ scenario_strangers() {
     put 1 key value
 
     launch 4 --initial-cluster="$(initial_cluster 1 2 4)" --initial-cluster-token=another
-    expect_log 4 'cluster ID mismatch|another cluster'
+    expect_log 4 'cluster ID mismatch.*initial-cluster'
     ! is_running 4 || kill_members 4
     rm -r "$WORK/m4"
 
@@ -64,7 +64,8 @@ refuse_start() { # refuse_start PATTERN FLAG...: of m4
     expect_log 4 "$1"
 }
 
-# A new member names other members than the cluster has, or does not name itself.
+# A new member does not name itself, was not added, or claims to found the cluster: it is refused.
+# One that only leaves out a peer is told the right list, and joins.
 scenario_wrong_initial_cluster() {
     local existing=--initial-cluster-state=existing
     start_cluster 1 2 3
@@ -72,9 +73,9 @@ scenario_wrong_initial_cluster() {
     refuse_start 'initial.cluster' --initial-cluster="$(initial_cluster 1 2 3)"
     refuse_start 'member add' $existing --initial-cluster="$(initial_cluster 1 2 3 4)"
     wait_for "$PATIENCE" "m4 to be added" try_add 1 4 --learner
-    refuse_start 'initial-cluster' $existing --initial-cluster="$(initial_cluster 1 2 4)"
-    rm -rf "$WORK/m4"
-    launch 4 $existing --initial-cluster="$(initial_cluster 1 2 3 4)"
+    refuse_start "cluster ID mismatch.*$existing" --initial-cluster="$(initial_cluster 1 2 3 4)"
+    launch 4 $existing --initial-cluster="$(initial_cluster 1 2 4)"
+    expect_log 4 "initial-cluster differs.*$(initial_cluster 3)"
     await_ready 4
     expect_unharmed "m1 m2 m3 m4?" 1 2 3
 }

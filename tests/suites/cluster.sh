@@ -9,9 +9,9 @@ peers etcd
 
 ETCD_SCENARIOS=(static_tcp static_unix force_new_cluster)
 # The longest come first.
-SCENARIOS=(snapshot kubeadm keyspaces auto_promote "${ETCD_SCENARIOS[@]}" damaged_wal memory strangers
-    wiped_member wrong_initial_cluster even_voters)
-AT_ONCE=4
+SCENARIOS=(kubeadm snapshot keyspaces wrong_initial_cluster wiped_member auto_promote damaged_wal memory
+    "${ETCD_SCENARIOS[@]}" strangers even_voters)
+AT_ONCE=6
 
 if [ $# = 1 ]; then
     [[ " ${SCENARIOS[*]} " == *" $1 "* ]] || fail "no scenario $1; there are: ${SCENARIOS[*]}"
