@@ -27,12 +27,13 @@ scenario_strangers() {
     rm -r "$WORK/m4"
 
     BIN=$PEERS_DIR/bin/etcd launch 4 --initial-cluster="$(initial_cluster 1 2 4)"
-    expect_log 1 '"level":"warn".*etcd (peer|member)'
+    expect_log 1 'rejected an etcd peer.*etcdctl'
     ! is_running 4 || kill_members 4
 
     seq 20000 | gzip | send_to_peer_port 3
+    expect_log 3 'unknown protocol on the peer port'
     { printf 'RINGBOLT-PEER/1 default\r\n'; seq 20000 | gzip; } | send_to_peer_port 3
-    expect_log 3 '"level":"warn".*(malformed|not a peer|checksum)'
+    expect_log 3 'rejected a peer connection'
     expect_unharmed "m1 m2 m3" 1 2 3
 }
 

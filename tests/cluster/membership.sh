@@ -2,16 +2,14 @@
 # Scenarios of the suite `cluster`: members come and go.
 # shellcheck disable=SC2034 # FLAGS is read by members.sh
 
+FIXTURE=tests/compat/fixtures/layout1-stopped
 SECOND_KEYSPACE="--keyspace=second,listen-client-urls=unix://$WORK/second.{n}"
 
 keys_of() { answer "$1" get "" --prefix -w json | grep -oE '\{"key":[^}]*\}'; }
 
-# kubeadm's join, upgrade and reset, on data that a release without clusters wrote.
-scenario_kubeadm() {
-    local fixture=tests/compat/fixtures/layout1-stopped others n
+grow_fixture() { # from one member to three, as kubeadm's join does
     mkdir "$WORK/m1"
-    tar -C "$WORK/m1" --no-same-owner -xJf $fixture/root.tar.xz
-    FLAGS=("$SECOND_KEYSPACE")
+    tar -C "$WORK/m1" --no-same-owner -xJf $FIXTURE/root.tar.xz
     restart 1
     # The fixture was recorded under a peer URL that leads nowhere.
     wait_for "$PATIENCE" "a new peer URL" \
@@ -21,8 +19,15 @@ scenario_kubeadm() {
     join_as_learner 3 1 2
     promote 2 3
     await_voters 3 "m1 m2 m3"
-    keys_of 3 | diff <(grep '^{"key"' $fixture/expected/default.present) - || fail "m3 lacks recorded keys"
-    KEYSPACE=second keys_of 3 | diff <(grep '^{"key"' $fixture/expected/second.present) - ||
+}
+
+# kubeadm's join, upgrade and reset, on data that a release without clusters wrote.
+scenario_kubeadm() {
+    local others n
+    FLAGS=("$SECOND_KEYSPACE")
+    grow_fixture
+    keys_of 3 | diff <(grep '^{"key"' $FIXTURE/expected/default.present) - || fail "m3 lacks recorded keys"
+    KEYSPACE=second keys_of 3 | diff <(grep '^{"key"' $FIXTURE/expected/second.present) - ||
         fail "m3 lacks recorded keys of the second keyspace"
 
     for n in 1 2 3; do

@@ -27,26 +27,33 @@ expect_vote() { # expect_vote N GONE: without the member GONE, a write needs N
     put "$1" without "m$2"
 }
 
-# A member that was away for more than the retained WAL gets a snapshot. That is its only
-# checkpoint, and it gets another when the file is damaged.
-scenario_snapshot() {
+# A member that was away for more than the retained WAL gets a snapshot.
+scenario_long_absence() {
     FLAGS=(--max-request-bytes=9000000)
     start_cluster 1 2 3
     stop_members 3
-    put 1 missed text-in-the-checkpoint
+    put 1 missed yes
     fill_wal 1 200
     put 2 last yes
     restart 3
-    expect_value 3 missed text-in-the-checkpoint
+    expect_value 3 missed yes
     wait_for "$PATIENCE" "m3 to count a snapshot" has_received_snapshot 3
     expect_same_contents 1 2 3
+    expect_vote 3 1
+}
 
+# The fixture's WAL no longer has its first entries, so a new member catches up by a snapshot. That
+# becomes its checkpoint, which its peers replace when it is damaged.
+scenario_snapshot() {
+    grow_fixture
+    wait_for "$PATIENCE" "m3 to count a snapshot" has_received_snapshot 3
+    expect_same_contents 1 2 3
     stop_members 3
-    damage text-in-the-checkpoint "$(files_of 3)"/*.checkpoint
+    damage layout1-stopped "$(files_of 3)"/*.checkpoint
     put 1 meanwhile yes
     restart 3
-    expect_log 3 "$(basename "$DAMAGED")"
-    expect_value 3 missed text-in-the-checkpoint
+    expect_log 3 "repairing it from its peers.*$(basename "$DAMAGED")"
+    expect_value 3 last layout1-stopped
     expect_same_contents 1 2 3
     expect_vote 3 1
 }
@@ -61,7 +68,7 @@ scenario_damaged_wal() {
     damage text-in-the-wal "$(files_of 3)"/*.wal
     before=$(cksum <"$DAMAGED")
     launch 3 --initial-cluster="$(initial_cluster 1 2 3)"
-    expect_log 3 "$(basename "$DAMAGED")"
+    expect_log 3 "start the other members.*$(basename "$DAMAGED")"
     [ "$(cksum <"$DAMAGED")" = "$before" ] || fail "m3 changed its WAL before a peer answered"
     restart 1 2
     await_ready 3

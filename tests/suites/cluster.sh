@@ -11,6 +11,7 @@ ETCD_SCENARIOS=(static_tcp static_unix force_new_cluster)
 # The longest come first.
 SCENARIOS=(kubeadm snapshot keyspaces wrong_initial_cluster wiped_member auto_promote damaged_wal memory
     "${ETCD_SCENARIOS[@]}" strangers even_voters)
+is_quick || SCENARIOS=(long_absence "${SCENARIOS[@]}") # it writes 400 MB
 AT_ONCE=6
 
 if [ $# = 1 ]; then

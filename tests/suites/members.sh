@@ -2,7 +2,7 @@
 # What the suites with several members share. Sourced after lib.sh and `peers etcd`.
 # Member N (1 to 4) is named mN, lives in $WORK/mN and takes two ports above $CLIENT_PORT.
 
-PATIENCE=60 # seconds; it detects hangs, not slowness
+PATIENCE=${PATIENCE:-60} # seconds; it detects hangs, not slowness
 PIDS=()
 FLAGS=() # for every member; {n} stands for its number
 PEERS_OVER=tcp
