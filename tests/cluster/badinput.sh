@@ -71,7 +71,7 @@ scenario_wrong_initial_cluster() {
     local existing=--initial-cluster-state=existing
     start_cluster 1 2 3
     put 1 key value
-    refuse_start 'initial.cluster' --initial-cluster="$(initial_cluster 1 2 3)"
+    refuse_start 'find local name.*--initial-cluster' --initial-cluster="$(initial_cluster 1 2 3)"
     refuse_start 'member add' $existing --initial-cluster="$(initial_cluster 1 2 3 4)"
     wait_for "$PATIENCE" "m4 to be added" try_add 1 4 --learner
     refuse_start "cluster ID mismatch.*$existing" --initial-cluster="$(initial_cluster 1 2 3 4)"

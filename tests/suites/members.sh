@@ -57,7 +57,7 @@ is_ready_or_gone() { ready_line "$WORK/m$1/log" || has_ended "$1"; }
 await_ready() { # await_ready N...
     local n
     for n in "$@"; do
-        wait_for $PATIENCE "m$n to be ready" is_ready_or_gone "$n"
+        wait_for "$PATIENCE" "m$n to be ready" is_ready_or_gone "$n"
         is_running "$n" || fail "m$n ended while it started"
     done
 }
@@ -76,7 +76,7 @@ restart() { # restart N...: as kubeadm does after an upgrade, with --initial-clu
 
 await_exit() { # await_exit N STATUS
     local status=0
-    wait_for $PATIENCE "m$1 to exit" has_ended "$1"
+    wait_for "$PATIENCE" "m$1 to exit" has_ended "$1"
     wait "${PIDS[$1]}" || status=$?
     [ $status = "$2" ] || fail "m$1 exited with $status, not $2"
 }
@@ -105,10 +105,10 @@ at() { # at N ARGUMENT...: etcdctl on that member; on its keyspace $KEYSPACE if 
 field() { sed -n "s/^\"$1\" : //p"; } # field NAME: its values in the output of -w fields
 
 # An election may interrupt any call on a busy machine, so these repeat theirs.
-put() { wait_for $PATIENCE "a write through m$1" at "$1" put "${@:2}"; } # put N KEY VALUE
+put() { wait_for "$PATIENCE" "a write through m$1" at "$1" put "${@:2}"; } # put N KEY VALUE
 
 answer() { # answer N ARGUMENT...: the output of a call that changes nothing
-    wait_for $PATIENCE "m$1 to answer '${*:2}'" save_answer "$@"
+    wait_for "$PATIENCE" "m$1 to answer '${*:2}'" save_answer "$@"
     cat "$WORK/answer.$BASHPID"
 }
 
@@ -120,9 +120,11 @@ expect_value() { # expect_value N KEY VALUE
     [ "$found" = "$3" ] || fail "m$1 has '$found' under $2, not '$3'"
 }
 
-expect_log() { # expect_log N PATTERN: waits for the line and shows its message
-    wait_for $PATIENCE "m$1 to log '$2'" grep -qE "$2" "$WORK/m$1/log"
-    echo "m$1: $(grep -m1 -E "$2" "$WORK/m$1/log" | sed 's/.*"msg"://' | cut -c1-400)"
+complaint() { grep -v '^{"level":"info"' "$WORK/m$1/log" | grep -E "$2"; }
+
+expect_log() { # expect_log N PATTERN: waits for such a warning or error, and shows it
+    wait_for "$PATIENCE" "m$1 to log '$2'" complaint "$@"
+    echo "m$1: $(complaint "$@" | sed -n '1s/.*"msg"://p' | cut -c1-400)"
 }
 
 contents() { answer "$1" get "" --prefix -w fields | grep -avE '^"(MemberID|RaftTerm)"'; }
@@ -144,7 +146,7 @@ find_leader() { # find_leader N...: sets LEADER
     return 1
 }
 
-await_leader() { wait_for $PATIENCE "a leader among $*" find_leader "$@"; }
+await_leader() { wait_for "$PATIENCE" "a leader among $*" find_leader "$@"; }
 
 listed() { at "$1" member list | grep -F ", $(peer_url "$2"), "; } # listed AT N: that member's row
 
@@ -161,16 +163,16 @@ try_promote() { at "$1" member promote "$3" || is_listed_as "$1" "$2" 'false$'; 
 try_remove() { at "$1" member remove "$3" || is_unlisted "$1" "$2"; }
 
 join_as_learner() { # join_as_learner N MEMBER...: adds N through the first member, and starts it
-    wait_for $PATIENCE "m$1 to be added" try_add "$2" "$1" --learner
+    wait_for "$PATIENCE" "m$1 to be added" try_add "$2" "$1" --learner
     launch "$1" --initial-cluster-state=existing --initial-cluster="$(initial_cluster "$@")"
     await_ready "$1"
-    wait_for $PATIENCE "m$1 to have a name" is_listed_as "$2" "$1" ", started, m$1, "
+    wait_for "$PATIENCE" "m$1 to have a name" is_listed_as "$2" "$1" ", started, m$1, "
 }
 
-promote() { wait_for $PATIENCE "m$2 to be promoted" try_promote "$1" "$2" "$(id_of "$1" "$2")"; } # promote AT N
+promote() { wait_for "$PATIENCE" "m$2 to be promoted" try_promote "$1" "$2" "$(id_of "$1" "$2")"; } # promote AT N
 
-remove() { wait_for $PATIENCE "m$2 to be removed" try_remove "$1" "$2" "$(id_of "$1" "$2")"; } # remove AT N
+remove() { wait_for "$PATIENCE" "m$2 to be removed" try_remove "$1" "$2" "$(id_of "$1" "$2")"; } # remove AT N
 
 has_voters() { [ "$(at "$1" member list | awk -F', ' '{ print $3 ($6 == "false" ? "" : "?") }' | sort | xargs)" = "$2" ]; }
 
-await_voters() { wait_for $PATIENCE "m$1 to list the voters $2" has_voters "$@"; } # await_voters AT "m1 m2"
+await_voters() { wait_for "$PATIENCE" "m$1 to list the voters $2" has_voters "$@"; } # await_voters AT "m1 m2"

@@ -8,7 +8,8 @@ source tests/suites/tier.sh
 SUITES=(unit lint sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
     admin cluster failover powercut seccomp keyspaces controlplane kubeha figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
-QUICK_SUITES=(unit lint sim compare client compat package h2spec hostile badinput corruption crash admin)
+QUICK_SUITES=(unit lint sim compare client compat package h2spec hostile badinput corruption crash admin
+    cluster failover)
 RESULTS=${RESULTS_DIR:-target/results}
 BIN=target/server/ringbolt
 
