@@ -299,3 +299,62 @@ fn take_code<T: Copy>(from: &mut Reader<'_>, table: &[T]) -> Result<T, String> {
     let code = from.u8()?;
     table.get(usize::from(code)).copied().ok_or_else(|| format!("code {code} is unknown"))
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::state::Member;
+
+    fn examples() -> Vec<Frame> {
+        let identity = Identity { cluster_id: ClusterId(1), member_id: MemberId(2) };
+        let members = Members::of([Member::new(MemberId(2), vec!["http://a:1".into()])]);
+        let entry = |index, size| Entry {
+            index,
+            term: 2,
+            kind: EntryKind::Command,
+            data: vec![7; size].into(),
+        };
+        let entries = vec![entry(1, 5000), entry(2, 3), entry(3, 5000)];
+        vec![
+            Frame::Info(Info { identity, is_intact: true, entry_bytes_max: 9, members }),
+            Frame::Refusal(Refusal::Wiped, "text".into()),
+            Frame::Raft(Message { term: 2, commit: 1, entries, ..Message::default() }),
+            Frame::Status(Status { applied: (4, 5), version: "3.7.0".into(), ..Status::default() }),
+            Frame::Forward(2, vec![(1, "a".into()), (3, "b".into())]),
+            Frame::Rejected(4, Reason::LearnerNotReady),
+            Frame::LeaseRequest { request: 1, lease: LeaseId(-5), renews: true },
+            Frame::LeaseResponse(1, Some(-1)),
+            Frame::SnapshotData(Section::Metadata, "data".into()),
+        ]
+    }
+
+    /// Also with shared payloads, which split a frame over several buffers.
+    #[test]
+    fn frames_survive_a_round_trip() {
+        for frame in examples() {
+            let bytes = encode(&frame).concat();
+            let (header, body) = bytes.split_at(HEADER_BYTES);
+            assert_eq!(header[..4], u32::try_from(body.len()).unwrap().to_le_bytes());
+            assert_eq!(header[4..], crc32fast::hash(body).to_le_bytes());
+            assert!(decode(&body[..body.len() - 1]).is_err(), "a truncated {frame:?}");
+            assert_eq!(decode(body), Ok(Some(frame)));
+        }
+        assert_eq!(decode(&[200, 1, 2]), Ok(None), "a later release's frame is skipped");
+    }
+
+    proptest! {
+        /// Whatever a damaged frame decodes to can be sent on unchanged.
+        #[test]
+        fn a_damaged_frame_is_an_error_or_a_frame(which in 0..9usize, at in 0..80usize, byte: u8) {
+            let mut body = encode(&examples()[which]).concat().split_off(HEADER_BYTES);
+            let at = at % body.len();
+            body[at] = byte;
+            if let Ok(Some(frame)) = decode(&body) {
+                let again = encode(&frame).concat();
+                prop_assert_eq!(decode(&again[HEADER_BYTES..]), Ok(Some(frame)));
+            }
+        }
+    }
+}

@@ -113,7 +113,9 @@ impl Network {
 
     async fn answer(self: &Rc<Self>, mut connection: Connection) -> Result<(), String> {
         connection.skip_greeting().await?;
-        let request = connection.receive().await?;
+        let request = connection.receive().await.map_err(|error| {
+            format!("no valid handshake ({error}); let only members reach the peer port")
+        })?;
         let response = self.response_to(&request)?;
         connection.send(&response).await?;
         match (request, response) {

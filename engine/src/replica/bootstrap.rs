@@ -260,7 +260,8 @@ pub(super) async fn wait_for_intact_peers(
                 error = %damage,
                 intact,
                 needed = voters - quorum + 1,
-                "this member's data is damaged; start the other members, so that they can repair it"
+                "this member's data is damaged; start the other members, so that they can repair \
+                 it; follow the advice in `error` only if they are damaged too"
             );
         }
         io.sleep(BOOTSTRAP_RETRY).await;

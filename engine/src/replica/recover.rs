@@ -87,7 +87,10 @@ pub(super) async fn restore(
         };
         let Some(file) = file.as_mut().filter(can_repair) else { return Err(error) };
         bootstrap::wait_for_intact_peers(io, network, file, &error).await?;
-        tracing::warn!(%error, "this member's data is damaged; repairing it from its peers");
+        // The rest of the text is advice for a member without peers.
+        let text = error.to_string();
+        let error = text.split("; ").next();
+        tracing::warn!(error, "this member's data is damaged; repairing it from its peers");
         file.phase = Phase::Discarding;
         save(io, config, file).await?;
         if let Some(wal) = wal {

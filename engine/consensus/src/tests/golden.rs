@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use super::world::{Group, data};
-use crate::{Change, ChangeKind, Effects, EntryKind, Inputs};
+use crate::{Effects, EntryKind, Inputs};
 
 fn run(script: &str) -> String {
     let mut group = Group::new(&[1], 1);
@@ -45,9 +45,10 @@ fn perform(group: &mut Group, words: &[&str], out: &mut String) {
             Inputs { ticks, ..Inputs::default() }
         }
         "add" => {
-            let steps = vec![(ChangeKind::AddVoter, number(&rest[0]))];
-            let change = Some(Change { steps, context: data("") });
-            Inputs { change, ..Inputs::default() }
+            let voters = group.members[&id].node.membership().voters.iter().copied();
+            let voters = voters.chain([number(&rest[0])]);
+            let change = voters.map(|id| u8::try_from(id).expect("a small id")).collect();
+            Inputs { change: Some(change), ..Inputs::default() }
         }
         "durable" => {
             match group.durable(id, rest.first().map_or(usize::MAX, |_| 1)) {

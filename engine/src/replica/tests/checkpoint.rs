@@ -250,6 +250,7 @@ fn a_removal_makes_no_checkpoint_due_before_its_end() {
         // With only the compactor paused, history is removed but the removal never finishes.
         let last = replica.status().revision;
         let paused = replica.compactor.pause(&replica.state);
+        replica.state.borrow_mut().mvcc.pause_removal(false);
         replica.propose(compact(last.0, false)).await.expect("compacted");
         io.sleep(Duration::from_secs(1)).await;
         assert!(replica.state().size_bytes() < wal.bytes_since_checkpoint());

@@ -96,12 +96,26 @@ fn a_truncated_command_is_rejected() {
     }
 }
 
+/// The envelope has a fixed layout, and leaves the command as it is.
+#[test]
+fn an_envelope_matches_golden_bytes() {
+    let user = Some(("u".to_owned(), 5));
+    let envelope = Envelope { origin: MemberId(1), run: 2, request: 3, time_ns: 4, user };
+    let command = Command::MemberChange(MemberChange::Promote(MemberId(6)));
+    let bytes = command.encode_with(Some(&envelope));
+    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let expected = "020c0100 0100000000000000 0200000000000000 0300000000000000 0400000000000000 \
+        01000000 75 0500000000000000 03 0600000000000000 00000000";
+    assert_eq!(hex, expected.replace(' ', ""));
+    assert_eq!((Envelope::of(&bytes), Command::decode(bytes)), (Some(envelope), Ok(command)));
+}
+
 /// The error identifies the unknown version, kind or flags.
 #[test]
 fn an_unknown_header_is_refused() {
     for (bytes, text) in [
-        ([2, 1, 0, 0], "command format 2, this build reads 1"),
-        ([1, 12, 0, 0], "command kind 12 is unknown"),
+        ([3, 1, 0, 0], "command format 3, this build reads 2"),
+        ([1, 16, 0, 0], "command kind 16 is unknown"),
         ([1, 1, 1, 0], "command flags 0x0001 are unknown"),
     ] {
         assert_eq!(Command::decode(Bytes::copy_from_slice(&bytes)), Err(text.to_owned()));

@@ -73,14 +73,23 @@ fn state_round_trips() {
 fn metadata_matches_golden_bytes() {
     let bytes = store().state.export_metadata();
     let hex = |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("{byte:02x}")).collect() };
-    assert_eq!(hex(&bytes[..20]), "0100000008000000000000000100000000000000");
+    assert_eq!(hex(&bytes[..20]), "0200000008000000000000000100000000000000");
     let expected = "05000000 332e372e30 \
         02000000 fdffffffffffffff 0500000000000000 0700000000000000 6400000000000000 \
         01000000 01000000 0500000000000000 \
         01000000 0500000000000000 0600000000000000 03000000 6f6e65 01000000 01000000 70 \
         01000000 01000000 63 00 \
-        00000000";
+        00000000 0000000000000000 01000000 00000000";
     assert_eq!(hex(&bytes[28..]), expected.replace(' ', ""));
+}
+
+/// Format 1 ends after the member list.
+#[test]
+fn format_1_is_read() {
+    let store = store();
+    let current = store.state.export_metadata();
+    let old = [&[1], &current[1..current.len() - 16]].concat();
+    assert_eq!(import(&store, &old).map(|state| state.export_metadata()), Ok(current));
 }
 
 /// Metadata that is truncated, has a trailing byte or has an unknown version is rejected.
@@ -94,9 +103,9 @@ fn truncated_metadata_is_rejected() {
     bytes.push(0);
     assert_eq!(import(&store, &bytes).err(), Some("1 bytes left".to_owned()));
     bytes.pop();
-    bytes[0] = 2;
+    bytes[0] = 3;
     let error = import(&store, &bytes).err();
-    assert_eq!(error, Some("state format 2, this build reads 1".to_owned()));
+    assert_eq!(error, Some("state format 3, this build reads 2".to_owned()));
 }
 
 /// A key whose lease is missing shows that keys and metadata come from different checkpoints.
