@@ -1,6 +1,7 @@
 //! Tests clusters of the built binary: each member has two keyspaces on two shards, and reaches its
 //! peers over Unix sockets.
 
+#[allow(dead_code, reason = "the other test binaries use the rest")]
 mod support;
 
 use std::io::{Read, Write};

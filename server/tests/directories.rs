@@ -1,6 +1,7 @@
 //! Data and WAL directories under the built binary: where files go, which combinations start, and
 //! whether the commands in the refusals work.
 
+#[allow(dead_code, reason = "the other test binaries use the rest")]
 mod support;
 
 use std::fs;

@@ -1,7 +1,5 @@
 //! Runs the built binary in a temporary directory and talks gRPC to it over a Unix socket.
 
-#![allow(dead_code, reason = "each test binary uses a part of this module")]
-
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
