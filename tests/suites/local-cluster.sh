@@ -44,7 +44,8 @@ any_is_starting() { # exits if a member has ended
     local number result=1
     for number in "${!pids[@]}"; do
         if ! kill -0 "${pids[number]}" 2>/dev/null; then
-            grep . "$directory/m$number.log" | tail -n 1 >&2 || true
+            # A usage error is not JSON, and its cause comes first.
+            grep '"level":"fatal"' "$directory/m$number.log" >&2 || head -n 1 "$directory/m$number.log" >&2
             die "m$number did not start; see $directory/m$number.log (BASE_PORT selects other ports)"
         fi
         answers "$((base_port + 10 * (number - 1)))" || result=0
