@@ -91,10 +91,10 @@ fn membership_code_and_text(reason: Reason) -> (Code, &'static str) {
         Reason::TooManyLearners => {
             (C::FailedPrecondition, "etcdserver: too many learner members in cluster")
         }
-        Reason::NotEnoughStartedMembers => (
-            C::FailedPrecondition,
-            "etcdserver: re-configuration failed due to not enough started members",
-        ),
+        // etcd does not map this error to a gRPC code either.
+        Reason::NotEnoughStartedMembers => {
+            (C::Unknown, "etcdserver: re-configuration failed due to not enough started members")
+        }
         Reason::BadTransferee => (C::FailedPrecondition, "etcdserver: bad leader transferee"),
         Reason::TransferTimeout => {
             (C::Unknown, "etcdserver: request timed out, leader transfer took too long")
