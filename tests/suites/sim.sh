@@ -11,6 +11,13 @@ target/release/sim --seeds "1..$(by_tier 11 101)" --twice --span-s 2
 for mode in no-fsync memory; do
     target/release/sim --seeds "1000..$(by_tier 1006 1030)" --span-s 3 --mode "$mode"
 done
+target/release/sim --members 3 --seeds 10..20 --span-s 15 --pace dense
+target/release/sim --members 5 --seeds 1..3 --span-s 10 --pace dense --twice
+if ! is_quick; then
+    # Together these runs must reach every fault and situation that the simulation counts.
+    target/release/sim --members 3 --seeds 1..501 --span-s 20 --covered
+    target/release/sim --members 5 --seeds 1..201 --span-s 20
+fi
 ! is_quick || exec target/release/sim --seeds "${SIM_SEEDS:-2000..2030}" --span-s 3
 begin=$SECONDS
 target/release/sim --seeds "${SIM_SEEDS:-2000..}" --span-s 5 --minutes "$minutes"

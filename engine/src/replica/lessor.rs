@@ -74,6 +74,9 @@ impl Lessor {
     /// does nothing if the term is unchanged.
     #[inline]
     pub(super) fn set_leader_term(&mut self, term: Option<u64>, state: &RefCell<State>) {
+        if term.is_none() && planted::is(Planted::DeposedLeaderRevokes) {
+            return;
+        }
         if self.term != term {
             self.term = term;
             self.reset_deadlines(&state.borrow());

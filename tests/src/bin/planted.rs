@@ -112,8 +112,15 @@ fn faults_for(bug: Planted) -> Option<FaultSet> {
 fn cluster_options(bug: Planted, seed: u64, span: Duration) -> cluster::options::Options {
     // In the safe mode only a damaged member loses its log.
     let mode = (bug == Planted::VoteWithLostLog).then_some(Mode::NoFsync);
+    let names = match bug {
+        Planted::ReadWithoutReadIndex => "pause,partition",
+        Planted::VoteWithLostLog => "amnesia",
+        Planted::DeposedLeaderRevokes => "transfer,partition",
+        _ => "partition",
+    };
+    let faults = Some(cluster::options::Faults::parse(names).expect("names of faults"));
     let (span, pace) = (4 * span, Some(Pace::Dense));
-    cluster::options::Options { seed, members: 3, span, mode, faults: None, pace }
+    cluster::options::Options { seed, members: 3, span, mode, faults, pace }
 }
 
 /// Searches for one bug. Also returns the time taken.
