@@ -354,7 +354,8 @@ impl Node {
             self.reads.abandon_request();
         }
         let is_leader = raft.state == StateRole::Leader;
-        if is_leader && !raft.commit_to_current_term() {
+        // Until then the leader drops the request, and a follower would wait for its timeout.
+        if !raft.commit_to_current_term() {
             return;
         }
         if is_leader && self.is_sole_voter() {

@@ -13,8 +13,11 @@ impl Node {
     /// member's log: a candidate that lacks a committed change cannot win under it.
     pub fn set_membership(&mut self, target: Membership) {
         assert!(!target.voters.is_empty(), "a group has a voter");
-        if self.is_leader() && !target.voters.contains(&self.config.id) {
-            // raft-rs would go on leading, and panic at its next commit.
+        let is_candidate =
+            matches!(self.raw.raft.state, StateRole::PreCandidate | StateRole::Candidate);
+        if is_candidate || (self.is_leader() && !target.voters.contains(&self.config.id)) {
+            // Votes count only under the list that they were asked for. And raft-rs would let a
+            // removed member lead, and then panic.
             let term = self.term();
             self.raw.raft.become_follower(term, 0);
         }

@@ -131,6 +131,27 @@ fn sole_voter_reads_wait_for_the_first_commit_only() {
     assert!(!effects.must_write, "a read costs no write");
 }
 
+/// C5: a new leader drops requests until its first commit, so a follower must not ask earlier.
+#[test]
+fn a_read_that_waits_for_an_election_needs_no_retry() {
+    let mut group = Group::new(&[1, 2, 3], 5);
+    group.step(2, read(21));
+    group.step(1, campaign());
+    group.settle();
+    assert_eq!(group.members[&2].reads, [(21, 2)]);
+}
+
+/// A candidate that learns of its removal must not win with the votes that it has asked for.
+#[test]
+fn a_removed_candidate_gives_up() {
+    let mut group = Group::new(&[1, 2, 3], 5);
+    group.step(1, campaign());
+    let node = &mut group.members.get_mut(&1).expect("a member").node;
+    node.set_membership(Membership::of_voters(&[2, 3]));
+    group.settle();
+    assert_eq!(group.leader(), None);
+}
+
 /// C5: a lost `ReadIndex` request is retried, and the read completes exactly once.
 #[test]
 fn a_lost_read_index_request_is_retried() {

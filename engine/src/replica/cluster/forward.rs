@@ -23,7 +23,9 @@ impl Replica {
     pub(in crate::replica) fn forward(&self, now: MonoTime) {
         let view = self.view.get();
         let leader = MemberId(view.leader);
-        if self.cluster.network.active_since(leader).is_none() {
+        // An unread event may be a new link, on which older commands must be repeated first.
+        let network = &self.cluster.network;
+        if network.active_since(leader).is_none() || network.has_events() {
             return;
         }
         loop {

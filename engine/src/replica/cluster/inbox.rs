@@ -60,7 +60,11 @@ impl Replica {
                 let took = now.since(MonoTime(sent_ns));
                 self.observe(&Observation::RoundTrip { peer: from, took });
             }
-            Frame::Members(members) if members.version > self.members().version => {
+            // A leader gets the list from its own log. A deposed one that took a newer list could
+            // count old acknowledgements as a quorum of it.
+            Frame::Members(members)
+                if members.version > self.members().version && !core.node.is_leader() =>
+            {
                 self.learn_members(core, &members);
             }
             Frame::Forward(term, commands) => self.receive_forwarded(core, from, term, commands),
