@@ -3,9 +3,9 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use ringbolt_engine::Reason;
 use ringbolt_engine::replica::Replica;
 use ringbolt_engine::watch::Hub;
+use ringbolt_engine::{Error, Reason};
 use ringbolt_proto::etcdserverpb::AlarmType;
 
 use crate::error;
@@ -15,6 +15,8 @@ use crate::version::{SERVER_VERSION, storage_version};
 use crate::web::status::{
     Alarm, CollectFuture, Member, RaftStatus, ReadFuture, StatusSource, Versions,
 };
+
+const NOT_SERVING: &str = "ringbolt: this member is waiting to join its cluster, or stopping";
 
 /// Reads the status of one keyspace. It lives on the keyspace's home shard.
 pub struct KeyspaceStatus {
@@ -65,7 +67,7 @@ impl StatusSource for KeyspaceStatus {
         // The in-memory state is readable unless the WAL has failed (invariant W7).
         match self.replica.status().failure {
             None => Ok(()),
-            Some(_) => Err(error::status(&ringbolt_engine::Error::Stop).message.into_owned()),
+            Some(_) => Err(error::status(&Error::Stop).message.into_owned()),
         }
     }
 
@@ -76,7 +78,11 @@ impl StatusSource for KeyspaceStatus {
             if replica.is_wal_stalled() {
                 outcome = Err(Reason::Timeout.into());
             }
-            outcome.map_err(|error| error::status(&error).message.into_owned())
+            outcome.map_err(|error| match error {
+                // A replica returns `Stop` also before it has joined its cluster.
+                Error::Stop if replica.status().failure.is_none() => NOT_SERVING.to_owned(),
+                error => error::status(&error).message.into_owned(),
+            })
         })
     }
 

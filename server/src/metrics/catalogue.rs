@@ -27,7 +27,7 @@ pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
     server(&mut out, metrics, replica, &status);
     proposals(&mut out, metrics, &status);
     let peers = replica.peers();
-    raft(&mut out, metrics, &status, &peers);
+    raft(&mut out, &status, &peers);
     metrics.peers.write(&mut out, status.member_id, &peers);
     store(&mut out, metrics, &status);
     let removed = replica.state().mvcc.removed_count();
@@ -147,17 +147,18 @@ fn proposals(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     counter(out, "etcd_server_slow_apply_total", "Slow reads and slow apply batches.", slow);
 }
 
-fn raft(out: &mut Exposition, metrics: &Metrics, status: &Status, peers: &[PeerStatus]) {
+fn raft(out: &mut Exposition, status: &Status, peers: &[PeerStatus]) {
     let name = "etcd_server_leader_changes_seen_total";
     counter(out, name, "Changes of leader seen.", status.leader_changes);
     let name = "etcd_server_heartbeat_send_failures_total";
-    counter(out, name, "Heartbeats that were sent late.", status.heartbeat_send_failures);
+    counter(out, name, "Heartbeats that could not be sent.", status.heartbeat_send_failures);
     let name = "etcd_server_learner_promote_successes";
     counter(out, name, "Learners this leader promoted.", status.learners_promoted);
     let name = "etcd_server_read_indexes_failed_total";
     counter(out, name, "Failed ReadIndex requests.", status.read_index_failures);
+    // A ReadIndex fails only by timing out, which etcd counts as slow.
     let name = "etcd_server_slow_read_indexes_total";
-    counter(out, name, "Reads whose ReadIndex timed out.", metrics.keys.read_timeouts.get());
+    counter(out, name, "Reads whose ReadIndex timed out.", status.read_index_failures);
     let name = "etcd_server_snapshot_apply_in_progress_total";
     let is_receiving = peers.iter().any(|peer| peer.is_receiving_snapshot);
     gauge(out, name, "1 while a leader's snapshot is received.", flag(is_receiving));

@@ -29,7 +29,7 @@ use crate::config::keyspace::{Fsync, Keyspace};
 use crate::limits::SLOW_WAL_WRITE;
 use crate::log;
 use counter::{Counter, Histogram};
-use peers::{PeerTimings, Timing};
+use peers::{PeerMetrics, Timing};
 use rpc::RpcMetrics;
 
 /// Counters of key operations, for the `etcd_mvcc_*_total` families.
@@ -45,8 +45,6 @@ pub struct KeyCounts {
     pub txns: Counter,
     /// Reads that took longer than `--warning-apply-duration`.
     pub slow_reads: Counter,
-    /// Linearizable reads that timed out while waiting for their ReadIndex.
-    pub read_timeouts: Counter,
 }
 
 impl KeyCounts {
@@ -93,7 +91,7 @@ pub struct Metrics {
     /// Counters of key operations, which the services increment.
     pub keys: Rc<KeyCounts>,
     stages: Stages,
-    peers: PeerTimings,
+    peers: PeerMetrics,
     health: [Counter; 2],
     /// For each check: the failures, the successes, and whether the last run succeeded.
     checks: RefCell<BTreeMap<CheckName, (u64, u64, bool)>>,
@@ -173,7 +171,7 @@ impl Metrics {
             rpcs: Rc::new(RpcMetrics::new(config.metrics_extensive)),
             keys: Rc::new(KeyCounts::default()),
             stages,
-            peers: PeerTimings::default(),
+            peers: PeerMetrics::default(),
             health: Default::default(),
             checks: RefCell::default(),
             scrapes: Counter::default(),
@@ -221,13 +219,13 @@ impl Metrics {
                     }
                 }
                 Observation::RoundTrip { peer, took } => {
-                    metrics.peers.observe(*peer, Timing::RoundTrip, *took);
+                    metrics.peers.observe(*peer, Timing::RoundTrip, 0, *took);
                 }
-                Observation::SnapshotSent { peer, took, .. } => {
-                    metrics.peers.observe(*peer, Timing::SnapshotSend, *took);
+                Observation::SnapshotSent { peer, bytes, took } => {
+                    metrics.peers.observe(*peer, Timing::SnapshotSend, *bytes, *took);
                 }
-                Observation::SnapshotReceived { peer, took, .. } => {
-                    metrics.peers.observe(*peer, Timing::SnapshotReceive, *took);
+                Observation::SnapshotReceived { peer, bytes, took } => {
+                    metrics.peers.observe(*peer, Timing::SnapshotReceive, *bytes, *took);
                     stages.snapshot_save.observe_time(*took);
                 }
                 Observation::Checkpoint { bytes, took } => {

@@ -11,11 +11,17 @@ use super::counter::Histogram;
 use super::text::{Exposition, Kind, float};
 use crate::limits::TIMED_PEERS_MAX;
 
-/// The latencies that the replica reports for each peer.
+/// What the replica has observed of each peer.
 #[derive(Default)]
-pub(super) struct PeerTimings(RefCell<BTreeMap<MemberId, [Histogram; 3]>>);
+pub(super) struct PeerMetrics(RefCell<BTreeMap<MemberId, Observed>>);
 
-/// What was timed. It indexes a peer's histograms and [`TIMINGS`].
+/// The latencies and bytes of one peer, indexed by [`Timing`].
+struct Observed {
+    times: [Histogram; 3],
+    bytes: [u64; 3],
+}
+
+/// What was timed. It indexes [`Observed`] and [`TIMINGS`].
 #[derive(Clone, Copy)]
 pub(super) enum Timing {
     RoundTrip,
@@ -30,30 +36,36 @@ const TIMINGS: [(&str, &str, &str); 3] = [
     ("etcd_network_snapshot_receive_total_duration_seconds", "From", "Time to receive a snapshot."),
 ];
 
-impl PeerTimings {
-    /// Records one latency of `peer`.
-    pub(super) fn observe(&self, peer: MemberId, timing: Timing, took: Duration) {
+impl PeerMetrics {
+    /// Records one exchange with `peer`. `bytes` are those that [`PeerStatus`] does not count.
+    pub(super) fn observe(&self, peer: MemberId, timing: Timing, bytes: u64, took: Duration) {
         let mut peers = self.0.borrow_mut();
         // A scrape drops removed members. This bounds the map if nothing scrapes.
         if peers.len() >= TIMED_PEERS_MAX && !peers.contains_key(&peer) {
             peers.clear();
         }
         let snapshot = || Histogram::exponential(0.1, 2.0, 10);
-        let fresh = || [Histogram::exponential(0.0001, 2.0, 16), snapshot(), snapshot()];
-        peers.entry(peer).or_insert_with(fresh)[timing as usize].observe_time(took);
+        let fresh = || Observed {
+            times: [Histogram::exponential(0.0001, 2.0, 16), snapshot(), snapshot()],
+            bytes: [0; 3],
+        };
+        let observed = peers.entry(peer).or_insert_with(fresh);
+        observed.times[timing as usize].observe_time(took);
+        observed.bytes[timing as usize] += bytes;
     }
 
     /// Writes all families of `peers`, as seen from the member `local`.
     pub(super) fn write(&self, out: &mut Exposition, local: MemberId, peers: &[PeerStatus]) {
-        for peer in peers {
-            connection(out, local, peer);
-            sent(out, peer);
-            received(out, peer);
-        }
         let mut timed = self.0.borrow_mut();
+        for peer in peers {
+            let bytes = timed.get(&peer.id).map_or([0; 3], |observed| observed.bytes);
+            connection(out, local, peer);
+            sent(out, peer, peer.sent_bytes + bytes[Timing::SnapshotSend as usize]);
+            received(out, peer, peer.received_bytes + bytes[Timing::SnapshotReceive as usize]);
+        }
         timed.retain(|id, _| peers.iter().any(|peer| peer.id == *id));
-        for (id, histograms) in timed.iter() {
-            for ((name, label, help), histogram) in TIMINGS.into_iter().zip(histograms) {
+        for (id, observed) in timed.iter() {
+            for ((name, label, help), histogram) in TIMINGS.into_iter().zip(&observed.times) {
                 if histogram.count() > 0 {
                     out.histogram(name, help, &[(label, &id.to_string())], histogram.snapshot());
                 }
@@ -71,11 +83,11 @@ fn connection(out: &mut Exposition, local: MemberId, peer: &PeerStatus) {
     out.value(Kind::Counter, name, help, &labels, float(peer.disconnects));
 }
 
-fn sent(out: &mut Exposition, peer: &PeerStatus) {
+fn sent(out: &mut Exposition, peer: &PeerStatus, bytes: u64) {
     let id = peer.id.to_string();
     let labels = [("To", id.as_str())];
     for (name, help, count) in [
-        ("etcd_network_peer_sent_bytes_total", "Bytes sent to a peer.", peer.sent_bytes),
+        ("etcd_network_peer_sent_bytes_total", "Bytes sent to a peer.", bytes),
         ("etcd_network_peer_sent_failures_total", "Failed sends to a peer.", peer.send_failures),
         ("etcd_network_snapshot_send_success", "Snapshots sent.", peer.snapshots_sent),
         ("etcd_network_snapshot_send_failures", "Snapshots not sent.", peer.snapshot_send_failures),
@@ -86,12 +98,12 @@ fn sent(out: &mut Exposition, peer: &PeerStatus) {
     out.value(Kind::Gauge, name, help, &labels, float(peer.is_sending_snapshot.into()));
 }
 
-fn received(out: &mut Exposition, peer: &PeerStatus) {
+fn received(out: &mut Exposition, peer: &PeerStatus, bytes: u64) {
     let id = peer.id.to_string();
     let labels = [("From", id.as_str())];
     let failed_snapshots = peer.snapshot_receive_failures;
     for (name, help, count) in [
-        ("etcd_network_peer_received_bytes_total", "Bytes from a peer.", peer.received_bytes),
+        ("etcd_network_peer_received_bytes_total", "Bytes from a peer.", bytes),
         ("etcd_network_peer_received_failures_total", "Failed receives.", peer.receive_failures),
         ("etcd_network_snapshot_receive_success", "Snapshots received.", peer.snapshots_received),
         ("etcd_network_snapshot_receive_failures", "Snapshots not received.", failed_snapshots),
@@ -101,4 +113,30 @@ fn received(out: &mut Exposition, peer: &PeerStatus) {
     let name = "etcd_network_snapshot_receive_inflights_total";
     let receiving = float(peer.is_receiving_snapshot.into());
     out.value(Kind::Gauge, name, "Snapshots being received.", &labels, receiving);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A snapshot counts as traffic to its peer, and a removed member loses its series.
+    #[test]
+    fn series_follow_the_members() {
+        let (metrics, mut out) = (PeerMetrics::default(), Exposition::default());
+        let (current, removed, took) = (MemberId(0xb), MemberId(0xc), Duration::from_secs(1));
+        metrics.observe(current, Timing::SnapshotSend, 500, took);
+        metrics.observe(removed, Timing::RoundTrip, 0, took);
+        let peer = PeerStatus { id: current, sent_bytes: 7, ..PeerStatus::default() };
+        metrics.write(&mut out, MemberId(0xa), &[peer]);
+        let text = out.text();
+        for line in [
+            r#"etcd_network_active_peers{Local="a",Remote="b"} 0"#,
+            r#"etcd_network_peer_sent_bytes_total{To="b"} 507"#,
+            r#"etcd_network_peer_received_bytes_total{From="b"} 0"#,
+            r#"etcd_network_snapshot_send_total_duration_seconds_count{To="b"} 1"#,
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line}");
+        }
+        assert!(!text.contains(r#""c""#), "{text}");
+    }
 }

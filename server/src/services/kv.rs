@@ -19,12 +19,7 @@ use crate::rpc::Call;
 
 /// Waits until the local state may serve a linearizable read (Raft's ReadIndex).
 pub(super) async fn read_barrier(keyspace: &Keyspace) -> Result<(), Status> {
-    keyspace.replica.read_barrier().await.map_err(|error| {
-        if error == Reason::Timeout.into() {
-            keyspace.counts.read_timeouts.increment();
-        }
-        error::status(&error)
-    })
+    keyspace.replica.read_barrier().await.map_err(|error| error::status(&error))
 }
 
 /// A read-only `KV/Txn`, which `writes` has validated and charged. It bypasses the Raft log.
