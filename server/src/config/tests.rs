@@ -40,6 +40,10 @@ pub(crate) fn expect_run(outcome: Outcome) -> (Config, Vec<Notice>) {
     }
 }
 
+fn bootstrap(config: &Config, resolve: initial_cluster::Resolve<'_>) -> Result<(), String> {
+    initial_cluster::InitialCluster::parse(&config.cluster.initial_cluster)?.check(config, resolve)
+}
+
 fn load_file(text: &'static str) -> Outcome {
     load_with(&["etcd", "--config-file", "f"], &[], Ok(text))
 }
@@ -343,6 +347,23 @@ fn unsupported_features_are_rejected() {
     expect_run(load_args(&[&line[..], &harmless[..]].concat()));
 }
 
+/// The cluster flags reach the configuration without a warning, from a file too.
+#[test]
+fn cluster_flags_have_an_effect() {
+    let flags = "etcd --force-new-cluster --strict-reconfig-check=false --pre-vote=false \
+         --max-learners=3 --auto-promote-learners --discovery-srv=a.test --discovery-srv-name=b";
+    let file = "force-new-cluster: true\nstrict-reconfig-check: false\npre-vote: false\n\
+         max-learners: 3\nauto-promote-learners: true\ndiscovery-srv: a.test\n";
+    for outcome in [load_args(&flags.split(' ').collect::<Vec<_>>()), load_file(file)] {
+        let (Config { cluster, .. }, notices) = expect_run(outcome);
+        assert!(cluster.force_new_cluster && cluster.auto_promote_learners);
+        assert!(!cluster.strict_reconfig_check && !cluster.pre_vote);
+        assert_eq!(cluster.max_learners, 3);
+        assert!(matches!(cluster.discovery, Some(Discovery::Srv { .. })));
+        assert!(!notices.iter().any(|notice| notice.message.contains("no effect")), "{notices:?}");
+    }
+}
+
 /// `--wal-dir` and a keyspace's `wal-dir=` are passed on as typed. An empty flag counts as unset.
 #[test]
 fn wal_directories() {
@@ -573,7 +594,7 @@ fn configuration_file_errors() {
 fn start_errors() {
     let start = |arguments: &[&str]| {
         let (config, _) = expect_run(load_args(&[&["etcd", "--name", "m1"], arguments].concat()));
-        validate::start(&config).and_then(|()| validate::bootstrap(&config, &|_| None))
+        validate::start(&config).and_then(|()| bootstrap(&config, &|_| None))
     };
     let err = |text: &str| Err(text.to_owned());
     assert_eq!(start(&[]), Ok(()));
@@ -617,7 +638,7 @@ fn configurations_that_etcd_accepts_are_accepted() {
     let (config, _) = expect_run(load_args(&named));
     assert_eq!(config.cluster.initial_cluster, "n1=http://localhost:2380");
     let (nameless, _) = expect_run(load_args(&["etcd", "--name="]));
-    let refused = validate::bootstrap(&nameless, &|_| None).expect_err("no member has that name");
+    let refused = bootstrap(&nameless, &|_| None).expect_err("no member has that name");
     assert!(refused.starts_with("couldn't find local name \"\""), "{refused}");
 
     let (config, _) = expect_run(load_file(
@@ -649,7 +670,7 @@ fn peer_urls_are_compared_after_resolution() {
         let listed = format!("m1={listed}");
         let line = ["--initial-cluster", &listed, "--initial-advertise-peer-urls", advertised];
         let (config, _) = expect_run(load_args(&[&["etcd", "--name", "m1"], &line[..]].concat()));
-        validate::bootstrap(&config, &resolve)
+        bootstrap(&config, &resolve)
     };
     assert_eq!(start("http://[2001:DB8:0::1]:2380", "http://[2001:db8::1]:2380"), Ok(()));
     assert_eq!(start("http://node-1:2380", "http://10.0.0.1:2380"), Ok(()));

@@ -1,7 +1,6 @@
 //! Validation of parsed settings, with etcd's messages and in etcd's order.
 
 use super::Config;
-use super::initial_cluster::{self, InitialCluster};
 use super::notice::Notice;
 use super::number::GoDuration;
 use super::table::{Flag, Group, flags};
@@ -299,7 +298,7 @@ pub const NO_EFFECT: [(&str, &str); 25] = [
     ("auth-token-ttl", "this build does not support authentication"),
     ("bcrypt-cost", "this build does not support authentication"),
     ("snapshot-count", "checkpoints are triggered by WAL size, not by entry count"),
-    ("snapshot-catchup-entries", "the log kept for followers is limited by size, not by entries"),
+    ("snapshot-catchup-entries", "the log that is kept for slow followers has fixed limits"),
     ("initial-election-tick-advance", "the delay of the first election is not configurable"),
     ("compaction-batch-limit", "compaction runs in time slices"),
     ("compaction-sleep-interval", "compaction runs in time slices"),
@@ -395,17 +394,4 @@ pub fn compaction_retention(mode: &str, text: &str) -> Result<i64, String> {
             .map(|duration| duration.0)
             .map_err(|reason| format!("error parsing CompactionRetention: {reason}")),
     }
-}
-
-/// Validates `--initial-cluster` as etcd does when there is no data yet. A list that comes from
-/// discovery is validated when it has arrived.
-///
-/// # Errors
-/// The `error` field of the "discovery failed" log line.
-pub fn bootstrap(config: &Config, resolve: initial_cluster::Resolve<'_>) -> Result<(), String> {
-    if config.cluster.discovery.is_some() {
-        return Ok(());
-    }
-    let list = InitialCluster::parse(&config.cluster.initial_cluster)?;
-    list.check(config, resolve)
 }
