@@ -326,3 +326,33 @@ fn a_failed_start_names_the_step_the_cause_and_the_remedy() {
         assert!(error.starts_with(cause) && error.ends_with(next), "{line}");
     }
 }
+
+/// A member of a cluster is not refused for a lost WAL or manifest: its peers repair it.
+#[test]
+fn a_member_with_peers_gets_its_separate_wal_back() {
+    let all = [0, 1, 2].map(|index| Harness::new(&format!("lost-wal-{index}")));
+    let url = |index: usize| format!("unix://{}/p.sock", all[index].path.display());
+    let members = [0, 1, 2].map(|index| format!("m{index}={}", url(index))).join(",");
+    let spawn = |index: usize, wal: &str| {
+        all[index].spawn(&[
+            &format!("--name=m{index}"),
+            &format!("--initial-advertise-peer-urls={}", url(index)),
+            &format!("--initial-cluster={members}"),
+            wal,
+        ])
+    };
+    let ready = "successfully notified init daemon";
+    let mut servers = [0, 1, 2].map(|index| spawn(index, WAL));
+    assert!(servers.iter_mut().all(|server| server.read_until(ready)));
+    servers[0].put("key", "first value");
+    for (damage, wal) in
+        [("rm -r wal", WAL), ("rm wal/default/mark", WAL), ("rm -r wal", "--wal-dir=new")]
+    {
+        servers[0].terminate();
+        assert_refused(&all[0], &["--wal-dir=mistyped"], "is missing or empty");
+        all[0].shell(damage);
+        servers[0] = spawn(0, wal);
+        assert!(servers[0].read_until(ready), "{damage}");
+        assert!(servers[0].holds("key", "first value"), "{damage}");
+    }
+}

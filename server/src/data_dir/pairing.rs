@@ -17,6 +17,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use ringbolt_engine::replica::MEMBER_FILE;
 use ringbolt_engine::{checkpoint, wal};
 use ringbolt_io::process;
 use serde_json::{Value, json};
@@ -132,7 +133,7 @@ impl Listing {
     /// such a keyspace from them.
     #[must_use]
     pub fn has_peers(&self) -> bool {
-        self.has("members")
+        self.has(MEMBER_FILE)
     }
 
     /// Whether this is the directory of a keyspace that has data, here or in a WAL directory.
