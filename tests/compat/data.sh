@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The promise about data: every fixture opens with the recorded contents, takes writes, and keeps
-# both over a restart. Sourced by the suite `compat`, after fixture.sh.
+# both over a restart. Sourced by the suite `compat`, after fixture.sh and others.sh.
 
 # shellcheck disable=SC2153 # KEYSPACES is set in fixture.sh
 write_to_fixture() { # write_to_fixture EXPECTED: revisions go on, and a recorded lease owns its keys
@@ -17,13 +17,17 @@ write_to_fixture() { # write_to_fixture EXPECTED: revisions go on, and a recorde
     done
 }
 
-check_fixture() { # check_fixture DIRECTORY
-    local expected=$1/expected keyspace
-    rm -rf "$ROOT" "$WORK/opened" "$WORK/reopened"
+open_fixture() { # open_fixture DIRECTORY: serves a fresh copy
+    rm -rf "$ROOT"
     mkdir "$ROOT"
     tar -C "$ROOT" --no-same-owner -xJf "$1/root.tar.xz"
-
     start_fixture "$1/flags"
+}
+
+check_fixture() { # check_fixture DIRECTORY
+    local expected=$1/expected keyspace
+    rm -rf "$WORK/opened" "$WORK/reopened"
+    open_fixture "$1"
     dump "$WORK/opened"
     diff -ru "$expected" "$WORK/opened" || fail "$1 opens with other contents"
     write_to_fixture "$expected"
@@ -38,12 +42,67 @@ check_fixture() { # check_fixture DIRECTORY
             fail "$1 has other contents after writes and a restart"
     done
     stop_server
+    [ "$(cat "$ROOT/data/ringbolt")" = 'ringbolt data 3' ] || fail "$1 is not marked with the layout that was written"
     echo "$1: opens as recorded"
+}
+
+# --force-new-cluster fences the revisions, which ends the history. Ids, keys and leases stay.
+check_member() { # check_member DIRECTORY
+    local KEYSPACE recorded
+    open_fixture "$1"
+    mkdir -p "$WORK/forced"
+    for KEYSPACE in "${KEYSPACES[@]}"; do
+        recorded=$1/expected/$KEYSPACE.present
+        dump_present >"$WORK/forced/$KEYSPACE.present"
+        diff -u -I '^"revision":' "$recorded" "$WORK/forced/$KEYSPACE.present" || fail "$1 opens with other contents"
+        [ "$(revision)" -gt "$(sed -n 's/^"revision"://p' "$recorded")" ] || fail "$1: $KEYSPACE is not fenced"
+    done
+    write_to_fixture "$WORK/forced"
+    stop_server
+
+    start_fixture "$1/flags"
+    for KEYSPACE in "${KEYSPACES[@]}"; do
+        dump_present | diff -u "$WORK/written.$KEYSPACE" - || fail "$1 has other contents after writes and a restart"
+    done
+    stop_server
+    echo "$1: opens as a cluster of one"
+}
+
+lists_members() { [ "$(ctl member list | grep -c ', started, ')" = "$1" ]; } # lists_members COUNT
+
+check_growth() { # check_growth DIRECTORY: two members join, and each serves the recorded history
+    local expected=$1/expected KEYSPACE=default members other
+    open_fixture "$1"
+    ctl member update "$(ctl member list | cut -d, -f1)" --peer-urls="$(peer_url 0)" >/dev/null
+    members=fixture=$(peer_url 0)
+    for other in 1 2; do
+        # As in etcd, a change is refused until the members have been connected for a while.
+        wait_for 60 "member $other to be added" ctl member add "other$other" --peer-urls="$(peer_url $other)"
+        members+=,other$other=$(peer_url $other)
+        start_other $other --initial-cluster="$members" --initial-cluster-state=existing
+        for KEYSPACE in second default; do
+            wait_for 60 "member $other in the keyspace $KEYSPACE" lists_members $((other + 1))
+        done
+    done
+    stop_server
+    for other in 1 2; do
+        ROOT=$WORK/other$other dump "$WORK/joined" "$expected"
+        for KEYSPACE in "${KEYSPACES[@]}"; do
+            diff -u "$expected/$KEYSPACE.history" "$WORK/joined/$KEYSPACE.history" ||
+                fail "$1: member $other has another history"
+            diff -u <(sed '1,/== keys/d' "$expected/$KEYSPACE.present") <(sed '1,/== keys/d' "$WORK/joined/$KEYSPACE.present") ||
+                fail "$1: member $other has other contents"
+        done
+    done
+    ROOT=$WORK/other2 write_to_fixture "$expected"
+    kill_others
+    echo "$1: grows to three members"
 }
 
 check_data() {
     local fixture
     for fixture in "$FIXTURES"/*; do
-        check_fixture "$fixture"
+        if grep -qx -- --force-new-cluster "$fixture/flags"; then check_member "$fixture"; else check_fixture "$fixture"; fi
     done
+    check_growth "$FIXTURES/layout1-stopped"
 }

@@ -2,16 +2,19 @@
 # Makes a fixture for the suite `compat`: a data directory that BINARY wrote, and what BINARY served
 # from it just before it ended. Run it from the root of the tree, once for each format on disk.
 #
-#   tests/compat/record.sh [--kill] BINARY NAME [FLAG...]
+#   tests/compat/record.sh [--kill] [--cluster] BINARY NAME [FLAG...]
 #
 # --kill ends the server with SIGKILL, not SIGTERM. Each FLAG is given to the server now and whenever
 # the fixture is opened. {root} in it stands for the directory that is archived, which holds the
 # data directory as data/: '--wal-dir={root}/wal'.
+# --cluster records one of three members. The fixture is opened with --force-new-cluster.
 set -euo pipefail
 
 end=stop_server
 [ "${1-}" != --kill ] || { end=kill_server; shift; }
-[ $# -ge 2 ] || { sed -n '2,9s/^# \{0,1\}//p' "$0" >&2; exit 2; }
+others=()
+[ "${1-}" != --cluster ] || { others=(1 2); shift; }
+[ $# -ge 2 ] || { sed -n '2,10s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 OURS=$1 name=$2
 shift 2
 
@@ -19,6 +22,7 @@ source tests/suites/lib.sh
 need xz
 peers etcd
 source tests/compat/fixture.sh
+source tests/compat/others.sh
 
 [ ! -e "$FIXTURES/$name" ] || fail "$FIXTURES/$name exists, and a fixture never changes: choose another name"
 
@@ -76,9 +80,14 @@ force_checkpoint() { # the branch of a transaction that is not taken fills the W
 made=$WORK/made
 mkdir "$made"
 printf '%s\n' '--keyspace=second,listen-client-urls=unix://{root}/second.sock' "$@" >"$made/flags"
-# The suite starts with other peer URLs, so the ids that it sees must come from the data.
-start_fixture "$made/flags" --initial-advertise-peer-urls=http://recorded.invalid:2380 \
-    --initial-cluster=fixture=http://recorded.invalid:2380 --initial-cluster-token="$name"
+# The suite starts with another token and other peer URLs, so the ids that it sees must come from the data.
+url=http://recorded.invalid:2380
+[ ${#others[@]} = 0 ] || url=$(peer_url 0)
+members=fixture=$url
+for other in "${others[@]}"; do members+=,other$other=$(peer_url "$other"); done
+bootstrap=(--initial-cluster="$members" --initial-cluster-token="$name")
+for other in "${others[@]}"; do start_other "$other" "${bootstrap[@]}"; done
+start_fixture "$made/flags" --initial-advertise-peer-urls="$url" "${bootstrap[@]}"
 
 # The default keyspace has a checkpoint with WAL entries after it, the second one a WAL alone.
 for KEYSPACE in "${KEYSPACES[@]}"; do
@@ -94,6 +103,13 @@ for KEYSPACE in "${KEYSPACES[@]}"; do
 done
 dump "$made/expected"
 "$end"
+if [ ${#others[@]} != 0 ]; then
+    kill_others
+    echo --force-new-cluster >>"$made/flags"
+    # That flag ends the history, and removes the other members, which have four lines each.
+    rm "$made"/expected/*.history
+    sed -i '/^"ID" : /{N;/"Name" : "other/{N;N;d}}' "$made"/expected/*.present
+fi
 
 [ "$(grep -c 'checkpoint written' "$ROOT/log")" = 1 ] || fail "a later checkpoint covers the last entries"
 find "$ROOT" -type s -delete

@@ -21,6 +21,7 @@ if [ $# = 0 ]; then
 fi
 
 source tests/compat/fixture.sh
+source tests/compat/others.sh
 source tests/compat/data.sh
 source tests/compat/offered.sh
 case $1 in
