@@ -45,8 +45,8 @@ pub struct Mvcc {
     pub(super) compaction: Compaction,
     /// The main revision of the last record. Exceeds `revision` during a write transaction.
     pub(super) written: Revision,
-    /// The revision at which the store was imported from a checkpoint; 0 if it was not.
-    pub(crate) imported_at: Revision,
+    /// The last revision that was reached without events, by an import or a fence; 0 if none.
+    pub(crate) jumped_to: Revision,
 }
 
 impl Default for Mvcc {
@@ -69,7 +69,7 @@ impl Mvcc {
             stream_bytes: 0,
             compaction: Compaction::default(),
             written: Revision(0),
-            imported_at: Revision(0),
+            jumped_to: Revision(0),
         }
     }
 
@@ -230,7 +230,7 @@ impl Mvcc {
             self.revision
         );
         assert!(compacted <= revision, "fence compacts {compacted}, above its revision {revision}");
-        self.revision = revision;
+        (self.revision, self.jumped_to) = (revision, revision);
         if compacted > self.compacted {
             self.compacted = compacted;
             self.compaction.schedule(compacted);

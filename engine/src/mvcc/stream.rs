@@ -160,7 +160,7 @@ impl Importer {
         if !self.ended {
             return Err("checkpoint stream without its last chunk".into());
         }
-        self.mvcc.imported_at = self.mvcc.revision;
+        self.mvcc.jumped_to = self.mvcc.revision;
         Ok(self.mvcc)
     }
 

@@ -345,7 +345,7 @@ impl Hub {
         if self.watchers.is_empty() || from > self.published {
             return;
         }
-        if from <= mvcc.imported_at && !planted::is(Planted::WatchGapAtSnapshot) {
+        if from <= mvcc.jumped_to && !planted::is(Planted::WatchGapAtSnapshot) {
             return self.resume_from_history(from);
         }
         let quota = self.ring_quota();
