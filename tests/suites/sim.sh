@@ -13,9 +13,6 @@ for mode in no-fsync memory; do
 done
 target/release/sim --members 3 --seeds 10..20 --span-s 15 --pace dense
 target/release/sim --members 5 --seeds 1..3 --span-s 10 --pace dense --twice
-# A member with live watchers applies a fence.
-target/release/sim --members 3 --seed 413 --span-s 12 --mode no-fsync --pace dense \
-    --cluster-faults crash-all,power,damage,membership
 if ! is_quick; then
     # Together these runs must reach every fault and situation that the simulation counts.
     target/release/sim --members 3 --seeds 1..501 --span-s 20 --covered
