@@ -101,6 +101,9 @@ impl Run {
 
     fn cut(&mut self, from: usize, to: usize, span: Duration) {
         tracing::debug!("cut m{from} -> m{to}");
+        // The end of an earlier cut must not end this one.
+        self.remedies
+            .retain(|(_, it)| !matches!(it, Remedy::HealLink(a, b) if (*a, *b) == (from, to)));
         self.world.cut_link(MachineId(from), MachineId(to));
         self.end_after(span, Remedy::HealLink(from, to));
     }
