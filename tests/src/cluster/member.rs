@@ -196,7 +196,11 @@ impl Member {
         let Some(Process { io, replica }) = &*self.process.borrow() else { return };
         let state = replica.state();
         let seen = self.seen.replace(state.mvcc.revision().0);
+        let fence = shared.history.borrow().fence;
         shared.record(self, shared.history.borrow_mut().observe(&state, seen, now(io)));
+        if shared.history.borrow().fence != fence {
+            shared.count("fences");
+        }
     }
 
     /// Checks that no other member has led in the term in which this one leads.
