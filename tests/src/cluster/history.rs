@@ -51,6 +51,7 @@ impl History {
     pub(super) fn new(setup: &Setup) -> History {
         let mut oracle = Oracle::new(setup.mode, Duration::ZERO, setup.election_timeout);
         oracle.unwritable(LEASE_LATENESS_MAX);
+        oracle.allow_elections();
         History {
             oracle,
             compacted: -1,

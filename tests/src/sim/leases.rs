@@ -81,7 +81,7 @@ pub struct LeaseChecker {
     /// Leases that may exist.
     alive: BTreeSet<i64>,
     opened: Option<MonoTime>,
-    election: Duration,
+    pub(super) election: Duration,
     /// Time in this incarnation during which no lease could expire, because the process was paused,
     /// the clock jumped or the disk was unwritable.
     stalled: Duration,

@@ -506,6 +506,11 @@ impl Oracle {
         self.leases.stalled(span);
     }
 
+    /// Allows a change of leader at any time, which adds an election timeout to every lease.
+    pub fn allow_elections(&mut self) {
+        self.leases.election = self.election;
+    }
+
     /// Allows `NoSpace` errors for the rest of this incarnation.
     pub fn set_disk_faulty(&mut self) {
         self.is_disk_faulty = true;
