@@ -14,7 +14,7 @@ use ringbolt_io::planted::{self, Planted};
 
 use super::admission::Admission;
 use super::checkpointer::Checkpointer;
-use super::cluster::{Cluster, raft_membership};
+use super::cluster::{Cluster, is_blank, raft_membership};
 use super::compactor::Compactor;
 use super::config::{OpenError, ReplicaConfig};
 use super::lessor::Lessor;
@@ -180,7 +180,7 @@ impl Replica {
             run: self.run,
             mode: self.config.mode,
             members: members.clone(),
-            is_blank: is_intact && core.node.status().last <= 1,
+            is_blank: is_blank(&core),
             is_intact,
             entry_bytes_max: core.wal.as_ref().map_or(0, |wal| wal.entry_bytes_max() as u64),
         });

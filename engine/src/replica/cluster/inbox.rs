@@ -275,7 +275,8 @@ impl Replica {
     }
 }
 
-/// Whether this member has at most the entry that founders write themselves.
-fn is_blank(core: &Core) -> bool {
-    !core.node.is_recovering() && core.node.status().last <= 1
+/// Whether this member has never had an entry from a leader, and does not know of a loss. The entry
+/// that founders write themselves has term 1, and leaders start at term 2.
+pub(in crate::replica) fn is_blank(core: &Core) -> bool {
+    !core.node.is_recovering() && core.node.own_report().log_end.0 <= 1
 }

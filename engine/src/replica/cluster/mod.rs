@@ -35,6 +35,7 @@ use crate::peer::{Network, PeerStatus, Reference};
 use crate::types::MemberId;
 
 pub(super) use hashes::Hashes;
+pub(super) use inbox::is_blank;
 pub(super) use install::Received;
 pub(super) use members::raft_membership;
 
