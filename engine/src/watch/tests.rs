@@ -692,3 +692,18 @@ proptest! {
         }
     }
 }
+
+/// A member that lost nothing can apply a fence while it has watchers. The fence makes no event,
+/// but an idle watcher must still learn that it has to list again.
+#[test]
+fn a_fence_cancels_an_idle_watcher() {
+    let mut mvcc = Mvcc::new();
+    let mut hub = Hub::new(mvcc.revision(), 1);
+    let range = crate::mvcc::KeyRange::everything();
+    let spec = Spec { range, no_put: false, no_delete: false, prev_kv: false };
+    let watcher = hub.create(&Rc::default(), 0, spec, None);
+    mvcc.fence(Revision(100), Revision(100));
+    hub.publish(&mvcc);
+    assert_eq!(hub.dirty_count(), 1);
+    assert!(matches!(hub.pull(watcher, &mvcc, 1024), Pull::Compacted(Revision(100))));
+}
