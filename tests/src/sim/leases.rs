@@ -240,18 +240,18 @@ impl LeaseChecker {
         Ok(())
     }
 
-    /// Checks a `LeaseTimeToLive` response: `left_s` seconds remain of `granted_s`.
+    /// Checks a `LeaseTimeToLive` response. It need not show a renewal that was concurrent.
     ///
     /// # Errors
     /// The response contradicts the lease's known state.
     pub fn check_time_to_live(
         &self,
-        id: i64,
-        left_s: i64,
-        granted_s: i64,
+        response: &ringbolt_proto::etcdserverpb::LeaseTimeToLiveResponse,
         known: LeaseKnowledge,
+        called: MonoTime,
         now: MonoTime,
     ) -> Result<(), String> {
+        let (id, left_s, granted_s) = (response.id, response.ttl, response.granted_ttl);
         let Some(lease) = self.leases.get(&id) else {
             return Err(format!("lease {id} has {left_s} s left and was never granted"));
         };
@@ -259,7 +259,7 @@ impl LeaseChecker {
             return Err(format!("lease {id} is gone and has {left_s} s left"));
         }
         let most = lease.ttl_s + i64::try_from(self.election.as_secs()).unwrap_or(0) + 1;
-        let until = self.guaranteed(lease, now);
+        let until = self.guaranteed(lease, called);
         let due = if self.was_alive(id, known, now) { until.since(now).as_secs() } else { 0 };
         let least = i64::try_from(due).unwrap_or(0);
         if granted_s != lease.ttl_s || left_s > most || left_s < least {

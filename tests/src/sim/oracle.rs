@@ -461,13 +461,7 @@ impl Oracle {
         if !due.iter().map(|kv| &kv.key).eq(keys.iter()) {
             return Err(format!("lease {id} has the keys {due:?}"));
         }
-        self.leases.check_time_to_live(
-            id,
-            response.ttl,
-            response.granted_ttl,
-            call.lease,
-            status.now,
-        )
+        self.leases.check_time_to_live(response, call.lease, call.at, status.now)
     }
 
     fn check_hash(&self, call: &Call, response: &HashKvResponse, status: &Status) -> Verdict {
