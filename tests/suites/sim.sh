@@ -15,6 +15,8 @@ target/release/sim --members 3 --seeds 10..20 --span-s 15 --pace dense
 target/release/sim --members 5 --seeds 1..3 --span-s 10 --pace dense --twice
 # All members lose everything, and one restarts while the fence is the only entry of the log.
 target/release/sim --members 3 --seed 85 --span-s 30 --pace sparse
+# A sync fails while a member in memory mode replaces its file `members`.
+target/release/sim --members 3 --seed 256 --span-s 20
 if ! is_quick; then
     # Together these runs must reach every fault and situation that the simulation counts.
     target/release/sim --members 3 --seeds 1..501 --span-s 20 --covered

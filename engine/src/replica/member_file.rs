@@ -84,12 +84,16 @@ impl MemberFile {
     /// Replaces the file. It is durable on return.
     pub(super) async fn save(&self, io: &Io, directory: &Path) -> io::Result<()> {
         io.disk().create_dir_all(directory).await?;
-        let mut writer = BulkWriter::create(io, &directory.join(MEMBER_FILE)).await?;
+        // A writer that fails may remove its target, and the old file must survive that.
+        let next = directory.join(format!("{MEMBER_FILE}.next"));
+        let mut writer = BulkWriter::create(io, &next).await?;
         if let Err(error) = writer.write(&self.encode()).await {
             let _ = writer.discard().await;
             return Err(error);
         }
-        writer.finish().await.map(drop)
+        writer.finish().await?;
+        io.disk().rename(&next, &directory.join(MEMBER_FILE)).await?;
+        io.disk().sync_dir(directory).await
     }
 
     fn encode(&self) -> BytesMut {

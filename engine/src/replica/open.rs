@@ -38,7 +38,7 @@ const FIRST_TERM: u64 = 1;
 /// What `ready` needs to know from `start`.
 pub(super) struct Startup {
     recovered: Recovered,
-    /// Whether this member starts as the only voter, and so needs nobody's help.
+    /// Whether this member starts as the only voter, and so needs no peer.
     is_sole_voter: bool,
 }
 

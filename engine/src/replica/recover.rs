@@ -48,14 +48,7 @@ pub(super) async fn restore(
     let mut create = None;
     if !Wal::exists(io, config.wal_path()).await.map_err(OpenError::Wal)? {
         if file.is_none() {
-            let path = config.directory.join(MEMBER_FILE);
-            if io.disk().size(&path).await.is_ok_and(|size| size.is_some()) {
-                return Err(OpenError::Bootstrap(format!(
-                    "{} is damaged and there is no WAL; empty the data directory, and replace this \
-                     member with: etcdctl member remove, etcdctl member add",
-                    path.display()
-                )));
-            }
+            refuse_unreadable_member_file(io, config).await?;
             let mut planned = bootstrap::plan(io, config, network).await?;
             create = Some(planned.identity);
             if planned.phase == Phase::TermLost {
@@ -98,6 +91,19 @@ pub(super) async fn restore(
             let _ = wal.close().await;
         }
     }
+}
+
+/// For a keyspace without any member list. If it had peers, it must not start alone.
+async fn refuse_unreadable_member_file(io: &Io, config: &ReplicaConfig) -> Result<(), OpenError> {
+    let path = config.directory.join(MEMBER_FILE);
+    if !io.disk().size(&path).await.is_ok_and(|size| size.is_some()) {
+        return Ok(());
+    }
+    Err(OpenError::Bootstrap(format!(
+        "{} cannot be read, and no WAL names the peers; empty the data directory, and replace this \
+         member with: etcdctl member remove, etcdctl member add",
+        path.display()
+    )))
 }
 
 fn is_damage(error: &OpenError) -> bool {
@@ -161,6 +167,9 @@ async fn open_and_replay(
         replay_committed(io, config, &mut state, &mut recovered, &mut file).await?;
         let is_slow_replay = io.now().since(started) > REPLAY_TIME_MAX;
         remove_compacted(io, &mut state).await;
+        if file.members.is_empty() {
+            refuse_unreadable_member_file(io, config).await?;
+        }
         settle(config, &recovered, &mut file)?;
         let is_saved = stored.is_some() || !file.is_alone();
         if is_saved && stored != Some(&file) {
