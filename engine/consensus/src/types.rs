@@ -59,7 +59,7 @@ pub enum Loss {
     Everything,
 }
 
-/// What a member regularly tells all its peers, whoever leads.
+/// What a member regularly tells all its peers, whether or not there is a leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// Identifies the sender's process: its `Config::seed`.
