@@ -11,7 +11,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use ringbolt_io::net::ListenOptions;
 use ringbolt_io::select::{Engine, driver};
-use ringbolt_io::{Address, Executor, Io, Stream};
+use ringbolt_io::{Address, Executor, Io};
 use ringbolt_proto::method::Mode;
 use ringbolt_server::budget::BudgetShare;
 use ringbolt_server::connection::Connection;
@@ -20,6 +20,7 @@ use ringbolt_server::http2::Limits;
 use ringbolt_server::rpc::{
     Call, ClientInfo, HttpCall, HttpService, ListenerContext, LocalFuture, Service,
 };
+use ringbolt_server::socket::Socket;
 
 struct Echo {
     io: Io,
@@ -43,7 +44,7 @@ impl Service for Echo {
 }
 
 impl HttpService for Echo {
-    fn http1(self: Rc<Self>, stream: Stream, _: Vec<u8>, _: Rc<BudgetShare>) -> LocalFuture {
+    fn http1(self: Rc<Self>, stream: Socket, _: Vec<u8>, _: Rc<BudgetShare>) -> LocalFuture {
         Box::pin(async move {
             let response = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n";
             let _ = stream.write(vec![Bytes::from_static(response.as_bytes())]).await;

@@ -30,6 +30,7 @@ mod peers;
 pub mod relay;
 pub mod rpc;
 pub mod services;
+pub mod socket;
 pub mod start;
 pub mod version;
 pub mod web;

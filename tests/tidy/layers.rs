@@ -6,8 +6,8 @@ use crate::source::Source;
 const LAYERS: &[(&str, &str)] = &[
     (
         "engine/src/",
-        "limits types error corruption codec background mvcc lease watch state space checkpoint \
-         wal peer replica",
+        "limits types error corruption codec background mvcc lease auth watch state space \
+         checkpoint wal peer replica",
     ),
     (
         "engine/src/wal/",
@@ -16,9 +16,9 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "server/src/",
-        "limits version config log fatal budget http http2 http1 grpc error rpc data_dir cli \
-         discovery auto_compaction connection metrics web services relay peers keyspace_status \
-         start",
+        "limits version config log fatal budget reload tls socket http http2 http1 grpc error \
+         rpc auth data_dir discovery auto_compaction connection metrics gateway web services \
+         relay peers keyspace_status cli start",
     ),
 ];
 

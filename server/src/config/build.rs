@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::keyspace::{self, Fsync, Keyspace};
 use super::notice::Level;
 use super::number::GoDuration;
+use super::security::SecurityConfig;
 use super::url::{BindAddress, Scheme, Url};
 use super::value::{Settings, Source};
 use super::{
@@ -32,7 +33,7 @@ impl Config {
             keyspaces: keyspaces(s, &data_dir, personality, default_host)?,
             data_dir,
             data_dir_is_default: s.text("data-dir").is_empty(),
-            wal_dir: Some(s.text("wal-dir")).filter(|path| !path.is_empty()).map(PathBuf::from),
+            wal_dir: s.path("wal-dir"),
             listen_peer_urls: s.urls("listen-peer-urls"),
             listen_client_http_urls: s.urls("listen-client-http-urls"),
             listen_metrics_urls: s.urls("listen-metrics-urls"),
@@ -46,10 +47,10 @@ impl Config {
             sockets: sockets(s)?,
             compaction: compaction(s),
             log: log_config(s),
+            security: SecurityConfig::build(s),
             cors: s.list("cors"),
             host_whitelist: s.list("host-whitelist"),
             auth_token: s.text("auth-token"),
-            cipher_suites: s.list("cipher-suites"),
             auth_token_ttl_s: s.uint("auth-token-ttl"),
             bcrypt_cost: s.uint("bcrypt-cost"),
             enable_grpc_gateway: s.flag("enable-grpc-gateway"),
@@ -121,6 +122,11 @@ fn discovery(s: &Settings) -> Option<Discovery> {
         request_timeout: time("discovery-request-timeout"),
         user: s.text("discovery-user"),
         password: s.text("discovery-password"),
+        insecure_transport: s.flag("discovery-insecure-transport"),
+        insecure_skip_tls_verify: s.flag("discovery-insecure-skip-tls-verify"),
+        cert_file: s.path("discovery-cert"),
+        key_file: s.path("discovery-key"),
+        ca_file: s.path("discovery-cacert"),
     }))
 }
 

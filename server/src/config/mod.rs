@@ -17,6 +17,7 @@ pub mod keyspace;
 pub mod limits;
 pub mod notice;
 pub mod number;
+pub mod security;
 pub mod size;
 pub mod table;
 pub mod url;
@@ -40,6 +41,7 @@ use gates::Gates;
 use keyspace::Keyspace;
 use notice::{Level, Notice};
 use number::GoDuration;
+use security::SecurityConfig;
 use url::Url;
 use value::{Settings, Source};
 
@@ -129,11 +131,10 @@ pub struct Config {
     pub sockets: SocketConfig,
     pub compaction: CompactionConfig,
     pub log: LogConfig,
+    pub security: SecurityConfig,
     pub cors: Vec<String>,
     pub host_whitelist: Vec<String>,
     pub auth_token: String,
-    /// `--cipher-suites`. The names are only validated, because this build has no TLS.
-    pub cipher_suites: Vec<String>,
     pub auth_token_ttl_s: u64,
     pub bcrypt_cost: u64,
     pub enable_grpc_gateway: bool,
@@ -214,6 +215,11 @@ pub struct DiscoveryService {
     pub request_timeout: Duration,
     pub user: String,
     pub password: String,
+    pub insecure_transport: bool,
+    pub insecure_skip_tls_verify: bool,
+    pub cert_file: Option<PathBuf>,
+    pub key_file: Option<PathBuf>,
+    pub ca_file: Option<PathBuf>,
 }
 
 /// Limits on requests and streams.

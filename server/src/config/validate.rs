@@ -370,7 +370,8 @@ pub fn start(config: &Config) -> Result<(), String> {
         "simple" | "" => {}
         _ => return Err("auth: invalid auth options".to_owned()),
     }
-    let suite = config.cipher_suites.iter().find(|name| !CIPHER_SUITES.contains(&name.as_str()));
+    let suite =
+        config.security.cipher_suites.iter().find(|name| !CIPHER_SUITES.contains(&name.as_str()));
     if let Some(unknown) = suite {
         return Err(format!("unexpected TLS cipher suite {unknown:?}"));
     }

@@ -1,5 +1,7 @@
 //! Parsed flag values, and the set of all of them.
 
+use std::path::PathBuf;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
@@ -158,6 +160,12 @@ impl Settings {
             Value::Text(value) => value.clone(),
             other => unreachable!("{name} is {other:?}"),
         }
+    }
+
+    /// Returns the value of a text flag as a path, or `None` if it is empty.
+    #[must_use]
+    pub fn path(&self, name: &str) -> Option<PathBuf> {
+        Some(self.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
     }
 
     /// Returns the value of a boolean flag.

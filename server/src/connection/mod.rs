@@ -26,7 +26,7 @@ mod writer;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use ringbolt_io::{Io, Stream};
+use ringbolt_io::Io;
 
 pub use self::reader::{LINGER, linger};
 pub use self::set::Connections;
@@ -36,6 +36,7 @@ use crate::http2::frame::PREFACE;
 use crate::limits::{CLOSE_TIME_MAX, HANDSHAKE_TIME_MAX, REQUEST_LINE_BYTES_MAX};
 use crate::rpc::state::ConnectionState;
 use crate::rpc::{ClientInfo, ListenerContext};
+use crate::socket::Socket;
 
 /// The protocol that the first bytes of a connection select.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +69,7 @@ pub(crate) fn sniff(received: &[u8]) -> Option<Protocol> {
 #[derive(Clone)]
 pub struct Connection {
     state: Rc<ConnectionState>,
-    stream: Stream,
+    stream: Socket,
 }
 
 impl Connection {
@@ -76,11 +77,14 @@ impl Connection {
     #[must_use]
     pub fn new(
         io: &Io,
-        stream: Stream,
+        stream: impl Into<Socket>,
         client: ClientInfo,
         context: ListenerContext,
     ) -> Connection {
-        Connection { state: ConnectionState::new(io.clone(), client, context), stream }
+        Connection {
+            state: ConnectionState::new(io.clone(), client, context),
+            stream: stream.into(),
+        }
     }
 
     /// Serves the connection until it ends. Spawn this as the connection's task.

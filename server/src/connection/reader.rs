@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringbolt_engine::Reason;
-use ringbolt_io::{Io, MonoTime, Stream};
+use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::{Method, Mode};
 
 use crate::grpc::{Code, Kind, Status, respond};
@@ -17,12 +17,13 @@ use crate::limits::{
 };
 use crate::rpc::state::{CallState, ConnectionState};
 use crate::rpc::{Call, HttpCall, admission_error, overload_status};
+use crate::socket::Socket;
 
 /// How long a socket stays open after a protocol error, so that the client can read the error.
 pub const LINGER: Duration = Duration::from_millis(250);
 
 /// Reads and dispatches requests until the connection ends. `first` holds the bytes already read.
-pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Stream, first: Bytes) {
+pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Socket, first: Bytes) {
     let mut reader = Reader { state, events: Vec::new(), pending: VecDeque::new() };
     reader.receive(&first);
     drop(first);
@@ -56,7 +57,7 @@ pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Stream, first: By
 
 /// Discards input until the client closes or `time_max` has passed. Closing a socket with unread
 /// input resets the connection, which can destroy the last bytes sent to the client.
-pub async fn linger(io: &Io, stream: &Stream, time_max: Duration) {
+pub async fn linger(io: &Io, stream: &Socket, time_max: Duration) {
     let drain = async {
         loop {
             let (outcome, _) = stream.read(Vec::new()).await;

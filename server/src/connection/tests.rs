@@ -15,9 +15,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ringbolt_io::Io;
 use ringbolt_io::net::ListenOptions;
 use ringbolt_io::sim::{SimConfig, World};
-use ringbolt_io::{Io, Stream};
 use ringbolt_proto::method::Name;
 
 use self::client::Client;
@@ -30,6 +30,7 @@ use crate::metrics::rpc::RpcMetrics;
 use crate::relay::{Home, Proxy};
 use crate::rpc::chunked::{self, ChunkSource};
 use crate::rpc::{Call, ClientInfo, HttpCall, HttpService, ListenerContext, LocalFuture, Service};
+use crate::socket::Socket;
 
 const PORT: u16 = 2379;
 /// In simulated time; longer than any wait of a test.
@@ -142,7 +143,7 @@ async fn oversized(mut call: Call) {
 }
 
 impl HttpService for MockService {
-    fn http1(self: Rc<Self>, stream: Stream, received: Vec<u8>, _: Rc<BudgetShare>) -> LocalFuture {
+    fn http1(self: Rc<Self>, stream: Socket, received: Vec<u8>, _: Rc<BudgetShare>) -> LocalFuture {
         Box::pin(async move {
             *self.seen.http1.borrow_mut() = received;
             let _ = stream.write(vec![Bytes::from_static(b"HTTP/1.1 200 OK\r\n\r\n")]).await;

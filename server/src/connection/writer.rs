@@ -5,17 +5,17 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use bytes::Bytes;
-use ringbolt_io::Stream;
 
 use super::reader::LINGER;
 use crate::limits::CLOSE_TIME_MAX;
 use crate::rpc::state::ConnectionState;
+use crate::socket::Socket;
 
 /// Writes the connection's output, everything that is ready in one vectored write.
 ///
 /// A notification schedules this task behind the tasks that are already runnable, so their
 /// responses share a write.
-pub(super) async fn write(state: Rc<ConnectionState>, stream: Stream) {
+pub(super) async fn write(state: Rc<ConnectionState>, stream: Socket) {
     loop {
         loop {
             let mut batch = Vec::new();
@@ -65,7 +65,7 @@ pub(super) async fn write(state: Rc<ConnectionState>, stream: Stream) {
 
 /// Enforces call deadlines, sends keepalive pings, and closes the connection when the handshake or
 /// a ping times out.
-pub(super) async fn run_timer(state: Rc<ConnectionState>, stream: Stream) {
+pub(super) async fn run_timer(state: Rc<ConnectionState>, stream: Socket) {
     loop {
         let now = state.io.now();
         state.expire(now);

@@ -124,7 +124,7 @@ impl PeerPort {
             return placement.local.clone().serve(&self.io, connection, || ());
         }
         if stream.write(vec![Bytes::from_static(UNAVAILABLE)]).await.is_ok() {
-            linger(&self.io, &stream, LINGER).await;
+            linger(&self.io, &stream.into(), LINGER).await;
         }
     }
 

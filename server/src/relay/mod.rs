@@ -36,13 +36,14 @@ use crate::grpc::{Code, Status};
 use crate::http::Request;
 use crate::limits::DISPATCH_TIME_SLICE;
 use crate::metrics::rpc::RpcMetrics;
+use crate::rpc::GATEWAY_FIELD;
 use crate::rpc::remote::{CallId, ForwardedMetadata, RelayResponse};
 
 /// Identifies a connection within a channel. Ids are never reused.
 pub type ConnectionId = u64;
 
 /// The metadata fields that services read. Only these are forwarded to the home shard.
-const FORWARDED_FIELDS: [&str; 3] = ["token", "authorization", "hasleader"];
+const FORWARDED_FIELDS: [&str; 4] = ["token", "authorization", "hasleader", GATEWAY_FIELD];
 
 /// Limits how long a batch from another shard is processed without yielding. One batch may start
 /// hundreds of Range calls, or carry an event for ten thousand watchers.

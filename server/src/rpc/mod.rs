@@ -22,7 +22,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringbolt_io::{ClientAddress, Stream};
+use ringbolt_io::ClientAddress;
 use ringbolt_proto::method::Method;
 
 pub use self::bundle::Bundle;
@@ -34,6 +34,16 @@ pub use crate::http2::StreamClosed;
 use crate::budget::BudgetShare;
 use crate::grpc::Code;
 use crate::limits::MESSAGE_SLACK_BYTES;
+use crate::socket::Socket;
+
+/// The metadata field that marks a call as the JSON gateway's. As in etcd, the common name of the
+/// client's certificate does not authenticate such a call.
+pub const GATEWAY_FIELD: &str = "grpcgateway-accept";
+
+/// Why a gateway call is rejected if authentication is enabled and the client's certificate has a
+/// common name. Source: etcd's response, which clients may match.
+pub const GATEWAY_COMMON_NAME_TEXT: &str = "CommonName of client sending a request against gateway \
+                                            will be ignored and not used as expected";
 
 /// Handles gRPC calls. On its home shard, one instance serves all connections of a keyspace.
 pub trait Service: 'static {
@@ -101,7 +111,7 @@ pub trait HttpService: 'static {
     /// detection. Request and response buffers are charged to `share`.
     fn http1(
         self: Rc<Self>,
-        stream: Stream,
+        stream: Socket,
         received: Vec<u8>,
         share: Rc<BudgetShare>,
     ) -> LocalFuture;
@@ -120,11 +130,21 @@ pub struct ClientInfo {
     pub credentials: Option<(i32, u32, u32)>,
     /// The common name of a verified client certificate.
     pub common_name: Option<String>,
+    /// The connection uses TLS.
+    pub is_tls: bool,
+    /// The user to whom `--unix-allow` maps the client's credentials.
+    pub socket_user: Option<String>,
 }
 
 impl From<ClientAddress> for ClientInfo {
     fn from(client: ClientAddress) -> ClientInfo {
-        ClientInfo { name: client.name, credentials: client.credentials, common_name: None }
+        ClientInfo {
+            name: client.name,
+            credentials: client.credentials,
+            common_name: None,
+            is_tls: false,
+            socket_user: None,
+        }
     }
 }
 

@@ -8,7 +8,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use ringbolt_io::{Io, Stream};
+use ringbolt_io::Io;
 
 use super::limits::{IDLE_TIME_MAX, REQUEST_TIME_MAX, WRITE_TIME_MAX};
 use crate::budget::{BudgetShare, Charge, Owner, Pressure};
@@ -18,6 +18,7 @@ use crate::http1::parse::{Parser, Progress};
 use crate::http1::response;
 use crate::limits::CLOSE_TIME_MAX;
 use crate::rpc::{HttpCall, HttpService, LocalFuture};
+use crate::socket::Socket;
 
 /// Computes HTTP responses: the router on the home shard, the relay's proxy on any other shard.
 pub trait Handler: 'static {
@@ -40,7 +41,7 @@ impl<H: Handler> HttpServer<H> {
 
     /// Serves an HTTP/1 connection until it ends. `received` holds the bytes already read. Request
     /// and response buffers are charged to `share`.
-    pub async fn serve(&self, stream: &Stream, mut received: Vec<u8>, share: &Rc<BudgetShare>) {
+    pub async fn serve(&self, stream: &Socket, mut received: Vec<u8>, share: &Rc<BudgetShare>) {
         let mut charge = Charge::new(share, Owner::Connections, 0);
         let mut continued = false;
         // When the first byte of the current request head arrived.
@@ -102,7 +103,7 @@ impl<H: Handler> HttpServer<H> {
     }
 
     /// Responds to one request. Returns false if the connection must close.
-    async fn respond(&self, stream: &Stream, request: &Request, share: &Rc<BudgetShare>) -> bool {
+    async fn respond(&self, stream: &Socket, request: &Request, share: &Rc<BudgetShare>) -> bool {
         let response = match (request.method.as_str(), request.path.as_str()) {
             // This request is about the server as a whole, so it has no route.
             ("OPTIONS", "*") => Response::empty(200),
@@ -158,7 +159,7 @@ impl<H: Handler> HttpServer<H> {
 impl<H: Handler> HttpService for HttpServer<H> {
     fn http1(
         self: Rc<Self>,
-        stream: Stream,
+        stream: Socket,
         received: Vec<u8>,
         share: Rc<BudgetShare>,
     ) -> LocalFuture {

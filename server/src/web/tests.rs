@@ -117,7 +117,7 @@ fn exchange(port: Port, fake: FakeStatus, settings: Settings, bytes: &str) -> St
         let listener = io.listen(&here, &ListenOptions::default()).expect("the port is free");
         io.spawn("server", async move {
             let (stream, _) = listener.accept().await.expect("a client comes");
-            http_server.serve(&stream, Vec::new(), &BudgetShare::new(1 << 20)).await;
+            http_server.serve(&stream.clone().into(), Vec::new(), &BudgetShare::new(1 << 20)).await;
             stream.shutdown();
         });
     });

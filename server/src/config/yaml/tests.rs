@@ -48,7 +48,7 @@ fn strings_are_taken_as_typed() {
         ));
         assert_eq!((config.name.as_str(), config.data_dir.to_str()), (typed, Some(typed)));
         assert_eq!(config.cluster.initial_cluster_token, typed);
-        assert_eq!([config.log.outputs, config.cipher_suites], [[typed], [typed]]);
+        assert_eq!([config.log.outputs, config.security.cipher_suites], [[typed], [typed]]);
         let nested = format!("discovery-config:\n  client:\n    auth:\n      password: {typed}\n");
         let settings = super::parse(&nested, &|_| false, &mut Vec::new()).expect("a good file");
         assert_eq!(settings.text("discovery-password"), typed);

@@ -21,7 +21,7 @@ fn charges(others: usize, texts: &[String]) -> Vec<(usize, usize)> {
         let listener = io.listen(&here, &ListenOptions::default()).expect("the port is free");
         io.spawn("server", async move {
             let (stream, _) = listener.accept().await.expect("a client comes");
-            http_server.serve(&stream, Vec::new(), &charged).await;
+            http_server.serve(&stream.clone().into(), Vec::new(), &charged).await;
             stream.shutdown();
         });
     });

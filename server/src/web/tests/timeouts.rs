@@ -34,7 +34,7 @@ fn play(steps: &'static [Step]) -> Duration {
         io.clone().spawn("server", async move {
             let (stream, _) = listener.accept().await.expect("a client comes");
             let start = io.now();
-            http_server.serve(&stream, Vec::new(), &BudgetShare::new(1 << 20)).await;
+            http_server.serve(&stream.clone().into(), Vec::new(), &BudgetShare::new(1 << 20)).await;
             stream.shutdown();
             closed_after.set(Some(io.now().since(start)));
         });
