@@ -11,8 +11,9 @@ use std::rc::Rc;
 use ringbolt_engine::replica::{OpenError, Replica, ReplicaConfig};
 use ringbolt_io::{TaskHandle, process};
 
+use super::bind::BoundListener;
 use super::limits::ADMIN_CONNECTIONS_MAX;
-use super::listen::{BoundListener, accept, connections_max};
+use super::listen::{accept, connections_max};
 use super::ports::{PortContexts, connect_shard, port_contexts, usage_source};
 use super::replica::replica_config;
 use super::shard::Shard;

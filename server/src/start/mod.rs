@@ -10,6 +10,7 @@
 //! ```
 //! A member that is removed from its cluster stops in the same way, and exits with status 0.
 
+mod bind;
 mod bootstrap;
 mod keyspace;
 mod limits;

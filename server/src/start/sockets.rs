@@ -2,7 +2,7 @@
 
 use ringbolt_io::Io;
 
-use super::listen::{BoundListener, bind};
+use super::bind::{BoundListener, bind};
 use crate::config::Config;
 use crate::config::keyspace::DEFAULT_NAME;
 use crate::config::url::Url;

@@ -3,7 +3,7 @@
 use ringbolt_engine::replica::Replica;
 use serde_json::Value;
 
-use super::listen::BoundListener;
+use super::bind::BoundListener;
 use crate::config::help::{GIT_SHA, GO_VERSION, go_arch};
 use crate::config::keyspace::{DEFAULT_NAME, Keyspace};
 use crate::config::notice::Fields;
