@@ -39,6 +39,8 @@ refused "bad duration" 2 'invalid value "5x" for flag -grpc-keepalive-min-time: 
 refused "bad URL" 2 'URL scheme must be http, https, unix, or unixs: foo' --listen-client-urls=foo
 refused "bad fsync mode" 2 'one of safe, unsafe-no-fsync, memory' --fsync=sometimes
 refused "unknown cipher suite" 1 'unexpected TLS cipher suite .*foo' --data-dir="$WORK/never" --cipher-suites=foo
+refused "https without a certificate" 1 'TLS key/cert .* must be provided for client url https://' \
+    --data-dir="$WORK/never" --listen-client-http-urls="https://127.0.0.1:$CLIENT_PORT"
 refused "bad keyspace" 1 'keyspace events: unknown key .*nonsense.* a keyspace has listen-client-urls, .*fsync' --keyspace=events,nonsense=1
 refused "positional argument" 1 'is not a valid flag' something
 

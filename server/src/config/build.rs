@@ -72,6 +72,12 @@ impl Config {
         })
     }
 
+    /// Returns the listen URLs that use the client side's TLS settings: all but the peers'.
+    pub fn client_side_urls(&self) -> impl Iterator<Item = &Url> {
+        let keyspaces = self.keyspaces.iter().flat_map(|keyspace| &keyspace.listen_client_urls);
+        keyspaces.chain(&self.listen_client_http_urls).chain(&self.listen_metrics_urls)
+    }
+
     /// Returns the keyspace that is configured by etcd's flags rather than by `--keyspace`.
     #[must_use]
     pub fn default_keyspace(&self) -> &Keyspace {
@@ -246,9 +252,6 @@ fn keyspaces(
 /// `others`.
 fn check_conflicts(keyspace: &Keyspace, others: &[Keyspace]) -> Result<(), String> {
     let name = &keyspace.name;
-    if let Some(url) = keyspace.listen_client_urls.iter().find(|url| url.is_tls()) {
-        return Err(format!("--keyspace {name}: this build serves plaintext, not {url}"));
-    }
     keyspace.listen_client_urls.iter().try_for_each(Url::check_bind)?;
     for other in others {
         if other.name == *name {

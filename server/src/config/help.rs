@@ -3,7 +3,7 @@
 use super::Personality;
 use super::limits::{FLAG_NAME_CHARS_MAX, FLAG_PREFIX_CHARS_MIN};
 use super::table::{Flag, Group, Kind, flags};
-use super::validate::{NO_EFFECT, unsupported_feature};
+use super::validate::NO_EFFECT;
 
 /// The etcd version that this server is compatible with and reports.
 pub const ETCD_VERSION: &str = "3.7.3";
@@ -81,7 +81,7 @@ pub fn usage(personality: Personality) -> String {
     )
 }
 
-/// Returns the list of all flags for `--help`, with a note on each unsupported or ignored flag.
+/// Returns the list of all flags for `--help`, with a note on each flag that has no effect.
 #[must_use]
 pub fn help(personality: Personality) -> String {
     const SECTIONS: [(Group, &str); 10] = [
@@ -124,11 +124,8 @@ pub(crate) fn displayed_default(flag: &Flag, personality: Personality) -> &'stat
     }
 }
 
-/// Returns a help line for a flag that is unsupported or has no effect, or else an empty string.
+/// Returns a help line for a flag that has no effect, or else an empty string.
 pub(crate) fn support_note(flag: &Flag) -> String {
-    if let Some(feature) = unsupported_feature(flag) {
-        return format!("\n    Refused: {feature} is not supported by this build.");
-    }
     match NO_EFFECT.iter().find(|(name, _)| *name == flag.name) {
         Some((_, reason)) => format!("\n    No effect: {reason}."),
         None => String::new(),
@@ -198,16 +195,14 @@ mod tests {
         }
     }
 
-    /// The help shows the defaults for the invoked program name and marks unsupported flags.
+    /// The help shows the defaults for the invoked program name and marks ignored flags.
     #[test]
-    fn help_shows_real_defaults_and_unsupported_flags() {
+    fn help_shows_real_defaults_and_ignored_flags() {
         let (ours, theirs) = (help(Personality::Ringbolt), help(Personality::Etcd));
         assert!(ours.contains("--data-dir '${name}.ringbolt'"));
         assert!(ours.contains("--listen-client-urls 'http://localhost:2379,unix://"));
         assert!(theirs.contains("--data-dir '${name}.etcd'"));
         assert!(theirs.contains("--listen-client-urls 'http://localhost:2379'"));
-        let refused = "--client-cert-file.\n    Refused: TLS is not supported by this build.\n";
-        assert!(ours.contains(refused) && theirs.contains(refused));
         assert!(ours.contains("    No effect: there is no bbolt file.\n"));
         assert!(usage(Personality::Ringbolt).contains("ringbolt recover --accept-loss"));
         assert!(!usage(Personality::Etcd).contains("recover"));

@@ -41,7 +41,7 @@ impl InitialCluster {
     ///
     /// # Errors
     /// etcd's message for a list without this member, with a repeated URL, or with other URLs than
-    /// this member advertises. Also fails if another member can be reached only over TLS.
+    /// this member advertises.
     pub fn check(&self, config: &Config, resolve: Resolve<'_>) -> Result<(), String> {
         let name = &config.name;
         let Some(own) = self.0.get(name) else {
@@ -57,15 +57,7 @@ impl InitialCluster {
         if !self.0.values().flatten().all(|url| seen.insert(url)) {
             return Err(format!("initial cluster {self} has duplicate url"));
         }
-        let mut others = self.0.iter().filter(|(other, _)| *other != name);
-        match others.find(|(_, urls)| urls.iter().all(Url::is_tls)) {
-            Some((other, urls)) => Err(format!(
-                "initial cluster: this build serves plaintext; TLS ({}) is not supported; give \
-                 each member an http:// peer URL",
-                InitialCluster::of_member(other, urls)
-            )),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     /// Returns the members in the order of their names, each with its sorted peer URLs.

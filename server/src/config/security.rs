@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use super::Config;
+use super::url::Url;
 use super::value::Settings;
 
 /// The TLS settings of the whole process.
@@ -77,6 +79,38 @@ impl SecurityConfig {
 }
 
 impl TlsConfig {
+    /// Checks the flags of a side that has a TLS listener. `prefix` is that of its flags.
+    fn check(&self, prefix: &str) -> Result<(), String> {
+        let text = |path: &Option<PathBuf>| path.clone().unwrap_or_default().display().to_string();
+        if self.cert_file.is_some() != self.key_file.is_some() {
+            return Err(format!(
+                "KeyFile and CertFile must both be present[key: {}, cert: {}]; set both \
+                 --{prefix}cert-file and --{prefix}key-file",
+                text(&self.key_file),
+                text(&self.cert_file)
+            ));
+        }
+        if self.client_cert_file.is_some() != self.client_key_file.is_some() {
+            return Err(format!(
+                "ClientKeyFile and ClientCertFile must both be present or both absent; set both \
+                 --{prefix}client-cert-file and --{prefix}client-key-file, or neither"
+            ));
+        }
+        if !self.allowed_cns.is_empty() && !self.allowed_hostnames.is_empty() {
+            return Err(format!(
+                "AllowedCNs and AllowedHostnames are mutually exclusive (cns={:?}, \
+                 hostnames={:?}); remove one of the two settings",
+                self.allowed_cns, self.allowed_hostnames
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns true if the certificate or its key is given as a file.
+    pub(super) fn has_files(&self) -> bool {
+        self.cert_file.is_some() || self.key_file.is_some()
+    }
+
     /// The settings whose flags differ between the two sides only by `prefix`.
     fn with_prefix(s: &Settings, prefix: &str) -> TlsConfig {
         let path = |name: &str| s.path(&format!("{prefix}{name}"));
@@ -90,5 +124,35 @@ impl TlsConfig {
             auto_tls: s.flag(&format!("{prefix}auto-tls")),
             ..TlsConfig::default()
         }
+    }
+}
+
+/// Checks that the flags give each TLS listener what it needs. The errors start with etcd's words.
+pub(super) fn check(config: &Config) -> Result<(), String> {
+    let SecurityConfig { client, peer, .. } = &config.security;
+    let is_missing = |side: &TlsConfig| !side.has_files() && !side.auto_tls;
+    if let Some(url) = config.listen_peer_urls.iter().find(|url| url.is_tls()) {
+        if is_missing(peer) {
+            return Err(format!(
+                "cannot listen on TLS for {}: KeyFile and CertFile are not presented; set \
+                 --peer-cert-file and --peer-key-file, or --peer-auto-tls",
+                url.address()
+            ));
+        }
+        peer.check("peer-")?;
+    }
+    match config.client_side_urls().find(|url| url.is_tls()) {
+        Some(url) if is_missing(client) => Err(missing_certificate(config, url)),
+        Some(_) => client.check(""),
+        None => Ok(()),
+    }
+}
+
+fn missing_certificate(config: &Config, url: &Url) -> String {
+    let required = "TLS key/cert (--cert-file, --key-file) must be provided for";
+    if config.listen_metrics_urls.contains(url) {
+        format!("client {required} metrics secure url {url}")
+    } else {
+        format!("{required} client url {url} with HTTPS scheme")
     }
 }

@@ -317,34 +317,28 @@ fn unknown_level() {
     assert_eq!((exit.code, exit.stderr.as_str()), (2, "panic: unrecognized level: \"foo\"\n"));
 }
 
-/// Flags that request an unsupported feature are rejected by name. Their defaults are accepted.
+/// A TLS listener needs a whole key pair or auto-TLS. Without one, the TLS flags are not checked.
 #[test]
-fn unsupported_features_are_rejected() {
-    let rows: &[(&[&str], &str)] = &[
-        (&["--cert-file", "x"], "--cert-file: "),
-        (&["--client-cert-auth"], "--client-cert-auth: "),
-        (&["--peer-auto-tls"], "--peer-auto-tls: "),
-        (
-            &["--listen-client-urls=https://127.0.0.1:1", "--advertise-client-urls=https://a:1"],
-            "--listen-client-urls: ",
-        ),
-        (&["--listen-metrics-urls=unixs://m"], "--listen-metrics-urls: "),
-        (&["--discovery-endpoints=https://a:1", "--discovery-token=t"], "--discovery-endpoints: "),
-        (
-            &["--discovery-endpoints=a:1", "--discovery-token=t", "--discovery-cacert=f"],
-            "--discovery-cacert: ",
-        ),
-        (&["--auth-token", "jwt,pub-key=x"], "--auth-token: "),
-    ];
-    for (arguments, start) in rows {
-        let error = verify_error(load_args(&[&["etcd"], *arguments].concat()));
-        let rest = error.strip_prefix(start);
-        let names = "this build serves plaintext; ";
-        assert!(rest.is_some_and(|rest| rest.starts_with(names)), "{error}");
+fn tls_listeners_need_certificates() {
+    let start = |flags: &str| {
+        let line: Vec<&str> = ["etcd"].into_iter().chain(flags.split(' ')).collect();
+        validate::start(&expect_run(load_args(&line)).0)
+    };
+    let (http, peer) = ("--listen-client-http-urls=unixs://h", "--listen-peer-urls=unixs://p");
+    let names = "--peer-cert-allowed-cn=a --peer-cert-allowed-hostname=b";
+    for (flags, error) in [
+        (http.to_owned(), "must be provided for client url unixs://h with HTTPS scheme"),
+        ("--keyspace=k,listen-client-urls=unixs://k".to_owned(), "for client url unixs://k"),
+        ("--listen-metrics-urls=unixs://m".to_owned(), "provided for metrics secure url"),
+        (format!("{peer} --auto-tls"), "cannot listen on TLS for p: KeyFile and CertFile are not"),
+        (format!("{http} --cert-file=c"), "must both be present[key: , cert: c]"),
+        (format!("{http} --auto-tls --client-key-file=k"), "must both be present or both absent"),
+        (format!("{peer} --peer-auto-tls {names}"), "mutually exclusive (cns=[\"a\"], host"),
+    ] {
+        assert!(start(&flags).is_err_and(|text| text.contains(error)), "{flags}");
     }
-    let harmless = ["--cert-file=", "--auto-tls=false", "--cipher-suites=X", "--auth-token=simple"];
-    let line = ["etcd", "--feature-gates=InitialCorruptCheck=true", "--cluster-active-size"];
-    expect_run(load_args(&[&line[..], &harmless[..]].concat()));
+    assert_eq!(start(&format!("{http} --cert-file=c --key-file=k {peer} --peer-auto-tls")), Ok(()));
+    assert_eq!(start(&format!("--cert-file=c {names}")), Ok(()));
 }
 
 /// The cluster flags reach the configuration without a warning, from a file too.
@@ -713,7 +707,6 @@ fn keyspaces() {
         ("a,advertise-client-urls=http://:1", "unexpected empty host"),
         ("a,fsync=safe,fsync=memory", "fsync is given twice"),
         ("../a,listen-client-urls=unix://x", "a name is"),
-        ("a,listen-client-urls=https://127.0.0.1:1", "this build serves plaintext"),
     ];
     for (text, part) in rows {
         let error = verify_error(load_args(&["ringbolt", "--keyspace", text]));

@@ -1,17 +1,14 @@
 //! Validation of parsed settings, with etcd's messages and in etcd's order.
 
-use super::Config;
 use super::notice::Notice;
 use super::number::GoDuration;
-use super::table::{Flag, Group, flags};
+use super::table::flags;
 use super::url::{Url, to_strings};
 use super::value::{Settings, Source};
+use super::{Config, security};
 
 const ELECTION_MS_MAX: u64 = 50_000;
 const TLS_VERSIONS: [&str; 2] = ["TLS1.2", "TLS1.3"];
-/// The flags that enable TLS towards `--discovery-endpoints`.
-const DISCOVERY_TLS: [&str; 4] =
-    ["discovery-insecure-transport", "discovery-cert", "discovery-key", "discovery-cacert"];
 /// The error after which etcd logs a second warning.
 pub const NO_ADVERTISE: &str =
     "--advertise-client-urls is required when --listen-client-urls is set explicitly";
@@ -43,7 +40,6 @@ pub fn verify(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), Stri
     }
     tls_versions(settings)?;
     own_flags(settings)?;
-    reject_unsupported(settings)?;
     warn_no_effect(settings, notices);
     notices.extend(request_limit(settings));
     // With this empty flag etcd rejects every Host header. In a file, an empty key is the default.
@@ -231,59 +227,10 @@ fn own_flags(settings: &Settings) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the unsupported feature that a flag enables. Such a flag must keep its default value.
-#[must_use]
-pub fn unsupported_feature(flag: &Flag) -> Option<&'static str> {
-    // These flags do not enable TLS, so they can be accepted.
-    let harmless = ["cors", "host-whitelist", "self-signed-cert-validity", "cipher-suites"];
-    let is_harmless = harmless.contains(&flag.name) || flag.name.starts_with("tls-");
-    let is_tls = flag.group == Group::Security || flag.name.starts_with("peer-skip-");
-    (is_tls && !is_harmless).then_some("TLS")
-}
-
-/// Rejects settings that request an unsupported feature, rather than ignoring them.
-fn reject_unsupported(settings: &Settings) -> Result<(), String> {
-    let reject = |flag: &str, feature: &str| {
-        let reason = "this build serves plaintext";
-        Err(format!("--{flag}: {reason}; {feature} is not supported"))
-    };
-    for flag in flags().filter(|flag| !settings.is_default(flag)) {
-        if let Some(feature) = unsupported_feature(&flag) {
-            return reject(flag.name, feature);
-        }
-    }
-    let listeners = [
-        "listen-client-urls",
-        "listen-client-http-urls",
-        "listen-metrics-urls",
-        "listen-peer-urls",
-    ];
-    for name in listeners {
-        if let Some(url) = settings.urls(name).iter().find(|url| url.is_tls()) {
-            return reject(name, &format!("TLS ({url})"));
-        }
-    }
-    let endpoints = settings.list("discovery-endpoints");
-    let is_tls = |endpoint: &&String| ["https:", "unixs:"].iter().any(|s| endpoint.starts_with(s));
-    if let Some(endpoint) = endpoints.iter().find(is_tls) {
-        return reject("discovery-endpoints", &format!("TLS ({endpoint})"));
-    }
-    let requests_tls =
-        |flag: &Flag| DISCOVERY_TLS.contains(&flag.name) && !settings.is_default(flag);
-    if let Some(flag) = flags().find(requests_tls).filter(|_| !endpoints.is_empty()) {
-        return reject(flag.name, "TLS");
-    }
-    if settings.text("auth-token").starts_with("jwt") {
-        return reject("auth-token", "a token type other than simple");
-    }
-    Ok(())
-}
-
 /// Flags that are accepted but have no effect, each with the reason.
-pub const NO_EFFECT: [(&str, &str); 25] = [
+pub const NO_EFFECT: [(&str, &str); 22] = [
     ("discovery-keepalive-time", "each request to the discovery service has its own connection"),
     ("discovery-keepalive-timeout", "each request to the discovery service has its own connection"),
-    ("discovery-insecure-skip-tls-verify", "this build does not support TLS"),
     ("enable-distributed-tracing", "this build does not support tracing"),
     ("enable-pprof", "there are no Go profiles; /debug/pprof/ returns 404"),
     ("memory-mlock", "there is no mapped database file to lock"),
@@ -295,8 +242,6 @@ pub const NO_EFFECT: [(&str, &str); 25] = [
     ("backend-batch-limit", "there is no bbolt backend"),
     ("corrupt-check-time", "members compare their hashes all the time"),
     ("compact-hash-check-time", "members compare their hashes all the time"),
-    ("auth-token-ttl", "this build does not support authentication"),
-    ("bcrypt-cost", "this build does not support authentication"),
     ("snapshot-count", "checkpoints are triggered by WAL size, not by entry count"),
     ("snapshot-catchup-entries", "the log that is kept for slow followers has fixed limits"),
     ("initial-election-tick-advance", "the delay of the first election is not configurable"),
@@ -367,7 +312,7 @@ const CIPHER_SUITES: &[&str] = &[
 /// The `error` field of the "discovery failed" log line.
 pub fn start(config: &Config) -> Result<(), String> {
     match config.auth_token.split(',').next().unwrap_or_default() {
-        "simple" | "" => {}
+        "simple" | "jwt" | "" => {}
         _ => return Err("auth: invalid auth options".to_owned()),
     }
     let suite =
@@ -375,6 +320,7 @@ pub fn start(config: &Config) -> Result<(), String> {
     if let Some(unknown) = suite {
         return Err(format!("unexpected TLS cipher suite {unknown:?}"));
     }
+    security::check(config)?;
     compaction_retention(&config.compaction.auto_mode, &config.compaction.auto_retention)?;
     Ok(())
 }

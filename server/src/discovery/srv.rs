@@ -111,15 +111,16 @@ mod tests {
         assert_eq!(discover("m", "http://192.0.2.2:2381", ""), Ok(list.to_owned()));
         let list = "0=http://a.test:2380,1=http://b.test:2380,2=http://b.test:2381";
         assert_eq!(discover("0", "http://a.test:2380", ""), Ok(list.to_owned()));
+        let list = "0=https://b.test:2380,m=http://a.test:2380";
+        assert_eq!(discover("m", "http://a.test:2380", "x"), Ok(list.to_owned()));
     }
 
-    /// A missing member, missing records and members with TLS each have their own message.
+    /// A missing member and missing records each have their own message.
     #[test]
     fn unusable_records_are_explained() {
         let rows = [
             ("http://192.0.2.3:2380", "", "cannot find local etcd member \"m\" in SRV records"),
             ("http://a.test:2380", "none", "dig SRV _etcd-server-none._tcp.test"),
-            ("http://a.test:2380", "x", "TLS (0=https://b.test:2380) is not supported"),
         ];
         for (advertised, suffix, text) in rows {
             let error = discover("m", advertised, suffix).unwrap_err();

@@ -89,6 +89,6 @@ mod tests {
         assert!(entry("pre-vote").contains("Default: true"));
         assert!(entry("socket-reuse-port").contains("YAML key: socket-options.reuse-port"));
         assert!(entry("raft-read-timeout").contains("No YAML key"));
-        assert!(entry("cert-file").contains("Refused: TLS"));
+        assert!(entry("max-wals").contains("No effect: "));
     }
 }

@@ -179,8 +179,8 @@ fn ignored_parts_are_named() {
         let unknown = warned(load_with_stores(&format!("{key}: true"), &[]), "unknown keys");
         assert_eq!(unknown, [json!([format!("{key} {hint}")])]);
     }
-    let restricts = error("Client-Transport-Security:\n  Client-Cert-Auth: true\n");
-    assert!(restricts.starts_with("--client-cert-auth: "), "{restricts}");
+    let restricted = config("Client-Transport-Security:\n  Client-Cert-Auth: true\n");
+    assert!(restricted.security.client.client_cert_auth);
 }
 
 /// A type error starts with Go's message and adds the line, the key, the value found and advice.
