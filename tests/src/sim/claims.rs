@@ -3,15 +3,31 @@
 //! Such a revision must come from a lease expiry or from a request with an unknown outcome, and
 //! each request owns at most one revision. Identical requests (two deletions of one key) make this
 //! a bipartite matching problem, which Kuhn's algorithm solves.
+//!
+//! In a cluster, requests outlive a fence. A follower proposes a forwarded command again if the
+//! surviving log lacks it, so a request may own one revision that was lost and one after the fence.
+//! The matching therefore spans fences, and covers only the revisions that survived them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::oracle::{Oracle, Verdict};
 
-/// Finds an owner for each unclaimed revision and clears the list.
+/// For each revision, the calls that could have created it.
+pub(super) type Candidates = BTreeMap<i64, Vec<u64>>;
+
+/// Finds an owner for each unclaimed revision, and forgets those revisions and their owners.
 pub(super) fn settle(oracle: &mut Oracle) -> Verdict {
-    let mut candidates: BTreeMap<i64, Vec<u64>> = BTreeMap::new();
-    for (revision, at) in oracle.unclaimed.clone() {
+    for call in assign(oracle)? {
+        oracle.unknown.remove(&call);
+    }
+    oracle.candidates.clear();
+    Ok(())
+}
+
+/// Moves the unclaimed revisions to the oracle's candidates, and returns calls that own all of
+/// those. The choice is not final: a later revision may need one of these calls.
+pub(super) fn assign(oracle: &mut Oracle) -> Result<BTreeSet<u64>, String> {
+    for (revision, at) in std::mem::take(&mut oracle.unclaimed) {
         let owners = oracle.owners(revision);
         match oracle.lease_end(revision, at) {
             Some(Ok(())) => {}
@@ -23,27 +39,23 @@ pub(super) fn settle(oracle: &mut Oracle) -> Verdict {
                 return Err(format!("no request explains revision {revision}: {events:?}"));
             }
             _ => {
-                candidates.insert(revision, owners);
+                oracle.candidates.insert(revision, owners);
             }
         }
     }
     let mut owner_of: BTreeMap<u64, i64> = BTreeMap::new();
-    for revision in candidates.keys() {
-        if !find(*revision, &candidates, &mut owner_of, &mut BTreeSet::new()) {
+    for revision in oracle.candidates.keys() {
+        if !find(*revision, &oracle.candidates, &mut owner_of, &mut BTreeSet::new()) {
             let events = oracle.model().events(*revision);
             return Err(format!("revision {revision} happened once too often: {events:?}"));
         }
     }
-    for call in owner_of.keys() {
-        oracle.unknown.remove(call);
-    }
-    oracle.unclaimed.clear();
-    Ok(())
+    Ok(owner_of.into_keys().collect())
 }
 
 fn find(
     revision: i64,
-    candidates: &BTreeMap<i64, Vec<u64>>,
+    candidates: &Candidates,
     owner_of: &mut BTreeMap<u64, i64>,
     tried: &mut BTreeSet<u64>,
 ) -> bool {

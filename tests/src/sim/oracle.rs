@@ -18,6 +18,7 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_proto::mvccpb::{Event, KeyValue};
 
+use super::claims::Candidates;
 use super::evaluate::{Effect, evaluate};
 use super::hashes::hash_kv;
 use super::leases::{LeaseChecker, LeaseKnowledge};
@@ -77,6 +78,8 @@ pub struct Oracle {
     pub(super) unknown: BTreeMap<u64, Call>,
     /// Revisions that no response has claimed yet, with their publication times.
     pub(super) unclaimed: BTreeMap<i64, MonoTime>,
+    /// The possible owners of the unclaimed revisions that have survived a fence.
+    pub(super) candidates: Candidates,
     /// Claimed revisions that may really belong to another request.
     shared: BTreeSet<i64>,
     /// Publication times in this incarnation, which bound the revisions that must be flushed.
@@ -113,6 +116,7 @@ impl Oracle {
             pending: BTreeMap::new(),
             unknown: BTreeMap::new(),
             unclaimed: BTreeMap::new(),
+            candidates: Candidates::new(),
             shared: BTreeSet::new(),
             published: Vec::new(),
             floor: 0,

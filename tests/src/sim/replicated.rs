@@ -1,8 +1,11 @@
 //! The checks that the oracle needs only for a cluster, where a keyspace never stops as a whole.
 
+use std::collections::BTreeSet;
+
 use ringbolt_io::MonoTime;
 use ringbolt_proto::mvccpb::KeyValue;
 
+use super::claims;
 use super::model::{Model, contains};
 use super::oracle::{Oracle, Verdict};
 use super::request::Request;
@@ -26,8 +29,9 @@ impl Oracle {
         }
     }
 
-    /// Continues the history from the keys `kept` at a fence. Requests in flight may still take
-    /// effect after it. All changes up to `flushed` must have survived.
+    /// Continues the history from the keys `kept` at a fence. A request with an unknown outcome
+    /// may still take effect after it, unless it owns a revision that survived. All changes up to
+    /// `flushed` must have survived.
     ///
     /// # Errors
     /// The fence is too low, a flushed change is lost, or an earlier revision has no owner.
@@ -42,10 +46,12 @@ impl Oracle {
             return Err(format!("a fence to {fence}, and {known} was published"));
         }
         self.unknown.extend(self.pending.clone());
-        self.settle()?;
+        let owners = claims::assign(self)?;
         if let Some(flushed) = flushed {
-            self.check_flushed(&kept, flushed)?;
+            self.check_flushed(&kept, flushed, &owners)?;
         }
+        let survived = self.last_revision_in(&kept).max(flushed.unwrap_or(0));
+        self.candidates.retain(|revision, _| *revision <= survived);
         self.model = Model::at(fence, kept);
         (self.floor, self.compacted_floor) = (fence, fence);
         self.compactions.insert(fence);
@@ -53,9 +59,16 @@ impl Oracle {
         Ok(())
     }
 
+    /// The last known revision that wrote one of the keys `kept`. A log is lost from its end, so
+    /// all earlier revisions have survived too.
+    fn last_revision_in(&self, kept: &[KeyValue]) -> i64 {
+        let known = kept.iter().filter(|kv| self.model.get(&kv.key, kv.mod_revision) == Some(kv));
+        known.map(|kv| kv.mod_revision).max().unwrap_or(0)
+    }
+
     /// Each key must be as it was at `flushed`, or have a later change that can be explained. The
-    /// fence has compacted the events themselves.
-    fn check_flushed(&self, kept: &[KeyValue], flushed: i64) -> Verdict {
+    /// fence has compacted the events themselves. The calls `owners` explain earlier changes.
+    fn check_flushed(&self, kept: &[KeyValue], flushed: i64, owners: &BTreeSet<u64>) -> Verdict {
         let expected = self.model.state(flushed);
         if let Some(old) =
             kept.iter().find(|kv| kv.mod_revision <= flushed && !expected.contains(kv))
@@ -63,7 +76,8 @@ impl Oracle {
             return Err(format!("{old:?} is back, although revision {flushed} was flushed"));
         }
         let may_be_deleted = |kv: &KeyValue| {
-            let deletes = self.unknown.values().any(|call| match &call.request {
+            let mut free = self.unknown.iter().filter(|(id, _)| !owners.contains(id));
+            let deletes = free.any(|(_, call)| match &call.request {
                 Request::Delete(delete) => contains(&delete.key, &delete.range_end, &kv.key),
                 Request::Put(put) => put.key == kv.key && put.lease != 0,
                 request => matches!(request, Request::Txn(_)),
@@ -75,5 +89,96 @@ impl Oracle {
             Some(lost) => Err(format!("{lost:?} is lost, although revision {flushed} was flushed")),
             None => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use ringbolt_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+
+    use super::*;
+    use crate::sim::evaluate::evaluate;
+    use crate::sim::oracle::Status;
+    use crate::sim::request::Failure;
+    use crate::sim::store::Mode;
+
+    const FENCE: i64 = 100;
+
+    fn put(key: &'static str) -> Request {
+        Request::Put(PutRequest { key: key.into(), value: key.into(), ..PutRequest::default() })
+    }
+
+    fn delete(key: &'static str, range_end: &'static str) -> Request {
+        let (key, range_end) = (key.into(), range_end.into());
+        Request::Delete(DeleteRangeRequest { key, range_end, prev_kv: false })
+    }
+
+    /// An oracle whose clients have sent `requests` and given up on them.
+    fn after_timeouts(requests: &[Request]) -> Oracle {
+        let mut oracle = Oracle::new(Mode::Memory, Duration::ZERO, Duration::ZERO);
+        for request in requests {
+            let id = oracle.call(request, MonoTime(0));
+            oracle.returned(id, &Err(Failure::Unknown), &Status::default()).expect("unknown");
+        }
+        oracle
+    }
+
+    fn apply(oracle: &mut Oracle, request: &Request) {
+        let at = oracle.model.revision();
+        let events = evaluate(&oracle.model, at, request).expect("it is valid").events;
+        let status = Status { revision: at + 1, compacted: oracle.compacted(), now: MonoTime(0) };
+        oracle.published(&status, vec![(at + 1, events)]).expect("it follows");
+    }
+
+    fn fence(oracle: &mut Oracle, survived: i64) {
+        oracle.restart_at_fence(FENCE, oracle.model.state(survived), None).expect("a valid fence");
+    }
+
+    /// The leader applies a forwarded put and loses it. The follower proposes it again.
+    #[test]
+    fn a_request_takes_effect_again_after_its_revision_was_lost() {
+        let mut oracle = after_timeouts(&[put("a"), put("b")]);
+        apply(&mut oracle, &put("a"));
+        apply(&mut oracle, &put("b"));
+        fence(&mut oracle, 2);
+        apply(&mut oracle, &put("b"));
+        oracle.settle().expect("the surviving history has it once");
+    }
+
+    /// This holds for a request that has timed out, and for one that is in flight at the fence.
+    #[test]
+    fn a_request_whose_revision_survived_must_not_take_effect_again() {
+        for is_in_flight in [false, true] {
+            let mut oracle = after_timeouts(&[]);
+            let id = oracle.call(&put("a"), MonoTime(0));
+            let time_out = |oracle: &mut Oracle| {
+                oracle.returned(id, &Err(Failure::Unknown), &Status::default()).expect("unknown");
+            };
+            apply(&mut oracle, &put("a"));
+            if is_in_flight {
+                fence(&mut oracle, 2);
+                time_out(&mut oracle);
+            } else {
+                time_out(&mut oracle);
+                fence(&mut oracle, 2);
+            }
+            apply(&mut oracle, &put("a"));
+            let violation = oracle.settle().expect_err("it was applied twice");
+            assert!(violation.contains("once too often"), "{violation}");
+        }
+    }
+
+    /// Both deletions explain revision 3, and only the first explains the one after the fence.
+    #[test]
+    fn a_revision_after_a_fence_can_change_the_owner_of_an_earlier_one() {
+        let mut oracle = after_timeouts(&[put("a"), put("b"), delete("a", "c"), delete("a", "")]);
+        for request in [put("a"), delete("a", ""), put("b")] {
+            apply(&mut oracle, &request);
+        }
+        fence(&mut oracle, 4);
+        apply(&mut oracle, &delete("a", "c"));
+        oracle.settle().expect("each request owns one revision");
     }
 }
