@@ -6,12 +6,15 @@ use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, connect, socket_with};
+use rustls::ClientConfig;
 
 use crate::limits::{READ_BYTES, RESPONSE_S_MAX};
+use crate::tls::Session;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const DATA: u8 = 0;
@@ -37,6 +40,8 @@ const FRAME_BYTES_MAX: usize = 16384;
 pub enum Endpoint {
     /// `host:port`.
     Tcp(String),
+    /// `host:port`, with TLS.
+    Tls(String, Arc<ClientConfig>),
     /// A Unix socket file.
     Unix(PathBuf),
 }
@@ -115,6 +120,9 @@ struct Body {
 /// A blocking HTTP/2 connection.
 pub struct Connection {
     socket: Socket,
+    tls: Option<Box<Session>>,
+    /// Encoded header fields that every call carries.
+    metadata: Vec<u8>,
     next_stream: u32,
     out: Vec<u8>,
     /// The first `filled` bytes are valid. The buffer never shrinks, so reads need no zeroing.
@@ -133,11 +141,15 @@ impl Connection {
     /// Connects with a read timeout and, for TCP, with Nagle's algorithm disabled.
     pub fn open(endpoint: &Endpoint) -> io::Result<Connection> {
         let wait = Some(Duration::from_secs(RESPONSE_S_MAX));
+        let mut tls = None;
         let socket = match endpoint {
-            Endpoint::Tcp(address) => {
-                let socket = TcpStream::connect(address)?;
+            Endpoint::Tcp(address) | Endpoint::Tls(address, _) => {
+                let mut socket = TcpStream::connect(address)?;
                 socket.set_nodelay(true)?;
                 socket.set_read_timeout(wait)?;
+                if let Endpoint::Tls(_, config) = endpoint {
+                    tls = Some(Box::new(Session::open(config, &mut socket)?));
+                }
                 Socket::Tcp(socket)
             }
             Endpoint::Unix(path) => {
@@ -146,7 +158,7 @@ impl Connection {
                 Socket::Unix(socket)
             }
         };
-        Ok(Connection::from_socket(socket))
+        Ok(Connection { tls, ..Connection::from_socket(socket) })
     }
 
     /// Connects over TCP from the local address `source`.
@@ -178,6 +190,8 @@ impl Connection {
         let (input, bodies) = (vec![0; READ_BYTES], Vec::new());
         Connection {
             socket,
+            tls: None,
+            metadata: Vec::new(),
             next_stream: 1,
             out,
             input,
@@ -198,6 +212,13 @@ impl Connection {
         }
     }
 
+    /// Sends an auth token with every later call.
+    pub fn set_token(&mut self, token: &str) {
+        self.metadata = vec![0x00];
+        literal(&mut self.metadata, "token");
+        literal(&mut self.metadata, token);
+    }
+
     /// Delivers each message as its own response, for long-lived streams.
     pub fn stream_responses(&mut self) {
         self.mode = ReceiveMode::Streaming;
@@ -205,6 +226,7 @@ impl Connection {
 
     /// Counts messages instead of keeping them. Read with [`Connection::count`] afterwards.
     pub fn count_messages(&mut self) {
+        assert!(self.tls.is_none(), "`count` reads the socket directly");
         self.mode = ReceiveMode::Count;
         self.input = Vec::new();
     }
@@ -215,10 +237,7 @@ impl Connection {
         buffer[..self.input.len()].copy_from_slice(&self.input);
         let count = self.socket.as_read().read(&mut buffer[self.input.len()..])?;
         if count == 0 {
-            return Err(io::Error::new(
-                io::ErrorKind::UnexpectedEof,
-                "the server closed the connection",
-            ));
+            return Err(closed());
         }
         let received = &buffer[..self.input.len() + count];
         let mut responses = Vec::new();
@@ -250,25 +269,27 @@ impl Connection {
     pub fn open_stream(&mut self, headers: &[u8]) -> u32 {
         let stream = self.next_stream;
         self.next_stream += 2;
-        frame(&mut self.out, HEADERS, END_HEADERS, stream, headers);
+        frame_of_parts(&mut self.out, HEADERS, END_HEADERS, stream, [headers, &self.metadata]);
         stream
     }
 
     /// Queues a unary call and returns its stream id.
     pub fn call(&mut self, headers: &[u8], message: &[u8]) -> u32 {
         let stream = self.open_stream(headers);
-        let body = prefixed(message);
-        let last = body.len().div_ceil(FRAME_BYTES_MAX) - 1;
-        for (index, part) in body.chunks(FRAME_BYTES_MAX).enumerate() {
-            frame(&mut self.out, DATA, if index == last { END_STREAM } else { 0 }, stream, part);
+        let (first, mut rest) = message.split_at(message.len().min(FRAME_BYTES_MAX - PREFIX_BYTES));
+        let flags = |rest: &[u8]| if rest.is_empty() { END_STREAM } else { 0 };
+        frame_of_parts(&mut self.out, DATA, flags(rest), stream, [&prefix(message), first]);
+        for part in rest.chunks(FRAME_BYTES_MAX) {
+            rest = &rest[part.len()..];
+            frame(&mut self.out, DATA, flags(rest), stream, part);
         }
-        self.send_window -= i64::try_from(body.len()).expect("a body fits");
+        self.send_window -= i64::try_from(PREFIX_BYTES + message.len()).expect("a body fits");
         stream
     }
 
-    /// Returns true if the connection's send window allows `bytes` more.
+    /// Returns true if the connection's send window allows a message of `bytes`.
     pub fn has_window(&self, bytes: usize) -> bool {
-        self.send_window > i64::try_from(bytes).unwrap_or(i64::MAX)
+        self.send_window >= i64::try_from(PREFIX_BYTES + bytes).unwrap_or(i64::MAX)
     }
 
     /// Writes all queued frames to the socket.
@@ -276,9 +297,10 @@ impl Connection {
         if self.out.is_empty() {
             return Ok(());
         }
-        let out = std::mem::take(&mut self.out);
-        let result = self.socket.as_write().write_all(&out);
-        self.out = out;
+        let result = match &mut self.tls {
+            Some(tls) => tls.write(self.socket.as_write(), &self.out),
+            None => self.socket.as_write().write_all(&self.out),
+        };
         self.out.clear();
         result
     }
@@ -288,7 +310,8 @@ impl Connection {
         self.receive_at_most(usize::MAX, responses).map(|_| ())
     }
 
-    /// Like [`Connection::receive`], but reads at most `bytes` bytes. Returns the number read.
+    /// Like [`Connection::receive`], but without TLS reads at most `bytes` bytes. Returns the
+    /// number read.
     pub fn receive_at_most(
         &mut self,
         bytes: usize,
@@ -298,14 +321,13 @@ impl Connection {
             self.input.resize(self.filled * 2, 0);
         }
         let end = self.filled.saturating_add(bytes).min(self.input.len());
-        let count = self.socket.as_read().read(&mut self.input[self.filled..end])?;
+        let socket = self.socket.as_read();
+        let count = match &mut self.tls {
+            Some(tls) => tls.read(socket, &mut self.input, self.filled)?,
+            None => Some(socket.read(&mut self.input[self.filled..end])?).filter(|read| *read > 0),
+        };
+        let count = count.ok_or_else(closed)?;
         self.filled += count;
-        if count == 0 {
-            return Err(io::Error::new(
-                io::ErrorKind::UnexpectedEof,
-                "the server closed the connection",
-            ));
-        }
         let input = std::mem::take(&mut self.input);
         let taken = self.handle_frames(&input[..self.filled], responses);
         self.input = input;
@@ -522,22 +544,32 @@ impl AsFd for Connection {
     }
 }
 
+fn closed() -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection")
+}
+
+/// Returns the gRPC prefix of a message.
+fn prefix(message: &[u8]) -> [u8; PREFIX_BYTES] {
+    let size = u32::try_from(message.len()).expect("messages are below 4 GiB").to_be_bytes();
+    [0, size[0], size[1], size[2], size[3]]
+}
+
 /// Returns the message with its gRPC prefix.
 fn prefixed(message: &[u8]) -> Vec<u8> {
-    let size = u32::try_from(message.len()).expect("messages are below 4 GiB");
-    let mut body = Vec::with_capacity(message.len() + 5);
-    body.push(0);
-    body.extend_from_slice(&size.to_be_bytes());
-    body.extend_from_slice(message);
-    body
+    [&prefix(message), message].concat()
 }
 
 fn frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-    let size = u32::try_from(payload.len()).expect("frames are small").to_be_bytes();
+    frame_of_parts(out, kind, flags, stream, [payload, &[]]);
+}
+
+fn frame_of_parts(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, [head, tail]: [&[u8]; 2]) {
+    let size = u32::try_from(head.len() + tail.len()).expect("frames are small").to_be_bytes();
     out.extend_from_slice(&size[1..]);
     out.extend_from_slice(&[kind, flags]);
     out.extend_from_slice(&stream.to_be_bytes());
-    out.extend_from_slice(payload);
+    out.extend_from_slice(head);
+    out.extend_from_slice(tail);
 }
 
 /// Encodes the request headers for a method, using only the static table and literals.

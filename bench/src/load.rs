@@ -1,6 +1,6 @@
 //! A single-threaded closed-loop load generator with a fixed number of calls in flight.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -68,6 +68,8 @@ struct Client {
     connection: Connection,
     /// The start time and key of each call in flight, by stream id.
     started: HashMap<u32, (Instant, OwnedKey)>,
+    /// The calls that wait for the connection's send window, with their start times and requests.
+    blocked: VecDeque<(Instant, OwnedKey, Vec<u8>)>,
 }
 
 struct Run {
@@ -95,6 +97,16 @@ pub fn run_while(
     shape: Shape,
     should_continue: impl Fn(Duration) -> bool,
 ) -> io::Result<Outcome> {
+    run_on(|| Connection::open(endpoint), workload, shape, should_continue)
+}
+
+/// Like [`run_while`], on the connections that `connect` opens.
+pub fn run_on(
+    connect: impl Fn() -> io::Result<Connection>,
+    workload: Workload,
+    shape: Shape,
+    should_continue: impl Fn(Duration) -> bool,
+) -> io::Result<Outcome> {
     let histogram = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("valid bounds");
     let mut run = Run {
         workload,
@@ -111,14 +123,14 @@ pub fn run_while(
     let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     let mut clients = Vec::new();
     for index in 0..shape.connections {
-        let mut connection = Connection::open(endpoint)?;
+        let mut connection = connect()?;
         if workload != Workload::Update {
             // The content is unused, and copying long lists would make the client the bottleneck.
             connection.truncate_responses();
         }
         let data = epoll::EventData::new_u64(u64::try_from(index).expect("few connections"));
         epoll::add(&poll, &connection, data, epoll::EventFlags::IN)?;
-        clients.push(Client { connection, started: HashMap::new() });
+        clients.push(Client { connection, started: HashMap::new(), blocked: VecDeque::new() });
     }
     let begin = Instant::now();
     let mut slots = 0..;
@@ -126,7 +138,7 @@ pub fn run_while(
         for slot in slots.by_ref().take(shape.streams) {
             run.start(client, OwnedKey { slot, revision: 0 });
         }
-        client.connection.flush()?;
+        client.send(&run.headers)?;
     }
     let mut responses: Vec<Response> = Vec::new();
     let mut events =
@@ -150,19 +162,33 @@ pub fn run_while(
                     run.start(client, owned);
                 }
             }
-            client.connection.flush()?;
+            client.send(&run.headers)?;
         }
     }
     run.outcome.took = begin.elapsed();
     Ok(run.outcome)
 }
 
+impl Client {
+    /// Sends the calls that fit into the send window. The only call in flight is sent in any case,
+    /// because it may be larger than the initial window.
+    fn send(&mut self, headers: &[u8]) -> io::Result<()> {
+        while let Some((started, owned, request)) = self.blocked.front() {
+            if !self.connection.has_window(request.len()) && !self.started.is_empty() {
+                break;
+            }
+            self.started.insert(self.connection.call(headers, request), (*started, *owned));
+            self.blocked.pop_front();
+        }
+        self.connection.flush()
+    }
+}
+
 impl Run {
     fn start(&mut self, client: &mut Client, owned: OwnedKey) {
         self.number += 1;
         let request = self.workload.request(self.number, owned, &self.value);
-        let stream = client.connection.call(&self.headers, &request);
-        client.started.insert(stream, (Instant::now(), owned));
+        client.blocked.push_back((Instant::now(), owned, request));
     }
 
     /// Records a response and returns the call's key for the next call.

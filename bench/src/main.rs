@@ -2,10 +2,12 @@
 //!
 //! - `compare` starts etcd and Ringbolt, measures both in interleaved rounds along with raw disk
 //!   and socket probes, and prints the ratios and their spread. With `--members 3` it measures
-//!   clusters instead: failover, throughput and a joining member.
+//!   clusters instead: failover, throughput and a joining member. With `--tls` or `--auth` it
+//!   measures updates with mutual TLS, and the cost of auth.
 //! - `soak` puts Ringbolt under load for hours and checks that it stays stable.
 //! - `load` sends load to a server that is already running.
 
+mod auth;
 mod bulk;
 mod client;
 mod cluster;
@@ -19,10 +21,12 @@ mod measures;
 mod probe;
 mod report;
 mod restart;
+mod security;
 mod server;
 mod slow_lists;
 mod soak;
 mod targets;
+mod tls;
 mod workload;
 
 use std::io::Write;
@@ -105,6 +109,14 @@ pub struct CompareArguments {
     /// "SIGTERM" or "frozen"), loads "at the leader", and "a member joins".
     #[arg(long, value_enum, default_value = "1")]
     members: Members,
+    /// Measures only Kubernetes-style updates ("100 × 1", "3 × 100", "10 KB"), with mutual TLS to
+    /// clients and between members.
+    #[arg(long)]
+    tls: bool,
+    /// Measures only the updates of --tls, each without auth and as a user with a simple token and
+    /// a permission for a prefix. The connections are plaintext unless --tls is given too.
+    #[arg(long)]
+    auth: bool,
     /// With --members 3: number of trials of each failover; 0 skips those measures.
     #[arg(long, default_value_t = 10)]
     trials: usize,
@@ -155,6 +167,15 @@ enum Members {
     Three,
 }
 
+impl Members {
+    fn count(self) -> u16 {
+        match self {
+            Members::One => 1,
+            Members::Three => 3,
+        }
+    }
+}
+
 impl CompareArguments {
     /// Returns true if `--only` is absent or matches the measure's name.
     fn is_selected(&self, name: &str) -> bool {
@@ -164,6 +185,7 @@ impl CompareArguments {
 
 fn main() -> ExitCode {
     let result = match Arguments::parse().command {
+        Command::Compare(arguments) if arguments.tls || arguments.auth => security::run(&arguments),
         Command::Compare(arguments) => match arguments.members {
             Members::One => compare::run(&arguments),
             Members::Three => cluster::run(&arguments),

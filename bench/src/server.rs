@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
@@ -13,6 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::client::{Connection, Endpoint};
 use crate::limits::READY_S_MAX;
+use crate::tls::Certificates;
 
 /// An etcd or Ringbolt process. Dropping it kills the process and deletes its directory.
 pub struct Server {
@@ -20,8 +22,10 @@ pub struct Server {
     directory: PathBuf,
     port: u16,
     name: String,
-    /// The value of `--initial-cluster`.
-    initial_cluster: String,
+    /// The name and the client port of each initial member.
+    initial_cluster: Vec<(String, u16)>,
+    /// With these, the TCP ports demand mutual TLS.
+    certificates: Option<Arc<Certificates>>,
     /// Flags in addition to the common ones in [`Server::spawn`].
     flags: Vec<String>,
     child: Option<Child>,
@@ -35,32 +39,40 @@ impl Server {
         let _ = std::fs::remove_dir_all(directory);
         std::fs::create_dir_all(directory)?;
         let directory = directory.canonicalize()?;
-        let (name, initial_cluster) = ("m".to_owned(), format!("m={}", Server::peer_url_for(port)));
         Ok(Server {
             binary,
             directory,
             port,
-            name,
-            initial_cluster,
+            name: "m".to_owned(),
+            initial_cluster: vec![("m".to_owned(), port)],
+            certificates: None,
             flags: Vec::new(),
             child: None,
         })
     }
 
     /// Makes the server the member `name` of a cluster, instead of its only member.
-    pub fn in_cluster(mut self, name: String, initial_cluster: String) -> Server {
+    /// `initial_cluster` has the name and the client port of each member.
+    pub fn in_cluster(mut self, name: String, initial_cluster: Vec<(String, u16)>) -> Server {
         (self.name, self.initial_cluster) = (name, initial_cluster);
         self
     }
 
-    /// Returns the peer URL of a server with this client port.
-    pub fn peer_url_for(port: u16) -> String {
-        format!("http://127.0.0.1:{}", port + 1)
+    /// Demands mutual TLS from peers and TCP clients, if there are certificates. The Unix socket
+    /// stays plaintext.
+    pub fn with_certificates(mut self, certificates: Option<Arc<Certificates>>) -> Server {
+        self.certificates = certificates;
+        self
+    }
+
+    fn url(&self, port: u16) -> String {
+        let scheme = if self.certificates.is_some() { "https" } else { "http" };
+        format!("{scheme}://127.0.0.1:{port}")
     }
 
     /// Returns the URL that other members connect to.
     pub fn peer_url(&self) -> String {
-        Server::peer_url_for(self.port)
+        self.url(self.port + 1)
     }
 
     /// Adds a command-line flag.
@@ -76,7 +88,11 @@ impl Server {
 
     /// Returns the TCP client endpoint.
     pub fn tcp(&self) -> Endpoint {
-        Endpoint::Tcp(format!("127.0.0.1:{}", self.port))
+        let address = format!("127.0.0.1:{}", self.port);
+        match &self.certificates {
+            Some(certificates) => Endpoint::Tls(address, certificates.client.clone()),
+            None => Endpoint::Tcp(address),
+        }
     }
 
     /// Returns the Unix socket client endpoint.
@@ -86,20 +102,23 @@ impl Server {
 
     /// Starts the process without waiting for it to become ready.
     pub fn spawn(&mut self) -> io::Result<()> {
-        let (client, peer) = (self.port, self.peer_url());
+        let (client, peer) = (self.url(self.port), self.peer_url());
+        let member = |(name, port): &(String, u16)| format!("{name}={}", self.url(port + 1));
+        let members: Vec<String> = self.initial_cluster.iter().map(member).collect();
         let log = std::fs::File::create(self.directory.join("log"))?;
         let child = Command::new(&self.binary)
             .arg(format!("--name={}", self.name))
             .arg(format!("--data-dir={}", self.directory.join("data").display()))
             .arg(format!(
-                "--listen-client-urls=http://127.0.0.1:{client},unix://{}",
+                "--listen-client-urls={client},unix://{}",
                 self.directory.join("sock").display()
             ))
-            .arg(format!("--advertise-client-urls=http://127.0.0.1:{client}"))
+            .arg(format!("--advertise-client-urls={client}"))
             .arg(format!("--listen-peer-urls={peer}"))
             .arg(format!("--initial-advertise-peer-urls={peer}"))
-            .arg(format!("--initial-cluster={}", self.initial_cluster))
+            .arg(format!("--initial-cluster={}", members.join(",")))
             .arg("--quota-backend-bytes=8589934592")
+            .args(self.certificates.iter().flat_map(|certificates| certificates.server_flags()))
             .args(&self.flags)
             .stdout(Stdio::null())
             .stderr(log)

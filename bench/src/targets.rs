@@ -15,6 +15,8 @@ pub enum Target {
 
 use Target::{OursMax, OursMin, RatioMax, RatioMin};
 
+use crate::security::AUTH_COST;
+
 /// Keyed by the row names in the report.
 const TARGETS: &[(&str, Target)] = &[
     ("put, 1 client, Unix: p50 µs", RatioMax(0.7)),
@@ -63,10 +65,21 @@ const TARGETS: &[(&str, Target)] = &[
     ("at the leader, get, 100 × 1: calls/s", RatioMin(4.0)),
     ("a member joins under load: s until caught up", OursMax(30.0)),
     ("a member joins under load: leader's extra resident MiB", OursMax(256.0)),
+    // Mutual TLS, with one member or three.
+    ("mutual TLS, update, 100 × 1: calls/s", RatioMin(4.0)),
+    ("mutual TLS, update, 3 × 100: calls/s", RatioMin(6.0)),
+    ("mutual TLS, update of 10 KB, 100 × 1: calls/s", RatioMin(4.0)),
+    ("mutual TLS, update of 10 KB, 3 × 100: calls/s", RatioMin(6.0)),
 ];
+
+/// The target for the cost of auth, under every load.
+const AUTH_COST_PERCENT: Target = OursMax(10.0);
 
 /// Returns the target for a report row, if it has one.
 pub fn of(measure: &str) -> Option<Target> {
+    if measure.ends_with(AUTH_COST) {
+        return Some(AUTH_COST_PERCENT);
+    }
     TARGETS.iter().find(|(name, _)| *name == measure).map(|(_, target)| *target)
 }
 

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Instant;
 
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
@@ -11,10 +12,9 @@ use crate::client::Connection;
 use crate::compare::PORT_OFFSET;
 use crate::limits::{MEMBER_CALL_TIME_MAX, MEMBER_POLL_INTERVAL, STABLE_S_MAX};
 use crate::server::Server;
+use crate::tls::Certificates;
 
-const MEMBERS: u16 = 3;
-
-/// Three members on loopback ports. Dropping it kills them and deletes their directories.
+/// One member or three, on loopback ports. Dropping it kills them and deletes their directories.
 pub struct Cluster {
     /// The members, in the order of their ports.
     pub members: Vec<Server>,
@@ -23,6 +23,7 @@ pub struct Cluster {
     binary: PathBuf,
     directory: PathBuf,
     port: u16,
+    certificates: Option<Arc<Certificates>>,
 }
 
 /// The leader that all members agree on.
@@ -43,9 +44,13 @@ impl Cluster {
             (arguments.etcd.clone(), arguments.port)
         };
         let directory = arguments.directory.clone();
-        let mut cluster = Cluster { members: Vec::new(), is_ours, binary, directory, port };
-        for number in 0..MEMBERS {
-            let mut member = cluster.prepare(number, MEMBERS)?;
+        let pki = directory.join(format!("bench-{}-pki", side(is_ours)));
+        let certificates = arguments.tls.then(|| Certificates::generate(&pki).map(Arc::new));
+        let (members, certificates) = (Vec::new(), certificates.transpose()?);
+        let mut cluster = Cluster { members, is_ours, binary, directory, port, certificates };
+        let count = arguments.members.count();
+        for number in 0..count {
+            let mut member = cluster.prepare(number, count)?;
             member.spawn()?;
             cluster.members.push(member);
         }
@@ -61,20 +66,19 @@ impl Cluster {
         Ok(clusters)
     }
 
-    /// Prepares a fourth member, which can be started after a `MemberAdd` call.
+    /// Prepares another member, which can be started after a `MemberAdd` call.
     pub fn prepare_joiner(&self) -> io::Result<Server> {
-        Ok(self.prepare(MEMBERS, MEMBERS + 1)?.with_flag("--initial-cluster-state=existing"))
+        let count = u16::try_from(self.members.len()).expect("few members");
+        Ok(self.prepare(count, count + 1)?.with_flag("--initial-cluster-state=existing"))
     }
 
     fn prepare(&self, number: u16, member_count: u16) -> io::Result<Server> {
         let port = |number: u16| self.port + 2 * number;
-        let peers: Vec<String> = (0..member_count)
-            .map(|number| format!("m{number}={}", Server::peer_url_for(port(number))))
-            .collect();
-        let side = if self.is_ours { "ours" } else { "etcd" };
-        let directory = self.directory.join(format!("bench-{side}-{number}"));
+        let peers = (0..member_count).map(|number| (format!("m{number}"), port(number))).collect();
+        let directory = self.directory.join(format!("bench-{}-{number}", side(self.is_ours)));
         let server = Server::new(&self.binary, &directory, port(number))?;
-        Ok(server.in_cluster(format!("m{number}"), peers.join(",")))
+        let server = server.with_certificates(self.certificates.clone());
+        Ok(server.in_cluster(format!("m{number}"), peers))
     }
 
     /// Waits until every member has caught up and all name the same leader.
@@ -121,6 +125,10 @@ impl Cluster {
         }
         io::Error::other(text)
     }
+}
+
+fn side(is_ours: bool) -> &'static str {
+    if is_ours { "ours" } else { "etcd" }
 }
 
 /// Connects and makes a linearizable read with a short timeout. It succeeds only if the member has

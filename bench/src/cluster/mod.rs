@@ -3,7 +3,7 @@
 
 mod failover;
 mod join;
-mod members;
+pub mod members;
 mod throughput;
 
 use std::io;

@@ -1,0 +1,171 @@
+//! `compare --tls` and `compare --auth`: Kubernetes-style updates at the leader, with mutual TLS
+//! and with auth. Auth is turned on and off in the same processes, so that its cost is the only
+//! difference between two neighbouring measurements.
+
+use std::io;
+use std::time::Duration;
+
+use indicatif::ProgressBar;
+use ringbolt_proto::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse};
+
+use crate::client::{Connection, Endpoint};
+use crate::cluster::members::Cluster;
+use crate::load::{self, Shape};
+use crate::measures::{POD_BYTES, VALUE_BYTES, to_f64};
+use crate::report::{self, Row};
+use crate::server::Server;
+use crate::workload::Workload;
+use crate::{CompareArguments, auth, compare};
+
+/// The figure that says how much longer the same calls take with auth.
+pub const AUTH_COST: &str = "cost of auth, %";
+
+/// Ordered by the volume written. Three connections with many calls each are three kube-apiservers.
+const LOADS: [(&str, Shape); 4] = [
+    ("update, 100 × 1", Shape { connections: 100, streams: 1, value_bytes: VALUE_BYTES }),
+    ("update, 3 × 100", Shape { connections: 3, streams: 100, value_bytes: VALUE_BYTES }),
+    ("update of 10 KB, 100 × 1", Shape { connections: 100, streams: 1, value_bytes: POD_BYTES }),
+    ("update of 10 KB, 3 × 100", Shape { connections: 3, streams: 100, value_bytes: POD_BYTES }),
+];
+
+/// One measurement of a load.
+#[derive(Clone, Copy)]
+struct Sample {
+    per_second: f64,
+    p99_us: f64,
+    /// The CPU time of all members.
+    cpu_us_per_call: f64,
+}
+
+/// Runs the selected loads and prints the report.
+pub fn run(arguments: &CompareArguments) -> io::Result<()> {
+    let transport = if arguments.tls { "mutual TLS" } else { "plaintext" };
+    let mut loads = LOADS.map(|(name, shape)| (format!("{transport}, {name}"), shape)).to_vec();
+    loads.retain(|(name, _)| arguments.is_selected(name));
+    if loads.is_empty() || arguments.rounds == 0 {
+        let text = "nothing was measured: check --only and --rounds (see --help)";
+        return Err(io::Error::other(text));
+    }
+    let mut clusters = Cluster::start_both(arguments)?;
+    for cluster in clusters.iter_mut().filter(|_| arguments.auth) {
+        auth::add_users(&cluster.members[0].tcp()).map_err(|error| cluster.explain(&error))?;
+    }
+    let bar = ProgressBar::new(u64::try_from(loads.len() * arguments.rounds * 2).unwrap_or(0));
+    let mut rows = Vec::new();
+    for (name, shape) in &loads {
+        for round in 0..arguments.rounds {
+            // Alternate which cluster goes first.
+            for index in [round % 2, 1 - round % 2] {
+                let cluster = &mut clusters[index];
+                let taken = take_round(arguments, cluster, *shape, round);
+                let (without, with) = taken.map_err(|error| cluster.explain(&error))?;
+                add_rows(&mut rows, name, cluster.is_ours, without, with);
+                bar.inc(1);
+            }
+        }
+    }
+    bar.finish_and_clear();
+    println!("{}", report::table(&rows));
+    println!("members per cluster: {}", arguments.members.count());
+    compare::conclude(arguments, &rows, 0)
+}
+
+/// Measures a load without auth and, under `--auth`, with it. The rounds alternate their order.
+fn take_round(
+    arguments: &CompareArguments,
+    cluster: &mut Cluster,
+    shape: Shape,
+    round: usize,
+) -> io::Result<(Sample, Option<Sample>)> {
+    let time = Duration::from_secs(arguments.seconds);
+    let mut take = |has_auth: bool| take(cluster, shape, time, has_auth);
+    if !arguments.auth {
+        Ok((take(false)?, None))
+    } else if round.is_multiple_of(2) {
+        Ok((take(false)?, Some(take(true)?)))
+    } else {
+        let with = take(true)?;
+        Ok((take(false)?, Some(with)))
+    }
+}
+
+fn take(cluster: &mut Cluster, shape: Shape, time: Duration, has_auth: bool) -> io::Result<Sample> {
+    let leader = cluster.wait_for_leader()?;
+    let endpoint = cluster.members[leader.index].tcp();
+    let token = has_auth.then(|| auth::enable(&endpoint)).transpose()?;
+    let connect = || {
+        let mut connection = Connection::open(&endpoint)?;
+        token.iter().for_each(|token| connection.set_token(token));
+        Ok(connection)
+    };
+    let cpu = || cluster.members.iter().map(Server::cpu).sum::<io::Result<Duration>>();
+    let before = cpu()?;
+    let outcome = load::run_on(connect, Workload::Update, shape, |ran| ran < time)?;
+    let cpu = cpu()?.saturating_sub(before);
+    if let Some(reason) = outcome.failure() {
+        return Err(io::Error::other(reason));
+    }
+    if has_auth {
+        auth::disable(&endpoint)?;
+    }
+    compact(&endpoint)?;
+    // This also lets the followers catch up before the next measurement.
+    if cluster.wait_for_leader()? != leader {
+        return Err(io::Error::other("the leader changed under load"));
+    }
+    if shape.value_bytes == POD_BYTES {
+        // So much data leaves checkpoints and deletions of files behind.
+        cluster.members[leader.index].settle()?;
+    }
+    Ok(Sample {
+        per_second: outcome.per_second(),
+        p99_us: to_f64(outcome.latency_us.value_at_quantile(0.99)),
+        cpu_us_per_call: cpu.as_secs_f64() * 1e6 / to_f64(outcome.latency_us.len()).max(1.0),
+    })
+}
+
+/// Drops all history, so that every measurement starts with an equally small store.
+fn compact(endpoint: &Endpoint) -> io::Result<()> {
+    let mut connection = Connection::open(endpoint)?;
+    let read = RangeRequest { key: "revision".into(), ..RangeRequest::default() };
+    let response: RangeResponse = connection.request("/etcdserverpb.KV/Range", &read)?;
+    let revision = response.header.map_or(0, |header| header.revision);
+    connection.request("/etcdserverpb.KV/Compact", &CompactionRequest { revision, physical: true })
+}
+
+fn add_rows(rows: &mut Vec<Row>, name: &str, is_ours: bool, without: Sample, with: Option<Sample>) {
+    let mut add = |name: String, value: f64| report::add(rows, &name, is_ours, value);
+    for (variant, sample) in [("", Some(without)), (", auth", with)] {
+        let Some(sample) = sample else { continue };
+        add(format!("{name}{variant}: calls/s"), sample.per_second);
+        add(format!("{name}{variant}: p99 µs"), sample.p99_us);
+        add(format!("{name}{variant}: server CPU µs/call"), sample.cpu_us_per_call);
+    }
+    if let (Some(with), true) = (with, is_ours) {
+        add(format!("{name}: {AUTH_COST}"), 100.0 * (without.per_second / with.per_second - 1.0));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each load has a target for its throughput and one for the cost of auth, which compares
+    /// Ringbolt with itself.
+    #[test]
+    fn every_load_is_checked_against_both_targets() {
+        let sample = |per_second| Sample { per_second, p99_us: 1.0, cpu_us_per_call: 1.0 };
+        let targets = |without: f64, with: f64| {
+            let mut rows = Vec::new();
+            for (name, _) in LOADS {
+                let name = format!("mutual TLS, {name}");
+                add_rows(&mut rows, &name, false, sample(100.0), Some(sample(50.0)));
+                add_rows(&mut rows, &name, true, sample(without), Some(sample(with)));
+            }
+            report::count_targets(&rows)
+        };
+        assert_eq!(targets(600.0, 550.0), (8, 0));
+        assert_eq!(targets(600.0, 540.0), (8, 4));
+        assert_eq!(targets(400.0, 400.0), (8, 2));
+    }
+}

@@ -1,0 +1,151 @@
+//! TLS for the benchmark: throwaway certificates, and the client's side of a connection.
+
+use std::io::{self, Read, Write};
+use std::net::{Ipv4Addr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType,
+    ExtendedKeyUsagePurpose, IsCa, KeyPair,
+};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::pki_types::{PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, ClientConnection, RootCertStore};
+
+use crate::limits::READ_BYTES;
+
+/// A CA and one ECDSA certificate for 127.0.0.1, which servers, peers and the client all present.
+/// Dropping it deletes its files.
+pub struct Certificates {
+    directory: PathBuf,
+    /// The configuration of a client that trusts the CA and presents the certificate.
+    pub client: Arc<ClientConfig>,
+}
+
+/// The TLS state of one connection, which owns no socket.
+pub struct Session {
+    connection: ClientConnection,
+    /// Receives ciphertext. rustls itself would read only 4 KiB per system call.
+    ciphertext: Vec<u8>,
+}
+
+impl Certificates {
+    /// Makes the keys and certificates, and writes those that servers need into `directory`.
+    pub fn generate(directory: &Path) -> io::Result<Certificates> {
+        let (ca, certificate, key) = issue().map_err(io::Error::other)?;
+        let client = client_config(&ca, &certificate, &key).map_err(io::Error::other)?;
+        std::fs::create_dir_all(directory)?;
+        let made = Certificates { directory: directory.canonicalize()?, client: Arc::new(client) };
+        std::fs::write(directory.join("ca.crt"), ca.pem())?;
+        std::fs::write(directory.join("member.crt"), certificate.pem())?;
+        std::fs::write(directory.join("member.key"), key.serialize_pem())?;
+        Ok(made)
+    }
+
+    /// Returns the flags with which a server demands certificates from clients and peers.
+    pub fn server_flags(&self) -> Vec<String> {
+        let directory = self.directory.display();
+        let flags = |side: &str| {
+            [
+                format!("--{side}cert-file={directory}/member.crt"),
+                format!("--{side}key-file={directory}/member.key"),
+                format!("--{side}trusted-ca-file={directory}/ca.crt"),
+                format!("--{side}client-cert-auth=true"),
+            ]
+        };
+        [flags(""), flags("peer-")].concat()
+    }
+}
+
+impl Drop for Certificates {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.directory);
+    }
+}
+
+type Ca = CertifiedIssuer<'static, KeyPair>;
+
+fn issue() -> Result<(Ca, rcgen::Certificate, KeyPair), rcgen::Error> {
+    // Without a common name, a certificate cannot stand in for a token.
+    let subject = |organization: &str| {
+        let mut name = DistinguishedName::new();
+        name.push(DnType::OrganizationName, organization);
+        name
+    };
+    let mut ca = CertificateParams::default();
+    ca.distinguished_name = subject("ringbolt-bench CA");
+    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?;
+    let mut member = CertificateParams::new([Ipv4Addr::LOCALHOST.to_string()])?;
+    member.distinguished_name = subject("ringbolt-bench");
+    member.extended_key_usages =
+        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    let key = KeyPair::generate()?;
+    let certificate = member.signed_by(&key, &ca)?;
+    Ok((ca, certificate, key))
+}
+
+fn client_config(
+    ca: &Ca,
+    certificate: &rcgen::Certificate,
+    key: &KeyPair,
+) -> Result<ClientConfig, rustls::Error> {
+    // Both servers must use the same cipher. This is the first choice of Go's clients.
+    let cipher_suites = vec![aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256];
+    let provider = CryptoProvider { cipher_suites, ..aws_lc_rs::default_provider() };
+    let mut roots = RootCertStore::empty();
+    roots.add(ca.der().clone())?;
+    let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
+    let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
+        .with_protocol_versions(&[&rustls::version::TLS13])?
+        .with_root_certificates(roots)
+        .with_client_auth_cert(vec![certificate.der().clone()], key)?;
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    Ok(config)
+}
+
+impl Session {
+    /// Performs the handshake on a connected socket.
+    pub fn open(config: &Arc<ClientConfig>, socket: &mut TcpStream) -> io::Result<Session> {
+        let name = ServerName::from(socket.peer_addr()?.ip());
+        let mut connection =
+            ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
+        // Each write is sent at once, so the caller's buffer is the limit.
+        connection.set_buffer_limit(None);
+        while connection.is_handshaking() {
+            connection.complete_io(socket)?;
+        }
+        Ok(Session { connection, ciphertext: vec![0; READ_BYTES] })
+    }
+
+    /// Copies `plaintext` once, into records that are encrypted in place and written together.
+    pub fn write(&mut self, socket: &mut dyn Write, plaintext: &[u8]) -> io::Result<()> {
+        self.connection.writer().write_all(plaintext)?;
+        while self.connection.wants_write() {
+            self.connection.write_tls(socket)?;
+        }
+        Ok(())
+    }
+
+    /// Does one blocking read and puts all complete records' plaintext into `input` at `at`, so
+    /// that nothing waits here while the socket is idle. Returns its length, which may be 0, or
+    /// `None` at the end of the connection.
+    pub fn read(
+        &mut self,
+        socket: &mut dyn Read,
+        input: &mut Vec<u8>,
+        at: usize,
+    ) -> io::Result<Option<usize>> {
+        let count = socket.read(&mut self.ciphertext)?;
+        let (mut rest, mut end) = (&self.ciphertext[..count], at);
+        while !rest.is_empty() && self.connection.read_tls(&mut rest)? > 0 {
+            let state = self.connection.process_new_packets().map_err(io::Error::other)?;
+            let start = end;
+            end += state.plaintext_bytes_to_read();
+            input.resize(input.len().max(end), 0);
+            self.connection.reader().read_exact(&mut input[start..end])?;
+        }
+        Ok((count > 0).then_some(end - at))
+    }
+}
