@@ -16,6 +16,7 @@ pub mod config;
 pub mod connection;
 mod data_dir;
 pub mod discovery;
+mod dns;
 pub mod error;
 mod fatal;
 pub mod grpc;

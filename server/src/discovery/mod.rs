@@ -2,7 +2,6 @@
 //! DNS (`srv`), or through a discovery service (`registry`). All I/O here blocks.
 
 mod client;
-mod dns;
 mod limits;
 mod registry;
 mod srv;
@@ -12,7 +11,7 @@ use ringbolt_io::process;
 
 use crate::config::initial_cluster::InitialCluster;
 use crate::config::{Config, Discovery};
-use crate::log;
+use crate::{dns, log};
 
 /// Returns the name and the sorted peer URLs of each initial member, including this one, after
 /// etcd's checks. Ids derive from `config.cluster.initial_cluster_token`. With a discovery service

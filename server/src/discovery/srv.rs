@@ -4,10 +4,10 @@
 //! numbered until they publish their names. Unlike in etcd, a target that does not resolve stays in
 //! the list: otherwise members that start at different times would form different clusters.
 
-use super::dns::Resolver;
 use crate::config::Config;
 use crate::config::initial_cluster::{InitialCluster, Resolve};
 use crate::config::url::{BindAddress, Scheme, Url, to_strings};
+use crate::dns::Resolver;
 use crate::log;
 
 /// Returns the peer URLs that the domain lists, with and without TLS. `suffix` is
@@ -81,9 +81,9 @@ pub fn cluster(
 
 #[cfg(test)]
 mod tests {
-    use super::super::dns::mock::{Behavior, serve};
     use super::*;
     use crate::config::tests::{expect_run, load_args};
+    use crate::dns::mock::{Behavior, serve};
 
     /// Runs discovery against a name server. Only the host `b.test` resolves.
     fn discover(name: &str, advertised: &str, suffix: &str) -> Result<String, String> {

@@ -1,6 +1,7 @@
 //! A stub resolver for SRV records, which `getaddrinfo(3)` cannot look up. Source: RFC 1035,
 //! RFC 2782, resolv.conf(5).
 
+mod limits;
 #[cfg(test)]
 pub mod mock;
 
@@ -13,7 +14,7 @@ use ringbolt_io::{error_text, process};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 
-use super::limits::{
+use self::limits::{
     DNS_ATTEMPTS_MAX, DNS_MESSAGE_BYTES_MAX, DNS_TIMEOUT_S_MAX, RESOLV_CONF_BYTES_MAX,
 };
 
