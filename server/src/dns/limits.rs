@@ -2,6 +2,8 @@
 
 /// Maximum size of `/etc/resolv.conf`.
 pub const RESOLV_CONF_BYTES_MAX: usize = 64 * 1024;
+/// Maximum size of `/etc/hosts`.
+pub const HOSTS_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum size of a DNS message. Source: RFC 1035 4.2.2.
 pub const DNS_MESSAGE_BYTES_MAX: usize = 65_535;
 /// Maximum time to wait for one name server. Source: resolv.conf(5).

@@ -4,12 +4,12 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::time::Duration;
 
-use simple_dns::rdata::{RData, SRV};
+use simple_dns::rdata::{PTR, RData, SRV};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, RCODE, ResourceRecord};
 
 use super::Resolver;
 
-/// The name, target and port of each SRV record.
+/// The name, target and port of each SRV record. A name below `.arpa` has PTR records instead.
 pub type Records = &'static [(&'static str, &'static str, u16)];
 
 /// What a server does with a query over UDP. Over TCP it always answers.
@@ -79,8 +79,9 @@ fn respond(query: &[u8], behavior: Behavior, records: Records) -> Vec<u8> {
     reply.questions = query.questions;
     for &(name, host, port) in records.iter().filter(|(name, ..)| *name == asked) {
         let srv = SRV { priority: 0, weight: 0, port, target: Name::new_unchecked(host) };
-        let name = Name::new_unchecked(name);
-        reply.answers.push(ResourceRecord::new(name, CLASS::IN, 60, RData::SRV(srv)));
+        let data =
+            if name.ends_with(".arpa") { RData::PTR(PTR(srv.target)) } else { RData::SRV(srv) };
+        reply.answers.push(ResourceRecord::new(Name::new_unchecked(name), CLASS::IN, 60, data));
     }
     match behavior {
         Behavior::Truncate => reply.set_flags(PacketFlag::TRUNCATION),

@@ -1,5 +1,5 @@
-//! A stub resolver for SRV records, which `getaddrinfo(3)` cannot look up. Source: RFC 1035,
-//! RFC 2782, resolv.conf(5).
+//! A stub resolver for what the C library cannot look up: SRV records, and all names of an address.
+//! Source: RFC 1035, RFC 2782, RFC 3596, resolv.conf(5), hosts(5).
 
 mod limits;
 #[cfg(test)]
@@ -15,15 +15,40 @@ use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 
 use self::limits::{
-    DNS_ATTEMPTS_MAX, DNS_MESSAGE_BYTES_MAX, DNS_TIMEOUT_S_MAX, RESOLV_CONF_BYTES_MAX,
+    DNS_ATTEMPTS_MAX, DNS_MESSAGE_BYTES_MAX, DNS_TIMEOUT_S_MAX, HOSTS_BYTES_MAX,
+    RESOLV_CONF_BYTES_MAX,
 };
 
 const PORT: u16 = 53;
 /// The truncation flag in the third byte of a message. The rest may not be well-formed.
 const TRUNCATED: u8 = 0x02;
 
-/// The host, without a final dot, and the port of an SRV record.
+/// The host, without a final dot, and the port of an SRV record. For a PTR record the port is 0.
 pub type Target = (String, u16);
+
+/// Returns the names of `address`, without a final dot: those in `/etc/hosts`, or else those of its
+/// PTR records. Blocks.
+///
+/// # Errors
+/// No name server answered.
+pub fn names_of(address: IpAddr) -> Result<Vec<String>, String> {
+    let hosts = process::read_text(Path::new("/etc/hosts"), HOSTS_BYTES_MAX).unwrap_or_default();
+    match listed_names(&hosts, address) {
+        names if names.is_empty() => Resolver::of_system().ptr(address),
+        names => Ok(names),
+    }
+}
+
+fn listed_names(hosts: &str, address: IpAddr) -> Vec<String> {
+    let mut names = Vec::new();
+    for line in hosts.lines() {
+        let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
+        if words.next().and_then(|word| word.parse().ok()) == Some(address) {
+            names.extend(words.map(|name| name.trim_end_matches('.').to_owned()));
+        }
+    }
+    names
+}
 
 /// The settings of `resolv.conf`.
 #[derive(Debug, PartialEq, Eq)]
@@ -63,13 +88,32 @@ impl Resolver {
     pub fn srv(&self, name: &str) -> Result<Vec<Target>, String> {
         let mut outcome = Ok(Vec::new());
         for candidate in self.candidates(name) {
-            match self.ask_servers(&candidate) {
+            match self.ask_servers(&candidate, TYPE::SRV) {
                 Ok(targets) if targets.is_empty() => {}
                 Ok(targets) => return Ok(targets),
                 Err(error) => outcome = Err(error),
             }
         }
         outcome
+    }
+
+    fn ptr(&self, address: IpAddr) -> Result<Vec<String>, String> {
+        let name: String = match address {
+            IpAddr::V4(v4) => {
+                let [a, b, c, d] = v4.octets();
+                format!("{d}.{c}.{b}.{a}.in-addr.arpa")
+            }
+            IpAddr::V6(v6) => {
+                let digits = format!("{:032x}", v6.to_bits());
+                digits
+                    .chars()
+                    .rev()
+                    .flat_map(|digit| [digit, '.'])
+                    .chain("ip6.arpa".chars())
+                    .collect()
+            }
+        };
+        Ok(self.ask_servers(&name, TYPE::PTR)?.into_iter().map(|(host, _)| host).collect())
     }
 
     /// Applies the search list to `name`.
@@ -85,13 +129,13 @@ impl Resolver {
         names
     }
 
-    fn ask_servers(&self, name: &str) -> Result<Vec<Target>, String> {
+    fn ask_servers(&self, name: &str, kind: TYPE) -> Result<Vec<Target>, String> {
         let invalid = |error| format!("lookup {name}: not a domain name ({error})");
         let [a, b, ..] = process::seed().to_le_bytes();
         let mut query = Packet::new_query(u16::from_le_bytes([a, b]));
         query.set_flags(PacketFlag::RECURSION_DESIRED);
         let question = Name::new(name).map_err(invalid)?;
-        query.questions.push(Question::new(question, TYPE::SRV.into(), CLASS::IN.into(), false));
+        query.questions.push(Question::new(question, kind.into(), CLASS::IN.into(), false));
         let query = query.build_bytes_vec().map_err(invalid)?;
         let mut failure = format!("lookup {name}: no name server");
         for server in (0..self.attempts).flat_map(|_| &self.servers) {
@@ -99,7 +143,7 @@ impl Resolver {
                 ErrorKind::WouldBlock | ErrorKind::TimedOut => "i/o timeout".to_owned(),
                 _ => error_text(&error),
             });
-            match response.and_then(|response| targets(&response, name)) {
+            match response.and_then(|response| targets(&response, name, kind)) {
                 Ok(targets) => return Ok(targets),
                 Err(error) => failure = format!("lookup {name} on {server}: {error}"),
             }
@@ -156,7 +200,7 @@ impl Resolver {
 }
 
 /// Extracts the targets from the response to a query for `name`.
-fn targets(response: &[u8], name: &str) -> Result<Vec<Target>, String> {
+fn targets(response: &[u8], name: &str, kind: TYPE) -> Result<Vec<Target>, String> {
     let packet = Packet::parse(response).map_err(|error| format!("invalid response ({error})"))?;
     match packet.rcode() {
         RCODE::NoError | RCODE::NameError => {}
@@ -168,15 +212,18 @@ fn targets(response: &[u8], name: &str) -> Result<Vec<Target>, String> {
     }
     let mut targets = Vec::new();
     for record in &packet.answers {
-        let RData::SRV(srv) = &record.rdata else { continue };
-        let host = srv.target.to_string();
+        let (host, port) = match (&record.rdata, kind) {
+            (RData::SRV(srv), TYPE::SRV) => (srv.target.to_string(), srv.port),
+            (RData::PTR(ptr), TYPE::PTR) => (ptr.0.to_string(), 0),
+            _ => continue,
+        };
         // The text becomes part of a URL in a comma-separated list.
         if !host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
             return Err(format!("the target {host:?} is not a host name"));
         }
         // The root as the target means that the service is not offered.
         if !host.is_empty() {
-            targets.push((host, srv.port));
+            targets.push((host, port));
         }
     }
     targets.sort();
@@ -222,6 +269,20 @@ mod tests {
         let search = vec!["other".to_owned(), "test".to_owned()];
         let resolver = Resolver { search, ..serve(&[Behavior::Answer], RECORDS) };
         assert_eq!(resolver.srv("_etcd-server._tcp.example"), expected());
+    }
+
+    /// An address may have several names, in the hosts file and in DNS.
+    #[test]
+    fn all_names_of_an_address_are_found() {
+        let (v4, v6) = ("192.0.2.1".parse().unwrap(), "2001:db8::a".parse().unwrap());
+        let hosts = "192.0.2.1 a b. # c\n192.0.2.10 d\n#192.0.2.1 e\n192.0.2.1\tf\n";
+        assert_eq!(listed_names(hosts, v4), ["a", "b", "f"]);
+        const V6: &str = "a.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2.ip6.arpa";
+        const V4: &str = "1.2.0.192.in-addr.arpa";
+        let records = &[(V4, "a.test", 0), (V4, "b.test", 0), (V6, "c.test", 0)];
+        let resolver = serve(&[Behavior::Answer], records);
+        assert_eq!(resolver.ptr(v4).unwrap(), ["a.test", "b.test"]);
+        assert_eq!(resolver.ptr(v6).unwrap(), ["c.test"]);
     }
 
     /// The next server is asked, and the error names the last one.
