@@ -20,6 +20,8 @@ pub enum Step {
     Settings,
     /// Getting threads, signal handlers or an I/O engine from the system.
     Resources,
+    /// Loading certificates, keys and CRLs.
+    Tls,
     /// Listing the data directory.
     ListDataDirectory,
     /// Identifying, creating or locking the data directory.
@@ -47,6 +49,7 @@ impl Step {
         match self {
             Step::Settings => "invalid configuration",
             Step::Resources => "failed to get system resources",
+            Step::Tls => "failed to set up TLS",
             Step::ListDataDirectory => "failed to list data directory",
             Step::DataDirectory => "cannot use data directory",
             Step::WalDirectory => "cannot use WAL directory",

@@ -29,9 +29,13 @@ pub mod log;
 pub mod metrics;
 mod peers;
 pub mod relay;
+pub mod reload;
 pub mod rpc;
+#[cfg(test)]
+mod scratch;
 pub mod services;
 pub mod socket;
 pub mod start;
+pub mod tls;
 pub mod version;
 pub mod web;

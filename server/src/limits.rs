@@ -242,6 +242,10 @@ pub const RESPONSE_BYTES_MAX: usize = 0x7fff_ffff;
 pub const OUTPUT_TAIL_BYTES_MAX: usize = 32 * 1024;
 /// Memory charge of a queued request message, in addition to its payload.
 pub const QUEUED_MESSAGE_BYTES: usize = 64;
+/// Interval at which certificates and keys are checked for a change.
+pub const RELOAD_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for which a changed file must stay the same before it is loaded.
+pub const RELOAD_SETTLE_TIME: Duration = Duration::from_millis(200);
 /// Most peer URLs that a client may give one member.
 pub const PEER_URLS_MAX: usize = 64;
 /// Longest peer URL that a client may give a member.

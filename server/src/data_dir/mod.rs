@@ -33,6 +33,7 @@ use crate::config::notice::Notice;
 use crate::config::resolve_path;
 use crate::fatal::{FatalError, Step, io_error_text, next_step};
 use crate::limits::MARKER_BYTES_MAX;
+use crate::tls::SELF_SIGNED_FOLDER;
 
 /// The name of the marker file. The running server also holds a lock on it.
 pub const MARKER: &str = "ringbolt";
@@ -46,7 +47,7 @@ const LAYOUT_SEPARATE_WAL: u32 = 2;
 /// The layout that this release writes.
 const LAYOUT: u32 = 3;
 /// The entries of a data directory that cause no warning.
-const KNOWN: [&str; 4] = [MARKER, KEYSPACES, "client.sock", "lost+found"];
+const KNOWN: [&str; 5] = [MARKER, KEYSPACES, SELF_SIGNED_FOLDER, "client.sock", "lost+found"];
 
 /// The state of the data directory before startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,6 +26,7 @@ mod stop;
 pub use signals::ignore_like_go;
 
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Instant;
 
@@ -39,6 +40,8 @@ use crate::data_dir::{self, DirectoryState, unused, wal_dir};
 use crate::fatal::{self, FatalError, Step};
 use crate::limits::{MESSAGE_SLACK_BYTES, SHARE_REQUESTS_MIN};
 use crate::relay::Handoff;
+use crate::reload::Reloader;
+use crate::tls::Tls;
 use crate::{budget, log, peers};
 use limits::{REMOVAL_TIME_MAX, STOP_TIME_MAX};
 
@@ -127,20 +130,27 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     };
     let unusable = |error| Step::DataDirectory.failed(error);
     let (sender, reports) = channel();
-    signals::spawn_listener(sender.clone())
+    let reloader = Reloader::new();
+    signals::spawn_listener(sender.clone(), reloader.clone())
         .map_err(|error| exhausted(format!("signals: {}", error_text(&error))))?;
     let found = prepare(config)?;
     process::raise_open_files_limit();
     startup_log::starting(config, found == DirectoryState::Member);
     validate::start(config).map_err(fatal::setting)?;
+    let tls = Tls::load(config, &reloader).map_err(|error| Step::Tls.failed(error))?;
+    if found == DirectoryState::Empty {
+        tls.check_discovery().map_err(|error| Step::Tls.failed(error))?;
+    }
     let bootstrap = bootstrap::plan(config, found).inspect_err(bootstrap_failed)?;
     wal_dir::check(config)?;
     data_dir::claim(&config.data_dir, found).map_err(unusable).inspect_err(bootstrap_failed)?;
     data_dir::lock(&config.data_dir).map_err(unusable)?;
     wal_dir::claim(config)?;
     unused::notices(config).iter().for_each(log::write);
+    reloader.start().map_err(|error| exhausted(format!("reload: {}", error_text(&error))))?;
     signals::hand_over_to_coordinator();
-    let shards = spawn_shards(config, &bootstrap, &command_line, &sender).map_err(exhausted)?;
+    let shards =
+        spawn_shards(config, &bootstrap, &command_line, &tls, &sender).map_err(exhausted)?;
     // If the thread cannot be spawned, the shards return freed memory to the OS themselves.
     let _no_thread = process::purge_in_background();
     let outcome = coordinate(config, shards, &reports);
@@ -218,6 +228,7 @@ fn spawn_shards(
     config: &Config,
     bootstrap: &Bootstrap,
     command_line: &[String],
+    tls: &Arc<Tls>,
     reports: &Sender<Report>,
 ) -> Result<usize, String> {
     let count = shard_count(config);
@@ -229,6 +240,7 @@ fn spawn_shards(
             keyspaces: keyspaces.collect(),
             bootstrap: bootstrap.clone(),
             command_line: command_line.to_vec(),
+            tls: tls.clone(),
             seed: process::seed(),
         };
         let reports = reports.clone();

@@ -8,6 +8,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use ringbolt_engine::replica::Bootstrap;
@@ -24,6 +25,7 @@ use crate::fatal::Step;
 use crate::log;
 use crate::peers::{Networks, PeerPort};
 use crate::relay::{Handoff, RemoteKeyspaces};
+use crate::tls::Tls;
 
 /// The arguments of a shard's thread.
 pub struct ShardConfig {
@@ -37,6 +39,8 @@ pub struct ShardConfig {
     pub bootstrap: Bootstrap,
     /// The command line, for `/debug/vars`.
     pub command_line: Vec<String>,
+    /// The certificates and rules of the TLS listeners and dialers.
+    pub tls: Arc<Tls>,
     /// The seed of the shard's random number generator.
     pub seed: u64,
 }

@@ -10,13 +10,14 @@ use std::sync::mpsc::Sender;
 
 use ringbolt_io::{error_text, process, profile};
 use signal_hook::consts::{
-    SIGALRM, SIGINT, SIGTERM, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU, SIGXFSZ,
+    SIGALRM, SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU, SIGXFSZ,
 };
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
 use super::Report;
 use crate::log;
+use crate::reload::Reloader;
 
 /// Go's name for SIGINT or SIGTERM, as etcd logs it.
 #[must_use]
@@ -53,14 +54,20 @@ pub fn hand_over_to_coordinator() {
 
 /// Spawns the thread that reports the first SIGTERM or SIGINT, or ends the process if nothing is
 /// open yet. As in etcd, later signals are ignored: signaling a process group may deliver two.
+/// SIGHUP goes to `reloader`.
 ///
 /// # Errors
 /// The handlers could not be installed or the thread could not be spawned.
-pub fn spawn_listener(reports: Sender<Report>) -> std::io::Result<()> {
-    let mut signals = Signals::new([SIGTERM, SIGINT])?;
+pub fn spawn_listener(reports: Sender<Report>, reloader: Reloader) -> std::io::Result<()> {
+    let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
     let wait = move || {
         let mut arrived = signals.forever();
-        if let Some(signal) = arrived.next() {
+        for signal in arrived.by_ref() {
+            if signal == SIGHUP {
+                log::info("received signal; reloading files", vec![("signal", "hangup".into())]);
+                reloader.request();
+                continue;
+            }
             if enter(DYING) {
                 log::info("received signal; shutting down", vec![("signal", name(signal).into())]);
                 log::flush();
@@ -68,6 +75,7 @@ pub fn spawn_listener(reports: Sender<Report>) -> std::io::Result<()> {
                 std::process::exit(0);
             }
             let _coordinator_may_be_gone = reports.send(Report::Signal(signal));
+            break;
         }
         arrived.for_each(drop);
     };

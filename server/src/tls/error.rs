@@ -1,0 +1,50 @@
+//! The reasons for which the other side's certificate is rejected, and their texts.
+
+use std::sync::Arc;
+
+use rustls::{CertificateError, Error, OtherError};
+
+use crate::log::line::civil;
+
+/// A rejection with a text of our own. The other side gets the alert `certificate_unknown`.
+pub fn rejected(reason: String) -> Error {
+    let reason: Box<dyn std::error::Error + Send + Sync> = reason.into();
+    CertificateError::Other(OtherError(Arc::from(reason))).into()
+}
+
+/// Describes a failed handshake for the log.
+#[must_use]
+pub fn error_text(error: &Error) -> String {
+    let seconds = |time: &rustls::pki_types::UnixTime| time.as_secs().cast_signed();
+    let error = match error {
+        Error::InvalidCertificate(error) => error,
+        Error::NoCertificatesPresented => {
+            return "tls: client didn't provide a certificate".to_owned();
+        }
+        other => return format!("tls: {other}"),
+    };
+    let reason = match error {
+        CertificateError::Other(reason) => reason.to_string(),
+        CertificateError::UnknownIssuer => {
+            "certificate signed by unknown authority; add its CA to the trusted CA file".to_owned()
+        }
+        CertificateError::Revoked => "certificate is revoked by the CRL file".to_owned(),
+        CertificateError::ExpiredContext { not_after, .. } => {
+            format!("certificate has expired on {}; renew it", time_text(seconds(not_after)))
+        }
+        CertificateError::NotValidYetContext { not_before, .. } => {
+            let from = time_text(seconds(not_before));
+            format!("certificate is not valid before {from}; check the clocks")
+        }
+        other => other.to_string(),
+    };
+    format!("tls: failed to verify certificate: {reason}")
+}
+
+/// Formats Unix seconds in UTC, such as `2026-11-30T10:50:23Z`.
+pub fn time_text(seconds: i64) -> String {
+    let seconds = u64::try_from(seconds).unwrap_or(0);
+    let (year, month, day) = civil(seconds / 86_400);
+    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
+}

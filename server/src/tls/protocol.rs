@@ -1,0 +1,145 @@
+//! TLS versions and cipher suites, and the rustls configurations that use them.
+
+use std::sync::{Arc, LazyLock};
+
+use rustls::client::Resumption;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, aws_lc_rs};
+use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::{TLS12, TLS13};
+use rustls::{CipherSuite, ClientConfig, ServerConfig};
+use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
+
+use crate::config::notice::Notice;
+use crate::config::security::{SecurityConfig, TlsVersion};
+
+/// The signature algorithms of certificates and handshakes.
+pub static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
+    LazyLock::new(|| aws_lc_rs::default_provider().signature_verification_algorithms);
+
+/// Go's names of the TLS 1.3 suites. As in Go, `--cipher-suites` does not restrict these.
+const TLS13_NAMES: [&str; 3] =
+    ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
+
+/// The versions and cipher suites of a connection.
+#[derive(Clone)]
+pub struct Protocol {
+    provider: Arc<CryptoProvider>,
+    /// At least one has a suite in `provider`.
+    versions: Vec<&'static SupportedProtocolVersion>,
+}
+
+impl Default for Protocol {
+    fn default() -> Protocol {
+        Protocol::with(&[], TlsVersion::Tls12, TlsVersion::Tls13)
+    }
+}
+
+impl Protocol {
+    /// Applies `--cipher-suites`, `--tls-min-version` and `--tls-max-version`.
+    ///
+    /// # Errors
+    /// None of the listed suites can be used.
+    pub fn new(security: &SecurityConfig) -> Result<Protocol, String> {
+        let names = &security.cipher_suites;
+        let has_tls13 = security.max_version == TlsVersion::Tls13;
+        let is_usable = |name: &String| {
+            tls12_suite(name).is_some() || (has_tls13 && TLS13_NAMES.contains(&name.as_str()))
+        };
+        if !names.is_empty() && !names.iter().any(is_usable) {
+            return Err(format!(
+                "--cipher-suites: none of {} can be used, because TLS 1.2 is served only with \
+                 ECDHE and AES-GCM or ChaCha20; add TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 and \
+                 TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, or remove the flag",
+                names.join(", ")
+            ));
+        }
+        Ok(Protocol::with(names, security.min_version, security.max_version))
+    }
+
+    /// The versions and suites for a process without a TLS listener, which no list may keep from
+    /// starting. It may still dial a peer, and then uses only TLS 1.3 if no listed suite is usable.
+    pub fn for_dialing(security: &SecurityConfig) -> Protocol {
+        let tls13 = |_| Protocol::with(&[], TlsVersion::Tls13, TlsVersion::Tls13);
+        Protocol::new(security).unwrap_or_else(tls13)
+    }
+
+    fn with(names: &[String], min: TlsVersion, max: TlsVersion) -> Protocol {
+        let mut provider = aws_lc_rs::default_provider();
+        let is_listed = |suite: &SupportedCipherSuite| {
+            names.is_empty() || names.iter().any(|name| tls12_suite(name) == Some(suite.suite()))
+        };
+        provider.cipher_suites.retain(|suite| suite.tls13().is_some() || is_listed(suite));
+        // The dialer's order decides. AES-128 is the fastest, and Go's choice too.
+        provider
+            .cipher_suites
+            .sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+        let versions = [(TlsVersion::Tls13, &TLS13), (TlsVersion::Tls12, &TLS12)].into_iter();
+        let versions = versions.filter(|(version, _)| (min..=max).contains(version));
+        Protocol { provider: Arc::new(provider), versions: versions.map(|(_, it)| it).collect() }
+    }
+
+    /// A listener's configuration. Sessions are never resumed, so every connection is checked
+    /// against the current time, CAs and CRL.
+    pub fn server_config(
+        &self,
+        key: Arc<CertifiedKey>,
+        verifier: Arc<dyn ClientCertVerifier>,
+    ) -> ServerConfig {
+        let mut config = ServerConfig::builder_with_provider(self.provider.clone())
+            .with_protocol_versions(&self.versions)
+            .expect("a version has a suite")
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        config
+    }
+
+    /// A dialer's configuration, also without resumption.
+    pub fn client_config(
+        &self,
+        key: Option<Arc<CertifiedKey>>,
+        verifier: Arc<dyn ServerCertVerifier>,
+    ) -> ClientConfig {
+        let builder = ClientConfig::builder_with_provider(self.provider.clone())
+            .with_protocol_versions(&self.versions)
+            .expect("a version has a suite")
+            .dangerous()
+            .with_custom_certificate_verifier(verifier);
+        let mut config = match key {
+            Some(key) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
+            None => builder.with_no_client_auth(),
+        };
+        config.resumption = Resumption::disabled();
+        config
+    }
+}
+
+/// The warning about those of `--cipher-suites` that rustls lacks, if there are any.
+pub fn lacking_suites(security: &SecurityConfig) -> Option<Notice> {
+    let is_lacking = |name: &&str| tls12_suite(name).is_none() && !TLS13_NAMES.contains(name);
+    let names = security.cipher_suites.iter().map(String::as_str);
+    let lacking: Vec<&str> = names.filter(is_lacking).collect();
+    let message = "ignoring cipher suites without ECDHE and AES-GCM or ChaCha20";
+    (!lacking.is_empty()).then(|| Notice::warn(message, vec![("cipher-suites", lacking.into())]))
+}
+
+/// The TLS 1.2 suite that Go calls `name`, if rustls has it.
+fn tls12_suite(name: &str) -> Option<CipherSuite> {
+    Some(match name.strip_prefix("TLS_ECDHE_")? {
+        "ECDSA_WITH_AES_128_GCM_SHA256" => CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
+        "ECDSA_WITH_AES_256_GCM_SHA384" => CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
+        "RSA_WITH_AES_128_GCM_SHA256" => CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+        "RSA_WITH_AES_256_GCM_SHA384" => CipherSuite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
+        "ECDSA_WITH_CHACHA20_POLY1305" | "ECDSA_WITH_CHACHA20_POLY1305_SHA256" => {
+            CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256
+        }
+        "RSA_WITH_CHACHA20_POLY1305" | "RSA_WITH_CHACHA20_POLY1305_SHA256" => {
+            CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256
+        }
+        _ => return None,
+    })
+}
