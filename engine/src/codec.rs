@@ -1,7 +1,10 @@
 //! Little-endian decoding for the on-disk formats: WAL, manifest, checkpoints and commands.
 //!
 //! [`Reader`] decodes variable-length input and reports truncation as an error. The `*_at`
-//! functions decode fixed-size headers whose length the caller has already checked.
+//! functions decode fixed-size headers whose length the caller has already checked. The `put_*`
+//! functions write what the reader's methods of the same name read.
+
+use bytes::{BufMut, Bytes, BytesMut};
 
 /// A bounds-checked cursor over untrusted bytes. Its errors are messages for a corruption report.
 pub struct Reader<'a> {
@@ -51,6 +54,14 @@ impl<'a> Reader<'a> {
         self.array().map(u8::from_le_bytes)
     }
 
+    /// Reads one byte that must be 0 or 1.
+    pub fn bool(&mut self) -> Result<bool, String> {
+        match self.u8()? {
+            byte @ (0 | 1) => Ok(byte == 1),
+            other => Err(format!("a flag has the value {other}")),
+        }
+    }
+
     /// Reads 4 bytes, unsigned.
     #[inline]
     pub fn u32(&mut self) -> Result<u32, String> {
@@ -90,11 +101,21 @@ impl<'a> Reader<'a> {
         Ok(count)
     }
 
-    /// Reads a string: a `u32` length, then that many bytes of UTF-8.
-    pub fn text(&mut self) -> Result<String, String> {
+    /// Reads a `u32` length, then copies that many bytes.
+    pub fn bytes(&mut self) -> Result<Bytes, String> {
         let size = self.count(1)?;
-        let bytes = self.take(size)?;
-        std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| error.to_string())
+        self.take(size).map(Bytes::copy_from_slice)
+    }
+
+    /// Reads a string without copying it: a `u32` length, then that many bytes of UTF-8.
+    pub fn str(&mut self) -> Result<&'a str, String> {
+        let size = self.count(1)?;
+        std::str::from_utf8(self.take(size)?).map_err(|error| error.to_string())
+    }
+
+    /// Like `str`, but copies the string.
+    pub fn text(&mut self) -> Result<String, String> {
+        self.str().map(str::to_owned)
     }
 
     /// Reads a `u32` count, then that many strings.
@@ -110,6 +131,22 @@ impl<'a> Reader<'a> {
             left => Err(format!("{left} bytes left")),
         }
     }
+}
+
+/// Writes a `u32` count or length.
+pub fn put_count(out: &mut BytesMut, count: usize) {
+    out.put_u32_le(u32::try_from(count).expect("stored lists and strings are far below 4 GiB"));
+}
+
+/// Writes a `u32` length, then the bytes.
+pub fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
+    put_count(out, bytes.len());
+    out.put_slice(bytes);
+}
+
+/// Writes a `u32` length, then the UTF-8 bytes.
+pub fn put_text(out: &mut BytesMut, text: &str) {
+    put_bytes(out, text.as_bytes());
 }
 
 /// Decodes the `u16` at `offset` of a fixed-size header. Panics if it is out of bounds.

@@ -60,6 +60,21 @@ pub enum Reason {
     TransferTimeout,
     NotCapable,
     FollowsDefault,
+    RootUserMissing,
+    RootRoleMissing,
+    UserExists,
+    UserEmpty,
+    UserNotFound,
+    RoleExists,
+    RoleEmpty,
+    RoleNotFound,
+    RoleNotGranted,
+    PermissionNotGranted,
+    PermissionDenied,
+    InvalidAuthManagement,
+    AuthNotEnabled,
+    AuthOldRevision,
+    AuthStoreFull,
 }
 
 impl From<Reason> for Error {

@@ -1,10 +1,12 @@
 //! The storage engine: WAL, checkpoints, MVCC store, leases, watches, and the replica that combines
 //! them.
 //!
-//! This crate depends on `consensus`, `io` and `proto`, never on the server. `mvcc` and `lease` are
-//! independent of each other, and `state` combines them. `watch` only reads `mvcc`. `wal` treats
+//! This crate depends on `consensus`, `io` and `proto`, never on the server. `mvcc`, `lease` and
+//! `auth` are independent of each other, and `state` combines them.
+//! `watch` only reads `mvcc`. `wal` treats
 //! commands as opaque bytes.
 
+pub mod auth;
 mod background;
 pub mod checkpoint;
 mod codec;

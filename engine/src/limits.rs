@@ -103,6 +103,13 @@ pub const REPLAY_GROUP_BYTES: usize = 256 * 1024;
 const _: () = assert!(READS_WAITING_MAX <= ringbolt_consensus::READS_WAITING_MAX);
 const _: () = assert!(LEASE_REVOKES_IN_FLIGHT_MAX < PROPOSALS_RESERVED);
 
+/// Maximum encoded size of all users and roles. 10 000 users with ten permissions each need 10 MB.
+pub const AUTH_STORE_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Maximum simple tokens on a member: 800 logins a second for the default lifetime of 300 s.
+pub const TOKENS_MAX: usize = 256 * 1024;
+/// Expired tokens are not searched for in a table smaller than this.
+pub const TOKENS_SWEEP_MIN: usize = 1024;
+
 /// Maximum TTL of a lease in seconds, as in etcd.
 pub const LEASE_TTL_S_MAX: i64 = 9_000_000_000;
 /// Maximum expired leases collected at a time. More are collected once those are proposed.

@@ -70,6 +70,44 @@ fn code_and_text(reason: Reason) -> (Code, &'static str) {
         Reason::MemoryBudget => {
             (C::ResourceExhausted, "ringbolt: memory budget of the server is used up")
         }
+        other => auth_code_and_text(other),
+    }
+}
+
+/// The errors of permission checks, and of changes to users and roles.
+fn auth_code_and_text(reason: Reason) -> (Code, &'static str) {
+    use Code as C;
+    match reason {
+        Reason::RootUserMissing => (C::FailedPrecondition, "etcdserver: root user does not exist"),
+        Reason::RootRoleMissing => {
+            (C::FailedPrecondition, "etcdserver: root user does not have root role")
+        }
+        Reason::UserExists => (C::FailedPrecondition, "etcdserver: user name already exists"),
+        Reason::UserEmpty => (C::InvalidArgument, "etcdserver: user name is empty"),
+        Reason::UserNotFound => (C::FailedPrecondition, "etcdserver: user name not found"),
+        Reason::RoleExists => (C::FailedPrecondition, "etcdserver: role name already exists"),
+        Reason::RoleEmpty => (C::InvalidArgument, "etcdserver: role name is empty"),
+        Reason::RoleNotFound => (C::FailedPrecondition, "etcdserver: role name not found"),
+        Reason::RoleNotGranted => {
+            (C::FailedPrecondition, "etcdserver: role is not granted to the user")
+        }
+        Reason::PermissionNotGranted => {
+            (C::FailedPrecondition, "etcdserver: permission is not granted to the role")
+        }
+        Reason::PermissionDenied => (C::PermissionDenied, "etcdserver: permission denied"),
+        Reason::InvalidAuthManagement => {
+            (C::InvalidArgument, "etcdserver: invalid auth management")
+        }
+        Reason::AuthNotEnabled => {
+            (C::FailedPrecondition, "etcdserver: authentication is not enabled")
+        }
+        Reason::AuthOldRevision => {
+            (C::InvalidArgument, "etcdserver: revision of auth store is old")
+        }
+        Reason::AuthStoreFull => (
+            C::ResourceExhausted,
+            "ringbolt: users and roles have reached their size limit; delete some of them",
+        ),
         membership => membership_code_and_text(membership),
     }
 }
@@ -104,7 +142,7 @@ fn membership_code_and_text(reason: Reason) -> (Code, &'static str) {
             C::FailedPrecondition,
             "ringbolt: change members through an endpoint of the default keyspace",
         ),
-        other => unreachable!("{other:?} is in the main table"),
+        other => unreachable!("{other:?} is in an earlier table"),
     }
 }
 

@@ -40,7 +40,7 @@ impl Lease {
     }
 
     /// The attached keys, in byte order.
-    pub fn keys(&self) -> impl ExactSizeIterator<Item = &Bytes> {
+    pub fn keys(&self) -> impl ExactSizeIterator<Item = &Bytes> + DoubleEndedIterator {
         self.keys.iter()
     }
 

@@ -15,11 +15,11 @@ use ringbolt_consensus::{Entry, EntryKind, Message, MessageKind, Report};
 
 use super::frame::{Frame, Hello, Info, Refusal, Status};
 use crate::checkpoint::{Header, Section};
-use crate::codec::Reader;
+use crate::codec::{Reader, put_text};
 use crate::error::Reason;
 use crate::limits::{COUNTER_MAX, PEER_SHARED_BYTES_MIN};
 use crate::state::Members;
-use crate::state::format::{put_list, put_text, take_list};
+use crate::state::format::{put_list, take_list};
 use crate::types::{ClusterId, LeaseId, MemberId, RaftIndex, Revision, Term};
 use crate::wal::{Identity, Mode};
 

@@ -6,18 +6,16 @@
 
 use std::cell::Cell;
 
-use bytes::Bytes;
-
-use super::proposals::Proposals;
+use super::proposals::{Proposals, Waiting};
 use crate::error::{Error, Reason};
 use crate::limits::{
     PROPOSAL_OVERHEAD_BYTES, PROPOSALS_BYTES_MAX, PROPOSALS_RESERVED, PROPOSALS_SCAN_KEYS_MAX,
     PROPOSALS_WAITING_MAX, TXN_SCAN_KEYS_FREE, TXN_SCAN_KEYS_MAX,
 };
-use crate::state::format::{COMMAND_HEADER_SIZE, ENVELOPE_SIZE};
+use crate::state::format::COMMAND_HEADER_SIZE;
 use crate::state::quota::{cost_bytes, frees_space};
 use crate::state::scan_cost::estimate_txn;
-use crate::state::{Command, State};
+use crate::state::{Command, Envelope, State};
 use crate::types::Revision;
 use crate::wal::Wal;
 
@@ -68,15 +66,15 @@ impl Admission {
     /// Checks that a client's command is within the request size limit and the queue has capacity
     /// for it. A full queue is backpressure: the error is `Retry(TooManyRequests)`.
     #[inline]
-    pub(super) fn check_limits(&self, encoded: &Bytes, proposals: &Proposals) -> Result<(), Error> {
+    pub(super) fn check_limits(&self, next: &Waiting, proposals: &Proposals) -> Result<(), Error> {
         if proposals.len() >= PROPOSALS_WAITING_MAX {
             return Err(Reason::TooManyRequests.into());
         }
-        if self.is_too_large(encoded.len() - ENVELOPE_SIZE) {
+        if self.is_too_large(next.bytes - Envelope::fixed_size(&next.principal)) {
             return Err(Reason::RequestTooLarge.into());
         }
         // An empty queue accepts even a command that is larger than the queue's byte limit.
-        if proposals.bytes() > 0 && proposals.bytes() + encoded.len() > PROPOSALS_BYTES_MAX {
+        if proposals.bytes() > 0 && proposals.bytes() + next.bytes > PROPOSALS_BYTES_MAX {
             return Err(Reason::TooManyRequests.into());
         }
         Ok(())

@@ -133,17 +133,17 @@ impl Replica {
         clock: &mut MonoTime,
     ) -> Result<Option<(Promise<ProposalResult>, ProposalResult)>, String> {
         let decoded;
-        let command = match &proposal {
-            Some(proposal) => &proposal.command,
+        let (command, principal) = match &proposal {
+            Some(proposal) => (&proposal.command, &proposal.principal),
             None => {
-                decoded = Command::decode(entry.data.clone())?;
-                validate::stored(&decoded)?;
-                &decoded
+                decoded = Command::decode_with_principal(entry.data.clone())?;
+                validate::stored(&decoded.0)?;
+                (&decoded.0, &decoded.1)
             }
         };
         let is_revoke = matches!(command, Command::LeaseRevoke(_));
         let keys = if is_revoke { state.mvcc.keys_count() } else { 0 };
-        let result = state.apply(RaftIndex(entry.index), Term(entry.term), command);
+        let result = state.apply_as(principal, RaftIndex(entry.index), Term(entry.term), command);
         let applied = self.io.now();
         let took = applied.since(std::mem::replace(clock, applied));
         if let Some(name) = command.apply_name() {
@@ -165,6 +165,10 @@ impl Replica {
         match command {
             Command::LeaseGrant(_) | Command::LeaseRevoke(_) => {
                 self.lessor.borrow_mut().on_applied(command, reply);
+            }
+            Command::Auth(change) => {
+                let index = RaftIndex(core.applied + 1);
+                self.tokens.borrow_mut().on_applied(index, change, self.io.now());
             }
             Command::Alarm(_) => self.admission.set_alarm_pending(false),
             Command::Membership(_)

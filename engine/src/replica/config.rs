@@ -102,6 +102,8 @@ pub struct ReplicaConfig {
     pub max_txn_ops: usize,
     /// The space quota as configured: 0 for the default, negative for none.
     pub quota_bytes: i64,
+    /// A simple token expires this long after its last use.
+    pub token_ttl: Duration,
     /// A checkpoint starts when the WAL has grown by this many bytes, or by the state's size if
     /// that is larger.
     pub checkpoint_log_bytes_min: u64,
@@ -132,6 +134,7 @@ impl ReplicaConfig {
             max_request_bytes: 1_572_864,
             max_txn_ops: 128,
             quota_bytes: 0,
+            token_ttl: Duration::from_secs(300),
             checkpoint_log_bytes_min: crate::limits::CHECKPOINT_LOG_BYTES_MIN,
             wal: None,
             raft_log_bytes_max: crate::limits::RAFT_LOG_BYTES_MAX,

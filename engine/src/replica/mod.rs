@@ -56,18 +56,19 @@ mod turn;
 
 use std::cell::{Cell, Ref, RefCell};
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 
-use bytes::Bytes;
 use ringbolt_io::local::{Notify, Promise, Receipt, receipt};
 use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, MonoTime, TaskHandle};
 
+use crate::auth::{Principal, TokenDigest, TokenTable};
 use crate::error::{Error, Reason};
 use crate::lease::Deadlines;
 use crate::limits::HASH_STEP_RECORDS;
 use crate::mvcc::HashKv;
 use crate::state::{Command, Envelope, Reply, State};
-use crate::types::{MemberId, Revision};
+use crate::types::{MemberId, RaftIndex, Revision};
 use crate::wal::{Gauges, Wal};
 
 pub use crate::wal::Identity;
@@ -86,7 +87,7 @@ use cluster::Cluster;
 use compactor::Compactor;
 use lessor::Lessor;
 use lifecycle::Lifecycle;
-use proposals::{NEVER, Proposals, Source, Waiting};
+use proposals::{Proposals, Source, Waiting};
 use read_index::PendingReads;
 use turn::{Core, View};
 
@@ -112,6 +113,7 @@ pub struct Replica {
     proposals: RefCell<Proposals>,
     reads: RefCell<PendingReads>,
     lessor: RefCell<Lessor>,
+    tokens: RefCell<TokenTable>,
     checkpointer: Checkpointer,
     compactor: Compactor,
     cluster: Cluster,
@@ -183,7 +185,7 @@ pub struct Status {
     pub revision: Revision,
     /// The revision of the last compaction.
     pub compacted: Revision,
-    /// Accounted bytes of keys, values, history and leases.
+    /// Accounted bytes of keys, values, history, leases and users.
     pub db_size_bytes: u64,
     /// The number of keys at the current revision.
     pub keys_count: u64,
@@ -201,7 +203,8 @@ pub struct Status {
 
 impl Replica {
     /// Admits `command` and queues it behind all earlier commands. Every client write enters here;
-    /// `submit` and `propose` are wrappers.
+    /// `submit_as`, `submit` and `propose` are wrappers. The permissions of `principal` are checked
+    /// when the command is applied.
     ///
     /// `promise` is called once the command is admitted. Its promise receives the result after the
     /// command is durable, applied and published (R1). The command is dropped, with
@@ -214,6 +217,7 @@ impl Replica {
     /// queued, and `promise` is not called.
     pub fn submit_for(
         &self,
+        principal: Principal,
         command: Command,
         deadline: Option<MonoTime>,
         promise: impl FnOnce() -> Promise<ProposalResult>,
@@ -224,23 +228,14 @@ impl Replica {
         let queued = self.io.now();
         let limit = queued + self.config.request_timeout();
         let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
-        let (request, encoded) = self.encode(&command);
-        self.admission.check_limits(&encoded, &self.proposals.borrow())?;
-        if encoded.len() > self.cluster.entry_bytes_max.get() {
+        let mut waiting = self.prepare(principal, command, queued);
+        self.admission.check_limits(&waiting, &self.proposals.borrow())?;
+        if waiting.bytes > self.cluster.entry_bytes_max.get() {
             return Err(Reason::RequestTooLarge.into());
         }
-        let (bytes, promise, source) = (encoded.len(), Some(promise()), Source::Member);
-        self.enqueue(Waiting {
-            command,
-            encoded,
-            bytes,
-            scan_keys,
-            promise,
-            source,
-            request,
-            queued,
-            deadline,
-        });
+        (waiting.scan_keys, waiting.deadline) = (scan_keys, deadline);
+        waiting.promise = Some(promise());
+        self.enqueue(waiting);
         Ok(())
     }
 
@@ -249,14 +244,27 @@ impl Replica {
     ///
     /// # Errors
     /// As `submit_for`.
+    pub fn submit_as(
+        &self,
+        principal: Principal,
+        command: Command,
+        deadline: Option<MonoTime>,
+    ) -> Result<Receipt<ProposalResult>, Error> {
+        let (promise, receipt) = receipt();
+        self.submit_for(principal, command, deadline, || promise)?;
+        Ok(receipt)
+    }
+
+    /// Like `submit_as`, for the server's own command, whose permissions are not checked.
+    ///
+    /// # Errors
+    /// As `submit_for`.
     pub fn submit(
         &self,
         command: Command,
         deadline: Option<MonoTime>,
     ) -> Result<Receipt<ProposalResult>, Error> {
-        let (promise, receipt) = receipt();
-        self.submit_for(command, deadline, || promise)?;
-        Ok(receipt)
+        self.submit_as(Principal::Server, command, deadline)
     }
 
     /// Calls `submit` and waits for the result. A physical compaction also waits for
@@ -318,6 +326,12 @@ impl Replica {
     /// Borrows the state machine. The borrow must not be held across an await.
     pub fn state(&self) -> Ref<'_, State> {
         self.state.borrow()
+    }
+
+    /// The user of the simple token that the entry at `index` issued, if the token is valid on this
+    /// member. Its lifetime starts anew.
+    pub fn use_token(&self, index: RaftIndex, digest: &TokenDigest) -> Option<Arc<str>> {
+        self.tokens.borrow_mut().use_token(index, digest, self.io.now())
     }
 
     /// Hashes the store's records up to `revision` (0 for the current one), as etcd's `HashKV`
@@ -476,34 +490,28 @@ impl Replica {
         source: Source,
     ) -> Result<Receipt<ProposalResult>, Error> {
         let (promise, receipt) = receipt();
-        let (queued, deadline) = (self.io.now(), NEVER);
         admission::check_reserve(&self.proposals.borrow())?;
         if source == Source::Leader && !self.view.get().is_leader {
             return Err(Reason::LeaderChanged.into());
         }
-        let (request, encoded) = self.encode(&command);
-        let (bytes, scan_keys, promise) = (encoded.len(), 0, Some(promise));
-        self.enqueue(Waiting {
-            command,
-            encoded,
-            bytes,
-            scan_keys,
-            promise,
-            source,
-            request,
-            queued,
-            deadline,
-        });
+        let waiting = self.prepare(Principal::Server, command, self.io.now());
+        self.enqueue(Waiting { promise: Some(promise), source, ..waiting });
         Ok(receipt)
     }
 
-    /// Encodes a command in an envelope with a new request id, and returns that id too.
+    /// Encodes a command in a new envelope.
     #[inline]
-    fn encode(&self, command: &Command) -> (u64, Bytes) {
+    fn prepare(&self, principal: Principal, command: Command, queued: MonoTime) -> Waiting {
+        let envelope = self.envelope(principal);
+        let encoded = command.encode_with(Some(&envelope));
+        Waiting::new(command, envelope, encoded, queued)
+    }
+
+    /// An envelope with a new request id.
+    #[inline]
+    fn envelope(&self, principal: Principal) -> Envelope {
         let (origin, request) = (self.identity.member_id, self.next_request());
-        let envelope =
-            Envelope { origin, run: self.run, request, time_ns: self.io.wall().0, user: None };
-        (request, command.encode_with(Some(&envelope)))
+        Envelope { origin, run: self.run, request, time_ns: self.io.wall().0, principal }
     }
 
     fn next_request(&self) -> u64 {

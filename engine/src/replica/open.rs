@@ -25,6 +25,7 @@ use super::recover::{Restored, restore};
 use super::tasks::ceiling_for;
 use super::turn::{Core, View};
 use super::{Replica, Signals, storage, wait_for_result};
+use crate::auth::TokenTable;
 use crate::error::Error;
 use crate::limits::{FAILOVER_STAGGER, REVISIONS_UNKNOWN_MAX};
 use crate::peer::{Dialer, Local, LocalFuture, Network, Transport};
@@ -159,6 +160,7 @@ impl Replica {
             proposals: RefCell::default(),
             reads: RefCell::default(),
             lessor: RefCell::new(Lessor::new(io.clone(), &config)),
+            tokens: RefCell::new(TokenTable::new(config.token_ttl)),
             checkpointer: Checkpointer::new(io.clone(), &config, identity),
             compactor: Compactor::default(),
             cluster: Cluster::new(network, file.clone(), is_saved.then_some(file)),

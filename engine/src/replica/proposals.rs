@@ -19,15 +19,16 @@ use ringbolt_io::local::Promise;
 use ringbolt_io::planted::{self, Planted};
 
 use super::stage::StageTimes;
+use crate::auth::Principal;
 use crate::error::{Error, Reason};
 use crate::limits::{PEER_WRITE_BYTES, TURN_BYTES_MAX, TURN_ENTRIES_MAX};
 use crate::state::quota::frees_space;
-use crate::state::{Command, MemberChange, Members, Reply};
+use crate::state::{Command, Envelope, MemberChange, Members, Reply};
 use crate::types::{LeaseId, MemberId};
 use crate::wal::ENTRY_OVERHEAD_BYTES;
 
 /// The deadline of internal proposals, which never expire.
-pub(super) const NEVER: MonoTime = MonoTime(u64::MAX);
+const NEVER: MonoTime = MonoTime(u64::MAX);
 
 /// The reply from applying a command, or the reason why the proposal failed.
 pub type ProposalResult = Result<Reply, Error>;
@@ -46,6 +47,7 @@ pub(super) enum Source {
 /// A proposal that has not been passed to Raft yet.
 pub(super) struct Waiting {
     pub(super) command: Command,
+    pub(super) principal: Principal,
     pub(super) encoded: Bytes,
     /// The size of `encoded`, which stays valid after `take_batch` has moved the bytes out.
     pub(super) bytes: usize,
@@ -60,11 +62,36 @@ pub(super) struct Waiting {
     pub(super) deadline: MonoTime,
 }
 
+impl Waiting {
+    /// A proposal of this member without a promise, a scan cost or a deadline.
+    #[inline]
+    pub(super) fn new(
+        command: Command,
+        envelope: Envelope,
+        encoded: Bytes,
+        queued: MonoTime,
+    ) -> Waiting {
+        Waiting {
+            command,
+            principal: envelope.principal,
+            bytes: encoded.len(),
+            encoded,
+            scan_keys: 0,
+            promise: None,
+            source: Source::Member,
+            request: envelope.request,
+            queued,
+            deadline: NEVER,
+        }
+    }
+}
+
 /// A proposal that is in the Raft log and not yet applied.
 pub(super) struct InFlight {
     index: u64,
     term: u64,
     pub(super) command: Command,
+    pub(super) principal: Principal,
     /// The size of the encoded command.
     bytes: usize,
     scan_keys: u64,
@@ -77,9 +104,18 @@ pub(super) struct InFlight {
 
 impl InFlight {
     fn new(waiting: Waiting, index: u64, term: u64, now: MonoTime) -> InFlight {
-        let Waiting { command, bytes, scan_keys, promise, source, queued, deadline, .. } = waiting;
-        let times = StageTimes { queued, proposed: now, ..StageTimes::default() };
-        InFlight { index, term, command, bytes, scan_keys, deadline, source, promise, times }
+        InFlight {
+            index,
+            term,
+            command: waiting.command,
+            principal: waiting.principal,
+            bytes: waiting.bytes,
+            scan_keys: waiting.scan_keys,
+            deadline: waiting.deadline,
+            source: waiting.source,
+            promise: waiting.promise,
+            times: StageTimes { queued: waiting.queued, proposed: now, ..StageTimes::default() },
+        }
     }
 }
 
@@ -247,19 +283,11 @@ impl Proposals {
     }
 
     fn lose(&mut self, proposal: InFlight) {
-        let InFlight { command, bytes, scan_keys, deadline, source, promise, times, .. } = proposal;
-        let (encoded, request, queued) = (Bytes::new(), 0, times.queued);
-        self.put_back(Waiting {
-            command,
-            encoded,
-            bytes,
-            scan_keys,
-            promise,
-            source,
-            request,
-            queued,
-            deadline,
-        });
+        let InFlight { command, principal, bytes, scan_keys, deadline, source, promise, .. } =
+            proposal;
+        let envelope = Envelope { principal, ..Envelope::default() };
+        let lost = Waiting::new(command, envelope, Bytes::new(), proposal.times.queued);
+        self.put_back(Waiting { bytes, scan_keys, promise, source, deadline, ..lost });
     }
 
     /// Takes back a proposal that is certainly not in the log. It is tried again if it is this
@@ -478,18 +506,8 @@ mod tests {
     fn push(proposals: &mut Proposals, commands: impl IntoIterator<Item = Command>) {
         for (bytes, command) in commands.into_iter().enumerate() {
             let (promise, _) = ringbolt_io::local::receipt();
-            let (encoded, scan_keys, queued, deadline) = (Bytes::new(), 0, MonoTime(0), NEVER);
-            proposals.push(Waiting {
-                command,
-                encoded,
-                bytes,
-                scan_keys,
-                promise: Some(promise),
-                source: Source::Member,
-                request: 0,
-                queued,
-                deadline,
-            });
+            let waiting = Waiting::new(command, Envelope::default(), Bytes::new(), MonoTime(0));
+            proposals.push(Waiting { bytes, promise: Some(promise), ..waiting });
         }
     }
 

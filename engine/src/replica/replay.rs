@@ -7,13 +7,14 @@ use ringbolt_consensus::EntryKind;
 use ringbolt_io::{Io, Offload};
 
 use super::config::OpenError;
+use crate::auth::Principal;
 use crate::limits::{REPLAY_GROUP_BYTES, TURN_CLOCK_ENTRIES, TURN_TIME_MAX};
 use crate::state::{Command, State};
 use crate::types::{RaftIndex, Term};
 use crate::wal::{Entry, Recovered};
 
-/// An entry's index and term, with its command or the decoding error.
-type Decoded = (RaftIndex, Term, Result<Command, String>);
+/// An entry's index and term, with its command and principal or the decoding error.
+type Decoded = (RaftIndex, Term, Result<(Command, Principal), String>);
 
 /// Applies the committed entries that `state` does not contain yet, and removes all committed
 /// entries from `recovered`. Yields regularly to the shard's other tasks.
@@ -53,13 +54,13 @@ pub(super) async fn replay(
                 let found = format!("entry {} is missing", expected.0);
                 return Err(OpenError::Entry { index: index.0, found });
             }
-            let command = command.map_err(|found| {
+            let (command, principal) = command.map_err(|found| {
                 let corruption =
                     recovered.corruption(index, "an entry that can be applied", &found);
                 OpenError::Wal(corruption.into())
             })?;
             // The result is not needed: no client waits for a replayed entry.
-            let _ = state.apply(index, term, &command);
+            let _ = state.apply_as(&principal, index, term, &command);
         }
     }
 }
@@ -77,7 +78,7 @@ fn next_group(entries: &mut std::iter::Peekable<impl Iterator<Item = Entry>>) ->
 
 fn decode(entry: Entry) -> Decoded {
     let command = match EntryKind::from_byte(entry.kind) {
-        Some(_) => Command::decode(entry.data),
+        Some(_) => Command::decode_with_principal(entry.data),
         None => Err(format!("entry kind {} is unknown", entry.kind)),
     };
     (entry.index, entry.term, command)

@@ -1,7 +1,7 @@
 //! Applies committed commands to the state.
 //!
 //! * A1: a command is fully checked before it changes anything, so an error changes no data.
-//! * A2: the result depends only on the state and the command.
+//! * A2: the result depends only on the state, the command and its principal.
 //! * A3: each Raft index is applied once, in order.
 
 use prost::Message;
@@ -13,30 +13,46 @@ use ringbolt_proto::etcdserverpb::{
 use super::change::{Change, header};
 use super::quota::cost_bytes;
 use super::{Command, Reply, State, txn};
+use crate::auth::Principal;
 use crate::error::Reason;
 use crate::types::{LeaseId, RaftIndex, Revision, Term};
 
 impl State {
-    /// Applies the command at `index`, which must be above the last applied index.
-    ///
-    /// *Order*: when this returns, the change is visible to every read of this state.
+    /// Like [`State::apply_as`], for a member's own command.
     ///
     /// # Errors
-    /// The reason to report to the client. Only the applied index and term and the
-    /// rolling hash have changed.
+    /// As [`State::apply_as`].
     pub fn apply(
         &mut self,
         index: RaftIndex,
         term: Term,
         command: &Command,
     ) -> Result<Reply, Reason> {
-        tracing::trace!(target: "path", "State::apply");
+        self.apply_as(&Principal::Server, index, term, command)
+    }
+
+    /// Applies the command at `index`, if `principal` may run it. The index must be above the last applied index.
+    ///
+    /// *Order*: when this returns, the change is visible to every read of this state.
+    ///
+    /// # Errors
+    /// The reason to report to the client. Only the applied index and term and the
+    /// rolling hash have changed.
+    pub fn apply_as(
+        &mut self,
+        principal: &Principal,
+        index: RaftIndex,
+        term: Term,
+        command: &Command,
+    ) -> Result<Reply, Reason> {
+        tracing::trace!(target: "path", "State::apply_as");
         assert!(index > self.applied, "A3: {index:?} after {:?}", self.applied);
         assert!(term >= self.applied_term, "{term:?} after {:?}", self.applied_term);
         self.applied = index;
         self.applied_term = term;
         self.rolling_hash.index(index);
         self.check_alarms(command)?;
+        self.authorize(principal, command)?;
         match command {
             Command::Nothing => Ok(Reply::Done),
             Command::Put(request) => self.put(request),
@@ -72,6 +88,11 @@ impl State {
             Command::Downgrade(target) => {
                 self.downgrade_target.clone_from(target);
                 Ok(self.recorded(command))
+            }
+            Command::Auth(change) => {
+                self.auth.apply(change)?;
+                self.recorded(command);
+                Ok(Reply::Auth(index))
             }
             Command::ClusterVersion(version) => {
                 version.clone_into(&mut self.cluster_version);

@@ -7,10 +7,12 @@ use ringbolt_proto::etcdserverpb::{
 };
 
 use super::members::{Member, MemberChange, Members};
-use crate::types::{MemberId, Revision};
+use crate::auth::{AuthChange, Principal};
+use crate::types::{MemberId, RaftIndex, Revision};
 
-/// The newest format level that this build can apply. Level 1 is a single member.
-pub const FORMAT_LEVEL: u32 = 2;
+/// The newest format level that this build can apply. Level 1 is a single member, 2 adds
+/// membership changes, and 3 adds users and roles.
+pub const FORMAT_LEVEL: u32 = 3;
 
 /// Who proposed a command, and when.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,8 +25,8 @@ pub struct Envelope {
     pub request: u64,
     /// The origin's wall time. Unit: nanoseconds since the Unix epoch.
     pub time_ns: u64,
-    /// The caller's user name, and the auth revision at which it was authenticated.
-    pub user: Option<(String, u64)>,
+    /// The caller, whose permissions are checked when the command is applied.
+    pub principal: Principal,
 }
 
 /// One operation on the state, as it is stored in a Raft entry.
@@ -79,6 +81,8 @@ pub enum Command {
     FormatLevel(u32),
     /// Sets the version that the cluster is being downgraded to, or cancels the downgrade.
     Downgrade(Option<String>),
+    /// Changes users or roles, or issues a token. The proposer has hashed the password.
+    Auth(AuthChange),
 }
 
 /// The result of applying a command. Response headers hold only the revision, where etcd sets one.
@@ -101,6 +105,8 @@ pub enum Reply {
     Alarm(AlarmResponse),
     /// The member list after a [`Command::MemberChange`].
     Members(Box<Members>),
+    /// The result of [`Command::Auth`]: the index of its entry, which is a part of a simple token.
+    Auth(RaftIndex),
     /// The result of an internal command, which has no client to respond to.
     Done,
 }
@@ -118,6 +124,7 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             Command::MemberChange(_) | Command::Downgrade(_) => 2,
+            Command::Auth(_) => 3,
             _ => 1,
         }
     }
@@ -136,6 +143,7 @@ impl Command {
             Command::MemberAttributes { .. } => "ClusterMemberAttrSet",
             Command::ClusterVersion(_) => "ClusterVersionSet",
             Command::Downgrade(_) => "DowngradeInfoSet",
+            Command::Auth(change) => change.name(),
             Command::Nothing
             | Command::Fence { .. }
             | Command::Membership(_)

@@ -11,6 +11,9 @@
 //!                 kinds, the fields listed in `Command::encode_with`
 //! ```
 //!
+//! An envelope without a user is an anonymous client's. The empty name, which no user can have,
+//! marks a member's own command, and so does the lack of an envelope.
+//!
 //! An empty entry, which a new Raft leader appends, decodes to [`Command::Nothing`]. A command is
 //! valid if its version, kind and flags are known and its body parses completely. It has no
 //! checksum, because the WAL checksums each batch. In the internal kinds, integers are fixed-width
@@ -23,7 +26,8 @@ use ringbolt_proto::wire;
 
 use super::command::{Command, Envelope};
 use super::members::{Member, MemberChange, Members};
-use crate::codec::Reader;
+use crate::auth::{self, Principal};
+use crate::codec::{Reader, put_text};
 use crate::limits::TXN_MESSAGE_DEPTH_MAX;
 use crate::types::{MemberId, Revision};
 
@@ -32,7 +36,9 @@ pub const COMMAND_FORMAT_VERSION: u8 = 2;
 /// The size of the header that precedes a command's body.
 pub const COMMAND_HEADER_SIZE: usize = 4;
 /// The size of an envelope without a user.
-pub const ENVELOPE_SIZE: usize = 32;
+const ENVELOPE_SIZE: usize = 32;
+/// What a user adds to the envelope besides its name.
+const USER_SIZE: usize = 12;
 const FLAG_USER: u16 = 1;
 
 /// The stored tag of each command. A number must never be reused.
@@ -55,6 +61,7 @@ enum Kind {
     MemberList = 13,
     FormatLevel = 14,
     Downgrade = 15,
+    Auth = 16,
 }
 
 impl Command {
@@ -107,6 +114,7 @@ impl Command {
             Command::Downgrade(target) => {
                 internal(Kind::Downgrade, &|out| put_text(out, target.as_deref().unwrap_or("")))
             }
+            Command::Auth(change) => internal(Kind::Auth, &|out| auth::put_change(out, change)),
         }
     }
 
@@ -126,15 +134,25 @@ impl Command {
     /// A description of the problem. The entry has passed the WAL's checksum, so it comes
     /// from another version or from a bug, and the caller must stop.
     pub fn decode(bytes: Bytes) -> Result<Command, String> {
+        Command::decode_with_principal(bytes).map(|(command, _)| command)
+    }
+
+    /// Like [`Command::decode`], but also returns on whose behalf the command runs.
+    ///
+    /// # Errors
+    /// As [`Command::decode`].
+    pub fn decode_with_principal(bytes: Bytes) -> Result<(Command, Principal), String> {
         if bytes.is_empty() {
-            return Ok(Command::Nothing);
+            return Ok((Command::Nothing, Principal::Server));
         }
-        let (_, body_at) = decode_envelope(&bytes)?;
+        let (envelope, body_at) = decode_envelope(&bytes)?;
         let (kind, mut body) = (bytes[1], bytes);
         body.advance(body_at);
         let kind =
             Kind::from_byte(kind).ok_or_else(|| format!("command kind {kind} is unknown"))?;
-        decode_body(kind, body).map_err(|error| format!("command {kind:?}: {error}"))
+        let command =
+            decode_body(kind, body).map_err(|error| format!("command {kind:?}: {error}"))?;
+        Ok((command, envelope.map_or(Principal::Server, |envelope| envelope.principal)))
     }
 }
 
@@ -144,6 +162,28 @@ impl Envelope {
     pub fn of(command: &[u8]) -> Option<Envelope> {
         decode_envelope(command).ok()?.0
     }
+
+    /// The encoded size of an envelope with this principal, without the bytes of a user's name.
+    #[must_use]
+    pub fn fixed_size(principal: &Principal) -> usize {
+        ENVELOPE_SIZE + stored_user(principal).map_or(0, |_| USER_SIZE)
+    }
+}
+
+/// The name and auth revision that stand for a principal.
+fn stored_user(principal: &Principal) -> Option<(&str, u64)> {
+    match principal {
+        Principal::Anonymous => None,
+        Principal::User { name, revision } => Some((name, *revision)),
+        Principal::Server => Some(("", 0)),
+    }
+}
+
+fn take_user(reader: &mut Reader<'_>) -> Result<Principal, String> {
+    Ok(match (reader.str()?, reader.u64()?) {
+        ("", _) => Principal::Server,
+        (name, revision) => Principal::User { name: name.into(), revision },
+    })
 }
 
 /// Returns the envelope and the offset of the body.
@@ -167,14 +207,14 @@ fn decode_envelope(bytes: &[u8]) -> Result<(Option<Envelope>, usize), String> {
         run: reader.u64()?,
         request: reader.u64()?,
         time_ns: reader.u64()?,
-        user: if flags == FLAG_USER { Some((reader.text()?, reader.u64()?)) } else { None },
+        principal: if flags == FLAG_USER { take_user(&mut reader)? } else { Principal::Anonymous },
     };
     Ok((Some(envelope), bytes.len() - reader.remaining().len()))
 }
 
 impl Kind {
     fn from_byte(byte: u8) -> Option<Kind> {
-        const KINDS: [Kind; 16] = [
+        const KINDS: [Kind; 17] = [
             Kind::Nothing,
             Kind::Put,
             Kind::DeleteRange,
@@ -191,15 +231,17 @@ impl Kind {
             Kind::MemberList,
             Kind::FormatLevel,
             Kind::Downgrade,
+            Kind::Auth,
         ];
         KINDS.get(usize::from(byte)).copied()
     }
 }
 
 fn header(out: &mut BytesMut, kind: Kind, envelope: Option<&Envelope>) {
-    let Some(Envelope { origin, run, request, time_ns, user }) = envelope else {
+    let Some(Envelope { origin, run, request, time_ns, principal }) = envelope else {
         return out.put_slice(&[1, kind as u8, 0, 0]);
     };
+    let user = stored_user(principal);
     let mut fixed = [0; COMMAND_HEADER_SIZE + ENVELOPE_SIZE];
     fixed[..3].copy_from_slice(&[COMMAND_FORMAT_VERSION, kind as u8, u8::from(user.is_some())]);
     fixed[4..12].copy_from_slice(&origin.0.to_le_bytes());
@@ -209,12 +251,15 @@ fn header(out: &mut BytesMut, kind: Kind, envelope: Option<&Envelope>) {
     out.put_slice(&fixed);
     if let Some((name, auth_revision)) = user {
         put_text(out, name);
-        out.put_u64_le(*auth_revision);
+        out.put_u64_le(auth_revision);
     }
 }
 
 fn encode_request(kind: Kind, envelope: Option<&Envelope>, request: &impl Message) -> Bytes {
-    let header_size = COMMAND_HEADER_SIZE + envelope.map_or(0, |_| ENVELOPE_SIZE);
+    let user = envelope.and_then(|envelope| stored_user(&envelope.principal));
+    let header_size = COMMAND_HEADER_SIZE
+        + envelope.map_or(0, |_| ENVELOPE_SIZE)
+        + user.map_or(0, |(name, _)| USER_SIZE + name.len());
     let mut out = BytesMut::with_capacity(header_size + request.encoded_len());
     header(&mut out, kind, envelope);
     request.encode(&mut out).expect("the buffer grows as needed");
@@ -248,6 +293,7 @@ fn decode_body(kind: Kind, body: Bytes) -> Result<Command, String> {
                 Kind::MemberList => Command::MemberList(take_list(&mut reader)?),
                 Kind::FormatLevel => Command::FormatLevel(reader.u32()?),
                 Kind::Downgrade => Command::Downgrade(take_optional_text(&mut reader)?),
+                Kind::Auth => Command::Auth(auth::take_change(&mut reader)?),
                 _ => Command::Nothing,
             };
             reader.finish()?;
@@ -266,12 +312,6 @@ fn parse<M: Message + Described + Default>(body: Bytes) -> Result<M, String> {
         }
     }
     M::decode(body).map_err(|error| error.to_string())
-}
-
-/// Writes a text: `u32` length, bytes.
-pub(crate) fn put_text(out: &mut BytesMut, text: &str) {
-    out.put_u32_le(u32::try_from(text.len()).expect("names and URLs are far below 4 GiB"));
-    out.put_slice(text.as_bytes());
 }
 
 /// Writes a list of texts: `u32` count, texts.

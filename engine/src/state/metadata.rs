@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   size  field
-//!   4     format version, u32: 2
+//!   4     format version, u32: 3, or 2 if there never was a user or a role
 //!   8     applied Raft index, u64
 //!   8     term of that entry, u64
 //!   8     rolling hash, u64
@@ -15,6 +15,7 @@
 //!   8     version of the member list, u64   (this and the following: not in format 1)
 //!   4     format level, u32
 //!   ...   downgrade target: u32 length, UTF-8; empty for none
+//!   ...   users and roles (`auth/format.rs`)   (only in format 3)
 //! ```
 //!
 //! Integers are little-endian. The metadata is valid if its version is known and its fields use up
@@ -25,22 +26,27 @@ use std::ops::ControlFlow;
 
 use bytes::{BufMut, BytesMut};
 
-use super::format::{put_members, put_text, take_members, take_optional_text};
+use super::format::{put_members, take_members, take_optional_text};
 use super::{Alarms, Members, RollingHash, State, StateConfig};
-use crate::codec::Reader;
+use crate::auth::AuthStore;
+use crate::codec::{Reader, put_text};
 use crate::lease::LeaseTable;
 use crate::mvcc::{KeyRange, Mvcc};
 use crate::types::{LeaseId, MemberId, RaftIndex, Term};
 
-/// The format version that this build writes. It also reads all earlier ones.
-pub const METADATA_FORMAT_VERSION: u32 = 2;
+/// The newest format version. This build also reads all earlier ones.
+pub const METADATA_FORMAT_VERSION: u32 = 3;
+/// The version without users and roles. During a rolling upgrade there are none, and members that
+/// know only this version must be able to install a snapshot.
+const VERSION_WITHOUT_AUTH: u32 = 2;
 
 impl State {
     /// Encodes the current metadata, for a checkpoint at index [`State::applied`].
     #[must_use]
     pub fn export_metadata(&self) -> Vec<u8> {
         let mut out = BytesMut::with_capacity(64 + 16 * self.leases.len());
-        out.put_u32_le(METADATA_FORMAT_VERSION);
+        let has_auth = !self.auth.is_unused();
+        out.put_u32_le(if has_auth { METADATA_FORMAT_VERSION } else { VERSION_WITHOUT_AUTH });
         out.put_u64_le(self.applied.0);
         out.put_u64_le(self.applied_term.0);
         out.put_u64_le(self.rolling_hash.value());
@@ -59,6 +65,9 @@ impl State {
         out.put_u64_le(self.members.version);
         out.put_u32_le(self.format_level);
         put_text(&mut out, self.downgrade_target.as_deref().unwrap_or(""));
+        if has_auth {
+            self.auth.encode(&mut out);
+        }
         out.to_vec()
     }
 
@@ -87,12 +96,17 @@ impl State {
             members.version = reader.u64()?;
             (format_level, downgrade_target) = (reader.u32()?, take_optional_text(&mut reader)?);
         }
+        let auth = match version > VERSION_WITHOUT_AUTH {
+            true => AuthStore::decode(&mut reader)?,
+            false => AuthStore::default(),
+        };
         reader.finish()?;
         attach_keys(&mvcc, &mut leases)?;
         let fresh = State::new(config);
         Ok(State {
             mvcc,
             leases,
+            auth,
             alarms,
             members,
             cluster_version,

@@ -8,9 +8,10 @@
 //!
 //! [`State`] is deterministic: the same entries produce the same state on every member. It ties
 //! together keys ([`crate::mvcc`]) and leases ([`crate::lease`]), which do not depend on each
-//! other. It also holds the alarms, the member list and the cluster version.
+//! other. It also holds the users and roles, the alarms, the member list and the cluster version.
 
 mod apply;
+mod authorize;
 mod change;
 mod deletes;
 mod page_counts;
@@ -34,6 +35,7 @@ mod tests;
 use ringbolt_io::MonoTime;
 use ringbolt_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 
+use crate::auth::AuthStore;
 use crate::error::Reason;
 use crate::lease::{Lease, LeaseTable, effective_ttl_s};
 use crate::mvcc::Mvcc;
@@ -84,6 +86,8 @@ pub struct State {
     pub mvcc: Mvcc,
     /// Leases and their attached keys.
     pub leases: LeaseTable,
+    /// Users and roles.
+    pub auth: AuthStore,
     /// The active alarms.
     pub alarms: Alarms,
     /// The cluster's member list.
@@ -143,6 +147,7 @@ impl State {
         State {
             mvcc: Mvcc::new(),
             leases: LeaseTable::new(),
+            auth: AuthStore::default(),
             alarms: Alarms::default(),
             members: config.members.clone(),
             cluster_version: String::new(),
@@ -181,7 +186,7 @@ impl State {
         self.rolling_hash
     }
 
-    /// The accounted size of keys, values, history and leases; reported as `dbSize` and
+    /// The accounted size of keys, values, history, leases and users; reported as `dbSize` and
     /// `dbSizeInUse`.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
@@ -189,13 +194,13 @@ impl State {
         let leases = LEASE_BYTES * leases as u64
             + ATTACHED_BYTES * attached as u64
             + self.leases.attached_bytes() as u64;
-        STATE_BYTES + self.mvcc.size_bytes() + leases
+        STATE_BYTES + self.mvcc.size_bytes() + leases + self.auth.size_bytes() as u64
     }
 
     /// An upper bound on the size of a checkpoint taken now.
     #[must_use]
     pub fn checkpoint_bytes(&self) -> u64 {
-        let keys = self.mvcc.export_bytes_max();
+        let keys = self.mvcc.export_bytes_max() + self.auth.size_bytes() as u64;
         // Chunk headers and their framing add at most 1 % to the records; allow 1/64.
         keys + keys / 64 + METADATA_BYTES + METADATA_LEASE_BYTES * self.leases.len() as u64
     }

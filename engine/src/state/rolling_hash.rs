@@ -64,7 +64,7 @@ impl RollingHash {
         self.effect(Effect::Revoke, &[word(lease.0)]);
     }
 
-    /// Hashes a change of alarms, members or version. These are rare, so their encoded bytes stand
+    /// Hashes a change of alarms, users, members or version. These are rare, so their encoded bytes stand
     /// in for the effect.
     pub(super) fn record(&mut self, bytes: &[u8]) {
         self.effect(Effect::Record, &[sum(bytes)]);

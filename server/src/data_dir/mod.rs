@@ -3,7 +3,7 @@
 //! The marker file `ringbolt` identifies the directory as ours and gives its layout version:
 //!
 //! ```text
-//! ringbolt data 3\n
+//! ringbolt data 4\n
 //! ```
 //! Each keyspace has a directory of its own below `keyspaces/`, with its own lock.
 //!
@@ -12,8 +12,9 @@
 //! | 1 | a single member; every WAL is in its keyspace's directory |
 //! | 2 | the same, but some keyspace has a separate WAL directory (see `wal_dir`) |
 //! | 3 | the WAL entries and checkpoints of a cluster member; WALs are in either place |
+//! | 4 | the same, and entries and checkpoints may hold users and roles |
 //!
-//! All three open. Opening a keyspace writes the formats of layout 3, so `upgrade` comes first.
+//! All four open. Opening a keyspace writes the formats of layout 4, so `upgrade` comes first.
 
 mod limits;
 pub mod pairing;
@@ -45,7 +46,7 @@ const LAYOUT_FIRST: u32 = 1;
 /// The oldest layout that allows separate WAL directories.
 const LAYOUT_SEPARATE_WAL: u32 = 2;
 /// The layout that this release writes.
-const LAYOUT: u32 = 3;
+const LAYOUT: u32 = 4;
 /// The entries of a data directory that cause no warning.
 const KNOWN: [&str; 5] = [MARKER, KEYSPACES, SELF_SIGNED_FOLDER, "client.sock", "lost+found"];
 
@@ -316,7 +317,7 @@ mod tests {
             put(&path.join(MARKER), &marker_text(layout));
             assert_eq!(identify(&path, &[], &mut notices), Ok(DirectoryState::Member));
         }
-        put(&path.join(MARKER), "ringbolt data 4\n");
+        put(&path.join(MARKER), "ringbolt data 5\n");
         let refusal = identify(&path, &[], &mut notices).expect_err("a later layout");
         assert!(refusal.error.contains("a later release"), "{refusal:?}");
         // One flipped bit turns layout 3 into 7, so the message must name the file.

@@ -12,6 +12,7 @@
 use std::rc::Rc;
 
 use prost::Message;
+use ringbolt_engine::auth::Principal;
 use ringbolt_engine::replica::ProposalResult;
 use ringbolt_engine::state::{Command, Reply, validate};
 use ringbolt_engine::{Error, Reason, Revision};
@@ -87,7 +88,7 @@ fn propose(keyspace: &Rc<Keyspace>, call: Call, mut command: Command) {
     };
     let deadline = call.deadline;
     let mut pending = Some(PendingWrite { call, plan });
-    let submitted = keyspace.replica.submit_for(command, deadline, || {
+    let submitted = keyspace.replica.submit_for(Principal::Anonymous, command, deadline, || {
         keyspace.completions.promise(pending.take().expect("the replica takes one promise"))
     });
     if let (Err(error), Some(pending)) = (submitted, pending) {

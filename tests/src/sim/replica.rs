@@ -174,7 +174,7 @@ impl ReplicaStore {
             Reply::Compact(response) => Response::Compact(response),
             Reply::LeaseGrant(response) => Response::Grant(response),
             Reply::LeaseRevoke(response) => Response::Revoke(response),
-            Reply::Alarm(_) | Reply::Members(_) | Reply::Done => {
+            Reply::Alarm(_) | Reply::Members(_) | Reply::Auth(_) | Reply::Done => {
                 unreachable!("the workload sends no such command")
             }
         })

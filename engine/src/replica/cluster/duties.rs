@@ -8,7 +8,7 @@ use crate::replica::bootstrap::counterpart;
 use crate::replica::open::major_minor;
 use crate::replica::proposals::Source;
 use crate::replica::{Replica, wait_for_result};
-use crate::state::{Command, FORMAT_LEVEL, MemberChange};
+use crate::state::{Command, FORMAT_LEVEL, Member, MemberChange};
 
 /// Every release that can have peers has at least this format level.
 const PEER_FORMAT_LEVEL_MIN: u32 = 2;
@@ -41,7 +41,10 @@ impl Replica {
             return Some(Command::MemberList(members.clone()));
         }
         let level_of = |id| self.cluster.peer_status(id, |status| status.format_level);
-        let levels = peers.iter().map(|id| level_of(*id).unwrap_or(PEER_FORMAT_LEVEL_MIN));
+        // A member that has never started does not hold the others back: it has to be this new.
+        let has_started = |id| members.get(id).is_some_and(Member::has_published);
+        let assumed = |id| if has_started(id) { PEER_FORMAT_LEVEL_MIN } else { FORMAT_LEVEL };
+        let levels = peers.iter().map(|id| level_of(*id).unwrap_or(assumed(*id)));
         let level = levels.fold(FORMAT_LEVEL, u32::min);
         if level > state.format_level {
             return Some(Command::FormatLevel(level));

@@ -75,7 +75,8 @@ impl Replica {
         let queued = self.io.now();
         let deadline = queued + self.config.request_timeout();
         for (sequence, encoded) in commands {
-            let Some(Envelope { run, request, .. }) = Envelope::of(&encoded) else { continue };
+            let Some(envelope) = Envelope::of(&encoded) else { continue };
+            let Envelope { run, request, .. } = envelope;
             {
                 let mut peers = self.cluster.peers.borrow_mut();
                 let last = &mut peers.entry(from).or_default().forwarded;
@@ -85,17 +86,11 @@ impl Replica {
                 *last = (run, sequence);
             }
             match self.admit_forwarded(core, &encoded) {
-                Ok(command) => self.proposals.borrow_mut().push(Waiting {
-                    command,
-                    bytes: encoded.len(),
-                    encoded,
-                    scan_keys: 0,
-                    promise: None,
-                    source: Source::Peer(from),
-                    request,
-                    queued,
-                    deadline,
-                }),
+                Ok(command) => {
+                    let waiting = Waiting::new(command, envelope, encoded, queued);
+                    let source = Source::Peer(from);
+                    self.proposals.borrow_mut().push(Waiting { source, deadline, ..waiting });
+                }
                 Err(reason) => {
                     self.cluster.network.send(from, &Frame::Rejected(request, reason));
                 }
@@ -144,7 +139,9 @@ impl Replica {
     pub(in crate::replica) fn retry_lost(&self) {
         let lost = self.proposals.borrow_mut().take_lost();
         for mut waiting in lost.into_iter().rev() {
-            (waiting.request, waiting.encoded) = self.encode(&waiting.command);
+            let envelope = self.envelope(waiting.principal.clone());
+            waiting.request = envelope.request;
+            waiting.encoded = waiting.command.encode_with(Some(&envelope));
             self.proposals.borrow_mut().push_front(waiting);
             self.signals.turn.notify();
         }

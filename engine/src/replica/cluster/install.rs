@@ -183,6 +183,8 @@ impl Replica {
         let members = state.members.clone();
         core.replaced_revision = Some(self.state.borrow().mvcc.revision());
         self.state.borrow_mut().replace(state);
+        // The skipped entries may have changed a password.
+        self.tokens.borrow_mut().clear();
         self.learn_members(core, &members);
         self.proposals.borrow_mut().skip_to(core.applied);
         self.cluster.count(|counters| counters.snapshots_installed += 1);

@@ -99,8 +99,8 @@ fn a_truncated_command_is_rejected() {
 /// The envelope has a fixed layout, and leaves the command as it is.
 #[test]
 fn an_envelope_matches_golden_bytes() {
-    let user = Some(("u".to_owned(), 5));
-    let envelope = Envelope { origin: MemberId(1), run: 2, request: 3, time_ns: 4, user };
+    let principal = Principal::user("u".into(), 5);
+    let envelope = Envelope { origin: MemberId(1), run: 2, request: 3, time_ns: 4, principal };
     let command = Command::MemberChange(MemberChange::Promote(MemberId(6)));
     let bytes = command.encode_with(Some(&envelope));
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -110,12 +110,23 @@ fn an_envelope_matches_golden_bytes() {
     assert_eq!((Envelope::of(&bytes), Command::decode(bytes)), (Some(envelope), Ok(command)));
 }
 
+/// A client's command can never be mistaken for a member's own, whose permissions are not checked.
+#[test]
+fn every_principal_survives_its_encoding() {
+    let command = Command::Auth(auth::AuthChange::Disable);
+    for principal in [Principal::Anonymous, Principal::Server, Principal::user("u".into(), 0)] {
+        let envelope = Envelope { principal: principal.clone(), ..Envelope::default() };
+        let decoded = Command::decode_with_principal(command.encode_with(Some(&envelope)));
+        assert_eq!(decoded, Ok((command.clone(), principal)));
+    }
+}
+
 /// The error identifies the unknown version, kind or flags.
 #[test]
 fn an_unknown_header_is_refused() {
     for (bytes, text) in [
         ([3, 1, 0, 0], "command format 3, this build reads 2"),
-        ([1, 16, 0, 0], "command kind 16 is unknown"),
+        ([1, 17, 0, 0], "command kind 17 is unknown"),
         ([1, 1, 1, 0], "command flags 0x0001 are unknown"),
     ] {
         assert_eq!(Command::decode(Bytes::copy_from_slice(&bytes)), Err(text.to_owned()));

@@ -1,0 +1,157 @@
+//! The simple tokens that this member accepts.
+//!
+//! Tokens are issued through the Raft log, so that all members learn them, but they are not
+//! replicated state: each member expires them by its own clock, and forgets them when it restarts
+//! or installs a snapshot. A client then authenticates again, as it does with etcd.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringbolt_io::MonoTime;
+
+use super::AuthChange;
+use crate::limits::{TOKENS_MAX, TOKENS_SWEEP_MIN};
+use crate::types::RaftIndex;
+
+/// The SHA-256 hash of a token's secret. The secret itself is in no entry and no file.
+pub type TokenDigest = [u8; 32];
+
+struct Token {
+    user: Arc<str>,
+    digest: TokenDigest,
+    last_used: MonoTime,
+}
+
+/// The valid tokens, by the index of the entry that issued each.
+pub struct TokenTable {
+    ttl: Duration,
+    tokens: BTreeMap<RaftIndex, Token>,
+    /// Expired tokens are removed when the table has grown to this size.
+    sweep_at: usize,
+}
+
+impl TokenTable {
+    /// An empty table whose tokens expire `ttl` after their last use.
+    #[must_use]
+    pub fn new(ttl: Duration) -> TokenTable {
+        TokenTable { ttl, tokens: BTreeMap::new(), sweep_at: TOKENS_SWEEP_MIN }
+    }
+
+    /// The user to whom the entry at `index` issued this token, if it is still valid. Its lifetime
+    /// starts anew.
+    pub fn use_token(
+        &mut self,
+        index: RaftIndex,
+        digest: &TokenDigest,
+        now: MonoTime,
+    ) -> Option<Arc<str>> {
+        let token = self.tokens.get_mut(&index)?;
+        // Comparing hashes needs no constant time: a matching prefix tells nothing of the secret.
+        if token.digest != *digest || now.since(token.last_used) > self.ttl {
+            return None;
+        }
+        token.last_used = now;
+        Some(token.user.clone())
+    }
+
+    /// Issues or invalidates tokens, after `change` was applied successfully at `index`.
+    pub fn on_applied(&mut self, index: RaftIndex, change: &AuthChange, now: MonoTime) {
+        match change {
+            AuthChange::Authenticate { user, token, .. } => {
+                if self.tokens.len() >= self.sweep_at {
+                    self.sweep(now);
+                }
+                let token = Token { user: user.as_str().into(), digest: *token, last_used: now };
+                self.tokens.insert(index, token);
+            }
+            AuthChange::UserDelete { user } | AuthChange::UserChangePassword { user, .. } => {
+                self.tokens.retain(|_, token| *token.user != **user);
+            }
+            AuthChange::Disable => self.clear(),
+            _ => {}
+        }
+    }
+
+    /// Invalidates all tokens.
+    pub fn clear(&mut self) {
+        self.tokens.clear();
+    }
+
+    /// Removes the expired tokens, and the least recently used ones if the table is nearly full.
+    fn sweep(&mut self, now: MonoTime) {
+        self.tokens.retain(|_, token| now.since(token.last_used) <= self.ttl);
+        let excess = self.tokens.len().saturating_sub(TOKENS_MAX / 8 * 7);
+        if excess > 0 {
+            let mut uses: Vec<_> = self.tokens.iter().map(|(at, it)| (it.last_used, *at)).collect();
+            for (_, index) in uses.select_nth_unstable(excess).0 {
+                self.tokens.remove(index);
+            }
+        }
+        self.sweep_at = (2 * self.tokens.len()).clamp(TOKENS_SWEEP_MIN, TOKENS_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TTL: Duration = Duration::from_secs(300);
+
+    fn at(seconds: u64) -> MonoTime {
+        MonoTime(0) + Duration::from_secs(seconds)
+    }
+
+    fn issue(table: &mut TokenTable, index: u64, user: &str, seconds: u64) {
+        let change = AuthChange::Authenticate { user: user.into(), revision: 1, token: [7; 32] };
+        table.on_applied(RaftIndex(index), &change, at(seconds));
+    }
+
+    fn user(table: &mut TokenTable, index: u64, seconds: u64) -> Option<String> {
+        table.use_token(RaftIndex(index), &[7; 32], at(seconds)).map(|name| name.to_string())
+    }
+
+    /// Each use starts the lifetime anew, but a failed attempt does not.
+    #[test]
+    fn a_token_expires_after_its_last_use() {
+        let mut table = TokenTable::new(TTL);
+        issue(&mut table, 5, "ada", 0);
+        assert_eq!(user(&mut table, 5, 300).as_deref(), Some("ada"));
+        assert_eq!(user(&mut table, 5, 600).as_deref(), Some("ada"));
+        assert_eq!(user(&mut table, 6, 600), None);
+        assert_eq!(table.use_token(RaftIndex(5), &[8; 32], at(800)), None);
+        assert_eq!(user(&mut table, 5, 901), None);
+    }
+
+    /// A new password and a deletion end that user's tokens, and disabling auth ends all.
+    #[test]
+    fn changes_invalidate_tokens() {
+        let password =
+            AuthChange::UserChangePassword { user: "a".into(), password_hash: "".into() };
+        let rows = [
+            (password, [false, true]),
+            (AuthChange::UserDelete { user: "b".into() }, [true, false]),
+            (AuthChange::Disable, [false, false]),
+            (AuthChange::RoleDelete { role: "a".into() }, [true, true]),
+        ];
+        for (change, are_valid) in rows {
+            let mut table = TokenTable::new(TTL);
+            issue(&mut table, 1, "a", 0);
+            issue(&mut table, 2, "b", 0);
+            table.on_applied(RaftIndex(3), &change, at(0));
+            assert_eq!([1, 2].map(|index| user(&mut table, index, 0).is_some()), are_valid);
+        }
+    }
+
+    /// Clients that log in for every request must not push out a token that is in use.
+    #[test]
+    fn a_full_table_drops_the_least_recently_used() {
+        let mut table = TokenTable::new(TTL);
+        let full = TOKENS_MAX as u64;
+        (1..=full).for_each(|index| issue(&mut table, index, "a", 0));
+        assert!(user(&mut table, 1, 1).is_some());
+        issue(&mut table, full + 1, "a", 1);
+        assert_eq!(table.tokens.len(), TOKENS_MAX / 8 * 7 + 1);
+        assert_eq!([1, 2].map(|index| user(&mut table, index, 2).is_some()), [true, false]);
+    }
+}
