@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use ringbolt_io::Io;
 use ringbolt_io::bulk::BulkWriter;
@@ -15,6 +16,7 @@ use crate::limits::{CHECKPOINT_CHUNK_BYTES_MAX, CHECKPOINT_PIECE_BYTES_MAX};
 
 /// A checkpoint being written. Recovery ignores its file until `finish` has renamed it.
 pub struct Writer {
+    io: Io,
     bulk: BulkWriter,
     file: String,
     chunks: u64,
@@ -23,7 +25,7 @@ pub struct Writer {
 }
 
 /// A finished, durable checkpoint.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Written {
     /// The file name within the checkpoint directory.
     pub file: String,
@@ -31,6 +33,8 @@ pub struct Written {
     pub root: u64,
     /// The file size.
     pub bytes: u64,
+    /// The time to write the last buffers, sync the file and rename it.
+    pub sync_time: Duration,
 }
 
 impl Writer {
@@ -53,7 +57,7 @@ impl Writer {
             let _ = bulk.discard().await;
             return Err(error);
         }
-        Ok(Writer { bulk, file, chunks: 0, bytes: 0, root: initial_root(&bytes) })
+        Ok(Writer { io: io.clone(), bulk, file, chunks: 0, bytes: 0, root: initial_root(&bytes) })
     }
 
     /// Appends one payload to `section`. `load` returns the same payloads in the same order.
@@ -96,7 +100,7 @@ impl Writer {
     /// # Errors
     /// An I/O error. `remove_stale` removes any file that is left.
     pub async fn finish(self) -> io::Result<Written> {
-        let Writer { mut bulk, file, chunks, bytes, root } = self;
+        let Writer { io, mut bulk, file, chunks, bytes, root } = self;
         let end = Footer { chunks, bytes, root }.encode();
         let written = async {
             bulk.write(&encode_chunk_header(None, false, &end)).await?;
@@ -106,8 +110,9 @@ impl Writer {
             let _ = bulk.discard().await;
             return Err(error);
         }
+        let start = io.now();
         let bytes = bulk.finish().await?;
-        Ok(Written { file, root, bytes })
+        Ok(Written { file, root, bytes, sync_time: io.now().since(start) })
     }
 
     /// Abandons the checkpoint and removes its file.

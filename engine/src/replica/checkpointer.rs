@@ -294,14 +294,14 @@ impl Checkpointer {
                 return Err(error);
             }
         };
-        let Completed { written: Written { file, bytes, .. }, index, took } = completed;
+        let Completed { written: Written { file, bytes, sync_time, .. }, index, took } = completed;
         // The previous checkpoint's file becomes the reserve for the next one.
         let previous = self.last_file.replace(Some((file.clone(), bytes)));
         let previous = previous.map(|(file, bytes)| (self.directory.join(file), bytes));
         wal.return_reserve(previous.as_ref().map(|(path, bytes)| (path.as_path(), *bytes))).await;
         self.remove_others(wal, &file).await;
         tracing::info!(file, bytes, index = index.0, ?took, "checkpoint written");
-        Ok(Some(Observation::Checkpoint { bytes, took }))
+        Ok(Some(Observation::Checkpoint { bytes, took, sync_time }))
     }
 
     /// Waits until no checkpoint is being written or received.

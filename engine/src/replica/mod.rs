@@ -169,8 +169,8 @@ pub struct Status {
     pub leader_changes: u64,
     /// Snapshots from the leader that this process has installed.
     pub snapshots_installed: u64,
-    /// Heartbeats that could not be queued for a peer.
-    pub heartbeat_send_failures: u64,
+    /// Heartbeats that left this leader more than two intervals after the previous ones.
+    pub late_heartbeats: u64,
     /// Learners that became voters while this process was the leader.
     pub learners_promoted: u64,
     /// Linearizable reads that timed out without a read index.
@@ -388,7 +388,7 @@ impl Replica {
             is_recovering: view.is_recovering,
             leader_changes: counters.leader_changes,
             snapshots_installed: counters.snapshots_installed,
-            heartbeat_send_failures: counters.heartbeat_send_failures,
+            late_heartbeats: counters.late_heartbeats,
             learners_promoted: counters.learners_promoted,
             read_index_failures: self.reads.borrow().timed_out,
             is_leader: view.is_leader && view.commit_in_term,

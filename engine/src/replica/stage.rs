@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ringbolt_io::MonoTime;
 
+use crate::error::Reason;
 use crate::types::MemberId;
 
 /// The times at which one proposal reached each stage.
@@ -73,11 +74,19 @@ pub enum Observation {
         /// The time until it was installed and durable.
         took: Duration,
     },
+    /// The file of a received snapshot was made durable in this time.
+    SnapshotSynced(Duration),
     /// A checkpoint was written.
     Checkpoint {
         /// The size of the file.
         bytes: u64,
         /// The time from the start until the checkpoint record was durable in the WAL.
         took: Duration,
+        /// The part of that time that made the file durable.
+        sync_time: Duration,
     },
+    /// This member has refused to promote a learner.
+    PromotionRefused(Reason),
+    /// The leader has proposed to revoke an expired lease.
+    LeaseExpired,
 }

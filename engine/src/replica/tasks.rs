@@ -6,8 +6,8 @@ use std::rc::Rc;
 use ringbolt_io::MonoTime;
 use ringbolt_io::local::Notify;
 
-use super::Replica;
 use super::proposals::Source;
+use super::{Observation, Replica};
 use crate::error::Reason;
 use crate::limits::{IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK, REVISIONS_RESERVED_BLOCK};
 use crate::types::Revision;
@@ -54,8 +54,13 @@ impl Replica {
             let alone = view.is_alone && view.is_leader;
             let interval = self.config.heartbeat_interval;
             let wait = if alone { interval * IDLE_TICKS } else { interval };
+            let start = self.io.now();
             self.io.sleep(wait).await;
             if !alone {
+                if view.is_leader && self.io.now().since(start) > 2 * interval {
+                    let followers = self.members().len().saturating_sub(1) as u64;
+                    self.cluster.count(|counters| counters.late_heartbeats += followers);
+                }
                 self.core.borrow_mut().ticks += 1;
                 self.signals.turn.notify();
                 self.tick_peers();
@@ -120,6 +125,7 @@ impl Replica {
         while let Some((id, command)) = lessor.next_revocation(&state, &regranted) {
             match self.submit_internal(command, Source::Leader) {
                 Ok(receipt) => {
+                    self.observe(&Observation::LeaseExpired);
                     let (replica, completed) = (self.clone(), completed.clone());
                     self.io.spawn("replica-revoke", async move {
                         // An error can be ignored: a lease that still exists expires again.

@@ -27,7 +27,7 @@ pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
     server(&mut out, metrics, replica, &status);
     proposals(&mut out, metrics, &status);
     let peers = replica.peers();
-    raft(&mut out, &status, &peers);
+    raft(&mut out, metrics, &status, &peers);
     metrics.peers.write(&mut out, status.member_id, &peers);
     store(&mut out, metrics, &status);
     let removed = replica.state().mvcc.removed_count();
@@ -54,16 +54,6 @@ fn counter(out: &mut Exposition, name: &'static str, help: &'static str, value: 
 fn histogram(out: &mut Exposition, name: &'static str, help: &'static str, from: &Histogram) {
     let buckets = from.snapshot();
     out.histogram(name, help, &[], buckets);
-}
-
-/// Writes one of etcd's histograms that never has an observation here.
-fn empty_histogram(
-    out: &mut Exposition,
-    name: &'static str,
-    help: &'static str,
-    (first, count): (f64, usize),
-) {
-    histogram(out, name, help, &Histogram::exponential(first, 2.0, count));
 }
 
 fn flag(value: bool) -> f64 {
@@ -147,13 +137,17 @@ fn proposals(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     counter(out, "etcd_server_slow_apply_total", "Slow reads and slow apply batches.", slow);
 }
 
-fn raft(out: &mut Exposition, status: &Status, peers: &[PeerStatus]) {
+fn raft(out: &mut Exposition, metrics: &Metrics, status: &Status, peers: &[PeerStatus]) {
     let name = "etcd_server_leader_changes_seen_total";
     counter(out, name, "Changes of leader seen.", status.leader_changes);
     let name = "etcd_server_heartbeat_send_failures_total";
-    counter(out, name, "Heartbeats that could not be sent.", status.heartbeat_send_failures);
+    counter(out, name, "Heartbeats that this leader sent late.", status.late_heartbeats);
     let name = "etcd_server_learner_promote_successes";
     counter(out, name, "Learners this leader promoted.", status.learners_promoted);
+    for (reason, count) in metrics.refused_promotions.borrow().iter() {
+        let (name, help) = ("etcd_server_learner_promote_failures", "Refused promotions.");
+        out.value(Kind::Counter, name, help, &[("Reason", reason)], float(*count));
+    }
     let name = "etcd_server_read_indexes_failed_total";
     counter(out, name, "Failed ReadIndex requests.", status.read_index_failures);
     // A ReadIndex fails only by timing out, which etcd counts as slow.
@@ -191,10 +185,6 @@ fn store(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     gauge(out, "etcd_debugging_mvcc_compact_revision", "The compacted revision.", compacted);
     let live = float(status.keys_count);
     gauge(out, "etcd_debugging_mvcc_keys_total", "Keys that exist.", live);
-    let name = "etcd_mvcc_hash_duration_seconds";
-    empty_histogram(out, name, "Duration of Hash; not measured.", (0.01, 15));
-    let name = "etcd_mvcc_hash_rev_duration_seconds";
-    empty_histogram(out, name, "Duration of HashKV; not measured.", (0.01, 15));
 }
 
 fn disk(out: &mut Exposition, metrics: &Metrics, status: &Status) {
@@ -212,20 +202,13 @@ fn disk(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     histogram(out, name, "Time to apply one batch of entries.", &stages.turn_apply);
     let name = "etcd_disk_backend_snapshot_duration_seconds";
     histogram(out, name, "Time to write a checkpoint.", &stages.checkpoint);
-    let name = "etcd_disk_backend_defrag_duration_seconds";
-    empty_histogram(
-        out,
-        name,
-        "Duration of defragmentation, which Ringbolt does not need.",
-        (0.1, 13),
-    );
     gauge(out, "etcd_disk_defrag_inflight", "1 during a defrag.", 0.0);
     let name = "etcd_snap_db_fsync_duration_seconds";
-    empty_histogram(out, name, "Time to sync a received snapshot; not measured.", (0.001, 14));
+    histogram(out, name, "Time to sync a received snapshot.", &stages.snapshot_sync);
     let name = "etcd_snap_db_save_total_duration_seconds";
     histogram(out, name, "Time to receive and store a snapshot.", &stages.snapshot_save);
     let name = "etcd_snap_fsync_duration_seconds";
-    empty_histogram(out, name, "Time to sync a snapshot file; not measured.", (0.001, 14));
+    histogram(out, name, "Time to sync a checkpoint.", &stages.checkpoint_sync);
     let bytes = stages.checkpoint_bytes.get();
     counter(out, "ringbolt_checkpoint_bytes_total", "Bytes of checkpoints written.", bytes);
     wal(out, status);
@@ -308,6 +291,8 @@ fn leases(out: &mut Exposition, metrics: &Metrics) {
     counter(out, "etcd_debugging_lease_revoked_total", help, revoked);
     let renewed = rpcs.sent(LEASE, "LeaseKeepAlive");
     counter(out, "etcd_debugging_lease_renewed_total", "Keep-alive responses sent.", renewed);
+    let name = "etcd_debugging_server_lease_expired_total";
+    counter(out, name, "Leases that expired on this leader.", metrics.expired_leases.get());
 }
 
 fn health(out: &mut Exposition, metrics: &Metrics) {

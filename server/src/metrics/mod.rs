@@ -12,11 +12,13 @@ mod peers;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringbolt_engine::Reason;
 use ringbolt_engine::replica::{Observation, Replica};
 use ringbolt_engine::watch::Hub;
 use ringbolt_proto::etcdserverpb::TxnResponse;
@@ -27,7 +29,7 @@ use crate::config::Config;
 use crate::config::gates::Gates;
 use crate::config::keyspace::{Fsync, Keyspace};
 use crate::limits::SLOW_WAL_WRITE;
-use crate::log;
+use crate::{error, log};
 use counter::{Counter, Histogram};
 use peers::{PeerMetrics, Timing};
 use rpc::RpcMetrics;
@@ -92,6 +94,9 @@ pub struct Metrics {
     pub keys: Rc<KeyCounts>,
     stages: Stages,
     peers: PeerMetrics,
+    /// Refused promotions of learners, by the label of their reason.
+    refused_promotions: RefCell<BTreeMap<Cow<'static, str>, u64>>,
+    expired_leases: Counter,
     health: [Counter; 2],
     /// For each check: the failures, the successes, and whether the last run succeeded.
     checks: RefCell<BTreeMap<CheckName, (u64, u64, bool)>>,
@@ -126,6 +131,15 @@ fn warn_if_slow_disk(took: Duration) {
     }
 }
 
+/// etcd's label for a refused promotion. For two reasons it is not the text that the client gets.
+fn promotion_label(reason: Reason) -> Cow<'static, str> {
+    match reason {
+        Reason::MemberNotFound => "membership: ID not found".into(),
+        Reason::MemberNotLearner => "membership: can only promote a learner member".into(),
+        _ => error::status_of(reason).message,
+    }
+}
+
 /// Latencies of the stages of a write, as the replica reports them.
 struct Stages {
     queued: Histogram,
@@ -134,8 +148,10 @@ struct Stages {
     wal_write: Histogram,
     turn_apply: Histogram,
     checkpoint: Histogram,
+    checkpoint_sync: Histogram,
     checkpoint_bytes: Counter,
     snapshot_save: Histogram,
+    snapshot_sync: Histogram,
     slow_applies: Counter,
     /// Apply latencies by operation name and success.
     entries: RefCell<BTreeMap<(&'static str, bool), Histogram>>,
@@ -161,8 +177,10 @@ impl Metrics {
             wal_write: disk(),
             turn_apply: disk(),
             checkpoint: Histogram::exponential(0.01, 2.0, 17),
+            checkpoint_sync: disk(),
             checkpoint_bytes: Counter::default(),
             snapshot_save: Histogram::exponential(0.1, 2.0, 10),
+            snapshot_sync: disk(),
             slow_applies: Counter::default(),
             entries: RefCell::default(),
         };
@@ -172,6 +190,8 @@ impl Metrics {
             keys: Rc::new(KeyCounts::default()),
             stages,
             peers: PeerMetrics::default(),
+            refused_promotions: RefCell::default(),
+            expired_leases: Counter::default(),
             health: Default::default(),
             checks: RefCell::default(),
             scrapes: Counter::default(),
@@ -228,10 +248,17 @@ impl Metrics {
                     metrics.peers.observe(*peer, Timing::SnapshotReceive, *bytes, *took);
                     stages.snapshot_save.observe_time(*took);
                 }
-                Observation::Checkpoint { bytes, took } => {
+                Observation::SnapshotSynced(took) => stages.snapshot_sync.observe_time(*took),
+                Observation::Checkpoint { bytes, took, sync_time } => {
                     stages.checkpoint.observe_time(*took);
+                    stages.checkpoint_sync.observe_time(*sync_time);
                     stages.checkpoint_bytes.add(*bytes);
                 }
+                Observation::PromotionRefused(reason) => {
+                    let mut counts = metrics.refused_promotions.borrow_mut();
+                    *counts.entry(promotion_label(*reason)).or_default() += 1;
+                }
+                Observation::LeaseExpired => metrics.expired_leases.increment(),
             }
         });
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringbolt_proto::method::{METHODS, Method, Mode};
+use ringbolt_proto::method::{METHODS, Method, Mode, Name};
 
 use super::Metrics;
 use super::counter::{Counter, Histogram};
@@ -39,6 +39,20 @@ pub const CODES: [&str; 17] = [
 const UNKNOWN_VERSION: &str = "unknown";
 const HANDLING_BOUNDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
+/// The maintenance calls that have a histogram of their own in etcd: the method, the family, its
+/// help, its first bound and its number of buckets.
+const MAINTENANCE: [(Name, &str, &str, f64, usize); 3] = [
+    (Name::Hash, "etcd_mvcc_hash_duration_seconds", "Duration of Hash.", 0.01, 15),
+    (Name::HashKV, "etcd_mvcc_hash_rev_duration_seconds", "Duration of HashKV.", 0.01, 15),
+    (
+        Name::Defragment,
+        "etcd_disk_backend_defrag_duration_seconds",
+        "Duration of Defragment.",
+        0.1,
+        13,
+    ),
+];
+
 /// The call metrics of all methods, for one keyspace on one shard.
 pub struct RpcMetrics {
     methods: Vec<MethodMetrics>,
@@ -50,6 +64,8 @@ pub struct RpcMetrics {
     sent_bytes: Counter,
     /// Internal latency of ranges: failed, succeeded.
     range: [Histogram; 2],
+    /// Latency of the successful calls of each row of [`MAINTENANCE`].
+    maintenance: [Histogram; 3],
     extensive: bool,
 }
 
@@ -103,6 +119,8 @@ impl RpcMetrics {
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
             range: pair(0.0001, 20),
+            maintenance: MAINTENANCE
+                .map(|(.., first, count)| Histogram::exponential(first, 2.0, count)),
             extensive,
         }
     }
@@ -130,7 +148,8 @@ impl RpcMetrics {
         }
         self.received_bytes.add(other.received_bytes.get());
         self.sent_bytes.add(other.sent_bytes.get());
-        for (own, other) in self.range.iter().zip(&other.range) {
+        let maintenance = self.maintenance.iter().zip(&other.maintenance);
+        for (own, other) in self.range.iter().zip(&other.range).chain(maintenance) {
             own.merge(other);
         }
     }
@@ -145,7 +164,7 @@ impl RpcMetrics {
         self.clients.borrow_mut().clear();
         self.received_bytes.reset();
         self.sent_bytes.reset();
-        self.range.iter().for_each(Histogram::reset);
+        self.range.iter().chain(&self.maintenance).for_each(Histogram::reset);
     }
 
     /// Updates the counters of the event's method.
@@ -175,6 +194,10 @@ impl RpcMetrics {
                 }
                 if method.method == "Range" {
                     self.range[succeeded].observe_time(*took);
+                }
+                let row = MAINTENANCE.iter().position(|row| row.0 == method.name);
+                if let Some(row) = row.filter(|_| *code == Code::Ok) {
+                    self.maintenance[row].observe_time(*took);
                 }
             }
         }
@@ -244,6 +267,9 @@ impl RpcMetrics {
         }
         let help = "Time from the arrival of a range request to its response.";
         write_pair(out, "etcd_server_range_duration_seconds", help, None, &self.range);
+        for ((_, name, help, ..), histogram) in MAINTENANCE.into_iter().zip(&self.maintenance) {
+            out.histogram(name, help, &[], histogram.snapshot());
+        }
         for (version, (unary, stream)) in self.clients.borrow().iter() {
             for (kind, count) in [("stream", *stream), ("unary", *unary)] {
                 if count > 0 {

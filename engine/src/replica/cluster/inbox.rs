@@ -214,11 +214,9 @@ impl Replica {
     /// Sends Raft's messages.
     pub(in crate::replica) fn send_messages(&self, core: &mut Core, messages: Vec<Message>) {
         for message in messages {
-            let (to, kind) = (message.to, message.kind);
+            let to = message.to;
             if !self.cluster.network.send(MemberId(to), &Frame::Raft(message)) {
                 core.node.report_unreachable(to);
-                let is_heartbeat = u64::from(kind == MessageKind::Heartbeat);
-                self.cluster.count(|counters| counters.heartbeat_send_failures += is_heartbeat);
             }
         }
     }

@@ -116,7 +116,7 @@ impl Replica {
     ) -> Result<(State, Written, u64), String> {
         if self.config.mode == Mode::Memory {
             let (state, bytes) = self.import(header, connection, None).await?;
-            return Ok((state, Written { file: String::new(), root: 0, bytes: 0 }, bytes));
+            return Ok((state, Written::default(), bytes));
         }
         let reserve = wal.take_reserve().await;
         let result = async {
@@ -127,6 +127,7 @@ impl Replica {
             match self.import(header, connection, Some(&mut writer)).await {
                 Ok((state, bytes)) => {
                     let written = writer.finish().await.map_err(|error| error_text(&error))?;
+                    self.observe(&Observation::SnapshotSynced(written.sync_time));
                     Ok((state, written, bytes))
                 }
                 Err(error) => {

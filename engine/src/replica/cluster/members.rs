@@ -14,7 +14,7 @@ use crate::limits::{BOOTSTRAP_RETRY, PEER_HEALTH_INTERVAL};
 use crate::peer::Reference;
 use crate::replica::proposals::Waiting;
 use crate::replica::turn::Core;
-use crate::replica::{Bootstrap, Replica};
+use crate::replica::{Bootstrap, Observation, Replica};
 use crate::state::members::added_member_id;
 use crate::state::{Command, ConfState, Member, MemberChange, Members, Reply};
 use crate::types::MemberId;
@@ -74,11 +74,17 @@ impl Replica {
             return Err(Reason::FollowsDefault.into());
         }
         if self.config.cluster.strict_reconfig_check {
-            self.check_quorum_after(&change)?;
+            self.check_quorum_after(&change).inspect_err(|why| self.on_refused(&change, *why))?;
         }
         match self.propose(Command::MemberChange(change)).await? {
             Reply::Members(members) => Ok(*members),
             other => unreachable!("a membership change returned {other:?}"),
+        }
+    }
+
+    fn on_refused(&self, change: &MemberChange, reason: Reason) {
+        if matches!(change, MemberChange::Promote(_)) {
+            self.observe(&Observation::PromotionRefused(reason));
         }
     }
 
@@ -132,7 +138,10 @@ impl Replica {
             let Command::MemberChange(change) = &waiting.command else { continue };
             match self.check_on_leader(core, change) {
                 Ok(()) => return Some(waiting),
-                Err(reason) => self.refuse(waiting, reason),
+                Err(reason) => {
+                    self.on_refused(change, reason);
+                    self.refuse(waiting, reason);
+                }
             }
         }
         None

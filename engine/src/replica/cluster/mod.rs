@@ -76,7 +76,7 @@ pub(super) struct Counters {
     leader: (u64, u64),
     pub(super) leader_changes: u64,
     pub(super) snapshots_installed: u64,
-    pub(super) heartbeat_send_failures: u64,
+    pub(super) late_heartbeats: u64,
     pub(super) learners_promoted: u64,
 }
 
@@ -117,7 +117,7 @@ impl Cluster {
         }
     }
 
-    fn count(&self, change: impl FnOnce(&mut Counters)) {
+    pub(super) fn count(&self, change: impl FnOnce(&mut Counters)) {
         let mut counters = self.counters.get();
         change(&mut counters);
         self.counters.set(counters);
