@@ -5,7 +5,8 @@
 PATIENCE=${PATIENCE:-60} # seconds; it detects hangs, not slowness
 PIDS=()
 FLAGS=() # for every member; {n} stands for its number
-PEERS_OVER=tcp
+CLIENT_SCHEME=http # with https, etcdctl takes its files from ETCDCTL_CACERT, _CERT and _KEY
+PEERS_OVER=tcp     # or unix, or tls
 BIN=$(realpath "$BIN")
 
 show_logs_and_clean_up() {
@@ -19,10 +20,16 @@ show_logs_and_clean_up() {
 }
 trap show_logs_and_clean_up EXIT
 
-client_url() { echo "http://127.0.0.1:$((CLIENT_PORT + 2 * $1))"; }
+client_url() { echo "$CLIENT_SCHEME://127.0.0.1:$((CLIENT_PORT + 2 * $1))"; }
 
-peer_url() { # etcd takes a socket's path only in the form host:port, relative to its directory
-    if [ $PEERS_OVER = unix ]; then echo "unix://peer:$1"; else echo "http://127.0.0.1:$((CLIENT_PORT + 2 * $1 + 1))"; fi
+peer_port() { echo $((CLIENT_PORT + 2 * $1 + 1)); }
+
+peer_url() {
+    case $PEERS_OVER in
+        unix) echo "unix://peer:$1" ;; # etcd takes a socket's path only as host:port, relative to its directory
+        tls) echo "https://127.0.0.1:$(peer_port "$1")" ;;
+        *) echo "http://127.0.0.1:$(peer_port "$1")" ;;
+    esac
 }
 
 endpoints() { # endpoints N...
@@ -35,17 +42,23 @@ initial_cluster() { # initial_cluster N...
     for n in "$@"; do echo "m$n=$(peer_url "$n")"; done | paste -sd,
 }
 
-launch() { # launch N [flags]: does not wait; the log holds this start alone
+spawn() { # spawn N COMMAND...: does not wait; the log holds this start alone
     local n=$1
     shift
     mkdir -p "$WORK/m$n"
     [ ! -f "$WORK/m$n/log" ] || cat "$WORK/m$n/log" >>"$WORK/m$n/log.earlier"
     : >"$WORK/m$n/log"
-    env -C "$WORK" "$BIN" --name="m$n" --data-dir="$WORK/m$n/data" \
+    env -C "$WORK" "$@" >>"$WORK/m$n/log" 2>&1 &
+    PIDS[n]=$!
+}
+
+launch() { # launch N [flags]
+    local n=$1
+    shift
+    spawn "$n" "$BIN" --name="m$n" --data-dir="$WORK/m$n/data" \
         --listen-client-urls="$(client_url "$n")" --advertise-client-urls="$(client_url "$n")" \
         --listen-peer-urls="$(peer_url "$n")" --initial-advertise-peer-urls="$(peer_url "$n")" \
-        "${FLAGS[@]//'{n}'/$n}" "$@" >>"$WORK/m$n/log" 2>&1 &
-    PIDS[n]=$!
+        "${FLAGS[@]//'{n}'/$n}" "$@"
 }
 
 is_running() { kill -0 "${PIDS[$1]}" 2>/dev/null; }
@@ -147,6 +160,12 @@ find_leader() { # find_leader N...: sets LEADER
 }
 
 await_leader() { wait_for "$PATIENCE" "a leader among $*" find_leader "$@"; }
+
+try_to_lead() { # try_to_lead N MEMBER...: the leader is among the members
+    leads "$1" || "$ETCDCTL" --endpoints="$(endpoints "${@:2}")" move-leader "$(id_of "$1" "$1")"
+}
+
+make_leader() { wait_for "$PATIENCE" "m$1 to lead" try_to_lead "$@"; } # make_leader N MEMBER...
 
 listed() { at "$1" member list | grep -F ", $(peer_url "$2"), "; } # listed AT N: that member's row
 
