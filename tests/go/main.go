@@ -7,6 +7,7 @@
 //	client stall  -endpoint URL -pid PID            lists of 1 GB that nobody reads on
 //	client fill   -endpoint URL -noted FILE -rounds N  overwrites 16 MB N times on a full disk
 //	client holds  -endpoint URL -noted FILE         what fill noted is there
+//	client traffic -endpoint URL,URL -noted FILE    writes through each member until SIGTERM
 package main
 
 import (
@@ -31,11 +32,15 @@ func main() {
 	rounds := flags.Int("rounds", 10, "crash, failover: how many faults")
 	members := flags.Int("members", 3, "failover: size of the cluster; each member takes one port")
 	seed := flags.Int64("seed", time.Now().UnixNano(), "crash, failover: seed of the load")
-	endpoint := flags.String("endpoint", "", "stall, fill, holds: a running server")
+	endpoint := flags.String("endpoint", "", "stall, fill, holds: a running server; traffic: several")
 	pid := flags.Int("pid", 0, "stall: its process")
 	timed := flags.Bool("timed", true, "stall: judge the latency of other clients too; failover: and gaps between renewals")
-	noted := flags.String("noted", "", "fill, holds: file of what was acknowledged")
+	noted := flags.String("noted", "", "fill, holds, traffic: file of what was acknowledged")
 	only := flags.String("only", "", "checks: only those whose name contains this")
+	var load traffic
+	flags.StringVar(&load.tlsDirectory, "tls", "", "traffic: directory of ca.crt, tls.crt and tls.key")
+	flags.StringVar(&load.user, "user", "", "traffic: name:password, for when authentication is on")
+	flags.BoolVar(&load.strict, "strict", false, "traffic: no call may fail, and no connection may be closed")
 	_ = flags.Parse(os.Args[2:])
 
 	switch os.Args[1] {
@@ -45,6 +50,8 @@ func main() {
 		os.Exit(runFill(*endpoint, *noted, *rounds))
 	case "holds":
 		os.Exit(runHolds(*endpoint, *noted))
+	case "traffic":
+		os.Exit(load.run(strings.Split(*endpoint, ","), *noted))
 	}
 	// Servers end with the thread that starts them, so it must be the one that stays.
 	runtime.LockOSThread()

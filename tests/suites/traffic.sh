@@ -1,0 +1,38 @@
+#!/usr/bin/env bash
+# Load on members 1 to 3 while a suite operates on them (tests/go/traffic.go). Sourced after
+# members.sh and `build_client`.
+
+start_traffic() { # start_traffic [OPTION...]
+    touch "$WORK/acknowledged"
+    "$WORK/client" traffic -endpoint "$(endpoints 1 2 3)" -noted "$WORK/acknowledged" "$@" &
+    TRAFFIC_PID=$!
+}
+
+has_progressed() { # has_progressed SINCE N...: each writer of these members, after that many lines
+    local n kind
+    kill -0 "$TRAFFIC_PID" || return 0
+    for n in "${@:2}"; do
+        for kind in kept fresh; do
+            [ "$(tail -n "+$(($1 + 1))" "$WORK/acknowledged" | grep -c "^traffic/$n/$kind/")" -ge 5 ] || return 1
+        done
+    done
+}
+
+await_traffic() { # await_traffic N...: every writer of these members makes five more writes
+    wait_for "$PATIENCE" "traffic through members $*" has_progressed "$(wc -l <"$WORK/acknowledged")" "$@"
+    kill -0 "$TRAFFIC_PID" 2>/dev/null || fail "the traffic has ended with the error above"
+}
+
+stop_traffic() {
+    kill -TERM "$TRAFFIC_PID"
+    wait "$TRAFFIC_PID" || fail "the traffic has ended with the error above"
+}
+
+expect_traffic_stored() { # expect_traffic_stored N...: after stop_traffic
+    local n
+    for n in "$@"; do
+        answer "$n" get traffic/ --prefix --keys-only | sort | comm -13 - <(sort "$WORK/acknowledged") >"$WORK/lost"
+        [ ! -s "$WORK/lost" ] || fail "m$n lacks acknowledged writes: $(head -n 5 "$WORK/lost" | xargs)"
+    done
+    expect_same_contents "$@"
+}
