@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
-# Lints the shell scripts with shellcheck and the Go packages with go vet. The scripts listed in
-# lint-exempt.txt are left out.
+# Lints shell with shellcheck (except the scripts in lint-exempt.txt), Python with Ruff, JavaScript
+# with ESLint and Go with go vet. The full tier adds the Java and Rust clients, whose linters need
+# long downloads and builds.
 set -euo pipefail
 source tests/suites/lib.sh
+source tests/clients/install.sh
 need shellcheck
 
 scripts=()
@@ -14,6 +16,37 @@ done < <(git ls-files --cached --others --exclude-standard | grep -vxFf tests/su
 [ ${#scripts[@]} -gt 0 ] || fail "no shell script was found: is this a git checkout?"
 shellcheck --external-sources "${scripts[@]}"
 echo "shellcheck: ${#scripts[@]} scripts"
+
+if use_python lint; then
+    git ls-files -z --cached --others --exclude-standard '*.py' |
+        xargs -0 "$VENV/bin/ruff" check --no-cache --quiet --config tests/clients/python/ruff.toml
+    echo "Ruff: Python"
+else
+    not_checked "Python; $MISSING"
+fi
+
+if use_node; then
+    env -C tests/clients/node "$NODE_PATH/.bin/eslint" --max-warnings=0
+    echo "ESLint: tests/clients/node"
+else
+    not_checked "JavaScript; $MISSING"
+fi
+
+if ! is_quick; then
+    if use_java; then
+        maven checkstyle:check -Dsources="$PWD/tests/clients/java"
+        echo "Checkstyle: tests/clients/java"
+    else
+        not_checked "Java; $MISSING"
+    fi
+    if use_rust; then
+        rustfmt --check --edition 2024 tests/clients/rust/src/main.rs
+        client_cargo clippy -- --deny warnings
+        echo "Clippy: tests/clients/rust"
+    else
+        not_checked "the Rust client; $MISSING"
+    fi
+fi
 
 use_go || exit 77
 while IFS= read -r module; do

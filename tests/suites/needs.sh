@@ -41,12 +41,26 @@ use_go() { # a Go that is new enough comes first in PATH; or says what is missin
 
 declare -A PACKAGE_OF=([cc]="gcc libc6-dev" [man]=man-db [xz]=xz-utils [go]=golang-go
     [mkfs.ext4]=e2fsprogs [mkfs.xfs]=xfsprogs [setpriv]=util-linux [unshare]=util-linux [etcdctl]=etcd-client
-    [umount]=mount [losetup]=mount [timeout]=coreutils [find]=findutils)
+    [umount]=mount [losetup]=mount [timeout]=coreutils [find]=findutils
+    [node]=nodejs [javac]=default-jdk-headless [mvn]=maven [protoc]=protobuf-compiler
+    [descriptor.proto]=libprotobuf-dev [initdb]=postgresql)
+
+# The programs of the newest of Debian's PostgreSQL servers, which are not in PATH.
+postgres_bin() { printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -n 1; }
+
+is_installed() { # is_installed NAME: a command, or one of the needs that are none
+    case $1 in
+        python3-venv) PATH=/usr/bin:$PATH python3 -c 'import ensurepip, venv' 2>/dev/null ;;
+        descriptor.proto) [ -f "/usr/include/google/protobuf/$1" ] || [ -f "/usr/local/include/google/protobuf/$1" ] ;;
+        initdb) [ -x "$(postgres_bin)/initdb" ] ;;
+        *) PATH=$PATH:/usr/sbin:/sbin command -v "$1" ;;
+    esac >/dev/null
+}
 
 packages_of() { # packages_of COMMAND...: Debian's packages of those that are missing
     local name
     for name in "$@"; do
-        PATH=$PATH:/usr/sbin:/sbin command -v "$name" >/dev/null || echo "${PACKAGE_OF[$name]:-$name}"
+        is_installed "$name" || echo "${PACKAGE_OF[$name]:-$name}"
     done | xargs
 }
 

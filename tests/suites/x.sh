@@ -6,10 +6,13 @@ source tests/suites/needs.sh
 source tests/suites/tier.sh
 
 SUITES=(unit lint sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
-    admin cluster failover powercut seccomp keyspaces controlplane kubeha figures)
+    admin cluster failover rotation upgrade libraries patroni powercut seccomp keyspaces controlplane
+    kubeha kubeadm figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
 QUICK_SUITES=(unit lint sim compare client compat package h2spec hostile badinput corruption crash admin
     cluster failover)
+# What only one suite needs, and set-up installs only for it.
+declare -A NEEDS_OF=([libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb)
 RESULTS=${RESULTS_DIR:-target/results}
 BIN=target/server/ringbolt
 
@@ -31,9 +34,14 @@ setup() { # what a build needs
     not_older "$least" "$version" || die "Rust is $version; $least or newer is needed: rustup update stable"
 }
 
-setup_tests() { # what the suites need beyond that; a suite whose needs are not met says so itself
-    local missing
-    missing=$(packages_of curl openssl g++ perl mkfs.ext4 mkfs.xfs setpriv mount etcdctl shellcheck man xz)
+setup_tests() { # setup_tests [SUITE...]: what suites need beyond that; one whose needs are not met says so
+    local missing name
+    missing=$(packages_of curl openssl g++ perl mkfs.ext4 mkfs.xfs setpriv mount etcdctl shellcheck man xz \
+        python3-venv node npm)
+    for name in "$@"; do
+        # shellcheck disable=SC2086
+        missing="$missing $(packages_of ${NEEDS_OF[$name]:-})"
+    done
     go_serves "$PEERS_DIR/go/bin/go" || missing="$missing $(packages_of go)"
     missing=$(echo "$missing" | xargs)
     if [ -n "$missing" ] && can_install; then
@@ -120,7 +128,7 @@ run_tests() { # run_tests [all | SUITE...]
     check_names "${chosen[@]}"
     say "setting up"
     setup
-    setup_tests
+    setup_tests "${chosen[@]}"
     build_all "${peers[@]}"
     run_suites "${chosen[@]}"
 }

@@ -1,0 +1,66 @@
+#!/usr/bin/env bash
+# Installs third-party clients and linters from their registries into $CLIENTS, outside the checkout.
+# Sourced after lib.sh. If a toolchain is missing, a use_… function sets MISSING and returns 1.
+
+CLIENTS=$PEERS_DIR/clients
+
+has_toolchain() { # has_toolchain COMMAND...
+    MISSING=$(packages_of "$@")
+    MISSING=${MISSING:+missing: sudo apt-get install $MISSING}
+    [ -z "$MISSING" ]
+}
+
+# cached NAME INSTALLER FILE...: runs the installer in $CLIENTS/NAME on copies of these files, unless
+# it has done so for the same contents.
+cached() {
+    local directory=$CLIENTS/$1 installer=$2 sums
+    shift 2
+    sums=$(sha256sum "$@")
+    [ "$sums" != "$(cat "$directory/installed" 2>/dev/null)" ] || return 0
+    rm -rf "$directory"
+    mkdir -p "$directory"
+    cp "$@" "$directory"
+    (cd "$directory" && "$installer") || fail "installing $1"
+    echo "$sums" >"$directory/installed"
+}
+
+# The system's Python comes first, because every user can run it. Patroni needs that.
+install_python() {
+    PATH=/usr/bin:$PATH python3 -m venv venv &&
+        venv/bin/pip install --quiet --disable-pip-version-check --requirement ./*.txt
+}
+
+use_python() { # use_python NAME: sets VENV to an environment with the packages of python/NAME.txt
+    has_toolchain python3-venv || return
+    cached "python-$1" install_python "tests/clients/python/$1.txt"
+    # shellcheck disable=SC2034 # for the caller
+    VENV=$CLIENTS/python-$1/venv
+}
+
+install_node() { npm ci --ignore-scripts --no-audit --no-fund --loglevel=error; }
+
+use_node() {
+    has_toolchain node npm || return
+    cached node install_node tests/clients/node/package{,-lock}.json
+    export NODE_PATH=$CLIENTS/node/node_modules
+}
+
+maven() { # its output is shown only on failure; --quiet would hide Checkstyle's findings
+    mvn --batch-mode --no-transfer-progress --file "$CLIENTS/java/pom.xml" "$@" >"$WORK/maven.log" 2>&1 ||
+        fail "mvn $*: $(cat "$WORK/maven.log")"
+}
+
+install_java() { maven dependency:copy-dependencies -DoutputDirectory=jars; }
+
+use_java() {
+    has_toolchain javac mvn || return
+    cached java install_java tests/clients/java/pom.xml
+    export CLASSPATH="$CLIENTS/java/jars/*"
+}
+
+use_rust() { has_toolchain cargo cc protoc descriptor.proto; }
+
+client_cargo() { # client_cargo COMMAND [ARGUMENT...]: on the crate in rust/
+    CARGO_TARGET_DIR=$CLIENTS/rust/target \
+        cargo "$1" --quiet --locked --manifest-path tests/clients/rust/Cargo.toml "${@:2}"
+}

@@ -1,0 +1,70 @@
+#!/usr/bin/env bash
+# Client libraries of four languages, with mutual TLS and a password (tests/clients). Each scenario
+# runs against etcd first, which shows that the scenario itself is right.
+#   libraries.sh [LIBRARY...]   default: all
+set -euo pipefail
+CLIENT_PORT=${CLIENT_PORT:-24720}
+source tests/suites/lib.sh
+need openssl
+peers etcd
+source tests/suites/members.sh
+source tests/suites/pki.sh
+source tests/suites/secured.sh
+source tests/clients/install.sh
+
+LIBRARIES=(python-etcd3 python-etcd3gw node-etcd3 jetcd etcd-client)
+SCENARIO_S_MAX=300 # it detects hangs
+
+install_library() {
+    case $1 in
+        python-etcd3 | python-etcd3gw) use_python libraries ;;
+        node-etcd3) use_node ;;
+        jetcd) use_java ;;
+        etcd-client) use_rust && { client_cargo build || fail "building the Rust client"; } ;;
+        *) fail "no library $1; there are: ${LIBRARIES[*]}" ;;
+    esac
+}
+
+run_scenario() {
+    local command certificate=client
+    case $1 in
+        python-etcd3) command=("$VENV/bin/python" tests/clients/python/etcd3_scenario.py) ;;
+        python-etcd3gw) command=("$VENV/bin/python" tests/clients/python/etcd3gw_scenario.py) certificate=gateway-client ;;
+        node-etcd3) command=(node tests/clients/node/scenario.js) ;;
+        jetcd) command=(java tests/clients/java/Scenario.java) ;;
+        etcd-client) command=("$CLIENTS/rust/target/debug/etcd-client-scenario") ;;
+    esac
+    SERVER_PORT=$((CLIENT_PORT + 2)) CA_FILE=$PKI/ca.crt CERT_FILE=$PKI/$certificate.crt KEY_FILE=$PKI/$certificate.key \
+        no_proxy=localhost,127.0.0.1 timeout $SCENARIO_S_MAX "${command[@]}"
+}
+
+run_scenarios() { # run_scenarios TITLE: against $BIN
+    local library
+    start_cluster 1
+    enable_auth /app/ /locks/
+    put 1 /secret value
+    for library in "${installed[@]}"; do
+        answer 1 del /app/ /secret >/dev/null # what the last scenario left
+        if run_scenario "$library" >"$WORK/output" 2>&1; then
+            echo "$library on $1: passed"
+        else
+            echo "$library on $1: FAILED with status $?"
+            cat "$WORK/output"
+            failed+=("$library on $1;")
+        fi
+    done
+    stop_members 1
+}
+
+[ $# -gt 0 ] || set -- "${LIBRARIES[@]}"
+installed=() failed=()
+for library in "$@"; do
+    if install_library "$library"; then installed+=("$library"); else not_checked "$library; $MISSING"; fi
+done
+[ ${#installed[@]} -gt 0 ] || skip "$MISSING"
+
+use_mutual_tls
+BIN=$PEERS_DIR/bin/etcd run_scenarios etcd
+rm -r "$WORK/m1"
+run_scenarios "this server"
+[ ${#failed[@]} = 0 ] || fail "${failed[*]}"
