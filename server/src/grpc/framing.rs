@@ -152,11 +152,20 @@ fn parse_prefix(bytes: &[u8], size_max: usize) -> Result<Option<(bool, usize)>, 
         }
     };
     let size = usize::try_from(u32::from_be_bytes(*size)).unwrap_or(usize::MAX);
+    check_size(size, size_max)?;
+    Ok(Some((compressed, size)))
+}
+
+/// Checks the size of a request message against the receive limit.
+///
+/// # Errors
+/// `ResourceExhausted`, with grpc-go's text.
+pub fn check_size(size: usize, size_max: usize) -> Result<(), Status> {
     if size > size_max {
         let text = format!("grpc: received message larger than max ({size} vs. {size_max})");
         return Err(Status::new(Code::ResourceExhausted, text));
     }
-    Ok(Some((compressed, size)))
+    Ok(())
 }
 
 impl Message {

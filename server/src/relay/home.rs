@@ -9,6 +9,7 @@ use ringbolt_io::{Io, mailbox};
 
 use super::{CallStart, ConnectionId, RelayRequest, TimeSlice};
 use crate::budget::Usage;
+use crate::grpc::Status;
 use crate::http::Response;
 use crate::limits::RELAY_MAILBOX_MAX;
 use crate::metrics::rpc::RpcMetrics;
@@ -190,11 +191,13 @@ impl Channel {
         let CallStart { call, connection, method, metadata, deadline, request } = start;
         let client = self.clients.borrow().get(&connection).cloned();
         let remote = self.calls.open(call, method.mode, request);
+        // A task of the gateway can start its call after the connection has closed.
+        let Some(client) = client else { return remote.end(Status::canceled()) };
         let call = Call {
             method,
             metadata: Metadata::forwarded(metadata),
             deadline,
-            client: client.expect("a closed connection starts no calls"),
+            client,
             requests: Requests::remote(remote.clone()),
             responder: Responder::remote(remote),
         };

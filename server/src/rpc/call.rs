@@ -48,7 +48,7 @@ pub struct Metadata(MetadataSource);
 enum MetadataSource {
     /// All request headers.
     Local(Rc<Request>),
-    /// Only the fields that the relay forwards from another shard.
+    /// Only the fields that the relay forwards from another shard, or that a `Caller` sets.
     Remote(Rc<ForwardedMetadata>),
 }
 
@@ -66,7 +66,7 @@ pub struct AbortHandle(Endpoint);
 enum Endpoint {
     /// The connection lives on this shard.
     Local(LocalCall),
-    /// The connection lives on another shard.
+    /// The connection lives on another shard, or the call was made in process.
     Remote(Rc<RemoteCall>),
 }
 
@@ -296,7 +296,7 @@ impl Responder {
     }
 
     /// Sets the limit of the stream's send queue, in bytes. It has no effect under memory pressure,
-    /// or on a call relayed from another shard.
+    /// or on a call that was relayed from another shard or made in process.
     pub fn set_queue_limit(&self, bytes: usize) {
         if let Endpoint::Local(local) = &self.0 {
             local.call.queue_bytes_max.set(bytes);
@@ -377,8 +377,9 @@ impl Responder {
     /// Requests a call of [`super::Service::call_closed`] with `tag` when this call closes. That is
     /// cheaper than a task that waits in `closed`.
     pub(crate) fn set_tag(&self, tag: u32) {
-        if let Endpoint::Local(local) = &self.0 {
-            local.call.tag.set(Some(tag));
+        match &self.0 {
+            Endpoint::Local(local) => local.call.tag.set(Some(tag)),
+            Endpoint::Remote(call) => call.set_tag(tag),
         }
     }
 

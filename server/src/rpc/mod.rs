@@ -2,7 +2,8 @@
 //!
 //! A connection turns each gRPC request into a [`Call`] and passes it to a [`Service`], which reads
 //! messages from [`Requests`] and responds through a [`Responder`]. Both handles work the same
-//! whether the connection lives on this shard (`state`) or on another one ([`remote`]).
+//! whether the connection lives on this shard (`state`) or on another one ([`remote`]), and for a
+//! call that a [`Caller`] makes in process.
 //!
 //! Backpressure: a handler waits in [`Responder::ready`] while its stream's send queue is full, and
 //! a client gets no flow-control credit for a stream whose handler has not consumed its messages.
@@ -12,6 +13,7 @@ mod bundle;
 mod call;
 pub mod chunked;
 mod http;
+mod in_process;
 pub(crate) mod outbox;
 mod reassembly;
 pub mod remote;
@@ -28,6 +30,7 @@ use ringbolt_proto::method::Method;
 pub use self::bundle::Bundle;
 pub use self::call::{AbortHandle, Call, Metadata, Requests, Responder, SendError};
 pub use self::http::{HttpCall, HttpResponder};
+pub use self::in_process::{CallReceiver, CallSender, Caller};
 pub use self::state::{admission_error, overload_status};
 pub use crate::http2::StreamClosed;
 

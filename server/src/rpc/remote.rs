@@ -1,7 +1,8 @@
 //! Calls whose connection lives on another shard, as their handlers on the home shard see them.
 //!
 //! The relay opens these calls and feeds them; invariants R1 to R5 are stated in `relay/mod.rs`.
-//! The types live here so that [`super::Responder`] reaches them without dynamic dispatch.
+//! The types live here so that [`super::Responder`] reaches them without dynamic dispatch. A call
+//! made in process has no connection either, so its handler sees a [`RemoteCall`] too.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -11,6 +12,7 @@ use std::task::Waker;
 use bytes::Bytes;
 use ringbolt_proto::method::Mode;
 
+use super::in_process::Exchange;
 use super::outbox::Outbox;
 use super::state::Waiters;
 use crate::grpc::{Code, Status};
@@ -83,17 +85,7 @@ impl RemoteCalls {
         mode: Mode,
         request: Option<Result<Bytes, Status>>,
     ) -> Rc<RemoteCall> {
-        let call = Rc::new(RemoteCall {
-            id,
-            table: self.clone(),
-            is_bidi: mode == Mode::Bidi,
-            inbox: RefCell::new(request.into_iter().collect()),
-            ended: Cell::new(mode != Mode::Bidi),
-            close_code: Cell::new(None),
-            finished: Cell::new(false),
-            in_flight: Cell::new((0, 0)),
-            waiters: RefCell::default(),
-        });
+        let call = RemoteCall::new(id, Origin::Relay(self.clone()), mode, request);
         let index = usize::try_from(id).expect("a call id fits in usize");
         let mut calls = self.calls.borrow_mut();
         if calls.len() <= index {
@@ -130,10 +122,17 @@ impl RemoteCalls {
     }
 }
 
-/// The state behind the `Requests` and `Responder` of a call relayed from another shard.
+/// Where a call came from, and so where its responses go.
+enum Origin {
+    Relay(Rc<RemoteCalls>),
+    InProcess(Rc<Exchange>),
+}
+
+/// The state behind the `Requests` and `Responder` of a call that was relayed from another shard or
+/// made in process.
 pub(crate) struct RemoteCall {
     id: CallId,
-    table: Rc<RemoteCalls>,
+    origin: Origin,
     is_bidi: bool,
     inbox: RefCell<VecDeque<Result<Bytes, Status>>>,
     /// The client has sent its last message.
@@ -147,11 +146,46 @@ pub(crate) struct RemoteCall {
 }
 
 impl RemoteCall {
+    fn new(
+        id: CallId,
+        origin: Origin,
+        mode: Mode,
+        request: Option<Result<Bytes, Status>>,
+    ) -> Rc<RemoteCall> {
+        Rc::new(RemoteCall {
+            id,
+            origin,
+            is_bidi: mode == Mode::Bidi,
+            inbox: RefCell::new(request.into_iter().collect()),
+            ended: Cell::new(mode != Mode::Bidi),
+            close_code: Cell::new(None),
+            finished: Cell::new(false),
+            in_flight: Cell::new((0, 0)),
+            waiters: RefCell::default(),
+        })
+    }
+
+    /// A call that delivers its responses to `exchange`. It is in no table, so its id is unused.
+    pub(super) fn in_process(exchange: Rc<Exchange>, mode: Mode) -> Rc<RemoteCall> {
+        RemoteCall::new(0, Origin::InProcess(exchange), mode, None)
+    }
+
+    /// See `Responder::set_tag`. A relayed call is never relayed again, so it needs no tag.
+    pub fn set_tag(&self, tag: u32) {
+        if let Origin::InProcess(exchange) = &self.origin {
+            exchange.tag.set(Some(tag));
+        }
+    }
+
     /// Takes the next request message, if one has arrived, and returns its credit to the proxy.
     pub fn take_message(&self) -> Option<Result<Bytes, Status>> {
         let message = self.inbox.borrow_mut().pop_front()?;
-        if self.is_bidi {
-            self.table.send(RelayResponse::Consumed(self.id));
+        match &self.origin {
+            Origin::Relay(table) if self.is_bidi => table.send(RelayResponse::Consumed(self.id)),
+            Origin::Relay(_) => {}
+            Origin::InProcess(exchange) => {
+                exchange.consumed(message.as_ref().map_or(0, Bytes::len))
+            }
         }
         Some(message)
     }
@@ -174,7 +208,10 @@ impl RemoteCall {
     /// Whether the response stream has credit for another chunk (R3).
     pub fn has_capacity(&self) -> bool {
         let (bytes, chunks) = self.in_flight.get();
-        let low_memory = self.table.low_memory.get();
+        let low_memory = match &self.origin {
+            Origin::Relay(table) => table.low_memory.get(),
+            Origin::InProcess(exchange) => exchange.is_low_on_memory(),
+        };
         let limit = if low_memory { STREAM_QUEUE_LOW_MEMORY_BYTES } else { STREAM_QUEUE_BYTES_MAX };
         bytes < limit && chunks < RELAY_CHUNKS_MAX
     }
@@ -186,7 +223,7 @@ impl RemoteCall {
         }
         let (in_flight, chunks) = self.in_flight.get();
         self.in_flight.set((in_flight + bytes.len(), chunks + 1));
-        self.table.send(RelayResponse::Chunk { call: self.id, total, bytes });
+        self.deliver(RelayResponse::Chunk { call: self.id, total, bytes });
         Ok(())
     }
 
@@ -212,11 +249,21 @@ impl RemoteCall {
         if self.finished.replace(true) {
             return;
         }
-        let index = usize::try_from(self.id).expect("a call id fits in usize");
-        self.table.calls.borrow_mut()[index] = None;
-        let owed = &self.table.responses_pending;
-        owed.set(owed.get() - usize::from(!self.is_bidi));
-        self.table.send(response(self.id));
+        if let Origin::Relay(table) = &self.origin {
+            let index = usize::try_from(self.id).expect("a call id fits in usize");
+            table.calls.borrow_mut()[index] = None;
+            let owed = &table.responses_pending;
+            owed.set(owed.get() - usize::from(!self.is_bidi));
+        }
+        self.deliver(response(self.id));
+    }
+
+    #[inline]
+    fn deliver(&self, response: RelayResponse) {
+        match &self.origin {
+            Origin::Relay(table) => table.send(response),
+            Origin::InProcess(exchange) => exchange.deliver(response),
+        }
     }
 
     /// Queues the next request message of a bidirectional stream.
