@@ -12,17 +12,17 @@ pub enum Mode {
     Bidi,
 }
 
-/// The access that a method requires when authentication is enabled. The server does not implement
-/// authentication, so nothing enforces this.
+/// The access that a method requires when authentication is enabled. The dispatcher enforces
+/// `User` and `Admin` before a handler runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// Served without credentials.
     Open,
-    /// Any authenticated user.
+    /// Any authenticated user. The handler may ask for more, depending on the request.
     User,
     /// A user with the role `root`.
     Admin,
-    /// A user with permission for the keys in the request.
+    /// A user with permission for the keys in the request, which the handler checks.
     Keys,
 }
 
@@ -240,7 +240,7 @@ pub const METHODS: &[Method] = &[
         service: "etcdserverpb.Lease",
         method: "LeaseTimeToLive",
         mode: Mode::Unary,
-        access: Access::Keys,
+        access: Access::User,
     },
     Method {
         name: Name::LeaseLeases,

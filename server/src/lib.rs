@@ -9,6 +9,7 @@
 //! | calls | [`rpc`] |
 //! | codecs | [`http2`], [`grpc`], [`http1`], [`http`] |
 
+pub mod auth;
 mod auto_compaction;
 pub mod budget;
 pub mod cli;

@@ -115,9 +115,6 @@ pub fn size(request: &impl Message, limits: &Limits) -> Result<(), Reason> {
 pub fn stored(command: &Command) -> Result<(), String> {
     let limits = Limits { max_txn_ops: usize::MAX, max_request_bytes: usize::MAX };
     let checked = match command {
-        Command::Put(request) => put(request, &limits),
-        Command::DeleteRange(request) => delete_range(request, &limits),
-        Command::Txn(request) => txn(request, &limits),
         Command::LeaseGrant(request) if request.ttl < 1 => Err(Reason::LeaseTtlTooLarge),
         Command::Membership(members) | Command::MemberList(members) => return members.validate(),
         Command::Fence { revision, compacted } => {
@@ -129,9 +126,22 @@ pub fn stored(command: &Command) -> Result<(), String> {
                 Err(format!("an invalid fence to {revision}, {compacted}"))
             };
         }
-        _ => Ok(()),
+        _ => request(command, &limits),
     };
     checked.map_err(|reason| format!("an invalid request ({reason:?})"))
+}
+
+/// Validates a put, a delete or a transaction. Other commands pass.
+///
+/// # Errors
+/// As [`put`], [`delete_range`] and [`txn`].
+pub fn request(command: &Command, limits: &Limits) -> Result<(), Reason> {
+    match command {
+        Command::Put(request) => put(request, limits),
+        Command::DeleteRange(request) => delete_range(request, limits),
+        Command::Txn(request) => txn(request, limits),
+        _ => Ok(()),
+    }
 }
 
 /// True if every operation in both branches is a `Range`. As in etcd, any nested transaction makes

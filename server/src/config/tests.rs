@@ -614,7 +614,6 @@ fn start_errors() {
         start(&["--auto-compaction-retention", "foo"]),
         err("error parsing CompactionRetention: time: invalid duration \"foo\"")
     );
-    assert_eq!(start(&["--auth-token", "foo"]), err("auth: invalid auth options"));
     let suites = "TLS_RSA_WITH_AES_128_CBC_SHA,TLS_AES_128_GCM_SHA256";
     assert_eq!(start(&["--cipher-suites", suites]), Ok(()));
     let unknown = err("unexpected TLS cipher suite \"foo\"");

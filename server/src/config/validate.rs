@@ -311,10 +311,6 @@ const CIPHER_SUITES: &[&str] = &[
 /// # Errors
 /// The `error` field of the "discovery failed" log line.
 pub fn start(config: &Config) -> Result<(), String> {
-    match config.auth_token.split(',').next().unwrap_or_default() {
-        "simple" | "jwt" | "" => {}
-        _ => return Err("auth: invalid auth options".to_owned()),
-    }
     let suite =
         config.security.cipher_suites.iter().find(|name| !CIPHER_SUITES.contains(&name.as_str()));
     if let Some(unknown) = suite {

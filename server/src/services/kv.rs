@@ -5,13 +5,16 @@ use std::rc::Rc;
 use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::Reason;
-use ringbolt_engine::state::{read, validate};
+use ringbolt_engine::auth::Principal;
+use ringbolt_engine::state::{State, read, validate};
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeStreamResponse, TxnRequest, TxnResponse};
 
 use super::large::cost::range_cost;
 use super::range::{self, RangeResult};
 use super::writes::LargeResponse;
-use super::{Keyspace, check_canceled, decode_request, respond, role, run, slow_log, writes};
+use super::{
+    Keyspace, access, check_canceled, decode_request, respond, role, run, slow_log, writes,
+};
 use crate::error::{self, status_of};
 use crate::grpc::Status;
 use crate::limits::{COMPACTION_CHECK_INTERVAL, LIST_PIN_TIME_MAX, QUICK_READ_TIME};
@@ -22,6 +25,19 @@ pub(super) async fn read_barrier(keyspace: &Keyspace) -> Result<(), Status> {
     keyspace.replica.read_barrier().await.map_err(|error| error::status(&error))
 }
 
+/// The rule by which a caller is allowed to read `range`.
+fn may_read(range: &RangeRequest) -> impl Fn(&State, &Principal) -> Result<(), Reason> {
+    |state, caller| state.authorize_read(caller, &range.key, &range.range_end)
+}
+
+/// Waits for the read barrier unless the read is serializable, then checks the caller's permission.
+async fn begin_read(keyspace: &Keyspace, call: &Call, range: &RangeRequest) -> Result<(), Status> {
+    if !range.serializable {
+        read_barrier(keyspace).await?;
+    }
+    access::check_current(keyspace, call, may_read(range)).await.map(drop)
+}
+
 /// A read-only `KV/Txn`, which `writes` has validated and charged. It bypasses the Raft log.
 pub(super) async fn read_txn(
     keyspace: Rc<Keyspace>,
@@ -29,10 +45,13 @@ pub(super) async fn read_txn(
     txn: TxnRequest,
     large: LargeResponse,
 ) {
-    if !validate::is_serializable(&txn)
-        && let Err(status) = read_barrier(&keyspace).await
-    {
-        return call.responder.finish(status);
+    if !validate::is_serializable(&txn) {
+        // The permissions may change while the barrier is awaited.
+        let rule = |state: &State, caller: &Principal| state.authorize_txn(caller, &txn);
+        let barrier = read_barrier(&keyspace).await;
+        if let Err(status) = barrier.and_then(|()| access::check(&keyspace, &call, rule)) {
+            return call.responder.finish(status);
+        }
     }
     let started = keyspace.io.now();
     let response = read_in_steps(&keyspace, &txn, &|| call.responder.is_closed()).await;
@@ -77,7 +96,8 @@ pub(super) fn range(keyspace: &Rc<Keyspace>, mut call: Call) {
     };
     let may_read_now = keyspace.settings.slow_read >= QUICK_READ_TIME
         && validate::range(&range, &keyspace.settings.limits).is_ok()
-        && (range.serializable || keyspace.replica.can_read_locally());
+        && (range.serializable || keyspace.replica.can_read_locally())
+        && access::check(keyspace, &call, may_read(&range)).is_ok();
     let latest =
         may_read_now.then(|| range::read_latest_key(&keyspace.replica.state(), &range)).flatten();
     match latest {
@@ -97,9 +117,7 @@ async fn read_range(keyspace: Rc<Keyspace>, call: Call, request: RangeRequest) {
     let started = keyspace.io.now();
     let result = async {
         validate::range(&request, &keyspace.settings.limits).map_err(status_of)?;
-        if !request.serializable {
-            read_barrier(&keyspace).await?;
-        }
+        begin_read(&keyspace, &call, &request).await?;
         let mut result = range::read(&keyspace, &request, &|| call.responder.is_closed()).await?;
         keyspace.counts.ranges.increment();
         keyspace.fill_header(&mut result.response.header);
@@ -124,9 +142,7 @@ pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
     let opened = async {
         let range: RangeRequest = decode_request(&mut call)?;
         validate::range_stream(&range, &keyspace.settings.limits).map_err(status_of)?;
-        if !range.serializable {
-            read_barrier(&keyspace).await?;
-        }
+        begin_read(&keyspace, &call, &range).await?;
         let state = keyspace.replica.state();
         let stream = read::RangeStream::open(&state, &range).map_err(status_of)?;
         // A sorted range is buffered in full, so it is charged like a unary one.

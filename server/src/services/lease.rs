@@ -4,8 +4,10 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use prost::Message;
+use ringbolt_engine::auth::{KeyAccess, Principal};
 use ringbolt_engine::lease::effective_ttl_s;
 use ringbolt_engine::limits::LEASE_TTL_S_MAX;
+use ringbolt_engine::state::State;
 use ringbolt_engine::{LeaseId, Reason};
 use ringbolt_io::local::until_cancelled;
 use ringbolt_proto::etcdserverpb::{
@@ -14,11 +16,10 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_proto::method::Mode;
 
-use super::large::{self, buffer::BufferSource};
-use super::{Keyspace, decode_request, role, until_client_gone};
+use super::{Keyspace, access, decode_request, large, role, until_client_gone};
 use crate::error;
 use crate::grpc::{Status, unmarshal};
-use crate::limits::{LEASE_ENTRIES_INLINE_MAX, RANGE_CHUNK_BYTES};
+use crate::limits::LEASE_ENTRIES_INLINE_MAX;
 use crate::rpc::Call;
 
 /// Checks the TTL of a grant, raises it to the minimum, and generates an id if there is none.
@@ -45,6 +46,9 @@ pub(super) async fn keep_alive(keyspace: Rc<Keyspace>, mut call: Call) {
             Ok(request) => request,
             Err(status) => return call.responder.finish(status),
         };
+        if let Err(status) = authorize(&keyspace, &call, KeyAccess::Write, request.id).await {
+            return call.responder.finish(status);
+        }
         // The header is taken before the renewal.
         let header = keyspace.header();
         let renewed = keyspace.replica.lease_renew(LeaseId(request.id));
@@ -62,20 +66,21 @@ pub(super) async fn keep_alive(keyspace: Rc<Keyspace>, mut call: Call) {
     call.responder.finish(Status::OK);
 }
 
-/// Sends a response that may be large. The handler may have yielded since the call was admitted, so
-/// the memory budget is checked again.
+/// Checks that the caller has `kind` of access to all keys of the lease `id`.
+async fn authorize(
+    keyspace: &Keyspace,
+    call: &Call,
+    kind: KeyAccess,
+    id: i64,
+) -> Result<(), Status> {
+    let rule =
+        |state: &State, caller: &Principal| state.authorize_leases(caller, kind, [LeaseId(id)]);
+    access::check_current(keyspace, call, rule).await.map(drop)
+}
+
 async fn respond_large<M: Message>(keyspace: &Keyspace, call: Call, result: Result<M, Status>) {
-    let message = match result {
-        Ok(response) => Bytes::from(response.encode_to_vec()),
-        Err(status) => return call.responder.finish(status),
-    };
-    if message.len() <= RANGE_CHUNK_BYTES {
-        return call.responder.unary(Ok(message));
-    }
-    match BufferSource::new(keyspace, message) {
-        Ok(source) => large::respond(keyspace, call, source).await,
-        Err(status) => call.responder.finish(status),
-    }
+    let encoded = result.map(|response| Bytes::from(response.encode_to_vec()));
+    large::respond_encoded(keyspace, call, encoded).await;
 }
 
 /// Yields before a long response is built, so that a burst of such requests cannot stall the shard.
@@ -90,6 +95,7 @@ pub(super) async fn time_to_live(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
         let request: LeaseTimeToLiveRequest = decode_request(&mut call)?;
         if request.keys {
+            authorize(&keyspace, &call, KeyAccess::Read, request.id).await?;
             let lease = LeaseId(request.id);
             let keys = keyspace.replica.state().leases.get(lease).map(|lease| lease.keys().len());
             yield_if_large(&keyspace, keys.unwrap_or(0)).await;
@@ -97,6 +103,14 @@ pub(super) async fn time_to_live(keyspace: Rc<Keyspace>, mut call: Call) {
         let answer =
             until_client_gone(&call, keyspace.replica.lease_time_to_live(&request)).await?;
         let mut response = answer.map_err(|error| error::status(&error))?;
+        if request.keys {
+            // Keys may have been attached while the leader was asked.
+            let lease = [LeaseId(request.id)];
+            let rule = |state: &State, caller: &Principal| {
+                state.authorize_leases(caller, KeyAccess::Read, lease)
+            };
+            access::check(&keyspace, &call, rule)?;
+        }
         keyspace.fill_header(&mut response.header);
         Ok::<LeaseTimeToLiveResponse, Status>(response)
     };
@@ -110,6 +124,10 @@ pub(super) async fn leases(keyspace: Rc<Keyspace>, mut call: Call) {
         let _: LeaseLeasesRequest = decode_request(&mut call)?;
         let leases = keyspace.replica.state().leases.len();
         yield_if_large(&keyspace, leases).await;
+        let rule = |state: &State, caller: &Principal| {
+            state.authorize_leases(caller, KeyAccess::Read, state.leases.iter().map(|(id, _)| id))
+        };
+        access::check_current(&keyspace, &call, rule).await?;
         let mut response = keyspace.replica.lease_list();
         keyspace.fill_header(&mut response.header);
         Ok::<LeaseLeasesResponse, Status>(response)

@@ -4,6 +4,7 @@
 //! Most handlers are `async fn`s. A handler is polled once inline and becomes a task only if it has
 //! to wait, so a read from memory costs no spawn.
 
+mod access;
 mod auth;
 mod cluster;
 mod downgrade;
@@ -37,8 +38,10 @@ use ringbolt_proto::etcdserverpb::ResponseHeader;
 use ringbolt_proto::method::Name;
 use ringbolt_proto::schema::Described;
 
+use self::access::Authenticator;
 use self::role::LeaderStreams;
 use self::writes::PendingWrite;
+use crate::auth::AuthSettings;
 use crate::budget::{BudgetShare, Charge, Owner, Pressure};
 use crate::error::status_of;
 use crate::grpc::{Code, Status, unmarshal};
@@ -68,6 +71,7 @@ pub struct Keyspace {
     completions: Rc<CompletionQueue<PendingWrite, ProposalResult>>,
     /// The streams that end when the leader is lost.
     leader_streams: LeaderStreams,
+    authenticator: Authenticator,
 }
 
 /// The configuration that the services use.
@@ -83,6 +87,8 @@ pub struct Settings {
     pub lease_ttl_min_s: i64,
     /// `--warning-apply-duration`: a read that takes longer is logged.
     pub slow_read: Duration,
+    /// How clients authenticate.
+    pub auth: AuthSettings,
 }
 
 impl Keyspace {
@@ -103,7 +109,9 @@ impl Keyspace {
                 subscriber.borrow_mut().publish(&replica.state().mvcc);
             }
         });
+        let name = &replica.config().cluster.keyspace;
         let keyspace = Rc::new(Keyspace {
+            authenticator: Authenticator::new(&io, &settings.auth, name),
             io,
             replica,
             hub,
@@ -144,6 +152,11 @@ impl Keyspace {
             return Err(status_of(Reason::MemoryBudget));
         }
         Ok(self.charge(bytes))
+    }
+
+    /// The wall time in seconds since the Unix epoch.
+    fn unix_time_s(&self) -> u64 {
+        Duration::from_nanos(self.io.wall().0).as_secs()
     }
 
     /// The current revision of the store.
@@ -201,7 +214,7 @@ fn respond_to_writes(keyspace: &Rc<Keyspace>) -> impl Future<Output = ()> + use<
     }
 }
 
-/// Applies admission control to each call and routes it to its handler.
+/// Applies admission control and the method table to each call, and routes it to its handler.
 pub struct Dispatcher {
     keyspace: Rc<Keyspace>,
 }
@@ -217,13 +230,13 @@ impl Dispatcher {
 impl Service for Dispatcher {
     fn call(self: Rc<Self>, call: Call) {
         tracing::trace!(target: "path", "Dispatcher::call");
-        let (home, keyspace) = (&self.keyspace, self.keyspace.clone());
+        let home = &self.keyspace;
         if home.io.is_near_task_limit() {
             let status = overload_status(Reason::TooManyRequests, call.method);
             return call.responder.finish(status);
         }
         // A relayed call was admitted against its own shard's budget, so check this shard's too.
-        if let Some(status) = admission_error(&keyspace.share, call.method) {
+        if let Some(status) = admission_error(&home.share, call.method) {
             return call.responder.finish(status);
         }
         if (home.replica.is_learner() || !home.replica.has_leader())
@@ -231,39 +244,63 @@ impl Service for Dispatcher {
         {
             return call.responder.finish(status);
         }
-        match call.method.name {
-            Name::Range => kv::range(&keyspace, call),
-            Name::RangeStream => run(home, "range-stream", kv::range_stream(keyspace, call)),
-            Name::Put => writes::put(&keyspace, call),
-            Name::DeleteRange => writes::handle(&keyspace, call, Command::DeleteRange),
-            Name::Txn => writes::handle(&keyspace, call, Command::Txn),
-            Name::Compact => writes::handle(&keyspace, call, Command::Compact),
-            Name::Watch => run_as(Owner::Watchers, home, "watch", watch::watch(keyspace, call)),
-            Name::LeaseGrant => writes::handle(&keyspace, call, Command::LeaseGrant),
-            Name::LeaseRevoke => writes::handle(&keyspace, call, Command::LeaseRevoke),
-            Name::LeaseKeepAlive => run(home, "keep-alive", lease::keep_alive(keyspace, call)),
-            Name::LeaseTimeToLive => run(home, "time-to-live", lease::time_to_live(keyspace, call)),
-            Name::LeaseLeases => run(home, "leases", lease::leases(keyspace, call)),
-            Name::MemberList => run(home, "member-list", cluster::member_list(keyspace, call)),
-            Name::MemberAdd => run(home, "member-add", cluster::member_add(keyspace, call)),
-            Name::MemberRemove => run(home, "remove", cluster::member_remove(keyspace, call)),
-            Name::MemberUpdate => run(home, "update", cluster::member_update(keyspace, call)),
-            Name::MemberPromote => run(home, "promote", cluster::member_promote(keyspace, call)),
-            // As in etcd, the action `GET` goes through Raft too.
-            Name::Alarm => writes::handle(&keyspace, call, Command::Alarm),
-            Name::Status => run(home, "status", maintenance::status(keyspace, call)),
-            Name::Defragment => run(home, "defragment", maintenance::defragment(keyspace, call)),
-            Name::Hash => run(home, "hash", maintenance::hash(keyspace, call)),
-            Name::HashKV => run(home, "hash-kv", maintenance::hash_kv(keyspace, call)),
-            Name::MoveLeader => run(home, "move-leader", maintenance::move_leader(keyspace, call)),
-            Name::Downgrade => run(home, "downgrade", downgrade::downgrade(keyspace, call)),
-            Name::Authenticate => run(home, "authenticate", auth::authenticate(keyspace, call)),
-            Name::AuthStatus => run(home, "auth-status", auth::status(keyspace, call)),
-            Name::HealthCheck => run(home, "health-check", health::check(call)),
-            Name::HealthWatch => run(home, "health-watch", health::watch(keyspace, call)),
-            Name::HealthList => run(home, "health-list", health::list(call)),
-            _ => reject_unimplemented(call),
+        if home.replica.state().auth.is_enabled() {
+            return access::check_method(home, call, route);
         }
+        route(home, call);
+    }
+}
+
+/// Passes a call to the handler of its method.
+fn route(home: &Rc<Keyspace>, call: Call) {
+    let keyspace = home.clone();
+    match call.method.name {
+        Name::Range => kv::range(&keyspace, call),
+        Name::RangeStream => run(home, "range-stream", kv::range_stream(keyspace, call)),
+        Name::Put => writes::put(&keyspace, call),
+        Name::DeleteRange => writes::handle(&keyspace, call, Command::DeleteRange),
+        Name::Txn => writes::handle(&keyspace, call, Command::Txn),
+        Name::Compact => writes::handle(&keyspace, call, Command::Compact),
+        Name::Watch => run_as(Owner::Watchers, home, "watch", watch::watch(keyspace, call)),
+        Name::LeaseGrant => writes::handle(&keyspace, call, Command::LeaseGrant),
+        Name::LeaseRevoke => writes::handle(&keyspace, call, Command::LeaseRevoke),
+        Name::LeaseKeepAlive => run(home, "keep-alive", lease::keep_alive(keyspace, call)),
+        Name::LeaseTimeToLive => run(home, "time-to-live", lease::time_to_live(keyspace, call)),
+        Name::LeaseLeases => run(home, "leases", lease::leases(keyspace, call)),
+        Name::MemberList => run(home, "member-list", cluster::member_list(keyspace, call)),
+        Name::MemberAdd => run(home, "member-add", cluster::member_add(keyspace, call)),
+        Name::MemberRemove => run(home, "remove", cluster::member_remove(keyspace, call)),
+        Name::MemberUpdate => run(home, "update", cluster::member_update(keyspace, call)),
+        Name::MemberPromote => run(home, "promote", cluster::member_promote(keyspace, call)),
+        // As in etcd, the action `GET` goes through Raft too.
+        Name::Alarm => writes::handle(&keyspace, call, Command::Alarm),
+        Name::Status => run(home, "status", maintenance::status(keyspace, call)),
+        Name::Defragment => run(home, "defragment", maintenance::defragment(keyspace, call)),
+        Name::Hash => run(home, "hash", maintenance::hash(keyspace, call)),
+        Name::HashKV => run(home, "hash-kv", maintenance::hash_kv(keyspace, call)),
+        Name::MoveLeader => run(home, "move-leader", maintenance::move_leader(keyspace, call)),
+        Name::Downgrade => run(home, "downgrade", downgrade::downgrade(keyspace, call)),
+        Name::AuthEnable
+        | Name::AuthDisable
+        | Name::AuthStatus
+        | Name::Authenticate
+        | Name::UserAdd
+        | Name::UserGet
+        | Name::UserList
+        | Name::UserDelete
+        | Name::UserChangePassword
+        | Name::UserGrantRole
+        | Name::UserRevokeRole
+        | Name::RoleAdd
+        | Name::RoleGet
+        | Name::RoleList
+        | Name::RoleDelete
+        | Name::RoleGrantPermission
+        | Name::RoleRevokePermission => run(home, "auth", auth::serve(keyspace, call)),
+        Name::HealthCheck => run(home, "health-check", health::check(call)),
+        Name::HealthWatch => run(home, "health-watch", health::watch(keyspace, call)),
+        Name::HealthList => run(home, "health-list", health::list(call)),
+        _ => reject_unimplemented(call),
     }
 }
 

@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::KeyRange;
+use ringbolt_engine::state::State;
 use ringbolt_engine::watch::{
     Batch, DirtyQueue, EventsSize, Hub, Pull, Spec, WatcherKey, watch_id,
 };
@@ -25,6 +27,7 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_proto::method::Mode;
 
+use super::access::{self, Credentials};
 use super::large::events::PinnedEvents;
 use super::{Keyspace, role};
 use crate::budget::{BudgetShare, Owner};
@@ -34,7 +37,7 @@ use crate::limits::{
     ABANDONED_STREAM_TIME_MAX, COPIED_PAYLOAD_BYTES_MAX, ENDED_WATCHERS_MAX, WATCHER_BYTES,
     WATCHERS_PER_STREAM_MAX,
 };
-use crate::rpc::{Bundle, Call, Requests, Responder, SendError, chunked};
+use crate::rpc::{Bundle, Call, ClientInfo, Metadata, Requests, Responder, SendError, chunked};
 
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
@@ -52,7 +55,7 @@ const WATCH_ID_BYTES_MAX: usize = 11;
 /// `Watch/Watch`
 pub(super) async fn watch(keyspace: Rc<Keyspace>, call: Call) {
     let _registration = role::end_without_leader(&keyspace, &call);
-    let Call { requests, responder, .. } = call;
+    let Call { requests, responder, metadata, client, .. } = call;
     let interval = keyspace.settings.progress_interval;
     let jitter = keyspace.io.random_u64() % (jitter_max_ns(interval) + 1);
     let dirty = Rc::<DirtyQueue>::default();
@@ -74,11 +77,18 @@ pub(super) async fn watch(keyspace: Rc<Keyspace>, call: Call) {
         tick_at: keyspace.io.now() + interval + Duration::from_nanos(jitter),
         keyspace,
         responder,
+        metadata,
+        client,
     };
     match stream.serve(requests).await {
         Ok(status) | Err(SendError::Status(status)) => stream.responder.finish(status),
         Err(SendError::Gone) => {}
     }
+}
+
+/// An empty key stands for the smallest one.
+fn first_key(create: &WatchCreateRequest) -> &[u8] {
+    if create.key.is_empty() { &[0] } else { &create.key }
 }
 
 fn jitter_max_ns(interval: Duration) -> u64 {
@@ -159,6 +169,8 @@ impl PrefixCache {
 struct WatchStream {
     keyspace: Rc<Keyspace>,
     responder: Responder,
+    metadata: Metadata,
+    client: Rc<ClientInfo>,
     dirty: Rc<DirtyQueue>,
     watchers: Watchers,
     ids: BTreeMap<i64, WatcherKey>,
@@ -286,7 +298,12 @@ impl WatchStream {
     }
 
     async fn create(&mut self, create: WatchCreateRequest) -> Result<(), SendError> {
+        let authorized = self.authorize(&create).await;
         let header = self.keyspace.header_at(self.keyspace.hub.borrow().published().0);
+        // etcd rejects a negative revision first.
+        if let (Err(denial), 0..) = (authorized, create.start_revision) {
+            return self.reject_create(header, &denial.to_string()).await;
+        }
         let range = match self.check(&create) {
             Ok(range) => range,
             Err(reason) => return self.reject_create(header, reason).await,
@@ -324,12 +341,20 @@ impl WatchStream {
         self.send(&created).await
     }
 
+    /// Checks the permission to read the range. As in etcd, it is not checked again later.
+    async fn authorize(&self, create: &WatchCreateRequest) -> Result<Principal, Status> {
+        let rule = |state: &State, caller: &Principal| {
+            state.authorize_read(caller, first_key(create), &create.range_end)
+        };
+        let credentials = Credentials { metadata: &self.metadata, client: &self.client };
+        access::check_current(&self.keyspace, credentials, rule).await
+    }
+
     /// Validates a create request in etcd's order. Returns its key range or the cancel reason.
     fn check(&self, create: &WatchCreateRequest) -> Result<KeyRange, &'static str> {
         // Copy the keys: slices would keep the request's receive buffer alive with the watcher.
-        let key = if create.key.is_empty() { &[0_u8][..] } else { &create.key[..] };
         let end = Bytes::copy_from_slice(&create.range_end);
-        let range = KeyRange::from_wire(&Bytes::copy_from_slice(key), &end);
+        let range = KeyRange::from_wire(&Bytes::copy_from_slice(first_key(create)), &end);
         if create.start_revision < 0 {
             return Err(COMPACTED);
         }

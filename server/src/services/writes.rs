@@ -5,8 +5,8 @@
 //! [`complete`] for each result, in the order of the Raft log.
 //!
 //! ```text
-//! decode ──► check ──► submit ~~~ append, commit, apply ~~~► complete ──► response
-//!              └─────────┴──► rejected: error response at once
+//! decode ──► authorize ──► check ──► submit ~~~ append, commit, apply ~~~► complete ──► response
+//!                └───────────┴─────────┴──► rejected: error response
 //! ```
 
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use std::rc::Rc;
 use prost::Message;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::replica::ProposalResult;
-use ringbolt_engine::state::{Command, Reply, validate};
+use ringbolt_engine::state::{Command, Reply, State, validate};
 use ringbolt_engine::{Error, Reason, Revision};
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{ResponseHeader, TxnRequest, TxnResponse};
@@ -23,7 +23,7 @@ use ringbolt_proto::schema::Described;
 use super::large::encoder::ChunkEncoder;
 use super::large::message::{self, MessageSource};
 use super::large::{self, cost};
-use super::{Keyspace, decode_request, kv, lease, respond, run, until_client_gone};
+use super::{Keyspace, access, decode_request, kv, lease, respond, run, until_client_gone};
 use crate::budget::Charge;
 use crate::error;
 use crate::grpc::Status;
@@ -71,11 +71,32 @@ pub(super) fn handle<M: Message + Described + Default>(
     }
 }
 
-/// Checks a client's command and submits it. This is the only way from a client to the Raft log.
+/// Authorizes a client's command and submits it.
+fn propose(keyspace: &Rc<Keyspace>, call: Call, command: Command) {
+    match access::check(keyspace, &call, |state, caller| state.authorize(caller, &command)) {
+        Ok(principal) => submit(keyspace, call, principal, command),
+        Err(_) => run(keyspace, "authorize", reconsider(keyspace.clone(), call, command)),
+    }
+}
+
+/// Submits a denied command if it is allowed once this member has caught up.
+async fn reconsider(keyspace: Rc<Keyspace>, call: Call, command: Command) {
+    let rule = |state: &State, caller: &Principal| state.authorize(caller, &command);
+    match access::check_current(&keyspace, &call, rule).await {
+        Ok(principal) => submit(&keyspace, call, principal, command),
+        Err(denial) => {
+            // etcd validates a request before it checks the permissions.
+            let invalid = validate::request(&command, &keyspace.settings.limits).err();
+            call.responder.finish(invalid.map_or(denial, error::status_of));
+        }
+    }
+}
+
+/// Checks an authorized command and queues it for the Raft log.
 ///
 /// The command is dropped if the call's deadline passes before it reaches Raft. After that it is
 /// applied even if the client cancels.
-fn propose(keyspace: &Rc<Keyspace>, call: Call, mut command: Command) {
+fn submit(keyspace: &Rc<Keyspace>, call: Call, principal: Principal, mut command: Command) {
     let plan = match check(keyspace, &mut command) {
         Ok(plan) => plan,
         Err(status) => return call.responder.finish(status),
@@ -88,7 +109,7 @@ fn propose(keyspace: &Rc<Keyspace>, call: Call, mut command: Command) {
     };
     let deadline = call.deadline;
     let mut pending = Some(PendingWrite { call, plan });
-    let submitted = keyspace.replica.submit_for(Principal::Anonymous, command, deadline, || {
+    let submitted = keyspace.replica.submit_for(principal, command, deadline, || {
         keyspace.completions.promise(pending.take().expect("the replica takes one promise"))
     });
     if let (Err(error), Some(pending)) = (submitted, pending) {

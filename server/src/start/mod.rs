@@ -33,6 +33,7 @@ use std::time::Instant;
 use ringbolt_engine::replica::Bootstrap;
 use ringbolt_io::{error_text, mailbox, process};
 
+use crate::auth::AuthSettings;
 use crate::config::keyspace::Fsync;
 use crate::config::notice::Notice;
 use crate::config::{Config, validate};
@@ -137,6 +138,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     process::raise_open_files_limit();
     startup_log::starting(config, found == DirectoryState::Member);
     validate::start(config).map_err(fatal::setting)?;
+    let auth = AuthSettings::load(config, &reloader).map_err(fatal::setting)?;
     let tls = Tls::load(config, &reloader).map_err(|error| Step::Tls.failed(error))?;
     if found == DirectoryState::Empty {
         tls.check_discovery().map_err(|error| Step::Tls.failed(error))?;
@@ -150,7 +152,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     reloader.start().map_err(|error| exhausted(format!("reload: {}", error_text(&error))))?;
     signals::hand_over_to_coordinator();
     let shards =
-        spawn_shards(config, &bootstrap, &command_line, &tls, &sender).map_err(exhausted)?;
+        spawn_shards(config, &bootstrap, &command_line, &tls, &auth, &sender).map_err(exhausted)?;
     // If the thread cannot be spawned, the shards return freed memory to the OS themselves.
     let _no_thread = process::purge_in_background();
     let outcome = coordinate(config, shards, &reports);
@@ -229,6 +231,7 @@ fn spawn_shards(
     bootstrap: &Bootstrap,
     command_line: &[String],
     tls: &Arc<Tls>,
+    auth: &AuthSettings,
     reports: &Sender<Report>,
 ) -> Result<usize, String> {
     let count = shard_count(config);
@@ -241,6 +244,7 @@ fn spawn_shards(
             bootstrap: bootstrap.clone(),
             command_line: command_line.to_vec(),
             tls: tls.clone(),
+            auth: auth.clone(),
             seed: process::seed(),
         };
         let reports = reports.clone();

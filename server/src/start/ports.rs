@@ -93,6 +93,7 @@ pub fn port_contexts(
         quota_bytes: quota(keyspace),
         lease_ttl_min_s: replica.config().lease_ttl_min_s(),
         slow_read: config.warning_apply_duration,
+        auth: shard_config.auth.clone(),
     };
     let counts = metrics.keys.clone();
     let share = BudgetShare::new(super::share_bytes(config).0);

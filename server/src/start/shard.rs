@@ -20,6 +20,7 @@ use super::listen::accept_peers;
 use super::ports::remote_settings;
 use super::sockets::bind_all;
 use super::{Mailboxes, Report, ShardCommand, ShardHandle, stop};
+use crate::auth::AuthSettings;
 use crate::config::Config;
 use crate::fatal::Step;
 use crate::log;
@@ -41,6 +42,8 @@ pub struct ShardConfig {
     pub command_line: Vec<String>,
     /// The certificates and rules of the TLS listeners and dialers.
     pub tls: Arc<Tls>,
+    /// How clients authenticate.
+    pub auth: AuthSettings,
     /// The seed of the shard's random number generator.
     pub seed: u64,
 }

@@ -29,6 +29,7 @@ use ringbolt_engine::watch::Hub;
 use ringbolt_io::net::ListenOptions;
 use ringbolt_io::sim::{CrashKind, MachineId, SimConfig, World};
 use ringbolt_io::{Address, Io};
+use ringbolt_server::auth::AuthSettings;
 use ringbolt_server::budget::BudgetShare;
 use ringbolt_server::connection::Connection;
 use ringbolt_server::metrics::KeyCounts;
@@ -135,6 +136,7 @@ pub async fn member(io: Io, address: Address, config: ReplicaConfig, slot: Slot)
         quota_bytes: -1,
         lease_ttl_min_s: 2,
         slow_read: Duration::from_millis(100),
+        auth: AuthSettings::for_tests(),
     };
     let (counts, share) = (Rc::new(KeyCounts::default()), BudgetShare::new(64 << 20));
     let keyspace = Keyspace::new(io.clone(), replica.clone(), settings, counts, share.clone());

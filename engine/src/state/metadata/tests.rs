@@ -103,9 +103,9 @@ fn truncated_metadata_is_rejected() {
     bytes.push(0);
     assert_eq!(import(&store, &bytes).err(), Some("1 bytes left".to_owned()));
     bytes.pop();
-    bytes[0] = 3;
+    bytes[0] = 4;
     let error = import(&store, &bytes).err();
-    assert_eq!(error, Some("state format 3, this build reads 2".to_owned()));
+    assert_eq!(error, Some("state format 4, this build reads 3".to_owned()));
 }
 
 /// A key whose lease is missing shows that keys and metadata come from different checkpoints.

@@ -20,6 +20,7 @@ use tracing::{Event, Metadata, Subscriber};
 
 use super::member::{unary, with_client};
 use super::{MESSAGE_BYTES_MAX, PORT};
+use crate::auth::AuthSettings;
 use crate::budget::BudgetShare;
 use crate::connection::Connection;
 use crate::metrics::KeyCounts;
@@ -88,6 +89,7 @@ pub(super) fn settings() -> Settings {
         quota_bytes: -1,
         lease_ttl_min_s: 2,
         slow_read: Duration::from_millis(100),
+        auth: AuthSettings::for_tests(),
     }
 }
 

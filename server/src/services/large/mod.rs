@@ -7,7 +7,7 @@
 //! | `list` | a range in key order | buffered chunks | the next refill fails |
 //! | `message` | a txn, `prev_kv`s, other ranges | `cost` estimate | charges the unsent bytes |
 //! | `events` | an oversized watch revision | nothing | ends the stream |
-//! | `buffer` | lists of leases or their keys | the encoded size | unaffected |
+//! | `buffer` | lists of leases, keys or users | the encoded size | unaffected |
 //!
 //! The first three pin their revision, so that compaction does not remove its versions. A pin
 //! lasts for `LIST_PIN_TIME_MAX` and is released early under memory pressure. See
@@ -22,11 +22,14 @@ pub mod message;
 #[cfg(test)]
 mod tests;
 
+use bytes::Bytes;
 use ringbolt_engine::Revision;
 use ringbolt_engine::state::Pin;
 
+use self::buffer::BufferSource;
 use super::Keyspace;
-use crate::limits::LIST_PIN_TIME_MAX;
+use crate::grpc::Status;
+use crate::limits::{LIST_PIN_TIME_MAX, RANGE_CHUNK_BYTES};
 use crate::rpc::Call;
 use crate::rpc::chunked::{self, ChunkSource};
 
@@ -34,6 +37,20 @@ use crate::rpc::chunked::{self, ChunkSource};
 pub async fn respond(keyspace: &Keyspace, call: Call, source: impl ChunkSource) {
     // A closed stream needs no response.
     let _ = chunked::respond(&keyspace.io, call.responder, source).await;
+}
+
+/// Sends an encoded response that may be large. The handler may have yielded since the call was
+/// admitted, so the memory budget is checked again.
+pub async fn respond_encoded(keyspace: &Keyspace, call: Call, result: Result<Bytes, Status>) {
+    match result {
+        Ok(message) if message.len() > RANGE_CHUNK_BYTES => {
+            match BufferSource::new(keyspace, message) {
+                Ok(source) => respond(keyspace, call, source).await,
+                Err(status) => call.responder.finish(status),
+            }
+        }
+        small => call.responder.unary(small),
+    }
 }
 
 fn pin(keyspace: &Keyspace, at: Revision) -> Pin {

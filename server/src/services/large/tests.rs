@@ -16,6 +16,7 @@ use ringbolt_proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest, 
 use super::encoder::ChunkEncoder;
 use super::list::EncodedList;
 use super::message::{self, MessageSource};
+use crate::auth::AuthSettings;
 use crate::budget::{BudgetShare, Owner};
 use crate::grpc::Status;
 use crate::limits::{
@@ -62,6 +63,7 @@ async fn open(io: Io) -> Rc<Keyspace> {
         quota_bytes: -1,
         lease_ttl_min_s: 2,
         slow_read: Duration::from_secs(60),
+        auth: AuthSettings::for_tests(),
     };
     let share = BudgetShare::new(1 << 20);
     // Under memory pressure only a small part of a list is buffered.

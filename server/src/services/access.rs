@@ -1,0 +1,146 @@
+//! Finds out who is calling, and checks that against the auth store.
+//!
+//! | what | is checked |
+//! |---|---|
+//! | the method | by [`check_method`] before any handler runs, from the method table |
+//! | the keys of a read | by its handler, after the read barrier |
+//! | a write | before it is proposed, so that a stranger cannot fill the log; decided at apply |
+//!
+//! This member's state may lag behind a token or a grant that another member has acknowledged, so
+//! a call is denied only after the member has caught up.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use ringbolt_engine::Reason;
+use ringbolt_engine::auth::{AuthStore, Principal};
+use ringbolt_engine::state::State;
+use ringbolt_io::Io;
+use ringbolt_proto::method::Access;
+
+use super::Keyspace;
+use crate::auth::jwt::Verifier;
+use crate::auth::{AuthSettings, Tokens, Workers, simple};
+use crate::error::status_of;
+use crate::grpc::{Code, Status};
+use crate::rpc::{Call, ClientInfo, GATEWAY_COMMON_NAME_TEXT, GATEWAY_FIELD, Metadata};
+
+/// A keyspace's means of checking passwords and tokens.
+pub(super) struct Authenticator {
+    /// Hash passwords.
+    pub(super) workers: Rc<Workers>,
+    /// Sign JWTs, so that a verified login does not queue behind the unverified ones again.
+    pub(super) signers: Rc<Workers>,
+    jwt: Option<RefCell<Verifier>>,
+}
+
+impl Authenticator {
+    pub(super) fn new(io: &Io, settings: &AuthSettings, keyspace: &str) -> Authenticator {
+        let jwt = match &settings.tokens {
+            Tokens::Jwt(jwt) => Some(RefCell::new(Verifier::new(jwt.clone(), keyspace))),
+            Tokens::None | Tokens::Simple => None,
+        };
+        let (workers, signers) = (Workers::new(io, settings.workers), Workers::new(io, 1));
+        Authenticator { workers, signers, jwt }
+    }
+}
+
+/// What a client has presented, with a call and with its connection.
+#[derive(Clone, Copy)]
+pub(super) struct Credentials<'a> {
+    pub(super) metadata: &'a Metadata,
+    pub(super) client: &'a ClientInfo,
+}
+
+impl<'a> From<&'a Call> for Credentials<'a> {
+    fn from(call: &'a Call) -> Credentials<'a> {
+        Credentials { metadata: &call.metadata, client: &call.client }
+    }
+}
+
+impl Credentials<'_> {
+    /// A token takes precedence over a certificate, and a certificate over a socket's user.
+    fn principal(self, keyspace: &Keyspace, store: &AuthStore) -> Result<Principal, Status> {
+        if let Some(token) = self.metadata.token().filter(|_| store.is_enabled()) {
+            let invalid = || Status::new(Code::Unauthenticated, "etcdserver: invalid auth token");
+            return verify_token(keyspace, store, token).ok_or_else(invalid);
+        }
+        let of_certificate = self.common_name(keyspace).filter(|_| !self.is_from_gateway());
+        let name = of_certificate.or(self.client.socket_user.as_deref());
+        // No change of the auth store outdates these credentials, and the client has no others.
+        Ok(name.map_or(Principal::Anonymous, |name| Principal::user(name.into(), u64::MAX)))
+    }
+
+    fn common_name(&self, keyspace: &Keyspace) -> Option<&str> {
+        let name = self.client.common_name.as_deref();
+        name.filter(|name| keyspace.settings.auth.accepts_common_name && !name.is_empty())
+    }
+
+    fn is_from_gateway(self) -> bool {
+        self.metadata.get(GATEWAY_FIELD).is_some()
+    }
+}
+
+fn verify_token(keyspace: &Keyspace, store: &AuthStore, token: &str) -> Option<Principal> {
+    if let Some(verifier) = &keyspace.authenticator.jwt {
+        return verifier.borrow_mut().verify(token, keyspace.unix_time_s());
+    }
+    let is_accepted = matches!(keyspace.settings.auth.tokens, Tokens::Simple);
+    let (index, digest) = simple::parse(token).filter(|_| is_accepted)?;
+    Some(Principal::user(keyspace.replica.use_token(index, &digest)?, store.revision()))
+}
+
+/// Identifies the caller and applies `rule`, both on this member's present state.
+#[inline]
+pub(super) fn check<'a>(
+    keyspace: &Keyspace,
+    credentials: impl Into<Credentials<'a>>,
+    rule: impl FnOnce(&State, &Principal) -> Result<(), Reason>,
+) -> Result<Principal, Status> {
+    let state = keyspace.replica.state();
+    // Once users exist, the caller is identified even while auth is disabled: it may be enabled
+    // before the caller's write is applied.
+    if state.auth.is_unused() {
+        return Ok(Principal::Anonymous);
+    }
+    let principal = credentials.into().principal(keyspace, &state.auth)?;
+    rule(&state, &principal).map_err(status_of)?;
+    Ok(principal)
+}
+
+/// Like [`check`], but before it denies a call it gives this member time to catch up.
+pub(super) async fn check_current<'a>(
+    keyspace: &Keyspace,
+    credentials: impl Into<Credentials<'a>>,
+    rule: impl Fn(&State, &Principal) -> Result<(), Reason>,
+) -> Result<Principal, Status> {
+    let (credentials, replica) = (credentials.into(), &keyspace.replica);
+    let checked = check(keyspace, credentials, &rule);
+    if checked.is_ok() || replica.can_read_locally() || !replica.has_leader() {
+        return checked;
+    }
+    let barrier = keyspace.io.timeout(replica.config().election_timeout(), replica.read_barrier());
+    // If the leader does not answer, the state that this member has is all there is to go by.
+    let _caught_up_or_not = Box::pin(barrier).await;
+    check(keyspace, credentials, rule)
+}
+
+/// Passes `call` to `route` if the method table allows it, and otherwise ends it.
+pub(super) fn check_method(keyspace: &Rc<Keyspace>, call: Call, route: fn(&Rc<Keyspace>, Call)) {
+    let credentials = Credentials::from(&call);
+    if credentials.is_from_gateway() && credentials.common_name(keyspace).is_some() {
+        return call.responder.finish(Status::new(Code::InvalidArgument, GATEWAY_COMMON_NAME_TEXT));
+    }
+    let rule: fn(&State, &Principal) -> Result<(), Reason> = match call.method.access {
+        Access::Open | Access::Keys => return route(keyspace, call),
+        Access::User => |state, caller| state.auth.check_authenticated(caller),
+        Access::Admin => |state, caller| state.auth.check_admin(caller),
+    };
+    let owned = keyspace.clone();
+    super::run(keyspace, "authorize", async move {
+        match check_current(&owned, &call, rule).await {
+            Ok(_) => route(&owned, call),
+            Err(status) => call.responder.finish(status),
+        }
+    });
+}
