@@ -24,6 +24,7 @@ pub mod http2;
 pub mod messages;
 pub mod requests;
 pub mod script;
+pub mod tokens;
 
 /// The server's allocator. The C library's would take a seventh of each input's time.
 #[cfg(feature = "libfuzzer")]
@@ -55,7 +56,7 @@ pub fn targets() -> Vec<Target> {
             }),*]
         };
     }
-    all!(config, files, grpc, hpack, http1, http2, messages, requests)
+    all!(config, files, grpc, hpack, http1, http2, messages, requests, tokens)
 }
 
 #[cfg(test)]
