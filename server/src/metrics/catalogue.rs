@@ -9,9 +9,9 @@ use ringbolt_engine::watch::Hub;
 use ringbolt_io::process::{self, ProcessStats};
 use ringbolt_proto::etcdserverpb::AlarmType;
 
-use super::Metrics;
 use super::counter::Histogram;
-use super::text::{Exposition, Kind, float};
+use super::text::{Exposition, Kind, float, signed};
+use super::{Metrics, certificates};
 use crate::budget::OWNERS;
 use crate::config::gates::GATES;
 use crate::config::help::GO_VERSION;
@@ -37,6 +37,7 @@ pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
     watches(&mut out, metrics, hub);
     leases(&mut out, metrics);
     health(&mut out, metrics);
+    certificates::write(&mut out, &metrics.tls.certificates());
     metrics.rpcs.write(&mut out);
     process_figures(&mut out, metrics, &process::stats());
     ringbolt_families(&mut out, metrics, &status);
@@ -58,11 +59,6 @@ fn histogram(out: &mut Exposition, name: &'static str, help: &'static str, from:
 
 fn flag(value: bool) -> f64 {
     f64::from(u8::from(value))
-}
-
-fn signed(value: i64) -> f64 {
-    let size = float(value.unsigned_abs());
-    if value < 0 { -size } else { size }
 }
 
 fn server(out: &mut Exposition, metrics: &Metrics, replica: &Replica, status: &Status) {
@@ -90,6 +86,8 @@ fn server(out: &mut Exposition, metrics: &Metrics, replica: &Replica, status: &S
     gauge(out, "etcd_server_is_leader", "1 when this member is the leader.", flag(is_leader));
     let is_learner = status.is_learner;
     gauge(out, "etcd_server_is_learner", "1 when this member is a learner.", flag(is_learner));
+    let help = "The revision of the users and roles.";
+    gauge(out, "etcd_debugging_auth_revision", help, float(state.auth.revision()));
     for (alarm, member) in state.alarms.iter() {
         let kind = AlarmType::try_from(alarm)
             .map_or(alarm.to_string(), |kind| kind.as_str_name().to_owned());

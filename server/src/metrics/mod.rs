@@ -8,6 +8,7 @@ pub mod rpc;
 pub mod text;
 
 mod catalogue;
+mod certificates;
 mod peers;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringbolt_engine::Reason;
@@ -29,6 +31,7 @@ use crate::config::Config;
 use crate::config::gates::Gates;
 use crate::config::keyspace::{Fsync, Keyspace};
 use crate::limits::SLOW_WAL_WRITE;
+use crate::tls::Tls;
 use crate::{error, log};
 use counter::{Counter, Histogram};
 use peers::{PeerMetrics, Timing};
@@ -88,6 +91,7 @@ type CheckName = (&'static str, &'static str);
 /// All counters of one keyspace. They live on its home shard.
 pub struct Metrics {
     info: KeyspaceInfo,
+    tls: Arc<Tls>,
     /// Counters of gRPC calls, by method.
     pub rpcs: Rc<RpcMetrics>,
     /// Counters of key operations, which the services increment.
@@ -160,7 +164,12 @@ struct Stages {
 impl Metrics {
     /// Creates the metrics of `keyspace`, with all counters at zero.
     #[must_use]
-    pub fn new(config: &Config, keyspace: &Keyspace, io_engine: &'static str) -> Rc<Metrics> {
+    pub fn new(
+        config: &Config,
+        keyspace: &Keyspace,
+        io_engine: &'static str,
+        tls: Arc<Tls>,
+    ) -> Rc<Metrics> {
         let info = KeyspaceInfo {
             keyspace: keyspace.name.clone(),
             fsync: keyspace.fsync,
@@ -186,6 +195,7 @@ impl Metrics {
         };
         Rc::new(Metrics {
             info,
+            tls,
             rpcs: Rc::new(RpcMetrics::new(config.metrics_extensive)),
             keys: Rc::new(KeyCounts::default()),
             stages,

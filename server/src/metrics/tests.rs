@@ -17,6 +17,7 @@ use super::*;
 use crate::config::{Input, Outcome, load};
 use crate::grpc::Code;
 use crate::limits::CLIENT_VERSION_BYTES_MAX;
+use crate::reload::Reloader;
 use crate::rpc::{CallEvent, Service};
 
 /// The name and type of each family that a new single-member etcd 3.7 shows and that applies to
@@ -116,7 +117,8 @@ fn scrape(arguments: &[&str], act: impl FnOnce(&Rc<Metrics>) + 'static) -> Strin
         io.clone().spawn("test", async move {
             let settings = ReplicaConfig::new("n1", "/data".into(), Mode::Memory);
             let replica = Replica::open(io.clone(), settings).await.expect("an empty directory");
-            let metrics = Metrics::new(&config, config.default_keyspace(), io.engine_name());
+            let tls = Tls::load(&config, &Reloader::new()).expect("no file is configured");
+            let metrics = Metrics::new(&config, config.default_keyspace(), io.engine_name(), tls);
             metrics.observe(&replica, Duration::from_millis(100));
             act(&metrics);
             let hub = Hub::new(replica.state().mvcc.revision(), 0);
@@ -167,6 +169,7 @@ fn fresh_values() {
         "etcd_server_quota_backend_bytes 2.147483648e+09",
         "etcd_server_feature_enabled{name=\"AllAlpha\",stage=\"ALPHA\"} 0",
         "etcd_server_feature_enabled{name=\"FastLeaseKeepAlive\",stage=\"BETA\"} 1",
+        "etcd_debugging_auth_revision 1",
         "etcd_debugging_mvcc_current_revision 1",
         "etcd_debugging_mvcc_compact_revision -1",
         "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.001\"}",

@@ -127,6 +127,13 @@ pub fn float(count: u64) -> f64 {
     f64::from(high) * 4_294_967_296.0 + f64::from(low)
 }
 
+/// Converts a revision or a Unix time to a float.
+#[must_use]
+pub fn signed(value: i64) -> f64 {
+    let size = float(value.unsigned_abs());
+    if value < 0 { -size } else { size }
+}
+
 /// Go's `%g` with the shortest digits: an exponent of two digits below 1e-4 and from 1e6 on.
 /// Source: Go `strconv.FormatFloat(v, 'g', -1, 64)`.
 #[must_use]

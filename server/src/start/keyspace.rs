@@ -60,7 +60,7 @@ async fn start_and_serve(shard: &Rc<Shard>, index: usize, sockets: Sockets) -> R
     let (io, config) = (&shard.io, &shard.settings.config);
     let keyspace = &config.keyspaces[index];
     let replica = start_replica(shard, index).await?;
-    let metrics = Metrics::new(config, keyspace, io.engine_name());
+    let metrics = Metrics::new(config, keyspace, io.engine_name(), shard.settings.tls.clone());
     metrics.observe(&replica, config.warning_apply_duration);
     startup_log::started(config, keyspace, &replica);
     let contexts = port_contexts(io, &shard.settings, keyspace, &replica, &metrics);
