@@ -108,3 +108,8 @@ pub const OFFLOAD_INPUTS_MAX: usize = 4;
 pub const FREE_BYTES_UNKNOWN: u64 = 1 << 62;
 /// The lowest memlock limit at which glommio 0.9 creates an executor, regardless of capabilities.
 pub const BULK_MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
+
+/// The first buffer size for the texts of a user's or group's entry. It doubles until they fit.
+pub const ACCOUNT_BYTES_FIRST: usize = 4096;
+/// The largest such buffer. A group's entry lists all its members.
+pub const ACCOUNT_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -12,6 +12,7 @@ use rustix::net::RecvFlags;
 
 use crate::driver::{Done, HandleId, Op};
 use crate::exec::Io;
+pub use crate::system::inherited::InheritedSocket;
 
 /// A socket address to bind or connect to.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -46,6 +47,8 @@ pub struct ListenOptions {
     pub socket_mode: Option<u32>,
     /// User id and group id of a Unix socket file. `None` leaves that id unchanged.
     pub socket_owner: Option<(Option<u32>, Option<u32>)>,
+    /// Listens on this socket instead of binding one. The other options then do not apply.
+    pub inherited: Option<InheritedSocket>,
 }
 
 /// The remote end of an accepted connection.
@@ -55,9 +58,11 @@ pub struct ClientAddress {
     pub name: String,
     /// The pid, uid and gid of a client on a Unix socket (`SO_PEERCRED`).
     pub credentials: Option<(i32, u32, u32)>,
+    /// The supplementary groups that a client on a Unix socket had when it connected.
+    pub groups: Vec<u32>,
 }
 
-/// A listening socket. Dropping it closes the socket and removes its socket file.
+/// A listening socket. Dropping it closes the socket and removes the file that it created.
 pub struct Listener {
     io: Io,
     listener: HandleId,

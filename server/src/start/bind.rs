@@ -35,6 +35,7 @@ pub async fn bind(
         reuse_address: sockets.reuse_address,
         socket_mode: Some(sockets.unix_mode),
         socket_owner: sockets.unix_owner,
+        inherited: None,
     };
     let (address, network, shown) = match url.bind_address() {
         BindAddress::Tcp(host, port) => {

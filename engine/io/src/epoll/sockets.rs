@@ -159,6 +159,8 @@ impl State {
     }
 
     pub(super) fn close_listener(&mut self, listener: ListenerState) {
+        // Closing does not unregister an inherited socket, which has other descriptors.
+        let _never_registered = epoll::delete(&self.epoll, listener.socket.as_fd());
         if let Some(file) = &listener.file {
             file.remove();
         }

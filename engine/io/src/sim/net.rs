@@ -132,7 +132,7 @@ impl Core {
         connection.ends[1].handle = Some(handle);
         connection.ends[1].shard = shard;
         let name = format!("10.0.0.{}:{}", connection.ends[0].machine + 1, 50_000 + id % 10_000);
-        let client = ClientAddress { name, credentials: None };
+        let client = ClientAddress { name, credentials: None, groups: Vec::new() };
         self.complete(shard, token, Done::Accepted(Ok((handle, client))));
     }
 

@@ -1,10 +1,12 @@
 //! Code shared by the real (io_uring and epoll) drivers.
 
+pub(crate) mod accounts;
 pub(crate) mod clock;
 pub(crate) mod cpu_yield;
 pub(crate) mod files;
 pub(crate) mod handles;
 pub(crate) mod helpers;
+pub(crate) mod inherited;
 pub(crate) mod pool;
 pub(crate) mod purge;
 pub(crate) mod sockets;

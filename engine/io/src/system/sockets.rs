@@ -65,12 +65,17 @@ impl SocketFile {
     }
 }
 
-/// Creates, binds and starts a listening socket.
+/// Creates, binds and starts a listening socket, or takes over an inherited one.
 pub(crate) fn listen(
     address: &Address,
     options: &ListenOptions,
     blocking: Blocking,
 ) -> io::Result<Bound> {
+    if let Some(inherited) = &options.inherited {
+        let socket = inherited.open()?;
+        socket.set_nonblocking(blocking == Blocking::No)?;
+        return Ok(Bound { socket, address: inherited.address().clone(), file: None });
+    }
     let (socket, target) = listening_socket(address, blocking)?;
     match address {
         Address::Tcp(_) => {
@@ -183,10 +188,14 @@ pub(crate) fn new_socket(address: &Address, blocking: Blocking) -> io::Result<So
     };
     let socket = Socket::new(domain, kind, None)?;
     if let Address::Tcp(_) = address {
-        socket.set_tcp_nodelay(true)?;
-        socket.set_tcp_keepalive(&KEEPALIVE)?;
+        tune_tcp(&socket)?;
     }
     Ok(socket)
+}
+
+fn tune_tcp(socket: &Socket) -> io::Result<()> {
+    socket.set_tcp_nodelay(true)?;
+    socket.set_tcp_keepalive(&KEEPALIVE)
 }
 
 /// Converts an `Address` to a `sockaddr`.
@@ -213,6 +222,10 @@ pub(crate) fn socket_address(address: &Address) -> io::Result<SockAddr> {
 pub(crate) fn prepare_accepted(socket: &Socket, listener: &Address) -> ClientAddress {
     match listener {
         Address::Tcp(_) => {
+            // An inherited listener was not tuned. If this fails, the connection is already gone.
+            if socket.tcp_nodelay().is_ok_and(|is_set| !is_set) {
+                let _ = tune_tcp(socket);
+            }
             let name = match socket.peer_addr().ok().and_then(|address| address.as_socket()) {
                 Some(address) => {
                     let ip = address.ip().to_canonical();
@@ -225,7 +238,7 @@ pub(crate) fn prepare_accepted(socket: &Socket, listener: &Address) -> ClientAdd
                 }
                 None => "gone".to_owned(),
             };
-            ClientAddress { name, credentials: None }
+            ClientAddress { name, credentials: None, groups: Vec::new() }
         }
         Address::Unix(_) | Address::Abstract(_) => {
             // A failure affects only performance.
@@ -235,7 +248,7 @@ pub(crate) fn prepare_accepted(socket: &Socket, listener: &Address) -> ClientAdd
                 Some((process, user, _)) => format!("{listener} (pid {process}, uid {user})"),
                 None => listener.to_string(),
             };
-            ClientAddress { name, credentials }
+            ClientAddress { name, credentials, groups: supplementary_groups(socket.as_fd()) }
         }
     }
 }
@@ -268,6 +281,30 @@ fn credentials(socket: BorrowedFd<'_>) -> Option<(i32, u32, u32)> {
         (code, found.assume_init())
     };
     (code == 0).then_some((found.pid, found.uid, found.gid))
+}
+
+/// Returns the supplementary groups of a Unix socket's client (SO_PEERGROUPS, Linux 4.13), or none
+/// if the kernel does not tell.
+fn supplementary_groups(socket: BorrowedFd<'_>) -> Vec<u32> {
+    let mut groups: Vec<libc::gid_t> = Vec::new();
+    loop {
+        let Ok(mut length) = libc::socklen_t::try_from(size_of_val(&groups[..])) else {
+            return Vec::new();
+        };
+        let (number, list) = (socket.as_raw_fd(), groups.as_mut_ptr().cast());
+        // SAFETY: the pointer refers to `length` writable bytes, and any bytes are valid gids.
+        // JUSTIFICATION: neither rustix nor socket2 has this option.
+        let code = unsafe {
+            libc::getsockopt(number, libc::SOL_SOCKET, libc::SO_PEERGROUPS, list, &raw mut length)
+        };
+        // With ERANGE the kernel reports the size of the list, which never changes.
+        let count = length as usize / size_of::<libc::gid_t>();
+        match code {
+            0 => return groups,
+            _ if count > groups.len() => groups.resize(count, 0),
+            _ => return Vec::new(),
+        }
+    }
 }
 
 /// Whether an accept should simply be retried: it was interrupted, or that one connection failed
@@ -303,6 +340,15 @@ mod tests {
         prepare_accepted(&accepted, &any);
         let name = accepted.tcp_congestion().expect("a TCP socket");
         assert!(name.starts_with(UNPACED_CONGESTION_CONTROL), "{name:?}");
+    }
+
+    /// A Unix client is reported with the supplementary groups of its process.
+    #[test]
+    fn a_unix_client_has_its_groups() {
+        let (ours, _theirs) = Socket::pair(Domain::UNIX, Type::STREAM, None).expect("a pair");
+        let own = rustix::process::getgroups().expect("the call cannot fail");
+        let own: Vec<u32> = own.iter().map(|group| group.as_raw()).collect();
+        assert_eq!(prepare_accepted(&ours, &Address::Unix("s".into())).groups, own);
     }
 
     /// A failed chown is reported as such, not as a failure to bind the address.
