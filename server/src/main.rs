@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use ringbolt_io::process;
 use ringbolt_server::cli::{manual, recover};
 use ringbolt_server::config::limits::CONFIG_FILE_BYTES_MAX;
-use ringbolt_server::config::{self, Exit, Input, LogConfig, Outcome, Personality, help};
+use ringbolt_server::config::{self, Exit, Input, LogConfig, Outcome, Personality, help, secret};
 use ringbolt_server::{log, start};
 
 /// Shards allocate millions of small values. mimalloc serves them from lock-free per-thread lists.
@@ -63,7 +63,7 @@ fn run() -> ExitCode {
             if let Err(error) = log::open(&config.log) {
                 return fail_flag_check(&error);
             }
-            start::run(*config, &notices, arguments)
+            start::run(*config, &notices, secret::of_arguments(&arguments))
         }
     }
 }
@@ -88,7 +88,9 @@ fn print_and_exit(exit: &Exit) -> ExitCode {
 
 /// Rejects an argument or environment variable that is not valid UTF-8.
 fn reject_non_utf8(what: &str, given: &OsStr) -> ExitCode {
-    fail_flag_check(&format!("{what} is not UTF-8: {given:?}; use a path or name that is"))
+    let is_secret = secret::is_suspect(what) || secret::is_suspect(&given.to_string_lossy());
+    let given = if is_secret { secret::HIDDEN.to_owned() } else { format!("{given:?}") };
+    fail_flag_check(&format!("{what} is not UTF-8: {given}; use a path or name that is"))
 }
 
 fn fail_flag_check(error: &str) -> ExitCode {

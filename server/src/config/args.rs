@@ -3,9 +3,11 @@
 //! A flag has one or two dashes and is written `-name=value` or `-name value`. A boolean flag takes
 //! a value only after `=`. Parsing stops at the first non-flag argument or at `--`.
 
+use super::notice::Notice;
 use super::number::parse_bool;
 use super::table::{Flag, Group, IGNORED, Kind, find};
 use super::value::{Settings, Source, Value};
+use super::{effect, secret};
 
 /// The result of parsing the command line.
 #[derive(Debug)]
@@ -18,9 +20,9 @@ pub enum Parsed {
     Invalid(String, Option<String>),
 }
 
-/// Parses the arguments that follow the program name.
+/// Parses the arguments that follow the program name. Adds a warning for each obsolete flag.
 #[must_use]
-pub fn parse(arguments: &[String]) -> Parsed {
+pub fn parse(arguments: &[String], notices: &mut Vec<Notice>) -> Parsed {
     let mut settings = Settings::default();
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
@@ -32,6 +34,7 @@ pub fn parse(arguments: &[String]) -> Parsed {
             return Parsed::Settings(Box::new(settings), rest.next().cloned());
         }
         if body.starts_with(['-', '=']) {
+            let argument = secret::of_argument(argument);
             return Parsed::Invalid(format!("bad flag syntax: {argument}"), None);
         }
         let (name, inline) = match body.split_once('=') {
@@ -39,6 +42,10 @@ pub fn parse(arguments: &[String]) -> Parsed {
             None => (body, None),
         };
         if IGNORED.contains(&name) {
+            let warning = effect::warning(name, "it is obsolete in etcd too");
+            if !notices.contains(&warning) {
+                notices.push(warning);
+            }
             continue;
         }
         let Some(flag) = find(name) else {

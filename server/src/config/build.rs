@@ -12,11 +12,15 @@ use super::url::{BindAddress, Scheme, Url};
 use super::value::{Settings, Source};
 use super::{
     ClusterConfig, CompactionConfig, Config, Discovery, DiscoveryService, IoEngine,
-    KeepaliveConfig, LimitsConfig, LogConfig, Personality, SocketConfig, limits, table,
+    KeepaliveConfig, LimitsConfig, LogConfig, Personality, SocketConfig, limits, table, unix_allow,
 };
 
 /// The member name used when `--name` is empty.
 const DEFAULT_MEMBER_NAME: &str = "default";
+/// The cost that replaces an invalid `--bcrypt-cost`, as in etcd.
+const DEFAULT_BCRYPT_COST: u64 = 10;
+/// The mode of socket files if the rules of `--unix-allow` decide who may connect.
+const MODE_WITH_RULES: u32 = 0o666;
 
 impl Config {
     /// Builds the configuration from settings that have passed `validate::verify`.
@@ -52,7 +56,7 @@ impl Config {
             host_whitelist: s.list("host-whitelist"),
             auth_token: s.text("auth-token"),
             auth_token_ttl_s: s.uint("auth-token-ttl"),
-            bcrypt_cost: s.uint("bcrypt-cost"),
+            bcrypt_cost: bcrypt_cost(s.uint("bcrypt-cost")),
             enable_grpc_gateway: s.flag("enable-grpc-gateway"),
             metrics_extensive: s.text("metrics") == "extensive",
             warning_unary_request_duration: slow_request_threshold(s),
@@ -69,7 +73,13 @@ impl Config {
             shards: usize::try_from(s.uint("shards")).expect("checked against SHARDS_MAX"),
             memory_budget_bytes: s.uint("memory-budget"),
             home_connections: usize::try_from(s.uint("home-connections")).unwrap_or(usize::MAX),
+            settings: s.clone(),
         })
+    }
+
+    /// Returns all listen URLs of the process.
+    pub fn listen_urls(&self) -> impl Iterator<Item = &Url> {
+        self.client_side_urls().chain(&self.listen_peer_urls)
     }
 
     /// Returns the listen URLs that use the client side's TLS settings: all but the peers'.
@@ -146,11 +156,15 @@ fn limits_config(s: &Settings) -> LimitsConfig {
 }
 
 fn sockets(s: &Settings) -> Result<SocketConfig, String> {
+    let unix_allow = unix_allow::parse(&s.list("unix-allow"))?;
+    let follows_rules = !unix_allow.is_empty() && !s.is_set("unix-socket-mode");
+    let mode = parse_mode(&s.text("unix-socket-mode"))?;
     Ok(SocketConfig {
         reuse_port: s.flag("socket-reuse-port"),
         reuse_address: s.flag("socket-reuse-address"),
-        unix_mode: parse_mode(&s.text("unix-socket-mode"))?,
+        unix_mode: if follows_rules { MODE_WITH_RULES } else { mode },
         unix_owner: parse_owner(&s.text("unix-socket-owner"))?,
+        unix_allow,
     })
 }
 
@@ -176,6 +190,10 @@ fn progress_interval(s: &Settings) -> Duration {
     let given = s.duration("watch-progress-notify-interval").to_std();
     let interval = if given.is_zero() { Duration::from_secs(600) } else { given };
     interval.max(Duration::from_millis(100))
+}
+
+fn bcrypt_cost(given: u64) -> u64 {
+    if limits::BCRYPT_COSTS.contains(&given) { given } else { DEFAULT_BCRYPT_COST }
 }
 
 fn batch_limit(given: i64) -> u64 {

@@ -1,15 +1,16 @@
 //! Reads settings from `ETCD_*` and `RINGBOLT_*` environment variables.
 //!
-//! etcd's flags accept both prefixes, and Ringbolt's flags accept only `RINGBOLT_`. Setting both a
-//! variable and its flag, or both prefixes for one flag, is an error. As in etcd, an unknown
-//! variable is only a warning: Kubernetes injects `RINGBOLT_SERVICE_HOST` and similar variables
-//! when a Service has that name, and images often set a `…_VERSION`.
+//! etcd's flags accept both prefixes, and so do those of Ringbolt's that restrict access. The rest
+//! accept only `RINGBOLT_`. Setting both a variable and its flag, or both prefixes for one flag, is
+//! an error. As in etcd, an unknown variable is only a warning: Kubernetes injects
+//! `RINGBOLT_SERVICE_HOST` and similar variables when a Service has that name, and images often set
+//! a `…_VERSION`.
 
 use super::args::syntax_hint;
 use super::notice::Notice;
-use super::table::{Flag, Group, IGNORED, flags};
+use super::table::{Flag, Group, OWN_RESTRICTIONS, flags};
 use super::value::{Settings, Source, Value};
-use super::{help, notice};
+use super::{help, notice, secret};
 
 const ETCD: &str = "ETCD";
 const RINGBOLT: &str = "RINGBOLT";
@@ -39,9 +40,7 @@ pub fn apply(
     let mut used: Vec<String> = Vec::new();
     let mut outcome = Ok(());
     for flag in by_name.iter().filter(|flag| flag.name != "version") {
-        let prefixes: &[_] =
-            if flag.group == Group::Ringbolt { &[RINGBOLT] } else { &[ETCD, RINGBOLT] };
-        let mut given = prefixes.iter().filter_map(|prefix| variable(environment, prefix, flag));
+        let mut given = variables(environment, flag);
         let Some((key, text)) = given.next() else { continue };
         if let Some(other) = given.next() {
             return Err(both_prefixes(flag.name, &(key, text), &other));
@@ -52,7 +51,7 @@ pub fn apply(
         match Value::parse(flag.kind, &text) {
             Ok(value) => {
                 settings.set(flag, value, Source::Environment);
-                notices.push(notice::used_variable(&key, &text));
+                notices.push(notice::used_variable(&key, &secret::of_flag(flag.name, &text)));
             }
             // Like etcd, report the last invalid variable in alphabetical order.
             Err(reason) => {
@@ -64,10 +63,11 @@ pub fn apply(
         used.push(key);
     }
     for (key, text) in environment {
-        if text.is_empty() || used.contains(key) || is_ignored(key) || key == "ETCD_VERSION" {
+        if text.is_empty() || used.contains(key) || key == "ETCD_VERSION" {
             continue;
         }
         if key.starts_with("ETCD_") || key.starts_with("RINGBOLT_") {
+            let text = secret::of_unknown(key, text);
             notices.push(notice::unknown_variable(&format!("{key}={text}"), nearest(key)));
         }
     }
@@ -88,10 +88,11 @@ pub fn config_file(environment: &[(String, String)]) -> Result<Option<String>, E
 
 /// Neither prefix takes precedence, so setting both is an error even if the values are equal.
 fn both_prefixes(flag: &str, (key, text): &(String, String), other: &(String, String)) -> EnvError {
+    let (text, other_text) = (secret::of_flag(flag, text), secret::of_flag(flag, &other.1));
     EnvError::BothPrefixes(format!(
-        "{key}={text:?} and {}={:?} both set --{flag}; remove one of them, for example: \
+        "{key}={text:?} and {}={other_text:?} both set --{flag}; remove one of them, for example: \
          unset {}",
-        other.0, other.1, other.0
+        other.0, other.0
     ))
 }
 
@@ -100,6 +101,16 @@ fn both_prefixes(flag: &str, (key, text): &(String, String), other: &(String, St
 pub fn value(environment: &[(String, String)], key: &str) -> Option<(String, String)> {
     let found = environment.iter().find(|(name, text)| name == key && !text.is_empty());
     found.cloned()
+}
+
+/// Returns the name and value of each non-empty variable that sets `flag`.
+pub fn variables(
+    environment: &[(String, String)],
+    flag: &Flag,
+) -> impl Iterator<Item = (String, String)> {
+    let has_both = flag.group != Group::Ringbolt || OWN_RESTRICTIONS.contains(&flag.name);
+    let prefixes: &[_] = if has_both { &[ETCD, RINGBOLT] } else { &[RINGBOLT] };
+    prefixes.iter().filter_map(|prefix| variable(environment, prefix, flag))
 }
 
 /// Returns the non-empty variable that sets `flag` under `prefix`.
@@ -113,11 +124,6 @@ fn variable(
         name.is_some_and(|name| flag.matches_env_suffix(name))
     };
     environment.iter().find(|(key, text)| !text.is_empty() && is_given(key)).cloned()
-}
-
-fn is_ignored(key: &str) -> bool {
-    let Some(name) = key.strip_prefix("ETCD_") else { return false };
-    IGNORED.contains(&name.to_lowercase().replace('_', "-").as_str())
 }
 
 /// Suggests a known variable for a misspelled `RINGBOLT_*` variable.

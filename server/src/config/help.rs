@@ -1,9 +1,9 @@
 //! The usage, help and version texts, and suggestions for misspelled names.
 
 use super::Personality;
+use super::effect::NO_EFFECT;
 use super::limits::{FLAG_NAME_CHARS_MAX, FLAG_PREFIX_CHARS_MIN};
 use super::table::{Flag, Group, Kind, flags};
-use super::validate::NO_EFFECT;
 
 /// The etcd version that this server is compatible with and reports.
 pub const ETCD_VERSION: &str = "3.7.3";

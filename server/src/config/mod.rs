@@ -10,6 +10,7 @@
 //! caller supplies arguments, variables and file contents through [`Input`], and gets log lines and
 //! exit codes back in an [`Outcome`].
 
+pub mod effect;
 pub mod gates;
 pub mod help;
 pub mod initial_cluster;
@@ -17,9 +18,11 @@ pub mod keyspace;
 pub mod limits;
 pub mod notice;
 pub mod number;
+pub mod secret;
 pub mod security;
 pub mod size;
 pub mod table;
+pub mod unix_allow;
 pub mod url;
 pub mod validate;
 pub mod value;
@@ -29,6 +32,7 @@ mod build;
 mod env;
 #[cfg(test)]
 pub(crate) mod tests;
+mod warnings;
 mod yaml;
 
 pub(crate) use build::resolve_path;
@@ -42,8 +46,9 @@ use keyspace::Keyspace;
 use notice::{Level, Notice};
 use number::GoDuration;
 use security::SecurityConfig;
+use unix_allow::UnixRule;
 use url::Url;
-use value::{Settings, Source};
+use value::Settings;
 
 /// The marker file in every data directory. Its name is part of the on-disk format.
 const DATA_DIR_MARKER: &str = "ringbolt";
@@ -153,6 +158,8 @@ pub struct Config {
     /// The number of a keyspace's connections that stay on its home shard before further ones are
     /// spread across shards.
     pub home_connections: usize,
+    /// Every flag as it was given, with its source.
+    pub settings: Settings,
 }
 
 /// Bootstrap, Raft and snapshot settings.
@@ -251,6 +258,8 @@ pub struct SocketConfig {
     pub unix_mode: u32,
     /// The uid and gid of Unix socket files. `None` leaves that id unchanged.
     pub unix_owner: Option<(Option<u32>, Option<u32>)>,
+    /// Who may connect to the Unix sockets. Without a rule, only the file's mode decides.
+    pub unix_allow: Vec<UnixRule>,
 }
 
 /// Compaction settings.
@@ -297,7 +306,8 @@ impl Default for LogConfig {
 pub fn load(input: &Input<'_>) -> Outcome {
     let program = input.arguments.first().map_or("ringbolt", String::as_str);
     let personality = Personality::of(program);
-    let parsed = args::parse(input.arguments.get(1..).unwrap_or_default());
+    let mut notices = Vec::new();
+    let parsed = args::parse(input.arguments.get(1..).unwrap_or_default(), &mut notices);
     let (settings, leftover) = match parsed {
         args::Parsed::Settings(settings, leftover) => (*settings, leftover),
         args::Parsed::Help => {
@@ -306,8 +316,7 @@ pub fn load(input: &Input<'_>) -> Outcome {
         }
         args::Parsed::Invalid(line, unknown) => return usage_error(personality, line, unknown),
     };
-    let mut notices = Vec::new();
-    if let Some(word) = leftover {
+    if let Some(word) = leftover.as_deref().map(secret::of_argument) {
         return verify_failed(input, notices, format!("{word:?} is not a valid flag"));
     }
     if settings.flag("version") {
@@ -332,15 +341,7 @@ pub fn load(input: &Input<'_>) -> Outcome {
         .and_then(|()| Config::build(&settings, personality, input.default_host));
     match checked {
         Ok(config) => {
-            let urls = &config.default_keyspace().listen_client_urls;
-            let is_default = settings.source("listen-client-urls") == Source::Default;
-            if is_default && personality == Personality::Ringbolt && !urls.iter().any(Url::is_unix)
-            {
-                let fields = vec![("data-dir", config.data_dir.display().to_string().into())];
-                let message =
-                    "there is no Unix socket: its path in the data directory would be too long";
-                notices.push(Notice::warn(message, fields));
-            }
+            notices.extend(warnings::all(&config));
             notices.push(running_notice(input));
             Outcome::Run(Box::new(config), notices)
         }
@@ -392,6 +393,7 @@ fn merge_sources(
     let by_variable = env::config_file(input.environment).map_err(env_error)?;
     let path = if given.is_empty() { by_variable.unwrap_or_default() } else { given };
     if !path.is_empty() {
+        notices.extend(overridden_by_file(&settings, input.environment)?);
         return from_file(&path, personality, input, notices);
     }
     if let Some((key, text)) = env::value(input.environment, "ETCD_VERSION") {
@@ -406,6 +408,30 @@ fn merge_sources(
         }
     }
     Ok(settings)
+}
+
+/// Returns the warning about the flags and variables that a configuration file replaces. It is an
+/// error if one of Ringbolt's own restrictions is among them.
+fn overridden_by_file(
+    settings: &Settings,
+    environment: &[(String, String)],
+) -> Result<Option<Notice>, LoadError> {
+    let mut names = Vec::new();
+    for flag in table::flags().filter(|flag| !["config-file", "version"].contains(&flag.name)) {
+        let argument = settings.is_set(flag.name).then(|| format!("--{}", flag.name));
+        for name in argument.into_iter().chain(env::variables(environment, &flag).map(|v| v.0)) {
+            if table::OWN_RESTRICTIONS.contains(&flag.name) {
+                return Err(LoadError::Verify(format!(
+                    "{name} restricts access, but a configuration file replaces all flags and \
+                     variables; move it into the file, as {}",
+                    flag.yaml
+                )));
+            }
+            names.push(name);
+        }
+    }
+    let text = "flags and variables have no effect beside a configuration file; move them into it";
+    Ok((!names.is_empty()).then(|| Notice::warn(text, vec![("ignored", names.into())])))
 }
 
 /// Converts an environment error, using etcd's log line where etcd has the same error.
@@ -461,7 +487,7 @@ fn usage_error(personality: Personality, line: String, unknown: Option<String>) 
 }
 
 fn running_notice(input: &Input<'_>) -> Notice {
-    Notice::info("Running: ", vec![("args", input.arguments.into())])
+    Notice::info("Running: ", vec![("args", secret::of_arguments(input.arguments).into())])
 }
 
 fn verify_failed(input: &Input<'_>, mut notices: Vec<Notice>, reason: String) -> Outcome {

@@ -54,6 +54,7 @@ impl SecurityConfig {
         SecurityConfig {
             client: TlsConfig {
                 crl_file: s.path("client-crl-file"),
+                allowed_cns: s.list("client-cert-allowed-cn"),
                 allowed_hostnames: s.list("client-cert-allowed-hostname"),
                 ..TlsConfig::with_prefix(s, "")
             },

@@ -187,14 +187,14 @@ const ROWS: &[Row] = &[
     ("key-file", Text, "", "client-transport-security.key-file", Security,
      "TLS key file for the client listeners."),
     ("client-cert-file", Text, "", "client-transport-security.client-cert-file", Security,
-     "Certificate file that the server uses to connect to its own client listeners."),
+     "Certificate file with which etcd's gateway connects to the client listeners."),
     ("client-key-file", Text, "", "client-transport-security.client-key-file", Security,
      "Key file for --client-cert-file."),
     ("client-cert-auth", Bool, "false", "client-transport-security.client-cert-auth", Security,
      "Require a valid certificate from clients."),
     ("trusted-ca-file", Text, "", "client-transport-security.trusted-ca-file", Security,
      "CA file for verifying client certificates."),
-    ("client-crl-file", Text, "", "", Security,
+    ("client-crl-file", Text, "", "client-transport-security.crl-file", Security,
      "Revocation list file for client certificates."),
     ("client-cert-allowed-hostname",
      List,
@@ -217,7 +217,7 @@ const ROWS: &[Row] = &[
      "CA file for verifying peer certificates."),
     ("peer-auto-tls", Bool, "false", "peer-transport-security.auto-tls", Security,
      "Generate a self-signed certificate for the peer listeners."),
-    ("peer-crl-file", Text, "", "", Security,
+    ("peer-crl-file", Text, "", "peer-transport-security.crl-file", Security,
      "Revocation list file for peer certificates."),
     ("peer-cert-allowed-cn", List, "", "peer-transport-security.allowed-cn", Security,
      "Common names allowed in peer certificates."),
@@ -373,13 +373,23 @@ const ROWS: &[Row] = &[
     ("auto-promote-learners", Bool, "false", "=", Ringbolt,
      "While this member leads, promote each learner to a voter once it has caught up."),
     ("unix-socket-mode", Text, "0600", "=", Ringbolt,
-     "Octal permissions of Unix socket files. Group and others may not have more than \
-      the owner."),
+     "Octal permissions of Unix socket files (0666 by default with --unix-allow). Group and \
+      others may not have more than the owner."),
     ("unix-socket-owner", Text, "", "=", Ringbolt,
      "Numeric owner of Unix socket files: uid, uid:gid or :gid."),
+    ("unix-allow", Repeated, "", "=", Ringbolt,
+     "Admit only these callers, the server's user and root to the Unix sockets; can be repeated. \
+      Comma-separated uid=NUMBER, gid=NUMBER, user=NAME or group=NAME, each optionally followed \
+      by :ETCD_USER, as whom the caller then acts."),
+    // etcd has only the key.
+    ("client-cert-allowed-cn", List, "", "client-transport-security.allowed-cn", Ringbolt,
+     "Common names allowed in client certificates."),
 ];
 
-/// Obsolete etcd flags that are accepted and silently ignored.
+/// Ringbolt's flags that restrict access, and so are never ignored.
+pub const OWN_RESTRICTIONS: [&str; 2] = ["unix-allow", "client-cert-allowed-cn"];
+
+/// Obsolete etcd flags that are accepted and ignored.
 pub const IGNORED: &[&str] = &[
     "cluster-active-size",
     "cluster-remove-delay",

@@ -1,5 +1,8 @@
 //! Table-driven tests of flags, variables and files against etcd's messages and exit codes.
 
+mod deployments;
+mod every_flag;
+
 use std::net::Ipv4Addr;
 
 use super::keyspace::Fsync;

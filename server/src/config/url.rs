@@ -4,8 +4,10 @@
 //! `unix://@x` is a name in the abstract namespace.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+
+use ringbolt_io::Address;
 
 /// A URL scheme, which selects the socket type and TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -154,6 +156,29 @@ impl Url {
                 None => BindAddress::Unix(PathBuf::from(format!("{}{}", self.host, self.path))),
             },
         }
+    }
+
+    /// Returns the address that a listener binds.
+    ///
+    /// # Errors
+    /// Go's message for a host that is no IP address, or for a port above 65535.
+    pub fn listen_address(&self) -> Result<Address, String> {
+        let (host, port) = match self.bind_address() {
+            BindAddress::Tcp(host, port) => (host, port),
+            BindAddress::Unix(path) => return Ok(Address::Unix(path)),
+            BindAddress::Abstract(name) => return Ok(Address::Abstract(name.into_bytes())),
+        };
+        let ip = match host.as_str() {
+            "localhost" => IpAddr::V4(Ipv4Addr::LOCALHOST),
+            host => host.parse().map_err(|_| format!("listen tcp: {host} is not an IP address"))?,
+        };
+        let port = match port.as_str() {
+            "" => 0,
+            port => {
+                port.parse().map_err(|_| format!("listen tcp: address {port}: invalid port"))?
+            }
+        };
+        Ok(Address::Tcp(SocketAddr::new(ip, port)))
     }
 
     /// Returns host and path without the scheme, the form in which etcd logs a listener's address.

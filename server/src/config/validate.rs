@@ -2,7 +2,6 @@
 
 use super::notice::Notice;
 use super::number::GoDuration;
-use super::table::flags;
 use super::url::{Url, to_strings};
 use super::value::{Settings, Source};
 use super::{Config, security};
@@ -39,25 +38,7 @@ pub fn verify(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), Stri
         notices.push(Notice::warn(DEFAULT_NAME_WARNING, fields));
     }
     tls_versions(settings)?;
-    own_flags(settings)?;
-    warn_no_effect(settings, notices);
-    notices.extend(request_limit(settings));
-    // With this empty flag etcd rejects every Host header. In a file, an empty key is the default.
-    if settings.source("host-whitelist") == Source::CommandLine
-        && settings.list("host-whitelist").is_empty()
-    {
-        let message = "an empty --host-whitelist allows every host; list the hosts to allow";
-        notices.push(Notice::warn(message, vec![("flag", "--host-whitelist".into())]));
-    }
-    Ok(())
-}
-
-/// etcd accepts any `--max-request-bytes`. Here each WAL segment must hold the largest request.
-fn request_limit(settings: &Settings) -> Option<Notice> {
-    let (requested, max) = (settings.uint("max-request-bytes"), super::limits::REQUEST_BYTES_MAX);
-    let message = "--max-request-bytes is above this server's limit; larger requests are refused";
-    let fields = vec![("max-request-bytes", requested.into()), ("limit-bytes", max.into())];
-    (requested > max).then(|| Notice::warn(message, fields))
+    own_flags(settings)
 }
 
 fn logging(settings: &Settings) -> Result<(), String> {
@@ -225,54 +206,6 @@ fn own_flags(settings: &Settings) -> Result<(), String> {
         return Err(format!("--shards must not be above {max} (set to {shards})"));
     }
     Ok(())
-}
-
-/// Flags that are accepted but have no effect, each with the reason.
-pub const NO_EFFECT: [(&str, &str); 22] = [
-    ("discovery-keepalive-time", "each request to the discovery service has its own connection"),
-    ("discovery-keepalive-timeout", "each request to the discovery service has its own connection"),
-    ("enable-distributed-tracing", "this build does not support tracing"),
-    ("enable-pprof", "there are no Go profiles; /debug/pprof/ returns 404"),
-    ("memory-mlock", "there is no mapped database file to lock"),
-    ("bootstrap-defrag-threshold-megabytes", "the store never needs defragmentation"),
-    ("max-wals", "WAL segments are recycled automatically"),
-    ("max-snapshots", "only the latest checkpoint is kept"),
-    ("backend-bbolt-freelist-type", "there is no bbolt file"),
-    ("backend-batch-interval", "there is no bbolt backend"),
-    ("backend-batch-limit", "there is no bbolt backend"),
-    ("corrupt-check-time", "members compare their hashes all the time"),
-    ("compact-hash-check-time", "members compare their hashes all the time"),
-    ("snapshot-count", "checkpoints are triggered by WAL size, not by entry count"),
-    ("snapshot-catchup-entries", "the log that is kept for slow followers has fixed limits"),
-    ("initial-election-tick-advance", "the delay of the first election is not configurable"),
-    ("compaction-batch-limit", "compaction runs in time slices"),
-    ("compaction-sleep-interval", "compaction runs in time slices"),
-    ("raft-read-timeout", "the timeouts of peer connections are not configurable"),
-    ("raft-write-timeout", "the timeouts of peer connections are not configurable"),
-    ("downgrade-check-time", "the interval of the version check is not configurable"),
-    ("feature-gates", "feature gates do not change this server's behaviour"),
-];
-
-/// Warns about deprecated flags, and about each flag in [`NO_EFFECT`] with a non-default value.
-fn warn_no_effect(settings: &Settings, notices: &mut Vec<Notice>) {
-    if settings.is_set("max-snapshots") {
-        let text = "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.";
-        notices.push(Notice::warn(text, vec![]));
-    }
-    if settings.is_set("v2-deprecation") {
-        let text = "--v2-deprecation is deprecated and scheduled for removal in v3.8. \
-             The default value is enforced, ignoring user input.";
-        notices.push(Notice::warn(text, vec![]));
-    }
-    let srv_name = ("discovery-srv-name", "it applies only to --discovery-srv");
-    let srv_name = settings.text("discovery-srv").is_empty().then_some(&srv_name);
-    for flag in flags().filter(|flag| !settings.is_default(flag)) {
-        let mut rows = NO_EFFECT.iter().chain(srv_name);
-        if let Some((name, reason)) = rows.find(|(name, _)| *name == flag.name) {
-            let fields = vec![("flag", format!("--{name}").into()), ("reason", (*reason).into())];
-            notices.push(Notice::warn("flag has no effect in this server", fields));
-        }
-    }
 }
 
 /// The cipher suite names that etcd accepts, including those that Go considers insecure.

@@ -1,8 +1,8 @@
 //! Parsed flag values, and the set of all of them.
 
-use std::path::PathBuf;
-
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use super::gates::Gates;
@@ -79,6 +79,22 @@ impl Value {
     }
 }
 
+/// The value in command-line syntax.
+impl fmt::Display for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Value::Text(text) => text.fmt(f),
+            Value::Bool(value) => value.fmt(f),
+            Value::Uint(number) => number.fmt(f),
+            Value::Int(number) => number.fmt(f),
+            Value::Duration(duration) => duration.fmt(f),
+            Value::Urls(urls) => super::url::to_strings(urls).join(",").fmt(f),
+            Value::List(entries) => entries.join(",").fmt(f),
+            Value::Gates(gates) => gates.fmt(f),
+        }
+    }
+}
+
 fn split_list(text: &str) -> Vec<String> {
     if text.is_empty() { Vec::new() } else { text.split(',').map(str::to_owned).collect() }
 }
@@ -151,6 +167,12 @@ impl Settings {
             ((Value::Gates(gates), _), _) => gates.are_default(),
             ((value, _), kind) => Value::parse(kind, flag.default).as_ref() == Ok(value),
         }
+    }
+
+    /// Returns the value of any flag.
+    #[must_use]
+    pub fn value(&self, name: &str) -> &Value {
+        &self.slot(name).0
     }
 
     /// Returns the value of a string flag.

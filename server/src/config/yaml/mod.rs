@@ -12,6 +12,7 @@ mod type_error;
 
 use std::collections::BTreeMap;
 
+use super::gates::Gates;
 use super::help;
 use super::limits::{YAML_IGNORED_KEYS_MAX, YAML_LIST_BYTES_MAX};
 use super::notice::Notice;
@@ -163,6 +164,9 @@ fn convert(flag: &Flag, node: &Node, document: &Document) -> Result<Value, FileE
             }
             Some(Value::List(texts.into_iter().map(str::to_owned).collect()))
         }
+        (_, Content::Plain(text) | Content::Quoted(text)) if flag.name == "unix-allow" => {
+            Some(Value::List(vec![text.clone()]))
+        }
         (Kind::Bool | Kind::List | Kind::Set | Kind::Repeated, _) => None,
         (_, Content::Plain(text)) if NUMERIC_STRINGS.contains(&flag.name) => {
             let is_decimal = text.bytes().all(|byte| byte.is_ascii_digit());
@@ -301,6 +305,9 @@ fn with_hint(key: &str, known: &BTreeMap<&str, Flag>) -> String {
     let nested = known.values().find(|flag| flag.name == lower || flag.yaml == lower);
     if let Some((section, name)) = nested.and_then(|flag| flag.yaml.rsplit_once('.')) {
         return format!("{key} (write {name} on an indented line below {section})");
+    }
+    if let Some(gate) = Gates::of_flag(&lower) {
+        return format!("{key} (write feature-gates: {gate}=true)");
     }
     match help::nearest_of(&lower, known.keys().copied()) {
         Some(nearest) => format!("{key} (nearest: {nearest})"),

@@ -134,6 +134,8 @@ fn numbers_and_units() {
          election-timeout: +2000\nauth-token-ttl: 600\nspin-us: 1000\n\
          keyspace: ['a,listen-client-urls=unix://a,quota-backend-bytes=8589934592']\n",
     );
+    // The settings keep a keyspace as it was typed.
+    let with_units = Config { settings: bare.settings.clone(), ..with_units };
     assert_eq!(format!("{with_units:?}"), format!("{bare:?}"));
     assert_eq!(bare.default_keyspace().quota_bytes, Some(8_000_000_000));
     assert_eq!(bare.flush_interval, Duration::from_millis(250));
@@ -260,7 +262,7 @@ fn settings_without_effect_do_not_stop_the_start() {
     let tracing = "enable-distributed-tracing: true\ndistributed-tracing-address: 127.0.0.1:1\n";
     assert_eq!(
         warned(load_with_stores(tracing, &[]), "no effect"),
-        ["--enable-distributed-tracing"]
+        ["--enable-distributed-tracing", "--distributed-tracing-address"]
     );
     let srv = load_with_stores("discovery-srv-name: x", &[]);
     assert_eq!(warned(srv, "no effect"), ["--discovery-srv-name"]);

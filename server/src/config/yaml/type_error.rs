@@ -4,14 +4,17 @@
 use super::document::{Content, Node};
 use super::scalar::{self, Unit};
 use crate::config::limits::SHOWN_CHARS_MAX;
-use crate::config::size;
 use crate::config::table::{Flag, Kind};
+use crate::config::{secret, size};
+
+/// The name of the root in a message.
+const WHOLE_FILE: &str = "the file";
 
 /// The error for a file that is not a mapping.
 #[must_use]
 pub fn of_root(node: &Node) -> String {
     let advice = "one `key: value` on each line, with a space after the colon";
-    message(node, "Go value of type embed.configYAML", "the file", advice)
+    message(node, "Go value of type embed.configYAML", WHOLE_FILE, advice)
 }
 
 /// The error for a key such as `socket-options` whose value is not a mapping.
@@ -64,7 +67,13 @@ fn message(node: &Node, target: &str, key: &str, advice: &str) -> String {
         Content::List(_) => "array".to_owned(),
         Content::Map(_) => "object".to_owned(),
     };
+    // A string in place of a mapping may be `user:password`, or a whole file of variables.
+    let is_secret =
+        |text| key.ends_with(".auth") || (key == WHOLE_FILE && secret::is_suspect(text));
     let found = match &node.content {
+        Content::Plain(text) | Content::Quoted(text) if is_secret(text) => {
+            format!("the string {}", secret::HIDDEN)
+        }
         Content::Null(_) => "an entry without a value".to_owned(),
         Content::Plain(text) => format!("`{}`", truncated(text)),
         Content::Quoted(text) => format!("the quoted string `{}`", truncated(text)),
