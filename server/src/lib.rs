@@ -38,5 +38,6 @@ pub mod services;
 pub mod socket;
 pub mod start;
 pub mod tls;
+mod unix_access;
 pub mod version;
 pub mod web;

@@ -1,85 +1,136 @@
-//! Binds a listen URL.
+//! Opens the listener of a URL, by binding its address or by taking over an inherited socket.
 
+use std::cell::Cell;
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
+use std::sync::Arc;
 
-use ringbolt_io::net::ListenOptions;
-use ringbolt_io::{Address, Io, Listener, error_text};
+use ringbolt_io::net::{InheritedSocket, ListenOptions};
+use ringbolt_io::{Address, ClientAddress, Io, Listener, MonoTime, Stream, error_text};
 
-use super::limits::{BIND_PAUSE, BIND_TIME_MAX};
-use crate::config::SocketConfig;
-use crate::config::url::{BindAddress, Url};
+use super::activation;
+use super::limits::{BIND_PAUSE, BIND_TIME_MAX, REJECTION_LOG_INTERVAL};
+use crate::config::Config;
+use crate::config::url::Url;
+use crate::fatal::{self, FatalError, Step};
+use crate::log;
+use crate::rpc::ClientInfo;
+use crate::unix_access::{Decision, UnixAccess};
+
+/// What every shard needs to open its listeners.
+#[derive(Clone)]
+pub struct Binder {
+    options: ListenOptions,
+    inherited: Vec<(Url, InheritedSocket)>,
+    access: Arc<UnixAccess>,
+}
 
 /// A listening socket.
 pub struct BoundListener {
     /// The URL from the configuration.
     pub url: Url,
-    pub(super) listener: Listener,
+    io: Io,
+    listener: Listener,
+    /// The rules of `--unix-allow`, if this is a Unix socket.
+    access: Option<Arc<UnixAccess>>,
+    /// When a rejection was last logged.
+    rejection_logged: Cell<Option<MonoTime>>,
 }
 
-/// Binds a URL. An address that is in use is retried briefly: after `kill -9`, the kernel may still
-/// be tearing down the old process's io_uring instances, which keep its sockets open.
-///
-/// # Errors
-/// Go's text, such as `listen tcp 127.0.0.1:2379: bind: address already in use`, followed by a
-/// hint. `flag` is the flag that named the URL.
-pub async fn bind(
-    io: &Io,
-    url: &Url,
-    sockets: &SocketConfig,
-    flag: &str,
-) -> Result<BoundListener, String> {
-    let options = ListenOptions {
-        reuse_port: sockets.reuse_port,
-        reuse_address: sockets.reuse_address,
-        socket_mode: Some(sockets.unix_mode),
-        socket_owner: sockets.unix_owner,
-        inherited: None,
-    };
-    let (address, network, shown) = match url.bind_address() {
-        BindAddress::Tcp(host, port) => {
-            let ip = if host == "localhost" {
-                IpAddr::V4(Ipv4Addr::LOCALHOST)
-            } else {
-                host.parse().map_err(|_| {
-                    format!("listen tcp: {host} is not an IP address; correct {flag}")
-                })?
-            };
-            let port = match port.as_str() {
-                "" => 0,
-                port => {
-                    let wrong =
-                        || format!("listen tcp: address {port}: invalid port; correct {flag}");
-                    port.parse().map_err(|_| wrong())?
+impl Binder {
+    /// Resolves the names of `--unix-allow` and finds the inherited sockets. Blocks.
+    ///
+    /// # Errors
+    /// A rule or an inherited socket cannot be used.
+    pub fn new(config: &Config) -> Result<Binder, FatalError> {
+        let sockets = &config.sockets;
+        let access = UnixAccess::resolve(&sockets.unix_allow).map_err(fatal::setting)?;
+        access.hidden_sockets(config).iter().for_each(log::write);
+        Ok(Binder {
+            options: ListenOptions {
+                reuse_port: sockets.reuse_port,
+                reuse_address: sockets.reuse_address,
+                socket_mode: Some(sockets.unix_mode),
+                socket_owner: sockets.unix_owner,
+                inherited: None,
+            },
+            inherited: activation::sockets(config).map_err(|error| Step::Listen.failed(error))?,
+            access: Arc::new(access),
+        })
+    }
+
+    /// Binds a URL. An address that is in use is retried briefly: after `kill -9`, the kernel may
+    /// still be tearing down the old process's io_uring instances, which keep its sockets open.
+    ///
+    /// # Errors
+    /// Go's text, such as `listen tcp 127.0.0.1:2379: bind: address already in use`, followed by a
+    /// hint. `flag` is the flag that named the URL.
+    pub async fn bind(&self, io: &Io, url: &Url, flag: &str) -> Result<BoundListener, String> {
+        let address = url.listen_address().map_err(|error| format!("{error}; correct {flag}"))?;
+        let inherited = self.inherited.iter().find(|(matched, _)| matched == url);
+        let inherited = inherited.map(|(_, socket)| socket.clone());
+        let options = ListenOptions { inherited, ..self.options.clone() };
+        let deadline = io.now() + BIND_TIME_MAX;
+        let listener = loop {
+            match io.listen(&address, &options) {
+                Ok(listener) => break listener,
+                Err(error) if error.kind() == ErrorKind::AddrInUse && io.now() < deadline => {
+                    io.sleep(BIND_PAUSE).await;
                 }
-            };
-            let address = SocketAddr::new(ip, port);
-            (Address::Tcp(address), "tcp", address.to_string())
-        }
-        BindAddress::Unix(path) => {
-            let shown = path.display().to_string();
-            (Address::Unix(path), "unix", shown)
-        }
-        BindAddress::Abstract(name) => {
-            let shown = format!("@{name}");
-            (Address::Abstract(name.into_bytes()), "unix", shown)
-        }
-    };
-    let deadline = io.now() + BIND_TIME_MAX;
-    loop {
-        match io.listen(&address, &options) {
-            Ok(listener) => return Ok(BoundListener { url: url.clone(), listener }),
-            Err(error) if error.kind() == ErrorKind::AddrInUse && io.now() < deadline => {
-                io.sleep(BIND_PAUSE).await;
+                Err(error) => {
+                    let network = if url.is_unix() { "unix" } else { "tcp" };
+                    let hint = bind_hint(&error, &address, &address.to_string(), flag);
+                    let cause = error_text(&error);
+                    return Err(format!("listen {network} {address}: bind: {cause}{hint}"));
+                }
             }
-            Err(error) => {
-                let hint = bind_hint(&error, &address, &shown, flag);
-                return Err(format!(
-                    "listen {network} {shown}: bind: {}{hint}",
-                    error_text(&error)
-                ));
+        };
+        Ok(BoundListener {
+            url: url.clone(),
+            io: io.clone(),
+            listener,
+            access: url.is_unix().then(|| self.access.clone()),
+            rejection_logged: Cell::new(None),
+        })
+    }
+}
+
+impl BoundListener {
+    /// Waits for the next connection that `--unix-allow` admits. Others are closed unread.
+    ///
+    /// # Errors
+    /// As [`Listener::accept`].
+    pub async fn accept(&self) -> io::Result<(Stream, ClientAddress)> {
+        loop {
+            let (stream, client) = self.listener.accept().await?;
+            match self.decide(&client) {
+                Decision::Admit(_) => return Ok((stream, client)),
+                Decision::Reject => self.log_rejection(&client),
             }
+        }
+    }
+
+    /// Returns the identity of an accepted client, with the etcd user of its rule.
+    pub fn identify(&self, client: ClientAddress) -> ClientInfo {
+        let socket_user = match self.decide(&client) {
+            Decision::Admit(user) => user.map(str::to_owned),
+            Decision::Reject => None,
+        };
+        ClientInfo { socket_user, ..ClientInfo::from(client) }
+    }
+
+    fn decide(&self, client: &ClientAddress) -> Decision<'_> {
+        self.access.as_ref().map_or(Decision::Admit(None), |access| access.decide(client))
+    }
+
+    fn log_rejection(&self, client: &ClientAddress) {
+        let now = self.io.now();
+        if self.rejection_logged.get().is_none_or(|at| now.since(at) >= REJECTION_LOG_INTERVAL) {
+            self.rejection_logged.set(Some(now));
+            let error = "no rule names its user or one of its groups; add one to --unix-allow";
+            let fields =
+                vec![("remote-addr", client.name.as_str().into()), ("error", error.into())];
+            log::warn("rejected a connection on a Unix socket", fields);
         }
     }
 }

@@ -36,6 +36,8 @@ pub const REMOVAL_TIME_MAX: Duration = Duration::from_secs(10);
 pub const BIND_TIME_MAX: Duration = Duration::from_secs(2);
 /// Pause between two attempts to bind.
 pub const BIND_PAUSE: Duration = Duration::from_millis(10);
+/// The shortest time between two log lines about callers that one Unix socket rejects.
+pub const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Backoff after a failed accept, for example when file descriptors have run out.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 

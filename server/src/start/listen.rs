@@ -10,7 +10,7 @@ use crate::connection::Connection;
 use crate::log;
 use crate::peers::PeerPort;
 use crate::relay::Placement;
-use crate::rpc::{ClientInfo, ListenerContext};
+use crate::rpc::ListenerContext;
 
 /// The connection limit of each keyspace, given the process's limit of open `files`.
 #[must_use]
@@ -42,7 +42,7 @@ pub async fn accept(io: Io, bound: BoundListener, context: ListenerContext, plac
             let _ended_or_not = io.timeout(ACCEPT_PAUSE, placement.local.freed.notified()).await;
         }
         let (stream, client) = next_connection(&io, &bound).await;
-        if let Some((stream, client)) = placement.place(stream, ClientInfo::from(client)) {
+        if let Some((stream, client)) = placement.place(stream, bound.identify(client)) {
             let connection = Connection::new(&io, stream, client, context.clone());
             placement.local.clone().serve(&io, connection, || ());
         }
@@ -59,7 +59,7 @@ pub async fn accept_peers(io: Io, bound: BoundListener, port: Rc<PeerPort>) {
 
 async fn next_connection(io: &Io, bound: &BoundListener) -> (Stream, ClientAddress) {
     loop {
-        match bound.listener.accept().await {
+        match bound.accept().await {
             Ok(accepted) => return accepted,
             Err(error) => {
                 let fields = vec![

@@ -10,6 +10,7 @@
 //! ```
 //! A member that is removed from its cluster stops in the same way, and exits with status 0.
 
+mod activation;
 mod bind;
 mod bootstrap;
 mod keyspace;
@@ -26,15 +27,12 @@ mod stop;
 pub use signals::ignore_like_go;
 
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Instant;
 
-use ringbolt_engine::replica::Bootstrap;
 use ringbolt_io::{error_text, mailbox, process};
 
 use crate::auth::AuthSettings;
-use crate::config::keyspace::Fsync;
 use crate::config::notice::Notice;
 use crate::config::{Config, validate};
 use crate::data_dir::{self, DirectoryState, unused, wal_dir};
@@ -139,6 +137,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     startup_log::starting(config, found == DirectoryState::Member);
     validate::start(config).map_err(fatal::setting)?;
     let auth = AuthSettings::load(config, &reloader).map_err(fatal::setting)?;
+    let binder = bind::Binder::new(config)?;
     let tls = Tls::load(config, &reloader).map_err(|error| Step::Tls.failed(error))?;
     if found == DirectoryState::Empty {
         tls.check_discovery().map_err(|error| Step::Tls.failed(error))?;
@@ -151,8 +150,18 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     unused::notices(config).iter().for_each(log::write);
     reloader.start().map_err(|error| exhausted(format!("reload: {}", error_text(&error))))?;
     signals::hand_over_to_coordinator();
-    let shards =
-        spawn_shards(config, &bootstrap, &command_line, &tls, &auth, &sender).map_err(exhausted)?;
+    let template = shard::ShardConfig {
+        shard: 0,
+        config: config.clone(),
+        keyspaces: Vec::new(),
+        bootstrap,
+        binder,
+        command_line,
+        tls,
+        auth,
+        seed: 0,
+    };
+    let shards = spawn_shards(&template, &sender).map_err(exhausted)?;
     // If the thread cannot be spawned, the shards return freed memory to the OS themselves.
     let _no_thread = process::purge_in_background();
     let outcome = coordinate(config, shards, &reports);
@@ -164,7 +173,7 @@ fn bootstrap_failed(error: &FatalError) {
     log::error("bootstrap failed", vec![("error", error.error.as_str().into())]);
 }
 
-/// Inspects the data directory without changing it, and logs the findings and durability warnings.
+/// Inspects the data directory without changing it, and logs the findings.
 fn prepare(config: &Config) -> Result<DirectoryState, FatalError> {
     let directory = config.data_dir.display().to_string();
     let fields = || vec![("data-dir", directory.as_str().into())];
@@ -183,18 +192,6 @@ fn prepare(config: &Config) -> Result<DirectoryState, FatalError> {
     match found {
         DirectoryState::Empty => log::info("Initialize and start etcd server", fields),
         DirectoryState::Member => log::info("server has already been initialized", fields),
-    }
-    for keyspace in config.keyspaces.iter().filter(|keyspace| keyspace.fsync != Fsync::Safe) {
-        let lost = match keyspace.fsync {
-            Fsync::Memory => "everything, when the process ends",
-            _ => "the last flush interval, when the power fails",
-        };
-        let fields = vec![
-            ("keyspace", keyspace.name.as_str().into()),
-            ("fsync", keyspace.fsync.as_str().into()),
-            ("can-be-lost", lost.into()),
-        ];
-        log::warn("acknowledged writes can be lost", fields);
     }
     Ok(found)
 }
@@ -225,27 +222,16 @@ fn share_bytes(config: &Config) -> (usize, usize) {
     (home.max(bytes_min), remote.max(bytes_min))
 }
 
-/// Spawns the shard threads and returns their number.
-fn spawn_shards(
-    config: &Config,
-    bootstrap: &Bootstrap,
-    command_line: &[String],
-    tls: &Arc<Tls>,
-    auth: &AuthSettings,
-    reports: &Sender<Report>,
-) -> Result<usize, String> {
-    let count = shard_count(config);
+/// Spawns the shard threads, each with its own index, keyspaces and seed. Returns their number.
+fn spawn_shards(template: &shard::ShardConfig, reports: &Sender<Report>) -> Result<usize, String> {
+    let count = shard_count(&template.config);
     for shard in 0..count {
-        let keyspaces = (0..config.keyspaces.len()).filter(|index| index % count == shard);
+        let keyspaces = (0..template.config.keyspaces.len()).filter(|index| index % count == shard);
         let shard_config = shard::ShardConfig {
             shard,
-            config: config.clone(),
             keyspaces: keyspaces.collect(),
-            bootstrap: bootstrap.clone(),
-            command_line: command_line.to_vec(),
-            tls: tls.clone(),
-            auth: auth.clone(),
             seed: process::seed(),
+            ..template.clone()
         };
         let reports = reports.clone();
         std::thread::Builder::new()

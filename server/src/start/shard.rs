@@ -14,6 +14,7 @@ use std::sync::mpsc::Sender;
 use ringbolt_engine::replica::Bootstrap;
 use ringbolt_io::{Executor, Io, TaskHandle, mailbox, make_driver};
 
+use super::bind::Binder;
 use super::keyspace::{self, RunningKeyspace};
 use super::limits::{HANDOFFS_MAX, PEER_MESSAGES_MAX, SHARD_COMMANDS_MAX};
 use super::listen::accept_peers;
@@ -29,6 +30,7 @@ use crate::relay::{Handoff, RemoteKeyspaces};
 use crate::tls::Tls;
 
 /// The arguments of a shard's thread.
+#[derive(Clone)]
 pub struct ShardConfig {
     /// The shard's index, from 0.
     pub shard: usize,
@@ -38,7 +40,9 @@ pub struct ShardConfig {
     pub keyspaces: Vec<usize>,
     /// How the default keyspace finds its cluster if it has no data.
     pub bootstrap: Bootstrap,
-    /// The command line, for `/debug/vars`.
+    /// Opens the listeners.
+    pub binder: Binder,
+    /// The command line without its secrets, for `/debug/vars`.
     pub command_line: Vec<String>,
     /// The certificates and rules of the TLS listeners and dialers.
     pub tls: Arc<Tls>,
@@ -130,7 +134,7 @@ async fn serve(io: Io, shard_config: ShardConfig, reports: Sender<Report>) {
     };
     let mut bound = Vec::new();
     for &index in &shard_config.keyspaces {
-        match bind_all(&io, &shard_config.config, index).await {
+        match bind_all(&io, &shard_config.binder, &shard_config.config, index).await {
             Ok(sockets) => bound.push((index, sockets)),
             Err(error) => return send_report(Report::Failed(Step::Listen.failed(error))),
         }

@@ -2,7 +2,7 @@
 
 use ringbolt_io::Io;
 
-use super::bind::{BoundListener, bind};
+use super::bind::{Binder, BoundListener};
 use crate::config::Config;
 use crate::config::keyspace::DEFAULT_NAME;
 use crate::config::url::Url;
@@ -21,7 +21,12 @@ pub struct Sockets {
 }
 
 /// Binds the listeners of the keyspace at `index`. An error has the cause and the next step.
-pub async fn bind_all(io: &Io, config: &Config, index: usize) -> Result<Sockets, String> {
+pub async fn bind_all(
+    io: &Io,
+    binder: &Binder,
+    config: &Config,
+    index: usize,
+) -> Result<Sockets, String> {
     let keyspace = &config.keyspaces[index];
     let is_default = keyspace.name == DEFAULT_NAME;
     // The peer, metrics and client HTTP ports exist once per process, on the default keyspace.
@@ -31,7 +36,7 @@ pub async fn bind_all(io: &Io, config: &Config, index: usize) -> Result<Sockets,
         false => format!("--keyspace {},listen-client-urls=", keyspace.name),
     };
     let peer = shared(&config.listen_peer_urls);
-    let peer = bind_each(io, config, &peer, "--listen-peer-urls").await;
+    let peer = bind_each(io, binder, &peer, "--listen-peer-urls").await;
     let peer = peer.inspect_err(|error| {
         let fields = vec![("error", error.as_str().into())];
         log::error("creating peer listener failed", fields);
@@ -41,28 +46,28 @@ pub async fn bind_all(io: &Io, config: &Config, index: usize) -> Result<Sockets,
     let optional = keyspace.optional_url.as_slice();
     let required: Vec<Url> =
         keyspace.listen_client_urls.iter().filter(|url| !optional.contains(url)).cloned().collect();
-    let mut client = bind_each(io, config, &required, &client_flag).await?;
-    match bind_each(io, config, optional, &client_flag).await {
+    let mut client = bind_each(io, binder, &required, &client_flag).await?;
+    match bind_each(io, binder, optional, &client_flag).await {
         Ok(optional) => client.extend(optional),
         Err(error) => log::warn("there is no Unix socket", vec![("error", error.into())]),
     }
     Ok(Sockets {
         peer,
         client,
-        http: bind_each(io, config, &http, "--listen-client-http-urls").await?,
-        metrics: bind_each(io, config, &metrics, "--listen-metrics-urls").await?,
+        http: bind_each(io, binder, &http, "--listen-client-http-urls").await?,
+        metrics: bind_each(io, binder, &metrics, "--listen-metrics-urls").await?,
     })
 }
 
 async fn bind_each(
     io: &Io,
-    config: &Config,
+    binder: &Binder,
     urls: &[Url],
     flag: &str,
 ) -> Result<Vec<BoundListener>, String> {
     let mut bound = Vec::with_capacity(urls.len());
     for url in urls {
-        bound.push(bind(io, url, &config.sockets, flag).await?);
+        bound.push(binder.bind(io, url, flag).await?);
     }
     Ok(bound)
 }

@@ -34,7 +34,8 @@ impl Harness {
         Harness { path }
     }
 
-    fn program(&self) -> Command {
+    /// The program without arguments, in the directory and with an empty environment.
+    pub fn program(&self) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_ringbolt"));
         command.current_dir(&self.path).env_clear();
         command
@@ -42,8 +43,12 @@ impl Harness {
 
     /// Starts a server on `data`, without waiting for it.
     pub fn spawn(&self, flags: &[&str]) -> Server {
-        let mut child = self
-            .program()
+        self.spawn_with(self.program(), flags)
+    }
+
+    /// As `spawn`, through a `launcher` that passes its arguments on to the program.
+    pub fn spawn_with(&self, mut launcher: Command, flags: &[&str]) -> Server {
+        let mut child = launcher
             .args(["--data-dir=data", "--listen-peer-urls=unix://p.sock"])
             .args(["--listen-client-urls=unix://c.sock", "--advertise-client-urls=unix://c.sock"])
             .args(flags)
