@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use ringbolt_io::process;
-use ringbolt_server::cli::{manual, recover};
+use ringbolt_server::cli::{check, manual, recover};
 use ringbolt_server::config::limits::CONFIG_FILE_BYTES_MAX;
 use ringbolt_server::config::{self, Exit, Input, LogConfig, Outcome, Personality, help, secret};
 use ringbolt_server::{log, start};
@@ -40,23 +40,24 @@ fn run() -> ExitCode {
             _ => {}
         }
     }
-    // Invoked as `etcd`, there are no subcommands: etcd rejects them as positional arguments.
-    let is_etcd = arguments.first().is_some_and(|name| name.rsplit('/').next() == Some("etcd"));
-    match arguments.get(1).map(String::as_str) {
-        Some("recover") if !is_etcd => return recover::run(&arguments[2..]),
-        Some("completion" | "man") if !is_etcd => return manual::run(&arguments),
-        _ => {}
-    }
     let input = Input {
         arguments: &arguments,
         environment: &environment,
         read_file: &read_file,
         default_host: &process::default_host,
     };
+    // Invoked as `etcd`, there are no subcommands: etcd rejects them as positional arguments.
+    let is_etcd = arguments.first().is_some_and(|name| name.rsplit('/').next() == Some("etcd"));
+    match arguments.get(1).map(String::as_str) {
+        Some("recover") if !is_etcd => return recover::run(&arguments[2..]),
+        Some("config") if !is_etcd => return check::run(&input),
+        Some("completion" | "man") if !is_etcd => return manual::run(&arguments),
+        _ => {}
+    }
     match config::load(&input) {
-        // Only `--help` lists `completion` and `man`. The usage after an error keeps etcd's length.
+        // Only `--help` lists all commands. The usage after an error keeps etcd's length.
         Outcome::Exit(exit) if exit.stderr == help::usage(Personality::Ringbolt) => {
-            print_and_exit(&Exit { stderr: exit.stderr + manual::USAGE, ..exit })
+            print_and_exit(&Exit { stderr: exit.stderr + check::USAGE + manual::USAGE, ..exit })
         }
         Outcome::Exit(exit) => print_and_exit(&exit),
         Outcome::Run(config, notices) => {
@@ -95,6 +96,6 @@ fn reject_non_utf8(what: &str, given: &OsStr) -> ExitCode {
 
 fn fail_flag_check(error: &str) -> ExitCode {
     log::open(&LogConfig::default()).expect("standard error needs no opening");
-    log::warn("failed to verify flags", vec![("error", error.into())]);
+    log::warn(config::VERIFY_FAILED, vec![("error", error.into())]);
     ExitCode::FAILURE
 }

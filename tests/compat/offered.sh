@@ -185,7 +185,7 @@ check_exits() { # the data directory of a stopped server is in $HOME_DIR/data
     start_line "$HOME_DIR/data" "$CLIENT_PORT"
     while read -r code text words; do
         read -ra words <<<"$words"
-        if [ "${words[0]}" = recover ]; then
+        if [[ ${words[0]} == recover || ${words[0]} == config ]]; then
             expect_exit "$code" "$text" "$BIN" "${words[@]}"
         else
             expect_exit "$code" "$text" "${LINE[@]}" "${words[@]}"

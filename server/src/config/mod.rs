@@ -50,6 +50,8 @@ use unix_allow::UnixRule;
 use url::Url;
 use value::Settings;
 
+/// The message of the log line that ends a start with invalid settings.
+pub const VERIFY_FAILED: &str = "failed to verify flags";
 /// The marker file in every data directory. Its name is part of the on-disk format.
 const DATA_DIR_MARKER: &str = "ringbolt";
 
@@ -493,7 +495,7 @@ fn running_notice(input: &Input<'_>) -> Notice {
 fn verify_failed(input: &Input<'_>, mut notices: Vec<Notice>, reason: String) -> Outcome {
     notices.push(running_notice(input));
     let fields = || vec![("error", reason.clone().into())];
-    notices.push(Notice::warn("failed to verify flags", fields()));
+    notices.push(Notice::warn(VERIFY_FAILED, fields()));
     if reason == validate::NO_ADVERTISE {
         notices.push(Notice::warn("advertise client URLs are not set", fields()));
     }

@@ -57,6 +57,13 @@ pub fn path(config: &Config, keyspace: &Keyspace) -> Option<PathBuf> {
     (is_separate && keyspace.fsync != Fsync::Memory).then_some(path)
 }
 
+/// Returns `--wal-dir` and the separate WAL directories of all keyspaces.
+#[must_use]
+pub fn all_paths(config: &Config) -> Vec<PathBuf> {
+    let separate = config.keyspaces.iter().filter_map(|keyspace| path(config, keyspace));
+    separate.chain(config.wal_dir.clone()).collect()
+}
+
 /// Describes a WAL directory for the engine. Both directories must exist.
 #[must_use]
 pub fn describe(directory: &Path, path: PathBuf) -> WalDirectory {

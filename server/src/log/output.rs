@@ -35,12 +35,9 @@ impl Output {
         rotation: Option<&Rotation>,
         warnings: &mut Vec<Notice>,
     ) -> Result<Output, String> {
-        match name {
-            "default" | "stderr" | "systemd/journal" => return Ok(Output::Stderr),
-            "stdout" => return Ok(Output::Stdout),
-            _ => {}
-        }
-        let path = file_path(name).map_err(|error| format!("open sink {name:?}: {error}"))?;
+        let Some(path) = file_of(name)? else {
+            return Ok(if name == "stdout" { Output::Stdout } else { Output::Stderr });
+        };
         let failed = |error: std::io::Error| {
             format!(
                 "open sink {name:?}: open {}: {}",
@@ -71,6 +68,17 @@ impl Output {
             Output::Rotating(file) => file.append(line.as_bytes()),
         };
     }
+}
+
+/// Returns the file of an entry of `--log-outputs`, or `None` for a standard stream.
+///
+/// # Errors
+/// A message for the user.
+pub fn file_of(name: &str) -> Result<Option<PathBuf>, String> {
+    if ["default", "stderr", "stdout", "systemd/journal"].contains(&name) {
+        return Ok(None);
+    }
+    file_path(name).map(Some).map_err(|error| format!("open sink {name:?}: {error}"))
 }
 
 /// Extracts the path from a `file:` URL. Any other name is used as typed. Source: zap's `Open`.

@@ -181,9 +181,7 @@ fn prepare(config: &Config) -> Result<DirectoryState, FatalError> {
         log::warn("'data-dir' was empty; using default", fields());
     }
     let mut notices = Vec::new();
-    let wals = config.keyspaces.iter().filter_map(|keyspace| wal_dir::path(config, keyspace));
-    let wals: Vec<_> = wals.chain(config.wal_dir.clone()).collect();
-    let found = data_dir::identify(&config.data_dir, &wals, &mut notices)?;
+    let found = data_dir::identify(&config.data_dir, &wal_dir::all_paths(config), &mut notices)?;
     for notice in &notices {
         log::write(notice);
     }

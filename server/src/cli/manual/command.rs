@@ -7,7 +7,7 @@ use clap_complete::Shell;
 use crate::config::table::{Flag, Group, Kind, flags};
 use crate::config::{Personality, help};
 
-/// Every flag, in the sections of `--help`, and the three commands.
+/// Every flag, in the sections of `--help`, and the commands.
 pub(super) fn server() -> Command {
     let mut flags: Vec<Flag> = flags().collect();
     flags.sort_by_key(|flag| flag.group as u8);
@@ -23,9 +23,18 @@ pub(super) fn server() -> Command {
         .disable_help_flag(true)
         .arg(help.global(true).help("Print help and exit."))
         .args(flags.iter().map(argument))
+        .subcommand(config(&flags))
         .subcommand(recover())
         .subcommand(completion)
         .subcommand(Command::new("man").about("Print the man page, as roff."))
+}
+
+/// `config check`, which takes the server's flags.
+fn config(flags: &[Flag]) -> Command {
+    let check = Command::new("check")
+        .about("Check a configuration and print the settings in effect.")
+        .args(flags.iter().map(argument));
+    Command::new("config").about("Work with the configuration.").subcommand(check)
 }
 
 /// The arguments that `cli::recover` parses.

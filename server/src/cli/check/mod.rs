@@ -1,0 +1,81 @@
+//! `ringbolt config check [FLAGS]`: validates a configuration and prints what is in effect.
+//!
+//! It binds and writes nothing and takes no lock, so it can run beside the server.
+
+mod report;
+mod steps;
+
+use std::io::Write;
+use std::process::ExitCode;
+
+use crate::config::notice::Level;
+use crate::config::{self, Exit, Input, Outcome, Personality, help};
+
+/// The lines that `--help` adds to the usage text.
+pub const USAGE: &str = "  ringbolt config check [flags]
+    Check the flags, variables or --config-file as a start would, and print the
+    settings, certificates and warnings. Binds and writes nothing.
+
+";
+
+/// Runs the command; `input` has the whole command line. Exits with 0 if the configuration is
+/// valid, and otherwise with the code of the failed start.
+#[must_use]
+pub fn run(input: &Input<'_>) -> ExitCode {
+    let exit = match input.arguments {
+        [program, _, command, flags @ ..] if command == "check" => {
+            let arguments = [std::slice::from_ref(program), flags].concat();
+            check(&Input { arguments: &arguments, ..*input })
+        }
+        [_, _, flag] if flag == "-h" || flag == "--help" => usage(),
+        _ => Exit { stderr: usage().stdout, code: 2, ..Exit::default() },
+    };
+    // A closed pipe must not change the exit code.
+    let _closed = std::io::stdout().write_all(exit.stdout.as_bytes());
+    let _closed = std::io::stderr().write_all(exit.stderr.as_bytes());
+    ExitCode::from(exit.code)
+}
+
+fn usage() -> Exit {
+    let stdout = format!("Usage:\n\n{USAGE}The flags are listed by: ringbolt --help\n");
+    Exit { stdout, ..Exit::default() }
+}
+
+fn check(input: &Input<'_>) -> Exit {
+    let (config, notices) = match config::load(input) {
+        Outcome::Run(config, notices) => (config, notices),
+        Outcome::Exit(exit) => return early_exit(exit),
+    };
+    let mut findings = steps::Findings { notices, certificates: Vec::new() };
+    let checked = steps::run(&config, &mut findings);
+    let stdout = [
+        report::settings(&config),
+        report::certificates(&findings.certificates),
+        report::warnings(&findings.notices),
+    ]
+    .concat();
+    match checked {
+        Ok(()) => Exit { stdout: stdout + "The configuration is valid.\n", ..Exit::default() },
+        Err(error) => Exit { stdout, stderr: report::error(&error), code: 1, ..Exit::default() },
+    }
+}
+
+/// Turns what a start would print or log before it has a `Config` into plain text.
+fn early_exit(mut exit: Exit) -> Exit {
+    let server_usage = help::usage(Personality::Ringbolt);
+    if exit.code == 0 {
+        return if exit.stderr == server_usage { usage() } else { exit };
+    }
+    let is_failure = |notice: &config::notice::Notice| {
+        notice.level == Level::Fatal || notice.message == config::VERIFY_FAILED
+    };
+    let error = match exit.notices.iter().position(is_failure) {
+        Some(index) => report::failure(&exit.notices.split_off(index)[0]),
+        None => {
+            let text = exit.stderr.strip_suffix(&server_usage).unwrap_or(&exit.stderr);
+            text.trim_start_matches("panic: ").lines().collect::<Vec<_>>().join("; ")
+        }
+    };
+    let (stdout, stderr) = (report::warnings(&exit.notices), report::error(&error));
+    Exit { stdout, stderr, notices: Vec::new(), code: exit.code }
+}

@@ -1,0 +1,112 @@
+//! The checks of a start that need no socket, no write and no other server.
+
+use std::path::Path;
+
+use ringbolt_io::{Address, process};
+use rustix::fs::{Access, access};
+
+use crate::auth::Tokens;
+use crate::config::initial_cluster::InitialCluster;
+use crate::config::limits::SOCKET_PATH_BYTES_MAX;
+use crate::config::notice::Notice;
+use crate::config::url::Url;
+use crate::config::{Config, resolve_path, validate};
+use crate::data_dir::{self, DirectoryState, unused, wal_dir};
+use crate::fatal::{self, FatalError, io_error_text};
+use crate::log::output;
+use crate::log::rotation::Rotation;
+use crate::tls::{CertificateInfo, Tls};
+use crate::unix_access::UnixAccess;
+
+/// What the checks have found so far.
+pub struct Findings {
+    /// The lines that a start would log.
+    pub notices: Vec<Notice>,
+    /// The certificates of all configured files.
+    pub certificates: Vec<CertificateInfo>,
+}
+
+/// Runs the checks until one fails.
+///
+/// # Errors
+/// The cause and the next step.
+pub fn run(config: &Config, findings: &mut Findings) -> Result<(), String> {
+    let notices = &mut findings.notices;
+    log_outputs(config, notices)?;
+    validate::start(config).map_err(|error| fatal::setting(error).error)?;
+    Tokens::check(config).map_err(|error| fatal::setting(error).error)?;
+    notices.extend(Tls::notices(config));
+    findings.certificates = Tls::check(config)?;
+    let now_s = i64::try_from(process::wall_now().as_secs()).unwrap_or(i64::MAX);
+    notices.extend(findings.certificates.iter().filter_map(|info| info.warning(now_s)));
+    notices.extend(UnixAccess::resolve(&config.sockets.unix_allow)?.hidden_sockets(config));
+    listeners(config, notices)?;
+    if directories(config, notices)? == DirectoryState::Empty && config.cluster.discovery.is_none()
+    {
+        InitialCluster::parse(&config.cluster.initial_cluster)
+            .and_then(|members| members.check(config, &process::resolve))
+            .map_err(|error| fatal::setting(error).error)?;
+    }
+    Ok(())
+}
+
+fn log_outputs(config: &Config, notices: &mut Vec<Notice>) -> Result<(), String> {
+    let rotation = config.log.rotation.as_deref().map(|text| Rotation::parse(text, notices));
+    let rotates = rotation.transpose()?.is_some();
+    for name in &config.log.outputs {
+        // A start does not fail if it cannot open a file that rotates.
+        if let Some(file) = output::file_of(name)?.filter(|_| !rotates) {
+            let file = resolve_path(&file);
+            let target = file.parent().filter(|_| !file.exists()).unwrap_or(&file);
+            access(target, Access::WRITE_OK).map_err(|errno| {
+                format!("open sink {name:?}: {}", io_error_text(target, &errno.into()))
+            })?;
+        }
+    }
+    Ok(())
+}
+
+fn listeners(config: &Config, notices: &mut Vec<Notice>) -> Result<(), String> {
+    let urls: Vec<&Url> = config.listen_urls().collect();
+    for (index, url) in urls.iter().enumerate() {
+        let address = url.listen_address().map_err(|error| format!("{error}; correct {url}"))?;
+        let may_share = config.sockets.reuse_port && !url.is_unix();
+        let overlaps = |other: &&&Url| other.bind_address().overlaps(&url.bind_address());
+        if let Some(other) = urls[..index].iter().find(overlaps).filter(|_| !may_share) {
+            return Err(format!("{other} and {url} listen on the same address; change one"));
+        }
+        let Address::Unix(path) = address else { continue };
+        if path.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
+            let max = SOCKET_PATH_BYTES_MAX;
+            return Err(format!("{url}: a socket's path has at most {max} bytes; shorten it"));
+        }
+        // Not an error, because a service manager often creates the directory for each start.
+        let path = resolve_path(&path);
+        let is_missing =
+            |parent: &Path| !parent.is_dir() && !resolve_path(&config.data_dir).starts_with(parent);
+        if path.parent().is_some_and(is_missing) {
+            let text = "the directory of a socket does not exist; create it before the start";
+            notices.push(Notice::warn(text, vec![("url", url.to_string().into())]));
+        }
+    }
+    Ok(())
+}
+
+fn directories(config: &Config, notices: &mut Vec<Notice>) -> Result<DirectoryState, String> {
+    let text = |fatal: FatalError| fatal.error;
+    let wals = wal_dir::all_paths(config);
+    let found = data_dir::identify(&config.data_dir, &wals, notices).map_err(text)?;
+    wal_dir::check(config).map_err(text)?;
+    let keyspaces = config.keyspaces.iter().map(|keyspace| keyspace.directory.clone());
+    let wals = config.keyspaces.iter().filter_map(|keyspace| wal_dir::path(config, keyspace));
+    for directory in [config.data_dir.clone()].into_iter().chain(keyspaces).chain(wals) {
+        let directory = resolve_path(&directory);
+        let existing = directory.ancestors().find(|path| path.exists()).unwrap_or(&directory);
+        // The final dot makes the call fail for anything but a directory.
+        access(existing.join("."), Access::WRITE_OK | Access::EXEC_OK).map_err(|errno| {
+            format!("cannot write to {}", io_error_text(&directory, &errno.into()))
+        })?;
+    }
+    notices.extend(unused::notices(config));
+    Ok(found)
+}

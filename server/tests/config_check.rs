@@ -1,0 +1,107 @@
+//! `ringbolt config check`, on the built binary.
+
+#[allow(dead_code, reason = "the other test binaries use the rest")]
+mod support;
+
+use std::fs;
+
+use support::Harness;
+
+/// The exit code, and the standard output and error with each run of spaces as one.
+fn check(harness: &Harness, flags: &str, variables: &[(&str, &str)]) -> (i32, String, String) {
+    let mut command = harness.program();
+    command.args(["config", "check"]).args(flags.split_whitespace()).envs(variables.to_vec());
+    let output = command.output().expect("the program starts");
+    let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| {
+        let text = String::from_utf8(bytes).expect("text");
+        text.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
+    });
+    (output.status.code().expect("an exit code"), stdout, stderr)
+}
+
+/// Writes `NAME.crt` and `NAME.key`, valid until the start of `year`.
+fn write_pair(harness: &Harness, name: &str, year: i32) {
+    let key = rcgen::KeyPair::generate().expect("a key");
+    let mut params = rcgen::CertificateParams::new([name.to_owned()]).expect("a name");
+    params.not_after = rcgen::date_time_ymd(year, 1, 1);
+    let certificate = params.self_signed(&key).expect("a certificate");
+    for (suffix, text) in [("crt", certificate.pem()), ("key", key.serialize_pem())] {
+        fs::write(harness.path.join(format!("{name}.{suffix}")), text).expect("a file");
+    }
+}
+
+/// The report has each setting's source, the certificates and the warnings, but no secret and no
+/// control character. Nothing is written, not even the log or the files of auto-TLS.
+#[test]
+fn a_valid_configuration_is_reported() {
+    let harness = Harness::new("check-valid");
+    write_pair(&harness, "old", 2001);
+    let before = harness.tree();
+    let flags = "--name=m --listen-client-http-urls=unixs://h --cert-file=old.crt \
+        --key-file=old.key --listen-peer-urls=unixs://p --peer-auto-tls --log-outputs=log \
+        --max-wals=9 --discovery-user=u:hunter2 --initial-cluster-token=\x1b[2J";
+    let variables = [("ETCD_MAX_TXN_OPS", "5"), ("ETCD_DISCOVERY_PASSWORD", "hunter2")];
+    let (code, report, errors) = check(&harness, flags, &variables);
+    assert_eq!((code, errors.as_str()), (0, ""), "{report}");
+    for text in [
+        " data-dir m.ringbolt\n",
+        " name flag m\n",
+        " max-txn-ops variable 5\n",
+        " max-wals flag 9 (no effect)\n",
+        " discovery-user flag u:<hidden>",
+        " cert-file expires 2001-01-01T00:00:00Z old.crt CN=",
+        " certificate has expired (flag: --cert-file; ",
+        " flag has no effect in this server (flag: --max-wals; ",
+        "\nThe configuration is valid.\n",
+    ] {
+        assert!(report.contains(text), "{text}: {report}");
+    }
+    assert!(!report.contains("hunter2") && !report.contains('\x1b'), "{report}");
+    assert_eq!(harness.tree(), before);
+}
+
+/// The file of a running server can be checked. With data, a wrong initial cluster is no error.
+#[test]
+fn a_running_server_is_not_disturbed() {
+    let harness = Harness::new("check-running");
+    let file = "data-dir: data\nlisten-client-urls: unix://c.sock\ninitial-cluster: x=unix://p\n";
+    fs::write(harness.path.join("f.yml"), file).unwrap();
+    let (code, _, error) = check(&harness, "--config-file=f.yml", &[]);
+    assert!(code == 1 && error.contains("couldn't find local name"), "{error}");
+    let server = harness.start(&[]);
+    let (code, report, error) = check(&harness, "", &[("ETCD_CONFIG_FILE", "f.yml")]);
+    assert!(code == 0 && report.contains(" data-dir file data\n"), "{report}{error}");
+    server.put("still", "serving");
+}
+
+/// Each failure is one plain line on standard error, with the exit code of the start.
+#[test]
+fn errors_are_one_line() {
+    let harness = Harness::new("check-invalid");
+    write_pair(&harness, "a", 2100);
+    write_pair(&harness, "b", 2100);
+    harness.shell("mkdir -p etcd/member && touch etcd/member/db");
+    let long = format!("--listen-metrics-urls=unix://{}", "x".repeat(108));
+    let mismatch = "--listen-metrics-urls=unixs://m --cert-file=a.crt --key-file=b.key";
+    for (flags, code, text) in [
+        ("--nane=a", 2, "not defined: -nane; did you mean --name?"),
+        ("--log-level=loud", 2, "check: unrecognized level"),
+        ("--heartbeat-interval=0", 1, "check: --heartbeat-interval must be >0"),
+        ("--config-file=none", 1, "open none: no such file"),
+        ("--auth-token=magic", 1, "invalid auth options"),
+        (mismatch, 1, "b.key"),
+        ("--unix-allow=user=no.such.user", 1, "there is no such name"),
+        ("--listen-metrics-urls=http://0.0.0.0:2379", 1, "listen on the same address"),
+        ("--listen-metrics-urls=http://0.0.0.0:70000", 1, "invalid port"),
+        (&long, 1, "at most 107 bytes"),
+        ("--log-outputs=none/log", 1, "no such file or directory"),
+        ("--data-dir=etcd", 1, "belongs to etcd"),
+        ("--wal-dir=a.crt/wal", 1, "not a directory"),
+    ] {
+        let (found, report, error) = check(&harness, flags, &[]);
+        assert!(found == code && error.contains(text), "{flags}: {found} {error}");
+        assert!(error.lines().count() == 1 && !report.contains("is valid"), "{error}");
+    }
+    let (code, _, error) = check(&harness, "--name=a", &[("ETCD_NAME", "b")]);
+    assert!(code == 1 && error.contains("environment-variable: ETCD_NAME"), "{error}");
+}
