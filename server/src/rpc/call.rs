@@ -126,14 +126,12 @@ impl Metadata {
         self.get(name).and_then(|value| std::str::from_utf8(value).ok())
     }
 
-    /// The authentication token, found as etcd finds it: the `token` field, or else `authorization`
+    /// The authentication token, found as etcd finds it: the `token` field or else `authorization`,
     /// without a "Bearer " prefix.
     #[must_use]
     pub fn token(&self) -> Option<&str> {
-        self.text("token").or_else(|| {
-            let value = self.text("authorization")?;
-            Some(value.strip_prefix("Bearer ").unwrap_or(value))
-        })
+        let value = self.text("token").or_else(|| self.text("authorization"))?;
+        Some(value.strip_prefix("Bearer ").unwrap_or(value))
     }
 
     /// Whether the client wants an error, instead of waiting, when there is no leader (clientv3's

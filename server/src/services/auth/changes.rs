@@ -63,12 +63,11 @@ async fn decode(keyspace: &Keyspace, call: &mut Call) -> Result<AuthChange, Stat
         Name::UserChangePassword => {
             let request: AuthUserChangePasswordRequest = decode_request(call)?;
             // As in etcd, an empty password stores an empty hash, which no password matches.
-            let password_hash =
-                if request.hashed_password.is_empty() && !request.password.is_empty() {
-                    hash(keyspace, call, request.password).await?
-                } else {
-                    given_hash(&request.hashed_password)?
-                };
+            let password_hash = if !request.password.is_empty() {
+                hash(keyspace, call, request.password).await?
+            } else {
+                given_hash(&request.hashed_password)?
+            };
             AuthChange::UserChangePassword { user: request.name, password_hash }
         }
         Name::UserDelete => {
