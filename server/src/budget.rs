@@ -14,9 +14,9 @@
 //! | all | `Exhausted` | connections that use much memory can open no call at all |
 //!
 //! Watchers live as long as their clients like, so they and their streams are limited to half of a
-//! share. Essential calls, which free resources (compact, revoke, delete, alarm), keep leases alive
-//! or report status, are served at every level but the last. Consensus, lease expiry and compaction
-//! are never charged. Design: docs/decisions/memory.md.
+//! share. Essential calls, which free resources (compact, revoke, delete, unlock, alarm), keep
+//! leases alive or report status, are served at every level but the last. Consensus, lease expiry
+//! and compaction are never charged. Design: docs/decisions/memory.md.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -193,6 +193,7 @@ fn is_essential(method: &Method) -> bool {
             | Name::DeleteRange
             | Name::LeaseRevoke
             | Name::LeaseKeepAlive
+            | Name::Unlock
             | Name::Alarm
             | Name::Status
             | Name::MemberList

@@ -254,6 +254,11 @@ pub const PEER_URL_BYTES_MAX: usize = 1024;
 pub const TIMED_PEERS_MAX: usize = 256;
 /// Streams that require a leader end after this many consecutive checks without one, as in etcd.
 pub const LEADERLESS_CHECKS_MAX: u32 = 3;
+/// TTL of the lease that a Lock or Election call without one gets, as in etcd.
+pub const SESSION_TTL_S: i64 = 60;
+/// Pause before a waiting Lock or Election call repeats a read that an election or an overload
+/// interrupted.
+pub const WAITER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Most bytes of client-supplied text that an error message echoes.
 pub const ECHOED_BYTES_MAX: usize = 256;
 /// Most bytes of a key, and roughly of a request, that a log line shows.

@@ -398,6 +398,10 @@ impl Service for InstrumentedService {
         self.inner.clone().call(call);
     }
 
+    fn shut_down(&self) {
+        self.inner.shut_down();
+    }
+
     fn observe(&self, event: &CallEvent<'_>) {
         self.metrics.rpcs.observe(event);
         warn_if_slow(event, self.slow);

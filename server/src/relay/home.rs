@@ -68,6 +68,11 @@ impl Home {
         (channel, sender)
     }
 
+    /// Tells the service that a graceful shutdown has begun; see [`Service::shut_down`].
+    pub fn shut_down(&self) {
+        self.service.shut_down();
+    }
+
     /// Whether any relayed call other than a bidirectional stream is still open.
     #[must_use]
     pub fn has_pending_responses(&self) -> bool {

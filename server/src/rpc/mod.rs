@@ -62,6 +62,9 @@ pub trait Service: 'static {
     /// The implementation must not call back into the connection.
     fn call_closed(&self, _tag: u32, _code: Code) {}
 
+    /// Ends the calls that could wait without limit, because a graceful shutdown has begun.
+    fn shut_down(&self) {}
+
     /// Reports an event of a call, for metrics. The implementation must not call back into the
     /// connection.
     fn observe(&self, _event: &CallEvent<'_>) {}

@@ -8,14 +8,17 @@ mod access;
 mod auth;
 mod cluster;
 mod downgrade;
+mod election;
 mod health;
 mod kv;
 mod large;
 mod lease;
+mod lock;
 mod maintenance;
 mod range;
 mod role;
 mod slow_log;
+mod waiters;
 mod watch;
 mod writes;
 
@@ -71,6 +74,8 @@ pub struct Keyspace {
     completions: Rc<CompletionQueue<PendingWrite, ProposalResult>>,
     /// The streams that end when the leader is lost.
     leader_streams: LeaderStreams,
+    /// The calls that wait for a lock or on an election.
+    waiters: waiters::Registry,
     authenticator: Authenticator,
 }
 
@@ -122,6 +127,7 @@ impl Keyspace {
             lease_ticket: Cell::new(0),
             completions: Rc::default(),
             leader_streams: LeaderStreams::default(),
+            waiters: waiters::Registry::default(),
         });
         keyspace.io.spawn("write-responses", respond_to_writes(&keyspace));
         keyspace
@@ -249,6 +255,10 @@ impl Service for Dispatcher {
         }
         route(home, call);
     }
+
+    fn shut_down(&self) {
+        self.keyspace.waiters.stop();
+    }
 }
 
 /// Passes a call to the handler of its method.
@@ -297,22 +307,24 @@ fn route(home: &Rc<Keyspace>, call: Call) {
         | Name::RoleDelete
         | Name::RoleGrantPermission
         | Name::RoleRevokePermission => run(home, "auth", auth::serve(keyspace, call)),
+        Name::Lock => waiters::serve(home, call, lock::lock),
+        Name::Unlock => waiters::serve(home, call, lock::unlock),
+        Name::ElectionCampaign => waiters::serve(home, call, election::campaign),
+        Name::ElectionProclaim => waiters::serve(home, call, election::proclaim),
+        Name::ElectionLeader => waiters::serve(home, call, election::leader),
+        Name::ElectionObserve => run(home, "observe", election::observe(keyspace, call)),
+        Name::ElectionResign => waiters::serve(home, call, election::resign),
         Name::HealthCheck => run(home, "health-check", health::check(call)),
         Name::HealthWatch => run(home, "health-watch", health::watch(keyspace, call)),
         Name::HealthList => run(home, "health-list", health::list(call)),
-        _ => reject_unimplemented(call),
+        Name::Snapshot => reject_unimplemented(call),
     }
 }
 
 /// Rejects an etcd method that is not implemented, with gRPC's text for an unknown method.
 fn reject_unimplemented(call: Call) {
     let (service, method) = (call.method.service, call.method.method);
-    let is_known_service = !matches!(service, "v3lockpb.Lock" | "v3electionpb.Election");
-    let text = if is_known_service {
-        format!("unknown method {method} for service {service}")
-    } else {
-        format!("unknown service {service}")
-    };
+    let text = format!("unknown method {method} for service {service}");
     call.responder.unary(Err(Status::new(Code::Unimplemented, text)));
 }
 

@@ -69,6 +69,7 @@ pub async fn close(io: &Io, running: &[Rc<RunningKeyspace>], remote_connections:
             task.abort();
         }
         keyspace.connections.shut_down();
+        keyspace.home.shut_down();
     }
     remote_connections.shut_down();
     let has_pending = |keyspace: &Rc<RunningKeyspace>| {
