@@ -33,6 +33,7 @@ const RULES: &[Rule] = &[
     Rule("\"target\":\"*\"", "<target>"),
     Rule("\"peer\":\"*\"", "<peer>"),
     Rule("remaining(%)", "<time>"),
+    Rule("token: \"*\"", "<token>"),
     Rule("\"caller\":\"*\"", "<line>"),
 ];
 

@@ -6,14 +6,14 @@
 //! nests a `Txn` in N others, each with the inner one as its only success operation.
 
 use std::iter::Peekable;
-use std::path::Path;
-use std::process::Command;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
 use std::str::Chars;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
-use ringbolt_proto::etcdserverpb as pb;
+use ringbolt_proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 
 use super::Outcome;
 use super::script::{Endpoint, until};
@@ -53,55 +53,92 @@ pub fn encode(text: &str) -> Result<Bytes, String> {
     }
 }
 
-/// Makes one call and returns its status and decoded responses.
-///
-/// *Errors*: the call could not be made at all.
-pub fn call(
-    server: &Server,
-    endpoint: Endpoint,
-    method: &str,
-    text: &str,
-) -> Result<Outcome, String> {
-    let (request, headers) =
-        (server.directory().join("request"), server.directory().join("headers"));
-    let body = encode(text)?;
-    std::fs::write(&request, &body).map_err(|error| error.to_string())?;
-    let _ = std::fs::remove_file(&headers);
-    let stays_open = method.ends_with("/Watch") || method.ends_with("/LeaseKeepAlive");
-    let seconds = if stays_open { STREAM_SECONDS } else { RESPONSE_SECONDS };
-    let mut command = Command::new("curl");
-    command.args(["-s", "--http2-prior-knowledge", "--max-time", seconds, "-X", "POST"]);
-    command.args(["-H", "content-type: application/grpc", "-H", "te: trailers"]);
-    command.arg("--data-binary").arg(format!("@{}", request.display()));
-    command.arg("-D").arg(&headers);
-    if endpoint == Endpoint::Unix {
-        command.arg("--unix-socket").arg(server.socket());
-    }
-    let host = match endpoint {
-        Endpoint::Tcp => server.endpoint(Endpoint::Tcp),
-        Endpoint::Unix => "localhost".to_owned(),
-    };
-    command.arg(format!("http://{host}/{}", full_path(method)));
-    let mut output = command.output().map_err(|error| format!("curl: {error}"))?;
-    // A server that rejects a call may reset the stream before curl has read the response. The call
-    // had no effect, so a retry is safe.
-    for _ in 0..RESET_RETRIES {
-        if output.status.code() != Some(CURL_STREAM_RESET) || !status_of(&headers).is_empty() {
-            break;
+/// One gRPC call, ready to be made with curl.
+#[derive(Debug)]
+pub struct Call {
+    command: Command,
+    method: String,
+    headers: PathBuf,
+    body: PathBuf,
+}
+
+impl Call {
+    /// Prepares a call with the `NAME=VALUE` fields of `metadata`. Calls that overlap need
+    /// different names, which become those of their files.
+    ///
+    /// *Errors*: a syntax error in `text`, or the request could not be written.
+    pub fn new(
+        server: &Server,
+        endpoint: Endpoint,
+        name: &str,
+        (method, text): (&str, &str),
+        metadata: &[String],
+    ) -> Result<Call, String> {
+        let [request, headers, body] = ["request", "headers", "body"]
+            .map(|part| server.directory().join(format!("{name}.{part}")));
+        std::fs::write(&request, encode(text)?).map_err(|error| error.to_string())?;
+        let _ = (std::fs::remove_file(&headers), std::fs::remove_file(&body));
+        let stays_open = method.ends_with("/Watch") || method.ends_with("/LeaseKeepAlive");
+        let seconds = if stays_open { STREAM_SECONDS } else { RESPONSE_SECONDS };
+        let mut command = Command::new("curl");
+        command.args(["-sN", "--http2-prior-knowledge", "--max-time", seconds, "-X", "POST"]);
+        command.args(["-H", "content-type: application/grpc", "-H", "te: trailers"]);
+        for field in metadata {
+            // curl omits a field without a value, unless it ends in a semicolon.
+            let separator = if field.find('=') == Some(field.len() - 1) { ";" } else { ": " };
+            command.arg("-H").arg(field.replacen('=', separator, 1));
         }
-        std::thread::sleep(RESET_PAUSE);
-        output = command.output().map_err(|error| format!("curl: {error}"))?;
+        command.arg("--data-binary").arg(format!("@{}", request.display()));
+        command.arg("-D").arg(&headers).arg("-o").arg(&body);
+        if endpoint == Endpoint::Unix {
+            command.arg("--unix-socket").arg(server.socket());
+        }
+        let host = match endpoint {
+            Endpoint::Tcp => server.endpoint(Endpoint::Tcp),
+            Endpoint::Unix => "localhost".to_owned(),
+        };
+        command.arg(format!("http://{host}/{}", full_path(method)));
+        Ok(Call { command, method: method.to_owned(), headers, body })
     }
-    Ok(Outcome {
-        stdout: show_responses(method, output.stdout.into()),
-        stderr: status_of(&headers),
-        exit: match output.status.code() {
-            None => "signal".to_owned(),
-            Some(0 | CURL_STREAM_RESET) => "responded".to_owned(),
-            Some(CURL_TIMEOUT) => "timed out".to_owned(),
-            Some(code) => format!("curl {code}"),
-        },
-    })
+
+    /// Starts the call.
+    ///
+    /// *Errors*: curl could not be started.
+    pub fn start(&mut self) -> Result<Child, String> {
+        self.command.spawn().map_err(|error| format!("curl: {error}"))
+    }
+
+    /// Waits for the end of a started call, and returns its status and decoded responses.
+    ///
+    /// *Errors*: the call could not be made at all.
+    pub fn finish(&mut self, mut curl: Child) -> Result<Outcome, String> {
+        let mut exit = curl.wait().map_err(|error| error.to_string())?;
+        // A server that rejects a call may reset the stream before curl has read the response. The
+        // call had no effect, so a retry is safe.
+        for _ in 0..RESET_RETRIES {
+            if exit.code() != Some(CURL_STREAM_RESET) || !status_of(&self.headers).is_empty() {
+                break;
+            }
+            std::thread::sleep(RESET_PAUSE);
+            exit = self.start()?.wait().map_err(|error| error.to_string())?;
+        }
+        Ok(Outcome {
+            stdout: self.responses(),
+            stderr: status_of(&self.headers),
+            exit: match exit.code() {
+                None => "signal".to_owned(),
+                Some(0 | CURL_STREAM_RESET) => "responded".to_owned(),
+                Some(CURL_TIMEOUT) => "timed out".to_owned(),
+                Some(code) => format!("curl {code}"),
+            },
+        })
+    }
+
+    /// The responses received so far, one per line.
+    #[must_use]
+    pub fn responses(&self) -> String {
+        show_responses(&self.method, std::fs::read(&self.body).unwrap_or_default().into())
+    }
 }
 
 fn full_path(method: &str) -> String {
@@ -249,7 +286,9 @@ macro_rules! decode {
 }
 
 fn show(method: &str, bytes: Bytes) -> String {
-    decode!(method, bytes;
+    let has_fields = ["Status", "Authenticate", "Get", "List"].iter().any(|e| method.ends_with(e));
+    let is_header_only = method.starts_with("Auth/") && !has_fields;
+    decode!(if is_header_only { "Auth/AuthEnable" } else { method }, bytes;
         "KV/Range" => pb::RangeResponse,
         "KV/RangeStream" => pb::RangeStreamResponse,
         "KV/Put" => pb::PutResponse,
@@ -263,7 +302,13 @@ fn show(method: &str, bytes: Bytes) -> String {
         "Lease/LeaseTimeToLive" => pb::LeaseTimeToLiveResponse,
         "Lease/LeaseLeases" => pb::LeaseLeasesResponse,
         "Cluster/MemberList" => pb::MemberListResponse,
+        "Auth/AuthEnable" => pb::AuthEnableResponse,
         "Auth/AuthStatus" => pb::AuthStatusResponse,
+        "Auth/Authenticate" => pb::AuthenticateResponse,
+        "Auth/UserGet" => pb::AuthUserGetResponse,
+        "Auth/UserList" => pb::AuthUserListResponse,
+        "Auth/RoleGet" => pb::AuthRoleGetResponse,
+        "Auth/RoleList" => pb::AuthRoleListResponse,
         "Maintenance/Alarm" => pb::AlarmResponse,
         "Maintenance/Status" => pb::StatusResponse,
         "Maintenance/Defragment" => pb::DefragmentResponse,
@@ -271,6 +316,13 @@ fn show(method: &str, bytes: Bytes) -> String {
         "Maintenance/MoveLeader" => pb::MoveLeaderResponse,
         "Maintenance/Downgrade" => pb::DowngradeResponse,
         "grpc.health.v1.Health/Check" => ringbolt_proto::health::HealthCheckResponse,
+        "v3lockpb.Lock/Lock" => lock::LockResponse,
+        "v3lockpb.Lock/Unlock" => lock::UnlockResponse,
+        "v3electionpb.Election/Campaign" => election::CampaignResponse,
+        "v3electionpb.Election/Proclaim" => election::ProclaimResponse,
+        "v3electionpb.Election/Leader" => election::LeaderResponse,
+        "v3electionpb.Election/Observe" => election::LeaderResponse,
+        "v3electionpb.Election/Resign" => election::ResignResponse,
     )
 }
 

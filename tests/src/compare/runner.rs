@@ -29,8 +29,11 @@ pub struct Runner<'a> {
     etcdctl: PathBuf,
     endpoint: Endpoint,
     normalizer: Normalizer,
-    lease_ids: Vec<(String, String)>,
+    /// The saved lease ids and tokens, by `$NAME`.
+    variables: Vec<(String, String)>,
+    metadata: Vec<String>,
     background: HashMap<String, Background>,
+    background_calls: HashMap<String, (raw::Call, Child)>,
 }
 
 #[derive(Debug)]
@@ -78,8 +81,10 @@ impl<'a> Runner<'a> {
             etcdctl: etcdctl.to_owned(),
             endpoint: Endpoint::Tcp,
             normalizer,
-            lease_ids: Vec::new(),
+            variables: Vec::new(),
+            metadata: Vec::new(),
             background: HashMap::new(),
+            background_calls: HashMap::new(),
         })
     }
 
@@ -95,9 +100,15 @@ impl<'a> Runner<'a> {
                 Ok(Outcome::default())
             }
             Action::Ctl(ctl) => self.ctl(ctl, &step.text),
-            Action::Raw(method, text) => raw::call(self.server, self.endpoint, method, text),
+            Action::Raw(method, text) => self.call(method, text),
+            Action::Login([name, user, password]) => self.login(name, user, password),
+            Action::Metadata(fields) => {
+                self.metadata = fields.iter().map(|field| self.fill(field)).collect();
+                Ok(Outcome::default())
+            }
             Action::Http(bytes) => http::exchange(self.server, bytes),
             Action::Start(name, ctl) => self.start(name, ctl, &step.text),
+            Action::StartRaw(name, method, text) => self.start_call(name, method, text),
             Action::Send(name, line) => self.send(name, line),
             Action::Stop(name, count) => self.stop(name, Some(*count)),
             Action::Wait(name) => self.stop(name, None),
@@ -105,7 +116,13 @@ impl<'a> Runner<'a> {
                 std::thread::sleep(Duration::from_millis(*milliseconds));
                 Ok(Outcome::default())
             }
-            Action::Restart => self.server.restart().map(|()| Outcome::default()),
+            Action::File(name, text) => std::fs::write(self.server.directory().join(name), text)
+                .map(|()| Outcome::default())
+                .map_err(|error| error.to_string()),
+            Action::Restart(flags) => {
+                let flags = flags.iter().map(|flag| self.fill(flag)).collect();
+                self.server.restart(flags).map(|()| Outcome::default())
+            }
         };
         let mut outcome = outcome.unwrap_or_else(|error| Outcome {
             stderr: format!("not run: {error}"),
@@ -123,7 +140,7 @@ impl<'a> Runner<'a> {
         let mut outcome = running.finish(Duration::from_secs(seconds))?;
         if let Some(name) = &ctl.keep {
             let id = first_lease_id(&outcome.stdout).ok_or("no lease id was printed")?;
-            self.lease_ids.push((format!("${name}"), id));
+            self.variables.push((format!("${name}"), id));
         }
         if ctl.unordered {
             let mut lines: Vec<&str> = outcome.stdout.lines().collect();
@@ -133,16 +150,39 @@ impl<'a> Runner<'a> {
         Ok(outcome)
     }
 
+    fn call(&self, method: &str, text: &str) -> Result<Outcome, String> {
+        let mut call =
+            raw::Call::new(self.server, self.endpoint, "call", (method, text), &self.metadata)?;
+        let curl = call.start()?;
+        call.finish(curl)
+    }
+
+    fn login(&mut self, name: &str, user: &str, password: &str) -> Result<Outcome, String> {
+        let request = format!("name.1={user:?} password.2={password:?}");
+        let outcome = self.call("Auth/Authenticate", &request)?;
+        let token = outcome.stdout.split('"').nth(1).ok_or_else(|| outcome.stderr.clone())?;
+        // The newest value of a name is found first.
+        self.variables.insert(0, (format!("${name}"), token.to_owned()));
+        Ok(outcome)
+    }
+
+    fn start_call(&mut self, name: &str, method: &str, text: &str) -> Result<Outcome, String> {
+        let before = watchers(self.server);
+        let mut call =
+            raw::Call::new(self.server, self.endpoint, name, (method, text), &self.metadata)?;
+        let curl = call.start()?;
+        poll_until(WATCH_MAX, || watchers(self.server) > before);
+        self.background_calls.insert(name.to_owned(), (call, curl));
+        Ok(Outcome::default())
+    }
+
     fn start(&mut self, name: &str, ctl: &Ctl, line: &str) -> Result<Outcome, String> {
         let watches = ctl.args.iter().any(|word| word == "watch");
         let before = if watches { watchers(self.server) } else { None };
         let running = self.spawn(ctl, line)?;
-        let deadline = Instant::now() + WATCH_MAX;
-        if before.is_none() {
-            std::thread::sleep(SETTLE);
-        }
-        while before.is_some() && watchers(self.server) <= before && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(20));
+        match before {
+            Some(_) => poll_until(WATCH_MAX, || watchers(self.server) > before),
+            None => std::thread::sleep(SETTLE),
         }
         self.background.insert(name.to_owned(), running);
         Ok(Outcome::default())
@@ -157,11 +197,19 @@ impl<'a> Runner<'a> {
     }
 
     fn stop(&mut self, name: &str, count: Option<usize>) -> Result<Outcome, String> {
+        if let Some((mut call, mut curl)) = self.background_calls.remove(name) {
+            if let Some(count) = count {
+                wait_for_lines(count, || call.responses().lines().count());
+                // The signal fails only if the call has ended, which its outcome shows.
+                let _ = curl.kill();
+            }
+            return call.finish(curl);
+        }
         let mut running =
             self.background.remove(name).ok_or("no background command has this name")?;
         let mut note = String::new();
         if let Some(count) = count {
-            let received = running.wait_for_lines(count);
+            let received = wait_for_lines(count, || running.stdout.lines());
             note = if received < count {
                 format!("only {received} lines arrived\n")
             } else {
@@ -176,11 +224,14 @@ impl<'a> Runner<'a> {
         Ok(outcome)
     }
 
+    /// Replaces `$DIR` and the saved variables.
+    fn fill(&self, word: &str) -> String {
+        let word = word.replace("$DIR", &self.server.directory().to_string_lossy());
+        self.variables.iter().fold(word, |word, (name, value)| word.replace(name, value))
+    }
+
     fn spawn(&self, ctl: &Ctl, line: &str) -> Result<Background, String> {
-        let fill = |word: &String| {
-            let word = word.replace("$DIR", &self.server.directory().to_string_lossy());
-            self.lease_ids.iter().fold(word, |word, (name, id)| word.replace(name, id))
-        };
+        let fill = |word: &String| self.fill(word);
         let mut command = Command::new(&self.etcdctl);
         command.args(["--endpoints", &self.server.endpoint(self.endpoint)]);
         command.args(ctl.args.iter().map(fill)).env_clear().env("ETCDCTL_API", "3");
@@ -203,18 +254,23 @@ impl<'a> Runner<'a> {
     }
 }
 
-impl Background {
-    /// Waits for `count` lines of output and returns how many arrived.
-    fn wait_for_lines(&self, count: usize) -> usize {
-        let deadline = Instant::now() + Duration::from_secs(5);
-        while self.stdout.lines() < count && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        // Give unexpected extra lines time to arrive.
-        std::thread::sleep(Duration::from_millis(100));
-        self.stdout.lines()
+/// Waits until `is_done` holds, for at most `limit`.
+fn poll_until(limit: Duration, is_done: impl Fn() -> bool) {
+    let deadline = Instant::now() + limit;
+    while !is_done() && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(10));
     }
+}
 
+/// Waits for `count` lines of output and returns how many arrived.
+fn wait_for_lines(count: usize, lines: impl Fn() -> usize) -> usize {
+    poll_until(Duration::from_secs(5), || lines() >= count);
+    // Give unexpected extra lines time to arrive.
+    std::thread::sleep(Duration::from_millis(100));
+    lines()
+}
+
+impl Background {
     fn interrupt(&self) {
         let id = i32::try_from(self.child.id()).unwrap_or(0);
         if let Some(pid) = rustix::process::Pid::from_raw(id) {

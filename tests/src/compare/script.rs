@@ -11,15 +11,21 @@
 //!                                   later commands refer to it as $NAME
 //!   unordered                       sort the output lines of the command above
 //!   raw METHOD FIELD... [; FIELD...] one gRPC call; messages separated by a semicolon
+//!   login NAME USER PASSWORD        call Authenticate and save the token as $NAME
+//!   metadata [NAME=VALUE...]        set the metadata of the following raw calls
 //!   http "TEXT"                     send bytes to the TCP listener; \n is sent as \r\n, and an
 //!                                   empty line is appended if TEXT has none
 //!   start NAME ctl ARG...           run etcdctl in the background
+//!   start NAME raw METHOD FIELD...  make a call in the background, and continue when it has
+//!                                   created a watcher; for `stop`, each response is a line
 //!   send NAME LINE                  write a line to its stdin
 //!   stop NAME COUNT                 wait for COUNT lines of its stdout, interrupt it, collect
 //!                                   its output
 //!   wait NAME                       wait until it exits
 //!   pause MILLISECONDS
-//!   restart                         stop the server gracefully and restart it on the same data
+//!   file NAME TEXT                  write TEXT to $DIR/NAME
+//!   restart [FLAG...]               stop the server gracefully and restart it on the same data,
+//!                                   from now on with these additional flags
 //! ```
 
 use std::path::Path;
@@ -46,10 +52,16 @@ pub enum Action {
     Ctl(Ctl),
     /// Make a gRPC call: path, and the text of its messages.
     Raw(String, String),
+    /// Authenticate and save the token: its name, the user and the password.
+    Login([String; 3]),
+    /// Send these `NAME=VALUE` fields with the following gRPC calls.
+    Metadata(Vec<String>),
     /// Send these bytes and read until the server closes the connection or goes idle.
     Http(Vec<u8>),
     /// Run etcdctl in the background under a name.
     Start(String, Ctl),
+    /// Make a gRPC call in the background: its name, its path, and the text of its messages.
+    StartRaw(String, String, String),
     /// Write a line to the stdin of a background command.
     Send(String, String),
     /// Wait for this many lines from a background command, interrupt it and collect its output.
@@ -58,8 +70,10 @@ pub enum Action {
     Wait(String),
     /// Sleep for this many milliseconds.
     Pause(u64),
-    /// Stop and start the server.
-    Restart,
+    /// Write a file into the server's directory: its name and its text.
+    File(String, String),
+    /// Stop the server and start it with these additional flags.
+    Restart(Vec<String>),
 }
 
 /// An etcdctl command.
@@ -143,14 +157,22 @@ fn parse(line: &str) -> Result<Action, String> {
             let (method, messages) = rest.split_once(' ').unwrap_or((rest, ""));
             Ok(Action::Raw(method.to_owned(), messages.to_owned()))
         }
+        "login" => match words(rest)?.try_into() {
+            Ok(words) => Ok(Action::Login(words)),
+            Err(_) => Err("a name, a user and a password are needed".to_owned()),
+        },
+        "metadata" => Ok(Action::Metadata(words(rest)?)),
         "http" => match words(rest)?.as_slice() {
             [text] => Ok(Action::Http(request_bytes(text))),
             _ => Err("one text in quotes is needed".to_owned()),
         },
         "start" => {
             let (name, tail) = name_and(rest)?;
-            let args = tail.strip_prefix("ctl ").ok_or("only ctl runs in the background")?;
-            Ok(Action::Start(name, Ctl { args: words(args)?, ..Ctl::default() }))
+            match parse(&tail)? {
+                Action::Ctl(ctl) => Ok(Action::Start(name, ctl)),
+                Action::Raw(method, messages) => Ok(Action::StartRaw(name, method, messages)),
+                _ => Err("only ctl and raw run in the background".to_owned()),
+            }
         }
         "send" => name_and(rest).map(|(name, line)| Action::Send(name, line)),
         "stop" => {
@@ -159,7 +181,8 @@ fn parse(line: &str) -> Result<Action, String> {
         }
         "wait" => Ok(Action::Wait(rest.to_owned())),
         "pause" => Ok(Action::Pause(rest.parse().map_err(|_| "a number is needed")?)),
-        "restart" => Ok(Action::Restart),
+        "file" => name_and(rest).map(|(name, text)| Action::File(name, text)),
+        "restart" => Ok(Action::Restart(words(rest)?)),
         _ => Err("no such step".to_owned()),
     }
 }

@@ -15,7 +15,7 @@ use super::script::Endpoint;
 pub const ARGS: &str = "--name default --data-dir {data} --listen-client-urls {tcp},{unix} \
     --advertise-client-urls {tcp} --listen-peer-urls {peer} \
     --initial-advertise-peer-urls http://localhost:2380 \
-    --initial-cluster default=http://localhost:2380 --unsafe-no-fsync";
+    --initial-cluster default=http://localhost:2380 --unsafe-no-fsync --bcrypt-cost 4";
 
 /// Timeout for both startup and shutdown.
 const START_SECONDS: u64 = 20;
@@ -79,10 +79,11 @@ impl Server {
         &self.directory
     }
 
-    /// Stops the server with SIGTERM and restarts it on the same data.
+    /// Stops the server with SIGTERM and restarts it on the same data, with `flags` added.
     ///
     /// *Errors*: as [`Server::start`].
-    pub fn restart(&mut self) -> Result<(), String> {
+    pub fn restart(&mut self, flags: Vec<String>) -> Result<(), String> {
+        self.args.extend(flags);
         let Some(mut child) = self.child.take() else { return Err("not running".to_owned()) };
         let id = i32::try_from(child.id()).map_err(|error| error.to_string())?;
         if let Some(pid) = rustix::process::Pid::from_raw(id) {
