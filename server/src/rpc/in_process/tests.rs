@@ -100,7 +100,11 @@ async fn run_once(io: Io, is_relayed: bool, test: impl AsyncFnOnce(Caller, Rc<Mo
         bytes_sent: Cell::new(0),
         close_codes: RefCell::default(),
     });
-    let client = ClientInfo::from(ClientAddress { name: "client".into(), credentials: None });
+    let client = ClientInfo::from(ClientAddress {
+        name: "client".into(),
+        credentials: None,
+        groups: Vec::new(),
+    });
     let home = Home::new(&io, mock.clone(), rpcs.clone());
     let (channel, to_home) = home.open(None);
     let proxy = Proxy::open(&io, to_home, RpcMetrics::new(false), share.clone(), Duration::MAX);
