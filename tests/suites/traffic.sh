@@ -9,13 +9,10 @@ start_traffic() { # start_traffic [OPTION...]
 }
 
 has_progressed() { # has_progressed SINCE N...: each writer of these members, after that many lines
-    local n kind
     kill -0 "$TRAFFIC_PID" || return 0
-    for n in "${@:2}"; do
-        for kind in kept fresh; do
-            [ "$(tail -n "+$(($1 + 1))" "$WORK/acknowledged" | grep -c "^traffic/$n/$kind/")" -ge 5 ] || return 1
-        done
-    done
+    awk -F/ -v since="$1" -v members="${*:2}" -v writers=$((2 * ($# - 1))) \
+        'NR > since && index(members, $2) && ++writes[$2, $3] == 5 { ready++ } END { exit ready != writers }' \
+        "$WORK/acknowledged"
 }
 
 await_traffic() { # await_traffic N...: every writer of these members makes five more writes
