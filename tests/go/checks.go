@@ -468,13 +468,6 @@ func passwordNotNeeded(s *Server, _ *clientv3.Client) {
 // rpcsNotServed are the calls of etcd that this version of the server does not know.
 var rpcsNotServed = map[string][]string{
 	"etcdserverpb.Maintenance": {"Snapshot"},
-	"etcdserverpb.Auth": {
-		"AuthEnable", "AuthDisable",
-		"UserAdd", "UserGet", "UserList", "UserDelete", "UserChangePassword", "UserGrantRole", "UserRevokeRole",
-		"RoleAdd", "RoleGet", "RoleList", "RoleDelete", "RoleGrantPermission", "RoleRevokePermission",
-	},
-	"v3lockpb.Lock":         {"Lock", "Unlock"},
-	"v3electionpb.Election": {"Campaign", "Proclaim", "Leader", "Observe", "Resign"},
 }
 
 // notServed demands Unimplemented and nothing else, and that the store is none the worse for it.
