@@ -72,7 +72,7 @@ pub const RING_COMPLETIONS: u32 = 8192;
 pub const OPEN_FILES_AGE_MAX: Duration = Duration::from_secs(600);
 /// A smaller number of open files is not cached: counting them takes less than a millisecond.
 pub const OPEN_FILES_CACHED_MIN: u64 = 4096;
-/// Send buffer size of an accepted Unix socket. With the kernel's default, a large response blocks
+/// Send buffer size of a connected Unix socket. With the kernel's default, a large response blocks
 /// on its reader a dozen times, and those waits take longer than the reading.
 pub const UNIX_SEND_BUFFER_BYTES: usize = 256 * 1024;
 /// Number of provided buffers that io_uring receives socket data into. A power of two.

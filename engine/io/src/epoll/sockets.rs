@@ -21,7 +21,7 @@ use crate::limits::SEND_SLICES_MAX;
 use crate::net::{Address, ClientAddress};
 use crate::system::sockets::{
     Blocking, Bound, SocketFile, bad_handle, cancelled, is_transient_accept_error, new_socket,
-    prepare_accepted, socket_address,
+    prepare_accepted, prepare_connected, socket_address,
 };
 
 /// A connected socket.
@@ -227,6 +227,7 @@ impl State {
         self.waiting.remove(&token);
         // Deregister the socket: `add_stream` registers it again under a new handle.
         let _ = epoll::delete(&self.epoll, socket.as_fd());
+        let result = result.inspect(|()| prepare_connected(&socket));
         let result = result.and_then(|()| self.add_stream(socket));
         self.complete(token, Done::Connected(result));
     }

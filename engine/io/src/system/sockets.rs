@@ -253,12 +253,21 @@ pub(crate) fn prepare_accepted(socket: &Socket, listener: &Address) -> ClientAdd
     }
 }
 
-/// Switches to Reno for a client on this host. There is no congestion to control, and if the
+/// Tunes a dialed socket like an accepted one.
+pub(crate) fn prepare_connected(socket: &Socket) {
+    match socket.peer_addr().ok().and_then(|address| address.as_socket()) {
+        Some(address) => disable_pacing_if_local(socket, address.ip().to_canonical()),
+        // A Unix socket. A failure affects only performance.
+        None => drop(socket.set_send_buffer_size(UNIX_SEND_BUFFER_BYTES)),
+    }
+}
+
+/// Switches to Reno within this host. There is no congestion to control, and if the
 /// default algorithm paces sends (BBR), its timers cost more than the sends. Every kernel offers
 /// Reno to every process, and a failure affects only performance.
-fn disable_pacing_if_local(socket: &Socket, client_ip: IpAddr) {
+fn disable_pacing_if_local(socket: &Socket, remote_ip: IpAddr) {
     let own = socket.local_addr().ok().and_then(|address| address.as_socket());
-    if client_ip.is_loopback() || own.is_some_and(|own| own.ip().to_canonical() == client_ip) {
+    if remote_ip.is_loopback() || own.is_some_and(|own| own.ip().to_canonical() == remote_ip) {
         let _ = socket.set_tcp_congestion(UNPACED_CONGESTION_CONTROL);
     }
 }
@@ -335,11 +344,14 @@ mod tests {
         let any = Address::Tcp(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
         let listener = listen(&any, &ListenOptions::default(), Blocking::Yes).expect("a free port");
         let Address::Tcp(address) = listener.address else { panic!("{:?}", listener.address) };
-        let _client = TcpStream::connect(address).expect("the listener is open");
+        let dialed = Socket::from(TcpStream::connect(address).expect("the listener is open"));
         let (accepted, _) = listener.socket.accept().expect("one client");
         prepare_accepted(&accepted, &any);
-        let name = accepted.tcp_congestion().expect("a TCP socket");
-        assert!(name.starts_with(UNPACED_CONGESTION_CONTROL), "{name:?}");
+        prepare_connected(&dialed);
+        for socket in [accepted, dialed] {
+            let name = socket.tcp_congestion().expect("a TCP socket");
+            assert!(name.starts_with(UNPACED_CONGESTION_CONTROL), "{name:?}");
+        }
     }
 
     /// A Unix client is reported with the supplementary groups of its process.

@@ -29,7 +29,7 @@ use crate::net::Address;
 use crate::system::clock::NO_WAIT;
 use crate::system::sockets::{
     Blocking, Bound, SocketFile, bad_handle, cancelled, is_transient_accept_error, new_socket,
-    prepare_accepted, socket_address,
+    prepare_accepted, prepare_connected, socket_address,
 };
 
 /// The state of a socket's receive or accept request. `Armed` holds the request's index.
@@ -196,7 +196,8 @@ impl State {
         };
         let ConnectState { socket, token, .. } = connecting;
         self.waiting.remove(&token);
-        let result = result.map(|_| self.add_stream(socket));
+        let result =
+            result.inspect(|_| prepare_connected(&socket)).map(|_| self.add_stream(socket));
         self.complete(token, Done::Connected(result));
     }
 
