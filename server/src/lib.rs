@@ -21,6 +21,7 @@ mod dns;
 pub mod error;
 mod fatal;
 pub mod grpc;
+mod handshake;
 pub mod http;
 pub mod http1;
 pub mod http2;

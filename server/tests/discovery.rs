@@ -5,6 +5,8 @@ mod support;
 
 use ringbolt_server::config::{self, Input, Outcome};
 use ringbolt_server::discovery::initial_members;
+use ringbolt_server::reload::Reloader;
+use ringbolt_server::tls::Tls;
 use support::Harness;
 
 type Members = Vec<(String, Vec<String>)>;
@@ -29,7 +31,7 @@ fn discover(harness: &Harness, name: &str, host: &str, more: &[&str]) -> Result<
         panic!("invalid flags: {arguments:?}");
     };
     assert_eq!(config.cluster.initial_cluster_token, "t");
-    initial_members(&config)
+    initial_members(&config, &Tls::load(&config, &Reloader::new()).expect("usable TLS files"))
 }
 
 /// Three members race for two places.

@@ -17,8 +17,8 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "server/src/",
         "limits scratch version config log fatal unix_access budget dns reload tls socket http \
-         http2 http1 grpc error rpc auth data_dir discovery auto_compaction connection metrics \
-         gateway web services relay peers keyspace_status cli start",
+         http2 http1 grpc error rpc handshake auth data_dir discovery auto_compaction connection \
+         metrics gateway web services relay peers keyspace_status cli start",
     ),
 ];
 

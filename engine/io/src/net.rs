@@ -173,6 +173,14 @@ impl Stream {
         }
     }
 
+    /// Starts to send `buffers` now, after any earlier writes, and ignores the outcome. What the
+    /// kernel accepts at once is not lost to a `shutdown` that follows.
+    pub fn write_without_waiting(&self, buffers: Vec<Bytes>) {
+        // A send runs to completion without its future.
+        drop(self.inner.io.op(Op::Send { stream: self.inner.stream, buffers }));
+        self.inner.io.driver().flush();
+    }
+
     /// Shuts down both directions of the connection immediately.
     pub fn shutdown(&self) {
         self.inner.io.driver().shutdown(self.inner.stream);

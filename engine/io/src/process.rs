@@ -86,6 +86,15 @@ pub fn default_host() -> Option<Ipv4Addr> {
     }
 }
 
+/// Adds `increment` to the nice value of the calling thread. On failure the priority is unchanged.
+pub fn lower_thread_priority(increment: i32) {
+    const NICE_MAX: i32 = 19;
+    // Relative to the current nice value, since the whole process may already be niced.
+    let own = rustix::process::getpriority_process(None).unwrap_or_default();
+    let nice = (own + increment).min(NICE_MAX);
+    let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), nice);
+}
+
 /// The number of CPUs available to this process.
 #[must_use]
 pub fn cores() -> usize {

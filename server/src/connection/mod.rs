@@ -81,10 +81,9 @@ impl Connection {
         client: ClientInfo,
         context: ListenerContext,
     ) -> Connection {
-        Connection {
-            state: ConnectionState::new(io.clone(), client, context),
-            stream: stream.into(),
-        }
+        let stream = stream.into();
+        stream.charge_to(&context.share);
+        Connection { state: ConnectionState::new(io.clone(), client, context), stream }
     }
 
     /// Serves the connection until it ends. Spawn this as the connection's task.

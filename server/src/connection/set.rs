@@ -1,6 +1,6 @@
 //! The set of open connections, for counting and for shutdown.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use ringbolt_io::Io;
@@ -15,6 +15,8 @@ pub struct Connections {
     open: RefCell<Slab<Connection>>,
     /// Notified when a connection ends.
     pub freed: Notify,
+    /// The number of accepted connections that are still in their TLS handshake.
+    pub handshakes: Rc<Cell<usize>>,
 }
 
 impl Connections {

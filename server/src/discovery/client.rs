@@ -6,12 +6,14 @@ use prost::Message;
 use ringbolt_io::error_text;
 use ringbolt_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 
+use super::connect::{connect, parse_endpoint};
 use super::limits::{POLL_INTERVAL, RETRY_INTERVAL_MAX};
 use super::unary::{self, Response};
 use crate::config::DiscoveryService;
 use crate::config::url::Url;
 use crate::grpc::status::Code;
 use crate::log;
+use crate::tls::Tls;
 
 const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 const AUTH_OLD_REVISION: &str = "etcdserver: revision of auth store is old";
@@ -22,6 +24,7 @@ const PERMANENT: [Code; 4] =
 /// The endpoints of a discovery service, and the token for it.
 pub struct Client<'a> {
     service: &'a DiscoveryService,
+    tls: &'a Tls,
     /// The endpoint in use comes first. Never empty.
     endpoints: Vec<Url>,
     /// `None` before authentication; empty if none is needed.
@@ -34,20 +37,15 @@ enum Failure {
 }
 
 impl<'a> Client<'a> {
-    /// Parses the endpoints, without connecting. An endpoint without a scheme is `host:port`.
+    /// Parses the endpoints, without connecting.
     ///
     /// # Errors
     /// An endpoint is invalid.
-    pub fn new(service: &'a DiscoveryService) -> Result<Client<'a>, String> {
-        let parse = |text: &String| {
-            let text = text.trim().trim_end_matches('/');
-            let has_scheme = text.contains("://") || text.starts_with("unix:");
-            Url::parse(&if has_scheme { text.to_owned() } else { format!("http://{text}") })
-                .map_err(|reason| format!("--discovery-endpoints: {reason}"))
-        };
+    pub fn new(service: &'a DiscoveryService, tls: &'a Tls) -> Result<Client<'a>, String> {
+        let parse = |text: &String| parse_endpoint(service, text);
         let endpoints: Vec<Url> = service.endpoints.iter().map(parse).collect::<Result<_, _>>()?;
         assert!(!endpoints.is_empty(), "the endpoints select this kind of discovery");
-        Ok(Client { service, endpoints, token: None })
+        Ok(Client { service, tls, endpoints, token: None })
     }
 
     /// Calls the method `path`. As in etcd, it retries until the service responds, so the request
@@ -108,7 +106,11 @@ impl<'a> Client<'a> {
     ) -> Result<R, Failure> {
         let token = self.token.as_deref().unwrap_or_default();
         let is_permanent = |code: u8| PERMANENT.iter().any(|known| known.number() == code);
-        match unary::call(self.service, &self.endpoints[0], path, token, &request.encode_to_vec()) {
+        let (endpoint, request) = (&self.endpoints[0], request.encode_to_vec());
+        let timeout = Some(self.service.request_timeout).filter(|timeout| !timeout.is_zero());
+        let response = connect(endpoint, self.tls, self.service.dial_timeout, timeout)
+            .and_then(|mut it| unary::call(&mut *it, endpoint, path, token, &request, timeout));
+        match response {
             Ok(Response::Message(bytes)) => {
                 R::decode(bytes).map_err(|error| Failure::Permanent(error.to_string()))
             }

@@ -2,6 +2,7 @@
 //! DNS (`srv`), or through a discovery service (`registry`). All I/O here blocks.
 
 mod client;
+mod connect;
 mod limits;
 mod registry;
 mod srv;
@@ -11,6 +12,7 @@ use ringbolt_io::process;
 
 use crate::config::initial_cluster::InitialCluster;
 use crate::config::{Config, Discovery};
+use crate::tls::Tls;
 use crate::{dns, log};
 
 /// Returns the name and the sorted peer URLs of each initial member, including this one, after
@@ -19,7 +21,7 @@ use crate::{dns, log};
 ///
 /// # Errors
 /// The `error` field of the "discovery failed" log line.
-pub fn initial_members(config: &Config) -> Result<Vec<(String, Vec<String>)>, String> {
+pub fn initial_members(config: &Config, tls: &Tls) -> Result<Vec<(String, Vec<String>)>, String> {
     let on_failure = |host: &str| {
         log::warn("failed to resolve URL Host", vec![("host", host.into())]);
     };
@@ -30,7 +32,7 @@ pub fn initial_members(config: &Config) -> Result<Vec<(String, Vec<String>)>, St
             let reason = "discovery URL should not be set when joining existing initial cluster";
             return Err(reason.to_owned());
         }
-        Some(Discovery::Service(service)) => registry::join(config, service)
+        Some(Discovery::Service(service)) => registry::join(config, service, tls)
             .map_err(|reason| format!("failed to join discovery cluster ({reason})"))?,
         Some(Discovery::Srv { domain, service_suffix }) => {
             let targets = srv::targets(&dns::Resolver::of_system(), domain, service_suffix);

@@ -19,13 +19,18 @@ use crate::config::initial_cluster::InitialCluster;
 use crate::config::url::to_strings;
 use crate::config::{Config, DiscoveryService};
 use crate::log;
+use crate::tls::Tls;
 
 /// Registers this member, and waits until the cluster is complete.
 ///
 /// # Errors
 /// The size is missing, the cluster is full, or the service rejects a request.
-pub fn join(config: &Config, service: &DiscoveryService) -> Result<InitialCluster, String> {
-    let mut client = Client::new(service)?;
+pub fn join(
+    config: &Config,
+    service: &DiscoveryService,
+    tls: &Tls,
+) -> Result<InitialCluster, String> {
+    let mut client = Client::new(service, tls)?;
     let root = format!("/_etcd/registry/{}", service.token.trim_matches('/'));
     let urls = &config.cluster.initial_advertise_peer_urls;
     let id = bootstrap_member_id(&to_strings(urls), &service.token);

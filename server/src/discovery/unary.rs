@@ -1,18 +1,15 @@
 //! One blocking unary gRPC call on a connection of its own. The request fits into one frame and the
 //! response into the initial window, so the call needs no flow control.
 
-use std::io::{self, ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixStream};
+use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 use percent_encoding::percent_decode;
 
+use super::connect::{Socket, explain};
 use super::limits::RESPONSE_BYTES_MAX;
-use crate::config::DiscoveryService;
-use crate::config::url::{BindAddress, Url};
+use crate::config::url::Url;
 use crate::grpc::framing::{PREFIX_BYTES, prefix};
 use crate::http2::StreamId;
 use crate::http2::frame::{self, FrameHeader, HEADER_BYTES, PREFACE, flag, kind, setting};
@@ -30,69 +27,27 @@ pub enum Response {
     Status(u8, String),
 }
 
-trait Socket: Read + Write {}
-impl Socket for TcpStream {}
-impl Socket for UnixStream {}
-
 /// Calls the method `path` with an encoded request. `token` is from `Authenticate`, or empty.
 ///
 /// # Errors
 /// The connection failed or timed out, or the other side is no gRPC server. `InvalidInput` if the
 /// call cannot succeed at any time.
 pub fn call(
-    service: &DiscoveryService,
+    socket: &mut dyn Socket,
     endpoint: &Url,
     path: &str,
     token: &str,
     request: &[u8],
+    timeout: Option<Duration>,
 ) -> io::Result<Response> {
-    let timeout = Some(service.request_timeout).filter(|timeout| !timeout.is_zero());
     let request = encode_request(endpoint, path, token, request)?;
-    let mut socket = connect(endpoint, service.dial_timeout, timeout)?;
-    socket.write_all(&request)?;
-    read_response(&mut *socket, timeout).map_err(|error| match error.kind() {
-        ErrorKind::WouldBlock => io::Error::new(ErrorKind::TimedOut, "the request timed out"),
-        ErrorKind::UnexpectedEof => invalid("the connection was closed"),
-        _ => error,
-    })
-}
-
-fn connect(
-    endpoint: &Url,
-    dial_timeout: Duration,
-    read_timeout: Option<Duration>,
-) -> io::Result<Box<dyn Socket>> {
-    let unix = |address: SocketAddr| -> io::Result<Box<dyn Socket>> {
-        let stream = UnixStream::connect_addr(&address)?;
-        stream.set_read_timeout(read_timeout)?;
-        Ok(Box::new(stream))
-    };
-    let (host, port) = match endpoint.bind_address() {
-        BindAddress::Unix(path) => return unix(SocketAddr::from_pathname(path)?),
-        BindAddress::Abstract(name) => return unix(SocketAddr::from_abstract_name(name)?),
-        BindAddress::Tcp(host, port) => (host, port),
-    };
-    let port: u16 =
-        port.parse().map_err(|_| io::Error::new(ErrorKind::InvalidInput, "invalid port"))?;
-    let mut outcome = Err(invalid("the host has no address"));
-    for address in (host, port).to_socket_addrs()? {
-        outcome = match dial_timeout {
-            Duration::ZERO => TcpStream::connect(address),
-            timeout => TcpStream::connect_timeout(&address, timeout),
-        };
-        if outcome.is_ok() {
-            break;
-        }
-    }
-    let stream = outcome?;
-    stream.set_read_timeout(read_timeout)?;
-    Ok(Box::new(stream))
+    socket.write_all(&request).and_then(|()| read_response(socket, timeout)).map_err(explain)
 }
 
 fn encode_request(endpoint: &Url, path: &str, token: &str, message: &[u8]) -> io::Result<Bytes> {
     let fields = [
         (":method", "POST"),
-        (":scheme", "http"),
+        (":scheme", if endpoint.is_tls() { "https" } else { "http" }),
         (":path", path),
         (":authority", if endpoint.is_unix() { "localhost" } else { &endpoint.host }),
         ("content-type", "application/grpc"),
@@ -164,7 +119,7 @@ fn read_frame(socket: &mut dyn Socket) -> io::Result<(FrameHeader, Bytes)> {
     let mut head = [0; HEADER_BYTES];
     socket.read_exact(&mut head)?;
     let header = FrameHeader::parse(&head).filter(|header| header.length <= FRAME_BYTES_MAX);
-    let header = header.ok_or_else(|| invalid("the endpoint does not speak plaintext gRPC"))?;
+    let header = header.ok_or_else(|| invalid("the endpoint does not speak gRPC"))?;
     let mut payload = vec![0; header.length];
     socket.read_exact(&mut payload)?;
     let is_padded = matches!(header.kind, kind::DATA | kind::HEADERS) && header.has(flag::PADDED);
@@ -203,6 +158,9 @@ fn invalid(text: &'static str) -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+    use std::os::unix::net::UnixStream;
+
     use super::*;
 
     /// Reads a response from a server that sends `bytes` and nothing more.
@@ -238,6 +196,6 @@ mod tests {
         assert_eq!(receive(&trailers("7")), Ok(Response::Status(7, "a b".to_owned())));
         assert!(receive(&trailers("0")).unwrap_err().contains("not one uncompressed message"));
         assert!(receive(&frame(kind::DATA, flag::PADDED, &[1])).unwrap_err().contains("padding"));
-        assert!(receive(b"HTTP/1.1 400 Bad Request\r\n").unwrap_err().contains("plaintext gRPC"));
+        assert!(receive(b"HTTP/1.1 400 Bad Request\r\n").unwrap_err().contains("speak gRPC"));
     }
 }

@@ -41,7 +41,20 @@ pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
     metrics.rpcs.write(&mut out);
     process_figures(&mut out, metrics, &process::stats());
     ringbolt_families(&mut out, metrics, &status);
+    handshakes(&mut out);
     out.text()
+}
+
+/// The TLS handshakes of the whole process.
+fn handshakes(out: &mut Exposition) {
+    let name = "ringbolt_tls_handshakes_total";
+    let help = "TLS handshakes of the process, by the other side's kind and by result.";
+    for counts in crate::handshake::counts() {
+        for (result, count) in [("completed", counts.completed), ("failed", counts.failed)] {
+            let labels = [("kind", counts.kind), ("result", result)];
+            out.value(Kind::Counter, name, help, &labels, float(count));
+        }
+    }
 }
 
 fn gauge(out: &mut Exposition, name: &'static str, help: &'static str, value: f64) {

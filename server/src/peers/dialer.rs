@@ -1,9 +1,10 @@
-//! Connects to peer URLs over TCP and Unix sockets.
+//! Connects to peer URLs over TCP and Unix sockets, with or without TLS.
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::Poll;
 
 use ringbolt_engine::peer::{Dialer, LocalFuture, Transport};
@@ -12,29 +13,23 @@ use ringbolt_io::{Address, Io, Stream};
 use super::limits::CONNECT_ATTEMPT_DELAY;
 use super::resolver::Resolver;
 use crate::config::url::{BindAddress, Url};
+use crate::handshake::Handshakes;
 
 /// The dialer of one shard. `ringbolt_io` sets TCP_NODELAY and keepalive on its TCP sockets.
 pub struct SocketDialer {
     io: Io,
     resolver: Resolver,
+    handshakes: Arc<Handshakes>,
 }
 
 impl SocketDialer {
     /// A dialer whose connections live on the shard of `io`.
-    pub fn new(io: &Io) -> SocketDialer {
-        SocketDialer { io: io.clone(), resolver: Resolver::default() }
+    pub fn new(io: &Io, handshakes: Arc<Handshakes>) -> SocketDialer {
+        SocketDialer { io: io.clone(), resolver: Resolver::default(), handshakes }
     }
 
-    async fn addresses(&self, url: &str) -> io::Result<Vec<Address>> {
-        let invalid = |cause: String| {
-            let next = "correct the peer URL with: etcdctl member update ID --peer-urls=URL";
-            io::Error::new(ErrorKind::InvalidInput, format!("{cause}; {next}"))
-        };
-        let parsed = Url::parse(url).map_err(invalid)?;
-        if parsed.is_tls() {
-            return Err(invalid(format!("{url}: this build reaches peers only without TLS")));
-        }
-        match parsed.bind_address() {
+    async fn addresses(&self, url: &Url) -> io::Result<Vec<Address>> {
+        match url.bind_address() {
             BindAddress::Unix(path) => Ok(vec![Address::Unix(path)]),
             BindAddress::Abstract(name) => Ok(vec![Address::Abstract(name.into_bytes())]),
             BindAddress::Tcp(host, port) => {
@@ -54,11 +49,20 @@ impl SocketDialer {
 impl Dialer for SocketDialer {
     fn dial<'a>(&'a self, url: &'a str) -> LocalFuture<'a, io::Result<Rc<dyn Transport>>> {
         Box::pin(async move {
-            let addresses = self.addresses(url).await?;
-            let transport: Rc<dyn Transport> = Rc::new(connect_any(&self.io, &addresses).await?);
+            let url = Url::parse(url).map_err(invalid)?;
+            let stream = connect_any(&self.io, &self.addresses(&url).await?).await?;
+            let transport: Rc<dyn Transport> = match url.is_tls() {
+                true => Rc::new(self.handshakes.dial(stream, &url).await?),
+                false => Rc::new(stream),
+            };
             Ok(transport)
         })
     }
+}
+
+fn invalid(cause: String) -> io::Error {
+    let next = "correct the peer URL with: etcdctl member update ID --peer-urls=URL";
+    io::Error::new(ErrorKind::InvalidInput, format!("{cause}; {next}"))
 }
 
 /// Connects to the first address that accepts. One that stays silent delays the next only briefly.
@@ -105,6 +109,15 @@ mod tests {
     use ringbolt_io::{Engine, Executor, make_driver};
 
     use super::*;
+    use crate::config::tests::{expect_run, load_args};
+    use crate::reload::Reloader;
+    use crate::tls::Tls;
+
+    fn dialer(io: &Io) -> SocketDialer {
+        let (config, _) = expect_run(load_args(&["etcd"]));
+        let tls = Tls::load(&config, &Reloader::new()).unwrap();
+        SocketDialer::new(io, Handshakes::start(&config, &tls, true, || ()).unwrap())
+    }
 
     fn run<F: Future<Output = ()> + 'static>(test: impl FnOnce(Io) -> F) {
         let executor = Executor::new(make_driver(Engine::Epoll, 1).expect("epoll").0);
@@ -119,7 +132,7 @@ mod tests {
             let listener = io.listen(&any, &ListenOptions::default()).expect("a free port");
             let Address::Tcp(bound) = listener.address() else { panic!("a TCP listener") };
             let url = format!("http://localhost:{}", bound.port());
-            assert!(SocketDialer::new(&io).dial(&url).await.is_ok());
+            assert!(dialer(&io).dial(&url).await.is_ok());
 
             let closed = Address::Abstract(format!("ringbolt-closed-{bound}").into_bytes());
             let both = [closed, listener.address().clone()];
@@ -129,17 +142,17 @@ mod tests {
         });
     }
 
-    /// etcd's `unix://name:port` is a file of that name. A TLS URL gets an error with a next step.
+    /// etcd's `unix://name:port` is a file of that name. An invalid URL gets a next step.
     #[test]
     fn urls_map_to_addresses() {
         run(|io| async move {
-            let dialer = SocketDialer::new(&io);
-            let file = dialer.addresses("unix://m1:2380").await.unwrap();
+            let (dialer, parse) = (dialer(&io), |url| Url::parse(url).unwrap());
+            let file = dialer.addresses(&parse("unix://m1:2380")).await.unwrap();
             assert_eq!(file, [Address::Unix("m1:2380".into())]);
-            let name = dialer.addresses("unix://@m1").await.unwrap();
+            let name = dialer.addresses(&parse("unixs://@m1")).await.unwrap();
             assert_eq!(name, [Address::Abstract(b"m1".to_vec())]);
-            for url in ["https://127.0.0.1:2380", "http://127.0.0.1:70000"] {
-                let error = dialer.addresses(url).await.unwrap_err().to_string();
+            for url in ["ftp://127.0.0.1:2380", "http://127.0.0.1:70000"] {
+                let error = dialer.dial(url).await.err().unwrap().to_string();
                 assert!(error.contains("etcdctl member update"), "{error}");
             }
         });

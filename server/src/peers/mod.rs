@@ -1,9 +1,9 @@
 //! The sockets between members. The peer protocol itself is in `ringbolt_engine::peer`.
 //!
 //! ```text
-//! outgoing: Network ──► dialer ──► resolver (a thread) ──► socket
-//! incoming: peer port ──► first bytes ──┬─► networks ──► the Network of the keyspace, on any shard
-//!                                       └─► the peer port's HTTP server
+//! outgoing: Network ─► dialer ─► resolver (a thread) ─► socket ─► (TLS)
+//! incoming: peer port ─► (TLS) ─► first line ─┬─► networks ─► the keyspace's Network, on any shard
+//!                                             └─► the peer port's HTTP server
 //! ```
 //!
 //! Each keyspace is a Raft group with its own connections, and all share the process's peer port.

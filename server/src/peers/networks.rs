@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use ringbolt_engine::peer::{Dialer, Incoming, Network, Reference, refuse_keyspace};
 use ringbolt_engine::replica::Replica;
@@ -12,7 +13,9 @@ use ringbolt_io::{Detached, Io, error_text, mailbox};
 
 use super::dialer::SocketDialer;
 use crate::config::keyspace::DEFAULT_NAME;
+use crate::handshake::Handshakes;
 use crate::log;
+use crate::socket::{Session, Socket};
 
 /// A message from the default keyspace's home shard to the home shard of another keyspace.
 pub enum Message {
@@ -20,8 +23,10 @@ pub enum Message {
     Connection {
         /// The keyspace that its greeting names.
         keyspace: String,
-        /// The socket, from which nothing has been read.
+        /// The socket. Nothing has been read from it, except by `session`.
         socket: Detached,
+        /// The TLS session, unless the connection is plaintext.
+        session: Option<Box<Session>>,
         /// The remote address, for logs.
         from: String,
     },
@@ -46,10 +51,11 @@ impl Networks {
     /// of every other keyspace.
     pub fn new(
         io: &Io,
+        handshakes: Arc<Handshakes>,
         local: Vec<String>,
         remote: BTreeMap<String, mailbox::Sender<Message>>,
     ) -> Rc<Networks> {
-        let dialer: Rc<dyn Dialer> = Rc::new(SocketDialer::new(io));
+        let dialer: Rc<dyn Dialer> = Rc::new(SocketDialer::new(io, handshakes));
         let local = local.into_iter().map(|name| (name, Network::new(io.clone(), dialer.clone())));
         Rc::new(Networks { io: io.clone(), local: local.collect(), remote })
     }
@@ -102,9 +108,9 @@ impl Networks {
             Message::Reference { keyspace, reference } => {
                 self.get(&keyspace).set_reference(reference);
             }
-            Message::Connection { keyspace, socket, from } => {
+            Message::Connection { keyspace, socket, session, from } => {
                 let transport = match self.io.adopt(socket) {
-                    Ok(stream) => Rc::new(stream),
+                    Ok(stream) => Rc::new(Socket::new(stream, session)),
                     Err(error) => {
                         let fields = vec![("error", error_text(&error).into())];
                         return log::warn("could not adopt a peer connection", fields);

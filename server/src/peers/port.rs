@@ -1,8 +1,9 @@
 //! The peer port: tells Ringbolt's peer protocol from HTTP by a connection's first line.
 //!
 //! The line is peeked, not read, so that the socket can still move to the home shard of the
-//! keyspace that it names. The port answers from the moment it is bound, because members that start
-//! together need each other before any of them has opened.
+//! keyspace that it names. With TLS, the handshake thread has decrypted it into the session. The
+//! port answers from the moment it is bound, because members that start together need each other
+//! before any of them has opened.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -11,7 +12,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use ringbolt_engine::peer::Greeting;
-use ringbolt_io::{ClientAddress, Detached, Io, MonoTime, Stream, TaskHandle};
+use ringbolt_io::{Detached, Io, MonoTime, TaskHandle};
 
 use super::limits::{
     FIRST_LINE_BYTES_MAX, FIRST_LINE_TIME_MAX, PEEK_PAUSE_MAX, PEEK_PAUSE_MIN, UNIDENTIFIED_MAX,
@@ -19,9 +20,11 @@ use super::limits::{
 };
 use super::networks::{Message, Networks};
 use crate::connection::{Connection, LINGER, Protocol, linger, sniff};
+use crate::handshake::Accepted;
 use crate::log;
 use crate::relay::Placement;
-use crate::rpc::ListenerContext;
+use crate::rpc::{ClientInfo, ListenerContext};
+use crate::socket::Socket;
 
 const UNAVAILABLE: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
@@ -73,10 +76,14 @@ impl PeerPort {
         self.http.take();
     }
 
-    /// Takes an accepted connection, from which nothing has been read.
-    pub fn accept(self: &Rc<Self>, stream: Stream, client: ClientAddress) {
-        // Both real drivers can detach an unused socket.
-        let Ok(socket) = stream.detach() else { return };
+    /// Whether the first bytes of a connection tell who has connected. That takes at most
+    /// `FIRST_LINE_BYTES_MAX` of them.
+    pub fn can_route(received: &[u8]) -> bool {
+        classify(received).is_some()
+    }
+
+    /// Takes a connection. If it has a TLS session, its plaintext must satisfy `can_route`.
+    pub fn accept(self: &Rc<Self>, accepted: Accepted) {
         let mut unidentified = self.unidentified.borrow_mut();
         unidentified.retain(|task| !task.is_finished());
         // A peer sends its greeting at once, so idle connections cannot lock it out.
@@ -85,51 +92,60 @@ impl PeerPort {
         {
             oldest.abort();
         }
-        unidentified.push_back(self.io.spawn("peer-port", self.clone().route(socket, client)));
+        unidentified.push_back(self.io.spawn("peer-port", self.clone().route(accepted)));
     }
 
-    async fn route(self: Rc<Self>, socket: Detached, client: ClientAddress) {
-        match identify(&self.io, &socket).await {
+    async fn route(self: Rc<Self>, accepted: Accepted) {
+        let caller = match &accepted.session {
+            Some(session) => classify(session.plaintext()),
+            None => identify(&self.io, &accepted.socket).await,
+        };
+        let client = &accepted.client;
+        match caller {
             None => {}
             Some(Caller::Peer(keyspace)) => {
+                let Accepted { socket, session, client } = accepted;
                 let from = client.name;
-                self.networks.deliver(Message::Connection { keyspace, socket, from }).await;
+                self.networks
+                    .deliver(Message::Connection { keyspace, socket, session, from })
+                    .await;
             }
-            Some(Caller::Http) => self.serve_http(socket, client).await,
+            Some(Caller::Http) => self.serve_http(accepted).await,
             Some(Caller::Etcd) => {
                 let error = "etcd and Ringbolt members cannot be in one cluster; run Ringbolt on \
                              every member, or take this URL out of etcd's cluster with: etcdctl \
                              member remove ID";
-                self.warn("rejected an etcd peer", &client, error);
-                self.serve_http(socket, client).await;
+                self.warn("rejected an etcd peer", client, error);
+                self.serve_http(accepted).await;
             }
             Some(Caller::Tls) => {
                 let error = "this peer port is plaintext; use its http:// or unix:// URL";
-                self.warn("rejected a TLS connection on the peer port", &client, error);
+                self.warn("rejected a TLS connection on the peer port", client, error);
             }
             Some(Caller::Unknown) => {
                 let error = "the first line is neither a Ringbolt peer's nor HTTP; check which \
                              program at this address connects to --listen-peer-urls";
-                self.warn("rejected an unknown protocol on the peer port", &client, error);
+                self.warn("rejected an unknown protocol on the peer port", client, error);
             }
         }
     }
 
-    async fn serve_http(&self, socket: Detached, client: ClientAddress) {
+    async fn serve_http(&self, Accepted { socket, session, client }: Accepted) {
         let Ok(stream) = self.io.adopt(socket) else { return };
+        let stream = Socket::new(stream, session);
         if let Some((context, placement)) = &*self.http.borrow()
-            && placement.open() < placement.open_max
+            && placement.sockets() < placement.open_max
         {
-            let connection = Connection::new(&self.io, stream, client.into(), context.clone());
+            let connection = Connection::new(&self.io, stream, client, context.clone());
             return placement.local.clone().serve(&self.io, connection, || ());
         }
         if stream.write(vec![Bytes::from_static(UNAVAILABLE)]).await.is_ok() {
-            linger(&self.io, &stream.into(), LINGER).await;
+            linger(&self.io, &stream, LINGER).await;
         }
     }
 
     /// Logs a warning, unless it was logged within `WARNING_INTERVAL`.
-    fn warn(&self, message: &'static str, client: &ClientAddress, error: &str) {
+    fn warn(&self, message: &'static str, client: &ClientInfo, error: &str) {
         let (now, mut warned) = (self.io.now(), self.warned.borrow_mut());
         if warned.get(message).is_none_or(|last| now.since(*last) >= WARNING_INTERVAL) {
             warned.insert(message, now);

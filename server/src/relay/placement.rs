@@ -14,6 +14,7 @@ use crate::budget::BudgetShare;
 use crate::connection::{Connection, Connections};
 use crate::metrics::rpc::RpcMetrics;
 use crate::rpc::{ClientInfo, HttpService, ListenerContext};
+use crate::socket::{Session, Socket};
 use crate::web::HttpServer;
 use crate::{http2, log};
 
@@ -34,6 +35,8 @@ pub enum Handoff {
         id: ConnectionId,
         /// The socket, detached from the home shard's driver.
         socket: Detached,
+        /// The TLS session, unless the connection is plaintext.
+        session: Option<Box<Session>>,
         /// The identity of the client.
         client: ClientInfo,
     },
@@ -74,24 +77,35 @@ impl Placement {
         self.local.open_count() + self.home.connections_open()
     }
 
+    /// The number of sockets that count against `open_max`: also those in their TLS handshake.
+    #[must_use]
+    pub fn sockets(&self) -> usize {
+        self.open() + self.local.handshakes.get()
+    }
+
     /// Hands a connection to another shard, or returns it if the home shard is to serve it.
     #[must_use]
-    pub fn place(&self, stream: Stream, client: ClientInfo) -> Option<(Stream, ClientInfo)> {
+    pub fn place(
+        &self,
+        stream: Stream,
+        session: Option<Box<Session>>,
+        client: ClientInfo,
+    ) -> Option<(Socket, ClientInfo)> {
         if self.remote_shards.is_empty() || self.open() < self.home_min {
-            return Some((stream, client));
+            return Some((Socket::new(stream, session), client));
         }
         let turn = self.next.get();
         self.next.set((turn + 1) % (self.remote_shards.len() + 1));
         let Some(shard) = self.remote_shards.get(turn) else {
-            return Some((stream, client));
+            return Some((Socket::new(stream, session), client));
         };
         let socket = match stream.detach() {
             Ok(socket) => socket,
-            Err(stream) => return Some((stream, client)),
+            Err(stream) => return Some((Socket::new(stream, session), client)),
         };
         let keyspace = self.keyspace;
         let id = shard.channel.register(client.clone());
-        let handoff = Handoff::Connection { keyspace, id, socket, client };
+        let handoff = Handoff::Connection { keyspace, id, socket, session, client };
         if let Err(SendError::Full(_) | SendError::Closed(_)) = shard.handoffs.try_send(handoff) {
             // The shard is overloaded or stopping. The socket is closed, and the client reconnects.
             shard.channel.unregister(id);
@@ -148,11 +162,11 @@ impl RemoteKeyspaces {
                     let remote = RemoteKeyspace { proxy, connections: Rc::default(), context };
                     self.keyspaces.borrow_mut().insert(keyspace, Rc::new(remote));
                 }
-                Handoff::Connection { keyspace, id, socket, client } => {
+                Handoff::Connection { keyspace, id, socket, session, client } => {
                     let remote = self.keyspaces.borrow().get(&keyspace).cloned();
                     let remote = remote.expect("a channel is opened before its connections arrive");
                     match io.adopt(socket) {
-                        Ok(stream) => remote.serve(&io, id, stream, client),
+                        Ok(stream) => remote.serve(&io, id, Socket::new(stream, session), client),
                         Err(error) => {
                             remote.proxy.closed(id);
                             let fields = vec![("error", ringbolt_io::error_text(&error).into())];
@@ -197,9 +211,9 @@ impl RemoteKeyspaces {
 }
 
 impl RemoteKeyspace {
-    fn serve(self: Rc<Self>, io: &Io, id: ConnectionId, stream: Stream, client: ClientInfo) {
+    fn serve(self: Rc<Self>, io: &Io, id: ConnectionId, socket: Socket, client: ClientInfo) {
         let context = ListenerContext { service: self.proxy.service(id), ..self.context.clone() };
-        let connection = Connection::new(io, stream, client, context);
+        let connection = Connection::new(io, socket, client, context);
         let connections = self.connections.clone();
         connections.serve(io, connection, move || self.proxy.closed(id));
     }

@@ -1,37 +1,105 @@
-//! The byte stream of a connection, as the protocol layers see it.
+//! The byte stream of a connection, as the protocol layers see it: plaintext, or TLS after its
+//! handshake.
+//!
+//! ```text
+//! Socket ─┬─► Stream
+//!         └─► Encrypted (record layer) ─► Session (rustls, without I/O) and Stream
+//! ```
+
+mod cause;
+mod encrypted;
+mod limits;
+mod session;
+#[cfg(test)]
+mod tests;
 
 use std::io;
+use std::rc::Rc;
 
 use bytes::Bytes;
+use ringbolt_engine::peer::{LocalFuture, Transport};
 use ringbolt_io::Stream;
 
-/// A connected socket. Clones share it, and it is closed when the last clone is dropped.
+pub use self::cause::describe;
+pub use self::session::Session;
+
+use self::encrypted::Encrypted;
+use crate::budget::BudgetShare;
+
+/// A connected socket. Clones share it, and it is closed when the last clone is dropped. One task
+/// may read while another one writes.
 #[derive(Clone)]
-pub struct Socket(Stream);
+pub struct Socket(Layer);
+
+#[derive(Clone)]
+enum Layer {
+    Plain(Stream),
+    Tls(Rc<Encrypted>),
+}
 
 impl From<Stream> for Socket {
     fn from(stream: Stream) -> Socket {
-        Socket(stream)
+        Socket(Layer::Plain(stream))
     }
 }
 
 impl Socket {
+    /// A socket that uses TLS if it has a `session`, whose handshake must be complete.
+    #[must_use]
+    pub fn new(stream: Stream, session: Option<Box<Session>>) -> Socket {
+        match session {
+            None => Socket::from(stream),
+            Some(session) => Socket(Layer::Tls(Rc::new(Encrypted::new(stream, session)))),
+        }
+    }
+
+    /// Charges the memory of the TLS state to `share`, until the socket is closed.
+    pub fn charge_to(&self, share: &Rc<BudgetShare>) {
+        if let Layer::Tls(encrypted) = &self.0 {
+            encrypted.charge_to(share);
+        }
+    }
+
     /// Waits for data and appends it to `into`. Returns the byte count (0 at end of stream) and the
     /// buffer.
     pub async fn read(&self, into: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
-        self.0.read(into).await
+        match &self.0 {
+            Layer::Plain(stream) => stream.read(into).await,
+            Layer::Tls(encrypted) => encrypted.read(into).await,
+        }
     }
 
     /// Sends all of `buffers` in order.
     ///
     /// # Errors
-    /// Any OS error. The socket is then unusable.
+    /// Any OS or TLS error. The socket is then unusable.
     pub async fn write(&self, buffers: Vec<Bytes>) -> io::Result<()> {
-        self.0.write(buffers).await
+        match &self.0 {
+            Layer::Plain(stream) => stream.write(buffers).await,
+            Layer::Tls(encrypted) => encrypted.write(buffers).await,
+        }
     }
 
-    /// Shuts down both directions of the connection immediately.
+    /// Shuts down both directions of the connection immediately. TLS first sends its close_notify
+    /// alert, if that needs no waiting.
     pub fn shutdown(&self) {
-        self.0.shutdown();
+        match &self.0 {
+            Layer::Plain(stream) => stream.shutdown(),
+            Layer::Tls(encrypted) => encrypted.shutdown(),
+        }
+    }
+}
+
+impl Transport for Socket {
+    fn read(&self, into: Vec<u8>) -> LocalFuture<'_, (io::Result<usize>, Vec<u8>)> {
+        Box::pin(Socket::read(self, into))
+    }
+
+    fn write(&self, buffers: Vec<Bytes>) -> LocalFuture<'_, io::Result<()>> {
+        Box::pin(Socket::write(self, buffers))
+    }
+
+    fn shutdown(&self) {
+        Socket::shutdown(self);
     }
 }

@@ -7,15 +7,16 @@ use crate::config::initial_cluster::InitialCluster;
 use crate::data_dir::DirectoryState;
 use crate::discovery;
 use crate::fatal::{self, FatalError};
+use crate::tls::Tls;
 
 /// The bootstrap for a data directory in the state `found`. Blocks while an empty one runs
 /// discovery or resolves host names.
 ///
 /// # Errors
 /// The directory is empty, and its initial members are wrong or cannot be discovered.
-pub fn plan(config: &Config, found: DirectoryState) -> Result<Bootstrap, FatalError> {
+pub fn plan(config: &Config, found: DirectoryState, tls: &Tls) -> Result<Bootstrap, FatalError> {
     let members = match found {
-        DirectoryState::Empty => discovery::initial_members(config).map_err(fatal::setting)?,
+        DirectoryState::Empty => discovery::initial_members(config, tls).map_err(fatal::setting)?,
         // The files may be those of a first start that was interrupted before it stored the
         // members. Such a member must not found a cluster of its own.
         DirectoryState::Member => match listed_members(config) {

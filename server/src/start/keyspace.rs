@@ -165,7 +165,8 @@ impl RunningKeyspace {
     ) {
         for bound in listeners {
             let placement = self.placement(shard, remote, extra);
-            let task = accept(shard.io.clone(), bound, context.clone(), placement);
+            let handshakes = shard.settings.handshakes.clone();
+            let task = accept(shard.io.clone(), bound, context.clone(), placement, handshakes);
             self.tasks.borrow_mut().push(shard.io.spawn("listener", task));
         }
     }

@@ -1,16 +1,19 @@
 //! Accepts the connections of the listeners.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
+use ringbolt_io::local::until_cancelled;
 use ringbolt_io::{ClientAddress, Io, Stream, error_text};
 
 use super::bind::BoundListener;
 use super::limits::{ACCEPT_PAUSE, FILES_RESERVED, KEYSPACE_FILES, SHARD_FILES};
 use crate::connection::Connection;
+use crate::handshake::{Accepted, Acceptor, Handshakes};
 use crate::log;
 use crate::peers::PeerPort;
 use crate::relay::Placement;
-use crate::rpc::ListenerContext;
+use crate::rpc::{ClientInfo, ListenerContext};
 
 /// The connection limit of each keyspace, given the process's limit of open `files`.
 #[must_use]
@@ -23,37 +26,96 @@ pub fn connections_max(files: u64, keyspaces: usize, shards: usize) -> usize {
 }
 
 /// The accept loop, which pauses at the connection limit. Dropping it closes the listener.
-pub async fn accept(io: Io, bound: BoundListener, context: ListenerContext, placement: Placement) {
-    let mut has_warned = false;
-    loop {
-        has_warned &= placement.open() > placement.open_max / 8 * 7;
-        if placement.open() >= placement.open_max && !std::mem::replace(&mut has_warned, true) {
-            let fields = vec![
-                ("address", bound.url.address().into()),
-                ("connections", placement.open_max.into()),
-            ];
-            log::warn(
-                "connection limit reached; raise the limit of open files to accept more",
-                fields,
-            );
-        }
-        while placement.open() >= placement.open_max {
-            // Only connections of this shard notify when they close, so poll for the others.
-            let _ended_or_not = io.timeout(ACCEPT_PAUSE, placement.local.freed.notified()).await;
-        }
-        let (stream, client) = next_connection(&io, &bound).await;
-        if let Some((stream, client)) = placement.place(stream, bound.identify(client)) {
-            let connection = Connection::new(&io, stream, client, context.clone());
+pub async fn accept(
+    io: Io,
+    bound: BoundListener,
+    context: ListenerContext,
+    placement: Placement,
+    handshakes: Arc<Handshakes>,
+) {
+    let serve = |stream, session, client| {
+        if let Some((socket, client)) = placement.place(stream, session, client) {
+            let connection = Connection::new(&io, socket, client, context.clone());
             placement.local.clone().serve(&io, connection, || ());
         }
+    };
+    let acceptor = bound.url.is_tls().then(|| {
+        let count = placement.local.handshakes.clone();
+        Acceptor::for_clients(&io, &handshakes, false, placement.open_max, count)
+    });
+    let accepting = async {
+        let mut has_warned = false;
+        loop {
+            wait_for_capacity(&io, &bound, &placement, &mut has_warned).await;
+            let (stream, client) = next_connection(&io, &bound).await;
+            let client = bound.identify(client);
+            match &acceptor {
+                Some(acceptor) => acceptor.submit(stream, client).await,
+                None => serve(stream, None, client),
+            }
+        }
+    };
+    let established =
+        take_established(acceptor.as_ref(), |accepted| match io.adopt(accepted.socket) {
+            Ok(stream) => serve(stream, accepted.session, accepted.client),
+            Err(error) => warn_not_accepted(&bound, &error),
+        });
+    let _never: Option<()> = until_cancelled(established, accepting).await;
+}
+
+/// The accept loop of a peer listener. It ignores the connection limit, so clients cannot lock out
+/// the peers.
+pub async fn accept_peers(
+    io: Io,
+    bound: BoundListener,
+    port: Rc<PeerPort>,
+    handshakes: Arc<Handshakes>,
+) {
+    let acceptor = (bound.url.is_tls())
+        .then(|| Acceptor::for_peers(&io, &handshakes, &bound.url, PeerPort::can_route));
+    let accepting = async {
+        loop {
+            let (stream, client) = next_connection(&io, &bound).await;
+            let client = ClientInfo::from(client);
+            if let Some(acceptor) = &acceptor {
+                acceptor.submit(stream, client).await;
+            } else if let Ok(socket) = stream.detach() {
+                // Both real drivers can detach an unused socket.
+                port.accept(Accepted { socket, session: None, client });
+            }
+        }
+    };
+    let established = take_established(acceptor.as_ref(), |accepted| port.accept(accepted));
+    let _never: Option<()> = until_cancelled(established, accepting).await;
+}
+
+/// Passes each connection whose handshake is complete to `serve`. Never returns.
+async fn take_established(acceptor: Option<&Acceptor>, serve: impl Fn(Accepted)) {
+    let Some(acceptor) = acceptor else { return std::future::pending().await };
+    loop {
+        serve(acceptor.next().await);
     }
 }
 
-/// The accept loop of a peer listener. It never pauses, so clients cannot lock out the peers.
-pub async fn accept_peers(io: Io, bound: BoundListener, port: Rc<PeerPort>) {
-    loop {
-        let (stream, client) = next_connection(&io, &bound).await;
-        port.accept(stream, client);
+/// Waits while the keyspace is at its connection limit. `has_warned` limits the log to one line
+/// until the count has fallen clearly.
+async fn wait_for_capacity(
+    io: &Io,
+    bound: &BoundListener,
+    placement: &Placement,
+    has_warned: &mut bool,
+) {
+    *has_warned &= placement.sockets() > placement.open_max / 8 * 7;
+    if placement.sockets() >= placement.open_max && !std::mem::replace(has_warned, true) {
+        let fields = vec![
+            ("address", bound.url.address().into()),
+            ("connections", placement.open_max.into()),
+        ];
+        log::warn("connection limit reached; raise the limit of open files to accept more", fields);
+    }
+    while placement.sockets() >= placement.open_max {
+        // Only connections of this shard notify when they close, so poll for the others.
+        let _ended_or_not = io.timeout(ACCEPT_PAUSE, placement.local.freed.notified()).await;
     }
 }
 
@@ -62,15 +124,16 @@ async fn next_connection(io: &Io, bound: &BoundListener) -> (Stream, ClientAddre
         match bound.accept().await {
             Ok(accepted) => return accepted,
             Err(error) => {
-                let fields = vec![
-                    ("address", bound.url.address().into()),
-                    ("error", error_text(&error).into()),
-                ];
-                log::warn("could not accept a connection", fields);
+                warn_not_accepted(bound, &error);
                 io.sleep(ACCEPT_PAUSE).await;
             }
         }
     }
+}
+
+fn warn_not_accepted(bound: &BoundListener, error: &std::io::Error) {
+    let fields = vec![("address", bound.url.address().into()), ("error", error_text(error).into())];
+    log::warn("could not accept a connection", fields);
 }
 
 #[cfg(test)]

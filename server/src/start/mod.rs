@@ -37,6 +37,7 @@ use crate::config::notice::Notice;
 use crate::config::{Config, validate};
 use crate::data_dir::{self, DirectoryState, unused, wal_dir};
 use crate::fatal::{self, FatalError, Step};
+use crate::handshake::Handshakes;
 use crate::limits::{MESSAGE_SLACK_BYTES, SHARE_REQUESTS_MIN};
 use crate::relay::Handoff;
 use crate::reload::Reloader;
@@ -59,7 +60,7 @@ enum Report {
     /// A replica cannot continue, with the cause. The process exits without a clean shutdown: after
     /// a failed write nothing more may be written, not even the manifest (invariant W7).
     ReplicaFailed(String),
-    /// A shard's thread panicked. The process must exit.
+    /// A shard or a handshake thread panicked. The process must exit.
     Panicked,
     /// A shard's thread has exited, cleanly or not.
     Ended,
@@ -142,13 +143,18 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     if found == DirectoryState::Empty {
         tls.check_discovery().map_err(|error| Step::Tls.failed(error))?;
     }
-    let bootstrap = bootstrap::plan(config, found).inspect_err(bootstrap_failed)?;
+    let bootstrap = bootstrap::plan(config, found, &tls).inspect_err(bootstrap_failed)?;
     wal_dir::check(config)?;
     data_dir::claim(&config.data_dir, found).map_err(unusable).inspect_err(bootstrap_failed)?;
     data_dir::lock(&config.data_dir).map_err(unusable)?;
     wal_dir::claim(config)?;
     unused::notices(config).iter().for_each(log::write);
     reloader.start().map_err(|error| exhausted(format!("reload: {}", error_text(&error))))?;
+    let panics = sender.clone();
+    let on_panic = move || drop(panics.send(Report::Panicked));
+    let is_first_start = found == DirectoryState::Empty;
+    let handshakes =
+        Handshakes::start(config, &tls, is_first_start, on_panic).map_err(exhausted)?;
     signals::hand_over_to_coordinator();
     let template = shard::ShardConfig {
         shard: 0,
@@ -159,6 +165,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
         command_line,
         tls,
         auth,
+        handshakes,
         seed: 0,
     };
     let shards = spawn_shards(&template, &sender).map_err(exhausted)?;
@@ -314,7 +321,7 @@ fn coordinate(
 
 /// The process exits without a clean shutdown, because other shards may depend on the broken state.
 fn panicked() -> FatalError {
-    Step::Serve.failed("a shard panicked; see standard error".to_owned())
+    Step::Serve.failed("a thread panicked; see standard error".to_owned())
 }
 
 /// The coordinator's view of the shards.

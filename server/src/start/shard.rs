@@ -24,6 +24,7 @@ use super::{Mailboxes, Report, ShardCommand, ShardHandle, stop};
 use crate::auth::AuthSettings;
 use crate::config::Config;
 use crate::fatal::Step;
+use crate::handshake::Handshakes;
 use crate::log;
 use crate::peers::{Networks, PeerPort};
 use crate::relay::{Handoff, RemoteKeyspaces};
@@ -48,6 +49,8 @@ pub struct ShardConfig {
     pub tls: Arc<Tls>,
     /// How clients authenticate.
     pub auth: AuthSettings,
+    /// The threads that run the handshakes of the TLS listeners.
+    pub handshakes: Arc<Handshakes>,
     /// The seed of the shard's random number generator.
     pub seed: u64,
 }
@@ -76,7 +79,8 @@ impl Shard {
         for other in others {
             remote.extend(other.keyspaces.iter().map(|index| (name(index), other.peers.clone())));
         }
-        let networks = Networks::new(io, settings.keyspaces.iter().map(name).collect(), remote);
+        let local = settings.keyspaces.iter().map(name).collect();
+        let networks = Networks::new(io, settings.handshakes.clone(), local, remote);
         Shard {
             io: io.clone(),
             settings,
@@ -155,7 +159,8 @@ async fn serve(io: Io, shard_config: ShardConfig, reports: Sender<Report>) {
     let mut opening = Vec::new();
     for (index, mut sockets) in bound {
         for listener in std::mem::take(&mut sockets.peer) {
-            let accepting = accept_peers(io.clone(), listener, shard.peer_port.clone());
+            let (port, handshakes) = (shard.peer_port.clone(), shard.settings.handshakes.clone());
+            let accepting = accept_peers(io.clone(), listener, port, handshakes);
             peer_tasks.push(io.spawn("peer-listener", accepting));
         }
         // Keyspaces open concurrently, so that a long recovery of one does not delay the others.

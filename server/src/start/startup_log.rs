@@ -184,7 +184,10 @@ pub fn ready(clients: &[BoundListener], config: &Config) {
     let traffic = if config.listen_client_http_urls.is_empty() { "grpc+http" } else { "grpc" };
     for bound in clients {
         let fields = vec![("traffic", traffic.into()), ("address", bound.url.address().into())];
-        let text = "serving client traffic insecurely; this is strongly discouraged!";
+        let text = match bound.url.is_tls() {
+            true => "serving client traffic securely",
+            false => "serving client traffic insecurely; this is strongly discouraged!",
+        };
         log::info(text, fields);
     }
 }

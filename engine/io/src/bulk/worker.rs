@@ -115,11 +115,7 @@ fn lower_priority() {
     const CLASS_SHIFT: libc::c_int = 13;
     const CLASS_BEST_EFFORT: libc::c_int = 2;
     const LOWEST: libc::c_int = 7;
-    const NICE_MAX: i32 = 19;
-    // Relative to the current nice value, since the whole process may already be niced.
-    let own = rustix::process::getpriority_process(None).unwrap_or_default();
-    let nice = (own + BULK_NICE).min(NICE_MAX);
-    let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), nice);
+    crate::process::lower_thread_priority(BULK_NICE);
     let priority = (CLASS_BEST_EFFORT << CLASS_SHIFT) | LOWEST;
     // SAFETY: the arguments are three integers, no pointers; 0 selects the calling thread.
     // JUSTIFICATION: neither rustix nor libc wraps ioprio_set.

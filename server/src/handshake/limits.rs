@@ -1,0 +1,49 @@
+//! Limits and timeouts of TLS handshakes.
+
+use std::time::Duration;
+
+/// Most handshakes in progress on one client listener. Further connections wait in its backlog.
+pub const CLIENT_HANDSHAKES_MAX: usize = 1024;
+/// Under a low limit of open files, a listener's handshakes get its connection limit divided by
+/// this.
+pub const CONNECTION_LIMIT_DIVISOR: usize = 4;
+/// Most handshakes in progress on one peer listener.
+pub const PEER_HANDSHAKES_MAX: usize = 64;
+/// Time allowed for a handshake, on the peer port including the address check and the first line.
+pub const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(30);
+/// How long a crowded client listener waits for the ClientHello.
+pub const CLIENT_HELLO_TIME_MAX: Duration = Duration::from_millis(500);
+/// How long a crowded peer listener waits for the ClientHello. It is short, so that the backlog
+/// drains before a peer gives up its attempt.
+pub const PEER_HELLO_TIME_MAX: Duration = Duration::from_millis(25);
+/// How long a crowded listener waits for the whole reply to each of its flights.
+pub const REPLY_TIME_MAX: Duration = Duration::from_secs(1);
+/// Most bytes that a client may send before its handshake is complete.
+pub const INPUT_BYTES_MAX: usize = 128 * 1024;
+/// Replaces [`INPUT_BYTES_MAX`] on a crowded listener.
+pub const INPUT_CROWDED_BYTES_MAX: usize = 24 * 1024;
+/// The first pause between two looks for the byte that tells TLS from plaintext. Each further pause
+/// doubles.
+pub const PEEK_PAUSE_MIN: Duration = Duration::from_micros(100);
+/// The longest such pause.
+pub const PEEK_PAUSE_MAX: Duration = Duration::from_millis(50);
+/// How long a rejected connection stays open, so that the client can read the alert.
+pub const ALERT_LINGER: Duration = Duration::from_millis(250);
+/// Capacity of a handshake thread's mailbox.
+pub const QUEUED_JOBS_MAX: usize = 1024;
+/// There is one thread for clients' handshakes per this many cores.
+pub const CORES_PER_THREAD: usize = 4;
+/// Most threads for clients' handshakes.
+pub const CLIENT_THREADS_MAX: usize = 4;
+/// Nice increment of those threads. The shards go first on a busy machine.
+pub const CLIENT_THREAD_NICE: i32 = 5;
+/// Most name lookups for peers' addresses at a time, each on a thread of its own.
+pub const LOOKUPS_MAX: usize = 64;
+/// How long the result of those lookups admits the same certificate from the same address.
+pub const ADMISSION_TIME_MAX: Duration = Duration::from_secs(30);
+/// Most such results that are kept.
+pub const ADMISSIONS_MAX: usize = 64;
+/// Time between two warnings of a listener with the same remote host and cause.
+pub const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// Most warnings of a listener within [`WARNING_INTERVAL`].
+pub const WARNINGS_MAX: usize = 32;
