@@ -10,6 +10,9 @@ KEYSPACES=(default second)
 start_fixture() { # start_fixture FLAGS_FILE [flags]
     local flags
     mapfile -t flags <"$1"
+    # A fixture with auth enabled names its root user, whom every etcdctl then logs in as.
+    unset ETCDCTL_USER
+    [ ! -e "${1%/*}/user" ] || { ETCDCTL_USER=$(<"${1%/*}/user") && export ETCDCTL_USER; }
     start_server fixture "${flags[@]//'{root}'/$ROOT}" "${@:2}"
 }
 
@@ -55,6 +58,19 @@ dump_history() { # dump_history LAST: what no later write changes, up to that re
     events "$compacted" "$last"
 }
 
+dump_auth() { # users, roles, and whose password is which
+    local name password
+    echo "== auth"
+    ctl auth status
+    for name in $(ctl role list); do ctl role get "$name"; done
+    for name in $(ctl user list); do
+        ctl user get "$name"
+        for password in first second; do
+            if ETCDCTL_USER=$name:$password ctl user get "$name" &>/dev/null; then echo "Password: $password"; fi
+        done
+    done
+}
+
 dump_present() { # ids, revision, keys and leases; neither the raft term nor a remaining TTL
     local lease
     echo "== members"
@@ -67,6 +83,7 @@ dump_present() { # ids, revision, keys and leases; neither the raft term nor a r
         echo "== lease $lease"
         ctl lease timetolive "$lease" --keys -w fields | grep -aE '^"(ID|GrantedTTL|Key)"' | LC_ALL=C sort
     done
+    [ -z "${ETCDCTL_USER-}" ] || dump_auth
 }
 
 dump() { # dump DIRECTORY [RECORDED]: two files for each keyspace; history ends where RECORDED's does

@@ -2,19 +2,22 @@
 # Makes a fixture for the suite `compat`: a data directory that BINARY wrote, and what BINARY served
 # from it just before it ended. Run it from the root of the tree, once for each format on disk.
 #
-#   tests/compat/record.sh [--kill] [--cluster] BINARY NAME [FLAG...]
+#   tests/compat/record.sh [--kill] [--cluster] [--auth] BINARY NAME [FLAG...]
 #
 # --kill ends the server with SIGKILL, not SIGTERM. Each FLAG is given to the server now and whenever
 # the fixture is opened. {root} in it stands for the directory that is archived, which holds the
 # data directory as data/: '--wal-dir={root}/wal'.
 # --cluster records one of three members. The fixture is opened with --force-new-cluster.
+# --auth adds users and roles, and enables auth.
 set -euo pipefail
 
 end=stop_server
 [ "${1-}" != --kill ] || { end=kill_server; shift; }
 others=()
 [ "${1-}" != --cluster ] || { others=(1 2); shift; }
-[ $# -ge 2 ] || { sed -n '2,10s/^# \{0,1\}//p' "$0" >&2; exit 2; }
+has_auth=false
+[ "${1-}" != --auth ] || { has_auth=true; shift; }
+[ $# -ge 2 ] || { sed -n '2,11s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 OURS=$1 name=$2
 shift 2
 
@@ -68,6 +71,29 @@ TXN
     put counter "$n.3"
 }
 
+enable_auth() {
+    ctl user add root:first && ctl user grant-role root root && ctl auth enable
+    echo root:first >"$made/user"
+} >/dev/null
+
+auth_round() { # auth_round N: every change of users and roles, and writes that only their order allows
+    local n=$1
+    ctl role add "role$n" && ctl role add gone
+    ctl role grant-permission "role$n" readwrite "user/$n/" --prefix
+    ctl role grant-permission "role$n" read plain/ --from-key
+    ctl role grant-permission "role$n" write once
+    ctl user add "user$n:first" && ctl user add "certificate$n" --no-password && ctl user add gone:first
+    ctl user grant-role "user$n" "role$n" && ctl user grant-role "user$n" gone
+    ETCDCTL_USER=user$n:first put once "$n"
+    ctl role revoke-permission "role$n" once
+    ctl user grant-role "certificate$n" "role$n" && ctl user revoke-role "certificate$n" "role$n"
+    echo second | ctl user passwd "user$n" --interactive=false
+    ETCDCTL_USER=user$n:second put "user/$n/key" value
+    ctl user delete gone && ctl role delete gone
+    ctl auth disable
+    (unset ETCDCTL_USER && put "anonymous/$n" value && ctl auth enable)
+} >/dev/null
+
 force_checkpoint() { # the branch of a transaction that is not taken fills the WAL, but not the store
     local filler count=0
     filler=$(head -c 1000000 /dev/zero | tr '\0' x)
@@ -89,13 +115,20 @@ bootstrap=(--initial-cluster="$members" --initial-cluster-token="$name")
 for other in "${others[@]}"; do start_other "$other" "${bootstrap[@]}"; done
 start_fixture "$made/flags" --initial-advertise-peer-urls="$url" "${bootstrap[@]}"
 
+if $has_auth; then
+    for KEYSPACE in "${KEYSPACES[@]}"; do enable_auth; done
+    export ETCDCTL_USER=root:first
+fi
+
 # The default keyspace has a checkpoint with WAL entries after it, the second one a WAL alone.
 for KEYSPACE in "${KEYSPACES[@]}"; do
+    ! $has_auth || auth_round 1
     write_round 1
     compact "$MIDDLE"
     before_checkpoint=$MIDDLE
     [ "$KEYSPACE" != default ] || force_checkpoint
     write_round 2
+    ! $has_auth || auth_round 2
     del plain/1
     # A stopped fixture has its compact revision in the checkpoint, a killed one in the WAL.
     [ "$end" = stop_server ] || compact $((before_checkpoint + 2))
