@@ -1,9 +1,11 @@
-//! Compiles the `.proto` files into prost types and into the tables of `schema.rs`. It uses protox,
-//! so this crate does not need `protoc`.
+//! Compiles the `.proto` files into prost types, the tables of `schema.rs` and a descriptor set. It
+//! uses protox, so this crate does not need `protoc`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
+
+use protox::prost::Message;
 
 /// Maps each protobuf package to its Rust module.
 const MODULES: [(&str, &str); 7] = [
@@ -55,6 +57,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let out = std::env::var("OUT_DIR")?;
     std::fs::write(Path::new(&out).join("schema.rs"), tables.text)?;
+    let mut exported = descriptors.clone();
+    // Comments and source positions would make up most of the set.
+    exported.file.iter_mut().for_each(|file| file.source_code_info = None);
+    std::fs::write(Path::new(&out).join("descriptors.bin"), exported.encode_to_vec())?;
     prost_build::Config::new().bytes(["."]).btree_map(["."]).compile_fds(descriptors)?;
     Ok(())
 }

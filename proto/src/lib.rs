@@ -8,6 +8,9 @@ pub mod method;
 pub mod schema;
 pub mod wire;
 
+/// The encoded `google.protobuf.FileDescriptorSet` of all messages, which has their field names.
+pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
 /// Generated message types, one module per protobuf package.
 #[allow(missing_docs, clippy::doc_markdown, clippy::large_enum_variant, clippy::enum_variant_names)]
 mod generated {
