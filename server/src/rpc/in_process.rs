@@ -67,6 +67,9 @@ pub struct CallReceiver {
     partial: Option<PartialMessage>,
 }
 
+/// A part of a response message, with the size of the message if it is the first part.
+type Chunk = (Option<usize>, Bytes);
+
 /// A response message of which some chunks are missing.
 struct PartialMessage {
     bytes: Vec<u8>,
@@ -203,6 +206,21 @@ impl CallReceiver {
 
     /// The polling form of [`CallReceiver::next`].
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+        while let Some((size, chunk)) = ready!(self.poll_chunk(context))? {
+            if let Some(message) = self.assemble(size, chunk) {
+                return Poll::Ready(Some(Ok(message)));
+            }
+        }
+        Poll::Ready(None)
+    }
+
+    /// Like [`CallReceiver::next`], but does not assemble the messages. Returns a chunk, with the
+    /// size of its message if it is the first. A chunk outside a message is empty.
+    pub async fn next_chunk(&mut self) -> Option<Result<Chunk, Status>> {
+        poll_fn(|context| self.poll_chunk(context)).await.transpose()
+    }
+
+    fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Chunk>, Status>> {
         if !self.call.is_finished()
             && let Some(deadline) = &mut self.deadline
             && deadline.as_mut().poll(context).is_ready()
@@ -210,14 +228,16 @@ impl CallReceiver {
             self.fail(Status::deadline_exceeded());
         }
         loop {
-            while let Some((size, chunk)) = self.exchange.take_chunk() {
+            if let Some((size, chunk)) = self.exchange.take_chunk() {
                 self.call.add_credit(chunk.len(), 1);
-                if let Some(message) = self.assemble(size, chunk) {
-                    return Poll::Ready(Some(Ok(message)));
-                }
+                return Poll::Ready(Ok(Some((size, chunk))));
             }
             if let Some(status) = &*self.exchange.status.borrow() {
-                return Poll::Ready((status.code != Code::Ok).then(|| Err(status.clone())));
+                return Poll::Ready(if status.code == Code::Ok {
+                    Ok(None)
+                } else {
+                    Err(status.clone())
+                });
             }
             ready!(self.exchange.readable.poll_notified(context));
         }
