@@ -18,7 +18,7 @@ use ringbolt_server::connection::Connection;
 use ringbolt_server::grpc::Status;
 use ringbolt_server::http2::Limits;
 use ringbolt_server::rpc::{
-    Call, ClientInfo, HttpCall, HttpService, ListenerContext, LocalFuture, Service,
+    Call, ClientInfo, HttpCall, HttpClient, HttpService, ListenerContext, LocalFuture, Service,
 };
 use ringbolt_server::socket::Socket;
 
@@ -44,7 +44,7 @@ impl Service for Echo {
 }
 
 impl HttpService for Echo {
-    fn http1(self: Rc<Self>, stream: Socket, _: Vec<u8>, _: Rc<BudgetShare>) -> LocalFuture {
+    fn http1(self: Rc<Self>, stream: Socket, _: Vec<u8>, _: HttpClient) -> LocalFuture {
         Box::pin(async move {
             let response = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n";
             let _ = stream.write(vec![Bytes::from_static(response.as_bytes())]).await;

@@ -20,6 +20,7 @@ pub mod discovery;
 mod dns;
 pub mod error;
 mod fatal;
+pub mod gateway;
 pub mod grpc;
 mod handshake;
 pub mod http;

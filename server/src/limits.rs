@@ -46,7 +46,7 @@ pub const OUTPUT_SLICES_MAX: usize = 512;
 /// The queue of streams blocked on the connection window is purged of closed streams when its
 /// length exceeds twice the number of open streams plus this.
 pub const BLOCKED_STREAMS_SLACK: usize = 64;
-/// Most non-gRPC HTTP/2 requests in progress on one connection.
+/// Most non-gRPC HTTP/2 requests in progress on one connection, apart from those to the gateway.
 pub const HTTP_CALLS_MAX: usize = 16;
 /// A connection refuses non-gRPC HTTP/2 requests while this much output is buffered.
 pub const HTTP_RESPONSES_BYTES_MAX: usize = 4 * 1024 * 1024;

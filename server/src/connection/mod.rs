@@ -35,7 +35,7 @@ use crate::budget::{Charge, Owner, Pressure};
 use crate::http2::frame::PREFACE;
 use crate::limits::{CLOSE_TIME_MAX, HANDSHAKE_TIME_MAX, REQUEST_LINE_BYTES_MAX};
 use crate::rpc::state::ConnectionState;
-use crate::rpc::{ClientInfo, ListenerContext};
+use crate::rpc::{ClientInfo, HttpClient, ListenerContext};
 use crate::socket::Socket;
 
 /// The protocol that the first bytes of a connection select.
@@ -98,8 +98,7 @@ impl Connection {
             Some((Protocol::Http2, received)) => self.serve_http2(Bytes::from(received)).await,
             Some((Protocol::Http1, received)) => {
                 if let Some(web) = self.state.context.web.clone() {
-                    let share = self.state.context.share.clone();
-                    web.http1(self.stream.clone(), received, share).await;
+                    web.http1(self.stream.clone(), received, HttpClient::of(&self.state)).await;
                 }
             }
             Some((Protocol::Unknown, _)) | None => {}
@@ -132,6 +131,7 @@ impl Connection {
 
     /// Starts a graceful shutdown: sends GOAWAY, and closes once the open streams have finished.
     pub fn shut_down(&self) {
+        self.state.drain.stop();
         self.state.http.borrow_mut().shut_down();
         self.state.output.notify();
     }

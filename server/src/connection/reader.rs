@@ -161,7 +161,10 @@ impl Reader<'_> {
                 let deadline = timeout.map(|timeout| now + timeout);
                 return self.open(now, id, &request, deadline, end);
             }
-            Kind::Http if self.state.rejects_all_calls() || self.state.is_at_http_limit() => {
+            Kind::Http
+                if self.state.rejects_all_calls()
+                    || (self.state.is_at_http_limit() && !request.is_gateway()) =>
+            {
                 return self.state.http.borrow_mut().reset(id, ErrorCode::REFUSED_STREAM);
             }
             Kind::Http if self.state.context.web.is_some() => {
@@ -198,7 +201,7 @@ impl Reader<'_> {
             if !self.state.feed_body(call, &bytes) && self.state.remove(call, Code::Canceled) {
                 self.state.http.borrow_mut().reset(call.id, ErrorCode::ENHANCE_YOUR_CALM);
             }
-            return;
+            return call.wake_receiver();
         }
         self.state.feed(call, bytes);
         if call.inbox.borrow().messages.is_empty() {
@@ -227,7 +230,7 @@ impl Reader<'_> {
         let method = match &call.request.kind {
             Kind::Call { method, .. } => *method,
             _ => {
-                if call.inbox.borrow().ended {
+                if call.inbox.borrow().ended || call.request.is_gateway() {
                     call.inbox.borrow_mut().dispatched = true;
                     let web = state
                         .context

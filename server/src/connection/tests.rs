@@ -3,6 +3,7 @@
 
 mod calls;
 mod client;
+mod gateway;
 mod golden;
 mod member;
 mod nesting;
@@ -143,16 +144,21 @@ async fn oversized(mut call: Call) {
 }
 
 impl HttpService for MockService {
-    fn http1(self: Rc<Self>, stream: Socket, received: Vec<u8>, _: Rc<BudgetShare>) -> LocalFuture {
+    fn http1(
+        self: Rc<Self>,
+        stream: Socket,
+        received: Vec<u8>,
+        _: crate::rpc::HttpClient,
+    ) -> LocalFuture {
         Box::pin(async move {
             *self.seen.http1.borrow_mut() = received;
             let _ = stream.write(vec![Bytes::from_static(b"HTTP/1.1 200 OK\r\n\r\n")]).await;
         })
     }
 
-    fn call(self: Rc<Self>, call: HttpCall) {
+    fn call(self: Rc<Self>, mut call: HttpCall) {
         let fields = [("content-type", "text/plain")];
-        call.responder.respond(200, &fields, call.body);
+        call.responder.respond(200, &fields, call.body.take());
     }
 }
 

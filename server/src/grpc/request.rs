@@ -8,6 +8,7 @@ use bytes::Bytes;
 use ringbolt_proto::method::{self, METHODS, Method};
 
 use super::status::{Code, Status};
+use crate::http::target;
 use crate::http2::Head;
 use crate::limits::ECHOED_BYTES_MAX;
 
@@ -69,6 +70,12 @@ impl Request {
             Kind::Http
         };
         Request { head, kind }
+    }
+
+    /// Whether this is a request to the JSON gateway, whose body and response are streamed.
+    #[must_use]
+    pub fn is_gateway(&self) -> bool {
+        matches!(self.kind, Kind::Http) && target::below_gateway(&self.head.path).is_some()
     }
 
     /// The HTTP status and gRPC status for a non-gRPC request on a listener that serves only gRPC.

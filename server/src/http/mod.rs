@@ -8,7 +8,7 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-/// The request line and header fields of an HTTP request. No route reads a body.
+/// The request line and header fields of an HTTP request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
     /// The method, such as `GET`.
@@ -32,6 +32,14 @@ impl Request {
     #[must_use]
     pub fn field(&self, name: &str) -> Option<&str> {
         self.fields.iter().find(|(field, _)| field == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Whether a field `name` lists `token` in its comma-separated value, in any case.
+    #[must_use]
+    pub fn has_token(&self, name: &str, token: &str) -> bool {
+        let values = self.fields.iter().filter(|(field, _)| field == name);
+        let mut parts = values.flat_map(|(_, value)| value.split(','));
+        parts.any(|part| part.trim().eq_ignore_ascii_case(token))
     }
 
     /// Approximate heap memory of the request, in bytes.
@@ -66,6 +74,11 @@ impl Request {
 
 /// The content type of plain-text responses.
 pub const PLAIN: &str = "text/plain; charset=utf-8";
+/// The content type of JSON responses.
+pub const JSON: &str = "application/json";
+
+/// The names and values of a response's header fields.
+pub type Fields = Vec<(&'static str, String)>;
 
 /// An HTTP response whose body is complete in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,7 +86,7 @@ pub struct Response {
     /// The HTTP status code.
     pub status: u16,
     /// The header fields, except `Date` and the framing fields, which the encoder adds.
-    pub fields: Vec<(&'static str, String)>,
+    pub fields: Fields,
     /// The body. It is not sent in response to `HEAD`.
     pub body: Bytes,
     /// In HTTP/1, send the body without a `Content-Length`, chunked if the client supports that.
@@ -114,6 +127,13 @@ impl Response {
         let mut response = Response::plain(405, "Method Not Allowed\n");
         response.fields.insert(0, ("Allow", allowed.to_owned()));
         response
+    }
+
+    /// Puts `fields` before the response's own header fields.
+    #[must_use]
+    pub fn with_fields(mut self, fields: Fields) -> Response {
+        self.fields.splice(0..0, fields);
+        self
     }
 
     /// Compresses the body with gzip and sets `Content-Encoding`.

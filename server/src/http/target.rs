@@ -8,6 +8,12 @@ pub fn is_http1_version(number: &str) -> bool {
     matches!(number.as_bytes(), [b'1', b'.', digit] if digit.is_ascii_digit())
 }
 
+/// The part of `path` below the JSON gateway's prefix, or `None` if it has no such prefix.
+#[must_use]
+pub fn below_gateway(path: &[u8]) -> Option<&[u8]> {
+    path.strip_prefix(b"/v3/").or_else(|| path.strip_prefix(b"/v3beta/"))
+}
+
 /// Reduces an absolute-form target (`http://host/path`, as sent to a proxy) to its path and query.
 #[must_use]
 pub fn without_origin(target: &str) -> String {

@@ -4,7 +4,9 @@
 pub const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// Most header fields in a request.
 pub const FIELDS_MAX: usize = 128;
-/// Largest request body. No route reads a body, so its bytes are discarded as they arrive.
+/// Longest chunk-size line, including its extensions. Source: Go's `net/http`.
+pub const CHUNK_LINE_BYTES_MAX: usize = 4096;
+/// Largest request body outside the gateway. No such route reads a body, so it is discarded.
 pub const BODY_BYTES_MAX: usize = 128 * 1024;
 /// Chunk size of a response with chunked transfer encoding.
 pub const CHUNK_BYTES: usize = 32 * 1024;

@@ -8,6 +8,11 @@ use super::parse::ParseError;
 use crate::http::{PLAIN, Request, Response};
 use crate::log::line::civil;
 
+/// Follows the data of a chunk.
+pub const CHUNK_END: Bytes = Bytes::from_static(b"\r\n");
+/// Ends a chunked body.
+pub const LAST_CHUNK: Bytes = Bytes::from_static(b"0\r\n\r\n");
+
 impl Response {
     /// Whether the connection stays open after this response. HTTP/1.0 has no chunked encoding, so
     /// a body without a length must be ended by closing the connection.
@@ -16,19 +21,16 @@ impl Response {
         request.keep_alive && !(self.chunked && request.is_http10)
     }
 
-    /// Encodes the response as buffers for a vectored write. A response to `HEAD` has the same
-    /// header fields but no body.
+    /// Encodes the status line and the header fields.
     #[must_use]
-    pub fn encode(&self, now: WallTime, request: &Request) -> Vec<Bytes> {
-        let to_head = request.method == "HEAD";
+    pub fn encode_head(&self, now: WallTime, request: &Request) -> Bytes {
         let version = if request.is_http10 { "1.0" } else { "1.1" };
         let mut head = format!("HTTP/{version} {} {}\r\n", self.status, reason(self.status));
         for (name, value) in &self.fields {
             head.push_str(&format!("{name}: {value}\r\n"));
         }
         head.push_str(&format!("Date: {}\r\n", date(now)));
-        let chunked = self.chunked && !request.is_http10;
-        if chunked {
+        if self.chunked && !request.is_http10 {
             head.push_str("Transfer-Encoding: chunked\r\n");
         } else if !self.chunked {
             head.push_str(&format!("Content-Length: {}\r\n", self.body.len()));
@@ -40,24 +42,37 @@ impl Response {
             _ => {}
         }
         head.push_str("\r\n");
-        let mut parts = vec![Bytes::from(head)];
-        match (to_head, chunked) {
+        Bytes::from(head)
+    }
+
+    /// Encodes the response as buffers for a vectored write. A response to `HEAD` has the same
+    /// header fields but no body.
+    #[must_use]
+    pub fn encode(&self, now: WallTime, request: &Request) -> Vec<Bytes> {
+        let mut parts = vec![self.encode_head(now, request)];
+        match (request.method == "HEAD", self.chunked && !request.is_http10) {
             (true, _) => {}
             (false, false) => parts.push(self.body.clone()),
             (false, true) => {
                 let mut left = self.body.clone();
                 while !left.is_empty() {
                     let chunk = left.split_to(left.len().min(CHUNK_BYTES));
-                    parts.push(Bytes::from(format!("{:x}\r\n", chunk.len())));
+                    parts.push(chunk_start(chunk.len()));
                     parts.push(chunk);
-                    parts.push(Bytes::from_static(b"\r\n"));
+                    parts.push(CHUNK_END);
                 }
-                parts.push(Bytes::from_static(b"0\r\n\r\n"));
+                parts.push(LAST_CHUNK);
             }
         }
         parts.retain(|part| !part.is_empty());
         parts
     }
+}
+
+/// The line that precedes `size` bytes of chunk data.
+#[must_use]
+pub fn chunk_start(size: usize) -> Bytes {
+    Bytes::from(format!("{size:x}\r\n"))
 }
 
 /// Encodes the response to a malformed request. The connection closes after it.
@@ -88,9 +103,11 @@ pub fn reason(status: u16) -> &'static str {
         412 => "Precondition Failed",
         413 => "Request Entity Too Large",
         415 => "Unsupported Media Type",
+        417 => "Expectation Failed",
         421 => "Misdirected Request",
         429 => "Too Many Requests",
         431 => "Request Header Fields Too Large",
+        499 => "status code 499",
         500 => "Internal Server Error",
         501 => "Not Implemented",
         503 => "Service Unavailable",

@@ -15,7 +15,7 @@ use crate::connection::{Connection, Connections};
 use crate::metrics::rpc::RpcMetrics;
 use crate::rpc::{ClientInfo, HttpService, ListenerContext};
 use crate::socket::{Session, Socket};
-use crate::web::HttpServer;
+use crate::web::{HttpServer, Policy};
 use crate::{http2, log};
 
 /// A message from the home shard of a keyspace to a shard that serves some of its connections.
@@ -122,8 +122,8 @@ pub struct RemoteSettings {
     pub message_bytes_max: usize,
     /// Stream and keepalive limits.
     pub http2: http2::Limits,
-    /// Whether the client port also serves the HTTP endpoints.
-    pub serves_http: bool,
+    /// The client port's settings for HTTP, or `None` if it serves only gRPC.
+    pub web: Option<Policy>,
     /// `--metrics=extensive`.
     pub metrics_extensive: bool,
     /// Unary calls that take longer are logged.
@@ -226,10 +226,12 @@ fn remote_context(
     proxy: &Rc<Proxy>,
     share: Rc<BudgetShare>,
 ) -> ListenerContext {
-    let web: Rc<dyn HttpService> = HttpServer::new(io, proxy.clone());
+    let web = |policy| -> Rc<dyn HttpService> {
+        HttpServer::for_clients(io, proxy.clone(), policy, None)
+    };
     ListenerContext {
         service: proxy.service(0),
-        web: settings.serves_http.then_some(web),
+        web: settings.web.clone().map(web),
         http2: settings.http2.clone(),
         share,
         message_bytes_max: settings.message_bytes_max,

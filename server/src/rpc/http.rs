@@ -1,25 +1,127 @@
-//! HTTP/2 requests that are not gRPC, such as `/health` and `/metrics`.
+//! Requests that are not gRPC, such as `/health`, `/metrics` and those of the JSON gateway.
 
+use std::cell::Cell;
+use std::future::poll_fn;
 use std::rc::Rc;
+use std::task::Poll;
 
 use bytes::{Bytes, BytesMut};
 
-use super::ClientInfo;
 use super::state::{CallState, ConnectionState};
+use super::{ClientInfo, Service};
+use crate::budget::BudgetShare;
 use crate::grpc::Code;
 use crate::http2::hpack::encode::{put_field, put_status};
 use crate::http2::{Head, StreamClosed};
 
-/// An HTTP request whose body has arrived completely.
+/// The connection on which an HTTP request arrived, as its handler needs it.
+#[derive(Clone)]
+pub struct HttpClient {
+    /// The identity of the client.
+    pub info: Rc<ClientInfo>,
+    /// Handles the calls that the gateway makes for the client.
+    pub service: Rc<dyn Service>,
+    /// The memory budget to which request and response buffers are charged.
+    pub share: Rc<BudgetShare>,
+    /// Size of the largest request message.
+    pub message_bytes_max: usize,
+    /// The connection's part in a graceful shutdown.
+    pub drain: Rc<HttpDrain>,
+}
+
+/// Lets a graceful shutdown wait for the gateway's responses on one connection.
+#[derive(Default)]
+pub struct HttpDrain {
+    is_stopping: Cell<bool>,
+    /// Each pending response holds a clone.
+    pending: Rc<()>,
+}
+
+impl HttpDrain {
+    /// Returns a token that makes a shutdown wait until it is dropped.
+    #[must_use]
+    pub fn hold(&self) -> Rc<()> {
+        self.pending.clone()
+    }
+
+    /// Whether the shutdown has begun, so that the connection should close after its response.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.get()
+    }
+
+    pub(crate) fn stop(&self) {
+        self.is_stopping.set(true);
+    }
+
+    pub(crate) fn has_pending_responses(&self) -> bool {
+        Rc::strong_count(&self.pending) > 1
+    }
+}
+
+impl HttpClient {
+    pub(crate) fn of(state: &ConnectionState) -> HttpClient {
+        HttpClient {
+            info: state.client.clone(),
+            service: state.context.service.clone(),
+            share: state.context.share.clone(),
+            message_bytes_max: state.context.message_bytes_max,
+            drain: state.drain.clone(),
+        }
+    }
+}
+
+/// An HTTP/2 request.
 pub struct HttpCall {
     /// The method, path and header fields.
     pub head: Rc<Head>,
-    /// The request body, charged to the memory budget until the call closes.
-    pub body: Bytes,
-    /// The identity of the client.
-    pub client: Rc<ClientInfo>,
+    /// The request body.
+    pub body: HttpBody,
+    /// The connection.
+    pub client: HttpClient,
     /// The handle for sending the response.
     pub responder: HttpResponder,
+}
+
+/// The body of an HTTP/2 request. Backpressure: its stream gets credit only for what is taken.
+pub struct HttpBody {
+    connection: Rc<ConnectionState>,
+    call: Rc<CallState>,
+}
+
+impl HttpBody {
+    /// Takes the bytes that have arrived so far. The caller is charged for them from now on.
+    pub fn take(&mut self) -> Bytes {
+        self.connection.take_body(&self.call)
+    }
+
+    /// Waits for the next part of the body. Returns `None` at its end.
+    ///
+    /// # Errors
+    /// The call is closed.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, StreamClosed> {
+        poll_fn(|context| {
+            let part = self.take();
+            if self.call.close_code.get().is_some() {
+                return Poll::Ready(Err(StreamClosed));
+            } else if !part.is_empty() || self.call.inbox.borrow().ended {
+                return Poll::Ready(Ok(Some(part).filter(|part| !part.is_empty())));
+            }
+            self.call.waiters.borrow_mut().next = Some(context.waker().clone());
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Discards the rest of the body, and completes when the call closes.
+    pub async fn discard_until_closed(&mut self) {
+        while let Ok(Some(_)) = self.next().await {}
+        poll_fn(|context| {
+            self.call.waiters.borrow_mut().closed = Some(context.waker().clone());
+            if self.call.close_code.get().is_some() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
 }
 
 /// Sends the response to an HTTP request: either `respond`, or `start`, any number of `send`, and
@@ -33,8 +135,8 @@ impl HttpCall {
     pub(crate) fn new(state: &Rc<ConnectionState>, call: &Rc<CallState>) -> HttpCall {
         HttpCall {
             head: call.request.head.clone(),
-            body: state.take_body(call),
-            client: state.client.clone(),
+            body: HttpBody { connection: state.clone(), call: call.clone() },
+            client: HttpClient::of(state),
             responder: HttpResponder { connection: state.clone(), call: call.clone() },
         }
     }
@@ -62,18 +164,20 @@ impl HttpResponder {
     /// The stream is closed.
     pub async fn send(&mut self, bytes: Bytes) -> Result<(), StreamClosed> {
         // Backpressure: wait for capacity in the stream's send queue.
-        std::future::poll_fn(|context| {
+        poll_fn(|context| {
             if self.is_closed() || self.connection.has_capacity(&self.call) {
-                return std::task::Poll::Ready(());
+                return Poll::Ready(());
             }
             self.call.waiters.borrow_mut().capacity = Some(context.waker().clone());
-            std::task::Poll::Pending
+            Poll::Pending
         })
         .await;
         if self.is_closed() {
             return Err(StreamClosed);
         }
         self.connection.http.borrow_mut().send_data(self.call.id, &[], bytes, false)?;
+        // The writer may be blocked on the socket, so it cannot be left to charge this output.
+        self.connection.update_charges();
         self.connection.output.notify();
         Ok(())
     }
@@ -110,6 +214,7 @@ impl HttpResponder {
         }
         // An error means that the stream has closed and needs no response.
         let _ = self.connection.http.borrow_mut().send_data(self.call.id, &[], body, end);
+        self.connection.update_charges();
         self.connection.output.notify();
     }
 }

@@ -29,7 +29,7 @@ use ringbolt_proto::method::Method;
 
 pub use self::bundle::Bundle;
 pub use self::call::{AbortHandle, Call, Metadata, Requests, Responder, SendError};
-pub use self::http::{HttpCall, HttpResponder};
+pub use self::http::{HttpBody, HttpCall, HttpClient, HttpDrain, HttpResponder};
 pub use self::in_process::{CallReceiver, CallSender, Caller};
 pub use self::state::{admission_error, overload_status};
 pub use crate::http2::StreamClosed;
@@ -114,16 +114,11 @@ pub type LocalFuture = Pin<Box<dyn Future<Output = ()>>>;
 /// Handles all requests that are not gRPC.
 pub trait HttpService: 'static {
     /// Takes over an HTTP/1 connection. `received` holds the bytes already read during protocol
-    /// detection. Request and response buffers are charged to `share`.
-    fn http1(
-        self: Rc<Self>,
-        stream: Socket,
-        received: Vec<u8>,
-        share: Rc<BudgetShare>,
-    ) -> LocalFuture;
+    /// detection.
+    fn http1(self: Rc<Self>, socket: Socket, received: Vec<u8>, client: HttpClient) -> LocalFuture;
 
-    /// Handles an HTTP/2 request whose body is complete. This runs inline in the connection's
-    /// reader task and must not block.
+    /// Handles an HTTP/2 request: one to the gateway at once, any other when its body is complete.
+    /// This runs inline in the connection's reader task and must not block.
     fn call(self: Rc<Self>, call: HttpCall);
 }
 

@@ -30,7 +30,7 @@ use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::{Method, Mode, Name};
 
 use super::reassembly::ReassemblyQueue;
-use super::{CallEvent, ClientInfo, ListenerContext};
+use super::{CallEvent, ClientInfo, HttpDrain, ListenerContext};
 use crate::budget::{BudgetShare, Owner, Pressure};
 use crate::error;
 use crate::grpc::{Assembler, Code, Encoding, Kind, Message, Request, Status, respond};
@@ -60,6 +60,7 @@ pub(crate) struct ConnectionState {
     pub wakes_at: Cell<MonoTime>,
     /// The connection has ended and accepts no more calls.
     pub closed: Cell<bool>,
+    pub drain: Rc<HttpDrain>,
     calls: RefCell<HashMap<StreamId, Rc<CallState>, FixedHash>>,
     deadlines: RefCell<BTreeSet<(MonoTime, StreamId)>>,
     assembling_bytes: Cell<usize>,
@@ -73,7 +74,7 @@ pub(crate) struct ConnectionState {
     request_bytes: Cell<usize>,
     /// Memory of the header lists of open calls.
     head_bytes: Cell<usize>,
-    /// Number of open calls that are not gRPC.
+    /// Number of open calls that are neither gRPC nor the gateway's.
     http_calls_open: Cell<usize>,
     /// The bytes currently charged to `Owner::Connections`, `Owner::Calls` and `Owner::Output`.
     charged: Cell<(usize, usize, usize)>,
@@ -109,7 +110,7 @@ pub(crate) struct CallState {
 
 impl CallState {
     fn is_http(&self) -> bool {
-        matches!(self.request.kind, Kind::Http)
+        matches!(self.request.kind, Kind::Http) && !self.request.is_gateway()
     }
 
     fn is_bidi(&self) -> bool {
@@ -194,6 +195,7 @@ impl ConnectionState {
             timer: Notify::default(),
             wakes_at: Cell::default(),
             closed: Cell::new(false),
+            drain: Rc::default(),
             calls: RefCell::new(HashMap::with_hasher(FixedHash)),
             deadlines: RefCell::default(),
             assembling_bytes: Cell::new(0),
@@ -215,7 +217,8 @@ impl ConnectionState {
     }
 
     pub(crate) fn has_pending_responses(&self) -> bool {
-        self.calls.borrow().values().any(|call| !call.is_bidi())
+        let is_pending = |call: &Rc<CallState>| !call.is_bidi() && !call.request.is_gateway();
+        self.drain.has_pending_responses() || self.calls.borrow().values().any(is_pending)
     }
 
     pub(crate) fn call(&self, id: StreamId) -> Option<Rc<CallState>> {
@@ -431,9 +434,7 @@ impl ConnectionState {
             self.request_bytes.set(self.request_bytes.get() + whole_bytes);
             self.count_assembling(before, inbox.assembler.held_bytes());
             let released = inbox.release();
-            if !self.park(inbox) && !self.park_blocked.replace(true) {
-                self.timer.notify();
-            }
+            self.park_or_retry(inbox);
             // A dispatched stream bypasses the reassembly queue: it may be blocked on its client
             // reading responses, and would then block the other uploads.
             (released, inbox.assembler.held_bytes() == 0 || inbox.dispatched)
@@ -455,24 +456,26 @@ impl ConnectionState {
 
     /// Adds payload to the body of a non-gRPC request. Returns false if a size limit is exceeded.
     pub(crate) fn feed_body(&self, call: &CallState, bytes: &Bytes) -> bool {
-        let size = {
-            let mut inbox = call.inbox.borrow_mut();
-            let before = inbox.body.capacity();
-            inbox.body.extend_from_slice(bytes);
-            self.count_assembling(before, inbox.body.capacity());
-            inbox.body.len()
-        };
-        self.return_credit(call.id, Released { bytes: bytes.len(), parked: 0 });
-        size <= self.context.message_bytes_max
+        let mut inbox = call.inbox.borrow_mut();
+        let before = inbox.body.capacity();
+        inbox.body.extend_from_slice(bytes);
+        self.count_assembling(before, inbox.body.capacity());
+        if call.request.is_gateway() {
+            inbox.withheld_bytes += bytes.len();
+            self.park_or_retry(&mut inbox);
+        } else {
+            self.return_credit(call.id, Released { bytes: bytes.len(), parked: 0 });
+        }
+        inbox.body.len() <= self.context.message_bytes_max
             && self.assembling_bytes.get() <= ASSEMBLY_BYTES_PER_CONNECTION_MAX
     }
 
-    /// Takes the complete body of a non-gRPC request. It stays charged until the call closes.
+    /// Takes what has arrived of the body of a non-gRPC request, and returns its credit.
     pub(crate) fn take_body(&self, call: &CallState) -> Bytes {
         let body = std::mem::take(&mut call.inbox.borrow_mut().body);
         self.count_assembling(body.capacity(), 0);
-        call.request_bytes.set(call.request_bytes.get() + body.capacity());
-        self.request_bytes.set(self.request_bytes.get() + body.capacity());
+        let released = call.inbox.borrow_mut().release();
+        self.return_credit(call.id, released);
         Bytes::from(body)
     }
 
@@ -572,8 +575,8 @@ impl ConnectionState {
         }
     }
 
-    /// Whether further non-gRPC requests must be refused. Each gets a complete response in memory,
-    /// however little of it the client reads.
+    /// Whether further non-gRPC requests outside the gateway must be refused. Each gets a complete
+    /// response in memory, however little of it the client reads.
     pub(crate) fn is_at_http_limit(&self) -> bool {
         self.http_calls_open.get() >= HTTP_CALLS_MAX
             || self.http.borrow().buffered_bytes() >= HTTP_RESPONSES_BYTES_MAX
@@ -645,6 +648,12 @@ impl ConnectionState {
             self.http.borrow_mut().return_connection_credit(bytes);
         }
         bytes == 0 || fits
+    }
+
+    fn park_or_retry(&self, inbox: &mut Inbox) {
+        if !self.park(inbox) && !self.park_blocked.replace(true) {
+            self.timer.notify();
+        }
     }
 
     fn return_credit(&self, id: StreamId, released: Released) {

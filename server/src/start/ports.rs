@@ -20,7 +20,7 @@ use crate::metrics::rpc::InstrumentedService;
 use crate::metrics::{ClientUsage, Metrics, UsageSource};
 use crate::relay::{Handoff, Home, RemoteSettings, RemoteShard};
 use crate::rpc::{Call, HttpService, ListenerContext, Service, message_bytes_max};
-use crate::web::{HttpServer, Port, Router, Settings as WebSettings};
+use crate::web::{HttpServer, Policy, Port, Router, Settings as WebSettings};
 use crate::{http2, services};
 
 /// Sums the connections and memory of a keyspace over its home shard and `remote_count` others.
@@ -104,36 +104,37 @@ pub fn port_contexts(
     let slow = config.warning_unary_request_duration;
     let service = InstrumentedService::new(dispatcher, metrics.clone(), slow);
     let web_settings = Rc::new(WebSettings {
-        cors: config.cors.clone(),
-        host_whitelist: config.host_whitelist.clone(),
-        gateway: config.enable_grpc_gateway,
         read_time_max: Duration::from_secs(5) + 2 * config.cluster.election_timeout,
         command_line: shard_config.command_line.clone(),
     });
     let home = Home::new(io, service.clone(), metrics.rpcs.clone());
     let status = KeyspaceStatus::new(replica.clone(), hub, metrics.clone(), home.clone());
     let router = |port: Port| Router::new(io, port, status.clone(), web_settings.clone());
-    let web =
-        |port: Port| -> Option<Rc<dyn HttpService>> { Some(HttpServer::new(io, router(port))) };
+    let web = |service: Option<Rc<dyn Service>>| -> Rc<dyn HttpService> {
+        HttpServer::for_clients(io, router(Port::Client), Policy::of(config), service)
+    };
     let with_web = config.listen_client_http_urls.is_empty();
     let client = ListenerContext {
         service,
-        web: if with_web { web(Port::Client) } else { None },
+        web: with_web.then(|| web(None)),
         http2: http2_limits(config),
         share,
         message_bytes_max: message_bytes_max(replica.config().max_request_bytes),
     };
-    let http_only =
-        |port: Port| ListenerContext { service: Rc::new(NoGrpc), web: web(port), ..client.clone() };
+    let http_only = |web: Rc<dyn HttpService>| ListenerContext {
+        service: Rc::new(NoGrpc),
+        web: Some(web),
+        ..client.clone()
+    };
     // Each port has its own budget, so idle connections to one cannot exhaust the other.
     let admin = |port: Port| ListenerContext {
         share: BudgetShare::new(ADMIN_BUDGET_BYTES),
-        ..http_only(port)
+        ..http_only(HttpServer::new(io, router(port)))
     };
     PortContexts {
         home,
         router: with_web.then(|| router(Port::Client)),
-        http: http_only(Port::Client),
+        http: http_only(web(Some(client.service.clone()))),
         metrics: admin(Port::Metrics),
         peer: admin(Port::Peer),
         client,
@@ -147,7 +148,7 @@ pub fn remote_settings(config: &Config) -> RemoteSettings {
         share_bytes: super::share_bytes(config).1,
         message_bytes_max: message_bytes_max(request_bytes),
         http2: http2_limits(config),
-        serves_http: config.listen_client_http_urls.is_empty(),
+        web: config.listen_client_http_urls.is_empty().then(|| Policy::of(config)),
         metrics_extensive: config.metrics_extensive,
         slow_call: config.warning_unary_request_duration,
     }

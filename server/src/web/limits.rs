@@ -1,4 +1,4 @@
-//! Timeouts of HTTP/1 connections.
+//! Limits of HTTP/1 connections.
 
 use std::time::Duration;
 
@@ -6,5 +6,8 @@ use std::time::Duration;
 pub const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
 /// Time that a connection may be idle between requests.
 pub const IDLE_TIME_MAX: Duration = Duration::from_secs(300);
-/// Time allowed for each write of a response.
+/// Time allowed for each write of a response. The gateway waits longer unless memory is short.
 pub const WRITE_TIME_MAX: Duration = Duration::from_secs(30);
+/// Most bytes of a body that are read and discarded after the gateway has responded. With more, the
+/// connection closes.
+pub const DISCARDED_BYTES_MAX: usize = 256 * 1024 * 1024;

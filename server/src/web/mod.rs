@@ -1,22 +1,28 @@
 //! The HTTP endpoints other than gRPC (health, metrics, version, debug), over HTTP/1 and HTTP/2.
 //!
-//! [`HttpServer`] reads requests and writes responses on the shard of the connection. [`Router`]
-//! computes the responses on the keyspace's home shard, from a [`StatusSource`].
+//! [`HttpServer`] reads requests and writes responses on the shard of the connection, where the
+//! JSON gateway runs too. [`Router`] computes the other responses on the keyspace's home shard,
+//! from a [`StatusSource`].
 
 pub mod limits;
 pub mod status;
 
 mod health;
+mod http1;
+mod http2;
+mod policy;
 mod routes;
 mod server;
 #[cfg(test)]
 mod tests;
+mod websocket;
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use ringbolt_io::Io;
 
+pub use self::policy::Policy;
 pub use self::server::{Handler, HttpServer};
 
 use self::status::StatusSource;
@@ -36,12 +42,6 @@ pub enum Port {
 /// Settings of the HTTP endpoints, derived from flags.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// `--cors`. An empty list or `*` allows every origin.
-    pub cors: Vec<String>,
-    /// `--host-whitelist`. An empty list or `*` allows every host.
-    pub host_whitelist: Vec<String>,
-    /// `--enable-grpc-gateway`.
-    pub gateway: bool,
     /// Timeout of a health check's linearizable read: 5 s plus two election timeouts.
     pub read_time_max: Duration,
     /// The command line, for `/debug/vars`.

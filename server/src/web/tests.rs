@@ -7,13 +7,14 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringbolt_io::Io;
 use ringbolt_io::net::ListenOptions;
 use ringbolt_io::sim::{SimConfig, World};
+use ringbolt_io::{Io, Listener};
 
 use super::status::{Alarm, CollectFuture, Member, RaftStatus, ReadFuture, Versions};
 use super::*;
 use crate::budget::BudgetShare;
+use crate::rpc::{Call, ClientInfo, HttpClient, HttpService, Service};
 
 /// A status source whose state each test chooses.
 #[derive(Default)]
@@ -95,30 +96,60 @@ impl StatusSource for FakeStatus {
     }
 }
 
-fn settings() -> Settings {
-    Settings {
-        cors: vec!["*".to_owned()],
-        host_whitelist: vec!["*".to_owned()],
-        gateway: true,
-        read_time_max: Duration::from_secs(7),
-        command_line: vec!["etcd".to_owned()],
+fn policy() -> Policy {
+    Policy { cors: vec!["*".to_owned()], host_whitelist: vec!["*".to_owned()], gateway: true }
+}
+
+/// Responds to every call with an empty message.
+struct EmptyService;
+
+impl Service for EmptyService {
+    fn call(self: Rc<Self>, call: Call) {
+        call.responder.unary(Ok(Bytes::new()));
     }
 }
 
+fn server_of(io: &Io, port: Port, fake: FakeStatus, policy: Policy) -> Rc<HttpServer<Router>> {
+    let settings =
+        Settings { read_time_max: Duration::from_secs(7), command_line: vec!["etcd".to_owned()] };
+    let router = Router::new(io, port, Rc::new(fake), Rc::new(settings));
+    match port {
+        Port::Client => HttpServer::for_clients(io, router, policy, None),
+        Port::Metrics | Port::Peer => HttpServer::new(io, router),
+    }
+}
+
+/// Serves the first connection of `listener` until it ends, and returns how long that took.
+async fn serve_one(
+    server: Rc<HttpServer<Router>>,
+    listener: Listener,
+    share: Rc<BudgetShare>,
+) -> Duration {
+    let (stream, address) = listener.accept().await.expect("a client comes");
+    let (io, start) = (server.io.clone(), server.io.now());
+    let client = HttpClient {
+        info: Rc::new(ClientInfo::from(address)),
+        service: Rc::new(EmptyService),
+        share,
+        message_bytes_max: 100_000,
+        drain: Rc::default(),
+    };
+    server.http1(stream.clone().into(), Vec::new(), client).await;
+    stream.shutdown();
+    io.now().since(start)
+}
+
 /// Sends `bytes` to a new server and returns what it responds within 20 simulated seconds.
-fn exchange(port: Port, fake: FakeStatus, settings: Settings, bytes: &str) -> String {
+fn exchange(port: Port, fake: FakeStatus, policy: Policy, bytes: &str) -> String {
     let mut world = World::new(1, SimConfig::default());
     let (server, client) = (world.add_machine(), world.add_machine());
     let address = world.address(server, 2379);
     let here = address.clone();
     world.start(server, move |io: &Io| {
-        let http_server =
-            HttpServer::new(io, Router::new(io, port, Rc::new(fake), Rc::new(settings)));
+        let http_server = server_of(io, port, fake, policy);
         let listener = io.listen(&here, &ListenOptions::default()).expect("the port is free");
         io.spawn("server", async move {
-            let (stream, _) = listener.accept().await.expect("a client comes");
-            http_server.serve(&stream.clone().into(), Vec::new(), &BudgetShare::new(1 << 20)).await;
-            stream.shutdown();
+            serve_one(http_server, listener, BudgetShare::new(1 << 20)).await;
         });
     });
     let response = Rc::new(RefCell::new(Vec::new()));
@@ -149,7 +180,7 @@ fn get(port: Port, fake: FakeStatus, path: &str) -> String {
 
 fn send_request(port: Port, fake: FakeStatus, method: &str, path: &str) -> String {
     let request = format!("{method} {path} HTTP/1.1\r\nHost: h:1\r\nConnection: close\r\n\r\n");
-    exchange(port, fake, settings(), &request)
+    exchange(port, fake, policy(), &request)
 }
 
 fn status_and_body(response: &str) -> (u16, &str) {
@@ -276,7 +307,7 @@ fn methods() {
         200
     );
     let gateway = send_request(Port::Client, FakeStatus::default(), "POST", "/v3/kv/put");
-    assert_eq!(status_and_body(&gateway).0, 501);
+    assert_eq!(status_and_body(&gateway), (200, "{}"));
     let response = get(Port::Client, FakeStatus::default(), "/v3/kv/put");
     assert_eq!(status_and_body(&response).1, "{\"code\":12, \"message\":\"Method Not Allowed\"}");
 }
@@ -310,7 +341,7 @@ fn metrics_encoding() {
     assert!(response.ends_with("\r\n0\r\n\r\n"));
     let fields = "Host: h\r\nConnection: close\r\nAccept-Encoding: br, gzip;q=0.5\r\n";
     let request = format!("GET /metrics HTTP/1.1\r\n{fields}\r\n");
-    let response = exchange(Port::Metrics, FakeStatus::default(), settings(), &request);
+    let response = exchange(Port::Metrics, FakeStatus::default(), policy(), &request);
     assert!(response.contains("Content-Encoding: gzip\r\n"));
     assert!(!response.contains("a_metric"));
 }
@@ -318,10 +349,10 @@ fn metrics_encoding() {
 /// An unlisted host gets 421, and an unlisted origin gets no CORS fields.
 #[test]
 fn hosts_and_origins() {
-    let strict = || Settings {
+    let strict = || Policy {
         cors: vec!["http://a.b:80".to_owned()],
         host_whitelist: vec!["good".to_owned()],
-        ..settings()
+        ..policy()
     };
     let call = |host: &str, origin: &str| {
         let fields = format!("Host: {host}\r\nOrigin: {origin}\r\nConnection: close\r\n");
@@ -335,6 +366,19 @@ fn hosts_and_origins() {
     assert!(status_and_body(&response).0 == 200 && !response.contains("Access-Control"));
     let response = call("127.0.0.1:1", "http://a.b:80");
     assert!(status_and_body(&response).0 == 421 && !response.contains("Access-Control"));
+}
+
+/// The gateway obeys the host whitelist, which does not apply with TLS, and can be turned off.
+#[test]
+fn gateway_policy() {
+    let post = "POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n";
+    let response = |policy| exchange(Port::Client, FakeStatus::default(), policy, post);
+    let strict = Policy { host_whitelist: vec!["good".to_owned()], ..policy() };
+    assert_eq!(status_and_body(&response(strict.clone())).0, 421);
+    let (request, _) = crate::http1::parse::take_head(&mut post.into()).unwrap().unwrap();
+    assert!(matches!(strict.decide(&request, true), super::policy::Decision::Gateway(_)));
+    let off = response(Policy { gateway: false, ..policy() });
+    assert_eq!(status_and_body(&off), (404, "404 page not found\n"));
 }
 
 /// A non-canonical path is redirected, and escapes are decoded before routing.
@@ -365,16 +409,16 @@ fn pipelining() {
     let one = "GET /version HTTP/1.1\r\nHost: h\r\n\r\n";
     let last = "GET /nope HTTP/1.0\r\n\r\n";
     let bytes = format!("{one}{one}{last}{one}");
-    let response = exchange(Port::Client, FakeStatus::default(), settings(), &bytes);
+    let response = exchange(Port::Client, FakeStatus::default(), policy(), &bytes);
     let statuses: Vec<&str> =
         response.match_indices("HTTP/1.").map(|(at, _)| &response[at..at + 12]).collect();
     assert_eq!(statuses, ["HTTP/1.1 200", "HTTP/1.1 200", "HTTP/1.0 404"]);
-    let response = exchange(Port::Client, FakeStatus::default(), settings(), "FOO\r\n\r\n");
+    let response = exchange(Port::Client, FakeStatus::default(), policy(), "FOO\r\n\r\n");
     let expected = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\n\
          Connection: close\r\n\r\n400 Bad Request";
     assert_eq!(response, expected);
     let expects_continue = "POST /nope HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\
          Expect: 100-continue\r\n\r\n";
-    let response = exchange(Port::Client, FakeStatus::default(), settings(), expects_continue);
+    let response = exchange(Port::Client, FakeStatus::default(), policy(), expects_continue);
     assert_eq!(response, "HTTP/1.1 100 Continue\r\n\r\n");
 }

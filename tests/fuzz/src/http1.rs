@@ -7,37 +7,53 @@
 //! - T3 Incremental parsing gives the same request as parsing all bytes at once.
 
 use ringbolt_server::http::Request;
-use ringbolt_server::http1::parse::{Parser, Progress};
+use ringbolt_server::http1::parse::{ParseError, take_head};
 
 /// Runs one input and panics if an invariant is violated.
 pub fn run(input: &[u8]) {
     let mut rest = input;
-    while let (Progress::Complete(request), size) = parse(rest) {
+    while let Ok(Some(whole)) = parse(&[rest]) {
+        let size = whole.size;
         assert!(0 < size && size <= rest.len(), "T1: {size} of {}", rest.len());
-        assert_eq!(parse(&rest[..size]), (Progress::Complete(request.clone()), size), "T1");
-        let (mut parser, mut received, mut given) = (Parser::default(), Vec::new(), 0);
-        for less in [size / 3, size / 2, size - 1] {
-            let (fewer, _) = parse(&rest[..less]);
-            assert!(!matches!(fewer, Progress::Complete(_)), "T2: {fewer:?} of {request:?}");
-            if matches!(fewer, Progress::Incomplete(_)) {
-                received.extend_from_slice(&rest[given..less]);
-                given = less;
-                assert_eq!(parser.parse(&mut received), fewer, "T3");
-            }
+        assert_eq!(parse(&[&rest[..size]]).as_ref(), Ok(&Some(whole.clone())), "T1");
+        let cuts = [0, size / 3, size / 2, size - 1, size];
+        for less in &cuts[1..4] {
+            let fewer = parse(&[&rest[..*less]]);
+            assert!(!matches!(fewer, Ok(Some(_))), "T2: {fewer:?} of {whole:?}");
         }
-        received.extend_from_slice(&rest[given..size]);
-        assert_eq!(parser.parse(&mut received), Progress::Complete(request.clone()), "T3");
-        assert!(received.is_empty(), "T3: {} bytes are left", received.len());
-        check_request(&request);
+        let parts: Vec<&[u8]> = cuts.windows(2).map(|cut| &rest[cut[0]..cut[1]]).collect();
+        assert_eq!(parse(&parts).as_ref(), Ok(&Some(whole.clone())), "T3");
+        check_request(&whole.request);
         rest = &rest[size..];
     }
 }
 
-/// Parses the start of `bytes`. Also returns the number of bytes consumed.
-fn parse(bytes: &[u8]) -> (Progress, usize) {
-    let mut received = bytes.to_vec();
-    let progress = Parser::default().parse(&mut received);
-    (progress, bytes.len() - received.len())
+/// A complete request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Parsed {
+    request: Request,
+    body: Vec<u8>,
+    /// The number of bytes consumed.
+    size: usize,
+}
+
+/// Parses the first request from the reads `parts`. Returns `None` if it is incomplete.
+fn parse(parts: &[&[u8]]) -> Result<Option<Parsed>, ParseError> {
+    let (mut received, mut given, mut head, mut data) = (Vec::new(), 0, None, Vec::new());
+    for part in parts {
+        received.extend_from_slice(part);
+        given += part.len();
+        if head.is_none() {
+            head = take_head(&mut received)?;
+        }
+        let Some((request, body)) = &mut head else { continue };
+        data.extend(body.take(&mut received)?);
+        if body.has_ended() {
+            let (request, size) = (request.clone(), given - received.len());
+            return Ok(Some(Parsed { request, body: data, size }));
+        }
+    }
+    Ok(None)
 }
 
 fn check_request(request: &Request) {

@@ -97,11 +97,19 @@ pub(super) fn settings() -> Settings {
 pub(super) async fn member(
     io: ringbolt_io::Io,
     address: ringbolt_io::Address,
-    (config, settings): (ReplicaConfig, Settings),
+    setup: (ReplicaConfig, Settings),
 ) {
+    accept(&io, &address, member_context(&io, setup).await).await;
+}
+
+/// Opens a complete member without HTTP endpoints.
+pub(super) async fn member_context(
+    io: &ringbolt_io::Io,
+    (config, settings): (ReplicaConfig, Settings),
+) -> ListenerContext {
     let replica = Replica::open(io.clone(), config).await.expect("an empty directory");
     let (counts, share) = (Rc::new(KeyCounts::default()), BudgetShare::new(SHARE_BYTES));
-    let context = ListenerContext {
+    ListenerContext {
         service: Dispatcher::new(Keyspace::new(
             io.clone(),
             replica,
@@ -113,10 +121,18 @@ pub(super) async fn member(
         http2: crate::http2::Limits::default(),
         message_bytes_max: MESSAGE_BYTES_MAX,
         share,
-    };
-    let listener = io.listen(&address, &ListenOptions::default()).expect("a free port");
+    }
+}
+
+/// Serves every connection to `address`.
+pub(super) async fn accept(
+    io: &ringbolt_io::Io,
+    address: &ringbolt_io::Address,
+    context: ListenerContext,
+) {
+    let listener = io.listen(address, &ListenOptions::default()).expect("a free port");
     while let Ok((stream, client)) = listener.accept().await {
-        let connection = Connection::new(&io, stream, ClientInfo::from(client), context.clone());
+        let connection = Connection::new(io, stream, ClientInfo::from(client), context.clone());
         io.spawn("connection", connection.serve());
     }
 }

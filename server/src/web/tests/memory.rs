@@ -15,14 +15,10 @@ fn charges(others: usize, texts: &[String]) -> Vec<(usize, usize)> {
     share.recharge(Owner::Watchers, 0, others);
     let charged = share.clone();
     world.start(server, move |io: &Io| {
-        let router =
-            Router::new(io, Port::Client, Rc::new(FakeStatus::default()), Rc::new(settings()));
-        let http_server = HttpServer::new(io, router);
+        let http_server = server_of(io, Port::Client, FakeStatus::default(), policy());
         let listener = io.listen(&here, &ListenOptions::default()).expect("the port is free");
         io.spawn("server", async move {
-            let (stream, _) = listener.accept().await.expect("a client comes");
-            http_server.serve(&stream.clone().into(), Vec::new(), &charged).await;
-            stream.shutdown();
+            serve_one(http_server, listener, charged).await;
         });
     });
     let next: Rc<RefCell<Option<Bytes>>> = Rc::default();

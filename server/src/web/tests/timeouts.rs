@@ -26,17 +26,11 @@ fn play(steps: &'static [Step]) -> Duration {
     let ended = Rc::new(Cell::new(None));
     let closed_after = ended.clone();
     world.start(server, move |io: &Io| {
-        let router =
-            Router::new(io, Port::Client, Rc::new(FakeStatus::default()), Rc::new(settings()));
-        let http_server = HttpServer::new(io, router);
+        let http_server = server_of(io, Port::Client, FakeStatus::default(), policy());
         let listener = io.listen(&here, &ListenOptions::default()).expect("the port is free");
-        let io = io.clone();
-        io.clone().spawn("server", async move {
-            let (stream, _) = listener.accept().await.expect("a client comes");
-            let start = io.now();
-            http_server.serve(&stream.clone().into(), Vec::new(), &BudgetShare::new(1 << 20)).await;
-            stream.shutdown();
-            closed_after.set(Some(io.now().since(start)));
+        io.spawn("server", async move {
+            let took = serve_one(http_server, listener, BudgetShare::new(1 << 20)).await;
+            closed_after.set(Some(took));
         });
     });
     world.start(client, move |io: &Io| {
@@ -112,7 +106,7 @@ fn unfinished_request() {
     expect(
         &[
             Step::ReadAll,
-            Step::Send("POST /v3/kv/put HTTP/1.1\r\nHost: h:1\r\nContent-Length: 9\r\n\r\n"),
+            Step::Send("POST /health HTTP/1.1\r\nHost: h:1\r\nContent-Length: 9\r\n\r\n"),
             Step::Wait(29),
             Step::Send("a"),
             Step::Wait(29),
