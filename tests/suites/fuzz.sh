@@ -10,7 +10,7 @@
 set -euo pipefail
 source tests/suites/lib.sh
 
-TARGETS=(requests files http2 hpack grpc messages config http1 tokens)
+TARGETS=(requests files http2 hpack grpc messages config http1 tokens gateway)
 KEPT=$PWD/target/fuzzing          # corpora and what failed
 RSS_MB_MAX=256                    # twice what any target needs: what grows is a failure
 INPUT_SECONDS_MAX=20              # the slowest seed needs a hundredth of it
@@ -46,7 +46,7 @@ fuzz() { # fuzz TARGET.PART OPTION...: its log in $WORK/TARGET.PART
 longest() { # longest TARGET: bytes of an input
     case $1 in
         http2) echo 32768 ;;
-        requests | http1) echo 2048 ;;
+        requests | http1 | gateway) echo 2048 ;;
         files) echo 512 ;;
         *) echo 4096 ;;
     esac

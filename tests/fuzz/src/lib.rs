@@ -17,6 +17,7 @@ pub mod corrupt;
 
 pub mod config;
 pub mod files;
+pub mod gateway;
 pub mod grpc;
 pub mod hpack;
 pub mod http1;
@@ -56,7 +57,7 @@ pub fn targets() -> Vec<Target> {
             }),*]
         };
     }
-    all!(config, files, grpc, hpack, http1, http2, messages, requests, tokens)
+    all!(config, files, gateway, grpc, hpack, http1, http2, messages, requests, tokens)
 }
 
 #[cfg(test)]
