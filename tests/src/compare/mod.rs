@@ -4,6 +4,7 @@
 //! and socket. Values that may legitimately differ (ids, sizes, times, Raft positions) are replaced
 //! by the rules in [`normalize`] before the outcomes are compared.
 
+pub mod gateway;
 pub mod http;
 pub mod normalize;
 pub mod raw;

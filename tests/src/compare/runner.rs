@@ -12,7 +12,7 @@ use hashbrown::HashMap;
 use super::normalize::Normalizer;
 use super::script::{Action, Ctl, Endpoint, Step};
 use super::server::Server;
-use super::{Outcome, http, raw};
+use super::{Outcome, gateway, http, raw};
 
 /// A command is killed after this long. `etcdctl check` runs for a minute and has its own limit.
 const COMMAND_SECONDS: u64 = 20;
@@ -107,6 +107,7 @@ impl<'a> Runner<'a> {
                 Ok(Outcome::default())
             }
             Action::Http(bytes) => http::exchange(self.server, bytes),
+            Action::Json(words) => gateway::call(self.server, words, &mut self.variables),
             Action::Start(name, ctl) => self.start(name, ctl, &step.text),
             Action::StartRaw(name, method, text) => self.start_call(name, method, text),
             Action::Send(name, line) => self.send(name, line),

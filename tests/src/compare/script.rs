@@ -15,6 +15,7 @@
 //!   metadata [NAME=VALUE...]        set the metadata of the following raw calls
 //!   http "TEXT"                     send bytes to the TCP listener; \n is sent as \r\n, and an
 //!                                   empty line is appended if TEXT has none
+//!   json PATH BODY [OPTION...]      one call of the JSON gateway; see `gateway`
 //!   start NAME ctl ARG...           run etcdctl in the background
 //!   start NAME raw METHOD FIELD...  make a call in the background, and continue when it has
 //!                                   created a watcher; for `stop`, each response is a line
@@ -58,6 +59,8 @@ pub enum Action {
     Metadata(Vec<String>),
     /// Send these bytes and read until the server closes the connection or goes idle.
     Http(Vec<u8>),
+    /// Call the JSON gateway: path, body and options.
+    Json(Vec<String>),
     /// Run etcdctl in the background under a name.
     Start(String, Ctl),
     /// Make a gRPC call in the background: its name, its path, and the text of its messages.
@@ -166,6 +169,7 @@ fn parse(line: &str) -> Result<Action, String> {
             [text] => Ok(Action::Http(request_bytes(text))),
             _ => Err("one text in quotes is needed".to_owned()),
         },
+        "json" => words(rest).map(Action::Json),
         "start" => {
             let (name, tail) = name_and(rest)?;
             match parse(&tail)? {
