@@ -5,7 +5,8 @@
 //! | layer | modules |
 //! |---|---|
 //! | wiring | [`start`] |
-//! | transport and handlers | [`relay`], [`web`], [`connection`], [`services`], [`metrics`] |
+//! | handlers | [`relay`], [`services`], [`web`], [`gateway`], [`metrics`] |
+//! | transport | [`connection`] |
 //! | calls | [`rpc`] |
 //! | codecs | [`http2`], [`grpc`], [`http1`], [`http`] |
 

@@ -202,6 +202,26 @@ fn a_watch_runs_in_both_directions() {
     });
 }
 
+/// A client that disconnects while it waits for a lock leaves the queue (G1).
+#[test]
+fn a_disconnect_cancels_a_waiting_lock() {
+    with_gateway(async |member| {
+        let (mut holder, waiter) = (member.http1().await, member.http1().await);
+        let mut call = async |path, body: &str| {
+            member.io.sleep(SECOND).await;
+            holder.post(path, "", body).await;
+            holder.response().await.1.unwrap()
+        };
+        call("lease/grant", r#"{"ID":1,"TTL":600}"#).await;
+        call("lease/grant", r#"{"ID":2,"TTL":600}"#).await;
+        call("lock/lock", r#"{"name":"YQ==","lease":1}"#).await;
+        waiter.post("lock/lock", "", r#"{"name":"YQ==","lease":2}"#).await;
+        assert_eq!(call("kv/range", ALL).await["count"], "2");
+        drop(waiter);
+        assert_eq!(call("kv/range", ALL).await["count"], "1");
+    });
+}
+
 /// Pipelined requests are served in order, also after a stream, an error and an unread body.
 #[test]
 fn a_connection_is_reused() {
