@@ -1,9 +1,10 @@
 //! The parts of an X.509 certificate that the checks use. Source: RFC 5280.
 
+use std::fmt::Display;
 use std::net::IpAddr;
 
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm};
-use x509_parser::asn1_rs::{Any, FromDer, Tag};
+use x509_parser::asn1_rs::{Any, BitString, FromDer, Sequence, Tag, ToDer};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
 use x509_parser::num_bigint::{BigInt, BigUint};
@@ -14,7 +15,7 @@ use x509_parser::oid_registry::{
 use x509_parser::public_key::PublicKey as ParsedKey;
 use x509_parser::x509::{AttributeTypeAndValue, SubjectPublicKeyInfo, X509Name, X509Version};
 
-use super::limits::{RSA_BITS, SUBJECT_CHARS_MAX};
+use super::limits::{PRINTED_BYTES_MAX, RSA_BITS};
 use super::protocol::ALGORITHMS;
 
 /// A parsed certificate. Nothing in it is verified.
@@ -96,10 +97,14 @@ impl Certificate {
     /// The reason why `der` is not a well-formed certificate.
     pub fn parse(der: &[u8]) -> Result<Certificate, String> {
         let malformed = |why: &str| format!("malformed certificate ({why})");
-        let (rest, parsed) = X509Certificate::from_der(der).map_err(|_| malformed("not X.509"))?;
+        let (_, parsed) = X509Certificate::from_der(der).map_err(|_| malformed("not X.509"))?;
         let is_version_3 = parsed.version == X509Version::V3;
-        if !rest.is_empty() {
-            return Err(malformed("trailing data"));
+        let signed = parsed.tbs_certificate.as_ref();
+        let signature_algorithm = element(der, 1).unwrap_or_default();
+        let signature = parsed.signature_value.data.to_vec();
+        // The parser tolerates wrong tags and extra bytes outside the signed part.
+        if envelope(signed, &signature_algorithm, &signature).as_deref() != Some(der) {
+            return Err(malformed("not DER"));
         }
         if parsed.version.0 > X509Version::V3.0 || !(is_version_3 || parsed.extensions().is_empty())
         {
@@ -111,7 +116,7 @@ impl Certificate {
         parsed.extensions_map().map_err(|_| malformed("duplicate extension"))?;
         let mut extensions = Extensions::default();
         for extension in parsed.extensions() {
-            let invalid = || malformed(&format!("extension {}", extension.oid));
+            let invalid = || malformed(&format!("extension {}", oid_text(extension)));
             extensions.add(extension).ok_or_else(invalid)?;
         }
         Ok(Certificate {
@@ -124,9 +129,9 @@ impl Certificate {
             key: PublicKey::new(&parsed.subject_pki).ok_or_else(|| malformed("public key"))?,
             extensions,
             is_version_3,
-            signed: parsed.tbs_certificate.as_ref().to_vec(),
-            signature_algorithm: element(der, 1).ok_or_else(|| malformed("signature"))?,
-            signature: parsed.signature_value.data.to_vec(),
+            signed: signed.to_vec(),
+            signature_algorithm,
+            signature,
         })
     }
 
@@ -205,7 +210,7 @@ impl Name {
     fn new(name: &X509Name<'_>) -> Option<Name> {
         Some(Name {
             der: name.as_raw().to_vec(),
-            text: name.to_string().chars().take(SUBJECT_CHARS_MAX).collect(),
+            text: printed(name, name.as_raw()),
             common_name: name.iter_common_name().last().map_or(Some(String::new()), text)?,
         })
     }
@@ -244,7 +249,7 @@ impl Extensions {
             | ParsedExtension::InhibitAnyPolicy(_)
             | ParsedExtension::CRLDistributionPoints(_) => {}
             _ if decisive.contains(&extension.oid) => return None,
-            _ if extension.critical => self.unknown_critical = Some(extension.oid.to_string()),
+            _ if extension.critical => self.unknown_critical = Some(oid_text(extension)),
             _ => {}
         }
         Some(())
@@ -265,6 +270,18 @@ impl Extensions {
     }
 }
 
+fn oid_text(extension: &X509Extension<'_>) -> String {
+    printed(&extension.oid, extension.oid.as_bytes())
+}
+
+/// Formats a value for messages, unless its encoding `der` is too long.
+fn printed(value: &impl Display, der: &[u8]) -> String {
+    match der.len() {
+        ..=PRINTED_BYTES_MAX => value.to_string(),
+        size => format!("({size} bytes)"),
+    }
+}
+
 /// Decodes an attribute in any of the string types that CAs use.
 fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let bytes = attribute.as_slice();
@@ -276,6 +293,13 @@ fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
         }
         _ => attribute.as_str().ok().map(str::to_owned),
     }
+}
+
+/// Encodes a certificate from its three parts.
+fn envelope(signed: &[u8], algorithm: &[u8], signature: &[u8]) -> Option<Vec<u8>> {
+    let algorithm = Sequence::new(algorithm.into()).to_der_vec().ok()?;
+    let signature = BitString::new(0, signature).to_der_vec().ok()?;
+    Sequence::new([signed, &algorithm, &signature].concat().into()).to_der_vec().ok()
 }
 
 /// The contents of an element of a DER sequence: the form in which rustls names algorithms.

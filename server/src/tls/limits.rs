@@ -9,8 +9,9 @@ pub const CRL_FILE_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const SIGNATURE_CHECKS_MAX: usize = 32;
 /// Maximum size of the CA names sent to a client. The message's length field has 16 bits.
 pub const CA_HINTS_BYTES_MAX: usize = 32 * 1024;
-/// Maximum length of a certificate's subject in messages and metrics.
-pub const SUBJECT_CHARS_MAX: usize = 512;
+/// Maximum size of a name or an OID that messages and metrics show. Formatting an OID takes
+/// quadratic time, and a stranger chooses it.
+pub const PRINTED_BYTES_MAX: usize = 1024;
 /// Maximum number of a peer's DNS names that are resolved.
 pub const PEER_NAMES_MAX: usize = 256;
 /// The RSA key sizes that aws-lc signs and verifies with.
