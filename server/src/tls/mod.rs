@@ -18,6 +18,8 @@ mod limits;
 mod protocol;
 mod self_signed;
 mod settings;
+#[cfg(test)]
+mod tests;
 mod verifier;
 
 pub use address::{AddressCheck, DnsCheck};
