@@ -28,8 +28,14 @@ pki_issue() {
         echo "$extensions" >"$dir/$name.ext"
         options+=(-extfile "$dir/$name.ext")
     fi
+    # From 3.4 on, OpenSSL refuses an end before the start, and takes dates instead.
+    if [ "${PKI_DAYS:-}" = -1 ] && [[ $(openssl x509 -help 2>&1) == *-not_after* ]]; then
+        options+=(-not_before 20010101000000Z -not_after 20010102000000Z)
+    else
+        options+=(-days "${PKI_DAYS:-365}")
+    fi
     pki_quiet req -new -key "$dir/$name.key" -subj "/CN=$cn" -out "$dir/$name.csr" &&
-        pki_quiet x509 -req -in "$dir/$name.csr" "${options[@]}" -days "${PKI_DAYS:-365}" \
+        pki_quiet x509 -req -in "$dir/$name.csr" "${options[@]}" \
             -set_serial "0x1$(od -An -N8 -tx8 /dev/urandom | tr -d ' ')" -out "$dir/$name.crt"
 }
 
