@@ -137,9 +137,11 @@ fn decode<R: Message + Default>(message: Bytes) -> Result<R, Status> {
 /// Whether a read or a watch failed for a passing reason, such as an election or an overload, which
 /// should not cost a waiter its place.
 pub(in crate::services) fn is_interruption(status: &Status) -> bool {
-    let passing = [Reason::TooManyRequests, Reason::MemoryBudget].map(status_of);
+    // A rejected watcher has only the text of its status.
+    let overloads = [Reason::TooManyRequests, Reason::MemoryBudget].map(status_of);
+    let is_overload = overloads.iter().any(|overload| overload.message == status.message);
     let is_unavailable = matches!(status.code, Code::Unavailable | Code::DeadlineExceeded);
-    (is_unavailable || passing.contains(status)) && *status != status_of(Reason::Stopped)
+    (is_unavailable || is_overload) && *status != status_of(Reason::Stopped)
 }
 
 /// The condition that `key` was created at `revision`. With 0, that it does not exist.
