@@ -6,9 +6,16 @@ mod support;
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use support::{Harness, Server};
+use prost::Message;
+use ringbolt_proto::etcdserverpb::{
+    LeaseGrantRequest, RangeRequest, RangeResponse, StatusResponse,
+};
+use ringbolt_proto::method::Name;
+use ringbolt_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
+use support::{Call, Harness, Server};
 
 const EVENTS: &str = "--keyspace=events,listen-client-urls=unix://e.sock";
 
@@ -24,6 +31,7 @@ fn flags(all: &[Harness; 3], index: usize) -> Vec<String> {
         format!("--initial-advertise-peer-urls={}", url(index)),
         format!("--initial-cluster={}", members.join(",")),
         "--shards=2".to_owned(),
+        "--home-connections=0".to_owned(),
         EVENTS.to_owned(),
     ]
 }
@@ -32,14 +40,18 @@ fn start(all: &[Harness; 3], index: usize) -> Server {
     all[index].start(&flags(all, index).iter().map(String::as_str).collect::<Vec<_>>())
 }
 
+fn start_all(all: &[Harness; 3]) -> [Server; 3] {
+    thread::scope(|scope| {
+        let starting = [0, 1, 2].map(|index| scope.spawn(move || start(all, index)));
+        starting.map(|thread| thread.join().expect("the member starts"))
+    })
+}
+
 /// Both keyspaces replicate, also while one member after the other stops and returns.
 #[test]
 fn both_keyspaces_replicate_over_a_rolling_restart() {
     let all = &harnesses("rolling");
-    let mut servers = thread::scope(|scope| {
-        let starting = [0, 1, 2].map(|index| scope.spawn(move || start(all, index)));
-        starting.map(|thread| thread.join().expect("the member starts"))
-    });
+    let mut servers = start_all(all);
     for (index, value) in ["one", "two", "three"].into_iter().enumerate() {
         servers[index].terminate();
         assert!(servers[index].line("closed etcd server").is_some());
@@ -90,4 +102,76 @@ fn a_member_without_a_quorum_is_live_and_stops_cleanly() {
     ] {
         assert_eq!(server.count(message), count, "{message}");
     }
+}
+
+/// Grants `lease` and returns the request that locks with it.
+fn lock_request(server: &Server, lease: i64) -> LockRequest {
+    server.call::<()>(Name::LeaseGrant, &LeaseGrantRequest { ttl: 600, id: lease });
+    LockRequest { name: "lock".into(), lease }
+}
+
+/// The number of keys in the lock's queue.
+fn queued(server: &Server) -> i64 {
+    let queue =
+        RangeRequest { key: "lock/".into(), range_end: "lock0".into(), ..Default::default() };
+    server.call::<RangeResponse>(Name::Range, &queue).count
+}
+
+/// Clients of all three members compete for one lock, and no two ever hold it together.
+#[test]
+fn a_lock_excludes_the_clients_of_all_members() {
+    let all = harnesses("contention");
+    let (servers, is_held) = (start_all(&all), &AtomicBool::new(false));
+    thread::scope(|scope| {
+        for (lease, server) in (1..=9).zip(servers.iter().cycle()) {
+            scope.spawn(move || {
+                let request = lock_request(server, lease);
+                for _ in 0..10 {
+                    let LockResponse { key, .. } = server.call(Name::Lock, &request);
+                    assert!(!is_held.swap(true, Ordering::SeqCst), "two clients hold the lock");
+                    server.put("guarded", "by the lock");
+                    is_held.store(false, Ordering::SeqCst);
+                    server.call::<()>(Name::Unlock, &UnlockRequest { key });
+                }
+            });
+        }
+    });
+    assert_eq!(queued(&servers[0]), 0);
+}
+
+/// When the leader stops, its waiters get an error and leave the queue. Those of the other members
+/// keep their places. Each member has a waiter on each of its shards.
+#[test]
+fn lock_waiters_outlast_a_leader_that_stops() {
+    let all = harnesses("waiters");
+    let mut servers = start_all(&all);
+    let holder: LockResponse = servers[0].call(Name::Lock, &lock_request(&servers[0], 1));
+    let requests: Vec<_> = (2..8).map(|lease| lock_request(&servers[0], lease)).collect();
+    let mut waiters = Vec::new();
+    for (index, requests) in requests.chunks(2).enumerate() {
+        // Consecutive connections go to different shards.
+        let sockets = [servers[index].connect(), servers[index].connect()];
+        for (socket, request) in sockets.into_iter().zip(requests) {
+            waiters.push((index, Call::start(socket, Name::Lock, None, &request.encode_to_vec())));
+            assert!((0..10_000).any(|_| queued(&servers[index]) == request.lease), "not queued");
+        }
+    }
+    let leads = |server: &Server| {
+        let status: StatusResponse = server.call(Name::Status, &());
+        status.header.is_some_and(|header| header.member_id == status.leader)
+    };
+    let leader = servers.iter().position(leads).expect("a leader");
+    servers[leader].terminate();
+    let survivor = &servers[(leader + 1) % 3];
+    assert_eq!(queued(survivor), 5);
+    let mut key = holder.key;
+    for (index, waiter) in waiters {
+        if index == leader {
+            assert_eq!(waiter.response(), Err("etcdserver: server stopped".to_owned()));
+        } else {
+            survivor.call::<()>(Name::Unlock, &UnlockRequest { key });
+            key = LockResponse::decode(waiter.response().expect("the lock")).expect("a key").key;
+        }
+    }
+    assert_eq!(queued(survivor), 1);
 }

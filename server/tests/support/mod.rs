@@ -1,7 +1,9 @@
 //! Runs the built binary in a temporary directory and talks gRPC to it over a Unix socket.
 
+mod grpc;
+
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, Stdio};
@@ -9,8 +11,11 @@ use std::time::Duration;
 
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
+use ringbolt_proto::method::Name;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+
+pub use self::grpc::Call;
 
 /// A working directory that is removed with the test.
 pub struct Harness {
@@ -168,55 +173,30 @@ impl Server {
     /// Writes a key and waits for the acknowledgement.
     pub fn put(&self, key: &'static str, value: &'static str) {
         let request = PutRequest { key: key.into(), value: value.into(), ..Default::default() };
-        let response: PutResponse = self.call("Put", &request);
+        let response: PutResponse = self.call(Name::Put, &request);
         assert!(response.header.is_some());
     }
 
     /// Whether the key has this value.
     pub fn holds(&self, key: &'static str, value: &str) -> bool {
         let request = RangeRequest { key: key.into(), ..Default::default() };
-        let response: RangeResponse = self.call("Range", &request);
+        let response: RangeResponse = self.call(Name::Range, &request);
         response.kvs.first().is_some_and(|found| found.value == value.as_bytes())
     }
 
-    /// One unary call of the KV service on a new connection. Both messages fit one frame.
-    fn call<R: Message + Default>(&self, method: &str, request: &impl Message) -> R {
-        let path = format!("/etcdserverpb.KV/{method}");
-        let fields =
-            [(":method", "POST"), (":scheme", "http"), (":path", &path), (":authority", "x")];
-        let mut headers = Vec::new();
-        for (name, value) in fields.into_iter().chain([("content-type", "application/grpc")]) {
-            // HPACK: a literal field without indexing.
-            headers.push(0);
-            for text in [name, value] {
-                headers.push(u8::try_from(text.len()).expect("a short text"));
-                headers.extend(text.as_bytes());
-            }
-        }
-        let length = |bytes: &[u8]| u32::try_from(bytes.len()).expect("short").to_be_bytes();
-        let message = request.encode_to_vec();
-        let data = [&[0][..], &length(&message), &message].concat();
-        let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-        // SETTINGS, HEADERS with END_HEADERS, DATA with END_STREAM.
-        for (kind, flags, stream, body) in
-            [(4, 0, 0, &[][..]), (1, 4, 1, &headers), (0, 1, 1, &data)]
-        {
-            bytes.extend([&length(body)[1..], &[kind, flags, 0, 0, 0, stream], body].concat());
-        }
-        let mut socket = UnixStream::connect(&self.socket).expect("the server listens");
+    /// A new connection to the selected socket.
+    pub fn connect(&self) -> UnixStream {
+        let socket = UnixStream::connect(&self.socket).expect("the server listens");
         socket.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
-        socket.write_all(&bytes).expect("the server reads");
-        loop {
-            let mut header = [0; 9];
-            socket.read_exact(&mut header).expect("a frame");
-            let mut body = vec![0; usize::from(u16::from_be_bytes([header[1], header[2]]))];
-            socket.read_exact(&mut body).expect("its payload");
-            match (header[3], header[4] & 1) {
-                (0, _) => return R::decode(&body[5..]).expect("a response"),
-                (1, 1) => panic!("{method} failed: {}", String::from_utf8_lossy(&body)),
-                _ => {}
-            }
-        }
+        socket
+    }
+
+    /// One unary call that must succeed.
+    pub fn call<R: Message + Default>(&self, method: Name, request: &impl Message) -> R {
+        let response =
+            Call::start(self.connect(), method, None, &request.encode_to_vec()).response();
+        let message = response.unwrap_or_else(|text| panic!("{method:?} failed: {text}"));
+        R::decode(message).expect("a response")
     }
 }
 

@@ -12,6 +12,8 @@
 
 mod registry;
 mod store;
+#[cfg(test)]
+mod tests;
 
 use std::rc::Rc;
 

@@ -1,0 +1,67 @@
+//! One gRPC call on a connection of its own. Every message must fit one frame.
+
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+
+use bytes::{Buf, Bytes, BytesMut};
+use ringbolt_proto::method::{METHODS, Name};
+use ringbolt_server::http2::frame::{FrameHeader, HEADER_BYTES, PREFACE, flag, kind};
+use ringbolt_server::http2::hpack::{Decoder, encode::put_field};
+
+/// A call whose request has been sent. Dropping it closes the connection.
+pub struct Call {
+    socket: UnixStream,
+    received: BytesMut,
+}
+
+impl Call {
+    /// Sends the only request of a call, with `token` if there is one.
+    pub fn start(mut socket: UnixStream, name: Name, token: Option<&str>, message: &[u8]) -> Call {
+        let fields = [
+            (":method", "POST"),
+            (":scheme", "http"),
+            (":path", METHODS[name as usize].path),
+            (":authority", "x"),
+            ("content-type", "application/grpc"),
+        ];
+        let mut headers = BytesMut::new();
+        for (name, value) in fields.into_iter().chain(token.map(|token| ("token", token))) {
+            put_field(&mut headers, name.as_bytes(), value.as_bytes());
+        }
+        let length = |bytes: &[u8]| u32::try_from(bytes.len()).expect("short").to_be_bytes();
+        let data = [&[0][..], &length(message), message].concat();
+        let mut bytes = PREFACE.to_vec();
+        for (kind, flags, stream, body) in [
+            (kind::SETTINGS, 0, 0, &[][..]),
+            (kind::HEADERS, flag::END_HEADERS, 1, &headers),
+            (kind::DATA, flag::END_STREAM, 1, &data),
+        ] {
+            bytes.extend([&length(body)[1..], &[kind, flags, 0, 0, 0, stream], body].concat());
+        }
+        socket.write_all(&bytes).expect("the server reads");
+        Call { socket, received: BytesMut::new() }
+    }
+
+    /// The first response message, or else the text of the status, which is empty for `OK`.
+    pub fn response(mut self) -> Result<Bytes, String> {
+        loop {
+            let mut header = [0; HEADER_BYTES];
+            self.socket.read_exact(&mut header).expect("a frame");
+            let header = FrameHeader::parse(&header).expect("a whole header");
+            let mut body = vec![0; header.length];
+            self.socket.read_exact(&mut body).expect("its payload");
+            if header.kind == kind::DATA {
+                self.received.extend(body);
+                let size = (&self.received[1..]).get_u32() as usize;
+                if let Some(message) = self.received.get(5..5 + size) {
+                    return Ok(Bytes::copy_from_slice(message));
+                }
+            } else if header.kind == kind::HEADERS && header.has(flag::END_STREAM) {
+                let mut fields = Vec::new();
+                Decoder::default().decode(&body, &mut fields).expect("valid trailers");
+                let text = fields.iter().find(|(name, _)| name == "grpc-message");
+                return Err(String::from_utf8_lossy(&text.expect("a status").1).into_owned());
+            }
+        }
+    }
+}
