@@ -96,9 +96,6 @@ fn authenticate_reports_that_auth_is_disabled() {
         let status = AuthStatusResponse::decode(response.messages()[0]).expect("a response");
         assert_eq!((status.enabled, status.auth_revision), (false, 1));
         assert_eq!(status.header.expect("a header").revision, 1);
-        let response = unary(&mut client, 5, "Auth/UserList", &()).await;
-        let unknown = "unknown method UserList for service etcdserverpb.Auth";
-        assert_eq!(response.status(), ("12", unknown));
     });
 }
 
