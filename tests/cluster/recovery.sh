@@ -62,18 +62,21 @@ scenario_snapshot() {
 
 # A member with a damaged WAL changes no file while its peers are away, and is repaired by them.
 scenario_damaged_wal() {
-    local before
+    local before probes=http://127.0.0.1:$CLIENT_PORT
     start_cluster 1 2 3
     put 3 early text-in-the-wal
     put 3 late yes
     stop_members 3 2 1
     damage text-in-the-wal "$(files_of 3)"/*.wal
     before=$(cksum <"$DAMAGED")
-    launch 3 --initial-cluster="$(initial_cluster 1 2 3)"
+    launch 3 --initial-cluster="$(initial_cluster 1 2 3)" --listen-metrics-urls="$probes"
     expect_log 3 "start the other members.*$(basename "$DAMAGED")"
+    [ "$(curl -fsS -m "$PATIENCE" "$probes/livez")" = ok ] || fail "m3 is not alive while it waits"
+    [[ $(curl -sS -w '%{http_code}' "$probes/readyz") == *503 ]] || fail "m3 is ready while it waits"
     [ "$(cksum <"$DAMAGED")" = "$before" ] || fail "m3 changed its WAL before a peer answered"
     restart 1 2
     await_ready 3
+    wait_for "$PATIENCE" "the metrics port of m3 to be ready" curl -fsS "$probes/readyz"
     expect_value 3 early text-in-the-wal
     expect_value 3 late yes
     expect_same_contents 1 2 3

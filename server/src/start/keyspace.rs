@@ -3,7 +3,8 @@
 //! ```text
 //! start the replica ─► serve metrics and peer HTTP ─► wait for a leader ─► serve clients
 //! ```
-//! The wait has no limit, and liveness probes must succeed during it.
+//! The wait has no limit, and liveness probes must succeed during it. While the replica starts,
+//! `early_probes` answers them.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -12,6 +13,7 @@ use ringbolt_engine::replica::{OpenError, Replica, ReplicaConfig};
 use ringbolt_io::{TaskHandle, process};
 
 use super::bind::BoundListener;
+use super::early_probes::EarlyProbes;
 use super::limits::ADMIN_CONNECTIONS_MAX;
 use super::listen::{accept, connections_max};
 use super::ports::{PortContexts, connect_shard, port_contexts, usage_source};
@@ -59,7 +61,10 @@ pub async fn open(shard: Rc<Shard>, index: usize, sockets: Sockets) {
 async fn start_and_serve(shard: &Rc<Shard>, index: usize, sockets: Sockets) -> Result<(), Report> {
     let (io, config) = (&shard.io, &shard.settings.config);
     let keyspace = &config.keyspaces[index];
+    let metrics_port: Vec<_> = sockets.metrics.into_iter().map(Rc::new).collect();
+    let early_probes = EarlyProbes::serve(shard, index, &metrics_port);
     let replica = start_replica(shard, index).await?;
+    drop(early_probes);
     let metrics = Metrics::new(config, keyspace, io.engine_name(), shard.settings.tls.clone());
     metrics.observe(&replica, config.warning_apply_duration);
     startup_log::started(config, keyspace, &replica);
@@ -76,7 +81,7 @@ async fn start_and_serve(shard: &Rc<Shard>, index: usize, sockets: Sockets) -> R
     metrics.set_usage_source(usage_source(config, &contexts, connections, shard.handoffs.len()));
     shard.running.borrow_mut().push(running.clone());
     shard.report(Report::Started);
-    running.serve_admin(shard, &contexts, sockets.metrics);
+    running.serve_admin(shard, &contexts, metrics_port);
 
     if let Err(error) = replica.ready().await {
         // The replica has stopped itself. Closing it would write to a WAL that may have failed.
@@ -125,7 +130,7 @@ fn failure(keyspace: &str, settings: &ReplicaConfig, error: &OpenError) -> Repor
 
 impl RunningKeyspace {
     /// Serves the metrics port and the peer port's HTTP, which exist once per process.
-    fn serve_admin(&self, shard: &Shard, contexts: &PortContexts, metrics: Vec<BoundListener>) {
+    fn serve_admin(&self, shard: &Shard, contexts: &PortContexts, metrics: Vec<Rc<BoundListener>>) {
         if self.index == DEFAULT_INDEX {
             self.listen(shard, metrics, &contexts.metrics, &[], ADMIN_CONNECTIONS_MAX);
             let placement = self.placement(shard, &[], ADMIN_CONNECTIONS_MAX);
@@ -158,7 +163,7 @@ impl RunningKeyspace {
     fn listen(
         &self,
         shard: &Shard,
-        listeners: Vec<BoundListener>,
+        listeners: Vec<impl Into<Rc<BoundListener>>>,
         context: &ListenerContext,
         remote: &[RemoteShard],
         extra: usize,
@@ -166,7 +171,8 @@ impl RunningKeyspace {
         for bound in listeners {
             let placement = self.placement(shard, remote, extra);
             let handshakes = shard.settings.handshakes.clone();
-            let task = accept(shard.io.clone(), bound, context.clone(), placement, handshakes);
+            let task =
+                accept(shard.io.clone(), bound.into(), context.clone(), placement, handshakes);
             self.tasks.borrow_mut().push(shard.io.spawn("listener", task));
         }
     }

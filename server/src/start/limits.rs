@@ -16,6 +16,9 @@ pub const ADMIN_CONNECTIONS_MAX: usize = 32;
 /// The separate memory budget of each of the metrics and peer ports, so that health probes still
 /// work when clients have exhausted theirs.
 pub const ADMIN_BUDGET_BYTES: usize = 4 * 1024 * 1024;
+/// How long a probe of the metrics port waits for the replica before it is told that the member is
+/// starting. Most starts are faster, and their first probes get the real result.
+pub const EARLY_PROBES_DELAY: Duration = Duration::from_secs(2);
 /// How long shutdown waits for open calls before it closes their connections.
 pub const DRAIN_TIME_MAX: Duration = Duration::from_millis(500);
 /// How long shutdown waits for the responses to relayed calls: the default timeout of a write.

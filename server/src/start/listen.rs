@@ -25,10 +25,10 @@ pub fn connections_max(files: u64, keyspaces: usize, shards: usize) -> usize {
     (left / keyspaces.max(1)).max(1)
 }
 
-/// The accept loop, which pauses at the connection limit. Dropping it closes the listener.
+/// The accept loop, which pauses at the connection limit. The listener closes with its last user.
 pub async fn accept(
     io: Io,
-    bound: BoundListener,
+    bound: Rc<BoundListener>,
     context: ListenerContext,
     placement: Placement,
     handshakes: Arc<Handshakes>,

@@ -13,6 +13,7 @@
 mod activation;
 mod bind;
 mod bootstrap;
+mod early_probes;
 mod keyspace;
 mod limits;
 mod listen;

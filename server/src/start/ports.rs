@@ -155,7 +155,8 @@ pub fn remote_settings(config: &Config) -> RemoteSettings {
 }
 
 /// The HTTP/2 stream limit and keepalive settings from the `--grpc-*` and stream flags.
-fn http2_limits(config: &Config) -> http2::Limits {
+#[must_use]
+pub fn http2_limits(config: &Config) -> http2::Limits {
     let streams = config.limits.max_concurrent_streams;
     http2::Limits {
         // 0 means no limit, as in grpc-go.
@@ -171,7 +172,7 @@ fn never_if_zero(time: Duration) -> Duration {
 }
 
 /// The service of a port without gRPC: it rejects every call as an unknown service.
-struct NoGrpc;
+pub struct NoGrpc;
 
 impl Service for NoGrpc {
     fn call(self: Rc<Self>, call: Call) {

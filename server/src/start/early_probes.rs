@@ -1,0 +1,84 @@
+//! Answers probes on the metrics port until the replica has started.
+//!
+//! That can take long: the replica loads its data, and a new or damaged member waits for its peers.
+//! A restart by a failed liveness probe would only begin the same work again.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use ringbolt_io::TaskHandle;
+
+use super::bind::BoundListener;
+use super::limits::{ADMIN_BUDGET_BYTES, ADMIN_CONNECTIONS_MAX, EARLY_PROBES_DELAY};
+use super::listen::accept;
+use super::ports::{NoGrpc, http2_limits};
+use super::shard::Shard;
+use crate::budget::BudgetShare;
+use crate::connection::Connections;
+use crate::http::{Request, Response};
+use crate::metrics::rpc::RpcMetrics;
+use crate::relay::{Home, Placement};
+use crate::rpc::{ListenerContext, message_bytes_max};
+use crate::web::{Handler, HttpServer};
+
+const STARTING: &str = "this member is loading its data or waiting for its peers; see its log\n";
+
+/// Serves the metrics listeners until it is dropped, which closes their connections.
+pub struct EarlyProbes {
+    tasks: Vec<TaskHandle>,
+    connections: Rc<Connections>,
+}
+
+impl EarlyProbes {
+    /// Starts to accept after [`EARLY_PROBES_DELAY`]. `keyspace` is the index of the default one.
+    #[must_use]
+    pub fn serve(shard: &Shard, keyspace: usize, listeners: &[Rc<BoundListener>]) -> EarlyProbes {
+        let (io, connections) = (&shard.io, Rc::<Connections>::default());
+        let spawn = |bound: &Rc<BoundListener>| {
+            let context = ListenerContext {
+                service: Rc::new(NoGrpc),
+                web: Some(HttpServer::new(io, Rc::new(Starting))),
+                http2: http2_limits(&shard.settings.config),
+                share: BudgetShare::new(ADMIN_BUDGET_BYTES),
+                message_bytes_max: message_bytes_max(0),
+            };
+            let placement = Placement {
+                keyspace,
+                open_max: ADMIN_CONNECTIONS_MAX,
+                local: connections.clone(),
+                home: Home::new(io, context.service.clone(), Rc::new(RpcMetrics::new(false))),
+                home_min: 0,
+                remote_shards: Vec::new(),
+                next: Cell::new(0),
+            };
+            let handshakes = shard.settings.handshakes.clone();
+            let accepting = accept(io.clone(), bound.clone(), context, placement, handshakes);
+            let delay = io.sleep(EARLY_PROBES_DELAY);
+            io.spawn("early-probes", async move {
+                delay.await;
+                accepting.await;
+            })
+        };
+        EarlyProbes { tasks: listeners.iter().map(spawn).collect(), connections }
+    }
+}
+
+impl Drop for EarlyProbes {
+    fn drop(&mut self) {
+        self.tasks.iter().for_each(TaskHandle::abort);
+        self.connections.close();
+    }
+}
+
+/// The process is alive, and can say nothing else yet.
+struct Starting;
+
+impl Handler for Starting {
+    async fn handle(&self, request: &Request) -> Response {
+        match request.path.as_str() {
+            "/livez" if request.method == "GET" => Response::plain(200, "ok\n"),
+            "/livez" => Response::wrong_method("GET"),
+            _ => Response::plain(503, STARTING),
+        }
+    }
+}
