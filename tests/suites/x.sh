@@ -6,13 +6,13 @@ source tests/suites/needs.sh
 source tests/suites/tier.sh
 
 SUITES=(unit lint sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
-    admin cluster failover tls rotation upgrade libraries patroni powercut seccomp keyspaces controlplane
-    kubeha kubeadm figures)
+    admin cluster failover tls monitoring rotation upgrade libraries patroni powercut seccomp keyspaces
+    controlplane kubeha kubeadm figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
 QUICK_SUITES=(unit lint sim compare client compat package h2spec hostile badinput corruption crash admin
-    cluster failover tls)
+    cluster failover tls monitoring)
 # What only one suite needs, and set-up installs only for it.
-declare -A NEEDS_OF=([libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb)
+declare -A NEEDS_OF=([package]=jq [monitoring]=jq [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb)
 RESULTS=${RESULTS_DIR:-target/results}
 BIN=target/server/ringbolt
 

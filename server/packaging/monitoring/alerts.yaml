@@ -1,0 +1,163 @@
+# Prometheus alert rules for Ringbolt. Use one scrape job for each cluster and keyspace, with "etcd"
+# or "ringbolt" in its name.
+groups:
+  - name: ringbolt-availability
+    rules:
+      - alert: RingboltMemberDown
+        expr: up{job=~".*(etcd|ringbolt).*"} == 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer scrapes."
+          description: Read its log, and start it again or replace it.
+
+      - alert: RingboltQuorumDown
+        expr: avg by (job) (up{job=~".*(etcd|ringbolt).*"}) <= 0.5
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "At least half of the members of {{ $labels.job }} do not answer scrapes."
+          description: Writes and linearizable reads need more than half of the voters.
+
+      - alert: RingboltNoLeader
+        expr: etcd_server_has_leader{job=~".*(etcd|ringbolt).*"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} knows no leader."
+          description: It reaches no quorum. Its log names the peers that it cannot connect to.
+
+      - alert: RingboltPeerUnreachable
+        expr: etcd_network_active_peers{job=~".*(etcd|ringbolt).*"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no connection to member {{ $labels.Remote }}."
+          description: If that member runs, check its peer URL, the firewall and both certificates.
+
+      - alert: RingboltFrequentLeaderChanges
+        expr: increase(etcd_server_leader_changes_seen_total{job=~".*(etcd|ringbolt).*"}[15m]) > 4
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} saw more than four new leaders in 15 minutes."
+          description: Look for restarts, a lack of CPU time, or packet loss between the members.
+
+      - alert: RingboltMemberRecovering
+        expr: ringbolt_member_recovering{job=~".*(etcd|ringbolt).*"} == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} may have lost data and does not vote."
+          description: The cluster tolerates one failure fewer. Start all other voters.
+
+      - alert: RingboltCallsFailing
+        expr: |
+          sum by (job, instance) (rate(grpc_server_handled_total{job=~".*(etcd|ringbolt).*",
+            grpc_type="unary", grpc_code=~"Unknown|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m]))
+          / sum by (job, instance) (rate(grpc_server_handled_total{job=~".*(etcd|ringbolt).*",
+            grpc_type="unary"}[5m]))
+          > 0.02
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.instance }} fail."
+          description: The dashboard shows the failed calls by method and status code.
+
+  - name: ringbolt-resources
+    rules:
+      - alert: RingboltAlarm
+        expr: max by (job, alarm_type) (etcd_debugging_server_alarms{job=~".*(etcd|ringbolt).*"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} refuses writes because of a {{ $labels.alarm_type }} alarm."
+          description: "Remove the cause, then run: etcdctl alarm disarm"
+
+      # A store without a quota reports -1.
+      - alert: RingboltQuotaNearlyFull
+        expr: |
+          etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|ringbolt).*"}
+          / etcd_server_quota_backend_bytes{job=~".*(etcd|ringbolt).*"}
+          > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
+          description: Compact the history, delete keys, or raise --quota-backend-bytes.
+
+      - alert: RingboltCallsRejected
+        expr: |
+          sum by (job, instance) (rate(grpc_server_handled_total{job=~".*(etcd|ringbolt).*",
+            grpc_code="ResourceExhausted"}[2m]))
+          > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejects calls for lack of resources."
+          description: The disk, the quota or the memory budget is full, or requests are too large.
+
+      - alert: RingboltMemoryBudgetFilling
+        expr: ringbolt_memory_fullest_ratio{job=~".*(etcd|ringbolt).*"} > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory budget."
+          description: Calls are rejected from 75 %. ringbolt_memory_held_bytes shows what holds it.
+
+      - alert: RingboltFileDescriptorsLow
+        expr: os_fd_used{job=~".*(etcd|ringbolt).*"} / os_fd_limit{job=~".*(etcd|ringbolt).*"} > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors."
+          description: New connections wait at the limit. Raise it, or find the client that leaks them.
+
+      - alert: RingboltSlowDisk
+        expr: |
+          histogram_quantile(0.99,
+            rate(etcd_disk_wal_fsync_duration_seconds_bucket{job=~".*(etcd|ringbolt).*"}[5m]))
+          > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "1 % of the WAL writes of {{ $labels.instance }} take over 100 ms."
+          description: Every write waits for the disk. Give the WAL a disk of its own with --wal-dir.
+
+      - alert: RingboltSlowPeer
+        expr: |
+          histogram_quantile(0.99,
+            rate(etcd_network_peer_round_trip_time_seconds_bucket{job=~".*(etcd|ringbolt).*"}[5m]))
+          > 0.2
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "1 % of the round trips from {{ $labels.instance }} to {{ $labels.To }} take over 200 ms."
+          description: The network is congested, or one of the two members lacks CPU time.
+
+  - name: ringbolt-configuration
+    rules:
+      # Lower both limits if certificates are issued for less than two months.
+      - alert: RingboltCertificateExpiring
+        expr: ringbolt_certificate_expiry_timestamp_seconds{job=~".*(etcd|ringbolt).*"} - time() < 14 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.subject }} in --{{ $labels.flag }} of {{ $labels.instance }} has under 14 days left."
+          description: "Renew it in {{ $labels.file }}. The server reads the file again without a restart."
+
+      - alert: RingboltCertificateExpiring
+        expr: ringbolt_certificate_expiry_timestamp_seconds{job=~".*(etcd|ringbolt).*"} - time() < 2 * 86400
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.subject }} in --{{ $labels.flag }} of {{ $labels.instance }} has under 2 days left."
+          description: "Renew it in {{ $labels.file }}. The server reads the file again without a restart."
+
+      - alert: RingboltWritesNotDurable
+        expr: ringbolt_writes_are_durable{job=~".*(etcd|ringbolt).*"} == 0
+        for: 5m
+        labels: {severity: info}
+        annotations:
+          summary: "{{ $labels.instance }} acknowledges writes that a power failure can lose."
+          description: Its fsync mode is not safe. Silence this alert where that is intended.

@@ -1,0 +1,104 @@
+# For `promtool test rules`: each alert fires when it should, and not on a short or harmless event.
+# The series start at the Unix epoch and have one sample a minute.
+rule_files: [../../server/packaging/monitoring/alerts.yaml]
+evaluation_interval: 1m
+tests:
+  - name: one member of three stops, then a second
+    interval: 1m
+    input_series:
+      - {series: 'up{job="etcd", instance="a"}', values: 1x20}
+      - {series: 'up{job="etcd", instance="b"}', values: 1x9 0x10}
+      - {series: 'up{job="etcd", instance="c"}', values: 0x20}
+      - {series: 'up{job="web", instance="d"}', values: 0x20}
+    alert_rule_test:
+      - {alertname: RingboltMemberDown, eval_time: 2m, exp_alerts: []}
+      - alertname: RingboltMemberDown
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {job: etcd, instance: c, severity: warning}
+            exp_annotations:
+              summary: c does not answer scrapes.
+              description: Read its log, and start it again or replace it.
+      - {alertname: RingboltQuorumDown, eval_time: 9m, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RingboltQuorumDown", alertstate="firing"})
+        eval_time: 12m
+        exp_samples: [{labels: '{job="etcd"}', value: 1}]
+
+  - name: a certificate runs out and is renewed
+    interval: 1m
+    input_series:
+      - series: 'ringbolt_certificate_expiry_timestamp_seconds{job="etcd", instance="a"}'
+        values: 174000x39 31536000x10 # two days and 20 minutes, then a year
+    promql_expr_test:
+      - expr: count by (severity) (ALERTS{alertname="RingboltCertificateExpiring", alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{labels: '{severity="warning"}', value: 1}]
+      - expr: count by (severity) (ALERTS{alertname="RingboltCertificateExpiring", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{severity="warning"}', value: 1}, {labels: '{severity="critical"}', value: 1}]
+      - {expr: ALERTS, eval_time: 45m, exp_samples: []}
+
+  - name: a healthy member without a quota
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_has_leader{job="etcd"}', values: 1x9 0 1x10}
+      - {series: 'etcd_network_active_peers{job="etcd"}', values: 1x7 0x3 1x10}
+      - {series: 'etcd_server_leader_changes_seen_total{job="etcd"}', values: 1x5 2 3 4x13}
+      - {series: 'ringbolt_member_recovering{job="etcd"}', values: 1x5 0x15}
+      - {series: 'grpc_server_handled_total{job="etcd", grpc_type="unary", grpc_code="OK"}', values: 0+100x20}
+      - {series: 'grpc_server_handled_total{job="etcd", grpc_type="unary", grpc_code="NotFound"}', values: 0+50x20}
+      - {series: 'grpc_server_handled_total{job="etcd", grpc_type="bidi_stream", grpc_code="Unavailable"}', values: 0+50x20}
+      - {series: 'grpc_server_handled_total{job="etcd", grpc_type="unary", grpc_code="ResourceExhausted"}', values: 0x5 1x15}
+      - {series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd"}', values: 900x20}
+      - {series: 'etcd_server_quota_backend_bytes{job="etcd"}', values: -1x20}
+      - {series: 'ringbolt_memory_fullest_ratio{job="etcd"}', values: 0.4x20}
+      - {series: 'os_fd_used{job="etcd"}', values: 700x20}
+      - {series: 'os_fd_limit{job="etcd"}', values: 1000x20}
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="etcd", le="0.064"}', values: 0+1000x20}
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="etcd", le="+Inf"}', values: 0+1001x20}
+      - {series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="etcd", le="0.1024"}', values: 0+60x20}
+      - {series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="etcd", le="+Inf"}', values: 0+60x20}
+      - {series: 'ringbolt_writes_are_durable{job="etcd"}', values: 1x20}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{alertstate="firing"}[20m])', eval_time: 20m, exp_samples: []}
+
+  - name: a member with every problem
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_has_leader{job="ringbolt"}', values: 0x20}
+      - {series: 'etcd_network_active_peers{job="ringbolt"}', values: 0x20}
+      - {series: 'etcd_server_leader_changes_seen_total{job="ringbolt"}', values: 0+1x20}
+      - {series: 'ringbolt_member_recovering{job="ringbolt"}', values: 1x20}
+      - {series: 'grpc_server_handled_total{job="ringbolt", grpc_type="unary", grpc_code="OK"}', values: 0+100x20}
+      - {series: 'grpc_server_handled_total{job="ringbolt", grpc_type="unary", grpc_code="Unavailable"}', values: 0+5x20}
+      - {series: 'grpc_server_handled_total{job="ringbolt", grpc_type="unary", grpc_code="ResourceExhausted"}', values: 0+1x20}
+      - {series: 'etcd_debugging_server_alarms{job="ringbolt", instance="a", alarm_type="NOSPACE"}', values: 1x20}
+      - {series: 'etcd_debugging_server_alarms{job="ringbolt", instance="b", alarm_type="NOSPACE"}', values: 1x20}
+      - {series: 'etcd_mvcc_db_total_size_in_bytes{job="ringbolt"}', values: 900x20}
+      - {series: 'etcd_server_quota_backend_bytes{job="ringbolt"}', values: 1000x20}
+      - {series: 'ringbolt_memory_fullest_ratio{job="ringbolt"}', values: 0.6x20}
+      - {series: 'os_fd_used{job="ringbolt"}', values: 900x20}
+      - {series: 'os_fd_limit{job="ringbolt"}', values: 1000x20}
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="ringbolt", le="0.128"}', values: 0+90x20}
+      - {series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="ringbolt", le="+Inf"}', values: 0+100x20}
+      - {series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="ringbolt", le="0.2048"}', values: 0+50x20}
+      - {series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="ringbolt", le="+Inf"}', values: 0+60x20}
+      - {series: 'ringbolt_writes_are_durable{job="ringbolt"}', values: 0x20}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="RingboltNoLeader"}', value: 1}
+          - {labels: '{alertname="RingboltPeerUnreachable"}', value: 1}
+          - {labels: '{alertname="RingboltFrequentLeaderChanges"}', value: 1}
+          - {labels: '{alertname="RingboltMemberRecovering"}', value: 1}
+          - {labels: '{alertname="RingboltCallsFailing"}', value: 1}
+          - {labels: '{alertname="RingboltAlarm"}', value: 1}
+          - {labels: '{alertname="RingboltQuotaNearlyFull"}', value: 1}
+          - {labels: '{alertname="RingboltCallsRejected"}', value: 1}
+          - {labels: '{alertname="RingboltMemoryBudgetFilling"}', value: 1}
+          - {labels: '{alertname="RingboltFileDescriptorsLow"}', value: 1}
+          - {labels: '{alertname="RingboltSlowDisk"}', value: 1}
+          - {labels: '{alertname="RingboltSlowPeer"}', value: 1}
+          - {labels: '{alertname="RingboltWritesNotDurable"}', value: 1}
