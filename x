@@ -6,7 +6,7 @@
 #   ./x test all       runs every suite at full length
 #   ./x test SUITE…    runs the named suites at full length (TIER=quick: as in the quick tier)
 #   ./x suites         lists the suites
-#   ./x package        builds a tarball and a .deb in target/package
+#   ./x package        builds a tarball, a .deb and a container image in target/package
 #   ./x setup          only installs what is missing
 #   ./x peers [NAME…]  builds the real peers (etcd, h2spec, kubernetes, kwok) in ~/.cache/ringbolt-peers/bin
 set -euo pipefail

@@ -1,9 +1,12 @@
 #!/usr/bin/env bash
-# Builds the tarball, the .deb and their checksums. Needs no root.
+# Builds the tarball, the .deb, the container image and their checksums. Needs no root.
 #
 #   BIN_DIR           folder that holds the three programs (default: build them with --release)
 #   OUT_DIR           folder for the results (default: target/package)
 #   MAINTAINER_EMAIL  address in the .deb (default: git's user.email, else the last commit's)
+#   IMAGE_REPOSITORY  the image is named IMAGE_REPOSITORY/etcd (default: localhost/ringbolt)
+#   LIBRARY_LICENSES  folder with the licences of glibc and libgcc, for an image built without dpkg
+#   PACKAGE_ARCH      x86_64 or aarch64 (default: this machine's); see target.sh
 #
 # The .deb is the tarball installed with PREFIX=/usr, so that the two cannot differ.
 set -euo pipefail
@@ -19,6 +22,9 @@ die() {
     exit 1
 }
 
+# shellcheck source=server/packaging/target.sh
+source "$HERE/target.sh"
+
 last_commit() { git -C "$ROOT" log -1 --format="$1" 2>/dev/null; } # last_commit FORMAT
 
 find_maintainer() { # sets MAINTAINER
@@ -32,13 +38,14 @@ find_programs() { # sets BIN_DIR, and builds the programs unless it was given
     local program
     if [ -z "${BIN_DIR:-}" ]; then
         cd "$ROOT"
-        cargo build --release --locked --bin ringbolt --bin ringbolt-bench --bin ringbolt-tuning
+        cargo build --release --locked ${CROSS:+--target "$TARGET"} "${PROGRAMS[@]/#/--bin=}"
         BIN_DIR=$(cargo metadata --format-version 1 --no-deps |
-            sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p')/release
+            sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p')${CROSS:+/$TARGET}/release
     fi
     for program in "${PROGRAMS[@]}"; do
         [ -x "$BIN_DIR/$program" ] ||
             die "$BIN_DIR/$program is missing; build it, or unset BIN_DIR for a release build"
+        check_machine "$BIN_DIR/$program"
     done
 }
 
@@ -48,18 +55,30 @@ stage_tarball() { # stage_tarball TREE
         "$share"/{zsh/site-functions,fish/vendor_completions.d}
     for program in "${PROGRAMS[@]}"; do
         binary=$tree/bin/$program
-        strip --strip-debug -o "$binary" "$BIN_DIR/$program"
+        "${CROSS}strip" --strip-debug -o "$binary" "$BIN_DIR/$program"
         chmod 0755 "$binary"
-        "$BIN_DIR/$program" man | gzip -9n >"$share/man/man1/$program.1.gz"
-        "$BIN_DIR/$program" completion bash >"$share/bash-completion/completions/$program"
-        "$BIN_DIR/$program" completion zsh >"$share/zsh/site-functions/_$program"
-        "$BIN_DIR/$program" completion fish >"$share/fish/vendor_completions.d/$program.fish"
+        run "$program" man | gzip -9n >"$share/man/man1/$program.1.gz"
+        run "$program" completion bash >"$share/bash-completion/completions/$program"
+        run "$program" completion zsh >"$share/zsh/site-functions/_$program"
+        run "$program" completion fish >"$share/fish/vendor_completions.d/$program.fish"
     done
     install -m 0755 "$HERE/install.sh" "$tree"
     install -m 0644 "$HERE/ringbolt.service.in" "$tree"
     install -D -m 0644 "$HERE/sysusers.conf" "$tree/lib/sysusers.d/ringbolt.conf"
     install -D -m 0644 -t "$share/doc/ringbolt/examples" "$HERE/ringbolt.yaml"
-    install -m 0644 "$ROOT/LICENSE" "$share/doc/ringbolt"
+    sed "s|@IMAGE_NAME@|$IMAGE_NAME|" "$HERE/static-pod.yaml.in" \
+        >"$share/doc/ringbolt/examples/static-pod.yaml"
+    install -D -m 0644 -t "$share/ringbolt/monitoring" "$HERE"/monitoring/{alerts.yaml,dashboard.json}
+    stage_licences "$share/doc/ringbolt"
+}
+
+stage_licences() { # stage_licences FOLDER
+    local rust
+    install -m 0644 "$ROOT/LICENSE" "$1"
+    bash "$HERE/notices.sh" "$TARGET" >"$1/THIRD-PARTY-NOTICES"
+    # rustup's toolchains have this file; those of distributions may not.
+    rust=$(rustc --print sysroot)/share/doc/rust/COPYRIGHT-library.html
+    [ ! -f "$rust" ] || install -m 0644 "$rust" "$1/THIRD-PARTY-RUST.html"
 }
 
 debian_depends() { # debian_depends BINARY...: from their libraries and glibc symbol versions
@@ -117,12 +136,16 @@ Description: key-value server that speaks the etcd v3 API
 TEXT
 }
 
-[ $# = 0 ] || die "there are no arguments; set BIN_DIR, OUT_DIR or MAINTAINER_EMAIL instead"
+[ $# = 0 ] || die "there are no arguments; set the variables that $0 lists"
+choose_target
 for tool in strip readelf; do
     command -v $tool >/dev/null || die "$tool is missing; install binutils"
 done
 DPKG_DEB=$(command -v dpkg-deb || true)
 [ -z "$DPKG_DEB" ] || find_maintainer
+IMAGE_REPOSITORY=${IMAGE_REPOSITORY:-localhost/ringbolt}
+[[ $IMAGE_REPOSITORY =~ ^[a-z0-9]([a-z0-9._-]*[a-z0-9])?(:[0-9]+)?(/[a-z0-9]([a-z0-9._-]*[a-z0-9])?)*$ ]] ||
+    die "IMAGE_REPOSITORY is '$IMAGE_REPOSITORY'; use HOST[:PORT][/PATH], in lower case"
 OUT_DIR=$(realpath -m "${OUT_DIR:-$ROOT/target/package}")
 mkdir -p "$OUT_DIR"
 # Not in OUT_DIR, whose set-group-ID bit or default ACL the packaged folders would inherit.
@@ -133,15 +156,12 @@ find_programs
 # File times come from the commit, so that the same programs give the same packages.
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(last_commit %ct || date +%s)}
 export SOURCE_DATE_EPOCH
-VERSION=$("$BIN_DIR/ringbolt" --version | sed -n 's/^ringbolt Version: //p')
+VERSION=$(run ringbolt --version | sed -n 's/^ringbolt Version: //p')
 [ -n "$VERSION" ] || die "$BIN_DIR/ringbolt --version names no version of Ringbolt; check BIN_DIR"
 DEB_VERSION=${VERSION/-/\~} # a pre-release must sort before its release
-machine=$(readelf --file-header "$BIN_DIR/ringbolt" | sed -n 's/^ *Machine: *//p')
-case $machine in
-    *X86-64) ARCH=x86_64 DEB_ARCH=amd64 ;;
-    AArch64) ARCH=aarch64 DEB_ARCH=arm64 ;;
-    *) die "the programs are built for '$machine'; packages exist for x86-64 and AArch64" ;;
-esac
+# kubeadm appends /etcd to the repository, and chooses etcd's flags by the version in the tag.
+ETCD_VERSION=$(run ringbolt --version | sed -n 's/^etcd Version: //p')
+IMAGE_NAME=$IMAGE_REPOSITORY/etcd:$ETCD_VERSION-ringbolt.$VERSION
 
 name=ringbolt-$VERSION-linux-$ARCH
 results=("$name.tar.gz")
@@ -153,7 +173,14 @@ if [ -n "$DPKG_DEB" ]; then
     stage_deb "$STAGE/$name" "$STAGE/deb"
     "$DPKG_DEB" --root-owner-group -Zgzip -z6 --build "$STAGE/deb" "$OUT_DIR/${results[1]}" >/dev/null
 else
-    echo "package: dpkg-deb is missing, so only the tarball is built; install dpkg for the .deb"
+    echo "package: dpkg-deb is missing, so no .deb is built; install dpkg"
+fi
+if [ -n "$DPKG_DEB" ] && [ -d /usr/share/common-licenses ] || [ -n "${LIBRARY_LICENSES:-}" ]; then
+    results+=("$name.oci.tar")
+    IMAGE_NAME=$IMAGE_NAME VERSION=$VERSION OCI_ARCH=$DEB_ARCH LINKER=$LINKER \
+        bash "$HERE/image.sh" "$STAGE/$name" "$OUT_DIR/$name.oci.tar"
+else
+    echo "package: no image is built; set LIBRARY_LICENSES to a folder with the licences of glibc and libgcc"
 fi
 (cd "$OUT_DIR" && sha256sum "${results[@]}" >SHA256SUMS)
 for result in "${results[@]}" SHA256SUMS; do

@@ -6,9 +6,10 @@
 name: one
 data-dir: /var/lib/ringbolt
 
-# There is no TLS and no authentication: every client that reaches a listener has full access,
-# and every local user reaches 127.0.0.1. To serve other machines, add an address of a private
-# network to listen-client-urls and make it the only one in advertise-client-urls.
+# These listeners have no TLS: until authentication is enabled, every client that reaches one has
+# full access, and every local user reaches 127.0.0.1. To serve other machines, set cert-file,
+# key-file, trusted-ca-file and client-cert-auth under client-transport-security, add an https
+# address to listen-client-urls and make it the only one in advertise-client-urls.
 # An etcd on this machine uses the same two ports: stop it, or choose others here.
 listen-client-urls: http://127.0.0.1:2379,unix:///run/ringbolt/client.sock
 advertise-client-urls: http://127.0.0.1:2379

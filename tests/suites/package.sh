@@ -2,9 +2,10 @@
 # Builds the tarball and the .deb, installs each into a private root, and serves etcdctl with the
 # unit's own command line and the sample configuration. Needs no root and changes nothing outside
 # the work directory. BIN_DIR names programs that are already built; see server/packaging/build.sh.
+# tests/package/image.sh checks the container image.
 set -euo pipefail
 source tests/suites/lib.sh
-need strip readelf
+need strip readelf curl jq openssl
 peers etcd
 
 PROGRAMS=(ringbolt ringbolt-bench ringbolt-tuning)
@@ -40,6 +41,7 @@ check_service() { # check_service ROOT PREFIX CONFIG
     start_unit "$@"
     same "put over TCP" OK "$("$ETCDCTL" --endpoints="$tcp" put by-tcp one)"
     same "put over the socket" OK "$("$ETCDCTL" --endpoints="$socket" put by-socket two)"
+    MAINPID=$SERVER_PID sh -c "$(sed -n 's/^ExecReload=//p' "$root$2/lib/systemd/system/ringbolt.service")"
     same "get over the socket" one "$(get "$socket" by-tcp)"
     same "get over TCP" two "$(get "$tcp" by-socket)"
     same "mode of the socket" 600 "$(stat -c %a "${socket#unix://}")"
@@ -61,6 +63,12 @@ check_files() { # check_files PREFIX_DIRECTORY ZSH_FOLDER
         done
     done
     cmp LICENSE "$prefix/share/doc/ringbolt/LICENSE"
+    for file in alerts.yaml dashboard.json; do
+        cmp "server/packaging/monitoring/$file" "$prefix/share/ringbolt/monitoring/$file"
+    done
+    for file in '^rustls 0\.' '^    aws-lc/LICENSE: text ' 'Permission is hereby granted'; do
+        grep -q "$file" "$prefix/share/doc/ringbolt/THIRD-PARTY-NOTICES" || fail "the notices lack '$file'"
+    done
     grep -q '^u ringbolt ' "$prefix/lib/sysusers.d/ringbolt.conf" || fail "no user is declared"
     grep -qx User=ringbolt "$prefix/lib/systemd/system/ringbolt.service" || fail "the unit has no user"
 }
@@ -194,4 +202,15 @@ if has dpkg-deb && has dpkg; then
     echo "the .deb installs, serves, upgrades, and keeps its data at a purge"
 else
     not_checked "the .deb: dpkg is missing"
+fi
+if compgen -G "$OUT/*.oci.tar" >/dev/null; then
+    CLIENT_PORT=$CLIENT_PORT bash tests/package/image.sh "$OUT"/*.oci.tar \
+        "$WORK"/ringbolt-*/share/doc/ringbolt/examples/static-pod.yaml
+else
+    not_checked "the image: the licences of its libraries are not known"
+fi
+if ! is_quick; then
+    OUT_DIR=$WORK/again bash server/packaging/build.sh >/dev/null
+    diff "$OUT/SHA256SUMS" "$WORK/again/SHA256SUMS" || fail "a second run gives other packages"
+    echo "a second run gives the same bytes"
 fi

@@ -1,0 +1,192 @@
+#!/usr/bin/env bash
+# Builds the container image, without a base image or a container tool. build.sh calls it.
+#   image.sh TREE OUTPUT      TREE is the tarball's content
+#
+# OUTPUT is a tar file of an OCI image layout. It also has the manifest.json of `docker save`, which
+# Docker needs unless it uses containerd's image store. The same input gives the same bytes.
+#
+#   IMAGE_NAME, VERSION, OCI_ARCH, SOURCE_DATE_EPOCH   what the image says about itself
+#   LINKER             the C compiler that linked the server; it finds the shared libraries
+#   LIBRARY_LICENSES   a folder with the licences of these libraries (default: ask dpkg)
+set -euo pipefail
+umask 022
+export LC_ALL=C
+
+[ $# = 2 ] || { echo "usage: image.sh TREE OUTPUT; ./x package runs it" >&2; exit 2; }
+TREE=$1 OUTPUT=$2
+: "${IMAGE_NAME:?}" "${VERSION:?}" "${OCI_ARCH:?}" "${SOURCE_DATE_EPOCH:?}" "${LINKER:?}"
+# glibc before 2.34 loads these to read /etc/hosts and /etc/passwd and to ask DNS.
+NSS_MODULES=(libnss_files.so.2 libnss_dns.so.2)
+MEDIA_TYPE=application/vnd.oci.image
+STAGE=$(mktemp -d)
+trap 'rm -rf "$STAGE"' EXIT
+ROOTFS=$STAGE/rootfs LAYOUT=$STAGE/layout
+LIBRARIES=() # where the bundled libraries came from
+
+die() {
+    echo "package: $*" >&2
+    exit 1
+}
+
+find_library() { # find_library NAME: prints its path, or fails
+    local path
+    path=$("$LINKER" -print-file-name="$1")
+    [[ $path == /* ]] && realpath -e "$path"
+}
+
+add_needed() { # add_needed ELF_FILE: the libraries that it needs, and theirs
+    local names name
+    names=$(readelf --dynamic "$1" | sed -n 's/.*(NEEDED).*\[\(.*\)\]/\1/p')
+    for name in $names; do add_library "$name"; done
+}
+
+add_library() { # add_library NAME
+    local path
+    [ ! -e "$ROOTFS/usr/lib/$1" ] || return 0
+    path=$(find_library "$1") || die "$LINKER does not find $1, which the image needs; install it"
+    install -m 0755 "$path" "$ROOTFS/usr/lib/$1"
+    LIBRARIES+=("$path")
+    add_needed "$path"
+}
+
+add_server() {
+    local server=$ROOTFS/usr/local/bin/ringbolt loader module
+    install -D -m 0755 "$TREE/bin/ringbolt" "$server"
+    ln -s ringbolt "$ROOTFS/usr/local/bin/etcd"
+    # Each distribution's loader searches at least one of these folders without a cache.
+    mkdir "$ROOTFS/usr/lib"
+    ln -s usr/lib "$ROOTFS/lib"
+    ln -s usr/lib "$ROOTFS/lib64"
+    ln -s lib "$ROOTFS/usr/lib64"
+    loader=$(readelf --program-headers "$server" | sed -n 's/.*program interpreter: \(.*\)\]/\1/p')
+    [[ $loader =~ ^(/usr)?/lib(64)?/[^/]+$ ]] ||
+        die "the server's loader is '$loader', not one in /lib or /lib64; build for a *-linux-gnu target"
+    add_library "${loader##*/}"
+    add_needed "$server"
+    for module in "${NSS_MODULES[@]}"; do
+        if find_library "$module" >/dev/null; then add_library "$module"; fi
+    done
+}
+
+add_system_files() { # a container runtime mounts its own /etc/hosts and /etc/resolv.conf
+    mkdir -p "$ROOTFS"/{dev,etc,proc,run,sys,var/lib}
+    mkdir -m 1777 "$ROOTFS/tmp"
+    mkdir -m 0700 "$ROOTFS/var/lib/etcd"
+    printf '%s\n' 'passwd: files' 'group: files' 'hosts: files dns' >"$ROOTFS/etc/nsswitch.conf"
+    printf '%s\n' '127.0.0.1 localhost' '::1 localhost' >"$ROOTFS/etc/hosts"
+    echo 'multi on' >"$ROOTFS/etc/host.conf" # all addresses of a name in /etc/hosts, not the first
+    echo 'root:x:0:0:root:/:/sbin/nologin' >"$ROOTFS/etc/passwd"
+    echo 'root:x:0:' >"$ROOTFS/etc/group"
+}
+
+debian_packages() { # those of the libraries. dpkg may know /usr/lib/NAME as /lib/NAME.
+    local owners path
+    owners=$(dpkg-query --search "${LIBRARIES[@]}" "${LIBRARIES[@]#/usr}" 2>/dev/null) || true
+    for path in "${LIBRARIES[@]}"; do
+        grep -m 1 -F -e ": $path" -e ": ${path#/usr}" <<<"$owners" | cut -d ' ' -f 1 | sed 's/:$//' ||
+            die "no package owns $path; set LIBRARY_LICENSES to a folder with the libraries' licences"
+    done | sort -u
+}
+
+add_licences() {
+    local doc=$ROOTFS/usr/share/doc packages package
+    install -D -m 0644 -t "$doc/ringbolt" "$TREE"/share/doc/ringbolt/{LICENSE,THIRD-PARTY-*}
+    if [ -n "${LIBRARY_LICENSES:-}" ]; then
+        cp -RL --no-preserve=mode "$LIBRARY_LICENSES" "$doc/libraries"
+        return
+    fi
+    packages=$(debian_packages)
+    for package in $packages; do
+        install -D -m 0644 -t "$doc/${package%:*}" "/usr/share/doc/${package%:*}/copyright"
+        # The GPL and the LGPL ask that the source of these exact files can be found.
+        dpkg-query --show --showformat='Source package: ${source:Package} ${source:Version}\n' \
+            "$package" >"$doc/${package%:*}/source"
+    done
+    # The copyright files refer to these texts.
+    install -D -m 0644 -t "$ROOTFS/usr/share/common-licenses" /usr/share/common-licenses/{,L}GPL*
+}
+
+archive() { # archive FOLDER: its content as a tar stream
+    (cd "$1" && tar --format=ustar --sort=name --owner=0 --group=0 --numeric-owner \
+        --mtime="@$SOURCE_DATE_EPOCH" -c -- *)
+}
+
+sha256() { sha256sum | cut -d ' ' -f 1; }
+
+add_blob() { # stores its input, and prints the hash that names it
+    local hash
+    hash=$(tee "$STAGE/blob" | sha256)
+    mv "$STAGE/blob" "$LAYOUT/blobs/sha256/$hash"
+    echo "$hash"
+}
+
+descriptor() { # descriptor KIND HASH: the fields that refer to a blob
+    printf '"mediaType": "%s", "digest": "sha256:%s", "size": %d' \
+        "$MEDIA_TYPE.$1" "$2" "$(stat -c %s "$LAYOUT/blobs/sha256/$2")"
+}
+
+# As in etcd's image there is no entry point, so a pod's command and `docker run` can name `etcd`.
+image_config() { # image_config HASH_OF_THE_UNCOMPRESSED_LAYER
+    local created
+    created=$(date -u -d "@$SOURCE_DATE_EPOCH" +%FT%TZ)
+    cat <<JSON
+{
+  "created": "$created",
+  "architecture": "$OCI_ARCH",
+  "os": "linux",
+  "config": {
+    "Env": ["PATH=/usr/local/bin"],
+    "Cmd": ["etcd"],
+    "WorkingDir": "/var/lib/etcd",
+    "ExposedPorts": {"2379/tcp": {}, "2380/tcp": {}},
+    "Labels": {
+      "org.opencontainers.image.title": "Ringbolt",
+      "org.opencontainers.image.version": "$VERSION"
+    }
+  },
+  "rootfs": {"type": "layers", "diff_ids": ["sha256:$1"]},
+  "history": [{"created": "$created", "created_by": "./x package"}]
+}
+JSON
+}
+
+write_layout() {
+    local layer config manifest
+    mkdir -p "$LAYOUT/blobs/sha256"
+    archive "$ROOTFS" >"$STAGE/layer.tar"
+    layer=$(gzip -n <"$STAGE/layer.tar" | add_blob)
+    config=$(image_config "$(sha256 <"$STAGE/layer.tar")" | add_blob)
+    manifest=$(add_blob <<JSON
+{
+  "schemaVersion": 2,
+  "mediaType": "$MEDIA_TYPE.manifest.v1+json",
+  "config": {$(descriptor config.v1+json "$config")},
+  "layers": [{$(descriptor layer.v1.tar+gzip "$layer")}]
+}
+JSON
+    )
+    echo '{"imageLayoutVersion": "1.0.0"}' >"$LAYOUT/oci-layout"
+    cat >"$LAYOUT/index.json" <<JSON
+{
+  "schemaVersion": 2,
+  "mediaType": "$MEDIA_TYPE.index.v1+json",
+  "manifests": [{
+    $(descriptor manifest.v1+json "$manifest"),
+    "platform": {"architecture": "$OCI_ARCH", "os": "linux"},
+    "annotations": {
+      "io.containerd.image.name": "$IMAGE_NAME",
+      "org.opencontainers.image.ref.name": "$IMAGE_NAME"
+    }
+  }]
+}
+JSON
+    cat >"$LAYOUT/manifest.json" <<JSON
+[{"Config": "blobs/sha256/$config", "RepoTags": ["$IMAGE_NAME"], "Layers": ["blobs/sha256/$layer"]}]
+JSON
+}
+
+add_server
+add_system_files
+add_licences
+write_layout
+archive "$LAYOUT" >"$OUTPUT"

@@ -1,0 +1,132 @@
+#!/usr/bin/env bash
+# Part of the suite `package`: unpacks the image as a runtime would, and serves TLS from it in a
+# chroot, with the static pod's command line and as a cluster whose peers have host names.
+#   image.sh IMAGE STATIC_POD
+# shellcheck disable=SC2016 # jq has variables too
+set -euo pipefail
+source tests/suites/lib.sh
+need curl jq openssl
+peers etcd
+source tests/suites/members.sh
+source tests/suites/pki.sh
+
+IMAGE=$1 POD=$2
+LAYOUT=$WORK/layout ROOTFS=$WORK/rootfs
+PKI_INSIDE=/etc/kubernetes/pki/etcd
+PKI=$ROOTFS$PKI_INSIDE
+CLIENT_SCHEME=https
+
+blob() { # blob JSON_FILE FILTER: the path of the blob that this descriptor names, once it is verified
+    local digest size path
+    read -r digest size < <(jq -r "$2 | \"\(.digest) \(.size)\"" "$1")
+    path=$LAYOUT/blobs/${digest/://}
+    [ "sha256:$(sha256sum <"$path" | cut -d ' ' -f 1) $(stat -c %s "$path")" = "$digest $size" ] ||
+        fail "$2 of $1 does not match its blob"
+    echo "$path"
+}
+
+expect_json() { jq -e "${@:2}" "$1" >/dev/null || fail "$1 does not satisfy: ${*: -1}"; } # FILE [OPTION...] FILTER
+
+unpack() { # sets CONFIG
+    local manifest layer name
+    mkdir "$LAYOUT" "$ROOTFS"
+    tar -C "$LAYOUT" -xf "$IMAGE"
+    expect_json "$LAYOUT/oci-layout" '.imageLayoutVersion == "1.0.0"'
+    manifest=$(blob "$LAYOUT/index.json" '.manifests[0]')
+    CONFIG=$(blob "$manifest" .config)
+    layer=$(blob "$manifest" '.layers[0]')
+    gzip -dc "$layer" >"$WORK/layer.tar"
+    expect_json "$CONFIG" --arg hash "$(sha256sum <"$WORK/layer.tar" | cut -d ' ' -f 1)" \
+        '.rootfs.diff_ids == ["sha256:" + $hash] and .config.Entrypoint == null'
+    name=$(sed -n 's/^ *image: //p' "$POD")
+    expect_json "$LAYOUT/index.json" --arg name "$name" '[.manifests[].annotations[]] == [$name, $name]'
+    expect_json "$LAYOUT/manifest.json" --arg name "$name" --arg config "${CONFIG#"$LAYOUT"/}" \
+        --arg layer "${layer#"$LAYOUT"/}" '. == [{Config: $config, RepoTags: [$name], Layers: [$layer]}]'
+    tar -C "$ROOTFS" -xpf "$WORK/layer.tar"
+}
+
+check_files() {
+    local file
+    [ "$(stat -c %a "$ROOTFS/tmp")" = 1777 ] || fail "the image has no /tmp for every user"
+    for file in LICENSE THIRD-PARTY-NOTICES; do
+        [ -s "$ROOTFS/usr/share/doc/ringbolt/$file" ] || fail "the image lacks $file"
+    done
+    grep -rqi 'Lesser General Public' "$ROOTFS/usr/share/doc" --exclude-dir=ringbolt ||
+        fail "the image lacks the licence of glibc"
+}
+
+# Sets BIN to a script that runs a command of the image. It has only the image's environment, and
+# io_uring is blocked as by a runtime's default seccomp profile.
+find_way_in() {
+    local unshare enter
+    unshare=$(command -v unshare) || return
+    BIN=$WORK/enter
+    for enter in "$unshare" "$unshare --map-root-user"; do
+        $enter --root=/ true 2>/dev/null || continue
+        cat >"$BIN" <<SCRIPT
+#!/usr/bin/env bash
+exec perl ${PWD@Q}/tests/suites/without-io-uring.pl env -i $(jq -r '.config.Env | @sh' "$CONFIG") \\
+    $enter --root=${ROOTFS@Q} --wd=$(jq -r .config.WorkingDir "$CONFIG") "\${COMMAND:-etcd}" "\$@"
+SCRIPT
+        chmod +x "$BIN"
+        return
+    done
+    return 1
+}
+
+make_certificates() { # with kubeadm's file names
+    pki_ca "$PKI" ca
+    pki_cert "$PKI" ca server server IP:127.0.0.1,IP:127.0.0.2
+    pki_cert "$PKI" ca peer peer IP:127.0.0.2,DNS:m1.test,DNS:m2.test,DNS:m3.test
+    pki_cert "$PKI" ca client client ''
+    export ETCDCTL_CACERT=$PKI/ca.crt ETCDCTL_CERT=$PKI/client.crt ETCDCTL_KEY=$PKI/client.key
+}
+
+peer_url() { echo "https://m$1.test:$(peer_port "$1")"; }
+
+check_static_pod() { # as member 4, with our ports for etcd's three
+    local command probes probe port=$((CLIENT_PORT + 8))
+    sed -e 's/NODE_NAME/m4/g; s/NODE_ADDRESS/127.0.0.2/g' -e "s/\b2379\b/$port/g" \
+        -e "s/\b2380\b/$((port + 1))/g" -e "s/\b2381\b/$CLIENT_PORT/g" "$POD" >"$WORK/pod"
+    mapfile -t command < <(sed -n '/^ *command:/,/^ *resources:/s/^ *- //p' "$WORK/pod")
+    COMMAND=${command[0]} spawn 4 "$BIN" "${command[@]:1}"
+    await_ready 4
+    probes=$(sed -n 's|.*httpGet: {host: \(.*\), port: \(.*\), path: \(.*\)}|http://\1:\2\3|p' "$WORK/pod")
+    [ "$(wc -l <<<"$probes")" = 3 ] || fail "the pod has not three probes: $probes"
+    for probe in $probes; do wait_for "$PATIENCE" "$probe" curl -fsS "$probe"; done
+    put 4 pod yes
+    expect_value 4 pod yes
+    ! curl -fsS --cacert "$PKI/ca.crt" "$(client_url 4)/version" 2>/dev/null ||
+        fail "the pod serves a client without a certificate"
+    grep -q '"io-engine":"epoll"' "$WORK/m4/log" || fail "the server did not fall back to epoll"
+    stop_members 4
+    [ -d "$ROOTFS/var/lib/etcd/keyspaces" ] || fail "the pod's data is not in its volume"
+}
+
+check_cluster() { # the names exist only inside
+    local n
+    echo '127.0.0.1 m1.test m2.test m3.test' >>"$ROOTFS/etc/hosts"
+    FLAGS=(--data-dir='/var/lib/m{n}' --cert-file="$PKI_INSIDE/server.crt" --key-file="$PKI_INSIDE/server.key"
+        --trusted-ca-file="$PKI_INSIDE/ca.crt" --client-cert-auth --peer-cert-file="$PKI_INSIDE/peer.crt"
+        --peer-key-file="$PKI_INSIDE/peer.key" --peer-trusted-ca-file="$PKI_INSIDE/ca.crt"
+        --peer-client-cert-auth --initial-cluster="$(initial_cluster 1 2 3)")
+    for n in 1 2 3; do launch $n --listen-peer-urls="https://127.0.0.1:$(peer_port $n)"; done
+    await_ready 1 2 3
+    put 1 cluster yes
+    expect_same_contents 1 2 3
+    expect_value 3 cluster yes
+    stop_members 1 2 3
+}
+
+unpack
+check_files
+echo "the image's digests match, and it holds its licences"
+if ! find_way_in; then
+    not_checked "serving from the image: a chroot needs unshare, and root or user namespaces"
+    exit
+fi
+[[ $(COMMAND=ringbolt "$BIN" --version) == 'ringbolt Version'* ]] || fail "ringbolt does not run in the image"
+make_certificates
+check_static_pod
+check_cluster
+echo "the image serves TLS: with the static pod's command, and as a cluster of named peers"
