@@ -12,7 +12,7 @@ SUITES=(unit lint sim planted compare client compat package install h2spec hosti
 QUICK_SUITES=(unit lint sim compare client compat package h2spec hostile badinput corruption crash admin
     cluster failover tls monitoring)
 # What only one suite needs, and set-up installs only for it.
-declare -A NEEDS_OF=([package]=jq [monitoring]=jq [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb)
+declare -A NEEDS_OF=([libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb)
 RESULTS=${RESULTS_DIR:-target/results}
 BIN=target/server/ringbolt
 
@@ -37,7 +37,7 @@ setup() { # what a build needs
 setup_tests() { # setup_tests [SUITE...]: what suites need beyond that; one whose needs are not met says so
     local missing name
     missing=$(packages_of curl openssl g++ perl mkfs.ext4 mkfs.xfs setpriv mount etcdctl shellcheck man xz \
-        python3-venv node npm)
+        jq python3-venv node npm)
     for name in "$@"; do
         # shellcheck disable=SC2086
         missing="$missing $(packages_of ${NEEDS_OF[$name]:-})"
