@@ -162,7 +162,7 @@ fn prepare(server: &Server) -> [String; 2] {
     })
 }
 
-/// What root sees of the keys and their history, the leases, members and alarms, and the auth store.
+/// What root sees of the key history, the leases, the members, the alarms and the auth store.
 fn contents(server: &Server, root: &str) -> [Value; 5] {
     [
         "maintenance/hashkv",
