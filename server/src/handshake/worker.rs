@@ -14,8 +14,9 @@ use rustls::ServerConnection;
 use super::address::Lookups;
 use super::counts::Kind;
 use super::limits::{
-    ALERT_LINGER, CLIENT_HELLO_TIME_MAX, HANDSHAKE_TIME_MAX, INPUT_BYTES_MAX,
-    INPUT_CROWDED_BYTES_MAX, PEEK_PAUSE_MAX, PEEK_PAUSE_MIN, PEER_HELLO_TIME_MAX, REPLY_TIME_MAX,
+    ALERT_LINGER, CLIENT_HELLO_TIME_MAX, CLIENT_REPLY_TIME_MAX, HANDSHAKE_TIME_MAX,
+    INPUT_BYTES_MAX, INPUT_CROWDED_BYTES_MAX, PEEK_PAUSE_MAX, PEEK_PAUSE_MIN, PEER_HELLO_TIME_MAX,
+    PEER_REPLY_TIME_MAX,
 };
 use crate::rpc::ClientInfo;
 use crate::socket::{Session, describe};
@@ -134,8 +135,9 @@ impl Worker {
         };
         let outcome = until_cancelled(io.sleep_until(deadline), steps).await;
         if let Err(cause) = outcome.unwrap_or_else(|| Err(TOO_SLOW.to_owned())) {
-            send_alert(io, &stream, &mut session).await;
-            return rejected(client, session.server_name(), cause);
+            let outcome = rejected(client, session.server_name(), cause);
+            send_alert(io, &stream, session).await;
+            return outcome;
         }
         kind.count(true);
         if exchange.read_route(&stream, &mut session).await.is_none() {
@@ -173,7 +175,7 @@ impl Exchange<'_> {
             let flight = session.take_output();
             if !flight.is_empty() {
                 stream.write(flight).await.map_err(|_| CLOSED)?;
-                self.turn = (self.io.now(), REPLY_TIME_MAX);
+                self.await_reply();
             }
             if !session.is_handshaking() {
                 return Ok(());
@@ -188,7 +190,7 @@ impl Exchange<'_> {
 
     /// Reads until the session has the plaintext that the listener needs for routing.
     async fn read_route(&mut self, stream: &Stream, session: &mut Session) -> Option<()> {
-        self.turn = (self.io.now(), REPLY_TIME_MAX);
+        self.await_reply();
         while !(self.port.rules.can_route)(session.plaintext()) {
             if session.is_closed() || self.io.now() >= self.deadline {
                 return None;
@@ -235,6 +237,15 @@ impl Exchange<'_> {
         }
     }
 
+    /// Starts the client's next turn.
+    fn await_reply(&mut self) {
+        let patience = match self.port.rules.side {
+            Side::Client => CLIENT_REPLY_TIME_MAX,
+            Side::Peer => PEER_REPLY_TIME_MAX,
+        };
+        self.turn = (self.io.now(), patience);
+    }
+
     fn is_crowded(&self) -> bool {
         self.port.is_crowded.load(Ordering::Relaxed)
     }
@@ -242,9 +253,10 @@ impl Exchange<'_> {
 
 /// Sends the session's alert, or close_notify. Then it discards input for a moment, because closing
 /// a socket with unread input resets the connection, which can destroy the alert.
-async fn send_alert(io: &Io, stream: &Stream, session: &mut Session) {
+async fn send_alert(io: &Io, stream: &Stream, mut session: Box<Session>) {
     session.close();
     stream.write_without_waiting(session.take_output());
+    drop(session);
     let drain = async { while let (Ok(1..), _) = stream.read(Vec::new()).await {} };
     let _closed_or_not = io.timeout(ALERT_LINGER, drain).await;
 }

@@ -6,6 +6,8 @@ use crate::limits::OUTPUT_PENDING_BYTES_MAX;
 pub const ENCRYPT_BYTES_MAX: usize = 320 * 1024;
 /// Most plaintext in one record. Source: RFC 8446 §5.1.
 pub const RECORD_BYTES_MAX: usize = 16 * 1024;
+/// Most bytes that a record adds to its plaintext without padding: AES-GCM in TLS 1.2.
+pub const RECORD_OVERHEAD_BYTES_MAX: usize = 29;
 /// The size of rustls's receive buffer while it holds no incomplete record.
 pub const RECEIVE_BUFFER_BYTES: usize = 4 * 1024;
 /// Most incomplete input that rustls buffers: one handshake message.

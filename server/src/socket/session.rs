@@ -7,14 +7,17 @@ use bytes::{Buf, Bytes};
 use rustls::Connection;
 use rustls::pki_types::CertificateDer;
 
-use super::limits::{ENCRYPT_BYTES_MAX, INCOMPLETE_BYTES_MAX, RECEIVE_BUFFER_BYTES, SESSION_BYTES};
+use super::limits::{
+    ENCRYPT_BYTES_MAX, INCOMPLETE_BYTES_MAX, RECEIVE_BUFFER_BYTES, RECORD_OVERHEAD_BYTES_MAX,
+    SESSION_BYTES,
+};
 
 /// One side of a TLS connection. It can move between threads.
 pub struct Session {
     connection: Connection,
     /// Decrypted bytes that nobody has taken yet.
     plaintext: Vec<u8>,
-    /// An upper bound of the received bytes that do not form a whole record or message yet.
+    /// An estimate of the received bytes that do not form a whole record or message yet.
     incomplete_bytes: usize,
     is_closed: bool,
 }
@@ -57,7 +60,7 @@ impl Session {
     /// The connection has failed. The plaintext before the error remains readable, and
     /// [`Session::take_output`] may have an alert for the other side.
     pub fn receive(&mut self, mut input: &[u8]) -> Result<(), rustls::Error> {
-        let (input_bytes, before) = (input.len(), self.plaintext.len());
+        let (input_bytes, mut decrypted_bytes) = (input.len(), 0);
         let expected_bytes = self.incomplete_bytes + input_bytes;
         while !input.is_empty() && !self.is_closed {
             // Reading from a slice fails only if rustls's buffer is full.
@@ -71,17 +74,19 @@ impl Session {
                     self.is_closed = true;
                     break;
                 }
-                if self.plaintext.len() == before {
+                if decrypted_bytes == 0 {
                     self.plaintext.reserve(expected_bytes);
                 }
                 self.plaintext.extend_from_slice(record);
                 reader.consume(size);
+                decrypted_bytes += size + RECORD_OVERHEAD_BYTES_MAX;
             }
             outcome?;
         }
-        self.incomplete_bytes = match self.plaintext.len() - before {
+        self.incomplete_bytes = match decrypted_bytes {
             0 => expected_bytes.min(INCOMPLETE_BYTES_MAX),
-            decrypted => expected_bytes.saturating_sub(decrypted).min(input_bytes),
+            // A record has ended within this input, so only bytes of this input can be left.
+            _ => expected_bytes.saturating_sub(decrypted_bytes).min(input_bytes),
         };
         if expected_bytes > RECEIVE_BUFFER_BYTES {
             // rustls shrinks its buffer only at the start of a read, and the next may be far off.

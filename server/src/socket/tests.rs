@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ringbolt_io::net::ListenOptions;
 use ringbolt_io::{Address, Engine, Executor, Io, make_driver, process};
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::version::{TLS12, TLS13};
 use rustls::{
@@ -25,11 +26,13 @@ const RECORD_OVERHEAD_BYTES: usize = 22;
 fn sessions(version: &'static SupportedProtocolVersion) -> (Box<Session>, ClientConnection) {
     let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
-    let server = ServerConfig::builder().with_no_client_auth();
+    let server = ServerConfig::builder_with_provider(default_provider().into());
+    let server = server.with_protocol_versions(&[version]).unwrap().with_no_client_auth();
     let server = server.with_single_cert(vec![own.cert.der().clone()], key).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(own.cert.der().clone()).unwrap();
-    let client = ClientConfig::builder_with_protocol_versions(&[version]);
+    let client = ClientConfig::builder_with_provider(default_provider().into());
+    let client = client.with_protocol_versions(&[version]).unwrap();
     let client = Arc::new(client.with_root_certificates(roots).with_no_client_auth());
     let mut client = ClientConnection::new(client, "localhost".try_into().unwrap()).unwrap();
     client.set_buffer_limit(None);
@@ -127,7 +130,7 @@ fn fragmented_input_is_reassembled() {
             }
             assert!(received == sent, "in steps of {step}");
             assert!(step > 5 || charge_max >= RECORD_BYTES_MAX, "{charge_max}");
-            assert!(session.memory_bytes() < SESSION_BYTES + 1024, "in steps of {step}");
+            assert!(session.memory_bytes() < SESSION_BYTES + 100, "in steps of {step}");
         }
     }
 }
