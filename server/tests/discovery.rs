@@ -8,6 +8,7 @@ use ringbolt_server::discovery::initial_members;
 use ringbolt_server::reload::Reloader;
 use ringbolt_server::tls::Tls;
 use support::Harness;
+use support::tls::{Ca, SERVER_FLAGS};
 
 type Members = Vec<(String, Vec<String>)>;
 
@@ -85,4 +86,37 @@ fn mistakes_end_the_start() {
     service.put("/_etcd/registry/t/_config/size", "2");
     service.put("/_etcd/registry/t/members/1", "a=http://other:2380");
     assert_fails(&[], "have the same name");
+}
+
+/// The service demands a certificate. A `unix://` endpoint gets TLS from the flags, as in etcd.
+#[test]
+fn the_service_is_reached_over_tls() {
+    let harness = Harness::new("discovery-tls");
+    let ca = Ca::new(&harness, "ca");
+    ca.issue("server");
+    ca.issue("member");
+    let urls = "--listen-client-urls=unix://c.sock,unixs://t.sock";
+    let service = harness.start(&[&SERVER_FLAGS[..], &[urls]].concat());
+    service.put("/_etcd/registry/t/_config/size", "1");
+    let root = harness.path.display();
+    for scheme in ["unixs", "unix"] {
+        let flags = [
+            &*format!("--discovery-endpoints={scheme}://{root}/t.sock"),
+            &format!("--discovery-cacert={root}/ca.crt"),
+            &format!("--discovery-cert={root}/member.crt"),
+            &format!("--discovery-key={root}/member.key"),
+        ];
+        let members = vec![("a".to_owned(), vec!["http://a:2380".to_owned()])];
+        assert_eq!(discover(&harness, "a", "a", &flags), Ok(members));
+    }
+
+    let other = Harness::new("discovery-foreign");
+    Ca::new(&other, "foreign");
+    let endpoint = format!("--discovery-endpoints=unixs://{root}/t.sock");
+    let mut member =
+        other.spawn(&[&endpoint, "--discovery-token=t", "--discovery-cacert=foreign.crt"]);
+    let retry = "retry connecting to discovery service";
+    assert!(member.read_until(retry));
+    let line = member.line(retry).expect("read above");
+    assert!(line["error"].to_string().contains("unknown authority"), "{line}");
 }

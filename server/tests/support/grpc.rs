@@ -9,14 +9,14 @@ use ringbolt_server::http2::frame::{FrameHeader, HEADER_BYTES, PREFACE, flag, ki
 use ringbolt_server::http2::hpack::{Decoder, encode::put_field};
 
 /// A call whose request has been sent. Dropping it closes the connection.
-pub struct Call {
-    socket: UnixStream,
+pub struct Call<S = UnixStream> {
+    socket: S,
     received: BytesMut,
 }
 
-impl Call {
+impl<S: Read + Write> Call<S> {
     /// Sends the only request of a call, with `token` if there is one.
-    pub fn start(mut socket: UnixStream, name: Name, token: Option<&str>, message: &[u8]) -> Call {
+    pub fn start(mut socket: S, name: Name, token: Option<&str>, message: &[u8]) -> Call<S> {
         let fields = [
             (":method", "POST"),
             (":scheme", "http"),

@@ -1,6 +1,8 @@
 //! Runs the built binary in a temporary directory and talks gRPC to it over a Unix socket.
 
 mod grpc;
+#[allow(dead_code, reason = "only the tests of TLS use it")]
+pub mod tls;
 
 use std::fs;
 use std::io::{BufRead, BufReader};

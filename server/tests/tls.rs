@@ -1,0 +1,95 @@
+//! TLS connections of the built binary: their identity on any shard, and their rejection.
+
+#[allow(dead_code, reason = "the other test binaries use the rest")]
+mod support;
+
+use std::io::{Read, Write};
+
+use prost::Message;
+use ringbolt_proto::etcdserverpb::{
+    AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, PutRequest,
+};
+use ringbolt_proto::method::Name;
+use support::tls::{Ca, SERVER_FLAGS, connect};
+use support::{Call, Harness, Server};
+
+const REJECTED: &str = "rejected connection on client endpoint";
+
+/// Starts a server whose TLS clients need a certificate of the returned CA.
+fn start(harness: &Harness, flags: &[&str]) -> (Server, Ca) {
+    let ca = Ca::new(harness, "ca");
+    ca.issue("server");
+    (harness.start(&[&SERVER_FLAGS, flags].concat()), ca)
+}
+
+/// The whole response. With TLS, it must end with close_notify.
+fn get(mut socket: impl Read + Write, path: &str) -> std::io::Result<String> {
+    socket.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
+    let mut response = String::new();
+    socket.read_to_string(&mut response).map(|_| response)
+}
+
+fn put(socket: &mut (impl Read + Write)) -> Result<(), String> {
+    let request = PutRequest { key: "k".into(), ..Default::default() };
+    Call::start(socket, Name::Put, None, &request.encode_to_vec()).response().map(drop)
+}
+
+/// Connections alternate between the two shards, and on both the CN decides the very first call.
+#[test]
+fn the_common_name_is_the_user_on_every_shard() {
+    let harness = Harness::new("common-name");
+    let urls = "--listen-client-urls=unix://c.sock,unixs://t.sock";
+    let flags = [urls, "--shards=2", "--home-connections=0", "--bcrypt-cost=4"];
+    let (mut server, ca) = start(&harness, &flags);
+    for name in ["root", "guest"] {
+        let user =
+            AuthUserAddRequest { name: name.into(), password: "p".into(), ..Default::default() };
+        server.call::<()>(Name::UserAdd, &user);
+    }
+    let grant = AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+    server.call::<()>(Name::UserGrantRole, &grant);
+    let enable = AuthEnableRequest {};
+    server.call::<()>(Name::AuthEnable, &enable);
+
+    let (root, guest) = (ca.issue("root"), ca.issue("guest"));
+    let mut open = [&root, &root, &guest, &guest].map(|config| {
+        let mut socket = connect(&harness, "t.sock", config);
+        (put(&mut socket), socket)
+    });
+    for (index, (outcome, _)) in open.iter().enumerate() {
+        match outcome {
+            Ok(()) => assert!(index < 2, "the guest may write"),
+            Err(error) => assert!(index >= 2 && error.contains("permission denied"), "{error}"),
+        }
+    }
+    assert!(put(&mut server.connect()).is_err_and(|error| error.contains("user name is empty")));
+
+    // A graceful stop ends each connection with close_notify.
+    server.terminate();
+    for (_, socket) in &mut open {
+        socket.read_to_end(&mut Vec::new()).expect("close_notify");
+    }
+}
+
+/// A probe is not logged, a repeated cause is logged once, and every failure is counted.
+#[test]
+fn rejections_are_logged_and_counted() {
+    let harness = Harness::new("rejections");
+    let (mut server, ca) = start(&harness, &["--listen-client-urls=unixs://t.sock"]);
+    server.select_socket("t.sock");
+    drop(server.connect());
+    for _ in 0..3 {
+        assert_eq!(get(server.connect(), "/version").expect("a close"), "");
+    }
+    let metrics = get(connect(&harness, "t.sock", &ca.issue("a")), "/metrics").expect("metrics");
+    for (result, count) in [("completed", 1), ("failed", 3)] {
+        let line = format!(
+            "ringbolt_tls_handshakes_total{{kind=\"client\",result=\"{result}\"}} {count}\n"
+        );
+        assert!(metrics.contains(&line), "{line}");
+    }
+    server.terminate();
+    assert_eq!(server.count(REJECTED), 1);
+    let line = server.line(REJECTED).expect("counted above");
+    assert!(line["error"].to_string().contains("does not look like a TLS handshake"), "{line}");
+}
