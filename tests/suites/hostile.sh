@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
 # Hostile clients from outside, each against the limit that holds it off, while a quiet client puts:
-# floods, bombs, slow and silent readers, garbage, smuggling, and 19 000 connections.
+# floods, bombs, slow and silent readers, garbage, smuggling, TLS handshakes, and 19 000 connections.
 #   hostile.sh [ATTACK…]   only the named attacks
 set -euo pipefail
 source tests/suites/lib.sh
 build_tools hostile
 alone=(rapid-reset made-you-reset continuation settings settings-windows ping window-update empty-data padding
-    header-list hpack-bomb open-streams garbage smuggling slow-loris slow-reader nested-txn huge-keys gzip-bomb)
+    header-list hpack-bomb open-streams garbage smuggling slow-loris slow-reader nested-txn huge-keys gzip-bomb
+    handshake-storm handshake-stall handshake-size)
 crowds=(fill slow-listers silent-listers silent-txns)
 # What they make a server grow by shows only in one that has not grown before.
 fresh=(small-change large-events large-gets silent-watchers idle-streams idle-connections idle-watchers)

@@ -3,6 +3,7 @@
 
 pub mod checker;
 pub mod floods;
+pub mod handshakes;
 pub mod many_clients;
 pub mod messages;
 pub mod probe;
@@ -65,6 +66,7 @@ pub fn attacks() -> Vec<Attack> {
     [
         floods::attacks(),
         transport::attacks(),
+        handshakes::attacks(),
         messages::attacks(),
         many_clients::attacks(),
         streams::attacks(),
