@@ -21,11 +21,13 @@ pub enum Planted {
     RecoveryWritesBehindCut,
     RecoveryWithoutSync,
     LeasesOfAnotherIndex,
+    CheckpointWithoutRoles,
     ReadWithoutReadIndex,
     VoteWithLostLog,
     CommitBeforeQuorum,
     WatchGapAtSnapshot,
     DeposedLeaderRevokes,
+    SnapshotKeepsOldRoles,
 }
 
 use Planted::{
@@ -36,7 +38,7 @@ use Planted::{
 };
 
 /// The planted bugs that show on one member, with the name used in reports and on the command line.
-pub const NAMES: [(Planted, &str); 13] = [
+pub const NAMES: [(Planted, &str); 14] = [
     (AcknowledgedBeforeDurable, "acknowledged before durable"),
     (WatermarkNotAdvanced, "watermark not advanced"),
     (CheckpointNotSynced, "checkpoint renamed before sync"),
@@ -50,15 +52,17 @@ pub const NAMES: [(Planted, &str); 13] = [
     (RecoveryWritesBehindCut, "recovery writes behind its cut"),
     (RecoveryWithoutSync, "recovery without the final sync"),
     (LeasesOfAnotherIndex, "leases of another index than the keys"),
+    (Planted::CheckpointWithoutRoles, "checkpoint loaded without users and roles"),
 ];
 
 /// The planted bugs that show only in a cluster.
-pub const CLUSTER_NAMES: [(Planted, &str); 5] = [
+pub const CLUSTER_NAMES: [(Planted, &str); 6] = [
     (Planted::ReadWithoutReadIndex, "stale read without ReadIndex"),
     (Planted::VoteWithLostLog, "vote with a lost log"),
     (Planted::CommitBeforeQuorum, "commit before quorum"),
     (Planted::WatchGapAtSnapshot, "watch gap at snapshot install"),
     (Planted::DeposedLeaderRevokes, "lease revoked by a deposed leader"),
+    (Planted::SnapshotKeepsOldRoles, "snapshot install keeps the old roles"),
 ];
 
 #[cfg(feature = "planted")]

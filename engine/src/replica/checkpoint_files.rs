@@ -5,9 +5,11 @@
 
 use std::path::Path;
 
+use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, error_text};
 
 use super::config::OpenError;
+use crate::auth::AuthStore;
 use crate::checkpoint::{self, Header, LoadError, Section};
 use crate::corruption::Corruption;
 use crate::mvcc::{Chunk, Importer};
@@ -88,7 +90,10 @@ pub(super) async fn load(
     let corrupt = |expected: String, found: String| {
         OpenError::Checkpoint(LoadError::Corrupt(Corruption::new(&path, 0, expected, found)))
     };
-    let state = state.map_err(|found| corrupt("a complete state".to_string(), found))?;
+    let mut state = state.map_err(|found| corrupt("a complete state".to_string(), found))?;
+    if planted::is(Planted::CheckpointWithoutRoles) {
+        state.auth = AuthStore::default();
+    }
     if !state.members.is_empty() {
         let checked = state.members.validate();
         checked.map_err(|found| corrupt("the members of this WAL".to_string(), found))?;

@@ -4,6 +4,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringbolt_engine::auth::Principal;
 use ringbolt_io::Io;
 use ringbolt_io::local::until_cancelled;
 use ringbolt_proto::etcdserverpb::LeaseGrantRequest;
@@ -86,29 +87,30 @@ impl Client {
             if !self.think(self.shared.settings.think_max).await {
                 continue;
             }
-            let request = self.draw_request();
+            let (principal, request) = self.draw_request();
             let timeout = match self.generator.rng().below(40) {
                 0 => up_to(self.generator.rng(), Duration::from_millis(2)),
                 1..20 => self.shared.settings.elections(1),
                 _ => self.shared.settings.elections(10),
             };
             let writes = request.always_writes();
-            if self.send(request, timeout).await.is_ok() && writes {
+            if self.send(principal, request, timeout).await.is_ok() && writes {
                 self.member.written.set(self.member.written.get() + 1);
             }
         }
     }
 
-    fn draw_request(&mut self) -> Request {
+    fn draw_request(&mut self) -> (Principal, Request) {
         let oracle = &self.shared.history.borrow().oracle;
         loop {
-            return match self.generator.request(oracle) {
+            let (principal, request) = self.generator.call(oracle);
+            return match request {
                 // A hash is local to a member, and the final check compares those.
                 Request::HashKv(_) => continue,
                 Request::Revoke(revoke) if KEPT_LEASES.contains(&revoke.id) => continue,
                 // It could remove events before any member has published them.
                 Request::Compact(compact) if compact.revision > oracle.floor() => continue,
-                request => request,
+                request => (principal, request),
             };
         }
     }
@@ -121,19 +123,21 @@ impl Client {
         let interval_max = Duration::from_secs(ttl_s).max(self.shared.settings.think_max);
         for id in KEPT_LEASES.cycle().skip(self.member.index) {
             if self.think(interval_max).await
-                && self.send(Request::Renew(id), timeout).await == Ok(Response::Renew(0))
+                && self.send(Principal::Server, Request::Renew(id), timeout).await
+                    == Ok(Response::Renew(0))
             {
-                let _ = self.send(Request::Grant(LeaseGrantRequest { id, ttl }), timeout).await;
+                let grant = Request::Grant(LeaseGrantRequest { id, ttl });
+                let _ = self.send(Principal::Server, grant, timeout).await;
             }
         }
     }
 
-    async fn send(&self, request: Request, timeout: Duration) -> Outcome {
+    async fn send(&self, principal: Principal, request: Request, timeout: Duration) -> Outcome {
         let shared = &*self.shared;
         shared.requests.set(shared.requests.get() + 1);
-        let call = shared.history.borrow_mut().call(&request, now(&self.io));
+        let call = shared.history.borrow_mut().call(&principal, &request, now(&self.io));
         let mut in_flight = InFlight(shared, Some(call));
-        let outcome = self.io.timeout(timeout, self.store.execute(request)).await;
+        let outcome = self.io.timeout(timeout, self.store.execute(principal, request)).await;
         let outcome = outcome.unwrap_or(Err(Failure::Unknown));
         in_flight.1 = None;
         // Grants and revocations need not publish anything.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::options::FAULTS;
+use crate::sim::auth::coverage::{self as auth, AuthCoverage};
 
 /// The situations that a batch of runs is expected to reach, besides every fault.
 const SITUATIONS: [&str; 11] = [
@@ -29,6 +30,12 @@ impl Coverage {
         *self.0.entry(name).or_default() += 1;
     }
 
+    pub(super) fn add_auth(&mut self, auth: &AuthCoverage) {
+        for (name, count) in auth.all().filter(|(_, count)| *count > 0) {
+            *self.0.entry(name).or_default() += count;
+        }
+    }
+
     /// Adds the counters of another run.
     pub fn add(&mut self, other: &Coverage) {
         for (name, count) in &other.0 {
@@ -39,7 +46,7 @@ impl Coverage {
     /// The faults and situations that never occurred.
     #[must_use]
     pub fn missing(&self) -> Vec<&'static str> {
-        let all = FAULTS.iter().map(|(_, name)| *name).chain(SITUATIONS);
+        let all = FAULTS.iter().map(|(_, name)| *name).chain(SITUATIONS).chain(auth::NAMES);
         all.filter(|name| !self.0.contains_key(name)).collect()
     }
 }
@@ -51,6 +58,7 @@ impl fmt::Display for Coverage {
             names.iter().map(one).collect::<Vec<_>>().join(", ")
         };
         writeln!(f, "faults: {}", line(&FAULTS.map(|(_, name)| name)))?;
-        writeln!(f, "reached: {}", line(&SITUATIONS))
+        writeln!(f, "reached: {}", line(&SITUATIONS))?;
+        writeln!(f, "users and roles: {}", line(&auth::NAMES))
     }
 }

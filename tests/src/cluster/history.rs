@@ -8,10 +8,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringbolt_engine::Revision;
+use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::{KeyRange, Values};
 use ringbolt_engine::state::State;
 use ringbolt_io::MonoTime;
 
+use crate::sim::auth::Shown;
 use crate::sim::oracle::{Oracle, Status, Verdict};
 use crate::sim::recovery::difference;
 use crate::sim::replica::{events, keys};
@@ -52,6 +54,7 @@ impl History {
         let mut oracle = Oracle::new(setup.mode, Duration::ZERO, setup.election_timeout);
         oracle.unwritable(LEASE_LATENESS_MAX);
         oracle.allow_elections();
+        oracle.auth.is_cluster = true;
         History {
             oracle,
             compacted: -1,
@@ -95,6 +98,7 @@ impl History {
         let kept = state.mvcc.range(&KeyRange::everything(), Revision(fence), 0, Values::Full);
         let flushed = Some(self.flushed).filter(|flushed| *flushed >= self.fence.max(1));
         self.oracle.restart_at_fence(fence, kept, flushed)?;
+        self.oracle.restart_auth_at_fence(&Shown::of(state), flushed)?;
         (self.fence, self.compacted, self.suspicion) = (fence, fence, None);
         self.hashes.clear();
         Ok(())
@@ -103,6 +107,7 @@ impl History {
     fn merge(&mut self, state: &State, seen: i64, now: MonoTime) -> Verdict {
         let (revision, compacted) = (state.mvcc.revision().0, state.mvcc.compacted().0);
         let (index, hash) = (state.applied().0, state.rolling_hash().value());
+        self.oracle.auth.observe(&Shown::of(state)).map_err(|found| format!("auth: {found}"))?;
         let known = self.oracle.model().revision();
         let mut shown = events(state, seen.max(compacted) + 1);
         let new = shown.split_off(shown.partition_point(|(at, _)| *at <= known));
@@ -146,8 +151,13 @@ impl History {
         self.suspicion.take().map_or(Ok(()), |found| Err(format!("{found}, and no fence followed")))
     }
 
-    pub(super) fn call(&mut self, request: &Request, now: MonoTime) -> CallId {
-        CallId { id: self.oracle.call(request, now), fence: self.fence }
+    pub(super) fn call(
+        &mut self,
+        principal: &Principal,
+        request: &Request,
+        now: MonoTime,
+    ) -> CallId {
+        CallId { id: self.oracle.call(principal, request, now), fence: self.fence }
     }
 
     /// Checks an outcome. That of a request which overlaps a fence counts as unknown.

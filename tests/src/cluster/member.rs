@@ -15,6 +15,7 @@ use super::coverage::Coverage;
 use super::history::History;
 use super::network::{self, Noise, peer_url};
 use super::options::Settings;
+use crate::sim::auth::coverage::Situation;
 use crate::sim::oracle::Verdict;
 use crate::sim::replica::{self, ReplicaStore};
 use crate::sim::watches::WatchChecker;
@@ -53,6 +54,10 @@ impl Shared {
 
     pub(super) fn count(&self, name: &'static str) {
         self.coverage.borrow_mut().count(name);
+    }
+
+    fn count_with_roles(&self, situation: Situation) {
+        self.history.borrow_mut().oracle.auth.count_with_roles(situation);
     }
 }
 
@@ -149,6 +154,9 @@ impl Member {
             self.has_amnesia.set(true);
             shared.needs_attention.set(true);
         }
+        if replica.state().auth.role_names().next().is_some() {
+            shared.count_with_roles(Situation::Restart);
+        }
         self.subscribe(shared, &process);
         self.observe(shared);
         replica.ready().await?;
@@ -173,8 +181,14 @@ impl Member {
         replica.on_publish(move |_, _| member.observe(&all));
         let all = shared.clone();
         replica.on_observe(move |observation| match observation {
-            Observation::SnapshotReceived { .. } => all.count("snapshots"),
-            Observation::Checkpoint { .. } => all.count("checkpoints"),
+            Observation::SnapshotReceived { .. } => {
+                all.count("snapshots");
+                all.count_with_roles(Situation::Snapshot);
+            }
+            Observation::Checkpoint { .. } => {
+                all.count("checkpoints");
+                all.count_with_roles(Situation::Checkpoint);
+            }
             _ => {}
         });
         let (member, all, failing) = (self.clone(), shared.clone(), replica.clone());

@@ -15,6 +15,8 @@
 //! - that history is lost only where the mode allows it, and that a fence follows every loss,
 //! - the watch guarantees, for watchers that move between members,
 //! - that no lease ends early, and that all leases end once nothing renews them,
+//! - in every third seed, that all members have the same users and roles at the same index, and
+//!   that each write is allowed or denied by the permissions at its place in the log,
 //! - that no member raises the CORRUPT alarm, or stops without a cause,
 //! - that a healthy majority serves, that membership changes finish, and that removed members exit.
 

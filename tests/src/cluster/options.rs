@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ringbolt_io::sim::Rng;
 
+use crate::sim::auth;
 use crate::sim::pace::Pace;
 use crate::sim::store::{Mode, Setup};
 use crate::sim::workload::Mix;
@@ -166,6 +167,7 @@ impl Settings {
             mix: Mix {
                 lease_ttl_s: (2 * ttl_s, 6 * ttl_s),
                 compactions_percent: [10, 100][rng.index(2)],
+                has_auth: auth::is_used_by(options.seed),
                 ..Mix::SMALL
             },
             raft_log_bytes_max: [2, 16, 1024][rng.index(3)] * 1024,

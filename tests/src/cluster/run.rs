@@ -39,6 +39,7 @@ pub fn simulate(options: &Options) -> (Report, Coverage) {
         let failure = run.run_to_end().err();
         log::flush(&run.world);
         coverage = run.shared.coverage.take();
+        coverage.add_auth(&run.shared.history.borrow().oracle.auth.coverage);
         run.report(failure)
     });
     (report, coverage)

@@ -62,9 +62,10 @@ pub fn evaluate(model: &Model, at: i64, request: &Request) -> Result<Effect, Rea
             Response::Revoke(LeaseRevokeResponse { header })
         }
         Request::Renew(_) => Response::Renew(0),
-        // These requests change nothing, and the oracle checks their responses itself.
+        // These requests change no key, and the oracle checks their responses itself.
         Request::TimeToLive(_) => Response::TimeToLive(LeaseTimeToLiveResponse::default()),
         Request::HashKv(_) => Response::HashKv(HashKvResponse::default()),
+        Request::Auth(_) => Response::Auth(0),
     };
     Ok(Effect { events: view.events, response })
 }

@@ -7,6 +7,8 @@ use std::fmt;
 
 use ringbolt_io::sim::{FaultCounts, Rng};
 
+use super::auth::coverage::AuthCoverage;
+
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs, reason = "`NAMES` names each fault, `incarnation` injects it")]
@@ -150,6 +152,8 @@ pub struct Coverage {
     pub refused: u64,
     /// WALs with an unreadable block that were repaired by accepting the loss.
     pub accepted: u64,
+    /// The situations with users and roles.
+    pub auth: AuthCoverage,
 }
 
 impl Coverage {
@@ -176,13 +180,14 @@ impl Coverage {
         sum.torn += disk.torn;
         self.refused += other.refused;
         self.accepted += other.accepted;
+        self.auth.add(&other.auth);
     }
 
     /// Every counter with its name.
     fn all(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let disk = &self.disk;
         let kinds = NAMES.iter().zip(self.faults).map(|((_, name), count)| (*name, count));
-        kinds.chain([
+        let effects = kinds.chain([
             ("blocks lost", disk.lost),
             ("sectors torn", disk.torn),
             ("writes misdirected", disk.misdirected),
@@ -192,7 +197,8 @@ impl Coverage {
             ("reads failed", disk.failed_reads),
             ("writes with ENOSPC", disk.full),
             ("operations slow", disk.slow),
-        ])
+        ]);
+        effects.chain(self.auth.of_single_member())
     }
 
     /// The names of the counters that are still zero.

@@ -12,6 +12,7 @@ use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::mvccpb::Event;
 
 use super::audit;
+use super::auth::coverage::Situation;
 use super::faults::{Coverage, Fault};
 use super::oracle::{Oracle, Status, Verdict};
 use super::recovery::{Ending, Recovery, Stored};
@@ -277,6 +278,10 @@ impl<S: Store> Harness<S> {
         let recovery =
             Recovery { open_called_at, status, state: store.state(), leases: store.leases() };
         self.record("recovery", self.oracle.borrow_mut().check_recovered(&recovery, before));
+        if self.failure().is_some() {
+            // The oracle no longer matches the store, and could panic before the run reports this.
+            return;
+        }
         self.subscribe(&store, &io);
         *self.store.borrow_mut() = Rc::downgrade(&store);
         self.served.set(true);
@@ -292,11 +297,23 @@ impl<S: Store> Harness<S> {
         self.stage.set(Stage::Closed);
     }
 
-    /// Installs the hook that checks every publication of the store.
+    /// Checks the store's users and roles. Changes of them are not published.
+    fn observe_auth(&self, store: &S) {
+        if let Some(shown) = store.auth() {
+            self.record("auth", self.oracle.borrow_mut().auth.observe(&shown));
+        }
+    }
+
+    /// Installs the hooks that check every publication of the store and count its checkpoints.
     fn subscribe(self: &Rc<Self>, store: &Rc<S>, io: &Io) {
+        let harness = self.clone();
+        store.on_checkpoint(Box::new(move || {
+            harness.oracle.borrow_mut().auth.count_with_roles(Situation::Checkpoint);
+        }));
         let (harness, weak, clock) = (self.clone(), Rc::downgrade(store), io.clone());
         store.on_publish(Box::new(move || {
             let Some(store) = weak.upgrade() else { return };
+            harness.observe_auth(&store);
             let status = Self::status(&store, &clock);
             let mut oracle = harness.oracle.borrow_mut();
             let known = oracle.model().revision();
@@ -411,11 +428,11 @@ impl<S: Store> Harness<S> {
 
     /// Sends one request and checks its outcome. Returns false if the store has stopped.
     async fn request(&self, io: &Io, store: &Rc<S>, generator: &mut Generator) -> bool {
-        let (request, id) = {
+        let (principal, request, id) = {
             let mut oracle = self.oracle.borrow_mut();
-            let request = generator.request(&oracle);
-            let id = oracle.call(&request, io.now());
-            (request, id)
+            let (principal, request) = generator.call(&oracle);
+            let id = oracle.call(&principal, &request, io.now());
+            (principal, request, id)
         };
         self.requests.set(self.requests.get() + 1);
         let (writes, reads) = (request.always_writes(), matches!(request, Request::Range(_)));
@@ -423,13 +440,14 @@ impl<S: Store> Harness<S> {
         let cancels = self.load.cancels && generator.rng().below(12) == 0;
         let outcome = if cancels {
             let timeout = Duration::from_micros(generator.rng().below(2000));
-            io.timeout(timeout, store.execute(request)).await.unwrap_or_else(|| {
+            io.timeout(timeout, store.execute(principal, request)).await.unwrap_or_else(|| {
                 self.count(Fault::CancelledCalls);
                 Err(Failure::Unknown)
             })
         } else {
-            store.execute(request).await
+            store.execute(principal, request).await
         };
+        self.observe_auth(store);
         let status = Self::status(store, io);
         self.written.set(self.written.get() + u64::from(writes && outcome.is_ok()));
         let is_rejected =
@@ -553,6 +571,7 @@ impl<S: Store> Harness<S> {
     /// The final checks, after the clients have been idle for longer than any lease TTL.
     pub(super) fn check_quiesced(&self) {
         let Some(store) = self.store() else { return };
+        self.observe_auth(&store);
         let mut oracle = self.oracle.borrow_mut();
         self.record("oracle", oracle.settle());
         self.record("leases", oracle.check_leases_expired(&store.leases()));

@@ -144,6 +144,12 @@ impl LeaseChecker {
         alone && self.is_same(id, known)
     }
 
+    /// Whether a grant may have taken effect since `known` was captured.
+    #[must_use]
+    pub fn may_be_granted_again(&self, id: i64, known: LeaseKnowledge) -> bool {
+        !self.is_same(id, known) || self.leases.get(&id).is_some_and(|lease| lease.grants_open > 0)
+    }
+
     /// Records that a grant was rejected.
     pub fn grant_refused(&mut self, id: i64) {
         if let Some(lease) = self.leases.get_mut(&id) {

@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringbolt_engine::Reason;
+use ringbolt_engine::auth::Principal;
 use ringbolt_io::local::Notify;
 use ringbolt_io::sim::BOOT_ID_PATH;
 use ringbolt_io::{AlignedBuffer, Io, MonoTime, OpenFlags};
@@ -150,6 +151,7 @@ impl Contents {
         let revision = self.model.revision();
         let log = self.model.log(self.compacted);
         Stored {
+            auth: None,
             status: Status { revision, compacted: self.compacted, now },
             events: log.map(|(at, events)| (at, events.to_vec())).collect(),
             state: self.model.state(revision),
@@ -397,6 +399,8 @@ async fn boot_id(io: &Io) -> Vec<u8> {
 impl<const DEFECT: usize> Store for MockStore<DEFECT> {
     type Watch = MockWatch<DEFECT>;
 
+    const HAS_AUTH: bool = false;
+
     async fn open(io: &Io, setup: &Setup, stored: impl FnOnce(Stored)) -> Result<Rc<Self>, String> {
         let boot = boot_id(io).await;
         let fresh = Contents {
@@ -429,7 +433,7 @@ impl<const DEFECT: usize> Store for MockStore<DEFECT> {
         Ok(store)
     }
 
-    async fn execute(&self, request: Request) -> Outcome {
+    async fn execute(&self, _: Principal, request: Request) -> Outcome {
         let wait = self.io.random_u64() % 3000;
         let stale = self.contents.borrow().model.revision();
         self.io.sleep(Duration::from_micros(wait)).await;

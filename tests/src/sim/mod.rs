@@ -15,6 +15,7 @@
 //!   that a revision fence follows any possible loss of history: [`recovery`],
 //! - the watch guarantees: [`watches`],
 //! - that leases expire neither early nor late, and are never resurrected: [`leases`],
+//! - users, roles and the permissions of writes, in every third seed: [`auth`],
 //! - that accounted bytes, under load and idle, do not exceed the data that must be kept
 //!   ([`oracle`]); `engine/tests/heap.rs` measures the heap beyond them,
 //! - that the hub drops a watcher whose client is gone: [`harness`],
@@ -28,6 +29,7 @@
 //! every single operation of a short incarnation.
 
 mod audit;
+pub mod auth;
 mod blocks;
 pub mod claims;
 pub mod control;

@@ -12,12 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ringbolt_engine::Reason;
+use ringbolt_engine::auth::Principal;
 use ringbolt_io::MonoTime;
 use ringbolt_proto::etcdserverpb::{
     HashKvResponse, LeaseRevokeRequest, LeaseTimeToLiveResponse, request_op,
 };
 use ringbolt_proto::mvccpb::{Event, KeyValue};
 
+use super::auth::{AuthChecker, Version};
 use super::claims::Candidates;
 use super::evaluate::{Effect, evaluate};
 use super::hashes::hash_kv;
@@ -45,8 +47,11 @@ pub type Verdict = Result<(), String>;
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) request: Request,
+    pub(super) principal: Principal,
     /// The highest revision that any client had observed.
-    floor: i64,
+    pub(super) floor: i64,
+    /// The newest version of the auth store that any member had shown.
+    pub(super) auth_floor: Version,
     compacted_floor: i64,
     at: MonoTime,
     lease: LeaseKnowledge,
@@ -72,6 +77,7 @@ pub struct Oracle {
     pub(super) election: Duration,
     pub(super) model: Model,
     pub(super) leases: LeaseChecker,
+    pub(crate) auth: AuthChecker,
     next_call: u64,
     pub(super) pending: BTreeMap<u64, Call>,
     /// Calls with an unknown outcome. They may still take effect in this incarnation.
@@ -112,6 +118,7 @@ impl Oracle {
             election,
             model: Model::new(),
             leases: LeaseChecker::default(),
+            auth: AuthChecker::default(),
             next_call: 0,
             pending: BTreeMap::new(),
             unknown: BTreeMap::new(),
@@ -217,7 +224,8 @@ impl Oracle {
     }
 
     /// Records that a client sent a request. Returns the id to pass to [`Oracle::returned`].
-    pub fn call(&mut self, request: &Request, now: MonoTime) -> u64 {
+    pub fn call(&mut self, principal: &Principal, request: &Request, now: MonoTime) -> u64 {
+        self.next_call += 1;
         let lease = lease_of(request);
         let fresh = lease.is_none_or(|id| self.leases.is_dead(id));
         match request {
@@ -227,17 +235,19 @@ impl Oracle {
                 self.compactions.insert(request.revision);
             }
             Request::Renew(id) => self.leases.renew_called(*id),
+            Request::Auth(change) => self.auth.change_called(self.next_call, principal, change),
             _ => {}
         }
         let call = Call {
             request: request.clone(),
+            principal: principal.clone(),
             floor: self.floor,
+            auth_floor: self.auth.version(),
             compacted_floor: self.compacted_floor,
             at: now,
             lease: lease.map(|id| self.leases.known(id, now)).unwrap_or_default(),
             fresh,
         };
-        self.next_call += 1;
         self.pending.insert(self.next_call, call);
         self.next_call
     }
@@ -278,8 +288,9 @@ impl Oracle {
         let call = self.pending.remove(&id).expect("a call returns once");
         self.checks += 1;
         let verdict = match outcome {
+            Ok(Response::Auth(index)) => self.auth.check_changed(id, call.auth_floor, *index),
             Ok(response) => self.check_response(&call, response, status),
-            Err(Failure::Refused(reason)) => self.check_refusal(&call, *reason, status),
+            Err(Failure::Refused(reason)) => self.check_refusal(id, &call, *reason, status),
             Err(Failure::Unknown | Failure::Stopped) => {
                 self.unknown.insert(id, call.clone());
                 Ok(())
@@ -311,9 +322,11 @@ impl Oracle {
         }
         let request = &call.request;
         let changing = self.change_at(call, revision);
+        let mut before = revision;
         let expected = match &changing {
             Some(effect) if same_response(request, &effect.response, response) => {
                 self.claim(revision)?;
+                before -= 1;
                 if matches!(request, Request::Revoke(_)) {
                     // The response does not show whether the lease still had keys. Another client
                     // may have deleted the last key at this revision and get its response later.
@@ -332,9 +345,22 @@ impl Oracle {
             let still = evaluate(&self.model, revision, request);
             return Err(format!("expected {changing:?} or unchanged {still:?}"));
         }
+        if call.principal != Principal::Server && !self.may_revoke_no_keys(call, revision) {
+            self.auth.check_allowed(call, &self.model, before, revision)?;
+        }
         self.floor = self.floor.max(revision);
         self.check_leased_keys(call, response)?;
         self.check_side_effects(call, response, status)
+    }
+
+    /// Whether `call` is a revocation that may have found its lease without keys, because
+    /// something else deleted them at `revision`. It then needs no permission for those keys.
+    fn may_revoke_no_keys(&self, call: &Call, revision: i64) -> bool {
+        let Request::Revoke(LeaseRevokeRequest { id }) = call.request else { return false };
+        let mut others = self.pending.values().chain(self.unknown.values());
+        let has_other_cause = self.leases.may_be_granted_again(id, call.lease)
+            || others.any(|other| self.may_own(other, revision));
+        has_other_cause && self.auth.permits(call, &self.model, revision, revision)
     }
 
     /// Checks that the keys in a current read do not belong to leases that should have expired.
@@ -404,8 +430,14 @@ impl Oracle {
         Ok(())
     }
 
-    fn check_refusal(&mut self, call: &Call, reason: Reason, status: &Status) -> Verdict {
+    fn check_refusal(&mut self, id: u64, call: &Call, reason: Reason, status: &Status) -> Verdict {
+        let is_by_auth = match call.request {
+            Request::Auth(_) => self.auth.check_unchanged(id, call.auth_floor, reason)?,
+            _ if call.principal == Principal::Server => false,
+            _ => self.auth.check_refused(call, reason, &self.model)?,
+        };
         let possible = match (reason, &call.request) {
+            _ if is_by_auth => true,
             (Reason::Compacted, Request::Range(request)) => {
                 request.revision > 0 && request.revision < status.compacted
             }
@@ -537,13 +569,15 @@ impl Oracle {
 
     /// The calls with an unknown outcome that could have created `revision`.
     pub(super) fn owners(&self, revision: i64) -> Vec<u64> {
-        let owns = |call: &Call| {
-            let effect = evaluate(&self.model, revision - 1, &call.request);
-            call.floor < revision
-                && effect.is_ok_and(|effect| effect.events == self.model.events(revision))
-        };
-        let calls = self.unknown.iter().filter(|(_, call)| owns(call));
+        let calls = self.unknown.iter().filter(|(_, call)| self.may_own(call, revision));
         calls.map(|(id, _)| *id).collect()
+    }
+
+    fn may_own(&self, call: &Call, revision: i64) -> bool {
+        call.floor < revision
+            && evaluate(&self.model, revision - 1, &call.request)
+                .is_ok_and(|effect| effect.events == self.model.events(revision))
+            && self.auth.permits(call, &self.model, revision - 1, revision)
     }
 
     /// If a lease expiry explains `revision`, returns whether that lease was due at `at`.

@@ -16,6 +16,7 @@ use ringbolt_io::MonoTime;
 use ringbolt_proto::mvccpb::event::EventType;
 use ringbolt_proto::mvccpb::{Event, KeyValue};
 
+use super::auth::Shown;
 use super::oracle::{Oracle, Status, Verdict};
 use super::store::Mode;
 
@@ -28,6 +29,8 @@ pub struct Stored {
     pub events: Vec<(i64, Vec<Event>)>,
     /// Every live key.
     pub state: Vec<KeyValue>,
+    /// The users and roles, if the store has any.
+    pub auth: Option<Shown>,
     /// The last applied index and the rolling hash at it, if the store has one.
     pub hash: Option<(u64, u64)>,
 }
@@ -77,6 +80,9 @@ impl Oracle {
         // Attribute the revisions published before the crash first, then the recovered ones.
         self.settle()?;
         let lossless = Oracle::is_lossless(self.mode, before);
+        if let Some(auth) = &shown.auth {
+            self.auth.recovered(auth, lossless).map_err(|found| format!("auth store: {found}"))?;
+        }
         self.fence.allowed |= !lossless;
         if self.is_fenced(&shown.status) {
             // An earlier incarnation set a fence and died before it served.

@@ -6,8 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use prost::Message as _;
+use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::{self, KeyRange};
-use ringbolt_engine::replica::{self, Replica, ReplicaConfig};
+use ringbolt_engine::replica::{self, Observation, Replica, ReplicaConfig};
 use ringbolt_engine::state::read::{Budget, RangeCursor, Step};
 use ringbolt_engine::state::{Command, Pin, Reply, State, StateConfig, read, validate};
 use ringbolt_engine::wal::WalConfig;
@@ -21,6 +22,7 @@ use ringbolt_proto::mvccpb::event::EventType;
 use ringbolt_proto::mvccpb::{Event, KeyValue};
 
 use super::audit;
+use super::auth::Shown;
 use super::oracle::Status;
 use super::recovery::Stored;
 use super::request::{Failure, Outcome, Request, Response, header};
@@ -117,8 +119,12 @@ impl ReplicaStore {
         Rc::new(ReplicaStore { io: io.clone(), replica, hub, limits })
     }
 
-    async fn propose(&self, command: Command) -> Result<Reply, Failure> {
-        self.replica.propose(command).await.map_err(failure)
+    async fn propose(&self, principal: Principal, command: Command) -> Result<Reply, Failure> {
+        if principal == Principal::Server {
+            return self.replica.propose(command).await.map_err(failure);
+        }
+        let receipt = self.replica.submit_as(principal, command, None).map_err(failure)?;
+        receipt.await.unwrap_or(Err(Error::Stop)).map_err(failure)
     }
 
     async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Failure> {
@@ -141,7 +147,7 @@ impl ReplicaStore {
         }
     }
 
-    async fn change(&self, request: Request) -> Outcome {
+    async fn change(&self, principal: Principal, request: Request) -> Outcome {
         let command = match request {
             Request::Put(put) => {
                 validate::put(&put, &self.limits).map_err(Failure::Refused)?;
@@ -163,18 +169,20 @@ impl ReplicaStore {
             Request::Compact(compact) => Command::Compact(compact),
             Request::Grant(grant) => Command::LeaseGrant(grant),
             Request::Revoke(revoke) => Command::LeaseRevoke(revoke),
+            Request::Auth(change) => Command::Auth(change),
             Request::Range(_) | Request::Renew(_) | Request::TimeToLive(_) | Request::HashKv(_) => {
                 unreachable!("not a change")
             }
         };
-        Ok(match self.propose(command).await? {
+        Ok(match self.propose(principal, command).await? {
             Reply::Put(response) => Response::Put(response),
             Reply::DeleteRange(response) => Response::Delete(response),
             Reply::Txn(response) => Response::Txn(response),
             Reply::Compact(response) => Response::Compact(response),
             Reply::LeaseGrant(response) => Response::Grant(response),
             Reply::LeaseRevoke(response) => Response::Revoke(response),
-            Reply::Alarm(_) | Reply::Members(_) | Reply::Auth(_) | Reply::Done => {
+            Reply::Auth(index) => Response::Auth(index.0),
+            Reply::Alarm(_) | Reply::Members(_) | Reply::Done => {
                 unreachable!("the workload sends no such command")
             }
         })
@@ -196,6 +204,8 @@ fn failure(error: Error) -> Failure {
 impl Store for ReplicaStore {
     type Watch = ReplicaWatch;
 
+    const HAS_AUTH: bool = true;
+
     async fn open(io: &Io, setup: &Setup, stored: impl FnOnce(Stored)) -> Result<Rc<Self>, String> {
         let now = io.now();
         let show = |state: &State| stored(to_stored(state, now));
@@ -203,7 +213,7 @@ impl Store for ReplicaStore {
         Ok(ReplicaStore::serving(io, opened.map_err(|error| error.to_string())?))
     }
 
-    async fn execute(&self, request: Request) -> Outcome {
+    async fn execute(&self, principal: Principal, request: Request) -> Outcome {
         match request {
             Request::Range(range) => self.range(&range).await.map(Response::Range),
             Request::Renew(id) => {
@@ -225,7 +235,7 @@ impl Store for ReplicaStore {
                     hash_revision: hash.hash_revision,
                 }))
             }
-            change => self.change(change).await,
+            change => self.change(principal, change).await,
         }
     }
 
@@ -247,6 +257,18 @@ impl Store for ReplicaStore {
 
     fn leases(&self) -> Vec<(i64, i64)> {
         self.replica.state().leases.iter().map(|(id, lease)| (id.0, lease.ttl_s())).collect()
+    }
+
+    fn auth(&self) -> Option<Shown> {
+        Some(Shown::of(&self.replica.state()))
+    }
+
+    fn on_checkpoint(&self, hook: Box<dyn Fn()>) {
+        self.replica.on_observe(move |observation| {
+            if matches!(observation, Observation::Checkpoint { .. }) {
+                hook();
+            }
+        });
     }
 
     fn on_publish(&self, hook: Box<dyn Fn()>) {
@@ -344,6 +366,7 @@ fn to_stored(state: &State, now: MonoTime) -> Stored {
         status: Status { revision, compacted, now },
         events: events(state, compacted.max(0)),
         state: keys(state),
+        auth: Some(Shown::of(state)),
         hash: Some((state.applied().0, state.rolling_hash().value())),
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use ringbolt_io::MonoTime;
 use ringbolt_proto::mvccpb::KeyValue;
 
+use super::auth::{Shown, Version};
 use super::claims;
 use super::model::{Model, contains};
 use super::oracle::{Oracle, Verdict};
@@ -59,6 +60,18 @@ impl Oracle {
         Ok(())
     }
 
+    /// Continues the history of users and roles from the store behind a fence. Call it after
+    /// [`Oracle::restart_at_fence`], which needs the old history.
+    ///
+    /// # Errors
+    /// A change before the revision `flushed` is lost.
+    pub fn restart_auth_at_fence(&mut self, shown: &Shown, flushed: Option<i64>) -> Verdict {
+        for call in self.pending.values_mut().chain(self.unknown.values_mut()) {
+            call.auth_floor = Version::default();
+        }
+        self.auth.restart_at_fence(shown, flushed)
+    }
+
     /// The last known revision that wrote one of the keys `kept`. A log is lost from its end, so
     /// all earlier revisions have survived too.
     fn last_revision_in(&self, kept: &[KeyValue]) -> i64 {
@@ -96,6 +109,7 @@ impl Oracle {
 mod tests {
     use std::time::Duration;
 
+    use ringbolt_engine::auth::Principal;
     use ringbolt_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 
     use super::*;
@@ -119,7 +133,7 @@ mod tests {
     fn after_timeouts(requests: &[Request]) -> Oracle {
         let mut oracle = Oracle::new(Mode::Memory, Duration::ZERO, Duration::ZERO);
         for request in requests {
-            let id = oracle.call(request, MonoTime(0));
+            let id = oracle.call(&Principal::Server, request, MonoTime(0));
             oracle.returned(id, &Err(Failure::Unknown), &Status::default()).expect("unknown");
         }
         oracle
@@ -152,7 +166,7 @@ mod tests {
     fn a_request_whose_revision_survived_must_not_take_effect_again() {
         for is_in_flight in [false, true] {
             let mut oracle = after_timeouts(&[]);
-            let id = oracle.call(&put("a"), MonoTime(0));
+            let id = oracle.call(&Principal::Server, &put("a"), MonoTime(0));
             let time_out = |oracle: &mut Oracle| {
                 oracle.returned(id, &Err(Failure::Unknown), &Status::default()).expect("unknown");
             };

@@ -2,6 +2,7 @@
 
 use prost::Message;
 use ringbolt_engine::Reason;
+use ringbolt_engine::auth::AuthChange;
 use ringbolt_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, HashKvResponse,
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
@@ -32,6 +33,8 @@ pub enum Request {
     TimeToLive(i64),
     /// Queries the hash of the history up to a revision; 0 means the current one.
     HashKv(i64),
+    /// Changes users, roles or permissions, or enables or disables auth.
+    Auth(AuthChange),
 }
 
 /// The response to a successful request. Headers hold only the revision.
@@ -57,6 +60,8 @@ pub enum Response {
     TimeToLive(LeaseTimeToLiveResponse),
     /// Response to `HashKv`.
     HashKv(HashKvResponse),
+    /// Response to `Auth`: the index of its entry.
+    Auth(u64),
 }
 
 /// Why a request returned no response.
@@ -91,7 +96,7 @@ impl Request {
             Request::Compact(request) => request.encoded_len(),
             Request::Grant(request) => request.encoded_len(),
             Request::Revoke(request) => request.encoded_len(),
-            Request::Renew(_) | Request::TimeToLive(_) | Request::HashKv(_) => 0,
+            Request::Renew(_) | Request::TimeToLive(_) | Request::HashKv(_) | Request::Auth(_) => 0,
         }
     }
 }
@@ -110,7 +115,7 @@ impl Response {
             Response::Revoke(response) => response.header.as_ref(),
             Response::TimeToLive(response) => response.header.as_ref(),
             Response::HashKv(response) => response.header.as_ref(),
-            Response::Renew(_) => None,
+            Response::Renew(_) | Response::Auth(_) => None,
         };
         header.map(|header| header.revision)
     }

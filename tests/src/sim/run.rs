@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use ringbolt_io::sim::{CrashKind, DiskFaults, MachineId, Rng, SimConfig, World};
 
+use super::auth;
 use super::blocks::OverwriteChecker;
 use super::faults::{Coverage, Fault, FaultSet};
 use super::harness::{CHECKPOINT_BYTES, Harness, Load, Stage};
@@ -143,7 +144,8 @@ impl<S: Store> Run<S> {
         for (number, mode) in modes.iter().enumerate() {
             let name = ["default", "events", "third"][number];
             let flush_interval = Duration::from_millis(rng.between((20, 300)));
-            let load = load.clone().unwrap_or_else(|| draw_load(&mut rng, faults, pace));
+            let mut load = load.clone().unwrap_or_else(|| draw_load(&mut rng, faults, pace));
+            load.mix.has_auth = S::HAS_AUTH && auth::is_used_by(seed);
             let setup = Setup {
                 directory: format!("/data/{name}").into(),
                 mode: *mode,
@@ -361,7 +363,10 @@ impl<S: Store> Run<S> {
 
     pub(super) fn report(&self, outcome: Result<(), String>) -> Report {
         let mut coverage = self.coverage;
-        self.harnesses.iter().for_each(|harness| coverage.add(&harness.coverage.borrow()));
+        for harness in &self.harnesses {
+            coverage.add(&harness.coverage.borrow());
+            coverage.auth.add(&harness.oracle.borrow().auth.coverage);
+        }
         coverage.disk = self.world.fault_counts(self.machine);
         Report {
             checkpoints: 0,
@@ -394,6 +399,7 @@ fn draw_load(rng: &mut Rng, faults: FaultSet, pace: Pace) -> Load {
             keys: [14, 14, 400][rng.index(3)],
             lease_ttl_s: pace.lease_ttl_s(rng),
             compactions_percent: [100, 20, 3][rng.index(3)],
+            ..Mix::SMALL
         },
         cancels: faults.has(Fault::CancelledCalls),
         slow_readers: faults.has(Fault::SlowReaders),

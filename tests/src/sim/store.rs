@@ -8,10 +8,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ringbolt_engine::auth::Principal;
 use ringbolt_io::Io;
 use ringbolt_proto::mvccpb::event::EventType;
 use ringbolt_proto::mvccpb::{Event, KeyValue};
 
+use super::auth::Shown;
 use super::model::contains;
 use super::recovery::Stored;
 use super::request::{Outcome, Request};
@@ -104,6 +106,9 @@ pub trait Store: Sized + 'static {
     /// A handle to a watcher. Dropping it cancels the watcher.
     type Watch: 'static;
 
+    /// Whether the store has users and roles. If not, every request comes from the server itself.
+    const HAS_AUTH: bool;
+
     /// Opens or creates the store of `setup`, which serves once this returns. Calls `stored` with
     /// the recovered state before the store makes any change of its own.
     ///
@@ -115,7 +120,7 @@ pub trait Store: Sized + 'static {
         stored: impl FnOnce(Stored),
     ) -> impl Future<Output = Result<Rc<Self>, String>>;
     /// Executes a request, as the server would for a client.
-    fn execute(&self, request: Request) -> impl Future<Output = Outcome>;
+    fn execute(&self, principal: Principal, request: Request) -> impl Future<Output = Outcome>;
     /// The current revision.
     fn revision(&self) -> i64;
     /// The current compacted revision, or -1 before the first compaction.
@@ -126,6 +131,12 @@ pub trait Store: Sized + 'static {
     fn state(&self) -> Vec<KeyValue>;
     /// Every lease as (id, granted TTL in seconds).
     fn leases(&self) -> Vec<(i64, i64)>;
+    /// The users and roles, if the store has any.
+    fn auth(&self) -> Option<Shown> {
+        None
+    }
+    /// Registers `hook` to run after each checkpoint, if the store writes any.
+    fn on_checkpoint(&self, _hook: Box<dyn Fn()>) {}
     /// Registers `hook` to run after changes become visible and before their requests complete.
     fn on_publish(&self, hook: Box<dyn Fn()>);
     /// Creates a watcher. Also returns the revision in the creation response.

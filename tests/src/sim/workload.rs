@@ -30,12 +30,19 @@ pub struct Mix {
     pub lease_ttl_s: (u64, u64),
     /// Percentage of drawn compactions that are sent. The rest become puts.
     pub compactions_percent: u64,
+    /// Clients also change users and roles, and write as users.
+    pub has_auth: bool,
 }
 
 impl Mix {
     /// Few keys, short leases, many compactions.
-    pub const SMALL: Mix =
-        Mix { value_bytes_max: 6_000, keys: 14, lease_ttl_s: (2, 6), compactions_percent: 100 };
+    pub const SMALL: Mix = Mix {
+        value_bytes_max: 6_000,
+        keys: 14,
+        lease_ttl_s: (2, 6),
+        compactions_percent: 100,
+        has_auth: false,
+    };
 }
 
 /// Generates the requests of one client.
@@ -59,8 +66,13 @@ impl Generator {
         &mut self.rng
     }
 
-    /// Draws the next request, using the oracle's state to pick relevant revisions and leases.
-    pub fn request(&mut self, oracle: &Oracle) -> Request {
+    pub(super) fn mix(&self) -> Mix {
+        self.mix
+    }
+
+    /// Draws a request for keys or leases, using the oracle's state to pick relevant revisions and
+    /// leases.
+    pub(super) fn request(&mut self, oracle: &Oracle) -> Request {
         self.count += 1;
         match self.rng.below(100) {
             0..30 => Request::Put(self.put(oracle)),
@@ -100,7 +112,7 @@ impl Generator {
     }
 
     /// A random range: one key, a prefix, an interval, all keys or no keys.
-    fn keys(&mut self) -> (Bytes, Bytes) {
+    pub(super) fn keys(&mut self) -> (Bytes, Bytes) {
         match self.rng.below(10) {
             0..5 => (self.key(), Bytes::new()),
             5 => (Bytes::from_static(b"a/"), Bytes::from_static(b"a0")),

@@ -12,6 +12,7 @@ use std::rc::Rc;
 use ringbolt_consensus::{Message, MessageKind};
 use ringbolt_io::error_text;
 use ringbolt_io::local::{Promise, receipt};
+use ringbolt_io::planted::{self, Planted};
 
 use crate::checkpoint::{self, Header, Section, Written};
 use crate::limits::{PEER_SILENCE_MAX, SNAPSHOT_PAUSE};
@@ -174,7 +175,10 @@ impl Replica {
 
     /// Called in the turn in which Raft has accepted the snapshot, before its other effects.
     pub(in crate::replica) fn install(&self, core: &mut Core, received: Received) {
-        let Received { state, record, installed, .. } = received;
+        let Received { mut state, record, installed, .. } = received;
+        if planted::is(Planted::SnapshotKeepsOldRoles) {
+            state.auth = self.state.borrow().auth.clone();
+        }
         (core.applied, core.applied_term) = (record.index.0, record.term.0);
         core.to_apply.clear();
         core.hashes.clear();

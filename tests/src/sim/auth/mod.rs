@@ -1,0 +1,255 @@
+//! Checks users, roles and permissions.
+//!
+//! The auth store goes through a sequence of [`Version`]s. The checker sees the store at every
+//! publication, response and restart, and verifies that:
+//! - each new version follows from the last by changes that clients have sent, each used once,
+//! - a version has the same content, and the same place in the log, on every member and in every
+//!   incarnation, whether it came from the log, a checkpoint or a snapshot,
+//! - each change and each write has the outcome that the model gives at its place: `decisions`.
+//!
+//! A denied write owns no revision, so the oracle reports any effect that it has.
+
+pub mod coverage;
+mod decisions;
+mod model;
+#[cfg(test)]
+mod tests;
+mod workload;
+
+use std::collections::BTreeMap;
+
+use ringbolt_engine::auth::{AuthChange, Principal};
+use ringbolt_engine::state::State;
+
+use super::oracle::Verdict;
+use coverage::{AuthCoverage, Situation};
+use model::AuthModel;
+pub use model::Version;
+
+/// Whether the clients of this seed use users and roles. The other seeds keep all their requests
+/// for keys and leases.
+#[must_use]
+pub fn is_used_by(seed: u64) -> bool {
+    seed.is_multiple_of(3)
+}
+
+/// A place in the log: the applied index, and the revision of the keys there.
+#[derive(Clone, Copy, Debug, Default)]
+struct Position {
+    index: u64,
+    revision: i64,
+}
+
+/// The auth store that a member has at one place in the log.
+#[derive(Clone, Debug)]
+pub struct Shown {
+    at: Position,
+    store: AuthModel,
+}
+
+impl Shown {
+    /// Copies the auth store of a state.
+    #[must_use]
+    pub fn of(state: &State) -> Shown {
+        let at = Position { index: state.applied().0, revision: state.mvcc.revision().0 };
+        Shown { at, store: AuthModel::of(&state.auth) }
+    }
+}
+
+/// What is known of one version.
+#[derive(Default)]
+struct Known {
+    /// The possible contents. Only a version that was never seen can have several.
+    stores: Vec<AuthModel>,
+    /// The first and the last place at which it was seen.
+    seen: Option<(Position, Position)>,
+}
+
+/// A change whose client has no result.
+struct Open {
+    principal: Principal,
+    change: AuthChange,
+    /// It has certainly taken effect.
+    is_applied: bool,
+}
+
+/// The stores along a sequence of changes, each with the call that led to it.
+type Path = Vec<(u64, AuthModel)>;
+
+/// Checks the auth store of one keyspace.
+pub struct AuthChecker {
+    versions: BTreeMap<Version, Known>,
+    /// By the oracle's call id.
+    open: BTreeMap<u64, Open>,
+    /// Where the known history begins. A fence in a cluster moves it.
+    start: Position,
+    /// A cluster takes no change until its members have agreed on a format level.
+    pub(crate) is_cluster: bool,
+    pub(crate) coverage: AuthCoverage,
+}
+
+impl Default for AuthChecker {
+    fn default() -> AuthChecker {
+        let store = AuthModel::new();
+        AuthChecker {
+            versions: BTreeMap::from([(store.version, Known { stores: vec![store], seen: None })]),
+            open: BTreeMap::new(),
+            start: Position::default(),
+            is_cluster: false,
+            coverage: AuthCoverage::default(),
+        }
+    }
+}
+
+impl AuthChecker {
+    /// The newest store that any member has shown.
+    fn latest(&self) -> &AuthModel {
+        &self.versions.values().next_back().expect("there is always a version").stores[0]
+    }
+
+    /// The newest version. A request that is sent now is decided at this one or a later one.
+    #[must_use]
+    pub fn version(&self) -> Version {
+        self.latest().version
+    }
+
+    /// Counts a situation that matters only if there is a role to lose.
+    pub(crate) fn count_with_roles(&mut self, situation: Situation) {
+        if !self.latest().roles.is_empty() {
+            self.coverage.count(situation);
+        }
+    }
+
+    /// Records that a change was sent as the call `id`.
+    pub(super) fn change_called(&mut self, id: u64, principal: &Principal, change: &AuthChange) {
+        let (principal, change) = (principal.clone(), change.clone());
+        self.open.insert(id, Open { principal, change, is_applied: false });
+    }
+
+    /// Checks the store that a member shows, and adds it to the history if it is new.
+    ///
+    /// # Errors
+    /// The store contradicts the history, or no changes explain it.
+    pub fn observe(&mut self, Shown { at, store }: &Shown) -> Verdict {
+        if at.index < self.start.index {
+            return Ok(());
+        }
+        let (version, index) = (store.version, at.index);
+        let before = self.versions.range(..version).rev().find_map(|(_, known)| known.seen);
+        let mut later = self.versions.range(version..).filter(|(other, _)| **other != version);
+        let after = later.find_map(|(_, known)| known.seen);
+        if let Some((_, last)) = before.filter(|(_, last)| last.index >= index) {
+            return Err(format!(
+                "{version:?} at index {index}, and an older one at {}",
+                last.index
+            ));
+        }
+        if let Some((first, _)) = after.filter(|(first, _)| first.index <= index) {
+            return Err(format!(
+                "{version:?} at index {index}, and a newer one at {}",
+                first.index
+            ));
+        }
+        if version > self.version() {
+            self.explain(store)?;
+        }
+        let known = self.versions.entry(version).or_default();
+        if !known.stores.contains(store) {
+            return Err(format!("index {index} has {store:?}, not one of {:?}", known.stores));
+        }
+        known.stores.retain(|other| other == store);
+        let (first, last) = known.seen.get_or_insert((*at, *at));
+        if index < first.index {
+            *first = *at;
+        } else if index > last.index {
+            *last = *at;
+        }
+        Ok(())
+    }
+
+    /// Adds the versions along every sequence of open changes that leads to `target`.
+    fn explain(&mut self, target: &AuthModel) -> Verdict {
+        let mut paths = Vec::new();
+        self.search(self.latest(), target, &mut Path::new(), &mut paths);
+        if paths.is_empty() {
+            return Err(format!("no changes lead from {:?} to {target:?}", self.latest()));
+        }
+        for (id, open) in &mut self.open {
+            open.is_applied |= paths.iter().all(|path| path.iter().any(|(used, _)| used == id));
+        }
+        match (self.version().is_enabled, target.version.is_enabled) {
+            (false, true) => self.coverage.count(Situation::Enabled),
+            (true, false) => self.coverage.count(Situation::Disabled),
+            _ => {}
+        }
+        for (_, store) in paths.into_iter().flatten() {
+            let stores = &mut self.versions.entry(store.version).or_default().stores;
+            if !stores.contains(&store) {
+                stores.push(store);
+            }
+        }
+        Ok(())
+    }
+
+    fn search(&self, from: &AuthModel, target: &AuthModel, path: &mut Path, found: &mut Vec<Path>) {
+        if from.version >= target.version {
+            found.extend((from == target).then(|| path.clone()));
+            return;
+        }
+        if from.version.revision + from.changes_min_to(target) > target.version.revision {
+            return;
+        }
+        for (id, open) in &self.open {
+            if open.is_applied || path.iter().any(|(used, _)| used == id) {
+                continue;
+            }
+            let next = from.changed(&open.principal, &open.change);
+            if let Some(next) = next.ok().filter(|next| next.version > from.version) {
+                path.push((*id, next.clone()));
+                self.search(&next, target, path, found);
+                path.pop();
+            }
+        }
+    }
+
+    /// Checks the store that a single member has recovered. It must be the newest one if the
+    /// restart `is_lossless`, and else the one of its place in the log.
+    ///
+    /// # Errors
+    /// A change is lost, or the store contradicts the history.
+    pub(super) fn recovered(&mut self, shown: &Shown, is_lossless: bool) -> Verdict {
+        let (version, newest) = (shown.store.version, self.version());
+        if is_lossless && version < newest {
+            return Err(format!("{version:?} is recovered, and {newest:?} was applied"));
+        }
+        self.observe(shown)?;
+        self.versions.retain(|other, _| *other <= version);
+        let seen = self.versions.get_mut(&version).and_then(|known| known.seen.as_mut());
+        seen.expect("it was seen just now").1 = shown.at;
+        // The changes in flight have died with the process.
+        self.open.clear();
+        self.count_with_roles(Situation::Restart);
+        Ok(())
+    }
+
+    /// Continues the history of a cluster from the store behind a fence. Whatever precedes the
+    /// revision `flushed` must have survived.
+    ///
+    /// # Errors
+    /// A flushed change is lost.
+    pub(super) fn restart_at_fence(&mut self, shown: &Shown, flushed: Option<i64>) -> Verdict {
+        let is_flushed = |known: &Known| {
+            known.seen.zip(flushed).is_some_and(|((first, _), flushed)| first.revision < flushed)
+        };
+        let kept = self.versions.iter().rfind(|(_, known)| is_flushed(known));
+        let version = shown.store.version;
+        if let Some((kept, _)) = kept.filter(|(kept, _)| version < **kept) {
+            return Err(format!("{version:?} is behind a fence, although {kept:?} was flushed"));
+        }
+        let known = Known { stores: vec![shown.store.clone()], seen: Some((shown.at, shown.at)) };
+        (self.versions, self.start) = (BTreeMap::from([(version, known)]), shown.at);
+        // A change whose entry was lost may be proposed again.
+        self.open.values_mut().for_each(|open| open.is_applied = false);
+        Ok(())
+    }
+}
