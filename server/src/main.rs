@@ -27,7 +27,11 @@ fn run() -> ExitCode {
         std::env::args_os().map(OsString::into_string).collect();
     let arguments = match words {
         Ok(arguments) => arguments,
-        Err(word) => return reject_non_utf8("the argument", &word),
+        Err(word) => {
+            let mut all = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+            let is_secret = all.any(|word| secret::is_flag(&word));
+            return reject_non_utf8("the argument", &word, is_secret);
+        }
     };
     let mut environment = Vec::new();
     for (key, text) in std::env::vars_os() {
@@ -35,7 +39,7 @@ fn run() -> ExitCode {
             (Ok(key), Ok(text)) => environment.push((key, text)),
             // A lossy conversion could change a path and silently start an empty store.
             (Ok(key), Err(text)) if ["ETCD_", "RINGBOLT_"].iter().any(|p| key.starts_with(p)) => {
-                return reject_non_utf8(&key, &text);
+                return reject_non_utf8(&key, &text, secret::is_suspect(&key));
             }
             _ => {}
         }
@@ -88,8 +92,7 @@ fn print_and_exit(exit: &Exit) -> ExitCode {
 }
 
 /// Rejects an argument or environment variable that is not valid UTF-8.
-fn reject_non_utf8(what: &str, given: &OsStr) -> ExitCode {
-    let is_secret = secret::is_suspect(what) || secret::is_suspect(&given.to_string_lossy());
+fn reject_non_utf8(what: &str, given: &OsStr, is_secret: bool) -> ExitCode {
     let given = if is_secret { secret::HIDDEN.to_owned() } else { format!("{given:?}") };
     fail_flag_check(&format!("{what} is not UTF-8: {given}; use a path or name that is"))
 }

@@ -30,6 +30,13 @@ pub fn is_suspect(text: &str) -> bool {
     SUSPECT_WORDS.iter().any(|word| text.contains(word))
 }
 
+/// Returns true if `argument` is a flag whose value may hold a password.
+#[must_use]
+pub fn is_flag(argument: &str) -> bool {
+    let name = argument.trim_start_matches('-').split('=').next();
+    matches!(name, Some("discovery-password" | "discovery-user"))
+}
+
 /// Returns one argument as it may be shown, if it has the form `--name=value`.
 #[must_use]
 pub fn of_argument(argument: &str) -> String {
@@ -78,6 +85,7 @@ mod tests {
             output("etcd", &[("ETCD_ROOT_PASSWORD", "hunter2")], ""),
             output("etcd", &[("ETCD_URL", "https://u:hunter2@a:1")], ""),
             output(with_file, &[], "discovery-config: {client: {auth: 'u:hunter2'}}"),
+            output(with_file, &[], "discovery-config: {client: {auth: {password:hunter2}}}"),
             output(with_file, &[], "ETCD_NAME=a\nETCD_ROOT_PASSWORD=hunter2"),
         ] {
             assert!(!text.contains("hunter2") && text.contains(HIDDEN), "{text}");

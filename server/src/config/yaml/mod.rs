@@ -17,6 +17,7 @@ use super::help;
 use super::limits::{YAML_IGNORED_KEYS_MAX, YAML_LIST_BYTES_MAX};
 use super::notice::Notice;
 use super::number::GoDuration;
+use super::secret::HIDDEN;
 use super::table::{self, Flag, Kind, flags};
 use super::value::{Settings, Source, Value};
 use document::{Content, Document, Node, NodeId};
@@ -117,6 +118,11 @@ impl<'a> Keys<'a> {
             let below = format!("{key}.");
             let value = document.node(*id);
             match known.get(key.as_str()) {
+                // Without a space after its colon, a password becomes part of the key.
+                None if section.ends_with(".auth") && name.contains(':') => {
+                    let start = name.split(':').next().unwrap_or_default();
+                    self.unknown.push(format!("{prefix}{}:{HIDDEN}", truncated(start)));
+                }
                 _ if name.contains('.') => {
                     self.unknown.push(format!("{prefix}{}", truncated(name)))
                 }
