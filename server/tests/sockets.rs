@@ -12,10 +12,13 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::{SocketAddr, UnixDatagram, UnixListener, UnixStream};
 use std::process::Command;
 
+use prost::Message;
 use ringbolt_io::{Engine, make_driver};
+use ringbolt_proto::etcdserverpb::{AuthUserAddRequest, AuthUserGrantRoleRequest, PutRequest};
+use ringbolt_proto::method::Name;
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
-use support::{Harness, Server};
+use support::{Call, Harness, Server};
 
 const READY: &str = "successfully notified init daemon";
 const REJECTED: &str = "rejected a connection on a Unix socket";
@@ -84,7 +87,8 @@ fn every_unix_socket_admits_only_those_named() {
     let name = format!("ringbolt-allow-{}", std::process::id());
     let mut server = harness.start(&[
         "--unix-allow=uid=7001:reader,gid=7100",
-        "--listen-client-http-urls=unix://h.sock",
+        "--listen-client-http-urls=unix://h.sock,unixs://t.sock",
+        "--auto-tls",
         &format!("--listen-metrics-urls=unix://m.sock,unix://@{name}"),
         "--keyspace=k,listen-client-urls=unix://k.sock,fsync=memory",
     ]);
@@ -117,9 +121,42 @@ fn every_unix_socket_admits_only_those_named() {
             assert_eq!(is_served, is_admitted, "{caller:?} {address:?}");
         }
     }
+    // The server ends this one without waiting for a handshake.
+    let mut tls = connect_as((7002, 1, &[]), &file(&harness, "t.sock"));
+    assert_eq!(tls.read(&mut [0]).unwrap(), 0);
     server.terminate();
-    assert_eq!(server.count(REJECTED), http.len() + grpc.len());
+    assert_eq!(server.count(REJECTED), http.len() + grpc.len() + 1);
     assert!(server.line(REJECTED).unwrap()["remote-addr"].as_str().unwrap().contains("uid 7002"));
+}
+
+/// A caller without a token acts as the etcd user of its rule, also on another shard. Being
+/// admitted to the socket gives no right by itself.
+#[test]
+fn a_rule_names_the_etcd_user() {
+    let harness = Harness::new("mapped");
+    let start = |mapping: &str| {
+        let rule = format!("--unix-allow=uid={}{mapping}", geteuid().as_raw());
+        harness.start(&[&rule, "--shards=2", "--home-connections=0", "--bcrypt-cost=4"])
+    };
+    let server = start(":root");
+    let add =
+        AuthUserAddRequest { name: "root".into(), password: "p".into(), ..Default::default() };
+    let grant = AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+    server.call::<()>(Name::UserAdd, &add);
+    server.call::<()>(Name::UserGrantRole, &grant);
+    server.call::<()>(Name::AuthEnable, &());
+    // Successive connections go to the shards in turn.
+    for key in ["a", "b", "c", "d"] {
+        server.put(key, "as root");
+    }
+    drop(server);
+    for (mapping, error) in [("", "user name is empty"), (":stranger", "permission denied")] {
+        let put = PutRequest { key: "a".into(), ..Default::default() };
+        let server = start(mapping);
+        let result =
+            Call::start(server.connect(), Name::Put, None, &put.encode_to_vec()).response();
+        assert!(result.as_ref().is_err_and(|text| text.contains(error)), "{result:?}");
+    }
 }
 
 /// Only an abstract socket without a rule is open to every local user.
