@@ -1,4 +1,4 @@
-//! `--unix-allow` and socket activation, on the built binary.
+//! `--unix-allow`, shared addresses and socket activation, on the built binary.
 
 #[allow(dead_code, reason = "the other test binaries use the rest")]
 mod support;
@@ -20,6 +20,7 @@ use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 use support::{Call, Harness, Server};
 
+const ADVERTISE: &str = "--advertise-client-urls=unix://c.sock";
 const READY: &str = "successfully notified init daemon";
 const REJECTED: &str = "rejected a connection on a Unix socket";
 
@@ -169,6 +170,25 @@ fn an_abstract_socket_without_a_rule_warns() {
     for (rule, count) in [("--unix-allow=", 1), ("--unix-allow=uid=7001", 0)] {
         assert_eq!(harness.start(&[&url, rule, "--fsync=memory"]).count(warning), count);
     }
+}
+
+/// An address that is listed with and without TLS serves both. Listed with TLS alone, it does not.
+#[test]
+fn one_address_serves_tls_and_plaintext() {
+    let harness = Harness::new("dual");
+    let urls = "--listen-client-urls=unix://c.sock,unixs://c.sock,unixs://t.sock";
+    let server = harness.start(&[urls, "--auto-tls"]);
+    server.put("in", "plaintext");
+    let connect = |name| UnixStream::connect(harness.path.join(name)).unwrap();
+    assert!(answers(connect("c.sock")) && !answers(connect("t.sock")));
+    // A handshake record with an empty ClientHello gets an alert record.
+    let (mut socket, mut record_type) = (connect("c.sock"), [0]);
+    socket.write_all(&[22, 3, 1, 0, 4, 1, 0, 0, 0]).unwrap();
+    socket.read_exact(&mut record_type).unwrap();
+    assert_eq!(record_type, [21]);
+    let checked =
+        harness.program().args(["config", "check", "--auto-tls", urls]).arg(ADVERTISE).output();
+    assert!(checked.as_ref().is_ok_and(|output| output.status.success()), "{checked:?}");
 }
 
 /// Clients that connect while no server runs are served by the next one, on each engine. The

@@ -8,7 +8,7 @@ use super::keyspace::{self, Fsync, Keyspace};
 use super::notice::Level;
 use super::number::GoDuration;
 use super::security::SecurityConfig;
-use super::url::{BindAddress, Scheme, Url};
+use super::url::{BindAddress, Scheme, Url, client_listeners};
 use super::value::{Settings, Source};
 use super::{
     ClusterConfig, CompactionConfig, Config, Discovery, DiscoveryService, IoEngine,
@@ -77,9 +77,11 @@ impl Config {
         })
     }
 
-    /// Returns all listen URLs of the process.
+    /// Returns the URL of each listener of the process.
     pub fn listen_urls(&self) -> impl Iterator<Item = &Url> {
-        self.client_side_urls().chain(&self.listen_peer_urls)
+        let keyspaces = self.keyspaces.iter().map(|keyspace| &keyspace.listen_client_urls);
+        let lists = keyspaces.chain([&self.listen_client_http_urls, &self.listen_metrics_urls]);
+        lists.flat_map(|urls| client_listeners(urls)).chain(&self.listen_peer_urls)
     }
 
     /// Returns the listen URLs that use the client side's TLS settings: all but the peers'.

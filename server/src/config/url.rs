@@ -143,6 +143,14 @@ impl Url {
         matches!(self.scheme, Scheme::Unix | Scheme::Unixs)
     }
 
+    /// Returns true if `urls` has this address both with and without TLS. As in etcd, one client
+    /// listener then serves both.
+    #[must_use]
+    pub fn is_dual_in(&self, urls: &[Url]) -> bool {
+        let address = self.bind_address();
+        urls.iter().any(|url| url.is_tls() != self.is_tls() && url.bind_address() == address)
+    }
+
     /// Returns the socket address, without resolving host names.
     #[must_use]
     pub fn bind_address(&self) -> BindAddress {
@@ -243,6 +251,11 @@ impl fmt::Display for Url {
         };
         write!(f, "{scheme}://{}{}", self.host, self.path)
     }
+}
+
+/// Returns one URL for each listener that the client URLs `urls` need: the TLS one of a dual pair.
+pub fn client_listeners(urls: &[Url]) -> impl Iterator<Item = &Url> {
+    urls.iter().filter(|url| url.is_tls() || !url.is_dual_in(urls))
 }
 
 /// Formats each URL.

@@ -29,6 +29,8 @@ pub struct Binder {
 pub struct BoundListener {
     /// The URL from the configuration.
     pub url: Url,
+    /// The URL is a TLS one, and its address is also listed with a plaintext URL.
+    pub admits_plaintext: bool,
     io: Io,
     listener: Listener,
     /// The rules of `--unix-allow`, if this is a Unix socket.
@@ -87,6 +89,7 @@ impl Binder {
         };
         Ok(BoundListener {
             url: url.clone(),
+            admits_plaintext: false,
             io: io.clone(),
             listener,
             access: url.is_unix().then(|| self.access.clone()),

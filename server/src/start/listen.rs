@@ -41,7 +41,7 @@ pub async fn accept(
     };
     let acceptor = bound.url.is_tls().then(|| {
         let count = placement.local.handshakes.clone();
-        Acceptor::for_clients(&io, &handshakes, false, placement.open_max, count)
+        Acceptor::for_clients(&io, &handshakes, bound.admits_plaintext, placement.open_max, count)
     });
     let accepting = async {
         let mut has_warned = false;

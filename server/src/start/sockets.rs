@@ -5,7 +5,7 @@ use ringbolt_io::Io;
 use super::bind::{Binder, BoundListener};
 use crate::config::Config;
 use crate::config::keyspace::DEFAULT_NAME;
-use crate::config::url::Url;
+use crate::config::url::{Url, client_listeners};
 use crate::log;
 
 /// The listeners of one keyspace, by kind of port.
@@ -36,7 +36,7 @@ pub async fn bind_all(
         false => format!("--keyspace {},listen-client-urls=", keyspace.name),
     };
     let peer = shared(&config.listen_peer_urls);
-    let peer = bind_each(io, binder, &peer, "--listen-peer-urls").await;
+    let peer = bind_each(io, binder, peer.iter(), "--listen-peer-urls").await;
     let peer = peer.inspect_err(|error| {
         let fields = vec![("error", error.as_str().into())];
         log::error("creating peer listener failed", fields);
@@ -46,26 +46,40 @@ pub async fn bind_all(
     let optional = keyspace.optional_url.as_slice();
     let required: Vec<Url> =
         keyspace.listen_client_urls.iter().filter(|url| !optional.contains(url)).cloned().collect();
-    let mut client = bind_each(io, binder, &required, &client_flag).await?;
-    match bind_each(io, binder, optional, &client_flag).await {
+    let mut client = bind_clients(io, binder, &required, &client_flag).await?;
+    match bind_clients(io, binder, optional, &client_flag).await {
         Ok(optional) => client.extend(optional),
         Err(error) => log::warn("there is no Unix socket", vec![("error", error.into())]),
     }
     Ok(Sockets {
         peer,
         client,
-        http: bind_each(io, binder, &http, "--listen-client-http-urls").await?,
-        metrics: bind_each(io, binder, &metrics, "--listen-metrics-urls").await?,
+        http: bind_clients(io, binder, &http, "--listen-client-http-urls").await?,
+        metrics: bind_clients(io, binder, &metrics, "--listen-metrics-urls").await?,
     })
 }
 
-async fn bind_each(
+/// Binds an address that is listed with and without TLS once, for both.
+async fn bind_clients(
     io: &Io,
     binder: &Binder,
     urls: &[Url],
     flag: &str,
 ) -> Result<Vec<BoundListener>, String> {
-    let mut bound = Vec::with_capacity(urls.len());
+    let mut listeners = bind_each(io, binder, client_listeners(urls), flag).await?;
+    for bound in &mut listeners {
+        bound.admits_plaintext = bound.url.is_dual_in(urls);
+    }
+    Ok(listeners)
+}
+
+async fn bind_each(
+    io: &Io,
+    binder: &Binder,
+    urls: impl Iterator<Item = &Url>,
+    flag: &str,
+) -> Result<Vec<BoundListener>, String> {
+    let mut bound = Vec::new();
     for url in urls {
         bound.push(binder.bind(io, url, flag).await?);
     }
