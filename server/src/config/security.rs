@@ -151,9 +151,10 @@ pub(super) fn check(config: &Config) -> Result<(), String> {
 
 fn missing_certificate(config: &Config, url: &Url) -> String {
     let required = "TLS key/cert (--cert-file, --key-file) must be provided for";
+    let next = "set both, or --auto-tls";
     if config.listen_metrics_urls.contains(url) {
-        format!("client {required} metrics secure url {url}")
+        format!("client {required} metrics secure url {url}; {next}")
     } else {
-        format!("{required} client url {url} with HTTPS scheme")
+        format!("{required} client url {url} with HTTPS scheme; {next}")
     }
 }

@@ -330,7 +330,7 @@ fn tls_listeners_need_certificates() {
     let (http, peer) = ("--listen-client-http-urls=unixs://h", "--listen-peer-urls=unixs://p");
     let names = "--peer-cert-allowed-cn=a --peer-cert-allowed-hostname=b";
     for (flags, error) in [
-        (http.to_owned(), "must be provided for client url unixs://h with HTTPS scheme"),
+        (http.to_owned(), "must be provided for client url unixs://h with HTTPS scheme; set both"),
         ("--keyspace=k,listen-client-urls=unixs://k".to_owned(), "for client url unixs://k"),
         ("--listen-metrics-urls=unixs://m".to_owned(), "provided for metrics secure url"),
         (format!("{peer} --auto-tls"), "cannot listen on TLS for p: KeyFile and CertFile are not"),
