@@ -96,7 +96,11 @@ impl<'a, O: Output> Reply<'a, O> {
                 let response = Response::plain(400, format!("{GATEWAY_COMMON_NAME_TEXT}\n"));
                 return self.output.respond(response).await;
             }
-            (Err(status), Some(fields)) if !self.is_stream => {
+            (Err(status), Some(mut fields)) if !self.is_stream => {
+                if status.code == Code::Unauthenticated {
+                    fields
+                        .push(("Www-Authenticate", status.message.replace(char::is_control, " ")));
+                }
                 return self.output.respond(error_response(&status, fields)).await;
             }
             (Err(status), fields) => {

@@ -53,7 +53,8 @@ pub fn call(
     lines[1..].sort_unstable();
     for message in messages {
         let Ok(mut value) = serde_json::from_slice::<Value>(&message) else {
-            lines.push(format!("not JSON: {}", String::from_utf8_lossy(&message)));
+            // Plain text, or JSON that is nested too deeply for `serde_json`.
+            lines.push(format!("text: {}", String::from_utf8_lossy(&message).replace(", ", ",")));
             continue;
         };
         for (name, pointer) in values(options, "keep=").filter_map(|keep| keep.split_once(':')) {
