@@ -12,6 +12,7 @@ use ringbolt_io::{Address, Io};
 use super::harness::{compact, config, grant, put, put_revision, put_with_lease, value};
 use crate::error::Reason;
 use crate::mvcc::KeyRange;
+use crate::peer::frame::Frame;
 use crate::peer::{Dialer, Incoming, LocalFuture, Network, Transport};
 use crate::replica::proposals::Source;
 use crate::replica::{Bootstrap, InitialMember, Mode, ProposalResult, Replica, ReplicaConfig};
@@ -145,6 +146,22 @@ fn a_write_survives_the_leader_without_an_error_or_an_election_timeout() {
     let start = cluster.world.now();
     assert_eq!(put_revision(&cluster.propose(follower, put("a", "2"))), before.next());
     assert!(cluster.world.now() - start < SECOND / 3);
+}
+
+/// A leader that took a peer's newer list could count old acknowledgements as a quorum of it.
+#[test]
+fn only_a_follower_takes_a_member_list_from_a_peer() {
+    let mut cluster = Cluster::new(Mode::Memory);
+    let [leader, sender, follower] = cluster.roles().map(|member| cluster.replica(member));
+    let mut newer = sender.members().clone();
+    newer.version += 1;
+    for receiver in [&leader, &follower] {
+        let frame = Frame::Members(newer.clone());
+        assert!(sender.cluster.network.send(receiver.identity.member_id, &frame));
+    }
+    cluster.world.run_for(SECOND);
+    assert_eq!(follower.members().version, newer.version);
+    assert_eq!(leader.members().version, newer.version - 1);
 }
 
 /// An idle watcher's event is compacted inside the jump of a snapshot. It must be cancelled.
