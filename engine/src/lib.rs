@@ -2,9 +2,8 @@
 //! them.
 //!
 //! This crate depends on `consensus`, `io` and `proto`, never on the server. `mvcc`, `lease` and
-//! `auth` are independent of each other, and `state` combines them.
-//! `watch` only reads `mvcc`. `wal` treats
-//! commands as opaque bytes.
+//! `auth` are independent of each other, and `state` combines them. `watch` only reads `mvcc`.
+//! `wal` treats commands as opaque bytes.
 
 pub mod auth;
 mod background;

@@ -31,7 +31,8 @@ impl State {
         self.apply_as(&Principal::Server, index, term, command)
     }
 
-    /// Applies the command at `index`, if `principal` may run it. The index must be above the last applied index.
+    /// Applies the command at `index`, if `principal` may run it. The index must be above the last
+    /// applied one.
     ///
     /// *Order*: when this returns, the change is visible to every read of this state.
     ///

@@ -64,8 +64,8 @@ impl RollingHash {
         self.effect(Effect::Revoke, &[word(lease.0)]);
     }
 
-    /// Hashes a change of alarms, users, members or version. These are rare, so their encoded bytes stand
-    /// in for the effect.
+    /// Hashes a change of alarms, users, members or version. These are rare, so their encoded
+    /// bytes stand in for the effect.
     pub(super) fn record(&mut self, bytes: &[u8]) {
         self.effect(Effect::Record, &[sum(bytes)]);
     }

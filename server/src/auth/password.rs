@@ -1,5 +1,5 @@
-//! Password hashes, in the form that etcd stores. Hashing and matching take tens of milliseconds at the
-//! default cost, so they run on [`super::Workers`].
+//! Password hashes, in the form that etcd stores. Hashing and matching take tens of milliseconds at
+//! the default cost, so they run on [`super::Workers`].
 
 use bcrypt::Version;
 use bytes::Bytes;
