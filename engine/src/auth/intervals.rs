@@ -1,5 +1,7 @@
 //! The union of a user's permissions of one kind, as sorted, disjoint intervals of keys.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use ringbolt_proto::authpb::Permission;
 
@@ -61,15 +63,14 @@ impl Intervals {
         })
     }
 
-    /// Whether each of the sorted `keys` is covered. One interval usually holds them all, and then
-    /// only the first and the last are looked at.
-    pub(super) fn covers_each<'k>(
-        &self,
-        mut keys: impl DoubleEndedIterator<Item = &'k Bytes>,
-    ) -> bool {
-        let Some(last) = keys.next_back() else { return true };
-        let Some(interval) = self.containing(last) else { return false };
-        keys.take_while(|key| **key < interval.start).all(|key| self.containing(key).is_some())
+    /// Whether each of `keys` is covered. This looks at one key per interval, however many it has.
+    pub(super) fn covers_each(&self, keys: &BTreeSet<Bytes>) -> bool {
+        let mut next = keys.first();
+        while let Some(key) = next {
+            let Some(interval) = self.containing(key) else { return false };
+            next = interval.end.as_ref().and_then(|end| keys.range::<Bytes, _>(end..).next());
+        }
+        true
     }
 
     fn containing(&self, key: &[u8]) -> Option<&Interval> {

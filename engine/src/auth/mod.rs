@@ -115,15 +115,11 @@ impl Rights<'_> {
         if is_covered { Ok(()) } else { Err(Reason::PermissionDenied) }
     }
 
-    /// Checks access to each of `keys`, which must be in byte order.
+    /// Checks access to each of `keys`.
     ///
     /// # Errors
     /// `PermissionDenied`.
-    pub fn check_each<'k>(
-        self,
-        access: KeyAccess,
-        keys: impl DoubleEndedIterator<Item = &'k Bytes>,
-    ) -> Result<(), Reason> {
+    pub fn check_each(self, access: KeyAccess, keys: &BTreeSet<Bytes>) -> Result<(), Reason> {
         let is_covered = self.intervals(access).is_none_or(|it| it.covers_each(keys));
         if is_covered { Ok(()) } else { Err(Reason::PermissionDenied) }
     }

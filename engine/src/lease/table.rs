@@ -40,8 +40,14 @@ impl Lease {
     }
 
     /// The attached keys, in byte order.
-    pub fn keys(&self) -> impl ExactSizeIterator<Item = &Bytes> + DoubleEndedIterator {
+    pub fn keys(&self) -> impl ExactSizeIterator<Item = &Bytes> {
         self.keys.iter()
+    }
+
+    /// The attached keys as a set, in which a caller can seek.
+    #[must_use]
+    pub fn key_set(&self) -> &BTreeSet<Bytes> {
+        &self.keys
     }
 
     /// True if `key` is attached to this lease.

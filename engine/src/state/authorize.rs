@@ -1,5 +1,7 @@
 //! Which permissions each command and each read needs. The rules are etcd's.
 
+use std::collections::BTreeSet;
+
 use ringbolt_proto::etcdserverpb::alarm_request::AlarmAction;
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
@@ -8,6 +10,7 @@ use super::{Command, State};
 use crate::auth::KeyAccess::{Read, Write};
 use crate::auth::{AuthChange, KeyAccess, Principal, Rights};
 use crate::error::Reason;
+use crate::lease::Lease;
 use crate::types::LeaseId;
 
 impl State {
@@ -22,7 +25,11 @@ impl State {
 
     fn authorize_command(&self, principal: &Principal, command: &Command) -> Result<(), Reason> {
         match command {
-            Command::Put(put) => self.authorize_put(self.auth.rights(principal)?, put),
+            Command::Put(put) => {
+                let rights = self.auth.rights(principal)?;
+                authorize_put(rights, put)?;
+                self.authorize_attaching(rights, lease_of(put))
+            }
             Command::DeleteRange(delete) => authorize_delete(self.auth.rights(principal)?, delete),
             Command::Txn(txn) => self.authorize_txn(principal, txn),
             Command::LeaseGrant(_) => self.auth.check_authenticated(principal),
@@ -72,8 +79,23 @@ impl State {
         match self.auth.rights(principal) {
             // An empty transaction needs no permission, but a stale token is still reported.
             Err(Reason::UserEmpty | Reason::PermissionDenied) if is_empty => Ok(()),
-            rights => self.authorize_branches(rights?, txn),
+            Err(reason) => Err(reason),
+            Ok(rights) => {
+                let mut leases = BTreeSet::new();
+                authorize_branches(rights, txn, &mut leases)?;
+                self.authorize_attaching(rights, leases)
+            }
         }
+    }
+
+    /// A key on a lease decides who may revoke that lease, so its writer needs all the other keys.
+    fn authorize_attaching(
+        &self,
+        rights: Rights<'_>,
+        leases: impl IntoIterator<Item = LeaseId>,
+    ) -> Result<(), Reason> {
+        let mut leases = leases.into_iter().filter_map(|id| self.leases.get(id));
+        leases.try_for_each(|lease| rights.check_each(Write, lease.key_set()))
     }
 
     /// Checks `access` to every key that is attached to one of `leases`. Unknown leases have none.
@@ -92,36 +114,80 @@ impl State {
         }
         let rights = self.auth.rights(principal);
         let leases = leases.into_iter().filter_map(|id| self.leases.get(id));
-        let mut with_keys = leases.filter(|lease| lease.keys().len() > 0);
-        with_keys.try_for_each(|lease| rights?.check_each(access, lease.keys()))
+        let mut with_keys = leases.map(Lease::key_set).filter(|keys| !keys.is_empty());
+        with_keys.try_for_each(|keys| rights?.check_each(access, keys))
     }
+}
 
-    fn authorize_branches(&self, rights: Rights<'_>, txn: &TxnRequest) -> Result<(), Reason> {
-        for compare in &txn.compare {
-            rights.check(Read, &compare.key, &compare.range_end)?;
-        }
-        let ops = txn.success.iter().chain(&txn.failure);
-        ops.filter_map(|op| op.request.as_ref()).try_for_each(|request| match request {
-            Request::RequestRange(range) => rights.check(Read, &range.key, &range.range_end),
-            Request::RequestPut(put) => self.authorize_put(rights, put),
-            Request::RequestDeleteRange(delete) => authorize_delete(rights, delete),
-            Request::RequestTxn(nested) => self.authorize_branches(rights, nested),
-        })
+/// Adds the leases that the puts name to `leases`, so that each has to be checked only once.
+fn authorize_branches(
+    rights: Rights<'_>,
+    txn: &TxnRequest,
+    leases: &mut BTreeSet<LeaseId>,
+) -> Result<(), Reason> {
+    for compare in &txn.compare {
+        rights.check(Read, &compare.key, &compare.range_end)?;
     }
+    let ops = txn.success.iter().chain(&txn.failure);
+    ops.filter_map(|op| op.request.as_ref()).try_for_each(|request| match request {
+        Request::RequestRange(range) => rights.check(Read, &range.key, &range.range_end),
+        Request::RequestPut(put) => {
+            leases.extend(lease_of(put));
+            authorize_put(rights, put)
+        }
+        Request::RequestDeleteRange(delete) => authorize_delete(rights, delete),
+        Request::RequestTxn(nested) => authorize_branches(rights, nested, leases),
+    })
+}
 
-    /// A key on a lease decides who may revoke that lease, so the writer needs all its other keys.
-    fn authorize_put(&self, rights: Rights<'_>, put: &PutRequest) -> Result<(), Reason> {
-        rights.check(Write, &put.key, &[])?;
-        if put.lease != 0
-            && let Some(lease) = self.leases.get(LeaseId(put.lease))
-        {
-            rights.check_each(Write, lease.keys())?;
-        }
-        if put.prev_kv { rights.check(Read, &put.key, &[]) } else { Ok(()) }
-    }
+fn lease_of(put: &PutRequest) -> Option<LeaseId> {
+    (put.lease != 0).then_some(LeaseId(put.lease))
+}
+
+fn authorize_put(rights: Rights<'_>, put: &PutRequest) -> Result<(), Reason> {
+    rights.check(Write, &put.key, &[])?;
+    if put.prev_kv { rights.check(Read, &put.key, &[]) } else { Ok(()) }
 }
 
 fn authorize_delete(rights: Rights<'_>, delete: &DeleteRangeRequest) -> Result<(), Reason> {
     rights.check(Write, &delete.key, &delete.range_end)?;
     if delete.prev_kv { rights.check(Read, &delete.key, &delete.range_end) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringbolt_proto::authpb::Permission;
+    use ringbolt_proto::etcdserverpb::RequestOp;
+
+    use super::*;
+    use crate::auth::ROOT;
+    use crate::state::StateConfig;
+
+    /// Looking at each key of the lease for each put would take 2.5 billion steps here.
+    #[test]
+    fn many_puts_on_a_large_lease() {
+        const COUNT: usize = 50_000;
+        let mut state = State::new(StateConfig::default());
+        let grant = |key: &'static str, end: &'static str| AuthChange::RoleGrantPermission {
+            role: "ada".into(),
+            permission: Permission { perm_type: 1, key: key.into(), range_end: end.into() },
+        };
+        let mut changes = vec![AuthChange::RoleAdd { role: "ada".into() }];
+        for name in [ROOT, "ada"] {
+            changes.push(AuthChange::UserAdd { user: name.into(), password_hash: None });
+            changes.push(AuthChange::UserGrantRole { user: name.into(), role: name.into() });
+        }
+        changes.extend([grant("a", "b"), grant("y", "z"), AuthChange::Enable]);
+        changes.iter().for_each(|change| state.auth.apply(change).unwrap());
+        state.leases.grant(LeaseId(1), 60).unwrap();
+        (0..COUNT).for_each(|n| state.leases.attach(LeaseId(1), format!("a{n}").as_bytes()));
+        state.leases.attach(LeaseId(1), b"y");
+        let put = PutRequest { key: "a".into(), lease: 1, ..PutRequest::default() };
+        let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }; COUNT];
+        let txn = TxnRequest { success, ..TxnRequest::default() };
+        let ada = Principal::user("ada".into(), state.auth.revision());
+        assert_eq!(state.authorize_txn(&ada, &txn), Ok(()));
+        state.leases.attach(LeaseId(1), b"b");
+        assert_eq!(state.authorize_txn(&ada, &txn), Err(Reason::PermissionDenied));
+    }
 }
