@@ -11,10 +11,12 @@ use std::thread;
 
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{
-    LeaseGrantRequest, RangeRequest, RangeResponse, StatusResponse,
+    AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, AuthenticateResponse,
+    LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse, StatusResponse,
 };
 use ringbolt_proto::method::Name;
 use ringbolt_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
+use rustix::process::Signal;
 use support::{Call, Harness, Server};
 
 const EVENTS: &str = "--keyspace=events,listen-client-urls=unix://e.sock";
@@ -32,6 +34,7 @@ fn flags(all: &[Harness; 3], index: usize) -> Vec<String> {
         format!("--initial-cluster={}", members.join(",")),
         "--shards=2".to_owned(),
         "--home-connections=0".to_owned(),
+        "--bcrypt-cost=4".to_owned(),
         EVENTS.to_owned(),
     ]
 }
@@ -174,4 +177,37 @@ fn lock_waiters_outlast_a_leader_that_stops() {
         }
     }
     assert_eq!(queued(survivor), 1);
+}
+
+/// A follower that was paused during a login catches up instead of denying the new token. It still
+/// denies a caller without one.
+#[test]
+fn a_token_works_on_a_member_that_lags() {
+    let all = harnesses("token");
+    let servers = start_all(&all);
+    let is_follower = |server: &&Server| {
+        let status: StatusResponse = server.call(Name::Status, &());
+        status.header.is_some_and(|header| header.member_id != status.leader)
+    };
+    let followers: Vec<&Server> = servers.iter().filter(is_follower).collect();
+    let (current, lagging, root) = (followers[0], followers[1], || "root".to_owned());
+    let user = AuthUserAddRequest { name: root(), password: root(), ..Default::default() };
+    current.call::<()>(Name::UserAdd, &user);
+    current
+        .call::<()>(Name::UserGrantRole, &AuthUserGrantRoleRequest { user: root(), role: root() });
+    lagging.call::<()>(Name::AuthEnable, &());
+    let put = PutRequest { key: "k".into(), ..Default::default() }.encode_to_vec();
+    let get = RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
+    for (method, request) in [(Name::Put, put), (Name::Range, get.encode_to_vec())] {
+        let sockets = [lagging.connect(), lagging.connect()];
+        lagging.signal(Signal::STOP);
+        let login = AuthenticateRequest { name: root(), password: root() };
+        let AuthenticateResponse { token, .. } = current.call(Name::Authenticate, &login);
+        let calls = sockets.into_iter().zip([Some(&*token), None]);
+        let calls: Vec<_> =
+            calls.map(|(to, token)| Call::start(to, method, token, &request)).collect();
+        lagging.signal(Signal::CONT);
+        let errors: Vec<_> = calls.into_iter().map(|call| call.response().err()).collect();
+        assert_eq!(errors, [None, Some("etcdserver: user name is empty".to_owned())], "{method:?}");
+    }
 }

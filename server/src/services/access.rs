@@ -114,15 +114,25 @@ pub(super) async fn check_current<'a>(
     credentials: impl Into<Credentials<'a>>,
     rule: impl Fn(&State, &Principal) -> Result<(), Reason>,
 ) -> Result<Principal, Status> {
-    let (credentials, replica) = (credentials.into(), &keyspace.replica);
+    let credentials = credentials.into();
     let checked = check(keyspace, credentials, &rule);
-    if checked.is_ok() || replica.can_read_locally() || !replica.has_leader() {
+    if checked.is_ok() || !may_lag(keyspace) {
         return checked;
     }
-    let barrier = keyspace.io.timeout(replica.config().election_timeout(), replica.read_barrier());
-    // If the leader does not answer, the state that this member has is all there is to go by.
-    let _caught_up_or_not = Box::pin(barrier).await;
+    // Boxed, so that this rare wait does not enlarge the future of every read.
+    Box::pin(catch_up(keyspace)).await;
     check(keyspace, credentials, rule)
+}
+
+/// Whether a leader may have committed changes that this member has not applied.
+pub(super) fn may_lag(keyspace: &Keyspace) -> bool {
+    !keyspace.replica.can_read_locally() && keyspace.replica.has_leader()
+}
+
+/// Waits for those changes. If the leader does not answer, this member's state has to do.
+pub(super) async fn catch_up(keyspace: &Keyspace) {
+    let (replica, time_max) = (&keyspace.replica, keyspace.replica.config().election_timeout());
+    let _caught_up_or_not = keyspace.io.timeout(time_max, replica.read_barrier()).await;
 }
 
 /// Passes `call` to `route` if the method table allows it, and otherwise ends it.

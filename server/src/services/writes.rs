@@ -14,7 +14,7 @@ use std::rc::Rc;
 use prost::Message;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::replica::ProposalResult;
-use ringbolt_engine::state::{Command, Reply, State, validate};
+use ringbolt_engine::state::{Command, Reply, validate};
 use ringbolt_engine::{Error, Reason, Revision};
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{ResponseHeader, TxnRequest, TxnResponse};
@@ -75,21 +75,35 @@ pub(super) fn handle<M: Message + Described + Default>(
 fn propose(keyspace: &Rc<Keyspace>, call: Call, command: Command) {
     match access::check(keyspace, &call, |state, caller| state.authorize(caller, &command)) {
         Ok(principal) => submit(keyspace, call, principal, command),
-        Err(_) => run(keyspace, "authorize", reconsider(keyspace.clone(), call, command)),
+        Err(denial) => deny(keyspace, call, &command, denial),
     }
 }
 
-/// Submits a denied command if it is allowed once this member has caught up.
-async fn reconsider(keyspace: Rc<Keyspace>, call: Call, command: Command) {
-    let rule = |state: &State, caller: &Principal| state.authorize(caller, &command);
-    match access::check_current(&keyspace, &call, rule).await {
-        Ok(principal) => submit(&keyspace, call, principal, command),
-        Err(denial) => {
-            // etcd validates a request before it checks the permissions.
-            let invalid = validate::request(&command, &keyspace.settings.limits).err();
-            call.responder.finish(invalid.map_or(denial, error::status_of));
-        }
+/// Ends a denied call, unless catching up with the leader may still allow it.
+#[cold]
+fn deny(keyspace: &Rc<Keyspace>, call: Call, command: &Command, denial: Status) {
+    // etcd validates a request before it checks the permissions.
+    if let Err(reason) = validate::request(command, &keyspace.settings.limits) {
+        return call.responder.finish(error::status_of(reason));
     }
+    if !access::may_lag(keyspace) {
+        return call.responder.finish(denial);
+    }
+    // A stranger's command waits encoded and charged. Decoded, it can be sixty times as large.
+    let encoded = command.encode();
+    let Ok(charge) = keyspace.try_charge(encoded.len()) else {
+        return call.responder.finish(denial);
+    };
+    let owned = keyspace.clone();
+    run(keyspace, "authorize", async move {
+        access::catch_up(&owned).await;
+        drop(charge);
+        let Ok(command) = Command::decode(encoded) else { return call.responder.finish(denial) };
+        match access::check(&owned, &call, |state, caller| state.authorize(caller, &command)) {
+            Ok(principal) => submit(&owned, call, principal, command),
+            Err(denial) => call.responder.finish(denial),
+        }
+    });
 }
 
 /// Checks an authorized command and queues it for the Raft log.

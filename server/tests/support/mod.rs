@@ -152,9 +152,14 @@ impl Server {
 
     /// Sends SIGTERM, reads the rest of the log and waits for the exit.
     pub fn terminate(&mut self) {
-        kill_process(Pid::from_child(&self.child), Signal::TERM).expect("the process exists");
+        self.signal(Signal::TERM);
         self.read_until("closed etcd server");
         self.child.wait().expect("the process exits");
+    }
+
+    /// Sends a signal without waiting for its effect.
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).expect("the process exists");
     }
 
     /// Sends later calls to another socket of the working directory.
