@@ -4,6 +4,7 @@
 use super::routes::redirect;
 use crate::config::Config;
 use crate::http::{Fields, Request, Response, target};
+use crate::http1::websocket;
 use crate::log;
 
 /// The settings of a client port.
@@ -46,6 +47,12 @@ impl Policy {
         let fields = self.cors_fields(request);
         if request.method == "OPTIONS" {
             return Decision::Respond(Response::empty(200).with_fields(fields));
+        }
+        // A browser does not apply CORS to a WebSocket, so the server has to.
+        if fields.is_empty() && request.field("origin").is_some() && websocket::is_upgrade(request)
+        {
+            let text = "This origin may not open a WebSocket. Add it to --cors.\n";
+            return Decision::Respond(Response::plain(403, text));
         }
         // The router redirects a path that is not canonical.
         if !self.gateway || target::clean(request.raw_path()) != request.raw_path() {
