@@ -55,7 +55,7 @@ impl Config {
             cors: s.list("cors"),
             host_whitelist: s.list("host-whitelist"),
             auth_token: s.text("auth-token"),
-            auth_token_ttl_s: s.uint("auth-token-ttl"),
+            auth_token_ttl: token_ttl(s),
             bcrypt_cost: bcrypt_cost(s.uint("bcrypt-cost")),
             enable_grpc_gateway: s.flag("enable-grpc-gateway"),
             metrics_extensive: s.text("metrics") == "extensive",
@@ -185,6 +185,12 @@ fn compaction(s: &Settings) -> CompactionConfig {
 fn slow_request_threshold(s: &Settings) -> Duration {
     let given = s.duration("warning-unary-request-duration");
     if given == GoDuration(0) { Duration::from_millis(300) } else { given.to_std() }
+}
+
+/// Zero selects the default of five minutes, as in etcd.
+fn token_ttl(s: &Settings) -> Duration {
+    let given = s.uint("auth-token-ttl");
+    Duration::from_secs(if given == 0 { 300 } else { given })
 }
 
 /// Zero selects ten minutes. The minimum is 100 ms.

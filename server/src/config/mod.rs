@@ -142,7 +142,7 @@ pub struct Config {
     pub cors: Vec<String>,
     pub host_whitelist: Vec<String>,
     pub auth_token: String,
-    pub auth_token_ttl_s: u64,
+    pub auth_token_ttl: Duration,
     pub bcrypt_cost: u64,
     pub enable_grpc_gateway: bool,
     pub metrics_extensive: bool,

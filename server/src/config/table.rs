@@ -246,7 +246,7 @@ const ROWS: &[Row] = &[
     ("bcrypt-cost", Uint, "10", "=", Auth,
      "bcrypt cost for password hashes, from 4 to 31."),
     ("auth-token-ttl", Uint, "300", "=", Auth,
-     "Lifetime of a simple token after its last use, in seconds."),
+     "Lifetime of a simple token after its last use, in seconds (0: 300)."),
     ("quota-backend-bytes", Int, "0", "=", Member,
      "Store size in bytes at which writes fail with NOSPACE (0: 2 GiB; negative: no quota)."),
     ("backend-bbolt-freelist-type", Text, "map", "=", Member,

@@ -654,6 +654,8 @@ fn configurations_that_etcd_accepts_are_accepted() {
     let (config, _) =
         expect_run(load_args(&["etcd", "--warning-unary-request-duration=0s", "--log-format="]));
     assert_eq!(config.warning_unary_request_duration, Duration::from_millis(300));
+    let (config, _) = expect_run(load_args(&["etcd", "--auth-token-ttl=0"]));
+    assert_eq!(config.auth_token_ttl, Duration::from_secs(300));
     expect_run(load_args(&["etcd", "--enable-log-rotation", "--log-outputs=systemd/journal"]));
 }
 

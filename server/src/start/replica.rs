@@ -1,7 +1,5 @@
 //! Translates the configuration for the engine.
 
-use std::time::Duration;
-
 use ringbolt_engine::replica::{Bootstrap, ClusterConfig, Mode, ReplicaConfig};
 
 use crate::config::Config;
@@ -39,7 +37,7 @@ pub fn replica_config(
         flush_interval: config.flush_interval,
         max_request_bytes: size(config.limits.max_request_bytes),
         max_txn_ops: size(config.limits.max_txn_ops),
-        token_ttl: Duration::from_secs(config.auth_token_ttl_s),
+        token_ttl: config.auth_token_ttl,
         quota_bytes: quota(keyspace),
         wal_directory: wal_dir::path(config, keyspace)
             .map(|path| wal_dir::describe(&keyspace.directory, path)),
