@@ -148,6 +148,10 @@ pub(super) fn check_method(keyspace: &Rc<Keyspace>, call: Call, route: fn(&Rc<Ke
     };
     let owned = keyspace.clone();
     super::run(keyspace, "authorize", async move {
+        // Nothing checks a membership change at apply, so a revoked admin must be known here.
+        if call.method.access == Access::Admin && may_lag(&owned) {
+            catch_up(&owned).await;
+        }
         match check_current(&owned, &call, rule).await {
             Ok(_) => route(&owned, call),
             Err(status) => call.responder.finish(status),
