@@ -7,4 +7,4 @@ pub const PASSWORDS_WAITING_MAX: usize = 4096;
 /// Maximum total size of the verified JWTs that a keyspace remembers: about 8 000 with RSA keys.
 pub const JWT_CACHE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Maximum size of a file with a JWT key.
-pub const KEY_FILE_BYTES_MAX: u64 = 1024 * 1024;
+pub const KEY_FILE_BYTES_MAX: usize = 1024 * 1024;

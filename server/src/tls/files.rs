@@ -2,9 +2,7 @@
 //! step, and never quotes the file, which may hold a key.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 
 use ringbolt_io::{error_text, process};
@@ -19,6 +17,7 @@ use x509_parser::parse_x509_crl;
 use super::certificate::Certificate;
 use super::limits::{CA_HINTS_BYTES_MAX, CRL_FILE_BYTES_MAX, PEM_FILE_BYTES_MAX};
 use crate::fatal::quoted;
+use crate::reload::read_file;
 
 /// Where distributions keep the bundle of public CAs. The first that exists is used.
 const SYSTEM_BUNDLES: [&str; 6] = [
@@ -71,7 +70,7 @@ impl Source {
     }
 
     fn read(&self, bytes_max: usize) -> Result<Vec<u8>, String> {
-        read(&self.path, bytes_max).map_err(|error| {
+        read_file(&self.path, bytes_max).map_err(|error| {
             let (path, shell) = (self.path.display(), quoted(&self.path));
             let next = format!("check the path and its permissions with: ls -lL {shell}");
             format!("--{}: open {path}: {}; {next}", self.flag, error_text(&error))
@@ -187,24 +186,11 @@ fn system_cas() -> Authorities {
     }
     let files: BTreeSet<PathBuf> = files.iter().filter_map(|it| it.canonicalize().ok()).collect();
     let mut ders = BTreeSet::new();
-    for text in files.iter().filter_map(|file| read(file, PEM_FILE_BYTES_MAX).ok()) {
+    for text in files.iter().filter_map(|file| read_file(file, PEM_FILE_BYTES_MAX).ok()) {
         ders.extend(CertificateDer::pem_slice_iter(&text).flatten().map(|der| der.to_vec()));
     }
     let certificates = ders.iter().filter_map(|der| Certificate::parse(der).ok()).collect();
     Authorities { certificates, hints: Vec::new() }
-}
-
-fn read(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
-    // Opening a FIFO would block, and a pipe could not be read a second time.
-    if !fs::metadata(path)?.is_file() {
-        return Err(io::Error::other("not a regular file"));
-    }
-    let mut bytes = Vec::new();
-    File::open(path)?.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
-    if bytes.len() > bytes_max {
-        return Err(io::Error::other(format!("longer than {bytes_max} bytes")));
-    }
-    Ok(bytes)
 }
 
 fn pem_error(error: &pem::Error, text: &[u8]) -> &'static str {

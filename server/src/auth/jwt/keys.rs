@@ -2,8 +2,6 @@
 //!
 //! jsonwebtoken has every method of etcd but ES512, for which aws-lc-rs is called directly.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 
 use aws_lc_rs::rand::SystemRandom;
@@ -23,6 +21,7 @@ use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo, X509Certificate};
 
 use crate::auth::INVALID_OPTIONS;
 use crate::auth::limits::KEY_FILE_BYTES_MAX;
+use crate::reload::read_file;
 
 const ES512: &str = "ES512";
 const MISSING_KEY: &str = "auth: missing key data: the option priv-key names no key";
@@ -134,15 +133,9 @@ impl Keys {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let mut bytes = Vec::new();
-    let size =
-        File::open(path).and_then(|it| it.take(KEY_FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    let cause = match size {
-        Ok(size) if size as u64 <= KEY_FILE_BYTES_MAX => return Ok(bytes),
-        Ok(_) => "the file is too large for a key".to_owned(),
-        Err(error) => error_text(&error),
-    };
-    Err(format!("{INVALID_OPTIONS}: open {}: {cause}", path.display()))
+    read_file(path, KEY_FILE_BYTES_MAX).map_err(|error| {
+        format!("{INVALID_OPTIONS}: open {}: {}", path.display(), error_text(&error))
+    })
 }
 
 /// The first private key in `text` (PKCS#8, PKCS#1 or SEC1), and its raw public key.
