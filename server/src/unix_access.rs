@@ -71,7 +71,7 @@ impl UnixAccess {
         Ok(UnixAccess { rules: by_id, own_uid: rustix::process::geteuid().as_raw() })
     }
 
-    /// Returns true if there is a rule. Without one, everybody who can connect is admitted.
+    /// Returns true if there is a rule. Without one, every client that can connect is admitted.
     #[must_use]
     pub fn has_rules(&self) -> bool {
         !self.rules.is_empty()
@@ -107,7 +107,7 @@ impl UnixAccess {
                 Err(_) if *directory == data_dir => (self.own_uid, 0o700),
                 Err(_) => return false,
             };
-            // Only the owner may enter. An ACL for anybody else would set the group's bit.
+            // Only the owner may enter. An ACL for another user would set the group's bit.
             let needs_entry = |id: &Id| ![Id::User(owner), Id::User(ROOT)].contains(id);
             mode & 0o011 == 0 && self.rules.keys().any(needs_entry)
         };

@@ -42,7 +42,7 @@ fn connect_as((uid, gid, groups): Caller, address: &SocketAddr) -> UnixStream {
         set_thread_groups(&groups).expect("root may");
         set_thread_gid(Gid::from_raw(gid)).expect("root may");
         set_thread_uid(Uid::from_raw(uid)).expect("root may");
-        UnixStream::connect_addr(address).expect("the file's mode admits everybody")
+        UnixStream::connect_addr(address).expect("the file's mode admits every user")
     };
     std::thread::scope(|scope| scope.spawn(connect).join().expect("it connects"))
 }

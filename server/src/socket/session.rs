@@ -15,7 +15,7 @@ use super::limits::{
 /// One side of a TLS connection. It can move between threads.
 pub struct Session {
     connection: Connection,
-    /// Decrypted bytes that nobody has taken yet.
+    /// Decrypted bytes that the reader has not taken yet.
     plaintext: Vec<u8>,
     /// An estimate of the received bytes that do not form a whole record or message yet.
     incomplete_bytes: usize,

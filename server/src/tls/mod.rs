@@ -156,7 +156,7 @@ impl Tls {
         Arc::new(self.peer.client_config())
     }
 
-    /// The configuration for dialing the discovery service, with ALPN `h2`. It trusts nobody if
+    /// The configuration for dialing the discovery service, with ALPN `h2`. It trusts no CA if
     /// `check_discovery` fails.
     #[must_use]
     pub fn discovery_client_config(&self) -> Arc<ClientConfig> {

@@ -129,7 +129,7 @@ fn make_certificate(directory: &Path) -> Result<Arc<ClientConfig>, Box<dyn std::
     Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
 }
 
-/// Three different loopback addresses that nobody listens on.
+/// Three different loopback addresses without a listener.
 fn free_addresses() -> std::io::Result<[String; 3]> {
     let bind = || TcpListener::bind("127.0.0.1:0");
     let listeners = [bind()?, bind()?, bind()?];

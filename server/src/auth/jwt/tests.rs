@@ -125,7 +125,7 @@ fn a_remembered_token_ends_with_its_time_and_with_its_key() {
     assert_eq!(verifier.verify(&jwt.issue(DEFAULT_NAME, "ada", 7, NOW_S).unwrap(), NOW_S), ada());
 }
 
-/// Otherwise whoever controls one keyspace could make a user root there, and be root in all.
+/// Otherwise the administrator of one keyspace would be root in all.
 #[test]
 fn a_token_is_valid_only_in_its_keyspace() {
     let (_scratch, jwt) = hmac("jwt-keyspaces", &Reloader::new());

@@ -80,7 +80,7 @@ fn the_dialer_may_have_its_own_certificate() {
     assert_eq!(common_name(accepted.peer_certificates().unwrap()).unwrap(), "dialing");
 }
 
-/// Auto-TLS verifies nobody, unless a flag restricts the peers.
+/// Auto-TLS verifies no peer, unless a flag restricts the peers.
 #[test]
 fn auto_tls_trusts_anyone_by_default() {
     let root = ca("root", None);
