@@ -4,7 +4,8 @@
 pub const PASSWORD_BYTES_MAX: usize = 72;
 /// Calls of one keyspace that may wait for a password worker. More get `TooManyRequests`.
 pub const PASSWORDS_WAITING_MAX: usize = 4096;
-/// Maximum total size of the verified JWTs that a keyspace remembers: about 8 000 with RSA keys.
+/// Maximum total size of the accepted and rejected JWTs that a keyspace remembers: about 8 000
+/// with RSA keys.
 pub const JWT_CACHE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Maximum size of a file with a JWT key.
 pub const KEY_FILE_BYTES_MAX: usize = 1024 * 1024;

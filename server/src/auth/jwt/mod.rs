@@ -118,7 +118,8 @@ pub struct Verifier {
     keyspace: String,
     /// The generation of the keys that verified `verified`.
     generation: u64,
-    verified: HashMap<Box<str>, Claims>,
+    /// `None` for a token that was rejected: a stranger can repeat one for a few bytes per call.
+    verified: HashMap<Box<str>, Option<Claims>>,
     verified_bytes: usize,
 }
 
@@ -137,14 +138,18 @@ impl Verifier {
             (self.generation, self.verified_bytes) = (generation, 0);
             self.verified.clear();
         }
-        let if_valid = |it: &Claims| it.valid_s.contains(&now_s).then(|| it.principal.clone());
+        let if_valid = |claims: &Option<Claims>| {
+            let valid = claims.as_ref().filter(|claims| claims.valid_s.contains(&now_s));
+            valid.map(|claims| claims.principal.clone())
+        };
         if let Some(claims) = self.verified.get(token) {
             return if_valid(claims);
         }
-        let claims = Claims::parse(&self.jwt.keys.current().verify(token)?, &self.keyspace)?;
-        let principal = if_valid(&claims)?;
-        self.verified_bytes += token.len();
+        let signed = self.jwt.keys.current().verify(token);
+        let claims = signed.and_then(|claims| Claims::parse(&claims, &self.keyspace));
+        let principal = if_valid(&claims);
+        self.verified_bytes += token.len() + size_of::<(Box<str>, Option<Claims>)>();
         self.verified.insert(token.into(), claims);
-        Some(principal)
+        principal
     }
 }

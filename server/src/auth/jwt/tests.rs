@@ -125,6 +125,23 @@ fn a_remembered_token_ends_with_its_time_and_with_its_key() {
     assert_eq!(verifier.verify(&jwt.issue(DEFAULT_NAME, "ada", 7, NOW_S).unwrap(), NOW_S), ada());
 }
 
+/// A stream presents its token again with each message, so a rejection must be remembered too, in
+/// bounded memory.
+#[test]
+fn rejected_tokens_are_verified_once() {
+    let (_scratch, jwt) = hmac("jwt-rejected", &Reloader::new());
+    let expired = jwt.issue(DEFAULT_NAME, "ada", 7, 0).unwrap();
+    let mut verifier = Verifier::new(jwt, DEFAULT_NAME);
+    for token in [&expired, "a.b.c", &expired, "a.b.c"] {
+        assert_eq!(verifier.verify(token, NOW_S), None);
+    }
+    assert_eq!(verifier.verified.len(), 2);
+    for number in 0..100 {
+        assert_eq!(verifier.verify(&format!("{number:060000}"), NOW_S), None);
+    }
+    assert!(verifier.verified.len() <= JWT_CACHE_BYTES_MAX / 60_000 + 1);
+}
+
 /// Otherwise the administrator of one keyspace would be root in all.
 #[test]
 fn a_token_is_valid_only_in_its_keyspace() {
