@@ -4,7 +4,9 @@
 use ringbolt_engine::mvcc::{End, KeyRange};
 use ringbolt_engine::state::State;
 use ringbolt_proto::etcdserverpb::request_op::Request;
-use ringbolt_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
+use ringbolt_proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest,
+};
 use ringbolt_proto::mvccpb::KeyValue;
 
 /// The charge for one key-value: only the struct, because the store owns the key and value bytes.
@@ -35,8 +37,28 @@ pub fn delete_cost(state: &State, delete: &DeleteRangeRequest) -> usize {
     if delete.prev_kv { count(state, &range).saturating_mul(KV_BYTES) } else { 0 }
 }
 
-/// The cost in bytes of the response to a transaction, for its more expensive branch.
+/// The cost in bytes of the response to a transaction, for its more expensive branch, and of the
+/// transactions nested in it.
 pub fn txn_cost(state: &State, txn: &TxnRequest) -> usize {
+    response_cost(state, txn).saturating_add(nested_cost(txn))
+}
+
+/// The decoded size of the nested transactions in both branches. `--max-txn-ops` limits only each
+/// level, and an operation of two bytes decodes to more than a hundred.
+fn nested_cost(txn: &TxnRequest) -> usize {
+    let ops = txn.success.iter().chain(&txn.failure);
+    let costs = ops.filter_map(|op| match &op.request {
+        Some(Request::RequestTxn(nested)) => Some(
+            nested.compare.capacity() * size_of::<Compare>()
+                + (nested.success.capacity() + nested.failure.capacity()) * size_of::<RequestOp>()
+                + nested_cost(nested),
+        ),
+        _ => None,
+    });
+    costs.sum()
+}
+
+fn response_cost(state: &State, txn: &TxnRequest) -> usize {
     let branch = |ops: &[RequestOp]| {
         ops.iter().fold(0usize, |cost, op| cost.saturating_add(op_cost(state, op)))
     };
@@ -47,7 +69,7 @@ fn op_cost(state: &State, op: &RequestOp) -> usize {
     match &op.request {
         Some(Request::RequestRange(range)) => range_cost(state, range),
         Some(Request::RequestDeleteRange(delete)) => delete_cost(state, delete),
-        Some(Request::RequestTxn(txn)) => txn_cost(state, txn),
+        Some(Request::RequestTxn(txn)) => size_of::<ResponseOp>() + response_cost(state, txn),
         Some(Request::RequestPut(_)) | None => KV_BYTES,
     }
 }
@@ -66,6 +88,19 @@ mod tests {
     use ringbolt_engine::state::StateConfig;
 
     use super::*;
+
+    /// Empty nested transactions need no permission and return nothing, but they fill memory, also
+    /// in the branch that does not run.
+    #[test]
+    fn nested_transactions_are_charged() {
+        let state = State::new(StateConfig::default());
+        let ten = |txn| vec![RequestOp { request: Some(Request::RequestTxn(txn)) }; 10];
+        let inner = TxnRequest { success: ten(TxnRequest::default()), ..TxnRequest::default() };
+        let outer =
+            TxnRequest { success: ten(inner.clone()), failure: ten(inner), compare: vec![] };
+        let expected = 200 * size_of::<RequestOp>() + 110 * size_of::<ResponseOp>();
+        assert_eq!(txn_cost(&state, &outer), expected);
+    }
 
     /// A range at an old revision may return keys that have been deleted since.
     #[test]
