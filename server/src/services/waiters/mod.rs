@@ -90,9 +90,9 @@ impl<'a> Waiter<'a> {
         let own = own.unwrap_or(KeyValue { key, value, create_revision, ..KeyValue::default() });
         let is_first = oldest.is_none_or(|oldest| oldest.create_revision == own.create_revision);
         if is_first {
-            claim.grant();
+            claim.grant(own.create_revision);
         } else {
-            claim.queue();
+            claim.queue(own.create_revision);
         }
         Ok(Waiter { store, claim, name: name.clone(), own, header: response.header, is_first })
     }
@@ -105,7 +105,7 @@ impl<'a> Waiter<'a> {
         match turn {
             // The key is kept only if a client can still learn that it is first.
             Ok(turn) if !call.responder.is_closed() => {
-                self.claim.grant();
+                self.claim.grant(self.own.create_revision);
                 Ok(turn)
             }
             _ => {

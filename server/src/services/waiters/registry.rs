@@ -29,7 +29,8 @@ pub(in crate::services) struct Registry {
 enum KeyState {
     Unknown,
     Queued,
-    Granted,
+    /// With the create revision that the key had then.
+    Granted(i64),
 }
 
 /// One call's use of a key, until it is dropped.
@@ -81,14 +82,17 @@ impl Drop for Subscription<'_> {
 }
 
 impl Claim {
-    /// Records that the key waits behind another.
-    pub fn queue(&self) {
-        self.state.set(KeyState::Queued);
+    /// Records that the key waits behind another. A late report must not undo a grant, or its call
+    /// could delete a lock that is held.
+    pub fn queue(&self, create_revision: i64) {
+        if self.state.get() != KeyState::Granted(create_revision) {
+            self.state.set(KeyState::Queued);
+        }
     }
 
     /// Records that a client is told that the key is first.
-    pub fn grant(&self) {
-        self.state.set(KeyState::Granted);
+    pub fn grant(&self, create_revision: i64) {
+        self.state.set(KeyState::Granted(create_revision));
     }
 
     /// Deletes the key for a call that gives up, if it is queued and no other call uses it.
@@ -112,5 +116,22 @@ impl Drop for Claim {
         if self.is_last() {
             self.keys.borrow_mut().remove(&self.key);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Only a key that was created anew counts as queued again.
+    #[test]
+    fn a_late_call_does_not_undo_a_grant() {
+        let registry = Registry::default();
+        let (holder, late) = (registry.claim("l/1".into()), registry.claim("l/1".into()));
+        holder.grant(5);
+        late.queue(5);
+        assert!(late.state.get() == KeyState::Granted(5));
+        late.queue(9);
+        assert!(late.state.get() == KeyState::Queued);
     }
 }
