@@ -21,11 +21,7 @@ impl Handshakes {
     /// The cause and the next step. With TLS 1.3, a peer's rejection of our certificate arrives
     /// later, as the error of the first read.
     pub async fn dial(&self, stream: Stream, url: &Url) -> io::Result<Socket> {
-        let name = match &self.peer_name {
-            Some(name) => parse_name(name)?,
-            None => server_name(url)?,
-        };
-        let connection = ClientConnection::new(self.tls.peer_client_config(), name);
+        let connection = ClientConnection::new(self.tls.peer_client_config(), server_name(url)?);
         let mut session = Session::new(connection.map_err(|error| failed(&error))?);
         let outcome = exchange(&stream, &mut session).await;
         Kind::DialedPeer.count(outcome.is_ok());

@@ -29,7 +29,7 @@ pub use self::dial::server_name;
 
 use self::limits::{CLIENT_THREAD_NICE, CLIENT_THREADS_MAX, CORES_PER_THREAD, QUEUED_JOBS_MAX};
 use self::worker::{Job, Worker};
-use crate::config::{Config, Discovery};
+use crate::config::Config;
 use crate::tls::Tls;
 
 /// The handshake threads of the process, which all shards share. They end with their last user.
@@ -37,20 +37,17 @@ pub struct Handshakes {
     tls: Arc<Tls>,
     client_threads: Vec<mailbox::Sender<Job>>,
     peer_threads: Vec<mailbox::Sender<Job>>,
-    /// The name that a dialed peer's certificate must have, if not the host of its URL.
-    peer_name: Option<String>,
 }
 
 impl Handshakes {
-    /// Starts the threads that the TLS listeners of `config` need, if any. `is_first_start` says
-    /// that the member has no data. A thread that panics calls `on_panic`.
+    /// Starts the threads that the TLS listeners of `config` need, if any. A thread that panics
+    /// calls `on_panic`.
     ///
     /// # Errors
     /// The process is out of threads or file descriptors.
     pub fn start(
         config: &Config,
         tls: &Arc<Tls>,
-        is_first_start: bool,
         on_panic: impl Fn() + Clone + Send + 'static,
     ) -> Result<Arc<Handshakes>, String> {
         let spawn = |name, nice| {
@@ -66,15 +63,7 @@ impl Handshakes {
         if config.listen_peer_urls.iter().any(|url| url.is_tls()) {
             peer_threads.push(spawn("tls-peers", 0)?);
         }
-        // As in etcd. Forged SRV records could name any host that a public CA has certified.
-        let trusts_system = config.security.peer.trusted_ca_file.is_none();
-        let peer_name = match &config.cluster.discovery {
-            Some(Discovery::Srv { domain, .. }) if is_first_start && trusts_system => {
-                Some(domain.clone())
-            }
-            _ => None,
-        };
-        Ok(Arc::new(Handshakes { tls: tls.clone(), client_threads, peer_threads, peer_name }))
+        Ok(Arc::new(Handshakes { tls: tls.clone(), client_threads, peer_threads }))
     }
 }
 

@@ -116,7 +116,7 @@ mod tests {
     fn dialer(io: &Io) -> SocketDialer {
         let (config, _) = expect_run(load_args(&["etcd"]));
         let tls = Tls::load(&config, &Reloader::new()).unwrap();
-        SocketDialer::new(io, Handshakes::start(&config, &tls, true, || ()).unwrap())
+        SocketDialer::new(io, Handshakes::start(&config, &tls, || ()).unwrap())
     }
 
     fn run<F: Future<Output = ()> + 'static>(test: impl FnOnce(Io) -> F) {

@@ -153,9 +153,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     reloader.start().map_err(|error| exhausted(format!("reload: {}", error_text(&error))))?;
     let panics = sender.clone();
     let on_panic = move || drop(panics.send(Report::Panicked));
-    let is_first_start = found == DirectoryState::Empty;
-    let handshakes =
-        Handshakes::start(config, &tls, is_first_start, on_panic).map_err(exhausted)?;
+    let handshakes = Handshakes::start(config, &tls, on_panic).map_err(exhausted)?;
     signals::hand_over_to_coordinator();
     let template = shard::ShardConfig {
         shard: 0,
