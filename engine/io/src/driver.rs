@@ -217,7 +217,7 @@ pub trait Driver {
     fn close(&self, handle: HandleId);
     /// Shuts down both directions of a stream. A pending receive completes with 0 or an error.
     fn shutdown(&self, stream: HandleId);
-    /// Removes an unused stream from this driver and returns its socket. Returns `None` if the
+    /// Removes an idle stream from this driver and returns its socket. Returns `None` if the
     /// stream cannot be moved.
     fn detach(&self, _stream: HandleId) -> Option<OwnedFd> {
         None

@@ -143,8 +143,8 @@ impl Stream {
     /// Removes the socket from this shard, so that another shard can adopt it.
     ///
     /// # Errors
-    /// Returns the stream if it has clones, if the driver cannot release it because it has been
-    /// read or written, or if the driver does not use real sockets.
+    /// Returns the stream if it has clones, or if its driver cannot release it: io_uring once it
+    /// has been read or written, epoll while an operation is pending, and the simulation always.
     pub fn detach(self) -> Result<Detached, Stream> {
         let inner = Rc::try_unwrap(self.inner).map_err(|inner| Stream { inner })?;
         match inner.io.driver().detach(inner.stream) {
