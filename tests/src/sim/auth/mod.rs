@@ -213,7 +213,7 @@ impl AuthChecker {
     }
 
     /// Checks the store that a single member has recovered. It must be the newest one if the
-    /// restart `is_lossless`, and else the one of its place in the log.
+    /// restart `is_lossless`, and else no older than the writes that have survived.
     ///
     /// # Errors
     /// A change is lost, or the store contradicts the history.
@@ -222,8 +222,13 @@ impl AuthChecker {
         if is_lossless && version < newest {
             return Err(format!("{version:?} is recovered, and {newest:?} was applied"));
         }
-        self.observe(shown)?;
+        // The entries of the restart reuse the indexes of a lost tail, so only a surviving write
+        // proves that a version was not in that tail.
+        if let Some(kept) = self.newest_before(shown.at.revision).filter(|kept| version < *kept) {
+            return Err(format!("{version:?} is recovered, with a write that followed {kept:?}"));
+        }
         self.versions.retain(|other, _| *other <= version);
+        self.observe(shown)?;
         let seen = self.versions.get_mut(&version).and_then(|known| known.seen.as_mut());
         seen.expect("it was seen just now").1 = shown.at;
         // The changes in flight have died with the process.
@@ -232,18 +237,22 @@ impl AuthChecker {
         Ok(())
     }
 
+    /// The newest version that was seen before the keys reached `revision`.
+    fn newest_before(&self, revision: i64) -> Option<Version> {
+        let is_before =
+            |known: &Known| known.seen.is_some_and(|(first, _)| first.revision < revision);
+        self.versions.iter().rfind(|(_, known)| is_before(known)).map(|(version, _)| *version)
+    }
+
     /// Continues the history of a cluster from the store behind a fence. Whatever precedes the
     /// revision `flushed` must have survived.
     ///
     /// # Errors
     /// A flushed change is lost.
     pub(super) fn restart_at_fence(&mut self, shown: &Shown, flushed: Option<i64>) -> Verdict {
-        let is_flushed = |known: &Known| {
-            known.seen.zip(flushed).is_some_and(|((first, _), flushed)| first.revision < flushed)
-        };
-        let kept = self.versions.iter().rfind(|(_, known)| is_flushed(known));
+        let kept = flushed.and_then(|flushed| self.newest_before(flushed));
         let version = shown.store.version;
-        if let Some((kept, _)) = kept.filter(|(kept, _)| version < **kept) {
+        if let Some(kept) = kept.filter(|kept| version < *kept) {
             return Err(format!("{version:?} is behind a fence, although {kept:?} was flushed"));
         }
         let known = Known { stores: vec![shown.store.clone()], seen: Some((shown.at, shown.at)) };

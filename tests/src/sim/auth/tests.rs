@@ -141,6 +141,10 @@ fn a_store_must_be_the_same_at_the_same_index() {
     shown.at.index = 0;
     script.oracle.auth.observe(&shown).expect("a member may lag behind");
     script.oracle.auth.recovered(&shown, true).expect_err("a restart may not");
+    shown.at.revision += 1;
+    script.oracle.auth.recovered(&shown, false).expect_err("nor keep a later write");
+    // The entries of the restart may reach beyond the index of a lost change.
+    (shown.at.index, shown.at.revision) = (2, shown.at.revision - 1);
     script.oracle.auth.recovered(&shown, false).expect("unless it may lose the log");
 }
 
