@@ -68,7 +68,8 @@ check_member() { # check_member DIRECTORY
     echo "$1: opens as a cluster of one"
 }
 
-lists_members() { [ "$(ctl member list | grep -c ', started, ')" = "$1" ]; } # lists_members COUNT
+# In a further keyspace a new member starts as a learner, and counts for the quorum only later.
+lists_voters() { [ "$(ctl member list | grep -c ', started, .*, false$')" = "$1" ]; } # lists_voters COUNT
 
 check_growth() { # check_growth DIRECTORY: two members join, and each serves the recorded history
     local expected=$1/expected KEYSPACE=default members other
@@ -81,7 +82,7 @@ check_growth() { # check_growth DIRECTORY: two members join, and each serves the
         members+=,other$other=$(peer_url $other)
         start_other $other --initial-cluster="$members" --initial-cluster-state=existing
         for KEYSPACE in second default; do
-            wait_for 60 "member $other in the keyspace $KEYSPACE" lists_members $((other + 1))
+            wait_for 60 "member $other in the keyspace $KEYSPACE" lists_voters $((other + 1))
         done
     done
     stop_server
