@@ -21,7 +21,7 @@ CLIENT_SCHEME=https PEERS_OVER=tls
 project() {
     local volume=$WORK/volumes/$1 version previous name
     mkdir -p "$volume"
-    version=$(mktemp -d "$volume/..version.XXXXXX")
+    version=$(mktemp -d "$volume/..version.XXXXXX") # mktemp puts its own letters there
     previous=$(readlink "$volume/..data") || true
     cp "$PKI/$1-$2.crt" "$version/tls.crt"
     cp "$PKI/$1-$2.key" "$version/tls.key"

@@ -284,7 +284,7 @@ unusable_files() {
 
 publish() { # publish NAME CA...: swaps the directory behind secret/, as Kubernetes does
     local directory ca
-    directory=$(mktemp -d secret/..version.XXXX)
+    directory=$(mktemp -d secret/..version.XXXX) # mktemp puts its own letters there
     cp "pki/$1.crt" "$directory/tls.crt" && cp "pki/$1.key" "$directory/tls.key"
     for ca in "${@:2}"; do cat "pki/$ca.crt"; done >"$directory/ca.crt"
     ln -s "${directory#secret/}" secret/..next && mv -T secret/..next secret/..data

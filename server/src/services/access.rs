@@ -27,9 +27,9 @@ use crate::rpc::{Call, ClientInfo, GATEWAY_COMMON_NAME_TEXT, GATEWAY_FIELD, Meta
 
 /// A keyspace's means of checking passwords and tokens.
 pub(super) struct Authenticator {
-    /// Hash passwords.
+    /// The threads that hash and verify passwords.
     pub(super) workers: Rc<Workers>,
-    /// Sign JWTs, so that a verified login does not queue behind the unverified ones again.
+    /// The thread that signs JWTs, so that a verified login does not queue behind the others again.
     pub(super) signers: Rc<Workers>,
     jwt: Option<RefCell<Verifier>>,
 }
