@@ -8,6 +8,7 @@
 //! the same calls in the same order produce the same store on every member.
 
 mod arena;
+mod builder;
 mod compaction;
 mod format;
 mod hash;
@@ -25,6 +26,7 @@ mod tree;
 mod view;
 mod write;
 
+pub use builder::{Builder, Change};
 pub use hash::HashWalk;
 pub use range::{End, KeyRange};
 pub use scan::{ScanAction, ScanCursor};

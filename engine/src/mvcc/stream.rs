@@ -172,16 +172,7 @@ impl Importer {
             return Err("first chunk of a checkpoint stream missing or repeated".into());
         }
         let pinned = (header.revision, header.compacted);
-        if header.revision < Revision::FIRST
-            || header.compacted < Revision::NEVER
-            || header.compacted > header.revision
-            || header.revision.0.cast_unsigned() > COUNTER_MAX
-        {
-            return Err(format!(
-                "invalid stream revisions: current {}, compacted {}",
-                pinned.0, pinned.1
-            ));
-        }
+        check_revisions(header.revision, header.compacted)?;
         if *self.pinned.get_or_insert(pinned) != pinned {
             return Err("chunk belongs to another checkpoint stream".into());
         }
@@ -195,37 +186,57 @@ impl Importer {
         let position = (record.main, record.sub);
         let invalid = |what: &str| Err(format!("record ({}, {}): {what}", position.0, position.1));
         let (revision, compacted) = self.pinned.expect("the chunk header was checked first");
-        if record.main <= Revision::FIRST || record.main > revision {
-            return invalid("revision outside the stream");
-        }
-        if record.sub == u32::MAX || self.last_revision.is_some_and(|at| at >= position) {
-            return invalid("out of order");
-        }
-        if record.key.is_empty() {
-            return invalid("empty key");
-        }
-        if record.version.cast_unsigned() > COUNTER_MAX {
-            return invalid("version out of range");
-        }
-        let is_valid = match record.kind {
-            Kind::Put => record.version > 0 && record.create.0 > 0 && record.create <= record.main,
-            Kind::Delete => {
-                record.version == 0
-                    && record.create.0 == 0
-                    && record.lease.0 == 0
-                    && record.value.is_empty()
-            }
-        };
-        if !is_valid {
-            return invalid("fields are invalid for the record kind");
-        }
+        check_record(&record, revision, self.last_revision).or_else(invalid)?;
         if record.main < compacted && record.kind == Kind::Delete {
             return invalid("tombstone below the compacted revision");
         }
-        self.mvcc.load(record, compacted).or_else(invalid)?;
+        let admit = |record: &Record, last| check_follows(record, compacted, last).map(|()| true);
+        self.mvcc.load(record, admit).or_else(invalid)?;
         self.last_revision = Some(position);
         Ok(())
     }
+}
+
+/// Checks the current and the compacted revision of a store that is being loaded.
+pub(super) fn check_revisions(revision: Revision, compacted: Revision) -> Result<(), String> {
+    if revision < Revision::FIRST
+        || compacted < Revision::NEVER
+        || compacted > revision
+        || revision.0.cast_unsigned() > COUNTER_MAX
+    {
+        return Err(format!("invalid stream revisions: current {revision}, compacted {compacted}"));
+    }
+    Ok(())
+}
+
+/// Checks the fields of `record`, and that it lies after `last` in a store at `revision`.
+pub(super) fn check_record(
+    record: &Record,
+    revision: Revision,
+    last: Option<(Revision, u32)>,
+) -> Result<(), &'static str> {
+    if record.main <= Revision::FIRST || record.main > revision {
+        return Err("revision outside the stream");
+    }
+    if record.sub == u32::MAX || last.is_some_and(|at| at >= (record.main, record.sub)) {
+        return Err("out of order");
+    }
+    if record.key.is_empty() {
+        return Err("empty key");
+    }
+    if record.version.cast_unsigned() > COUNTER_MAX {
+        return Err("version out of range");
+    }
+    let is_valid = match record.kind {
+        Kind::Put => record.version > 0 && record.create.0 > 0 && record.create <= record.main,
+        Kind::Delete => {
+            record.version == 0
+                && record.create.0 == 0
+                && record.lease.0 == 0
+                && record.value.is_empty()
+        }
+    };
+    if is_valid { Ok(()) } else { Err("fields are invalid for the record kind") }
 }
 
 /// Checks that `record` is a valid successor of `last`, the (kind, create revision, version) of the

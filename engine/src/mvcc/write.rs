@@ -9,7 +9,6 @@ use super::keys::KeyId;
 use super::owned::owned;
 use super::range::KeyRange;
 use super::revision_log::{Entry, NO_RECORD};
-use super::stream::check_follows;
 use super::view::{Kind, Values};
 use crate::limits::SHARED_VALUE_BYTES_MIN;
 use crate::{LeaseId, Revision};
@@ -45,15 +44,22 @@ impl Mvcc {
         self.compaction.loaded(compacted);
     }
 
-    /// Adds a record to a store that is being loaded.
+    /// Adds a record to a store that is being loaded, if `admit` returns true for it and the (kind,
+    /// create revision, version) of the key's previous record.
     ///
     /// # Errors
-    /// A message that says why the record cannot follow the key's previous version.
-    pub(super) fn load(&mut self, record: Record, compacted: Revision) -> Result<(), &'static str> {
+    /// That of `admit`.
+    pub(super) fn load(
+        &mut self,
+        record: Record,
+        admit: impl FnOnce(&Record, Option<(Kind, Revision, i64)>) -> Result<bool, &'static str>,
+    ) -> Result<(), &'static str> {
         let position = self.tree.locate(&self.keys, &record.key);
         let existing = self.tree.key_at(&position);
         let last = existing.map(|id| self.log.get(self.keys.get(id).head));
-        check_follows(&record, compacted, last.map(|last| (last.kind, last.create, last.version)))?;
+        if !admit(&record, last.map(|last| (last.kind, last.create, last.version)))? {
+            return Ok(());
+        }
         // A large value that equals the previous one shares its memory, as a put with
         // `ignore_value` did when it was applied.
         let shared =
