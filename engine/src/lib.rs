@@ -11,6 +11,7 @@ pub mod checkpoint;
 mod codec;
 pub mod corruption;
 pub mod error;
+pub mod etcd_files;
 pub mod lease;
 pub mod limits;
 pub mod mvcc;

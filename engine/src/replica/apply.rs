@@ -10,7 +10,7 @@ use super::stage::Observation;
 use super::turn::Core;
 use crate::error::Error;
 use crate::limits::TURN_TIME_MAX;
-use crate::state::{Command, Envelope, Reply, State, validate};
+use crate::state::{Command, Envelope, Reply, RollingHash, State, validate};
 use crate::types::{RaftIndex, Revision, Term};
 
 /// The output of the apply stage, consumed by the publish and reply stages.
@@ -143,6 +143,8 @@ impl Replica {
         };
         let is_revoke = matches!(command, Command::LeaseRevoke(_));
         let keys = if is_revoke { state.mvcc.keys_count() } else { 0 };
+        // Until the hash is seeded, every entry changes the version of the member list.
+        core.members_changed |= state.rolling_hash() == RollingHash::UNSEEDED;
         let result = state.apply_as(principal, RaftIndex(entry.index), Term(entry.term), command);
         let applied = self.io.now();
         let took = applied.since(std::mem::replace(clock, applied));

@@ -41,6 +41,7 @@ mod config;
 mod lessor;
 mod lifecycle;
 mod member_file;
+mod offline;
 mod open;
 mod proposals;
 mod read_index;
@@ -76,6 +77,7 @@ pub use config::{
     Bootstrap, ClusterConfig, InitialMember, Mode, OpenError, ReplicaConfig, WalDirectory,
 };
 pub use member_file::MEMBER_FILE;
+pub use offline::{NewStore, OfflineStore, StorePaths};
 pub use proposals::ProposalResult;
 pub use recover::accept_loss;
 pub use stage::{Observation, StageTimes};

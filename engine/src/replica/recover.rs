@@ -164,7 +164,8 @@ async fn open_and_replay(
         let history = storage::history(&recovered);
         let mut state = load_state(io, config, &recovered, preloaded).await?;
         let started = io.now();
-        replay_committed(io, config, &mut state, &mut recovered, &mut file).await?;
+        let is_forced = config.cluster.force_new_cluster;
+        replay_committed(io, is_forced, &mut state, &mut recovered, &mut file).await?;
         let is_slow_replay = io.now().since(started) > REPLAY_TIME_MAX;
         remove_compacted(io, &mut state).await;
         if file.members.is_empty() {
@@ -197,9 +198,10 @@ async fn seed(wal: &Wal, recovered: &mut Recovered, members: &Members) -> Result
 }
 
 /// Applies the entries that are known to be committed. The stored commit index may be behind.
-async fn replay_committed(
+/// With `is_forced`, all entries count as committed.
+pub(super) async fn replay_committed(
     io: &Io,
-    config: &ReplicaConfig,
+    is_forced: bool,
     state: &mut State,
     recovered: &mut Recovered,
     file: &mut MemberFile,
@@ -207,7 +209,7 @@ async fn replay_committed(
     let is_change = |entry: &&Entry| entry.kind == EntryKind::Membership.to_byte();
     // A leader appends a membership change only after the previous one is committed.
     let mut known = recovered.entries.iter().rev().filter(is_change).nth(1);
-    if config.cluster.force_new_cluster {
+    if is_forced {
         known = recovered.entries.last();
     }
     let mut commit = known.map(|entry| entry.index).unwrap_or_default();

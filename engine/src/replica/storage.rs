@@ -9,7 +9,7 @@ use crate::types::{RaftIndex, Term};
 use crate::wal::{Batch, CheckpointDirectory, Entry, HardState, Identity, Recovered, WalConfig};
 
 /// The bytes that an entry may have in addition to its request.
-const ENTRY_SLACK_BYTES: usize = 64 * 1024;
+pub(super) const ENTRY_SLACK_BYTES: usize = 64 * 1024;
 
 /// Derives the WAL's configuration from the replica's.
 pub(super) fn wal_config(config: &ReplicaConfig) -> WalConfig {

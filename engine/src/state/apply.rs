@@ -12,7 +12,7 @@ use ringbolt_proto::etcdserverpb::{
 
 use super::change::{Change, header};
 use super::quota::cost_bytes;
-use super::{Command, Reply, State, txn};
+use super::{Command, Reply, RollingHash, State, txn};
 use crate::auth::Principal;
 use crate::error::Reason;
 use crate::types::{LeaseId, RaftIndex, Revision, Term};
@@ -52,6 +52,15 @@ impl State {
         self.applied = index;
         self.applied_term = term;
         self.rolling_hash.index(index);
+        let result = self.execute(principal, command);
+        if self.rolling_hash == RollingHash::UNSEEDED {
+            self.after_unseeded_apply(command);
+        }
+        result
+    }
+
+    #[inline]
+    fn execute(&mut self, principal: &Principal, command: &Command) -> Result<Reply, Reason> {
         self.check_alarms(command)?;
         self.authorize(principal, command)?;
         match command {
@@ -93,7 +102,7 @@ impl State {
             Command::Auth(change) => {
                 self.auth.apply(change)?;
                 self.recorded(command);
-                Ok(Reply::Auth(index))
+                Ok(Reply::Auth(self.applied))
             }
             Command::ClusterVersion(version) => {
                 version.clone_into(&mut self.cluster_version);

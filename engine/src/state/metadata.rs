@@ -144,7 +144,8 @@ fn take_alarms(reader: &mut Reader<'_>) -> Result<Alarms, String> {
     Ok(alarms)
 }
 
-fn attach_keys(mvcc: &Mvcc, leases: &mut LeaseTable) -> Result<(), String> {
+/// Attaches each live key to its lease.
+pub(super) fn attach_keys(mvcc: &Mvcc, leases: &mut LeaseTable) -> Result<(), String> {
     let mut result = Ok(());
     mvcc.visit(&KeyRange::everything(), mvcc.revision(), &mut |version| {
         if version.lease == LeaseId(0) {

@@ -14,6 +14,7 @@ mod apply;
 mod authorize;
 mod change;
 mod deletes;
+mod foreign;
 mod page_counts;
 mod pins;
 mod rolling_hash;
@@ -45,6 +46,7 @@ use pins::Pins;
 
 pub use alarms::Alarms;
 pub use command::{Command, Envelope, FORMAT_LEVEL, Reply};
+pub use foreign::ForeignState;
 pub use members::{ConfState, Member, MemberChange, Members};
 pub use pins::Pin;
 pub use read::{Budget, RangeCursor, RangeStream, Step, StreamStep};

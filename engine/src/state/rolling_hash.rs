@@ -27,6 +27,16 @@ enum Effect {
 }
 
 impl RollingHash {
+    /// The hash of an imported state, which no effect changes until it is seeded (`foreign.rs`).
+    pub const UNSEEDED: RollingHash = RollingHash(u64::MAX);
+
+    /// A hash that starts from a summary of a state.
+    pub(super) fn seeded(summary: &[u64]) -> RollingHash {
+        let mut hash = RollingHash::default();
+        hash.effect(Effect::Record, summary);
+        hash
+    }
+
     /// Restores the hash from the value stored in a checkpoint.
     #[must_use]
     pub fn resume(value: u64) -> RollingHash {
@@ -71,6 +81,9 @@ impl RollingHash {
     }
 
     fn effect(&mut self, effect: Effect, words: &[u64]) {
+        if *self == RollingHash::UNSEEDED {
+            return;
+        }
         self.mix(effect as u64);
         for word in words {
             self.mix(*word);

@@ -1,0 +1,3 @@
+//! The bbolt file format: a B+tree of pages for each bucket.
+
+pub mod page;

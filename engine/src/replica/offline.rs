@@ -1,0 +1,208 @@
+//! Writes a new store, or reads an existing one, while no replica runs on it.
+
+use std::path::Path;
+
+use ringbolt_io::{Io, error_text};
+
+use super::checkpoint_files::{self, header_of};
+use super::config::{Mode, OpenError, WalDirectory};
+use super::member_file::{MEMBER_FILE, MemberFile};
+use super::recover::replay_committed;
+use super::storage::{ENTRY_SLACK_BYTES, check_entry};
+use super::tasks::ceiling_for;
+use crate::checkpoint::{Section, Writer, Written};
+use crate::limits::{CHECKPOINT_CHUNK_BYTES_MAX, WAL_RECORD_BYTES_MAX};
+use crate::mvcc::ExportCursor;
+use crate::state::{State, StateConfig};
+use crate::types::RaftIndex;
+use crate::wal::{
+    Batch, Checkpoint, CheckpointDirectory, Entry, Failure, HardState, Identity, Wal, WalConfig,
+};
+
+/// Where the files of a keyspace are.
+#[derive(Clone, Debug)]
+pub struct StorePaths {
+    /// The keyspace's directory.
+    pub directory: std::path::PathBuf,
+    /// Its separate WAL directory, if it has one.
+    pub wal: Option<WalDirectory>,
+}
+
+impl StorePaths {
+    /// The directory of the segments and the manifest.
+    #[must_use]
+    pub fn wal_path(&self) -> &Path {
+        self.wal.as_ref().map_or(&self.directory, |separate| &separate.path)
+    }
+
+    /// The settings to open this keyspace's WAL with.
+    #[must_use]
+    pub fn wal_config(&self, mode: Mode) -> WalConfig {
+        let checkpoints = self.wal.as_ref().map(|separate| CheckpointDirectory {
+            path: self.directory.clone(),
+            shares_file_system: separate.shares_file_system,
+        });
+        WalConfig { validate_entry: check_entry, checkpoints, ..WalConfig::new(mode) }
+    }
+}
+
+/// The contents of a keyspace that is made from an import or a backup.
+#[derive(Debug)]
+pub struct NewStore {
+    /// The member that will run on it.
+    pub identity: Identity,
+    /// The committed state. Its member list includes that member.
+    pub state: State,
+    /// Raft's term and vote. The term and the commit index are raised to those of `state`.
+    pub hard_state: HardState,
+    /// The entries that follow `state`, which Raft may yet commit or replace.
+    pub entries: Vec<Entry>,
+}
+
+impl NewStore {
+    /// Checks what a start would check, so that a store which cannot start is never written.
+    fn validate(&self) -> Result<(), String> {
+        let (members, own) = (&self.state.members, self.identity.member_id);
+        members.validate()?;
+        if members.get(own).is_none() && !members.is_removed(own) {
+            return Err(format!("the member list does not include this member, {own}"));
+        }
+        let mut last = (self.state.applied(), self.state.applied_term());
+        for entry in &self.entries {
+            let invalid = |found| format!("entry {}: {found}", entry.index.0);
+            if entry.index != last.0.next() || entry.term < last.1 {
+                return Err(invalid("it is out of order".to_owned()));
+            }
+            if entry.data.len() + ENTRY_SLACK_BYTES > WAL_RECORD_BYTES_MAX {
+                return Err(invalid("it is too large".to_owned()));
+            }
+            check_entry(self.identity, entry).map_err(invalid)?;
+            last = (entry.index, entry.term);
+        }
+        Ok(())
+    }
+
+    /// Writes the store into directories that hold no WAL and no checkpoint. It is durable on
+    /// return. This is not atomic: the caller must keep an unfinished store from being started.
+    /// `progress` gets the bytes written so far.
+    ///
+    /// # Errors
+    /// The store is invalid, or a file cannot be written.
+    pub async fn write(
+        self,
+        io: &Io,
+        paths: &StorePaths,
+        progress: impl FnMut(u64),
+    ) -> Result<(), String> {
+        self.validate()?;
+        let largest = self.entries.iter().map(|entry| entry.data.len()).max().unwrap_or(0);
+        let mut config = paths.wal_config(Mode::Safe);
+        config.entry_bytes_max = config.entry_bytes_max.max(largest + ENTRY_SLACK_BYTES);
+        let file = MemberFile {
+            identity: self.identity,
+            entry_bytes_max: config.entry_bytes_max as u64,
+            members: self.state.members.clone(),
+            ..MemberFile::default()
+        };
+        let created = Wal::create(io, paths.wal_path(), self.identity, config).await;
+        let (wal, _) = created.map_err(|error| error.to_string())?;
+        let directory = &paths.directory;
+        let filled = async {
+            let failed = |path: &Path, error| format!("{}: {}", path.display(), error_text(&error));
+            let written = self.write_checkpoint(io, directory, progress).await;
+            let written = written.map_err(|error| failed(directory, error))?;
+            if !file.is_alone() {
+                let saved = file.save(io, directory).await;
+                saved.map_err(|error| failed(&directory.join(MEMBER_FILE), error))?;
+            }
+            self.append_to(&wal, written).await.map_err(|failure| failure.to_string())
+        };
+        let filled = filled.await;
+        filled.and(wal.close().await.map_err(|failure| failure.to_string()))
+    }
+
+    async fn write_checkpoint(
+        &self,
+        io: &Io,
+        directory: &Path,
+        mut progress: impl FnMut(u64),
+    ) -> std::io::Result<Written> {
+        let header = header_of(self.identity, &self.state);
+        let mut writer = Writer::create(io, directory, header, None).await?;
+        let (mvcc, mut bytes) = (&self.state.mvcc, 0);
+        let mut cursor = ExportCursor::new(mvcc);
+        let filled = async {
+            while let Some(chunk) = mvcc.export(&mut cursor, CHECKPOINT_CHUNK_BYTES_MAX) {
+                writer.write_payload(Section::Mvcc, &chunk).await?;
+                bytes += chunk.len() as u64;
+                progress(bytes);
+            }
+            writer.write_payload(Section::Metadata, &self.state.export_metadata()).await
+        };
+        if let Err(error) = filled.await {
+            let _ = writer.discard().await;
+            return Err(error);
+        }
+        writer.finish().await
+    }
+
+    async fn append_to(&self, wal: &Wal, checkpoint: Written) -> Result<(), Failure> {
+        let (index, term) = (self.state.applied(), self.state.applied_term());
+        let Written { file, root, .. } = checkpoint;
+        wal.append_checkpoint(Checkpoint { index, term, root, file });
+        let last_term = self.entries.last().map_or(term, |entry| entry.term);
+        let mut hard_state = HardState { commit: index, ..self.hard_state };
+        if hard_state.term < last_term {
+            (hard_state.term, hard_state.vote) = (last_term, 0);
+        }
+        let entries = self.entries.clone();
+        let ticket = wal.append(Batch { entries, hard_state: Some(hard_state), must_sync: true });
+        wal.wait_durable(ticket).await?;
+        wal.reserve_revisions(ceiling_for(self.state.mvcc.revision())).await
+    }
+}
+
+/// A keyspace as a stopped member left it.
+#[derive(Debug)]
+pub struct OfflineStore {
+    /// The member.
+    pub identity: Identity,
+    /// The state after the last entry that is known to be committed.
+    pub state: State,
+    /// The index of the checkpoint that `state` was loaded from; 0 for none.
+    pub checkpoint: RaftIndex,
+    /// All entries after the checkpoint. Those above `state` may be committed too.
+    pub entries: Vec<Entry>,
+    /// Whether acknowledged writes may be missing, so that the next start commits a fence.
+    pub may_have_lost: bool,
+}
+
+impl OfflineStore {
+    /// Loads the keyspace. Its WAL is opened and closed as by a start, which changes no entry.
+    ///
+    /// # Errors
+    /// The keyspace is in use, missing or damaged, or it runs in memory mode and has no data.
+    pub async fn read(io: &Io, paths: &StorePaths) -> Result<OfflineStore, OpenError> {
+        let mode = Wal::last_mode(io, paths.wal_path()).await.map_err(OpenError::Wal)?;
+        if mode == Mode::Memory {
+            return Err(OpenError::Config("a keyspace of --fsync=memory stores no data".into()));
+        }
+        let opened = Wal::open(io, paths.wal_path(), paths.wal_config(mode)).await;
+        let (wal, mut recovered) = opened.map_err(OpenError::Wal)?;
+        wal.close().await.map_err(|failure| OpenError::Failed(failure.to_string()))?;
+        let (identity, config) = (recovered.identity, StateConfig::default());
+        let mut state = match &recovered.checkpoint {
+            Some(record) => {
+                checkpoint_files::load(io, &paths.directory, identity, record, config, None).await?
+            }
+            None => State::new(config),
+        };
+        let checkpoint = state.applied();
+        let entries = recovered.entries.iter().filter(|entry| entry.index > checkpoint);
+        let (entries, may_have_lost) = (entries.cloned().collect(), recovered.may_have_lost());
+        let file = MemberFile::load(io, &paths.directory).await;
+        let mut file = file.unwrap_or(MemberFile { identity, ..MemberFile::default() });
+        replay_committed(io, false, &mut state, &mut recovered, &mut file).await?;
+        Ok(OfflineStore { identity, state, checkpoint, entries, may_have_lost })
+    }
+}
