@@ -8,12 +8,13 @@ use std::path::Path;
 use protox::prost::Message;
 
 /// Maps each protobuf package to its Rust module.
-const MODULES: [(&str, &str); 7] = [
+const MODULES: [(&str, &str); 8] = [
     ("authpb", "authpb"),
     ("etcdserverpb", "etcdserverpb"),
     ("grpc.health.v1", "health"),
     ("leasepb", "leasepb"),
     ("mvccpb", "mvccpb"),
+    ("ringboltpb", "ringboltpb"),
     ("v3electionpb", "v3electionpb"),
     ("v3lockpb", "v3lockpb"),
 ];
@@ -31,6 +32,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "election.proto",
         "lease.proto",
         "health.proto",
+        "backup.proto",
     ];
     let descriptors = protox::compile(files, ["proto"])?;
     let mut tables = Tables::default();

@@ -38,10 +38,16 @@ mod generated {
     pub mod leasepb {
         include!(concat!(env!("OUT_DIR"), "/leasepb.rs"));
     }
+    /// `ringboltpb`: Ringbolt's own Backup service.
+    pub mod ringboltpb {
+        include!(concat!(env!("OUT_DIR"), "/ringboltpb.rs"));
+    }
     /// `grpc.health.v1`: the health service.
     pub mod health {
         include!(concat!(env!("OUT_DIR"), "/grpc.health.v1.rs"));
     }
 }
 
-pub use generated::{authpb, etcdserverpb, health, leasepb, mvccpb, v3electionpb, v3lockpb};
+pub use generated::{
+    authpb, etcdserverpb, health, leasepb, mvccpb, ringboltpb, v3electionpb, v3lockpb,
+};
