@@ -6,6 +6,7 @@ source tests/suites/needs.sh
 source tests/suites/tier.sh
 
 BIN=${OURS:-$PWD/target/server/ringbolt}
+export ADMIN=${ADMIN:-$PWD/target/server/ringbolt-admin}
 # On a disk: some systems keep /tmp in memory.
 export TMPDIR=${TMPDIR:-/var/tmp}
 WORK=$(mktemp -d "$TMPDIR/ringbolt-suite.XXXXXX") # mktemp puts its own letters there

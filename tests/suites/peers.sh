@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds the real peers from the Go module registry into $PEERS_DIR/bin and keeps them there.
-#   peers.sh NAME...   etcd (etcd, etcdctl, etcdutl) | h2spec | benchmark | kubernetes | kwok | all
+#   peers.sh NAME...   etcd (etcd, etcdctl, etcdutl) | h2spec | benchmark | kubernetes | kwok | kine | all
+#                      etcd-3.4 | etcd-3.5 | etcd-3.6: older releases, each in $PEERS_DIR/NAME
 # Exit 77 where there is no Go to build with: the suites that need a peer then say that they were skipped.
 # Most of these modules have replace directives, so `go install` refuses them; each is built from a
 # small module of ours that requires it.
@@ -11,6 +12,8 @@ BENCHMARK_VERSION=v3.6.8
 KUBERNETES_MINOR=37
 KUBERNETES_VERSION=1.$KUBERNETES_MINOR.2
 KWOK_VERSION=v0.8.0
+KINE_VERSION=v0.17.5
+declare -A OLDER_ETCD=([etcd-3.5]=v3.5.37 [etcd-3.6]=v3.6.18)
 
 source "$(dirname "${BASH_SOURCE[0]}")/needs.sh"
 DIR=$PEERS_DIR
@@ -36,6 +39,33 @@ etcd() {
     go get go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3@$ETCD_VERSION
     go build -o "$DIR/bin/etcd" go.etcd.io/etcd/server/v3
     go build -o "$DIR/bin/" go.etcd.io/etcd/etcdctl/v3 go.etcd.io/etcd/etcdutl/v3
+}
+
+older_etcd() { # older_etcd NAME
+    [ -x "$DIR/$1/etcdutl" ] && return
+    enter "$1"
+    imports go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3
+    go get go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3@"${OLDER_ETCD[$1]}"
+    go build -o "$DIR/$1/etcd" go.etcd.io/etcd/server/v3
+    go build -o "$DIR/$1/" go.etcd.io/etcd/etcdctl/v3 go.etcd.io/etcd/etcdutl/v3
+}
+
+debian_etcd() { # unpacked and not installed, which would start it as a service
+    [ -x "$DIR/etcd-3.4/etcd" ] && return
+    enter etcd-3.4
+    apt-get download -qq etcd-server etcd-client 2>/dev/null ||
+        { echo "skipped: Debian's etcd-server cannot be downloaded; try: sudo apt-get update"; exit 77; }
+    for package in *.deb; do dpkg -x "$package" root; done
+    root/usr/bin/etcd --version | grep '^etcd Version: 3\.4\.' >/dev/null ||
+        { echo "skipped: this system's etcd-server is not 3.4, as that of Debian 12 is"; exit 77; }
+    install -D -t "$DIR/etcd-3.4" root/usr/bin/etcdctl root/usr/bin/etcd
+}
+
+kine() {
+    have kine && return
+    enter kine
+    go get github.com/k3s-io/kine@$KINE_VERSION
+    go build -o "$DIR/bin/" github.com/k3s-io/kine
 }
 
 benchmark() {
@@ -90,8 +120,10 @@ kwok() {
 
 for name in "$@"; do
     case $name in
-        all) for each in etcd h2spec kwok kubernetes; do ("$each"); done ;;
-        etcd | h2spec | benchmark | kubernetes | kwok) ("$name") ;;
+        all) for each in etcd h2spec kwok kubernetes kine; do ("$each"); done ;;
+        etcd-3.4) (debian_etcd) ;;
+        etcd-3.5 | etcd-3.6) (older_etcd "$name") ;;
+        etcd | h2spec | benchmark | kubernetes | kwok | kine) ("$name") ;;
         *) echo "no peer $name" >&2; exit 2 ;;
     esac
 done
