@@ -7,7 +7,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "engine/src/",
         "limits types error corruption codec background mvcc lease auth watch state space \
-         checkpoint wal peer replica",
+         checkpoint wal peer replica etcd_files",
     ),
     (
         "engine/src/wal/",
@@ -17,8 +17,9 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "server/src/",
         "limits scratch version config log fatal unix_access budget dns reload tls socket http \
-         http2 http1 grpc error rpc handshake auth data_dir discovery auto_compaction connection \
-         metrics gateway web services relay peers keyspace_status cli start",
+         http2 http1 grpc error rpc handshake auth data_dir etcd_db convert discovery \
+         auto_compaction connection metrics gateway web services relay peers keyspace_status \
+         cli start",
     ),
 ];
 

@@ -17,6 +17,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("engine/consensus", &[]),
     ("engine", &["ringbolt-consensus", "ringbolt-io", "ringbolt-proto"]),
     ("server", &["ringbolt-engine", "ringbolt-io", "ringbolt-proto"]),
+    ("server/admin", &["ringbolt-engine", "ringbolt-io", "ringbolt-proto", "ringbolt-server"]),
     ("bench", &["ringbolt-proto"]),
     ("tuning", &["ringbolt-io"]),
     ("tests", &["ringbolt-engine", "ringbolt-io", "ringbolt-proto"]),

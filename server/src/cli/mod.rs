@@ -2,4 +2,6 @@
 
 pub mod check;
 pub mod manual;
+pub mod progress;
 pub mod recover;
+pub mod restore_target;

@@ -60,6 +60,14 @@ impl InitialCluster {
         Ok(())
     }
 
+    /// Whether the list has exactly `urls` for the member `name`, after resolving host names.
+    #[must_use]
+    pub fn lists(&self, name: &str, urls: &[Url], resolve: Resolve<'_>) -> bool {
+        let agree =
+            |own: &[Url], resolve| resolved_urls(own, resolve) == resolved_urls(urls, resolve);
+        self.0.get(name).is_some_and(|own| agree(own, &|_| None) || agree(own, resolve))
+    }
+
     /// Returns the members in the order of their names, each with its sorted peer URLs.
     #[must_use]
     pub fn members(&self) -> Vec<(String, Vec<String>)> {

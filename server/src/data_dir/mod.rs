@@ -17,7 +17,9 @@
 //! All four open. Opening a keyspace writes the formats of layout 4, so `upgrade` comes first.
 
 mod limits;
+pub mod offline;
 pub mod pairing;
+pub mod staging;
 pub mod unused;
 pub mod wal_dir;
 
@@ -112,6 +114,13 @@ pub fn identify(
     if !has(MARKER) {
         return Ok(DirectoryState::Empty);
     }
+    read_marker(path, has(KEYSPACES))
+}
+
+/// Determines the state of a directory that has a marker.
+fn read_marker(path: &Path, has_keyspaces: bool) -> Result<DirectoryState, FatalError> {
+    let failed = |error: String| Step::DataDirectory.failed(error);
+    let shown = path.display();
     let text = match process::read_text(&path.join(MARKER), MARKER_BYTES_MAX) {
         Ok(text) => text,
         // Invalid UTF-8 is reported below as a damaged marker.
@@ -121,8 +130,12 @@ pub fn identify(
         }
     };
     match layout_of(&text) {
+        None if text == staging::UNFINISHED_MARKER => Err(failed(format!(
+            "data directory {shown}: a restore or an import into it did not finish; run that \
+             command again"
+        ))),
         // The folder is created before that layout is written.
-        Some(LAYOUT_SEPARATE_WAL) if !has(KEYSPACES) => Err(failed(format!(
+        Some(LAYOUT_SEPARATE_WAL) if !has_keyspaces => Err(failed(format!(
             "data directory {shown}: the file {MARKER} says layout {LAYOUT_SEPARATE_WAL}, but \
              {KEYSPACES}/ is missing. Restore it from a copy, or start with another --data-dir; if \
              a later release wrote this directory, start that release"
@@ -130,7 +143,7 @@ pub fn identify(
         // The bootstrap flags are validated on every start until a store exists.
         Some(LAYOUT_FIRST..=LAYOUT) => Ok(default_store(path)),
         // The first start failed before it wrote the marker's text, for example with ENOSPC.
-        None if text.is_empty() && !has(KEYSPACES) => Ok(DirectoryState::Empty),
+        None if text.is_empty() && !has_keyspaces => Ok(DirectoryState::Empty),
         Some(later) if later > LAYOUT => Err(failed(format!(
             "data directory {shown}: the file {MARKER} says layout {later}, which a later release \
              wrote; this one knows up to {LAYOUT}. Start that release, or another \

@@ -15,15 +15,13 @@ mod target;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use ringbolt_engine::checkpoint;
-use ringbolt_engine::replica::{WalDirectory, accept_loss, check_entry};
-use ringbolt_engine::wal::{CheckpointDirectory, Mode, OpenError, Recovered, Wal, WalConfig};
-use ringbolt_io::{Executor, Io, error_text, is_media_error, make_driver, process};
+use ringbolt_engine::replica::accept_loss;
+use ringbolt_engine::wal::{Mode, OpenError, Recovered, Wal, WalConfig};
+use ringbolt_io::{Io, error_text, is_media_error};
 
-use crate::data_dir::MARKER;
-use crate::data_dir::wal_dir;
+use crate::data_dir::offline;
 
 const USAGE: &str = "usage: ringbolt recover --accept-loss --directory=DIR \
                      [--fsync=safe|unsafe-no-fsync]\n\
@@ -81,34 +79,11 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
     Ok(Options { directory, mode })
 }
 
-/// Takes the lock of the data directory. Fails if a server is running on it.
-fn lock(directory: &Path) -> Result<(), String> {
-    // A keyspace is in `keyspaces/<name>` of the data directory, unless a flag put it elsewhere.
-    let marker = directory.join("../..").join(MARKER);
-    match process::lock_until_exit(&marker, Duration::ZERO) {
-        Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-            Err(format!("{}: a server is running on it; stop it first", directory.display()))
-        }
-        _ => Ok(()),
-    }
-}
-
 fn recover(options: Options) -> Result<String, String> {
-    let separate = target::wal_directory(&options.directory)?;
-    lock(&options.directory)?;
-    let mut config = WalConfig { validate_entry: check_entry, ..WalConfig::new(options.mode) };
-    let mut wal = options.directory.clone();
-    if let Some(path) = separate {
-        let WalDirectory { path, shares_file_system } = wal_dir::describe(&options.directory, path);
-        let checkpoints =
-            CheckpointDirectory { path: options.directory.clone(), shares_file_system };
-        (wal, config.checkpoints) = (path, Some(checkpoints));
-    }
-    let (driver, _) = make_driver(ringbolt_io::Engine::Auto, process::seed())
-        .map_err(|error| error.to_string())?;
-    let executor = Executor::new(driver);
-    let io = executor.io();
-    executor.run(async move {
+    let paths = target::paths(&options.directory)?;
+    offline::lock(&options.directory)?;
+    let (wal, config) = (paths.wal_path().to_path_buf(), paths.wal_config(options.mode));
+    offline::run(|io| async move {
         let shown = options.directory.display();
         // Opening it here would create a WAL, which the next start in memory mode would reject.
         if matches!(Wal::last_mode(&io, &wal).await, Ok(Mode::Memory)) {

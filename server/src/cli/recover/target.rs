@@ -2,15 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::data_dir::pairing::{DATA_RECORD, Listing, WAL_RECORD};
-use crate::data_dir::{KEYSPACES, MARKER, belongs_to_etcd};
+use ringbolt_engine::replica::StorePaths;
+
+use crate::data_dir::pairing::{DATA_RECORD, Listing};
+use crate::data_dir::{KEYSPACES, MARKER, belongs_to_etcd, offline};
 use crate::fatal::recover_command;
 
-/// Checks that `directory` is a keyspace's and returns its separate WAL directory, if it has one.
+/// Checks that `directory` is a keyspace's and finds its WAL.
 ///
 /// # Errors
 /// The directory is not a keyspace's. The message says what it is and which command to run.
-pub(super) fn wal_directory(directory: &Path) -> Result<Option<PathBuf>, String> {
+pub(super) fn paths(directory: &Path) -> Result<StorePaths, String> {
     let shown = directory.display();
     if !directory.is_dir() {
         return Err(match directory.try_exists() {
@@ -23,23 +25,7 @@ pub(super) fn wal_directory(directory: &Path) -> Result<Option<PathBuf>, String>
     if !found.is_keyspace() {
         return Err(explain(&found));
     }
-    if !found.has(WAL_RECORD) {
-        return Ok(None);
-    }
-    // A copy of a keyspace's directory names the original's WAL, which must not be touched.
-    let start = "start the server with its --wal-dir: it checks and records where the WAL is, and \
-                 says what to do next";
-    let Some(ours) = found.record(WAL_RECORD)? else {
-        return Err(format!("{shown}: the file {WAL_RECORD} is damaged; {start}"));
-    };
-    match Listing::of(&ours.path)?.record(DATA_RECORD)? {
-        Some(theirs) if theirs.id == ours.id && theirs.points_to(directory) => Ok(Some(ours.path)),
-        _ => Err(format!(
-            "{shown}: its WAL was in {}, which is missing or paired with another directory; \
-             {start}",
-            ours.path.display()
-        )),
-    }
+    offline::paths(directory)
 }
 
 fn general_hint() -> String {

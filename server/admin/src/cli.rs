@@ -1,0 +1,88 @@
+//! The command line, and the man page and completions that are generated from it.
+
+use std::io::{self, ErrorKind, Write};
+use std::process::ExitCode;
+
+use clap::{CommandFactory, Parser, Subcommand};
+
+const NAME: &str = "ringbolt-admin";
+
+/// Backs up and restores Ringbolt, and moves data from and to kine
+#[derive(Parser)]
+#[command(name = NAME, version)]
+struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Print the completion script for a shell
+    Completion { shell: clap_complete::Shell },
+    /// Print the man page, as roff
+    Man,
+}
+
+/// Runs the command line of this process. Exits with 2 for wrong arguments, and 1 for a failure.
+#[must_use]
+pub fn run() -> ExitCode {
+    let result = match Arguments::parse().command {
+        Command::Completion { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Arguments::command(), NAME, &mut script);
+            print(&script)
+        }
+        Command::Man => man_page().map_err(|error| error.to_string()).and_then(|page| print(&page)),
+    };
+    result.map_or_else(
+        |error| {
+            let _closed = writeln!(io::stderr(), "{NAME}: {error}");
+            ExitCode::FAILURE
+        },
+        |()| ExitCode::SUCCESS,
+    )
+}
+
+/// Writes to standard output. A reader that has gone, such as `head`, is no error.
+///
+/// # Errors
+/// Any other I/O error.
+pub fn print(text: impl AsRef<[u8]>) -> Result<(), String> {
+    match io::stdout().write_all(text.as_ref()).and_then(|()| io::stdout().flush()) {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
+            Err(format!("cannot write to standard output: {error}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// One page with a section for each command.
+fn man_page() -> io::Result<Vec<u8>> {
+    let mut command = Arguments::command().disable_help_subcommand(true);
+    command.build();
+    let (mut page, man) = (Vec::new(), clap_mangen::Man::new(command.clone()));
+    man.render_title(&mut page)?;
+    man.render_name_section(&mut page)?;
+    man.render_synopsis_section(&mut page)?;
+    render_commands(&command, &mut page)?;
+    Ok(page)
+}
+
+fn render_commands(parent: &clap::Command, page: &mut Vec<u8>) -> io::Result<()> {
+    for command in parent.get_subcommands() {
+        if command.has_subcommands() {
+            render_commands(command, page)?;
+            continue;
+        }
+        let title = command.get_bin_name().unwrap_or_default().trim_start_matches(NAME).trim();
+        writeln!(page, ".SH {}", title.to_uppercase())?;
+        let (mut sections, man) = (Vec::new(), clap_mangen::Man::new(command.clone()));
+        man.render_description_section(&mut sections)?;
+        man.render_options_section(&mut sections)?;
+        let sections = String::from_utf8_lossy(&sections);
+        for line in sections.lines().filter(|line| !line.starts_with(".SH ")) {
+            writeln!(page, "{line}")?;
+        }
+    }
+    Ok(())
+}

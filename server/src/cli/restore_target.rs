@@ -1,0 +1,190 @@
+//! The data directory that a restore or an import makes, described by etcdutl's flags.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use ringbolt_engine::mvcc::HashKv;
+use ringbolt_engine::replica::{Identity, NewStore};
+use ringbolt_engine::state::members::{bootstrap_member_id, cluster_id};
+use ringbolt_engine::state::quota::effective_quota_bytes;
+use ringbolt_engine::state::{Member, Members, State};
+use ringbolt_engine::wal::HardState;
+use ringbolt_io::process;
+
+use super::progress;
+use crate::config::initial_cluster::InitialCluster;
+use crate::config::keyspace::{self, DEFAULT_NAME};
+use crate::config::resolve_path;
+use crate::config::url::Url;
+use crate::data_dir::staging::{self, Staging};
+use crate::fatal::io_error_text;
+
+/// The flags that name the new data directory and its member.
+#[derive(Clone, Debug, clap::Args)]
+pub struct RestoreTarget {
+    /// The data directory to make; it must be missing or empty [default: NAME.ringbolt]
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// The server's --wal-dir, if it has one
+    #[arg(long, value_name = "DIR")]
+    pub wal_dir: Option<PathBuf>,
+    /// The name of this member
+    #[arg(long, default_value = "default")]
+    pub name: String,
+    /// All members of the new cluster, as NAME=URL,... [default: only this member]
+    #[arg(long, value_name = "MEMBERS")]
+    pub initial_cluster: Option<String>,
+    /// The token that the ids of the new cluster are derived from
+    #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
+    pub initial_cluster_token: String,
+    /// The peer URLs of this member [default: those in --initial-cluster, or http://localhost:2380]
+    #[arg(long, value_name = "URLS")]
+    pub initial_advertise_peer_urls: Option<String>,
+}
+
+/// A data directory that is being made. Dropping it removes what has been written.
+pub struct Restore {
+    staging: Staging,
+    data_dir: PathBuf,
+    identity: Identity,
+    members: Members,
+}
+
+/// The report of a finished restore.
+#[derive(Debug)]
+pub struct Restored {
+    /// The new data directory.
+    pub data_dir: PathBuf,
+    /// The ids of the new member and its cluster.
+    pub identity: Identity,
+    /// `HashKV` at the store's revision.
+    pub hash: HashKv,
+    keys: u64,
+    leases: usize,
+    size_bytes: u64,
+}
+
+impl RestoreTarget {
+    /// Checks the flags and claims the directory.
+    ///
+    /// # Errors
+    /// The flags contradict each other, or the directory is not empty or cannot be written.
+    pub fn begin(&self) -> Result<Restore, String> {
+        let (identity, members) = self.members()?;
+        let default = || PathBuf::from(format!("{}.ringbolt", self.name));
+        let data_dir = self.data_dir.clone().unwrap_or_else(default);
+        let directory = keyspace::directory(&data_dir, DEFAULT_NAME);
+        let wal = self.wal_dir.as_ref().map(|root| root.join(DEFAULT_NAME));
+        let wal = wal.filter(|wal| resolve_path(wal) != resolve_path(&directory));
+        if !staging::is_unfinished(&data_dir) {
+            require_empty("data-dir", &data_dir)?;
+            self.wal_dir.iter().try_for_each(|root| require_empty("wal-dir", root))?;
+        }
+        let staging = Staging::begin(&data_dir, &directory, wal.as_deref())?;
+        Ok(Restore { staging, data_dir, identity, members })
+    }
+
+    /// The new cluster, with the ids that etcd derives from the same flags.
+    fn members(&self) -> Result<(Identity, Members), String> {
+        let parse = |text: &str| {
+            Url::parse_list(text).map_err(|error| format!("--initial-advertise-peer-urls: {error}"))
+        };
+        let advertised = self.initial_advertise_peer_urls.as_deref().map(parse).transpose()?;
+        let cluster = match (&self.initial_cluster, &advertised) {
+            (Some(text), _) => InitialCluster::parse(text)
+                .map_err(|error| format!("--initial-cluster: {error}"))?,
+            (None, Some(urls)) => InitialCluster::of_member(&self.name, urls),
+            (None, None) => InitialCluster::of_member(&self.name, &parse("http://localhost:2380")?),
+        };
+        let listed = cluster.members();
+        let members = Members::of(listed.iter().map(|(name, urls)| {
+            let id = bootstrap_member_id(urls, &self.initial_cluster_token);
+            Member { name: name.clone(), ..Member::new(id, urls.clone()) }
+        }));
+        let mut urls: Vec<_> = listed.iter().flat_map(|(_, urls)| urls).collect();
+        urls.sort();
+        if let Some([url, _]) = urls.array_windows().find(|[one, next]| one == next) {
+            return Err(format!("--initial-cluster has the URL {url} twice; give each its own"));
+        }
+        let name = &self.name;
+        let own = members.iter().find(|member| member.name == *name).ok_or_else(|| {
+            format!("couldn't find local name {name:?} in --initial-cluster; add it, or set --name")
+        })?;
+        if advertised.is_some_and(|urls| !cluster.lists(name, &urls, &process::resolve)) {
+            return Err(format!(
+                "--initial-cluster has {} for {name:?}, which differs from \
+                 --initial-advertise-peer-urls; make the two agree",
+                own.peer_urls.join(",")
+            ));
+        }
+        members.validate().map_err(|error| format!("--initial-cluster: {error}"))?;
+        let ids: Vec<_> = members.iter().map(|member| member.id).collect();
+        Ok((Identity { cluster_id: cluster_id(&ids), member_id: own.id }, members))
+    }
+}
+
+fn require_empty(flag: &str, path: &Path) -> Result<(), String> {
+    let names = process::list(path).map_err(|error| io_error_text(path, &error))?;
+    match names.iter().flatten().find(|name| *name != "lost+found") {
+        None => Ok(()),
+        Some(name) => Err(format!(
+            "{flag} {path:?} not empty (it holds {name:?}); nothing was changed; move it away, or \
+             name another --{flag}"
+        )),
+    }
+}
+
+impl Restore {
+    /// The data directory, which exists by now.
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        &self.data_dir
+    }
+
+    /// Writes `state` as the first state of the new cluster, and makes the directory startable.
+    ///
+    /// # Errors
+    /// A file cannot be written. The directory is then as it was before `begin`.
+    pub fn finish(self, mut state: State) -> Result<Restored, String> {
+        let Restore { mut staging, data_dir, identity, members } = self;
+        while state.mvcc.compact_slice(usize::MAX / 2) {}
+        state.restart_with(members);
+        let restored = Restored {
+            data_dir,
+            identity,
+            hash: state.mvcc.hash_now(),
+            keys: state.mvcc.keys_count(),
+            leases: state.leases.len(),
+            size_bytes: state.size_bytes(),
+        };
+        let bar = progress::bytes("writing the store", Some(state.mvcc.export_bytes_max()));
+        let store = NewStore { identity, state, hard_state: HardState::default(), entries: vec![] };
+        staging.write(store, move |bytes| bar.set_position(bytes))?;
+        staging.commit().map(|()| restored)
+    }
+}
+
+impl fmt::Display for Restored {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let HashKv { hash, compact_revision, hash_revision } = self.hash;
+        let rows = [
+            ("data directory", self.data_dir.display().to_string()),
+            ("cluster id", self.identity.cluster_id.to_string()),
+            ("member id", self.identity.member_id.to_string()),
+            ("revision", hash_revision.to_string()),
+            ("compacted revision", compact_revision.max(0).to_string()),
+            ("keys", self.keys.to_string()),
+            ("leases", self.leases.to_string()),
+            ("size", indicatif::HumanBytes(self.size_bytes).to_string()),
+            ("hashkv", hash.to_string()),
+        ];
+        let lines = rows.map(|(name, value)| format!("{name:<20}{value}"));
+        write!(f, "{}", lines.join("\n"))?;
+        if effective_quota_bytes(0).is_some_and(|quota| self.size_bytes >= quota / 4 * 3) {
+            let quota = 2 * self.size_bytes;
+            write!(f, "\n\nThe default quota leaves this store little or no room; ")?;
+            write!(f, "start the server with --quota-backend-bytes={quota} or more.")?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,89 @@
+//! Runs the engine on a data directory for a subcommand, while no server does.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::Duration;
+
+use ringbolt_engine::replica::{OfflineStore, StorePaths};
+use ringbolt_io::{Engine, Executor, Io, make_driver, process};
+
+use super::pairing::{DATA_RECORD, Listing, WAL_RECORD};
+use super::{DirectoryState, MARKER, identify, wal_dir};
+use crate::config::keyspace::{self, DEFAULT_NAME};
+
+/// Runs `task` to its end on an executor of its own, on this thread.
+///
+/// # Errors
+/// No I/O driver can be created, or the task's own error.
+pub fn run<T: 'static, F>(task: impl FnOnce(Io) -> F) -> Result<T, String>
+where
+    F: Future<Output = Result<T, String>> + 'static,
+{
+    let (driver, _) =
+        make_driver(Engine::Auto, process::seed()).map_err(|error| error.to_string())?;
+    let executor = Executor::new(driver);
+    let io = executor.io();
+    executor.run(task(io))
+}
+
+/// Locks the data directory that holds the keyspace in `directory`, until this process exits.
+///
+/// # Errors
+/// A server is running on it.
+pub fn lock(directory: &Path) -> Result<(), String> {
+    // A keyspace is in `keyspaces/<name>` of the data directory, unless a flag put it elsewhere.
+    let marker = directory.join("../..").join(MARKER);
+    match process::lock_until_exit(&marker, Duration::ZERO) {
+        Err(error) if error.kind() == ErrorKind::WouldBlock => {
+            Err(format!("{}: a server is running on it; stop it first", directory.display()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Finds the WAL of the keyspace in `directory`, by the record that it keeps of it.
+///
+/// # Errors
+/// The record is damaged, or the WAL that it names is missing or another directory's.
+pub fn paths(directory: &Path) -> Result<StorePaths, String> {
+    let (found, shown) = (Listing::of(directory)?, directory.display());
+    if !found.has(WAL_RECORD) {
+        return Ok(StorePaths { directory: directory.into(), wal: None });
+    }
+    // A copy of a keyspace's directory names the original's WAL, which must not be touched.
+    let start = "start the server with its --wal-dir: it checks and records where the WAL is, and \
+                 says what to do next";
+    let Some(ours) = found.record(WAL_RECORD)? else {
+        return Err(format!("{shown}: the file {WAL_RECORD} is damaged; {start}"));
+    };
+    match Listing::of(&ours.path)?.record(DATA_RECORD)? {
+        Some(theirs) if theirs.id == ours.id && theirs.points_to(directory) => {
+            let wal = Some(wal_dir::describe(directory, ours.path));
+            Ok(StorePaths { directory: directory.into(), wal })
+        }
+        _ => Err(format!(
+            "{shown}: its WAL was in {}, which is missing or paired with another directory; \
+             {start}",
+            ours.path.display()
+        )),
+    }
+}
+
+/// Loads the default keyspace of a stopped member. The directory stays locked until this process
+/// exits.
+///
+/// # Errors
+/// The directory holds no store of ours, is in use, or is damaged.
+pub fn read_store(data_dir: &Path) -> Result<OfflineStore, String> {
+    let state = identify(data_dir, &[], &mut Vec::new()).map_err(|refusal| refusal.error)?;
+    if state != DirectoryState::Member {
+        return Err(format!("{} holds no Ringbolt store; check --data-dir", data_dir.display()));
+    }
+    let directory = keyspace::directory(data_dir, DEFAULT_NAME);
+    lock(&directory)?;
+    let paths = paths(&directory)?;
+    run(|io| async move {
+        let store = OfflineStore::read(&io, &paths).await;
+        store.map_err(|error| error.to_string())
+    })
+}
