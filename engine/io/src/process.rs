@@ -18,6 +18,7 @@ use rustix::io::Errno;
 use crate::limits::{OPEN_FILES_AGE_MAX, OPEN_FILES_CACHED_MIN, RESOLVE_RETRY_INTERVAL};
 pub use crate::system::accounts::{group_id, user_id};
 pub use crate::system::purge::purge_in_background;
+pub use crate::system::record_lock::lock_records;
 use crate::time::WallTime;
 
 /// Reads the wall clock without a shard.

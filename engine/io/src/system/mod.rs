@@ -9,5 +9,6 @@ pub(crate) mod helpers;
 pub(crate) mod inherited;
 pub(crate) mod pool;
 pub(crate) mod purge;
+pub(crate) mod record_lock;
 pub(crate) mod sockets;
 pub(crate) mod wake;
