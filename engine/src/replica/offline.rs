@@ -16,7 +16,8 @@ use crate::mvcc::ExportCursor;
 use crate::state::{State, StateConfig};
 use crate::types::RaftIndex;
 use crate::wal::{
-    Batch, Checkpoint, CheckpointDirectory, Entry, Failure, HardState, Identity, Wal, WalConfig,
+    Batch, Checkpoint, CheckpointDirectory, Entry, Failure, HardState, Identity, Recovered, Wal,
+    WalConfig,
 };
 
 /// Where the files of a keyspace are.
@@ -183,15 +184,31 @@ impl OfflineStore {
     /// # Errors
     /// The keyspace is in use, missing or damaged, or it runs in memory mode and has no data.
     pub async fn read(io: &Io, paths: &StorePaths) -> Result<OfflineStore, OpenError> {
+        let (mut store, mut recovered) = OfflineStore::open(io, paths).await?;
+        let (file, identity) = (MemberFile::load(io, &paths.directory).await, store.identity);
+        let mut file = file.unwrap_or(MemberFile { identity, ..MemberFile::default() });
+        replay_committed(io, false, &mut store.state, &mut recovered, &mut file).await?;
+        Ok(store)
+    }
+
+    /// As `read`, but `state` is that of the checkpoint, with no entry applied.
+    ///
+    /// # Errors
+    /// As `read`.
+    pub async fn read_unapplied(io: &Io, paths: &StorePaths) -> Result<OfflineStore, OpenError> {
+        OfflineStore::open(io, paths).await.map(|(store, _)| store)
+    }
+
+    async fn open(io: &Io, paths: &StorePaths) -> Result<(OfflineStore, Recovered), OpenError> {
         let mode = Wal::last_mode(io, paths.wal_path()).await.map_err(OpenError::Wal)?;
         if mode == Mode::Memory {
             return Err(OpenError::Config("a keyspace of --fsync=memory stores no data".into()));
         }
         let opened = Wal::open(io, paths.wal_path(), paths.wal_config(mode)).await;
-        let (wal, mut recovered) = opened.map_err(OpenError::Wal)?;
+        let (wal, recovered) = opened.map_err(OpenError::Wal)?;
         wal.close().await.map_err(|failure| OpenError::Failed(failure.to_string()))?;
         let (identity, config) = (recovered.identity, StateConfig::default());
-        let mut state = match &recovered.checkpoint {
+        let state = match &recovered.checkpoint {
             Some(record) => {
                 checkpoint_files::load(io, &paths.directory, identity, record, config, None).await?
             }
@@ -200,9 +217,6 @@ impl OfflineStore {
         let checkpoint = state.applied();
         let entries = recovered.entries.iter().filter(|entry| entry.index > checkpoint);
         let (entries, may_have_lost) = (entries.cloned().collect(), recovered.may_have_lost());
-        let file = MemberFile::load(io, &paths.directory).await;
-        let mut file = file.unwrap_or(MemberFile { identity, ..MemberFile::default() });
-        replay_committed(io, false, &mut state, &mut recovered, &mut file).await?;
-        Ok(OfflineStore { identity, state, checkpoint, entries, may_have_lost })
+        Ok((OfflineStore { identity, state, checkpoint, entries, may_have_lost }, recovered))
     }
 }
