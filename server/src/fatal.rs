@@ -28,6 +28,8 @@ pub enum Step {
     DataDirectory,
     /// Matching a keyspace's directory with its WAL directory.
     WalDirectory,
+    /// Converting etcd's data directory.
+    Convert,
     /// Binding a listener.
     Listen,
     /// Opening a WAL.
@@ -53,6 +55,7 @@ impl Step {
             Step::ListDataDirectory => "failed to list data directory",
             Step::DataDirectory => "cannot use data directory",
             Step::WalDirectory => "cannot use WAL directory",
+            Step::Convert => "cannot convert etcd's data directory",
             Step::Listen => "failed to listen",
             Step::OpenWal => "failed to open WAL",
             Step::OpenKeyspace => "failed to open keyspace",

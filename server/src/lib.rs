@@ -16,6 +16,7 @@ pub mod budget;
 pub mod cli;
 pub mod config;
 pub mod connection;
+mod convert;
 pub mod data_dir;
 pub mod discovery;
 mod dns;

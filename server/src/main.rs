@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use ringbolt_io::process;
-use ringbolt_server::cli::{check, manual, recover};
+use ringbolt_server::cli::{check, convert, manual, recover};
 use ringbolt_server::config::limits::CONFIG_FILE_BYTES_MAX;
 use ringbolt_server::config::{self, Exit, Input, LogConfig, Outcome, Personality, help, secret};
 use ringbolt_server::{log, start};
@@ -54,6 +54,7 @@ fn run() -> ExitCode {
     let is_etcd = arguments.first().is_some_and(|name| name.rsplit('/').next() == Some("etcd"));
     match arguments.get(1).map(String::as_str) {
         Some("recover") if !is_etcd => return recover::run(&arguments[2..]),
+        Some("convert") if !is_etcd => return convert::run(&arguments[1..]),
         Some("config") if !is_etcd => return check::run(&input),
         Some("completion" | "man") if !is_etcd => return manual::run(&arguments),
         _ => {}
@@ -61,7 +62,10 @@ fn run() -> ExitCode {
     match config::load(&input) {
         // Only `--help` lists all commands. The usage after an error keeps etcd's length.
         Outcome::Exit(exit) if exit.stderr == help::usage(Personality::Ringbolt) => {
-            print_and_exit(&Exit { stderr: exit.stderr + check::USAGE + manual::USAGE, ..exit })
+            print_and_exit(&Exit {
+                stderr: exit.stderr + check::USAGE + convert::USAGE + manual::USAGE,
+                ..exit
+            })
         }
         Outcome::Exit(exit) => print_and_exit(&exit),
         Outcome::Run(config, notices) => {

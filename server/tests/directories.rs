@@ -239,6 +239,19 @@ fn only_files_make_a_directory_etcds() {
     assert_refused(&harness, &["--data-dir=new", WAL], "wal belongs to etcd");
 }
 
+/// etcd may have run in the directory by mistake, or after a restore into it by hand.
+#[test]
+fn a_store_is_not_served_beside_a_newer_one_of_etcd() {
+    let harness = with_data("both", &[]);
+    harness.shell("mkdir -p data/member/snap && touch -d tomorrow data/member/snap/db");
+    let (before, line) = (harness.tree(), harness.fail(&[]));
+    assert!(line["error"].as_str().unwrap().contains("a newer one of etcd"), "{line}");
+    assert_eq!(harness.tree(), before);
+    harness.shell("touch -d yesterday data/member/snap/db");
+    assert!(harness.start(&[]).line("found invalid file under data directory").is_some());
+    assert_serves(&harness, &[]);
+}
+
 #[test]
 fn recover_repairs_a_separate_wal() {
     let damages = [

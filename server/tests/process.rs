@@ -272,7 +272,7 @@ fn foreign_data_directories_are_refused() {
     let last = log.last().expect("a line");
     assert_eq!(
         (&last["level"], &last["msg"]),
-        (&"fatal".into(), &"cannot use data directory".into())
+        (&"fatal".into(), &"cannot convert etcd's data directory".into())
     );
     assert_eq!(last["etcd-msg"], "discovery failed");
     assert!(last["error"].as_str().expect("a text").contains("old belongs to etcd"));

@@ -1,6 +1,7 @@
 //! The subcommands of the `ringbolt` binary. They run instead of the server.
 
 pub mod check;
+pub mod convert;
 pub mod manual;
 pub mod progress;
 pub mod recover;

@@ -16,10 +16,12 @@
 //!
 //! All four open. Opening a keyspace writes the formats of layout 4, so `upgrade` comes first.
 
+pub mod etcd;
 mod limits;
 pub mod offline;
 pub mod pairing;
 pub mod staging;
+pub mod teardown;
 pub mod unused;
 pub mod wal_dir;
 
@@ -29,12 +31,12 @@ use std::path::{Path, PathBuf};
 
 use ringbolt_io::{error_text, is_disk_full, process};
 
-use self::limits::{LOCK_TIME_MAX, MEMBER_DEPTH_MAX};
-use self::pairing::{PENDING, UNFINISHED};
+use self::limits::LOCK_TIME_MAX;
+use self::pairing::{Listing, PENDING, UNFINISHED};
 use crate::config::keyspace::{self, DEFAULT_NAME};
 use crate::config::notice::Notice;
 use crate::config::resolve_path;
-use crate::fatal::{FatalError, Step, io_error_text, next_step};
+use crate::fatal::{FatalError, Step, io_error_text, next_step, quoted};
 use crate::limits::MARKER_BYTES_MAX;
 use crate::tls::SELF_SIGNED_FOLDER;
 
@@ -50,7 +52,8 @@ const LAYOUT_SEPARATE_WAL: u32 = 2;
 /// The layout that this release writes.
 const LAYOUT: u32 = 4;
 /// The entries of a data directory that cause no warning.
-const KNOWN: [&str; 5] = [MARKER, KEYSPACES, SELF_SIGNED_FOLDER, "client.sock", "lost+found"];
+const KNOWN: [&str; 6] =
+    [MARKER, KEYSPACES, SELF_SIGNED_FOLDER, etcd::KEPT, "client.sock", "lost+found"];
 
 /// The state of the data directory before startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +62,8 @@ pub enum DirectoryState {
     Empty,
     /// A Ringbolt store exists.
     Member,
+    /// etcd has a store here, which a start converts. An earlier attempt may have left files.
+    Etcd,
 }
 
 impl DirectoryState {
@@ -67,7 +72,7 @@ impl DirectoryState {
     pub fn as_str(self) -> &'static str {
         match self {
             DirectoryState::Empty => "empty",
-            DirectoryState::Member => "member",
+            DirectoryState::Member | DirectoryState::Etcd => "member",
         }
     }
 }
@@ -76,14 +81,13 @@ impl DirectoryState {
 /// `notices`, except folders that contain one of the WAL directories `wals`.
 ///
 /// # Errors
-/// The directory cannot be listed or belongs to etcd, or its marker is damaged or from a later
-/// release.
+/// The directory cannot be listed, its marker is damaged or from a later release, or a start could
+/// serve outdated data.
 pub fn identify(
     path: &Path,
     wals: &[PathBuf],
     notices: &mut Vec<Notice>,
 ) -> Result<DirectoryState, FatalError> {
-    let failed = |error: String| Step::DataDirectory.failed(error);
     let shown = path.display();
     let names = match process::list(path) {
         Ok(names) => names.unwrap_or_default(),
@@ -93,28 +97,62 @@ pub fn identify(
         }
     };
     let has = |name: &str| names.iter().any(|known| known == name);
-    let is_etcds = has("member") && belongs_to_etcd(path);
-    if is_etcds && !has(MARKER) {
-        return Err(failed(format!(
-            "data directory {shown} belongs to etcd (it holds member/); its files are not read \
-             here. Start with another --data-dir, leave etcd running on this one, and copy the \
-             keys with: etcdctl make-mirror <address of this server>"
-        )));
-    }
+    let is_etcds = etcd::is_present(path);
+    let state = if staging::is_unfinished(path) && (is_etcds || etcd::is_kept(path)) {
+        DirectoryState::Etcd
+    } else {
+        let own = has(MARKER).then(|| read_marker(path, has(KEYSPACES))).transpose()?;
+        choose_store(path, own.unwrap_or(DirectoryState::Empty), is_etcds)
+            .map_err(|error| Step::DataDirectory.failed(error))?
+    };
     let is_known = |name: &str| {
         let leads_to =
             |wal: &PathBuf| resolve_path(wal).starts_with(resolve_path(&path.join(name)));
-        KNOWN.contains(&name) || (name == "member" && !is_etcds) || wals.iter().any(leads_to)
+        let is_converted = match state {
+            DirectoryState::Etcd => [etcd::MEMBER, etcd::NEXT_NOTICE, etcd::GUARD].contains(&name),
+            _ => name == etcd::MEMBER && !is_etcds,
+        };
+        KNOWN.contains(&name) || is_converted || wals.iter().any(leads_to)
     };
     for name in names.iter().filter(|name| !is_known(name)) {
         let fields =
             vec![("filename", name.as_str().into()), ("data-dir", shown.to_string().into())];
         notices.push(Notice::warn("found invalid file under data directory", fields));
     }
-    if !has(MARKER) {
-        return Ok(DirectoryState::Empty);
+    Ok(state)
+}
+
+/// Decides between etcd's files and Ringbolt's, which are in the state `own`.
+fn choose_store(
+    path: &Path,
+    own: DirectoryState,
+    is_etcds: bool,
+) -> Result<DirectoryState, String> {
+    let (shown, keyspaces) = (path.display(), Listing::below(&path.join(KEYSPACES)));
+    let has_store = own == DirectoryState::Member || keyspaces.iter().any(Listing::is_keyspace);
+    let modified = |file: PathBuf| file.metadata().and_then(|file| file.modified()).ok();
+    let files = keyspaces.iter().flat_map(|it| it.names.iter().map(|name| it.path.join(name)));
+    let is_marked = path.join(MARKER).metadata().is_ok_and(|marker| marker.len() > 0);
+    if is_etcds && !has_store {
+        Ok(DirectoryState::Etcd)
+    } else if is_etcds
+        && modified(path.join(etcd::MEMBER).join(etcd::DB)) > files.filter_map(modified).max()
+    {
+        Err(format!(
+            "data directory {shown} holds a store of Ringbolt, and a newer one of etcd. To serve \
+             Ringbolt's, move {} out of the directory; to convert etcd's, move everything else out",
+            quoted(&path.join(etcd::MEMBER))
+        ))
+    } else if !has_store && !is_marked && etcd::is_kept(path) {
+        Err(format!(
+            "data directory {shown} was converted from etcd, but Ringbolt's files are missing; \
+             restore them, or empty the directory, or go back to the data that etcd had with: \
+             ringbolt convert --undo --accept-loss --data-dir {}",
+            quoted(path)
+        ))
+    } else {
+        Ok(own)
     }
-    read_marker(path, has(KEYSPACES))
 }
 
 /// Determines the state of a directory that has a marker.
@@ -166,20 +204,6 @@ fn default_store(path: &Path) -> DirectoryState {
         // If the directory cannot be listed, the engine reports that when it opens the store.
         _ => DirectoryState::Member,
     }
-}
-
-/// Whether `path` has a `member/` with any file below it. Images and installers often create the
-/// empty folders in advance.
-#[must_use]
-pub fn belongs_to_etcd(path: &Path) -> bool {
-    holds_files(&path.join("member"), MEMBER_DEPTH_MAX)
-}
-
-/// Whether `path` is a file or has one below it. A folder that cannot be searched may have one.
-fn holds_files(path: &Path, depth: usize) -> bool {
-    let Ok(names) = process::list(path) else { return true };
-    let mut names = names.iter().flatten().filter(|name| *name != "lost+found");
-    names.any(|name| depth == 0 || holds_files(&path.join(name), depth - 1))
 }
 
 /// Marks a data directory of layout 1 as layout 2. The caller holds its lock.
@@ -342,16 +366,36 @@ mod tests {
         assert!(refusal.error.contains("damaged"), "{refusal:?}");
     }
 
-    /// The refusal explains how to migrate the data. Empty `member/` folders do not count.
+    /// Empty `member/` folders do not count, and neither does a marker without a store.
     #[test]
-    fn an_etcd_directory_is_refused() {
+    fn an_etcd_directory_is_recognized_at_each_step_of_a_conversion() {
         let path = fresh("etcd");
+        let state = || {
+            let mut notices = Vec::new();
+            let state = identify(&path, &[], &mut notices).map_err(|refusal| refusal.error);
+            assert!(notices.is_empty(), "{notices:?}");
+            state
+        };
         process::create_private_dir(&path.join("member/snap")).expect("a temporary directory");
-        assert_eq!(identify(&path, &[], &mut Vec::new()), Ok(DirectoryState::Empty));
+        assert_eq!(state(), Ok(DirectoryState::Empty));
         put(&path.join("member/snap/db"), "");
-        let refusal = identify(&path, &[], &mut Vec::new()).expect_err("it is etcd's");
-        assert_eq!(refusal.step, Step::DataDirectory);
-        assert!(refusal.error.contains("etcdctl make-mirror"), "{refusal:?}");
+        assert_eq!(state(), Ok(DirectoryState::Etcd));
+        for marker in ["", &marker_text(LAYOUT), staging::UNFINISHED_MARKER] {
+            put(&path.join(MARKER), marker);
+            assert_eq!(state(), Ok(DirectoryState::Etcd));
+        }
+        let store = keyspace::directory(&path, DEFAULT_NAME);
+        process::create_private_dir(&store).expect("a temporary directory");
+        put(&store.join("mark"), "");
+        assert_eq!(etcd::set_aside(&path), Ok(()));
+        assert_eq!(state(), Ok(DirectoryState::Etcd));
+        put(&path.join(MARKER), &marker_text(LAYOUT));
+        assert_eq!(state(), Ok(DirectoryState::Member));
+        fs::remove_dir_all(path.join(KEYSPACES)).expect("a temporary directory");
+        fs::remove_file(path.join(MARKER)).expect("a temporary file");
+        assert!(state().is_err_and(|error| error.contains("--undo --accept-loss")));
+        assert_eq!(etcd::put_back(&path), Ok(()));
+        assert_eq!(process::list(&path).ok().flatten(), Some(vec!["member".to_owned()]));
     }
 
     /// Both `identify` and `claim` reject a path that is a regular file or lies below one.

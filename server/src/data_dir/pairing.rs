@@ -143,12 +143,10 @@ impl Listing {
         (has_data || self.has_peers()) && !self.has(DATA_RECORD)
     }
 
-    /// Whether the directory has one of etcd's WAL files: `<16 hex>-<16 hex>.wal`.
+    /// Whether the directory has one of etcd's WAL segments.
     #[must_use]
     pub fn has_etcd_wal(&self) -> bool {
-        let is_hex = |part: &str| part.len() == 16 && part.bytes().all(|b| b.is_ascii_hexdigit());
-        let mut stems = self.names.iter().filter_map(|name| name.strip_suffix(".wal"));
-        stems.any(|stem| stem.split_once('-').is_some_and(|(a, b)| is_hex(a) && is_hex(b)))
+        self.names.iter().any(|name| is_etcd_segment(name))
     }
 
     /// The record called `name`; `None` if it is missing or damaged.
@@ -166,6 +164,14 @@ impl Listing {
             Err(error) => Err(io_error_text(&file, &error)),
         }
     }
+}
+
+/// Whether `name` is that of one of etcd's WAL segments: `<16 hex>-<16 hex>.wal`.
+#[must_use]
+pub fn is_etcd_segment(name: &str) -> bool {
+    let is_hex = |part: &str| part.len() == 16 && part.bytes().all(|b| b.is_ascii_hexdigit());
+    let numbers = name.strip_suffix(".wal").and_then(|stem| stem.split_once('-'));
+    numbers.is_some_and(|(a, b)| is_hex(a) && is_hex(b))
 }
 
 /// Renames a file of `directory` durably, if it exists.

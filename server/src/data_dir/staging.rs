@@ -3,7 +3,7 @@
 //! From `begin` until `commit` the marker says `ringbolt unfinished`, which no start accepts.
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -107,17 +107,8 @@ impl Staging {
         Ok(())
     }
 
-    /// Overwrites the marker in place, which keeps its lock. Spaces cover the rest of a longer
-    /// text until the truncation, so that it reads as one of the two texts after a crash.
     fn set_marker(&self, text: &str) -> Result<(), String> {
-        let padded = format!("{text:<width$}", width = UNFINISHED_MARKER.len());
-        let write = || {
-            self.marker.write_all_at(padded.as_bytes(), 0)?;
-            self.marker.sync_all()?;
-            self.marker.set_len(text.len() as u64)?;
-            self.marker.sync_all()
-        };
-        write().map_err(|error| io_error_text(&self.marker_path, &error))
+        write_marker(&self.marker, &self.marker_path, text)
     }
 
     /// Writes the store durably. `progress` gets the bytes written so far.
@@ -144,6 +135,17 @@ impl Staging {
         self.is_committed = true;
         Ok(())
     }
+
+    /// Runs `step`, and then commits. If either fails, the files stay, for a `Teardown` that also
+    /// reverses the step.
+    ///
+    /// # Errors
+    /// The error of `step`, or as `commit`.
+    pub fn commit_after(mut self, step: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
+        self.is_committed = true;
+        step()?;
+        self.set_marker(&marker_text(LAYOUT))
+    }
 }
 
 impl Drop for Staging {
@@ -161,23 +163,41 @@ impl Drop for Staging {
 
 /// Opens or creates the marker and locks it. Also returns whether it was an unfinished one.
 fn lock_marker(path: &Path) -> Result<(File, bool), String> {
-    let failed = |error: io::Error| io_error_text(path, &error);
-    let mut options = File::options();
-    let file = options.read(true).write(true).create(true).mode(0o600).open(path);
-    let file = file.map_err(failed)?;
-    let directory = path.parent().unwrap_or(path).display();
-    match file.try_lock() {
-        Err(TryLockError::WouldBlock) => {
-            return Err(format!("{directory} is in use by another process; stop that first"));
-        }
-        Err(TryLockError::Error(error)) => return Err(failed(error)),
-        Ok(()) => {}
-    }
-    match process::read_text(path, MARKER_BYTES_MAX).map_err(failed)?.as_str() {
+    let (file, directory) = (open_marker(path)?, path.parent().unwrap_or(path).display());
+    let text = process::read_text(path, MARKER_BYTES_MAX);
+    match text.map_err(|error| io_error_text(path, &error))?.as_str() {
         "" => Ok((file, false)),
         UNFINISHED_MARKER => Ok((file, true)),
         _ => Err(format!("{directory} already holds a store; nothing was changed")),
     }
+}
+
+/// Opens or creates the marker, and locks it until it is closed.
+pub(super) fn open_marker(path: &Path) -> Result<File, String> {
+    let mut options = File::options();
+    let file = options.read(true).write(true).create(true).mode(0o600).open(path);
+    let file = file.map_err(|error| io_error_text(path, &error))?;
+    let directory = path.parent().unwrap_or(path).display();
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => {
+            Err(format!("{directory} is in use by another process; stop that first"))
+        }
+        Err(TryLockError::Error(error)) => Err(io_error_text(path, &error)),
+        Ok(()) => Ok(file),
+    }
+}
+
+/// Overwrites the marker in place, which keeps its lock. Spaces cover the rest of a longer text
+/// until the truncation, so that it reads as one of the two texts after a crash.
+pub(super) fn write_marker(marker: &File, path: &Path, text: &str) -> Result<(), String> {
+    let padded = format!("{text:<width$}", width = UNFINISHED_MARKER.len());
+    let write = || {
+        marker.write_all_at(padded.as_bytes(), 0)?;
+        marker.sync_all()?;
+        marker.set_len(text.len() as u64)?;
+        marker.sync_all()
+    };
+    write().map_err(|error| io_error_text(path, &error))
 }
 
 /// Creates `path` and its missing parents durably, and adds them to `created`.
@@ -189,7 +209,7 @@ fn create_directory(path: &Path, created: &mut Vec<PathBuf>) -> Result<(), Strin
     missing.iter().filter_map(|path| path.parent()).try_for_each(sync_directory)
 }
 
-fn sync_directory(path: &Path) -> Result<(), String> {
+pub(super) fn sync_directory(path: &Path) -> Result<(), String> {
     match File::open(path).and_then(|directory| directory.sync_all()) {
         // A directory that may not be read cannot be synced.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),

@@ -27,6 +27,7 @@ use ringbolt_engine::replica::WalDirectory;
 use ringbolt_engine::wal::MANIFEST_FILE;
 use ringbolt_io::process;
 
+use super::etcd;
 use super::limits::LOCK_TIME_MAX;
 use super::pairing::{self, ADOPT, DATA_RECORD, LOCK, Listing, PENDING, Record, WAL_RECORD};
 use crate::config::keyspace::{Fsync, Keyspace};
@@ -47,11 +48,19 @@ enum Action {
     Keep,
 }
 
+/// `--wal-dir`, unless it is inside etcd's folder, which a conversion takes away.
+#[must_use]
+pub fn root(config: &Config) -> Option<&Path> {
+    let data_dir = &config.data_dir;
+    let is_etcds = |root| etcd::below_member(data_dir, root).is_some();
+    config.wal_dir.as_deref().filter(|root| !(is_etcds(root) && etcd::has_been_here(data_dir)))
+}
+
 /// The separate WAL directory that the settings give `keyspace`. A keyspace in memory mode has no
 /// WAL, and its manifest stays in its own directory.
 #[must_use]
 pub fn path(config: &Config, keyspace: &Keyspace) -> Option<PathBuf> {
-    let shared = || config.wal_dir.as_ref().map(|root| root.join(&keyspace.name));
+    let shared = || root(config).map(|root| root.join(&keyspace.name));
     let path = keyspace.wal_dir.clone().or_else(shared)?;
     let is_separate = resolve_path(&path) != resolve_path(&keyspace.directory);
     (is_separate && keyspace.fsync != Fsync::Memory).then_some(path)
@@ -250,7 +259,7 @@ fn check_not_separate(keyspace: &Keyspace) -> Result<(), String> {
 fn decide(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<Action, String> {
     let (data, wal) = (Listing::of(&keyspace.directory)?, Listing::of(wal)?);
     let (data_path, wal_path) = (data.path.display(), wal.path.display());
-    let root = config.wal_dir.as_deref().filter(|_| keyspace.wal_dir.is_none());
+    let root = root(config).filter(|_| keyspace.wal_dir.is_none());
     let root = root.map(Listing::of).transpose()?;
     if let Some(root) = root.as_ref().filter(|root| root.has(DATA_RECORD) && !wal.has_wal()) {
         return Err(format!(
@@ -271,12 +280,13 @@ fn decide(config: &Config, keyspace: &Keyspace, wal: &Path) -> Result<Action, St
     if data.has(WAL_RECORD) && !data.has(ADOPT) {
         return decide_paired(keyspace, &data, &wal);
     }
-    if let Some(etcd) = root.iter().chain([&wal]).find(|listing| listing.has_etcd_wal()) {
+    // A converted store has its WAL beside etcd's.
+    let root = root.filter(|_| !etcd::has_been_here(&config.data_dir));
+    if let Some(found) = root.iter().chain([&wal]).find(|listing| listing.has_etcd_wal()) {
         return Err(format!(
-            "WAL directory {} belongs to etcd (it holds etcd's *.wal files); its files are not \
-             read here. Choose another WAL directory, leave etcd running on this one, and copy the \
-             keys with: etcdctl make-mirror <address of this server>",
-            etcd.path.display()
+            "WAL directory {} belongs to etcd (it holds etcd's *.wal files); to convert that \
+             store, give etcd's --data-dir and --wal-dir; otherwise choose another WAL directory",
+            found.path.display()
         ));
     }
     decide_unpaired(&data, &wal)

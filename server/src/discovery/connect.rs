@@ -76,7 +76,11 @@ pub fn explain(error: io::Error) -> io::Error {
     }
 }
 
-fn connect_socket(
+/// Connects to `endpoint` without TLS, whatever its scheme.
+///
+/// # Errors
+/// As `connect`.
+pub fn connect_socket(
     endpoint: &Url,
     dial_timeout: Duration,
     read_timeout: Option<Duration>,

@@ -8,6 +8,8 @@ mod registry;
 mod srv;
 mod unary;
 
+pub(crate) use connect::connect_socket;
+
 use ringbolt_io::process;
 
 use crate::config::initial_cluster::InitialCluster;

@@ -19,7 +19,7 @@ pub fn plan(config: &Config, found: DirectoryState, tls: &Tls) -> Result<Bootstr
         DirectoryState::Empty => discovery::initial_members(config, tls).map_err(fatal::setting)?,
         // The files may be those of a first start that was interrupted before it stored the
         // members. Such a member must not found a cluster of its own.
-        DirectoryState::Member => match listed_members(config) {
+        DirectoryState::Member | DirectoryState::Etcd => match listed_members(config) {
             Some(members) => members,
             None => return Ok(Bootstrap::Existing(Vec::new())),
         },

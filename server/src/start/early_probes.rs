@@ -5,16 +5,18 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 
-use ringbolt_io::TaskHandle;
+use ringbolt_io::{Io, TaskHandle};
 
 use super::bind::BoundListener;
 use super::limits::{ADMIN_BUDGET_BYTES, ADMIN_CONNECTIONS_MAX, EARLY_PROBES_DELAY};
 use super::listen::accept;
 use super::ports::{NoGrpc, http2_limits};
-use super::shard::Shard;
 use crate::budget::BudgetShare;
+use crate::config::Config;
 use crate::connection::Connections;
+use crate::handshake::Handshakes;
 use crate::http::{Request, Response};
 use crate::metrics::rpc::RpcMetrics;
 use crate::relay::{Home, Placement};
@@ -32,13 +34,19 @@ pub struct EarlyProbes {
 impl EarlyProbes {
     /// Starts to accept after [`EARLY_PROBES_DELAY`]. `keyspace` is the index of the default one.
     #[must_use]
-    pub fn serve(shard: &Shard, keyspace: usize, listeners: &[Rc<BoundListener>]) -> EarlyProbes {
-        let (io, connections) = (&shard.io, Rc::<Connections>::default());
+    pub fn serve(
+        io: &Io,
+        config: &Config,
+        handshakes: &Arc<Handshakes>,
+        keyspace: usize,
+        listeners: &[Rc<BoundListener>],
+    ) -> EarlyProbes {
+        let connections = Rc::<Connections>::default();
         let spawn = |bound: &Rc<BoundListener>| {
             let context = ListenerContext {
                 service: Rc::new(NoGrpc),
                 web: Some(HttpServer::new(io, Rc::new(Starting))),
-                http2: http2_limits(&shard.settings.config),
+                http2: http2_limits(config),
                 share: BudgetShare::new(ADMIN_BUDGET_BYTES),
                 message_bytes_max: message_bytes_max(0),
             };
@@ -51,7 +59,7 @@ impl EarlyProbes {
                 remote_shards: Vec::new(),
                 next: Cell::new(0),
             };
-            let handshakes = shard.settings.handshakes.clone();
+            let handshakes = handshakes.clone();
             let accepting = accept(io.clone(), bound.clone(), context, placement, handshakes);
             let delay = io.sleep(EARLY_PROBES_DELAY);
             io.spawn("early-probes", async move {

@@ -62,7 +62,8 @@ async fn start_and_serve(shard: &Rc<Shard>, index: usize, sockets: Sockets) -> R
     let (io, config) = (&shard.io, &shard.settings.config);
     let keyspace = &config.keyspaces[index];
     let metrics_port: Vec<_> = sockets.metrics.into_iter().map(Rc::new).collect();
-    let early_probes = EarlyProbes::serve(shard, index, &metrics_port);
+    let early_probes =
+        EarlyProbes::serve(io, config, &shard.settings.handshakes, index, &metrics_port);
     let replica = start_replica(shard, index).await?;
     drop(early_probes);
     let metrics = Metrics::new(config, keyspace, io.engine_name(), shard.settings.tls.clone());

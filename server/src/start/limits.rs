@@ -19,6 +19,12 @@ pub const ADMIN_BUDGET_BYTES: usize = 4 * 1024 * 1024;
 /// How long a probe of the metrics port waits for the replica before it is told that the member is
 /// starting. Most starts are faster, and their first probes get the real result.
 pub const EARLY_PROBES_DELAY: Duration = Duration::from_secs(2);
+/// How often the main thread checks whether a conversion has ended.
+pub const CONVERSION_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How often a conversion logs its progress.
+pub const CONVERSION_LOG_INTERVAL: Duration = Duration::from_secs(2);
+/// How far each of those lines moves systemd's start timeout ahead.
+pub const START_EXTENSION: Duration = Duration::from_secs(90);
 /// How long shutdown waits for open calls before it closes their connections.
 pub const DRAIN_TIME_MAX: Duration = Duration::from_millis(500);
 /// How long shutdown waits for the responses to relayed calls: the default timeout of a write.

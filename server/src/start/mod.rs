@@ -8,11 +8,13 @@
 //!                                                                                          │
 //! re-raise the signal ◄─ "closed etcd server" ◄─ all closed ◄─ send `Stop` ◄───────────────┘
 //! ```
+//! etcd's data directory is converted before the shards are spawned (`conversion`).
 //! A member that is removed from its cluster stops in the same way, and exits with status 0.
 
 mod activation;
 mod bind;
 mod bootstrap;
+mod conversion;
 mod early_probes;
 mod keyspace;
 mod limits;
@@ -36,6 +38,7 @@ use ringbolt_io::{error_text, mailbox, process};
 use crate::auth::AuthSettings;
 use crate::config::notice::Notice;
 use crate::config::{Config, validate};
+use crate::convert::{self, Conversion};
 use crate::data_dir::{self, DirectoryState, unused, wal_dir};
 use crate::fatal::{self, FatalError, Step};
 use crate::handshake::Handshakes;
@@ -134,15 +137,24 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     let reloader = Reloader::new();
     signals::spawn_listener(sender.clone(), reloader.clone())
         .map_err(|error| exhausted(format!("signals: {}", error_text(&error))))?;
-    let found = prepare(config)?;
+    let mut found = prepare(config)?;
     process::raise_open_files_limit();
-    startup_log::starting(config, found == DirectoryState::Member);
+    startup_log::starting(config, found != DirectoryState::Empty);
     validate::start(config).map_err(fatal::setting)?;
     let auth = AuthSettings::load(config, &reloader).map_err(fatal::setting)?;
     let binder = bind::Binder::new(config)?;
+    let conversion = (found == DirectoryState::Etcd).then(|| Conversion::begin(config));
+    let conversion = conversion.transpose().map_err(|error| Step::Convert.failed(error))?;
     let tls = Tls::load(config, &reloader).map_err(|error| Step::Tls.failed(error))?;
     if found == DirectoryState::Empty {
         tls.check_discovery().map_err(|error| Step::Tls.failed(error))?;
+    }
+    let panics = sender.clone();
+    let on_panic = move || drop(panics.send(Report::Panicked));
+    let handshakes = Handshakes::start(config, &tls, on_panic).map_err(exhausted)?;
+    if let Some(conversion) = conversion {
+        conversion::run(conversion, config, &binder, &tls, &handshakes)?;
+        found = DirectoryState::Member;
     }
     let bootstrap = bootstrap::plan(config, found, &tls).inspect_err(bootstrap_failed)?;
     wal_dir::check(config)?;
@@ -151,9 +163,6 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     wal_dir::claim(config)?;
     unused::notices(config).iter().for_each(log::write);
     reloader.start().map_err(|error| exhausted(format!("reload: {}", error_text(&error))))?;
-    let panics = sender.clone();
-    let on_panic = move || drop(panics.send(Report::Panicked));
-    let handshakes = Handshakes::start(config, &tls, on_panic).map_err(exhausted)?;
     signals::hand_over_to_coordinator();
     let template = shard::ShardConfig {
         shard: 0,
@@ -191,11 +200,15 @@ fn prepare(config: &Config) -> Result<DirectoryState, FatalError> {
     for notice in &notices {
         log::write(notice);
     }
+    convert::refuse_other_default(config, found)
+        .map_err(|error| Step::DataDirectory.failed(error))?;
     let mut fields = fields();
     fields.push(("dir-type", found.as_str().into()));
     match found {
         DirectoryState::Empty => log::info("Initialize and start etcd server", fields),
-        DirectoryState::Member => log::info("server has already been initialized", fields),
+        DirectoryState::Member | DirectoryState::Etcd => {
+            log::info("server has already been initialized", fields)
+        }
     }
     Ok(found)
 }

@@ -7,6 +7,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc::Sender;
+use std::time::Duration;
 
 use ringbolt_io::{error_text, process, profile};
 use signal_hook::consts::{
@@ -101,6 +102,11 @@ pub fn notify_ready() {
             log::error("failed to notify systemd for readiness", fields);
         }
     }
+}
+
+/// Asks systemd not to time the start out within the next `time`.
+pub fn extend_start(time: Duration) {
+    let _best_effort = notify(format!("EXTEND_TIMEOUT_USEC={}\n", time.as_micros()).as_bytes());
 }
 
 /// Tells systemd that shutdown has begun.

@@ -11,7 +11,8 @@ use crate::config::limits::SOCKET_PATH_BYTES_MAX;
 use crate::config::notice::Notice;
 use crate::config::url::Url;
 use crate::config::{Config, resolve_path, validate};
-use crate::data_dir::{self, DirectoryState, unused, wal_dir};
+use crate::convert;
+use crate::data_dir::{self, DirectoryState, staging, unused, wal_dir};
 use crate::fatal::{self, FatalError, io_error_text};
 use crate::log::output;
 use crate::log::rotation::Rotation;
@@ -96,7 +97,19 @@ fn directories(config: &Config, notices: &mut Vec<Notice>) -> Result<DirectorySt
     let text = |fatal: FatalError| fatal.error;
     let wals = wal_dir::all_paths(config);
     let found = data_dir::identify(&config.data_dir, &wals, notices).map_err(text)?;
-    wal_dir::check(config).map_err(text)?;
+    convert::refuse_other_default(config, found)?;
+    if found == DirectoryState::Etcd {
+        convert::check(config)?;
+        let message = "the data directory is etcd's, and a start converts it";
+        notices.push(Notice::warn(
+            message,
+            vec![("preview-with", convert::command(config, "--dry-run").into())],
+        ));
+    }
+    // A start removes an unfinished store first.
+    if !staging::is_unfinished(&config.data_dir) {
+        wal_dir::check(config).map_err(text)?;
+    }
     let keyspaces = config.keyspaces.iter().map(|keyspace| keyspace.directory.clone());
     let wals = config.keyspaces.iter().filter_map(|keyspace| wal_dir::path(config, keyspace));
     for directory in [config.data_dir.clone()].into_iter().chain(keyspaces).chain(wals) {

@@ -1,9 +1,10 @@
 //! The server's command line as a `clap::Command`, built from the flag table.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use clap::{Arg, ArgAction, Command, ValueHint};
+use clap::{Arg, ArgAction, Command, CommandFactory, ValueHint};
 use clap_complete::Shell;
 
+use crate::cli::convert;
 use crate::config::table::{Flag, Group, Kind, flags};
 use crate::config::{Personality, help};
 
@@ -24,6 +25,7 @@ pub(super) fn server() -> Command {
         .arg(help.global(true).help("Print help and exit."))
         .args(flags.iter().map(argument))
         .subcommand(config(&flags))
+        .subcommand(convert::Options::command())
         .subcommand(recover())
         .subcommand(completion)
         .subcommand(Command::new("man").about("Print the man page, as roff."))

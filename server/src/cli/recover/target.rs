@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use ringbolt_engine::replica::StorePaths;
 
 use crate::data_dir::pairing::{DATA_RECORD, Listing};
-use crate::data_dir::{KEYSPACES, MARKER, belongs_to_etcd, offline};
+use crate::data_dir::{KEYSPACES, MARKER, etcd, offline};
 use crate::fatal::recover_command;
 
 /// Checks that `directory` is a keyspace's and finds its WAL.
@@ -52,8 +52,8 @@ fn explain(found: &Listing) -> String {
         ("holds the directories of keyspaces", keyspaces(&found.path))
     } else if below.iter().any(|wal| wal.has(DATA_RECORD)) {
         ("is a WAL directory", below.iter().filter_map(owner).collect())
-    } else if belongs_to_etcd(&found.path) || found.has_etcd_wal() {
-        return format!("{shown} belongs to etcd; its files are not read here, use etcdutl");
+    } else if etcd::is_present(&found.path) || found.has_etcd_wal() {
+        return format!("{shown} belongs to etcd; repair it with etcdutl, or start to convert it");
     } else if found.names.is_empty() {
         ("is empty", Vec::new())
     } else {

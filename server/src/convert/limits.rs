@@ -1,0 +1,22 @@
+//! Limits and timeouts of a conversion.
+
+use std::time::Duration;
+
+/// How long a conversion waits for etcd's locks. etcd may still be exiting.
+pub const LOCK_TIME_MAX: Duration = Duration::from_secs(2);
+/// Pause between two attempts to take etcd's locks.
+pub const LOCK_PAUSE: Duration = Duration::from_millis(50);
+/// How long a connection to a peer may take. A peer that takes longer counts as stopped.
+pub const PEER_DIAL_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long a peer that has accepted the connection may take for each part of its response.
+pub const PEER_RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
+/// How often a peer is asked whose response cannot be judged.
+pub const PEER_ATTEMPTS_MAX: usize = 3;
+/// Pause between two such attempts.
+pub const PEER_PAUSE: Duration = Duration::from_millis(200);
+/// Peer URLs that are asked at the same time, each by its own thread.
+pub const PEERS_AT_ONCE_MAX: usize = 64;
+/// The memory that the process needs besides its store.
+pub const PROCESS_MEMORY_BYTES: u64 = 32 * 1024 * 1024;
+/// The disk space of a new WAL's segments, with what the first start adds and sets aside.
+pub const WAL_DISK_BYTES: u64 = 32 * 1024 * 1024;

@@ -1,0 +1,151 @@
+//! Tells what Ringbolt has written to a converted store from what came from etcd.
+//!
+//! An entry is a new write if a Ringbolt member proposed it, and if it changed keys, history,
+//! leases, users or members. A checkpoint hides its entries, so its state is compared with etcd's.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use aws_lc_rs::digest::{Context, SHA256};
+use ringbolt_engine::mvcc::KeyRange;
+use ringbolt_engine::state::{Command, Envelope, State};
+use ringbolt_engine::types::{MemberId, Revision};
+use ringbolt_engine::wal::Entry;
+
+/// The part of a state that is cheap to compare, and that every single write changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Outline {
+    revision: Revision,
+    compacted: Revision,
+    leases: usize,
+    /// Whether auth is enabled, and its revision.
+    auth: (bool, u64),
+    /// Id, peer URLs and learner flag. Each start may publish other names and client URLs.
+    members: Vec<(MemberId, Vec<String>, bool)>,
+}
+
+/// Identifies a state on any member, whichever entries without effect it has applied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fingerprint {
+    outline: Outline,
+    /// 16 hexadecimal digits.
+    pub hash: String,
+}
+
+/// The new writes in a log.
+pub struct NewWrites {
+    /// The revision before the first of them.
+    pub after: Revision,
+    /// What they have changed, such as "keys".
+    pub subjects: BTreeSet<&'static str>,
+}
+
+impl Outline {
+    fn of(state: &State) -> Outline {
+        let members = state.members.iter();
+        Outline {
+            revision: state.mvcc.revision(),
+            compacted: state.mvcc.compacted(),
+            leases: state.leases.len(),
+            auth: (state.auth.is_enabled(), state.auth.revision()),
+            members: members.map(|it| (it.id, it.peer_urls.clone(), it.is_learner)).collect(),
+        }
+    }
+
+    fn differences(&self, other: &Outline) -> impl Iterator<Item = &'static str> + use<> {
+        let all = [
+            (self.revision != other.revision, "keys"),
+            (self.compacted != other.compacted, "compaction"),
+            (self.leases != other.leases, "leases"),
+            (self.auth != other.auth, "users and roles"),
+            (self.members != other.members, "members"),
+        ];
+        all.into_iter().filter_map(|(differs, subject)| differs.then_some(subject))
+    }
+}
+
+impl Fingerprint {
+    /// Reads all live keys of `state`.
+    #[must_use]
+    pub fn of(state: &State) -> Fingerprint {
+        let (outline, mut digest) = (Outline::of(state), Context::new(&SHA256));
+        let mut feed = |bytes: &[u8]| {
+            digest.update(&(bytes.len() as u64).to_le_bytes());
+            digest.update(bytes);
+        };
+        feed(format!("{outline:?}").as_bytes());
+        state.leases.iter().for_each(|(id, _)| feed(&id.0.to_le_bytes()));
+        state.auth.user_names().chain(state.auth.role_names()).for_each(|it| feed(it.as_bytes()));
+        state.mvcc.visit(&KeyRange::everything(), state.mvcc.revision(), &mut |version| {
+            feed(version.key);
+            feed(version.value);
+            feed(&version.mod_.0.to_le_bytes());
+            feed(&version.lease.0.to_le_bytes());
+            ControlFlow::Continue(())
+        });
+        let hash = digest.finish().as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+        Fingerprint { outline, hash }
+    }
+
+    /// The revision of the state.
+    #[must_use]
+    pub fn revision(&self) -> Revision {
+        self.outline.revision
+    }
+}
+
+/// Applies all `entries` to `state`, committed or not: another member may have committed them.
+///
+/// # Errors
+/// An entry cannot be decoded.
+pub fn replay(state: &mut State, entries: &[Entry]) -> Result<Option<NewWrites>, String> {
+    let mut found: Option<NewWrites> = None;
+    for entry in entries {
+        // An entry from etcd's log has an envelope only for its user, and names no origin.
+        let is_own = Envelope::of(&entry.data).is_some_and(|it| it.origin != MemberId::default());
+        let before = is_own.then(|| Outline::of(state));
+        apply(state, entry)?;
+        let Some(before) = before else { continue };
+        for subject in before.differences(&Outline::of(state)) {
+            let first = || NewWrites { after: before.revision, subjects: BTreeSet::new() };
+            found.get_or_insert_with(first).subjects.insert(subject);
+        }
+    }
+    Ok(found)
+}
+
+/// Applies all `entries` to `state`, and returns whether it was `wanted` at some point.
+///
+/// # Errors
+/// An entry cannot be decoded.
+pub fn passes_through(
+    state: &mut State,
+    entries: &[Entry],
+    wanted: &Fingerprint,
+) -> Result<bool, String> {
+    let mut outline = Outline::of(state);
+    let mut has_passed = outline == wanted.outline && Fingerprint::of(state) == *wanted;
+    for entry in entries {
+        apply(state, entry)?;
+        let previous = std::mem::replace(&mut outline, Outline::of(state));
+        if !has_passed && outline != previous && outline == wanted.outline {
+            has_passed = Fingerprint::of(state) == *wanted;
+        }
+    }
+    Ok(has_passed)
+}
+
+fn apply(state: &mut State, entry: &Entry) -> Result<(), String> {
+    if entry.index <= state.applied() {
+        return Ok(());
+    }
+    let invalid = |cause: String| format!("entry {}: {cause}", entry.index.0);
+    if entry.index != state.applied().next() || entry.term < state.applied_term() {
+        return Err(invalid(format!("it does not follow entry {}", state.applied().0)));
+    }
+    let (command, principal) =
+        Command::decode_with_principal(entry.data.clone()).map_err(invalid)?;
+    // A failed command changes nothing.
+    let _reply = state.apply_as(&principal, entry.index, entry.term, &command);
+    Ok(())
+}
