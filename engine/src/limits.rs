@@ -273,6 +273,17 @@ pub const CHECKPOINT_CHUNKS_AHEAD: usize = 4;
 /// Maximum size of one checkpoint payload, which the loader reassembles from chunks in memory.
 pub const CHECKPOINT_PIECE_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
+// Exports to clients
+
+/// Maximum snapshot files and full backups that one keyspace sends at a time.
+pub const EXPORTS_MAX: usize = 32;
+/// An export ends if its client takes nothing for this long.
+pub const EXPORT_STALL_MAX: Duration = Duration::from_secs(300);
+/// History removal waits for an export for `EXPORT_STALL_MAX` plus one second per this many bytes.
+pub const EXPORT_BYTES_PER_S_MIN: u64 = 1024 * 1024;
+/// Maximum steps of an export in one time slice.
+pub const EXPORT_STEPS_PER_SLICE_MAX: usize = 8;
+
 // Clusters
 
 /// WAL bytes between two positions from which old entries can be read.

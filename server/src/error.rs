@@ -1,5 +1,6 @@
 //! The mapping from engine errors to etcd's gRPC status codes and messages.
 
+use ringbolt_engine::replica::ExportError;
 use ringbolt_engine::{Error, Reason};
 
 use crate::grpc::{Code, Status};
@@ -19,6 +20,17 @@ pub fn status(error: &Error) -> Status {
         Error::Redirect(_) => status_of(Reason::NotLeader),
         Error::Stop => status_of(Reason::Stopped),
     }
+}
+
+/// The gRPC status that ends a snapshot or a full backup early.
+#[must_use]
+pub fn export_status(error: ExportError) -> Status {
+    let code = match error {
+        ExportError::Stopped => return status_of(Reason::Stopped),
+        ExportError::TooMany => Code::ResourceExhausted,
+        ExportError::TooSlow | ExportError::Replaced => Code::Aborted,
+    };
+    Status::new(code, format!("ringbolt: {error}; try again"))
 }
 
 fn code_and_text(reason: Reason) -> (Code, &'static str) {

@@ -2,8 +2,8 @@
 //!
 //! Creating the cursor fixes the stream's revision and compacted revision. The stream contains the
 //! versions that survive that compaction, then all events up to that revision. Writes may continue
-//! during an export, but removal must be paused from before the cursor is created until the stream
-//! ends ([`Mvcc::pause_removal`]).
+//! during an export, but until the stream ends, no later compaction may remove versions. The caller
+//! pauses removal ([`Mvcc::pause_removal`]) or pins the compacted revision.
 
 use crate::Revision;
 use crate::limits::{COUNTER_MAX, EXPORT_SCAN_VERSIONS_MAX};
@@ -13,7 +13,7 @@ use super::format::{
     CHUNK_HEADER_BYTES, ChunkHeader, RECORD_HEADER_BYTES, Record, chunk_reader, finish_chunk,
     put_record, record_bytes, start_chunk, take_header, take_record,
 };
-use super::view::Kind;
+use super::view::{EventRef, Kind};
 
 /// The position of an export in progress.
 #[derive(Clone, Debug)]
@@ -43,6 +43,12 @@ impl ExportCursor {
     pub fn revision(&self) -> Revision {
         self.revision
     }
+
+    /// Whether the whole stream has been read.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        self.ended
+    }
 }
 
 impl Mvcc {
@@ -58,29 +64,40 @@ impl Mvcc {
         }
         let mut chunk = start_chunk(cursor.first, cursor.revision, cursor.compacted);
         let mut records = 0;
-        let mut last = true;
-        let events =
-            self.events_prefetched(cursor.next).take_while(|event| event.main <= cursor.revision);
-        for (scan_budget, event) in events.enumerate() {
-            let is_kept =
-                scan_budget < EXPORT_SCAN_VERSIONS_MAX && self.is_kept(&event, cursor.compacted);
-            let is_full = records > 0 && chunk.len() + record_bytes(&event) > max_bytes;
-            if scan_budget == EXPORT_SCAN_VERSIONS_MAX || (is_kept && is_full) {
-                let sub = u32::try_from(event.sub).expect("sub revisions are stored as u32");
-                cursor.next = (event.main, sub);
-                last = false;
-                break;
-            }
-            if is_kept {
-                put_record(&mut chunk, &event);
+        self.export_step(cursor, |event| {
+            let fits = records == 0 || chunk.len() + record_bytes(event) <= max_bytes;
+            if fits {
+                put_record(&mut chunk, event);
                 records += 1;
             }
-        }
+            fits
+        });
         assert!(chunk.len() >= CHUNK_HEADER_BYTES);
-        finish_chunk(&mut chunk, records, last);
-        cursor.first = false;
-        cursor.ended = last;
+        finish_chunk(&mut chunk, records, cursor.ended);
         Some(chunk)
+    }
+
+    /// Offers the next records of the stream to `take`, until it returns false or a bounded number
+    /// has been scanned. The record that it declines is the first of the next step.
+    pub fn export_step(
+        &self,
+        cursor: &mut ExportCursor,
+        mut take: impl FnMut(&EventRef<'_>) -> bool,
+    ) {
+        assert!(!cursor.ended, "a step after the end of the stream");
+        cursor.first = false;
+        let (revision, compacted) = (cursor.revision, cursor.compacted);
+        let events = self.events_prefetched(cursor.next).take_while(|event| event.main <= revision);
+        for (scanned, event) in events.enumerate() {
+            if scanned == EXPORT_SCAN_VERSIONS_MAX
+                || (self.is_kept(&event, compacted) && !take(&event))
+            {
+                let sub = u32::try_from(event.sub).expect("sub revisions are stored as u32");
+                cursor.next = (event.main, sub);
+                return;
+            }
+        }
+        cursor.ended = true;
     }
 }
 

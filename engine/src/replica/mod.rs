@@ -38,6 +38,7 @@ mod checkpointer;
 mod cluster;
 mod compactor;
 mod config;
+mod export;
 mod lessor;
 mod lifecycle;
 mod member_file;
@@ -76,6 +77,7 @@ pub use crate::wal::Identity;
 pub use config::{
     Bootstrap, ClusterConfig, InitialMember, Mode, OpenError, ReplicaConfig, WalDirectory,
 };
+pub use export::{Export, ExportError};
 pub use member_file::MEMBER_FILE;
 pub use offline::{NewStore, OfflineStore, StorePaths};
 pub use proposals::ProposalResult;
@@ -118,6 +120,8 @@ pub struct Replica {
     tokens: RefCell<TokenTable>,
     checkpointer: Checkpointer,
     compactor: Compactor,
+    /// The number of exports to clients that are in progress.
+    exports: Cell<usize>,
     cluster: Cluster,
 
     signals: Signals,

@@ -163,6 +163,7 @@ impl Replica {
             tokens: RefCell::new(TokenTable::new(config.token_ttl)),
             checkpointer: Checkpointer::new(io.clone(), &config, identity),
             compactor: Compactor::default(),
+            exports: Cell::new(0),
             cluster: Cluster::new(network, file.clone(), is_saved.then_some(file)),
             signals,
             hooks: RefCell::default(),

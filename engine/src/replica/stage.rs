@@ -85,6 +85,8 @@ pub enum Observation {
         /// The part of that time that made the file durable.
         sync_time: Duration,
     },
+    /// A client has received a snapshot file or a full backup in this time.
+    Exported(Duration),
     /// This member has refused to promote a learner.
     PromotionRefused(Reason),
     /// The leader has proposed to revoke an expired lease.

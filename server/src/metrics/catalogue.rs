@@ -212,7 +212,7 @@ fn disk(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let name = "etcd_disk_backend_commit_duration_seconds";
     histogram(out, name, "Time to apply one batch of entries.", &stages.turn_apply);
     let name = "etcd_disk_backend_snapshot_duration_seconds";
-    histogram(out, name, "Time to write a checkpoint.", &stages.checkpoint);
+    histogram(out, name, "Time to write a checkpoint or send a backup.", &stages.checkpoint);
     gauge(out, "etcd_disk_defrag_inflight", "1 during a defrag.", 0.0);
     let name = "etcd_snap_db_fsync_duration_seconds";
     histogram(out, name, "Time to sync a received snapshot.", &stages.snapshot_sync);

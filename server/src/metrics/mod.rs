@@ -264,6 +264,7 @@ impl Metrics {
                     stages.checkpoint_sync.observe_time(*sync_time);
                     stages.checkpoint_bytes.add(*bytes);
                 }
+                Observation::Exported(took) => stages.checkpoint.observe_time(*took),
                 Observation::PromotionRefused(reason) => {
                     let mut counts = metrics.refused_promotions.borrow_mut();
                     *counts.entry(promotion_label(*reason)).or_default() += 1;

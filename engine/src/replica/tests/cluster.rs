@@ -196,6 +196,24 @@ fn a_watcher_misses_no_event_over_a_snapshot() {
     );
 }
 
+/// The new state lacks versions that the export has yet to read.
+#[test]
+fn a_snapshot_ends_the_exports_of_the_old_state() {
+    let mut cluster = Cluster::new(Mode::Memory);
+    let [leader, behind, _] = cluster.roles();
+    let mut export = cluster.replica(behind).begin_export().expect("a follower exports");
+    cluster.isolate(behind, true);
+    cluster.world.run_for(10 * SECOND);
+    for _ in 0..100 {
+        cluster.propose(leader, put("b", "1")).expect("written");
+    }
+    cluster.isolate(behind, false);
+    cluster.world.run_for(10 * SECOND);
+    assert_eq!(cluster.replica(behind).status().snapshots_installed, 1);
+    let chunk = cluster.run(behind, |_| async move { export.next_chunk(1024).await });
+    assert_eq!(chunk, Err(crate::replica::ExportError::Replaced));
+}
+
 /// A revocation that waits on a deposed leader must never reach the next one.
 #[test]
 fn a_queued_revocation_ends_with_the_leaders_term() {

@@ -3,6 +3,7 @@
 mod checkpoint;
 mod cluster;
 mod durable;
+mod export;
 mod forged;
 mod harness;
 mod memory;

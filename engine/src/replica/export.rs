@@ -1,0 +1,176 @@
+//! Exports of the whole state to a client, for a snapshot file or a backup, while writes go on.
+//!
+//! An export reads the versions that were readable when it began, so it pins the compacted revision
+//! of that moment. Only the removal of *later* compactions waits for it. Exports that overlap can
+//! therefore not hold up one removal for longer than the time limit of one export.
+//!
+//! ```text
+//! begin_export ─► step, wait_for, step, … ─► dropped
+//!                   ├─► TooSlow:  the client has stalled, or has held up a removal for too long
+//!                   └─► Replaced: a snapshot from the leader has replaced the state
+//! ```
+
+use std::fmt;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringbolt_io::MonoTime;
+
+use super::checkpoint_files::header_of;
+use super::time_slice::TimeSlice;
+use super::{Observation, Replica};
+use crate::checkpoint::Header;
+use crate::limits::{
+    EXPORT_BYTES_PER_S_MIN, EXPORT_STALL_MAX, EXPORT_STEPS_PER_SLICE_MAX, EXPORTS_MAX,
+};
+use crate::mvcc::{ExportCursor, Mvcc};
+use crate::state::Pin;
+
+/// Why an export cannot begin or go on. The client may try again, here or at another member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExportError {
+    /// `EXPORTS_MAX` exports are in progress.
+    TooMany,
+    /// The client has stalled, or has kept compacted history from being removed for too long.
+    TooSlow,
+    /// A snapshot from the leader has replaced the state.
+    Replaced,
+    /// This member has stopped.
+    Stopped,
+}
+
+impl fmt::Display for ExportError {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            ExportError::TooMany => "too many snapshots and backups are in progress",
+            ExportError::TooSlow => "the client reads too slowly",
+            ExportError::Replaced => "the leader has replaced this member's state",
+            ExportError::Stopped => "the server has stopped",
+        })
+    }
+}
+
+/// An export in progress, on the replica's shard. Drop it as soon as the keys have been read.
+pub struct Export {
+    replica: Rc<Replica>,
+    header: Header,
+    cursor: ExportCursor,
+    pin: Pin,
+    pin_expires: MonoTime,
+    /// The latest time at which the store was known to have no later compaction.
+    last_uncompacted: MonoTime,
+    /// How long a removal may wait for this export.
+    time_max: Duration,
+    began: MonoTime,
+    slice: TimeSlice,
+    must_yield: bool,
+}
+
+impl Replica {
+    /// Pins the keys and their history as this member has applied them, without a read barrier. The
+    /// rest of the state is not pinned: copy it from [`Replica::state`] before the next await.
+    ///
+    /// # Errors
+    /// `TooMany`, `Stopped`.
+    pub fn begin_export(self: &Rc<Self>) -> Result<Export, ExportError> {
+        self.lifecycle.check().map_err(|_| ExportError::Stopped)?;
+        if self.exports.get() == EXPORTS_MAX {
+            return Err(ExportError::TooMany);
+        }
+        self.exports.update(|count| count + 1);
+        let (state, now) = (self.state.borrow(), self.io.now());
+        let transfer = Duration::from_secs(state.checkpoint_bytes() / EXPORT_BYTES_PER_S_MIN);
+        let pin_expires = now + EXPORT_STALL_MAX;
+        Ok(Export {
+            replica: self.clone(),
+            header: header_of(self.identity, &state),
+            cursor: ExportCursor::new(&state.mvcc),
+            pin: state.pin(state.mvcc.compacted(), pin_expires),
+            pin_expires,
+            last_uncompacted: now,
+            time_max: EXPORT_STALL_MAX + transfer,
+            began: now,
+            slice: TimeSlice::new(now, EXPORT_STEPS_PER_SLICE_MAX),
+            must_yield: true,
+        })
+    }
+}
+
+impl Export {
+    /// The Raft index and the revisions of the exported state.
+    #[must_use]
+    pub fn header(&self) -> Header {
+        self.header
+    }
+
+    /// Returns the next chunk of the checkpoint stream, as [`Mvcc::export`] does, in a time slice.
+    ///
+    /// # Errors
+    /// As [`Export::step`].
+    pub async fn next_chunk(&mut self, max_bytes: usize) -> Result<Option<Vec<u8>>, ExportError> {
+        let mut cursor = self.cursor.clone();
+        let chunk = self.step(|mvcc| mvcc.export(&mut cursor, max_bytes)).await?;
+        self.cursor = cursor;
+        Ok(chunk)
+    }
+
+    /// Runs a short piece of `work` with background priority. The store that it gets is complete
+    /// for any [`ExportCursor`] that was made together with this export.
+    ///
+    /// # Errors
+    /// `TooSlow`, `Replaced`, `Stopped`. The export is over then.
+    pub async fn step<T>(&mut self, work: impl FnOnce(&Mvcc) -> T) -> Result<T, ExportError> {
+        if self.must_yield {
+            self.replica.io.yield_background().await;
+            self.slice.begin(self.replica.io.now());
+            self.renew_pin()?;
+        }
+        self.check()?;
+        let result = work(&self.replica.state.borrow().mvcc);
+        self.must_yield = self.slice.is_over(self.replica.io.now());
+        Ok(result)
+    }
+
+    /// Waits for `client`, a future that completes when the client can take more.
+    ///
+    /// # Errors
+    /// `TooSlow` after `EXPORT_STALL_MAX`.
+    pub async fn wait_for<T>(&self, client: impl Future<Output = T>) -> Result<T, ExportError> {
+        self.replica.io.timeout(EXPORT_STALL_MAX, client).await.ok_or(ExportError::TooSlow)
+    }
+
+    /// Ends an export that the client has received completely, and returns how long it took.
+    pub fn finish(self) -> Duration {
+        let took = self.replica.io.now().since(self.began);
+        self.replica.observe(&Observation::Exported(took));
+        took
+    }
+
+    fn check(&self) -> Result<(), ExportError> {
+        self.replica.lifecycle.check().map_err(|_| ExportError::Stopped)?;
+        match self.pin.is_live() {
+            true => Ok(()),
+            false if self.replica.io.now() >= self.pin_expires => Err(ExportError::TooSlow),
+            false => Err(ExportError::Replaced),
+        }
+    }
+
+    /// An expired pin stays live until a removal runs, so a slow client fails only if it is in the
+    /// way.
+    fn renew_pin(&mut self) -> Result<(), ExportError> {
+        self.check()?;
+        let (state, now) = (self.replica.state.borrow(), self.replica.io.now());
+        if state.mvcc.compacted() == self.header.compacted {
+            self.last_uncompacted = now;
+        }
+        self.pin_expires = (now + EXPORT_STALL_MAX).min(self.last_uncompacted + self.time_max);
+        self.pin = state.pin(self.header.compacted, self.pin_expires);
+        Ok(())
+    }
+}
+
+impl Drop for Export {
+    fn drop(&mut self) {
+        self.replica.exports.update(|count| count - 1);
+    }
+}
