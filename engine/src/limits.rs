@@ -283,6 +283,11 @@ pub const EXPORT_STALL_MAX: Duration = Duration::from_secs(300);
 pub const EXPORT_BYTES_PER_S_MIN: u64 = 1024 * 1024;
 /// Maximum steps of an export in one time slice.
 pub const EXPORT_STEPS_PER_SLICE_MAX: usize = 8;
+/// A leaf of a snapshot file is filled up to this size. A larger record gets a leaf of its own.
+pub const BBOLT_LEAF_BYTES: usize = 64 * 1024;
+/// Maximum children of a branch in a snapshot file: with revisions as keys, they fill one page.
+/// Lower in tests, so that small files have deep trees.
+pub const BBOLT_BRANCH_CHILDREN: usize = if cfg!(test) { 4 } else { 120 };
 
 // Clusters
 

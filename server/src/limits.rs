@@ -204,6 +204,12 @@ pub const LIST_PIN_TIME_MAX: Duration = Duration::from_secs(60);
 /// How often a response that is blocked on a slow client checks that its revision is still
 /// available.
 pub const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Bytes of a snapshot file in one message. One step of the shard encodes and hashes them.
+pub const SNAPSHOT_MESSAGE_BYTES: usize = 64 * 1024;
+/// Memory charge of a snapshot's buffers: an open and a finished leaf, the rest of the leaf before
+/// them, and a message.
+pub const SNAPSHOT_BUFFERS_BYTES: usize =
+    3 * ringbolt_engine::limits::BBOLT_LEAF_BYTES + SNAPSHOT_MESSAGE_BYTES;
 /// Most history hashes computed at once per keyspace. Each scans the whole history.
 pub const CONCURRENT_HASHES_MAX: usize = 8;
 /// A response with more leases, or more keys of one lease, than this yields to other tasks before

@@ -3,6 +3,7 @@
 
 pub mod bbolt;
 pub mod buckets;
+pub mod export;
 
 /// A file that the caller has opened for reading.
 pub trait ReadAt {

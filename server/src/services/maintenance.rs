@@ -1,4 +1,5 @@
-//! The Maintenance service. `Alarm` is proposed by `writes`, and `Downgrade` has its own file.
+//! The Maintenance service. `Alarm` is proposed by `writes`. `Downgrade` and `Snapshot` have their
+//! own files.
 
 use std::rc::Rc;
 

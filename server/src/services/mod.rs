@@ -18,6 +18,7 @@ mod maintenance;
 mod range;
 mod role;
 mod slow_log;
+mod snapshot;
 mod waiters;
 mod watch;
 mod writes;
@@ -317,15 +318,8 @@ fn route(home: &Rc<Keyspace>, call: Call) {
         Name::HealthCheck => run(home, "health-check", health::check(call)),
         Name::HealthWatch => run(home, "health-watch", health::watch(keyspace, call)),
         Name::HealthList => run(home, "health-list", health::list(call)),
-        Name::Snapshot => reject_unimplemented(call),
+        Name::Snapshot => run(home, "snapshot", snapshot::snapshot(keyspace, call)),
     }
-}
-
-/// Rejects an etcd method that is not implemented, with gRPC's text for an unknown method.
-fn reject_unimplemented(call: Call) {
-    let (service, method) = (call.method.service, call.method.method);
-    let text = format!("unknown method {method} for service {service}");
-    call.responder.unary(Err(Status::new(Code::Unimplemented, text)));
 }
 
 /// Polls a handler once. If it has to wait, it continues as a task and its size is charged.

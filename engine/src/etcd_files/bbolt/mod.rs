@@ -1,3 +1,4 @@
 //! The bbolt file format: a B+tree of pages for each bucket.
 
 pub mod page;
+pub mod write;
