@@ -108,7 +108,7 @@ fn foreground_for(endpoint: &Endpoint, time: Duration) -> io::Result<Histogram<u
 }
 
 /// Measures foreground latencies while `should_continue` holds. A failed put is an error.
-fn foreground_while(
+pub fn foreground_while(
     endpoint: &Endpoint,
     should_continue: impl Fn(Duration) -> bool,
 ) -> io::Result<Histogram<u64>> {

@@ -49,6 +49,11 @@ pub const FAILOVER_S_MAX: u64 = 15;
 /// Number of connections that fill the store before a member joins.
 pub const JOIN_FILL_CONNECTIONS: u64 = 4;
 
+// Snapshots
+
+/// The largest store to save, in MB. etcd's file for it still fits in the servers' quota of 8 GiB.
+pub const SNAPSHOT_MEGABYTES_MAX: u64 = 6000;
+
 // Soak test
 
 /// Number of connections that generate the load.

@@ -4,6 +4,7 @@
 //!   and socket probes, and prints the ratios and their spread. With `--members 3` it measures
 //!   clusters instead: failover, throughput and a joining member. With `--tls` or `--auth` it
 //!   measures updates with mutual TLS, and the cost of auth.
+//! - `snapshot` measures saving a snapshot beside etcd, and converting the directory of etcd.
 //! - `soak` puts Ringbolt under load for hours and checks that it stays stable.
 //! - `load` sends load to a server that is already running.
 
@@ -24,6 +25,7 @@ mod restart;
 mod security;
 mod server;
 mod slow_lists;
+mod snapshot;
 mod soak;
 mod targets;
 mod tls;
@@ -61,6 +63,9 @@ struct Arguments {
 enum Command {
     /// Starts etcd and Ringbolt and measures both in interleaved rounds.
     Compare(CompareArguments),
+    /// Measures the time, memory and put latency of saving a snapshot, beside etcd, and the time to
+    /// convert etcd's data directory.
+    Snapshot(snapshot::Arguments),
     /// Runs Ringbolt at a steady request rate and checks errors, throughput, memory and disk use.
     Soak(soak::Arguments),
     /// Sends load to a running server and prints throughput and latency.
@@ -190,6 +195,7 @@ fn main() -> ExitCode {
             Members::One => compare::run(&arguments),
             Members::Three => cluster::run(&arguments),
         },
+        Command::Snapshot(arguments) => snapshot::run(&arguments),
         Command::Soak(arguments) => soak::run(&arguments),
         Command::Completion { shell } => print_completion(shell),
         Command::Man => print_man_page(),

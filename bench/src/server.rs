@@ -34,8 +34,7 @@ pub struct Server {
 impl Server {
     /// Prepares a server without starting it. `directory` is deleted and recreated.
     pub fn new(binary: &Path, directory: &Path, port: u16) -> io::Result<Server> {
-        let missing = |error| io::Error::other(format!("{}: {error}", binary.display()));
-        let binary = binary.canonicalize().map_err(missing)?;
+        let binary = locate(binary)?;
         let _ = std::fs::remove_dir_all(directory);
         std::fs::create_dir_all(directory)?;
         let directory = directory.canonicalize()?;
@@ -79,6 +78,12 @@ impl Server {
     pub fn with_flag(mut self, flag: &str) -> Server {
         self.flags.push(flag.to_owned());
         self
+    }
+
+    /// Makes the next start run another binary on the same directory.
+    pub fn set_binary(&mut self, binary: &Path) -> io::Result<()> {
+        self.binary = locate(binary)?;
+        Ok(())
     }
 
     /// Returns the absolute path of the binary.
@@ -268,6 +273,11 @@ impl Server {
         let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok());
         Ok(Duration::from_millis((ticks(11).unwrap_or(0) + ticks(12).unwrap_or(0)) * 10))
     }
+}
+
+fn locate(binary: &Path) -> io::Result<PathBuf> {
+    let missing = |error| io::Error::other(format!("{}: {error}", binary.display()));
+    binary.canonicalize().map_err(missing)
 }
 
 /// Returns the space allocated to all files under a directory. Files deleted meanwhile are skipped.

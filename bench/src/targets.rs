@@ -1,4 +1,4 @@
-//! The performance targets that `compare` checks.
+//! The performance targets that `compare` and `snapshot` check.
 
 /// The bound that a figure must meet.
 #[derive(Clone, Copy, Debug)]
@@ -16,6 +16,7 @@ pub enum Target {
 use Target::{OursMax, OursMin, RatioMax, RatioMin};
 
 use crate::security::AUTH_COST;
+use crate::snapshot;
 
 /// Keyed by the row names in the report.
 const TARGETS: &[(&str, Target)] = &[
@@ -80,7 +81,9 @@ pub fn of(measure: &str) -> Option<Target> {
     if measure.ends_with(AUTH_COST) {
         return Some(AUTH_COST_PERCENT);
     }
-    TARGETS.iter().find(|(name, _)| *name == measure).map(|(_, target)| *target)
+    let of_any_size = || snapshot::TARGETS.into_iter().find(|(end, _)| measure.ends_with(end));
+    let exact = TARGETS.iter().copied().find(|(name, _)| *name == measure);
+    exact.or_else(of_any_size).map(|(_, target)| target)
 }
 
 impl Target {

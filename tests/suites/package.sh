@@ -131,7 +131,7 @@ check_tarball() {
     check_files "$root$prefix" site-functions
     check_service "$root" $prefix $config
     check_man_page "$root$prefix" ringbolt '' recover
-    check_man_page "$root$prefix" ringbolt-bench compare soak load
+    check_man_page "$root$prefix" ringbolt-bench compare snapshot soak load
     check_man_page "$root$prefix" ringbolt-tuning probe
     check_completions "$root$prefix"
     check_commands "$root$prefix/bin/ringbolt"

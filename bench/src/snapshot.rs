@@ -1,0 +1,239 @@
+//! `snapshot`: the cost of saving a snapshot, beside etcd, and the time to convert etcd's directory.
+//!
+//! The client discards what it receives. Writing it to the servers' disk would measure that disk.
+
+use std::io;
+use std::path::PathBuf;
+use std::thread::{ScopedJoinHandle, scope};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use indicatif::ProgressBar;
+use prost::Message;
+use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, SnapshotResponse};
+
+use crate::bulk::{numbered_key, pipeline};
+use crate::client::{Connection, Endpoint, header_block};
+use crate::interference::{BASELINE_S, baseline_latency, foreground_while, slowdown};
+use crate::limits::{MEMBER_POLL_INTERVAL, SNAPSHOT_MEGABYTES_MAX};
+use crate::measures::{POD_BYTES, to_f64};
+use crate::report::{self, Row};
+use crate::server::Server;
+use crate::targets::Target::{self, OursMax, RatioMax};
+use crate::workload::put;
+
+const SAVE: &str = "save: s";
+const SAVE_MEMORY: &str = "save: extra resident MiB";
+const BUSY_SAVE: &str = "save beside puts: s";
+const SLOWDOWN: &str = "save beside puts: put p99 ÷ quiet";
+const CONVERSION: &str = "conversion: s to the first read";
+
+/// The targets, by the end of a row's name.
+pub const TARGETS: [(&str, Target); 5] = [
+    (SAVE, RatioMax(1.0)),
+    (SAVE_MEMORY, OursMax(64.0)),
+    (BUSY_SAVE, RatioMax(1.0)),
+    (SLOWDOWN, OursMax(2.0)),
+    ("2000 MB, conversion: s to the first read", OursMax(30.0)),
+];
+
+const PREFIX: &str = "/snapshot";
+
+/// The options of `snapshot`.
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// Path of the etcd binary.
+    #[arg(long)]
+    etcd: PathBuf,
+    /// Path of the Ringbolt binary.
+    #[arg(long, default_value = "target/server/ringbolt")]
+    ours: PathBuf,
+    /// Directory on the disk to measure. The servers' data directories are created in it.
+    #[arg(long, default_value = ".")]
+    directory: PathBuf,
+    /// Sizes of the stores, in MB or GB. They are filled with values of 10 KB.
+    #[arg(long, value_delimiter = ',', default_value = "200MB,2GB", value_parser = parse_megabytes)]
+    sizes: Vec<u64>,
+    /// Number of times that each save is measured. A directory is converted once.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
+    rounds: u16,
+    /// Exits with an error if a target is missed.
+    #[arg(long)]
+    strict: bool,
+    /// Client port of the servers, which run one after the other. The next port is for peers.
+    #[arg(long, default_value_t = 26790, value_parser = clap::value_parser!(u16).range(1..65_000))]
+    port: u16,
+}
+
+fn parse_megabytes(text: &str) -> Result<u64, String> {
+    let parse = |(unit, factor): (&str, u64)| {
+        text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(factor)
+    };
+    let size = [("MB", 1), ("GB", 1000)].into_iter().find_map(parse);
+    size.filter(|size| (1..=SNAPSHOT_MEGABYTES_MAX).contains(size))
+        .ok_or(format!("expected a size from 1MB to {SNAPSHOT_MEGABYTES_MAX}MB, such as 2GB"))
+}
+
+/// Measures every size and prints the report. What was measured is printed also after an error.
+pub fn run(arguments: &Arguments) -> io::Result<()> {
+    let bar = ProgressBar::new(arguments.sizes.len() as u64 * 2 * u64::from(arguments.rounds));
+    let mut rows = Vec::new();
+    let measure = |size: &u64| measure_size(arguments, *size, &bar, &mut rows);
+    let result = arguments.sizes.iter().try_for_each(measure);
+    bar.finish_and_clear();
+    if !rows.is_empty() {
+        println!("{}", report::table(&rows));
+    }
+    result?;
+    let (count, missed) = report::count_targets(&rows);
+    println!("{} of {count} targets are met", count - missed);
+    if missed > 0 && arguments.strict {
+        return Err(io::Error::other(format!("{missed} targets were missed")));
+    }
+    Ok(())
+}
+
+fn measure_size(
+    arguments: &Arguments,
+    megabytes: u64,
+    bar: &ProgressBar,
+    rows: &mut Vec<Row>,
+) -> io::Result<()> {
+    let directory = arguments.directory.join(format!("ringbolt-bench.{}", std::process::id()));
+    let keys = megabytes * 1_000_000 / POD_BYTES as u64;
+    for (binary, is_ours) in [(&arguments.ours, true), (&arguments.etcd, false)] {
+        let mut add = |name: &str, is_ours, value| {
+            report::add(rows, &format!("{megabytes} MB, {name}"), is_ours, value);
+        };
+        let mut server = Server::new(binary, &directory, arguments.port)?;
+        server.start()?;
+        fill(&server, keys)?;
+        for _ in 0..arguments.rounds {
+            let figures = round(&server, keys).map_err(|error| {
+                io::Error::other(format!("{error}; {}", server.status_and_log_tail()))
+            })?;
+            figures.into_iter().for_each(|(name, value)| add(name, is_ours, value));
+            bar.inc(1);
+        }
+        if !is_ours {
+            let took = convert(&mut server, arguments, keys)?.as_secs_f64();
+            add(CONVERSION, true, took);
+            add("conversion: s per GB", true, took * 1000.0 / to_f64(megabytes));
+        }
+    }
+    Ok(())
+}
+
+fn fill(server: &Server, keys: u64) -> io::Result<()> {
+    let value = Bytes::from(vec![b'v'; POD_BYTES]);
+    pipeline(&server.tcp(), "/etcdserverpb.KV/Put", keys, POD_BYTES + 100, |number| {
+        put(numbered_key(PREFIX, number), &value).encode_to_vec()
+    })
+}
+
+/// Saves once on an idle server, then repeatedly beside one client's puts. The memory is taken
+/// from the first, because the puts need some too.
+fn round(server: &Server, keys: u64) -> io::Result<[(&'static str, f64); 7]> {
+    let (client, writer) = (server.tcp(), server.unix());
+    server.settle()?;
+    let before = server.resident_bytes()?;
+    let (took, peak) = scope(|scope| {
+        let (saving, mut peak) = (scope.spawn(|| save(&client, keys)), before);
+        while !saving.is_finished() {
+            std::thread::sleep(MEMBER_POLL_INTERVAL);
+            peak = peak.max(server.resident_bytes()?);
+        }
+        io::Result::Ok((result_of(saving)?, peak))
+    })?;
+    let mut quiet = baseline_latency(&writer, BASELINE_S)?;
+    let (busy_times, during) = scope(|scope| {
+        let saving = scope.spawn(|| {
+            let (begin, mut times) = (Instant::now(), Vec::new());
+            while begin.elapsed() < Duration::from_secs(BASELINE_S) {
+                times.push(save(&client, keys)?.as_secs_f64());
+            }
+            Ok(times)
+        });
+        let during = foreground_while(&writer, |_| !saving.is_finished())?;
+        io::Result::Ok((result_of(saving)?, during))
+    })?;
+    quiet += baseline_latency(&writer, BASELINE_S)?;
+    Ok([
+        (SAVE, took.as_secs_f64()),
+        ("save: s per GB", took.as_secs_f64() * 1e9 / POD_BYTES as f64 / to_f64(keys)),
+        (SAVE_MEMORY, to_f64((peak - before) / 1024) / 1024.0),
+        (BUSY_SAVE, report::median(&busy_times)),
+        ("quiet: put p99 µs", to_f64(quiet.value_at_quantile(0.99))),
+        ("save beside puts: put p99 µs", to_f64(during.value_at_quantile(0.99))),
+        (SLOWDOWN, slowdown(0.99, &quiet, &during)),
+    ])
+}
+
+fn result_of<T>(thread: ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
+    thread.join().expect("the saving client does not panic")
+}
+
+/// Receives one snapshot, which must be large enough for `keys` values and end with a digest.
+fn save(endpoint: &Endpoint, keys: u64) -> io::Result<Duration> {
+    let mut connection = Connection::open(endpoint)?;
+    connection.stream_responses();
+    let (begin, mut bytes, mut responses) = (Instant::now(), 0, Vec::new());
+    connection.call(&header_block("/etcdserverpb.Maintenance/Snapshot"), &[]);
+    loop {
+        connection.flush()?;
+        connection.receive(&mut responses)?;
+        for response in responses.drain(..) {
+            if !response.message.is_empty() {
+                bytes += SnapshotResponse::decode(Bytes::from(response.message))?.blob.len() as u64;
+            } else if bytes % 512 == 32 && bytes > keys * POD_BYTES as u64 {
+                return Ok(begin.elapsed());
+            } else {
+                let reason = response.reason();
+                return Err(io::Error::other(format!(
+                    "a snapshot ends at {bytes} bytes: {reason}"
+                )));
+            }
+        }
+    }
+}
+
+/// Stops etcd, starts Ringbolt on its directory and returns the time until that serves the keys.
+fn convert(server: &mut Server, arguments: &Arguments, keys: u64) -> io::Result<Duration> {
+    server.stop()?;
+    server.set_binary(&arguments.ours)?;
+    let took = server.start()?;
+    let (key, range_end) = (format!("{PREFIX}/").into(), format!("{PREFIX}0").into());
+    let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+    let RangeResponse { count, .. } =
+        Connection::open(&server.unix())?.request("/etcdserverpb.KV/Range", &request)?;
+    if count.cast_unsigned() != keys {
+        return Err(io::Error::other(format!("{count} of {keys} keys exist after the conversion")));
+    }
+    Ok(took)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_need_a_unit_and_must_fit_the_quota() {
+        assert_eq!(["20MB", "2GB"].map(parse_megabytes), [Ok(20), Ok(2000)]);
+        for text in ["", "20", "0MB", "-1MB", "1.5GB", "9GB", "99999999999999999GB"] {
+            assert!(parse_megabytes(text).is_err(), "{text}");
+        }
+    }
+
+    /// A conversion has a time limit for one size only.
+    #[test]
+    fn the_default_sizes_have_nine_targets() {
+        let mut rows = Vec::new();
+        for size in [200, 2000] {
+            for name in [SAVE, SAVE_MEMORY, BUSY_SAVE, SLOWDOWN, CONVERSION] {
+                report::add(&mut rows, &format!("{size} MB, {name}"), false, 100.0);
+                report::add(&mut rows, &format!("{size} MB, {name}"), true, 31.0);
+            }
+        }
+        assert_eq!(report::count_targets(&rows), (9, 3));
+    }
+}
