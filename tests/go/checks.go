@@ -3,8 +3,10 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"runtime/debug"
 	"strings"
@@ -14,8 +16,6 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // check is one named demand. It panics with a reason when it is not met.
@@ -50,7 +50,7 @@ var checks = []check{
 	{"concurrent-increments", concurrentIncrements},
 	{"maintenance", maintenance},
 	{"password-not-needed", passwordNotNeeded},
-	{"rpcs-not-served", notServed},
+	{"snapshot-stream", snapshotStream},
 }
 
 func runChecks(s *Server, only string) int {
@@ -465,25 +465,32 @@ func passwordNotNeeded(s *Server, _ *clientv3.Client) {
 	demand(!auth.Enabled && auth.AuthRevision == 1, "authentication %v", auth)
 }
 
-// rpcsNotServed are the calls of etcd that this version of the server does not know.
-var rpcsNotServed = map[string][]string{
-	"etcdserverpb.Maintenance": {"Snapshot"},
-}
-
-// notServed demands Unimplemented and nothing else, and that the store is none the worse for it.
-func notServed(s *Server, c *clientv3.Client) {
-	if strings.HasSuffix(s.Binary, "/etcd") {
-		return
-	}
+// snapshotStream demands a file that holds a stored value, with a countdown of the remaining bytes,
+// and then its SHA-256 in a message of its own.
+func snapshotStream(_ *Server, c *clientv3.Client) {
 	ctx, cancel := background()
 	defer cancel()
-	for service, methods := range rpcsNotServed {
-		for _, method := range methods {
-			path := "/" + service + "/" + method
-			err := c.ActiveConnection().Invoke(ctx, path, &etcdserverpb.HashRequest{}, &etcdserverpb.HashResponse{})
-			demand(status.Code(err) == codes.Unimplemented, "%s answers %v", path, err)
-		}
-	}
-	_, err := c.Put(ctx, "after", "them")
+	value := strings.Repeat("snapshot", 50000)
+	put(c, "saved", value)
+	client := etcdserverpb.NewMaintenanceClient(c.ActiveConnection())
+	stream, err := client.Snapshot(ctx, &etcdserverpb.SnapshotRequest{})
 	must(err)
+	var file []byte
+	var size uint64
+	for len(file) == 0 || uint64(len(file)) < size {
+		part, err := stream.Recv()
+		must(err)
+		demand(part.Header == nil && part.Version == "3.7.0", "header %v, version %q", part.Header, part.Version)
+		file = append(file, part.Blob...)
+		total := uint64(len(file)) + part.RemainingBytes
+		demand(size == 0 || total == size, "the size changes from %d to %d", size, total)
+		size = total
+	}
+	demand(size%512 == 0 && bytes.Contains(file, []byte(value)), "a file of %d bytes", size)
+	last, err := stream.Recv()
+	must(err)
+	digest := sha256.Sum256(file)
+	demand(bytes.Equal(last.Blob, digest[:]) && last.RemainingBytes == 0, "the last message is %v", last)
+	_, err = stream.Recv()
+	demand(err == io.EOF, "after the digest: %v", err)
 }
