@@ -103,6 +103,17 @@ pub const REPLAY_GROUP_BYTES: usize = 256 * 1024;
 const _: () = assert!(READS_WAITING_MAX <= ringbolt_consensus::READS_WAITING_MAX);
 const _: () = assert!(LEASE_REVOKES_IN_FLIGHT_MAX < PROPOSALS_RESERVED);
 
+/// The smallest page of a bbolt file that is read. etcd uses the machine's page size.
+pub const BBOLT_PAGE_BYTES_MIN: u64 = 128;
+/// The largest page of a bbolt file that is read. bbolt looks no further for its second meta page.
+pub const BBOLT_PAGE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// Maximum size of a bbolt page with its overflow pages. A leaf may hold four values of any size.
+pub const BBOLT_NODE_BYTES_MAX: u64 = 4 * WAL_RECORD_BYTES_MAX as u64;
+/// Maximum depth of a bbolt tree. A branch has two children or more, so no real tree comes close.
+pub const BBOLT_DEPTH_MAX: usize = 64;
+/// Most bytes of a name from one of etcd's files that a message shows.
+pub const SHOWN_NAME_BYTES_MAX: usize = 64;
+
 /// Maximum encoded size of all users and roles. 10 000 users with ten permissions each need 10 MB.
 pub const AUTH_STORE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum simple tokens on a member: 800 logins a second for the default lifetime of 300 s.

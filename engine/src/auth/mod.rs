@@ -7,6 +7,7 @@
 mod change;
 mod format;
 mod intervals;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod tokens;
@@ -22,6 +23,7 @@ use ringbolt_proto::authpb::permission::Type;
 pub use change::AuthChange;
 pub(crate) use format::{put_change, take_change};
 use intervals::Intervals;
+pub use stored::{StoredAuth, StoredUser};
 pub use tokens::{TokenDigest, TokenTable};
 
 use crate::error::Reason;

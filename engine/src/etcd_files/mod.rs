@@ -4,6 +4,7 @@
 pub mod bbolt;
 pub mod buckets;
 pub mod export;
+pub mod import;
 
 /// A file that the caller has opened for reading.
 pub trait ReadAt {
