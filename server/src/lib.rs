@@ -21,6 +21,7 @@ pub mod data_dir;
 pub mod discovery;
 mod dns;
 pub mod error;
+pub mod etcd_db;
 pub mod fatal;
 pub mod gateway;
 pub mod grpc;

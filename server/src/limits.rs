@@ -265,6 +265,16 @@ pub const SESSION_TTL_S: i64 = 60;
 /// Pause before a waiting Lock or Election call repeats a read that an election or an overload
 /// interrupted.
 pub const WAITER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The size of one read when a file of etcd is read or unpacked from start to end.
+pub const ETCD_FILE_READ_BYTES: usize = 1024 * 1024;
+/// An import from a file of etcd fails once the process has this share of the machine's memory.
+pub const ETCD_FILE_MEMORY_PERCENT: u64 = 85;
+/// Bytes that an import reads between two checks of `ETCD_FILE_MEMORY_PERCENT`.
+pub const ETCD_FILE_MEMORY_CHECK_BYTES: usize = 2 * 1024 * 1024;
+/// Most bytes that are unpacked after the last page of a database. bbolt preallocates 16 MiB.
+pub const SNAPSHOT_TAIL_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// How often `ringbolt snapshot` tries the lock of a database that another process holds.
+pub const SNAPSHOT_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Most bytes of client-supplied text that an error message echoes.
 pub const ECHOED_BYTES_MAX: usize = 256;
 /// Most bytes of a key, and roughly of a request, that a log line shows.

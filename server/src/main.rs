@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use ringbolt_io::process;
-use ringbolt_server::cli::{check, convert, manual, recover};
+use ringbolt_server::cli::{check, convert, manual, recover, snapshot};
 use ringbolt_server::config::limits::CONFIG_FILE_BYTES_MAX;
 use ringbolt_server::config::{self, Exit, Input, LogConfig, Outcome, Personality, help, secret};
 use ringbolt_server::{log, start};
@@ -52,6 +52,9 @@ fn run() -> ExitCode {
     };
     // Invoked as `etcd`, there are no subcommands: etcd rejects them as positional arguments.
     let is_etcd = arguments.first().is_some_and(|name| name.rsplit('/').next() == Some("etcd"));
+    if let Some(at) = snapshot::position(&arguments).filter(|_| !is_etcd) {
+        return snapshot::run(&arguments, at);
+    }
     match arguments.get(1).map(String::as_str) {
         Some("recover") if !is_etcd => return recover::run(&arguments[2..]),
         Some("convert") if !is_etcd => return convert::run(&arguments[1..]),
@@ -63,7 +66,11 @@ fn run() -> ExitCode {
         // Only `--help` lists all commands. The usage after an error keeps etcd's length.
         Outcome::Exit(exit) if exit.stderr == help::usage(Personality::Ringbolt) => {
             print_and_exit(&Exit {
-                stderr: exit.stderr + check::USAGE + convert::USAGE + manual::USAGE,
+                stderr: exit.stderr
+                    + check::USAGE
+                    + snapshot::USAGE
+                    + convert::USAGE
+                    + manual::USAGE,
                 ..exit
             })
         }

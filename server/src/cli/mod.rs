@@ -6,3 +6,4 @@ pub mod manual;
 pub mod progress;
 pub mod recover;
 pub mod restore_target;
+pub mod snapshot;

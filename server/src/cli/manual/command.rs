@@ -27,6 +27,7 @@ pub(super) fn server() -> Command {
         .subcommand(config(&flags))
         .subcommand(convert::Options::command())
         .subcommand(recover())
+        .subcommand(crate::cli::snapshot::command())
         .subcommand(completion)
         .subcommand(Command::new("man").about("Print the man page, as roff."))
 }

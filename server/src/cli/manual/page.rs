@@ -34,6 +34,17 @@ fn write(roff: &mut Vec<u8>) -> std::io::Result<()> {
     let recover = command::recover().disable_help_flag(true);
     let recover = recover.mut_args(|argument| argument.help_heading("Options of recover"));
     Man::new(recover).render_options_section(roff)?;
+    let snapshot = crate::cli::snapshot::command();
+    for command in [&snapshot].into_iter().chain(snapshot.find_subcommand("restore")) {
+        let heading = match command.has_subcommands() {
+            true => "Options of snapshot",
+            false => "Options of snapshot restore",
+        };
+        let options = command.get_arguments().filter(|argument| !argument.is_positional());
+        let options = options.map(|argument| argument.clone().help_heading(heading));
+        let section = clap::Command::new("snapshot").disable_help_flag(true).args(options);
+        Man::new(section).render_options_section(roff)?;
+    }
     roff.extend_from_slice(TAIL.as_bytes());
     Ok(())
 }

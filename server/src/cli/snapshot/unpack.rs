@@ -1,0 +1,199 @@
+//! Unpacks a snapshot into an unnamed temporary file, which vanishes with the process.
+//!
+//! The start of the content says how long the database is. So content that is no database, does
+//! not fit on the disk or never ends is refused before it has filled the disk.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufReader, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use flate2::read::MultiGzDecoder;
+use indicatif::HumanBytes;
+use ringbolt_engine::etcd_files::bbolt::read::Layout;
+use ringbolt_io::{error_text, process};
+use rustix::fs::{Mode, OFlags};
+use zip::ZipArchive;
+
+use crate::cli::progress;
+use crate::limits::{ETCD_FILE_READ_BYTES, SNAPSHOT_TAIL_BYTES_MAX};
+
+/// The signatures of all formats that are recognized lie within this many bytes.
+pub(super) const SIGNATURE_BYTES: u64 = 512;
+
+/// Files that users take for a snapshot: the offset of a signature, the signature, what to do.
+const OTHER_FORMATS: [(usize, &[u8], &str); 7] = [
+    (257, b"ustar", "it holds a tar archive; extract the snapshot first"),
+    (0, b"SQLite format 3\0", "it is an SQLite database; use `ringbolt-admin import kine`"),
+    (0, b"age-encryption.org/", "it is encrypted with age; pipe `age --decrypt` into this command"),
+    (0, b"-----BEGIN AGE", "it is encrypted with age; pipe `age --decrypt` into this command"),
+    (0, b"\xfd7zXZ\0", "it is compressed with xz; pipe `xz -dc` into this command"),
+    (0, b"BZh", "it is compressed with bzip2; pipe `bzip2 -dc` into this command"),
+    (0, b"\x04\x22\x4d\x18", "it is compressed with lz4; pipe `lz4 -dc` into this command"),
+];
+
+/// How a snapshot is packed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Format {
+    Plain,
+    Gzip,
+    Zip,
+    Zstd,
+}
+
+impl Format {
+    /// Recognizes the first bytes of a file. A bbolt file starts with zeros.
+    pub(super) fn of(start: &[u8]) -> Format {
+        match start {
+            [0x1f, 0x8b, ..] => Format::Gzip,
+            [b'P', b'K', 3, 4, ..] | [b'P', b'K', 5, 6, ..] => Format::Zip,
+            // The second is a skippable frame, with which pzstd starts.
+            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Format::Zstd,
+            _ => Format::Plain,
+        }
+    }
+
+    fn unreadable(self, error: &impl std::fmt::Display) -> String {
+        let (error, name) = (error_text(error), format!("{self:?}").to_lowercase());
+        match self {
+            Format::Plain => format!("cannot read it: {error}"),
+            _ => format!("cannot unpack it as {name}: {error}; use another copy"),
+        }
+    }
+}
+
+/// Replaces the `error` of content that is no bbolt file, if its `start` shows what it is.
+pub(super) fn explain(start: &[u8], error: String) -> String {
+    if Format::of(start) != Format::Plain {
+        return "it is compressed twice; unpack it once first".to_owned();
+    }
+    let has = |at: usize, signature| start.get(at..).is_some_and(|it| it.starts_with(signature));
+    let known = OTHER_FORMATS.iter().find(|(at, signature, _)| has(*at, signature));
+    known.map_or(error, |(.., advice)| (*advice).to_owned())
+}
+
+/// Unpacks input that is read once, from its start.
+pub(super) fn stream(
+    format: Format,
+    from: &mut dyn Read,
+    directory: &Path,
+) -> Result<File, String> {
+    match format {
+        Format::Plain => copy_database(format, from, directory),
+        Format::Gzip => copy_database(format, &mut MultiGzDecoder::new(from), directory),
+        Format::Zstd => {
+            let mut content =
+                zstd::Decoder::new(from).map_err(|error| format.unreadable(&error))?;
+            copy_database(format, &mut content, directory)
+        }
+        Format::Zip => {
+            // The table of contents is at the end, so the whole archive must be stored first. One
+            // that is larger than the memory holds no store that would fit.
+            let mut archive = Temporary::create(directory)?;
+            let memory = process::memory_bytes().unwrap_or(u64::MAX);
+            let limit = memory.min(archive.free_bytes().unwrap_or(u64::MAX) / 2);
+            if archive.append(format, &mut from.take(limit + 1), None)? > limit {
+                let limit = HumanBytes(limit);
+                return Err(format!("it is a zip archive of over {limit}; give it as a file"));
+            }
+            unzip(archive.file, directory)
+        }
+    }
+}
+
+/// Unpacks the only file of a zip archive, as k3s and RKE2 write them.
+pub(super) fn unzip(file: File, directory: &Path) -> Result<File, String> {
+    let unreadable = |error: zip::result::ZipError| Format::Zip.unreadable(&error);
+    let mut archive = ZipArchive::new(BufReader::new(file)).map_err(unreadable)?;
+    let is_file = |at: &usize| !archive.by_index_data(*at).is_ok_and(|entry| entry.is_dir());
+    let files: Vec<usize> = (0..archive.len()).filter(is_file).collect();
+    let [only] = files[..] else {
+        let count = files.len();
+        return Err(format!("it is a zip archive of {count} files; extract the snapshot first"));
+    };
+    copy_database(Format::Zip, &mut archive.by_index(only).map_err(unreadable)?, directory)
+}
+
+fn copy_database(format: Format, content: &mut dyn Read, directory: &Path) -> Result<File, String> {
+    let mut head = Vec::new();
+    let read = content.take(Layout::HEAD_BYTES).read_to_end(&mut head);
+    read.map_err(|error| format.unreadable(&error))?;
+    let size = Layout::read(&&head[..]).map_err(|error| explain(&head, error))?.size();
+    let mut plain = Temporary::create(directory)?;
+    if let Some(free) = plain.free_bytes().filter(|free| *free < size) {
+        let (size, free) = (HumanBytes(size), HumanBytes(free));
+        return Err(cannot_store(directory, &format!("it needs {size}, and {free} are free")));
+    }
+    let limit = size.saturating_add(SNAPSHOT_TAIL_BYTES_MAX);
+    let mut content = head.as_slice().chain(content).take(limit.saturating_add(1));
+    if plain.append(format, &mut content, Some(size))? > limit {
+        return Err(format!(
+            "it goes on for more than {} after the end of its database of {}, which no snapshot \
+             does; use another copy",
+            HumanBytes(SNAPSHOT_TAIL_BYTES_MAX),
+            HumanBytes(size)
+        ));
+    }
+    Ok(plain.file)
+}
+
+/// A file without a name.
+struct Temporary<'a> {
+    file: File,
+    directory: &'a Path,
+}
+
+impl Temporary<'_> {
+    fn create(directory: &Path) -> Result<Temporary<'_>, String> {
+        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+        let unnamed = rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR).map(File::from);
+        // Some file systems, such as NFS, have no O_TMPFILE.
+        let created = unnamed.or_else(|_| {
+            let path = directory.join(format!("snapshot-{:016x}.tmp", process::seed()));
+            let mut options = OpenOptions::new();
+            let file = options.read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+            fs::remove_file(&path).map(|()| file)
+        });
+        let file = created.map_err(|error| cannot_store(directory, &error_text(&error)))?;
+        Ok(Temporary { file, directory })
+    }
+
+    /// `None` if the file system reports no size, as ramfs does.
+    fn free_bytes(&self) -> Option<u64> {
+        let space = rustix::fs::fstatvfs(&self.file).ok().filter(|space| space.f_blocks > 0)?;
+        Some(space.f_bavail.saturating_mul(space.f_frsize))
+    }
+
+    /// Copies all of `from`, and returns its size.
+    fn append(
+        &mut self,
+        format: Format,
+        from: &mut dyn Read,
+        expected_bytes: Option<u64>,
+    ) -> Result<u64, String> {
+        let bar = progress::bytes("unpacking", expected_bytes);
+        let (mut buffer, mut size) = (vec![0; ETCD_FILE_READ_BYTES], 0);
+        let result = loop {
+            let piece = match from.read(&mut buffer) {
+                Ok(0) => break Ok(size),
+                Ok(count) => &buffer[..count],
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) => break Err(format.unreadable(&error)),
+            };
+            if let Err(error) = self.file.write_all(piece) {
+                break Err(cannot_store(self.directory, &error_text(&error)));
+            }
+            size += piece.len() as u64;
+            bar.set_position(size);
+        };
+        bar.finish_and_clear();
+        result
+    }
+}
+
+fn cannot_store(directory: &Path, cause: &str) -> String {
+    format!(
+        "cannot unpack it into {}: {cause}; make room there, or unpack it elsewhere first",
+        directory.display()
+    )
+}

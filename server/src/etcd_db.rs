@@ -1,0 +1,107 @@
+//! etcd's database as an open file, for the readers in `ringbolt_engine::etcd_files`.
+//!
+//! A file's size says little about the memory that its store needs, since most of its pages may be
+//! free. So the reads watch the process's resident memory, and fail before the kernel would end it.
+
+use std::cell::Cell;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use indicatif::HumanBytes;
+use ringbolt_engine::etcd_files::ReadAt;
+use ringbolt_io::process;
+
+use crate::limits::{ETCD_FILE_MEMORY_CHECK_BYTES, ETCD_FILE_MEMORY_PERCENT, ETCD_FILE_READ_BYTES};
+
+/// A file of etcd, open for reading. It takes no lock.
+#[derive(Debug)]
+pub struct EtcdFile {
+    file: File,
+    size: u64,
+    /// The memory of the machine or the container, if it is known.
+    memory_bytes: Option<u64>,
+    /// The bytes read since the last check of the memory.
+    unchecked_bytes: Cell<usize>,
+}
+
+impl EtcdFile {
+    /// Opens the file at `path`.
+    ///
+    /// # Errors
+    /// Any OS error.
+    pub fn open(path: &Path) -> io::Result<EtcdFile> {
+        EtcdFile::new(File::open(path)?)
+    }
+
+    /// Reads from an open regular file, up to its present size.
+    ///
+    /// # Errors
+    /// Any OS error.
+    pub fn new(file: File) -> io::Result<EtcdFile> {
+        let (size, memory_bytes) = (file.metadata()?.len(), process::memory_bytes());
+        Ok(EtcdFile { file, size, memory_bytes, unchecked_bytes: Cell::new(0) })
+    }
+
+    /// Reads the first `size` bytes in order, and passes them to `take` in pieces.
+    ///
+    /// This also fills the page cache. An import reads single pages in key order, which from a
+    /// cold disk is many times slower.
+    ///
+    /// # Errors
+    /// Any OS error.
+    pub fn read_through(&self, size: u64, take: &mut dyn FnMut(&[u8])) -> io::Result<()> {
+        let mut buffer = vec![0; ETCD_FILE_READ_BYTES];
+        for offset in (0..size).step_by(ETCD_FILE_READ_BYTES) {
+            buffer.truncate(usize::try_from(size - offset).unwrap_or(usize::MAX));
+            self.file.read_exact_at(&mut buffer, offset)?;
+            take(&buffer);
+        }
+        Ok(())
+    }
+
+    fn check_memory(&self) -> io::Result<()> {
+        let Some(total) = self.memory_bytes else { return Ok(()) };
+        if process::stats().resident_bytes <= total / 100 * ETCD_FILE_MEMORY_PERCENT {
+            return Ok(());
+        }
+        let message = format!(
+            "the store needs more than {ETCD_FILE_MEMORY_PERCENT}% of the {} of memory that this \
+             machine or container has, and Ringbolt keeps all data in memory; give it more, or \
+             compact the store in etcd first",
+            HumanBytes(total)
+        );
+        Err(io::Error::new(io::ErrorKind::OutOfMemory, message))
+    }
+}
+
+impl ReadAt for EtcdFile {
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.unchecked_bytes.set(self.unchecked_bytes.get() + buffer.len());
+        if self.unchecked_bytes.get() >= ETCD_FILE_MEMORY_CHECK_BYTES {
+            self.unchecked_bytes.set(0);
+            self.check_memory()?;
+        }
+        self.file.read_exact_at(buffer, offset)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The file is the test's own executable, and the limit is below any process's size.
+    #[test]
+    fn reads_fail_when_memory_runs_out() {
+        let mut file = EtcdFile::open(&std::env::current_exe().unwrap()).unwrap();
+        let mut buffer = vec![0; ETCD_FILE_MEMORY_CHECK_BYTES];
+        file.read_at(&mut buffer, 0).unwrap();
+        file.memory_bytes = Some(4096);
+        assert_eq!(file.read_at(&mut buffer, 0).unwrap_err().kind(), io::ErrorKind::OutOfMemory);
+    }
+}
