@@ -17,6 +17,9 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Take, list, verify, restore and prune backups
+    #[command(subcommand)]
+    Backup(Box<crate::backup::Command>),
     /// Print the completion script for a shell
     Completion { shell: clap_complete::Shell },
     /// Print the man page, as roff
@@ -27,6 +30,7 @@ enum Command {
 #[must_use]
 pub fn run() -> ExitCode {
     let result = match Arguments::parse().command {
+        Command::Backup(command) => crate::backup::run(*command),
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Arguments::command(), NAME, &mut script);

@@ -2,6 +2,7 @@
 //!
 //! It is a program of its own, so that the server links no SQL client, object store or tokio.
 
+pub mod backup;
 pub mod cli;
 
 /// Creates the runtime for a command's network and object store I/O.

@@ -1,0 +1,243 @@
+//! Which objects continue which, judged by their names.
+//!
+//! An index alone identifies nothing: after a restore or a loss the indexes of a cluster start
+//! again, under the same cluster id. A segment therefore continues a position only if it starts at
+//! that index with that rolling hash. A position may also lie inside a segment, as that of a full
+//! backup does, or the end of another runner's segment. Then the names show only that the two could
+//! belong together ([`Link`]), and the replay proves it by the next hash in the segment.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use ringbolt_proto::ringboltpb::Position;
+
+use super::limits::CLOCK_SKEW_NS;
+use super::name::Object;
+
+/// The objects at a location, at the time of one listing.
+#[derive(Debug, Default)]
+pub struct Catalog {
+    clusters: BTreeMap<u64, Chains>,
+    unknown: Vec<String>,
+}
+
+/// The objects of one cluster, by ascending end index. An object's *number* is its place in that
+/// order, and is higher than the numbers of all objects that it continues.
+#[derive(Debug, Default)]
+pub struct Chains {
+    objects: Vec<Object>,
+}
+
+/// How well a segment fits a position, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Link {
+    /// The segment starts there.
+    Exact,
+    /// The position is inside the segment by index, term, revision and time.
+    Inside,
+    /// The same, but not by time: a clock was wrong, or the two are of different histories. It is
+    /// worth keeping and trying, but not worth promising.
+    Doubtful,
+}
+
+/// For each object, the best way from a full backup to its end.
+#[derive(Debug)]
+pub struct Routes {
+    steps: Vec<Option<Step>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Step {
+    previous: Option<usize>,
+    full: usize,
+    is_doubtful: bool,
+}
+
+impl Catalog {
+    /// Sorts the names and sizes of a listing.
+    #[must_use]
+    pub fn new(listed: impl IntoIterator<Item = (String, u64)>) -> Catalog {
+        let mut catalog = Catalog::default();
+        for (name, bytes) in listed {
+            match Object::parse(&name, bytes) {
+                Some(object) => {
+                    let chains = catalog.clusters.entry(object.end.cluster_id).or_default();
+                    chains.objects.push(object);
+                }
+                None => catalog.unknown.push(name),
+            }
+        }
+        for chains in catalog.clusters.values_mut() {
+            let objects = &mut chains.objects;
+            objects.sort_by(|a, b| (a.end.index, &a.name).cmp(&(b.end.index, &b.name)));
+        }
+        catalog.unknown.sort();
+        catalog
+    }
+
+    /// The ids of the clusters that have objects here, ascending.
+    #[must_use]
+    pub fn clusters(&self) -> Vec<u64> {
+        self.clusters.keys().copied().collect()
+    }
+
+    /// The objects of each cluster. None of the lists is empty.
+    pub fn chains(&self) -> impl Iterator<Item = &Chains> {
+        self.clusters.values()
+    }
+
+    /// The names in the two folders that this release did not make. They are never deleted.
+    #[must_use]
+    pub fn unknown(&self) -> &[String] {
+        &self.unknown
+    }
+
+    /// The newest position of a cluster that a full backup and the log after it reach.
+    #[must_use]
+    pub fn resume_point(&self, cluster_id: u64) -> Option<Position> {
+        let chains = self.clusters.get(&cluster_id)?;
+        let routes = chains.routes(|_, _| true);
+        Some(chains.objects[chains.newest(|number| routes.is_certain(number))?].end)
+    }
+
+    /// The newest full backup of a cluster.
+    #[must_use]
+    pub fn newest_full(&self, cluster_id: u64) -> Option<&Object> {
+        let fulls = self.clusters.get(&cluster_id)?.objects.iter().filter(|full| full.is_full());
+        fulls.max_by_key(|full| full.end.time_ns)
+    }
+
+    /// The stored size of the log that continues a full backup of this catalog.
+    #[must_use]
+    pub fn log_bytes_after(&self, full: &Object) -> u64 {
+        let Some(chains) = self.clusters.get(&full.end.cluster_id) else { return 0 };
+        let Some(number) = chains.objects.iter().position(|other| other == full) else { return 0 };
+        let objects = chains.objects.iter().zip(chains.descendants(number, Link::Inside));
+        objects.skip(number + 1).filter(|(_, follows)| *follows).map(|(log, _)| log.bytes).sum()
+    }
+}
+
+impl Chains {
+    /// The objects, by number.
+    #[must_use]
+    pub fn objects(&self) -> &[Object] {
+        &self.objects
+    }
+
+    /// The id of the cluster.
+    #[must_use]
+    pub fn cluster_id(&self) -> u64 {
+        self.objects[0].end.cluster_id
+    }
+
+    /// The numbers of the objects whose end the segment `number` continues.
+    pub fn predecessors(&self, number: usize) -> impl Iterator<Item = (usize, Link)> {
+        let segment = &self.objects[number];
+        let first_at = |index| self.objects.partition_point(|object| object.end.index < index);
+        let range = |start: u64| first_at(start)..first_at(segment.end.index);
+        let others = segment.after.map_or(0..0, |start| range(start.index));
+        others.filter_map(move |other| Some((other, Link::of(&self.objects[other].end, segment)?)))
+    }
+
+    /// Finds the routes whose every step `allows(previous, object)`; a full backup has no previous
+    /// object. A route without a doubtful link is best, then the one with the shortest log.
+    #[must_use]
+    pub fn routes(&self, allows: impl Fn(Option<usize>, usize) -> bool) -> Routes {
+        let mut steps: Vec<Option<Step>> = Vec::with_capacity(self.objects.len());
+        for (number, object) in self.objects.iter().enumerate() {
+            let start = (object.is_full() && allows(None, number)).then_some(Step {
+                previous: None,
+                full: number,
+                is_doubtful: false,
+            });
+            let ways = self.predecessors(number).filter_map(|(previous, link)| {
+                let before = steps[previous].filter(|_| allows(Some(previous), number))?;
+                let is_doubtful = before.is_doubtful || link == Link::Doubtful;
+                Some((Step { previous: Some(previous), full: before.full, is_doubtful }, link))
+            });
+            let best =
+                ways.min_by_key(|(step, link)| (step.is_doubtful, Reverse(step.full), *link));
+            steps.push(start.or(best.map(|(step, _)| step)));
+        }
+        Routes { steps }
+    }
+
+    /// The object that ends last among those that `counts`. Time decides between histories, but
+    /// within one the log does, because clocks can go back.
+    #[must_use]
+    pub fn newest(&self, counts: impl Fn(usize) -> bool) -> Option<usize> {
+        let numbers = (0..self.objects.len()).filter(|number| counts(*number));
+        let latest = numbers.max_by_key(|number| self.objects[*number].end.time_ns)?;
+        let follows = self.descendants(latest, Link::Inside);
+        (latest..self.objects.len()).rfind(|number| follows[*number] && counts(*number))
+    }
+
+    /// For each object, whether it is `origin` or continues it over links no worse than `worst`.
+    #[must_use]
+    pub fn descendants(&self, origin: usize, worst: Link) -> Vec<bool> {
+        let mut follows = vec![false; self.objects.len()];
+        follows[origin] = true;
+        for number in origin + 1..self.objects.len() {
+            let mut links = self.predecessors(number);
+            follows[number] = links.any(|(previous, link)| follows[previous] && link <= worst);
+        }
+        follows
+    }
+
+    /// True if the cluster was at a lower index later on, so that it has a newer history.
+    #[must_use]
+    pub fn is_superseded(&self, number: usize) -> bool {
+        let end = self.objects[number].end;
+        let later_ns = end.time_ns.saturating_add(CLOCK_SKEW_NS);
+        let mut lower = self.objects[..number].iter().map(|other| &other.end);
+        lower.any(|other| other.index < end.index && other.time_ns > later_ns)
+    }
+}
+
+impl Link {
+    /// How `segment` continues `position`, if it can.
+    #[must_use]
+    pub fn of(position: &Position, segment: &Object) -> Option<Link> {
+        let (start, end) = (segment.after?, segment.end);
+        if position.index == start.index {
+            return (position.rolling_hash == start.hash).then_some(Link::Exact);
+        }
+        let is_inside = (start.index..end.index).contains(&position.index)
+            && (start.revision..=end.revision).contains(&position.revision)
+            && position.term <= end.term;
+        let times_ns =
+            start.time_ns.saturating_sub(CLOCK_SKEW_NS)..=end.time_ns.saturating_add(CLOCK_SKEW_NS);
+        let is_in_time = times_ns.contains(&position.time_ns);
+        is_inside.then_some(if is_in_time { Link::Inside } else { Link::Doubtful })
+    }
+}
+
+impl Routes {
+    /// True if the object has a route.
+    #[must_use]
+    pub fn reaches(&self, number: usize) -> bool {
+        self.steps[number].is_some()
+    }
+
+    /// True if the object has a route without a doubtful link.
+    #[must_use]
+    pub fn is_certain(&self, number: usize) -> bool {
+        self.steps[number].is_some_and(|step| !step.is_doubtful)
+    }
+
+    /// The object before this one on its route.
+    #[must_use]
+    pub fn previous(&self, number: usize) -> Option<usize> {
+        self.steps[number]?.previous
+    }
+
+    /// The route to an object: a full backup, then segments.
+    #[must_use]
+    pub fn to(&self, number: usize) -> Option<Vec<usize>> {
+        self.steps[number]?;
+        let backwards = std::iter::successors(Some(number), |number| self.previous(*number));
+        let mut route: Vec<usize> = backwards.collect();
+        route.reverse();
+        Some(route)
+    }
+}

@@ -1,0 +1,69 @@
+//! Sizes, counts and time limits of the stored backups.
+
+use std::time::Duration;
+
+use ringbolt_engine::limits::{CHECKPOINT_PIECE_BYTES_MAX, WAL_RECORD_BYTES_MAX};
+
+const MIB: usize = 1024 * 1024;
+
+// Objects
+
+/// Uncompressed size from which a log segment should be sealed.
+pub const SEGMENT_BYTES: usize = 16 * MIB;
+/// Maximum uncompressed size of a log segment, which is verified in memory before it is applied.
+pub const SEGMENT_BYTES_MAX: usize = RECORD_BYTES_MAX + 16 * SEGMENT_BYTES;
+/// Maximum size of a record's body: the largest entry or value, and its framing.
+pub const RECORD_BYTES_MAX: usize = WAL_RECORD_BYTES_MAX + MIB;
+/// Maximum size of the leases, users and members in a full backup.
+pub const METADATA_BYTES_MAX: usize = CHECKPOINT_PIECE_BYTES_MAX;
+/// Maximum records in a full backup. At 64 KiB a chunk, they would hold 256 GiB.
+pub const FULL_RECORDS_MAX: usize = 1 << 22;
+/// zstd's default level, which compresses faster than a gigabit link delivers.
+pub const ZSTD_LEVEL: i32 = 3;
+/// The largest zstd window that is unpacked, as a power of two. The `zstd` tool has the same limit.
+pub const ZSTD_WINDOW_LOG_MAX: u32 = 27;
+
+// Encryption
+
+/// Maximum public keys that one object is encrypted to.
+pub const RECIPIENTS_MAX: usize = 64;
+/// Maximum size of an age header. A post-quantum recipient takes 1.6 KiB of it.
+pub const AGE_HEADER_BYTES_MAX: u64 = 128 * 1024;
+/// Maximum size of a file of public or private keys.
+pub const KEY_FILE_BYTES_MAX: u64 = MIB as u64;
+
+// Transfers
+
+/// Size of one part of an upload. S3 takes 10 000 parts, so an object can have 156 GiB.
+pub const PART_BYTES: usize = 16 * MIB;
+/// Size of one read of an object.
+pub const READ_BYTES: u64 = 4 * MIB as u64;
+/// Reads in flight ahead of the replay.
+pub const READS_AHEAD: usize = 8;
+/// Objects in one deletion, which is S3's limit.
+pub const DELETE_OBJECTS_MAX: usize = 1000;
+/// Maximum objects in one folder of a location: over a year of one segment every five seconds.
+pub const OBJECTS_MAX: usize = 8_000_000;
+/// Time limit of an S3 request with its retries, before the allowance for its size.
+pub const REQUEST_TIME: Duration = Duration::from_secs(20);
+/// The slowest transfer that does not count as stalled. Unit: bytes per second.
+pub const TRANSFER_RATE_MIN: u64 = 64 * 1024;
+/// Retries of a failed S3 request, 0.1 s to 1 s apart.
+pub const REQUEST_RETRIES: usize = 4;
+/// Maximum characters of an S3 server's answer in a message.
+pub const ANSWER_CHARS_MAX: usize = 400;
+/// Age from which an unlocked temporary file is a leftover. Its writer locks it at once.
+pub const LEFTOVER_FILE_AGE: Duration = Duration::from_secs(10);
+/// Age from which a multipart upload is a leftover. Nothing shows whether its writer is alive.
+pub const LEFTOVER_UPLOAD_AGE: Duration = Duration::from_secs(24 * 3600);
+/// Maximum size of the marker of a multipart upload.
+pub const MARKER_BYTES_MAX: u64 = 8192;
+
+// Restoring
+
+/// How far the clocks of two members may differ before their positions seem out of order.
+pub const CLOCK_SKEW_NS: u64 = 1_000_000_000;
+/// Unusable objects that one restore tries to get around.
+pub const DETOURS_MAX: usize = 16;
+/// How far the fence of a restore is above the newest revision in the backups.
+pub const FENCE_REVISIONS: i64 = 1_000_000_000;

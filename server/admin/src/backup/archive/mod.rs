@@ -1,0 +1,180 @@
+//! The stored form of backups: full backups and log segments, as objects in a directory or in S3.
+//!
+//! ```text
+//!   full backups        F1                        F2
+//!   Raft index   ───────┼─────────┬─────────┬─────┼───┬─────────┬──►
+//!   log segments        │   S1    │   S2    │   S3    │   S4    │
+//! ```
+//!
+//! A full backup is the state at one position. A segment holds the entries after one position up
+//! to another. The log goes on while a full backup is taken, so F2 lies inside S3. The end of S4
+//! can be restored from F2, S3 and S4, or from F1 and all four segments.
+//!
+//! Objects never change, and there is no index of them: their names are the catalog.
+
+mod catalog;
+mod format;
+mod keys;
+pub mod limits;
+mod name;
+mod reader;
+mod retention;
+mod store;
+mod writer;
+
+use std::fmt;
+
+use indicatif::ProgressBar;
+use ringbolt_proto::ringboltpb::Position;
+
+pub use catalog::{Catalog, Chains, Link, Routes};
+pub use keys::{Decryption, Encryption, Identities, Recipients};
+pub use limits::SEGMENT_BYTES;
+pub use name::{Object, Start, timestamp};
+pub use reader::{Logged, ReadError, Reader};
+pub use retention::Retention;
+pub use store::{Location, StoreOptions};
+pub use writer::{FullWriter, SealedSegment, SegmentWriter, Stored};
+
+use store::{Listed, Store};
+
+/// The backups at one location. Its futures may be dropped at any time.
+#[derive(Clone)]
+pub struct Archive {
+    store: Store,
+}
+
+/// What a pruning will delete.
+pub struct Expired {
+    /// Full backups and segments, in an order of deletion that keeps the rest restorable.
+    pub objects: Vec<Object>,
+    leftovers: Vec<Listed>,
+}
+
+/// How much a pruning deletes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Pruned {
+    /// The number of full backups.
+    pub fulls: usize,
+    /// The number of log segments.
+    pub segments: usize,
+    /// The number of uploads whose writer was killed.
+    pub leftovers: usize,
+    /// The size of all these, without the parts of multipart uploads.
+    pub bytes: u64,
+}
+
+impl Archive {
+    /// Checks the location and its flags, without reading or sending anything.
+    ///
+    /// # Errors
+    /// The URL or a flag is invalid, or there are no credentials.
+    pub fn open(location: &Location) -> Result<Archive, String> {
+        Ok(Archive { store: Store::open(location)? })
+    }
+
+    /// Creates the directory of a `file://` location. A writer calls it once, first.
+    ///
+    /// # Errors
+    /// The directory cannot be created.
+    pub async fn prepare(&self) -> Result<(), String> {
+        self.store.prepare().await
+    }
+
+    /// Lists the objects. None is read, so no key is needed.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub async fn catalog(&self) -> Result<Catalog, String> {
+        // The log comes first. A runner that writes meanwhile may then add a full backup, which is
+        // restorable alone, but no segment whose full backup this listing lacks.
+        let mut listed = self.store.list(name::LOG).await?;
+        listed.extend(self.store.list(name::FULL).await?);
+        Ok(Catalog::new(listed.into_iter().map(|object| (object.name, object.bytes))))
+    }
+
+    /// Starts to store the full backup at `at`.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub async fn begin_full(
+        &self,
+        at: &Position,
+        recipients: &Recipients,
+    ) -> Result<FullWriter, String> {
+        FullWriter::begin(&self.store, at, recipients).await
+    }
+
+    /// Stores a segment. When this returns, it is durable and listed.
+    ///
+    /// # Errors
+    /// The store failed. The segment may have been stored; storing it again does no harm.
+    pub async fn put_segment(&self, segment: &SealedSegment) -> Result<Stored, String> {
+        self.store.begin(&segment.name).await?.finish(segment.data.clone()).await?;
+        Ok(Stored { name: segment.name.clone(), bytes: segment.data.len() as u64 })
+    }
+
+    /// Deletes what `retention` does not keep, and the leftovers of killed uploads.
+    ///
+    /// # Errors
+    /// The store failed. What is left can be restored.
+    pub async fn prune(&self, retention: &Retention) -> Result<Pruned, String> {
+        let expired = self.expired(retention).await?;
+        self.delete(&expired, &ProgressBar::hidden()).await?;
+        Ok(expired.counts())
+    }
+
+    /// Finds what [`Archive::prune`] would delete.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub async fn expired(&self, retention: &Retention) -> Result<Expired, String> {
+        let mut objects = Vec::new();
+        if retention.is_set() {
+            for chains in self.catalog().await?.chains() {
+                objects.extend(retention.expired(chains, name::now_ns()).into_iter().cloned());
+            }
+        }
+        Ok(Expired { objects, leftovers: self.store.leftovers().await? })
+    }
+
+    /// Deletes what [`Archive::expired`] has found, and counts the objects on `progress`.
+    ///
+    /// # Errors
+    /// As [`Archive::prune`].
+    pub async fn delete(&self, expired: &Expired, progress: &ProgressBar) -> Result<(), String> {
+        // A batch is deleted in any order, so full backups do not share one with their log.
+        let kinds = expired.objects.chunk_by(|a, b| a.is_full() == b.is_full());
+        for objects in kinds.flat_map(|kind| kind.chunks(limits::DELETE_OBJECTS_MAX)) {
+            let names: Vec<_> = objects.iter().map(|object| object.name.clone()).collect();
+            self.store.delete(names).await?;
+            progress.inc(objects.len() as u64);
+        }
+        for leftover in &expired.leftovers {
+            self.store.delete_leftover(leftover).await?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Archive {
+    /// The location's URL.
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.store.fmt(out)
+    }
+}
+
+impl Expired {
+    /// The numbers of objects, and their size.
+    #[must_use]
+    pub fn counts(&self) -> Pruned {
+        let fulls = self.objects.iter().filter(|object| object.is_full()).count();
+        let objects = self.objects.iter().map(|object| object.bytes);
+        Pruned {
+            fulls,
+            segments: self.objects.len() - fulls,
+            leftovers: self.leftovers.len(),
+            bytes: objects.chain(self.leftovers.iter().map(|leftover| leftover.bytes)).sum(),
+        }
+    }
+}

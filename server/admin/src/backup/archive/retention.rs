@@ -1,0 +1,134 @@
+//! Which objects a pruning keeps. Each cluster at a location is pruned on its own.
+//!
+//! * R1: the newest full backup stays, with everything that continues it or is newer.
+//! * R2: the newest state that can be restored stays, with its route.
+//! * R3: any other segment stays only together with its route from a full backup that stays.
+//! * R4: the log is deleted from its end, and full backups last, so that an interrupted pruning
+//!   leaves nothing that it made unrestorable.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use jiff::{Span, SpanRelativeTo};
+
+use super::catalog::{Chains, Link};
+use super::name::Object;
+
+const HOUR_NS: u64 = 3600 * 1_000_000_000;
+const DAY_NS: u64 = 24 * HOUR_NS;
+const HOURLY_DEFAULT: usize = 24;
+const DAILY_DEFAULT: usize = 7;
+const WEEKLY_DEFAULT: usize = 4;
+const LOG_DEFAULT: Duration = Duration::from_nanos(DAY_NS);
+
+/// The flags that say what is kept. Without any, everything is.
+#[derive(clap::Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Retention (without any of these flags, everything is kept)")]
+pub struct Retention {
+    /// Keep the newest N full backups
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub keep: Option<u32>,
+    /// Keep all full backups of the newest hour, and of the older ones one an hour, day and week
+    #[arg(long)]
+    pub thin: bool,
+    /// Thin, and keep the last full backup of N hours [default: 24]
+    #[arg(long, value_name = "N")]
+    pub keep_hourly: Option<usize>,
+    /// Thin, and keep the last full backup of N days (UTC) [default: 7]
+    #[arg(long, value_name = "N")]
+    pub keep_daily: Option<usize>,
+    /// Thin, and keep the last full backup of N weeks [default: 4]
+    #[arg(long, value_name = "N")]
+    pub keep_weekly: Option<usize>,
+    /// Keep the log between older full backups for this long, such as 0s, 36h or 7d [default: 24h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub keep_log: Option<Duration>,
+}
+
+impl Retention {
+    /// True if there is a policy.
+    #[must_use]
+    pub fn is_set(&self) -> bool {
+        self.keep.is_some() || self.thins() || self.keep_log.is_some()
+    }
+
+    /// The objects to delete, in the order of R4.
+    #[must_use]
+    pub fn expired<'a>(&self, chains: &'a Chains, now_ns: u64) -> Vec<&'a Object> {
+        let objects = chains.objects();
+        let time_ns = |number: usize| objects[number].end.time_ns;
+        let mut fulls: Vec<usize> = (0..objects.len()).filter(|n| objects[*n].is_full()).collect();
+        fulls.sort_by_key(|number| Reverse((time_ns(*number), *number)));
+        let Some(&newest_full) = fulls.first().filter(|_| self.is_set()) else { return Vec::new() };
+
+        let mut stays = chains.descendants(newest_full, Link::Doubtful);
+        let times_ns: Vec<u64> = fulls.iter().map(|number| time_ns(*number)).collect();
+        for (number, is_kept) in fulls.iter().zip(self.keeps_fulls(&times_ns)) {
+            stays[*number] = is_kept;
+        }
+        let all = chains.routes(|_, _| true);
+        let newest = chains.newest(|number| all.is_certain(number)).unwrap_or(newest_full);
+        for number in all.to(newest).unwrap_or_default() {
+            stays[number] = true;
+        }
+
+        // Ages count from the newest backup, so that nothing expires while no runner is at work.
+        let window = self.keep_log.unwrap_or(LOG_DEFAULT);
+        let window_ns = u64::try_from(window.as_nanos()).unwrap_or(u64::MAX);
+        let oldest_ns = now_ns.min(time_ns(newest)).saturating_sub(window_ns);
+        let routes = chains.routes(|previous, number| previous.is_some() || stays[number]);
+        for number in (0..objects.len()).rev().filter(|number| !objects[*number].is_full()) {
+            let is_recent = time_ns(number) > oldest_ns && routes.reaches(number);
+            stays[number] |= is_recent || time_ns(number) > time_ns(newest_full);
+            if let Some(previous) = routes.previous(number).filter(|_| stays[number]) {
+                stays[previous] = true;
+            }
+        }
+
+        let expired = objects.iter().zip(stays).rev().filter(|(_, stays)| !stays);
+        let mut expired: Vec<&Object> = expired.map(|(object, _)| object).collect();
+        expired.sort_by_key(|object| object.is_full());
+        expired
+    }
+
+    fn thins(&self) -> bool {
+        self.thin || self.keep_hourly.or(self.keep_daily).or(self.keep_weekly).is_some()
+    }
+
+    /// For the times of the full backups, newest first, whether each stays. Only periods that have
+    /// a backup count, so neither a pause nor a wrong clock expires many at once.
+    fn keeps_fulls(&self, times_ns: &[u64]) -> Vec<bool> {
+        let count = self.keep.map_or(if self.thins() { 1 } else { usize::MAX }, |n| n as usize);
+        let mut stays: Vec<bool> = (0..times_ns.len()).map(|place| place < count).collect();
+        if !self.thins() {
+            return stays;
+        }
+        for (stays, time_ns) in stays.iter_mut().zip(times_ns) {
+            *stays |= time_ns / HOUR_NS == times_ns[0] / HOUR_NS;
+        }
+        let hour: fn(u64) -> u64 = |time_ns| time_ns / HOUR_NS;
+        let day: fn(u64) -> u64 = |time_ns| time_ns / DAY_NS;
+        // The epoch was a Thursday, and a week starts on Monday.
+        let week: fn(u64) -> u64 = |time_ns| (time_ns / DAY_NS + 3) / 7;
+        for (period, count) in [
+            (hour, self.keep_hourly.unwrap_or(HOURLY_DEFAULT)),
+            (day, self.keep_daily.unwrap_or(DAILY_DEFAULT)),
+            (week, self.keep_weekly.unwrap_or(WEEKLY_DEFAULT)),
+        ] {
+            let is_last = |place: &usize| {
+                *place == 0 || period(times_ns[*place]) != period(times_ns[*place - 1])
+            };
+            for place in (0..times_ns.len()).filter(is_last).take(count) {
+                stays[place] = true;
+            }
+        }
+        stays
+    }
+}
+
+fn parse_duration(text: &str) -> Result<Duration, String> {
+    let span = text.parse::<Span>().ok().or((text == "0").then(Span::new));
+    let signed = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
+    let duration = signed.and_then(|signed| Duration::try_from(signed).ok());
+    duration.ok_or_else(|| "expected a duration such as 90m, 36h or 7d".to_owned())
+}

@@ -1,0 +1,195 @@
+//! `backup list`: the full backups, and the stretches of history that can be restored. It reads no
+//! object, so it shows what the names promise; `backup verify` checks that.
+
+use std::collections::BTreeMap;
+
+use indicatif::HumanBytes;
+use ringbolt_proto::ringboltpb::Position;
+use serde_json::{Value, json};
+
+use super::archive::{Chains, Link, Object, timestamp};
+use super::source::{ClusterChoice, Source, SourceOptions, seconds, table};
+use crate::cli::print;
+
+/// The flags of `backup list`.
+#[derive(clap::Args)]
+pub struct Options {
+    /// Print JSON in place of the tables
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    cluster: ClusterChoice,
+    #[command(flatten)]
+    source: SourceOptions,
+}
+
+/// A stretch of one cluster's history.
+#[derive(Clone, Copy, Debug)]
+pub struct Stretch {
+    /// What it is good for.
+    pub status: Status,
+    /// Its start. Only cluster, index, revision and time are set.
+    pub first: Position,
+    /// Its end, in the same way.
+    pub last: Position,
+    segments: usize,
+    log_bytes: u64,
+}
+
+/// What the backups hold of a stretch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Status {
+    /// Every revision and time in it can be restored.
+    Restorable,
+    /// Its log exists, but not the state before it.
+    Unrooted,
+    /// Nothing.
+    Gap,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// The store failed, or has no backups of the chosen cluster.
+pub fn run(options: &Options) -> Result<(), String> {
+    let source = Source::open(options.source.archive()?)?;
+    let is_empty = source.catalog.chains().next().is_none();
+    let chosen = if is_empty { Vec::new() } else { source.chosen(options.cluster)? };
+    let objects = chosen.iter().flat_map(|chains| chains.objects());
+    let mut fulls: Vec<&Object> = objects.filter(|object| object.is_full()).collect();
+    fulls.sort_by_key(|full| (full.end.cluster_id, full.end.time_ns));
+    let stretches: Vec<Stretch> = chosen.into_iter().flat_map(stretches).collect();
+    match options.json {
+        true => print(format!("{:#}\n", as_json(&fulls, &stretches))),
+        false if is_empty => print(format!("{} has no backups.\n", source.archive)),
+        false => print(as_tables(&fulls, &stretches)),
+    }
+}
+
+/// Divides a cluster's history into stretches, by time.
+#[must_use]
+pub fn stretches(chains: &Chains) -> Vec<Stretch> {
+    let routes = chains.routes(|_, _| true);
+    let groups = groups(chains, |number| routes.is_certain(number));
+    let mut by_group = BTreeMap::new();
+    for (number, object) in chains.objects().iter().enumerate() {
+        let (status, first) = match object.after {
+            Some(start) if !routes.is_certain(number) => {
+                let (index, revision, time_ns) = (start.index, start.revision, start.time_ns);
+                (Status::Unrooted, Position { index, revision, time_ns, ..object.end })
+            }
+            _ => (Status::Restorable, object.end),
+        };
+        let new = Stretch { status, first, last: object.end, segments: 0, log_bytes: 0 };
+        let stretch = by_group.entry(groups[number]).or_insert(new);
+        stretch.last = object.end;
+        if !object.is_full() {
+            stretch.segments += 1;
+            stretch.log_bytes += object.bytes;
+        }
+    }
+    let mut found: Vec<Stretch> = by_group.into_values().collect();
+    found.sort_by_key(|stretch| stretch.first.time_ns);
+    let (mut all, mut reached) = (Vec::new(), None::<Position>);
+    for stretch in found {
+        // The revision at the start of an unrooted log is not in any backup either.
+        let (next, is_rooted) = (stretch.first, stretch.status == Status::Restorable);
+        let last = Position { revision: next.revision - i64::from(is_rooted), ..next };
+        if let Some(end) =
+            reached.filter(|end| end.index < next.index && end.revision < last.revision)
+        {
+            let first = Position { revision: end.revision + 1, ..end };
+            all.push(Stretch { status: Status::Gap, first, last, segments: 0, log_bytes: 0 });
+        }
+        reached = reached.filter(|end| end.time_ns > stretch.last.time_ns).or(Some(stretch.last));
+        all.push(stretch);
+    }
+    all
+}
+
+/// For each object, the lowest number among those that it is connected to, by links or by ending in
+/// the same state. Objects with and without a route stay apart.
+fn groups(chains: &Chains, has_route: impl Fn(usize) -> bool) -> Vec<usize> {
+    fn root(parents: &mut [usize], mut number: usize) -> usize {
+        while parents[number] != number {
+            parents[number] = parents[parents[number]];
+            number = parents[number];
+        }
+        number
+    }
+    let objects = chains.objects();
+    let mut parents: Vec<usize> = (0..objects.len()).collect();
+    for (number, object) in objects.iter().enumerate() {
+        let links = chains.predecessors(number).filter(|(_, link)| *link != Link::Doubtful);
+        let at_index =
+            (0..number).rev().take_while(|at| objects[*at].end.index == object.end.index);
+        let twins = at_index.filter(|at| objects[*at].end.rolling_hash == object.end.rolling_hash);
+        for other in links.map(|(previous, _)| previous).chain(twins) {
+            if has_route(other) == has_route(number) {
+                let (a, b) = (root(&mut parents, other), root(&mut parents, number));
+                parents[a.max(b)] = a.min(b);
+            }
+        }
+    }
+    (0..objects.len()).map(|number| root(&mut parents, number)).collect()
+}
+
+fn as_tables(fulls: &[&Object], stretches: &[Stretch]) -> String {
+    let mut upper = table(&["cluster", "full backup", "revision", "size", "encrypted"]);
+    for full in fulls {
+        upper.add_row([
+            format!("{:x}", full.end.cluster_id),
+            seconds(full.end.time_ns),
+            full.end.revision.to_string(),
+            HumanBytes(full.bytes).to_string(),
+            if full.is_encrypted() { "yes" } else { "no" }.to_owned(),
+        ]);
+    }
+    let mut lower = table(&["cluster", "from", "until", "revisions", "log", "restorable"]);
+    for Stretch { status, first, last, segments, log_bytes } in stretches {
+        let status = match status {
+            Status::Restorable => "yes",
+            Status::Unrooted => "no: its start is missing",
+            Status::Gap => "no: a gap",
+        };
+        lower.add_row([
+            format!("{:x}", first.cluster_id),
+            seconds(first.time_ns),
+            seconds(last.time_ns),
+            format!("{} to {}", first.revision, last.revision),
+            match segments {
+                0 => "-".to_owned(),
+                _ => format!("{segments} segments, {}", HumanBytes(*log_bytes)),
+            },
+            status.to_owned(),
+        ]);
+    }
+    format!("{}\n\n{}\n", upper.trim_fmt(), lower.trim_fmt())
+}
+
+fn as_json(fulls: &[&Object], stretches: &[Stretch]) -> Value {
+    let fulls = fulls.iter().map(|full| {
+        json!({
+            "name": full.name,
+            "cluster_id": format!("{:x}", full.end.cluster_id),
+            "revision": full.end.revision,
+            "index": full.end.index,
+            "time": timestamp(full.end.time_ns).to_string(),
+            "bytes": full.bytes,
+            "encrypted": full.is_encrypted(),
+        })
+    });
+    let ranges = stretches.iter().map(|Stretch { status, first, last, segments, log_bytes }| {
+        json!({
+            "cluster_id": format!("{:x}", first.cluster_id),
+            "first_revision": first.revision,
+            "last_revision": last.revision,
+            "first_time": timestamp(first.time_ns).to_string(),
+            "last_time": timestamp(last.time_ns).to_string(),
+            "segments": segments,
+            "log_bytes": log_bytes,
+            "restorable": *status == Status::Restorable,
+        })
+    });
+    json!({ "fulls": fulls.collect::<Value>(), "ranges": ranges.collect::<Value>() })
+}

@@ -1,0 +1,41 @@
+//! `ringbolt-admin backup`: full backups and the log between them.
+//!
+//! `archive` is the stored form. To read it, `search` picks a route through its objects and
+//! `replay` turns a route into a state. The other modules are the commands.
+
+pub mod archive;
+mod list;
+mod prune;
+mod replay;
+mod restore;
+mod search;
+mod source;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+/// The commands below `backup`.
+#[derive(clap::Subcommand)]
+pub enum Command {
+    /// Show the full backups, and the revisions and times that can be restored
+    List(list::Options),
+    /// Restore the newest state in memory, and check its checksums and hashes
+    Verify(verify::Options),
+    /// Make a member's data directory from the backups
+    Restore(Box<restore::Options>),
+    /// Delete old backups, and what killed uploads have left
+    Prune(prune::Options),
+}
+
+/// Runs a command.
+///
+/// # Errors
+/// The message for the user.
+pub fn run(command: Command) -> Result<(), String> {
+    match command {
+        Command::List(options) => list::run(&options),
+        Command::Verify(options) => verify::run(&options),
+        Command::Restore(options) => restore::run(&options),
+        Command::Prune(options) => prune::run(&options),
+    }
+}

@@ -1,0 +1,52 @@
+//! `backup prune`: deletes what the retention flags do not keep.
+
+use indicatif::HumanBytes;
+use ringbolt_server::cli::progress;
+
+use super::archive::{Pruned, Retention};
+use super::source::{SourceOptions, seconds, table, warn};
+use crate::cli::print;
+
+/// The flags of `backup prune`.
+#[derive(clap::Args)]
+pub struct Options {
+    /// Show what would be deleted, and delete nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    source: SourceOptions,
+    #[command(flatten)]
+    retention: Retention,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// The store failed. What is left can be restored.
+pub fn run(options: &Options) -> Result<(), String> {
+    let (archive, runtime) = (options.source.archive()?, crate::runtime()?);
+    let expired = runtime.block_on(archive.expired(&options.retention))?;
+    if !options.retention.is_set() {
+        warn("without --keep, --thin or --keep-log, all backups are kept");
+    }
+    let Pruned { fulls, segments, leftovers, bytes } = expired.counts();
+    if !options.dry_run {
+        let bar = progress::count("deleting", Some(expired.objects.len() as u64));
+        runtime.block_on(archive.delete(&expired, &bar))?;
+    }
+    let mut report = table(&["cluster", "full backup", "revision", "size"]);
+    for full in expired.objects.iter().rev().filter(|object| object.is_full()) {
+        let (end, size) = (&full.end, HumanBytes(full.bytes).to_string());
+        let cluster = format!("{:x}", end.cluster_id);
+        report.add_row([cluster, seconds(end.time_ns), end.revision.to_string(), size]);
+    }
+    if !report.is_empty() {
+        print(format!("{}\n\n", report.trim_fmt()))?;
+    }
+    let verb = if options.dry_run { "Would delete" } else { "Deleted" };
+    print(format!(
+        "{verb} {fulls} full backups, {segments} log segments and {leftovers} unfinished uploads: \
+         {}.\n",
+        HumanBytes(bytes)
+    ))
+}

@@ -1,0 +1,151 @@
+//! Builds a state from a route: loads a full backup, and applies the log segments after it.
+//!
+//! The objects are untrusted. Whatever `State::apply_as` asserts is checked here first, and the
+//! state must equal every position that it passes.
+
+use ringbolt_engine::limits::COUNTER_MAX;
+use ringbolt_engine::mvcc::Importer;
+use ringbolt_engine::state::{Command, Envelope, State, StateConfig, validate};
+use ringbolt_engine::{RaftIndex, Term};
+use ringbolt_proto::ringboltpb::{Entry, Position};
+use ringbolt_server::cli::progress;
+
+use super::archive::{Identities, Logged, Object, ReadError, Reader};
+use super::source::Source;
+
+/// Where in the last segment of a route the replay ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// At its end.
+    End,
+    /// After the entry that reaches or passes this revision.
+    Revision(i64),
+    /// Before the first entry from after this time. Unit: nanoseconds since the Unix epoch.
+    Time(u64),
+    /// After the entry of this index.
+    Index(u64),
+}
+
+/// The object of a route that could not be replayed.
+#[derive(Debug)]
+pub struct Failure {
+    /// Its place in the route.
+    pub step: usize,
+    /// What is wrong with it.
+    pub error: ReadError,
+    /// The object is intact, but does not lead from the state before it to its own positions.
+    pub is_mismatch: bool,
+}
+
+/// Replays `route`, which is a full backup and then segments that each continue the one before.
+///
+/// # Errors
+/// The first object that cannot be read or does not fit.
+pub fn replay(
+    source: &Source,
+    identities: &Identities,
+    route: &[&Object],
+    stop: Stop,
+) -> Result<State, Failure> {
+    let bar = progress::bytes("reading backups", Some(route.iter().map(|at| at.bytes).sum()));
+    let mut reader = Reader::new(&source.archive, source.runtime.handle(), route, identities, &bar);
+    let memory_bytes = ringbolt_io::process::memory_bytes().unwrap_or(u64::MAX);
+    let unreadable = |step| move |error| Failure { step, error, is_mismatch: false };
+    let mut state = load(&mut reader, route[0], memory_bytes).map_err(unreadable(0))?;
+    for (step, segment) in route.iter().enumerate().skip(1) {
+        let records = reader.segment(segment).map_err(unreadable(step))?;
+        let stop = if step + 1 == route.len() { stop } else { Stop::End };
+        apply_segment(&mut state, records, stop).map_err(|cause| {
+            let error = ReadError::Object(format!("cannot be applied: {cause}"));
+            Failure { step, error, is_mismatch: true }
+        })?;
+        check_memory(state.size_bytes(), memory_bytes).map_err(unreadable(step))?;
+    }
+    Ok(state)
+}
+
+fn load(reader: &mut Reader<'_>, full: &Object, memory_bytes: u64) -> Result<State, ReadError> {
+    let (mut importer, mut bytes) = (Importer::new(), 0);
+    let metadata = reader.full(full, &mut |chunk| {
+        bytes += chunk.len() as u64;
+        check_memory(bytes, memory_bytes)?;
+        importer.feed(chunk).map_err(ReadError::damaged)
+    })?;
+    let mvcc = importer.finish().map_err(ReadError::damaged)?;
+    let state = State::import_metadata(StateConfig::default(), mvcc, &metadata);
+    let state = state.map_err(|cause| ReadError::Object(format!("cannot be loaded: {cause}")))?;
+    compare(&state, &full.end).map_err(ReadError::damaged)?;
+    Ok(state)
+}
+
+fn apply_segment(state: &mut State, records: Vec<Logged>, stop: Stop) -> Result<(), String> {
+    for record in records {
+        let has_arrived = match stop {
+            Stop::End | Stop::Time(_) => false,
+            Stop::Revision(revision) => state.mvcc.revision().0 >= revision,
+            Stop::Index(index) => state.applied().0 >= index,
+        };
+        let is_late = |time_ns| matches!(stop, Stop::Time(last_ns) if time_ns > last_ns);
+        match record {
+            // The state may start inside the segment.
+            Logged::Entry(entry) if entry.index <= state.applied().0 => {}
+            Logged::Position(position) if position.index < state.applied().0 => {}
+            Logged::Entry(entry) => {
+                let envelope = Envelope::of(&entry.data);
+                if has_arrived || envelope.is_some_and(|envelope| is_late(envelope.time_ns)) {
+                    break;
+                }
+                let index = entry.index;
+                apply(state, entry).map_err(|cause| format!("entry {index}: {cause}"))?;
+            }
+            Logged::Position(position) => {
+                compare(state, &position)?;
+                if is_late(position.time_ns) {
+                    break;
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+fn apply(state: &mut State, entry: Entry) -> Result<(), String> {
+    let (index, term) = (RaftIndex(entry.index), Term(entry.term));
+    if index != state.applied().next() || term < state.applied_term() || term.0 > COUNTER_MAX {
+        let (applied, applied_term) = (state.applied().0, state.applied_term().0);
+        return Err(format!("of term {}, after entry {applied} of term {applied_term}", term.0));
+    }
+    let (command, principal) = Command::decode_with_principal(entry.data)?;
+    validate::stored(&command)?;
+    // A command that was refused then is refused again, which the rolling hash confirms.
+    let _ = state.apply_as(&principal, index, term, &command);
+    if matches!(command, Command::Compact(_) | Command::Fence { .. }) {
+        while state.mvcc.compact_slice(usize::MAX / 2) {}
+    }
+    Ok(())
+}
+
+fn compare(state: &State, position: &Position) -> Result<(), String> {
+    let (revision, hash) = (state.mvcc.revision().0, state.rolling_hash().value());
+    let found = (state.applied().0, state.applied_term().0, revision, hash);
+    let expected = (position.index, position.term, position.revision, position.rolling_hash);
+    if found == expected {
+        return Ok(());
+    }
+    let show = |(index, term, revision, hash): (u64, u64, i64, u64)| {
+        format!("index {index}, term {term}, revision {revision}, hash {hash:016x}")
+    };
+    Err(format!("it records {}, but the replay gives {}", show(expected), show(found)))
+}
+
+/// The whole state is built in memory, so that also bounds what an object can unpack to.
+fn check_memory(bytes: u64, memory_bytes: u64) -> Result<(), ReadError> {
+    if bytes <= memory_bytes / 4 * 3 {
+        return Ok(());
+    }
+    Err(ReadError::Fatal(format!(
+        "the store takes more than three quarters of this machine's {} of memory; use a machine \
+         that could run it",
+        indicatif::HumanBytes(memory_bytes)
+    )))
+}

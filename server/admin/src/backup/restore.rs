@@ -1,0 +1,172 @@
+//! `backup restore`: makes the data directory of one member from the backups.
+
+use std::fmt;
+use std::str::FromStr;
+
+use jiff::Timestamp;
+use ringbolt_engine::Revision;
+use ringbolt_engine::state::State;
+use ringbolt_server::cli::restore_target::RestoreTarget;
+
+use super::archive::limits::FENCE_REVISIONS;
+use super::archive::{Chains, Decryption, timestamp};
+use super::search::{Goal, Reached, Search};
+use super::source::{ClusterChoice, Source, SourceOptions, seconds, warn};
+use crate::cli::print;
+
+/// The flags of `backup restore`.
+#[derive(clap::Args)]
+pub struct Options {
+    /// Restore the store as it was right after the write that made this revision
+    #[arg(long, value_name = "N", group = "goal", value_parser = clap::value_parser!(i64).range(1..))]
+    to_revision: Option<i64>,
+    /// Restore the store as it was at this time, such as 2027-01-15T08:00:00Z
+    #[arg(long, value_name = "TIME", group = "goal", value_parser = parse_time)]
+    to_time: Option<u64>,
+    /// Restore exactly what another member's restore did, which printed this value
+    #[arg(long, value_name = "POINT", group = "goal")]
+    to_point: Option<Point>,
+    #[command(flatten)]
+    cluster: ClusterChoice,
+    #[command(flatten)]
+    decryption: Decryption,
+    #[command(flatten)]
+    target: RestoreTarget,
+    #[command(flatten)]
+    source: SourceOptions,
+}
+
+/// All that decides the result of a restore. The newest state and the fence both move while a
+/// runner is at work, and the members of a cluster must agree on both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Point {
+    index: u64,
+    hash: u64,
+    fence: i64,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// The state cannot be restored, or the directory cannot be written. Nothing is left behind.
+pub fn run(options: &Options) -> Result<(), String> {
+    let (archive, identities) = (options.source.archive()?, options.decryption.identities()?);
+    let directory = options.target.begin()?;
+    let source = Source::open(archive)?;
+    let chains = only_cluster(&source, options.cluster)?;
+    let goal = match (options.to_revision, options.to_time, options.to_point) {
+        (Some(revision), ..) => Goal::Revision(revision),
+        (_, Some(time_ns), _) => Goal::Time(time_ns),
+        (.., Some(Point { index, hash, .. })) => Goal::Entry { index, hash },
+        _ => Goal::Newest,
+    };
+    let mut search = Search::new(&source, &identities, chains);
+    let Reached { mut state, route } = search.reach(goal)?;
+    for problem in &search.problems {
+        warn(&format!("{problem}; other objects were used instead"));
+    }
+    warn_about_goal(chains, &route, goal);
+    clear_alarms(&mut state);
+
+    // Clients may have seen revisions of any cluster here, and some that were not backed up yet.
+    let objects = source.catalog.chains().flat_map(Chains::objects);
+    let newest = objects.map(|object| object.end.revision).max().unwrap_or(0);
+    let fence = options.to_point.map_or(newest + FENCE_REVISIONS, |point| point.fence);
+    let point = Point { index: state.applied().0, hash: state.rolling_hash().value(), fence };
+    let (revision, hash) = (state.mvcc.revision(), state.mvcc.hash_now().hash);
+    if fence <= revision.0 + 1 {
+        return Err("the fence in --to-point is too low; copy the value as it was printed".into());
+    }
+    state.fence_offline(Revision(fence), Revision(fence))?;
+    let restored = directory.finish(state)?;
+
+    let full = &chains.objects()[route[0]].end;
+    print(format!(
+        "Restored revision {revision} (hashkv {hash}) from the full backup of {} and {} log \
+         segments.\nA fence has moved the revision ahead, so that watchers list again.\n\n\
+         {restored}\n\nRestore the other members of a cluster with --to-point {point}\n",
+        seconds(full.time_ns),
+        route.len() - 1
+    ))
+}
+
+fn only_cluster(source: &Source, choice: ClusterChoice) -> Result<&Chains, String> {
+    let chosen = source.chosen(choice)?;
+    if let [chains] = chosen[..] {
+        return Ok(chains);
+    }
+    let describe =
+        |chains: &Chains| format!("{:x} (until {})", chains.cluster_id(), seconds(last_ns(chains)));
+    let clusters: Vec<String> = chosen.into_iter().map(describe).collect();
+    Err(format!(
+        "{} has backups of the clusters {}; choose one with --cluster-id",
+        source.archive,
+        clusters.join(", ")
+    ))
+}
+
+/// Says where the result could be another than the user expects.
+fn warn_about_goal(chains: &Chains, route: &[usize], goal: Goal) {
+    let last = route[route.len() - 1];
+    let object = &chains.objects()[last];
+    match goal {
+        Goal::Revision(_) if chains.is_superseded(last) => warn(&format!(
+            "this revision is from about {}; the cluster was restored or started anew after that",
+            seconds(object.end.time_ns)
+        )),
+        Goal::Time(time_ns) if time_ns > last_ns(chains) => warn(&format!(
+            "the backups end at {}; any later write is missing",
+            timestamp(last_ns(chains))
+        )),
+        _ => {}
+    }
+    if matches!(goal, Goal::Revision(_)) && object.is_full() {
+        warn(&format!(
+            "only a full backup holds this revision; leases and users are as they were at {}",
+            seconds(object.end.time_ns)
+        ));
+    }
+}
+
+/// An alarm is about a member of the old cluster, and would make the new one refuse writes. A
+/// member that is still short of space raises `NOSPACE` again.
+fn clear_alarms(state: &mut State) {
+    let alarms = std::mem::take(&mut state.alarms);
+    if alarms.no_space() {
+        warn("the alarm NOSPACE was active, and is cleared; check --quota-backend-bytes");
+    }
+    if alarms.corrupt() {
+        warn("the alarm CORRUPT was active, and is cleared; members had different data then");
+    }
+}
+
+fn last_ns(chains: &Chains) -> u64 {
+    chains.objects().iter().map(|object| object.end.time_ns).max().unwrap_or(0)
+}
+
+fn parse_time(text: &str) -> Result<u64, String> {
+    let time = text.parse::<Timestamp>().ok();
+    time.and_then(|time| u64::try_from(time.as_nanosecond()).ok()).ok_or_else(|| {
+        "expected a time with its zone, such as 2027-01-15T08:00:00Z or 2027-01-15T09:00:00+01:00"
+            .to_owned()
+    })
+}
+
+impl FromStr for Point {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Point, Self::Err> {
+        let parse = || {
+            let [index, hash, fence] = text.split(':').collect::<Vec<_>>().try_into().ok()?;
+            let hash = u64::from_str_radix(hash, 16).ok()?;
+            Some(Point { index: index.parse().ok()?, hash, fence: fence.parse().ok()? })
+        };
+        parse().ok_or("expected INDEX:HASH:FENCE, as `backup restore` prints it")
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}:{:016x}:{}", self.index, self.hash, self.fence)
+    }
+}

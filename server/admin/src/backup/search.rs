@@ -1,0 +1,294 @@
+//! Finds and replays a route to the state that a restore asks for, around objects that turn out to
+//! be unusable.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use ringbolt_engine::state::State;
+
+use super::archive::limits::DETOURS_MAX;
+use super::archive::{Chains, Identities, Link, Object, ReadError, Routes, timestamp};
+use super::replay::{Failure, Stop, replay};
+use super::source::{Source, seconds};
+
+/// The state to restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Goal {
+    /// The newest one in the backups.
+    Newest,
+    /// The one right after the write that made this revision.
+    Revision(i64),
+    /// The one at this time. Unit: nanoseconds since the Unix epoch.
+    Time(u64),
+    /// The one after an entry.
+    Entry {
+        /// The entry's Raft index.
+        index: u64,
+        /// The rolling hash after it.
+        hash: u64,
+    },
+}
+
+/// A restored state, and the numbers of the objects that it was built from.
+pub struct Reached {
+    /// The state.
+    pub state: State,
+    /// A full backup, then segments.
+    pub route: Vec<usize>,
+}
+
+/// The backups of one cluster, and what has been learned about them by reading.
+pub struct Search<'a> {
+    /// One message for each unusable object that was met.
+    pub problems: Vec<String>,
+    source: &'a Source,
+    identities: &'a Identities,
+    chains: &'a Chains,
+    unusable: BTreeSet<usize>,
+    /// Pairs of an object and a segment that seemed to continue it, but does not.
+    false_links: BTreeSet<(usize, usize)>,
+    lacks_key: bool,
+}
+
+impl<'a> Search<'a> {
+    /// Starts with the assumption that all objects are intact.
+    #[must_use]
+    pub fn new(source: &'a Source, identities: &'a Identities, chains: &'a Chains) -> Search<'a> {
+        let (unusable, false_links) = (BTreeSet::new(), BTreeSet::new());
+        let problems = Vec::new();
+        Search { problems, source, identities, chains, unusable, false_links, lacks_key: false }
+    }
+
+    /// Builds the state of `goal`.
+    ///
+    /// # Errors
+    /// The store failed; or no intact route leads there, and the text says what can be restored.
+    pub fn reach(&mut self, goal: Goal) -> Result<Reached, String> {
+        let mut targets = self.targets(goal)?;
+        while self.unusable.len() + self.false_links.len() <= DETOURS_MAX {
+            let routes = self.routes(goal);
+            let Some(route) = targets.iter().find_map(|target| routes.to(*target)) else { break };
+            let Some(state) = self.attempt_goal(&route, goal)? else { continue };
+            let revision = state.mvcc.revision().0;
+            match goal {
+                Goal::Revision(wanted) if wanted != revision => {
+                    return Err(format!(
+                        "there never was a revision {wanted}: a fence skipped it and went on at \
+                         {revision}; choose another"
+                    ));
+                }
+                Goal::Entry { hash, .. } if hash != state.rolling_hash().value() => {
+                    targets.retain(|target| route.last() != Some(target));
+                }
+                _ => return Ok(Reached { state, route }),
+            }
+        }
+        let cause = match (self.problems.first(), targets.first()) {
+            (Some(problem), _) => problem.clone(),
+            (None, Some(target)) => self.missing_before(*target),
+            (None, None) => self.not_covered(goal),
+        };
+        Err(self.with_advice(&cause))
+    }
+
+    /// The routes that avoid all known problems and do not pass `goal` before their last object.
+    #[must_use]
+    pub fn routes(&self, goal: Goal) -> Routes {
+        self.chains.routes(|previous, number| {
+            let can_follow = |previous: usize| {
+                let end = &self.chains.objects()[previous].end;
+                let is_before_goal = match goal {
+                    Goal::Newest => true,
+                    Goal::Revision(revision) => end.revision < revision,
+                    Goal::Time(time_ns) => end.time_ns <= time_ns,
+                    Goal::Entry { index, .. } => end.index < index,
+                };
+                is_before_goal && !self.false_links.contains(&(previous, number))
+            };
+            !self.unusable.contains(&number) && previous.is_none_or(can_follow)
+        })
+    }
+
+    /// Replays a route. `None` means that it has met a problem, which later routes avoid.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub fn attempt(&mut self, route: &[usize], stop: Stop) -> Result<Option<State>, String> {
+        let objects: Vec<&Object> = route.iter().map(|at| &self.chains.objects()[*at]).collect();
+        let Failure { step, error, is_mismatch } =
+            match replay(self.source, self.identities, &objects, stop) {
+                Ok(state) => return Ok(Some(state)),
+                Err(failure) => failure,
+            };
+        self.lacks_key |= matches!(error, ReadError::Key(_));
+        let text = match error {
+            ReadError::Fatal(text) => return Err(text),
+            ReadError::Key(text) | ReadError::Object(text) => text,
+        };
+        let link = is_mismatch.then(|| Link::of(&objects[step - 1].end, objects[step])).flatten();
+        match link {
+            Some(Link::Inside | Link::Doubtful) => {
+                self.false_links.insert((route[step - 1], route[step]))
+            }
+            _ => self.unusable.insert(route[step]),
+        };
+        if link != Some(Link::Doubtful) {
+            self.problems.push(format!("{} {text}", self.url(route[step])));
+        }
+        Ok(None)
+    }
+
+    /// True if reading has shown that this object cannot be used.
+    #[must_use]
+    pub fn is_unusable(&self, number: usize) -> bool {
+        self.unusable.contains(&number)
+    }
+
+    /// True if an object could not be read for lack of the right private key.
+    #[must_use]
+    pub fn lacks_key(&self) -> bool {
+        self.lacks_key
+    }
+
+    /// Describes the hole that leaves a segment without a route.
+    #[must_use]
+    pub fn missing_before(&self, mut number: usize) -> String {
+        let is_sound = |(_, link): &(usize, Link)| *link != Link::Doubtful;
+        while let Some((previous, _)) = self.chains.predecessors(number).find(is_sound) {
+            number = previous;
+        }
+        let (objects, after) = (self.chains.objects(), self.url(number));
+        let Some(start) = objects[number].after else {
+            return format!("no log leads from {after} to the state that was asked for");
+        };
+        let earlier = objects.iter().filter(|other| other.end.time_ns <= start.time_ns);
+        match earlier.max_by_key(|other| other.end.time_ns) {
+            Some(before) if before.end.index < start.index => format!(
+                "the log of entries {} to {} (up to revision {}) is missing, between {} and {after}",
+                before.end.index + 1,
+                start.index,
+                start.revision,
+                before.name,
+            ),
+            _ => format!("the full backup or the log before {after} is missing"),
+        }
+    }
+
+    /// Adds to the cause of a refusal what can be restored instead.
+    #[must_use]
+    pub fn with_advice(&self, cause: &str) -> String {
+        if self.lacks_key {
+            return cause.to_owned();
+        }
+        let routes = self.routes(Goal::Newest);
+        let Some(newest) = self.chains.newest(|number| routes.is_certain(number)) else {
+            return format!("{cause}; nothing at this location can be restored");
+        };
+        let end = &self.chains.objects()[newest].end;
+        let (revision, time) = (end.revision, seconds(end.time_ns));
+        format!(
+            "{cause}; the highest revision that can be restored is {revision}, of {time}: give \
+             --to-revision {revision}, or see `backup list`"
+        )
+    }
+
+    /// The objects in which the goal lies, best first.
+    fn targets(&self, goal: Goal) -> Result<Vec<usize>, String> {
+        let objects = self.chains.objects();
+        let mut targets = match goal {
+            Goal::Newest => self.ending_like(self.chains.newest(|_| true)),
+            Goal::Time(time_ns) => return self.targets_at(time_ns),
+            Goal::Revision(revision) => self.matching(|object| match object.after {
+                Some(start) => start.revision < revision && revision <= object.end.revision,
+                None => object.end.revision == revision,
+            }),
+            Goal::Entry { index, hash } => self.matching(|object| match object.after {
+                Some(start) if index < object.end.index => start.index < index,
+                _ => (object.end.index, object.end.rolling_hash) == (index, hash),
+            }),
+        };
+        targets.sort_by_key(|number| Reverse(objects[*number].end.time_ns));
+        // A full backup takes less reading, but it may hold leases or users from after a revision.
+        let prefers_log = matches!(goal, Goal::Revision(_));
+        targets.sort_by_key(|number| objects[*number].is_full() == prefers_log);
+        if prefers_log && !targets.iter().all(|number| self.chains.is_superseded(*number)) {
+            targets.retain(|number| !self.chains.is_superseded(*number));
+        }
+        Ok(targets)
+    }
+
+    /// The segments that span a time. Without one, only a state that lasted beyond it will do.
+    fn targets_at(&self, time_ns: u64) -> Result<Vec<usize>, String> {
+        let objects = self.chains.objects();
+        let Some(last) = self.chains.newest(|number| objects[number].end.time_ns <= time_ns) else {
+            return Ok(Vec::new());
+        };
+        let before = &objects[last].end;
+        let continues =
+            |object: &Object| Link::of(before, object).is_some_and(|link| link != Link::Doubtful);
+        let spanning = self.matching(continues);
+        if !spanning.is_empty() {
+            return Ok(spanning);
+        }
+        let same = self.ending_like(Some(last));
+        let later = objects.iter().map(|object| object.end.time_ns).filter(|at| *at > time_ns);
+        match later.min() {
+            Some(next_ns) if same.iter().all(|number| objects[*number].end.time_ns < time_ns) => {
+                let before = timestamp(before.time_ns);
+                Err(format!(
+                    "{} has no log for {}, only the states of {before} and {}; for the earlier one \
+                     give --to-time {before}",
+                    self.source.archive,
+                    timestamp(time_ns),
+                    timestamp(next_ns)
+                ))
+            }
+            _ => Ok(same),
+        }
+    }
+
+    fn attempt_goal(&mut self, route: &[usize], goal: Goal) -> Result<Option<State>, String> {
+        let objects = self.chains.objects();
+        let stop = match goal {
+            Goal::Newest => Stop::End,
+            Goal::Revision(revision) => Stop::Revision(revision),
+            Goal::Time(time_ns) => Stop::Time(time_ns),
+            Goal::Entry { index, .. } => Stop::Index(index),
+        };
+        // A replay that enters a segment in its middle and stops early may pass no hash that
+        // proves the link. So it first runs to the end.
+        if let ([.., previous, last], Stop::Revision(_) | Stop::Time(_)) = (route, stop)
+            && Link::of(&objects[*previous].end, &objects[*last]) != Some(Link::Exact)
+            && self.attempt(route, Stop::End)?.is_none()
+        {
+            return Ok(None);
+        }
+        self.attempt(route, stop)
+    }
+
+    fn not_covered(&self, goal: Goal) -> String {
+        let wanted = match goal {
+            Goal::Newest => "any state".to_owned(),
+            Goal::Revision(revision) => format!("revision {revision}"),
+            Goal::Time(time_ns) => format!("the state of {}", timestamp(time_ns)),
+            Goal::Entry { index, hash } => format!("entry {index} with the hash {hash:016x}"),
+        };
+        format!("no backup in {} holds {wanted}", self.source.archive)
+    }
+
+    /// The objects that end in the same state as this one.
+    fn ending_like(&self, number: Option<usize>) -> Vec<usize> {
+        let state = |object: &Object| (object.end.index, object.end.rolling_hash);
+        let wanted = number.map(|number| state(&self.chains.objects()[number]));
+        self.matching(|object| Some(state(object)) == wanted)
+    }
+
+    fn matching(&self, matches: impl Fn(&Object) -> bool) -> Vec<usize> {
+        let objects = self.chains.objects();
+        (0..objects.len()).filter(|number| matches(&objects[*number])).collect()
+    }
+
+    fn url(&self, number: usize) -> String {
+        format!("{}/{}", self.source.archive, self.chains.objects()[number].name)
+    }
+}

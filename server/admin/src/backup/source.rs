@@ -1,0 +1,102 @@
+//! The location that `list`, `verify`, `prune` and `restore` work on, and what their reports share.
+
+use std::io::{self, IsTerminal, Write};
+
+use comfy_table::Table;
+use comfy_table::presets::{NOTHING, UTF8_FULL_CONDENSED};
+use tokio::runtime::Runtime;
+
+use super::archive::{Archive, Catalog, Chains, Location, StoreOptions, timestamp};
+
+/// The flags that name the backups to work on.
+#[derive(clap::Args, Clone)]
+pub struct SourceOptions {
+    /// Where the backups are: file:///PATH or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "URL")]
+    pub from: String,
+    /// How to reach an S3 server.
+    #[command(flatten)]
+    pub store: StoreOptions,
+}
+
+/// The flag that selects one of the clusters at a location.
+#[derive(clap::Args, Clone, Copy, Debug, Default)]
+pub struct ClusterChoice {
+    /// Only the backups of this cluster, by its id in hex as `backup list` shows it
+    #[arg(long, value_name = "ID", value_parser = |id: &str| u64::from_str_radix(id, 16))]
+    pub cluster_id: Option<u64>,
+}
+
+/// An open location with one listing of it.
+pub struct Source {
+    /// Runs the requests to the store.
+    pub runtime: Runtime,
+    /// The location.
+    pub archive: Archive,
+    /// Its objects.
+    pub catalog: Catalog,
+}
+
+impl SourceOptions {
+    /// Checks the flags, without reading or sending anything.
+    ///
+    /// # Errors
+    /// As [`Archive::open`].
+    pub fn archive(&self) -> Result<Archive, String> {
+        Archive::open(&Location { url: self.from.clone(), options: self.store.clone() })
+    }
+}
+
+impl Source {
+    /// Lists the location, and warns of objects that this release does not know.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub fn open(archive: Archive) -> Result<Source, String> {
+        let runtime = crate::runtime()?;
+        let catalog = runtime.block_on(archive.catalog())?;
+        if let Some(name) = catalog.unknown().last() {
+            warn(&format!(
+                "{archive} has {} objects that are no backups of this release, such as {name:?}; \
+                 they are ignored",
+                catalog.unknown().len()
+            ));
+        }
+        Ok(Source { runtime, archive, catalog })
+    }
+
+    /// The objects of the chosen cluster, or of each cluster. There is at least one.
+    ///
+    /// # Errors
+    /// The location has no such backups.
+    pub fn chosen(&self, choice: ClusterChoice) -> Result<Vec<&Chains>, String> {
+        let is_chosen = |id| choice.cluster_id.is_none_or(|chosen| chosen == id);
+        let chains = self.catalog.chains().filter(|chains| is_chosen(chains.cluster_id()));
+        let chains: Vec<&Chains> = chains.collect();
+        match choice.cluster_id {
+            _ if !chains.is_empty() => Ok(chains),
+            Some(id) => Err(format!(
+                "{} has no backups of cluster {id:x}; `backup list` shows its clusters",
+                self.archive
+            )),
+            None => Err(format!("{} has no backups; check --from", self.archive)),
+        }
+    }
+}
+
+/// A time as RFC 3339, cut to whole seconds.
+pub(super) fn seconds(time_ns: u64) -> String {
+    format!("{:.0}", timestamp(time_ns))
+}
+
+/// A table with lines on a terminal, and without them elsewhere.
+pub(super) fn table(header: &[&str]) -> Table {
+    let mut table = Table::new();
+    table.load_style(if io::stdout().is_terminal() { UTF8_FULL_CONDENSED } else { NOTHING });
+    table.set_header(header.to_vec());
+    table
+}
+
+pub(super) fn warn(text: &str) {
+    let _closed = writeln!(io::stderr(), "warning: {text}");
+}

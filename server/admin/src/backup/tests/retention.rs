@@ -1,0 +1,98 @@
+//! What a pruning keeps, by the rules R1 to R4.
+
+use std::time::Duration;
+
+use super::super::archive::{Catalog, Object, Retention};
+use super::*;
+
+const HOUR_NS: u64 = 3600 * SECOND_NS;
+
+fn keep(count: u32, log_minutes: u64) -> Retention {
+    let keep_log = Some(Duration::from_secs(60 * log_minutes));
+    Retention { keep: Some(count), keep_log, ..Retention::default() }
+}
+
+/// The end indexes of the full backups and of the segments that stay. Checks R4 on the way: after
+/// each deletion, whatever is left and had a route still has one.
+fn kept(place: &Place, retention: &Retention) -> (Vec<u64>, Vec<u64>) {
+    let source = place.source();
+    let chains = source.catalog.chains().next().unwrap();
+    let unrooted = |objects: &[Object]| -> Vec<String> {
+        let catalog = Catalog::new(objects.iter().map(|object| (object.name.clone(), 1)));
+        let routes = catalog.chains().next().unwrap().routes(|_, _| true);
+        let numbers = (0..objects.len()).filter(|number| !routes.is_certain(*number));
+        numbers.map(|number| objects[number].name.clone()).collect()
+    };
+    let mut left = chains.objects().to_vec();
+    let before = unrooted(&left);
+    for object in retention.expired(chains, u64::MAX) {
+        left.retain(|other| other != object);
+        assert!(unrooted(&left).iter().all(|name| before.contains(name)), "{}", object.name);
+    }
+    let (fulls, log): (Vec<_>, Vec<_>) = left.iter().partition(|object| object.is_full());
+    let indexes = |objects: Vec<&Object>| objects.iter().map(|object| object.end.index).collect();
+    (indexes(fulls), indexes(log))
+}
+
+#[test]
+fn by_count_and_age_of_the_log() {
+    let (place, history) = (Place::new("count"), History::usual());
+    for index in [2, 12, 22, 32] {
+        place.full(&history, index);
+    }
+    let bounds = [2, 7, 12, 17, 22, 27, 35, 40];
+    place.log(&history, &bounds);
+    let everything = (vec![2, 12, 22, 32], vec![7, 12, 17, 22, 27, 35, 40]);
+    assert_eq!(kept(&place, &Retention::default()), everything);
+    assert_eq!(kept(&place, &keep(1, 600)), (vec![32], vec![35, 40]));
+    assert_eq!(kept(&place, &keep(3, 0)), (vec![12, 22, 32], vec![35, 40]));
+    assert_eq!(kept(&place, &keep(3, 600)), (vec![12, 22, 32], vec![17, 22, 27, 35, 40]));
+    // Segment 22 is young enough, and needs the older segment 17.
+    assert_eq!(kept(&place, &keep(4, 20)), (vec![2, 12, 22, 32], vec![17, 22, 27, 35, 40]));
+    place.runtime.block_on(place.archive.prune(&keep(1, 0))).unwrap();
+    assert_eq!(kept(&place, &Retention::default()), (vec![32], vec![35, 40]));
+    assert_eq!(place.restore(&history, Goal::Newest), 40);
+}
+
+/// A full backup every eight hours, from Monday 08:00 until Sunday 08:00 of the next week.
+#[test]
+fn thinning_keeps_the_last_of_each_period() {
+    let (place, history) = (Place::new("thin"), History::new("v", 40, MONDAY_NS, 8 * HOUR_NS));
+    for index in 1..=40 {
+        place.full(&history, index);
+    }
+    let thin = |hours, days, weeks| {
+        let (keep_hourly, keep_daily, keep_weekly) = (Some(hours), Some(days), Some(weeks));
+        kept(&place, &Retention { keep_hourly, keep_daily, keep_weekly, ..Retention::default() }).0
+    };
+    assert_eq!(thin(0, 0, 0), [40]);
+    assert_eq!(thin(3, 0, 0), [38, 39, 40]);
+    assert_eq!(thin(0, 3, 0), [35, 38, 40]);
+    assert_eq!(thin(0, 0, 4), [20, 40]);
+    let defaults = kept(&place, &Retention { thin: true, ..Retention::default() }).0;
+    assert_eq!(defaults, (17..=40).collect::<Vec<_>>());
+}
+
+/// The new history's first full backup is still being taken, so its log has no route yet.
+#[test]
+fn a_new_history_keeps_its_log_and_then_displaces_the_old_one() {
+    let (place, old) = (Place::new("displace"), History::usual());
+    let new = History::new("other", 30, MONDAY_NS + 48 * HOUR_NS, SECOND_NS * 60);
+    place.full(&old, 12);
+    place.log(&old, &[12, 20, 40]);
+    place.log(&new, &[3, 9]);
+    assert_eq!(kept(&place, &keep(1, 0)), (vec![12], vec![9, 20, 40]));
+    place.full(&new, 3);
+    assert_eq!(kept(&place, &keep(1, 0)), (vec![3], vec![9]));
+}
+
+/// By the clocks, the full backup at 2 is the newest.
+#[test]
+fn a_clock_that_goes_back_does_not_cost_the_newest_state() {
+    let (place, mut history) = (Place::new("skew"), History::usual());
+    history.positions[10..].iter_mut().for_each(|at| at.time_ns -= HOUR_NS);
+    place.full(&history, 2);
+    place.full(&history, 20);
+    place.log(&history, &[2, 9, 20, 40]);
+    assert_eq!(kept(&place, &keep(1, 0)), (vec![2, 20], vec![9, 20, 40]));
+}

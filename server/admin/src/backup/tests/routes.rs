@@ -1,0 +1,117 @@
+//! Which state a restore reaches, and by which objects.
+
+use super::super::list::{Status, stretches};
+use super::*;
+
+fn listed(place: &Place) -> Vec<(Status, i64, i64)> {
+    let found = stretches(place.source().catalog.chains().next().unwrap());
+    found.iter().map(|at| (at.status, at.first.revision, at.last.revision)).collect()
+}
+
+/// The second full backup lies inside a segment, and a second runner's segments overlap the first's.
+#[test]
+fn every_revision_time_and_entry_is_restored() {
+    let (place, history) = (Place::new("every"), History::usual());
+    place.full(&history, 2);
+    place.full(&history, 15);
+    place.log(&history, &[2, 8, 12, 22, 30]);
+    place.log(&history, &[18, 27, 40]);
+    assert_eq!(place.restore(&history, Goal::Newest), 40);
+    assert_eq!(listed(&place), [(Status::Restorable, 3, 33)]);
+    assert_eq!(place.source().catalog.resume_point(0xc1), Some(history.positions[40]));
+    assert_eq!(place.source().catalog.resume_point(0xc2), None);
+    for (index, at) in history.positions.iter().enumerate().skip(2) {
+        let writer = history.positions.iter().position(|first| first.revision == at.revision);
+        assert_eq!(Some(place.restore(&history, Goal::Revision(at.revision))), writer);
+        assert_eq!(place.restore(&history, Goal::Time(at.time_ns)), index);
+        assert_eq!(place.restore(&history, Goal::Time(at.time_ns + 59 * SECOND_NS)), index);
+        let goal = Goal::Entry { index: at.index, hash: at.rolling_hash };
+        assert_eq!(place.restore(&history, goal), index);
+    }
+    for goal in [Goal::Revision(2), Goal::Revision(34), Goal::Time(MONDAY_NS)] {
+        assert_says(&place.refusal(goal), &["no backup in", "--to-revision 33"]);
+    }
+    assert_says(&place.refusal(Goal::Entry { index: 20, hash: 1 }), &["holds entry 20"]);
+}
+
+#[test]
+fn a_missing_segment_is_named_and_ends_what_can_be_restored() {
+    let (place, history) = (Place::new("missing"), History::usual());
+    let full = place.full(&history, 2);
+    let log = place.log(&history, &[2, 11, 21, 31, 40]);
+    fs::remove_file(&log[1]).unwrap();
+    let parts = ["entries 12 to 21", file_name(&log[0]), file_name(&log[2]), "--to-revision 10"];
+    assert_says(&place.refusal(Goal::Newest), &parts);
+    assert_says(&place.refusal(Goal::Time(history.positions[15].time_ns)), &["has no log for"]);
+    assert_eq!(place.restore(&history, Goal::Revision(10)), 11);
+    assert_eq!(place.source().catalog.resume_point(0xc1), Some(history.positions[11]));
+    let rows = [(Status::Restorable, 3, 10), (Status::Gap, 11, 18), (Status::Unrooted, 18, 33)];
+    assert_eq!(listed(&place), rows);
+    fs::remove_file(full).unwrap();
+    assert_says(&place.refusal(Goal::Newest), &["nothing at this location can be restored"]);
+}
+
+#[test]
+fn an_older_full_backup_replaces_a_damaged_one() {
+    let (place, history) = (Place::new("detour"), History::usual());
+    place.full(&history, 2);
+    let newer = place.full(&history, 21);
+    place.log(&history, &[2, 11, 21, 40]);
+    fs::write(&newer, b"").unwrap();
+    let (state, problems) = place.reach(Goal::Newest).unwrap();
+    assert_eq!(history.index_of(&state), 40);
+    assert_says(&problems.concat(), &[file_name(&newer), "ends early"]);
+}
+
+/// The cluster lost its data and started again: the same id, indexes, terms and revisions.
+#[test]
+fn two_histories_at_one_location_never_mix() {
+    let (place, old) = (Place::new("histories"), History::usual());
+    let new = History::new("other", 30, MONDAY_NS + 86_400 * SECOND_NS, SECOND_NS * 60);
+    place.full(&old, 2);
+    place.log(&old, &[2, 10, 20, 40]);
+    let full = place.full(&new, 6);
+    place.log(&new, &[6, 10, 25]);
+    assert_eq!(place.restore(&new, Goal::Newest), 25);
+    assert_eq!(place.source().catalog.resume_point(0xc1), Some(new.positions[25]));
+    assert_eq!(place.restore(&new, Goal::Revision(10)), 11);
+    assert_eq!(place.restore(&old, Goal::Revision(33)), 39);
+    assert_eq!(place.restore(&old, Goal::Time(old.positions[11].time_ns)), 11);
+    assert_eq!(listed(&place), [(Status::Restorable, 3, 33), (Status::Restorable, 6, 21)]);
+    fs::remove_file(full).unwrap();
+    assert_says(&place.refusal(Goal::Newest), &["is missing"]);
+    assert_says(&place.refusal(Goal::Revision(10)), &["is missing"]);
+}
+
+/// The names fit even by time, and the restore would end before the segment's only hash.
+#[test]
+fn a_full_backup_is_not_joined_to_the_log_of_another_history() {
+    let (place, one) = (Place::new("lookalike"), History::usual());
+    place.full(&one, 6);
+    place.log(&History::new("other", 40, MONDAY_NS, 60 * SECOND_NS), &[2, 20]);
+    assert_says(&place.refusal(Goal::Revision(8)), &["but the replay gives", "--to-revision 6"]);
+}
+
+/// A new leader's clock is an hour behind, and the older full backup is gone.
+#[test]
+fn a_clock_that_goes_back_loses_nothing() {
+    let (place, mut history) = (Place::new("clock"), History::usual());
+    history.positions[16..].iter_mut().for_each(|at| at.time_ns -= 3600 * SECOND_NS);
+    place.full(&history, 12);
+    place.log(&history, &[12, 15, 25, 40]);
+    assert_eq!(place.restore(&history, Goal::Newest), 40);
+    assert_eq!(place.source().catalog.resume_point(0xc1), Some(history.positions[40]));
+}
+
+#[test]
+fn full_backups_alone_restore_only_their_own_states() {
+    let (place, history) = (Place::new("alone"), History::usual());
+    place.full(&history, 5);
+    place.full(&history, 20);
+    assert_eq!(place.restore(&history, Goal::Revision(5)), 5);
+    assert_eq!(place.restore(&history, Goal::Time(history.positions[5].time_ns)), 5);
+    let refusal = place.refusal(Goal::Time(history.positions[9].time_ns));
+    assert_says(&refusal, &["--to-time 2027-01-11T00:05:00Z"]);
+    let rows = [(Status::Restorable, 5, 5), (Status::Gap, 6, 16), (Status::Restorable, 17, 17)];
+    assert_eq!(listed(&place), rows);
+}

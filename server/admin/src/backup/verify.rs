@@ -1,0 +1,100 @@
+//! `backup verify`: restores into memory, which checks every checksum and rolling hash on the way.
+
+use comfy_table::Table;
+use ringbolt_engine::state::State;
+
+use super::archive::{Chains, Decryption, Link};
+use super::replay::Stop;
+use super::search::{Goal, Search};
+use super::source::{ClusterChoice, Source, SourceOptions, seconds, table};
+use crate::cli::print;
+
+const HEADER: [&str; 8] =
+    ["cluster", "full backup", "segments", "until", "revision", "keys", "leases", "hashkv"];
+
+/// The flags of `backup verify`.
+#[derive(clap::Args)]
+pub struct Options {
+    /// Restore every full backup and all of the log, not only the newest state
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    cluster: ClusterChoice,
+    #[command(flatten)]
+    decryption: Decryption,
+    #[command(flatten)]
+    source: SourceOptions,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// One line for each object that is missing or unusable; or the store failed.
+pub fn run(options: &Options) -> Result<(), String> {
+    let (archive, identities) = (options.source.archive()?, options.decryption.identities()?);
+    let source = Source::open(archive)?;
+    let (mut report, mut problems) = (table(&HEADER), Vec::new());
+    for chains in source.chosen(options.cluster)? {
+        let mut search = Search::new(&source, &identities, chains);
+        if options.all {
+            verify_all(&mut search, chains, &mut report)?;
+            problems.append(&mut search.problems);
+            continue;
+        }
+        match search.reach(Goal::Newest) {
+            Ok(reached) => {
+                add_row(&mut report, chains, &reached.route, &reached.state);
+                let note = |text| format!("{text}; other objects still reach the newest state");
+                problems.extend(search.problems.iter().map(note));
+            }
+            Err(problem) => problems.push(problem),
+        }
+    }
+    if !report.is_empty() {
+        print(format!("{}\n", report.trim_fmt()))?;
+    }
+    if problems.is_empty() { Ok(()) } else { Err(problems.join("\n")) }
+}
+
+/// Replays routes, newest first, until each object has been on one or has none. A route starts at
+/// the last full backup before its end, so each object is read about once.
+fn verify_all(search: &mut Search<'_>, chains: &Chains, report: &mut Table) -> Result<(), String> {
+    let count = chains.objects().len();
+    let mut is_verified = vec![false; count];
+    let mut routes = search.routes(Goal::Newest);
+    for number in (0..count).rev() {
+        while let Some(route) = (!is_verified[number]).then(|| routes.to(number)).flatten() {
+            let Some(state) = search.attempt(&route, Stop::End)? else {
+                routes = search.routes(Goal::Newest);
+                continue;
+            };
+            add_row(report, chains, &route, &state);
+            route.iter().for_each(|number| is_verified[*number] = true);
+        }
+        // With the wrong key, every further object would only repeat the message.
+        if search.lacks_key() && !is_verified.contains(&true) {
+            return Ok(());
+        }
+    }
+    for number in (0..count).filter(|number| !is_verified[*number]) {
+        let is_first = chains.predecessors(number).all(|(_, link)| link == Link::Doubtful);
+        if is_first && !search.is_unusable(number) {
+            search.problems.push(search.missing_before(number));
+        }
+    }
+    Ok(())
+}
+
+fn add_row(report: &mut Table, chains: &Chains, route: &[usize], state: &State) {
+    let time = |number: usize| seconds(chains.objects()[number].end.time_ns);
+    report.add_row([
+        format!("{:x}", chains.cluster_id()),
+        time(route[0]),
+        (route.len() - 1).to_string(),
+        time(route[route.len() - 1]),
+        state.mvcc.revision().to_string(),
+        state.mvcc.keys_count().to_string(),
+        state.leases.len().to_string(),
+        state.mvcc.hash_now().hash.to_string(),
+    ]);
+}
