@@ -304,6 +304,15 @@ pub const BBOLT_BRANCH_CHILDREN: usize = if cfg!(test) { 4 } else { 120 };
 
 /// WAL bytes between two positions from which old entries can be read.
 pub const WAL_SEEK_INTERVAL_BYTES: u64 = 256 * 1024;
+/// Bytes of a segment of etcd's WAL that are read at a time.
+pub const ETCD_LOG_READ_BYTES: usize = 256 * 1024;
+/// Maximum size of the entries in etcd's WAL that are not known to be committed. A leader without a
+/// quorum stops appending within an election timeout.
+pub const ETCD_LOG_UNCOMMITTED_BYTES_MAX: usize = 1024 * 1024 * 1024;
+/// The snapshot records of etcd's WAL that are remembered. etcd keeps the files of five.
+pub const ETCD_SNAPSHOTS_KEPT: usize = 16;
+/// Maximum size of etcd's `.snap` file. It has 8 KiB, and whatever was stored through the v2 API.
+pub const ETCD_SNAP_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Maximum members of a cluster, including learners.
 pub const MEMBERS_MAX: usize = 64;
 /// Applied entries that a leader keeps in memory for slow followers. Older ones come from the WAL.

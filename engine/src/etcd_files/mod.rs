@@ -4,7 +4,9 @@
 pub mod bbolt;
 pub mod buckets;
 pub mod export;
+mod fields;
 pub mod import;
+pub mod log;
 
 /// A file that the caller has opened for reading.
 pub trait ReadAt {

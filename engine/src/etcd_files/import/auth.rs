@@ -6,11 +6,11 @@
 use bytes::Bytes;
 use ringbolt_proto::authpb::Permission;
 
-use super::fields::{self, Field};
 use super::{Source, integer};
 use crate::auth::{AuthStore, StoredAuth, StoredUser};
 use crate::etcd_files::bbolt::read::{Record, shown};
 use crate::etcd_files::buckets;
+use crate::etcd_files::fields::{self, Field};
 
 pub(super) fn read(
     source: &mut Source<'_>,

@@ -1,7 +1,7 @@
 //! The bucket `key`: one record per version or tombstone, in revision order.
 
-use super::fields::{self, Field};
 use crate::etcd_files::bbolt::read::Record;
+use crate::etcd_files::fields::{self, Field};
 use crate::mvcc::{Change, Kind};
 use crate::types::{LeaseId, Revision};
 

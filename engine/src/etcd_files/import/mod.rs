@@ -4,7 +4,6 @@
 //! name. A snapshot's digest is not checked here.
 
 mod auth;
-mod fields;
 mod keys;
 mod members;
 mod summary;
@@ -12,7 +11,7 @@ mod summary;
 pub use members::parse_member;
 pub use summary::{Summary, summarize};
 
-use fields::Field;
+use super::fields::{self, Field};
 
 use super::bbolt::read::{Bucket, Database, Record, Visitor, corrupt, shown};
 use super::{ReadAt, buckets};

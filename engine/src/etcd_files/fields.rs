@@ -25,7 +25,8 @@ pub(super) fn for_each<'a>(
     Ok(())
 }
 
-fn take<'a>(message: &mut &'a [u8]) -> Option<(u32, Field<'a>)> {
+/// Splits off the next field, or returns `None` if it is malformed.
+pub(super) fn take<'a>(message: &mut &'a [u8]) -> Option<(u32, Field<'a>)> {
     let (number, wire_type) = decode_key(message).ok()?;
     let varint = decode_varint(message).ok()?;
     let field = match wire_type {

@@ -1,0 +1,138 @@
+//! Applies the committed entries to the database's state (E2), and translates the others (E1).
+
+use ringbolt_consensus::EntryKind;
+use ringbolt_proto::etcdserverpb::TxnRequest;
+use ringbolt_proto::etcdserverpb::request_op::Request;
+use sha1::{Digest, Sha1};
+
+use super::message::Message;
+use super::plan::{FIRST_WITH_TERM, Plan};
+use super::request::{self, Context, Settings};
+use super::scan::Located;
+use crate::auth::Principal;
+use crate::limits::ETCD_LOG_UNCOMMITTED_BYTES_MAX;
+
+use crate::state::{Command, Envelope, ForeignState, State};
+use crate::wal::{Entry, HardState};
+
+/// The first minor version of etcd 3 whose releases all check a transaction as `State` does.
+const FIRST_WITH_ALL_CHECKS: u32 = 7;
+
+/// An etcd member's data, in this engine's terms.
+#[derive(Debug)]
+pub struct Replayed {
+    /// The state after the last entry that is known to be committed.
+    pub state: State,
+    /// etcd's term and vote. The commit index is that of `state`.
+    pub hard_state: HardState,
+    /// The entries after those. Raft decides whether they count.
+    pub entries: Vec<Entry>,
+    /// The number of entries that were applied to the database's state.
+    pub applied_count: u64,
+    /// What the operator should know.
+    pub warnings: Vec<String>,
+}
+
+impl Plan<'_> {
+    /// Replays the log onto `database`, the state of the database that the plan was made for.
+    ///
+    /// # Errors
+    /// An entry cannot be converted. The text has the file and the next step.
+    pub fn replay(self, database: ForeignState, settings: Settings) -> Result<Replayed, String> {
+        assert_eq!(database.applied, self.base.0, "the plan is for this database");
+        let database =
+            ForeignState { members: self.members.clone(), term: self.base.1, ..database };
+        let (mut state, mut warnings) =
+            database.into_state().map_err(|it| self.log.damaged(&it))?;
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        self.log.visit(self.log.after(self.base.0), |entry, message| {
+            let (command, principal) = self.command(entry, message, settings)?;
+            if self.minor_version < FIRST_WITH_ALL_CHECKS {
+                refuse_undecidable(&state, &principal, &command)?;
+            }
+            if entry.index <= self.committed {
+                // A request that fails here has failed in etcd too.
+                let _ = state.apply_as(&principal, entry.index, entry.term, &command);
+                return Ok(());
+            }
+            let entry = encode(entry, &command, principal);
+            bytes += size_of::<Entry>() + entry.data.len();
+            entries.push(entry);
+            let is_too_long = bytes > ETCD_LOG_UNCOMMITTED_BYTES_MAX;
+            if is_too_long { Err("too many entries are uncommitted".to_owned()) } else { Ok(()) }
+        })?;
+        assert_eq!(state.applied(), self.committed, "E2: the log reaches the commit index");
+        // etcd writes the hard state after the entries, so a torn write can leave it behind.
+        let stored = self.log.hard_state;
+        let term = entries.last().map_or(state.applied_term(), |entry| entry.term).max(stored.term);
+        let vote = if term == stored.term { stored.vote } else { 0 };
+        warnings.extend(self.log.warnings);
+        Ok(Replayed {
+            state,
+            hard_state: HardState { term, vote, commit: self.committed },
+            entries,
+            applied_count: self.committed.0 - self.base.0.0,
+            warnings,
+        })
+    }
+
+    fn command(
+        &self,
+        entry: &Located,
+        message: Message<'_>,
+        settings: Settings,
+    ) -> Result<(Command, Principal), String> {
+        // The plan has applied those up to the commit index to the member list.
+        let translated = if entry.may_change_members {
+            self.member_commands.get(&entry.index).map(|it| (it.clone(), Principal::Server))
+        } else {
+            let hashes_empty_password = self.minor_version < FIRST_WITH_TERM;
+            let context = Context { settings, salt: self.salt(entry), hashes_empty_password };
+            request::translate(message.bytes(4), &context)?
+        };
+        Ok(translated.unwrap_or_else(|| (Command::placeholder(), Principal::Server)))
+    }
+
+    fn salt(&self, entry: &Located) -> [u8; 16] {
+        let words = [self.log.identity.cluster_id.0, entry.term.0, entry.index.0];
+        let digest = Sha1::digest(words.map(u64::to_le_bytes).as_flattened());
+        *digest.first_chunk().expect("a digest has twenty bytes")
+    }
+}
+
+fn encode(entry: &Located, command: &Command, principal: Principal) -> Entry {
+    let is_change = matches!(command, Command::MemberChange(_));
+    let kind = if is_change { EntryKind::Membership } else { EntryKind::Command };
+    let envelope = Some(Envelope { principal, ..Envelope::default() });
+    let envelope = envelope.filter(|envelope| envelope.principal != Principal::Server);
+    let data = command.encode_with(envelope.as_ref());
+    Entry { index: entry.index, term: entry.term, kind: kind.to_byte(), data }
+}
+
+/// E4. Patch releases of 3.4 to 3.6 have added checks of transactions, and a directory does not
+/// record the patch release. A transaction that fails only those may have been acknowledged.
+fn refuse_undecidable(
+    state: &State,
+    principal: &Principal,
+    command: &Command,
+) -> Result<(), String> {
+    let Command::Txn(txn) = command else { return Ok(()) };
+    let passes = |it: &Command| state.check_alarms(it).and(state.authorize(principal, it)).is_ok();
+    if passes(command) || !passes(&Command::Txn(as_checked_by_early_releases(txn))) {
+        return Ok(());
+    }
+    Err("some releases of this etcd version accept its transaction, and others refuse it".into())
+}
+
+/// They ignore nested transactions, and the lease and `prev_kv` of a put.
+fn as_checked_by_early_releases(txn: &TxnRequest) -> TxnRequest {
+    let mut txn = txn.clone();
+    for op in txn.success.iter_mut().chain(&mut txn.failure) {
+        match &mut op.request {
+            Some(Request::RequestPut(put)) => (put.lease, put.prev_kv) = (0, false),
+            Some(Request::RequestTxn(nested)) => *nested = TxnRequest::default(),
+            _ => {}
+        }
+    }
+    txn
+}
