@@ -16,6 +16,7 @@
 pub mod corrupt;
 
 pub mod config;
+pub mod etcd_log;
 pub mod files;
 pub mod gateway;
 pub mod grpc;
@@ -57,7 +58,7 @@ pub fn targets() -> Vec<Target> {
             }),*]
         };
     }
-    all!(config, files, gateway, grpc, hpack, http1, http2, messages, requests, tokens)
+    all!(config, etcd_log, files, gateway, grpc, hpack, http1, http2, messages, requests, tokens)
 }
 
 #[cfg(test)]
