@@ -1,7 +1,8 @@
 //! The file `members`: who a member is and who its peers are, independent of its WAL.
 //!
 //! A member needs this to reach its peers when its log is empty, lost or damaged. The file exists
-//! once the keyspace has had a second member, and is replaced atomically. Little-endian:
+//! once the keyspace has had a second member, here or under etcd, and is replaced atomically.
+//! Little-endian:
 //!
 //! ```text
 //!  0  4  magic "RBMB"

@@ -13,6 +13,7 @@ use super::tasks::ceiling_for;
 use crate::checkpoint::{Section, Writer, Written};
 use crate::limits::{CHECKPOINT_CHUNK_BYTES_MAX, WAL_RECORD_BYTES_MAX};
 use crate::mvcc::ExportCursor;
+use crate::state::members::cluster_id;
 use crate::state::{State, StateConfig};
 use crate::types::RaftIndex;
 use crate::wal::{
@@ -112,7 +113,10 @@ impl NewStore {
             let failed = |path: &Path, error| format!("{}: {}", path.display(), error_text(&error));
             let written = self.write_checkpoint(io, directory, progress).await;
             let written = written.map_err(|error| failed(directory, error))?;
-            if !file.is_alone() {
+            // A repair derives the cluster id of a member without this file from its own id.
+            if !file.is_alone()
+                || self.identity.cluster_id != cluster_id(&[self.identity.member_id])
+            {
                 let saved = file.save(io, directory).await;
                 saved.map_err(|error| failed(&directory.join(MEMBER_FILE), error))?;
             }

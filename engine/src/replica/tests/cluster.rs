@@ -10,14 +10,15 @@ use ringbolt_io::sim::{CrashKind, MachineId, SimConfig, World};
 use ringbolt_io::{Address, Io};
 
 use super::harness::{compact, config, grant, put, put_revision, put_with_lease, value};
+use super::offline::{converted, paths};
 use crate::error::Reason;
 use crate::mvcc::KeyRange;
 use crate::peer::frame::Frame;
 use crate::peer::{Dialer, Incoming, LocalFuture, Network, Transport};
 use crate::replica::proposals::Source;
 use crate::replica::{Bootstrap, InitialMember, Mode, ProposalResult, Replica, ReplicaConfig};
-use crate::state::Command;
-use crate::types::{LeaseId, RaftIndex, Term};
+use crate::state::{Command, Member, Members, RollingHash};
+use crate::types::{LeaseId, MemberId, RaftIndex, Term};
 use crate::watch::{DirtyQueue, Hub, Pull, Spec};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -42,6 +43,13 @@ struct Cluster {
 
 impl Cluster {
     fn new(mode: Mode) -> Cluster {
+        let mut cluster = Cluster::stopped(mode);
+        (0..3).for_each(|member| cluster.start(member));
+        cluster.wait_until_ready();
+        cluster
+    }
+
+    fn stopped(mode: Mode) -> Cluster {
         let mut world = World::new(7, SimConfig::default());
         let machines = [(); 3].map(|()| world.add_machine());
         let initial = machines.map(|machine| InitialMember {
@@ -58,9 +66,7 @@ impl Cluster {
         let mut cluster = Cluster { world, configs: configs.collect(), replicas: Rc::default() };
         for machine in machines {
             cluster.world.make_dir(machine, Path::new("/data"));
-            cluster.start(machine.0);
         }
-        cluster.wait_until_ready();
         cluster
     }
 
@@ -309,4 +315,42 @@ fn the_member_whose_hash_differs_raises_corrupt() {
     let alarms: Vec<_> = cluster.replica(leader).state().alarms.iter().map(|(_, id)| id).collect();
     assert_eq!(alarms, [replica.identity().member_id]);
     assert_eq!(cluster.propose(leader, put("b", "2")), Err(Reason::Corrupt.into()));
+}
+
+/// Three members convert alone. An entry that a quorum of etcd had is kept although none of them
+/// knew it to be committed, and a deposed leader's entry is dropped.
+#[test]
+fn converted_members_agree() {
+    let mut cluster = Cluster::stopped(Mode::Safe);
+    let urls = cluster.configs.iter().map(|config| config.peer_urls.clone());
+    let members = Members::of((1..).zip(urls).map(|(id, urls)| Member::new(MemberId(id), urls)));
+    let log = [(2, put("a", "1")), (3, Command::placeholder()), (3, put("b", "2"))];
+    let deposed = [(2, put("a", "1")), (2, put("stale", "x"))];
+    for (member, (log, applied)) in
+        [(&log[..], 2), (&log, 0), (&deposed, 1)].into_iter().enumerate()
+    {
+        let store = converted(&members, member as u64 + 1, log, applied);
+        let is_written = Rc::new(std::cell::Cell::new(false));
+        let done = is_written.clone();
+        cluster.world.start(MachineId(member), move |io| {
+            let own = io.clone();
+            io.spawn("convert", async move {
+                done.set(store.write(&own, &paths(), |_| ()).await.is_ok());
+            });
+        });
+        assert!(cluster.world.run_until(60 * SECOND, |_| is_written.get()));
+        cluster.world.crash(MachineId(member), CrashKind::Process);
+    }
+    (0..3).for_each(|member| cluster.start(member));
+    cluster.wait_until_ready();
+    assert_eq!(put_revision(&cluster.propose(2, put("c", "3"))).0, 4);
+    cluster.world.run_until(5 * SECOND, |_| false);
+    let expected = cluster.replica(0).state().export_metadata();
+    for replica in (0..3).map(|member| cluster.replica(member)) {
+        assert_eq!((value(&replica, "b").as_deref(), value(&replica, "stale")), (Some("2"), None));
+        assert_ne!(replica.state().rolling_hash(), RollingHash::UNSEEDED);
+        assert!(!replica.state().alarms.corrupt());
+        assert_eq!(replica.state().export_metadata(), expected);
+        assert_eq!(*replica.members(), replica.state().members);
+    }
 }

@@ -7,6 +7,7 @@ mod export;
 mod forged;
 mod harness;
 mod memory;
+mod offline;
 mod restarts;
 mod space;
 mod wal_directory;
