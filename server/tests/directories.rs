@@ -259,8 +259,14 @@ fn recover_repairs_a_separate_wal() {
         "at=$(grep -abo 'second value' wal/default/00000001.wal | cut -d: -f1) && \
          printf rot | dd of=wal/default/00000001.wal bs=1 seek=$at conv=notrunc",
     ];
-    for (damage, message) in damages.iter().zip(["cannot use WAL directory", "failed to open WAL"])
-    {
+    let outcomes = [
+        ("cannot use WAL directory", "up to revision 4 (3 keys)\nlost  no write"),
+        (
+            "failed to open WAL",
+            "revision 2 (1 keys)\nlost  up to 2 writes, revisions 3 to at most 4",
+        ),
+    ];
+    for (damage, (message, loss)) in damages.iter().zip(outcomes) {
         let harness = Harness::new("repair");
         let server = harness.start(&[WAL]);
         for (key, value) in [("key", "first value"), ("b", "second value"), ("c", "third value")] {
@@ -273,8 +279,15 @@ fn recover_repairs_a_separate_wal() {
         assert_eq!(line["etcd-msg"], "discovery failed");
         let command = "`ringbolt recover --accept-loss --directory=data/keyspaces/default`";
         assert!(line["error"].as_str().unwrap().ends_with(command), "{line}");
+        let before = harness.tree();
+        let (code, text) = harness.recover_with("--dry-run", "data/keyspaces/default");
+        assert!(code == 0 && text.contains(loss), "{text}");
+        assert!(harness.tree() == before, "a dry run changes no file");
         let (code, text) = harness.recover("data/keyspaces/default");
-        assert!(code == 0 && text.contains("the last entry kept is"), "{text}");
+        assert!(
+            code == 0 && text.contains("the last entry kept is") && text.contains(loss),
+            "{text}"
+        );
         assert_serves(&harness, &[WAL]);
     }
 }

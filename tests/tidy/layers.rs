@@ -12,7 +12,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "engine/src/wal/",
         "types file_system revisions format manifest segment files state create pressure reader \
-         recovery shared repair flush group_commit zeroing open maintenance writer",
+         recovery shared repair flush group_commit zeroing open preview maintenance writer",
     ),
     (
         "server/src/",

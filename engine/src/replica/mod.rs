@@ -47,6 +47,7 @@ mod open;
 mod proposals;
 mod read_index;
 mod recover;
+mod repair;
 mod replay;
 mod stage;
 mod storage;
@@ -81,7 +82,7 @@ pub use export::{Export, ExportError};
 pub use member_file::MEMBER_FILE;
 pub use offline::{NewStore, OfflineStore, StorePaths};
 pub use proposals::ProposalResult;
-pub use recover::accept_loss;
+pub use repair::{LossReport, accept_loss, preview_loss};
 pub use stage::{Observation, StageTimes};
 pub use storage::check_entry;
 

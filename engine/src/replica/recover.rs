@@ -4,7 +4,6 @@
 
 use std::future::poll_fn;
 use std::io::ErrorKind;
-use std::path::Path;
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
@@ -20,9 +19,8 @@ use super::{bootstrap, storage};
 use crate::checkpoint::{self, LoadError};
 use crate::limits::{COMPACTION_STEPS_PER_SLICE_MAX, REPLAY_TIME_MAX};
 use crate::peer::Network;
-use crate::state::members::cluster_id;
 use crate::state::{Command, Members, RemovalStatus, State, StateConfig};
-use crate::types::{MemberId, RaftIndex, Term};
+use crate::types::{RaftIndex, Term};
 use crate::wal::{self, Batch, Entry, HardState, Identity, Recovered, Wal};
 
 /// A keyspace as it was found on disk.
@@ -262,35 +260,6 @@ fn settle(
 
 /// More terms than a sole voter starts between two writes of the file `members`.
 const TERM_JUMP: u64 = 1024;
-
-/// Repairs the damaged WAL in `directory`: keeps what the WAL and the newest checkpoint can still
-/// provide, and discards the rest. Implements `ringbolt recover --accept-loss`.
-///
-/// # Errors
-/// As `Wal::accept_loss`.
-pub async fn accept_loss(
-    io: &Io,
-    directory: &Path,
-    mut config: wal::WalConfig,
-) -> Result<(Wal, Recovered), wal::OpenError> {
-    config.validate_entry = storage::check_entry;
-    let file = MemberFile::load(io, config.checkpoint_directory(directory)).await;
-    if let Some(file) = &file {
-        let (home, marked) = (config.checkpoint_directory(directory), Phase::TermLost);
-        let saved = MemberFile { phase: marked, ..file.clone() }.save(io, home).await;
-        saved.map_err(|source| wal::OpenError::Io { file: home.join(MEMBER_FILE), source })?;
-    }
-    // A member that never had a peer votes for itself, and the cluster id is derived from its id.
-    let identity = |voted_for| {
-        let member_id = MemberId(voted_for);
-        let alone = Identity { cluster_id: cluster_id(&[member_id]), member_id };
-        file.as_ref().map_or(alone, |file| file.identity)
-    };
-    let checkpoints = config.checkpoint_directory(directory);
-    let checkpoint = checkpoint_files::find_newest(io, checkpoints).await;
-    let hints = wal::RepairHints { identity: &identity, checkpoint };
-    Wal::accept_loss(io, directory, config, &hints).await
-}
 
 /// Removes compacted history while the store is near its quota. Replayed history counts against the
 /// quota until it is removed, so the first write could otherwise raise a NOSPACE alarm, which only

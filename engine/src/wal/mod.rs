@@ -40,6 +40,7 @@ mod maintenance;
 mod manifest;
 mod open;
 mod pressure;
+mod preview;
 mod reader;
 mod recovery;
 mod repair;
@@ -56,6 +57,7 @@ mod zeroing;
 pub use format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES};
 pub use manifest::MANIFEST_FILE;
 pub use open::WalLock;
+pub use preview::{Preview, preview};
 pub use reader::EntryReader;
 pub use segment::is_segment;
 pub use types::{

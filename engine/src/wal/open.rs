@@ -116,7 +116,7 @@ pub(super) async fn open(
         LossPolicy::Accept(hints) => {
             scan_salvaged(&context, &mut manifest_file, &mut manifest, &mut state, hints).await?
         }
-        LossPolicy::Refuse => scan_listed(&context, &manifest, &state, loss).await?,
+        _ => scan_listed(&context, &manifest, &state.config, direct, loss).await?,
     };
     let walk = walk(&mut scans, &manifest);
     refuse_loss(&walk, &manifest, loss)?;
@@ -151,7 +151,12 @@ fn misses_durable_batches(walk: &Walk, manifest: &Manifest) -> bool {
     last < walk.watermark || (manifest.clean_shutdown && last != manifest.end_sequence)
 }
 
-fn refuse_loss(walk: &Walk, manifest: &Manifest, loss: LossPolicy<'_>) -> Result<(), OpenError> {
+/// Fails if the policy refuses a loss and durable batches are missing.
+pub(super) fn refuse_loss(
+    walk: &Walk,
+    manifest: &Manifest,
+    loss: LossPolicy<'_>,
+) -> Result<(), OpenError> {
     if matches!(loss, LossPolicy::Refuse) && misses_durable_batches(walk, manifest) {
         return Err(walk.stop.clone().into());
     }

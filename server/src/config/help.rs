@@ -50,7 +50,7 @@ pub fn usage(personality: Personality) -> String {
         Personality::Etcd => "etcd --version\n    Print version information.",
         Personality::Ringbolt => {
             "ringbolt recover --accept-loss --directory=<path>\n    \
-             Discard the part of a WAL after a corruption. The failed start prints the command."
+             Discard the part of a WAL after a corruption. --dry-run only reports the loss."
         }
     };
     format!(

@@ -92,7 +92,12 @@ impl Harness {
 
     /// The exit code and the output of `ringbolt recover`.
     pub fn recover(&self, directory: &str) -> (i32, String) {
-        let arguments = ["recover", "--accept-loss", &format!("--directory={directory}")];
+        self.recover_with("--accept-loss", directory)
+    }
+
+    /// Like `recover`, with `flag` in place of `--accept-loss`.
+    pub fn recover_with(&self, flag: &str, directory: &str) -> (i32, String) {
+        let arguments = ["recover", flag, &format!("--directory={directory}")];
         let output = self.program().args(arguments).output().expect("the program starts");
         let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
         (output.status.code().expect("an exit code"), text)

@@ -3,8 +3,10 @@
 use std::path::Path;
 
 use ringbolt_engine::Corruption;
+use ringbolt_engine::Revision;
 use ringbolt_engine::checkpoint::LoadError;
-use ringbolt_engine::replica::{OpenError, Replica, accept_loss};
+use ringbolt_engine::replica::{OpenError, Replica, accept_loss, preview_loss};
+use ringbolt_engine::state::State;
 use ringbolt_engine::wal::{self, Mode};
 use ringbolt_io::sim::{CrashKind, MachineId, World};
 
@@ -181,14 +183,21 @@ pub fn check_accept_loss(fixture: &Fixture, injection: &Injection) -> Result<Rep
     if let Err(OpenError::Checkpoint(_)) = first {
         return Ok(Repair::CheckpointGone);
     }
-    match accept(&mut world, machine, fixture.mode) {
+    let announced = match accept(&mut world, machine, fixture.mode) {
         // Even the record that names the checkpoint is lost.
         Err(wal::OpenError::Unrecoverable(_)) => return Ok(Repair::CheckpointGone),
         accepted => accepted.map_err(|error| format!("loss is not accepted: {error}"))?,
-    }
+    };
     let mode = fixture.mode;
     let opened = run(&mut world, machine, |io| async move {
-        let replica = Replica::open(io, config(mode)).await?;
+        let inspect = |state: &State| {
+            let kept = (state.mvcc.revision(), state.mvcc.keys_count());
+            assert!(
+                announced.is_none_or(|it| it == kept),
+                "{announced:?} announced, {kept:?} kept"
+            );
+        };
+        let replica = Replica::open_inspecting(io, config(mode), inspect).await?;
         replica.state().check();
         Ok(observe(&replica))
     });
@@ -208,12 +217,18 @@ pub fn check_accept_loss(fixture: &Fixture, injection: &Injection) -> Result<Rep
     }
 }
 
-fn accept(world: &mut World, machine: MachineId, mode: Mode) -> Result<(), wal::OpenError> {
+/// Returns the revision and the number of keys that a dry run has announced, if it could.
+fn accept(
+    world: &mut World,
+    machine: MachineId,
+    mode: Mode,
+) -> Result<Option<(Revision, u64)>, wal::OpenError> {
     let accepted = run(world, machine, |io| async move {
         let config = config(mode).wal.unwrap_or_else(|| wal::WalConfig::new(mode));
+        let preview = preview_loss(&io, Path::new(DIRECTORY), config.clone()).await;
         let (writer, _) = accept_loss(&io, Path::new(DIRECTORY), config).await?;
         writer.close().await.expect("nothing fails here");
-        Ok(())
+        Ok(preview.ok().map(|report| (report.revision, report.keys)))
     });
     world.crash(machine, CrashKind::Process);
     accepted

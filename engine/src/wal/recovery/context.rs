@@ -21,4 +21,6 @@ pub enum LossPolicy<'a> {
     Refuse,
     /// Truncate the WAL there and set the manifest's `shortened` flag.
     Accept(&'a RepairHints<'a>),
+    /// Read on as `Accept` does, but change no file.
+    Preview,
 }

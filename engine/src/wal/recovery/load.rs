@@ -13,18 +13,18 @@ use crate::wal::recovery::context::{Context, LossPolicy};
 use crate::wal::recovery::scan::{Scan, Walk, scan};
 use crate::wal::recovery::search::{Search, searcher};
 use crate::wal::segment::{file_name, lock, open_file};
-use crate::wal::state::WalState;
-use crate::wal::types::OpenError;
+use crate::wal::types::{OpenError, WalConfig};
 
 /// Opens, locks and scans the listed segments other than the free ones, oldest first.
 pub async fn scan_listed(
     context: &Context<'_>,
     manifest: &Manifest,
-    state: &WalState,
+    config: &WalConfig,
+    is_direct: bool,
     loss: LossPolicy<'_>,
 ) -> Result<Vec<Scan>, OpenError> {
     let Context { io, directory, lock_deadline: until, .. } = *context;
-    let validator = (manifest.identity, state.config.validate_entry);
+    let validator = (manifest.identity, config.validate_entry);
     let mut worker = Offload::start(io, searcher());
     let mut scans = Vec::with_capacity(manifest.segments.len());
     let unused = usize::try_from(manifest.unused_count).unwrap_or(usize::MAX);
@@ -47,10 +47,10 @@ pub async fn scan_listed(
                 continue;
             }
         }
-        let file = open_file(io, &path, state.constants.direct).await?;
+        let file = open_file(io, &path, is_direct).await?;
         lock(io, &file, &path, until).await?;
         let file_bytes = u64::from(entry.blocks) * BLOCK_BYTES as u64;
-        if size != Some(file_bytes) {
+        if size != Some(file_bytes) && matches!(loss, LossPolicy::Accept(_)) {
             // Loss is accepted: the remaining whole blocks become the segment.
             file.truncate(file_bytes).await.map_err(io_error(&path))?;
         }

@@ -60,7 +60,7 @@ impl Scan {
     }
 
     /// All intact headers, including those of batches with a bad body.
-    fn headers(&self) -> impl Iterator<Item = &Header> {
+    pub fn headers(&self) -> impl Iterator<Item = &Header> {
         self.contents.batches.iter().map(|(_, batch)| &batch.header).chain(&self.contents.torn)
     }
 

@@ -15,8 +15,9 @@ use crate::wal::manifest::{MANIFEST_FILE, Manifest, ManifestFile};
 use crate::wal::recovery::context::{Context, LossPolicy};
 use crate::wal::recovery::load::scan_listed;
 use crate::wal::recovery::scan::Scan;
-use crate::wal::repair::rebuild::rebuild;
+pub(super) use crate::wal::repair::rebuild::rebuild;
 use crate::wal::repair::salvage::salvage;
+pub(super) use crate::wal::repair::salvage::salvageable;
 use crate::wal::state::WalState;
 use crate::wal::types::{OpenError, RepairHints, WalConfig};
 
@@ -66,11 +67,12 @@ pub async fn scan_salvaged(
     (state.shortened, manifest.shortened) = (true, true);
     manifest_file.sync_slots(manifest).await.map_err(io_error(&path))?;
     manifest_file.write_both(manifest).await.map_err(io_error(&path))?;
-    let mut scans = scan_listed(context, manifest, state, loss).await?;
+    let direct = state.constants.direct;
+    let mut scans = scan_listed(context, manifest, &state.config, direct, loss).await?;
     if let Some(rewritten) = salvage(context, &mut scans, manifest, state, hints).await? {
         manifest_file.write_both(&rewritten).await.map_err(io_error(&path))?;
         *manifest = rewritten;
-        scans = scan_listed(context, manifest, state, loss).await?;
+        scans = scan_listed(context, manifest, &state.config, direct, loss).await?;
     }
     Ok(scans)
 }

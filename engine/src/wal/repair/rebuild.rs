@@ -62,7 +62,7 @@ impl FirstBatch {
 /// # Errors
 /// `Corrupt` if no batch is intact or the member cannot be identified, `Empty` if the directory has
 /// no data at all, `Io`.
-pub(super) async fn rebuild(
+pub async fn rebuild(
     io: &Io,
     directory: &Path,
     config: &WalConfig,

@@ -40,19 +40,9 @@ pub(super) async fn salvage(
     state: &WalState,
     hints: &RepairHints<'_>,
 ) -> Result<Option<Manifest>, OpenError> {
-    let walk = walk(scans, manifest);
-    let reached = match replay(scans, &walk) {
-        Ok(content) if walk.end.is_some() && has_base(context, &content, hints).await? => {
-            content.last_index()
-        }
-        _ => 0,
-    };
-    let checkpoint = newest_checkpoint(context, scans, hints).await?;
-    let content =
-        collect_entries(scans, checkpoint, (manifest.identity, state.config.validate_entry));
-    if content.last_index() <= reached {
+    let Some(content) = salvageable(context, scans, manifest, &state.config, hints).await? else {
         return Ok(None);
-    }
+    };
     let last = batches(scans).map(|batch| batch.header.sequence).max().unwrap_or(0);
     // Free the batches early; the scans hold the whole WAL in memory.
     scans.clear();
@@ -66,6 +56,29 @@ pub(super) async fn salvage(
     }
     let Manifest { incarnation, boot_id, mode, .. } = *manifest;
     Ok(Some(Manifest { incarnation, boot_id, mode, ..rewritten.manifest(0, None) }))
+}
+
+/// What a salvage would keep, if that is more than the checksum chain gives. Changes no file.
+///
+/// # Errors
+/// `Io`.
+pub async fn salvageable(
+    context: &Context<'_>,
+    scans: &mut [Scan],
+    manifest: &Manifest,
+    config: &WalConfig,
+    hints: &RepairHints<'_>,
+) -> Result<Option<Content>, OpenError> {
+    let walk = walk(scans, manifest);
+    let reached = match replay(scans, &walk) {
+        Ok(content) if walk.end.is_some() && has_base(context, &content, hints).await? => {
+            content.last_index()
+        }
+        _ => 0,
+    };
+    let checkpoint = newest_checkpoint(context, scans, hints).await?;
+    let content = collect_entries(scans, checkpoint, (manifest.identity, config.validate_entry));
+    Ok(Some(content).filter(|content| content.last_index() > reached))
 }
 
 /// Collects the entries after `checkpoint`, or from index 1, up to the first one that is missing or

@@ -45,7 +45,10 @@ pub(super) fn recover() -> Command {
     let option = |name: &'static str| Arg::new(name).long(name);
     let accept_loss = option("accept-loss")
         .action(ArgAction::SetTrue)
-        .help("Confirm that acknowledged writes may be lost. Required.");
+        .help("Confirm that acknowledged writes may be lost.");
+    let dry_run = option("dry-run")
+        .action(ArgAction::SetTrue)
+        .help("Report how many writes would be lost, and change nothing.");
     let directory = option("directory")
         .require_equals(true)
         .value_name("DIR")
@@ -57,6 +60,7 @@ pub(super) fn recover() -> Command {
         .value_parser(["safe", "unsafe-no-fsync"])
         .help("The fsync mode of the keyspace.");
     Command::new("recover").about("Discard a damaged WAL entry and all entries after it.").args([
+        dry_run,
         accept_loss,
         directory,
         fsync,

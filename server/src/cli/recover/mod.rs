@@ -1,29 +1,33 @@
 //! `ringbolt recover`: repairs a corrupt WAL that prevents a keyspace from starting.
 //!
 //! ```text
-//! ringbolt recover --accept-loss --directory=DIR [--fsync=safe|unsafe-no-fsync]
+//! ringbolt recover --dry-run|--accept-loss --directory=DIR [--fsync=safe|unsafe-no-fsync]
 //! ```
 //! DIR is the directory of one keyspace, as named by the startup error. A separate WAL directory is
 //! found through the record in DIR.
 //!
 //! The command discards the first corrupt entry that no checkpoint covers, and all later entries.
 //! The next start skips ahead in revisions (the revision fence), so that no revision is reused and
-//! every watcher and cache lists again.
+//! every watcher and cache lists again. `--dry-run` only reports how many writes that would lose.
 
+mod report;
 mod target;
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use ringbolt_engine::checkpoint;
-use ringbolt_engine::replica::accept_loss;
+use ringbolt_engine::replica::{LossReport, accept_loss, preview_loss};
 use ringbolt_engine::wal::{Mode, OpenError, Recovered, Wal, WalConfig};
-use ringbolt_io::{Io, error_text, is_media_error};
+use ringbolt_io::{Io, is_media_error};
 
+use super::progress;
 use crate::data_dir::offline;
+use crate::fatal::recover_command;
 
-const USAGE: &str = "usage: ringbolt recover --accept-loss --directory=DIR \
+const USAGE: &str = "usage: ringbolt recover --dry-run|--accept-loss --directory=DIR \
                      [--fsync=safe|unsafe-no-fsync]\n\
                      DIR is the directory of one keyspace, as named in the startup error, for \
                      example default.ringbolt/keyspaces/default";
@@ -31,6 +35,7 @@ const USAGE: &str = "usage: ringbolt recover --accept-loss --directory=DIR \
 struct Options {
     directory: PathBuf,
     mode: Mode,
+    is_dry_run: bool,
 }
 
 /// Runs the command with the arguments after `recover`. Exits with 2 for wrong arguments and with 1
@@ -62,21 +67,27 @@ pub fn run(arguments: &[String]) -> ExitCode {
 
 fn parse(arguments: &[String]) -> Result<Options, String> {
     let (mut accepted, mut directory, mut mode) = (false, None, Mode::Safe);
-    for argument in arguments {
-        let (name, value) = argument.split_once('=').unwrap_or((argument, ""));
+    let (mut is_dry_run, mut arguments) = (false, arguments.iter());
+    while let Some(argument) = arguments.next() {
+        let (name, mut value) = argument.split_once('=').unwrap_or((argument, ""));
+        if ["--directory", "--fsync"].contains(&argument.as_str()) {
+            value = arguments.next().filter(|next| !next.starts_with('-')).map_or("", |next| next);
+        }
         match (name.trim_start_matches('-'), value) {
             ("accept-loss", "") => accepted = true,
+            ("dry-run", "") => is_dry_run = true,
             ("directory", path) if !path.is_empty() => directory = Some(PathBuf::from(path)),
             ("fsync", "safe") => mode = Mode::Safe,
             ("fsync", "unsafe-no-fsync") => mode = Mode::NoFsync,
             _ => return Err(format!("unknown or invalid argument {argument:?}")),
         }
     }
-    if !accepted {
-        return Err("recovery discards acknowledged writes; confirm with --accept-loss".to_owned());
+    if !accepted && !is_dry_run {
+        let next = "see how many with --dry-run, and confirm with --accept-loss";
+        return Err(format!("recovery discards acknowledged writes; {next}"));
     }
     let directory = directory.ok_or("--directory is missing")?;
-    Ok(Options { directory, mode })
+    Ok(Options { directory, mode, is_dry_run })
 }
 
 fn recover(options: Options) -> Result<String, String> {
@@ -89,12 +100,40 @@ fn recover(options: Options) -> Result<String, String> {
         if matches!(Wal::last_mode(&io, &wal).await, Ok(Mode::Memory)) {
             return Err(format!("{shown}: a keyspace of --fsync=memory has no log to recover"));
         }
-        open(&io, &wal, config).await.map_err(|error| error.to_string())
+        let bar = progress::count("reading the WAL and the checkpoint", None);
+        bar.enable_steady_tick(Duration::from_millis(100));
+        let loss = preview_loss(&io, &wal, config.clone()).await;
+        drop(bar);
+        if options.is_dry_run {
+            return loss.map(|loss| dry_run(&options.directory, &loss)).map_err(|error| {
+                format!("cannot tell what would be lost, and nothing was changed: {error}")
+            });
+        }
+        // The repair can go on where the preview cannot: it overwrites unreadable blocks.
+        open(&io, &wal, config, loss.ok()).await.map_err(|error| error.to_string())
     })
 }
 
+fn dry_run(directory: &Path, loss: &LossReport) -> String {
+    let Some(damage) = &loss.damage else {
+        let (shown, revision) = (directory.display(), loss.revision);
+        return format!("{shown}: nothing is damaged; the store is at revision {revision}");
+    };
+    format!(
+        "{}\n{}\nNothing was changed. To accept this, run: {}",
+        report::damage(damage),
+        report::loss(loss),
+        recover_command(directory)
+    )
+}
+
 /// Tries a normal open first. Data is discarded only if that fails because of corruption.
-async fn open(io: &Io, wal: &Path, config: WalConfig) -> Result<String, Box<dyn Error>> {
+async fn open(
+    io: &Io,
+    wal: &Path,
+    config: WalConfig,
+    loss: Option<LossReport>,
+) -> Result<String, Box<dyn Error>> {
     let directory = config.checkpoint_directory(wal);
     match Wal::open(io, wal, config.clone()).await {
         Ok((writer, recovered)) => {
@@ -110,17 +149,19 @@ async fn open(io: &Io, wal: &Path, config: WalConfig) -> Result<String, Box<dyn 
                 directory.display()
             ));
         }
-        Err(OpenError::Corrupt(corruption)) => println!("wal {corruption}"),
-        Err(OpenError::Missing(_)) => {
-            println!("{}: the manifest (the file mark) is missing", wal.display())
-        }
-        Err(OpenError::Io { file, source }) if is_media_error(&source) => {
-            println!("{}: {}", file.display(), error_text(&source));
-        }
-        Err(other) => return Err(other.into()),
+        Err(error) => match &error {
+            OpenError::Corrupt(_) | OpenError::Missing(_) => println!("{}", report::damage(&error)),
+            OpenError::Io { source, .. } if is_media_error(source) => {
+                println!("{}", report::damage(&error));
+            }
+            _ => return Err(error.into()),
+        },
     }
     let (writer, recovered) = accept_loss(io, wal, config.clone()).await?;
     close(&writer, wal).await?;
+    if let Some(loss) = loss {
+        println!("{}", report::loss(&loss));
+    }
     Ok(outcome(directory, &recovered))
 }
 
@@ -156,6 +197,10 @@ mod tests {
         assert!(parse(&words("--directory=d")).is_err());
         assert!(parse(&words("--accept-loss")).is_err());
         assert!(parse(&words("--accept-loss --directory=d --sure")).is_err());
+        assert!(
+            parse(&words("--accept-loss --dry-run --directory d")).is_ok_and(|it| it.is_dry_run)
+        );
+        assert!(parse(&words("--accept-loss --directory --dry-run")).is_err());
         let options = parse(&words("--accept-loss --directory=d --fsync=unsafe-no-fsync"));
         assert!(options.is_ok_and(|options| options.mode == Mode::NoFsync));
     }

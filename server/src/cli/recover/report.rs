@@ -1,0 +1,46 @@
+//! Words a `LossReport` for the operator.
+
+use ringbolt_engine::replica::LossReport;
+use ringbolt_engine::wal::OpenError;
+use ringbolt_io::error_text;
+
+/// Describes the damage, without the advice that a failed start adds.
+pub(super) fn damage(error: &OpenError) -> String {
+    match error {
+        OpenError::Corrupt(corruption) => format!("wal {corruption}"),
+        OpenError::Missing(wal) => {
+            format!("{}: the manifest (the file mark) is missing", wal.display())
+        }
+        OpenError::Io { file, source } => format!("{}: {}", file.display(), error_text(source)),
+        other => other.to_string(),
+    }
+}
+
+/// What is kept and what is lost, one line for each fact.
+pub(super) fn loss(report: &LossReport) -> String {
+    let LossReport { revision, keys, writes, unreadable, other_changes, .. } = *report;
+    let mut lines = vec![format!("kept  everything up to revision {revision} ({keys} keys)")];
+    let most = writes + unreadable;
+    if most > 0 {
+        let (first, last) = (revision.next(), revision.0.saturating_add_unsigned(most));
+        lines.push(format!(
+            "lost  up to {most} writes, revisions {first} to at most {last} ({writes} intact, \
+             {unreadable} unreadable)"
+        ));
+    }
+    if other_changes > 0 {
+        lines.push(format!(
+            "lost  {other_changes} lease grants, compactions and changes to users or members"
+        ));
+    }
+    if report.is_end_missing {
+        lines.push("lost  an unknown number of writes at the unreadable end of the WAL".to_owned());
+    } else if lines.len() == 1 {
+        lines.push("lost  no write that the WAL has a trace of".to_owned());
+    }
+    if report.has_peers {
+        let advice = "while a quorum of its peers is intact, a start repairs it without any loss";
+        lines.push(format!("This member is in a cluster: {advice}."));
+    }
+    lines.join("\n")
+}
