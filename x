@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Everything a person does with this tree, from a machine that has git, a C compiler and Rust:
-#   ./x run [flags]    sets up, builds and runs the server (data in ./default.ringbolt)
+#   ./x run [flags]    sets up, builds the server and ringbolt-admin, and runs the server (data in ./default.ringbolt)
 #   ./x run --members 3 [flags]  the same for a local cluster (data in ./cluster-3.ringbolt)
 #   ./x test           sets up and runs the quick tier: what CI runs
 #   ./x test all       runs every suite at full length
@@ -8,7 +8,7 @@
 #   ./x suites         lists the suites
 #   ./x package        builds a tarball, a .deb and a container image in target/package
 #   ./x setup          only installs what is missing
-#   ./x peers [NAME…]  builds the real peers (etcd, h2spec, kubernetes, kwok) in ~/.cache/ringbolt-peers/bin
+#   ./x peers [NAME…]  builds the real peers (etcd, h2spec, kubernetes, kwok, kine) in ~/.cache/ringbolt-peers/bin
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 exec bash tests/suites/x.sh "$@"

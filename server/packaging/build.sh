@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds the tarball, the .deb, the container image and their checksums. Needs no root.
 #
-#   BIN_DIR           folder that holds the three programs (default: build them with --release)
+#   BIN_DIR           folder that holds the four programs (default: build them with --release)
 #   OUT_DIR           folder for the results (default: target/package)
 #   MAINTAINER_EMAIL  address in the .deb (default: git's user.email, else the last commit's)
 #   IMAGE_REPOSITORY  the image is named IMAGE_REPOSITORY/etcd (default: localhost/ringbolt)
@@ -13,7 +13,7 @@ set -euo pipefail
 umask 022
 export LC_ALL=C
 
-PROGRAMS=(ringbolt ringbolt-bench ringbolt-tuning)
+PROGRAMS=(ringbolt ringbolt-admin ringbolt-bench ringbolt-tuning)
 HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 ROOT=$(dirname "$(dirname "$HERE")")
 
@@ -131,8 +131,9 @@ Description: key-value server that speaks the etcd v3 API
  Unix sockets. It holds all data in memory and makes it durable with a
  write-ahead log.
  .
- The package also holds the load generator ringbolt-bench and the disk probe
- ringbolt-tuning. It does not start or enable the service.
+ The package also holds the backup tool ringbolt-admin, the load generator
+ ringbolt-bench and the disk probe ringbolt-tuning. It does not start or enable
+ the service.
 TEXT
 }
 

@@ -49,9 +49,10 @@ add_library() { # add_library NAME
     add_needed "$path"
 }
 
-add_server() {
+add_programs() {
     local server=$ROOTFS/usr/local/bin/ringbolt loader module
     install -D -m 0755 "$TREE/bin/ringbolt" "$server"
+    install -m 0755 "$TREE/bin/ringbolt-admin" "$server-admin"
     ln -s ringbolt "$ROOTFS/usr/local/bin/etcd"
     # Each distribution's loader searches at least one of these folders without a cache.
     mkdir "$ROOTFS/usr/lib"
@@ -63,6 +64,7 @@ add_server() {
         die "the server's loader is '$loader', not one in /lib or /lib64; build for a *-linux-gnu target"
     add_library "${loader##*/}"
     add_needed "$server"
+    add_needed "$server-admin"
     for module in "${NSS_MODULES[@]}"; do
         if find_library "$module" >/dev/null; then add_library "$module"; fi
     done
@@ -185,7 +187,7 @@ JSON
 JSON
 }
 
-add_server
+add_programs
 add_system_files
 add_licences
 write_layout

@@ -11,11 +11,11 @@ declare -A MANIFEST_OF NUMBER_OF
 TEXTS=()
 
 # Lines of "NAME vVERSION|LICENCE|REPOSITORY". Cargo unifies features over the workspace, so the
-# trees of the three programs are cut out of the whole one.
+# trees of the packaged programs are cut out of the whole one.
 linked_crates() {
     cargo tree --locked --workspace --target "$TARGET" --edges normal,no-proc-macro --no-dedupe \
         --prefix depth --format ' {p}|{l}|{r}' |
-        awk '$1 == "0" { is_packaged = $2 ~ /^ringbolt-(server|bench|tuning)$/ }
+        awk '$1 == "0" { is_packaged = $2 ~ /^ringbolt-(server|admin|bench|tuning)$/ }
             is_packaged && NF && $2 !~ /^ringbolt-/ { sub(/^[0-9]+ /, ""); print }' | sort -u
 }
 

@@ -126,6 +126,7 @@ if ! find_way_in; then
     exit
 fi
 [[ $(COMMAND=ringbolt "$BIN" --version) == 'ringbolt Version'* ]] || fail "ringbolt does not run in the image"
+[[ $(COMMAND=ringbolt-admin "$BIN" --version) == ringbolt-admin* ]] || fail "ringbolt-admin does not run in the image"
 make_certificates
 check_static_pod
 check_cluster

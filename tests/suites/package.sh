@@ -8,7 +8,7 @@ source tests/suites/lib.sh
 need strip readelf curl jq openssl
 peers etcd
 
-PROGRAMS=(ringbolt ringbolt-bench ringbolt-tuning)
+PROGRAMS=(ringbolt ringbolt-admin ringbolt-bench ringbolt-tuning)
 OUT=$WORK/out
 
 has() { command -v "$1" >/dev/null; }
@@ -132,6 +132,7 @@ check_tarball() {
     check_service "$root" $prefix $config
     check_man_page "$root$prefix" ringbolt '' recover
     check_man_page "$root$prefix" ringbolt-bench compare snapshot soak load
+    check_man_page "$root$prefix" ringbolt-admin
     check_man_page "$root$prefix" ringbolt-tuning probe
     check_completions "$root$prefix"
     check_commands "$root$prefix/bin/ringbolt"
@@ -185,11 +186,11 @@ check_deb() {
 }
 
 if is_quick && [ -z "${BIN_DIR:-}" ]; then
-    build_tools ringbolt-bench ringbolt-tuning
+    build_tools ringbolt-admin ringbolt-bench ringbolt-tuning
     export BIN_DIR=$WORK/programs
     mkdir "$BIN_DIR"
     ln -s "$BIN" "$BIN_DIR/ringbolt"
-    ln -s "$PWD/$TOOLS"/ringbolt-{bench,tuning} "$BIN_DIR"
+    ln -s "$PWD/$TOOLS"/ringbolt-{admin,bench,tuning} "$BIN_DIR"
 fi
 unset PREFIX SYSCONFDIR DESTDIR
 export MAINTAINER_EMAIL=suite@example.org

@@ -10,7 +10,7 @@ by_tier() {
 }
 
 # The server and the simulator are always release builds. The quick tier takes the other programs
-# (comparison, hostile clients, load generator) from the build of the unit tests.
+# (ringbolt-admin, comparison, hostile clients, load generator) from the build of the unit tests.
 TOOLS=target/$(by_tier debug release)
 export TOOLS
 

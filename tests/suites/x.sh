@@ -37,7 +37,7 @@ setup() { # what a build needs
 setup_tests() { # setup_tests [SUITE...]: what suites need beyond that; one whose needs are not met says so
     local missing name
     missing=$(packages_of curl openssl g++ perl mkfs.ext4 mkfs.xfs setpriv mount etcdctl shellcheck man xz \
-        jq python3-venv node npm)
+        jq python3-venv node npm sqlite3 zstd zip)
     for name in "$@"; do
         # shellcheck disable=SC2086
         missing="$missing $(packages_of ${NEEDS_OF[$name]:-})"
@@ -56,12 +56,21 @@ setup_tests() { # setup_tests [SUITE...]: what suites need beyond that; one whos
     ! command -v go >/dev/null || use_go || true
 }
 
-build() { # build [CARGO OPTION...]: the server, and what these options add
-    say "building"
-    cargo build --release --bin ringbolt "$@"
+publish() { # publish PROGRAM FOLDER: makes it available as target/server/PROGRAM
+    local from=$2/$1 to=target/server/$1
     mkdir -p target/server
-    ln -f target/release/ringbolt "$BIN" 2>/dev/null || [ target/release/ringbolt -ef "$BIN" ] ||
-        install target/release/ringbolt "$BIN"
+    [ "$from" -ef "$to" ] || ln -f "$from" "$to" 2>/dev/null || install "$from" "$to"
+}
+
+build() { # build [CARGO OPTION...]: the server and ringbolt-admin, and what these options add
+    local admin=(--bin ringbolt-admin)
+    say "building"
+    # Optimizing the libraries of ringbolt-admin would add minutes to the quick tier.
+    ! is_quick || admin=()
+    cargo build --release --bin ringbolt "${admin[@]}" "$@"
+    ! is_quick || build_tools
+    publish ringbolt target/release
+    publish ringbolt-admin "$TOOLS"
     ln -sf ringbolt target/server/etcd
 }
 
@@ -80,7 +89,6 @@ build_all() { # build_all PEER...: the server, and these peers beside it
     # Link-time optimization uses one core per program, so programs are built together.
     if is_quick; then
         build --bin sim
-        build_tools
     elif [ "$*" = all ]; then
         build --workspace --bins
     else
