@@ -30,7 +30,7 @@ pub struct Preview {
     pub kept: Vec<Entry>,
     /// The intact entries that would be discarded, because one before them is lost.
     pub discarded: Vec<Entry>,
-    /// The number of entries that are known to have existed after the kept ones, but are unreadable.
+    /// The number of later entries that are known to have existed, but are unreadable.
     pub unreadable: u64,
     /// Whether durable batches are missing at the end, so that more entries may have existed.
     pub is_end_missing: bool,
@@ -97,7 +97,7 @@ pub async fn preview(
 }
 
 impl Preview {
-    /// Collects the evidence of entries after `last_kept`. Batch `durable` is known to have existed.
+    /// Collects the evidence of entries after `last_kept`. Batch `durable` did exist.
     fn count_loss(&mut self, scans: &[Scan], last_kept: RaftIndex, durable: u64) {
         let mut batches: Vec<_> = scans.iter().flat_map(|scan| &scan.contents.batches).collect();
         batches.sort_by_key(|(_, batch)| (batch.header.sequence, batch.header.epoch));
