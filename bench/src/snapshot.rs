@@ -1,4 +1,4 @@
-//! `snapshot`: the cost of saving a snapshot, beside etcd, and the time to convert etcd's directory.
+//! `snapshot`: the cost of saving a snapshot, beside etcd, and of converting its data directory.
 //!
 //! The client discards what it receives. Writing it to the servers' disk would measure that disk.
 

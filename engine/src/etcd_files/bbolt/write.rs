@@ -299,7 +299,7 @@ fn put_header(out: &mut Vec<u8>, page: u64, flags: u16, count: usize, pages: usi
     out.put_u32_le(narrow(pages - 1));
 }
 
-/// Both meta pages describe the same tree. As in a new database, the page's id is its transaction's.
+/// Both meta pages describe the same tree. As in a new database, the transaction id is the page's.
 fn put_meta(out: &mut Vec<u8>, page: u64, layout: Layout) {
     put_header(out, page, META, 0, 1);
     let start = out.len();
