@@ -1,4 +1,4 @@
-//! One gRPC call on a connection of its own. Every message must fit one frame.
+//! One gRPC call on a connection of its own. The request must fit one frame.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -32,7 +32,9 @@ impl<S: Read + Write> Call<S> {
         let data = [&[0][..], &length(message), message].concat();
         let mut bytes = PREFACE.to_vec();
         for (kind, flags, stream, body) in [
-            (kind::SETTINGS, 0, 0, &[][..]),
+            // Both windows are opened, because a message of a snapshot exceeds the default.
+            (kind::SETTINGS, 0, 0, &[0, 4, 0x40, 0, 0, 0][..]),
+            (kind::WINDOW_UPDATE, 0, 0, &[0x40, 0, 0, 0]),
             (kind::HEADERS, flag::END_HEADERS, 1, &headers),
             (kind::DATA, flag::END_STREAM, 1, &data),
         ] {

@@ -1,7 +1,13 @@
-//! Exports states and looks at the records of the files.
+//! Exports states and looks at the records of the files, or imports them again.
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use ringbolt_io::MonoTime;
 
 use super::*;
+use crate::auth::AuthChange;
 use crate::etcd_files::bbolt::write::tests::{Buckets, check};
+use crate::etcd_files::import::import;
 use crate::state::StateConfig;
 use crate::types::MemberId;
 
@@ -127,4 +133,75 @@ fn members_and_versions_are_written_as_etcd_reads_them() {
     assert_eq!(text(&buckets, buckets::MEMBERS_REMOVED), "ff=removed");
     assert!(text(&buckets, buckets::META).contains("storageVersion=3.7.0"));
     assert!(!meta(&state, "3.5.0").contains_key(buckets::STORAGE_VERSION));
+}
+
+/// Changes one part of the state, chosen by `kind`. An impossible change is skipped.
+fn change(state: &mut State, (kind, which, size): (u8, u8, usize)) {
+    let (name, number) = (format!("n{}", which % 16), i64::from(which));
+    let revision = state.mvcc.revision().0;
+    let (user, role) = (name.clone(), name.clone());
+    let mut auth = |change| state.auth.apply(&change).unwrap_or_default();
+    match kind {
+        0 => auth(AuthChange::UserAdd { user, password_hash: (size > 9).then(|| "hash".into()) }),
+        1 => auth(AuthChange::RoleAdd { role }),
+        2 => auth(AuthChange::UserGrantRole { user, role }),
+        3 => {
+            let (key, range_end) = (vec![which].into(), vec![0xff; size % 2 * 2].into());
+            let permission = authpb::Permission { perm_type: i32::from(which % 3), key, range_end };
+            auth(AuthChange::RoleGrantPermission { role, permission });
+        }
+        4 => state.leases.grant(LeaseId(2 * number - 255), 1 + number).unwrap_or_default(),
+        5 => state.alarms.raise(MemberId(which.into()), i32::from(which % 3)),
+        6 => state.mvcc.compact(Revision(revision - number % 8)).unwrap_or_default(),
+        7 => state.mvcc.fence(Revision(revision + 9), Revision(revision + number % 10)),
+        8..12 => delete(state, &name),
+        _ => {
+            let lease = state.leases.iter().nth(usize::from(which % 4)).map_or(0, |(id, _)| id.0);
+            put(state, &name, &vec![which; size], lease);
+        }
+    }
+}
+
+/// The keys with their history and revisions, in the form of a checkpoint.
+fn stream_of(mvcc: &Mvcc) -> Option<Vec<u8>> {
+    mvcc.export(&mut ExportCursor::new(mvcc), usize::MAX)
+}
+
+fn value_bytes() -> impl Strategy<Value = usize> {
+    prop_oneof![4 => 0..20usize, 1 => 0..90_000usize]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    /// The importer gets the state of the export's start, although changes go on, and although an
+    /// earlier compaction removes and moves records between the steps.
+    #[test]
+    fn an_export_is_imported_unchanged(
+        before in vec((0..32u8, any::<u8>(), value_bytes()), 0..200),
+        during in vec((0..32u8, any::<u8>(), 0..20usize), 0..50),
+        count in 1000..100_000usize,
+    ) {
+        let mut state = State::new(StateConfig::default());
+        state.members.insert(Member { is_learner: true, ..Member::new(MemberId(7), vec![]) });
+        state.members.insert(Member::new(MemberId(u64::MAX), vec!["http://a:1".into()]));
+        state.members.mark_removed(MemberId(3));
+        before.into_iter().for_each(|one| change(&mut state, one));
+        let stream = stream_of(&state.mvcc);
+        let leases: BTreeMap<_, _> = state.leases.iter().map(|(id, it)| (id, it.ttl_s())).collect();
+        let others = (state.auth.clone(), state.alarms.clone(), state.members.clone());
+        let _pin = state.pin(state.mvcc.compacted(), MonoTime(1));
+        let mut during = during.into_iter();
+        let file = export(&mut state, count, |state| {
+            during.next().into_iter().for_each(|one| change(state, one));
+            state.compact_slice(7, MonoTime(0));
+        });
+        check(&file);
+        let imported = import(&&file[..], &mut |_| ()).expect("it is imported");
+        let copy = imported.state;
+        prop_assert!(stream_of(&copy.mvcc) == stream);
+        prop_assert_eq!(copy.leases.into_iter().collect::<BTreeMap<_, _>>(), leases);
+        prop_assert_eq!((copy.auth, copy.alarms, copy.members), others);
+        prop_assert_eq!(imported.warnings, [""; 0]);
+    }
 }
