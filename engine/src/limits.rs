@@ -268,6 +268,21 @@ pub const REVISIONS_UNKNOWN_MAX: i64 = 1 << 32;
 pub const WAL_CATCH_UP_ENTRIES: u64 = 5_000;
 /// Maximum bytes of segments kept below a checkpoint for slow followers.
 pub const WAL_CATCH_UP_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// Segments below a checkpoint are kept for backups up to this size, or the state's size if that
+/// is larger.
+pub const WAL_BACKUP_BYTES_MIN: u64 = 256 * 1024 * 1024;
+/// The maximum number of those segments. They must not make a checkpoint due by themselves.
+pub const WAL_BACKUP_SEGMENTS_MAX: usize = WAL_SEGMENTS_DUE / 3;
+/// How long the log is retained for a backup after its last call.
+pub const BACKUP_RETENTION_TIME: Duration = Duration::from_secs(300);
+/// Maximum backups for which the log is retained at once.
+pub const BACKUP_READERS_MAX: usize = 64;
+/// Bytes of entries between two positions at which a backup can end a log segment.
+pub const BACKUP_POSITION_INTERVAL_BYTES: u64 = 4 * 1024 * 1024;
+/// Positions that a member remembers: those above, and one for each poll of a backup.
+pub const BACKUP_POSITIONS_KEPT: usize = 4096;
+/// WAL reads whose entries make one message to a backup.
+pub const BACKUP_READS_PER_STEP: usize = 4;
 
 const _: () = assert!(WAL_SEGMENT_BYTES_FIRST <= WAL_SEGMENT_BYTES_MAX);
 const _: () = assert!(WAL_BATCH_BYTES_MAX as u64 + 2 * 4096 <= WAL_SEGMENT_BYTES_FIRST);

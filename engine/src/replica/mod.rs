@@ -41,6 +41,7 @@ mod config;
 mod export;
 mod lessor;
 mod lifecycle;
+mod log_export;
 mod member_file;
 mod offline;
 mod open;
@@ -79,6 +80,7 @@ pub use config::{
     Bootstrap, ClusterConfig, InitialMember, Mode, OpenError, ReplicaConfig, WalDirectory,
 };
 pub use export::{Export, ExportError};
+pub use log_export::{LogCursor, LogError};
 pub use member_file::MEMBER_FILE;
 pub use offline::{NewStore, OfflineStore, StorePaths};
 pub use proposals::ProposalResult;
@@ -92,6 +94,7 @@ use cluster::Cluster;
 use compactor::Compactor;
 use lessor::Lessor;
 use lifecycle::Lifecycle;
+use log_export::LogReaders;
 use proposals::{Proposals, Source, Waiting};
 use read_index::PendingReads;
 use turn::{Core, View};
@@ -124,6 +127,7 @@ pub struct Replica {
     /// The number of exports to clients that are in progress.
     exports: Cell<usize>,
     cluster: Cluster,
+    log_readers: LogReaders,
 
     signals: Signals,
     hooks: RefCell<Hooks>,

@@ -19,6 +19,7 @@ use super::compactor::Compactor;
 use super::config::{OpenError, ReplicaConfig};
 use super::lessor::Lessor;
 use super::lifecycle::Lifecycle;
+use super::log_export::LogReaders;
 use super::member_file::Phase;
 use super::proposals::Source;
 use super::recover::{Restored, restore};
@@ -115,6 +116,8 @@ impl Replica {
             wal.reserve_revisions(ceiling_for(reached)).await.map_err(failed)?;
             replica.lifecycle.end_recovery();
         }
+        // The backup of a keyspace that was idle before the restart continues from here.
+        replica.take_position();
         replica.spawn_tasks();
         replica.connect();
         // History that was compacted since the checkpoint still has to be removed.
@@ -165,6 +168,7 @@ impl Replica {
             compactor: Compactor::default(),
             exports: Cell::new(0),
             cluster: Cluster::new(network, file.clone(), is_saved.then_some(file)),
+            log_readers: LogReaders::default(),
             signals,
             hooks: RefCell::default(),
             tasks: RefCell::default(),

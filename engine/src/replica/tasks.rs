@@ -73,6 +73,7 @@ impl Replica {
                 self.admission.set_alarm_pending(false);
             }
             self.expire_requests();
+            self.update_log_retention();
         }
     }
 

@@ -282,6 +282,7 @@ impl Replica {
         let bytes: u64 = effects.append.iter().map(|entry| entry.data.len() as u64).sum();
         // Even the smallest write occupies a whole block.
         self.checkpointer.on_append(self.store(wal), bytes.max(BLOCK_BYTES as u64));
+        self.note_append(bytes);
     }
 
     /// The number of the last Raft step that has become durable since the previous call, if any.

@@ -6,7 +6,8 @@
 //! ordinary writes are refused first, so that the operations that free space can still be logged.
 
 use crate::limits::{
-    WAL_LIST_RESERVE, WAL_LIST_SPARE, WAL_SEGMENTS_DUE, WAL_SEGMENTS_MAX, WAL_SEGMENTS_SPARE,
+    WAL_BACKUP_BYTES_MIN, WAL_BACKUP_SEGMENTS_MAX, WAL_LIST_RESERVE, WAL_LIST_SPARE,
+    WAL_SEGMENTS_DUE, WAL_SEGMENTS_MAX, WAL_SEGMENTS_SPARE,
 };
 use crate::space::headroom;
 use crate::wal::format::{BLOCK_BYTES, HEADER_BYTES, batch_size};
@@ -116,7 +117,7 @@ impl WalState {
     }
 
     /// The number of oldest segments that can be released. Segments are retained for slow followers
-    /// only while space is not short.
+    /// and for backups only while space is not short.
     pub fn releasable_count(&self) -> usize {
         let below = self.released.min(self.checkpoint_durable + 1);
         let is_obsolete =
@@ -132,10 +133,23 @@ impl WalState {
             if wanted && retained_bytes <= self.config.catch_up_bytes_max {
                 break;
             }
+            if self.is_retained_for_backup(segment, candidates - count, retained_bytes) {
+                break;
+            }
             retained_bytes -= segment.size;
             count += 1;
         }
         count
+    }
+
+    /// Whether a backup keeps `segment`, the oldest of `count` obsolete ones with `bytes` in all.
+    /// Beyond the size of the state, a full backup is cheaper than the log.
+    fn is_retained_for_backup(&self, segment: &Segment, count: usize, bytes: u64) -> bool {
+        self.backup_from.is_some_and(|from| segment.max_index >= from.0)
+            && count <= WAL_BACKUP_SEGMENTS_MAX
+            && bytes <= WAL_BACKUP_BYTES_MIN.max(self.reservation.checkpoint_bytes())
+            && !self.is_short_of_space()
+            && !self.reservation.is_short()
     }
 
     /// Size of the headroom file; 0 if the checkpoint reserve serves that purpose.

@@ -1,4 +1,4 @@
-//! Reads old entries back from the segments, for followers that are behind.
+//! Reads old entries back from the segments, for followers that are behind and for backups.
 //!
 //! The segments also hold entries that were later replaced, and may be recycled during a read. The
 //! reader checks each batch's salt and checksums, and the caller checks each entry's term.

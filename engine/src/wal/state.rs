@@ -127,6 +127,8 @@ pub(super) struct WalState {
     pub released: u64,
     /// Followers may still need entries below the checkpoint.
     pub has_followers: bool,
+    /// The lowest index that a backup still needs.
+    pub backup_from: Option<RaftIndex>,
     // Manifest fields and shutdown.
     pub revision_ceiling: RevisionCeiling,
     pub shortened: bool,
@@ -176,6 +178,7 @@ impl WalState {
             checkpoint_durable: 0,
             released: 0,
             has_followers: true,
+            backup_from: None,
             revision_ceiling: RevisionCeiling::new(manifest.revision_ceiling),
             shortened: manifest.shortened,
             failure: None,

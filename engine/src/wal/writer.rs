@@ -247,7 +247,7 @@ impl Wal {
     }
 
     /// Declares the entries below `index` obsolete. Segments with only such entries are recycled,
-    /// unless slow followers may need them or no durable checkpoint covers them.
+    /// unless slow followers or a backup may need them, or no durable checkpoint covers them.
     pub fn release_before(&self, index: RaftIndex) {
         let mut state = self.shared.state.borrow_mut();
         state.released = state.released.max(index.0);
@@ -266,6 +266,13 @@ impl Wal {
     /// Sets whether entries below a checkpoint are retained for followers. A sole voter has none.
     pub fn set_has_followers(&self, has_followers: bool) {
         self.shared.state.borrow_mut().has_followers = has_followers;
+    }
+
+    /// Retains the entries from `index` on below a checkpoint too, within the limits for backups.
+    pub fn retain_for_backup(&self, index: Option<RaftIndex>) {
+        if std::mem::replace(&mut self.shared.state.borrow_mut().backup_from, index) != index {
+            self.shared.wakeups.maintenance.notify();
+        }
     }
 
     /// The highest revision that may be issued without another `reserve_revisions`.

@@ -35,18 +35,22 @@ impl Hashes {
         self.last = index;
     }
 
+    /// The hash after the entry at `index`, if that is recent.
+    pub(in crate::replica) fn at(&self, index: u64) -> Option<u64> {
+        let age = usize::try_from(self.last.checked_sub(index)?).ok()?;
+        self.recent.iter().rev().nth(age).copied()
+    }
+
     pub(super) fn clear(&mut self) {
         *self = Hashes::default();
     }
 
     pub(super) fn receive(&mut self, peer: MemberId, reported: (u64, u64)) {
         for (index, hash) in self.ahead.remove(&peer).into_iter().chain([reported]) {
-            let Some(age) = self.last.checked_sub(index) else {
+            if index > self.last {
                 self.ahead.entry(peer).or_insert((index, hash));
-                continue;
-            };
-            if let Some(own) = self.recent.iter().rev().nth(age.try_into().unwrap_or(usize::MAX)) {
-                self.agrees.insert(peer, *own == hash);
+            } else if let Some(own) = self.at(index) {
+                self.agrees.insert(peer, own == hash);
             }
         }
     }

@@ -11,6 +11,7 @@ use ringbolt_io::{Address, Io};
 
 use super::harness::{compact, config, grant, put, put_revision, put_with_lease, value};
 use super::offline::{converted, paths};
+use super::log_export::export;
 use crate::error::Reason;
 use crate::mvcc::KeyRange;
 use crate::peer::frame::Frame;
@@ -353,4 +354,29 @@ fn converted_members_agree() {
         assert_eq!(replica.state().export_metadata(), expected);
         assert_eq!(*replica.members(), replica.state().members);
     }
+}
+
+/// B1: a deposed leader's WAL still holds the entries that its successor has replaced.
+#[test]
+fn the_log_for_a_backup_skips_replaced_entries() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    let [deposed, follower, _] = cluster.roles();
+    let before = cluster.replica(deposed).take_position();
+    cluster.isolate(deposed, true);
+    let lost = ["a", "b", "c"].map(|key| cluster.replica(deposed).submit(put(key, "lost"), None));
+    assert!(lost.iter().all(Result::is_ok));
+    cluster.world.run_for(10 * SECOND);
+    let stale = cluster.replica(deposed).status();
+    assert_eq!(stale.last, stale.applied + 3);
+    for key in ["a", "b", "c"] {
+        cluster.propose(follower, put(key, "kept")).expect("written");
+    }
+    cluster.isolate(deposed, false);
+    cluster.world.run_for(10 * SECOND);
+    let [own, others] = [deposed, follower].map(|member| {
+        let exported = cluster.run(member, |replica| async move { export(&replica, before).await });
+        exported.expect("the WAL has every entry").0
+    });
+    assert!(own.last().is_some_and(|last| last.index > stale.last));
+    assert_eq!(own, others);
 }

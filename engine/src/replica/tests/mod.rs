@@ -6,6 +6,7 @@ mod durable;
 mod export;
 mod forged;
 mod harness;
+mod log_export;
 mod memory;
 mod offline;
 mod restarts;

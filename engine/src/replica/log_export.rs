@@ -1,0 +1,247 @@
+//! Reads the applied log back from the WAL for backups, and retains it between their polls.
+//!
+//! A backup names the last entry that it has by a [`Position`]. After a restore, a forced new
+//! cluster or a loss of writes, the same index can hold another entry: the history has *forked*.
+//!
+//! Invariants:
+//! - B1 Only applied entries are exported, in index order and without a gap.
+//! - B2 Entries are exported only after a position that is proven to be in this member's history:
+//!   by cluster id and term, and by the rolling hash or else by the entry's envelope.
+//! - B3 A reader retains the log for a bounded time. The WAL bounds the size, and releases
+//!   retained segments before it would refuse a write.
+//! - B4 No segment is kept open while a client is awaited, because the WAL could not reuse it.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+
+use ringbolt_io::MonoTime;
+use ringbolt_proto::ringboltpb::{Entry, Position};
+
+use super::Replica;
+use crate::limits::{
+    BACKUP_POSITION_INTERVAL_BYTES, BACKUP_POSITIONS_KEPT, BACKUP_READERS_MAX,
+    BACKUP_READS_PER_STEP, BACKUP_RETENTION_TIME,
+};
+use crate::state::Envelope;
+use crate::types::RaftIndex;
+use crate::wal;
+
+/// What a replica remembers for the readers of its log.
+#[derive(Default)]
+pub(super) struct LogReaders {
+    /// Recent positions, by ascending index. A backup can end a segment only where it gets one.
+    positions: RefCell<VecDeque<Position>>,
+    /// Bytes appended since `note_append` last took a position.
+    appended_bytes: Cell<u64>,
+    /// For each reader, the first index to retain and until when.
+    retained: RefCell<BTreeMap<u64, (RaftIndex, MonoTime)>>,
+}
+
+/// The progress of one export of the log.
+#[derive(Debug)]
+pub struct LogCursor {
+    next: u64,
+    end: Position,
+}
+
+/// Why the log after a position cannot be exported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogError {
+    /// The entries were released, or never stored.
+    Gone,
+    /// The position may be in this member's history, but that cannot be proven.
+    Unproven,
+    /// The position is not in this member's history, or lies beyond its applied index.
+    Forked,
+    /// The WAL is closed or stalled.
+    Unavailable,
+}
+
+impl LogReaders {
+    /// The first remembered position at or after `index`.
+    fn position_from(&self, index: u64) -> Option<Position> {
+        let positions = self.positions.borrow();
+        positions.get(positions.partition_point(|position| position.index < index)).copied()
+    }
+}
+
+impl Replica {
+    /// The position of the current state. It is remembered, so that it can be recognized later.
+    pub fn take_position(&self) -> Position {
+        let state = self.state.borrow();
+        let position = Position {
+            cluster_id: self.identity.cluster_id.0,
+            index: state.applied().0,
+            term: state.applied_term().0,
+            revision: state.mvcc.revision().0,
+            compacted: state.mvcc.compacted().0,
+            rolling_hash: state.rolling_hash().value(),
+            time_ns: self.io.wall().0,
+            entry_digest: 0,
+        };
+        let mut positions = self.log_readers.positions.borrow_mut();
+        if positions.back().is_none_or(|last| last.index < position.index) {
+            if positions.len() == BACKUP_POSITIONS_KEPT {
+                positions.pop_front();
+            }
+            positions.push_back(position);
+        }
+        position
+    }
+
+    /// Adds the digest of its entry to a position of this member; 0 if the WAL lacks the entry.
+    pub async fn with_digest(&self, position: Position) -> Position {
+        Position { entry_digest: self.digest_at(position.index).await.unwrap_or(0), ..position }
+    }
+
+    /// Keeps the log from `index` on for `reader`, instead of what it asked for before (B3). With
+    /// too many readers, the one that has been silent the longest loses its share.
+    pub fn retain_log(&self, reader: u64, index: RaftIndex) {
+        let mut retained = self.log_readers.retained.borrow_mut();
+        retained.insert(reader, (index, self.io.now() + BACKUP_RETENTION_TIME));
+        if retained.len() > BACKUP_READERS_MAX {
+            let silent = retained.iter().min_by_key(|(_, (_, until))| *until).map(|(id, _)| *id);
+            retained.retain(|id, _| Some(*id) != silent);
+        }
+        drop(retained);
+        self.update_log_retention();
+    }
+
+    /// Starts an export of the entries after `after`, up to `until` or else the applied index.
+    /// Only after a `read_barrier` does `Forked` rule out that this member is merely behind.
+    ///
+    /// # Errors
+    /// Why one of the two positions is not known to be in this member's history (B2).
+    pub async fn export_log(
+        &self,
+        after: Position,
+        until: Option<Position>,
+    ) -> Result<LogCursor, LogError> {
+        let current = self.take_position();
+        for position in [Some(after), until].iter().flatten() {
+            self.prove(position, &current).await?;
+        }
+        let end = until.unwrap_or(current);
+        if end.index < after.index {
+            return Err(LogError::Forked);
+        }
+        Ok(LogCursor { next: after.index + 1, end })
+    }
+
+    /// The next entries of an export (B1), and the position after them if it is known; `None` at
+    /// the end. The last entries always have a position.
+    ///
+    /// # Errors
+    /// `Gone`, `Unavailable`.
+    pub async fn next_log_entries(
+        &self,
+        cursor: &mut LogCursor,
+    ) -> Result<Option<(Vec<Entry>, Option<Position>)>, LogError> {
+        if cursor.next > cursor.end.index {
+            return Ok(None);
+        }
+        let known = self.log_readers.position_from(cursor.next);
+        let stop = known.filter(|known| known.index < cursor.end.index).unwrap_or(cursor.end);
+        let entries = self.read_applied(cursor.next, stop.index).await?;
+        cursor.next += entries.len() as u64;
+        let last = entries.last().filter(|last| last.index.0 == stop.index);
+        let position = last.map(|last| Position { entry_digest: digest(&last.data), ..stop });
+        let entries = entries.into_iter().map(|entry| Entry {
+            index: entry.index.0,
+            term: entry.term.0,
+            data: entry.data,
+        });
+        Ok(Some((entries.collect(), position)))
+    }
+
+    /// Takes a position now and then, so that a backup that is far behind can catch up in pieces.
+    #[inline]
+    pub(super) fn note_append(&self, bytes: u64) {
+        let appended = &self.log_readers.appended_bytes;
+        appended.set(appended.get() + bytes);
+        if appended.get() >= BACKUP_POSITION_INTERVAL_BYTES {
+            appended.set(0);
+            self.take_position();
+        }
+    }
+
+    /// Forgets the readers that are silent or have fallen off the log, and tells the WAL what the
+    /// others need.
+    pub(super) fn update_log_retention(&self) {
+        let mut retained = self.log_readers.retained.borrow_mut();
+        let Some(wal) = self.wal().filter(|_| !retained.is_empty()) else { return };
+        let (now, oldest) = (self.io.now(), wal.gauges().oldest_index);
+        retained.retain(|_, (index, until)| now < *until && index.0.saturating_add(1) >= oldest.0);
+        wal.retain_for_backup(retained.values().map(|(index, _)| *index).min());
+    }
+
+    /// B2: checks that `position` is in this member's history.
+    async fn prove(&self, position: &Position, current: &Position) -> Result<(), LogError> {
+        if position.cluster_id != current.cluster_id || position.index > current.index {
+            return Err(LogError::Forked);
+        }
+        let term = self.core.borrow().node.term_at(position.index).ok_or(LogError::Gone)?;
+        let known = self.log_readers.position_from(position.index);
+        let hash = known.filter(|known| known.index == position.index).map(|it| it.rolling_hash);
+        let is_same = match hash.or_else(|| self.core.borrow().hashes.at(position.index)) {
+            _ if term != position.term => false,
+            Some(hash) => hash == position.rolling_hash,
+            None if position.entry_digest == 0 => return Err(LogError::Unproven),
+            None => self.digest_at(position.index).await? == position.entry_digest,
+        };
+        if is_same { Ok(()) } else { Err(LogError::Forked) }
+    }
+
+    async fn digest_at(&self, index: u64) -> Result<u64, LogError> {
+        Ok(digest(&self.read_applied(index, index).await?[0].data))
+    }
+
+    /// Reads at least the entry `first` and at most up to `last`, which is applied. Each call opens
+    /// its own reader (B4), which starts less than one read before `first`.
+    async fn read_applied(&self, first: u64, last: u64) -> Result<Vec<wal::Entry>, LogError> {
+        self.wait_until_written(last).await?;
+        let wal = self.wal().ok_or(LogError::Unavailable)?;
+        let mut reader = wal.reader(RaftIndex(first)).ok_or(LogError::Gone)?;
+        let (mut entries, mut next, mut reads) = (Vec::new(), first, 0);
+        'reading: while entries.is_empty() || reads < BACKUP_READS_PER_STEP {
+            let Some(stored) = reader.next().await else { break };
+            for entry in stored {
+                // Skip the entries that a later leader has replaced.
+                let current_term = || self.core.borrow().node.term_at(entry.index.0);
+                if entry.index.0 < next || current_term() != Some(entry.term.0) {
+                    continue;
+                }
+                if entry.index.0 > next {
+                    break 'reading;
+                }
+                entries.push(entry);
+                next += 1;
+                if next > last {
+                    break 'reading;
+                }
+            }
+            reads += 1;
+            self.io.yield_background().await;
+        }
+        if entries.is_empty() { Err(LogError::Gone) } else { Ok(entries) }
+    }
+
+    /// A quorum can commit an entry before this member's own write of it has completed.
+    async fn wait_until_written(&self, index: u64) -> Result<(), LogError> {
+        let until = self.io.now() + self.config.request_timeout();
+        while self.core.borrow().node.status().persisted < index {
+            if self.io.now() >= until {
+                return Err(LogError::Unavailable);
+            }
+            self.io.sleep(self.config.heartbeat_interval).await;
+        }
+        Ok(())
+    }
+}
+
+/// Identifies an entry by its envelope, whose `run` is random. Entries without one, such as the
+/// first of each term, can be equal in two histories, and get 0.
+fn digest(data: &[u8]) -> u64 {
+    let envelope = Envelope::of(data).filter(|envelope| envelope.run != 0);
+    envelope.map_or(0, |it| it.run ^ it.request.rotate_left(32) ^ it.time_ns)
+}
