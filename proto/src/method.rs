@@ -1,5 +1,6 @@
-//! The method table: every RPC of the etcd API, with its path, its streaming mode and the access
-//! that it requires under authentication. The server takes all method paths from this table.
+//! The method table: every RPC of the etcd API and of the Backup service, with its path, its
+//! streaming mode and the access that it requires under authentication. The server takes all method
+//! paths from this table.
 
 /// The streaming mode of a gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,6 +151,10 @@ pub enum Name {
     HealthWatch,
     /// `/grpc.health.v1.Health/List`
     HealthList,
+    /// `/ringboltpb.Backup/Full`
+    BackupFull,
+    /// `/ringboltpb.Backup/Log`
+    BackupLog,
 }
 
 /// All methods, grouped by service and indexed by [`Name`].
@@ -569,6 +574,22 @@ pub const METHODS: &[Method] = &[
         method: "List",
         mode: Mode::Unary,
         access: Access::Open,
+    },
+    Method {
+        name: Name::BackupFull,
+        path: "/ringboltpb.Backup/Full",
+        service: "ringboltpb.Backup",
+        method: "Full",
+        mode: Mode::ServerStream,
+        access: Access::Admin,
+    },
+    Method {
+        name: Name::BackupLog,
+        path: "/ringboltpb.Backup/Log",
+        service: "ringboltpb.Backup",
+        method: "Log",
+        mode: Mode::ServerStream,
+        access: Access::Admin,
     },
 ];
 

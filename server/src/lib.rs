@@ -46,3 +46,5 @@ pub mod tls;
 mod unix_access;
 pub mod version;
 pub mod web;
+
+pub use handshake::server_name;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use ringbolt_engine::limits::RANGE_CHUNK_SLACK_BYTES;
+use ringbolt_engine::limits::{BACKUP_READS_PER_STEP, RANGE_CHUNK_SLACK_BYTES, WAL_READ_BYTES};
 
 /// Largest frame payload we accept, as advertised in SETTINGS. Source: RFC 9113 6.5.2, and etcd.
 pub const FRAME_BYTES_MAX: usize = 16_384;
@@ -212,6 +212,12 @@ pub const SNAPSHOT_BUFFERS_BYTES: usize =
     3 * ringbolt_engine::limits::BBOLT_LEAF_BYTES + SNAPSHOT_MESSAGE_BYTES;
 /// Most history hashes computed at once per keyspace. Each scans the whole history.
 pub const CONCURRENT_HASHES_MAX: usize = 8;
+/// How long a call of the Backup service waits for a quorum. It is below the tool's timeout.
+pub const BACKUP_BARRIER_TIME_MAX: Duration = Duration::from_secs(2);
+/// Bytes of keys in one message of a full backup.
+pub const BACKUP_CHUNK_BYTES: usize = 64 * 1024;
+/// The memory that reading and encoding one message of the log takes.
+pub const BACKUP_LOG_BUFFERS_BYTES: usize = (2 * BACKUP_READS_PER_STEP + 1) * WAL_READ_BYTES;
 /// A response with more leases, or more keys of one lease, than this yields to other tasks before
 /// it is built.
 pub const LEASE_ENTRIES_INLINE_MAX: usize = 1000;

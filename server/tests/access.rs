@@ -59,6 +59,7 @@ fn case(method: Name) -> (Rank, Value) {
         N::MoveLeader => json!({"targetID": 7}),
         N::Downgrade => json!({"action": "VALIDATE", "version": "3.6"}),
         N::LeaseLeases | N::Defragment | N::Hash | N::HashKV | N::Snapshot => json!({}),
+        N::BackupFull | N::BackupLog => json!({}),
         N::AuthEnable | N::AuthDisable | N::UserList | N::RoleList => json!({}),
         N::UserAdd => json!({"name": "new", "password": "new"}),
         N::UserGet | N::UserDelete => json!({"name": "other"}),

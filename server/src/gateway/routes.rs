@@ -123,7 +123,14 @@ mod tests {
             .map(|method| method.name)
             .filter(|name| ROUTES.iter().all(|route| route.name != *name))
             .collect();
-        let grpc_only = [Name::RangeStream, Name::HealthCheck, Name::HealthWatch, Name::HealthList];
+        let grpc_only = [
+            Name::RangeStream,
+            Name::HealthCheck,
+            Name::HealthWatch,
+            Name::HealthList,
+            Name::BackupFull,
+            Name::BackupLog,
+        ];
         assert_eq!(without_route, grpc_only);
         for route in ROUTES {
             assert_eq!(ROUTES.iter().filter(|other| other.path == route.path).count(), 1);

@@ -6,6 +6,7 @@
 
 mod access;
 mod auth;
+mod backup;
 mod cluster;
 mod downgrade;
 mod election;
@@ -319,6 +320,8 @@ fn route(home: &Rc<Keyspace>, call: Call) {
         Name::HealthWatch => run(home, "health-watch", health::watch(keyspace, call)),
         Name::HealthList => run(home, "health-list", health::list(call)),
         Name::Snapshot => run(home, "snapshot", snapshot::snapshot(keyspace, call)),
+        Name::BackupFull => run(home, "backup-full", backup::full(keyspace, call)),
+        Name::BackupLog => run(home, "backup-log", backup::log(keyspace, call)),
     }
 }
 

@@ -19,7 +19,10 @@ use crate::rpc::{AbortHandle, Call};
 #[cold]
 pub(super) fn rejection(replica: &Replica, call: &Call) -> Option<Status> {
     // `kv::range` rejects a linearizable Range when it has decoded the request.
-    let suits_learner = matches!(call.method.name, Name::Range | Name::Status | Name::Snapshot);
+    let suits_learner = matches!(
+        call.method.name,
+        Name::Range | Name::Status | Name::Snapshot | Name::BackupFull | Name::BackupLog
+    );
     if replica.is_learner() && !suits_learner {
         return Some(not_for_learner());
     }
