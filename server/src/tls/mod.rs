@@ -20,12 +20,15 @@ mod self_signed;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod tool;
 mod verifier;
 
 pub use address::{AddressCheck, DnsCheck};
 pub use error::error_text;
+pub use files::Source;
 pub use info::CertificateInfo;
 pub use settings::{SELF_SIGNED_FOLDER, Side};
+pub use tool::{ServerCheck, tool_config};
 
 use std::net::IpAddr;
 use std::sync::Arc;
