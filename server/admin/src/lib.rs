@@ -4,6 +4,7 @@
 
 pub mod backup;
 pub mod cli;
+mod client;
 
 /// Creates the runtime for a command's network and object store I/O.
 ///

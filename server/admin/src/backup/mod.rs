@@ -8,6 +8,7 @@ mod list;
 mod prune;
 mod replay;
 mod restore;
+mod run;
 mod search;
 mod source;
 #[cfg(test)]
@@ -17,6 +18,8 @@ mod verify;
 /// The commands below `backup`.
 #[derive(clap::Subcommand)]
 pub enum Command {
+    /// Take full backups of a cluster, and ship its log between them
+    Run(Box<run::Options>),
     /// Show the full backups, and the revisions and times that can be restored
     List(list::Options),
     /// Restore the newest state in memory, and check its checksums and hashes
@@ -33,6 +36,7 @@ pub enum Command {
 /// The message for the user.
 pub fn run(command: Command) -> Result<(), String> {
     match command {
+        Command::Run(options) => run::run(*options),
         Command::List(options) => list::run(&options),
         Command::Verify(options) => verify::run(&options),
         Command::Restore(options) => restore::run(&options),

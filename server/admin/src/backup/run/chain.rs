@@ -1,0 +1,148 @@
+//! What the store holds of one cluster's history, and its extension by log segments.
+//!
+//! Invariants:
+//! - C1 `head` advances only when a segment is durable in the store, or to the position of a full
+//!   backup that is being taken.
+//! - C2 The log reaches the position of a full backup before that is stored, so both are of one
+//!   history. If it cannot, a new chain starts there.
+
+use std::sync::Arc;
+
+use ringbolt_proto::ringboltpb::{LogRequest, Position, Source};
+use ringbolt_server::config::notice::{Level, Notice};
+use ringbolt_server::log;
+
+use super::limits::SEGMENT_BYTES_MAX;
+use super::metrics::{Metrics, Progress};
+use crate::backup::archive::{Archive, Recipients, Retention, SEGMENT_BYTES, SegmentWriter};
+use crate::client::{CallError, Member};
+
+/// Where and how backups are stored.
+#[derive(Clone)]
+pub(super) struct Target {
+    pub archive: Archive,
+    pub recipients: Recipients,
+    pub retention: Retention,
+    pub metrics: Arc<Metrics>,
+}
+
+/// The newest full backup of a cluster and the log after it.
+#[derive(Default)]
+pub(super) struct Chain {
+    pub cluster_id: u64,
+    /// The end of the log; `None` if it can continue only after a new full backup.
+    pub head: Option<Position>,
+    /// False while the full backup that the log starts from is incomplete.
+    pub is_restorable: bool,
+    pub newest_full: Option<Position>,
+    /// The size of the log since the newest full backup began.
+    pub log_bytes: u64,
+}
+
+/// The outcome of one call for the log.
+pub(super) struct Shipped {
+    pub source: Source,
+    /// The segment was full before the member's log ended.
+    pub has_more: bool,
+}
+
+/// Which side has failed.
+pub(super) enum ShipError {
+    Member(CallError),
+    Store(String),
+}
+
+impl From<CallError> for ShipError {
+    fn from(error: CallError) -> ShipError {
+        ShipError::Member(error)
+    }
+}
+
+impl Chain {
+    /// Reads the chain of a cluster from the store's catalog.
+    pub async fn load(target: &Target, cluster_id: u64) -> Result<Chain, String> {
+        let catalog = target.archive.catalog().await?;
+        let (head, full) = (catalog.resume_point(cluster_id), catalog.newest_full(cluster_id));
+        if full.is_none() && catalog.clusters().iter().any(|other| *other != cluster_id) {
+            let text = "this location holds the backups of another cluster too; a restore needs \
+                        --cluster-id";
+            log::warn(text, vec![("cluster-id", format!("{cluster_id:x}").into())]);
+        }
+        let mut values = target.metrics.values();
+        values.full = full.map(|full| Progress::at(&full.end)).unwrap_or_default();
+        values.full_bytes = full.map_or(0, |full| full.bytes);
+        values.log = head.as_ref().map(Progress::at).unwrap_or_default();
+        Ok(Chain {
+            cluster_id,
+            head,
+            is_restorable: head.is_some(),
+            newest_full: full.map(|full| full.end),
+            // Only the compressed size is known, so after a restart the next full backup is later.
+            log_bytes: full.map_or(0, |full| catalog.log_bytes_after(full)),
+        })
+    }
+
+    /// Stores at most one segment with the entries after `head`, up to `until` or else to the end
+    /// of the member's log. It stores nothing if there are none.
+    pub async fn ship(
+        &mut self,
+        target: &Target,
+        member: &Member,
+        reader: u64,
+        until: Option<Position>,
+    ) -> Result<Shipped, ShipError> {
+        let head = self.head.expect("only a chain with a head is continued");
+        let request = LogRequest { after: Some(head), until, reader, retain_only: false };
+        let (first, mut responses) = member.log(request).await?;
+        let mut shipped = Shipped { source: first.source.unwrap_or_default(), has_more: false };
+        let Some(mut response) = responses.next().await? else { return Ok(shipped) };
+        let unusable = |cause: String| CallError::Gone(format!("{member}: {cause}"));
+        let mut writer = SegmentWriter::new(&head, &target.recipients).map_err(ShipError::Store)?;
+        loop {
+            writer.append(&response.entries, response.position.as_ref()).map_err(unusable)?;
+            if response.position.is_some() && writer.bytes() >= SEGMENT_BYTES {
+                shipped.has_more = true;
+                break;
+            }
+            if writer.bytes() > SEGMENT_BYTES_MAX {
+                return Err(unusable("the backup is too far behind".into()).into());
+            }
+            let Some(next) = responses.next().await? else { break };
+            response = next;
+        }
+        drop(responses);
+        let bytes = writer.bytes() as u64;
+        let segment = writer.seal().map_err(unusable)?;
+        let stored = target.archive.put_segment(&segment).await.map_err(ShipError::Store)?;
+        (self.head, self.log_bytes) = (Some(segment.end()), self.log_bytes + bytes);
+        target.metrics.values().segments.add(stored.bytes);
+        let fields = vec![
+            ("revision", segment.end().revision.into()),
+            ("bytes", stored.bytes.into()),
+            ("member", member.to_string().into()),
+        ];
+        log::write(&Notice::new(Level::Debug, "stored a log segment", fields));
+        Ok(shipped)
+    }
+
+    /// Ends the chain after `Gone` or `Forked`, so that a full backup is taken next.
+    pub fn end(&mut self, target: &Target, cause: &CallError) {
+        let revision = self.head.take().map_or(0, |head| head.revision);
+        self.is_restorable = false;
+        let fields = vec![("last-revision", revision.into()), ("cause", cause.to_string().into())];
+        let mut values = target.metrics.values();
+        if matches!(cause, CallError::Forked(_)) {
+            values.forks += 1;
+            log::warn("the cluster's history has forked; starting with a new full backup", fields);
+        } else {
+            values.gaps += 1;
+            log::warn("the log has a gap; starting with a new full backup", fields);
+        }
+    }
+
+    /// Whether a full backup at `position` would only repeat the newest one.
+    pub fn has_full_at(&self, position: &Position) -> bool {
+        let state = |it: &Position| (it.index, it.term, it.rolling_hash);
+        self.newest_full.is_some_and(|full| state(&full) == state(position))
+    }
+}

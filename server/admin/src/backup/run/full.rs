@@ -1,0 +1,68 @@
+//! The background work beside the log: copying a full backup to the store, and pruning.
+
+use std::time::Instant;
+
+use ringbolt_proto::ringboltpb::{FullResponse, Position};
+use ringbolt_server::cli::progress;
+use ringbolt_server::config::number::GoDuration;
+use ringbolt_server::log;
+
+use super::chain::Target;
+use super::metrics::Progress;
+use crate::client::Responses;
+
+/// Stores the rest of a `Backup/Full` call, which has at most `size` bytes. Returns `position`.
+pub(super) async fn copy(
+    target: Target,
+    position: Position,
+    size: u64,
+    mut responses: Responses<FullResponse>,
+) -> Result<Position, String> {
+    let (start, bar) = (Instant::now(), progress::bytes("full backup", Some(size)));
+    let mut writer = target.archive.begin_full(&position, &target.recipients).await?;
+    while let Some(response) = responses.next().await.map_err(|error| error.to_string())? {
+        match response.metadata.is_empty() {
+            true => writer.chunk(&response.keys).await?,
+            false => writer.metadata(&response.metadata).await?,
+        }
+        bar.inc((response.keys.len() + response.metadata.len()) as u64);
+        // Compression must not keep the connections' tasks from running.
+        tokio::task::yield_now().await;
+    }
+    let stored = writer.finish().await?;
+    bar.finish_and_clear();
+    let mut values = target.metrics.values();
+    (values.full, values.full_bytes) = (Progress::at(&position), stored.bytes);
+    values.fulls.add(stored.bytes);
+    let fields = vec![
+        ("revision", position.revision.into()),
+        ("bytes", stored.bytes.into()),
+        ("took", GoDuration::from_std(start.elapsed()).to_string().into()),
+        ("name", stored.name.into()),
+    ];
+    log::info("stored a full backup", fields);
+    Ok(position)
+}
+
+/// Applies the retention flags, and removes what killed uploads have left.
+pub(super) async fn prune(target: Target) -> Result<(), String> {
+    if target.metrics.values().has_corrupt_alarm {
+        log::warn("nothing is pruned while the cluster has a CORRUPT alarm", Vec::new());
+        return Ok(());
+    }
+    let pruned = target.archive.prune(&target.retention).await.inspect_err(|error| {
+        target.metrics.values().prune_errors += 1;
+        let text = "pruning failed; it is tried again after the next full backup";
+        log::warn(text, vec![("error", error.as_str().into())]);
+    })?;
+    if pruned.fulls + pruned.segments + pruned.leftovers > 0 {
+        let fields = vec![
+            ("full-backups", pruned.fulls.into()),
+            ("log-segments", pruned.segments.into()),
+            ("leftovers", pruned.leftovers.into()),
+            ("bytes", pruned.bytes.into()),
+        ];
+        log::info("pruned old backups", fields);
+    }
+    Ok(())
+}

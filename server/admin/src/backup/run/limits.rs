@@ -1,0 +1,40 @@
+//! The limits and intervals of `backup run`.
+
+use std::time::Duration;
+
+/// The smallest `--max-lag`. Each poll that finds writes stores one object.
+pub const MAX_LAG_MIN: Duration = Duration::from_millis(100);
+/// The longest time between two probes of a member. They renew the retention of its log.
+pub const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// The time to the next poll when the log grows by more than a segment per poll. At the usual
+/// interval it could outgrow what the members retain.
+pub const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The log in one segment, before compression, at which a full backup is taken instead. A segment
+/// gets this large only if the member has restarted and so knows no position to end it at.
+pub const SEGMENT_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// The log after a full backup causes the next one when it exceeds both this and the store's size.
+pub const LOG_BYTES_PER_FULL_MIN: u64 = 64 * 1024 * 1024;
+
+/// The pause after a first failed poll. It doubles with each further failure.
+pub const POLL_RETRY_MIN: Duration = Duration::from_millis(100);
+/// The longest pause after a failed poll.
+pub const POLL_RETRY_MAX: Duration = Duration::from_secs(5);
+/// The pause after a first failed full backup. It doubles with each further failure.
+pub const FULL_RETRY_MIN: Duration = Duration::from_secs(1);
+/// The longest pause after a failed full backup, each of which costs the member a whole export.
+pub const FULL_RETRY_MAX: Duration = Duration::from_secs(300);
+/// How often a lasting problem is logged again.
+pub const REPEATED_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// The time for shipping the rest of the log at a stop. Kubernetes allows 30 s by default.
+pub const STOP_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// `/healthz` fails when no poll has succeeded for this many times `--max-lag`.
+pub const HEALTHY_LAGS_MAX: u32 = 3;
+/// Maximum size of a request to the metrics port.
+pub const HTTP_REQUEST_BYTES_MAX: usize = 16 * 1024;
+/// Maximum header fields of such a request.
+pub const HTTP_FIELDS_MAX: usize = 100;
+/// Maximum connections of the metrics port.
+pub const HTTP_CONNECTIONS_MAX: usize = 64;
+/// The time limit for a request and its response.
+pub const HTTP_TIME_MAX: Duration = Duration::from_secs(10);

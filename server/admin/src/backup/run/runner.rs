@@ -1,0 +1,338 @@
+//! The loop of `backup run`.
+//!
+//! ```text
+//! poll: rank the members ─► read the catalog, if needed ─► ship the log ─► start a full backup,
+//!   ▲                                                                      if one is due
+//!   └─────────── half of --max-lag, or a backoff ◄─────────────────────────────┘
+//!                                        in the background: copy the full backup ─► prune
+//! ```
+//!
+//! The runner has no state of its own on disk. After a failure of the store it reads the catalog
+//! again, as it does at its start, and the members retain the log meanwhile.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use ringbolt_proto::ringboltpb::{FullRequest, Position, Source};
+use ringbolt_server::log;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
+
+use super::chain::{Chain, ShipError, Target};
+use super::full;
+use super::limits::{
+    BUSY_POLL_INTERVAL, FULL_RETRY_MAX, FULL_RETRY_MIN, LOG_BYTES_PER_FULL_MIN, POLL_RETRY_MAX,
+    POLL_RETRY_MIN, STOP_TIME_MAX,
+};
+use super::metrics::Progress;
+use super::schedule::{Backoff, Schedule};
+use super::sources::{Candidate, Sources};
+use super::warnings::Warnings;
+use crate::client::CallError;
+
+/// The state of one `backup run`.
+pub(super) struct Runner {
+    sources: Arc<Sources>,
+    target: Target,
+    /// `None` with `--once`, where a full backup is always due.
+    schedule: Option<Schedule>,
+    chain: Chain,
+    /// Set while `chain` may differ from the store.
+    must_load: bool,
+    /// When the last complete full backup began, or was found to be needless.
+    last_full: Option<SystemTime>,
+    full: Option<JoinHandle<Result<Position, String>>>,
+    full_began: Option<SystemTime>,
+    full_backoff: Backoff,
+    full_not_before: Instant,
+    pruning: Option<JoinHandle<Result<(), String>>>,
+    warnings: Warnings,
+}
+
+impl Runner {
+    /// A runner that has not read the catalog yet.
+    pub fn new(sources: Arc<Sources>, target: Target, schedule: Option<Schedule>) -> Runner {
+        Runner {
+            sources,
+            target,
+            schedule,
+            chain: Chain::default(),
+            must_load: true,
+            last_full: None,
+            full: None,
+            full_began: None,
+            full_backoff: Backoff::new(FULL_RETRY_MIN, FULL_RETRY_MAX),
+            full_not_before: Instant::now(),
+            pruning: None,
+            warnings: Warnings::default(),
+        }
+    }
+
+    /// Ships the log, takes a full backup and prunes, without retries.
+    pub async fn run_once(mut self) -> Result<(), String> {
+        while self.poll(true).await? {}
+        match self.full.take() {
+            Some(full) => full.await.map_err(|error| error.to_string())?.map(drop)?,
+            None => log::info("nothing has changed since the last full backup", Vec::new()),
+        }
+        full::prune(self.target).await
+    }
+
+    /// Polls every `interval` until `stop`, and then ships the rest of the log.
+    pub async fn run_until(
+        mut self,
+        interval: Duration,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), String> {
+        tokio::select! {
+            refusal = self.poll_forever(interval) => return Err(refusal),
+            () = stop => {}
+        }
+        let stopped = timeout(STOP_TIME_MAX, self.stop()).await;
+        let stopped = stopped.unwrap_or_else(|_| Err(format!("it took over {STOP_TIME_MAX:?}")));
+        stopped.map_err(|cause| format!("the last writes may not be backed up: {cause}"))
+    }
+
+    /// Returns only if every endpoint refuses at the start, with their reasons.
+    async fn poll_forever(&mut self, interval: Duration) -> String {
+        if let Err(CallError::Refused(reasons)) = self.sources.ranked().await {
+            return reasons;
+        }
+        let (mut backoff, mut was_busy) = (Backoff::new(POLL_RETRY_MIN, POLL_RETRY_MAX), false);
+        loop {
+            let start = Instant::now();
+            let pause = match self.poll(true).await {
+                Ok(has_more) => {
+                    backoff.succeed();
+                    self.warnings.poll_succeeded();
+                    match (std::mem::replace(&mut was_busy, has_more), has_more) {
+                        (_, true) => Duration::ZERO,
+                        (true, false) => interval.min(BUSY_POLL_INTERVAL),
+                        (false, false) => interval.saturating_sub(start.elapsed()),
+                    }
+                }
+                Err(error) => {
+                    self.target.metrics.values().poll_errors += 1;
+                    self.warnings.poll_failed(&error);
+                    backoff.fail()
+                }
+            };
+            // The end of a full backup cuts the pause short.
+            let _either_way = timeout(pause, self.end_full()).await;
+        }
+    }
+
+    /// A full backup in progress is abandoned, unless nothing can be restored without it.
+    async fn stop(&mut self) -> Result<(), String> {
+        if self.chain.is_restorable {
+            self.abandon_full();
+        } else if self.full.is_some() {
+            self.end_full().await;
+        }
+        while self.poll(false).await? {}
+        let Some(head) = self.chain.head.filter(|_| self.chain.is_restorable) else {
+            let lacks_log = self.target.metrics.values().lacks_log;
+            return if lacks_log { Ok(()) } else { Err("a full backup is needed first".into()) };
+        };
+        log::info("stopped; the log is shipped", vec![("revision", head.revision.into())]);
+        Ok(())
+    }
+
+    /// Ships at most one segment, and starts a full backup if one is due. Returns true if the
+    /// members have more log at once.
+    async fn poll(&mut self, may_start_full: bool) -> Result<bool, String> {
+        let (sources, start) = (self.sources.clone(), SystemTime::now());
+        let candidates = sources.ranked().await.map_err(|error| error.to_string())?;
+        let best = candidates[0].source;
+        if sources.has_several_clusters() {
+            self.warnings.several_clusters();
+        }
+        self.load_chain(best.cluster_id).await?;
+        self.target.metrics.values().lacks_log = !best.keeps_log;
+        if !best.keeps_log {
+            self.chain.head = None;
+        }
+        let shipped = self.ship(&candidates, start).await;
+        sources.retain_from(self.chain.head);
+        if shipped? {
+            return Ok(true);
+        }
+        if may_start_full && self.is_full_due(&best) {
+            self.start_full(&candidates[0]).await?;
+            sources.retain_from(self.chain.head);
+        }
+        if self.chain.head.is_some() || !best.keeps_log {
+            self.target.metrics.values().last_good_poll = Some(Instant::now().into_std());
+        }
+        Ok(false)
+    }
+
+    async fn load_chain(&mut self, cluster_id: u64) -> Result<(), String> {
+        if self.chain.cluster_id != cluster_id {
+            self.abandon_full();
+            (self.must_load, self.last_full) = (true, None);
+        }
+        // The catalog does not show a full backup in progress, which the log may start from.
+        if self.must_load && self.full.is_none() {
+            self.chain = Chain::load(&self.target, cluster_id).await?;
+            self.must_load = false;
+            // The member's clock may be ahead of this one.
+            let stored = self.chain.newest_full.and_then(|full| Progress::at(&full).time);
+            self.last_full = self.last_full.max(stored.map(|time| time.min(SystemTime::now())));
+        }
+        Ok(())
+    }
+
+    /// Continues the log from the first member that can, or ends the chain if none can. Returns
+    /// true if that member has more.
+    async fn ship(&mut self, members: &[Candidate<'_>], start: SystemTime) -> Result<bool, String> {
+        if self.chain.head.is_none() {
+            return Ok(false);
+        }
+        let (mut gap, mut failures) = (None, Vec::new());
+        for candidate in members {
+            if gap.is_some() && candidate.source.is_corrupt {
+                break;
+            }
+            let reader = self.sources.reader;
+            match self.chain.ship(&self.target, candidate.member, reader, None).await {
+                Ok(shipped) => {
+                    self.note_source(candidate, shipped.source);
+                    let is_complete = shipped.source.is_current && !shipped.has_more;
+                    self.note_log(is_complete.then_some(start));
+                    if is_complete || shipped.has_more {
+                        return Ok(shipped.has_more);
+                    }
+                    failures.push(format!("{}: this member has no quorum", candidate.member));
+                }
+                Err(ShipError::Store(error)) => return Err(self.store_failed(error)),
+                Err(ShipError::Member(cause @ CallError::Gone(_))) => gap = Some(cause),
+                Err(ShipError::Member(cause @ CallError::Forked(_))) => {
+                    gap = Some(cause);
+                    break;
+                }
+                Err(ShipError::Member(error)) => {
+                    failures.push(error.to_string());
+                    candidate.record(Err(error));
+                }
+            }
+        }
+        self.chain.end(&self.target, &gap.ok_or_else(|| failures.join(" | "))?);
+        Ok(false)
+    }
+
+    fn is_full_due(&self, source: &Source) -> bool {
+        let Some(schedule) = &self.schedule else { return true };
+        let now = SystemTime::now();
+        let is_needed = (source.keeps_log && self.chain.head.is_none())
+            || self.chain.log_bytes > source.size.max(LOG_BYTES_PER_FULL_MIN);
+        let due = self.last_full.map_or(Some(now), |last| schedule.next_after(last));
+        let mut values = self.target.metrics.values();
+        values.next_full = due;
+        (is_needed || values.is_full_failing || due.is_some_and(|due| due <= now))
+            && self.full.is_none()
+            && Instant::now() >= self.full_not_before
+    }
+
+    /// Starts to copy a full backup in the background, unless nothing has changed.
+    async fn start_full(&mut self, candidate: &Candidate<'_>) -> Result<(), String> {
+        let (member, reader) = (candidate.member, self.sources.reader);
+        // A chain with a head needs the member to retain the log from there, not from later.
+        let request = FullRequest { reader: if self.chain.head.is_some() { 0 } else { reader } };
+        let failed = |error: CallError| {
+            candidate.record(Err(error.clone()));
+            error.to_string()
+        };
+        let (first, responses) = member.full(request).await.map_err(failed)?;
+        let source = first.source.unwrap_or_default();
+        let position = first.position.unwrap_or_default();
+        self.note_source(candidate, source);
+        if position.cluster_id != self.chain.cluster_id {
+            return Err(format!("{member}: the cluster id has changed"));
+        }
+        // A member that was left out of a new cluster would make its outdated state the newest.
+        if !source.is_current && self.chain.newest_full.is_some() {
+            return Err(format!("{member}: this member has no quorum"));
+        }
+        if self.chain.has_full_at(&position) && (self.chain.head.is_some() || !source.keeps_log) {
+            self.last_full = Some(SystemTime::now());
+            self.target.metrics.values().is_full_failing = false;
+            return Ok(());
+        }
+        while self.chain.head.is_some() {
+            match self.chain.ship(&self.target, member, reader, Some(position)).await {
+                Ok(shipped) if shipped.has_more => {}
+                Ok(_) => break,
+                Err(ShipError::Store(error)) => return Err(self.store_failed(error)),
+                Err(ShipError::Member(cause @ (CallError::Gone(_) | CallError::Forked(_)))) => {
+                    self.chain.end(&self.target, &cause);
+                }
+                Err(ShipError::Member(error)) => return Err(failed(error)),
+            }
+        }
+        if !source.is_current {
+            log::warn("the member has no quorum, so this backup may lack writes", Vec::new());
+        }
+        self.chain.is_restorable &= self.chain.head.is_some();
+        (self.chain.head, self.chain.log_bytes) = (source.keeps_log.then_some(position), 0);
+        log::info("taking a full backup", vec![("revision", position.revision.into())]);
+        let copy = full::copy(self.target.clone(), position, source.size, responses);
+        (self.full, self.full_began) = (Some(tokio::spawn(copy)), Some(SystemTime::now()));
+        self.target.metrics.values().is_full_running = true;
+        Ok(())
+    }
+
+    /// Waits for the full backup in progress, and acts on its result. Without one it never returns.
+    async fn end_full(&mut self) {
+        let Some(task) = &mut self.full else { return std::future::pending().await };
+        let result = task.await.unwrap_or_else(|error| Err(error.to_string()));
+        self.full = None;
+        let mut values = self.target.metrics.values();
+        (values.is_full_running, values.is_full_failing) = (false, result.is_err());
+        match result {
+            Ok(position) => {
+                self.chain.newest_full = Some(position);
+                self.chain.is_restorable = self.chain.head.is_some();
+                self.last_full = self.full_began;
+                self.full_backoff.succeed();
+                if self.pruning.as_ref().is_none_or(JoinHandle::is_finished) {
+                    self.pruning = Some(tokio::spawn(full::prune(self.target.clone())));
+                }
+            }
+            Err(error) => {
+                let pause = self.full_backoff.fail();
+                (self.full_not_before, self.must_load) = (Instant::now() + pause, true);
+                values.full_errors += 1;
+                let fields = vec![("error", error.into()), ("pause", format!("{pause:?}").into())];
+                log::warn("the full backup failed; trying again", fields);
+            }
+        }
+    }
+
+    fn abandon_full(&mut self) {
+        if let Some(task) = self.full.take() {
+            task.abort();
+            self.target.metrics.values().is_full_running = false;
+        }
+    }
+
+    fn store_failed(&mut self, error: String) -> String {
+        self.must_load = true;
+        error
+    }
+
+    fn note_source(&mut self, candidate: &Candidate<'_>, source: Source) {
+        candidate.record(Ok(source));
+        self.warnings.reading_from(candidate.member.to_string(), &source);
+        self.target.metrics.values().has_corrupt_alarm = source.has_corrupt_alarm;
+    }
+
+    /// Publishes the end of the log. It is known to have every write up to `complete_at`.
+    fn note_log(&self, complete_at: Option<SystemTime>) {
+        if let Some(head) = self.chain.head.filter(|_| self.chain.is_restorable) {
+            let mut values = self.target.metrics.values();
+            values.log =
+                Progress { time: complete_at.or(values.log.time), revision: head.revision };
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Log lines about conditions that last. Each poll sees them again, but they are logged rarely.
+
+use std::time::Instant;
+
+use ringbolt_proto::ringboltpb::Source;
+use ringbolt_server::log;
+
+use super::limits::REPEATED_WARNING_INTERVAL;
+
+/// What has been logged.
+#[derive(Default)]
+pub(super) struct Warnings {
+    /// The last failure of a poll, until one succeeds.
+    failure: Option<(String, Instant)>,
+    corrupt_alarm: Option<Instant>,
+    memory_mode: bool,
+    several_clusters: bool,
+    /// The member that was last read from.
+    member: String,
+}
+
+impl Warnings {
+    /// Logs `error` if it is new, or was last logged long ago.
+    pub fn poll_failed(&mut self, error: &str) {
+        let last = self.failure.as_ref();
+        if last.is_none_or(|(last, time)| last != error || is_due(time)) {
+            log::warn("the backup is behind; trying again", vec![("error", error.into())]);
+            self.failure = Some((error.into(), Instant::now()));
+        }
+    }
+
+    /// Logs the end of an outage.
+    pub fn poll_succeeded(&mut self) {
+        if self.failure.take().is_some() {
+            log::info("the backup continues", Vec::new());
+        }
+    }
+
+    /// Reports what the operator has to know about the member that is read from.
+    pub fn reading_from(&mut self, member: String, source: &Source) {
+        let fields = || vec![("member", member.as_str().into())];
+        if member != self.member {
+            let mut fields = fields();
+            fields.push(("is-leader", source.is_leader.into()));
+            fields.push(("cluster-id", format!("{:x}", source.cluster_id).into()));
+            log::info("reading from a member", fields);
+        }
+        if !source.keeps_log && !std::mem::replace(&mut self.memory_mode, true) {
+            let text = "the keyspace is in memory mode and has no log; taking only full backups";
+            log::warn(text, fields());
+        }
+        if source.has_corrupt_alarm && self.corrupt_alarm.as_ref().is_none_or(is_due) {
+            let text = match source.is_corrupt {
+                true => {
+                    "CORRUPT alarm: THIS BACKUP MAY HOLD WRONG DATA; add an intact member to \
+                         --endpoints"
+                }
+                false => "CORRUPT alarm on another member; the backup is read from an intact one",
+            };
+            log::warn(text, fields());
+            self.corrupt_alarm = Some(Instant::now());
+        }
+        self.member = member;
+    }
+
+    /// Warns once that the endpoints have different cluster ids.
+    pub fn several_clusters(&mut self) {
+        if !std::mem::replace(&mut self.several_clusters, true) {
+            let text = "the endpoints belong to several clusters, and only one is backed up at a \
+                        time; correct --endpoints";
+            log::warn(text, Vec::new());
+        }
+    }
+}
+
+fn is_due(logged: &Instant) -> bool {
+    logged.elapsed() >= REPEATED_WARNING_INTERVAL
+}

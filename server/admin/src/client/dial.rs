@@ -1,0 +1,71 @@
+//! Connections to one endpoint, over TCP or a Unix socket, with or without TLS.
+
+use std::io::{self, ErrorKind};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::SocketAddr;
+use std::sync::Arc;
+
+use hyper_util::rt::TokioIo;
+use ringbolt_server::config::url::{BindAddress, Url};
+use ringbolt_server::server_name;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
+use tokio_rustls::TlsConnector;
+use tonic::transport::{Channel, Endpoint};
+
+use super::limits::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use super::options::Settings;
+
+trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+/// The HTTP/2 settings for `url`. Its scheme is always `http`, because `dial` adds TLS.
+pub(super) fn endpoint(url: &Url, settings: &Settings) -> Result<Endpoint, String> {
+    let authority = match url.bind_address() {
+        BindAddress::Tcp(..) => url.host.as_str(),
+        BindAddress::Unix(_) | BindAddress::Abstract(_) => "localhost",
+    };
+    let endpoint = Endpoint::from_shared(format!("http://{authority}"));
+    Ok(endpoint
+        .map_err(|_| format!("--endpoints: {url} has an invalid host"))?
+        .http2_keep_alive_interval(settings.keepalive_time)
+        .keep_alive_timeout(settings.keepalive_timeout)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
+}
+
+/// A channel that connects at its first call, and again after it has lost its connection.
+pub(super) fn channel(endpoint: &Endpoint, url: &Url, settings: &Arc<Settings>) -> Channel {
+    let (url, settings) = (url.clone(), settings.clone());
+    endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
+        let (url, settings) = (url.clone(), settings.clone());
+        async move {
+            let socket = tokio::time::timeout(settings.dial_timeout, dial(&url, &settings)).await;
+            let timed_out = || io::Error::other("no connection within --dial-timeout");
+            socket.unwrap_or_else(|_| Err(timed_out())).map(TokioIo::new)
+        }
+    }))
+}
+
+async fn dial(url: &Url, settings: &Settings) -> io::Result<Box<dyn Socket>> {
+    let socket: Box<dyn Socket> = match url.bind_address() {
+        BindAddress::Tcp(host, port) => {
+            let invalid = |_| io::Error::new(ErrorKind::InvalidInput, "invalid port");
+            let stream = TcpStream::connect((host, port.parse::<u16>().map_err(invalid)?)).await?;
+            stream.set_nodelay(true)?;
+            Box::new(stream)
+        }
+        BindAddress::Unix(path) => Box::new(UnixStream::connect(path).await?),
+        BindAddress::Abstract(name) => {
+            let address = SocketAddr::from_abstract_name(name)?.into();
+            Box::new(UnixStream::connect_addr(&address).await?)
+        }
+    };
+    if !url.is_tls() {
+        return Ok(socket);
+    }
+    // The files are read for each connection, so that renewed certificates need no restart.
+    let connector = TlsConnector::from(settings.tls.load().map_err(io::Error::other)?);
+    Ok(Box::new(connector.connect(server_name(url)?, socket).await?))
+}

@@ -1,0 +1,69 @@
+//! What a failed call means for a backup.
+
+use std::error::Error;
+use std::{fmt, io};
+
+use ringbolt_server::socket::describe;
+use tonic::{Code, Status};
+
+/// Why a call failed. Each text is ready to show.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CallError {
+    /// The member cannot continue the log. Another member may.
+    Gone(String),
+    /// The backup's log is not the cluster's history.
+    Forked(String),
+    /// The server lacks the service or rejects the caller. Only the operator can change that.
+    Refused(String),
+    /// A retry may succeed.
+    Failed(String),
+}
+
+impl CallError {
+    /// Classifies the status of a call to the server at `endpoint`.
+    pub(super) fn new(endpoint: &impl fmt::Display, status: &Status) -> CallError {
+        if let Some(cause) = status.source() {
+            return CallError::Failed(format!("{endpoint}: {}", connection_error(cause)));
+        }
+        let text = format!("{endpoint}: {}", status.message());
+        match status.code() {
+            Code::OutOfRange => CallError::Gone(text),
+            Code::Aborted => CallError::Forked(text),
+            Code::Unimplemented => CallError::Refused(format!(
+                "{endpoint} has no backup service, so it is etcd or an older Ringbolt; back it up \
+                 with: etcdctl snapshot save"
+            )),
+            Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument => {
+                CallError::Refused(format!(
+                    "{text}; backups need the role root: check --user and its password, or --cert"
+                ))
+            }
+            _ => CallError::Failed(text),
+        }
+    }
+}
+
+impl fmt::Display for CallError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (CallError::Gone(text)
+        | CallError::Forked(text)
+        | CallError::Refused(text)
+        | CallError::Failed(text)) = self;
+        formatter.write_str(text)
+    }
+}
+
+/// The innermost cause, which is the only one that tells more than "transport error".
+fn connection_error(mut error: &(dyn Error + 'static)) -> String {
+    while let Some(cause) = error.source() {
+        error = cause;
+    }
+    let io_error = error.downcast_ref::<io::Error>();
+    match io_error.and_then(|error| error.get_ref()?.downcast_ref()) {
+        Some(tls) => format!("{} (see --cacert, --cert and --key)", describe(tls)),
+        None if io_error.is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) => {
+            "connection refused; check that the member runs, and --endpoints".into()
+        }
+        None => format!("{error}; if this lasts, check the scheme and the TLS flags"),
+    }
+}

@@ -1,0 +1,16 @@
+//! The limits of the client.
+
+use std::time::Duration;
+
+use ringbolt_engine::limits::PEER_FRAME_BYTES_MAX;
+
+/// Maximum size of a response: the largest entry or value that a member can be configured to take.
+pub const RESPONSE_BYTES_MAX: usize = PEER_FRAME_BYTES_MAX;
+/// Bytes that a member may send on one stream before they are read.
+pub const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+/// The same for a connection. It is larger, so that a waiting full backup does not block the log.
+pub const CONNECTION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;
+/// The shortest interval of pings, as in gRPC for Go. Servers disconnect a client that pings often.
+pub const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
+/// How long a full backup may pause. A busy member sends it at low priority.
+pub const FULL_SILENCE_MAX: Duration = Duration::from_secs(60);

@@ -1,0 +1,185 @@
+//! The calls to one member. Each logs in when needed, and has a time limit.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::uri::PathAndQuery;
+use prost::Message;
+use ringbolt_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use ringbolt_proto::method::{METHODS, Name};
+use ringbolt_proto::ringboltpb::{FullRequest, FullResponse, LogRequest, LogResponse};
+use ringbolt_server::config::url::Url;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+use tonic::client::Grpc;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Request, Status, Streaming};
+use tonic_prost::ProstCodec;
+
+use super::dial;
+use super::error::CallError;
+use super::limits::{FULL_SILENCE_MAX, RESPONSE_BYTES_MAX};
+use super::options::{ConnectionOptions, Login, Settings};
+
+/// One endpoint. It connects at its first call.
+pub struct Member {
+    url: Url,
+    endpoint: Endpoint,
+    settings: Arc<Settings>,
+    channel: Mutex<Channel>,
+    /// `None` until the next login; empty if authentication was disabled at the last one.
+    token: Mutex<Option<String>>,
+}
+
+/// The responses of a call after its first one. Dropping them cancels the call.
+pub struct Responses<M> {
+    url: Url,
+    stream: Streaming<M>,
+    silence_max: Duration,
+}
+
+impl Member {
+    /// The members that the flags and the environment name. Call it inside the runtime.
+    ///
+    /// # Errors
+    /// An option is invalid, or a TLS file cannot be used.
+    pub fn list(options: &ConnectionOptions) -> Result<Vec<Member>, String> {
+        let (urls, settings) = options.resolve(&|name| std::env::var(name).ok())?;
+        if urls.iter().any(Url::is_tls) {
+            settings.tls.load()?;
+        }
+        let settings = Arc::new(settings);
+        let member = |url| {
+            let endpoint = dial::endpoint(&url, &settings)?;
+            let channel = Mutex::new(dial::channel(&endpoint, &url, &settings));
+            let (settings, token) = (settings.clone(), Mutex::default());
+            Ok(Member { url, endpoint, settings, channel, token })
+        };
+        urls.into_iter().map(member).collect()
+    }
+
+    /// Calls `Backup/Full`, and waits for its first response.
+    ///
+    /// # Errors
+    /// Why the call failed.
+    pub async fn full(
+        &self,
+        request: FullRequest,
+    ) -> Result<(FullResponse, Responses<FullResponse>), CallError> {
+        self.call(Name::BackupFull, request, FULL_SILENCE_MAX).await
+    }
+
+    /// Calls `Backup/Log`, and waits for its first response.
+    ///
+    /// # Errors
+    /// Why the call failed.
+    pub async fn log(
+        &self,
+        request: LogRequest,
+    ) -> Result<(LogResponse, Responses<LogResponse>), CallError> {
+        self.call(Name::BackupLog, request, self.settings.command_timeout).await
+    }
+
+    async fn call<Q: Message + Clone + 'static, M: Message + Default + 'static>(
+        &self,
+        method: Name,
+        request: Q,
+        silence_max: Duration,
+    ) -> Result<(M, Responses<M>), CallError> {
+        let attempts = async {
+            let token = self.token().await?;
+            match self.open(method, request.clone(), &token).await {
+                Err(status) if is_outdated(&token, &status) => {
+                    self.token.lock().await.take_if(|current| *current == token);
+                    self.open(method, request, &self.token().await?).await
+                }
+                result => result,
+            }
+        };
+        let time_max = self.settings.dial_timeout + self.settings.command_timeout;
+        let Ok(result) = timeout(time_max, attempts).await else {
+            // The connection may be dead without being closed.
+            *self.channel.lock().await = dial::channel(&self.endpoint, &self.url, &self.settings);
+            return Err(CallError::Failed(format!("{self}: no response within {time_max:?}")));
+        };
+        let (first, stream) = result.map_err(|status| CallError::new(self, &status))?;
+        Ok((first, Responses { url: self.url.clone(), stream, silence_max }))
+    }
+
+    /// The token to send; empty for none.
+    async fn token(&self) -> Result<String, Status> {
+        let (name, password) = match &self.settings.login {
+            Login::Nothing => return Ok(String::new()),
+            Login::Token(token) => return Ok(token.clone()),
+            Login::Password { name, password } => (name.clone(), password.clone()),
+        };
+        // The lock is held during the login, so that concurrent calls share one token.
+        let mut token = self.token.lock().await;
+        if let Some(token) = &*token {
+            return Ok(token.clone());
+        }
+        let request = AuthenticateRequest { name, password };
+        let issued = match self.open(Name::Authenticate, request, "").await {
+            Ok((AuthenticateResponse { token, .. }, mut rest)) => {
+                rest.message().await.map(|_| token)?
+            }
+            Err(status) if status.message().ends_with("authentication is not enabled") => {
+                String::new()
+            }
+            Err(status) => return Err(status),
+        };
+        Ok(token.insert(issued).clone())
+    }
+
+    async fn open<Q: Message + 'static, M: Message + Default + 'static>(
+        &self,
+        method: Name,
+        message: Q,
+        token: &str,
+    ) -> Result<(M, Streaming<M>), Status> {
+        let channel = self.channel.lock().await.clone();
+        let mut grpc = Grpc::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
+        let mut request = Request::new(message);
+        if !token.is_empty() {
+            let invalid = |_| Status::unauthenticated("the token has invalid characters");
+            request.metadata_mut().insert("token", token.parse().map_err(invalid)?);
+        }
+        let path = PathAndQuery::from_static(METHODS[method as usize].path);
+        let response = grpc.server_streaming(request, path, ProstCodec::<Q, M>::new()).await?;
+        let mut stream = response.into_inner();
+        let first = stream.message().await?;
+        Ok((first.ok_or_else(|| Status::internal("the response is empty"))?, stream))
+    }
+}
+
+impl fmt::Display for Member {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.url.fmt(formatter)
+    }
+}
+
+impl<M> Responses<M> {
+    /// The next response; `None` once the call has ended without an error.
+    ///
+    /// # Errors
+    /// Why the call failed.
+    pub async fn next(&mut self) -> Result<Option<M>, CallError> {
+        let (url, time_max) = (&self.url, self.silence_max);
+        match timeout(time_max, self.stream.message()).await {
+            Ok(result) => result.map_err(|status| CallError::new(url, &status)),
+            Err(_) => Err(CallError::Failed(format!("{url}: no data for {time_max:?}"))),
+        }
+    }
+}
+
+/// Whether a new login may help: the token has expired, the users have changed since it was issued,
+/// or authentication was enabled after the last login.
+fn is_outdated(token: &str, status: &Status) -> bool {
+    match status.code() {
+        Code::Unauthenticated | Code::InvalidArgument => true,
+        Code::PermissionDenied => token.is_empty(),
+        _ => false,
+    }
+}

@@ -1,0 +1,20 @@
+//! The gRPC client of a member's Backup service, with etcdctl's ways to connect and to log in.
+//!
+//! | file | job |
+//! |---|---|
+//! | `tls` | certificates and CAs |
+//! | `options` | etcdctl's flags and variables |
+//! | `dial` | sockets and TLS under a channel |
+//! | `member` | the calls to one member: tokens and timeouts |
+//! | `error` | what a failed call means |
+
+mod dial;
+mod error;
+mod limits;
+mod member;
+mod options;
+mod tls;
+
+pub use error::CallError;
+pub use member::{Member, Responses};
+pub use options::{ConnectionOptions, parse_duration};
