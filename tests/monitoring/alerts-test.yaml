@@ -102,3 +102,23 @@ tests:
           - {labels: '{alertname="RingboltSlowDisk"}', value: 1}
           - {labels: '{alertname="RingboltSlowPeer"}', value: 1}
           - {labels: '{alertname="RingboltWritesNotDurable"}', value: 1}
+
+  - name: a backup falls behind, misses a full backup, and then its runner stops
+    interval: 1m
+    input_series:
+      - {series: 'up{job="backup", instance="r"}', values: 1x90 0x20}
+      - {series: 'ringbolt_backup_full_revision{job="backup", instance="r"}', values: 7x90}
+      - {series: 'ringbolt_backup_max_lag_seconds{job="backup", instance="r"}', values: 10x90}
+      - {series: 'ringbolt_backup_log_timestamp_seconds{job="backup", instance="r"}', values: 0+60x20 1200x69}
+      - {series: 'ringbolt_backup_full_due_timestamp_seconds{job="backup", instance="r"}', values: 1200x90}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 21m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="RingboltBackupBehind"}', value: 1}]
+      - expr: count(ALERTS{alertname="RingboltFullBackupOverdue", alertstate="firing"})
+        eval_time: 88m
+        exp_samples: [{labels: '{}', value: 1}]
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 105m
+        exp_samples: [{labels: '{alertname="RingboltBackupDown"}', value: 1}]

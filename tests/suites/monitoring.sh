@@ -95,7 +95,7 @@ check_names() { # some series exist only under an alarm
     missing=$(grep -v '^#' tests/monitoring/stock.txt | grep -vxFf "$WORK/served" || true)
     [ -z "$missing" ] || fail "etcd's dashboards need: $missing"
     ours=$({ cat $RULES; jq -r '.. | .expr?, .query? | strings' $DASHBOARD; } |
-        grep -oE '\b(etcd|grpc_server|os|process|ringbolt)_[a-z_]+' | sort -u)
+        grep -oE '\b(etcd|grpc_server|os|process|ringbolt)_[a-z_]+' | grep -v ^ringbolt_backup_ | sort -u)
     missing=$(grep -vxFf <(cut -d '{' -f 1 "$WORK/served") <<<"$ours" || true)
     [ -z "$missing" ] || fail "our dashboard or rules need: $missing"
     echo "served: $(grep -vc '^#' tests/monitoring/stock.txt) stock series, $(wc -l <<<"$ours") metrics of our files"

@@ -135,6 +135,49 @@ groups:
           summary: "1 % of the round trips from {{ $labels.instance }} to {{ $labels.To }} take over 200 ms."
           description: The network is congested, or one of the two members lacks CPU time.
 
+  # For `ringbolt-admin backup run --listen-metrics`. Give its scrape job a name with "backup", and
+  # without "etcd" or "ringbolt", or it counts as a member above.
+  - name: ringbolt-backup
+    rules:
+      - alert: RingboltBackupDown
+        expr: |
+          up == 0 and on (job, instance) last_over_time(ringbolt_backup_full_revision[1d])
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup runner {{ $labels.instance }} does not answer scrapes."
+          description: No write is backed up while it is down. Read its log, and start it again.
+
+      - alert: RingboltBackupBehind
+        expr: time() - ringbolt_backup_log_timestamp_seconds > 120 + 3 * ringbolt_backup_max_lag_seconds
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The backup of {{ $labels.instance }} lacks the latest writes."
+          description: Its log says whether the store or the cluster fails, or a first full backup runs.
+
+      - alert: RingboltFullBackupOverdue
+        expr: time() - ringbolt_backup_full_due_timestamp_seconds > 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A full backup of {{ $labels.instance }} is over an hour late."
+          description: Restores take longer, and in memory mode they lose more. Read the runner's log.
+
+      - alert: RingboltBackupGap
+        expr: increase(ringbolt_backup_log_breaks_total[1h]) > 0
+        labels: {severity: info}
+        annotations:
+          summary: "The log of {{ $labels.instance }} had a {{ $labels.reason }}, so a full backup was needed."
+          description: "Some revisions may not be restorable. See them with: ringbolt-admin backup list"
+
+      - alert: RingboltBackupNotPruned
+        expr: increase(ringbolt_backup_errors_total{operation="prune"}[3h]) > 0
+        labels: {severity: info}
+        annotations:
+          summary: "{{ $labels.instance }} cannot delete old backups."
+          description: The store keeps growing. Check the runner's permission to list and to delete.
+
   - name: ringbolt-configuration
     rules:
       # Lower both limits if certificates are issued for less than two months.
