@@ -2,4 +2,6 @@
 
 pub mod page;
 pub mod read;
+#[cfg(test)]
+pub(super) mod sample;
 pub mod write;

@@ -422,3 +422,97 @@ pub(in crate::etcd_files) fn shown(name: &[u8]) -> String {
     let (start, rest) = name.split_at(name.len().min(SHOWN_NAME_BYTES_MAX));
     format!("\"{}{}\"", start.escape_ascii(), if rest.is_empty() { "" } else { "..." })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::sample::{Pages, Records, branch, bucket, leaf, seal};
+    use super::*;
+
+    const PAGE: usize = 256;
+
+    /// A leaf with one record per letter.
+    fn letters(keys: &str) -> Vec<u8> {
+        leaf(0, &keys.bytes().map(|key| (vec![key], vec![key; 100])).collect())
+    }
+
+    /// A file of these nodes, from page 2 on. The first is the root of its only bucket.
+    fn file(page_bytes: usize, nodes: &[Vec<u8>]) -> Vec<u8> {
+        let mut pages = Pages::new(page_bytes);
+        for node in nodes {
+            pages.add(node.clone());
+        }
+        pages.finish(&Records::from([("b".into(), bucket(2))]))
+    }
+
+    /// The last key, a colon, and all keys.
+    fn keys(file: &[u8]) -> Result<String, String> {
+        let mut progress = |_| {};
+        let mut database = Database::open(&file, &mut progress)?;
+        let bucket = database.buckets()?.remove(0);
+        let mut keys = [database.last_key(&bucket)?.unwrap_or_default(), b":".to_vec()].concat();
+        database.scan(&bucket, &mut |record| {
+            assert_eq!(record.value, [record.key[0]; 100]);
+            keys.extend(record.key);
+            Ok(())
+        })?;
+        Ok(String::from_utf8(keys).unwrap())
+    }
+
+    /// At the smallest size the last node has overflow pages. The rightmost leaf is empty.
+    #[test]
+    fn any_page_size_is_read() {
+        for page_bytes in [PAGE, 1000, 4096, 65536] {
+            let nodes = [branch(&[4, 5, 3]), letters(""), letters("ab"), letters("cdefgh")];
+            assert_eq!(keys(&file(page_bytes, &nodes)).unwrap(), "h:abcdefgh");
+        }
+    }
+
+    #[test]
+    fn the_newest_valid_meta_page_counts() {
+        let layout = |file: &[u8]| Layout::read(&file).map(|it| (it.txid, it.has_both_metas));
+        let intact = file(PAGE, &[letters("a")]);
+        assert_eq!(layout(&intact), Ok((1, true)));
+        let txid_at = page::HEADER_BYTES + 48;
+        let mut changed = intact.clone();
+        changed[txid_at] = 9;
+        assert_eq!(layout(&changed), Ok((1, false)));
+        seal(&mut changed, 0);
+        assert_eq!(layout(&changed), Ok((9, true)));
+        changed[PAGE + txid_at] = 10;
+        assert_eq!(layout(&changed), Ok((9, false)));
+        changed[txid_at] = 11;
+        assert!(layout(&changed).unwrap_err().contains("checksum"));
+    }
+
+    /// R1 to R3, and the limits.
+    #[test]
+    fn broken_trees_are_refused() {
+        let patched = |at: usize, bytes: &[u8]| {
+            let mut file = file(PAGE, &[letters("ab"), letters("c")]);
+            file[2 * PAGE + at..][..bytes.len()].copy_from_slice(bytes);
+            file
+        };
+        let chain: Vec<_> = (3..100).map(|child| branch(&[child])).collect();
+        let rows = [
+            (file(PAGE, &[branch(&[3]), branch(&[2])]), "page 2 is used twice"),
+            (file(PAGE, &[branch(&[3, 3]), letters("a")]), "page 3 is used twice"),
+            (file(PAGE, &[branch(&[1])]), "refers to page 1"),
+            (file(PAGE, &[branch(&[u64::MAX])]), "refers to page"),
+            (file(PAGE, &[branch(&[])]), "0 elements"),
+            (file(PAGE, &[branch(&[3, 4]), letters("b"), letters("ab")]), "out of order"),
+            (file(PAGE, &chain), "levels deep"),
+            (patched(0, &[3]), "has the id 3"),
+            (patched(8, &[0x10]), "has type 0x10"),
+            (patched(10, &[0xff; 2]), "overlaps"),
+            (patched(12, &[0xff; 4]), "refers to page"),
+            (patched(28, &[0xff; 4]), "lies outside"),
+            (patched(36, &[16]), "overlaps"),
+            (file(PAGE, &[letters("a")])[..3 * PAGE].to_vec(), "truncated"),
+            (vec![7; 1000], "not a bbolt file"),
+        ];
+        for (file, expected) in rows {
+            let error = keys(&file).expect_err(expected);
+            assert!(error.contains(expected), "{error}, not {expected}");
+        }
+    }
+}

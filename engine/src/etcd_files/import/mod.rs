@@ -7,6 +7,8 @@ mod auth;
 mod keys;
 mod members;
 mod summary;
+#[cfg(test)]
+mod tests;
 
 pub use members::parse_member;
 pub use summary::{Summary, summarize};
@@ -72,7 +74,7 @@ pub fn import(file: &dyn ReadAt, progress: &mut dyn FnMut(u64)) -> Result<Import
     let members = members::read(&mut source)?;
     let (leases, alarms) = (read_leases(&mut source)?, read_alarms(&mut source)?);
     let auth = auth::read(&mut source, &mut warnings)?;
-    let mvcc = read_keys(&mut source, meta.compacted)?;
+    let mvcc = read_keys(&mut source, meta.compacted, &mut warnings)?;
     warn_of_unknown_buckets(source, &mut warnings)?;
     let (applied, term) = (meta.applied, meta.term.unwrap_or_default());
     Ok(Imported {
@@ -252,7 +254,11 @@ fn read_alarms(source: &mut Source<'_>) -> Result<Alarms, String> {
     Ok(alarms)
 }
 
-fn read_keys(source: &mut Source<'_>, compacted: Revision) -> Result<Mvcc, String> {
+fn read_keys(
+    source: &mut Source<'_>,
+    compacted: Revision,
+    warnings: &mut Vec<String>,
+) -> Result<Mvcc, String> {
     // A compaction can remove the newest records, if they are tombstones.
     let mut revision = compacted.max(Revision::FIRST);
     let bucket = source.buckets.iter().find(|bucket| bucket.name == buckets::KEY);
@@ -261,13 +267,24 @@ fn read_keys(source: &mut Source<'_>, compacted: Revision) -> Result<Mvcc, Strin
         revision = revision.max(last.map_err(|problem| in_record(buckets::KEY, &key, &problem))?.0);
     }
     let mut builder = Builder::new(revision, compacted).map_err(|problem| corrupt(&problem))?;
+    let mut bump = None;
     source.scan(buckets::KEY, &mut |record| {
         let change = keys::decode(record)?;
-        // A record without a value only holds a revision. etcdutl's bump is a compacted put, and
-        // Ringbolt's snapshots use a tombstone. Any other put has lost its value.
-        let may_be_empty = change.kind == Kind::Delete || change.main <= compacted;
-        if may_be_empty && record.value.is_empty() { Ok(()) } else { builder.push(change) }
+        // A record without a value only holds a revision. Ringbolt's snapshots use a tombstone, and
+        // etcdutl's bump is a compacted put. Any other put has lost its value.
+        match (record.value, change.kind) {
+            ([], Kind::Delete) => {}
+            ([], Kind::Put) if change.main <= compacted => bump = Some(change.main),
+            _ => builder.push(change)?,
+        }
+        Ok(())
     })?;
+    warnings.extend(bump.map(|revision| {
+        format!(
+            "the empty record that etcdutl's --bump-revision left at revision {revision} is \
+             dropped; no key changes, but `endpoint hashkv` will differ from etcd's"
+        )
+    }));
     Ok(builder.finish())
 }
 
