@@ -15,6 +15,7 @@
 #[path = "../../src/corrupt/mod.rs"]
 pub mod corrupt;
 
+pub mod bbolt;
 pub mod config;
 pub mod etcd_log;
 pub mod files;
@@ -58,7 +59,10 @@ pub fn targets() -> Vec<Target> {
             }),*]
         };
     }
-    all!(config, etcd_log, files, gateway, grpc, hpack, http1, http2, messages, requests, tokens)
+    all!(
+        bbolt, config, etcd_log, files, gateway, grpc, hpack, http1, http2, messages, requests,
+        tokens
+    )
 }
 
 #[cfg(test)]
