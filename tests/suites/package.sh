@@ -106,6 +106,7 @@ check_completions() { # check_completions PREFIX_DIRECTORY
     same "bash, a flag" --quota-backend-bytes "$(bash_offers "$1" ringbolt --quota)"
     same "bash, a value" "auto uring epoll" "$(bash_offers "$1" ringbolt --io-engine '')"
     same "bash, recover" --accept-loss "$(bash_offers "$1" ringbolt recover --acc)"
+    same "bash, snapshot" --bump-revision "$(bash_offers "$1" ringbolt snapshot restore --bump)"
     same "bash, bench" --workload "$(bash_offers "$1" ringbolt-bench load --work)"
     same "bash, tuning" --directory "$(bash_offers "$1" ringbolt-tuning probe --dir)"
 }

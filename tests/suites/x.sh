@@ -7,10 +7,10 @@ source tests/suites/tier.sh
 
 SUITES=(unit lint sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
     admin cluster failover tls monitoring rotation upgrade libraries patroni powercut seccomp keyspaces
-    controlplane kubeha kubeadm figures)
+    snapshot controlplane kubeha kubeadm figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
 QUICK_SUITES=(unit lint sim compare client compat package h2spec hostile badinput corruption crash admin
-    cluster failover tls monitoring)
+    cluster failover tls monitoring snapshot)
 # What only one suite needs, and set-up installs only for it.
 declare -A NEEDS_OF=([libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb)
 RESULTS=${RESULTS_DIR:-target/results}
