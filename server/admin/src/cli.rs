@@ -5,6 +5,8 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
+use crate::kine;
+
 const NAME: &str = "ringbolt-admin";
 
 /// Backs up and restores Ringbolt, and moves data from and to kine
@@ -20,6 +22,12 @@ enum Command {
     /// Take, list, verify, restore and prune backups
     #[command(subcommand)]
     Backup(Box<crate::backup::Command>),
+    /// Make a data directory from another store
+    #[command(subcommand)]
+    Import(kine::Import),
+    /// Write a data directory or a snapshot to another store
+    #[command(subcommand)]
+    Export(kine::Export),
     /// Print the completion script for a shell
     Completion { shell: clap_complete::Shell },
     /// Print the man page, as roff
@@ -31,6 +39,8 @@ enum Command {
 pub fn run() -> ExitCode {
     let result = match Arguments::parse().command {
         Command::Backup(command) => crate::backup::run(*command),
+        Command::Import(kine::Import::Kine(options)) => kine::import::run(options),
+        Command::Export(kine::Export::Kine(options)) => kine::export::run(options),
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Arguments::command(), NAME, &mut script);

@@ -5,6 +5,7 @@
 pub mod backup;
 pub mod cli;
 mod client;
+mod kine;
 
 /// Creates the runtime for a command's network and object store I/O.
 ///

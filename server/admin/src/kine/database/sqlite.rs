@@ -1,0 +1,235 @@
+//! kine's table in an SQLite file.
+
+use std::fs::{self, File, Metadata};
+use std::io::ErrorKind;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, params};
+
+use super::{Access, COLUMNS, Database, Fetch, NO_TABLE, Visitor};
+use super::{create_indexes, require_empty, select, selected};
+use crate::kine::row::Row;
+
+const CREATE_TABLE: &str = "CREATE TABLE IF NOT EXISTS kine (id INTEGER PRIMARY KEY AUTOINCREMENT, \
+    name TEXT, created INTEGER, deleted INTEGER, create_revision INTEGER, prev_revision INTEGER, \
+    lease INTEGER, value BLOB, old_value BLOB)";
+const CREATE_OWN_INDEX: &str = "CREATE INDEX IF NOT EXISTS \
+    kine_id_compact_rev_key_with_prev_revision_index ON kine (id, name, prev_revision) \
+    WHERE name != 'compact_rev_key' AND prev_revision != 0";
+const REPAIR: &str = "restore the file from a backup, or salvage it with sqlite3's .recover";
+
+/// An open database file.
+pub struct Sqlite {
+    connection: Connection,
+    path: PathBuf,
+    /// Dropped after the connection.
+    new_file: NewFile,
+}
+
+/// A file that this process has created, and removes again unless it commits.
+struct NewFile(Option<PathBuf>);
+
+impl Sqlite {
+    /// Opens the file, unless another process has it open.
+    pub fn open(path: &Path, access: Access) -> Result<Sqlite, String> {
+        let new_file = match access {
+            Access::Read => NewFile(None),
+            Access::Write => create(path)?,
+        };
+        // SQLite looks for the WAL beside the target of a symbolic link.
+        let path = fs::canonicalize(path).map_err(io_error)?;
+        Ok(Sqlite { connection: connect(&path, access)?, path, new_file })
+    }
+
+    fn run(&self, statements: &str) -> Result<(), String> {
+        self.connection.execute_batch(statements).map_err(error)
+    }
+}
+
+impl Database for Sqlite {
+    fn begin_read(&mut self) -> Result<(), String> {
+        self.run("BEGIN")?;
+        let tables = "SELECT COUNT(*) FROM sqlite_schema WHERE type = 'table' AND name = 'kine'";
+        if self.number(tables)? == 0 {
+            return Err(NO_TABLE.into());
+        }
+        // SQLite has no checksums, and a scan of a damaged tree can silently leave out rows.
+        let check = self.connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get(0));
+        let verdict: String = check.map_err(error)?;
+        match verdict.lines().last().unwrap_or_default() {
+            "ok" => Ok(()),
+            finding => Err(format!("the file is damaged: {}; {REPAIR}", finding.escape_debug())),
+        }
+    }
+
+    fn end_read(&mut self) -> Result<(), String> {
+        self.run("COMMIT")?;
+        // A connection to an immutable file never notices a change.
+        self.connection = connect(&self.path, Access::Read)?;
+        Ok(())
+    }
+
+    fn begin_write(&mut self) -> Result<(), String> {
+        self.run(&format!("PRAGMA synchronous = EXTRA; BEGIN IMMEDIATE; {CREATE_TABLE}"))?;
+        require_empty(self)?;
+        self.run(&(create_indexes() + CREATE_OWN_INDEX))
+    }
+
+    fn insert(&mut self, rows: &mut dyn Iterator<Item = Row>) -> Result<(), String> {
+        let insert = format!("INSERT INTO kine ({COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)");
+        let mut insert = self.connection.prepare(&insert).map_err(error)?;
+        for row in rows {
+            // kine binds a name as text, whatever its bytes, and a blob never equals a text.
+            let name = ValueRef::Text(&row.name);
+            let (create, previous) = (row.create_revision, row.prev_revision);
+            let (value, old_value) = (&row.value[..], &row.old_value[..]);
+            let Row { id, created, deleted, lease, .. } = row;
+            insert
+                .execute(params![
+                    id, name, created, deleted, create, previous, lease, value, old_value
+                ])
+                .map_err(error)?;
+        }
+        Ok(())
+    }
+
+    fn commit(&mut self, last_id: i64) -> Result<(), String> {
+        self.run(&format!(
+            "UPDATE sqlite_sequence SET seq = {last_id} WHERE name = 'kine'; COMMIT"
+        ))?;
+        self.new_file.0 = None;
+        Ok(())
+    }
+
+    fn number(&mut self, query: &str) -> Result<i64, String> {
+        let number = self.connection.query_row(query, [], |row| row.get::<_, Option<i64>>(0));
+        Ok(number.optional().map_err(error)?.flatten().unwrap_or(0))
+    }
+
+    fn scan(&mut self, fetch: Fetch, visit: Visitor<'_>) -> Result<(), String> {
+        let query = select(fetch, str::to_owned, str::to_owned);
+        let mut query = self.connection.prepare(&query).map_err(error)?;
+        let mut rows = query.query([]).map_err(error)?;
+        while let Some(row) = rows.next().map_err(error)? {
+            let number = |index| Ok(row.get::<_, Option<i64>>(index)?.unwrap_or(0));
+            visit(selected(number, |index| row.get_ref(index).map(bytes)).map_err(error)?)?;
+        }
+        Ok(())
+    }
+
+    fn other_sessions(&mut self) -> i64 {
+        0
+    }
+}
+
+impl Drop for NewFile {
+    fn drop(&mut self) {
+        if let Some(path) = &self.0 {
+            let _best_effort = fs::remove_file(path);
+        }
+    }
+}
+
+/// Older files declare `name` as `INTEGER`, which stores a key such as `12` as a number.
+fn bytes(value: ValueRef<'_>) -> Bytes {
+    match value {
+        ValueRef::Null => Bytes::new(),
+        ValueRef::Integer(number) => number.to_string().into(),
+        ValueRef::Real(number) => number.to_string().into(),
+        ValueRef::Text(bytes) | ValueRef::Blob(bytes) => Bytes::copy_from_slice(bytes),
+    }
+}
+
+/// Creates the file if it is missing, readable only by its owner: it will hold Secrets.
+fn create(path: &Path) -> Result<NewFile, String> {
+    // SQLite would delete these, with the last writes to the database that has been moved away.
+    if let Some(journal) = journal(path).filter(|_| !path.exists()) {
+        let journal = journal.display();
+        return Err(format!("{journal} is left of an earlier database; move it to that database"));
+    }
+    match File::options().write(true).create_new(true).mode(0o600).open(path) {
+        Ok(_) => Ok(NewFile(Some(path.into()))),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(NewFile(None)),
+        Err(error) => Err(io_error(error)),
+    }
+}
+
+fn connect(path: &Path, access: Access) -> Result<Connection, String> {
+    let metadata = fs::metadata(path).map_err(io_error)?;
+    if !metadata.is_file() {
+        return Err("not a file; give the path of the database, which k3s names state.db".into());
+    }
+    if let Some(process) = holder(path, &metadata) {
+        return Err(format!(
+            "process {process} has the file open, and its next writes would be lost; stop kine or \
+             k3s, then run this again"
+        ));
+    }
+    // Even a reader creates -wal and -shm files and leaves them, unless the file is immutable.
+    let (mode, flags) = match access {
+        Access::Read if journal(path).is_none() => {
+            ("immutable=1", OpenFlags::SQLITE_OPEN_READ_ONLY)
+        }
+        Access::Read => ("mode=ro", OpenFlags::SQLITE_OPEN_READ_ONLY),
+        Access::Write => ("mode=rw", OpenFlags::SQLITE_OPEN_READ_WRITE),
+    };
+    let uri =
+        format!("file:{}?{mode}", percent_encode(path.as_os_str().as_bytes(), NON_ALPHANUMERIC));
+    Connection::open_with_flags(uri, flags | OpenFlags::SQLITE_OPEN_URI).map_err(error)
+}
+
+/// The WAL or the rollback journal beside the database, if there is one.
+fn journal(path: &Path) -> Option<PathBuf> {
+    let beside = |suffix| {
+        let mut name = path.as_os_str().to_owned();
+        name.push(suffix);
+        PathBuf::from(name)
+    };
+    ["-wal", "-journal"].map(beside).into_iter().find(|journal| journal.exists())
+}
+
+/// The id and name of another process that has the file open. SQLite's locks would not tell: an
+/// idle kine holds none unless the file is in WAL mode.
+fn holder(path: &Path, file: &Metadata) -> Option<String> {
+    let is_the_file = |descriptor: PathBuf| {
+        // A container knows the file under another directory.
+        fs::read_link(&descriptor).is_ok_and(|target| target.file_name() == path.file_name())
+            && fs::metadata(&descriptor)
+                .is_ok_and(|it| (it.dev(), it.ino()) == (file.dev(), file.ino()))
+    };
+    fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
+        let id: u32 = process.file_name().to_str()?.parse().ok()?;
+        let mut descriptors = fs::read_dir(process.path().join("fd")).ok()?.flatten();
+        let holds = id != std::process::id() && descriptors.any(|it| is_the_file(it.path()));
+        holds.then(|| {
+            let name = fs::read_to_string(process.path().join("comm")).unwrap_or_default();
+            format!("{id} ({})", name.trim_end().escape_debug())
+        })
+    })
+}
+
+fn io_error(error: std::io::Error) -> String {
+    format!("{}; check the path and its permissions", ringbolt_io::error_text(&error))
+}
+
+fn error(error: rusqlite::Error) -> String {
+    let next = match error.sqlite_error_code() {
+        Some(ErrorCode::NotADatabase) => "give kine's SQLite file, which k3s names state.db",
+        Some(ErrorCode::DatabaseCorrupt) => REPAIR,
+        Some(ErrorCode::DatabaseBusy) => "stop kine or k3s, then run this again",
+        Some(ErrorCode::DiskFull | ErrorCode::SystemIoFailure) => {
+            "check the disk and its free space"
+        }
+        Some(ErrorCode::CannotOpen) => "check the permissions of the file and its directory",
+        Some(ErrorCode::ReadOnly) => {
+            "check the permissions; if a -journal file is beside it, start and stop kine once"
+        }
+        _ => "check that this is kine's database",
+    };
+    format!("{error}; {next}")
+}
