@@ -43,7 +43,8 @@ declare -A PACKAGE_OF=([cc]="gcc libc6-dev" [man]=man-db [xz]=xz-utils [go]=gola
     [mkfs.ext4]=e2fsprogs [mkfs.xfs]=xfsprogs [setpriv]=util-linux [unshare]=util-linux [etcdctl]=etcd-client
     [umount]=mount [losetup]=mount [timeout]=coreutils [find]=findutils
     [node]=nodejs [javac]=default-jdk-headless [mvn]=maven [protoc]=protobuf-compiler
-    [descriptor.proto]=libprotobuf-dev [initdb]=postgresql)
+    [descriptor.proto]=libprotobuf-dev [initdb]=postgresql
+    [mariadb]=mariadb-client-core [mariadbd]=mariadb-server-core)
 
 # The programs of the newest of Debian's PostgreSQL servers, which are not in PATH.
 postgres_bin() { printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -n 1; }

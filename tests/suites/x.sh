@@ -7,12 +7,13 @@ source tests/suites/tier.sh
 
 SUITES=(unit lint sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
     admin cluster failover tls monitoring rotation upgrade libraries patroni powercut seccomp keyspaces
-    snapshot controlplane kubeha kubeadm figures)
+    snapshot kine controlplane moves kubeha kubeadm figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
 QUICK_SUITES=(unit lint sim compare client compat package h2spec hostile badinput corruption crash admin
-    cluster failover tls monitoring snapshot)
+    cluster failover tls monitoring snapshot kine)
 # What only one suite needs, and set-up installs only for it.
-declare -A NEEDS_OF=([libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb)
+declare -A NEEDS_OF=([libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3)
+declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd")
 RESULTS=${RESULTS_DIR:-target/results}
 BIN=target/server/ringbolt
 
@@ -35,12 +36,13 @@ setup() { # what a build needs
 }
 
 setup_tests() { # setup_tests [SUITE...]: what suites need beyond that; one whose needs are not met says so
-    local missing name
+    local missing name needs
     missing=$(packages_of curl openssl g++ perl mkfs.ext4 mkfs.xfs setpriv mount etcdctl shellcheck man xz \
         jq python3-venv node npm sqlite3 zstd zip)
     for name in "$@"; do
+        needs="${NEEDS_OF[$name]:-} $(by_tier '' "${FULL_TIER_NEEDS_OF[$name]:-}")"
         # shellcheck disable=SC2086
-        missing="$missing $(packages_of ${NEEDS_OF[$name]:-})"
+        missing="$missing $(packages_of $needs)"
     done
     go_serves "$PEERS_DIR/go/bin/go" || missing="$missing $(packages_of go)"
     missing=$(echo "$missing" | xargs)
