@@ -14,6 +14,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
+use object_store::signer::Url;
 use object_store::{
     BackoffConfig, Certificate, ClientOptions, Error, ObjectStore, ObjectStoreExt, RetryConfig,
 };
@@ -278,7 +279,8 @@ fn addressed(
     if let Some(region) = &options.s3_region {
         builder = builder.with_region(region);
     }
-    if builder.get_config_value(&Key::Region).is_some_and(|region| !is_plain(&region)) {
+    let region = builder.get_config_value(&Key::Region).unwrap_or_else(|| "us-east-1".into());
+    if !is_plain(&region) {
         return Err("the S3 region must be a name such as eu-west-1".into());
     }
     let endpoint = (options.s3_endpoint.clone())
@@ -286,18 +288,21 @@ fn addressed(
         .or_else(|| builder.get_config_value(&Key::Endpoint));
     // A wildcard certificate does not cover a bucket name with a dot.
     let is_path_style = options.s3_path_style.unwrap_or(endpoint.is_some() || bucket.contains('.'));
-    let mut client = client_options(options)?;
-    if let Some(endpoint) = endpoint {
-        let is_valid = endpoint.parse::<http::Uri>().is_ok() && !endpoint.contains(['@', '?', '#']);
-        let parts = endpoint.trim_end_matches('/').split_once("://").filter(|_| is_valid);
-        let Some((scheme @ ("http" | "https"), host)) = parts else {
-            return Err("the S3 endpoint must be https://HOST[:PORT] or http://HOST[:PORT]".into());
-        };
-        let bucket = if is_path_style { String::new() } else { format!("{bucket}.") };
-        builder = builder.with_config(Key::S3Endpoint, format!("{scheme}://{bucket}{host}"));
-        client = client.with_allow_http(scheme == "http");
+    let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
+    let (scheme, host) = endpoint.trim_end_matches('/').split_once("://").unwrap_or_default();
+    let bucket = if is_path_style { String::new() } else { format!("{bucket}.") };
+    let endpoint = format!("{scheme}://{bucket}{host}");
+    // `object_store` parses the URL in both these ways for each request, and panics if one fails.
+    let is_valid = endpoint.parse::<http::Uri>().is_ok() && Url::parse(&endpoint).is_ok();
+    if !is_valid || !["http", "https"].contains(&scheme) || host.contains(['@', '?', '#']) {
+        return Err("the S3 endpoint must be https://HOST[:PORT] or http://HOST[:PORT]; without \
+                    path style, BUCKET.HOST must be a host name"
+            .into());
     }
-    Ok(builder.with_virtual_hosted_style_request(!is_path_style).with_client_options(client))
+    Ok(builder
+        .with_config(Key::S3Endpoint, endpoint)
+        .with_virtual_hosted_style_request(!is_path_style)
+        .with_client_options(client_options(options)?.with_allow_http(scheme == "http")))
 }
 
 fn client_options(options: &StoreOptions) -> Result<ClientOptions, String> {
