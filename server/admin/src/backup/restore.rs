@@ -18,7 +18,8 @@ use crate::cli::print;
 #[derive(clap::Args)]
 pub struct Options {
     /// Restore the store as it was right after the write that made this revision
-    #[arg(long, value_name = "N", group = "goal", value_parser = clap::value_parser!(i64).range(1..))]
+    #[arg(long, value_name = "N", group = "goal")]
+    #[arg(value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
     /// Restore the store as it was at this time, such as 2027-01-15T08:00:00Z
     #[arg(long, value_name = "TIME", group = "goal", value_parser = parse_time)]

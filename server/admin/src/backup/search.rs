@@ -65,6 +65,7 @@ impl<'a> Search<'a> {
     /// The store failed; or no intact route leads there, and the text says what can be restored.
     pub fn reach(&mut self, goal: Goal) -> Result<Reached, String> {
         let mut targets = self.targets(goal)?;
+        let candidates = targets.len();
         while self.unusable.len() + self.false_links.len() <= DETOURS_MAX {
             let routes = self.routes(goal);
             let Some(route) = targets.iter().find_map(|target| routes.to(*target)) else { break };
@@ -85,8 +86,8 @@ impl<'a> Search<'a> {
         }
         let cause = match (self.problems.first(), targets.first()) {
             (Some(problem), _) => problem.clone(),
-            (None, Some(target)) => self.missing_before(*target),
-            (None, None) => self.not_covered(goal),
+            (None, Some(target)) if targets.len() == candidates => self.missing_before(*target),
+            (None, _) => self.not_covered(goal),
         };
         Err(self.with_advice(&cause))
     }
@@ -164,7 +165,8 @@ impl<'a> Search<'a> {
         let earlier = objects.iter().filter(|other| other.end.time_ns <= start.time_ns);
         match earlier.max_by_key(|other| other.end.time_ns) {
             Some(before) if before.end.index < start.index => format!(
-                "the log of entries {} to {} (up to revision {}) is missing, between {} and {after}",
+                "the log of entries {} to {} (up to revision {}) is missing, between {} and \
+                 {after}",
                 before.end.index + 1,
                 start.index,
                 start.revision,

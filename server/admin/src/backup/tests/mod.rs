@@ -80,7 +80,7 @@ impl History {
         state
     }
 
-    /// Asserts that `state` is this history's, in keys, their history and leases. Returns its index.
+    /// Asserts that `state` is of this history, in all its versions and leases. Returns its index.
     fn index_of(&self, state: &State) -> usize {
         let index = usize::try_from(state.applied().0).unwrap();
         let expected = self.state_at(index);

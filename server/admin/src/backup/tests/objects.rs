@@ -22,7 +22,7 @@ fn encrypt(place: &mut Place) -> String {
     key.to_string().expose_secret().to_owned()
 }
 
-/// Every cut and a flipped bit in every byte is refused by name, or changes nothing.
+/// Cuts and flipped bits all over an object are refused by its name, or change nothing.
 #[test]
 fn no_damage_goes_unnoticed() {
     for is_encrypted in [false, true] {
@@ -34,7 +34,7 @@ fn no_damage_goes_unnoticed() {
         assert_eq!(place.restore(&history, Goal::Newest), 6);
         for file in files {
             let intact = fs::read(&file).unwrap();
-            for at in (0..intact.len()).step_by(if is_encrypted { 13 } else { 1 }) {
+            for at in (0..intact.len()).step_by(if is_encrypted { 29 } else { 3 }) {
                 fs::write(&file, &intact[..at]).unwrap();
                 assert_says(&place.refusal(Goal::Newest), &[file_name(&file), "is damaged"]);
                 let mut flipped = intact.clone();

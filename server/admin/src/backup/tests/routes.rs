@@ -8,7 +8,7 @@ fn listed(place: &Place) -> Vec<(Status, i64, i64)> {
     found.iter().map(|at| (at.status, at.first.revision, at.last.revision)).collect()
 }
 
-/// The second full backup lies inside a segment, and a second runner's segments overlap the first's.
+/// The second full backup lies inside a segment, and the segments of two runners overlap.
 #[test]
 fn every_revision_time_and_entry_is_restored() {
     let (place, history) = (Place::new("every"), History::usual());
