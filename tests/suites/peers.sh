@@ -2,6 +2,7 @@
 # Builds the real peers from the Go module registry into $PEERS_DIR/bin and keeps them there.
 #   peers.sh NAME...   etcd (etcd, etcdctl, etcdutl) | h2spec | benchmark | kubernetes | kwok | kine | all
 #                      etcd-3.4 | etcd-3.5 | etcd-3.6: older releases, each in $PEERS_DIR/NAME
+#                      s3: MinIO from conda-forge, in $PEERS_DIR/s3
 # Exit 77 where there is no Go to build with: the suites that need a peer then say that they were skipped.
 # Most of these modules have replace directives, so `go install` refuses them; each is built from a
 # small module of ours that requires it.
@@ -68,6 +69,13 @@ kine() {
     go build -o "$DIR/bin/" github.com/k3s-io/kine
 }
 
+s3() {
+    [ -x "$DIR/s3/bin/minio" ] && return
+    command -v micromamba >/dev/null ||
+        { echo "skipped: micromamba is missing; install it, or put MinIO's server at $DIR/s3/bin/minio"; exit 77; }
+    micromamba create -y -q -p "$DIR/s3" --override-channels -c conda-forge minio-server
+}
+
 benchmark() {
     have benchmark && return
     enter benchmark
@@ -123,7 +131,7 @@ for name in "$@"; do
         all) for each in etcd h2spec kwok kubernetes kine; do ("$each"); done ;;
         etcd-3.4) (debian_etcd) ;;
         etcd-3.5 | etcd-3.6) (older_etcd "$name") ;;
-        etcd | h2spec | benchmark | kubernetes | kwok | kine) ("$name") ;;
+        etcd | h2spec | benchmark | kubernetes | kwok | kine | s3) ("$name") ;;
         *) echo "no peer $name" >&2; exit 2 ;;
     esac
 done
