@@ -77,12 +77,12 @@ impl<'a> Segment<'a> {
             [] => return Ok(Frame::End),
             bytes => bytes.first_chunk().copied().map(u64::from_le_bytes),
         };
+        let start = offset + WORD_BYTES as u64;
         let (length, padding) = match word {
             None => return Ok(Frame::Torn),
-            Some(0) => return Ok(Frame::End),
+            Some(0) => return self.check_end(start, chain).map(|()| Frame::End),
             Some(word) => decode_length(word)?,
         };
-        let start = offset + WORD_BYTES as u64;
         let bytes = self.read(start, length + padding)?;
         let is_cut = bytes.len() < length + padding;
         let next = start + (length + padding) as u64;
@@ -95,6 +95,17 @@ impl<'a> Segment<'a> {
             Err(_) if is_cut || has_zero_sector(bytes, start) => Ok(Frame::Torn),
             Err(problem) => Err(problem),
         }
+    }
+
+    /// One flipped bit can clear a length. A torn write can too, but only a whole sector at a time.
+    fn check_end(&mut self, start: u64, chain: Option<u32>) -> Result<(), String> {
+        let bytes = self.read(start, ETCD_LOG_READ_BYTES)?;
+        if !start.is_multiple_of(SECTOR_BYTES as u64)
+            && begins_with_record(bytes, usize::MAX, chain)
+        {
+            return Err("a length of zero before a record".to_owned());
+        }
+        Ok(())
     }
 
     /// The bytes at `offset`: `size` of them, or those up to the end of the file.

@@ -9,6 +9,7 @@ use super::{REPLACE_MEMBER, snap};
 use crate::etcd_files::import::Cluster;
 use crate::state::{Command, Members};
 use crate::types::{RaftIndex, Term};
+use crate::wal::HardState;
 
 /// The minor versions of etcd 3 at which something changes that matters here.
 pub(super) const FIRST_WITH_TERM: u32 = 5;
@@ -61,9 +62,10 @@ impl<'a> Log<'a> {
     /// The files do not belong together.
     pub fn database_path(&self, applied: RaftIndex) -> Result<PathBuf, String> {
         let (snapshot, db) = (self.snapshot()?, self.files.snap_dir.join("db"));
-        // No leader has term 1, so only a restore writes such a snapshot. It sets the index last.
-        if snapshot.term == Term(1) && self.hard_state.term == Term(1) && applied != snapshot.index
-        {
+        // A restore writes a log of term 1, which no leader has, then its snapshot, and last the
+        // database's index.
+        let HardState { term, commit, .. } = self.hard_state;
+        if term <= Term(1) && !(snapshot.index..=commit).contains(&applied) {
             return Err(format!(
                 "{}: etcdutl did not finish restoring this database; remove the data directory and \
                  restore the snapshot again",

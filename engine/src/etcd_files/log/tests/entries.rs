@@ -130,8 +130,11 @@ fn a_received_snapshot_replaces_the_log() {
 fn a_restore_must_have_finished() {
     let directory = Directory::of(Writer::new().found(3).snapshot(1, 3)).applied(1, 3, 3);
     assert_eq!(directory.convert().unwrap().positions(), [(1, 3)]);
-    let error = directory.read(|log| log.database_path(RaftIndex(700))).unwrap_err();
-    assert!(error.contains("did not finish restoring"), "{error}");
+    assert!(directory.read(|log| log.database_path(RaftIndex(3))).is_ok());
+    for directory in [directory, Directory::of(Writer::new().found(3))] {
+        let error = directory.read(|log| log.database_path(RaftIndex(700))).unwrap_err();
+        assert!(error.contains("did not finish restoring"), "{error}");
+    }
 }
 
 /// In the second case the database has entry 5 of a new leader, and the log that of the old one.
