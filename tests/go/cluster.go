@@ -63,6 +63,11 @@ func (c *cluster) launch(m *member) {
 		"--initial-cluster=" + strings.Join(initial, ","),
 		"--heartbeat-interval=30", "--election-timeout=300",
 	}
+	m.spawn(args)
+}
+
+// spawn starts the member's process in its directory, with these flags and its extra ones.
+func (m *member) spawn(args []string) {
 	log, err := os.OpenFile(filepath.Join(m.Dir, "log"), os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
 	must(err)
 	defer log.Close()

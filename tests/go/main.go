@@ -4,6 +4,7 @@
 //	client checks -server BINARY [-flags "..."]     every check of checks.go
 //	client crash  -server BINARY -rounds N          kill -9 under a mixed load
 //	client failover -server BINARY -rounds N        N faults in a cluster under load
+//	client killed -server BINARY -etcd BINARY,BINARY -rounds N  converts etcd after kill -9
 //	client stall  -endpoint URL -pid PID            lists of 1 GB that nobody reads on
 //	client fill   -endpoint URL -noted FILE -rounds N  overwrites 16 MB N times on a full disk
 //	client holds  -endpoint URL -noted FILE         what fill noted is there
@@ -36,6 +37,7 @@ func main() {
 	pid := flags.Int("pid", 0, "stall: its process")
 	timed := flags.Bool("timed", true, "stall: judge the latency of other clients too; failover: and gaps between renewals")
 	noted := flags.String("noted", "", "fill, holds, traffic: file of what was acknowledged")
+	etcds := flags.String("etcd", "", "killed: the etcd binaries to take turns with")
 	only := flags.String("only", "", "checks: only those whose name contains this")
 	var load traffic
 	flags.StringVar(&load.tlsDirectory, "tls", "", "traffic: directory of ca.crt, tls.crt and tls.key")
@@ -66,6 +68,8 @@ func main() {
 		code = runCrash(server, *rounds, *seed)
 	case "failover":
 		code = runFailover(server, *members, *rounds, *seed, *timed)
+	case "killed":
+		code = runKilled(server, strings.Split(*etcds, ","), *rounds, *seed)
 	default:
 		fmt.Fprintln(os.Stderr, "no command", os.Args[1])
 	}

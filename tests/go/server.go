@@ -98,8 +98,13 @@ func (s *Server) awaitReady() {
 }
 
 // Client opens a client with limits wide enough for every check.
-func (s *Server) Client() *clientv3.Client {
+func (s *Server) Client() *clientv3.Client { return s.ClientAs("", "") }
+
+// ClientAs is like Client, but logs in. The server must be running.
+func (s *Server) ClientAs(user, password string) *clientv3.Client {
 	client, err := clientv3.New(clientv3.Config{
+		Username:    user,
+		Password:    password,
 		Endpoints:   []string{s.Endpoint()},
 		DialTimeout: 5 * time.Second,
 		Logger:      zap.NewNop(),
