@@ -33,11 +33,13 @@ impl CallError {
                 "{endpoint} has no backup service, so it is etcd or an older Ringbolt; back it up \
                  with: etcdctl snapshot save"
             )),
-            Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument => {
-                CallError::Refused(format!(
-                    "{text}; backups need the role root: check --user and its password, or --cert"
-                ))
-            }
+            // The last two are etcd's codes for a wrong password and for an unknown user.
+            Code::PermissionDenied
+            | Code::Unauthenticated
+            | Code::InvalidArgument
+            | Code::FailedPrecondition => CallError::Refused(format!(
+                "{text}; backups need the role root: check --user and its password, or --cert"
+            )),
             _ => CallError::Failed(text),
         }
     }

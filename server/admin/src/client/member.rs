@@ -179,7 +179,8 @@ impl<M> Responses<M> {
 fn is_outdated(token: &str, status: &Status) -> bool {
     match status.code() {
         Code::Unauthenticated | Code::InvalidArgument => true,
-        Code::PermissionDenied => token.is_empty(),
+        // Without a token the caller is the CN of its certificate, which may be no user at all.
+        Code::PermissionDenied | Code::FailedPrecondition => token.is_empty(),
         _ => false,
     }
 }

@@ -71,7 +71,10 @@ impl Chain {
         let mut values = target.metrics.values();
         values.full = full.map(|full| Progress::at(&full.end)).unwrap_or_default();
         values.full_bytes = full.map_or(0, |full| full.bytes);
-        values.log = head.as_ref().map(Progress::at).unwrap_or_default();
+        // A poll may have found the same revision to be the newest at a later time.
+        if head.is_none_or(|head| head.revision != values.log.revision) {
+            values.log = head.as_ref().map(Progress::at).unwrap_or_default();
+        }
         Ok(Chain {
             cluster_id,
             head,

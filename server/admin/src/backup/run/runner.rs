@@ -224,7 +224,8 @@ impl Runner {
     fn is_full_due(&self, source: &Source) -> bool {
         let Some(schedule) = &self.schedule else { return true };
         let now = SystemTime::now();
-        let is_needed = (source.keeps_log && self.chain.head.is_none())
+        let is_needed = self.chain.newest_full.is_none()
+            || (source.keeps_log && self.chain.head.is_none())
             || self.chain.log_bytes > source.size.max(LOG_BYTES_PER_FULL_MIN);
         let due = self.last_full.map_or(Some(now), |last| schedule.next_after(last));
         let mut values = self.target.metrics.values();
@@ -255,7 +256,8 @@ impl Runner {
             return Err(format!("{member}: this member has no quorum"));
         }
         if self.chain.has_full_at(&position) && (self.chain.head.is_some() || !source.keeps_log) {
-            self.last_full = Some(SystemTime::now());
+            // An idle cluster would never get another backup if somebody had deleted that one.
+            (self.last_full, self.must_load) = (Some(SystemTime::now()), true);
             self.target.metrics.values().is_full_failing = false;
             return Ok(());
         }
