@@ -9,6 +9,8 @@
 //	client fill   -endpoint URL -noted FILE -rounds N  overwrites 16 MB N times on a full disk
 //	client holds  -endpoint URL -noted FILE         what fill noted is there
 //	client traffic -endpoint URL,URL -noted FILE    writes through each member until SIGTERM
+//	client sample -endpoint URL,URL -noted DIR      a mixed load; saves the keys at many revisions
+//	client sampled -endpoint URL                    prints the keys as sample does
 package main
 
 import (
@@ -52,6 +54,10 @@ func main() {
 		os.Exit(runFill(*endpoint, *noted, *rounds))
 	case "holds":
 		os.Exit(runHolds(*endpoint, *noted))
+	case "sample":
+		os.Exit(runSample(strings.Split(*endpoint, ","), *noted, *seed))
+	case "sampled":
+		os.Exit(runSampled(*endpoint))
 	case "traffic":
 		os.Exit(load.run(strings.Split(*endpoint, ","), *noted))
 	}

@@ -10,8 +10,8 @@ use ringbolt_io::sim::{CrashKind, MachineId, SimConfig, World};
 use ringbolt_io::{Address, Io};
 
 use super::harness::{compact, config, grant, put, put_revision, put_with_lease, value};
-use super::offline::{converted, paths};
 use super::log_export::export;
+use super::offline::{converted, paths};
 use crate::error::Reason;
 use crate::mvcc::KeyRange;
 use crate::peer::frame::Frame;

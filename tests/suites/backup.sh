@@ -1,0 +1,366 @@
+#!/usr/bin/env bash
+# `ringbolt-admin backup run` against real members: what it ships through failures restores exactly.
+#   backup.sh [PART...]   default: cluster alone fork secured memory
+set -euo pipefail
+CLIENT_PORT=${CLIENT_PORT:-24940}
+source tests/suites/lib.sh
+need curl jq openssl
+peers etcd
+source tests/suites/members.sh
+source tests/suites/pki.sh
+source tests/suites/secured.sh
+build_client
+
+touch "$WORK/runner.log"
+METRICS=127.0.0.1:$((CLIENT_PORT + 10))
+RUNNER=
+STORE=
+
+begin() { # begin NAME: a part starts without members and with an empty store
+    rm -rf "$WORK"/m? "$STORE"
+    STORE=$WORK/store-$1 FLAGS=()
+    : >"$WORK/runner.log"
+}
+
+fail() { # as in lib.sh, with the runner's last lines
+    tail -n 12 "$WORK/runner.log" | cut -c1-400 >&2
+    echo "FAILED: $*" >&2
+    exit 1
+}
+
+backup() { "$ADMIN" backup "$1" --from="file://$STORE" "${@:2}"; }
+
+start_runner() { # start_runner ENDPOINTS [flags]
+    "$ADMIN" backup run --to="file://$STORE" --max-lag="${MAX_LAG:-400ms}" --listen-metrics="$METRICS" \
+        --endpoints="$1" "${@:2}" 2>>"$WORK/runner.log" &
+    RUNNER=$!
+}
+
+stop_runner() { # stop_runner [PID]
+    kill -TERM "${1:-$RUNNER}"
+    wait "${1:-$RUNNER}" || fail "the runner's stop ended with $?"
+}
+
+kill_runner() {
+    kill -9 "$RUNNER"
+    wait "$RUNNER" 2>/dev/null || true
+}
+
+metric() { curl -fsS "$METRICS/metrics" | awk -v name="ringbolt_backup_$1" '$1 == name { printf "%.0f\n", $2 }'; }
+
+reaches() { [ "$(metric "$1")" -ge "$2" ]; }
+
+await_metric() { wait_for "$PATIENCE" "$1 to reach $2" reaches "$@"; }
+
+has_health() { [ "$(curl -s -o /dev/null -w '%{http_code}' "$METRICS/healthz")" = "$1" ]; }
+
+has_logged() { grep -qE "$1" "$WORK/runner.log"; }
+
+await_log() { wait_for "$PATIENCE" "the runner to log '$1'" has_logged "$1"; }
+
+revision_of() { answer "$1" get none -w fields | field Revision; }
+
+await_shipped() { await_metric log_revision $(($(revision_of "$1") + ${2:-0})); } # await_shipped N [MORE]
+
+expect_unbroken_log() {
+    ! has_logged 'has a gap|has forked' || fail "the log was not continued"
+    backup list --json | jq -e '.ranges | length == 1 and .[0].restorable' >/dev/null ||
+        fail "the store is not one range: $(backup list)"
+}
+
+start_restored() { # start_restored [flags of restore]: as m4
+    rm -rf "$WORK/m4"
+    backup restore --data-dir="$WORK/m4/data" --name=m4 --initial-cluster="$(initial_cluster 4)" \
+        --initial-advertise-peer-urls="$(peer_url 4)" "$@" >"$WORK/restore.out" 2>&1 ||
+        fail "restore $*: $(cat "$WORK/restore.out")"
+    restart 4
+}
+
+keys_of() { answer "$1" get "" --prefix -w fields | grep -aE '^"(Key|Value|.*[a-z]Revision|Version|Lease)"' | cksum; }
+
+expect_restored_like() { # expect_restored_like N: the newest backup has the keys of that member
+    start_restored
+    [ "$(keys_of 4)" = "$(keys_of "$1")" ] || fail "the newest backup differs from m$1"
+    kill_members 4
+}
+
+expect_refusal() { # expect_refusal PATTERN FLAG...
+    local status=0
+    timeout "$PATIENCE" "$ADMIN" backup run --to="file://$STORE" "${@:2}" 2>"$WORK/refusal" || status=$?
+    { [ $status = 1 ] && grep -qE "$1" "$WORK/refusal"; } || fail "${*:2} ended with $status: $(cat "$WORK/refusal")"
+}
+
+# Three members under load.
+
+others() { local n; for n in 1 2 3; do [ $n = "$1" ] || echo $n; done; }
+
+lose_leaders() {
+    local old rest
+    await_leader 1 2 3
+    old=$LEADER
+    mapfile -t rest < <(others "$old")
+    kill_members "$old"
+    await_shipped "${rest[0]}" 50
+    restart "$old"
+    # A frozen leader keeps its connections open.
+    await_leader 1 2 3
+    old=$LEADER
+    mapfile -t rest < <(others "$old")
+    kill -STOP "${PIDS[old]}"
+    await_leader "${rest[@]}"
+    await_shipped "$LEADER" 50
+    kill -CONT "${PIDS[old]}"
+}
+
+lose_store() {
+    mv "$STORE" "$STORE.away"
+    wait_for "$PATIENCE" "/healthz to fail" has_health 503
+    await_metric 'errors_total{operation="poll"}' 2
+    mv "$STORE.away" "$STORE"
+    await_shipped 1 50
+    wait_for "$PATIENCE" "/healthz to recover" has_health 200
+}
+
+share_store() { # a second runner on a follower, with its own segments and full backups
+    local second
+    await_leader 1 2 3
+    "$ADMIN" backup run --to="file://$STORE" --max-lag=300ms --schedule='* * * * * *' \
+        --endpoints="$(client_url $((LEADER % 3 + 1)))" 2>"$WORK/second.log" &
+    second=$!
+    wait_for "$PATIENCE" "a second runner's full backup" grep -q 'stored a full backup' "$WORK/second.log"
+    await_shipped 1 "$(by_tier 50 500)"
+    stop_runner $second
+}
+
+check_samples() {
+    local first revision count
+    first=$(backup list --json | jq '.ranges[0].first_revision')
+    count=$(by_tier 3 20)
+    find "$WORK/samples" -type f -printf '%f\n' | awk -v first="$first" '$1 >= first' | shuf -n "$count" >"$WORK/chosen"
+    [ "$(wc -l <"$WORK/chosen")" = "$count" ] || fail "too few samples"
+    while read -r revision; do
+        start_restored --to-revision="$revision"
+        "$WORK/client" sampled -endpoint "$(client_url 4)" | diff "$WORK/samples/$revision" - ||
+            fail "the restore to revision $revision differs"
+        kill_members 4
+    done <"$WORK/chosen"
+    echo "equal to the store at the revisions $(sort -n "$WORK/chosen" | xargs)"
+}
+
+check_idle() {
+    local before
+    await_shipped 1
+    before=$(find "$STORE/log" -type f | wc -l)
+    await_metric log_timestamp_seconds $(($(date +%s) + 2))
+    [ "$(find "$STORE/log" -type f | wc -l)" = "$before" ] || fail "an idle cluster adds log segments"
+    curl -fsS "$METRICS/metrics" | grep -oE '^ringbolt_backup_[a-z_]+' >"$WORK/served"
+    ! grep -oE 'ringbolt_backup_[a-z_]+' server/packaging/monitoring/alerts.yaml | grep -vxFf "$WORK/served" ||
+        fail "the alert rules use these metrics, which are not served"
+}
+
+part_cluster() {
+    local load time flags=(--full-interval="$(by_tier 2s 5s)" --command-timeout=3s --dial-timeout=1s)
+    FLAGS=(--heartbeat-interval=50 --election-timeout=500)
+    start_cluster 1 2 3
+    mkdir "$WORK/samples"
+    "$WORK/client" sample -endpoint "$(endpoints 1 2 3)" -noted "$WORK/samples" &
+    load=$!
+    start_runner "$(endpoints 1 2 3)" "${flags[@]}"
+    await_shipped 1 "$(by_tier 50 2000)"
+    lose_leaders
+    for _ in $(seq "$(by_tier 1 5)"); do
+        kill_runner
+        start_runner "$(endpoints 1 2 3)" "${flags[@]}"
+        await_shipped 1 "$(by_tier 50 300)"
+    done
+    lose_store
+    share_store
+    kill -TERM $load
+    wait $load
+    put 1 clock before
+    time=$(date -u +%FT%T.%NZ)
+    put 1 clock after
+    check_idle
+    # With a long interval, only the stop can ship the last write.
+    stop_runner
+    MAX_LAG=1h start_runner "$(endpoints 1 2 3)"
+    wait_for "$PATIENCE" "a first poll" has_health 200
+    put 1 last write
+    stop_runner
+    expect_unbroken_log
+    expect_restored_like 1
+    kill_members 1 2 3
+    backup verify >"$WORK/verify.out" 2>&1 || fail "verify: $(cat "$WORK/verify.out")"
+    start_restored --to-time="$time"
+    expect_value 4 clock before
+    kill_members 4
+    check_samples
+}
+
+# One member.
+
+checkpoints() { grep -c 'checkpoint written' "$WORK/m1/log"; }
+
+has_checkpoints() { [ "$(checkpoints)" -ge "$1" ]; }
+
+fill_until_checkpoint() { # that takes 64 MiB
+    local wanted=$(($(checkpoints) + 1))
+    until has_checkpoints $wanted; do
+        "$WORK/client" fill -endpoint "$(client_url 1)" -noted "$WORK/filled" -rounds 1 >/dev/null
+        answer 1 compact --physical "$(revision_of 1)" >/dev/null
+    done
+}
+
+part_alone() {
+    FLAGS=(--listen-client-urls="$(client_url 1),unix://$WORK/m1.sock")
+    start_cluster 1
+    start_runner "unix://$WORK/m1.sock"
+    put 1 first write
+    await_shipped 1
+    is_quick || pause_over_checkpoints
+    kill -STOP "$RUNNER"
+    put 1 not shipped
+    kill_members 1
+    restart 1
+    kill -CONT "$RUNNER"
+    put 1 after restart
+    stop_runner
+    expect_unbroken_log
+    is_quick || lose_log
+    FLAGS=()
+    expect_restored_like 1
+    kill_members 1
+}
+
+pause_over_checkpoints() { # the member retains the log, which then outgrows the store
+    kill -STOP "$RUNNER"
+    fill_until_checkpoint
+    fill_until_checkpoint
+    kill -CONT "$RUNNER"
+    await_metric 'written_objects_total{kind="full"}' 2
+    put 1 after checkpoints
+    await_shipped 1
+}
+
+lose_log() { # a restarted member has forgotten the runner
+    stop_members 1
+    restart 1
+    fill_until_checkpoint
+    start_runner "unix://$WORK/m1.sock" --keep=1 --keep-log=0s
+    await_log 'the log has a gap'
+    await_log 'pruned old backups'
+    put 1 after gap
+    stop_runner
+    backup list --json | jq -e '.fulls | length == 1' >/dev/null || fail "--keep=1 has left: $(backup list)"
+}
+
+once() { "$ADMIN" backup run --once --to="file://$STORE" --endpoints="$(client_url 1)" "$@" 2>>"$WORK/runner.log"; }
+
+# A copy of the data directory goes on with the same cluster id, term, indexes and revisions.
+part_fork() {
+    start_cluster 1
+    put 1 common value
+    stop_members 1
+    cp -a "$WORK/m1/data" "$WORK/m1/copy"
+    restart 1
+    put 1 history lost
+    once
+    once
+    has_logged 'nothing has changed' || fail "--once repeats a backup"
+    kill_members 1
+    rm -r "$WORK/m1/data"
+    mv "$WORK/m1/copy" "$WORK/m1/data"
+    restart 1
+    put 1 history kept
+    put 1 only here
+    start_runner "$(client_url 1)"
+    await_metric 'log_breaks_total{reason="fork"}' 1
+    await_shipped 1
+    expect_restored_like 1
+    # The indexes of a restored member start again, below the end of the log.
+    kill_members 1
+    rm -r "$WORK/m1/data"
+    backup restore --data-dir="$WORK/m1/data" --name=m1 --initial-cluster="$(initial_cluster 1)" \
+        --initial-advertise-peer-urls="$(peer_url 1)" >/dev/null
+    restart 1
+    put 1 history restored
+    await_metric 'log_breaks_total{reason="fork"}' 2
+    await_shipped 1
+    expect_restored_like 1
+    curl -fsS "$(client_url 1)/v3/maintenance/alarm" -d '{"action": "ACTIVATE", "alarm": "CORRUPT"}' >/dev/null
+    await_log 'CORRUPT alarm: THIS BACKUP MAY HOLD WRONG DATA'
+    stop_runner
+    kill_members 1
+    echo "a copied and a restored member each start a new chain"
+}
+
+part_secured() {
+    local endpoint
+    use_mutual_tls
+    endpoint=$(client_url 1)
+    openssl rand -hex 32 >"$WORK/secret"
+    FLAGS+=(--bcrypt-cost=4 --auth-token="jwt,sign-method=HS256,priv-key=$WORK/secret,ttl=2s")
+    start_cluster 1
+    # This runner starts before authentication is enabled, and has its own copy of the certificate.
+    cp "$PKI"/client.{crt,key} "$WORK"
+    ETCDCTL_PASSWORD=root-password start_runner "${endpoint#https://}" --user=root \
+        --cert="$WORK/client.crt" --key="$WORK/client.key"
+    await_shipped 1
+    enable_auth app/
+    put 1 with auth
+    await_metric log_timestamp_seconds $(($(date +%s) + 3))
+    [ "$(metric 'errors_total{operation="poll"}')" = 0 ] || fail "an expired token has failed a poll"
+    expect_refusal 'permission denied.*role root' --endpoints="$endpoint" --user="app:$APP_PASSWORD"
+    ETCDCTL_USER='' expect_refusal 'user name not found.*role root' --endpoints="$endpoint"
+    expect_refusal 'authentication failed' --endpoints="$endpoint" --user=root:wrong-password
+    pki_ca "$PKI" other
+    expect_refusal 'certificate.*--cacert' --once --endpoints="$endpoint" --cacert="$PKI/other.crt"
+    once --cacert="$PKI/other.crt" --insecure-skip-tls-verify
+    # The member gets another CA for clients, and the runner a certificate of that CA.
+    kill_members 1
+    pki_cert "$PKI" other client client DNS:client
+    cp "$PKI"/client.{crt,key} "$WORK"
+    FLAGS+=(--trusted-ca-file="$PKI/other.crt")
+    restart 1
+    put 1 new certificate
+    await_shipped 1
+    stop_runner
+    ! grep -F -e root-password -e wrong-password "$WORK/runner.log" "$WORK/refusal" || fail "a password is shown"
+    expect_restored_like 1
+    kill_members 1
+    unset ETCDCTL_USER ETCDCTL_CACERT ETCDCTL_CERT ETCDCTL_KEY
+    CLIENT_SCHEME=http PEERS_OVER=tcp
+    echo "tokens and certificates are renewed without a restart"
+}
+
+part_memory() {
+    FLAGS=(--fsync=memory)
+    start_cluster 1
+    start_runner "$(client_url 1)" --full-interval=200ms
+    for value in 1 2; do
+        put 1 key $value
+        await_metric full_revision "$(revision_of 1)"
+    done
+    rm "$STORE"/full/*
+    wait_for "$PATIENCE" "the deleted backup to be replaced" compgen -G "$STORE/full/*"
+    stop_runner
+    [ "$(grep -c 'memory mode' "$WORK/runner.log")" = 1 ] || fail "memory mode is not warned of once"
+    [ -z "$(ls "$STORE/log")" ] || fail "memory mode has log segments"
+    FLAGS=()
+    expect_restored_like 1
+    kill_members 1
+    rm -r "$WORK/m1"
+    BIN=$PEERS_DIR/bin/etcd start_cluster 1
+    expect_refusal 'it is etcd.*etcdctl snapshot save' --endpoints="$(client_url 1)"
+    kill_members 1
+    expect_refusal 'connection refused' --once --endpoints="$(client_url 1)"
+    echo "memory mode gets full backups, and etcd a clear refusal"
+}
+
+[ $# -gt 0 ] || set -- cluster alone fork secured memory
+for part in "$@"; do
+    started=$SECONDS
+    begin "$part"
+    "part_$part"
+    echo "$part: passed in $((SECONDS - started)) s"
+done
