@@ -135,7 +135,9 @@ fn run_undo(options: &Options) -> Result<(), String> {
     let what = match outcome {
         Outcome::NotConverted => "is not converted".to_owned(),
         Outcome::Interrupted => "is etcd's again, after an interrupted conversion or undo".into(),
-        Outcome::Discarded => "is etcd's again; Ringbolt's writes are discarded".to_owned(),
+        Outcome::Discarded => "is etcd's again; Ringbolt's writes are discarded.\nUndo all other \
+                               members, if there are any, before you start etcd"
+            .to_owned(),
         Outcome::Verified { revision, state_hash: None } => {
             format!("is etcd's again, at revision {revision}; no write was lost")
         }

@@ -200,7 +200,8 @@ fn commit(config: &Config, store: NewStore, progress: &Progress) -> Result<(), S
     let mut staging =
         Staging::begin(data_dir, &config.default_keyspace().directory, wal.as_deref())?;
     let (progress, total) = (progress.clone(), store.state.checkpoint_bytes());
-    staging.write(store, move |done| progress.set("writing the store", done, total))?;
+    let written = staging.write(store, move |done| progress.set("writing the store", done, total));
+    written.map_err(|error| format!("{error}; check the disk, then start again or start etcd"))?;
     staging.commit_after(|| etcd::set_aside(data_dir)).map_err(|error| match roll_back(config) {
         Ok(()) => error,
         Err(_) => format!("{error}. Before etcd starts here, run: {}", command(config, "--undo")),

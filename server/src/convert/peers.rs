@@ -1,4 +1,4 @@
-//! Finds out whether etcd still runs on another member of the cluster.
+//! Finds out whether etcd or Ringbolt runs on another member of the cluster.
 //!
 //! Each peer URL gets `GET /leases`. etcd has that route for POST only and responds with 405.
 //! Ringbolt has no such route: it responds with 404, or with 503 while it starts or converts.
@@ -32,30 +32,19 @@ enum Verdict {
     Unknown(String),
 }
 
-/// Asks all members except `own`, at all their URLs.
+/// Checks that no member except `own` runs etcd.
 ///
 /// # Errors
 /// etcd runs on one of them, or may.
 pub fn refuse_running_etcd(members: &Members, own: MemberId, tls: &Tls) -> Result<(), String> {
-    let others = members.iter().filter(|member| member.id != own);
-    let urls: Vec<(&Member, &String)> =
-        others.flat_map(|member| member.peer_urls.iter().map(move |url| (member, url))).collect();
     let (mut running, mut unknown) = (Vec::new(), Vec::new());
-    for group in urls.chunks(PEERS_AT_ONCE_MAX) {
-        let verdicts = std::thread::scope(|scope| {
-            let threads = group.iter().map(|(_, url)| scope.spawn(move || judge(url, tls)));
-            let threads: Vec<_> = threads.collect();
-            Vec::from_iter(threads.into_iter().map(|thread| thread.join().expect("no panic")))
-        });
-        for ((member, url), verdict) in group.iter().zip(verdicts) {
-            let name = if member.name.is_empty() { &member.id.to_string() } else { &member.name };
-            let fields = |state: &str| vec![("url", url.as_str().into()), ("state", state.into())];
-            match verdict {
-                Verdict::Etcd => running.push(format!("{name} ({url})")),
-                Verdict::Unknown(cause) => unknown.push(format!("{name} ({url}: {cause})")),
-                Verdict::NotEtcd => log::info("no etcd runs on a peer", fields("not etcd")),
-                Verdict::Stopped(cause) => log::info("no etcd runs on a peer", fields(&cause)),
-            }
+    for (peer, verdict) in survey(members, own, Some(tls)) {
+        let fields = |state: &str| vec![("peer", peer.as_str().into()), ("state", state.into())];
+        match verdict {
+            Verdict::Etcd => running.push(peer),
+            Verdict::Unknown(cause) => unknown.push(format!("{peer}: {cause}")),
+            Verdict::NotEtcd => log::info("no etcd runs on a peer", fields("not etcd")),
+            Verdict::Stopped(cause) => log::info("no etcd runs on a peer", fields(&cause)),
         }
     }
     if !running.is_empty() {
@@ -69,13 +58,57 @@ pub fn refuse_running_etcd(members: &Members, own: MemberId, tls: &Tls) -> Resul
         return Err(format!(
             "cannot tell whether etcd still runs on {}; stop the process that listens there, or \
              correct the peer TLS flags, and start again",
-            unknown.join(", ")
+            unknown.join("; nor on ")
         ));
     }
     Ok(())
 }
 
-fn judge(url: &str, tls: &Tls) -> Verdict {
+/// Checks that no member except `own` runs Ringbolt, whose leader would count on the entries that
+/// an undo discards. An undo has no TLS settings, so it cannot tell what listens at a TLS URL.
+///
+/// # Errors
+/// Ringbolt runs on one of them, or may and `allows_unknown` is not set.
+pub fn refuse_running_ringbolt(
+    members: &Members,
+    own: MemberId,
+    allows_unknown: bool,
+) -> Result<(), String> {
+    let is_running = |(peer, verdict)| match verdict {
+        Verdict::NotEtcd => Some(peer),
+        Verdict::Unknown(_) if !allows_unknown => Some(peer),
+        _ => None,
+    };
+    let running: Vec<_> = survey(members, own, None).into_iter().filter_map(is_running).collect();
+    if running.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "a server still runs on {}; stop all members, undo each, and only then start etcd",
+        running.join(", ")
+    ))
+}
+
+/// Asks all members except `own` at all their URLs. Returns name and URL with each verdict.
+fn survey(members: &Members, own: MemberId, tls: Option<&Tls>) -> Vec<(String, Verdict)> {
+    let others = members.iter().filter(|member| member.id != own);
+    let urls: Vec<(&Member, &String)> =
+        others.flat_map(|member| member.peer_urls.iter().map(move |url| (member, url))).collect();
+    let one = |(member, url): &(&Member, &String)| {
+        let name = if member.name.is_empty() { &member.id.to_string() } else { &member.name };
+        (format!("{name} ({url})"), judge(url, tls))
+    };
+    let mut verdicts = Vec::new();
+    for group in urls.chunks(PEERS_AT_ONCE_MAX) {
+        std::thread::scope(|scope| {
+            let threads = Vec::from_iter(group.iter().map(|peer| scope.spawn(move || one(peer))));
+            verdicts.extend(threads.into_iter().map(|thread| thread.join().expect("no panic")));
+        });
+    }
+    verdicts
+}
+
+fn judge(url: &str, tls: Option<&Tls>) -> Verdict {
     let url = match Url::parse(url) {
         Ok(url) => url,
         Err(cause) => return Verdict::Stopped(cause),
@@ -89,7 +122,7 @@ fn judge(url: &str, tls: &Tls) -> Verdict {
     ask(&url, tls)
 }
 
-fn ask(url: &Url, tls: &Tls) -> Verdict {
+fn ask(url: &Url, tls: Option<&Tls>) -> Verdict {
     let mut socket = match connect_socket(url, PEER_DIAL_TIME_MAX, Some(PEER_RESPONSE_TIME_MAX)) {
         Ok(socket) => socket,
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
@@ -100,6 +133,7 @@ fn ask(url: &Url, tls: &Tls) -> Verdict {
     if !url.is_tls() {
         return verdict(request(&mut socket, url), false);
     }
+    let Some(tls) = tls else { return Verdict::Unknown("it uses TLS".into()) };
     let session = server_name(url).and_then(|name| {
         ClientConnection::new(tls.peer_client_config(), name).map_err(io::Error::other)
     });

@@ -2,14 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use ringbolt_engine::replica::{Identity, Mode, OfflineStore, StorePaths};
+use ringbolt_engine::replica::{Identity, OfflineStore, StorePaths};
 use ringbolt_engine::state::RollingHash;
 use ringbolt_engine::types::Revision;
-use ringbolt_engine::wal::Wal;
 
-use super::locks;
 use super::new_writes::{self, Fingerprint, NewWrites};
 use super::source::Source;
+use super::{locks, peers};
 use crate::config::keyspace::{self, DEFAULT_NAME};
 use crate::data_dir::pairing::{Listing, WAL_RECORD};
 use crate::data_dir::teardown::{Teardown, own_wal};
@@ -63,7 +62,7 @@ struct History {
 /// etcd's files, and their total.
 ///
 /// # Errors
-/// A server is running, etcd's files are missing or damaged, or writes would be lost.
+/// A member is running, etcd's files are missing or damaged, or writes would be lost.
 pub fn undo(request: &Request<'_>, progress: &mut dyn FnMut(u64, u64)) -> Result<Outcome, String> {
     let data_dir = request.data_dir;
     let shown = data_dir.display();
@@ -89,18 +88,30 @@ pub fn undo(request: &Request<'_>, progress: &mut dyn FnMut(u64, u64)) -> Result
         located => located,
     }?;
     let _locks = locks::lock(&source)?;
-    let outcome = if staging::is_unfinished(data_dir) {
-        Outcome::Interrupted
-    } else if request.accept_loss {
-        // Ringbolt's store must not go unless etcd's is intact.
-        super::load(&source, progress)?;
-        Outcome::Discarded
-    } else {
-        refuse_other_keyspaces(request, wal_root.as_deref())?;
-        let history = read_history(&default, wal_root.as_deref()).map_err(unreadable)?;
-        verify(request, &history, &source, progress)?
+    let outcome = match staging::is_unfinished(data_dir) {
+        true => Outcome::Interrupted,
+        false => permit(request, &default, wal_root.as_deref(), &source, progress)?,
     };
     teardown.run(wal_root.as_deref(), || etcd::put_back(data_dir)).map(|()| outcome)
+}
+
+/// Decides whether the store, whose default keyspace is `default`, may be discarded.
+fn permit(
+    request: &Request<'_>,
+    default: &Listing,
+    wal_root: Option<&Path>,
+    source: &Source,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Outcome, String> {
+    let (identity, members) = source.members()?;
+    peers::refuse_running_ringbolt(&members, identity.member_id, request.accept_loss)?;
+    if request.accept_loss {
+        // Ringbolt's store must not go unless etcd's is intact.
+        return super::load(source, progress).map(|_| Outcome::Discarded);
+    }
+    refuse_other_keyspaces(request, wal_root)?;
+    let history = read_history(default, wal_root).map_err(unreadable)?;
+    verify(request, &history, source, progress)
 }
 
 fn nothing_to_undo(data_dir: &Path) -> Result<Outcome, String> {
@@ -125,7 +136,8 @@ fn unreadable(cause: String) -> String {
     )
 }
 
-/// The store of a keyspace at its checkpoint, with all later entries. `None` in memory mode.
+/// The store of a keyspace at its checkpoint, with all later entries. `None` if it has no files for
+/// data: it runs in memory mode, or was still looking for its cluster.
 fn read(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Option<OfflineStore>, String> {
     let directory: PathBuf = keyspace.path.clone();
     let wal = match keyspace.has(WAL_RECORD) {
@@ -138,10 +150,10 @@ fn read(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Option<OfflineSto
         false => None,
     };
     let paths = StorePaths { wal: wal.map(|wal| wal_dir::describe(&directory, wal)), directory };
+    if !keyspace.has_checkpoint() && !Listing::of(paths.wal_path())?.has_segments() {
+        return Ok(None);
+    }
     offline::run(|io| async move {
-        if matches!(Wal::last_mode(&io, paths.wal_path()).await, Ok(Mode::Memory)) {
-            return Ok(None);
-        }
         let store = OfflineStore::read_unapplied(&io, &paths).await;
         store.map(Some).map_err(|error| error.to_string())
     })
@@ -171,7 +183,7 @@ fn refuse_other_keyspaces(request: &Request<'_>, wal_root: Option<&Path>) -> Res
 }
 
 fn read_history(default: &Listing, wal_root: Option<&Path>) -> Result<History, String> {
-    let store = read(default, wal_root)?.ok_or("the keyspace default runs in memory mode")?;
+    let store = read(default, wal_root)?.ok_or("the files of the keyspace default are missing")?;
     let OfflineStore { identity, mut state, entries, .. } = store;
     // The first entry of a Ringbolt leader seeds the hash.
     let base = (state.rolling_hash() != RollingHash::UNSEEDED).then(|| Fingerprint::of(&state));
@@ -225,7 +237,7 @@ fn verify(
 
 fn loss(kept: Revision, end: Revision) -> String {
     match end.0 - kept.0 {
-        ..=0 => "they would be lost, though no revision would".to_owned(),
+        ..=0 => "they would be lost (0 revisions)".to_owned(),
         1 => format!("1 revision would be lost ({end})"),
         count => format!("{count} revisions would be lost ({} to {end})", kept.next()),
     }

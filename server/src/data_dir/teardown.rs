@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::pairing::{DATA_RECORD, Listing, UNFINISHED, WAL_RECORD};
+use super::pairing::{DATA_RECORD, Listing, PENDING, UNFINISHED, WAL_RECORD};
 use super::staging::{UNFINISHED_MARKER, open_marker, sync_directory, write_marker};
 use super::{KEYSPACES, MARKER};
 use crate::fatal::io_error_text;
@@ -59,7 +59,7 @@ impl Teardown {
 /// # Errors
 /// An I/O error, formatted with advice for the operator.
 pub fn own_wal(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Option<PathBuf>, String> {
-    let ours = keyspace.record(WAL_RECORD)?;
+    let ours = keyspace.record(WAL_RECORD)?.or(keyspace.record(PENDING)?);
     let given = wal_root.zip(keyspace.path.file_name()).map(|(root, name)| root.join(name));
     for path in given.into_iter().chain(ours.iter().map(|ours| ours.path.clone())) {
         let wal = Listing::of(&path)?;
@@ -80,7 +80,7 @@ pub fn own_wal(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Option<Pat
 
 /// Removes the files of a directory, its record last, and the directory unless it is a mount point.
 fn remove_directory(directory: &Listing) -> Result<(), String> {
-    let is_record = |name: &&String| [DATA_RECORD, WAL_RECORD].contains(&name.as_str());
+    let is_record = |name: &&String| [DATA_RECORD, WAL_RECORD, PENDING].contains(&name.as_str());
     let (records, others): (Vec<_>, Vec<_>) = directory.names.iter().partition(is_record);
     for names in [others, records] {
         for path in names.iter().map(|name| directory.path.join(name)) {
