@@ -7,13 +7,13 @@ source tests/suites/tier.sh
 
 SUITES=(unit lint sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
     admin cluster failover tls monitoring rotation upgrade libraries patroni powercut seccomp keyspaces
-    snapshot killed kine archive backup controlplane moves kubeha kubeadm figures)
+    snapshot convert killed kine archive backup controlplane moves kubeha kubeadm figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
 QUICK_SUITES=(unit lint sim compare client compat package h2spec hostile badinput corruption crash admin
-    cluster failover tls monitoring snapshot killed kine archive backup)
+    cluster failover tls monitoring snapshot convert killed kine archive backup)
 # What only one suite needs, and set-up installs only for it.
 declare -A NEEDS_OF=([libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3)
-declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd" [archive]=age)
+declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd" [convert]=strace [archive]=age)
 RESULTS=${RESULTS_DIR:-target/results}
 BIN=target/server/ringbolt
 

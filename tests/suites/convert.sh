@@ -1,0 +1,592 @@
+#!/usr/bin/env bash
+# Starts Ringbolt on data directories that the real etcd wrote, with etcd's command line, and goes
+# back with `ringbolt convert --undo`. The full tier does so for etcd 3.4 to 3.7.
+#   [RELEASE=3.5] convert.sh [PART...]
+set -euo pipefail
+# shellcheck source=tests/suites/lib.sh
+source tests/suites/lib.sh
+peers etcd
+need openssl curl perl
+# shellcheck source=tests/suites/members.sh
+source tests/suites/members.sh
+# shellcheck source=tests/suites/pki.sh
+source tests/suites/pki.sh
+
+ETCD=$PEERS_DIR/bin/etcd
+[ -z "${RELEASE:-}" ] || ETCD=$PEERS_DIR/etcd-$RELEASE/etcd
+RESTORER=${ETCD}utl
+[ -x "$RESTORER" ] || RESTORER=${ETCD}ctl
+DATA=$WORK/m1/data
+COMMON=(--heartbeat-interval=30 --election-timeout=300 --bcrypt-cost=4)
+
+# ---- servers
+
+fresh() { # fresh [flags]: no member has data, and all get these flags
+    rm -rf "$WORK"/m?
+    FLAGS=("${COMMON[@]}" "$@")
+    PEERS_OVER=tcp
+    unset ETCDCTL_USER
+}
+
+start_etcd() { BIN=$ETCD start_cluster "$@"; } # start_etcd N...
+
+launch_1() { launch 1 --initial-cluster="$(initial_cluster 1)" "$@"; } # launch_1 [flags]
+
+convert() { "$BIN" convert --data-dir "$WORK/m$1/data" "${@:2}"; } # convert N ARGUMENT...
+
+logged() { grep -F "\"msg\":\"$2\"" "$WORK/m$1/log"; } # logged N MESSAGE
+
+logged_field() { logged "$1" "$2" | sed -nE "s/.*\"$3\":\"?([^\",}]*).*/\1/p"; } # N MESSAGE FIELD
+
+fill() { # history on both sides of a compaction, a lease, a user and a role
+    local lease value
+    put 1 replaced 0
+    for value in 1 2 3; do put 1 replaced $value; done
+    at 1 compact --physical 3 >/dev/null
+    put 1 deleted soon
+    at 1 del deleted >/dev/null
+    lease=$(at 1 lease grant 3600 | cut -d' ' -f2)
+    put 1 leased value --lease="$lease"
+    at 1 user add root:secret >/dev/null
+    at 1 user grant-role root root >/dev/null
+    at 1 role add reader >/dev/null
+    at 1 role grant-permission reader read a z >/dev/null
+    put 1 last written
+}
+
+seed() { # m1 gets a copy of a stopped etcd with that data; $WORK/seed.picture is its picture
+    fresh
+    if [ -d "$WORK/seed" ]; then
+        cp -a --sparse=always "$WORK/seed" "$WORK/m1"
+        return
+    fi
+    start_etcd 1
+    fill
+    picture 1 >"$WORK/seed.picture"
+    stop_members 1
+    cp -a --sparse=always "$WORK/m1" "$WORK/seed"
+}
+
+# ---- observations
+
+picture() { # picture N: all that a conversion must keep
+    contents "$1"
+    answer "$1" endpoint hashkv -w fields | field Hash
+    answer "$1" member list
+    answer "$1" lease list | sort
+    answer "$1" user get root
+    answer "$1" role get reader
+    answer "$1" alarm list
+}
+
+expect_picture() { picture "$1" | diff -a "$2" - || fail "m$1 does not have what etcd had"; } # N FILE
+
+events() { # the events since the compaction
+    : >"$WORK/events"
+    "$ETCDCTL" --endpoints="$(client_url 1)" watch '' --prefix --rev=4 --prev-kv >"$WORK/events" &
+    wait_for "$PATIENCE" "the last event" grep -q written "$WORK/events"
+    kill $!
+    wait $! || true
+    cat "$WORK/events"
+}
+
+files() { # files DIR: the names, modes, times and contents below it
+    (cd "$1" && find . ! -name 'log*' \( -type d -printf '%p %m\n' -o -printf '%p %m %T@ ' -exec cksum {} \; \) | sort)
+}
+
+expect_files() { files "$1" | diff "$2" - || fail "$1 was changed"; } # expect_files DIR FILE
+
+expect_refusal() { # expect_refusal PATTERN [flags]: m1 exits with it, and changes no file
+    files "$WORK/m1" >"$WORK/before"
+    launch_1 "${@:2}"
+    await_exit 1 1
+    expect_log 1 "\"level\":\"fatal\".*$1"
+    expect_files "$WORK/m1" "$WORK/before"
+}
+
+expect_failure() { # expect_failure PATTERN COMMAND...: exits with 1 and says so
+    local status=0
+    "${@:2}" >"$WORK/output" 2>&1 || status=$?
+    tail -n 1 "$WORK/output" | cut -c1-500
+    [ $status = 1 ] || fail "'${*:2}' exited with $status"
+    grep -qE -- "$1" "$WORK/output" || fail "'${*:2}' does not say '$1'"
+}
+
+etcd_starts() { # whether etcd gets ready on m1's directory; otherwise it has exited
+    BIN=$ETCD launch_1
+    wait_for "$PATIENCE" "etcd to start or to refuse" is_ready_or_gone 1
+    ready_line "$WORK/m1/log" || { wait "${PIDS[1]}" || true; return 1; }
+}
+
+expect_etcd_to_refuse() {
+    files "$WORK/m1" >"$WORK/before"
+    ! etcd_starts || fail "etcd starts on a converted directory"
+    expect_files "$WORK/m1" "$WORK/before"
+}
+
+# ---- parts
+
+round_trip() { # round_trip [flags]: there, back, and there again for good
+    local hash
+    fresh "$@"
+    start_etcd 1
+    fill
+    at 1 auth enable >/dev/null 2>&1
+    export ETCDCTL_USER=root:secret
+    picture 1 >"$WORK/picture"
+    events >"$WORK/history"
+    hash=$(answer 1 endpoint hashkv -w fields | field Hash)
+    stop_members 1
+    files "$WORK/m1" >"$WORK/etcds"
+    convert 1 --dry-run "$@" | tee "$WORK/output"
+    grep -qE "^ *hashkv +$hash$" "$WORK/output" || fail "a dry run does not report the hash $hash"
+    expect_files "$WORK/m1" "$WORK/etcds"
+
+    start_cluster 1
+    [ "$(logged_field 1 "converted etcd's data directory" hash)" = "$hash" ] || fail "$hash is not logged"
+    expect_picture 1 "$WORK/picture"
+    events | diff "$WORK/history" - || fail "the history differs"
+    ! ETCDCTL_USER=root:wrong at 1 get last 2>/dev/null || fail "a wrong password is accepted"
+    # Requests without effect are no new writes.
+    at 1 del absent >/dev/null
+    expect_failure 'in use by another process' convert 1 --undo "$@"
+    kill_members 1
+    expect_etcd_to_refuse
+    convert 1 --undo "$@"
+    expect_files "$WORK/m1" "$WORK/etcds"
+    start_etcd 1
+    expect_picture 1 "$WORK/picture"
+    put 1 later etcd
+    stop_members 1
+
+    start_cluster 1
+    expect_value 1 later etcd
+    put 1 later ringbolt
+    logged_field 1 "kept etcd's files" delete-with >"$WORK/delete"
+    stop_members 1
+    expect_failure '\(keys\): 1 revision would be lost.*etcdutl' convert 1 --undo "$@"
+    sh -e "$WORK/delete"
+    expect_failure 'member.etcd was deleted' convert 1 --undo "$@"
+    expect_etcd_to_refuse
+    start_cluster 1
+    expect_value 1 later ringbolt
+    ! grep -E 'invalid file|convert' "$WORK/m1/log" | grep -v '"level":"info"' || fail "a later start warns"
+    stop_members 1
+}
+
+part_stopped() { round_trip; }
+
+part_wal_dir() { round_trip --wal-dir="$WORK/m1/wal"; }
+
+part_wal_dir_inside() { round_trip --wal-dir="$DATA/member/wal"; }
+
+part_new_writes() { # each kind of write stops the undo
+    local row
+    for row in 'leases|lease grant 3600' 'compaction|compact 5' 'users and roles|role add other' \
+        "members|member add m2 --learner --peer-urls=$(peer_url 2)"; do
+        seed
+        start_cluster 1
+        # shellcheck disable=SC2086
+        at 1 ${row#*|} >/dev/null
+        kill_members 1
+        expect_failure "\(${row%|*}\)" convert 1 --undo
+    done
+    convert 1 --undo --accept-loss
+    start_etcd 1
+    expect_picture 1 "$WORK/seed.picture"
+    stop_members 1
+
+    FLAGS+=("--keyspace=events,listen-client-urls=unix://$WORK/events.1")
+    start_cluster 1
+    expect_log 1 'keyspace events starts empty'
+    KEYSPACE=events expect_value 1 last ''
+    stop_members 1
+    convert 1 --undo
+    [ "$(ls -A "$DATA")" = member ] || fail "an undo leaves $(ls -A "$DATA")"
+    start_cluster 1
+    KEYSPACE=events put 1 event one
+    stop_members 1
+    expect_failure 'keyspaces/events has taken writes' convert 1 --undo
+}
+
+part_alarm() { # an alarm stays, and a store near its quota gets the flag to set
+    seed
+    BIN=$ETCD launch_1 --quota-backend-bytes=4096
+    await_ready 1
+    expect_failure 'database space exceeded' at 1 put key value
+    picture 1 >"$WORK/picture"
+    grep -q NOSPACE "$WORK/picture" || fail "etcd has raised no alarm"
+    stop_members 1
+    launch_1 --quota-backend-bytes=4096
+    await_ready 1
+    expect_log 1 'start with --quota-backend-bytes=1048576'
+    expect_picture 1 "$WORK/picture"
+    stop_members 1
+}
+
+restored() { # restored BUMP N...: directories of the restore tool on which etcd never ran
+    local flags=() members=("${@:2}") compared=. n
+    if [ "$1" != 0 ]; then
+        flags=(--bump-revision="$1" --mark-compacted)
+        compared='^[^0-9]' # not the hash: etcd's includes the empty record of the bump
+    fi
+    fresh
+    for n in "${members[@]}"; do
+        "$RESTORER" snapshot restore "$WORK/snapshot" --data-dir="$WORK/m$n/data" --name="m$n" \
+            --initial-cluster="$(initial_cluster "${members[@]}")" \
+            --initial-advertise-peer-urls="$(peer_url "$n")" "${flags[@]}" >/dev/null 2>&1
+        cp -a --sparse=always "$WORK/m$n/data" "$WORK/m$n/copy"
+    done
+    start_etcd "${members[@]}"
+    put 1 after restore
+    picture 1 | grep -a "$compared" >"$WORK/picture"
+    kill_members "${members[@]}"
+    for n in "${members[@]}"; do
+        rm -r "$WORK/m$n/data"
+        mv "$WORK/m$n/copy" "$WORK/m$n/data"
+    done
+    start_cluster "${members[@]}"
+    put 1 after restore
+    picture 1 | grep -a "$compared" | diff -a "$WORK/picture" - || fail "m1 differs from a restored etcd"
+    expect_same_contents "${members[@]}"
+    [ "$1" = 0 ] || expect_failure 'has been compacted' at 1 get last --rev=9
+    kill_members "${members[@]}"
+}
+
+part_restored() {
+    local bump=1000
+    [[ $RESTORER != *etcdctl ]] || bump=0 # Debian's 3.4 has no such flag
+    seed
+    start_etcd 1
+    at 1 snapshot save "$WORK/snapshot" >/dev/null 2>&1
+    kill_members 1
+    restored $bump 1
+    is_quick || restored 0 1
+    is_quick || restored $bump 1 2 3
+}
+
+cluster() { # three members, of which m3 is behind when they stop
+    local hash n
+    start_etcd 1 2 3
+    fill
+    stop_members 3
+    put 1 missed by-m3
+    await_leader 1 2
+    stop_members 1
+    expect_refusal "etcd still runs on m2 \($(peer_url 2)\)"
+    BIN=$ETCD restart 1
+    picture 1 >"$WORK/picture"
+    stop_members 1 2
+
+    # m3 converts late, beside running peers, and gets a snapshot.
+    restart 1 2
+    restart 3
+    for n in 1 2 3; do expect_picture $n "$WORK/picture"; done
+    stop_members 1 2 3
+    expect_failure 'may also just have been behind' convert 3 --undo
+    expect_failure 'not that of --state-hash' convert 3 --undo --state-hash=0123456789abcdef
+    convert 1 --undo
+    hash=$(convert 2 --undo | sed -n 's/.*--state-hash //p')
+    convert 3 --undo --state-hash="$hash"
+    start_etcd 1 2 3
+    for n in 1 2 3; do expect_picture $n "$WORK/picture"; done
+    kill_members 1 2 3
+
+    start_cluster 1 2 3
+    put 3 after conversion
+    expect_same_contents 1 2 3
+    kill_members 1 2 3
+    for n in 1 2 3; do expect_failure '1 revision would be lost' convert $n --undo; done
+}
+
+part_cluster() {
+    fresh
+    cluster
+}
+
+part_rejoin() { # a snapshot without news needs no hash; an undone member can convert again
+    fresh
+    start_etcd 1 2 3
+    fill
+    expect_value 3 last written
+    stop_members 3
+    wait_for "$PATIENCE" "a request without effect" at 1 del absent
+    stop_members 1 2
+    start_cluster 1 2
+    restart 3
+    grep -q 'received a snapshot' "$WORK/m3/log" || fail "m3 got no snapshot"
+    stop_members 3
+    expect_failure 'a server still runs on m' convert 3 --undo --accept-loss
+    stop_members 1 2
+    convert 3 --undo
+    restart 1 2
+    put 1 after undo
+    restart 3
+    expect_same_contents 1 2 3
+    kill_members 1 2 3
+}
+
+responds() { [ "$(curl -s -m 5 -o /dev/null -w '%{http_code}' "$2")" = "$1" ]; } # responds STATUS URL
+
+part_waiting() { # a frozen peer keeps the conversion busy for some seconds
+    local metrics
+    metrics=$(client_url 4)
+    fresh
+    start_etcd 1 2
+    kill -STOP "${PIDS[2]}"
+    kill_members 1
+    expect_refusal 'accepts connections but does not respond'
+    logged 1 "converting etcd's data directory" || fail "no progress is logged"
+
+    # shellcheck disable=SC2016
+    perl -MIO::Socket::UNIX -e '$s = IO::Socket::UNIX->new(Type => SOCK_DGRAM, Local => shift);
+        $s->recv($text, 99); print $text' "$WORK/notify" >"$WORK/notified" &
+    wait_for "$PATIENCE" "the socket of systemd" test -S "$WORK/notify"
+    NOTIFY_SOCKET=$WORK/notify launch_1 --listen-metrics-urls="$metrics"
+    wait_for "$PATIENCE" "a longer start timeout" grep -q EXTEND_TIMEOUT_USEC "$WORK/notified"
+    responds 503 "$(peer_url 1)/leases" || fail "a converting member does not respond to its peers"
+    responds 200 "$metrics/livez" || fail "a converting member is not alive"
+    responds 503 "$metrics/readyz" || fail "a converting member does not say that it is not ready"
+    stop_members 1
+    expect_files "$WORK/m1" "$WORK/before"
+    kill_members 2
+}
+
+part_owner() { # root's undo leaves a store that its owner can open
+    [ "$(id -u)" = 0 ] || { not_checked "another user's directory, which needs root"; return; }
+    seed
+    chmod 755 "$WORK"
+    chown -R 4242 "$WORK/m1"
+    start_cluster 1
+    expect_log 1 'chown -R 4242'
+    put 1 key value
+    kill_members 1
+    chown -R 4242 "$WORK/m1"
+    expect_failure '1 revision would be lost' convert 1 --undo
+    [ -z "$(find "$DATA" ! -uid 4242)" ] || fail "a refused undo leaves files of root"
+    convert 1 --undo --accept-loss
+}
+
+part_auto_tls() { # the certificates that etcd made for itself stay in use
+    fresh --peer-auto-tls
+    PEERS_OVER=tls
+    cluster
+}
+
+part_tls() {
+    local pki=$WORK/pki
+    pki_ca "$pki" ca
+    pki_cert "$pki" ca peer peer IP:127.0.0.1
+    pki_ca "$pki" other
+    pki_cert "$pki" other stranger peer IP:127.0.0.1
+    fresh --peer-client-cert-auth --peer-trusted-ca-file="$pki/ca.crt" \
+        --peer-cert-file="$pki/peer.crt" --peer-key-file="$pki/peer.key"
+    PEERS_OVER=tls
+    start_etcd 1 2
+    put 1 key value
+    stop_members 1
+    expect_refusal 'etcd still runs on m2'
+    expect_refusal 'cannot tell whether etcd still runs on m2' --peer-trusted-ca-file="$pki/other.crt"
+    expect_refusal 'cannot tell whether etcd still runs on m2' \
+        --peer-cert-file="$pki/stranger.crt" --peer-key-file="$pki/stranger.key"
+    kill_members 2
+    start_cluster 1 2
+    expect_value 2 key value
+    kill_members 1
+    expect_failure 'a server still runs on m2' convert 1 --undo
+    kill_members 2
+    convert 1 --undo
+}
+
+part_forced() { # a member may leave a running cluster of etcd, as with etcd; a removed one stops
+    local id
+    fresh --strict-reconfig-check=false
+    start_etcd 1 2 3
+    put 1 key value
+    expect_value 3 key value
+    id=$(id_of 1 1)
+    stop_members 3
+    launch 3 --initial-cluster="$(initial_cluster 3)" --force-new-cluster
+    await_ready 3
+    await_voters 3 m3
+    expect_value 3 key value
+    kill_members 3
+    expect_failure 'revisions would be lost' convert 3 --undo
+    make_leader 1 1 2
+    at 1 member remove "$id" || true
+    await_exit 1 0
+    kill_members 2
+    expect_refusal 'removed'
+}
+
+flip() { printf '\125\252\125' | dd of="$1" bs=1 seek="$2" conv=notrunc status=none; } # flip FILE OFFSET
+
+part_refusals() {
+    local segment=$DATA/member/wal/0000000000000000-0000000000000000.wal
+    seed
+    start_etcd 1
+    files "$WORK/m1" | cut -d' ' -f1 >"$WORK/names"
+    expect_failure 'db is locked: etcd' "$BIN" --data-dir="$DATA" --listen-client-urls="$(client_url 2)" \
+        --advertise-client-urls="$(client_url 2)" --listen-peer-urls="$(peer_url 2)"
+    files "$WORK/m1" | cut -d' ' -f1 | diff "$WORK/names" - || fail "files appeared beside a running etcd"
+    if ! is_quick; then # while etcd replaces its bbolt file, only the WAL is locked
+        cp "$DATA/member/snap/db" "$WORK/db" && mv "$WORK/db" "$DATA/member/snap/db"
+        expect_failure '\.wal is locked: etcd' convert 1 --dry-run
+    fi
+    kill_members 1
+
+    seed
+    expect_refusal 'fsync=memory would lose its data' --fsync=memory
+    expect_refusal 'has no WAL of etcd' --wal-dir="$WORK/m1/elsewhere"
+    expect_refusal 'no such file' --listen-metrics-urls="https://127.0.0.1:$(peer_port 4)" \
+        --cert-file="$WORK/none" --key-file="$WORK/none"
+    expect_refusal 'failed to listen' --listen-metrics-urls="unix://$WORK/none/socket"
+    # A limit on the size of files makes the writes fail, as a full disk does.
+    printf '#!/bin/sh\nulimit -f 64\nexec "%s" "$@"\n' "$BIN" >"$WORK/limited"
+    chmod +x "$WORK/limited"
+    BIN=$WORK/limited expect_refusal 'cannot write the new store'
+    mv "$DATA" "$WORK/m1/default.etcd"
+    expect_failure 'serve it with --data-dir=default.etcd' env -C "$WORK/m1" "$BIN" \
+        --listen-client-urls="$(client_url 1)" --advertise-client-urls="$(client_url 1)" \
+        --listen-peer-urls="$(peer_url 1)"
+
+    seed
+    truncate -s 12288 "$DATA/member/snap/db"
+    expect_refusal 'member/snap/db'
+    seed
+    flip "$segment" "$(grep -abo replaced "$segment" | sed -n '1s/:.*//p')"
+    expect_refusal '0000000000000000\.wal'
+}
+
+part_resources() { # a small file system and little memory, each in a mount namespace of its own
+    unshare --mount true 2>/dev/null || { not_checked "a full disk and too little memory, which need root"; return; }
+    seed
+    printf 'MemTotal: 16384 kB\n' >"$WORK/meminfo"
+    printf '#!/bin/sh\nexec unshare --mount sh -ec '\''mount --bind "%s" /proc/meminfo; exec "$@"'\'' - "%s" "$@"\n' \
+        "$WORK/meminfo" "$BIN" >"$WORK/limited"
+    chmod +x "$WORK/limited"
+    BIN=$WORK/limited expect_refusal 'keeps all .* in memory'
+    mkdir "$WORK/small"
+    # shellcheck disable=SC2016
+    expect_failure 'the conversion needs .* free' unshare --mount sh -ec '
+        mount -t tmpfs -o size=8m none "$1" && cp -a --sparse=always "$2" "$1/data"
+        "$3" --data-dir="$1/data" --listen-client-urls="$4" --advertise-client-urls="$4" \
+            --listen-peer-urls="$5" || { diff -r "$2" "$1/data" && exit 1; }
+        exit 3' - "$WORK/small" "$DATA" "$BIN" "$(client_url 1)" "$(peer_url 1)"
+}
+
+kill_at() { # kill_at SYSCALL N: $WORK/killed is the server, killed at that call's Nth use by a thread
+    printf '#!/bin/sh\nexec strace -D -f -o /dev/null -e "trace=/^%s" -e "inject=/^%s:signal=KILL:when=%s" "%s" "$@"\n' \
+        "$1" "$1" "$2" "$BIN" >"$WORK/killed"
+    chmod +x "$WORK/killed"
+}
+
+# After a kill, etcd either refuses or has all its data. What it then writes, Ringbolt must have.
+carry_on() {
+    local mark=written
+    if etcd_starts; then
+        expect_value 1 last written
+        mark=$1
+        put 1 last "$mark"
+        kill_members 1
+        ETCD_STARTS=$((ETCD_STARTS + 1))
+    fi
+    start_cluster 1
+    expect_value 1 last "$mark"
+    kill_members 1
+    [ "$(find "$DATA" -mindepth 1 -maxdepth 1 -printf '%f\n' | sort | xargs)" = "keyspaces member member.etcd ringbolt" ] ||
+        fail "after a kill at $1 there are: $(ls -A "$DATA")"
+}
+
+seed_with_wal_dir() {
+    seed
+    mv "$DATA/member/wal" "$WORK/m1/wal"
+    FLAGS+=(--wal-dir="$WORK/m1/wal")
+}
+
+kill_conversions() { # kill_conversions SYSCALL: at its first use, at its second, and so on
+    local n
+    for ((n = 1; ; n++)); do
+        seed_with_wal_dir
+        kill_at "$1" $n
+        BIN=$WORK/killed launch_1
+        wait_for "$PATIENCE" "the kill or the start" is_ready_or_gone 1 2>/dev/null
+        if is_running 1; then
+            kill_members 1
+            break
+        fi
+        await_exit 1 137
+        carry_on "$1-$n"
+    done
+    echo "killed $((n - 1)) conversions at $1"
+    [ $n -gt 1 ] || fail "no conversion calls $1"
+}
+
+kill_undos() { # kill_undos SYSCALL: after every other kill the undo is repeated
+    local n status
+    for ((n = 1; ; n++)); do
+        seed_with_wal_dir
+        files "$WORK/m1" >"$WORK/etcds"
+        start_cluster 1
+        stop_members 1
+        kill_at "$1" $n
+        status=0
+        BIN=$WORK/killed convert 1 --undo --wal-dir="$WORK/m1/wal" >"$WORK/output" 2>&1 || status=$?
+        [ $status != 0 ] || break
+        [ $status = 137 ] || fail "an undo exited with $status: $(cat "$WORK/output")"
+        if ((n % 2)); then
+            convert 1 --undo --wal-dir="$WORK/m1/wal" >/dev/null
+            expect_files "$WORK/m1" "$WORK/etcds"
+        else
+            carry_on "$1-$n"
+        fi
+    done
+    echo "killed $((n - 1)) undos at $1"
+    [ $n -gt 1 ] || fail "no undo calls $1"
+}
+
+can_trace() { strace -o /dev/null true 2>/dev/null || { not_checked "kills, which need strace"; return 1; }; }
+
+part_renames() { # kills before each rename, one of them while there is no member/
+    can_trace || return 0
+    ETCD_STARTS=0
+    kill_conversions rename
+    [ $ETCD_STARTS -gt 0 ] || fail "etcd started after none of the kills"
+}
+
+part_kills() {
+    can_trace || return 0
+    ETCD_STARTS=0
+    kill_conversions fsync
+    kill_undos fsync
+    kill_undos rename
+    kill_undos unlink
+    echo "etcd started after $ETCD_STARTS kills"
+    [ $ETCD_STARTS -gt 0 ] || fail "etcd started after none of the kills"
+}
+
+part_releases() { # side by side, each on ports of its own
+    local release port=$CLIENT_PORT status=0
+    local -A runs
+    for release in 3.4 3.5 3.6; do
+        bash tests/suites/peers.sh "etcd-$release" || { not_checked "etcd $release"; continue; }
+        port=$((port + 10))
+        RELEASE=$release CLIENT_PORT=$port bash tests/suites/convert.sh \
+            stopped wal_dir alarm restored cluster renames >"$WORK/$release" 2>&1 &
+        runs[$release]=$!
+    done
+    for release in "${!runs[@]}"; do
+        wait "${runs[$release]}" || status=$?
+        sed "s/^/$release: /" "$WORK/$release"
+    done
+    [ $status = 0 ] || fail "an older release"
+}
+
+PARTS=(wal_dir refusals cluster restored)
+is_quick || PARTS+=(stopped wal_dir_inside new_writes alarm tls auto_tls rejoin
+    waiting owner forced resources renames kills releases)
+[ $# = 0 ] || PARTS=("$@")
+for part in "${PARTS[@]}"; do
+    echo "== $part, after $SECONDS s"
+    "part_$part"
+done
