@@ -136,7 +136,30 @@ impl Chains {
         let first_at = |index| self.objects.partition_point(|object| object.end.index < index);
         let range = |start: u64| first_at(start)..first_at(segment.end.index);
         let others = segment.after.map_or(0..0, |start| range(start.index));
-        others.filter_map(move |other| Some((other, Link::of(&self.objects[other].end, segment)?)))
+        others.filter_map(move |other| {
+            let position = &self.objects[other].end;
+            let link = Link::of(position, segment)?;
+            let is_twin = link == Link::Exact && self.is_later_twin(position, segment);
+            Some((other, if is_twin { Link::Doubtful } else { link }))
+        })
+    }
+
+    /// Whether `position` has the state that `segment` starts at, but in a later history. Two
+    /// starts from one copy or snapshot pass through equal states, by entries with other digests.
+    fn is_later_twin(&self, position: &Position, segment: &Object) -> bool {
+        let Some(start) = segment.after.filter(|start| start.time_ns < position.time_ns) else {
+            return false;
+        };
+        let first = self.objects.partition_point(|object| object.end.index < start.index);
+        let ends = self.objects[first..].iter().map(|object| &object.end);
+        let origin = ends
+            .take_while(|end| end.index == start.index)
+            .filter(|end| end.rolling_hash == start.hash && end.time_ns <= start.time_ns)
+            .max_by_key(|end| end.time_ns);
+        match (origin.map_or(0, |origin| origin.entry_digest), position.entry_digest) {
+            (0, _) | (_, 0) => segment.end.time_ns.saturating_add(CLOCK_SKEW_NS) < position.time_ns,
+            (theirs, ours) => theirs != ours,
+        }
     }
 
     /// Finds the routes whose every step `allows(previous, object)`; a full backup has no previous

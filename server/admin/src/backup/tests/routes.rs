@@ -115,3 +115,20 @@ fn full_backups_alone_restore_only_their_own_states() {
     let rows = [(Status::Restorable, 5, 5), (Status::Gap, 6, 16), (Status::Restorable, 17, 17)];
     assert_eq!(listed(&place), rows);
 }
+
+/// The cluster was set back to a copy, and has reached entry 9 again with the same state.
+#[test]
+fn an_abandoned_log_does_not_continue_a_newer_full_backup() {
+    for (digest, later_s) in [(77, 1), (0, 3600)] {
+        let (place, old) = (Place::new("twin"), History::usual());
+        let mut new = History::usual();
+        let time_ns = old.positions[20].time_ns + later_s * SECOND_NS;
+        new.positions[9] = Position { time_ns, entry_digest: digest, ..new.positions[9] };
+        place.full(&old, 9);
+        place.log(&old, &[9, 15, 20]);
+        place.full(&new, 9);
+        assert_eq!(place.restore(&new, Goal::Newest), 9);
+        assert_eq!(place.source().catalog.resume_point(0xc1), Some(new.positions[9]));
+        assert_eq!(place.restore(&old, Goal::Time(old.positions[17].time_ns)), 17);
+    }
+}
