@@ -302,6 +302,12 @@ bad_commands() {
     touch "$TARGET/mine"
     ends "a target that is not empty" 1 "not empty" "${restore[@]}" "$SNAPSHOT"
     [ "$(ls -A "$TARGET")" = mine ] || fail "a target that is not empty was changed"
+    echo 'ringbolt unfinished' >"$TARGET/ringbolt"
+    ends "a stranger beside a killed restore" 1 "not empty" "${restore[@]}" "$SNAPSHOT"
+    mkdir -p "$WORK/foreign/default"
+    mv "$TARGET/mine" "$WORK/foreign/default"
+    ends "a stranger in the WAL directory" 1 "not empty" "${restore[@]}" --wal-dir "$WORK/foreign" "$SNAPSHOT"
+    [ -f "$WORK/foreign/default/mine" ] || fail "a repeated restore deleted a file that was not its own"
     rm -r "$TARGET"
     echo "passed wrong command lines"
 }

@@ -16,6 +16,7 @@ use crate::config::initial_cluster::InitialCluster;
 use crate::config::keyspace::{self, DEFAULT_NAME};
 use crate::config::resolve_path;
 use crate::config::url::Url;
+use crate::data_dir::MARKER;
 use crate::data_dir::staging::{self, Staging};
 use crate::fatal::io_error_text;
 
@@ -76,10 +77,15 @@ impl RestoreTarget {
         let directory = keyspace::directory(&data_dir, DEFAULT_NAME);
         let wal = self.wal_dir.as_ref().map(|root| root.join(DEFAULT_NAME));
         let wal = wal.filter(|wal| resolve_path(wal) != resolve_path(&directory));
-        if !staging::is_unfinished(&data_dir) {
-            require_empty("data-dir", &data_dir)?;
-            self.wal_dir.iter().try_for_each(|root| require_empty("wal-dir", root))?;
-        }
+        // The staging checks whether these are the leftovers of a killed restore.
+        let leftovers = match staging::is_unfinished(&data_dir) {
+            true => {
+                [data_dir.join(MARKER), directory.clone()].into_iter().chain(wal.clone()).collect()
+            }
+            false => Vec::new(),
+        };
+        require_empty("data-dir", &data_dir, &leftovers)?;
+        self.wal_dir.iter().try_for_each(|root| require_empty("wal-dir", root, &leftovers))?;
         let staging = Staging::begin(&data_dir, &directory, wal.as_deref())?;
         Ok(Restore { staging, data_dir, identity, members })
     }
@@ -123,9 +129,14 @@ impl RestoreTarget {
     }
 }
 
-fn require_empty(flag: &str, path: &Path) -> Result<(), String> {
+/// Fails if `path` has an entry that neither is nor leads to one of `leftovers`.
+fn require_empty(flag: &str, path: &Path, leftovers: &[PathBuf]) -> Result<(), String> {
     let names = process::list(path).map_err(|error| io_error_text(path, &error))?;
-    match names.iter().flatten().find(|name| *name != "lost+found") {
+    let is_allowed = |name: &String| {
+        let entry = resolve_path(&path.join(name));
+        name == "lost+found" || leftovers.iter().any(|own| resolve_path(own).starts_with(&entry))
+    };
+    match names.iter().flatten().find(|name| !is_allowed(name)) {
         None => Ok(()),
         Some(name) => Err(format!(
             "{flag} {path:?} not empty (it holds {name:?}); nothing was changed; move it away, or \

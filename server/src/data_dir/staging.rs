@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use ringbolt_engine::replica::{NewStore, StorePaths};
 use ringbolt_io::process;
 
-use super::pairing::{DATA_RECORD, Listing, Record, WAL_RECORD};
+use super::pairing::{DATA_RECORD, Listing, Record, UNFINISHED, WAL_RECORD};
 use super::{LAYOUT, MARKER, marker_text, offline, wal_dir};
 use crate::config::resolve_path;
 use crate::fatal::io_error_text;
@@ -87,14 +87,17 @@ impl Staging {
         }
         let Some(wal) = self.wal.as_deref().map(Listing::of).transpose()? else { return Ok(()) };
         let is_ours = wal.record(DATA_RECORD)?.is_some_and(|it| it.points_to(&self.directory));
-        let is_leftover = is_resumed && (is_ours || !wal.has_wal());
+        // The record is the first file to be written there, and the last to be removed.
+        let is_leftover = is_resumed && (is_ours || wal.names == [UNFINISHED]);
         if wal.names.is_empty() || is_leftover { Ok(()) } else { refuse(&wal.path) }
     }
 
     /// Removes the files in the keyspace's directories. Either may be a mount point, so they stay.
     fn clear(&self) -> Result<(), String> {
         for directory in self.wal.iter().chain([&self.directory]) {
-            for name in Listing::of(directory)?.names {
+            let mut names = Listing::of(directory)?.names;
+            names.sort_by_key(|name| name == DATA_RECORD);
+            for name in names {
                 let path = directory.join(name);
                 if path.is_file() {
                     fs::remove_file(&path).map_err(|error| io_error_text(&path, &error))?;
