@@ -180,6 +180,9 @@ cluster() { # leases and users that only the log has reach three members, though
     restore_is_refused "clusters .*$point.*--cluster-id"
     succeeds restore 4 4 --cluster-id="$point"
     has_said "^revision +$((5 + 2 * FENCE))$"
+    rm -rf "$WORK/m4"
+    succeeds restore 4 4 --cluster-id="$point" --bump-revision=$((3 * FENCE))
+    has_said "^revision +$((5 + 4 * FENCE))$"
     succeeds admin verify --all
 }
 

@@ -8,7 +8,7 @@ use ringbolt_engine::Revision;
 use ringbolt_engine::state::State;
 use ringbolt_server::cli::restore_target::RestoreTarget;
 
-use super::archive::limits::FENCE_REVISIONS;
+use super::archive::limits::{FENCE_REVISIONS, FENCE_REVISIONS_MAX};
 use super::archive::{Chains, Decryption, timestamp};
 use super::search::{Goal, Reached, Search};
 use super::source::{ClusterChoice, Source, SourceOptions, seconds, warn};
@@ -27,6 +27,11 @@ pub struct Options {
     /// Restore exactly what another member's restore did, which printed this value
     #[arg(long, value_name = "POINT", group = "goal")]
     to_point: Option<Point>,
+    /// How far the revision jumps above the newest one in the backups. Give more if clients have
+    /// used an earlier restore that was not backed up here
+    #[arg(long, value_name = "N", default_value_t = FENCE_REVISIONS, conflicts_with = "to_point")]
+    #[arg(value_parser = clap::value_parser!(i64).range(2..=FENCE_REVISIONS_MAX))]
+    bump_revision: i64,
     #[command(flatten)]
     cluster: ClusterChoice,
     #[command(flatten)]
@@ -72,7 +77,7 @@ pub fn run(options: &Options) -> Result<(), String> {
     // Clients may have seen revisions of any cluster here, and some that were not backed up yet.
     let objects = source.catalog.chains().flat_map(Chains::objects);
     let newest = objects.map(|object| object.end.revision).max().unwrap_or(0);
-    let fence = options.to_point.map_or(newest + FENCE_REVISIONS, |point| point.fence);
+    let fence = options.to_point.map_or(newest + options.bump_revision, |point| point.fence);
     let point = Point { index: state.applied().0, hash: state.rolling_hash().value(), fence };
     let (revision, hash) = (state.mvcc.revision(), state.mvcc.hash_now().hash);
     if fence <= revision.0 + 1 {
@@ -84,10 +89,13 @@ pub fn run(options: &Options) -> Result<(), String> {
     let full = &chains.objects()[route[0]].end;
     print(format!(
         "Restored revision {revision} (hashkv {hash}) from the full backup of {} and {} log \
-         segments.\nA fence has moved the revision ahead, so that watchers list again.\n\n\
+         segments.\nA fence has moved the revision ahead, so that watchers list again. If \
+         clients have already used a restore from these backups, they may have seen higher \
+         revisions: restore again with --bump-revision {}.\n\n\
          {restored}\n\nRestore the other members of a cluster with --to-point {point}\n",
         seconds(full.time_ns),
-        route.len() - 1
+        route.len() - 1,
+        fence.saturating_sub(newest).saturating_add(FENCE_REVISIONS)
     ))
 }
 

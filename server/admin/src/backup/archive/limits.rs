@@ -67,3 +67,5 @@ pub const CLOCK_SKEW_NS: u64 = 1_000_000_000;
 pub const DETOURS_MAX: usize = 16;
 /// How far the fence of a restore is above the newest revision in the backups.
 pub const FENCE_REVISIONS: i64 = 1_000_000_000;
+/// The largest `--bump-revision`, which keeps every revision far from an overflow.
+pub const FENCE_REVISIONS_MAX: i64 = 1_000_000 * FENCE_REVISIONS;
