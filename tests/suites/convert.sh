@@ -565,14 +565,44 @@ part_kills() {
     [ $ETCD_STARTS -gt 0 ] || fail "etcd started after none of the kills"
 }
 
+# An older etcd keeps the storage version of a snapshot, and 3.4 also its members.
+part_newer_snapshot() {
+    local has_run
+    fresh
+    start_cluster 1 2 3
+    put 1 from three
+    at 1 snapshot save "$WORK/three" >/dev/null 2>&1
+    kill_members 1 2 3
+    for has_run in yes no; do
+        fresh
+        "$RESTORER" snapshot restore "$WORK/three" --data-dir="$DATA" --name=m1 \
+            --initial-cluster="$(initial_cluster 1)" --initial-advertise-peer-urls="$(peer_url 1)" >/dev/null 2>&1
+        if [ $has_run = yes ]; then
+            start_etcd 1
+            put 1 by etcd
+            wait_for "$PATIENCE" "etcd to set its version" has_cluster_version "$RELEASE"
+            stop_members 1
+        fi
+        start_cluster 1
+        [ $has_run = no ] || [ "$(logged_field 1 "converted etcd's data directory" etcd-version)" = "$RELEASE" ] ||
+            fail "etcd $RELEASE was taken for another version"
+        [ "$(answer 1 member list | wc -l)" = 1 ] || fail "the snapshot's members are back"
+        expect_value 1 from three
+        kill_members 1
+    done
+}
+
+has_cluster_version() { curl -fsS "$(client_url 1)/version" | grep -q "\"etcdcluster\":\"$1"; }
+
 part_releases() { # side by side, each on ports of its own
-    local release port=$CLIENT_PORT status=0
+    local release parts port=$CLIENT_PORT status=0
     local -A runs
     for release in 3.4 3.5 3.6; do
         bash tests/suites/peers.sh "etcd-$release" || { not_checked "etcd $release"; continue; }
         port=$((port + 10))
-        RELEASE=$release CLIENT_PORT=$port bash tests/suites/convert.sh \
-            stopped wal_dir alarm restored cluster renames >"$WORK/$release" 2>&1 &
+        parts=(stopped wal_dir alarm restored cluster renames)
+        [ $release = 3.6 ] || parts+=(newer_snapshot) # 3.6 refuses it
+        RELEASE=$release CLIENT_PORT=$port bash tests/suites/convert.sh "${parts[@]}" >"$WORK/$release" 2>&1 &
         runs[$release]=$!
     done
     for release in "${!runs[@]}"; do

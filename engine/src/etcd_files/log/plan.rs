@@ -12,8 +12,10 @@ use crate::types::{RaftIndex, Term};
 use crate::wal::HardState;
 
 /// The minor versions of etcd 3 at which something changes that matters here.
+const FIRST_SUPPORTED: u32 = 4;
 pub(super) const FIRST_WITH_TERM: u32 = 5;
 const FIRST_WITH_MAX_LEARNERS: u32 = 6;
+const FIRST_WITH_TRUE_MEMBERS: u32 = 6;
 
 /// What the plan needs to know of etcd's database.
 #[derive(Clone, Debug)]
@@ -45,12 +47,17 @@ pub struct Plan<'a> {
 impl From<Cluster> for Database {
     fn from(cluster: Cluster) -> Database {
         let Cluster { members, applied, term, storage_version, cluster_version } = cluster;
-        let version = storage_version.as_ref().or(cluster_version.as_ref());
-        let minor = version.and_then(|version| version.split('.').nth(1)?.parse().ok());
-        let minor_version = minor.unwrap_or(FIRST_WITH_TERM - u32::from(term.is_none()));
+        let minor = |version: Option<String>| version?.split('.').nth(1)?.parse::<u32>().ok();
+        // 3.4 and 3.5 leave the storage version of a restored snapshot as it is. A cluster's
+        // version is 3.0 until all members have been seen.
+        let running = minor(cluster_version).filter(|minor| *minor >= FIRST_SUPPORTED);
+        let storage = minor(storage_version);
+        let minor_version = storage.into_iter().chain(running).min();
+        let minor_version = minor_version.unwrap_or(FIRST_WITH_TERM - u32::from(term.is_none()));
+        let is_record = storage.is_some() && minor_version >= FIRST_WITH_TRUE_MEMBERS;
         // A downgrade to 3.4 leaves a term behind that is never updated.
         let term = term.filter(|_| minor_version >= FIRST_WITH_TERM);
-        Database { applied, term, minor_version, members: storage_version.map(|_| members) }
+        Database { applied, term, minor_version, members: is_record.then_some(members) }
     }
 }
 
@@ -101,7 +108,10 @@ impl<'a> Log<'a> {
         self.drop_superseded(snapshot);
         let base = (database.applied, self.base_term(database, snapshot)?);
         self.check_tail(base)?;
-        let (start, members) = match &database.members {
+        // Until etcd has run on a restored directory, its versions are the snapshot's. The restore
+        // of 3.4 also leaves the snapshot's members in the database.
+        let has_run = self.hard_state.term > Term(1);
+        let (start, members) = match database.members.as_ref().filter(|_| has_run) {
             Some(members) => (database.applied, members.clone()),
             None => self.members_from_snap(database.applied)?,
         };
