@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 use super::limits::{KEY_FILE_BYTES_MAX, RECIPIENTS_MAX};
 
+const SECRET_PREFIX: &str = "AGE-SECRET-KEY-";
+
 /// The flags that turn encryption on.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct Encryption {
@@ -117,7 +119,7 @@ fn parse_recipient(key: &str) -> Result<Arc<dyn age::Recipient + Send + Sync>, &
         Ok(Arc::new(key))
     } else if let Ok(key) = key.parse::<age::pq::Recipient>() {
         Ok(Arc::new(key))
-    } else if key.starts_with("AGE-SECRET-KEY-") {
+    } else if key.starts_with(SECRET_PREFIX) {
         Err("is a private key; give its public key, which `age-keygen -y` prints")
     } else {
         Err("is not an age public key (age1…)")
@@ -125,6 +127,9 @@ fn parse_recipient(key: &str) -> Result<Arc<dyn age::Recipient + Send + Sync>, &
 }
 
 fn read_key_file(path: &Path) -> Result<String, String> {
+    if path.to_string_lossy().contains(SECRET_PREFIX) {
+        return Err("a private key was given in place of a file name; name its file".to_owned());
+    }
     let mut text = String::new();
     File::open(path)
         .and_then(|file| file.take(KEY_FILE_BYTES_MAX + 1).read_to_string(&mut text))
@@ -133,4 +138,20 @@ fn read_key_file(path: &Path) -> Result<String, String> {
         return Err(format!("{} is too large for a file of keys", path.display()));
     }
     Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_private_key_in_place_of_a_file_is_not_quoted() {
+        let files = vec![PathBuf::from(format!("{SECRET_PREFIX}1HUSH"))];
+        let reading = Decryption { identity_files: files.clone() }.identities().err();
+        let writing =
+            Encryption { recipients_files: files, ..Default::default() }.recipients().err();
+        for error in [reading.unwrap(), writing.unwrap()] {
+            assert!(error.contains("private key") && !error.contains("HUSH"), "{error}");
+        }
+    }
 }
