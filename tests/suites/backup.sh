@@ -265,8 +265,9 @@ part_fork() {
     restart 1
     put 1 history lost
     once
+    truncate -s 100 "$STORE"/full/*
     once
-    has_logged 'nothing has changed' || fail "--once repeats a backup"
+    backup verify >/dev/null || fail "--once relies on a damaged backup of an idle cluster"
     kill_members 1
     rm -r "$WORK/m1/data"
     mv "$WORK/m1/copy" "$WORK/m1/data"

@@ -28,6 +28,9 @@ pub const REPEATED_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The time for shipping the rest of the log at a stop. Kubernetes allows 30 s by default.
 pub const STOP_TIME_MAX: Duration = Duration::from_secs(20);
 
+/// How long the runner relies on its picture of the store before it lists that again.
+pub const CATALOG_AGE_MAX: Duration = Duration::from_secs(300);
+
 /// `/healthz` fails when no poll has succeeded for this many times `--max-lag`.
 pub const HEALTHY_LAGS_MAX: u32 = 3;
 /// Maximum size of a request to the metrics port.

@@ -53,7 +53,7 @@ pub struct Options {
     /// When to take full backups, as a cron expression in local time, such as "30 2 * * *"
     #[arg(long, value_name = "CRON", conflicts_with = "full_interval")]
     schedule: Option<String>,
-    /// Ship the log, take one full backup if anything has changed, and exit
+    /// Ship the log, take one full backup, and exit
     #[arg(long, conflicts_with_all = ["schedule", "full_interval", "max_lag"])]
     once: bool,
     /// Serve /metrics and /healthz over HTTP, without authentication

@@ -21,8 +21,8 @@ use tokio::time::{Instant, timeout};
 use super::chain::{Chain, ShipError, Target};
 use super::full;
 use super::limits::{
-    BUSY_POLL_INTERVAL, FULL_RETRY_MAX, FULL_RETRY_MIN, LOG_BYTES_PER_FULL_MIN, POLL_RETRY_MAX,
-    POLL_RETRY_MIN, STOP_TIME_MAX,
+    BUSY_POLL_INTERVAL, CATALOG_AGE_MAX, FULL_RETRY_MAX, FULL_RETRY_MIN, LOG_BYTES_PER_FULL_MIN,
+    POLL_RETRY_MAX, POLL_RETRY_MIN, STOP_TIME_MAX,
 };
 use super::metrics::Progress;
 use super::schedule::{Backoff, Schedule};
@@ -39,6 +39,10 @@ pub(super) struct Runner {
     chain: Chain,
     /// Set while `chain` may differ from the store.
     must_load: bool,
+    /// When to read the catalog again in any case, to notice deleted objects.
+    next_load: Instant,
+    /// Whether this process has completed a full backup.
+    has_stored_full: bool,
     /// When the last complete full backup began, or was found to be needless.
     last_full: Option<SystemTime>,
     full: Option<JoinHandle<Result<Position, String>>>,
@@ -58,6 +62,8 @@ impl Runner {
             schedule,
             chain: Chain::default(),
             must_load: true,
+            next_load: Instant::now(),
+            has_stored_full: false,
             last_full: None,
             full: None,
             full_began: None,
@@ -71,10 +77,8 @@ impl Runner {
     /// Ships the log, takes a full backup and prunes, without retries.
     pub async fn run_once(mut self) -> Result<(), String> {
         while self.poll(true).await? {}
-        match self.full.take() {
-            Some(full) => full.await.map_err(|error| error.to_string())?.map(drop)?,
-            None => log::info("nothing has changed since the last full backup", Vec::new()),
-        }
+        let full = self.full.take().ok_or("no full backup was started")?;
+        full.await.map_err(|error| error.to_string())??;
         full::prune(self.target).await
     }
 
@@ -173,9 +177,14 @@ impl Runner {
             (self.must_load, self.last_full) = (true, None);
         }
         // The catalog does not show a full backup in progress, which the log may start from.
-        if self.must_load && self.full.is_none() {
-            self.chain = Chain::load(&self.target, cluster_id).await?;
-            self.must_load = false;
+        if (self.must_load || Instant::now() >= self.next_load) && self.full.is_none() {
+            let mut chain = Chain::load(&self.target, cluster_id).await?;
+            // The catalog has only compressed sizes.
+            if chain.newest_full == self.chain.newest_full {
+                chain.log_bytes = chain.log_bytes.max(self.chain.log_bytes);
+            }
+            self.chain = chain;
+            (self.must_load, self.next_load) = (false, Instant::now() + CATALOG_AGE_MAX);
             // The member's clock may be ahead of this one.
             let stored = self.chain.newest_full.and_then(|full| Progress::at(&full).time);
             self.last_full = self.last_full.max(stored.map(|time| time.min(SystemTime::now())));
@@ -235,7 +244,7 @@ impl Runner {
             && Instant::now() >= self.full_not_before
     }
 
-    /// Starts to copy a full backup in the background, unless nothing has changed.
+    /// Starts to copy a full backup in the background, unless it would repeat the last one.
     async fn start_full(&mut self, candidate: &Candidate<'_>) -> Result<(), String> {
         let (member, reader) = (candidate.member, self.sources.reader);
         // A chain with a head needs the member to retain the log from there, not from later.
@@ -255,8 +264,10 @@ impl Runner {
         if !source.is_current && self.chain.newest_full.is_some() {
             return Err(format!("{member}: this member has no quorum"));
         }
-        if self.chain.has_full_at(&position) && (self.chain.head.is_some() || !source.keeps_log) {
-            // An idle cluster would never get another backup if somebody had deleted that one.
+        // The full backup of an earlier run may be damaged, or encrypted to other keys.
+        let is_repeat = self.has_stored_full && self.chain.has_full_at(&position);
+        if is_repeat && (self.chain.head.is_some() || !source.keeps_log) {
+            // It may have been deleted, and an idle cluster would never get another.
             (self.last_full, self.must_load) = (Some(SystemTime::now()), true);
             self.target.metrics.values().is_full_failing = false;
             return Ok(());
@@ -295,7 +306,7 @@ impl Runner {
             Ok(position) => {
                 self.chain.newest_full = Some(position);
                 self.chain.is_restorable = self.chain.head.is_some();
-                self.last_full = self.full_began;
+                (self.last_full, self.has_stored_full) = (self.full_began, true);
                 self.full_backoff.succeed();
                 if self.pruning.as_ref().is_none_or(JoinHandle::is_finished) {
                     self.pruning = Some(tokio::spawn(full::prune(self.target.clone())));
