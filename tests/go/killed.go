@@ -177,7 +177,7 @@ func (r *killedRound) addMember() *member {
 	return m
 }
 
-// peerURL is on one of the four ports after the three client ports. Nobody listens on the last.
+// peerURL is on one of the four ports after the three client ports. The last is never opened.
 func (r *killedRound) peerURL(index int) string {
 	return fmt.Sprintf("http://127.0.0.1:%d", r.port+3+index)
 }

@@ -30,7 +30,7 @@ const OLD_ID: u32 = 1;
 const HEADER: u32 = 100;
 
 /// Stands in for a client without credentials where etcd needs none. It has no permissions.
-const NOBODY: &str = "\0nobody";
+const UNPRIVILEGED: &str = "\0unprivileged";
 
 /// Go's decoder does not check the unused bits of the last character.
 const BASE64: GeneralPurpose =
@@ -80,8 +80,8 @@ pub(super) fn translate(
     let principal = match (&command, caller) {
         // etcd checks these callers before it proposes, if at all, and proposes some by itself.
         (Command::Compact(_) | Command::LeaseGrant(_) | Command::Alarm(_), _) => Principal::Server,
-        // Once it is in the log, anybody's revocation of a lease without keys succeeds.
-        (Command::LeaseRevoke(_), Principal::Anonymous) => Principal::user(NOBODY.into(), 0),
+        // Once it is in the log, any revocation of a lease without keys succeeds.
+        (Command::LeaseRevoke(_), Principal::Anonymous) => Principal::user(UNPRIVILEGED.into(), 0),
         (_, caller) => caller,
     };
     Ok(Some((command, principal)))

@@ -248,7 +248,7 @@ impl Drop for Multipart {
 }
 
 /// Without credentials `object_store` would ask the metadata service, which takes long to fail
-/// outside a cloud, and inside one uses a role that nobody chose for this.
+/// outside a cloud, and inside one uses a role that was not chosen for this.
 fn check_credentials(builder: &AmazonS3Builder, options: &StoreOptions) -> Result<(), String> {
     for (key, variable) in [
         (Key::AccessKeyId, "AWS_ACCESS_KEY_ID"),
