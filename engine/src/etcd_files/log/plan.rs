@@ -108,9 +108,9 @@ impl<'a> Log<'a> {
         self.drop_superseded(snapshot);
         let base = (database.applied, self.base_term(database, snapshot)?);
         self.check_tail(base)?;
-        // Until etcd has run on a restored directory, its versions are the snapshot's. The restore
-        // of 3.4 also leaves the snapshot's members in the database.
-        let has_run = self.hard_state.term > Term(1);
+        // Until a leader has committed an entry to a restored directory, its versions are those of
+        // the snapshot file. The restore of 3.4 also leaves that file's members in the database.
+        let has_run = database.applied > snapshot.index || snapshot.term > Term(1);
         let (start, members) = match database.members.as_ref().filter(|_| has_run) {
             Some(members) => (database.applied, members.clone()),
             None => self.members_from_snap(database.applied)?,
