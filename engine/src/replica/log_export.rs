@@ -7,8 +7,8 @@
 //! - B1 Only applied entries are exported, in index order and without a gap.
 //! - B2 Entries are exported only after a position that is proven to be in this member's history:
 //!   by cluster id and term, and by the rolling hash or else by the entry's envelope.
-//! - B3 A reader retains the log for a bounded time. The WAL bounds the size, and releases
-//!   retained segments before it would refuse a write.
+//! - B3 A reader retains the log for a bounded time. The WAL bounds the size, also by the free
+//!   disk space.
 //! - B4 No segment is kept open while a client is awaited, because the WAL could not reuse it.
 
 use std::cell::{Cell, RefCell};

@@ -42,6 +42,7 @@ async fn run_until_closed(shared: &Rc<Shared>, manifest_file: &mut ManifestFile)
         start_zeroing_if_needed(shared);
         shared.reserver.start_if_needed();
         shared.disposal.start_if_needed();
+        check_space_for_backups(shared).await;
         let mut worked = release_segments(shared, manifest_file).await?;
         worked |= remove_surplus_segments(shared, manifest_file).await?;
         worked |= prepare_next_segment(shared, manifest_file).await?;
@@ -78,6 +79,23 @@ async fn run_until_closed(shared: &Rc<Shared>, manifest_file: &mut ManifestFile)
     }
 }
 
+/// Limits the log that is retained for backups to half of the space that would be free without it.
+/// Waiting for ENOSPC would refuse writes, here and in other keyspaces, until it was deleted.
+async fn check_space_for_backups(shared: &Shared) {
+    let retained_bytes: u64 = {
+        let state = shared.state.borrow();
+        let retained = state.obsolete_segments().filter(|_| state.backup_from.is_some());
+        retained.map(|segment| segment.size).sum()
+    };
+    let free_bytes = match retained_bytes {
+        0 => 0,
+        _ => shared.io.disk().free_bytes(&shared.directory).await.unwrap_or(u64::MAX),
+    };
+    let mut state = shared.state.borrow_mut();
+    state.backup_crowds_disk =
+        retained_bytes > free_bytes.saturating_sub(state.bytes_owed_to_reserve());
+}
+
 /// Releases the oldest segments. They leave the manifest before they are recycled or deleted.
 async fn release_segments(
     shared: &Rc<Shared>,
@@ -99,7 +117,8 @@ async fn release_segments(
             let free = FreeSegment { number: segment.number, size: segment.size };
             // A segment that is too small for the largest entry is never reused.
             let is_usable = segment.size >= state.constants.segment_bytes_min;
-            if segment.size >= wanted || (is_usable && state.unused_count() < WAL_SEGMENTS_SPARE) {
+            let is_wanted = segment.size >= wanted && !state.backup_crowds_disk;
+            if is_wanted || (is_usable && state.unused_count() < WAL_SEGMENTS_SPARE) {
                 state.free.push_back(free);
             } else {
                 stale.push(segment.path);

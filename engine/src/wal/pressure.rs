@@ -116,15 +116,23 @@ impl WalState {
         self.config.shares_file_system() && self.reservation.is_short()
     }
 
+    /// The first index that no durable checkpoint covers, or that is not released.
+    fn needed_from(&self) -> u64 {
+        self.released.min(self.checkpoint_durable + 1)
+    }
+
+    /// The oldest segments, as far as recovery needs none of them.
+    pub fn obsolete_segments(&self) -> impl Iterator<Item = &Segment> {
+        let below = self.needed_from();
+        let sealed = self.sealed.iter();
+        sealed.take_while(move |it| it.max_index < below && it.last_sequence < self.durable)
+    }
+
     /// The number of oldest segments that can be released. Segments are retained for slow followers
     /// and for backups only while space is not short.
     pub fn releasable_count(&self) -> usize {
-        let below = self.released.min(self.checkpoint_durable + 1);
-        let is_obsolete =
-            |segment: &&Segment| segment.max_index < below && segment.last_sequence < self.durable;
-        let candidates = self.sealed.iter().take_while(is_obsolete).count();
-        let mut retained_bytes: u64 =
-            self.sealed.iter().take(candidates).map(|segment| segment.size).sum();
+        let (below, candidates) = (self.needed_from(), self.obsolete_segments().count());
+        let mut retained_bytes: u64 = self.obsolete_segments().map(|segment| segment.size).sum();
         let mut count = 0;
         for segment in self.sealed.iter().take(candidates) {
             let near = segment.max_index + self.config.catch_up_entries >= below;
@@ -148,6 +156,7 @@ impl WalState {
         self.backup_from.is_some_and(|from| segment.max_index >= from.0)
             && count <= WAL_BACKUP_SEGMENTS_MAX
             && bytes <= WAL_BACKUP_BYTES_MIN.max(self.reservation.checkpoint_bytes())
+            && !self.backup_crowds_disk
             && !self.is_short_of_space()
             && !self.reservation.is_short()
     }

@@ -129,6 +129,8 @@ pub(super) struct WalState {
     pub has_followers: bool,
     /// The lowest index that a backup still needs.
     pub backup_from: Option<RaftIndex>,
+    /// The segments that only a backup needs take more space than is left free.
+    pub backup_crowds_disk: bool,
     // Manifest fields and shutdown.
     pub revision_ceiling: RevisionCeiling,
     pub shortened: bool,
@@ -179,6 +181,7 @@ impl WalState {
             released: 0,
             has_followers: true,
             backup_from: None,
+            backup_crowds_disk: false,
             revision_ceiling: RevisionCeiling::new(manifest.revision_ceiling),
             shortened: manifest.shortened,
             failure: None,

@@ -102,6 +102,32 @@ fn a_stuck_reader_cannot_fill_the_wal() {
     });
 }
 
+/// B3. On a small disk a stuck reader loses its log early, and the store can grow into the space.
+#[test]
+fn a_stuck_reader_leaves_disk_space_to_the_store() {
+    const CAPACITY_BYTES: u64 = 4 << 20;
+    let mut harness = Harness::new(3);
+    harness.world.disk_faults(harness.machine, |it| it.capacity_bytes = Some(CAPACITY_BYTES));
+    harness.run(|io| async move {
+        let replica = Replica::open(io.clone(), small()).await.expect("it opens");
+        let (stuck, wal) = (position(&replica).await, replica.wal().expect("it is open"));
+        let (mut most_retained, mut least_free) = (0, u64::MAX);
+        for _ in 0..40 {
+            replica.retain_log(7, RaftIndex(stuck.index));
+            write(&io, &replica, 10).await;
+            most_retained = most_retained.max(wal.covered_segments());
+            least_free = least_free.min(io.disk().free_bytes("/data".as_ref()).await.unwrap());
+        }
+        assert!(
+            most_retained > 4 && least_free > CAPACITY_BYTES / 5,
+            "{most_retained} {least_free}"
+        );
+        for key in 0..100 {
+            replica.propose(put(&key.to_string(), &" ".repeat(6000))).await.expect("written");
+        }
+    });
+}
+
 /// B2. After a restart the member no longer knows the hash, so the entry's digest decides. The
 /// second store has the same cluster id, and the same indexes and terms.
 #[test]
