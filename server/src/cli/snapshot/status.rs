@@ -74,7 +74,9 @@ fn table(summary: &Summary) -> String {
     let mut table = Table::new();
     table.load_style(style.header_separator(LineStyle::new('├', '─', '┼', '┤')));
     let heads = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];
-    table.set_header(heads.map(|head| Cell::new(head).set_alignment(CellAlignment::Center)));
+    // An odd space goes to the right of a heading; the library would put it to the left.
+    let centered = |(head, text): (&str, String)| format!("{head:^0$}", text.len());
+    table.set_header(heads.into_iter().zip(cells(summary)).map(centered));
     table.add_row(cells(summary).map(|text| Cell::new(text).set_alignment(CellAlignment::Right)));
     table.to_string()
 }
@@ -91,6 +93,14 @@ fn size_text(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_heading_over_seven_digits_is_placed_as_by_etcdutl() {
+        let (revision, storage_version) = (ringbolt_engine::Revision(2), None);
+        let text =
+            table(&Summary { hash: 0x123_4567, revision, keys: 1, size: 9, storage_version });
+        assert!(text.contains("│  HASH   │ REVISION │"), "{text}");
+    }
 
     #[test]
     fn sizes_are_rounded_twice() {
