@@ -111,7 +111,8 @@ pub(super) async fn open(
         return Ok(Opened { state, manifest_file, recovered });
     }
     let checkpoint_directory = &state.config.checkpoint_directory(directory).to_path_buf();
-    let context = Context { io, directory, checkpoint_directory, lock_deadline: until };
+    let context =
+        Context { io, directory, checkpoint_directory, lock_deadline: until, is_read_only: false };
     let mut scans = match loss {
         LossPolicy::Accept(hints) => {
             scan_salvaged(&context, &mut manifest_file, &mut manifest, &mut state, hints).await?

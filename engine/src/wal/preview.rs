@@ -55,7 +55,13 @@ pub async fn preview(
         Err(error) => return Err(error),
     };
     let checkpoint_directory = config.checkpoint_directory(directory);
-    let context = Context { io, directory, checkpoint_directory, lock_deadline: io.now() };
+    let context = Context {
+        io,
+        directory,
+        checkpoint_directory,
+        lock_deadline: io.now(),
+        is_read_only: true,
+    };
     let scan = |loss| scan_listed(&context, &manifest, config, false, loss);
     let mut scans = match scan(LossPolicy::Refuse).await {
         Err(error) if is_damage(&error) => {

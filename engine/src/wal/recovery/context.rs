@@ -12,6 +12,8 @@ pub struct Context<'a> {
     pub directory: &'a Path,
     pub checkpoint_directory: &'a Path,
     pub lock_deadline: MonoTime,
+    /// Segments are opened only for reading, so that a preview works on a read-only disk.
+    pub is_read_only: bool,
 }
 
 /// How to handle corruption at or below the watermark.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ringbolt_io::{AlignedBuffer, Durability, File, Io, Offload, is_media_error};
+use ringbolt_io::{AlignedBuffer, Durability, File, Io, Offload, OpenFlags, is_media_error};
 
 use crate::corruption::Corruption;
 use crate::limits::{WAL_READ_BYTES, WAL_READ_PAUSE, WAL_READ_TRIES};
@@ -47,7 +47,10 @@ pub async fn scan_listed(
                 continue;
             }
         }
-        let file = open_file(io, &path, is_direct).await?;
+        let file = match context.is_read_only {
+            true => io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?,
+            false => open_file(io, &path, is_direct).await?,
+        };
         lock(io, &file, &path, until).await?;
         let file_bytes = u64::from(entry.blocks) * BLOCK_BYTES as u64;
         if size != Some(file_bytes) && matches!(loss, LossPolicy::Accept(_)) {
