@@ -226,9 +226,16 @@ impl<'a> Search<'a> {
             return Ok(Vec::new());
         };
         let before = &objects[last].end;
-        let continues =
-            |object: &Object| Link::of(before, object).is_some_and(|link| link != Link::Doubtful);
-        let spanning = self.matching(continues);
+        let continues = |number: &usize| {
+            let mut links = self.chains.predecessors(*number);
+            links.any(|(previous, link)| previous == last && link != Link::Doubtful)
+        };
+        let mut spanning: Vec<usize> = (0..objects.len()).filter(continues).collect();
+        // One that starts later may be of a later history that passes through the same state.
+        let starts_later = |number: &usize| objects[*number].after.map(|it| it.time_ns > time_ns);
+        if spanning.iter().any(|number| starts_later(number) == Some(false)) {
+            spanning.retain(|number| starts_later(number) == Some(false));
+        }
         if !spanning.is_empty() {
             return Ok(spanning);
         }

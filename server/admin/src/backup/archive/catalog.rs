@@ -100,6 +100,16 @@ impl Catalog {
         Some(chains.objects[chains.newest(|number| routes.is_certain(number))?].end)
     }
 
+    /// Whether the state of `position` can be restored.
+    #[must_use]
+    pub fn reaches(&self, position: &Position) -> bool {
+        let Some(chains) = self.clusters.get(&position.cluster_id) else { return false };
+        let (routes, state) =
+            (chains.routes(|_, _| true), |it: &Position| (it.index, it.rolling_hash));
+        let mut objects = chains.objects.iter().enumerate();
+        objects.any(|(number, it)| state(&it.end) == state(position) && routes.reaches(number))
+    }
+
     /// The newest full backup of a cluster.
     #[must_use]
     pub fn newest_full(&self, cluster_id: u64) -> Option<&Object> {

@@ -39,8 +39,8 @@ pub(super) struct Runner {
     chain: Chain,
     /// Set while `chain` may differ from the store.
     must_load: bool,
-    /// When to read the catalog again in any case, to notice deleted objects.
-    next_load: Instant,
+    /// When to check that no object of `chain` has been deleted.
+    next_check: Instant,
     /// Whether this process has completed a full backup.
     has_stored_full: bool,
     /// When the last complete full backup began, or was found to be needless.
@@ -62,7 +62,7 @@ impl Runner {
             schedule,
             chain: Chain::default(),
             must_load: true,
-            next_load: Instant::now(),
+            next_check: Instant::now(),
             has_stored_full: false,
             last_full: None,
             full: None,
@@ -177,14 +177,18 @@ impl Runner {
             (self.must_load, self.last_full) = (true, None);
         }
         // The catalog does not show a full backup in progress, which the log may start from.
-        if (self.must_load || Instant::now() >= self.next_load) && self.full.is_none() {
-            let mut chain = Chain::load(&self.target, cluster_id).await?;
-            // The catalog has only compressed sizes.
-            if chain.newest_full == self.chain.newest_full {
-                chain.log_bytes = chain.log_bytes.max(self.chain.log_bytes);
-            }
-            self.chain = chain;
-            (self.must_load, self.next_load) = (false, Instant::now() + CATALOG_AGE_MAX);
+        if self.full.is_some() {
+            return Ok(());
+        }
+        if !self.must_load && Instant::now() >= self.next_check {
+            let catalog = self.target.archive.catalog().await?;
+            let end = self.chain.head.or(self.chain.newest_full);
+            self.must_load = end.is_some_and(|end| !catalog.reaches(&end));
+            self.next_check = Instant::now() + CATALOG_AGE_MAX;
+        }
+        if self.must_load {
+            self.chain = Chain::load(&self.target, cluster_id).await?;
+            (self.must_load, self.next_check) = (false, Instant::now() + CATALOG_AGE_MAX);
             // The member's clock may be ahead of this one.
             let stored = self.chain.newest_full.and_then(|full| Progress::at(&full).time);
             self.last_full = self.last_full.max(stored.map(|time| time.min(SystemTime::now())));

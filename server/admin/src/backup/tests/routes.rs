@@ -45,6 +45,8 @@ fn a_missing_segment_is_named_and_ends_what_can_be_restored() {
     assert_says(&place.refusal(Goal::Time(history.positions[15].time_ns)), &["has no log for"]);
     assert_eq!(place.restore(&history, Goal::Revision(10)), 11);
     assert_eq!(place.source().catalog.resume_point(0xc1), Some(history.positions[11]));
+    let reaches = |index: usize| place.source().catalog.reaches(&history.positions[index]);
+    assert!(reaches(11) && !reaches(40));
     let rows = [(Status::Restorable, 3, 10), (Status::Gap, 11, 18), (Status::Unrooted, 18, 33)];
     assert_eq!(listed(&place), rows);
     fs::remove_file(full).unwrap();
@@ -129,6 +131,13 @@ fn an_abandoned_log_does_not_continue_a_newer_full_backup() {
         place.full(&new, 9);
         assert_eq!(place.restore(&new, Goal::Newest), 9);
         assert_eq!(place.source().catalog.resume_point(0xc1), Some(new.positions[9]));
-        assert_eq!(place.restore(&old, Goal::Time(old.positions[17].time_ns)), 17);
+        assert_eq!(place.restore(&new, Goal::Time(time_ns + SECOND_NS)), 9);
+        for at in &mut new.positions[10..] {
+            at.time_ns += time_ns - old.positions[9].time_ns;
+        }
+        place.log(&new, &[9, 11]);
+        for index in [13, 17] {
+            assert_eq!(place.restore(&old, Goal::Time(old.positions[index].time_ns)), index);
+        }
     }
 }
