@@ -8,8 +8,8 @@ use ringbolt_engine::Revision;
 use ringbolt_engine::state::State;
 use ringbolt_server::cli::restore_target::RestoreTarget;
 
-use super::archive::limits::{FENCE_REVISIONS, FENCE_REVISIONS_MAX};
-use super::archive::{Chains, Decryption, timestamp};
+use super::archive::limits::{FENCE_REVISIONS, FENCE_REVISIONS_MAX, FUTURE_NS};
+use super::archive::{Chains, Decryption, now_ns, timestamp};
 use super::search::{Goal, Reached, Search};
 use super::source::{ClusterChoice, Source, SourceOptions, seconds, warn};
 use crate::cli::print;
@@ -126,6 +126,11 @@ fn warn_about_goal(chains: &Chains, route: &[usize], goal: Goal) {
         Goal::Time(time_ns) if time_ns > last_ns(chains) => warn(&format!(
             "the backups end at {}; any later write is missing",
             timestamp(last_ns(chains))
+        )),
+        Goal::Newest if object.end.time_ns > now_ns().saturating_add(FUTURE_NS) => warn(&format!(
+            "the newest backup is dated {}, in the future; if a member's clock was wrong then, \
+             choose a later state from `backup list` with --to-revision",
+            seconds(object.end.time_ns)
         )),
         _ => {}
     }

@@ -63,6 +63,8 @@ pub const MARKER_BYTES_MAX: u64 = 8192;
 
 /// How far the clocks of two members may differ before their positions seem out of order.
 pub const CLOCK_SKEW_NS: u64 = 1_000_000_000;
+/// How far an object may be dated ahead of this machine's clock before its time is doubted.
+pub const FUTURE_NS: u64 = 60 * 1_000_000_000;
 /// Unusable objects that one restore tries to get around.
 pub const DETOURS_MAX: usize = 16;
 /// How far the fence of a restore is above the newest revision in the backups.

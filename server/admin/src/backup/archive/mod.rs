@@ -30,7 +30,7 @@ use ringbolt_proto::ringboltpb::Position;
 pub use catalog::{Catalog, Chains, Link, Routes};
 pub use keys::{Decryption, Encryption, Identities, Recipients};
 pub use limits::SEGMENT_BYTES;
-pub use name::{Object, Start, timestamp};
+pub use name::{Object, Start, now_ns, timestamp};
 pub use reader::{Logged, ReadError, Reader};
 pub use retention::Retention;
 pub use store::{Location, StoreOptions};

@@ -134,7 +134,8 @@ pub fn timestamp(time_ns: u64) -> Timestamp {
 }
 
 /// This machine's wall time. Unit: nanoseconds since the Unix epoch.
-pub(super) fn now_ns() -> u64 {
+#[must_use]
+pub fn now_ns() -> u64 {
     u64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(0)
 }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use jiff::{Span, SpanRelativeTo};
 
 use super::catalog::{Chains, Link};
+use super::limits::FUTURE_NS;
 use super::name::Object;
 
 const HOUR_NS: u64 = 3600 * 1_000_000_000;
@@ -55,11 +56,27 @@ impl Retention {
     /// The objects to delete, in the order of R4.
     #[must_use]
     pub fn expired<'a>(&self, chains: &'a Chains, now_ns: u64) -> Vec<&'a Object> {
+        let all = self.staying(chains, now_ns, u64::MAX).filter(|_| self.is_set());
+        let Some(mut stays) = all else { return Vec::new() };
+        // A backup from a clock that was far ahead must not displace the real newest ones.
+        let present = self.staying(chains, now_ns, now_ns.saturating_add(FUTURE_NS));
+        stays.iter_mut().zip(present.unwrap_or_default()).for_each(|(one, other)| *one |= other);
+        let expired = chains.objects().iter().zip(stays).rev().filter(|(_, stays)| !stays);
+        let mut expired: Vec<&Object> = expired.map(|(object, _)| object).collect();
+        expired.sort_by_key(|object| object.is_full());
+        expired
+    }
+
+    /// For each object, whether it stays if only those up to `until_ns` count as backups. `None` if
+    /// no full backup is among them.
+    fn staying(&self, chains: &Chains, now_ns: u64, until_ns: u64) -> Option<Vec<bool>> {
         let objects = chains.objects();
         let time_ns = |number: usize| objects[number].end.time_ns;
-        let mut fulls: Vec<usize> = (0..objects.len()).filter(|n| objects[*n].is_full()).collect();
+        let counts = |number: usize| time_ns(number) <= until_ns;
+        let fulls = (0..objects.len()).filter(|n| objects[*n].is_full() && counts(*n));
+        let mut fulls: Vec<usize> = fulls.collect();
         fulls.sort_by_key(|number| Reverse((time_ns(*number), *number)));
-        let Some(&newest_full) = fulls.first().filter(|_| self.is_set()) else { return Vec::new() };
+        let newest_full = *fulls.first()?;
 
         let mut stays = chains.descendants(newest_full, Link::Doubtful);
         let times_ns: Vec<u64> = fulls.iter().map(|number| time_ns(*number)).collect();
@@ -67,7 +84,8 @@ impl Retention {
             stays[*number] = is_kept;
         }
         let all = chains.routes(|_, _| true);
-        let newest = chains.newest(|number| all.is_certain(number)).unwrap_or(newest_full);
+        let newest = chains.newest(|number| all.is_certain(number) && counts(number));
+        let newest = newest.unwrap_or(newest_full);
         for number in all.to(newest).unwrap_or_default() {
             stays[number] = true;
         }
@@ -84,11 +102,7 @@ impl Retention {
                 stays[previous] = true;
             }
         }
-
-        let expired = objects.iter().zip(stays).rev().filter(|(_, stays)| !stays);
-        let mut expired: Vec<&Object> = expired.map(|(object, _)| object).collect();
-        expired.sort_by_key(|object| object.is_full());
-        expired
+        Some(stays)
     }
 
     fn thins(&self) -> bool {

@@ -96,3 +96,17 @@ fn a_clock_that_goes_back_does_not_cost_the_newest_state() {
     place.log(&history, &[2, 9, 20, 40]);
     assert_eq!(kept(&place, &keep(1, 0)), (vec![2, 20], vec![9, 20, 40]));
 }
+
+/// A member's clock was a year ahead during one backup.
+#[test]
+fn a_backup_from_the_future_does_not_displace_the_newest() {
+    let (place, mut history) = (Place::new("future"), History::usual());
+    history.positions[2].time_ns += 365 * 24 * HOUR_NS;
+    for index in [2, 12, 22] {
+        place.full(&history, index);
+    }
+    let source = place.source();
+    let chains = source.catalog.chains().next().unwrap();
+    let expired = keep(1, 0).expired(chains, history.positions[23].time_ns);
+    assert_eq!(expired.iter().map(|object| object.end.index).collect::<Vec<_>>(), [12]);
+}
