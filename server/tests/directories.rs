@@ -239,11 +239,24 @@ fn only_files_make_a_directory_etcds() {
     assert_refused(&harness, &["--data-dir=new", WAL], "wal belongs to etcd");
 }
 
-/// etcd may have run in the directory by mistake, or after a restore into it by hand.
+/// A benchmark of both servers in one working directory must go on working.
 #[test]
-fn a_store_is_not_served_beside_a_newer_one_of_etcd() {
+fn etcds_default_directory_causes_only_a_warning() {
+    let harness = Harness::new("other-default");
+    harness.shell("mkdir -p default.etcd/member/snap && touch default.etcd/member/snap/db");
+    let server = harness.start(&["--data-dir="]);
+    let line = server.line("starting empty, although etcd's default data directory has a store");
+    assert_eq!(line.expect("a warning")["serve-it-with"], "--data-dir=default.etcd");
+}
+
+/// etcd may have run in the directory by mistake, or after a restore into it by hand. That is
+/// refused only in a converted directory, which no earlier release can have.
+#[test]
+fn a_newer_store_of_etcd_beside_ours_is_reported() {
     let harness = with_data("both", &[]);
     harness.shell("mkdir -p data/member/snap && touch -d tomorrow data/member/snap/db");
+    assert!(harness.start(&[]).line("etcd's files are ignored").is_some());
+    harness.shell("mkdir data/member.etcd");
     let (before, line) = (harness.tree(), harness.fail(&[]));
     assert!(line["error"].as_str().unwrap().contains("a newer one of etcd"), "{line}");
     assert_eq!(harness.tree(), before);

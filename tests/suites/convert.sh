@@ -445,10 +445,6 @@ part_refusals() {
     printf '#!/bin/sh\nulimit -f 64\nexec "%s" "$@"\n' "$BIN" >"$WORK/limited"
     chmod +x "$WORK/limited"
     BIN=$WORK/limited expect_refusal 'cannot write the new store'
-    mv "$DATA" "$WORK/m1/default.etcd"
-    expect_failure 'serve it with --data-dir=default.etcd' env -C "$WORK/m1" "$BIN" \
-        --listen-client-urls="$(client_url 1)" --advertise-client-urls="$(client_url 1)" \
-        --listen-peer-urls="$(peer_url 1)"
 
     seed
     truncate -s 12288 "$DATA/member/snap/db"

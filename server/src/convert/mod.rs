@@ -39,7 +39,7 @@ use self::locks::Locks;
 use self::resources::Needs;
 use self::source::{Loaded, Source};
 use crate::config::keyspace::Fsync;
-use crate::config::notice::Fields;
+use crate::config::notice::{Fields, Notice};
 use crate::config::number::GoDuration;
 use crate::config::{Config, Personality};
 use crate::data_dir::staging::Staging;
@@ -71,23 +71,17 @@ pub fn check(config: &Config) -> Result<Source, String> {
     Ok(Source { max_learners: config.cluster.max_learners, ..source })
 }
 
-/// Without `--data-dir`, etcd uses `NAME.etcd` and `ringbolt` uses `NAME.ringbolt`. Refuses to
-/// found an empty store in the second while the first has etcd's.
-///
-/// # Errors
-/// The two choices that the operator has.
-pub fn refuse_other_default(config: &Config, found: DirectoryState) -> Result<(), String> {
+/// Without `--data-dir`, etcd uses `NAME.etcd` and `ringbolt` uses `NAME.ringbolt`. Returns a
+/// warning if an empty store is founded in the second while the first has etcd's.
+#[must_use]
+pub fn other_default_notice(config: &Config, found: DirectoryState) -> Option<Notice> {
     let etcds = config.data_dir.with_extension(Personality::Etcd.name());
     let is_other = config.data_dir_is_default && config.personality == Personality::Ringbolt;
-    if !is_other || found != DirectoryState::Empty || !etcd::has_been_here(&etcds) {
-        return Ok(());
-    }
-    Err(format!(
-        "etcd's default data directory {0} has a store; serve it with --data-dir={0}, or start an \
-         empty one with --data-dir={1}",
-        quoted(&etcds),
-        quoted(&config.data_dir)
-    ))
+    (is_other && found == DirectoryState::Empty && etcd::has_been_here(&etcds)).then(|| {
+        let flag = format!("--data-dir={}", quoted(&etcds));
+        let message = "starting empty, although etcd's default data directory has a store";
+        Notice::warn(message, vec![("serve-it-with", flag.into())])
+    })
 }
 
 /// The command `ringbolt convert` with `action`, for the directories of `config`.

@@ -102,7 +102,7 @@ pub fn identify(
         DirectoryState::Etcd
     } else {
         let own = has(MARKER).then(|| read_marker(path, has(KEYSPACES))).transpose()?;
-        choose_store(path, own.unwrap_or(DirectoryState::Empty), is_etcds)
+        choose_store(path, own.unwrap_or(DirectoryState::Empty), is_etcds, notices)
             .map_err(|error| Step::DataDirectory.failed(error))?
     };
     let is_known = |name: &str| {
@@ -127,6 +127,7 @@ fn choose_store(
     path: &Path,
     own: DirectoryState,
     is_etcds: bool,
+    notices: &mut Vec<Notice>,
 ) -> Result<DirectoryState, String> {
     let (shown, keyspaces) = (path.display(), Listing::below(&path.join(KEYSPACES)));
     let has_store = own == DirectoryState::Member || keyspaces.iter().any(Listing::is_keyspace);
@@ -138,11 +139,17 @@ fn choose_store(
     } else if is_etcds
         && modified(path.join(etcd::MEMBER).join(etcd::DB)) > files.filter_map(modified).max()
     {
-        Err(format!(
+        let text = format!(
             "data directory {shown} holds a store of Ringbolt, and a newer one of etcd. To serve \
              Ringbolt's, move {} out of the directory; to convert etcd's, move everything else out",
             quoted(&path.join(etcd::MEMBER))
-        ))
+        );
+        if etcd::is_kept(path) {
+            return Err(text);
+        }
+        // Releases without the conversion start on such a directory, so this one has to.
+        notices.push(Notice::warn("etcd's files are ignored", vec![("warning", text.into())]));
+        Ok(own)
     } else if !has_store && !is_marked && etcd::is_kept(path) {
         Err(format!(
             "data directory {shown} was converted from etcd, but Ringbolt's files are missing; \

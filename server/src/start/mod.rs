@@ -197,11 +197,10 @@ fn prepare(config: &Config) -> Result<DirectoryState, FatalError> {
     }
     let mut notices = Vec::new();
     let found = data_dir::identify(&config.data_dir, &wal_dir::all_paths(config), &mut notices)?;
+    notices.extend(convert::other_default_notice(config, found));
     for notice in &notices {
         log::write(notice);
     }
-    convert::refuse_other_default(config, found)
-        .map_err(|error| Step::DataDirectory.failed(error))?;
     let mut fields = fields();
     fields.push(("dir-type", found.as_str().into()));
     match found {

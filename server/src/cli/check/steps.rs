@@ -97,7 +97,7 @@ fn directories(config: &Config, notices: &mut Vec<Notice>) -> Result<DirectorySt
     let text = |fatal: FatalError| fatal.error;
     let wals = wal_dir::all_paths(config);
     let found = data_dir::identify(&config.data_dir, &wals, notices).map_err(text)?;
-    convert::refuse_other_default(config, found)?;
+    notices.extend(convert::other_default_notice(config, found));
     if found == DirectoryState::Etcd {
         convert::check(config)?;
         let message = "the data directory is etcd's, and a start converts it";
