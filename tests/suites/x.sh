@@ -72,7 +72,7 @@ build() { # build [CARGO OPTION...]: the server and ringbolt-admin, and what the
     cargo build --release --bin ringbolt "${admin[@]}" "$@"
     ! is_quick || build_tools
     publish ringbolt target/release
-    publish ringbolt-admin "$TOOLS"
+    publish ringbolt-admin "target/$(by_tier debug release)"
     ln -sf ringbolt target/server/etcd
 }
 
