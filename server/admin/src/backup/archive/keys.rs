@@ -14,7 +14,7 @@ const SECRET_PREFIX: &str = "AGE-SECRET-KEY-";
 /// The flags that turn encryption on.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct Encryption {
-    /// Encrypt to this age public key (age1…); may be repeated
+    /// Encrypt to this age public key, which begins with age1; may be repeated
     #[arg(long = "recipient", value_name = "KEY")]
     pub recipients: Vec<String>,
     /// Encrypt to the age public keys in this file, one a line; may be repeated
