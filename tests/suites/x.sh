@@ -11,6 +11,8 @@ SUITES=(unit lint sim planted compare client compat package install h2spec hosti
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
 QUICK_SUITES=(unit lint sim compare client compat package h2spec hostile badinput corruption crash admin
     cluster failover tls monitoring snapshot convert killed kine archive backup)
+# These mostly wait for servers, so the quick tier runs them beside `unit`, which mostly compiles.
+BESIDE_UNIT=(snapshot convert killed kine archive backup)
 # What only one suite needs, and set-up installs only for it.
 declare -A NEEDS_OF=([libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3)
 declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd" [convert]=strace [archive]=age)
@@ -65,12 +67,16 @@ publish() { # publish PROGRAM FOLDER: makes it available as target/server/PROGRA
 }
 
 build() { # build [CARGO OPTION...]: the server and ringbolt-admin, and what these options add
-    local admin=(--bin ringbolt-admin)
+    local admin=(--bin ringbolt-admin) tools=''
     say "building"
     # Optimizing the libraries of ringbolt-admin would add minutes to the quick tier.
-    ! is_quick || admin=()
+    if is_quick; then
+        admin=()
+        build_tools ringbolt-admin &
+        tools=$!
+    fi
     cargo build --release --bin ringbolt "${admin[@]}" "$@"
-    ! is_quick || build_tools
+    [ -z "$tools" ] || wait "$tools"
     publish ringbolt target/release
     publish ringbolt-admin "target/$(by_tier debug release)"
     ln -sf ringbolt target/server/etcd
@@ -101,12 +107,27 @@ build_all() { # build_all PEER...: the server, and these peers beside it
     echo "built in $((SECONDS - start))s"
 }
 
+execute_suite() { # execute_suite NAME: leaves its output, and its exit code and seconds, in files
+    local start=$SECONDS status=0
+    # The shell ignores SIGINT in a background job, and so would the suite's servers.
+    env --default-signal=INT bash "tests/suites/$1.sh" >"$RESULTS/$1.log" 2>&1 || status=$?
+    echo "$status $((SECONDS - start))" >"$RESULTS/$1.status"
+}
+
+execute_unit_and_others() {
+    local name
+    for name in "${BESIDE_UNIT[@]}"; do execute_suite "$name"; done &
+    execute_suite unit
+    wait $!
+    EXECUTED=" unit ${BESIDE_UNIT[*]} "
+}
+
 run_suite() { # run_suite NAME: its output in a file, one line here
-    local name=$1 start status=0
-    start=$(date +%s)
+    local name=$1 status took
     printf '%-14s ' "$name"
-    bash "tests/suites/$name.sh" >"$RESULTS/$name.log" 2>&1 || status=$?
-    local took=$(($(date +%s) - start))
+    [ "$name" != unit ] || [ -z "$IS_WHOLE_QUICK_TIER" ] || execute_unit_and_others
+    [[ $EXECUTED == *" $name "* ]] || execute_suite "$name"
+    read -r status took <"$RESULTS/$name.status"
     case $status in
         0) echo "passed  ${took}s"; PASSED=$((PASSED + 1)) ;;
         77) echo "skipped ${took}s: $(tail -n 1 "$RESULTS/$name.log")"; SKIPPED=$((SKIPPED + 1)) ;;
@@ -118,7 +139,7 @@ run_suite() { # run_suite NAME: its output in a file, one line here
 }
 
 run_suites() {
-    local PASSED=0 FAILED=0 SKIPPED=0
+    local PASSED=0 FAILED=0 SKIPPED=0 EXECUTED=''
     say "suites"
     for name in "$@"; do
         run_suite "$name"
@@ -130,9 +151,9 @@ run_suites() {
 }
 
 run_tests() { # run_tests [all | SUITE...]
-    local chosen=("$@") peers=()
+    local chosen=("$@") peers=() IS_WHOLE_QUICK_TIER=''
     case "$*" in
-        '') export TIER=quick; chosen=("${QUICK_SUITES[@]}"); peers=(etcd h2spec) ;;
+        '') export TIER=quick; chosen=("${QUICK_SUITES[@]}"); peers=(etcd h2spec); IS_WHOLE_QUICK_TIER=1 ;;
         all) export TIER=full; chosen=("${SUITES[@]}"); peers=(all) ;;
     esac
     check_names "${chosen[@]}"
