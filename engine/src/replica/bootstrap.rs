@@ -189,6 +189,18 @@ async fn follow(
             answer.as_ref().is_err_and(|error| error.refusal == Some(Refusal::Absent))
         };
         if let Some(info) = answers.iter().flatten().max_by_key(|info| info.members.version) {
+            // A peer has only just founded it. Joiners have no first entry, so a quorum of them
+            // could elect a leader whose log contradicts the founder's.
+            let founding = founding_from(config, &reference);
+            let is_new =
+                info.members.version == 0 && !info.members.iter().any(Member::has_published);
+            if is_new && info.identity.cluster_id == founding.identity.cluster_id {
+                return Ok(MemberFile {
+                    phase: Phase::Founding,
+                    members: founding.members,
+                    ..joining(info, own)
+                });
+            }
             let mut listed = info.members.iter();
             let cluster = info.identity.cluster_id;
             if let Some(entry) = listed.find(|one| counterpart(&reference, cluster, one.id) == own)
