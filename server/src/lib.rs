@@ -34,6 +34,7 @@ pub mod limits;
 pub mod log;
 pub mod metrics;
 mod peers;
+mod pinning;
 pub mod relay;
 pub mod reload;
 pub mod rpc;

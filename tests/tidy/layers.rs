@@ -19,7 +19,7 @@ const LAYERS: &[(&str, &str)] = &[
         "limits scratch version config log fatal unix_access budget dns reload tls socket http \
          http2 http1 grpc error rpc handshake auth data_dir etcd_db discovery convert \
          auto_compaction connection metrics gateway web services relay peers keyspace_status \
-         cli start",
+         pinning cli start",
     ),
 ];
 

@@ -30,6 +30,7 @@ pub mod profile;
 pub mod select;
 pub mod sim;
 mod system;
+pub mod threads;
 pub mod time;
 pub mod uring;
 

@@ -6,7 +6,6 @@
 
 use std::collections::VecDeque;
 use std::sync::mpsc;
-use std::thread;
 
 use crate::driver::BulkPlane;
 use crate::exec::Io;
@@ -105,7 +104,7 @@ fn spawn_worker(io: &Io) -> Option<mpsc::Sender<Box<dyn FnOnce() + Send>>> {
             body();
         }
     };
-    thread::Builder::new().name("ringbolt-worker".into()).spawn(run).ok().map(|_| sender)
+    crate::threads::spawn("ringbolt-worker", run).ok().map(|_| sender)
 }
 
 #[cfg(test)]

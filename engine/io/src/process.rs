@@ -96,10 +96,11 @@ pub fn lower_thread_priority(increment: i32) {
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), nice);
 }
 
-/// The number of CPUs available to this process.
+/// The number of CPUs available to this process at the first call. A pinned thread gets the same.
 #[must_use]
 pub fn cores() -> usize {
-    std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
+    static CORES: OnceLock<usize> = OnceLock::new();
+    *CORES.get_or_init(|| std::thread::available_parallelism().map_or(1, std::num::NonZero::get))
 }
 
 /// Returns the memory available to this process: the minimum of physical memory and the limits of

@@ -71,6 +71,8 @@ impl Config {
             },
             spin: Duration::from_micros(s.uint("spin-us")),
             shards: usize::try_from(s.uint("shards")).expect("checked against SHARDS_MAX"),
+            cpus: super::cpu_list::parse(&s.list("cpus").join(","))?,
+            dedicated_home_shard: s.flag("dedicated-home-shard"),
             memory_budget_bytes: s.uint("memory-budget"),
             home_connections: usize::try_from(s.uint("home-connections")).unwrap_or(usize::MAX),
             settings: s.clone(),

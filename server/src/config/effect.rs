@@ -90,6 +90,10 @@ fn condition(name: &str, config: &Config) -> Option<(bool, &'static str)> {
             config.keyspaces.iter().any(|keyspace| keyspace.fsync == Fsync::NoFsync),
             "it applies only to fsync=unsafe-no-fsync",
         ),
+        "dedicated-home-shard" => {
+            let is_alone = matches!((config.shards, config.cpus.len()), (1, _) | (0, 1));
+            (!is_alone, "there is only one shard")
+        }
         "socket-reuse-port" | "socket-reuse-address" => {
             (!config.listen_urls().all(Url::is_unix), "no listen URL is a TCP address")
         }

@@ -10,6 +10,7 @@
 //! caller supplies arguments, variables and file contents through [`Input`], and gets log lines and
 //! exit codes back in an [`Outcome`].
 
+pub mod cpu_list;
 pub mod effect;
 pub mod gates;
 pub mod help;
@@ -153,13 +154,17 @@ pub struct Config {
     pub flush_interval: Duration,
     pub io_engine: IoEngine,
     pub spin: Duration,
-    /// Zero derives the number from the core count.
+    /// Zero derives the number from `cpus` or the core count.
     pub shards: usize,
+    /// The CPUs to which the shards are pinned, in their order. Empty if they are not pinned.
+    pub cpus: Vec<usize>,
     /// Zero derives the budget from the available memory.
     pub memory_budget_bytes: u64,
     /// The number of a keyspace's connections that stay on its home shard before further ones are
     /// spread across shards.
     pub home_connections: usize,
+    /// The home shard gets none of those further connections.
+    pub dedicated_home_shard: bool,
     /// Every flag as it was given, with its source.
     pub settings: Settings,
 }

@@ -360,9 +360,15 @@ const ROWS: &[Row] = &[
      "Microseconds that an idle shard busy-polls before it sleeps. Use only with \
       dedicated cores."),
     ("shards", Uint, "0", "=", Ringbolt,
-     "Number of serving threads (0: one per core; with two cores, at most one per keyspace)."),
+     "Number of serving threads (0: one per CPU of --cpus, or else one per core; with two \
+      cores, at most one per keyspace)."),
+    ("cpus", Repeated, "", "=", Ringbolt,
+     "Pin each shard to one of these CPUs, in order, such as 2-5,8. All other threads run on the \
+      remaining CPUs, if there are any."),
     ("home-connections", Uint, "8", "=", Ringbolt,
      "Number of open connections of a keyspace above which new ones are spread across shards."),
+    ("dedicated-home-shard", Bool, "false", "=", Ringbolt,
+     "Spread those connections only across the other shards, not the keyspace's home shard."),
     ("memory-budget", Uint, "0", "=", Ringbolt,
      "Memory for client requests, responses and watches, in bytes, excluding the store \
       (0: 1/16 of available memory, between 64 and 512 MiB)."),

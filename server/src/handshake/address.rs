@@ -63,9 +63,7 @@ impl Lookups {
             ));
         }
         let (sender, results) = mailbox::mailbox(io, 1);
-        std::thread::Builder::new()
-            .name("resolver".to_owned())
-            .spawn(move || drop(sender.try_send(check.run())))
+        ringbolt_io::threads::spawn("resolver", move || drop(sender.try_send(check.run())))
             .map_err(|error| format!("cannot start a thread: {}", error_text(&error)))?;
         self.running.set(self.running.get() + 1);
         let (promise, outcome) = receipt();

@@ -49,12 +49,10 @@ impl Resolver {
         }
         let (sender, result) = mailbox::mailbox(io, 1);
         let name = host.to_owned();
-        std::thread::Builder::new()
-            .name("resolver".to_owned())
-            .spawn(move || {
-                let _shard_may_be_gone = sender.try_send(look_up(&name));
-            })
-            .map_err(|error| format!("cannot start a thread: {}", error_text(&error)))?;
+        ringbolt_io::threads::spawn("resolver", move || {
+            let _shard_may_be_gone = sender.try_send(look_up(&name));
+        })
+        .map_err(|error| format!("cannot start a thread: {}", error_text(&error)))?;
         let (waiting, host) = (self.waiting.clone(), host.to_owned());
         io.spawn("resolver", async move {
             let lookup = result.receive().await;

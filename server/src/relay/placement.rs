@@ -55,6 +55,8 @@ pub struct Placement {
     pub home: Rc<Home>,
     /// New connections stay on the home shard while fewer than this many are open.
     pub home_min: usize,
+    /// All further connections go to other shards.
+    pub is_home_dedicated: bool,
     /// The other shards. If empty, all connections stay on the home shard.
     pub remote_shards: Vec<RemoteShard>,
     /// The round-robin position in `remote_shards`. One past the end selects the home shard.
@@ -95,7 +97,8 @@ impl Placement {
             return Some((Socket::new(stream, session), client));
         }
         let turn = self.next.get();
-        self.next.set((turn + 1) % (self.remote_shards.len() + 1));
+        let turns = self.remote_shards.len() + usize::from(!self.is_home_dedicated);
+        self.next.set((turn + 1) % turns);
         let Some(shard) = self.remote_shards.get(turn) else {
             return Some((Socket::new(stream, session), client));
         };

@@ -56,6 +56,7 @@ impl EarlyProbes {
                 local: connections.clone(),
                 home: Home::new(io, context.service.clone(), Rc::new(RpcMetrics::new(false))),
                 home_min: 0,
+                is_home_dedicated: false,
                 remote_shards: Vec::new(),
                 next: Cell::new(0),
             };

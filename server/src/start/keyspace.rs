@@ -189,6 +189,7 @@ impl RunningKeyspace {
             local: self.connections.clone(),
             home: self.home.clone(),
             home_min: config.home_connections,
+            is_home_dedicated: config.dedicated_home_shard,
             remote_shards: remote.to_vec(),
             next: Cell::new(0),
         }

@@ -33,7 +33,7 @@ use std::process::ExitCode;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Instant;
 
-use ringbolt_io::{error_text, mailbox, process};
+use ringbolt_io::{error_text, mailbox, process, threads};
 
 use crate::auth::AuthSettings;
 use crate::config::notice::Notice;
@@ -43,6 +43,7 @@ use crate::data_dir::{self, DirectoryState, unused, wal_dir};
 use crate::fatal::{self, FatalError, Step};
 use crate::handshake::Handshakes;
 use crate::limits::{MESSAGE_SLACK_BYTES, SHARE_REQUESTS_MIN};
+use crate::pinning::{Pinning, refused, shard_count};
 use crate::relay::Handoff;
 use crate::reload::Reloader;
 use crate::tls::Tls;
@@ -141,6 +142,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     process::raise_open_files_limit();
     startup_log::starting(config, found != DirectoryState::Empty);
     validate::start(config).map_err(fatal::setting)?;
+    let cpus = confine_threads(config)?;
     let auth = AuthSettings::load(config, &reloader).map_err(fatal::setting)?;
     let binder = bind::Binder::new(config)?;
     let conversion = (found == DirectoryState::Etcd).then(|| Conversion::begin(config));
@@ -175,6 +177,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
         auth,
         handshakes,
         seed: 0,
+        cpus,
     };
     let shards = spawn_shards(&template, &sender).map_err(exhausted)?;
     // If the thread cannot be spawned, the shards return freed memory to the OS themselves.
@@ -212,14 +215,14 @@ fn prepare(config: &Config) -> Result<DirectoryState, FatalError> {
     Ok(found)
 }
 
-/// The number of shards: `--shards`, or a default based on the cores.
-fn shard_count(config: &Config) -> usize {
-    match (config.shards, process::cores()) {
-        // With two cores, leave one to the clients and the kernel unless a keyspace needs it.
-        (0, cores @ ..=2) => cores.min(config.keyspaces.len()).max(1),
-        (0, cores) => cores,
-        (configured, _) => configured,
-    }
+/// Applies `--cpus` to all threads but the shards, and returns the CPU of each shard.
+fn confine_threads(config: &Config) -> Result<Vec<usize>, FatalError> {
+    let Some(pinning) = Pinning::plan(config).map_err(|error| Step::Settings.failed(error))? else {
+        return Ok(Vec::new());
+    };
+    pinning.notices().iter().for_each(log::write);
+    threads::confine(&pinning.others).map_err(|error| Step::Resources.failed(refused(&error)))?;
+    Ok(pinning.shards)
 }
 
 /// One keyspace's share of the memory budget on its home shard and on each other shard. The home

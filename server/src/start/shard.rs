@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
 use ringbolt_engine::replica::Bootstrap;
-use ringbolt_io::{Executor, Io, TaskHandle, mailbox, make_driver};
+use ringbolt_io::{Executor, Io, TaskHandle, mailbox, make_driver, threads};
 
 use super::bind::Binder;
 use super::keyspace::{self, RunningKeyspace};
@@ -25,10 +25,10 @@ use crate::auth::AuthSettings;
 use crate::config::Config;
 use crate::fatal::Step;
 use crate::handshake::Handshakes;
-use crate::log;
 use crate::peers::{Networks, PeerPort};
 use crate::relay::{Handoff, RemoteKeyspaces};
 use crate::tls::Tls;
+use crate::{log, pinning};
 
 /// The arguments of a shard's thread.
 #[derive(Clone)]
@@ -53,6 +53,8 @@ pub struct ShardConfig {
     pub handshakes: Arc<Handshakes>,
     /// The seed of the shard's random number generator.
     pub seed: u64,
+    /// The CPU of each shard, or empty if shards are not pinned.
+    pub cpus: Vec<usize>,
 }
 
 /// What the keyspaces of a shard share.
@@ -100,6 +102,12 @@ impl Shard {
 
 /// The body of the shard's thread.
 pub fn run(shard_config: ShardConfig, reports: Sender<Report>) {
+    // First, so that the driver's memory is allocated on the CPU's NUMA node.
+    if let Some(Err(error)) = shard_config.cpus.get(shard_config.shard).copied().map(threads::pin) {
+        let fatal = Step::Resources.failed(pinning::refused(&error));
+        let _coordinator_may_be_gone = reports.send(Report::Failed(fatal));
+        return;
+    }
     let engine = match shard_config.config.io_engine {
         crate::config::IoEngine::Auto => ringbolt_io::Engine::Auto,
         crate::config::IoEngine::Uring => ringbolt_io::Engine::Uring,

@@ -101,6 +101,7 @@ fn more_settings(config: &Config) -> Fields {
         ("max-learners", cluster.max_learners.into()),
         ("fsync", default.fsync.as_str().into()),
         ("flush-interval", time(config.flush_interval)),
+        ("shards", crate::pinning::shard_count(config).into()),
         ("keyspaces", names.into()),
     ]
 }

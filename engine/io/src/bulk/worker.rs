@@ -51,8 +51,7 @@ pub(super) fn start(plane: BulkPlane, mut job: Job) -> io::Result<()> {
             Err(SendError(unsent)) => job = unsent,
         }
     }
-    let thread = thread::Builder::new().name("ringbolt-bulk".into());
-    thread.spawn(move || {
+    crate::threads::spawn("ringbolt-bulk", move || {
         if low_priority {
             lower_priority();
         }

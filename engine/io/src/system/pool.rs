@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 
 use crate::driver::{Done, Token};
 use crate::system::files::FsOutcome;
@@ -90,8 +90,7 @@ impl Pool {
         };
         if short && self.threads.len() < self.threads_max {
             let shared = self.shared.clone();
-            let started =
-                thread::Builder::new().name(self.name.into()).spawn(move || serve(&shared));
+            let started = crate::threads::spawn(self.name, move || serve(&shared));
             match started {
                 Ok(thread) => self.threads.push(thread),
                 Err(error) if self.threads.is_empty() => {

@@ -108,6 +108,10 @@ impl Ring {
         }
         // A seccomp filter can forbid `io_uring_enter` while it allows setup and register.
         uring.submit().map_err(|error| SetupError { step: "io_uring_enter", error })?;
+        if let Some(cpus) = crate::threads::shared_cpus() {
+            // If this fails, the workers may run on any CPU of the cpuset.
+            let _ = uring.submitter().register_iowq_aff(&cpu_set(cpus));
+        }
         Ok(Ring { uring, requests: Slab::with_capacity(256), backlog: Vec::new() })
     }
 
@@ -273,6 +277,17 @@ pub(super) fn adopt(number: usize) -> OwnedFd {
 fn is_transient(error: &io::Error) -> bool {
     let transient = [libc::EINTR, libc::ETIME, libc::EBUSY, libc::EAGAIN, libc::ENOMEM];
     error.raw_os_error().is_some_and(|number| transient.contains(&number))
+}
+
+/// The CPUs for the kernel's workers, which run the requests that would block.
+fn cpu_set(cpus: &[usize]) -> libc::cpu_set_t {
+    // SAFETY: a `cpu_set_t` is an array of integers, and `CPU_SET` checks its index.
+    // JUSTIFICATION: the io-uring crate takes libc's type, which has no safe constructor.
+    unsafe {
+        let mut set = std::mem::zeroed();
+        cpus.iter().for_each(|cpu| libc::CPU_SET(*cpu, &mut set));
+        set
+    }
 }
 
 fn missing(what: &str) -> SetupError {

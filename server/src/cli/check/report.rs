@@ -49,6 +49,7 @@ fn value_in_effect(config: &Config, flag: &Flag) -> String {
         "bcrypt-cost" => config.bcrypt_cost.to_string(),
         "fsync" => keyspace.fsync.as_str().to_owned(),
         "unix-socket-mode" => format!("{:04o}", config.sockets.unix_mode),
+        "shards" => crate::pinning::shard_count(config).to_string(),
         "keyspace" => config.settings.list(flag.name).join(" "),
         name => secret::of_flag(name, &config.settings.value(name).to_string()),
     }

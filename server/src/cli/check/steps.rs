@@ -16,6 +16,7 @@ use crate::data_dir::{self, DirectoryState, staging, unused, wal_dir};
 use crate::fatal::{self, FatalError, io_error_text};
 use crate::log::output;
 use crate::log::rotation::Rotation;
+use crate::pinning::Pinning;
 use crate::tls::{CertificateInfo, Tls};
 use crate::unix_access::UnixAccess;
 
@@ -35,6 +36,7 @@ pub fn run(config: &Config, findings: &mut Findings) -> Result<(), String> {
     let notices = &mut findings.notices;
     log_outputs(config, notices)?;
     validate::start(config).map_err(|error| fatal::setting(error).error)?;
+    notices.extend(Pinning::plan(config)?.iter().flat_map(Pinning::notices));
     Tokens::check(config).map_err(|error| fatal::setting(error).error)?;
     notices.extend(Tls::notices(config));
     findings.certificates = Tls::check(config)?;

@@ -170,7 +170,9 @@ fn convert(flag: &Flag, node: &Node, document: &Document) -> Result<Value, FileE
             }
             Some(Value::List(texts.into_iter().map(str::to_owned).collect()))
         }
-        (_, Content::Plain(text) | Content::Quoted(text)) if flag.name == "unix-allow" => {
+        (_, Content::Plain(text) | Content::Quoted(text))
+            if ["unix-allow", "cpus"].contains(&flag.name) =>
+        {
             Some(Value::List(vec![text.clone()]))
         }
         (Kind::Bool | Kind::List | Kind::Set | Kind::Repeated, _) => None,

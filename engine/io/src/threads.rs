@@ -1,0 +1,91 @@
+//! The CPUs on which the threads of the process run (`sched_setaffinity(2)`).
+//!
+//! A shard may be pinned to one CPU. A new thread inherits the CPUs of the thread that spawns it,
+//! so every thread that a shard starts must come from [`spawn`].
+
+use std::cell::Cell;
+use std::sync::OnceLock;
+use std::thread::{Builder, JoinHandle};
+use std::{fs, io};
+
+use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
+
+/// CPU numbers are below this. Source: `CPU_SETSIZE`.
+pub const CPUS_MAX: usize = CpuSet::MAX_CPU;
+
+/// The CPUs of all threads that are not pinned. Unset unless `confine` was called.
+static SHARED_CPUS: OnceLock<Vec<usize>> = OnceLock::new();
+
+thread_local! {
+    static PINNED_CPU: Cell<Option<usize>> = const { Cell::new(None) };
+}
+
+/// The CPUs on which the calling thread may run, in ascending order.
+///
+/// # Errors
+/// Any OS error; `EINVAL` on a machine with more than [`CPUS_MAX`] CPUs.
+pub fn allowed_cpus() -> io::Result<Vec<usize>> {
+    let set = sched_getaffinity(None)?;
+    Ok((0..CPUS_MAX).filter(|cpu| set.is_set(*cpu)).collect())
+}
+
+/// Moves all present and future threads to `cpus`, until one of them calls [`pin`]. Call it once,
+/// before any shard starts.
+///
+/// # Errors
+/// Any OS error.
+pub fn confine(cpus: &[usize]) -> io::Result<()> {
+    // The count depends on the caller's CPUs, and is remembered.
+    let _counted = crate::process::cores();
+    let set = cpu_set(SHARED_CPUS.get_or_init(|| cpus.to_vec()));
+    sched_setaffinity(None, &set)?;
+    for task in fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
+        let id = task.file_name().to_str().and_then(|id| Pid::from_raw(id.parse().ok()?));
+        let _may_have_ended = sched_setaffinity(id, &set);
+    }
+    Ok(())
+}
+
+/// Pins the calling thread to one CPU below [`CPUS_MAX`].
+///
+/// # Errors
+/// Any OS error; `EINVAL` if the CPU is offline or outside the process's cpuset.
+pub fn pin(cpu: usize) -> io::Result<()> {
+    sched_setaffinity(None, &cpu_set(&[cpu]))?;
+    PINNED_CPU.set(Some(cpu));
+    Ok(())
+}
+
+/// Spawns a named thread that does not inherit the caller's pinning.
+///
+/// # Errors
+/// The thread cannot be spawned.
+pub fn spawn<T: Send + 'static>(
+    name: &str,
+    body: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    let builder = Builder::new().name(name.to_owned());
+    let (Some(own), Some(shared)) = (PINNED_CPU.get(), shared_cpus()) else {
+        return builder.spawn(body);
+    };
+    // With only the caller's CPU, the thread would have to preempt the caller in order to leave.
+    // These calls fail only if the cpuset has changed, and the kernel then chooses the CPUs.
+    let _ = sched_setaffinity(None, &cpu_set(&[shared, &[own]].concat()));
+    let spawned = builder.spawn(move || {
+        let _ = sched_setaffinity(None, &cpu_set(shared));
+        body()
+    });
+    let _ = sched_setaffinity(None, &cpu_set(&[own]));
+    spawned
+}
+
+/// The CPUs that were passed to [`confine`].
+pub(crate) fn shared_cpus() -> Option<&'static [usize]> {
+    SHARED_CPUS.get().map(Vec::as_slice)
+}
+
+fn cpu_set(cpus: &[usize]) -> CpuSet {
+    let mut set = CpuSet::new();
+    cpus.iter().for_each(|cpu| set.set(*cpu));
+    set
+}

@@ -1,0 +1,93 @@
+//! `--cpus`, and writes and watches from another shard than the home shard, on the built binary.
+
+#[allow(dead_code, reason = "the other test binaries use the rest")]
+mod support;
+
+use std::fs;
+use std::time::Duration;
+
+use ringbolt_io::threads::allowed_cpus;
+use ringbolt_server::config::cpu_list;
+use support::{Harness, Server};
+
+/// The name and the allowed CPUs of each thread, as the kernel reports them.
+fn threads(server: &Server) -> Vec<(String, String)> {
+    let tasks = fs::read_dir(format!("/proc/{}/task", server.pid())).expect("the process exists");
+    let statuses =
+        tasks.filter_map(|task| fs::read_to_string(task.ok()?.path().join("status")).ok());
+    let field = |status: &str, name: &str| {
+        status.lines().find_map(|line| line.strip_prefix(name)).expect(name).trim().to_owned()
+    };
+    statuses.map(|status| (field(&status, "Name:"), field(&status, "Cpus_allowed_list:"))).collect()
+}
+
+/// Waits until the shards have `shards` and all other threads have `others`. A new thread sets its
+/// own CPUs, so it can differ for a moment.
+fn expect_cpus(server: &Server, shards: &[usize], others: &[usize]) -> Vec<String> {
+    let expected = |name: &str| match name.strip_prefix("shard-") {
+        Some(index) => shards[index.parse::<usize>().expect("an index")].to_string(),
+        None => cpu_list::format(others),
+    };
+    for _ in 0..100 {
+        let threads = threads(server);
+        if threads.iter().all(|(name, cpus)| *cpus == expected(name)) {
+            let names: Vec<String> = threads.into_iter().map(|(name, _)| name).collect();
+            assert_eq!(
+                names.iter().filter(|name| name.starts_with("shard-")).count(),
+                shards.len()
+            );
+            return names;
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    panic!("expected {shards:?} and {others:?}: {:?}", threads(server));
+}
+
+/// The threads that a shard starts, for its files and in the kernel, do not inherit its CPU.
+#[test]
+fn only_the_shards_are_pinned() {
+    let allowed = allowed_cpus().expect("the test's CPUs");
+    let (last, rest) = allowed.split_last().expect("a CPU");
+    for engine in ["auto", "epoll"] {
+        let harness = Harness::new(&format!("cpus-{engine}"));
+        let server = harness.start(&[&format!("--cpus={last}"), &format!("--io-engine={engine}")]);
+        server.put("key", "value");
+        let names = expect_cpus(&server, &[*last], if rest.is_empty() { &allowed } else { rest });
+        assert!(names.iter().any(|name| name == "log"), "it starts before the pinning: {names:?}");
+        let is_helper = |name: &String| name.starts_with("ringbolt-") && name != "ringbolt-purge";
+        assert!(names.iter().any(is_helper), "the shard has started a thread: {names:?}");
+    }
+}
+
+/// The list is used in its order, repeats for further shards, and sets their default number.
+#[test]
+fn shards_follow_the_list() {
+    let allowed = allowed_cpus().expect("the test's CPUs");
+    let listed: Vec<usize> = allowed.iter().rev().take(2).copied().collect();
+    let others = if allowed.len() > 2 { &allowed[..allowed.len() - 2] } else { &allowed };
+    let harness = Harness::new("cpus-list");
+    for (flag, count) in [("--shards=0", listed.len()), ("--shards=3", 3)] {
+        let mut launcher = harness.program();
+        launcher.env("RINGBOLT_CPUS", cpu_list::format(&listed));
+        let mut server = harness.spawn_with(launcher, &["--fsync=memory", flag]);
+        assert!(server.read_until("successfully notified init daemon"));
+        let shards: Vec<usize> = listed.iter().copied().cycle().take(count).collect();
+        expect_cpus(&server, &shards, others);
+        let line = server.line("pinning shards to CPUs").expect("a log line");
+        assert_eq!(line["shard-cpus"], cpu_list::format(&shards));
+    }
+}
+
+/// The start and `config check` name the allowed CPUs and the one that is not, and write nothing.
+#[test]
+fn a_cpu_that_is_not_allowed_is_refused() {
+    let allowed = allowed_cpus().expect("the test's CPUs");
+    let other = (0..).find(|cpu| !allowed.contains(cpu)).expect("a free number");
+    let (harness, flag) = (Harness::new("cpus-refused"), format!("--cpus={},{other}", allowed[0]));
+    let cause = format!("may run on CPUs {}, but not on {other}; ", cpu_list::format(&allowed));
+    assert!(harness.fail(&[&flag])["error"].as_str().expect("a text").contains(&cause));
+    let check = harness.program().args(["config", "check", &flag]).output().expect("it runs");
+    assert_eq!(check.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&check.stderr).contains(&cause));
+    assert_eq!(harness.tree(), []);
+}
