@@ -149,10 +149,22 @@ pub const RESPONSE_EXEMPT_BYTES: usize = 64 * 1024;
 /// Extra capacity of a chunk buffer, so that a typical last key-value fits without reallocation.
 pub const CHUNK_SLACK_BYTES: usize = RANGE_CHUNK_SLACK_BYTES;
 
-/// Most open calls that one shard may relay to one keyspace.
-pub const RELAY_CALLS_MAX: usize = 1 << 16;
+/// Most open calls that one shard may relay to one keyspace. The memory budget binds first.
+pub const RELAY_CALLS_MAX: usize = 1 << 30;
+/// The home shard keeps the state of this many ended calls per channel, to use it again.
+pub const RELAY_CALLS_REUSED_MAX: usize = 4096;
+/// A message crosses shards as a struct only if that takes at most this much memory, or no more
+/// than its encoding.
+pub const RELAY_DECODED_BYTES_MAX: usize = 2048;
+/// The proxy returns credit when it owes this many bytes, or [`RELAY_CREDIT_CHUNKS`] chunks. Both
+/// must be below what blocks the stream.
+pub const RELAY_CREDIT_BYTES: usize = STREAM_QUEUE_LOW_MEMORY_BYTES / 2;
+/// See [`RELAY_CREDIT_BYTES`].
+pub const RELAY_CREDIT_CHUNKS: usize = RELAY_CHUNKS_MAX / 2;
 /// Capacity of a relay mailbox. Further messages wait in the sender's outbox.
 pub const RELAY_MAILBOX_MAX: usize = 1 << 14;
+/// A buffer of relay messages keeps room for this many after a burst.
+pub const RELAY_BATCH_KEPT: usize = 1024;
 /// Most request messages of one stream that are forwarded but not yet consumed on the home shard.
 pub const RELAY_MESSAGES_IN_FLIGHT_MAX: usize = 8;
 /// Most chunks of one relayed response for which the proxy has not yet returned credit.

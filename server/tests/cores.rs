@@ -1,14 +1,22 @@
-//! `--cpus`, and writes and watches from another shard than the home shard, on the built binary.
+//! `--cpus`, and calls from another shard than the home shard, on the built binary.
 
 #[allow(dead_code, reason = "the other test binaries use the rest")]
 mod support;
 
 use std::fs;
+use std::io::{Read, Write};
 use std::time::Duration;
 
+use bytes::Bytes;
+use prost::Message;
 use ringbolt_io::threads::allowed_cpus;
+use ringbolt_proto::etcdserverpb::request_op::Request;
+use ringbolt_proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+use ringbolt_proto::method::Name;
 use ringbolt_server::config::cpu_list;
-use support::{Harness, Server};
+use support::{Call, Harness, Server};
 
 /// The name and the allowed CPUs of each thread, as the kernel reports them.
 fn threads(server: &Server) -> Vec<(String, String)> {
@@ -90,4 +98,77 @@ fn a_cpu_that_is_not_allowed_is_refused() {
     assert_eq!(check.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&check.stderr).contains(&cause));
     assert_eq!(harness.tree(), []);
+}
+
+/// KV requests with a part of the error that each gets, if any. Some cross shards decoded and some
+/// as bytes, and so do their responses.
+fn kv_requests() -> Vec<(Name, Vec<u8>, &'static str)> {
+    let put = |key: &'static str, size| PutRequest {
+        key: key.into(),
+        value: vec![b'v'; size].into(),
+        prev_kv: true,
+        ..PutRequest::default()
+    };
+    let get = |key: &'static str| RangeRequest { key: key.into(), ..RangeRequest::default() };
+    let txn = |requests: Vec<Request>| {
+        let success = requests.into_iter().map(|it| RequestOp { request: Some(it) }).collect();
+        TxnRequest { success, ..TxnRequest::default() }.encode_to_vec()
+    };
+    let (write, read) = (Request::RequestPut(put("a", 3)), Request::RequestRange(get("a")));
+    let delete = DeleteRangeRequest { key: "a".into(), range_end: "z".into(), prev_kv: true };
+    vec![
+        (Name::Put, put("a", 1).encode_to_vec(), ""),
+        (Name::Put, put("a", 2).encode_to_vec(), ""),
+        (Name::Put, put("", 1).encode_to_vec(), "key is not provided"),
+        (Name::Put, put("b", 5000).encode_to_vec(), "request is too large"),
+        (Name::Put, PutRequest { lease: 9, ..put("b", 1) }.encode_to_vec(), "lease not found"),
+        (Name::Put, vec![0xff], "invalid wire-format"),
+        (Name::Range, get("a").encode_to_vec(), ""),
+        (Name::Range, get("").encode_to_vec(), "key is not provided"),
+        (Name::Range, RangeRequest { revision: 2, ..get("a") }.encode_to_vec(), ""),
+        (Name::Txn, txn(vec![write.clone(), read.clone()]), ""),
+        (Name::Txn, txn(vec![read.clone()]), ""),
+        (Name::Txn, txn(vec![read.clone(); 40]), ""),
+        (Name::Txn, txn(vec![read; 41]), "too many operations"),
+        (Name::Txn, txn(vec![write.clone(), write]), "duplicate key"),
+        (Name::DeleteRange, delete.encode_to_vec(), ""),
+    ]
+}
+
+fn metrics(server: &Server) -> String {
+    let (mut socket, mut text) = (server.connect(), String::new());
+    socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("the server reads");
+    socket.read_to_string(&mut text).expect("the server responds");
+    text
+}
+
+/// With no connection on the home shard, every response, error and call counter is the same.
+#[test]
+fn relayed_calls_equal_local_ones() {
+    let run = |shards: &str, connections_home: usize| {
+        let harness = Harness::new(&format!("relayed{shards}"));
+        let limits = ["--max-txn-ops=40", "--max-request-bytes=4096", "--fsync=unsafe-no-fsync"];
+        let placement = [shards, "--home-connections=0", "--dedicated-home-shard"];
+        let server = harness.start(&[limits, placement].concat());
+        let _idle = [server.connect(), server.connect()];
+        let home = format!("ringbolt_connections{{place=\"home\"}} {connections_home}\n");
+        assert!(metrics(&server).contains(&home), "{home}");
+        let call = |(method, request, error): (Name, Vec<u8>, &str)| {
+            let response = Call::start(server.connect(), method, None, &request).response();
+            let is_expected = |text: &String| !error.is_empty() && text.contains(error);
+            assert!(
+                response.as_ref().map_or_else(is_expected, |_| error.is_empty()),
+                "{response:?}"
+            );
+            response
+        };
+        let responses: Vec<Result<Bytes, String>> = kv_requests().into_iter().map(call).collect();
+        let prefixes = ["grpc_server_", "etcd_network_client_", "etcd_mvcc_put", "etcd_mvcc_range"];
+        let is_counter = |line: &&str| prefixes.iter().any(|prefix| line.starts_with(prefix));
+        let counters: Vec<_> =
+            metrics(&server).lines().filter(is_counter).map(String::from).collect();
+        assert!(counters.iter().any(|line| line == "etcd_mvcc_put_total 3"), "{counters:?}");
+        (responses, counters)
+    };
+    assert_eq!(run("--shards=1", 3), run("--shards=2", 0));
 }

@@ -98,7 +98,12 @@ impl<T: Send> Sender<T> {
             let first = state.queue.is_empty() && !values.is_empty();
             let free = self.shared.capacity.saturating_sub(state.queue.len());
             let count = free.min(values.len());
-            state.queue.extend(values.drain(..count));
+            if first && count == values.len() {
+                // Exchange the buffers instead of copying the values.
+                *values = std::mem::replace(&mut state.queue, std::mem::take(values).into()).into();
+            } else {
+                state.queue.extend(values.drain(..count));
+            }
             (first && count > 0, values.is_empty())
         };
         if first {
@@ -175,7 +180,12 @@ impl<T: Send> Receiver<T> {
         if state.queue.is_empty() {
             return if state.senders == 0 { Poll::Ready(false) } else { Poll::Pending };
         }
-        into.extend(state.queue.drain(..));
+        if into.is_empty() {
+            // Exchange the buffers instead of copying the values.
+            *into = std::mem::replace(&mut state.queue, std::mem::take(into).into()).into();
+        } else {
+            into.extend(state.queue.drain(..));
+        }
         let waiting = std::mem::take(&mut state.waiting);
         drop(state);
         for waker in waiting {

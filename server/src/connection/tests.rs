@@ -255,6 +255,7 @@ async fn serve(
                 RpcMetrics::new(false),
                 context.share.clone(),
                 Duration::from_secs(3600),
+                ringbolt_engine::state::Limits::default(),
             ),
         )
     });

@@ -34,6 +34,8 @@ pub struct Channel {
     calls: Rc<RemoteCalls>,
     clients: RefCell<BTreeMap<ConnectionId, Rc<ClientInfo>>>,
     next_connection: Cell<ConnectionId>,
+    /// That of the last `RelayRequest::Metadata`.
+    metadata: RefCell<Metadata>,
     count_requests: RefCell<VecDeque<Promise<()>>>,
     /// The other shard's memory usage as of its last `RelayRequest::Counts`.
     usage: Cell<Usage>,
@@ -59,6 +61,7 @@ impl Home {
             calls: Rc::default(),
             clients: RefCell::default(),
             next_connection: Cell::new(0),
+            metadata: RefCell::new(Metadata::forwarded(Vec::new())),
             count_requests: RefCell::default(),
             usage: Cell::default(),
             finished: Cell::new(false),
@@ -146,6 +149,9 @@ impl Channel {
     fn on_request(self: &Rc<Self>, request: RelayRequest, router: Option<&Rc<Router>>) {
         match request {
             RelayRequest::Connect(sender) => self.calls.connect(Outbox::new(&self.io, sender)),
+            RelayRequest::Metadata(fields) => {
+                *self.metadata.borrow_mut() = Metadata::forwarded(fields);
+            }
             RelayRequest::Call(start) => self.start_call(start),
             RelayRequest::Message(call, message) => {
                 if let Some(call) = self.calls.get(call) {
@@ -193,14 +199,14 @@ impl Channel {
     }
 
     fn start_call(self: &Rc<Self>, start: CallStart) {
-        let CallStart { call, connection, method, metadata, deadline, request } = start;
+        let CallStart { call, connection, method, deadline, request } = start;
         let client = self.clients.borrow().get(&connection).cloned();
         let remote = self.calls.open(call, method.mode, request);
         // A task of the gateway can start its call after the connection has closed.
         let Some(client) = client else { return remote.end(Status::canceled()) };
         let call = Call {
             method,
-            metadata: Metadata::forwarded(metadata),
+            metadata: self.metadata.borrow().clone(),
             deadline,
             client,
             requests: Requests::remote(remote.clone()),

@@ -16,6 +16,8 @@
 //!   id is reused only after that.
 //! - R5 Messages pushed to an outbox before its flush task runs are sent as one batch, with one
 //!   lock acquisition and one wake-up.
+//! - R6 The connection's shard decodes KV requests and encodes their small responses, but decides
+//!   nothing: every check of rights, state and limits that can end a call runs on the home shard.
 //!
 //! [`Placement`] decides on which shard a connection lives. Design: docs/decisions/shards.md.
 
@@ -34,10 +36,10 @@ pub use self::proxy::{Proxy, ProxyService};
 use crate::budget::Usage;
 use crate::grpc::{Code, Status};
 use crate::http::Request;
-use crate::limits::DISPATCH_TIME_SLICE;
+use crate::limits::{CALLS_PER_CLOCK_CHECK, DISPATCH_TIME_SLICE};
 use crate::metrics::rpc::RpcMetrics;
 use crate::rpc::GATEWAY_FIELD;
-use crate::rpc::remote::{CallId, ForwardedMetadata, RelayResponse};
+use crate::rpc::remote::{CallId, FirstRequest, ForwardedMetadata, RelayResponse};
 
 /// Identifies a connection within a channel. Ids are never reused.
 pub type ConnectionId = u64;
@@ -50,16 +52,20 @@ const FORWARDED_FIELDS: [&str; 4] = ["token", "authorization", "hasleader", GATE
 struct TimeSlice<'a> {
     io: &'a Io,
     started: MonoTime,
+    messages: usize,
 }
 
 impl TimeSlice<'_> {
     fn new(io: &Io) -> TimeSlice<'_> {
-        TimeSlice { io, started: io.now() }
+        TimeSlice { io, started: io.now(), messages: 0 }
     }
 
     /// Call this after each message of the batch.
     async fn yield_if_expired(&mut self) {
-        if self.io.now().since(self.started) > DISPATCH_TIME_SLICE {
+        self.messages += 1;
+        if self.messages.is_multiple_of(CALLS_PER_CLOCK_CHECK)
+            && self.io.now().since(self.started) > DISPATCH_TIME_SLICE
+        {
             self.io.yield_foreground().await;
             self.started = self.io.now();
         }
@@ -71,16 +77,16 @@ pub struct CallStart {
     call: CallId,
     connection: ConnectionId,
     method: &'static Method,
-    metadata: ForwardedMetadata,
     deadline: Option<MonoTime>,
-    /// The single request of a unary or server-streaming call.
-    request: Option<Result<Bytes, Status>>,
+    request: FirstRequest,
 }
 
 /// A message from the shard of the connection to the home shard.
 pub enum RelayRequest {
     /// The first message of a channel. It carries the mailbox for responses.
     Connect(mailbox::Sender<RelayResponse>),
+    /// The metadata of all calls that follow, which consecutive calls usually share.
+    Metadata(ForwardedMetadata),
     /// Starts a gRPC call.
     Call(CallStart),
     /// The next request message of a bidirectional stream.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringbolt_engine::state::Limits;
 use ringbolt_io::mailbox::{self, SendError};
 use ringbolt_io::{Detached, Io, Stream};
 
@@ -123,6 +124,8 @@ pub struct RemoteSettings {
     pub share_bytes: usize,
     /// Size of the largest request message.
     pub message_bytes_max: usize,
+    /// The limits by which requests are validated.
+    pub limits: Limits,
     /// Stream and keepalive limits.
     pub http2: http2::Limits,
     /// The client port's settings for HTTP, or `None` if it serves only gRPC.
@@ -160,7 +163,8 @@ impl RemoteKeyspaces {
                     let rpcs = RpcMetrics::new(settings.metrics_extensive);
                     let slow = settings.slow_call;
                     let share = BudgetShare::new(settings.share_bytes);
-                    let proxy = Proxy::open(&io, to_home, rpcs, share.clone(), slow);
+                    let proxy =
+                        Proxy::open(&io, to_home, rpcs, share.clone(), slow, settings.limits);
                     let context = remote_context(&io, &settings, &proxy, share);
                     let remote = RemoteKeyspace { proxy, connections: Rc::default(), context };
                     self.keyspaces.borrow_mut().insert(keyspace, Rc::new(remote));

@@ -7,10 +7,12 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use bytes::Bytes;
 use ringbolt_engine::Reason;
+use ringbolt_engine::state::Limits;
 use ringbolt_io::local::{Promise, receipt};
 use ringbolt_io::{Io, mailbox};
-use ringbolt_proto::method::Mode;
+use ringbolt_proto::method::{Method, Mode};
 use slab::Slab;
 
 use super::{CallStart, ConnectionId, FORWARDED_FIELDS, RelayRequest, TimeSlice};
@@ -19,13 +21,16 @@ use crate::error;
 use crate::grpc::Code;
 use crate::http::{Request, Response};
 use crate::limits::{
-    RELAY_CALLS_MAX, RELAY_MAILBOX_MAX, RELAY_MESSAGES_IN_FLIGHT_MAX, STREAM_QUEUE_BYTES_MAX,
-    TASK_BYTES,
+    RELAY_CALLS_MAX, RELAY_CREDIT_BYTES, RELAY_CREDIT_CHUNKS, RELAY_MAILBOX_MAX,
+    RELAY_MESSAGES_IN_FLIGHT_MAX, STREAM_QUEUE_BYTES_MAX, TASK_BYTES,
 };
 use crate::metrics::rpc::{RpcMetrics, warn_if_slow};
 use crate::rpc::outbox::Outbox;
-use crate::rpc::remote::{CallId, ForwardedMetadata, RelayResponse};
-use crate::rpc::{Call, CallEvent, Metadata, Requests, Responder, Service, overload_status};
+use crate::rpc::remote::{CallId, FirstRequest, ForwardedMetadata, RelayResponse};
+use crate::rpc::{
+    Call, CallEvent, Metadata, Requests, Responder, Service, StreamClosed, overload_status,
+};
+use crate::services::predecode;
 use crate::web::Handler;
 
 /// Stands in for a keyspace on a shard other than its home shard.
@@ -33,6 +38,9 @@ pub struct Proxy {
     io: Io,
     out: Rc<Outbox<RelayRequest>>,
     calls: RefCell<Slab<Entry>>,
+    /// The metadata last sent to the home shard.
+    metadata: RefCell<ForwardedMetadata>,
+    limits: Limits,
     rpcs: RpcMetrics,
     share: Rc<BudgetShare>,
     /// The memory pressure last reported to the home shard.
@@ -73,7 +81,8 @@ impl Drop for ProxyStream {
 
 impl Proxy {
     /// Connects to a keyspace's home shard through `to_home`, and spawns the task that receives
-    /// responses. Unary calls that take longer than `slow` are logged.
+    /// responses. Unary calls that take longer than `slow` are logged. `limits` must be the
+    /// keyspace's.
     #[must_use]
     pub fn open(
         io: &Io,
@@ -81,6 +90,7 @@ impl Proxy {
         rpcs: RpcMetrics,
         share: Rc<BudgetShare>,
         slow: Duration,
+        limits: Limits,
     ) -> Rc<Proxy> {
         let (sender, inbox) = mailbox::mailbox(io, RELAY_MAILBOX_MAX);
         let out = Outbox::new(io, to_home);
@@ -89,6 +99,8 @@ impl Proxy {
             io: io.clone(),
             out,
             calls: RefCell::default(),
+            metadata: RefCell::default(),
+            limits,
             rpcs,
             share,
             low_memory: Cell::new(false),
@@ -151,6 +163,28 @@ impl Proxy {
         !self.home_closed.get() && self.calls.borrow().len() < limit
     }
 
+    /// Takes the single request of a call, and decodes it if that spares the home shard.
+    fn first_request(&self, method: &Method, requests: &mut Requests) -> FirstRequest {
+        let request = if method.mode == Mode::Bidi { None } else { requests.try_next() };
+        let Some(request) = request else { return FirstRequest::None };
+        match request.as_ref().ok().and_then(|bytes| predecode(method, bytes, &self.limits)) {
+            Some(decoded) => FirstRequest::Decoded(decoded),
+            None => FirstRequest::Encoded(request),
+        }
+    }
+
+    /// Sends the metadata of the next call, unless it equals that of the previous one.
+    fn send_metadata(&self, metadata: &Metadata) {
+        let mut sent = self.metadata.borrow_mut();
+        let fields = FORWARDED_FIELDS.map(|name| Some((name, metadata.get(name)?)));
+        let fields = fields.into_iter().flatten();
+        if !fields.clone().eq(sent.iter().map(|(name, value)| (*name, &value[..]))) {
+            // Copied, because a slice would keep a whole read buffer alive.
+            *sent = fields.map(|(name, value)| (name, Bytes::copy_from_slice(value))).collect();
+            self.out.push(RelayRequest::Metadata(sent.clone()));
+        }
+    }
+
     fn insert(&self, entry: Entry) -> CallId {
         let call = self.calls.borrow_mut().insert(entry);
         CallId::try_from(call).expect("RELAY_CALLS_MAX fits in a call id")
@@ -167,9 +201,12 @@ impl Proxy {
                 Some(Entry::Stream(stream)) => stream.end(|responder| responder.unary(response)),
                 _ => {}
             },
+            RelayResponse::Decoded(call, response) => {
+                self.on_response(RelayResponse::Unary(call, Ok(response.encode())));
+            }
             RelayResponse::Chunk { call, total, bytes } => {
                 if let Some(stream) = self.stream(call) {
-                    stream.forward_chunk(total, bytes);
+                    stream.forward(bytes.len(), |responder| responder.send_chunk(total, bytes));
                 }
             }
             RelayResponse::End(call, status) => match self.remove(call) {
@@ -259,14 +296,23 @@ impl ProxyStream {
         }
     }
 
-    fn forward_chunk(&self, total: Option<usize>, bytes: bytes::Bytes) {
+    /// Passes on a chunk of `size` bytes with `send`.
+    fn forward(&self, size: usize, send: impl FnOnce(&Responder) -> Result<(), StreamClosed>) {
         let (owed, chunks) = self.credit_owed.get();
-        self.credit_owed.set((owed + bytes.len(), chunks + 1));
+        self.credit_owed.set((owed + size, chunks + 1));
         if let Some(responder) = &*self.responder.borrow() {
             // If the call has closed, `pump` reports that to the home shard.
-            let _ = responder.send_chunk(total, bytes);
+            let _ = send(responder);
         }
-        self.wake();
+        if self.is_credit_due() {
+            self.wake();
+        }
+    }
+
+    /// Credit for each small chunk would double the messages between the shards.
+    fn is_credit_due(&self) -> bool {
+        let (bytes, chunks) = self.credit_owed.get();
+        bytes >= RELAY_CREDIT_BYTES || chunks >= RELAY_CREDIT_CHUNKS
     }
 
     fn end(&self, finish: impl FnOnce(Responder)) {
@@ -307,9 +353,8 @@ async fn pump(
             return Poll::Ready(());
         }
         forward_messages(&proxy, call, &stream, &mut requests, context);
-        let (bytes, chunks) = stream.credit_owed.get();
-        if chunks > 0 && responder.poll_ready(context).is_ready() {
-            stream.credit_owed.set((0, 0));
+        if stream.is_credit_due() && responder.poll_ready(context).is_ready() {
+            let (bytes, chunks) = stream.credit_owed.take();
             proxy.out.push(RelayRequest::Credit(call, bytes, chunks));
         }
         Poll::Pending
@@ -330,7 +375,7 @@ fn forward_messages(
         match source.poll_next(context) {
             Poll::Pending => return,
             Poll::Ready(Some(message)) => {
-                let size = message.as_ref().map_or(0, bytes::Bytes::len);
+                let size = message.as_ref().map_or(0, Bytes::len);
                 if message.is_err() {
                     *requests = None;
                 }
@@ -338,7 +383,7 @@ fn forward_messages(
                 // keep the whole read buffer alive while being charged only for its own size.
                 let waits = !stream.in_flight.borrow().is_empty();
                 let message = message.map(|bytes| match waits {
-                    true => bytes::Bytes::copy_from_slice(&bytes),
+                    true => Bytes::copy_from_slice(&bytes),
                     false => bytes,
                 });
                 stream.in_flight.borrow_mut().push_back(size);
@@ -379,10 +424,10 @@ impl Service for ProxyService {
             };
             return responder.finish(status);
         }
-        let request = if method.mode == Mode::Bidi { None } else { requests.try_next() };
-        let metadata = forwarded(&metadata);
+        let request = proxy.first_request(method, &mut requests);
+        proxy.send_metadata(&metadata);
         let connection = self.connection;
-        let start = |call| CallStart { call, connection, method, metadata, deadline, request };
+        let start = |call| CallStart { call, connection, method, deadline, request };
         if method.mode == Mode::Unary {
             let entry = proxy.calls.borrow().vacant_key();
             responder.set_tag(CallId::try_from(entry).expect("RELAY_CALLS_MAX fits in a call id"));
@@ -411,14 +456,4 @@ impl Service for ProxyService {
         self.proxy.rpcs.observe(event);
         warn_if_slow(event, self.proxy.slow);
     }
-}
-
-fn forwarded(metadata: &Metadata) -> ForwardedMetadata {
-    let mut fields = Vec::new();
-    for name in FORWARDED_FIELDS {
-        if let Some(value) = metadata.field(name) {
-            fields.push((name, value.clone()));
-        }
-    }
-    fields
 }

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use prost::Message;
 use ringbolt_io::MonoTime;
 use ringbolt_proto::method::Method;
 use smallvec::SmallVec;
@@ -13,7 +14,7 @@ use smallvec::SmallVec;
 use super::bundle::{self, Bundle};
 use super::remote::{ForwardedMetadata, RemoteCall};
 use super::state::{CallState, ConnectionState, Waiters, end_block};
-use super::{CallEvent, ClientInfo};
+use super::{CallEvent, ClientInfo, DecodedRequest, DecodedResponse};
 use crate::grpc::framing::{PREFIX_BYTES, prefix};
 use crate::grpc::{Code, Request, Status, respond};
 use crate::http2::{ErrorCode, StreamClosed};
@@ -155,6 +156,16 @@ impl Requests {
         }
     }
 
+    /// Returns the single request if the connection's shard has decoded it. `try_next` does not
+    /// return such a request.
+    #[inline]
+    pub fn take_decoded(&mut self) -> Option<DecodedRequest> {
+        match &self.0 {
+            Endpoint::Local(_) => None,
+            Endpoint::Remote(call) => call.take_decoded(),
+        }
+    }
+
     /// Whether the connection has decompressed enough that the caller must yield to other tasks.
     /// Returning true resets the count.
     #[must_use]
@@ -238,6 +249,16 @@ impl Responder {
         match &self.0 {
             Endpoint::Local(local) => local.respond(message),
             Endpoint::Remote(call) => call.respond(Ok(message)),
+        }
+    }
+
+    /// Ends a unary call with a small `message`, which the connection's shard encodes. `wrap` is
+    /// its variant of [`DecodedResponse`].
+    #[inline]
+    pub fn unary_decoded<M: Message>(self, message: M, wrap: impl FnOnce(M) -> DecodedResponse) {
+        match &self.0 {
+            Endpoint::Local(_) => self.unary(Ok(message.encode_to_vec().into())),
+            Endpoint::Remote(call) => call.respond_decoded(wrap(message)),
         }
     }
 

@@ -325,6 +325,9 @@ impl Exchange {
                 self.queue(Some(message.len()), message);
                 self.close(Status::OK);
             }
+            RelayResponse::Decoded(call, response) => {
+                return self.deliver(RelayResponse::Unary(call, Ok(response.encode())));
+            }
             RelayResponse::Unary(_, Err(status)) | RelayResponse::End(_, status) => {
                 self.close(status);
             }

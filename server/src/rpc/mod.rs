@@ -12,6 +12,7 @@
 mod bundle;
 mod call;
 pub mod chunked;
+mod decoded;
 mod http;
 mod in_process;
 pub(crate) mod outbox;
@@ -29,6 +30,7 @@ use ringbolt_proto::method::Method;
 
 pub use self::bundle::Bundle;
 pub use self::call::{AbortHandle, Call, Metadata, Requests, Responder, SendError};
+pub use self::decoded::{DecodedRequest, DecodedResponse};
 pub use self::http::{HttpBody, HttpCall, HttpClient, HttpDrain, HttpResponder};
 pub use self::in_process::{CallReceiver, CallSender, Caller};
 pub use self::state::{admission_error, overload_status};

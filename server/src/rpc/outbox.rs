@@ -6,6 +6,8 @@ use std::rc::Rc;
 use ringbolt_io::local::Notify;
 use ringbolt_io::{Io, mailbox};
 
+use crate::limits::RELAY_BATCH_KEPT;
+
 /// Buffers messages for one mailbox of another shard. A flush task sends them as one batch after
 /// the currently runnable tasks have run (R5 in `relay/mod.rs`).
 pub(crate) struct Outbox<T> {
@@ -48,7 +50,7 @@ async fn flush<T: Send>(io: Io, outbox: Rc<Outbox<T>>, sender: mailbox::Sender<T
     loop {
         outbox.notify.notified().await;
         std::mem::swap(&mut *outbox.batch.borrow_mut(), &mut batch);
-        let mut receiver_closed = false;
+        let (count, mut receiver_closed) = (batch.len(), false);
         if sender.try_send_all(&mut batch).is_err() {
             // The mailbox is full or closed. The outbox may grow while we wait, but R2 bounds it.
             for value in batch.drain(..) {
@@ -56,6 +58,8 @@ async fn flush<T: Send>(io: Io, outbox: Rc<Outbox<T>>, sender: mailbox::Sender<T
                 receiver_closed |= sender.send(&io, value).await.is_err();
             }
         }
+        // All buffers of the channel pass through here, and must not keep the size of a burst.
+        batch.shrink_to(RELAY_BATCH_KEPT.max(2 * count));
         let last = outbox.closing.get() && outbox.batch.borrow().is_empty();
         if receiver_closed || last {
             outbox.dead.set(true);

@@ -15,10 +15,13 @@ use ringbolt_proto::method::Mode;
 use super::in_process::Exchange;
 use super::outbox::Outbox;
 use super::state::Waiters;
+use super::{DecodedRequest, DecodedResponse};
 use crate::grpc::{Code, Status};
 use crate::http::Response;
 use crate::http2::StreamClosed;
-use crate::limits::{RELAY_CHUNKS_MAX, STREAM_QUEUE_BYTES_MAX, STREAM_QUEUE_LOW_MEMORY_BYTES};
+use crate::limits::{
+    RELAY_CALLS_REUSED_MAX, RELAY_CHUNKS_MAX, STREAM_QUEUE_BYTES_MAX, STREAM_QUEUE_LOW_MEMORY_BYTES,
+};
 
 /// Identifies a call within a relay channel. The id is reused after the call has ended (R4).
 pub type CallId = u32;
@@ -26,10 +29,24 @@ pub type CallId = u32;
 /// The names and values of the metadata fields that the proxy forwards to the home shard.
 pub type ForwardedMetadata = Vec<(&'static str, Bytes)>;
 
+/// The request with which a call starts.
+#[derive(Default)]
+pub enum FirstRequest {
+    /// The call is a bidirectional stream, or its request has been taken.
+    #[default]
+    None,
+    /// The single request, or the reason why it could not be read.
+    Encoded(Result<Bytes, Status>),
+    /// The single request, which is valid.
+    Decoded(DecodedRequest),
+}
+
 /// A message from the home shard to the shard of the connection.
 pub enum RelayResponse {
     /// The response to a unary call. It ends the call.
     Unary(CallId, Result<Bytes, Status>),
+    /// Like `Unary`, with a message that is yet to be encoded.
+    Decoded(CallId, DecodedResponse),
     /// A part of a streamed or chunked response.
     Chunk {
         /// The call that is responding.
@@ -54,7 +71,8 @@ pub enum RelayResponse {
 pub(crate) struct RemoteCalls {
     /// Set while the proxy on the other shard is connected.
     out: RefCell<Option<Rc<Outbox<RelayResponse>>>>,
-    /// Indexed by `CallId`.
+    /// Indexed by `CallId`. A unary call that has ended may stay, so that the next call with its id
+    /// needs no allocation.
     calls: RefCell<Vec<Option<Rc<RemoteCall>>>>,
     /// Open calls that are not bidirectional streams.
     responses_pending: Cell<usize>,
@@ -78,28 +96,29 @@ impl RemoteCalls {
         self.responses_pending.get() > 0
     }
 
-    /// Registers a call under the id that the proxy chose. Bidirectional calls have no `request`.
-    pub fn open(
-        self: &Rc<Self>,
-        id: CallId,
-        mode: Mode,
-        request: Option<Result<Bytes, Status>>,
-    ) -> Rc<RemoteCall> {
-        let call = RemoteCall::new(id, Origin::Relay(self.clone()), mode, request);
+    /// Registers a call under the id that the proxy chose.
+    pub fn open(self: &Rc<Self>, id: CallId, mode: Mode, request: FirstRequest) -> Rc<RemoteCall> {
         let index = usize::try_from(id).expect("a call id fits in usize");
         let mut calls = self.calls.borrow_mut();
         if calls.len() <= index {
             calls.resize(index + 1, None);
         }
-        assert!(calls[index].is_none(), "call id {id} is already in use");
-        calls[index] = Some(call.clone());
+        let slot = &mut calls[index];
+        assert!(slot.as_ref().is_none_or(|call| call.is_finished()), "call id {id} is in use");
+        let fresh = RemoteCall::new(id, Origin::Relay(self.clone()), mode, request);
+        match slot.as_mut().and_then(Rc::get_mut) {
+            Some(ended) => *ended = fresh,
+            None => *slot = Some(Rc::new(fresh)),
+        }
+        let call = slot.clone().expect("the slot was just filled");
         self.responses_pending.set(self.responses_pending.get() + usize::from(!call.is_bidi));
         call
     }
 
     /// The call with this id, or `None` if its handler has already ended it.
     pub fn get(&self, id: CallId) -> Option<Rc<RemoteCall>> {
-        self.calls.borrow().get(usize::try_from(id).ok()?)?.clone()
+        let call = self.calls.borrow().get(usize::try_from(id).ok()?)?.clone();
+        call.filter(|call| !call.is_finished())
     }
 
     /// Queues a message for the proxy. The message is dropped if the proxy is not connected.
@@ -111,8 +130,8 @@ impl RemoteCalls {
 
     /// Cancels all open calls and closes the outbox.
     pub fn close(&self) {
-        let open: Vec<_> = self.calls.borrow().iter().flatten().cloned().collect();
-        for call in open {
+        // Each call refers to this table, so none may stay in it.
+        for call in self.calls.take().into_iter().flatten().filter(|call| !call.is_finished()) {
             call.cancel(Code::Canceled);
         }
         let out = self.out.borrow_mut().take();
@@ -134,6 +153,7 @@ pub(crate) struct RemoteCall {
     id: CallId,
     origin: Origin,
     is_bidi: bool,
+    first: RefCell<FirstRequest>,
     inbox: RefCell<VecDeque<Result<Bytes, Status>>>,
     /// The client has sent its last message.
     ended: Cell<bool>,
@@ -146,28 +166,24 @@ pub(crate) struct RemoteCall {
 }
 
 impl RemoteCall {
-    fn new(
-        id: CallId,
-        origin: Origin,
-        mode: Mode,
-        request: Option<Result<Bytes, Status>>,
-    ) -> Rc<RemoteCall> {
-        Rc::new(RemoteCall {
+    fn new(id: CallId, origin: Origin, mode: Mode, request: FirstRequest) -> RemoteCall {
+        RemoteCall {
             id,
             origin,
             is_bidi: mode == Mode::Bidi,
-            inbox: RefCell::new(request.into_iter().collect()),
+            first: RefCell::new(request),
+            inbox: RefCell::default(),
             ended: Cell::new(mode != Mode::Bidi),
             close_code: Cell::new(None),
             finished: Cell::new(false),
             in_flight: Cell::new((0, 0)),
             waiters: RefCell::default(),
-        })
+        }
     }
 
     /// A call that delivers its responses to `exchange`. It is in no table, so its id is unused.
     pub(super) fn in_process(exchange: Rc<Exchange>, mode: Mode) -> Rc<RemoteCall> {
-        RemoteCall::new(0, Origin::InProcess(exchange), mode, None)
+        Rc::new(RemoteCall::new(0, Origin::InProcess(exchange), mode, FirstRequest::None))
     }
 
     /// See `Responder::set_tag`. A relayed call is never relayed again, so it needs no tag.
@@ -177,12 +193,23 @@ impl RemoteCall {
         }
     }
 
+    /// Takes the single request if it is decoded.
+    pub fn take_decoded(&self) -> Option<DecodedRequest> {
+        match self.first.take() {
+            FirstRequest::Decoded(request) => return Some(request),
+            other => *self.first.borrow_mut() = other,
+        }
+        None
+    }
+
     /// Takes the next request message, if one has arrived, and returns its credit to the proxy.
     pub fn take_message(&self) -> Option<Result<Bytes, Status>> {
+        if let FirstRequest::Encoded(message) = self.first.take() {
+            return Some(message);
+        }
         let message = self.inbox.borrow_mut().pop_front()?;
         match &self.origin {
-            Origin::Relay(table) if self.is_bidi => table.send(RelayResponse::Consumed(self.id)),
-            Origin::Relay(_) => {}
+            Origin::Relay(table) => table.send(RelayResponse::Consumed(self.id)),
             Origin::InProcess(exchange) => {
                 exchange.consumed(message.as_ref().map_or(0, Bytes::len))
             }
@@ -232,6 +259,11 @@ impl RemoteCall {
         self.close(|call| RelayResponse::Unary(call, response));
     }
 
+    /// Ends a unary call with a response that its receiver encodes.
+    pub fn respond_decoded(&self, response: DecodedResponse) {
+        self.close(|call| RelayResponse::Decoded(call, response));
+    }
+
     /// Ends the call with `status`. Does nothing if the call has already ended.
     pub fn end(&self, status: Status) {
         self.close(|call| RelayResponse::End(call, status));
@@ -251,7 +283,11 @@ impl RemoteCall {
         }
         if let Origin::Relay(table) = &self.origin {
             let index = usize::try_from(self.id).expect("a call id fits in usize");
-            table.calls.borrow_mut()[index] = None;
+            if self.is_bidi || index >= RELAY_CALLS_REUSED_MAX {
+                table.calls.borrow_mut().get_mut(index).map(Option::take);
+            }
+            // A request that was never read must not stay in the table.
+            *self.first.borrow_mut() = FirstRequest::None;
             let owed = &table.responses_pending;
             owed.set(owed.get() - usize::from(!self.is_bidi));
         }

@@ -12,13 +12,11 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeStreamResponse, TxnRequest
 use super::large::cost::range_cost;
 use super::range::{self, RangeResult};
 use super::writes::LargeResponse;
-use super::{
-    Keyspace, access, check_canceled, decode_request, respond, role, run, slow_log, writes,
-};
+use super::{Keyspace, access, check_canceled, decode_request, role, run, slow_log, writes};
 use crate::error::{self, status_of};
 use crate::grpc::Status;
 use crate::limits::{COMPACTION_CHECK_INTERVAL, LIST_PIN_TIME_MAX, QUICK_READ_TIME};
-use crate::rpc::Call;
+use crate::rpc::{Call, DecodedRequest, DecodedResponse};
 
 /// Waits until the local state may serve a linearizable read (Raft's ReadIndex).
 pub(super) async fn read_barrier(keyspace: &Keyspace) -> Result<(), Status> {
@@ -90,9 +88,12 @@ async fn read_in_steps(
 /// future and without timing. If the slow-read threshold is below `QUICK_READ_TIME`, every read
 /// takes the timed path.
 pub(super) fn range(keyspace: &Rc<Keyspace>, mut call: Call) {
-    let range: RangeRequest = match decode_request(&mut call) {
-        Ok(range) => range,
-        Err(status) => return call.responder.finish(status),
+    let range: RangeRequest = match call.requests.take_decoded() {
+        Some(DecodedRequest::Range(range)) => range,
+        _ => match decode_request(&mut call) {
+            Ok(range) => range,
+            Err(status) => return call.responder.finish(status),
+        },
     };
     let may_read_now = keyspace.settings.slow_read >= QUICK_READ_TIME
         && validate::range(&range, &keyspace.settings.limits).is_ok()
@@ -104,7 +105,7 @@ pub(super) fn range(keyspace: &Rc<Keyspace>, mut call: Call) {
         Some(mut response) if !range::is_large(&response) => {
             keyspace.counts.ranges.increment();
             keyspace.fill_header(&mut response.header);
-            respond(call, Ok(response));
+            call.responder.unary_decoded(response, DecodedResponse::Range);
         }
         _ if !range.serializable && keyspace.replica.is_learner() => {
             call.responder.finish(role::not_for_learner());

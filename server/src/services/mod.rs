@@ -16,6 +16,7 @@ mod large;
 mod lease;
 mod lock;
 mod maintenance;
+mod predecode;
 mod range;
 mod role;
 mod slow_log;
@@ -44,6 +45,7 @@ use ringbolt_proto::method::Name;
 use ringbolt_proto::schema::Described;
 
 use self::access::Authenticator;
+pub use self::predecode::predecode;
 use self::role::LeaderStreams;
 use self::writes::PendingWrite;
 use crate::auth::AuthSettings;

@@ -5,8 +5,8 @@
 //! [`complete`] for each result, in the order of the Raft log.
 //!
 //! ```text
-//! decode ──► authorize ──► check ──► submit ~~~ append, commit, apply ~~~► complete ──► response
-//!                └───────────┴─────────┴──► rejected: error response
+//! decode, validate ─► authorize ─► check ─► submit ~~ append, commit, apply ~~► complete
+//!                         └──────────┴────────┴─► rejected: error response
 //! ```
 
 use std::rc::Rc;
@@ -27,8 +27,8 @@ use super::{Keyspace, access, decode_request, kv, lease, respond, run, until_cli
 use crate::budget::Charge;
 use crate::error;
 use crate::grpc::Status;
-use crate::limits::RANGE_CHUNK_BYTES;
-use crate::rpc::Call;
+use crate::limits::{RANGE_CHUNK_BYTES, RELAY_DECODED_BYTES_MAX};
+use crate::rpc::{Call, DecodedRequest, DecodedResponse};
 
 /// A call that waits for the result of its proposal.
 pub(super) struct PendingWrite {
@@ -53,39 +53,56 @@ pub(super) struct LargeResponse {
     oldest: Option<Revision>,
 }
 
+/// How a response of type `M` is passed on.
+struct Forms<M> {
+    /// In chunks, if it is large.
+    split: fn(M) -> ChunkEncoder,
+    /// As a struct, if it is small.
+    wrap: fn(M) -> DecodedResponse,
+}
+
 /// `KV/Put`
 pub(super) fn put(keyspace: &Rc<Keyspace>, call: Call) {
     tracing::trace!(target: "path", "writes::put");
     handle(keyspace, call, Command::Put);
 }
 
-/// Decodes the request of a write and proposes the command that `to_command` makes of it.
+/// Decodes the request of a write, unless the connection's shard has, and proposes the command that
+/// `to_command` makes of it.
 pub(super) fn handle<M: Message + Described + Default>(
     keyspace: &Rc<Keyspace>,
     mut call: Call,
     to_command: impl FnOnce(M) -> Command,
 ) {
-    match decode_request(&mut call) {
-        Ok(request) => propose(keyspace, call, to_command(request)),
+    if let Some(DecodedRequest::Write(command)) = call.requests.take_decoded() {
+        return propose(keyspace, call, command, Ok(()));
+    }
+    match decode_request(&mut call).map(to_command) {
+        Ok(command) => {
+            let validity = validate::request(&command, &keyspace.settings.limits);
+            propose(keyspace, call, command, validity);
+        }
         Err(status) => call.responder.finish(status),
     }
 }
 
-/// Authorizes a client's command and submits it.
-fn propose(keyspace: &Rc<Keyspace>, call: Call, command: Command) {
-    match access::check(keyspace, &call, |state, caller| state.authorize(caller, &command)) {
-        Ok(principal) => submit(keyspace, call, principal, command),
-        Err(denial) => deny(keyspace, call, &command, denial),
-    }
+/// Authorizes a client's command and submits it. `validity` is the result of `validate::request`.
+fn propose(keyspace: &Rc<Keyspace>, call: Call, command: Command, validity: Result<(), Reason>) {
+    let caller = access::check(keyspace, &call, |state, caller| state.authorize(caller, &command));
+    let reason = match (validity, caller) {
+        (Ok(()), Ok(principal)) => return submit(keyspace, call, principal, command),
+        (Ok(()), Err(denial)) => return deny(keyspace, call, &command, denial),
+        // etcd validates a request before it checks the permissions.
+        (Err(reason), Err(_)) => reason,
+        // It checks the quota first, so `NoSpace` takes precedence for commands that add data.
+        (Err(reason), Ok(_)) => keyspace.replica.rejection_reason(&command, reason),
+    };
+    call.responder.finish(error::status_of(reason));
 }
 
 /// Ends a denied call, unless catching up with the leader may still allow it.
 #[cold]
 fn deny(keyspace: &Rc<Keyspace>, call: Call, command: &Command, denial: Status) {
-    // etcd validates a request before it checks the permissions.
-    if let Err(reason) = validate::request(command, &keyspace.settings.limits) {
-        return call.responder.finish(error::status_of(reason));
-    }
     if !access::may_lag(keyspace) {
         return call.responder.finish(denial);
     }
@@ -106,7 +123,7 @@ fn deny(keyspace: &Rc<Keyspace>, call: Call, command: &Command, denial: Status) 
     });
 }
 
-/// Checks an authorized command and queues it for the Raft log.
+/// Checks a valid and authorized command and queues it for the Raft log.
 ///
 /// The command is dropped if the call's deadline passes before it reaches Raft. After that it is
 /// applied even if the client cancels.
@@ -131,28 +148,21 @@ fn submit(keyspace: &Rc<Keyspace>, call: Call, principal: Principal, mut command
     }
 }
 
-/// Validates a command in etcd's order, fills in its defaults, and charges for its response.
+/// Fills in a command's defaults, and charges for its response.
 fn check(keyspace: &Keyspace, command: &mut Command) -> Result<ResponsePlan, Status> {
-    let limits = &keyspace.settings.limits;
     let large = |charge, oldest| ResponsePlan::MaybeLarge(LargeResponse { charge, oldest });
     let reason = match command {
-        Command::Put(put) => match validate::put(put, limits) {
-            Ok(()) if put.prev_kv => return Ok(large(keyspace.charge(cost::KV_BYTES), None)),
-            Ok(()) => return Ok(ResponsePlan::Small),
-            Err(reason) => reason,
-        },
+        Command::Put(put) if put.prev_kv => {
+            return Ok(large(keyspace.charge(cost::KV_BYTES), None));
+        }
         Command::DeleteRange(delete) => {
-            validate::delete_range(delete, limits).map_err(error::status_of)?;
             let cost = cost::delete_cost(&keyspace.replica.state(), delete);
             return Ok(large(keyspace.try_charge(cost)?, None));
         }
-        Command::Txn(txn) => match validate::txn(txn, limits) {
-            Ok(()) => {
-                let cost = cost::txn_cost(&keyspace.replica.state(), txn);
-                return Ok(large(keyspace.try_charge(cost)?, oldest_revision(txn)));
-            }
-            Err(reason) => reason,
-        },
+        Command::Txn(txn) => {
+            let cost = cost::txn_cost(&keyspace.replica.state(), txn);
+            return Ok(large(keyspace.try_charge(cost)?, oldest_revision(txn)));
+        }
         Command::LeaseGrant(grant) => match lease::prepare_grant(keyspace, grant) {
             Ok(()) => return Ok(ResponsePlan::Small),
             // etcd checks the TTL last, when it applies the grant, so an alarm takes precedence.
@@ -161,7 +171,6 @@ fn check(keyspace: &Keyspace, command: &mut Command) -> Result<ResponsePlan, Sta
         Command::Compact(request) if request.physical => return Ok(ResponsePlan::AfterRemoval),
         _ => return Ok(ResponsePlan::Small),
     };
-    // etcd checks the quota first, so `NoSpace` takes precedence for commands that add data.
     Err(error::status_of(keyspace.replica.rejection_reason(command, reason)))
 }
 
@@ -215,14 +224,15 @@ fn respond_with_result(
         Ok(Reply::Put(mut response)) => {
             keyspace.counts.puts.increment();
             keyspace.fill_header(&mut response.header);
-            let split = ChunkEncoder::from_put;
-            respond_maybe_large(keyspace, call, response.header, response, split, large);
+            let forms = Forms { split: ChunkEncoder::from_put, wrap: DecodedResponse::Put };
+            respond_maybe_large(keyspace, call, response.header, response, forms, large);
         }
         Ok(Reply::DeleteRange(mut response)) => {
             keyspace.counts.deletes.increment();
             keyspace.fill_header(&mut response.header);
-            let split = ChunkEncoder::from_delete;
-            respond_maybe_large(keyspace, call, response.header, response, split, large);
+            let forms =
+                Forms { split: ChunkEncoder::from_delete, wrap: DecodedResponse::DeleteRange };
+            respond_maybe_large(keyspace, call, response.header, response, forms, large);
         }
         Ok(Reply::Txn(response)) => respond_txn(keyspace, call, response, large),
         Ok(Reply::Compact(mut response)) => {
@@ -255,7 +265,8 @@ pub(super) fn respond_txn(
 ) {
     keyspace.counts.count_txn(&response);
     keyspace.fill_header(&mut response.header);
-    respond_maybe_large(keyspace, call, response.header, response, ChunkEncoder::from_txn, large);
+    let forms = Forms { split: ChunkEncoder::from_txn, wrap: DecodedResponse::Txn };
+    respond_maybe_large(keyspace, call, response.header, response, forms, large);
 }
 
 /// Sends a response in one buffer, or in chunks if it is large.
@@ -264,7 +275,7 @@ fn respond_maybe_large<M: Message>(
     call: Call,
     header: Option<ResponseHeader>,
     response: M,
-    split: fn(M) -> ChunkEncoder,
+    Forms { split, wrap }: Forms<M>,
     large: Option<LargeResponse>,
 ) {
     match large {
@@ -278,6 +289,10 @@ fn respond_maybe_large<M: Message>(
                 large::respond(&owned, call, source).await;
             });
         }
-        _ => respond(call, Ok(response)),
+        // The charge ends here, so many small operations must not wait in a mailbox as structs.
+        Some(large) if large.charge.bytes() > RELAY_DECODED_BYTES_MAX => {
+            respond(call, Ok(response))
+        }
+        _ => call.responder.unary_decoded(response, wrap),
     }
 }

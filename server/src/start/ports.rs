@@ -4,11 +4,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ringbolt_engine::replica::Replica;
-use ringbolt_engine::state::Limits;
 use ringbolt_io::{Io, mailbox};
 
 use super::limits::ADMIN_BUDGET_BYTES;
-use super::replica::quota;
+use super::replica::{quota, request_limits};
 use super::shard::ShardConfig;
 use crate::budget::BudgetShare;
 use crate::config::Config;
@@ -85,10 +84,7 @@ pub fn port_contexts(
 ) -> PortContexts {
     let config = &shard_config.config;
     let settings = services::Settings {
-        limits: Limits {
-            max_txn_ops: replica.config().max_txn_ops,
-            max_request_bytes: replica.config().max_request_bytes,
-        },
+        limits: request_limits(config),
         progress_interval: config.watch_progress_notify_interval,
         quota_bytes: quota(keyspace),
         lease_ttl_min_s: replica.config().lease_ttl_min_s(),
@@ -143,10 +139,11 @@ pub fn port_contexts(
 
 /// The settings for connections whose keyspace has its home on another shard.
 pub fn remote_settings(config: &Config) -> RemoteSettings {
-    let request_bytes = usize::try_from(config.limits.max_request_bytes).unwrap_or(usize::MAX);
+    let limits = request_limits(config);
     RemoteSettings {
         share_bytes: super::share_bytes(config).1,
-        message_bytes_max: message_bytes_max(request_bytes),
+        message_bytes_max: message_bytes_max(limits.max_request_bytes),
+        limits,
         http2: http2_limits(config),
         web: config.listen_client_http_urls.is_empty().then(|| Policy::of(config)),
         metrics_extensive: config.metrics_extensive,

@@ -1,6 +1,7 @@
 //! Translates the configuration for the engine.
 
 use ringbolt_engine::replica::{Bootstrap, ClusterConfig, Mode, ReplicaConfig};
+use ringbolt_engine::state::Limits;
 
 use crate::config::Config;
 use crate::config::keyspace::{DEFAULT_NAME, Fsync, Keyspace};
@@ -21,7 +22,7 @@ pub fn replica_config(
     let cluster = &config.cluster;
     let to_strings = crate::config::url::to_strings;
     let token = &cluster.initial_cluster_token;
-    let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
+    let limits = request_limits(config);
     let ticks = cluster.election_timeout.as_millis() / cluster.heartbeat_interval.as_millis();
     ReplicaConfig {
         peer_urls: to_strings(&cluster.initial_advertise_peer_urls),
@@ -35,8 +36,8 @@ pub fn replica_config(
         heartbeat_interval: cluster.heartbeat_interval,
         election_ticks: usize::try_from(ticks).unwrap_or(usize::MAX),
         flush_interval: config.flush_interval,
-        max_request_bytes: size(config.limits.max_request_bytes),
-        max_txn_ops: size(config.limits.max_txn_ops),
+        max_request_bytes: limits.max_request_bytes,
+        max_txn_ops: limits.max_txn_ops,
         token_ttl: config.auth_token_ttl,
         quota_bytes: quota(keyspace),
         wal_directory: wal_dir::path(config, keyspace)
@@ -54,6 +55,17 @@ pub fn replica_config(
             pre_vote: cluster.pre_vote,
         },
         ..ReplicaConfig::new(&config.name, keyspace.directory.clone(), mode)
+    }
+}
+
+/// The limits on requests, which are the same for all keyspaces.
+#[must_use]
+pub fn request_limits(config: &Config) -> Limits {
+    let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
+    let limits = &config.limits;
+    Limits {
+        max_txn_ops: size(limits.max_txn_ops),
+        max_request_bytes: size(limits.max_request_bytes),
     }
 }
 

@@ -107,7 +107,14 @@ async fn run_once(io: Io, is_relayed: bool, test: impl AsyncFnOnce(Caller, Rc<Mo
     });
     let home = Home::new(&io, mock.clone(), rpcs.clone());
     let (channel, to_home) = home.open(None);
-    let proxy = Proxy::open(&io, to_home, RpcMetrics::new(false), share.clone(), Duration::MAX);
+    let proxy = Proxy::open(
+        &io,
+        to_home,
+        RpcMetrics::new(false),
+        share.clone(),
+        Duration::MAX,
+        Default::default(),
+    );
     let connection = channel.register(client.clone());
     let service: Rc<dyn Service> =
         if is_relayed { proxy.service(connection) } else { mock.clone() };

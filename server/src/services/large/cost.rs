@@ -48,14 +48,17 @@ pub fn txn_cost(state: &State, txn: &TxnRequest) -> usize {
 fn nested_cost(txn: &TxnRequest) -> usize {
     let ops = txn.success.iter().chain(&txn.failure);
     let costs = ops.filter_map(|op| match &op.request {
-        Some(Request::RequestTxn(nested)) => Some(
-            nested.compare.capacity() * size_of::<Compare>()
-                + (nested.success.capacity() + nested.failure.capacity()) * size_of::<RequestOp>()
-                + nested_cost(nested),
-        ),
+        Some(Request::RequestTxn(nested)) => Some(decoded_cost(nested)),
         _ => None,
     });
     costs.sum()
+}
+
+/// The decoded size of a transaction and of those nested in it, without keys and values.
+pub fn decoded_cost(txn: &TxnRequest) -> usize {
+    txn.compare.capacity() * size_of::<Compare>()
+        + (txn.success.capacity() + txn.failure.capacity()) * size_of::<RequestOp>()
+        + nested_cost(txn)
 }
 
 fn response_cost(state: &State, txn: &TxnRequest) -> usize {

@@ -1,0 +1,41 @@
+//! Messages that cross shards as structs, so that the connection's shard does the protobuf work.
+
+use bytes::Bytes;
+use prost::Message;
+use ringbolt_engine::state::Command;
+use ringbolt_proto::etcdserverpb::{
+    DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse, TxnResponse,
+};
+
+/// A request that the connection's shard has decoded and validated.
+pub enum DecodedRequest {
+    /// That of `KV/Range`.
+    Range(RangeRequest),
+    /// That of `KV/Put`, `KV/DeleteRange` or `KV/Txn`.
+    Write(Command),
+}
+
+/// A response that the connection's shard encodes. It shares its keys and values with the store.
+pub enum DecodedResponse {
+    /// That of `KV/Range`.
+    Range(RangeResponse),
+    /// That of `KV/Put`.
+    Put(PutResponse),
+    /// That of `KV/DeleteRange`.
+    DeleteRange(DeleteRangeResponse),
+    /// That of `KV/Txn`.
+    Txn(TxnResponse),
+}
+
+impl DecodedResponse {
+    /// The message, without the gRPC prefix.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        Bytes::from(match self {
+            DecodedResponse::Range(response) => response.encode_to_vec(),
+            DecodedResponse::Put(response) => response.encode_to_vec(),
+            DecodedResponse::DeleteRange(response) => response.encode_to_vec(),
+            DecodedResponse::Txn(response) => response.encode_to_vec(),
+        })
+    }
+}
