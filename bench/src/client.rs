@@ -13,27 +13,28 @@ use prost::Message;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, connect, socket_with};
 use rustls::ClientConfig;
 
+use crate::flow_control::SendWindows;
 use crate::limits::{READ_BYTES, RESPONSE_S_MAX};
 use crate::tls::Session;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const DATA: u8 = 0;
+/// The type of a DATA frame.
+pub const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
-const END_STREAM: u8 = 1;
+/// The flag of the last frame of a stream.
+pub const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 const ACK: u8 = 1;
 const FRAME_HEADER_BYTES: usize = 9;
 /// Size of the gRPC message prefix.
-const PREFIX_BYTES: usize = 5;
+pub const PREFIX_BYTES: usize = 5;
 /// A WINDOW_UPDATE is sent after this many received bytes.
 const WINDOW_UPDATE_BYTES: u32 = 64 << 20;
-/// The largest frame size that every HTTP/2 endpoint must accept.
-const FRAME_BYTES_MAX: usize = 16384;
 
 /// A server address.
 #[derive(Clone, Debug)]
@@ -103,6 +104,8 @@ enum ReceiveMode {
     Streaming,
     /// Counts messages and discards their content.
     Count,
+    /// Passes the bytes of a stream to the caller as they arrive.
+    Pass,
     /// Keeps only the first bytes of a response, enough to tell success from failure.
     Truncate,
 }
@@ -129,7 +132,7 @@ pub struct Connection {
     input: Vec<u8>,
     filled: usize,
     bodies: Vec<Body>,
-    send_window: i64,
+    windows: SendWindows,
     /// Received bytes for which no WINDOW_UPDATE has been sent yet.
     unacknowledged: u32,
     mode: ReceiveMode,
@@ -197,7 +200,7 @@ impl Connection {
             input,
             filled: 0,
             bodies,
-            send_window: 65535,
+            windows: SendWindows::new(),
             unacknowledged: 0,
             mode: ReceiveMode::Unary,
             counted: 0,
@@ -226,14 +229,30 @@ impl Connection {
 
     /// Counts messages instead of keeping them. Read with [`Connection::count`] afterwards.
     pub fn count_messages(&mut self) {
-        assert!(self.tls.is_none(), "`count` reads the socket directly");
-        self.mode = ReceiveMode::Count;
+        self.share_buffer(ReceiveMode::Count);
+    }
+
+    /// Leaves the messages of the only stream to the caller. Read with [`Connection::read_data`]
+    /// afterwards.
+    pub fn pass_data(&mut self) {
+        self.share_buffer(ReceiveMode::Pass);
+    }
+
+    fn share_buffer(&mut self, mode: ReceiveMode) {
+        assert!(self.tls.is_none(), "`read_data` reads the socket directly");
+        self.mode = mode;
         self.input = Vec::new();
     }
 
-    /// Does one blocking read and returns the number of messages that it completed. Many
-    /// connections share `buffer`, so that it stays in the CPU cache.
+    /// Like [`Connection::read_data`], but returns the number of messages that the read completed.
     pub fn count(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.read_data(buffer, |_| ())?;
+        Ok(std::mem::take(&mut self.counted))
+    }
+
+    /// Does one blocking read and passes the payload of each DATA frame to `on_data`. The end of a
+    /// stream is an error. Many connections share `buffer`, so that it stays in the CPU cache.
+    pub fn read_data(&mut self, buffer: &mut [u8], on_data: impl FnMut(&[u8])) -> io::Result<()> {
         buffer[..self.input.len()].copy_from_slice(&self.input);
         let count = self.socket.as_read().read(&mut buffer[self.input.len()..])?;
         if count == 0 {
@@ -241,7 +260,7 @@ impl Connection {
         }
         let received = &buffer[..self.input.len() + count];
         let mut responses = Vec::new();
-        let taken = self.handle_frames(received, &mut responses)?;
+        let taken = self.handle_frames(received, &mut responses, on_data)?;
         self.input.clear();
         self.input.extend_from_slice(&received[taken..]);
         match responses.pop() {
@@ -249,7 +268,7 @@ impl Connection {
                 let error = error.unwrap_or("the stream ended".to_owned());
                 Err(io::Error::other(error))
             }
-            None => Ok(std::mem::take(&mut self.counted)),
+            None => Ok(()),
         }
     }
 
@@ -261,7 +280,7 @@ impl Connection {
     /// Queues a message on a call opened by [`Connection::open_stream`].
     pub fn send_message(&mut self, stream: u32, message: &[u8]) {
         let body = prefixed(message);
-        self.send_window -= i64::try_from(body.len()).expect("a body fits");
+        self.windows.spend(body.len());
         frame(&mut self.out, DATA, 0, stream, &body);
     }
 
@@ -273,27 +292,22 @@ impl Connection {
         stream
     }
 
-    /// Queues a unary call and returns its stream id.
+    /// Queues a unary call and returns its stream id. What exceeds the send windows is sent by a
+    /// later [`Connection::flush`].
     pub fn call(&mut self, headers: &[u8], message: &[u8]) -> u32 {
         let stream = self.open_stream(headers);
-        let (first, mut rest) = message.split_at(message.len().min(FRAME_BYTES_MAX - PREFIX_BYTES));
-        let flags = |rest: &[u8]| if rest.is_empty() { END_STREAM } else { 0 };
-        frame_of_parts(&mut self.out, DATA, flags(rest), stream, [&prefix(message), first]);
-        for part in rest.chunks(FRAME_BYTES_MAX) {
-            rest = &rest[part.len()..];
-            frame(&mut self.out, DATA, flags(rest), stream, part);
-        }
-        self.send_window -= i64::try_from(PREFIX_BYTES + message.len()).expect("a body fits");
+        self.windows.send(&mut self.out, stream, [&prefix(message), message]);
         stream
     }
 
     /// Returns true if the connection's send window allows a message of `bytes`.
     pub fn has_window(&self, bytes: usize) -> bool {
-        self.send_window >= i64::try_from(PREFIX_BYTES + bytes).unwrap_or(i64::MAX)
+        self.windows.has_room(PREFIX_BYTES + bytes)
     }
 
     /// Writes all queued frames to the socket.
     pub fn flush(&mut self) -> io::Result<()> {
+        self.windows.resume(&mut self.out);
         if self.out.is_empty() {
             return Ok(());
         }
@@ -329,7 +343,7 @@ impl Connection {
         let count = count.ok_or_else(closed)?;
         self.filled += count;
         let input = std::mem::take(&mut self.input);
-        let taken = self.handle_frames(&input[..self.filled], responses);
+        let taken = self.handle_frames(&input[..self.filled], responses, |_| ());
         self.input = input;
         let taken = taken?;
         self.input.copy_within(taken..self.filled, 0);
@@ -338,12 +352,20 @@ impl Connection {
     }
 
     /// Handles the complete frames in `input` and returns their total length.
-    fn handle_frames(&mut self, input: &[u8], responses: &mut Vec<Response>) -> io::Result<usize> {
+    fn handle_frames(
+        &mut self,
+        input: &[u8],
+        responses: &mut Vec<Response>,
+        mut on_data: impl FnMut(&[u8]),
+    ) -> io::Result<usize> {
         let mut at = 0;
         while let Some((header, rest)) = input[at..].split_first_chunk::<FRAME_HEADER_BYTES>() {
             let size =
                 usize::from(header[0]) << 16 | usize::from(header[1]) << 8 | usize::from(header[2]);
             let Some(payload) = rest.get(..size) else { break };
+            if header[3] == DATA {
+                on_data(payload);
+            }
             self.handle_frame(header, payload, responses)?;
             at += FRAME_HEADER_BYTES + size;
         }
@@ -374,7 +396,7 @@ impl Connection {
                         body.bytes
                             .extend_from_slice(&payload[..payload.len().min(2 * PREFIX_BYTES)]);
                     }
-                    ReceiveMode::Truncate => {}
+                    ReceiveMode::Truncate | ReceiveMode::Pass => {}
                 }
                 self.replenish_window(u32::try_from(payload.len()).expect("a frame has 24 bits"));
             }
@@ -383,11 +405,13 @@ impl Connection {
                 let error = format!("the stream was reset with code {code}");
                 self.end(stream, Some(error), responses);
             }
-            SETTINGS if flags & ACK == 0 => frame(&mut self.out, SETTINGS, ACK, 0, &[]),
+            SETTINGS if flags & ACK == 0 => {
+                self.windows.apply_settings(payload);
+                frame(&mut self.out, SETTINGS, ACK, 0, &[]);
+            }
             PING if flags & ACK == 0 => frame(&mut self.out, PING, ACK, 0, payload),
-            WINDOW_UPDATE if stream == 0 => {
-                let grown = payload.try_into().map_or(0, u32::from_be_bytes);
-                self.send_window += i64::from(grown);
+            WINDOW_UPDATE => {
+                self.windows.grow(stream, payload.try_into().map_or(0, u32::from_be_bytes))
             }
             GOAWAY => return Err(io::Error::other("the server sent GOAWAY")),
             _ => {}
@@ -405,7 +429,8 @@ impl Connection {
         if self.unacknowledged >= WINDOW_UPDATE_BYTES {
             let bytes = std::mem::take(&mut self.unacknowledged);
             frame(&mut self.out, WINDOW_UPDATE, 0, 0, &bytes.to_be_bytes());
-            if matches!(self.mode, ReceiveMode::Streaming | ReceiveMode::Count) {
+            if matches!(self.mode, ReceiveMode::Streaming | ReceiveMode::Count | ReceiveMode::Pass)
+            {
                 for body in &self.bodies {
                     frame(&mut self.out, WINDOW_UPDATE, 0, body.stream, &bytes.to_be_bytes());
                 }
@@ -416,6 +441,7 @@ impl Connection {
     fn end(&mut self, stream: u32, error: Option<String>, responses: &mut Vec<Response>) {
         let index = self.bodies.iter().position(|body| body.stream == stream);
         let body = index.map(|index| self.bodies.swap_remove(index).bytes);
+        self.windows.forget(stream);
         responses.push(Response { stream, message: body.unwrap_or_default(), error });
     }
 
@@ -555,7 +581,7 @@ fn prefix(message: &[u8]) -> [u8; PREFIX_BYTES] {
 }
 
 /// Returns the message with its gRPC prefix.
-fn prefixed(message: &[u8]) -> Vec<u8> {
+pub fn prefixed(message: &[u8]) -> Vec<u8> {
     [&prefix(message), message].concat()
 }
 
@@ -563,7 +589,14 @@ fn frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
     frame_of_parts(out, kind, flags, stream, [payload, &[]]);
 }
 
-fn frame_of_parts(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, [head, tail]: [&[u8]; 2]) {
+/// Appends a frame whose payload is `head` followed by `tail`.
+pub fn frame_of_parts(
+    out: &mut Vec<u8>,
+    kind: u8,
+    flags: u8,
+    stream: u32,
+    [head, tail]: [&[u8]; 2],
+) {
     let size = u32::try_from(head.len() + tail.len()).expect("frames are small").to_be_bytes();
     out.extend_from_slice(&size[1..]);
     out.extend_from_slice(&[kind, flags]);

@@ -16,6 +16,7 @@ use crate::idle_connections;
 use crate::interference::{self, Figure, Note};
 use crate::limits::SETTLE_S;
 use crate::measures::{Measure, SAFE, VOLATILE, megabytes};
+use crate::on_request;
 use crate::probe;
 use crate::report::{self, Row};
 use crate::restart;
@@ -47,7 +48,8 @@ pub fn run(arguments: &CompareArguments) -> io::Result<()> {
     }
     run.interference()?;
     run.bar.finish_and_clear();
-    if run.rows.is_empty() && run.notes.is_empty() {
+    let requested = on_request::measure(arguments, &mut run.rows);
+    if requested.is_ok() && run.rows.is_empty() && run.notes.is_empty() {
         let text = "nothing was measured: check --only and --rounds (see --help)";
         return Err(io::Error::other(text));
     }
@@ -60,6 +62,7 @@ pub fn run(arguments: &CompareArguments) -> io::Result<()> {
     if !run.probes.ping.is_empty() {
         println!("{}", run.probes.text());
     }
+    requested?;
     conclude(arguments, &run.rows, slow_lists::missed(&run.notes))
 }
 
@@ -144,11 +147,6 @@ struct Run<'a> {
 impl Run<'_> {
     fn is_selected(&self, name: &str) -> bool {
         self.arguments.is_selected(name)
-    }
-
-    /// Returns true only if `--only` names the measure. Used for long-running measures.
-    fn is_selected_explicitly(&self, name: &str) -> bool {
-        !self.arguments.only.is_empty() && self.is_selected(name)
     }
 
     fn selected(&self, measures: &'static [Measure]) -> Vec<&'static Measure> {
@@ -294,7 +292,7 @@ impl Run<'_> {
                 }
             }
         }
-        if arguments.keys > 0 && self.is_selected_explicitly("slow lists") {
+        if arguments.keys > 0 && arguments.is_selected_explicitly("slow lists") {
             for method in slow_lists::METHODS {
                 let mut server = self.servers()?.1;
                 server.start()?;

@@ -6,18 +6,18 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use prost::Message;
-use ringbolt_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
+use ringbolt_proto::etcdserverpb::WatchCreateRequest;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::OwnedFd;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::client::{Connection, Endpoint, header_block};
+use crate::client::{Connection, Endpoint};
 use crate::interference::{BASELINE_S, Figure, Note, baseline_latency, slowdown};
 use crate::limits::{OTHER_OPEN_FILES_MAX, SETTLE_S};
 use crate::measures::megabytes;
 use crate::server::Server;
 use crate::slow_lists::NOT_MEASURED;
+use crate::workload::request_watch;
 
 /// Number of loopback source addresses. Using several avoids running out of ephemeral ports.
 const SOURCE_ADDRESSES: u8 = 8;
@@ -62,7 +62,7 @@ pub fn measure(server: &mut Server, connections: usize) -> io::Result<Result<Vec
 }
 
 /// Raises this process's open-file limit enough for `connections`.
-fn raise_file_limit(connections: usize) -> Result<(), String> {
+pub fn raise_file_limit(connections: usize) -> Result<(), String> {
     let needed =
         u64::try_from(connections).unwrap_or(u64::MAX).saturating_add(OTHER_OPEN_FILES_MAX);
     let limit = getrlimit(Resource::Nofile);
@@ -85,19 +85,23 @@ fn file_limit_advice(needed: u64, hard: u64, error: &dyn std::fmt::Display) -> S
 
 /// Connects the clients sequentially, waiting for each watcher to be created.
 fn connect(server: &Server, connections: usize) -> io::Result<Vec<OwnedFd>> {
-    let Endpoint::Tcp(address) = server.tcp() else { unreachable!("the TCP endpoint") };
-    let headers = header_block("/etcdserverpb.Watch/Watch");
     (0..connections)
         .map(|index| {
-            let mut connection = if index % 2 == 0 {
-                Connection::open_from(source(index / 2), &address)?
-            } else {
-                Connection::open(&server.unix())?
-            };
-            watch(&mut connection, &headers, index)?;
+            let mut connection = dial(server, index)?;
+            watch(&mut connection, index)?;
             Ok(connection.into_fd())
         })
         .collect()
+}
+
+/// Connects the client with this index: over TCP if it is even, else over the Unix socket.
+pub fn dial(server: &Server, index: usize) -> io::Result<Connection> {
+    match server.tcp() {
+        Endpoint::Tcp(address) if index.is_multiple_of(2) => {
+            Connection::open_from(source(index / 2), &address)
+        }
+        _ => Connection::open(&server.unix()),
+    }
 }
 
 /// Assigns source addresses round-robin.
@@ -107,13 +111,11 @@ fn source(index: usize) -> Ipv4Addr {
     Ipv4Addr::new(127, 0, 0, 2 + offset)
 }
 
-fn watch(connection: &mut Connection, headers: &[u8], index: usize) -> io::Result<()> {
+fn watch(connection: &mut Connection, index: usize) -> io::Result<()> {
     let key = Bytes::from(format!("/idle/{index:06}"));
     let create = WatchCreateRequest { key, ..WatchCreateRequest::default() };
-    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     connection.stream_responses();
-    let stream = connection.open_stream(headers);
-    connection.send_message(stream, &request.encode_to_vec());
+    request_watch(connection, create);
     connection.flush()?;
     let mut responses = Vec::new();
     while responses.is_empty() {

@@ -23,7 +23,7 @@ use crate::workload::{Workload, key, put};
 
 const VALUE_BYTES: usize = 256;
 /// The foreground client: one connection that sends puts in a closed loop.
-const FOREGROUND: Shape = Shape { connections: 1, streams: 1, value_bytes: VALUE_BYTES };
+pub const FOREGROUND: Shape = Shape { connections: 1, streams: 1, value_bytes: VALUE_BYTES };
 /// Foreground latencies are recorded in windows of this length.
 const WINDOW: Duration = Duration::from_millis(250);
 /// A throttled foreground client sends puts for this long in each window. Over several minutes at

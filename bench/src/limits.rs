@@ -4,6 +4,8 @@
 pub const READ_BYTES: usize = 64 * 1024;
 /// Size of the read buffer that fan-out connections share. Larger than a socket's receive buffer.
 pub const FANOUT_READ_BYTES: usize = 256 * 1024;
+/// The longest wait of the watchers' reader before it checks whether the load has ended.
+pub const WATCHERS_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
 /// Timeout for a server to become ready.
 pub const READY_S_MAX: u64 = 120;
 /// Timeout for a single response. Exceeding it aborts the run.

@@ -1,15 +1,19 @@
-//! A single-threaded closed-loop load generator with a fixed number of calls in flight.
+//! A single-threaded load generator: a closed loop with a fixed number of calls in flight, or an
+//! open loop with a fixed rate.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
+use std::os::fd::OwnedFd;
+use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
-use rustix::event::{Timespec, epoll};
+use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
 
 use crate::client::{Connection, Endpoint, Response};
 use crate::limits::{LATENCY_US_MAX, RESPONSE_S_MAX};
+use crate::measures::to_f64;
 use crate::workload::{OwnedKey, Workload};
 
 const RESPONSE_TIME_MAX: Timespec = Timespec { tv_sec: RESPONSE_S_MAX.cast_signed(), tv_nsec: 0 };
@@ -44,6 +48,11 @@ impl Outcome {
         count / self.took.as_secs_f64()
     }
 
+    /// Divides `time` by the number of successful calls. Returns microseconds.
+    pub fn us_per_call(&self, time: Duration) -> f64 {
+        time.as_secs_f64() * 1e6 / to_f64(self.latency_us.len())
+    }
+
     /// Returns an error message if any call failed.
     pub fn failure(&self) -> Option<String> {
         let reason = self.first_error.as_deref().unwrap_or("no reason was given");
@@ -64,19 +73,36 @@ impl Outcome {
     }
 }
 
+/// The calls of a run, and when they are sent.
+pub struct Load {
+    /// The type of request.
+    pub workload: Workload,
+    /// With `per_second`, its number of streams is the most calls in flight per connection.
+    pub shape: Shape,
+    /// Makes calls due at this rate, whatever the responses do. Latency then counts from the time
+    /// that a call was due, so a stall shows in every call that it delays.
+    pub per_second: Option<u32>,
+    /// A run ends after this many calls.
+    pub calls_max: u64,
+    /// The keys that updates take in turn. A key is absent while a call uses it.
+    pub keys: VecDeque<OwnedKey>,
+}
+
 struct Client {
     connection: Connection,
     /// The start time and key of each call in flight, by stream id.
     started: HashMap<u32, (Instant, OwnedKey)>,
-    /// The calls that wait for the connection's send window, with their start times and requests.
-    blocked: VecDeque<(Instant, OwnedKey, Vec<u8>)>,
 }
 
-struct Run {
-    workload: Workload,
+struct Run<'a> {
+    load: &'a mut Load,
     headers: Vec<u8>,
     value: Bytes,
-    number: u64,
+    /// The sequence number of the first request. It differs between processes.
+    first_number: u64,
+    begin: Instant,
+    /// The number of calls started.
+    calls: u64,
     outcome: Outcome,
 }
 
@@ -97,117 +123,166 @@ pub fn run_while(
     shape: Shape,
     should_continue: impl Fn(Duration) -> bool,
 ) -> io::Result<Outcome> {
-    run_on(|| Connection::open(endpoint), workload, shape, should_continue)
+    Load::new(workload, shape).run(|| Connection::open(endpoint), should_continue)
 }
 
-/// Like [`run_while`], on the connections that `connect` opens.
-pub fn run_on(
-    connect: impl Fn() -> io::Result<Connection>,
-    workload: Workload,
-    shape: Shape,
-    should_continue: impl Fn(Duration) -> bool,
-) -> io::Result<Outcome> {
-    let histogram = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("valid bounds");
-    let mut run = Run {
-        workload,
-        headers: workload.header_block(),
-        value: Bytes::from(vec![b'v'; shape.value_bytes]),
-        number: u64::from(std::process::id()) << 20,
-        outcome: Outcome {
-            latency_us: histogram,
-            failed: 0,
-            first_error: None,
-            took: Duration::ZERO,
-        },
-    };
-    let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-    let mut clients = Vec::new();
-    for index in 0..shape.connections {
-        let mut connection = connect()?;
-        if workload != Workload::Update {
-            // The content is unused, and copying long lists would make the client the bottleneck.
-            connection.truncate_responses();
-        }
-        let data = epoll::EventData::new_u64(u64::try_from(index).expect("few connections"));
-        epoll::add(&poll, &connection, data, epoll::EventFlags::IN)?;
-        clients.push(Client { connection, started: HashMap::new(), blocked: VecDeque::new() });
+/// Waits for a client's thread and returns its result.
+pub fn result_of<T>(thread: ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
+    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+impl Load {
+    /// Returns a closed loop with one key for each call in flight.
+    pub fn new(workload: Workload, shape: Shape) -> Load {
+        let keys = OwnedKey::first((shape.connections * shape.streams) as u64);
+        Load { workload, shape, per_second: None, calls_max: u64::MAX, keys }
     }
-    let begin = Instant::now();
-    let mut slots = 0..;
-    for client in &mut clients {
-        for slot in slots.by_ref().take(shape.streams) {
-            run.start(client, OwnedKey { slot, revision: 0 });
-        }
-        client.send(&run.headers)?;
-    }
-    let mut responses: Vec<Response> = Vec::new();
-    let mut events =
-        [epoll::Event { flags: epoll::EventFlags::empty(), data: epoll::EventData::new_u64(0) };
-            256];
-    while clients.iter().any(|client| !client.started.is_empty()) {
-        let count = epoll::wait(&poll, &mut events, Some(&RESPONSE_TIME_MAX))?;
-        if count == 0 {
-            let text = format!("no response in {RESPONSE_S_MAX} s");
-            return Err(io::Error::new(io::ErrorKind::TimedOut, text));
-        }
-        for event in &events[..count] {
-            let index = usize::try_from(event.data.u64()).expect("the event data is an index");
-            let client = &mut clients[index];
-            responses.clear();
-            client.connection.receive(&mut responses)?;
-            let running = should_continue(begin.elapsed());
-            for response in &responses {
-                let owned = run.finish(client, response);
-                if let (Some(owned), true) = (owned, running) {
-                    run.start(client, owned);
-                }
+
+    /// Sends calls on the connections that `connect` opens, until `should_continue` returns false
+    /// for the elapsed time. Then waits for the calls in flight. An open loop also sends the calls
+    /// that were due by then.
+    pub fn run(
+        &mut self,
+        mut connect: impl FnMut() -> io::Result<Connection>,
+        should_continue: impl Fn(Duration) -> bool,
+    ) -> io::Result<Outcome> {
+        let poller = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+        let mut clients = Vec::new();
+        for index in 0..self.shape.connections {
+            let mut connection = connect()?;
+            if self.workload != Workload::Update {
+                // The content is unused, and copying long lists would make the client the
+                // bottleneck.
+                connection.truncate_responses();
             }
-            client.send(&run.headers)?;
+            let data = epoll::EventData::new_u64(index as u64);
+            epoll::add(&poller, &connection, data, epoll::EventFlags::IN)?;
+            clients.push(Client { connection, started: HashMap::new() });
         }
+        let latency_us = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("valid bounds");
+        let mut run = Run {
+            headers: self.workload.header_block(),
+            value: Bytes::from(vec![b'v'; self.shape.value_bytes]),
+            first_number: u64::from(std::process::id()) << 20,
+            begin: Instant::now(),
+            calls: 0,
+            outcome: Outcome { latency_us, failed: 0, first_error: None, took: Duration::ZERO },
+            load: self,
+        };
+        run.drive(&poller, &mut clients, should_continue)?;
+        Ok(Outcome { took: run.begin.elapsed(), ..run.outcome })
     }
-    run.outcome.took = begin.elapsed();
-    Ok(run.outcome)
 }
 
-impl Client {
-    /// Sends the calls that fit into the send window. The only call in flight is sent in any case,
-    /// because it may be larger than the initial window.
-    fn send(&mut self, headers: &[u8]) -> io::Result<()> {
-        while let Some((started, owned, request)) = self.blocked.front() {
-            if !self.connection.has_window(request.len()) && !self.started.is_empty() {
-                break;
+impl Run<'_> {
+    fn drive(
+        &mut self,
+        poller: &OwnedFd,
+        clients: &mut [Client],
+        should_continue: impl Fn(Duration) -> bool,
+    ) -> io::Result<()> {
+        const NONE: epoll::Event =
+            epoll::Event { flags: epoll::EventFlags::empty(), data: epoll::EventData::new_u64(0) };
+        let (mut responses, mut events) = (Vec::new(), [NONE; 256]);
+        // Calls that are due after this time are not sent.
+        let mut end = None;
+        clients.iter_mut().try_for_each(|client| self.start_calls(client, end))?;
+        loop {
+            let has_room = |client: &Client| client.started.len() < self.load.shape.streams;
+            let is_paced = self.load.per_second.is_some() && clients.iter().any(has_room);
+            if let (true, Some(due)) = (is_paced, self.next_due(end))
+                && !is_readable_before(poller, due)?
+            {
+                end = end.or_else(|| self.end_unless(&should_continue));
+                self.start_on_least_busy(clients, end)?;
+                continue;
             }
-            self.started.insert(self.connection.call(headers, request), (*started, *owned));
-            self.blocked.pop_front();
+            if clients.iter().all(|client| client.started.is_empty()) {
+                return Ok(());
+            }
+            let count = epoll::wait(poller, &mut events, Some(&RESPONSE_TIME_MAX))?;
+            if count == 0 {
+                let text = format!("no response in {RESPONSE_S_MAX} s");
+                return Err(io::Error::new(io::ErrorKind::TimedOut, text));
+            }
+            for event in &events[..count] {
+                let index = usize::try_from(event.data.u64()).expect("the event data is an index");
+                let client = &mut clients[index];
+                client.connection.receive(&mut responses)?;
+                responses.drain(..).for_each(|response| self.finish(client, &response));
+                end = end.or_else(|| self.end_unless(&should_continue));
+                self.start_calls(client, end)?;
+            }
         }
-        self.connection.flush()
-    }
-}
-
-impl Run {
-    fn start(&mut self, client: &mut Client, owned: OwnedKey) {
-        self.number += 1;
-        let request = self.workload.request(self.number, owned, &self.value);
-        client.blocked.push_back((Instant::now(), owned, request));
     }
 
-    /// Records a response and returns the call's key for the next call.
-    fn finish(&mut self, client: &mut Client, response: &Response) -> Option<OwnedKey> {
-        let (started, mut owned) = client.started.remove(&response.stream)?;
-        // The first update of an existing key fails its compare and only fetches the revision.
-        let is_first_update = owned.revision == 0 && self.workload == Workload::Update;
-        let failed = response.message.is_empty()
-            || (self.workload == Workload::Update
-                && !owned.update_from(&response.message)
-                && !is_first_update);
-        if failed {
-            self.outcome.failed += 1;
-            let error = self.outcome.first_error.take().or_else(|| response.error.clone());
-            self.outcome.first_error = error;
-        } else {
+    fn end_unless(&self, should_continue: impl Fn(Duration) -> bool) -> Option<Instant> {
+        let now = Instant::now();
+        (!should_continue(now - self.begin)).then_some(now)
+    }
+
+    /// Returns the time at which the next call is due, if there is one and a key for it.
+    fn next_due(&self, end: Option<Instant>) -> Option<Instant> {
+        if self.calls >= self.load.calls_max || self.load.keys.is_empty() {
+            return None;
+        }
+        let due = match self.load.per_second {
+            Some(rate) => self.begin + Duration::from_secs(self.calls) / rate,
+            None => Instant::now(),
+        };
+        end.is_none_or(|end| due < end).then_some(due)
+    }
+
+    /// Among equally busy connections, each takes its turn.
+    fn start_on_least_busy(
+        &mut self,
+        clients: &mut [Client],
+        end: Option<Instant>,
+    ) -> io::Result<()> {
+        let turn = usize::try_from(self.calls % clients.len() as u64).expect("an index");
+        let (before, from) = clients.split_at_mut(turn);
+        let client = from.iter_mut().chain(before).min_by_key(|client| client.started.len());
+        client.map_or(Ok(()), |client| self.start_calls(client, end))
+    }
+
+    /// Sends the calls that are due, as far as the client has free streams.
+    fn start_calls(&mut self, client: &mut Client, end: Option<Instant>) -> io::Result<()> {
+        while client.started.len() < self.load.shape.streams
+            && let Some(due) = self.next_due(end)
+            && (self.load.per_second.is_none() || due <= Instant::now())
+            && let Some(owned) = self.load.keys.pop_front()
+        {
+            self.calls += 1;
+            let number = self.first_number + self.calls;
+            let request = self.load.workload.request(number, owned, &self.value);
+            client.started.insert(client.connection.call(&self.headers, &request), (due, owned));
+        }
+        client.connection.flush()
+    }
+
+    /// Records a response and frees the call's key.
+    fn finish(&mut self, client: &mut Client, response: &Response) {
+        let Some((started, mut owned)) = client.started.remove(&response.stream) else { return };
+        let is_known = owned.revision != 0;
+        let is_answered = !response.message.is_empty();
+        let is_update = self.load.workload == Workload::Update;
+        if is_answered && (!is_update || owned.update_from(&response.message)) {
             let us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
             self.outcome.latency_us.saturating_record(us.max(1));
+        } else if !is_answered || is_known {
+            // The first update of an existing key only fetches its revision, and is not counted.
+            self.outcome.failed += 1;
+            let conflict = is_answered.then(|| "the key's revision had changed".to_owned());
+            let error = self.outcome.first_error.take();
+            self.outcome.first_error = error.or_else(|| response.error.clone()).or(conflict);
         }
-        Some(owned)
+        self.load.keys.push_back(owned);
     }
+}
+
+/// Waits for a response until `deadline`. The timeout of `epoll_wait` has only milliseconds.
+fn is_readable_before(poller: &OwnedFd, deadline: Instant) -> io::Result<bool> {
+    let time = deadline.saturating_duration_since(Instant::now());
+    let time = Timespec::try_from(time).map_err(io::Error::other)?;
+    Ok(poll(&mut [PollFd::new(poller, PollFlags::IN)], Some(&time))? > 0)
 }

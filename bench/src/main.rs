@@ -13,12 +13,16 @@ mod bulk;
 mod client;
 mod cluster;
 mod compare;
+mod events;
 mod fanout;
+mod flow_control;
 mod idle_connections;
 mod interference;
+mod kubernetes;
 mod limits;
 mod load;
 mod measures;
+mod on_request;
 mod probe;
 mod report;
 mod restart;
@@ -41,7 +45,8 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 
 use client::Endpoint;
-use load::Shape;
+use kubernetes::Background;
+use load::{Load, Shape};
 use workload::Workload;
 
 /// The client shares cores with the measured server, so its allocator must be cheap too.
@@ -69,26 +74,7 @@ enum Command {
     /// Runs Ringbolt at a steady request rate and checks errors, throughput, memory and disk use.
     Soak(soak::Arguments),
     /// Sends load to a running server and prints throughput and latency.
-    Load {
-        /// Server address: host:port, or unix:///path for a Unix socket.
-        #[arg(long, default_value = "127.0.0.1:2379")]
-        endpoint: String,
-        /// Type of request. The get and list workloads read the keys that put writes.
-        #[arg(long, value_enum, default_value = "put")]
-        workload: Workload,
-        /// Number of connections.
-        #[arg(long, default_value_t = 1)]
-        connections: usize,
-        /// Concurrent requests per connection.
-        #[arg(long, default_value_t = 1)]
-        streams: usize,
-        /// Duration of the run, in seconds.
-        #[arg(long, default_value_t = 5)]
-        seconds: u64,
-        /// Size of each written value, in bytes.
-        #[arg(long, default_value_t = 256)]
-        value_bytes: usize,
-    },
+    Load(LoadArguments),
     /// Prints the completion script for a shell.
     Completion {
         /// The shell to generate the script for.
@@ -96,6 +82,41 @@ enum Command {
     },
     /// Prints the man page in roff format.
     Man,
+}
+
+/// The options of `load`.
+#[derive(clap::Args)]
+struct LoadArguments {
+    /// Server address: host:port, or unix:///path for a Unix socket.
+    #[arg(long, default_value = "127.0.0.1:2379")]
+    endpoint: String,
+    /// Type of request. The get and list workloads read the keys that put writes.
+    #[arg(long, value_enum, default_value = "put")]
+    workload: Workload,
+    /// Number of connections.
+    #[arg(long, default_value_t = 1)]
+    connections: usize,
+    /// Concurrent requests per connection.
+    #[arg(long, default_value_t = 1)]
+    streams: usize,
+    /// Duration of the run, in seconds.
+    #[arg(long, default_value_t = 5)]
+    seconds: u64,
+    /// Size of each written value, in bytes.
+    #[arg(long, default_value_t = 256)]
+    value_bytes: usize,
+    /// Sends this many calls per second instead of as many as possible. Latency then counts from
+    /// the time that a call was due.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    rate: Option<u32>,
+    /// Number of watchers with prev_kv on the written prefix, each on its own connection. The run
+    /// fails if one misses an event.
+    #[arg(long, default_value_t = 0)]
+    watchers: usize,
+    /// Compacts at this interval, to the revision of one interval ago. This removes the history of
+    /// all keys of the server.
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
+    compact_every: Option<u64>,
 }
 
 /// The options of `compare`.
@@ -111,7 +132,8 @@ pub struct CompareArguments {
     #[arg(long, default_value = ".")]
     directory: PathBuf,
     /// Members per cluster. With 3, the measures are "failover" (leader "killed", stopped by
-    /// "SIGTERM" or "frozen"), loads "at the leader", and "a member joins".
+    /// "SIGTERM" or "frozen"), loads "at the leader", "a member joins" and, if --only selects it,
+    /// "Kubernetes".
     #[arg(long, value_enum, default_value = "1")]
     members: Members,
     /// Measures only Kubernetes-style updates ("100 × 1", "3 × 100", "10 KB"), with mutual TLS to
@@ -143,12 +165,24 @@ pub struct CompareArguments {
     /// Number of revisions to compact; 0 skips that measure.
     #[arg(long, default_value_t = 1_000_000)]
     revisions: u64,
-    /// Number of idle connections, each with one watcher; 0 skips that measure.
+    /// Number of connections, each with one watcher, for "idle connections" and "connection storm";
+    /// 0 skips them.
     #[arg(long, default_value_t = 19_000)]
     connections: usize,
+    /// Duration of each "Kubernetes" load in each round, in seconds.
+    #[arg(long, default_value_t = 25)]
+    kubernetes_seconds: u64,
+    /// Size of the values of the "big store", in MB; 0 skips that measure. It has a single round.
+    #[arg(long, default_value_t = 6000)]
+    store_megabytes: u32,
+    /// Duration of the updates of the "big store", in seconds. Ringbolt's go on until it has
+    /// completed a checkpoint.
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(4..))]
+    store_seconds: u64,
     /// Runs only the measures whose name contains this text; can be repeated. Examples: "put, 1
-    /// client", "event", "large store", "idle", "connections", "leases", "compaction". "slow lists"
-    /// takes 15 minutes and runs only when selected here.
+    /// client", "event", "large store", "idle", "connections", "leases", "compaction". These run
+    /// only when selected here: "Kubernetes", "big store", "device bytes", "stalled watchers",
+    /// "connection storm", "home shard" and "slow lists" (15 minutes).
     #[arg(long)]
     only: Vec<String>,
     /// Exits with an error if a target is missed or could not be measured.
@@ -186,6 +220,11 @@ impl CompareArguments {
     fn is_selected(&self, name: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|part| name.contains(part.as_str()))
     }
+
+    /// Returns true only if `--only` names the measure.
+    fn is_selected_explicitly(&self, name: &str) -> bool {
+        !self.only.is_empty() && self.is_selected(name)
+    }
 }
 
 fn main() -> ExitCode {
@@ -199,16 +238,8 @@ fn main() -> ExitCode {
         Command::Soak(arguments) => soak::run(&arguments),
         Command::Completion { shell } => print_completion(shell),
         Command::Man => print_man_page(),
-        Command::Load { endpoint, workload, connections, streams, seconds, value_bytes } => {
-            let shape = Shape { connections, streams, value_bytes };
-            let address = Endpoint::parse(&endpoint);
-            let run = load::run(&address, workload, shape, Duration::from_secs(seconds));
-            let result = run.and_then(|outcome| {
-                println!("{}", outcome.line());
-                outcome.failure().map_or(Ok(()), |reason| Err(std::io::Error::other(reason)))
-            });
-            result.map_err(|error| std::io::Error::other(format!("{endpoint}: {error}")))
-        }
+        Command::Load(arguments) => send_load(&arguments)
+            .map_err(|error| std::io::Error::other(format!("{}: {error}", arguments.endpoint))),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -217,6 +248,19 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn send_load(arguments: &LoadArguments) -> std::io::Result<()> {
+    let LoadArguments { workload, connections, streams, value_bytes, watchers, .. } = *arguments;
+    let shape = Shape { connections, streams, value_bytes };
+    let mut load = Load { per_second: arguments.rate, ..Load::new(workload, shape) };
+    let compact_every = arguments.compact_every.map(Duration::from_secs);
+    let background = Background { watchers, compact_every };
+    let endpoint = Endpoint::parse(&arguments.endpoint);
+    let time = Duration::from_secs(arguments.seconds);
+    let report = kubernetes::run(&endpoint, &mut load, background, |ran| ran < time)?;
+    println!("{}", report.text(background));
+    report.failure().map_or(Ok(()), |reason| Err(std::io::Error::other(reason)))
 }
 
 fn print_completion(shell: Shell) -> std::io::Result<()> {

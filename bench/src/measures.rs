@@ -162,12 +162,11 @@ impl Measure {
             return Err(io::Error::other(text));
         }
         let cpu = server.cpu()?.saturating_sub(before);
-        let calls = to_f64(outcome.latency_us.len()).max(1.0);
         let mut figures = quantiles(&outcome.latency_us);
         if shape.connections > 1 {
             figures.insert(0, ("calls/s", outcome.per_second()));
         }
-        figures.push(("server CPU µs/call", cpu.as_secs_f64() * 1e6 / calls));
+        figures.push(("server CPU µs/call", outcome.us_per_call(cpu)));
         Ok(figures)
     }
 }

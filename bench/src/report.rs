@@ -34,7 +34,11 @@ impl Row {
     /// Returns the row's target and whether it is met.
     fn target(&self) -> Option<(Target, bool)> {
         let target = targets::of(&self.measure)?;
-        Some((target, target.is_met(median(&self.ours), median(&self.ratios()))))
+        let ours = match target {
+            Target::NoneAtAll => self.ours.iter().copied().reduce(f64::max).unwrap_or(f64::NAN),
+            _ => median(&self.ours),
+        };
+        Some((target, target.is_met(ours, median(&self.ratios()))))
     }
 }
 
@@ -141,4 +145,19 @@ pub fn plot(rows: &[Row], path: &Path) -> Result<(), Box<dyn std::error::Error>>
     }
     area.present()?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{add, count_targets};
+
+    #[test]
+    fn failures_in_one_round_miss_the_target() {
+        let mut rows = Vec::new();
+        for (failed, missed) in [(0.0, 0), (0.0, 0), (7.0, 1)] {
+            add(&mut rows, "big store: failed calls", false, 3.0);
+            add(&mut rows, "big store: failed calls", true, failed);
+            assert_eq!(count_targets(&rows), (1, missed));
+        }
+    }
 }

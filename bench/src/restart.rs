@@ -1,6 +1,7 @@
 //! Measures restart time in the best case (all data in the checkpoint) and in the worst case (the
 //! longest WAL to replay).
 
+use std::ffi::OsString;
 use std::io;
 use std::time::Duration;
 
@@ -11,9 +12,7 @@ use ringbolt_proto::etcdserverpb::{Compare, RequestOp, TxnRequest, request_op::R
 
 use crate::bulk::{numbered_key, pipeline};
 use crate::interference::Figure;
-use crate::limits::{
-    CHECKPOINT_POLL_INTERVAL, CHECKPOINT_TXN_BYTES, CHECKPOINT_TXNS, CHECKPOINT_TXNS_MAX,
-};
+use crate::limits::{CHECKPOINT_TXN_BYTES, CHECKPOINT_TXNS, CHECKPOINT_TXNS_MAX};
 use crate::measures::VALUE_BYTES;
 use crate::server::Server;
 use crate::workload::put;
@@ -53,22 +52,20 @@ fn puts_before_checkpoint(keys: usize) -> usize {
 /// the checkpoint then holds only the transactions that were in flight when it started.
 pub fn force_checkpoint(server: &Server) -> io::Result<()> {
     let (before, _) = server.checkpoints()?;
-    let noop = noop_txn();
-    let request_bytes = 2 * CHECKPOINT_TXN_BYTES;
     for _ in 0..CHECKPOINT_TXNS_MAX.div_ceil(CHECKPOINT_TXNS) {
-        pipeline(&server.tcp(), "/etcdserverpb.KV/Txn", CHECKPOINT_TXNS, request_bytes, |_| {
-            noop.clone()
-        })?;
-        let (mut newest, mut is_writing) = server.checkpoints()?;
-        while is_writing {
-            std::thread::sleep(CHECKPOINT_POLL_INTERVAL);
-            (newest, is_writing) = server.checkpoints()?;
-        }
-        if newest != before {
+        if grow_wal(server)? != before {
             return Ok(());
         }
     }
     Err(io::Error::other("the server wrote no checkpoint although its WAL kept growing"))
+}
+
+/// Sends one batch of no-op transactions and waits for a checkpoint that it starts. Returns the
+/// file name of the newest checkpoint.
+pub fn grow_wal(server: &Server) -> io::Result<Option<OsString>> {
+    let (noop, bytes) = (noop_txn(), 2 * CHECKPOINT_TXN_BYTES);
+    pipeline(&server.tcp(), "/etcdserverpb.KV/Txn", CHECKPOINT_TXNS, bytes, |_| noop.clone())?;
+    server.wait_for_checkpoint()
 }
 
 /// Returns a large transaction whose compare always fails, so it grows the WAL but not the store.

@@ -6,15 +6,14 @@ use std::io;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use ringbolt_proto::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse};
+use ringbolt_proto::etcdserverpb::CompactionRequest;
 
 use crate::client::{Connection, Endpoint};
 use crate::cluster::members::Cluster;
-use crate::load::{self, Shape};
+use crate::load::{Load, Shape};
 use crate::measures::{POD_BYTES, VALUE_BYTES, to_f64};
 use crate::report::{self, Row};
-use crate::server::Server;
-use crate::workload::Workload;
+use crate::workload::{Workload, current_revision};
 use crate::{CompareArguments, auth, compare};
 
 /// The figure that says how much longer the same calls take with auth.
@@ -98,10 +97,9 @@ fn take(cluster: &mut Cluster, shape: Shape, time: Duration, has_auth: bool) -> 
         token.iter().for_each(|token| connection.set_token(token));
         Ok(connection)
     };
-    let cpu = || cluster.members.iter().map(Server::cpu).sum::<io::Result<Duration>>();
-    let before = cpu()?;
-    let outcome = load::run_on(connect, Workload::Update, shape, |ran| ran < time)?;
-    let cpu = cpu()?.saturating_sub(before);
+    let before = cluster.cpu()?;
+    let outcome = Load::new(Workload::Update, shape).run(connect, |ran| ran < time)?;
+    let cpu = cluster.cpu()?.saturating_sub(before);
     if let Some(reason) = outcome.failure() {
         return Err(io::Error::other(reason));
     }
@@ -120,16 +118,14 @@ fn take(cluster: &mut Cluster, shape: Shape, time: Duration, has_auth: bool) -> 
     Ok(Sample {
         per_second: outcome.per_second(),
         p99_us: to_f64(outcome.latency_us.value_at_quantile(0.99)),
-        cpu_us_per_call: cpu.as_secs_f64() * 1e6 / to_f64(outcome.latency_us.len()).max(1.0),
+        cpu_us_per_call: outcome.us_per_call(cpu),
     })
 }
 
 /// Drops all history, so that every measurement starts with an equally small store.
 fn compact(endpoint: &Endpoint) -> io::Result<()> {
     let mut connection = Connection::open(endpoint)?;
-    let read = RangeRequest { key: "revision".into(), ..RangeRequest::default() };
-    let response: RangeResponse = connection.request("/etcdserverpb.KV/Range", &read)?;
-    let revision = response.header.map_or(0, |header| header.revision);
+    let revision = current_revision(&mut connection)?;
     connection.request("/etcdserverpb.KV/Compact", &CompactionRequest { revision, physical: true })
 }
 

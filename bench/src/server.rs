@@ -13,7 +13,7 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::client::{Connection, Endpoint};
-use crate::limits::READY_S_MAX;
+use crate::limits::{CHECKPOINT_POLL_INTERVAL, READY_S_MAX, SETTLE_S};
 use crate::tls::Certificates;
 
 /// An etcd or Ringbolt process. Dropping it kills the process and deletes its directory.
@@ -229,15 +229,29 @@ impl Server {
         Ok((newest, is_writing))
     }
 
+    /// Waits until no checkpoint is being written, and returns the file name of the newest.
+    pub fn wait_for_checkpoint(&self) -> io::Result<Option<OsString>> {
+        loop {
+            if let (newest, false) = self.checkpoints()? {
+                return Ok(newest);
+            }
+            std::thread::sleep(CHECKPOINT_POLL_INTERVAL);
+        }
+    }
+
     /// Returns the number of WAL syncs that `/metrics` reports.
     pub fn wal_syncs(&self) -> io::Result<u64> {
+        self.metric("etcd_disk_wal_fsync_duration_seconds_count")
+    }
+
+    /// Returns an integer from `/metrics`. `series` is the metric's name with its labels.
+    pub fn metric(&self, series: &str) -> io::Result<u64> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
         stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: bench\r\nconnection: close\r\n\r\n")?;
         let mut text = String::new();
         stream.read_to_string(&mut text)?;
-        let name = "etcd_disk_wal_fsync_duration_seconds_count ";
-        let count = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-        count.ok_or_else(|| io::Error::other("/metrics has no WAL fsync count"))
+        number_after(&text, series)
+            .ok_or_else(|| io::Error::other(format!("/metrics has no integer for {series}")))
     }
 
     /// Describes the process status and the end of its log, for an error message.
@@ -258,10 +272,46 @@ impl Server {
 
     /// Returns the bytes written to storage so far: `write_bytes` in `/proc/PID/io`.
     pub fn written_bytes(&self) -> io::Result<u64> {
+        self.io_counter("write_bytes:")
+    }
+
+    /// Like [`Server::written_bytes`], without cached pages that were deleted before writeback.
+    pub fn stored_bytes(&self) -> io::Result<u64> {
+        Ok(self.written_bytes()?.saturating_sub(self.io_counter("cancelled_write_bytes:")?))
+    }
+
+    fn io_counter(&self, name: &str) -> io::Result<u64> {
         let id = self.child.as_ref().map_or(0, Child::id);
         let text = std::fs::read_to_string(format!("/proc/{id}/io"))?;
-        let line = text.lines().find_map(|line| line.strip_prefix("write_bytes: "));
-        Ok(line.and_then(|bytes| bytes.parse().ok()).unwrap_or(0))
+        number_after(&text, name)
+            .ok_or_else(|| io::Error::other(format!("/proc/{id}/io has no {name}")))
+    }
+
+    /// Waits until the server has written nothing for a second, but at most `SETTLE_S`.
+    pub fn wait_until_writes_stop(&self) -> io::Result<()> {
+        for _ in 0..SETTLE_S {
+            let before = self.written_bytes()?;
+            std::thread::sleep(Duration::from_secs(1));
+            if self.written_bytes()? == before {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the user and system CPU time so far of the thread called `name`.
+    pub fn thread_cpu(&self, name: &str) -> io::Result<Duration> {
+        let id = self.child.as_ref().map_or(0, Child::id);
+        for task in std::fs::read_dir(format!("/proc/{id}/task"))? {
+            let task = task?.path();
+            // Other threads may end meanwhile.
+            if std::fs::read_to_string(task.join("comm")).is_ok_and(|comm| comm.trim() == name) {
+                let text = std::fs::read_to_string(task.join("schedstat"))?;
+                let ns = text.split(' ').next().unwrap_or_default().parse();
+                return ns.map(Duration::from_nanos).map_err(io::Error::other);
+            }
+        }
+        Err(io::Error::other(format!("the server has no thread called {name}")))
     }
 
     /// Returns the user and system CPU time so far.
@@ -273,6 +323,11 @@ impl Server {
         let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok());
         Ok(Duration::from_millis((ticks(11).unwrap_or(0) + ticks(12).unwrap_or(0)) * 10))
     }
+}
+
+/// Returns the integer of the line that consists of `name` and that integer.
+fn number_after(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
 }
 
 fn locate(binary: &Path) -> io::Result<PathBuf> {

@@ -4,7 +4,7 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::thread::{ScopedJoinHandle, scope};
+use std::thread::scope;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use crate::bulk::{numbered_key, pipeline};
 use crate::client::{Connection, Endpoint, header_block};
 use crate::interference::{BASELINE_S, baseline_latency, foreground_while, slowdown};
 use crate::limits::{MEMBER_POLL_INTERVAL, SNAPSHOT_MEGABYTES_MAX};
+use crate::load::result_of;
 use crate::measures::{POD_BYTES, to_f64};
 use crate::report::{self, Row};
 use crate::server::Server;
@@ -167,10 +168,6 @@ fn round(server: &Server, keys: u64) -> io::Result<[(&'static str, f64); 7]> {
         ("save beside puts: put p99 µs", to_f64(during.value_at_quantile(0.99))),
         (SLOWDOWN, slowdown(0.99, &quiet, &during)),
     ])
-}
-
-fn result_of<T>(thread: ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
-    thread.join().expect("the saving client does not panic")
 }
 
 /// Receives one snapshot, which must be large enough for `keys` values and end with a digest.

@@ -11,15 +11,18 @@ pub enum Target {
     OursMax(f64),
     /// Minimum of Ringbolt's value.
     OursMin(f64),
+    /// Ringbolt's value is 0 in every round. A median would hide the failures of one round.
+    NoneAtAll,
 }
 
-use Target::{OursMax, OursMin, RatioMax, RatioMin};
+use Target::{NoneAtAll, OursMax, OursMin, RatioMax, RatioMin};
 
+use crate::on_request::{FAILED, MISSING};
 use crate::security::AUTH_COST;
 use crate::snapshot;
 
 /// Keyed by the row names in the report.
-const TARGETS: &[(&str, Target)] = &[
+pub const TARGETS: &[(&str, Target)] = &[
     ("put, 1 client, Unix: p50 µs", RatioMax(0.7)),
     ("put, 1 client, Unix: p50 over the raw probes, µs", OursMax(25.0)),
     ("put, 1 client, Unix: p99 µs", RatioMax(0.6)),
@@ -56,6 +59,28 @@ const TARGETS: &[(&str, Target)] = &[
     ("compaction: put p99 ÷ baseline", OursMax(1.5)),
     ("idle connections, a watcher each: resident MB", OursMax(500.0)),
     ("idle connections, a watcher each: put p50 ÷ baseline", OursMax(1.1)),
+    // Only on request.
+    ("Kubernetes, 10 KB, 3 × 32: calls/s", RatioMin(4.0)),
+    ("Kubernetes, 10 KB, 3 × 32: p99 ms", RatioMax(0.25)),
+    ("Kubernetes, 10 KB, 3 × 32: p99.9 ms", RatioMax(0.25)),
+    ("Kubernetes, 10 KB, 3 × 32: slowest call, ms", RatioMax(1.0)),
+    ("Kubernetes, 100 KB, 3 × 8: calls/s", RatioMin(3.0)),
+    ("Kubernetes, 100 KB, 3 × 8: p99.9 ms", RatioMax(0.5)),
+    ("three members, Kubernetes, 10 KB, 3 × 32: calls/s", RatioMin(3.0)),
+    ("three members, Kubernetes, 10 KB, 3 × 32: p99.9 ms", RatioMax(0.5)),
+    ("big store: p99.9 ms", RatioMax(0.25)),
+    ("big store: checkpoints", OursMin(1.0)),
+    ("big store: resident ÷ dbSize", OursMax(1.2)),
+    ("big store: restart s per GB", OursMax(2.0)),
+    ("device bytes, safe: per put, by the process", RatioMax(1.2)),
+    ("device bytes, safe: per put, on the whole device", RatioMax(1.2)),
+    ("device bytes, safe: directory MiB", OursMax(32.0)),
+    ("device bytes, unsafe-no-fsync: per put, by the process", RatioMax(2.0)),
+    ("device bytes, unsafe-no-fsync: per put, on the whole device", RatioMax(2.0)),
+    ("device bytes, unsafe-no-fsync: directory MiB", OursMax(32.0)),
+    ("stalled watchers: put p99 ÷ quiet", OursMax(3.0)),
+    ("connection storm: put p99 ÷ quiet", OursMax(3.0)),
+    ("home shard: CPU µs/put", OursMax(1.5)),
     // Three members.
     ("failover, leader killed: ms without a write, median", OursMax(300.0)),
     ("failover, leader stopped by SIGTERM: ms without a write, median", OursMax(50.0)),
@@ -81,19 +106,23 @@ pub fn of(measure: &str) -> Option<Target> {
     if measure.ends_with(AUTH_COST) {
         return Some(AUTH_COST_PERCENT);
     }
+    if measure.ends_with(FAILED) || measure.ends_with(MISSING) {
+        return Some(NoneAtAll);
+    }
     let of_any_size = || snapshot::TARGETS.into_iter().find(|(end, _)| measure.ends_with(end));
     let exact = TARGETS.iter().copied().find(|(name, _)| *name == measure);
     exact.or_else(of_any_size).map(|(_, target)| target)
 }
 
 impl Target {
-    /// Checks Ringbolt's median value or the median ratio against the target. NaN never meets it.
+    /// Checks Ringbolt's value or the median ratio against the target. NaN never meets it.
     pub fn is_met(self, ours: f64, ratio: f64) -> bool {
         match self {
             RatioMax(max) => ratio <= max,
             RatioMin(min) => ratio >= min,
             OursMax(max) => ours <= max,
             OursMin(min) => ours >= min,
+            NoneAtAll => ours == 0.0,
         }
     }
 
@@ -104,6 +133,7 @@ impl Target {
             RatioMin(min) => format!("≥ {min} × etcd"),
             OursMax(max) => format!("≤ {max}"),
             OursMin(min) => format!("≥ {min}"),
+            NoneAtAll => "0 in every round".to_owned(),
         }
     }
 }

@@ -1,14 +1,17 @@
 //! The request types of the load generator.
 
+use std::collections::VecDeque;
+use std::io;
+
 use bytes::Bytes;
 use clap::ValueEnum;
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{
-    Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse, compare, request_op,
-    response_op,
+    Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+    WatchCreateRequest, WatchRequest, compare, request_op, response_op, watch_request,
 };
 
-use crate::client::header_block;
+use crate::client::{Connection, header_block};
 
 /// The type of request that a load sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -35,6 +38,11 @@ pub struct OwnedKey {
 }
 
 impl OwnedKey {
+    /// Returns the first `count` keys, with unknown revisions.
+    pub fn first(count: u64) -> VecDeque<OwnedKey> {
+        (0..count).map(|slot| OwnedKey { slot, revision: 0 }).collect()
+    }
+
     /// Takes the key's revision from an update's response. Returns false if the compare failed.
     pub fn update_from(&mut self, response: &[u8]) -> bool {
         let Ok(response) = TxnResponse::decode(response) else { return false };
@@ -50,6 +58,10 @@ impl OwnedKey {
     }
 }
 
+/// The prefix of the keys of all workloads.
+pub const PREFIX: &str = "/ringbolt-bench/";
+/// The end of that prefix's range.
+pub const PREFIX_END: &str = "/ringbolt-bench0";
 /// Number of keys that puts and gets cycle through.
 pub const KEYS: u64 = 10_000;
 /// Number of keys that one list returns in the large-store measure.
@@ -57,10 +69,15 @@ pub const LIST_KEYS: i64 = 10_000;
 
 /// Returns a 48-byte key. It is as long as a Kubernetes node lease key but cannot collide with one.
 pub fn key(number: u64) -> String {
-    format!("/ringbolt-bench/kube-node-leases/node-{number:010}")
+    format!("{PREFIX}kube-node-leases/node-{number:010}")
 }
 
 impl Workload {
+    /// Returns true if each successful call makes one revision.
+    pub fn is_write(self) -> bool {
+        !matches!(self, Workload::Get | Workload::List)
+    }
+
     /// Returns the encoded request headers for the workload's gRPC method.
     pub fn header_block(self) -> Vec<u8> {
         header_block(match self {
@@ -83,14 +100,27 @@ impl Workload {
                 RangeRequest { key, range_end, ..RangeRequest::default() }.encode_to_vec()
             }
             Workload::Create => {
-                compare_and_put(format!("/ringbolt-bench/create/{number}"), 0, value)
-                    .encode_to_vec()
+                compare_and_put(format!("{PREFIX}create/{number}"), 0, value).encode_to_vec()
             }
             Workload::Update => {
                 compare_and_put(key(owned.slot), owned.revision, value).encode_to_vec()
             }
         }
     }
+}
+
+/// Queues a new watch stream with one watcher.
+pub fn request_watch(connection: &mut Connection, create: WatchCreateRequest) {
+    let request_union = Some(watch_request::RequestUnion::CreateRequest(create));
+    let stream = connection.open_stream(&header_block("/etcdserverpb.Watch/Watch"));
+    connection.send_message(stream, &WatchRequest { request_union }.encode_to_vec());
+}
+
+/// Returns the store's revision, from a linearizable read.
+pub fn current_revision(connection: &mut Connection) -> io::Result<i64> {
+    let read = RangeRequest { key: "revision".into(), ..RangeRequest::default() };
+    let response: RangeResponse = connection.request("/etcdserverpb.KV/Range", &read)?;
+    Ok(response.header.map_or(0, |header| header.revision))
 }
 
 /// Builds a put request without options.

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{ScopedJoinHandle, scope, sleep};
+use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use crate::bulk::{numbered_key, pipeline};
 use crate::client::Connection;
 use crate::interference::Figure;
 use crate::limits::{JOIN_FILL_CONNECTIONS, MEMBER_POLL_INTERVAL, READY_S_MAX, STABLE_S_MAX};
-use crate::load::{self, Shape};
+use crate::load::{self, Shape, result_of};
 use crate::measures::{POD_BYTES, VALUE_BYTES, megabytes, to_f64};
 use crate::report::{self, Row};
 use crate::server::Server;
@@ -34,7 +34,7 @@ pub fn measure(arguments: &CompareArguments, rows: &mut Vec<Row>) -> io::Result<
         return Ok(());
     }
     let keys = u64::from(arguments.join_megabytes) * 1_000_000 / POD_BYTES as u64;
-    let mut cluster = Cluster::spawn(arguments, true)?;
+    let mut cluster = Cluster::spawn(arguments, true, &[])?;
     for (figure, value) in take(&mut cluster, keys).map_err(|error| cluster.explain(&error))? {
         report::add(rows, &format!("{NAME}: {figure}"), true, value);
     }
@@ -146,8 +146,4 @@ fn check_keys(member: &Server, keys: u64) -> io::Result<()> {
         return Err(io::Error::other(format!("the new member has {count} of {keys} keys")));
     }
     Ok(())
-}
-
-fn result_of<T>(thread: ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
-    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

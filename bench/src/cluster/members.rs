@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
 
@@ -36,8 +36,13 @@ pub struct Leader {
 }
 
 impl Cluster {
-    /// Starts the members on empty data directories, without waiting for an election.
-    pub fn spawn(arguments: &CompareArguments, is_ours: bool) -> io::Result<Cluster> {
+    /// Starts the members on empty data directories with extra `flags`, without waiting for an
+    /// election.
+    pub fn spawn(
+        arguments: &CompareArguments,
+        is_ours: bool,
+        flags: &[&str],
+    ) -> io::Result<Cluster> {
         let (binary, port) = if is_ours {
             (arguments.ours.clone(), arguments.port + PORT_OFFSET)
         } else {
@@ -50,7 +55,8 @@ impl Cluster {
         let mut cluster = Cluster { members, is_ours, binary, directory, port, certificates };
         let count = arguments.members.count();
         for number in 0..count {
-            let mut member = cluster.prepare(number, count)?;
+            let member = cluster.prepare(number, count)?;
+            let mut member = flags.iter().fold(member, |member, flag| member.with_flag(flag));
             member.spawn()?;
             cluster.members.push(member);
         }
@@ -59,7 +65,8 @@ impl Cluster {
 
     /// Starts the etcd cluster and the Ringbolt cluster, and waits until both have a leader.
     pub fn start_both(arguments: &CompareArguments) -> io::Result<[Cluster; 2]> {
-        let mut clusters = [Cluster::spawn(arguments, false)?, Cluster::spawn(arguments, true)?];
+        let mut clusters =
+            [Cluster::spawn(arguments, false, &[])?, Cluster::spawn(arguments, true, &[])?];
         for cluster in &mut clusters {
             cluster.wait_for_leader().map_err(|error| cluster.explain(&error))?;
         }
@@ -115,6 +122,11 @@ impl Cluster {
             Some(index) if is_agreed => Ok(Leader { index, term }),
             _ => Err(io::Error::other("the members do not agree on a leader")),
         }
+    }
+
+    /// Returns the CPU time of all members so far.
+    pub fn cpu(&self) -> io::Result<Duration> {
+        self.members.iter().map(Server::cpu).sum()
     }
 
     /// Adds the binary and the state of every member to an error.

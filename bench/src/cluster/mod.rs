@@ -10,7 +10,7 @@ use std::io;
 use std::time::Instant;
 
 use crate::report::{self, Row};
-use crate::{CompareArguments, compare};
+use crate::{CompareArguments, compare, on_request};
 
 /// A group of measures that starts its own clusters and adds its figures to the rows.
 type Part = fn(&CompareArguments, &mut Vec<Row>) -> io::Result<()>;
@@ -31,12 +31,14 @@ pub fn run(arguments: &CompareArguments) -> io::Result<()> {
             eprintln!("{name}: measured in {:.1} s", begin.elapsed().as_secs_f64());
         }
     }
+    let requested = on_request::measure(arguments, &mut rows);
     if !rows.is_empty() {
         println!("{}", report::table(&rows));
     }
     if !failed.is_empty() {
         return Err(io::Error::other(format!("could not measure {}", failed.join(", "))));
     }
+    requested?;
     if rows.is_empty() {
         return Err(io::Error::other("nothing was measured: check --only (see --help)"));
     }

@@ -1,0 +1,57 @@
+//! The CPU time that a put takes on the keyspace's home shard when another shard has the
+//! connections. It bounds the rate that more cores can give.
+
+use std::io;
+use std::time::Duration;
+
+use super::{FAILED, Subject};
+use crate::bulk::preload;
+use crate::client::Connection;
+use crate::interference::Figure;
+use crate::load::{Load, Shape};
+use crate::measures::{VALUE_BYTES, to_f64};
+use crate::server::Server;
+use crate::workload::{Workload, current_revision};
+
+const SHAPE: Shape = Shape { connections: 8, streams: 125, value_bytes: VALUE_BYTES };
+const FLAGS: &[&str] = &["--shards=2", "--home-connections=0", "--dedicated-home-shard"];
+/// The figure for each of Ringbolt's serving threads, and the thread's name.
+const THREADS: [(&str, &str); 2] =
+    [("CPU µs/put", "shard-0"), ("other shard's CPU µs/put", "shard-1")];
+
+/// Measures puts at 8 × 125. For etcd there is only the CPU time of the whole process.
+pub fn measure(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
+    let time = Duration::from_secs(subject.arguments.seconds);
+    let (flags, threads) = if subject.is_ours { (FLAGS, &THREADS[..]) } else { (&[][..], &[][..]) };
+    subject.with_cluster(flags, |cluster| {
+        let server = &cluster.members[0];
+        preload(server)?;
+        server.wait_until_writes_stop()?;
+        let cpu = || -> io::Result<Vec<(&'static str, Duration)>> {
+            let each = threads.iter().map(|(figure, name)| Ok((*figure, server.thread_cpu(name)?)));
+            each.chain([server.cpu().map(|cpu| ("server CPU µs/put", cpu))]).collect()
+        };
+        let open = (0..SHAPE.connections).map(|_| connect(server, subject.is_ours));
+        let mut open = open.collect::<io::Result<Vec<_>>>()?;
+        let before = cpu()?;
+        let outcome = Load::new(Workload::Put, SHAPE)
+            .run(|| Ok(open.pop().expect("one is open for each client")), |ran| ran < time)?;
+        let used = cpu()?.into_iter().zip(before);
+        subject.warn(outcome.failure());
+        let used =
+            used.map(|((name, after), (_, before))| (name, outcome.us_per_call(after - before)));
+        Ok(used
+            .chain([("puts/s", outcome.per_second()), (FAILED, to_f64(outcome.failed))])
+            .collect())
+    })
+}
+
+/// Connects, and checks that Ringbolt does not serve the connection on the home shard.
+fn connect(server: &Server, is_ours: bool) -> io::Result<Connection> {
+    let mut connection = Connection::open(&server.tcp())?;
+    current_revision(&mut connection)?;
+    if is_ours && server.metric("ringbolt_connections{place=\"home\"}")? > 0 {
+        return Err(io::Error::other("the home shard serves a connection"));
+    }
+    Ok(connection)
+}

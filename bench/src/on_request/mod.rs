@@ -1,0 +1,148 @@
+//! The measures of `compare` that run only if `--only` names them. Each round starts fresh servers,
+//! and etcd and Ringbolt never run at the same time: they need gigabytes of memory, and their
+//! background work would disturb each other.
+
+mod big_store;
+mod device;
+mod home_shard;
+mod quiet_client;
+mod updates;
+
+use std::io;
+use std::path::Path;
+use std::time::Instant;
+
+use crate::cluster::members::Cluster;
+use crate::interference::Figure;
+use crate::load::Outcome;
+use crate::measures::to_f64;
+use crate::report::{self, Row};
+use crate::{CompareArguments, Members};
+
+/// The figure that counts errors and refusals. They are in no rate and no latency.
+pub const FAILED: &str = "failed calls";
+/// The figure that counts events that a watcher did not receive.
+pub const MISSING: &str = "missing events";
+
+/// A quota of 64 GiB, which no measure reaches.
+const QUOTA: &str = "--quota-backend-bytes=68719476736";
+
+/// The server that a round measures.
+#[derive(Clone, Copy)]
+struct Subject<'a> {
+    arguments: &'a CompareArguments,
+    is_ours: bool,
+}
+
+/// The name of a measure, which `--only` matches against, and the function that runs one round.
+type Measure = (&'static str, fn(Subject<'_>) -> io::Result<Vec<Figure>>);
+
+/// Ordered by the volume written.
+const ONE_MEMBER: &[Measure] = &[
+    ("device bytes, safe", device::safe),
+    ("device bytes, unsafe-no-fsync", device::without_fsync),
+    ("stalled watchers", quiet_client::stalled_watchers),
+    ("connection storm", quiet_client::connection_storm),
+    ("home shard", home_shard::measure),
+    ("Kubernetes, 10 KB, 3 × 32", updates::pods),
+    ("Kubernetes, 100 KB, 3 × 8", updates::large_objects),
+    (big_store::NAME, big_store::measure),
+];
+
+const THREE_MEMBERS: &[Measure] = &[("three members, Kubernetes, 10 KB, 3 × 32", updates::pods)];
+
+/// Runs the selected measures and adds their figures to the rows. If one fails, the others still
+/// run.
+pub fn measure(arguments: &CompareArguments, rows: &mut Vec<Row>) -> io::Result<()> {
+    let measures = match arguments.members {
+        Members::One => ONE_MEMBER,
+        Members::Three => THREE_MEMBERS,
+    };
+    let mut failed = Vec::new();
+    for measure in measures.iter().filter(|(name, _)| arguments.is_selected_explicitly(name)) {
+        let (name, begin) = (measure.0, Instant::now());
+        if let Err(error) = run_rounds(arguments, measure, rows) {
+            eprintln!("{name}: {error}");
+            failed.push(format!("\"{name}\""));
+        } else {
+            eprintln!("{name}: measured in {:.1} s", begin.elapsed().as_secs_f64());
+        }
+    }
+    if failed.is_empty() {
+        return Ok(());
+    }
+    Err(io::Error::other(format!("could not measure {}", failed.join(", "))))
+}
+
+fn run_rounds(
+    arguments: &CompareArguments,
+    (name, take): &Measure,
+    rows: &mut Vec<Row>,
+) -> io::Result<()> {
+    let rounds = if *name == big_store::NAME { arguments.rounds.min(1) } else { arguments.rounds };
+    std::fs::create_dir_all(&arguments.directory)?;
+    for round in 0..rounds {
+        // Alternate which server goes first.
+        for is_ours in [round % 2 == 1, round % 2 == 0] {
+            // Deleting the previous server's files leaves work for the disk.
+            sync_file_system(&arguments.directory)?;
+            for (figure, value) in take(Subject { arguments, is_ours })? {
+                report::add(rows, &format!("{name}: {figure}"), is_ours, value);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn sync_file_system(directory: &Path) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(std::fs::File::open(directory)?)?)
+}
+
+impl Subject<'_> {
+    /// Starts the members with extra `flags`, runs `job` once they have a leader, and removes them.
+    fn with_cluster<T>(
+        self,
+        flags: &[&str],
+        job: impl FnOnce(&mut Cluster) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let flags = [&[QUOTA], flags].concat();
+        let mut cluster = Cluster::spawn(self.arguments, self.is_ours, &flags)?;
+        let result = cluster.wait_for_leader().and_then(|_| job(&mut cluster));
+        result.map_err(|error| cluster.explain(&error))
+    }
+
+    /// Prints the reason for failures that the report shows only as a number.
+    fn warn(self, failure: Option<String>) {
+        if let Some(failure) = failure {
+            eprintln!("{}: {failure}", if self.is_ours { "ringbolt" } else { "etcd" });
+        }
+    }
+}
+
+/// Returns a latency quantile in milliseconds, or NaN if no call succeeded.
+fn latency_ms(outcome: &Outcome, quantile: f64) -> f64 {
+    if outcome.latency_us.is_empty() {
+        return f64::NAN;
+    }
+    to_f64(outcome.latency_us.value_at_quantile(quantile)) / 1e3
+}
+
+fn latencies(outcome: &Outcome) -> [Figure; 4] {
+    [("p50 ms", 0.5), ("p99 ms", 0.99), ("p99.9 ms", 0.999), ("slowest call, ms", 1.0)]
+        .map(|(name, quantile)| (name, latency_ms(outcome, quantile)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::targets::TARGETS;
+
+    /// A target whose name has a typo would never be checked.
+    #[test]
+    fn every_measure_has_a_target_of_its_own() {
+        for (name, _) in ONE_MEMBER.iter().chain(THREE_MEMBERS) {
+            let prefix = format!("{name}: ");
+            assert!(TARGETS.iter().any(|(row, _)| row.starts_with(&prefix)), "{name}");
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! The put latency of a client that sends little, beside other clients that make much work.
+//!
+//! The client is an open loop. In a closed loop, a stall of any length would delay only one put and
+//! stay out of the p99.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use ringbolt_proto::etcdserverpb::WatchCreateRequest;
+
+use super::{FAILED, Subject, latency_ms};
+use crate::client::{Connection, Endpoint};
+use crate::events::Scanner;
+use crate::idle_connections::{dial, raise_file_limit};
+use crate::interference::{BASELINE_S, Figure, slowdown};
+use crate::limits::FANOUT_READ_BYTES;
+use crate::load::{Load, Outcome, Shape, result_of};
+use crate::measures::{VALUE_BYTES, to_f64};
+use crate::server::Server;
+use crate::workload::{OwnedKey, Workload, current_revision, key, request_watch};
+
+const PUTS_PER_S: u32 = 1000;
+const QUIET: Shape = Shape { connections: 1, streams: 64, value_bytes: VALUE_BYTES };
+/// The stalled watchers have a stream each.
+const STALLED: Shape = Shape { connections: 100, streams: 100, value_bytes: 0 };
+/// The client that updates the watched key.
+const WRITER: Shape = Shape { connections: 1, streams: 1, value_bytes: 1024 };
+/// The watched key. The quiet client's puts do not reach it.
+const WATCHED: OwnedKey = OwnedKey { slot: 1_000_000, revision: 0 };
+/// The niceness of the disturbing client. It shares the cores with the quiet client, whose wait for
+/// a core would otherwise count as the server's latency.
+const NICENESS: i32 = 19;
+
+/// Measures beside 10 000 watchers that never read, from the first update of their key on.
+pub fn stalled_watchers(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
+    let time = Duration::from_secs(subject.arguments.seconds);
+    subject.with_cluster(&[], |cluster| {
+        let server = &cluster.members[0];
+        let quiet = alone(server)?;
+        let watchers = (0..STALLED.connections).map(|_| open_watchers(&server.tcp()));
+        let _never_read = watchers.collect::<io::Result<Vec<_>>>()?;
+        let (beside, writer) = beside(server, || {
+            let mut load = Load { keys: [WATCHED].into(), ..Load::new(Workload::Update, WRITER) };
+            load.run(|| Connection::open(&server.unix()), |ran| ran < time)
+        })?;
+        subject.warn(writer.failure());
+        let mut figures = figures(subject, &quiet, &beside, writer.failed);
+        figures.push(("updates of the watched key", to_f64(writer.latency_us.len())));
+        Ok(figures)
+    })
+}
+
+fn open_watchers(endpoint: &Endpoint) -> io::Result<Connection> {
+    let mut connection = Connection::open(endpoint)?;
+    connection.pass_data();
+    for _ in 0..STALLED.streams {
+        request_watch(&mut connection, watch_of(key(WATCHED.slot)));
+    }
+    await_created(&mut connection, STALLED.streams, &mut vec![0; FANOUT_READ_BYTES])?;
+    Ok(connection)
+}
+
+/// Measures while `--connections` clients connect and create a watcher each. No client waits for
+/// the server before the next one connects.
+pub fn connection_storm(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
+    let count = subject.arguments.connections;
+    if count == 0 {
+        return Ok(Vec::new());
+    }
+    // The server inherits the raised limit.
+    raise_file_limit(count).map_err(io::Error::other)?;
+    subject.with_cluster(&[], |cluster| {
+        let server = &cluster.members[0];
+        let quiet = alone(server)?;
+        let (beside, (_open, took)) = beside(server, || {
+            let begin = Instant::now();
+            Ok((arrive(server, count)?, begin.elapsed()))
+        })?;
+        let mut figures = figures(subject, &quiet, &beside, 0);
+        figures.push(("s until all have a watcher", took.as_secs_f64()));
+        Ok(figures)
+    })
+}
+
+fn arrive(server: &Server, count: usize) -> io::Result<Vec<Connection>> {
+    let mut connections = Vec::with_capacity(count);
+    for index in 0..count {
+        let mut connection = dial(server, index)?;
+        connection.pass_data();
+        request_watch(&mut connection, watch_of(format!("/storm/{index:06}")));
+        connection.flush()?;
+        connections.push(connection);
+    }
+    let mut buffer = vec![0; FANOUT_READ_BYTES];
+    connections.iter_mut().try_for_each(|connection| await_created(connection, 1, &mut buffer))?;
+    Ok(connections)
+}
+
+fn watch_of(key: String) -> WatchCreateRequest {
+    WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() }
+}
+
+/// Waits for the responses to `count` watch requests. A refusal is an error.
+fn await_created(connection: &mut Connection, count: usize, buffer: &mut [u8]) -> io::Result<()> {
+    let mut scanner = Scanner::default();
+    while scanner.tally.created < count {
+        connection.flush()?;
+        // Each of these small messages fits in a frame, so one scanner can read all streams.
+        connection.read_data(buffer, |bytes| scanner.scan(bytes))?;
+        scanner.tally.failure.map_or(Ok(()), |reason| Err(io::Error::other(reason)))?;
+    }
+    connection.flush()
+}
+
+/// Runs the quiet client on an otherwise idle server.
+fn alone(server: &Server) -> io::Result<Outcome> {
+    server.wait_until_writes_stop()?;
+    let wait = || {
+        std::thread::sleep(Duration::from_secs(BASELINE_S));
+        Ok(())
+    };
+    Ok(beside(server, wait)?.0)
+}
+
+/// Runs the quiet client for as long as `job` takes. The client is connected before that.
+fn beside<T: Send>(
+    server: &Server,
+    job: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<(Outcome, T)> {
+    let mut connection = Connection::open(&server.unix())?;
+    current_revision(&mut connection)?;
+    let mut open = Some(connection);
+    std::thread::scope(|scope| {
+        let job = scope.spawn(|| {
+            // On Linux, niceness belongs to the thread.
+            rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICENESS)?;
+            job()
+        });
+        let mut load = Load { per_second: Some(PUTS_PER_S), ..Load::new(Workload::Put, QUIET) };
+        let connect = || Ok(open.take().expect("the quiet client has one connection"));
+        let outcome = load.run(connect, |_| !job.is_finished());
+        let result = result_of(job);
+        Ok((outcome?, result?))
+    })
+}
+
+fn figures(subject: Subject<'_>, quiet: &Outcome, beside: &Outcome, failed: u64) -> Vec<Figure> {
+    subject.warn(quiet.failure().or(beside.failure()));
+    vec![
+        ("put p99 ÷ quiet", slowdown(0.99, &quiet.latency_us, &beside.latency_us)),
+        ("quiet put p99 ms", latency_ms(quiet, 0.99)),
+        ("put p99 ms", latency_ms(beside, 0.99)),
+        ("slowest put, ms", latency_ms(beside, 1.0)),
+        (FAILED, to_f64(quiet.failed + beside.failed + failed)),
+    ]
+}

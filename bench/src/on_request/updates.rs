@@ -1,0 +1,59 @@
+//! The write load of three kube-apiservers: large updates, watchers with `prev_kv`, compactions.
+
+use std::io;
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+
+use super::{FAILED, MISSING, Subject, latencies};
+use crate::interference::Figure;
+use crate::kubernetes::{self, Background, Report};
+use crate::load::{Load, Shape};
+use crate::measures::{POD_BYTES, to_f64};
+use crate::workload::Workload;
+
+const BACKGROUND: Background =
+    Background { watchers: 3, compact_every: Some(Duration::from_secs(4)) };
+
+/// Measures updates of 10 KB.
+pub fn pods(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
+    measure(subject, Shape { connections: 3, streams: 32, value_bytes: POD_BYTES })
+}
+
+/// Measures updates of 100 KB.
+pub fn large_objects(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
+    measure(subject, Shape { connections: 3, streams: 8, value_bytes: 10 * POD_BYTES })
+}
+
+/// All clients connect to the leader.
+fn measure(subject: Subject<'_>, shape: Shape) -> io::Result<Vec<Figure>> {
+    let time = Duration::from_secs(subject.arguments.kubernetes_seconds);
+    subject.with_cluster(&[], |cluster| {
+        let leader = cluster.wait_for_leader()?;
+        let endpoint = cluster.members[leader.index].tcp();
+        let (servers_before, client_before) = (cluster.cpu()?, own_cpu()?);
+        let mut load = Load::new(Workload::Update, shape);
+        let report = kubernetes::run(&endpoint, &mut load, BACKGROUND, |ran| ran < time)?;
+        let (servers, client) = (cluster.cpu()? - servers_before, own_cpu()? - client_before);
+        subject.warn(report.failure());
+        let Report { load, delivery, compactions } = report;
+        let elections = cluster.wait_for_leader()?.term - leader.term;
+        let mut figures = vec![("calls/s", load.per_second())];
+        figures.extend(latencies(&load));
+        figures.extend([
+            (FAILED, to_f64(load.failed + compactions.failed)),
+            (MISSING, to_f64(delivery.missing)),
+            ("events without prev_kv", to_f64(delivery.without_previous)),
+            ("ms from the last call to the last event", delivery.lag.as_secs_f64() * 1e3),
+            ("compactions", to_f64(compactions.accepted)),
+            ("elections", to_f64(elections)),
+            ("server CPU µs/call", load.us_per_call(servers)),
+            ("client CPU µs/call", load.us_per_call(client)),
+        ]);
+        Ok(figures)
+    })
+}
+
+fn own_cpu() -> io::Result<Duration> {
+    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).map_err(io::Error::other)
+}
