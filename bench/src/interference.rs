@@ -280,7 +280,7 @@ pub fn idle(server: &Server, seconds: u64) -> io::Result<Vec<Figure>> {
     let cpu = (server.cpu()? - cpu).as_secs_f64() / Duration::from_secs(seconds).as_secs_f64();
     Ok(vec![
         ("idle: % of a core", cpu * 100.0),
-        ("idle: WAL syncs", to_f64(server.wal_syncs()? - flushes)),
+        ("idle: WAL syncs", server.wal_syncs()? - flushes),
         ("idle: bytes written", to_f64(server.written_bytes()? - written)),
         ("idle: resident MB", megabytes(server.resident_bytes()?)),
     ])

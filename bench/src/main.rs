@@ -3,7 +3,8 @@
 //! - `compare` starts etcd and Ringbolt, measures both in interleaved rounds along with raw disk
 //!   and socket probes, and prints the ratios and their spread. With `--members 3` it measures
 //!   clusters instead: failover, throughput and a joining member. With `--tls` or `--auth` it
-//!   measures updates with mutual TLS, and the cost of auth.
+//!   measures updates with mutual TLS, and the cost of auth. The measures in `on_request` run only
+//!   if `--only` names them.
 //! - `snapshot` measures saving a snapshot beside etcd, and converting the directory of etcd.
 //! - `soak` puts Ringbolt under load for hours and checks that it stays stable.
 //! - `load` sends load to a server that is already running.

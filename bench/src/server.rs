@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -240,18 +241,18 @@ impl Server {
     }
 
     /// Returns the number of WAL syncs that `/metrics` reports.
-    pub fn wal_syncs(&self) -> io::Result<u64> {
+    pub fn wal_syncs(&self) -> io::Result<f64> {
         self.metric("etcd_disk_wal_fsync_duration_seconds_count")
     }
 
-    /// Returns an integer from `/metrics`. `series` is the metric's name with its labels.
-    pub fn metric(&self, series: &str) -> io::Result<u64> {
+    /// Returns a value from `/metrics`. `series` is the metric's name with its labels.
+    pub fn metric(&self, series: &str) -> io::Result<f64> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
         stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: bench\r\nconnection: close\r\n\r\n")?;
         let mut text = String::new();
         stream.read_to_string(&mut text)?;
         number_after(&text, series)
-            .ok_or_else(|| io::Error::other(format!("/metrics has no integer for {series}")))
+            .ok_or_else(|| io::Error::other(format!("/metrics has no {series}")))
     }
 
     /// Describes the process status and the end of its log, for an error message.
@@ -325,8 +326,8 @@ impl Server {
     }
 }
 
-/// Returns the integer of the line that consists of `name` and that integer.
-fn number_after(text: &str, name: &str) -> Option<u64> {
+/// Returns the number of the line that consists of `name` and that number.
+fn number_after<T: FromStr>(text: &str, name: &str) -> Option<T> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
 }
 

@@ -11,7 +11,6 @@ use super::{FAILED, Subject, latencies};
 use crate::client::Connection;
 use crate::interference::Figure;
 use crate::kubernetes::{self, Background};
-use crate::limits::{CHECKPOINT_TXN_BYTES, CHECKPOINT_TXNS};
 use crate::load::{Load, Shape, result_of};
 use crate::measures::{POD_BYTES, megabytes, to_f64};
 use crate::restart::grow_wal;
@@ -29,7 +28,7 @@ const INTERVALS: u32 = 4;
 /// Ringbolt's run is extended by at most this time for a checkpoint to complete.
 const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(90);
 /// Before the run, the WAL is grown to this much below the size that starts a checkpoint.
-const WAL_MARGIN_BYTES: u64 = 64 << 20;
+const WAL_MARGIN_MB: f64 = 64.0;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What was sampled during the updates.
@@ -73,18 +72,17 @@ pub fn measure(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
 /// that would take minutes. A checkpoint is due when the WAL is as large as the state, or at the
 /// size at which one is seen to start.
 fn approach_checkpoint(server: &Server) -> io::Result<()> {
-    let wal_bytes = || server.metric("ringbolt_log_bytes_since_checkpoint");
-    let mut due_bytes = db_bytes(server)?;
+    let wal_mb = || server.metric("ringbolt_log_bytes_since_checkpoint").map(|bytes| bytes / 1e6);
+    let mut due_mb = megabytes(db_bytes(server)?);
     server.wait_for_checkpoint()?;
     loop {
-        let before = wal_bytes()?;
-        let step = CHECKPOINT_TXNS * CHECKPOINT_TXN_BYTES as u64;
-        if before + step + WAL_MARGIN_BYTES >= due_bytes {
+        let before = wal_mb()?;
+        if before + WAL_MARGIN_MB >= due_mb {
             return Ok(());
         }
         grow_wal(server)?;
-        if wal_bytes()? <= before {
-            due_bytes = before;
+        if wal_mb()? <= before {
+            due_mb = before;
         }
     }
 }

@@ -50,7 +50,7 @@ pub fn measure(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
 fn connect(server: &Server, is_ours: bool) -> io::Result<Connection> {
     let mut connection = Connection::open(&server.tcp())?;
     current_revision(&mut connection)?;
-    if is_ours && server.metric("ringbolt_connections{place=\"home\"}")? > 0 {
+    if is_ours && server.metric("ringbolt_connections{place=\"home\"}")? > 0.0 {
         return Err(io::Error::other("the home shard serves a connection"));
     }
     Ok(connection)
