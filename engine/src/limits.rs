@@ -187,7 +187,13 @@ pub const WATCH_RANGE_SCAN_KEYS_MAX: usize = 8000;
 /// Maximum byte quota of a watch group's ring buffer. A single batch may exceed it.
 pub const WATCH_RING_BYTES_MAX: usize = 512 * 1024;
 /// Approximate overhead of a batch in a ring buffer, on top of its events.
-pub const WATCH_BATCH_BYTES: usize = 96;
+pub const WATCH_BATCH_BYTES: usize = 128;
+/// The memory of a watch group with its index entries, in addition to its keys and its ring.
+pub const WATCH_GROUP_BYTES: usize = 384;
+/// A value of at least this size is not copied into encoded events, but shared with the store.
+pub const WATCH_SHARED_VALUE_BYTES_MIN: usize = 4096;
+/// Most watchers that one publish wakes ahead of requests. The streams of the others are deferred.
+pub const WATCH_NARROW_WATCHERS_MAX: usize = 64;
 /// The memory budget of all ring buffers of a hub. Each group gets an equal share.
 pub const WATCH_RINGS_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum length of a watched prefix that is indexed by hash. Each distinct length in use costs

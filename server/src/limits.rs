@@ -136,8 +136,10 @@ const _: () = assert!(STREAM_WINDOW_BYTES <= CONNECTION_WINDOW_BYTES);
 /// Target size of the events in one watch response. The last revision is completed even if it
 /// exceeds this.
 pub const WATCH_RESPONSE_BYTES: usize = 64 * 1024;
-/// Most watchers on one stream. Each uses about 300 bytes.
-pub const WATCHERS_PER_STREAM_MAX: usize = 1 << 20;
+/// A watch stream lets other calls go first after this many requests.
+pub const WATCH_REQUESTS_PER_STEP: u64 = 32;
+/// Watchers that a stream removes, or checks for progress, before it lets other calls go first.
+pub const WATCHERS_PER_STEP: usize = 128;
 /// Most ids that a stream keeps reserved for watchers that a compaction ended and the client has
 /// not cancelled. Beyond this, the lowest ids are freed.
 pub const ENDED_WATCHERS_MAX: usize = 1024;
@@ -189,8 +191,8 @@ pub const CALL_BYTES: usize = 1024;
 /// Memory charge of a task, in addition to its future: executor slot, waker and timer. It applies
 /// to a spawned handler and to the relay task of a stream.
 pub const TASK_BYTES: usize = 768;
-/// Memory charge of a watcher, in addition to its key range.
-pub const WATCHER_BYTES: usize = 512;
+/// Memory charge of a watcher. Its key range is charged once for all who watch it.
+pub const WATCHER_BYTES: usize = 128;
 /// Watchers may use a budget share divided by this. They are long-lived and would otherwise crowd
 /// out all calls.
 pub const WATCHERS_SHARE_DIVISOR: usize = 2;

@@ -76,6 +76,7 @@ fn run() -> ExitCode {
         }
         Outcome::Exit(exit) => print_and_exit(&exit),
         Outcome::Run(config, notices) => {
+            process::reserve_file_table();
             if let Err(error) = log::open(&config.log) {
                 return fail_flag_check(&error);
             }

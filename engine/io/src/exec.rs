@@ -2,12 +2,15 @@
 //!
 //! Tasks are polled in the order they were woken, and timers fire in (time, sequence) order, so a
 //! run on the simulated driver is deterministic. A task that calls [`Io::yield_background`] is a
-//! background task until it resumes: it runs after the foreground tasks, within a time budget.
+//! background task until it resumes: it runs after the foreground tasks, within a time budget. So
+//! does a task that calls [`Io::defer`], with a budget of its own.
 //!
 //! ```text
-//! turn:  run ready tasks ──► run background time slices ──► park (submit, wait)
-//!        ──► deliver completions ──► fire timers ──► repeat
+//! turn:  run ready tasks ──► run deferred tasks ──► run background time slices
+//!        ──► park (submit, wait) ──► deliver completions ──► fire timers ──► repeat
 //! ```
+
+mod deferred;
 
 use std::cell::{Cell, RefCell, UnsafeCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -21,6 +24,7 @@ use std::time::Duration;
 
 use slab::Slab;
 
+use self::deferred::Deferred;
 use crate::disk::Disk;
 use crate::driver::{Done, Driver, FsResult, Op, Token};
 use crate::limits::{BACKGROUND_TIME_MIN, POLLS_PER_TURN_MAX, TASKS_MAX, TURN_TIME_MAX};
@@ -55,6 +59,7 @@ struct Core {
     background_yielded: RefCell<Vec<Waker>>,
     /// Runnable background tasks. Each turn runs a few of them, after the foreground tasks.
     background_ready: RefCell<VecDeque<Waker>>,
+    deferred: Deferred,
     /// Incremented after each driver poll. A yield ends when it changes.
     driver_polls: Cell<u64>,
     /// The completions of one driver poll. The vector is kept to reuse its allocation.
@@ -159,6 +164,7 @@ impl Executor {
             foreground_yielded: RefCell::default(),
             background_yielded: RefCell::default(),
             background_ready: RefCell::default(),
+            deferred: Deferred::default(),
             driver_polls: Cell::new(0),
             done: RefCell::default(),
             spin: Cell::new(Duration::ZERO),
@@ -200,10 +206,10 @@ impl Executor {
         }
     }
 
-    /// Polls ready tasks until none is left or the turn's poll or time budget is spent. Background
-    /// tasks then run one time slice each, for as long in total as the foreground tasks took
-    /// (between `BACKGROUND_TIME_MIN` and `TURN_TIME_MAX`). Returns true if any task is still ready
-    /// or has yielded.
+    /// Polls ready tasks until none is left or the turn's poll or time budget is spent. Deferred
+    /// tasks run next. Background tasks then run one time slice each, for as long in total as the
+    /// foreground tasks took (between `BACKGROUND_TIME_MIN` and `TURN_TIME_MAX`). Returns true if
+    /// any task is still ready, is deferred or has yielded.
     pub fn run_ready(&self) -> bool {
         let core = &self.core;
         let start = core.driver.now();
@@ -216,13 +222,18 @@ impl Executor {
                 break;
             }
         }
+        let foreground = now.since(start);
+        if !core.deferred.is_empty() {
+            core.run_deferred(foreground);
+            now = core.driver.now();
+        }
         if !core.background_ready.borrow().is_empty() {
             // Send pending responses now, so that they do not wait for the background tasks.
             core.driver.flush();
         }
-        let until = now + now.since(start).clamp(BACKGROUND_TIME_MIN, TURN_TIME_MAX);
+        let until = now + foreground.clamp(BACKGROUND_TIME_MIN, TURN_TIME_MAX);
         while now < until
-            && let Some(next) = core.next_background()
+            && let Some(next) = core.next_of(&core.background_ready)
         {
             core.poll_next(&next);
             now = core.driver.now();
@@ -232,6 +243,7 @@ impl Executor {
                 .iter()
                 .any(|wakers| !wakers.borrow().is_empty())
             || !core.background_ready.borrow().is_empty()
+            || !core.deferred.is_empty()
     }
 
     /// Polls the driver without blocking, then runs the ready tasks. The simulation uses this
@@ -273,7 +285,7 @@ impl Executor {
 
     /// Parks once, delivers the completions and fires timers. Returns true if there were any.
     fn poll_driver(&self, until: Option<MonoTime>) -> bool {
-        if !self.core.background_yielded.borrow().is_empty() {
+        if self.core.deferred.has_run.take() || !self.core.background_yielded.borrow().is_empty() {
             // Background work must not monopolize the core: requests also depend on other threads,
             // such as the kernel's I/O workers.
             self.core.driver.yield_cpu();
@@ -311,11 +323,11 @@ impl Drop for Executor {
 }
 
 impl Core {
-    /// Takes the next runnable background task.
-    fn next_background(&self) -> Option<Arc<TaskWaker>> {
+    /// Takes the first task of `wakers` that is not already in the ready queue.
+    fn next_of(&self, wakers: &RefCell<VecDeque<Waker>>) -> Option<Arc<TaskWaker>> {
         loop {
             let before = self.ready.with(|queue| queue.len());
-            let waker = self.background_ready.borrow_mut().pop_front()?;
+            let waker = wakers.borrow_mut().pop_front()?;
             waker.wake();
             // The queue does not grow if the task was already queued or has ended.
             if self.ready.with(|queue| queue.len()) > before {

@@ -14,6 +14,10 @@ pub const POLLS_PER_TURN_MAX: usize = 1024;
 pub const TURN_TIME_MAX: Duration = Duration::from_millis(2);
 /// Minimum time budget of the background tasks in one executor turn.
 pub const BACKGROUND_TIME_MIN: Duration = Duration::from_micros(200);
+/// Minimum time budget of the deferred tasks in one executor turn.
+pub const DEFERRED_TIME_MIN: Duration = Duration::from_micros(50);
+/// The tasks that deferred tasks have woken are run once there are this many.
+pub const DEFERRED_WOKEN_MAX: usize = 8;
 /// Maximum bytes returned by one read of a stream.
 pub const READ_BYTES_MAX: usize = 64 * 1024;
 /// Maximum slices in one vectored send (IOV_MAX is 1024 on Linux).
@@ -44,6 +48,8 @@ pub const DISK_THREADS_MAX: usize = 4;
 pub const EPOLL_EVENTS_MAX: usize = 256;
 /// Length of a listener's accept queue. The kernel caps it at `net.core.somaxconn`.
 pub const LISTEN_BACKLOG: i32 = 4096;
+/// Open files for which the kernel's table is sized at the start, at 8 bytes each.
+pub const FILE_TABLE_ENTRIES: u64 = 1 << 15;
 /// Idle time before the first TCP keepalive probe, and the interval between probes.
 pub const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 /// Delay before retrying a connect to a Unix socket with a full backlog. No event signals that the

@@ -44,6 +44,17 @@ impl Notify {
         }
     }
 
+    /// Like `notify`, but the waiting task runs after the requests in progress: see [`Io::defer`].
+    pub fn notify_deferred(&self, io: &Io) {
+        if self.pending.replace(true) {
+            return;
+        }
+        let waiter = self.waiter.borrow_mut().take();
+        if let Some(waiter) = waiter {
+            io.wake_deferred(waiter);
+        }
+    }
+
     /// Waits for a notification and consumes it. Returns at once if one is stored.
     pub async fn notified(&self) {
         poll_fn(|context| self.poll_notified(context)).await;

@@ -15,7 +15,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
-use crate::limits::{OPEN_FILES_AGE_MAX, OPEN_FILES_CACHED_MIN, RESOLVE_RETRY_INTERVAL};
+use crate::limits::{
+    FILE_TABLE_ENTRIES, OPEN_FILES_AGE_MAX, OPEN_FILES_CACHED_MIN, RESOLVE_RETRY_INTERVAL,
+};
 pub use crate::system::accounts::{group_id, user_id};
 pub use crate::system::purge::purge_in_background;
 pub use crate::system::record_lock::lock_records;
@@ -158,6 +160,15 @@ pub fn raise_open_files_limit() -> u64 {
     limit.current = limit.maximum;
     let _unchanged_if_refused = setrlimit(Resource::Nofile, limit);
     open_files_limit()
+}
+
+/// Raises the limit on open files, and grows the kernel's table of them for `FILE_TABLE_ENTRIES`.
+/// Call it before the first thread starts. Later, each doubling of the table stalls the shard that
+/// accepts a connection for an RCU grace period, which takes 10 ms or more.
+pub fn reserve_file_table() {
+    let entries = raise_open_files_limit().min(FILE_TABLE_ENTRIES);
+    let last = i32::try_from(entries.saturating_sub(1)).expect("the constant is small");
+    let _grows_on_demand = rustix::io::fcntl_dupfd_cloexec(std::io::stdin(), last);
 }
 
 /// Resource usage of the process at one point in time. Values that cannot be read are zero.

@@ -1,8 +1,9 @@
 //! The queue of a watch stream's *dirty* watchers: those that may have events to pull.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 
+use ringbolt_io::Io;
 use ringbolt_io::local::Notify;
 
 use super::WatcherKey;
@@ -13,6 +14,9 @@ pub struct DirtyQueue {
     inner: RefCell<Inner>,
     /// Notified whenever a watcher of the stream becomes dirty.
     pub notify: Notify,
+    /// The executor of the stream's task. Without it, the task is always woken at once.
+    io: Option<Io>,
+    is_wide: Cell<bool>,
 }
 
 /// The queue. Each entry has a *ticket*, a sequence number that allows removal in O(1).
@@ -27,6 +31,18 @@ struct Inner {
 }
 
 impl DirtyQueue {
+    /// Creates a queue whose task, when a wide fan-out wakes it, is deferred by `io`.
+    #[must_use]
+    pub fn deferring(io: Io) -> DirtyQueue {
+        DirtyQueue { io: Some(io), ..DirtyQueue::default() }
+    }
+
+    /// True if the queued watchers are part of a wide fan-out, which requests go ahead of.
+    #[must_use]
+    pub fn is_wide(&self) -> bool {
+        self.is_wide.get()
+    }
+
     /// Pops the watcher that has been dirty the longest.
     pub fn next_dirty(&self) -> Option<WatcherKey> {
         let mut inner = self.inner.borrow_mut();
@@ -50,11 +66,6 @@ impl DirtyQueue {
         Some(key)
     }
 
-    /// Empties the queue when the stream ends.
-    pub fn clear(&self) {
-        self.inner.borrow_mut().clear();
-    }
-
     /// The number of queued watchers.
     #[must_use]
     pub fn dirty_count(&self) -> usize {
@@ -67,6 +78,14 @@ impl DirtyQueue {
         self.dirty_count() > 0
     }
 
+    /// Records whether the next watcher is pushed by a wide fan-out. The queue counts as wide until
+    /// it is empty, because it is served in order.
+    pub(super) fn set_wide(&self, is_wide: bool) {
+        if is_wide || !self.has_dirty() {
+            self.is_wide.set(is_wide);
+        }
+    }
+
     /// Appends a watcher, notifies the stream, and returns the watcher's ticket.
     pub(super) fn push(&self, key: WatcherKey) -> u64 {
         let mut inner = self.inner.borrow_mut();
@@ -74,7 +93,10 @@ impl DirtyQueue {
         inner.slots.push_back(Some(key));
         inner.count += 1;
         drop(inner);
-        self.notify.notify();
+        match &self.io {
+            Some(io) if self.is_wide() => self.notify.notify_deferred(io),
+            _ => self.notify.notify(),
+        }
         ticket
     }
 

@@ -1,10 +1,8 @@
-//! Protobuf encoding for watch responses. An event is encoded once and shared by all responses.
+//! The protobuf messages and fields of watch responses.
 
-use bytes::{Bytes, BytesMut};
 use prost::encoding::message;
 use ringbolt_proto::mvccpb::{Event, event::EventType};
 
-use super::Batch;
 use crate::mvcc::{EventRef, Kind, Mvcc};
 use crate::types::Revision;
 
@@ -12,6 +10,8 @@ use crate::types::Revision;
 const WATCH_ID_FIELD: u32 = 2;
 /// Field number of `WatchResponse.events`.
 pub const WATCH_EVENTS_FIELD: u32 = 11;
+/// Field number of `KeyValue.value`.
+pub const KV_VALUE_FIELD: u32 = 5;
 
 /// Appends the `watch_id` field of a `WatchResponse`, which follows the header. 0 is omitted.
 pub fn watch_id(id: i64, out: &mut Vec<u8>) {
@@ -36,25 +36,7 @@ pub(super) fn event(
     Event { r#type: kind.into(), kv: Some(event.kv()), prev_kv }
 }
 
-/// Encodes an event as one `WatchResponse.events` field.
-pub(super) fn field(event: &Event) -> Bytes {
-    let mut out = BytesMut::with_capacity(field_bytes(event));
-    message::encode(WATCH_EVENTS_FIELD, event, &mut out);
-    out.freeze()
-}
-
 /// The encoded size of an event as a `WatchResponse.events` field.
 pub(super) fn field_bytes(event: &Event) -> usize {
     message::encoded_len(WATCH_EVENTS_FIELD, event)
-}
-
-impl Batch {
-    /// Returns the batch's events `from..to` as encoded fields, without copying. Appending them to
-    /// the other fields of a `WatchResponse` makes a complete response.
-    #[must_use]
-    pub fn encoded(&self, from: usize, to: usize) -> Bytes {
-        assert!(from <= to && to <= self.ends.len(), "events {from}..{to} of {}", self.ends.len());
-        let offset = |count: usize| if count == 0 { 0 } else { self.ends[count - 1] as usize };
-        self.events.slice(offset(from)..offset(to))
-    }
 }

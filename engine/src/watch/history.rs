@@ -8,9 +8,9 @@
 
 use std::ops::{ControlFlow, Range};
 
-use bytes::Bytes;
 use ringbolt_proto::mvccpb::Event;
 
+use super::batch::{BatchBuilder, BatchLength};
 use super::{Batch, Spec, encode};
 use crate::limits::{WATCH_HISTORY_EVENTS_MAX, WATCH_HISTORY_SCAN_MAX};
 use crate::mvcc::{EventRef, Mvcc};
@@ -34,10 +34,9 @@ pub(super) fn read(
     Range { start: from, end: until }: Range<Revision>,
     bytes_max: usize,
 ) -> (Revision, History) {
-    let mut bytes = Vec::new();
-    let mut batch = Batch { last: from, events: Bytes::new(), ends: Vec::new() };
-    // The batch's byte count, event count and last revision before `batch.last` was added.
-    let mut before = (0, 0, from);
+    let (mut batch, mut last) = (BatchBuilder::default(), from);
+    // The batch's length and last revision before the revision `last` was added.
+    let mut before = (BatchLength::default(), from);
     let (mut reached, mut revision, mut is_streamed) = (until, from, false);
     // Count the events scanned, both in total and within the current revision.
     let (mut events, mut scanned, mut scanned_in_revision) = (mvcc.events(from), 0, 0);
@@ -51,11 +50,12 @@ pub(super) fn read(
         let can_stream = event.main > mvcc.compacted();
         let is_long = scanned_in_revision == WATCH_HISTORY_SCAN_MAX && can_stream && !is_streamed;
         let is_wanted = spec.matches(&event);
-        let is_full =
-            is_streamed || bytes.len() >= bytes_max || batch.ends.len() >= WATCH_HISTORY_EVENTS_MAX;
+        let is_full = is_streamed
+            || batch.size() >= bytes_max
+            || batch.length().events >= WATCH_HISTORY_EVENTS_MAX;
         // When the batch is full, scan on to the next matching event and resume there. A compaction
         // of the revisions in between then does not cancel the watcher.
-        let is_next = is_wanted && event.main != batch.last;
+        let is_next = is_wanted && event.main != last;
         let is_lookahead_spent = is_streamed && scanned_in_revision == WATCH_HISTORY_SCAN_MAX;
         if (is_full && is_next)
             || (is_new_revision && scanned >= WATCH_HISTORY_SCAN_MAX)
@@ -68,33 +68,31 @@ pub(super) fn read(
         if !is_wanted && !is_long {
             continue;
         }
-        if event.main != batch.last {
-            before = (bytes.len(), batch.ends.len(), batch.last);
-            batch.last = event.main;
+        if event.main != last {
+            before = (batch.length(), last);
+            last = event.main;
         }
         let message = encode::event(&event, spec.prev_kv, mvcc, mvcc.compacted());
-        let is_large = can_stream && bytes.len() + encode::field_bytes(&message) > bytes_max;
+        let is_large = can_stream && batch.size() + encode::field_bytes(&message) > bytes_max;
         if is_long || is_large {
-            is_streamed = before.1 == 0;
+            is_streamed = before.0.events == 0;
             if is_streamed {
                 // Skip the remainder of the revision, which may have a million more events.
-                events = mvcc.events(batch.last.next());
+                events = mvcc.events(last.next());
                 continue;
             }
             // Take this revision out of the batch again. The next read will stream it on its own.
             reached = event.main;
-            bytes.truncate(before.0);
-            batch.ends.truncate(before.1);
-            batch.last = before.2;
+            batch.truncate(before.0);
+            last = before.1;
             break;
         }
-        bytes.extend_from_slice(&encode::field(&message));
-        batch.ends.push(u32::try_from(bytes.len()).unwrap_or(u32::MAX));
+        batch.push(message);
     }
-    let found = match (is_streamed, batch.ends.is_empty()) {
-        (true, _) => History::Streamed(batch.last),
+    let found = match (is_streamed, batch.size() == 0) {
+        (true, _) => History::Streamed(last),
         (false, true) => History::Nothing,
-        (false, false) => History::Encoded(Batch { events: Bytes::from(bytes), ..batch }),
+        (false, false) => History::Encoded(batch.finish(last)),
     };
     (reached, found)
 }

@@ -24,8 +24,10 @@
 //!    └─────────► cancelled
 //! ```
 
+mod batch;
 mod dirty_queue;
 mod encode;
+mod group;
 mod history;
 mod index;
 mod interval_tree;
@@ -33,22 +35,23 @@ mod interval_tree;
 mod tests;
 
 use ringbolt_io::planted::{self, Planted};
-use std::collections::VecDeque;
+use std::hash::BuildHasher;
 use std::rc::Rc;
 
-use bytes::Bytes;
-use hashbrown::HashMap;
+use hashbrown::HashTable;
 use slab::Slab;
 
 use crate::limits::{
-    WATCH_BATCH_BYTES, WATCH_HISTORY_SCAN_MAX, WATCH_RANGE_SCAN_KEYS_MAX, WATCH_RING_BATCHES_MAX,
+    WATCH_GROUP_BYTES, WATCH_HISTORY_SCAN_MAX, WATCH_NARROW_WATCHERS_MAX, WATCH_RING_BATCHES_MAX,
     WATCH_RING_BYTES_MAX, WATCH_RING_UNREAD_MAX, WATCH_RINGS_BYTES_MAX,
 };
-use crate::mvcc::{EventRef, KeyRange, Kind, Mvcc};
+use crate::mvcc::{End, EventRef, KeyRange, Kind, Mvcc};
 use crate::types::{Revision, SeededHasher};
 
+pub use batch::Batch;
 pub use dirty_queue::DirtyQueue;
-pub use encode::{WATCH_EVENTS_FIELD, watch_id};
+pub use encode::{KV_VALUE_FIELD, WATCH_EVENTS_FIELD, watch_id};
+use group::Group;
 use history::History;
 pub use history::{EventsSize, SizeCursor, StreamedEvents};
 use index::Index;
@@ -68,18 +71,7 @@ pub struct Spec {
 
 /// A handle to a watcher in a [`Hub`]. It is unrelated to the client's watch id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct WatcherKey(usize);
-
-/// Encoded events of one or more whole revisions.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Batch {
-    /// The revision of the last event.
-    pub last: Revision,
-    /// Events as `WatchResponse.events` fields, ready to be appended to a response.
-    pub events: Bytes,
-    /// The end offset of each event in `events`.
-    pub ends: Vec<u32>,
-}
+pub struct WatcherKey(u32);
 
 /// The result of [`Hub::pull`].
 #[derive(Debug, PartialEq, Eq)]
@@ -115,7 +107,7 @@ pub enum Pull {
 /// A watcher's group and position before a pull that caught it up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WatcherPosition {
-    group: usize,
+    group: u32,
     next: Revision,
     published: Revision,
 }
@@ -125,49 +117,28 @@ struct Watcher {
     id: i64,
     /// True if the watcher received events since the last round of periodic progress.
     had_events: bool,
-    group: usize,
-    /// The watcher's index in its group's `watchers`.
-    index_in_group: usize,
+    group: u32,
     next: Revision,
     /// The requested start revision; 0 if the client watches from the current revision.
     start: Revision,
     dirty: bool,
     /// The cost of the last [`Group::first_to_read`] that history reads have not yet amortized. The
     /// search is not repeated until this reaches zero.
-    scan_debt: usize,
-    /// The watcher's ticket in its stream's dirty queue, valid while it is dirty.
-    ticket: u64,
+    scan_debt: u32,
+    /// While it is dirty, the watcher's ticket in its stream's dirty queue. Otherwise its index in
+    /// its group's `idle`.
+    place: u64,
     queue: Rc<DirtyQueue>,
-}
-
-struct Group {
-    spec: Spec,
-    watchers: Vec<WatcherKey>,
-    ring: VecDeque<Rc<Batch>>,
-    ring_from: Revision,
-    ring_bytes: usize,
-    /// The number of dirty watchers in the group.
-    dirty: usize,
-    /// The batch of the revision that is being published.
-    open_batch: Option<OpenBatch>,
-    /// True during a publish, once an event has matched the group.
-    touched: bool,
-}
-
-/// A batch that is still collecting the events of its revision.
-struct OpenBatch {
-    revision: Revision,
-    /// The first event. While it is the only one, its bytes are shared with other groups.
-    first: Bytes,
-    /// All events concatenated, once there is more than one.
-    joined: Vec<u8>,
-    ends: Vec<u32>,
 }
 
 /// All watchers of one keyspace on one shard.
 pub struct Hub {
     groups: Slab<Group>,
-    by_spec: HashMap<Spec, usize, SeededHasher>,
+    /// The keys of `groups`, hashed by their specs.
+    by_spec: HashTable<usize>,
+    hasher: SeededHasher,
+    /// The memory of all groups, without their rings.
+    groups_bytes: usize,
     index: Index,
     watchers: Slab<Watcher>,
     published: Revision,
@@ -188,7 +159,9 @@ impl Hub {
     pub fn new(revision: Revision, seed: u64) -> Hub {
         Hub {
             groups: Slab::new(),
-            by_spec: HashMap::with_hasher(SeededHasher(seed)),
+            by_spec: HashTable::new(),
+            hasher: SeededHasher(seed),
+            groups_bytes: 0,
             index: Index::new(SeededHasher(seed)),
             watchers: Slab::new(),
             published: revision,
@@ -213,10 +186,22 @@ impl Hub {
         self.watchers.len()
     }
 
-    /// The number of dirty watchers. O(watchers).
+    /// The memory of the distinct ranges that are watched, in bytes. Watchers share it.
+    #[must_use]
+    pub fn groups_bytes(&self) -> usize {
+        self.groups_bytes
+    }
+
+    /// The watch id of a watcher that has not been canceled.
+    #[must_use]
+    pub fn id(&self, key: WatcherKey) -> i64 {
+        self.watchers[key.index()].id
+    }
+
+    /// The number of dirty watchers. O(groups).
     #[must_use]
     pub fn dirty_count(&self) -> usize {
-        self.watchers.iter().filter(|(_, watcher)| watcher.dirty).count()
+        self.groups.iter().map(|(_, group)| group.dirty).sum()
     }
 
     /// The total number of events delivered to watchers.
@@ -237,71 +222,76 @@ impl Hub {
         let next = start.unwrap_or_else(|| self.published.next());
         let again = i64::from(planted::is(Planted::EventTwiceAtResume) && next.0 > 1);
         let next = Revision(next.0 - again);
-        let group = match self.by_spec.get(&spec) {
-            Some(group) => *group,
-            None => self.add_group(spec),
-        };
-        let key = WatcherKey(self.watchers.insert(Watcher {
+        let group = self.group_of(spec);
+        let key = WatcherKey(to_u32(self.watchers.insert(Watcher {
             id,
             had_events: false,
-            group,
-            index_in_group: self.groups[group].watchers.len(),
+            group: to_u32(group),
             next,
             start: start.unwrap_or(Revision(0)),
-            dirty: false,
+            dirty: true,
             scan_debt: 0,
-            ticket: 0,
+            place: 0,
             queue: queue.clone(),
-        }));
-        self.groups[group].watchers.push(key);
-        if next <= self.published {
-            self.mark_dirty(key);
-        }
+        })));
+        self.groups[group].dirty += 1;
+        self.requeue_or_idle(key);
         key
     }
 
-    fn add_group(&mut self, spec: Spec) -> usize {
-        let group = self.groups.insert(Group {
-            spec: spec.clone(),
-            watchers: Vec::new(),
-            ring: VecDeque::new(),
-            ring_from: self.published.next(),
-            ring_bytes: 0,
-            dirty: 0,
-            open_batch: None,
-            touched: false,
-        });
-        self.index.insert(&spec.range, group);
-        self.by_spec.insert(spec, group);
+    /// Finds or adds the group of `spec`.
+    fn group_of(&mut self, spec: Spec) -> usize {
+        let Hub { groups, by_spec, hasher, .. } = self;
+        let hash = hasher.hash_one(&spec);
+        if let Some(group) = by_spec.find(hash, |group| groups[*group].spec == spec) {
+            return *group;
+        }
+        self.groups_bytes += spec.group_bytes();
+        self.index.insert(&spec.range, groups.vacant_key());
+        let group = groups.insert(Group::new(spec, self.published.next()));
+        by_spec.insert_unique(hash, group, |group| hasher.hash_one(&groups[*group].spec));
         group
     }
 
     /// Removes a watcher from its group and its dirty queue. The last watcher removes the group.
     pub fn cancel(&mut self, key: WatcherKey) {
-        let Some(watcher) = self.watchers.try_remove(key.0) else { return };
-        let group = &mut self.groups[watcher.group];
+        let Some(watcher) = self.watchers.try_remove(key.index()) else { return };
+        let group = &mut self.groups[watcher.group()];
         if watcher.dirty {
-            watcher.queue.remove(watcher.ticket);
+            watcher.queue.remove(watcher.place);
             group.dirty -= 1;
+        } else {
+            let index = usize::try_from(watcher.place).expect("it was an index");
+            group.idle.swap_remove(index);
+            if let Some(moved) = group.idle.get(index) {
+                self.watchers[moved.index()].place = watcher.place;
+            }
         }
-        group.watchers.swap_remove(watcher.index_in_group);
-        if let Some(moved) = group.watchers.get(watcher.index_in_group) {
-            self.watchers[moved.0].index_in_group = watcher.index_in_group;
+        let watchers = group.idle.len() + group.dirty;
+        if watchers == 0 {
+            return self.remove_group(watcher.group());
         }
-        if group.watchers.is_empty() {
-            let group = self.groups.remove(watcher.group);
-            self.rings_bytes -= group.ring_bytes;
-            self.index.remove(&group.spec.range, watcher.group);
-            self.by_spec.remove(&group.spec);
-        } else if group.dirty == 0 {
-            self.trim(watcher.group);
+        if group.idle.capacity() > 4 * watchers {
+            group.idle.shrink_to_fit();
         }
+        if group.dirty == 0 {
+            self.trim(watcher.group());
+        }
+    }
+
+    fn remove_group(&mut self, id: usize) {
+        let group = self.groups.remove(id);
+        self.rings_bytes -= group.ring_bytes;
+        self.groups_bytes -= group.spec.group_bytes();
+        self.index.remove(&group.spec.range, id);
+        let entry = self.by_spec.find_entry(self.hasher.hash_one(&group.spec), |key| *key == id);
+        entry.expect("every group is in the table").remove();
     }
 
     /// Returns the revision for a watcher's periodic progress notification, up to which it has
     /// received all events. `None` if it is not synced, or got events since the last round.
     pub fn periodic_progress(&mut self, key: WatcherKey) -> Option<Revision> {
-        let watcher = self.watchers.get_mut(key.0)?;
+        let watcher = self.watchers.get_mut(key.index())?;
         let had_events = std::mem::take(&mut watcher.had_events);
         (!had_events && self.is_synced(key)).then_some(self.published)
     }
@@ -333,7 +323,7 @@ impl Hub {
     /// revision is not in the future.
     fn is_synced(&self, key: WatcherKey) -> bool {
         self.watchers
-            .get(key.0)
+            .get(key.index())
             .is_some_and(|watcher| !watcher.dirty && watcher.start <= self.published)
     }
 
@@ -357,8 +347,8 @@ impl Hub {
             if matched.is_empty() {
                 continue;
             }
-            let mut without_previous: Option<Bytes> = None;
-            let mut with_previous: Option<Bytes> = None;
+            let mut without_previous: Option<Rc<Batch>> = None;
+            let mut with_previous: Option<Rc<Batch>> = None;
             for group_id in &matched {
                 let group = &mut self.groups[*group_id];
                 if !group.spec.wants(event.kind) {
@@ -374,9 +364,10 @@ impl Hub {
                     if group.spec.prev_kv { &mut with_previous } else { &mut without_previous };
                 let prev_kv = group.spec.prev_kv;
                 let encoded = slot.get_or_insert_with(|| {
-                    encode::field(&encode::event(&event, prev_kv, mvcc, mvcc.compacted()))
+                    let message = encode::event(&event, prev_kv, mvcc, mvcc.compacted());
+                    Rc::new(Batch::of_event(event.main, message))
                 });
-                self.rings_bytes += group.add(event.main, encoded);
+                self.rings_bytes += group.add(encoded);
                 #[cfg(test)]
                 {
                     self.rings_bytes_peak = self.rings_bytes_peak.max(self.rings_bytes);
@@ -386,10 +377,11 @@ impl Hub {
                 }
             }
         }
+        let mut narrow_left = WATCH_NARROW_WATCHERS_MAX;
         for &(group, first) in &touched {
             self.groups[group].touched = false;
             self.groups[group].seal();
-            self.wake_group(group, first);
+            self.wake_group(group, first, &mut narrow_left);
         }
         self.evict();
         for (group, _) in touched {
@@ -401,9 +393,10 @@ impl Hub {
     /// at once. Every watcher reads them from history, which also detects a gap (V5).
     #[cold]
     fn resume_from_history(&mut self, first: Revision) {
+        let mut narrow_left = WATCH_NARROW_WATCHERS_MAX;
         for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
             self.rings_bytes -= self.groups[group].discard_ring(self.published);
-            self.wake_group(group, first);
+            self.wake_group(group, first, &mut narrow_left);
         }
     }
 
@@ -431,25 +424,40 @@ impl Hub {
     }
 
     /// Marks a group's watchers dirty. `first` is the revision of the group's first new event.
-    fn wake_group(&mut self, group: usize, first: Revision) {
-        let Group { watchers, dirty, .. } = &mut self.groups[group];
-        for key in watchers.iter() {
-            let watcher = &mut self.watchers[key.0];
-            if !watcher.dirty {
-                // An idle watcher has all events before `first` (V3), but `next` dates from its
-                // last pull. Advance it, or a harmless compaction since then could cancel it.
-                watcher.next = watcher.next.max(first);
-                watcher.mark_dirty(*key);
-                *dirty += 1;
-            }
+    ///
+    /// `narrow_left` is the number of watchers that this publish may still wake ahead of requests.
+    /// A larger group is a *wide* fan-out, whose streams run after them.
+    fn wake_group(&mut self, group: usize, first: Revision, narrow_left: &mut usize) {
+        let Group { idle, dirty, .. } = &mut self.groups[group];
+        let left = narrow_left.checked_sub(idle.len() + *dirty);
+        *narrow_left = left.unwrap_or(*narrow_left);
+        *dirty += idle.len();
+        for key in idle.drain(..) {
+            let watcher = &mut self.watchers[key.index()];
+            // An idle watcher has all events before `first` (V3), but `next` dates from its last
+            // pull. Advance it, or a harmless compaction since then could cancel it.
+            watcher.next = watcher.next.max(first);
+            watcher.dirty = true;
+            watcher.queue.set_wide(left.is_none());
+            watcher.place = watcher.queue.push(key);
         }
     }
 
-    fn mark_dirty(&mut self, key: WatcherKey) {
-        let watcher = &mut self.watchers[key.0];
-        if !watcher.dirty {
-            watcher.mark_dirty(key);
-            self.groups[watcher.group].dirty += 1;
+    /// Takes a dirty watcher that is in no queue. Queues it if it is behind, else makes it idle.
+    fn requeue_or_idle(&mut self, key: WatcherKey) {
+        let watcher = &mut self.watchers[key.index()];
+        assert!(watcher.dirty, "watcher {key:?} is already idle");
+        if watcher.next <= self.published {
+            watcher.place = watcher.queue.push(key);
+            return;
+        }
+        let id = watcher.group();
+        let group = &mut self.groups[id];
+        (watcher.dirty, watcher.place) = (false, group.idle.len() as u64);
+        group.idle.push(key);
+        group.dirty -= 1;
+        if group.dirty == 0 {
+            self.trim(id);
         }
     }
 
@@ -478,32 +486,26 @@ impl Hub {
     ///
     /// A watcher with more events to read is queued again, at the back of its dirty queue.
     pub fn pull(&mut self, key: WatcherKey, mvcc: &Mvcc, bytes_max: usize) -> Pull {
-        let Some(watcher) = self.watchers.get_mut(key.0) else { return Pull::Nothing };
-        let id = watcher.group;
-        self.groups[id].dirty -= usize::from(std::mem::take(&mut watcher.dirty));
-        let pulled = self.pull_next(key, mvcc, bytes_max);
-        if self.groups[id].dirty == 0 {
-            self.trim(id);
-        }
+        let watcher = self.watchers.get(key.index()).filter(|watcher| watcher.dirty);
+        let Some(watcher) = watcher else { return Pull::Nothing };
+        let pulled = if watcher.next > self.published {
+            Pull::Nothing
+        } else if watcher.next >= self.groups[watcher.group()].ring_from {
+            self.pull_ring(key, mvcc, bytes_max)
+        } else if watcher.next >= mvcc.compacted() {
+            self.pull_history(key, mvcc, bytes_max)
+        } else {
+            // Events are lost. Leave the watcher dirty but not queued, so that it never counts as
+            // synced and is never woken again.
+            return Pull::Compacted(mvcc.compacted());
+        };
+        self.requeue_or_idle(key);
         pulled
     }
 
-    fn pull_next(&mut self, key: WatcherKey, mvcc: &Mvcc, bytes_max: usize) -> Pull {
-        let watcher = &mut self.watchers[key.0];
-        let group = &mut self.groups[watcher.group];
-        if watcher.next > self.published {
-            return Pull::Nothing;
-        }
-        if watcher.next < group.ring_from {
-            if watcher.next < mvcc.compacted() {
-                // Events are lost. Leave the watcher dirty but not queued, so that it never counts
-                // as synced and is never woken again.
-                watcher.dirty = true;
-                group.dirty += 1;
-                return Pull::Compacted(mvcc.compacted());
-            }
-            return self.pull_history(key, mvcc, bytes_max);
-        }
+    fn pull_ring(&mut self, key: WatcherKey, mvcc: &Mvcc, bytes_max: usize) -> Pull {
+        let watcher = &mut self.watchers[key.index()];
+        let group = &self.groups[watcher.group()];
         watcher.scan_debt = 0;
         let Some(batch) = group.read_ring(watcher.next, bytes_max) else {
             watcher.next = self.published.next();
@@ -515,11 +517,8 @@ impl Hub {
             WatcherPosition { group: watcher.group, next: watcher.next, published: self.published };
         watcher.next = unread.unwrap_or(self.published.next());
         let id = watcher.id;
-        if unread.is_some() {
-            self.mark_dirty(key);
-        }
-        if batch.events.len() > bytes_max && batch.last > mvcc.compacted() {
-            let size = EventsSize { events: batch.ends.len(), bytes: batch.events.len() };
+        if batch.size() > bytes_max && batch.last > mvcc.compacted() {
+            let size = EventsSize { events: batch.count(), bytes: batch.size() };
             return self.pull_streamed(key, batch.last, batch.last, Some(size), mvcc);
         }
         let position = unread.is_none().then_some(position);
@@ -541,27 +540,24 @@ impl Hub {
         assert_eq!(position.published, self.published, "other events were published since");
         let is_same_position =
             |watcher: &Watcher| (watcher.group, watcher.next) == (position.group, position.next);
-        let key = queue.next_if(|key| self.watchers.get(key.0).is_some_and(is_same_position))?;
-        let watcher = &mut self.watchers[key.0];
-        (watcher.dirty, watcher.scan_debt) = (false, 0);
+        let key =
+            queue.next_if(|key| self.watchers.get(key.index()).is_some_and(is_same_position))?;
+        let watcher = &mut self.watchers[key.index()];
+        watcher.scan_debt = 0;
         watcher.next = self.published.next();
         let id = watcher.id;
         self.record_sent(key, batch);
-        let group = &mut self.groups[position.group];
-        group.dirty -= 1;
-        if group.dirty == 0 {
-            self.trim(position.group);
-        }
+        self.requeue_or_idle(key);
         Some((key, id))
     }
 
     fn pull_history(&mut self, key: WatcherKey, mvcc: &Mvcc, bytes_max: usize) -> Pull {
         self.read_history = true;
-        let watcher = &self.watchers[key.0];
-        let group = &self.groups[watcher.group];
+        let watcher = &self.watchers[key.index()];
+        let group = &self.groups[watcher.group()];
         let (from, cost) = match watcher.scan_debt {
             0 => group.first_to_read(watcher.next, mvcc),
-            scan_debt => (watcher.next, scan_debt),
+            scan_debt => (watcher.next, scan_debt as usize),
         };
         let (reached, found) = history::read(&group.spec, mvcc, from..group.ring_from, bytes_max);
         assert!(reached > watcher.next, "the history read made no progress at {}", watcher.next);
@@ -571,13 +567,10 @@ impl Hub {
             group.first_unread(reached).unwrap_or(self.published.next())
         };
         let skipped = i64::from(planted::is(Planted::WatchGapOnCatchUp));
-        let watcher = &mut self.watchers[key.0];
-        watcher.scan_debt = cost.saturating_sub(WATCH_HISTORY_SCAN_MAX);
+        let watcher = &mut self.watchers[key.index()];
+        watcher.scan_debt = to_u32(cost.saturating_sub(WATCH_HISTORY_SCAN_MAX));
         watcher.next = Revision(next.0 + skipped);
         let id = watcher.id;
-        if next <= self.published {
-            self.mark_dirty(key);
-        }
         // All undelivered events are above the header, so a client can safely resume after it.
         let header = Revision((reached.0 - 1).min(self.published.0));
         match found {
@@ -591,8 +584,8 @@ impl Hub {
     }
 
     fn record_sent(&mut self, key: WatcherKey, batch: &Batch) {
-        self.watchers[key.0].had_events = true;
-        self.count_sent(batch.ends.len());
+        self.watchers[key.index()].had_events = true;
+        self.count_sent(batch.count());
     }
 
     fn pull_streamed(
@@ -603,9 +596,9 @@ impl Hub {
         size: Option<EventsSize>,
         mvcc: &Mvcc,
     ) -> Pull {
-        let watcher = &mut self.watchers[key.0];
+        let watcher = &mut self.watchers[key.index()];
         watcher.had_events = true;
-        let events = StreamedEvents::new(self.groups[watcher.group].spec.clone(), revision, mvcc);
+        let events = StreamedEvents::new(self.groups[watcher.group()].spec.clone(), revision, mvcc);
         Pull::Streamed { header, events, size }
     }
 
@@ -619,9 +612,13 @@ impl Hub {
         let rings_bytes: usize = self.groups.iter().map(|(_, group)| group.ring_bytes).sum();
         assert_eq!(self.rings_bytes, rings_bytes);
         assert!(rings_bytes <= WATCH_RINGS_BYTES_MAX, "rings hold {rings_bytes} bytes");
+        let mut counts = vec![(0, 0); self.groups.capacity()];
+        for (_, watcher) in &self.watchers {
+            let (idle, dirty) = &mut counts[watcher.group()];
+            *(if watcher.dirty { dirty } else { idle }) += 1;
+        }
         for (id, group) in &self.groups {
-            let is_dirty = |key: &&WatcherKey| self.watchers[key.0].dirty;
-            assert_eq!(group.dirty, group.watchers.iter().filter(is_dirty).count());
+            assert_eq!((group.idle.len(), group.dirty), counts[id]);
             let mut last = Revision(i64::MIN);
             for batch in &group.ring {
                 assert!(batch.last > last, "ring of group {id} is not increasing");
@@ -630,10 +627,10 @@ impl Hub {
             }
             assert!(last <= self.published, "group {id} is ahead of what was published");
             assert!(group.open_batch.is_none(), "group {id} has an unsealed batch");
-            for (index_in_group, key) in group.watchers.iter().enumerate() {
-                let watcher = &self.watchers[key.0];
-                assert_eq!((watcher.group, watcher.index_in_group), (id, index_in_group));
-                if !watcher.dirty && watcher.start <= self.published {
+            for (place, key) in (0..).zip(&group.idle) {
+                let watcher = &self.watchers[key.index()];
+                assert_eq!((watcher.group(), watcher.place, watcher.dirty), (id, place, false));
+                if watcher.start <= self.published {
                     assert!(watcher.next > last, "idle watcher {key:?} has not seen {last}");
                 }
             }
@@ -642,6 +639,13 @@ impl Hub {
 }
 
 impl Spec {
+    /// The memory of a group with this spec, without its ring, in bytes.
+    #[must_use]
+    pub fn group_bytes(&self) -> usize {
+        let end_bytes = if let End::Before(end) = &self.range.end { end.len() } else { 0 };
+        WATCH_GROUP_BYTES + self.range.start.len() + end_bytes
+    }
+
     fn matches(&self, event: &EventRef<'_>) -> bool {
         self.wants(event.kind) && self.range.contains(event.key)
     }
@@ -654,123 +658,18 @@ impl Spec {
     }
 }
 
-impl Watcher {
-    /// Marks the watcher dirty and queues it. `key` must be this watcher's key.
-    fn mark_dirty(&mut self, key: WatcherKey) {
-        self.dirty = true;
-        self.ticket = self.queue.push(key);
+impl WatcherKey {
+    fn index(self) -> usize {
+        self.0 as usize
     }
 }
 
-impl Group {
-    /// Appends an event to the batch of its revision, and returns the bytes added to the ring. The
-    /// cost is linear in the size of the revision.
-    fn add(&mut self, revision: Revision, event: &Bytes) -> usize {
-        let mut bytes = event.len() + size_of::<u32>();
-        if let Some(open_batch) =
-            self.open_batch.as_mut().filter(|batch| batch.revision == revision)
-        {
-            if open_batch.joined.is_empty() {
-                open_batch.joined.extend_from_slice(&open_batch.first);
-            }
-            open_batch.joined.extend_from_slice(event);
-            open_batch.ends.push(u32::try_from(open_batch.joined.len()).unwrap_or(u32::MAX));
-        } else {
-            self.seal();
-            let ends = vec![u32::try_from(event.len()).unwrap_or(u32::MAX)];
-            let first = event.clone();
-            self.open_batch = Some(OpenBatch { revision, first, joined: Vec::new(), ends });
-            bytes += WATCH_BATCH_BYTES;
-        }
-        self.ring_bytes += bytes;
-        bytes
+impl Watcher {
+    fn group(&self) -> usize {
+        self.group as usize
     }
+}
 
-    /// Empties the ring and skips the remaining events up to `published`. Returns the bytes freed.
-    ///
-    /// This bounds memory during a publish. Each group concatenates its own copy of a revision's
-    /// events, so thousands of ranges over the same large values could otherwise take gigabytes.
-    fn discard_ring(&mut self, published: Revision) -> usize {
-        self.ring.clear();
-        self.open_batch = None;
-        self.ring_from = published.next();
-        std::mem::take(&mut self.ring_bytes)
-    }
-
-    /// Returns the revision at which a watcher at `next` should start reading history, and the
-    /// number of keys and versions scanned to find it.
-    ///
-    /// Most ranges are quiet, and a client that reconnects resumes all its watchers at once. Each
-    /// would scan the changes to all keys. Looking up the range's first change in the index avoids
-    /// that, and is abandoned if it costs more than half of the changes that it could skip.
-    fn first_to_read(&self, next: Revision, mvcc: &Mvcc) -> (Revision, usize) {
-        let changes = mvcc.changes_since(next);
-        if changes <= WATCH_HISTORY_SCAN_MAX {
-            return (next, 0);
-        }
-        let scan_max = (changes / 2).min(WATCH_RANGE_SCAN_KEYS_MAX);
-        let mut left = scan_max;
-        let first = mvcc.first_change(&self.spec.range, next, &mut left);
-        (first.map_or(next, |first| first.min(self.ring_from)), scan_max - left)
-    }
-
-    /// Drops the oldest batch of the ring, and returns the bytes freed.
-    fn drop_oldest(&mut self) -> usize {
-        let old = self.ring.pop_front().expect("a ring with bytes has a batch");
-        let bytes = WATCH_BATCH_BYTES + size_of_val(&old.ends[..]) + old.events.len();
-        self.ring_bytes -= bytes;
-        self.ring_from = old.last.next();
-        bytes
-    }
-
-    /// Moves the open batch, whose revision is complete, into the ring.
-    fn seal(&mut self) {
-        let Some(OpenBatch { revision, first, joined, ends }) = self.open_batch.take() else {
-            return;
-        };
-        let events = if joined.is_empty() { first } else { Bytes::from(joined) };
-        self.ring.push_back(Rc::new(Batch { last: revision, events, ends }));
-    }
-
-    /// The index in the ring of the first batch at or after revision `next`.
-    fn ring_index(&self, next: Revision) -> usize {
-        // Most watchers need only the newest batch, or none. That avoids the cache misses of a
-        // binary search.
-        let newest = self.ring.iter().rev().take(2);
-        let wanted = newest.take_while(|batch| batch.last >= next).count();
-        if wanted < 2 {
-            return self.ring.len() - wanted;
-        }
-        self.ring.partition_point(|batch| batch.last < next)
-    }
-
-    /// The revision of the first batch at or after `next`, which must not be below `ring_from`. A
-    /// watcher that resumes there is not affected by a compaction of the revisions in between.
-    fn first_unread(&self, next: Revision) -> Option<Revision> {
-        self.ring.get(self.ring_index(next)).map(|unread| unread.last)
-    }
-
-    /// Concatenates the batches from `next` on, up to `bytes_max` but at least one. Returns `None`
-    /// if there are none.
-    fn read_ring(&self, next: Revision, bytes_max: usize) -> Option<Rc<Batch>> {
-        let first = self.ring_index(next);
-        let mut batches = self.ring.range(first..);
-        let oldest = batches.next()?;
-        if oldest.events.len() >= bytes_max || first + 1 == self.ring.len() {
-            return Some(oldest.clone());
-        }
-        let mut joined = Batch::clone(oldest);
-        let mut bytes = joined.events.to_vec();
-        for batch in batches {
-            if bytes.len() + batch.events.len() > bytes_max {
-                break;
-            }
-            let base = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-            bytes.extend_from_slice(&batch.events);
-            joined.ends.extend(batch.ends.iter().map(|queue| base.saturating_add(*queue)));
-            joined.last = batch.last;
-        }
-        joined.events = Bytes::from(bytes);
-        Some(Rc::new(joined))
-    }
+fn to_u32(count: usize) -> u32 {
+    u32::try_from(count).expect("memory runs out before 2^32 watchers")
 }

@@ -12,7 +12,8 @@ use ringbolt_proto::mvccpb::Event;
 
 use super::{Batch, DirtyQueue, EventsSize, Hub, Pull, Spec, StreamedEvents, WatcherKey};
 use crate::limits::{
-    WATCH_HISTORY_SCAN_MAX, WATCH_RING_BATCHES_MAX, WATCH_RING_BYTES_MAX, WATCH_RINGS_BYTES_MAX,
+    WATCH_HISTORY_SCAN_MAX, WATCH_NARROW_WATCHERS_MAX, WATCH_RING_BATCHES_MAX,
+    WATCH_RING_BYTES_MAX, WATCH_RINGS_BYTES_MAX,
 };
 use crate::mvcc::{KeyRange, Kind, Mvcc};
 use crate::types::{LeaseId, Revision};
@@ -35,10 +36,12 @@ fn put(mvcc: &mut Mvcc, keys: &[&str], value: &str) {
 
 fn decode(batch: &Batch) -> Vec<Event> {
     let header = WatchResponse { watch_id: 5, ..WatchResponse::default() };
-    let whole = [&header.encode_to_vec()[..], &batch.encoded(0, batch.ends.len())].concat();
+    let mut whole = header.encode_to_vec();
+    batch.parts(0..batch.count()).for_each(|part| whole.extend_from_slice(&part));
+    assert_eq!(whole.len(), header.encoded_len() + batch.size());
     let response = WatchResponse::decode(&whole[..]).expect("a response parses");
     assert_eq!(response.watch_id, 5);
-    assert_eq!(response.events.len(), batch.ends.len());
+    assert_eq!(response.events.len(), batch.count());
     response.events
 }
 
@@ -166,7 +169,7 @@ fn a_watcher_behind_a_compaction_gets_compacted() {
     let below = hub.create(&queue, 0, spec("k", ""), Some(Revision(3)));
     assert_eq!(queue.next_dirty(), Some(at));
     let Pull::Events { batch, .. } = hub.pull(at, &mvcc, 1 << 20) else { panic!("no events") };
-    assert_eq!(batch.ends.len(), 3);
+    assert_eq!(batch.count(), 3);
     assert_eq!(queue.next_dirty(), Some(below));
     assert_eq!(hub.pull(below, &mvcc, 1 << 20), Pull::Compacted(Revision(4)));
     hub.cancel(below);
@@ -309,8 +312,7 @@ fn a_revision_of_many_events_is_concatenated_once() {
     hub.publish(&mvcc);
     hub.check();
     let Pull::Events { batch, .. } = hub.pull(key, &mvcc, usize::MAX) else { panic!("no events") };
-    assert_eq!(batch.ends.len(), KEYS);
-    assert_eq!(batch.ends.last().map(|queue| *queue as usize), Some(batch.events.len()));
+    assert_eq!(batch.count(), KEYS);
     let keys = decode(&batch).into_iter().map(|event| event.kv.expect("a key").key);
     assert!(keys.eq(names.iter().map(|name| name.as_bytes())));
 }
@@ -327,19 +329,42 @@ fn cancelling_many_watchers_takes_linear_time() {
     put(&mut mvcc, &["k"], "v");
     hub.publish(&mvcc);
     assert_eq!(hub.dirty_count(), WATCHERS);
-    // Cancel half of them while they are still queued, then clear the queue and cancel the others.
+    // Cancel half of them while they are still queued, then pop one and cancel the others.
     let (early, late) = keys[..WATCHERS - 1].split_at(WATCHERS / 2);
     for key in early {
         hub.cancel(*key);
     }
     assert_eq!(queue.dirty_count(), WATCHERS - early.len());
     assert_eq!(queue.next_dirty(), late.first().copied());
-    queue.clear();
     for key in late {
         hub.cancel(*key);
     }
     hub.check();
-    assert_eq!((hub.watchers_count(), queue.has_dirty()), (1, false));
+    assert_eq!((hub.watchers_count(), queue.dirty_count()), (1, 1));
+}
+
+/// A publish wakes a limited number of watchers ahead of requests. A small group stays among them
+/// beside a wide one, and a queue stops being wide once it has been served.
+#[test]
+fn only_a_wide_fan_out_is_deferred() {
+    let mut mvcc = Mvcc::new();
+    let mut hub = Hub::new(mvcc.revision(), 0);
+    let [wide, narrow, ranges] = [(); 3].map(|()| Rc::new(DirtyQueue::default()));
+    for number in 0..=WATCH_NARROW_WATCHERS_MAX {
+        hub.create(&wide, 0, spec("k", ""), None);
+        hub.create(&ranges, 0, spec("r", &format!("s{number}")), None);
+    }
+    hub.create(&wide, 0, spec("own", ""), None);
+    hub.create(&narrow, 0, spec("k", "l"), None);
+    put(&mut mvcc, &["k"], "v");
+    hub.publish(&mvcc);
+    assert_eq!((wide.is_wide(), narrow.is_wide()), (true, false));
+    assert_eq!(revisions(&mut hub, &mvcc, &wide).len(), WATCH_NARROW_WATCHERS_MAX + 1);
+    for key in ["own", "r"] {
+        put(&mut mvcc, &[key], "v");
+        hub.publish(&mvcc);
+    }
+    assert_eq!((wide.is_wide(), ranges.is_wide()), (false, true));
 }
 
 /// A ring must not keep even its newest batch beyond the budget. Otherwise many watchers of large

@@ -94,6 +94,8 @@ impl Connection {
         }
         self.state.update_charges();
         let first = self.state.io.timeout(HANDSHAKE_TIME_MAX, self.detect_protocol()).await;
+        // Thousands of clients may arrive, or leave, at once.
+        self.state.io.defer().await;
         match first.flatten() {
             Some((Protocol::Http2, received)) => self.serve_http2(Bytes::from(received)).await,
             Some((Protocol::Http1, received)) => {
@@ -172,6 +174,7 @@ impl Connection {
         let timer_task = writer::run_timer(self.state.clone(), self.stream.clone());
         let timer = io.spawn("timer", timer_task);
         reader::read(&self.state, &self.stream, received).await;
+        io.defer().await;
         self.state.close();
         timer.abort();
         // Let the writer send the last frames, such as a GOAWAY, before the socket closes. The

@@ -271,23 +271,43 @@ impl Responder {
         self.send_now(message)
     }
 
-    /// Like [`Responder::send`], for a message that consists of `head` followed by `body`. On a
-    /// local connection, a large body that many streams share is not copied for each of them.
+    /// Like [`Responder::send`], for a message that consists of `head` followed by the `parts` of a
+    /// body of `body_bytes`. A large part, which many streams may share, is not copied.
     ///
     /// # Errors
     /// The call is closed, or was ended because the message is too large.
-    pub async fn send_joined(&mut self, head: &[u8], body: &Bytes) -> Result<(), StreamClosed> {
+    pub async fn send_joined(
+        &mut self,
+        head: &[u8],
+        body_bytes: usize,
+        parts: impl IntoIterator<Item = Bytes>,
+    ) -> Result<(), StreamClosed> {
         self.ready().await?;
-        let size = head.len() + body.len();
+        let size = head.len() + body_bytes;
         self.check_size(size)?;
-        match &self.0 {
-            Endpoint::Local(local) => {
-                let mut lead = SmallVec::<[u8; LEAD_BYTES]>::from_slice(&prefix(size));
-                lead.extend_from_slice(head);
-                local.send_payload(&lead, Some(size), body)
-            }
-            Endpoint::Remote(call) => call.send(Some(size), [head, body].concat().into()),
+        // Small parts are gathered, and go with the next large one.
+        let mut lead = SmallVec::<[u8; LEAD_BYTES]>::new();
+        if matches!(self.0, Endpoint::Local(_)) {
+            lead.extend_from_slice(&prefix(size));
         }
+        lead.extend_from_slice(head);
+        let mut total = Some(size);
+        let mut send = |lead: &[u8], part: Bytes| match &self.0 {
+            Endpoint::Local(local) => local.send_payload(lead, total.take(), &part),
+            Endpoint::Remote(call) => [Bytes::copy_from_slice(lead), part]
+                .into_iter()
+                .filter(|chunk| !chunk.is_empty())
+                .try_for_each(|chunk| call.send(total.take(), chunk)),
+        };
+        for part in parts {
+            if part.len() <= COPIED_PAYLOAD_BYTES_MAX {
+                lead.extend_from_slice(&part);
+            } else {
+                send(&lead, part)?;
+                lead.clear();
+            }
+        }
+        if lead.is_empty() { Ok(()) } else { send(&lead, Bytes::new()) }
     }
 
     /// Waits until the send queue has capacity, then queues the messages of `bundle` and empties

@@ -4,8 +4,8 @@
 //! progress notification therefore never overtakes an event, and backpressure from a slow client
 //! blocks only its own task.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+mod watchers;
+
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::Poll;
@@ -16,9 +16,7 @@ use prost::Message;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::KeyRange;
 use ringbolt_engine::state::State;
-use ringbolt_engine::watch::{
-    Batch, DirtyQueue, EventsSize, Hub, Pull, Spec, WatcherKey, watch_id,
-};
+use ringbolt_engine::watch::{Batch, DirtyQueue, EventsSize, Pull, Spec, WatcherKey, watch_id};
 use ringbolt_engine::{Reason, Revision};
 use ringbolt_io::MonoTime;
 use ringbolt_proto::etcdserverpb::{
@@ -27,24 +25,19 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_proto::method::Mode;
 
+use self::watchers::{Options, Watchers};
 use super::access::{self, Credentials};
 use super::large::events::PinnedEvents;
 use super::{Keyspace, role};
-use crate::budget::{BudgetShare, Owner};
 use crate::error::status_of;
 use crate::grpc::{Code, Status, unmarshal};
-use crate::limits::{
-    ABANDONED_STREAM_TIME_MAX, COPIED_PAYLOAD_BYTES_MAX, ENDED_WATCHERS_MAX, WATCHER_BYTES,
-    WATCHERS_PER_STREAM_MAX,
-};
+use crate::limits::{ABANDONED_STREAM_TIME_MAX, COPIED_PAYLOAD_BYTES_MAX, WATCH_REQUESTS_PER_STEP};
 use crate::rpc::{Bundle, Call, ClientInfo, Metadata, Requests, Responder, SendError, chunked};
 
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const CANCELED: &str = "etcdserver: watch canceled";
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
-const TOO_MANY_WATCHERS: &str = "ringbolt: too many watchers on one stream";
-
 const NO_MEMORY: &str = "ringbolt: memory budget of the server is used up";
 
 /// The watch id of responses that belong to no watcher.
@@ -58,18 +51,11 @@ pub(super) async fn watch(keyspace: Rc<Keyspace>, call: Call) {
     let Call { requests, responder, metadata, client, .. } = call;
     let interval = keyspace.settings.progress_interval;
     let jitter = keyspace.io.random_u64() % (jitter_max_ns(interval) + 1);
-    let dirty = Rc::<DirtyQueue>::default();
+    let dirty = Rc::new(DirtyQueue::deferring(keyspace.io.clone()));
     let mut stream = WatchStream {
         dirty: dirty.clone(),
-        watchers: Watchers {
-            dirty,
-            hub: keyspace.hub.clone(),
-            share: keyspace.share.clone(),
-            by_key: BTreeMap::new(),
-        },
-        ids: BTreeMap::new(),
-        compacted_ids: BTreeSet::new(),
-        next_id: 0,
+        watchers: Watchers::new(&keyspace, dirty),
+        requests_count: 0,
         progress_requested: false,
         prefixes: PrefixCache::default(),
         bundle: Bundle::default(),
@@ -84,6 +70,7 @@ pub(super) async fn watch(keyspace: Rc<Keyspace>, call: Call) {
         Ok(status) | Err(SendError::Status(status)) => stream.responder.finish(status),
         Err(SendError::Gone) => {}
     }
+    stream.watchers.clear(&stream.keyspace.io).await;
 }
 
 /// An empty key stands for the smallest one.
@@ -93,46 +80,6 @@ fn first_key(create: &WatchCreateRequest) -> &[u8] {
 
 fn jitter_max_ns(interval: Duration) -> u64 {
     u64::try_from(interval.as_nanos() / 10).unwrap_or(u64::MAX - 1)
-}
-
-struct Watcher {
-    id: i64,
-    progress_notify: bool,
-    fragment: bool,
-    /// The bytes charged to the memory budget.
-    bytes: usize,
-}
-
-/// The watchers of a stream. Dropping this removes them from the hub, however the task ends.
-struct Watchers {
-    hub: Rc<RefCell<Hub>>,
-    share: Rc<BudgetShare>,
-    dirty: Rc<DirtyQueue>,
-    by_key: BTreeMap<WatcherKey, Watcher>,
-}
-
-impl Drop for Watchers {
-    fn drop(&mut self) {
-        let mut hub = self.hub.borrow_mut();
-        self.dirty.clear();
-        for (key, watcher) in &self.by_key {
-            hub.cancel(*key);
-            self.share.recharge(Owner::Watchers, watcher.bytes, 0);
-        }
-    }
-}
-
-impl Watchers {
-    fn insert(&mut self, key: WatcherKey, watcher: Watcher) {
-        self.share.recharge(Owner::Watchers, 0, watcher.bytes);
-        self.by_key.insert(key, watcher);
-    }
-
-    fn remove(&mut self, key: WatcherKey) -> Option<Watcher> {
-        let watcher = self.by_key.remove(&key)?;
-        self.share.recharge(Owner::Watchers, watcher.bytes, 0);
-        Some(watcher)
-    }
 }
 
 /// Encodes the prefix of a response: the fields before its events. The header is the same for all
@@ -173,10 +120,8 @@ struct WatchStream {
     client: Rc<ClientInfo>,
     dirty: Rc<DirtyQueue>,
     watchers: Watchers,
-    ids: BTreeMap<i64, WatcherKey>,
-    /// The ids of watchers that a compaction canceled. They stay in use until the client cancels.
-    compacted_ids: BTreeSet<i64>,
-    next_id: i64,
+    /// The number of requests handled so far.
+    requests_count: u64,
     progress_requested: bool,
     prefixes: PrefixCache,
     bundle: Bundle,
@@ -219,6 +164,11 @@ impl WatchStream {
                     if requests.must_yield() {
                         self.keyspace.io.yield_background().await;
                     }
+                    // One read may bring thousands of requests.
+                    self.requests_count += 1;
+                    if self.requests_count.is_multiple_of(WATCH_REQUESTS_PER_STEP) {
+                        self.keyspace.io.defer().await;
+                    }
                 }
                 Wake::Dirty => self.deliver().await?,
                 Wake::Tick => self.tick().await?,
@@ -227,7 +177,7 @@ impl WatchStream {
                 self.progress_requested = false;
                 self.respond_to_progress_request().await?;
             }
-            if half_closed && self.watchers.by_key.is_empty() {
+            if half_closed && self.watchers.is_empty() {
                 // No watcher can be created any more. Some clients cancel a watch by half-closing
                 // and never close the stream, so it gets a timeout.
                 let gone = self.responder.closed();
@@ -308,7 +258,7 @@ impl WatchStream {
             Ok(range) => range,
             Err(reason) => return self.reject_create(header, reason).await,
         };
-        let id = if create.watch_id == 0 { self.next_free_id() } else { create.watch_id };
+        let id = if create.watch_id == 0 { self.watchers.next_free_id() } else { create.watch_id };
         let wants = |kind: FilterType| create.filters.contains(&i32::from(kind));
         let spec = Spec {
             range,
@@ -329,15 +279,9 @@ impl WatchStream {
             self.send(&created).await?;
             return self.send_compacted(id, compacted).await;
         }
-        let key = self.keyspace.hub.borrow_mut().create(&self.dirty, id, spec, start);
-        self.ids.insert(id, key);
-        let watcher = Watcher {
-            id,
-            progress_notify: create.progress_notify,
-            fragment: create.fragment,
-            bytes: WATCHER_BYTES + create.key.len() + create.range_end.len(),
-        };
-        self.watchers.insert(key, watcher);
+        let options =
+            Options { progress_notify: create.progress_notify, fragment: create.fragment };
+        self.watchers.create(id, spec, start, options);
         self.send(&created).await
     }
 
@@ -361,11 +305,8 @@ impl WatchStream {
         if range.is_empty_interval() {
             return Err(EMPTY_RANGE);
         }
-        if create.watch_id != 0 && self.is_taken(create.watch_id) {
+        if create.watch_id != 0 && self.watchers.is_taken(create.watch_id) {
             return Err(DUPLICATE_ID);
-        }
-        if self.watchers.by_key.len() >= WATCHERS_PER_STREAM_MAX {
-            return Err(TOO_MANY_WATCHERS);
         }
         if !self.keyspace.share.admits_watcher() {
             return Err(NO_MEMORY);
@@ -389,27 +330,9 @@ impl WatchStream {
         self.send(&rejected).await
     }
 
-    /// Ids count up from 0 and skip those in use. An id below the counter is never generated again.
-    fn next_free_id(&mut self) -> i64 {
-        while self.is_taken(self.next_id) {
-            self.next_id += 1;
-        }
-        self.next_id += 1;
-        self.next_id - 1
-    }
-
-    fn is_taken(&self, id: i64) -> bool {
-        self.ids.contains_key(&id) || self.compacted_ids.contains(&id)
-    }
-
     async fn cancel(&mut self, id: i64) -> Result<(), SendError> {
-        match self.ids.remove(&id) {
-            Some(key) => {
-                self.watchers.remove(key);
-                self.keyspace.hub.borrow_mut().cancel(key);
-            }
-            None if self.compacted_ids.remove(&id) => {}
-            None => return Ok(()),
+        if !self.watchers.cancel(id) {
+            return Ok(());
         }
         let canceled = WatchResponse {
             header: Some(self.keyspace.header()),
@@ -424,6 +347,9 @@ impl WatchStream {
     async fn deliver(&mut self) -> Result<(), SendError> {
         // Wait for capacity first: events pulled earlier would be held without being charged.
         self.responder.ready().await?;
+        if self.dirty.is_wide() {
+            self.keyspace.io.defer().await;
+        }
         let standalone = self.fill_bundle();
         // Take the flag before the next await, because all streams share it.
         let has_read_history = self.keyspace.hub.borrow_mut().take_read_history();
@@ -439,13 +365,12 @@ impl WatchStream {
                 Box::pin(self.send_streamed(key, header, events, total)).await?;
             }
             Some((key, Standalone::Compacted(revision))) => {
-                let watcher = self.watchers.remove(key).expect("only live watchers are pulled");
-                self.ids.remove(&watcher.id);
-                self.keyspace.hub.borrow_mut().cancel(key);
-                self.send_compacted(watcher.id, revision).await?;
+                let (id, _) = self.watchers.of_key(key);
+                self.send_compacted(id, revision).await?;
             }
         }
-        if has_read_history {
+        // A wide fan-out is deferred before each pull, which limits its time too.
+        if has_read_history && !self.dirty.is_wide() {
             self.keyspace.io.yield_background().await;
         }
         Ok(())
@@ -469,12 +394,13 @@ impl WatchStream {
                 Pull::Nothing => return Some((key, Standalone::Nothing)),
                 Pull::Compacted(revision) => return Some((key, Standalone::Compacted(revision))),
             };
-            if batch.events.len() > COPIED_PAYLOAD_BYTES_MAX {
+            let small = batch.contiguous().filter(|all| all.len() <= COPIED_PAYLOAD_BYTES_MAX);
+            let Some(events) = small else {
                 return Some((key, Standalone::Events(header, batch)));
-            }
+            };
             let header = self.prefixes.header(self.keyspace.header_at(header.0));
             if self.bundle.is_empty() {
-                let size = header.len() + WATCH_ID_BYTES_MAX + batch.events.len();
+                let size = header.len() + WATCH_ID_BYTES_MAX + events.len();
                 self.bundle.reserve(1 + self.dirty.dirty_count(), size);
             }
             let mut next = Some(id);
@@ -482,7 +408,7 @@ impl WatchStream {
                 self.bundle.add(|out| {
                     out.extend_from_slice(header);
                     watch_id(id, out);
-                    out.extend_from_slice(&batch.events);
+                    out.extend_from_slice(events);
                 });
                 let position = position
                     .filter(|_| self.bundle.has_capacity() && self.bundle.size() < bytes_max);
@@ -504,9 +430,9 @@ impl WatchStream {
         total: Option<EventsSize>,
     ) -> Result<(), SendError> {
         let header = self.keyspace.header_at(header.0);
-        let watcher = self.watchers.by_key.get(&key).expect("only live watchers are pulled");
-        let bytes_max = if watcher.fragment { self.fragment_bytes_max() } else { usize::MAX };
-        let mut fields = WatchResponse { watch_id: watcher.id, ..WatchResponse::default() };
+        let (watch_id, options) = self.watchers.of_key(key);
+        let bytes_max = if options.fragment { self.fragment_bytes_max() } else { usize::MAX };
+        let mut fields = WatchResponse { watch_id, ..WatchResponse::default() };
         loop {
             let (size, has_more) = match total {
                 Some(total) if total.bytes < bytes_max => (total, false),
@@ -538,26 +464,24 @@ impl WatchStream {
         batch: &Batch,
     ) -> Result<(), SendError> {
         let header = self.keyspace.header_at(header.0);
-        let watcher = self.watchers.by_key.get(&key).expect("only live watchers are pulled");
-        let mut fields = WatchResponse { watch_id: watcher.id, ..WatchResponse::default() };
-        let count = batch.ends.len();
+        let (watch_id, options) = self.watchers.of_key(key);
+        let mut fields = WatchResponse { watch_id, ..WatchResponse::default() };
+        let count = batch.count();
         let limit = self.fragment_bytes_max();
-        if !self.keyspace.share.has_capacity(batch.events.len()) {
+        if !self.keyspace.share.has_capacity(batch.size()) {
             // The batch is already compacted, so it cannot be streamed from the store. On
             // `Unavailable`, clients reopen the stream instead of canceling its watchers.
             let status = status_of(Reason::MemoryBudget);
             return Err(SendError::Status(Status { code: Code::Unavailable, ..status }));
         }
-        if !watcher.fragment || batch.events.len() < limit || count < 2 {
-            let prefix = self.prefixes.prefix(header, &fields);
-            return Ok(self.responder.send_joined(prefix, &batch.events).await?);
-        }
         let mut from = 0;
         while from < count {
-            let to = fragment_end(batch, from, limit);
+            let to = if options.fragment { fragment_end(batch, from, limit) } else { count };
             fields.fragment = to < count;
             let prefix = self.prefixes.prefix(header, &fields);
-            self.responder.send_joined(prefix, &batch.encoded(from, to)).await?;
+            self.responder
+                .send_joined(prefix, batch.size_of(from..to), batch.parts(from..to))
+                .await?;
             from = to;
         }
         Ok(())
@@ -565,10 +489,7 @@ impl WatchStream {
 
     /// Tells the client that a watcher is canceled because its next revision has been compacted.
     async fn send_compacted(&mut self, watch_id: i64, revision: Revision) -> Result<(), SendError> {
-        self.compacted_ids.insert(watch_id);
-        if self.compacted_ids.len() > ENDED_WATCHERS_MAX {
-            self.compacted_ids.pop_first();
-        }
+        self.watchers.end_by_compaction(watch_id);
         let compacted = WatchResponse {
             header: Some(self.keyspace.header_at(0)),
             watch_id,
@@ -581,17 +502,17 @@ impl WatchStream {
 
     /// Sends the periodic progress notification to each idle watcher with `progress_notify`.
     async fn tick(&mut self) -> Result<(), SendError> {
-        let mut idle = Vec::new();
-        {
-            let mut hub = self.keyspace.hub.borrow_mut();
-            for (key, watcher) in &self.watchers.by_key {
-                let progress = hub.periodic_progress(*key);
-                let progress = progress.filter(|_| watcher.progress_notify);
-                idle.extend(progress.map(|revision| (watcher.id, revision)));
+        let mut after = None;
+        loop {
+            let (due, next) = self.watchers.periodic_progress(after);
+            for (id, revision) in due {
+                self.send_progress(id, revision).await?;
             }
-        }
-        for (id, revision) in idle {
-            self.send_progress(id, revision).await?;
+            after = next;
+            if after.is_none() {
+                break;
+            }
+            self.keyspace.io.defer().await;
         }
         // Count the interval from now. Otherwise notifications to a slow client could starve
         // events.
@@ -601,9 +522,7 @@ impl WatchStream {
 
     /// Sends a revision that all watchers of the stream have reached, or nothing if one is behind.
     async fn respond_to_progress_request(&mut self) -> Result<(), SendError> {
-        let keys = self.watchers.by_key.keys().copied();
-        let progress = self.keyspace.hub.borrow().requested_progress(keys);
-        match progress {
+        match self.watchers.requested_progress() {
             Some(revision) => self.send_progress(NO_WATCH_ID, revision).await,
             None => Ok(()),
         }
@@ -621,10 +540,8 @@ impl WatchStream {
 
 /// The end of the fragment that begins at event `from`: at least one event, as many as fit.
 fn fragment_end(batch: &Batch, from: usize, limit: usize) -> usize {
-    let start = if from == 0 { 0 } else { batch.ends[from - 1] as usize };
-    let fits = |end: u32| end as usize - start < limit;
     let mut to = from + 1;
-    while to < batch.ends.len() && fits(batch.ends[to]) {
+    while to < batch.count() && batch.size_of(from..to + 1) < limit {
         to += 1;
     }
     to

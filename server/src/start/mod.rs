@@ -139,7 +139,6 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     signals::spawn_listener(sender.clone(), reloader.clone())
         .map_err(|error| exhausted(format!("signals: {}", error_text(&error))))?;
     let mut found = prepare(config)?;
-    process::raise_open_files_limit();
     startup_log::starting(config, found != DirectoryState::Empty);
     validate::start(config).map_err(fatal::setting)?;
     let cpus = confine_threads(config)?;

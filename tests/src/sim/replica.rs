@@ -403,8 +403,8 @@ impl ReplicaWatch {
             match self.hub.borrow_mut().pull(key, &state.mvcc, PULL_BYTES) {
                 Pull::Nothing => {}
                 Pull::Events { header, batch, .. } => {
-                    let bytes = batch.encoded(0, batch.ends.len());
-                    let decoded = WatchResponse::decode(bytes).expect("it was encoded by us");
+                    let bytes = batch.parts(0..batch.count()).collect::<Vec<_>>().concat();
+                    let decoded = WatchResponse::decode(&bytes[..]).expect("it was encoded by us");
                     let events = decoded.events;
                     return Some(Polled::Message(Message::Events { header: header.0, events }));
                 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use ringbolt_engine::limits::{WATCH_NARROW_WATCHERS_MAX, WATCH_SHARED_VALUE_BYTES_MIN};
 use ringbolt_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, WatchCancelRequest,
     WatchCreateRequest, WatchRequest, WatchResponse, request_op::Request,
@@ -15,11 +16,11 @@ use super::golden::{SHARE_BYTES, config, settings};
 use super::member::with_member;
 use crate::http2::StreamId;
 use crate::http2::frame::{flag, kind, put_settings, put_window_update};
-use crate::limits::{WATCHER_BYTES, WATCHERS_SHARE_DIVISOR};
 use crate::services::Settings;
 
 /// The id of the watch stream. Unary calls use higher ids.
 const STREAM: u32 = 1;
+const LARGE_KEY_BYTES: usize = 40_000;
 
 /// Runs `test` against a fresh member, with the watch stream already opened.
 fn run(settings: Settings, test: impl AsyncFnOnce(Client) + 'static) {
@@ -180,6 +181,37 @@ fn half_close_at_any_point_loses_no_events() {
             assert!(!client.responses[&STREAM].ended, "{last} watchers are still there");
         });
     }
+}
+
+/// In a wide fan-out, each watcher gets each event once and in order, with its large values intact.
+/// A progress notification follows them.
+#[test]
+fn a_wide_fan_out_delivers_everything_in_order() {
+    run(settings(), async |mut client| {
+        let watchers = WATCH_NARROW_WATCHERS_MAX + 1;
+        let create = WatchCreateRequest { key: "k".into(), prev_kv: true, ..Default::default() };
+        (0..watchers).for_each(|_| watch(&mut client, create.clone()));
+        client.until(|client| responses(client).len() == watchers).await;
+        let values = [vec![1; WATCH_SHARED_VALUE_BYTES_MIN], vec![2; 5], vec![3; 9000]];
+        for (stream, value) in [3, 5, 7].into_iter().zip(&values) {
+            put(&mut client, stream, value).await;
+        }
+        let progress = Some(RequestUnion::ProgressRequest(Default::default()));
+        client.message(STREAM, &WatchRequest { request_union: progress }.encode_to_vec(), false);
+        client.until(|client| responses(client).last().is_some_and(|last| last.watch_id < 0)).await;
+        let all = responses(&client);
+        let expected = [(&values[0], None), (&values[1], Some(0)), (&values[2], Some(1))];
+        for id in (0..).take(watchers) {
+            let own = all.iter().filter(|one| one.watch_id == id);
+            let events: Vec<_> = own.flat_map(|one| &one.events).collect();
+            assert_eq!(events.len(), expected.len());
+            for (event, (value, before)) in events.iter().zip(expected) {
+                assert_eq!(&event.kv.as_ref().expect("a key").value, value);
+                let previous = event.prev_kv.as_ref().map(|kv| &kv.value[..]);
+                assert_eq!(previous, before.map(|index: usize| &values[index][..]));
+            }
+        }
+    });
 }
 
 /// Whether the last event of `response` has this revision.
@@ -392,22 +424,29 @@ fn unread_requests_leave_other_streams_their_window() {
     });
 }
 
+/// Creates a watcher of the large key `number`. Returns false if it is refused.
+async fn watch_large_key(client: &mut Client, number: usize) -> bool {
+    let key = [&number.to_be_bytes()[..], &[7; LARGE_KEY_BYTES]].concat();
+    client.responses.remove(&STREAM);
+    watch(client, WatchCreateRequest { key: key.into(), ..Default::default() });
+    client.until(|client| responses(client).len() == 1).await;
+    !responses(client)[0].canceled
+}
+
 /// Watchers are rejected well before calls are, so a client with many watchers cannot lock out
-/// other clients.
+/// other clients. A range is charged once, however many watchers it has.
 #[test]
 fn watchers_leave_capacity_for_calls() {
     run(settings(), async |mut client| {
-        let create = WatchCreateRequest { key: vec![7; 20_000].into(), ..Default::default() };
-        let charge = WATCHER_BYTES + create.key.len();
-        let size = |client: &Client| client.responses.get(&STREAM).map_or(0, |one| one.data.len());
-        for _ in 0..=SHARE_BYTES / WATCHERS_SHARE_DIVISOR / charge + 1 {
-            let before = size(&client);
-            watch(&mut client, create.clone());
-            client.until(|client| size(client) > before).await;
+        for _ in 0..SHARE_BYTES / LARGE_KEY_BYTES / 4 {
+            assert!(watch_large_key(&mut client, 0).await);
         }
-        let all = responses(&client);
-        let refused = all.iter().filter(|one| one.canceled).count();
-        assert_eq!(refused, 1, "the last one of {}", all.len());
+        let mut ranges = 1;
+        while watch_large_key(&mut client, ranges).await {
+            ranges += 1;
+            assert!(ranges * LARGE_KEY_BYTES < SHARE_BYTES / 4 * 3);
+        }
+        assert!((ranges + 16) * LARGE_KEY_BYTES > SHARE_BYTES / 2, "refused after {ranges}");
         put(&mut client, 3, b"v").await;
     });
 }

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use prost::Message;
 use prost::encoding::{self, WireType};
-use ringbolt_engine::watch::WATCH_EVENTS_FIELD;
+use ringbolt_engine::watch::{KV_VALUE_FIELD, WATCH_EVENTS_FIELD};
 use ringbolt_proto::etcdserverpb::response_op::Response;
 use ringbolt_proto::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse,
@@ -19,9 +19,6 @@ use ringbolt_proto::etcdserverpb::{
 use ringbolt_proto::mvccpb::{Event, KeyValue};
 
 use crate::limits::{CHUNK_SLACK_BYTES, RANGE_CHUNK_BYTES};
-
-/// Field number of `KeyValue.value`.
-const KV_VALUE_FIELD: u32 = 5;
 
 /// A message split into parts, in wire order.
 #[derive(Debug, Default)]

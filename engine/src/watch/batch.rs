@@ -1,0 +1,257 @@
+//! Events in their protobuf encoding. An event is encoded once and shared by all responses.
+//!
+//! A large value is not copied: a batch refers to the store's bytes, and a vectored write takes
+//! them from there to the socket.
+//!
+//! ```text
+//! copied:  [tags, key, revisions ▼ lease, tags, key, revisions ▼ lease][next event …
+//! shared:                      value                    previous value
+//! ```
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, int32, int64, message};
+use ringbolt_proto::mvccpb::{Event, KeyValue};
+use smallvec::SmallVec;
+
+use super::encode::{KV_VALUE_FIELD, WATCH_EVENTS_FIELD, field_bytes};
+use crate::limits::{WATCH_BATCH_BYTES, WATCH_SHARED_VALUE_BYTES_MIN};
+use crate::types::Revision;
+
+/// Field numbers of `Event.type`, `Event.kv`, `Event.prev_kv` and `KeyValue.lease`.
+const TYPE_FIELD: u32 = 1;
+const KV_FIELD: u32 = 2;
+const PREV_KV_FIELD: u32 = 3;
+const KV_LEASE_FIELD: u32 = 6;
+
+/// The events of one or more whole revisions, as `WatchResponse.events` fields. Appending them to
+/// the other fields of a `WatchResponse` makes a complete response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Batch {
+    /// The revision of the last event.
+    pub last: Revision,
+    /// The encoding without the shared values.
+    copied: Bytes,
+    shared: Vec<SharedValue>,
+    /// The end offset of each event in the whole encoding.
+    ends: SmallVec<[usize; 1]>,
+}
+
+/// A value whose bytes belong to the store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct SharedValue {
+    /// The offset in `copied` at which the value belongs.
+    at: usize,
+    value: Bytes,
+}
+
+impl Batch {
+    /// Encodes one event of `revision`.
+    pub(super) fn of_event(revision: Revision, event: Event) -> Batch {
+        let mut builder = BatchBuilder::default();
+        builder.push(event);
+        builder.finish(revision)
+    }
+
+    /// The number of events.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.ends.len()
+    }
+
+    /// The encoded size of all events.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.ends.last().copied().unwrap_or(0)
+    }
+
+    /// The encoded size of the events with these indexes.
+    #[must_use]
+    pub fn size_of(&self, events: Range<usize>) -> usize {
+        self.offset(events.end) - self.offset(events.start)
+    }
+
+    /// The whole encoding, if it has no shared value and so is in one piece.
+    #[must_use]
+    pub fn contiguous(&self) -> Option<&[u8]> {
+        self.shared.is_empty().then_some(&self.copied)
+    }
+
+    /// The encoding of the events with these indexes, in consecutive parts. Nothing is copied.
+    pub fn parts(&self, events: Range<usize>) -> impl Iterator<Item = Bytes> {
+        let (start, end) = (self.offset(events.start), self.offset(events.end));
+        let mut copied_from = 0;
+        let pairs = self.shared.iter().map(Some).chain([None]).flat_map(move |shared| {
+            let copied_to = shared.map_or(self.copied.len(), |shared| shared.at);
+            let copied = std::mem::replace(&mut copied_from, copied_to)..copied_to;
+            let value = shared.map(|shared| (&shared.value, 0..shared.value.len()));
+            std::iter::once((&self.copied, copied)).chain(value)
+        });
+        let mut offset = 0;
+        pairs.filter_map(move |(bytes, part)| {
+            let (from, to) = (offset, offset + part.len());
+            offset = to;
+            let wanted = start.max(from)..end.min(to);
+            let within = |at: usize| part.start + at - from;
+            (!wanted.is_empty()).then(|| bytes.slice(within(wanted.start)..within(wanted.end)))
+        })
+    }
+
+    /// The memory that the batch keeps alive, with its shared values.
+    pub(super) fn held_bytes(&self) -> usize {
+        WATCH_BATCH_BYTES + self.events_held_bytes()
+    }
+
+    /// What the events add to the `held_bytes` of any batch that they are appended to.
+    pub(super) fn events_held_bytes(&self) -> usize {
+        self.size() + size_of_val(&self.ends[..])
+    }
+
+    /// The offset of the event with this index.
+    fn offset(&self, index: usize) -> usize {
+        index.checked_sub(1).map_or(0, |before| self.ends[before])
+    }
+}
+
+/// A batch that is still collecting events.
+#[derive(Default)]
+pub(super) struct BatchBuilder {
+    copied: Vec<u8>,
+    shared: Vec<SharedValue>,
+    ends: SmallVec<[usize; 1]>,
+}
+
+/// A length to which a [`BatchBuilder`] can be cut back.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct BatchLength {
+    pub events: usize,
+    copied: usize,
+    shared: usize,
+}
+
+impl BatchBuilder {
+    /// The encoded size of the events so far.
+    pub(super) fn size(&self) -> usize {
+        self.ends.last().copied().unwrap_or(0)
+    }
+
+    pub(super) fn length(&self) -> BatchLength {
+        let (copied, shared) = (self.copied.len(), self.shared.len());
+        BatchLength { events: self.ends.len(), copied, shared }
+    }
+
+    pub(super) fn truncate(&mut self, length: BatchLength) {
+        self.ends.truncate(length.events);
+        self.copied.truncate(length.copied);
+        self.shared.truncate(length.shared);
+    }
+
+    /// Encodes and appends an event. The bytes equal those of prost.
+    pub(super) fn push(&mut self, event: Event) {
+        let size = field_bytes(&event);
+        self.ends.push(self.size() + size);
+        let kvs = [&event.kv, &event.prev_kv].into_iter().flatten();
+        let shared_bytes: usize = kvs.filter(|kv| is_shared(kv)).map(|kv| kv.value.len()).sum();
+        self.copied.reserve(size - shared_bytes);
+        if shared_bytes == 0 {
+            return message::encode(WATCH_EVENTS_FIELD, &event, &mut self.copied);
+        }
+        self.begin_field(WATCH_EVENTS_FIELD, event.encoded_len());
+        if event.r#type != 0 {
+            int32::encode(TYPE_FIELD, &event.r#type, &mut self.copied);
+        }
+        for (field, kv) in [(KV_FIELD, event.kv), (PREV_KV_FIELD, event.prev_kv)] {
+            match kv {
+                Some(kv) if is_shared(&kv) => self.push_sharing_value(field, kv),
+                Some(kv) => message::encode(field, &kv, &mut self.copied),
+                None => {}
+            }
+        }
+    }
+
+    fn push_sharing_value(&mut self, field: u32, mut kv: KeyValue) {
+        self.begin_field(field, kv.encoded_len());
+        let (value, lease) = (std::mem::take(&mut kv.value), std::mem::take(&mut kv.lease));
+        kv.encode_raw(&mut self.copied);
+        self.begin_field(KV_VALUE_FIELD, value.len());
+        self.shared.push(SharedValue { at: self.copied.len(), value });
+        if lease != 0 {
+            int64::encode(KV_LEASE_FIELD, &lease, &mut self.copied);
+        }
+    }
+
+    fn begin_field(&mut self, field: u32, size: usize) {
+        encode_key(field, WireType::LengthDelimited, &mut self.copied);
+        encode_varint(size as u64, &mut self.copied);
+    }
+
+    /// Reserves the space for appending `batches`.
+    pub(super) fn reserve<'a>(&mut self, batches: impl Iterator<Item = &'a Batch>) {
+        self.copied.reserve(batches.map(|batch| batch.copied.len()).sum());
+    }
+
+    /// Appends the events of `batch`.
+    pub(super) fn append(&mut self, batch: &Batch) {
+        let (size, copied) = (self.size(), self.copied.len());
+        self.ends.extend(batch.ends.iter().map(|end| size + end));
+        self.copied.extend_from_slice(&batch.copied);
+        let moved = |shared: &SharedValue| SharedValue { at: copied + shared.at, ..shared.clone() };
+        self.shared.extend(batch.shared.iter().map(moved));
+    }
+
+    /// Ends the batch. `last` is the revision of its last event.
+    pub(super) fn finish(self, last: Revision) -> Batch {
+        // A batch is accounted by its size, so it must not keep much spare capacity alive.
+        let is_tight = self.copied.capacity() <= self.copied.len() + self.copied.len() / 8;
+        let copied =
+            if is_tight { self.copied.into() } else { Bytes::copy_from_slice(&self.copied) };
+        Batch { last, copied, shared: self.shared, ends: self.ends }
+    }
+}
+
+fn is_shared(kv: &KeyValue) -> bool {
+    kv.value.len() >= WATCH_SHARED_VALUE_BYTES_MIN
+}
+
+#[cfg(test)]
+mod tests {
+    use ringbolt_proto::etcdserverpb::WatchResponse;
+
+    use super::*;
+
+    /// Any run of events has prost's encoding, whichever of its values are shared, and a large
+    /// value is never copied.
+    #[test]
+    fn parts_equal_the_encoding_of_prost() {
+        let large = Bytes::from(vec![7; WATCH_SHARED_VALUE_BYTES_MIN]);
+        let kv = |value: &Bytes, lease| {
+            let value = value.clone();
+            Some(KeyValue { key: "k".into(), version: 3, value, lease, ..KeyValue::default() })
+        };
+        let (small, none) = (Bytes::from("v"), Bytes::new());
+        let events = [
+            Event { r#type: 0, kv: kv(&large, 0), prev_kv: kv(&large, -5) },
+            Event { r#type: 0, kv: kv(&small, 9), prev_kv: None },
+            Event { r#type: 1, kv: kv(&none, 0), prev_kv: kv(&large, 0) },
+            Event { r#type: 0, kv: kv(&large, 9), prev_kv: kv(&small, 0) },
+        ];
+        let mut builder = BatchBuilder::default();
+        for event in &events {
+            let before = builder.length();
+            builder.push(events[0].clone());
+            builder.truncate(before);
+            builder.append(&Batch::of_event(Revision(2), event.clone()));
+        }
+        let batch = builder.finish(Revision(2));
+        for (from, to) in (0..=4).flat_map(|from| (from..=4).map(move |to| (from, to))) {
+            let events = events[from..to].to_vec();
+            let expected = WatchResponse { events, ..WatchResponse::default() }.encode_to_vec();
+            assert_eq!(batch.parts(from..to).flatten().collect::<Vec<u8>>(), expected);
+            assert_eq!(batch.size_of(from..to), expected.len());
+        }
+        assert_eq!(batch.parts(0..4).filter(|part| part.as_ptr() == large.as_ptr()).count(), 4);
+        assert_eq!(batch.contiguous(), None);
+    }
+}

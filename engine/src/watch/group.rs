@@ -1,0 +1,153 @@
+//! The watchers with one range and one set of filters, and their ring of recent events.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use smallvec::SmallVec;
+
+use super::batch::BatchBuilder;
+use super::{Batch, Spec, WatcherKey};
+use crate::limits::{WATCH_HISTORY_SCAN_MAX, WATCH_RANGE_SCAN_KEYS_MAX};
+use crate::mvcc::Mvcc;
+use crate::types::Revision;
+
+pub(super) struct Group {
+    pub spec: Spec,
+    /// The watchers that are not dirty. A publish visits only these, so a stalled watcher costs it
+    /// nothing.
+    pub idle: SmallVec<[WatcherKey; 2]>,
+    /// The number of dirty watchers.
+    pub dirty: usize,
+    pub ring: VecDeque<Rc<Batch>>,
+    pub ring_from: Revision,
+    pub ring_bytes: usize,
+    /// The revision that is being published and its events, once it has more than one.
+    pub open_batch: Option<Box<(Revision, BatchBuilder)>>,
+    /// True during a publish, once an event has matched the group.
+    pub touched: bool,
+}
+
+impl Group {
+    /// Creates a group without watchers, whose ring begins at `ring_from`.
+    pub(super) fn new(spec: Spec, ring_from: Revision) -> Group {
+        Group {
+            spec,
+            idle: SmallVec::new(),
+            dirty: 0,
+            ring: VecDeque::new(),
+            ring_from,
+            ring_bytes: 0,
+            open_batch: None,
+            touched: false,
+        }
+    }
+
+    /// Adds a batch of one event to the batch of its revision, and returns the bytes added to the
+    /// ring. The only event of a revision stays shared with other groups.
+    pub(super) fn add(&mut self, event: &Rc<Batch>) -> usize {
+        if let Some(first) = self.ring.pop_back_if(|newest| newest.last == event.last) {
+            let mut builder = BatchBuilder::default();
+            builder.append(&first);
+            self.open_batch = Some(Box::new((event.last, builder)));
+        }
+        let bytes = match self.open_batch.as_deref_mut() {
+            Some((revision, builder)) if *revision == event.last => {
+                builder.append(event);
+                event.events_held_bytes()
+            }
+            _ => {
+                self.seal();
+                self.ring.push_back(event.clone());
+                event.held_bytes()
+            }
+        };
+        self.ring_bytes += bytes;
+        bytes
+    }
+
+    /// Moves the open batch, whose revision is complete, into the ring.
+    pub(super) fn seal(&mut self) {
+        if let Some((revision, builder)) = self.open_batch.take().map(|open| *open) {
+            self.ring.push_back(Rc::new(builder.finish(revision)));
+        }
+    }
+
+    /// Empties the ring and skips the remaining events up to `published`. Returns the bytes freed.
+    ///
+    /// This bounds memory during a publish. Each group concatenates its own copy of a revision's
+    /// events, so thousands of ranges over the same keys could otherwise take gigabytes.
+    pub(super) fn discard_ring(&mut self, published: Revision) -> usize {
+        self.ring = VecDeque::new();
+        self.open_batch = None;
+        self.ring_from = published.next();
+        std::mem::take(&mut self.ring_bytes)
+    }
+
+    /// Drops the oldest batch of the ring, and returns the bytes freed.
+    pub(super) fn drop_oldest(&mut self) -> usize {
+        let old = self.ring.pop_front().expect("a ring with bytes has a batch");
+        if self.ring.capacity() > 4 * (self.ring.len() + 1) {
+            // Only the batches are accounted, not the slots that they once filled.
+            self.ring.shrink_to(2 * self.ring.len());
+        }
+        self.ring_bytes -= old.held_bytes();
+        self.ring_from = old.last.next();
+        old.held_bytes()
+    }
+
+    /// Returns the revision at which a watcher at `next` should start reading history, and the
+    /// number of keys and versions scanned to find it.
+    ///
+    /// Most ranges are quiet, and a client that reconnects resumes all its watchers at once. Each
+    /// would scan the changes to all keys. Looking up the range's first change in the index avoids
+    /// that, and is abandoned if it costs more than half of the changes that it could skip.
+    pub(super) fn first_to_read(&self, next: Revision, mvcc: &Mvcc) -> (Revision, usize) {
+        let changes = mvcc.changes_since(next);
+        // A slow watcher of a busy range stands right before its next event.
+        let is_next = || mvcc.events(next).next().is_some_and(|event| self.spec.matches(&event));
+        if changes <= WATCH_HISTORY_SCAN_MAX || is_next() {
+            return (next, 0);
+        }
+        let scan_max = (changes / 2).min(WATCH_RANGE_SCAN_KEYS_MAX);
+        let mut left = scan_max;
+        let first = mvcc.first_change(&self.spec.range, next, &mut left);
+        (first.map_or(next, |first| first.min(self.ring_from)), scan_max - left)
+    }
+
+    /// The index in the ring of the first batch at or after revision `next`.
+    fn ring_index(&self, next: Revision) -> usize {
+        // Most watchers need only the newest batch, or none. That avoids the cache misses of a
+        // binary search.
+        let newest = self.ring.iter().rev().take(2);
+        let wanted = newest.take_while(|batch| batch.last >= next).count();
+        if wanted < 2 {
+            return self.ring.len() - wanted;
+        }
+        self.ring.partition_point(|batch| batch.last < next)
+    }
+
+    /// The revision of the first batch at or after `next`, which must not be below `ring_from`. A
+    /// watcher that resumes there is not affected by a compaction of the revisions in between.
+    pub(super) fn first_unread(&self, next: Revision) -> Option<Revision> {
+        self.ring.get(self.ring_index(next)).map(|unread| unread.last)
+    }
+
+    /// Concatenates the batches from `next` on, up to `bytes_max` but at least one. Returns `None`
+    /// if there are none.
+    pub(super) fn read_ring(&self, next: Revision, bytes_max: usize) -> Option<Rc<Batch>> {
+        let first = self.ring_index(next);
+        let mut size = 0;
+        let fitting = self.ring.range(first..).take_while(|batch| {
+            size += batch.size();
+            size <= bytes_max
+        });
+        let end = first + fitting.count();
+        if end <= first + 1 {
+            return self.ring.get(first).cloned();
+        }
+        let mut joined = BatchBuilder::default();
+        joined.reserve(self.ring.range(first..end).map(Rc::as_ref));
+        self.ring.range(first..end).for_each(|batch| joined.append(batch));
+        Some(Rc::new(joined.finish(self.ring[end - 1].last)))
+    }
+}
