@@ -97,8 +97,11 @@ pub const STARTUP_SPACE_WAIT_MAX: Duration = Duration::from_secs(2);
 pub const STARTUP_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// If WAL replay takes longer than this, startup requests a checkpoint.
 pub const REPLAY_TIME_MAX: Duration = Duration::from_secs(5);
-/// Bytes of entries that replay sends to its decoder thread at a time.
-pub const REPLAY_GROUP_BYTES: usize = 256 * 1024;
+/// Replay removes compacted history once it has this size, or 1/`REPLAY_REMOVAL_DIVISOR` of the
+/// state's if that is larger.
+pub const REPLAY_REMOVAL_BYTES_MIN: u64 = if cfg!(test) { 16 * 1024 } else { 1024 * 1024 };
+/// Each removal visits every chunk of the revision log, so it must free a part of the state.
+pub const REPLAY_REMOVAL_DIVISOR: u64 = 64;
 
 const _: () = assert!(READS_WAITING_MAX <= ringbolt_consensus::READS_WAITING_MAX);
 const _: () = assert!(LEASE_REVOKES_IN_FLIGHT_MAX < PROPOSALS_RESERVED);
@@ -157,6 +160,21 @@ pub const RANGE_STEP_BYTES_MAX: usize = 1024 * 1024;
 /// Keys in the first message of a `RangeStream`.
 pub const RANGE_STREAM_FIRST_KEYS: usize = 10;
 
+// The memory limit
+
+/// The memory of a process without data and clients, with its buffers for the WAL and checkpoints.
+pub const MEMORY_PROCESS_BYTES: u64 = 32 * 1024 * 1024;
+/// The allocator's size classes add at most this fraction to a value.
+pub const MEMORY_WASTE_DIVISOR: u64 = 4;
+/// The memory that deleting a key takes until it is compacted.
+pub const MEMORY_KEY_DELETE_BYTES: u64 = 128;
+/// This fraction of the limit is left for the kernel's memory and the writes in flight.
+pub const MEMORY_MARGIN_DIVISOR: u64 = 16;
+/// The least that is left for them.
+pub const MEMORY_MARGIN_BYTES_MIN: u64 = 16 * 1024 * 1024;
+/// Bytes admitted and applied between two measurements of the resident memory.
+pub const MEMORY_SAMPLE_BYTES: u64 = 2 * 1024 * 1024;
+
 // MVCC, alarms and watches
 
 /// Records hashed in one step of `HashKV`.
@@ -170,6 +188,10 @@ pub const SHARED_VALUE_BYTES_MIN: usize = 4096;
 pub const COMPACTION_HASHES_KEPT: usize = 10;
 /// Maximum compactions queued for history removal. A further one is merged into the last.
 pub const COMPACTIONS_WAITING_MAX: usize = 16;
+/// History removal hurries if a compaction has to wait for it and this much is left to free.
+pub const REMOVAL_BACKLOG_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// The bytes of history between two revisions at which its size is recorded.
+pub const HISTORY_MARK_BYTES: u64 = if cfg!(test) { 256 } else { 16 * 1024 };
 /// Maximum WAL write latencies buffered until the replica collects them.
 pub const WAL_WRITE_TIMES_MAX: usize = 64;
 /// Maximum alarms that clients can raise. A limit is needed because they may name any member id.
@@ -243,6 +265,8 @@ pub const WAL_BUFFER_KEPT_BYTES_MAX: usize = 64 * 1024;
 pub const WAL_READ_BYTES: usize = 512 * 1024;
 /// Segment reads in flight during recovery (readahead).
 pub const WAL_READS_AHEAD: usize = 4;
+/// Replay starts no further read while it holds this many bytes of the segments.
+pub const WAL_REREAD_BYTES_MAX: u64 = 6 * 1024 * 1024;
 /// Slots of the manifest's segment list that only recovery may use.
 pub const WAL_LIST_RESERVE: usize = 8;
 /// Further slots of the segment list that only Raft's own records and commands that free space may

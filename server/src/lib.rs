@@ -32,6 +32,7 @@ pub mod http2;
 mod keyspace_status;
 pub mod limits;
 pub mod log;
+mod memory_limit;
 pub mod metrics;
 mod peers;
 mod pinning;

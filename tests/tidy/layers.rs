@@ -11,15 +11,15 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "engine/src/wal/",
-        "types file_system revisions format manifest segment files state create pressure reader \
-         recovery shared repair flush group_commit zeroing open preview maintenance writer",
+        "outline types file_system revisions format manifest segment files state create pressure \
+         reader recovery shared repair flush group_commit zeroing open preview maintenance writer",
     ),
     (
         "server/src/",
         "limits scratch version config log fatal unix_access budget dns reload tls socket http \
          http2 http1 grpc error rpc handshake auth data_dir etcd_db discovery convert \
-         auto_compaction connection metrics gateway web services relay peers keyspace_status \
-         pinning cli start",
+         auto_compaction memory_limit connection metrics gateway web services relay peers \
+         keyspace_status pinning cli start",
     ),
 ];
 

@@ -109,10 +109,30 @@ pub fn cores() -> usize {
 /// its cgroup and all ancestors (`cgroups(7)`, v1 and v2). Returns `None` if none can be read.
 #[must_use]
 pub fn memory_bytes() -> Option<u64> {
+    group_memory_limit_bytes().or_else(physical_memory_bytes)
+}
+
+/// The lowest memory limit of this process's cgroup and its ancestors, if that is below the
+/// physical memory.
+#[must_use]
+pub fn group_memory_limit_bytes() -> Option<u64> {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let files = memory_limit_files(&text("/proc/self/cgroup"));
-    let limits = files.iter().filter_map(|path| text(path).trim().parse::<u64>().ok());
-    limits.chain(parse_memory(&text("/proc/meminfo"))).min()
+    let lowest = files.iter().filter_map(|path| text(path).trim().parse::<u64>().ok()).min();
+    lowest.filter(|limit| physical_memory_bytes().is_none_or(|physical| *limit < physical))
+}
+
+fn physical_memory_bytes() -> Option<u64> {
+    parse_memory(&fs::read_to_string("/proc/meminfo").ok()?)
+}
+
+/// The resident memory that no file backs, so the kernel cannot drop it; 0 if it is unknown. This
+/// takes a few microseconds (`proc_pid_statm(5)`).
+#[must_use]
+pub fn anonymous_memory_bytes() -> u64 {
+    let text = fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let pages = |field| text.split(' ').nth(field).and_then(|it| it.parse().ok()).unwrap_or(0_u64);
+    pages(1).saturating_sub(pages(2)) * rustix::param::page_size() as u64
 }
 
 /// Lists the memory limit files of a process's cgroup and its ancestors, given the text of
@@ -501,6 +521,7 @@ mod tests {
     fn own_stats_are_readable() {
         let usage = stats();
         assert!(usage.resident_bytes > 0);
+        assert!(anonymous_memory_bytes() > 0);
         assert!(usage.open_files > 0);
         assert!(usage.open_files_limit >= usage.open_files);
         assert!(usage.start_seconds > 1e9);

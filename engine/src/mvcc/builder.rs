@@ -79,7 +79,7 @@ impl Builder {
     pub fn finish(mut self) -> Mvcc {
         if self.has_superseded {
             self.mvcc.compaction.loaded(Revision::NEVER);
-            self.mvcc.compaction.schedule(self.mvcc.compacted);
+            self.mvcc.advance_compacted(self.mvcc.compacted);
             while self.mvcc.compact_slice(usize::MAX / 2) {}
             // The source's hash of that compaction covered versions that it has already removed.
             self.mvcc.compaction.hashes = Default::default();

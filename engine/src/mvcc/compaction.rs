@@ -14,11 +14,14 @@
 //!   removes the record's predecessor, which is already hashed. It also removes tombstones below
 //!   the compacted revision; as in etcd, a tombstone at exactly that revision stays.
 //! - `Repack` frees the memory of the holes that the sweep left in the revision log.
+//!
+//! The hash makes a pass read the whole store. If removal falls behind, it *hurries*: one pass
+//! serves all queued compactions, computes no hash, and sweeps only the newly compacted revisions.
 
 use ringbolt_io::planted::{self, Planted};
 use std::collections::VecDeque;
 
-use crate::limits::{COMPACTIONS_WAITING_MAX, HASH_RECORD_BYTES};
+use crate::limits::{COMPACTIONS_WAITING_MAX, HASH_RECORD_BYTES, REMOVAL_BACKLOG_BYTES_MAX};
 use crate::{Reason, Revision};
 
 use super::Mvcc;
@@ -41,6 +44,9 @@ pub(super) struct Compaction {
     keeps_any: bool,
     queued: VecDeque<Revision>,
     paused: bool,
+    is_hurried: bool,
+    /// An estimate of the accounted bytes that the current and the queued passes have yet to free.
+    removable_bytes: u64,
     /// The lowest pinned revision. No pass starts for a compaction above it.
     pinned: Option<Revision>,
     /// The number of versions removed since the store was created or loaded.
@@ -57,7 +63,7 @@ struct Pass {
 #[derive(Debug)]
 enum Stage {
     Probe { scan: ScanCursor },
-    Sweep { hasher: Hasher, next: Cursor },
+    Sweep { hasher: Option<Hasher>, next: Cursor },
     Repack(RepackCursor),
 }
 
@@ -69,6 +75,8 @@ impl Default for Compaction {
             keeps_any: false,
             queued: VecDeque::new(),
             paused: false,
+            is_hurried: false,
+            removable_bytes: 0,
             pinned: None,
             removed_count: 0,
             hashes: CompactionHashes::default(),
@@ -77,7 +85,7 @@ impl Default for Compaction {
 }
 
 impl Compaction {
-    pub(super) fn schedule(&mut self, target: Revision) {
+    fn schedule(&mut self, target: Revision) {
         // If the queue is full, replace its last entry. The new pass removes the same versions, and
         // only the cached hash of the replaced compaction is lost.
         if self.queued.len() == COMPACTIONS_WAITING_MAX {
@@ -105,9 +113,43 @@ impl Mvcc {
         if at > self.revision {
             return Err(Reason::FutureRevision);
         }
-        self.compacted = at;
-        self.compaction.schedule(at);
+        self.advance_compacted(at);
         Ok(())
+    }
+
+    /// Raises the compacted revision and schedules the removal.
+    pub(super) fn advance_compacted(&mut self, at: Revision) {
+        if self.compaction.removable_bytes >= REMOVAL_BACKLOG_BYTES_MAX {
+            self.hurry_removal();
+        }
+        self.compacted = at;
+        self.compaction.removable_bytes += self.history.compact(at);
+        self.compaction.schedule(at);
+    }
+
+    /// Makes the pending removal as short as possible. Its compactions get no cached hash.
+    pub fn hurry_removal(&mut self) {
+        if self.compaction.is_hurried || !self.has_pending_removal() {
+            return;
+        }
+        self.compaction.is_hurried = true;
+        let sweep = self.sweep_without_hash();
+        match &mut self.compaction.pass {
+            None | Some(Pass { stage: Stage::Repack(_), .. }) => {}
+            Some(pass) => pass.stage = sweep,
+        }
+    }
+
+    /// True from [`Mvcc::hurry_removal`] until nothing is left to remove.
+    #[must_use]
+    pub fn is_removal_hurried(&self) -> bool {
+        self.compaction.is_hurried
+    }
+
+    /// An estimate of the accounted bytes that are compacted but not yet removed.
+    #[must_use]
+    pub fn removable_bytes(&self) -> u64 {
+        self.compaction.removable_bytes
     }
 
     /// Advances removal by about `steps` records. Returns true if work remains and removal is
@@ -119,7 +161,11 @@ impl Mvcc {
             let done = match &mut pass.stage {
                 Stage::Probe { scan } => self.probe_step(scan, pass.target, &mut left),
                 Stage::Sweep { hasher, next } => {
-                    self.sweep_step(hasher, next, pass.target, &mut left)
+                    let size = self.size;
+                    let done = self.sweep_step(hasher.as_mut(), next, pass.target, &mut left);
+                    let removable = &mut self.compaction.removable_bytes;
+                    *removable = removable.saturating_sub(size - self.size);
+                    done
                 }
                 Stage::Repack(repack) => self.repack_step(repack, &mut left),
             };
@@ -167,9 +213,23 @@ impl Mvcc {
         if self.removal_is_blocked() {
             return None;
         }
-        let target = self.compaction.queued.pop_front()?;
+        let Compaction { queued, pinned, is_hurried, .. } = &mut self.compaction;
+        let mut target = queued.pop_front()?;
+        let joins = |next: &mut Revision| *is_hurried && pinned.is_none_or(|at| *next <= at);
+        while let Some(next) = queued.pop_front_if(joins) {
+            target = next;
+        }
         assert!(target > self.compaction.swept, "compactions are scheduled in order");
-        Some(Pass { target, stage: Stage::Probe { scan: KeyRange::everything().into() } })
+        let stage = match self.compaction.is_hurried {
+            true => self.sweep_without_hash(),
+            false => Stage::Probe { scan: KeyRange::everything().into() },
+        };
+        Some(Pass { target, stage })
+    }
+
+    /// No record below the last swept revision has a predecessor or is a tombstone.
+    fn sweep_without_hash(&self) -> Stage {
+        Stage::Sweep { hasher: None, next: self.log.cursor(self.compaction.swept, 0) }
     }
 
     fn next_stage(&mut self, pass: Pass) -> Option<Pass> {
@@ -178,14 +238,22 @@ impl Mvcc {
             Stage::Probe { .. } => {
                 let mut hasher = Hasher::new(self.compaction.swept, target);
                 hasher.keeps_any = self.compaction.keeps_any || self.keeps_tombstone(target);
-                Stage::Sweep { hasher, next: self.log.cursor(Revision(0), 0) }
+                Stage::Sweep { hasher: Some(hasher), next: self.log.cursor(Revision(0), 0) }
             }
             Stage::Sweep { hasher, .. } => {
-                self.compaction.hashes.push(hasher.finish());
+                if let Some(hasher) = hasher {
+                    self.compaction.hashes.push(hasher.finish());
+                }
+                if self.compaction.queued.is_empty() {
+                    self.compaction.removable_bytes = 0;
+                }
                 self.compaction.swept = target;
                 Stage::Repack(RepackCursor::default())
             }
-            Stage::Repack(_) => return None,
+            Stage::Repack(_) => {
+                self.compaction.is_hurried &= !self.compaction.queued.is_empty();
+                return None;
+            }
         };
         Some(Pass { target, stage })
     }
@@ -212,7 +280,7 @@ impl Mvcc {
     /// obsolete ones are removed.
     fn sweep_step(
         &mut self,
-        hasher: &mut Hasher,
+        mut hasher: Option<&mut Hasher>,
         next: &mut Cursor,
         target: Revision,
         left: &mut usize,
@@ -230,7 +298,9 @@ impl Mvcc {
                 return true;
             }
             *left = left.saturating_sub(1 + event.value.len() / HASH_RECORD_BYTES);
-            hasher.feed(&event, self.is_kept(&event, target));
+            if let Some(hasher) = &mut hasher {
+                hasher.feed(&event, self.is_kept(&event, target));
+            }
             let obsolete = event.kind == Kind::Delete && event.main < target;
             let prev = self.log.get(id).prev;
             if prev != NO_RECORD {

@@ -12,6 +12,7 @@ mod builder;
 mod compaction;
 mod format;
 mod hash;
+mod history;
 mod keys;
 #[cfg(test)]
 mod model;

@@ -235,6 +235,12 @@ impl RevisionLog {
         Revision(chunk.base + i64::from(chunk.records[slot_of(id)].main))
     }
 
+    /// The size of a put's value; `None` for a tombstone or [`NO_RECORD`].
+    pub(super) fn value_bytes(&self, id: RecordId) -> Option<usize> {
+        let record = (id != NO_RECORD).then(|| self.record(id))?;
+        (record.extra != EXTRA_TOMBSTONE).then_some(record.value.len())
+    }
+
     /// Decodes a record. Panics if `id` refers to a hole.
     pub(super) fn get(&self, id: RecordId) -> Version<'_> {
         let chunk = self.chunks.get(id >> SLOT_BITS);

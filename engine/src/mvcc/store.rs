@@ -15,6 +15,7 @@ use ringbolt_proto::mvccpb::KeyValue;
 
 use super::compaction::Compaction;
 use super::format::RECORD_HEADER_BYTES;
+use super::history::History;
 use super::keys::{Key, KeyId, Keys};
 use super::prefetch::PrefetchingWalk;
 use super::range::KeyRange;
@@ -42,6 +43,7 @@ pub struct Mvcc {
     pub(super) size: u64,
     /// The total size of all records when encoded in a checkpoint stream.
     pub(super) stream_bytes: u64,
+    pub(super) history: History,
     pub(super) compaction: Compaction,
     /// The main revision of the last record. Exceeds `revision` during a write transaction.
     pub(super) written: Revision,
@@ -67,6 +69,7 @@ impl Mvcc {
             log: RevisionLog::default(),
             size: 0,
             stream_bytes: 0,
+            history: History::default(),
             compaction: Compaction::default(),
             written: Revision(0),
             jumped_to: Revision(0),
@@ -90,6 +93,21 @@ impl Mvcc {
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.size
+    }
+
+    /// The accounted bytes that a compaction at the current revision would add to
+    /// [`Mvcc::removable_bytes`]: superseded versions and tombstones, but no live key.
+    #[must_use]
+    pub fn history_bytes(&self) -> u64 {
+        self.history.bytes()
+    }
+
+    /// The revision to compact at so that at most `bytes` of history remain, and not much less.
+    /// `None` if there is no more history than that.
+    #[must_use]
+    pub fn compaction_keeping(&self, bytes: u64) -> Option<Revision> {
+        let at = self.history.revision_keeping(bytes);
+        (self.history_bytes() > bytes && at > self.compacted).then_some(at)
     }
 
     /// An upper bound on the record bytes of an export that starts now. It includes compacted
@@ -232,8 +250,7 @@ impl Mvcc {
         assert!(compacted <= revision, "fence compacts {compacted}, above its revision {revision}");
         (self.revision, self.jumped_to) = (revision, revision);
         if compacted > self.compacted {
-            self.compacted = compacted;
-            self.compaction.schedule(compacted);
+            self.advance_compacted(compacted);
         }
     }
 
@@ -299,7 +316,14 @@ impl Mvcc {
         );
         self.written = entry.main;
         self.size += RECORD_BYTES + entry.value.len() as u64;
-        self.stream_bytes += stream_bytes(&self.keys.get(entry.key).bytes, &entry.value);
+        let key = self.keys.get(entry.key);
+        self.stream_bytes += stream_bytes(&key.bytes, &entry.value);
+        let superseded = self.log.value_bytes(key.head).map_or(0, |it| RECORD_BYTES + it as u64);
+        let tombstone = match entry.kind {
+            Kind::Put => 0,
+            Kind::Delete => RECORD_BYTES + KEY_BYTES + key.bytes.len() as u64,
+        };
+        self.history.add(entry.main, superseded, tombstone);
         self.log.append(&mut self.keys, entry);
     }
 

@@ -129,6 +129,17 @@ impl Chunk {
         }
         Ok(Chunk { header, records })
     }
+
+    /// Replaces the copy of each value that `other` has at the same revision by a reference to it.
+    /// A store that is built beside `other` then takes memory only for the values that differ.
+    pub fn share_values_with(&mut self, other: &Mvcc) {
+        for record in self.records.iter_mut().filter(|it| it.main <= other.revision) {
+            let same = other.events_at((record.main, record.sub)).next();
+            if let Some(same) = same.filter(|same| *same.value == record.value) {
+                record.value = same.value.clone();
+            }
+        }
+    }
 }
 
 /// Builds a store from the chunks of an export. The input is untrusted: any inconsistency is

@@ -10,6 +10,7 @@ use super::stage::Observation;
 use super::turn::Core;
 use crate::error::Error;
 use crate::limits::TURN_TIME_MAX;
+use crate::state::quota::cost_bytes;
 use crate::state::{Command, Envelope, Reply, RollingHash, State, validate};
 use crate::types::{RaftIndex, Revision, Term};
 
@@ -89,7 +90,20 @@ impl Replica {
         if compacted {
             self.compactor.start(state.size_bytes());
         }
-        Outcome { from, to: state.mvcc.revision(), compacted, has_more, results }
+        let to = state.mvcc.revision();
+        drop(state);
+        self.check_memory();
+        Outcome { from, to, compacted, has_more, results }
+    }
+
+    /// Raises the NOSPACE alarm if the applied writes have made memory short. A member that still
+    /// catches up after its start does not, because the cluster's store may have shrunk since.
+    fn check_memory(&self) {
+        let Some(memory) = &self.memory else { return };
+        let checked = memory.after_apply(&mut self.state.borrow_mut());
+        if let Some(shortage) = checked.err().filter(|_| self.lifecycle.check().is_ok()) {
+            self.on_memory_shortage(memory, shortage);
+        }
     }
 
     /// R5 on any member: whether applying `entry` stays below this member's revision ceiling. If
@@ -154,6 +168,9 @@ impl Replica {
         }
         if let Ok(reply) = &result {
             self.on_applied(core, command, reply);
+            if let Some(memory) = &self.memory {
+                memory.on_applied(cost_bytes(command));
+            }
         }
         let Some(InFlight { promise: Some(promise), mut times, .. }) = proposal else {
             return Ok(None);

@@ -85,7 +85,7 @@ impl Compactor {
         let started = io.now();
         let mut slice = TimeSlice::new(started, COMPACTION_STEPS_PER_SLICE_MAX / COMPACTION_STEPS);
         loop {
-            if self.is_awaited() {
+            if self.is_awaited() || state.borrow().mvcc.is_removal_hurried() {
                 slice.boost();
             }
             slice.begin(io.now());

@@ -2,8 +2,10 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::memory_limit::MemoryLimit;
 use crate::lease::ttl_min_s;
 pub use crate::wal::Mode;
 use crate::wal::WalConfig;
@@ -102,6 +104,8 @@ pub struct ReplicaConfig {
     pub max_txn_ops: usize,
     /// The space quota as configured: 0 for the default, negative for none.
     pub quota_bytes: i64,
+    /// The memory limit of the process, if it has one.
+    pub memory_limit: Option<Arc<MemoryLimit>>,
     /// A simple token expires this long after its last use.
     pub token_ttl: Duration,
     /// A checkpoint starts when the WAL has grown by this many bytes, or by the state's size if
@@ -134,6 +138,7 @@ impl ReplicaConfig {
             max_request_bytes: 1_572_864,
             max_txn_ops: 128,
             quota_bytes: 0,
+            memory_limit: None,
             token_ttl: Duration::from_secs(300),
             checkpoint_log_bytes_min: crate::limits::CHECKPOINT_LOG_BYTES_MIN,
             wal: None,

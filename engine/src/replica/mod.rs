@@ -14,6 +14,7 @@
 //! | module | job |
 //! |---|---|
 //! | `admission` | request limits, quota, disk space, backpressure |
+//! | `memory_limit` | when the process has too little memory for more data |
 //! | `proposals` | the proposal queue, and batching for group commit |
 //! | `read_index` | linearizable reads that wait for `ReadIndex` |
 //! | `lessor` | lease deadlines and expiry on the leader |
@@ -43,6 +44,7 @@ mod lessor;
 mod lifecycle;
 mod log_export;
 mod member_file;
+mod memory_limit;
 mod offline;
 mod open;
 mod proposals;
@@ -71,6 +73,7 @@ use crate::error::{Error, Reason};
 use crate::lease::Deadlines;
 use crate::limits::HASH_STEP_RECORDS;
 use crate::mvcc::HashKv;
+use crate::state::quota::cost_bytes;
 use crate::state::{Command, Envelope, Reply, State};
 use crate::types::{MemberId, RaftIndex, Revision};
 use crate::wal::{Gauges, Wal};
@@ -82,6 +85,7 @@ pub use config::{
 pub use export::{Export, ExportError};
 pub use log_export::{LogCursor, LogError};
 pub use member_file::MEMBER_FILE;
+pub use memory_limit::MemoryLimit;
 pub use offline::{NewStore, OfflineStore, StorePaths};
 pub use proposals::ProposalResult;
 pub use repair::{LossReport, accept_loss, preview_loss};
@@ -95,6 +99,7 @@ use compactor::Compactor;
 use lessor::Lessor;
 use lifecycle::Lifecycle;
 use log_export::LogReaders;
+use memory_limit::{MemoryGuard, Shortage};
 use proposals::{Proposals, Source, Waiting};
 use read_index::PendingReads;
 use turn::{Core, View};
@@ -118,6 +123,7 @@ pub struct Replica {
     view: Cell<View>,
 
     admission: Admission,
+    memory: Option<MemoryGuard>,
     proposals: RefCell<Proposals>,
     reads: RefCell<PendingReads>,
     lessor: RefCell<Lessor>,
@@ -236,6 +242,7 @@ impl Replica {
         tracing::trace!(target: "path", "Replica::submit_for");
         self.lifecycle.check()?;
         let scan_keys = self.admit(&command)?;
+        self.admit_to_memory(&command)?;
         let queued = self.io.now();
         let limit = queued + self.config.request_timeout();
         let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
@@ -481,6 +488,28 @@ impl Replica {
             }
             Rejection::Other(error) => error,
         })
+    }
+
+    /// Refuses a command that adds data while memory is short.
+    #[inline]
+    fn admit_to_memory(&self, command: &Command) -> Result<(), Reason> {
+        let Some(memory) = &self.memory else { return Ok(()) };
+        let (cost, pending) = (cost_bytes(command), self.proposals.borrow().bytes() as u64);
+        if cost > 0
+            && let Err(shortage) = memory.admit(cost, pending)
+        {
+            self.on_memory_shortage(memory, shortage);
+            return Err(Reason::NoSpace);
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn on_memory_shortage(&self, memory: &MemoryGuard, shortage: Shortage) {
+        if !self.state.borrow().alarms.no_space() && !self.admission.is_alarm_pending() {
+            memory.warn(shortage, &self.config.cluster.keyspace, &self.state.borrow());
+            self.raise_no_space_alarm();
+        }
     }
 
     /// Proposes the NOSPACE alarm unless it is raised or pending. Only an operator clears it.

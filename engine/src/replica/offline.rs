@@ -188,11 +188,12 @@ impl OfflineStore {
     /// # Errors
     /// The keyspace is in use, missing or damaged, or it runs in memory mode and has no data.
     pub async fn read(io: &Io, paths: &StorePaths) -> Result<OfflineStore, OpenError> {
-        let (mut store, mut recovered) = OfflineStore::open(io, paths).await?;
+        let (mut store, wal, mut recovered) = OfflineStore::open(io, paths).await?;
         let (file, identity) = (MemberFile::load(io, &paths.directory).await, store.identity);
         let mut file = file.unwrap_or(MemberFile { identity, ..MemberFile::default() });
-        replay_committed(io, false, &mut store.state, &mut recovered, &mut file).await?;
-        Ok(store)
+        let state = &mut store.state;
+        let replayed = replay_committed(io, &wal, false, state, &mut recovered, &mut file).await;
+        close(&wal).await.and(replayed).map(|()| store)
     }
 
     /// As `read`, but `state` is that of the checkpoint, with no entry applied.
@@ -200,27 +201,36 @@ impl OfflineStore {
     /// # Errors
     /// As `read`.
     pub async fn read_unapplied(io: &Io, paths: &StorePaths) -> Result<OfflineStore, OpenError> {
-        OfflineStore::open(io, paths).await.map(|(store, _)| store)
+        let (store, wal, _) = OfflineStore::open(io, paths).await?;
+        close(&wal).await.map(|()| store)
     }
 
-    async fn open(io: &Io, paths: &StorePaths) -> Result<(OfflineStore, Recovered), OpenError> {
+    /// The caller closes the WAL.
+    async fn open(io: &Io, paths: &StorePaths) -> Result<(Self, Wal, Recovered), OpenError> {
         let mode = Wal::last_mode(io, paths.wal_path()).await.map_err(OpenError::Wal)?;
         if mode == Mode::Memory {
             return Err(OpenError::Config("a keyspace of --fsync=memory stores no data".into()));
         }
         let opened = Wal::open(io, paths.wal_path(), paths.wal_config(mode)).await;
-        let (wal, recovered) = opened.map_err(OpenError::Wal)?;
-        wal.close().await.map_err(|failure| OpenError::Failed(failure.to_string()))?;
+        let (wal, mut recovered) = opened.map_err(OpenError::Wal)?;
         let (identity, config) = (recovered.identity, StateConfig::default());
-        let state = match &recovered.checkpoint {
+        let loaded = match &recovered.checkpoint {
             Some(record) => {
-                checkpoint_files::load(io, &paths.directory, identity, record, config, None).await?
+                checkpoint_files::load(io, &paths.directory, identity, record, config, None).await
             }
-            None => State::new(config),
+            None => Ok(State::new(config)),
         };
-        let checkpoint = state.applied();
-        let entries = recovered.entries.iter().filter(|entry| entry.index > checkpoint);
-        let (entries, may_have_lost) = (entries.cloned().collect(), recovered.may_have_lost());
-        Ok((OfflineStore { identity, state, checkpoint, entries, may_have_lost }, recovered))
+        let state = match loaded {
+            Ok(state) => state,
+            Err(error) => return close(&wal).await.and(Err(error)),
+        };
+        let (checkpoint, may_have_lost) = (state.applied(), recovered.may_have_lost());
+        let mut entries = std::mem::take(&mut recovered.entries);
+        entries.retain(|entry| entry.index > checkpoint);
+        Ok((OfflineStore { identity, state, checkpoint, entries, may_have_lost }, wal, recovered))
     }
+}
+
+async fn close(wal: &Wal) -> Result<(), OpenError> {
+    wal.close().await.map_err(|failure| OpenError::Failed(failure.to_string()))
 }

@@ -21,6 +21,7 @@ use super::lessor::Lessor;
 use super::lifecycle::Lifecycle;
 use super::log_export::LogReaders;
 use super::member_file::Phase;
+use super::memory_limit::MemoryGuard;
 use super::proposals::Source;
 use super::recover::{Restored, restore};
 use super::tasks::ceiling_for;
@@ -160,6 +161,7 @@ impl Replica {
             state: RefCell::new(state),
             view: Cell::new(view),
             admission: Admission::new(config.max_request_bytes),
+            memory: config.memory_limit.clone().map(MemoryGuard::new),
             proposals: RefCell::default(),
             reads: RefCell::default(),
             lessor: RefCell::new(Lessor::new(io.clone(), &config)),

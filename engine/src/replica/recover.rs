@@ -2,6 +2,7 @@
 //! entries that are known to be committed. A member of a cluster discards damaged files, once its
 //! peers are known to have everything, and then catches up from them.
 
+use std::convert::identity as unchanged;
 use std::future::poll_fn;
 use std::io::ErrorKind;
 use std::pin::pin;
@@ -21,7 +22,7 @@ use crate::limits::{COMPACTION_STEPS_PER_SLICE_MAX, REPLAY_TIME_MAX};
 use crate::peer::Network;
 use crate::state::{Command, Members, RemovalStatus, State, StateConfig};
 use crate::types::{RaftIndex, Term};
-use crate::wal::{self, Batch, Entry, HardState, Identity, Recovered, Wal};
+use crate::wal::{self, Batch, Entry, HardState, Identity, Recovered, Run, Wal};
 
 /// A keyspace as it was found on disk.
 pub(super) struct Restored {
@@ -156,16 +157,20 @@ async fn open_and_replay(
     let stored = stored.filter(|file| file.identity == identity);
     let mut file = stored.cloned().unwrap_or(MemberFile { identity, ..MemberFile::default() });
     let restored = async {
-        if file.phase == Phase::Founding && recovered.entries.is_empty() {
-            seed(&wal, &mut recovered, &file.members).await?;
-        }
-        let history = storage::history(&recovered);
+        let mut history = storage::history(&recovered);
         let mut state = load_state(io, config, &recovered, preloaded).await?;
+        if file.phase == Phase::Founding && history.is_none() && recovered.checkpoint.is_none() {
+            history = Some(seed(&wal, &mut state, &mut recovered, &file.members).await?);
+        }
         let started = io.now();
         let is_forced = config.cluster.force_new_cluster;
-        replay_committed(io, is_forced, &mut state, &mut recovered, &mut file).await?;
+        replay_committed(io, &wal, is_forced, &mut state, &mut recovered, &mut file).await?;
         let is_slow_replay = io.now().since(started) > REPLAY_TIME_MAX;
         remove_compacted(io, &mut state).await;
+        if let Some(last) = recovered.log.last_index().filter(|last| *last > state.applied()) {
+            let unapplied = wal.reread(&recovered, state.applied().next()..=last, unchanged);
+            recovered.entries = unapplied.collect().await.map_err(OpenError::Wal)?;
+        }
         if file.members.is_empty() {
             refuse_unreadable_member_file(io, config).await?;
         }
@@ -184,42 +189,48 @@ async fn open_and_replay(
     }
 }
 
-/// Writes the first entry of a new cluster, which is the same on every founder.
-async fn seed(wal: &Wal, recovered: &mut Recovered, members: &Members) -> Result<(), OpenError> {
-    let (index, term) = (RaftIndex(1), Term(1));
-    let data = Command::Membership(members.clone()).encode();
-    recovered.entries.push(Entry { index, term, kind: EntryKind::Command.to_byte(), data });
+/// Writes and applies the first entry of a new cluster, which is the same on every founder.
+/// Returns the history of a log with only that entry.
+async fn seed(
+    wal: &Wal,
+    state: &mut State,
+    recovered: &mut Recovered,
+    members: &Members,
+) -> Result<History, OpenError> {
+    let (index, term, command) = (RaftIndex(1), Term(1), Command::Membership(members.clone()));
+    let entry = Entry { index, term, kind: EntryKind::Command.to_byte(), data: command.encode() };
     recovered.hard_state = HardState { term, vote: 0, commit: index };
-    let (entries, hard_state) = (recovered.entries.clone(), Some(recovered.hard_state));
+    let (entries, hard_state) = (vec![entry], Some(recovered.hard_state));
     let ticket = wal.append(Batch { entries, hard_state, must_sync: true });
-    wal.wait_durable(ticket).await.map_err(|failure| OpenError::Failed(failure.to_string()))
+    wal.wait_durable(ticket).await.map_err(|failure| OpenError::Failed(failure.to_string()))?;
+    state.apply(index, term, &command).expect("nothing refuses the first member list");
+    Ok(History { oldest: (0, 0), terms: vec![(index.0, term.0)] })
 }
 
 /// Applies the entries that are known to be committed. The stored commit index may be behind.
 /// With `is_forced`, all entries count as committed.
 pub(super) async fn replay_committed(
     io: &Io,
+    wal: &Wal,
     is_forced: bool,
     state: &mut State,
     recovered: &mut Recovered,
     file: &mut MemberFile,
 ) -> Result<(), OpenError> {
-    let is_change = |entry: &&Entry| entry.kind == EntryKind::Membership.to_byte();
+    let changes = recovered.log.runs().filter(|run| run.kind == EntryKind::Membership.to_byte());
+    let changes: Vec<RaftIndex> = changes.flat_map(Run::indexes).collect();
+    let last = recovered.log.last_index();
     // A leader appends a membership change only after the previous one is committed.
-    let mut known = recovered.entries.iter().rev().filter(is_change).nth(1);
-    if is_forced {
-        known = recovered.entries.last();
-    }
-    let mut commit = known.map(|entry| entry.index).unwrap_or_default();
+    let mut known = if is_forced { last } else { changes.iter().copied().nth_back(1) };
     loop {
-        recovered.hard_state.commit = recovered.hard_state.commit.max(commit);
-        replay(io, state, recovered).await?;
+        let commit = recovered.hard_state.commit.max(known.unwrap_or_default());
+        recovered.hard_state.commit = commit;
+        replay(io, wal, state, recovered).await?;
         file.learn(&state.members);
         // What a sole voter has stored is committed, up to the change that may end its being alone.
-        let next = recovered.entries.iter().find(is_change).or(recovered.entries.last());
-        match next.filter(|_| file.is_sole_voter()) {
-            Some(entry) => commit = entry.index,
-            None => return Ok(()),
+        known = changes.iter().copied().chain(last).find(|index| *index > commit);
+        if known.is_none() || !file.is_sole_voter() {
+            return Ok(());
         }
     }
 }
@@ -283,6 +294,7 @@ async fn open_wal(
     let (directory, mut wal_config) = (config.wal_path(), storage::wal_config(config));
     let stored_max = file.and_then(|file| usize::try_from(file.entry_bytes_max).ok());
     wal_config.entry_bytes_max = wal_config.entry_bytes_max.max(stored_max.unwrap_or(0));
+    wal_config.loads_entries = false;
     if let Some(identity) = create {
         match Wal::create(io, directory, identity, wal_config.clone()).await {
             // Another process, which is still exiting, created the WAL after the check above.
@@ -370,7 +382,7 @@ async fn refuse_stale_wal(
     let files = files
         .map_err(|source| OpenError::Wal(wal::OpenError::Io { file: directory.clone(), source }))?;
     let recorded = recovered.checkpoint.as_ref().map(|record| record.index);
-    let last = recovered.entries.last().map(|entry| entry.index).max(recorded);
+    let last = recovered.log.last_index().max(recorded);
     match files.into_iter().max() {
         Some((index, file)) if Some(index) > last => Err(OpenError::StaleWal {
             wal: config.wal_path().to_path_buf(),

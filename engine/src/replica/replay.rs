@@ -1,50 +1,44 @@
 //! WAL replay: applies the committed entries at startup.
 //!
 //! Replay bypasses the Raft node, because a committed entry stays committed (Raft thesis 3.6.2).
-//! A worker thread decodes the commands a few groups ahead of the shard, which applies them.
+//! A worker thread decodes the commands a few reads ahead of the shard, which applies them and
+//! frees what their compactions have made obsolete. So it takes little more memory than the state.
 
 use ringbolt_consensus::EntryKind;
-use ringbolt_io::{Io, Offload};
+use ringbolt_io::Io;
 
 use super::config::OpenError;
 use crate::auth::Principal;
-use crate::limits::{REPLAY_GROUP_BYTES, TURN_CLOCK_ENTRIES, TURN_TIME_MAX};
-use crate::state::{Command, State};
+use crate::limits::{
+    COMPACTION_STEPS_PER_SLICE_MAX, REPLAY_REMOVAL_BYTES_MIN, REPLAY_REMOVAL_DIVISOR,
+    TURN_CLOCK_ENTRIES, TURN_TIME_MAX,
+};
+use crate::state::{Command, RemovalStatus, State};
 use crate::types::{RaftIndex, Term};
-use crate::wal::{Entry, Recovered};
+use crate::wal::{Entry, Recovered, Wal};
 
 /// An entry's index and term, with its command and principal or the decoding error.
 type Decoded = (RaftIndex, Term, Result<(Command, Principal), String>);
 
-/// Applies the committed entries that `state` does not contain yet, and removes all committed
-/// entries from `recovered`. Yields regularly to the shard's other tasks.
+/// Applies the committed entries that `state` does not contain yet. Yields regularly to the shard's
+/// other tasks.
 ///
 /// # Errors
-/// `Wal` with the location of an entry that cannot be applied; `Entry` if an entry is missing.
+/// `Wal` with the location of an entry that cannot be read or applied; `Entry` if one is missing.
 pub(super) async fn replay(
     io: &Io,
+    wal: &Wal,
     state: &mut State,
-    recovered: &mut Recovered,
+    recovered: &Recovered,
 ) -> Result<(), OpenError> {
-    let commit = recovered.hard_state.commit;
-    let mut entries = std::mem::take(&mut recovered.entries);
-    recovered.entries = entries.split_off(entries.partition_point(|entry| entry.index <= commit));
-    let base = state.applied();
-    let mut entries = entries.into_iter().skip_while(|entry| entry.index <= base).peekable();
-    if entries.peek().is_none() {
+    let range = state.applied().next()..=recovered.hard_state.commit;
+    if range.is_empty() {
         return Ok(());
     }
-    let decode = |group: Vec<Entry>| group.into_iter().map(decode).collect::<Vec<Decoded>>();
-    let mut decoder = Offload::start(io, decode);
+    let mut reader = wal.reread(recovered, range, decode);
     let mut slice_start = io.now();
-    loop {
-        while decoder.has_capacity() && entries.peek().is_some() {
-            decoder.submit(next_group(&mut entries));
-        }
-        if decoder.in_flight() == 0 {
-            return Ok(());
-        }
-        for (count, (index, term, command)) in decoder.next_output().await.into_iter().enumerate() {
+    while let Some(group) = reader.next().await.map_err(OpenError::Wal)? {
+        for (count, (index, term, command)) in group.into_iter().enumerate() {
             if count % TURN_CLOCK_ENTRIES == 0 && io.now().since(slice_start) > TURN_TIME_MAX {
                 io.yield_foreground().await;
                 slice_start = io.now();
@@ -61,19 +55,24 @@ pub(super) async fn replay(
             })?;
             // The result is not needed: no client waits for a replayed entry.
             let _ = state.apply_as(&principal, index, term, &command);
+            if matches!(command, Command::Compact(_) | Command::Fence { .. }) {
+                remove_backlog(io, state).await;
+            }
         }
     }
+    Ok(())
 }
 
-/// Takes entries until they total `REPLAY_GROUP_BYTES`; the last one may exceed that.
-fn next_group(entries: &mut std::iter::Peekable<impl Iterator<Item = Entry>>) -> Vec<Entry> {
-    let mut bytes = 0;
-    let mut group = Vec::new();
-    while let Some(entry) = entries.next_if(|_| bytes < REPLAY_GROUP_BYTES) {
-        bytes += entry.data.len() + size_of::<Entry>();
-        group.push(entry);
+/// Removes the compacted history if there is enough of it.
+async fn remove_backlog(io: &Io, state: &mut State) {
+    let enough = REPLAY_REMOVAL_BYTES_MIN.max(state.size_bytes() / REPLAY_REMOVAL_DIVISOR);
+    if state.mvcc.removable_bytes() < enough {
+        return;
     }
-    group
+    state.mvcc.hurry_removal();
+    while state.compact_slice(COMPACTION_STEPS_PER_SLICE_MAX, io.now()) == RemovalStatus::More {
+        io.yield_foreground().await;
+    }
 }
 
 fn decode(entry: Entry) -> Decoded {

@@ -57,14 +57,14 @@ pub fn check_entry(_: Identity, entry: &Entry) -> Result<(), String> {
 
 /// The terms of the recovered entries, so that followers can be served from the WAL.
 pub(super) fn history(recovered: &Recovered) -> Option<consensus::History> {
-    let first = recovered.entries.first()?;
+    let first = recovered.log.runs().next()?;
     let checkpoint = recovered.checkpoint.as_ref().map_or((0, 0), |it| (it.index.0, it.term.0));
-    let follows_checkpoint = first.index.0 == checkpoint.0 + 1;
-    let oldest = if follows_checkpoint { checkpoint } else { (first.index.0, first.term.0) };
+    let follows_checkpoint = first.first.0 == checkpoint.0 + 1;
+    let oldest = if follows_checkpoint { checkpoint } else { (first.first.0, first.term.0) };
     let mut terms: Vec<(u64, u64)> = Vec::new();
-    for entry in &recovered.entries {
-        if entry.term.0 != terms.last().map_or(oldest.1, |(_, term)| *term) {
-            terms.push((entry.index.0, entry.term.0));
+    for run in recovered.log.runs() {
+        if run.term.0 != terms.last().map_or(oldest.1, |(_, term)| *term) {
+            terms.push((run.first.0, run.term.0));
         }
     }
     Some(consensus::History { oldest, terms })

@@ -39,6 +39,7 @@ mod group_commit;
 mod maintenance;
 mod manifest;
 mod open;
+mod outline;
 mod pressure;
 mod preview;
 mod reader;
@@ -57,8 +58,10 @@ mod zeroing;
 pub use format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES};
 pub use manifest::MANIFEST_FILE;
 pub use open::WalLock;
+pub use outline::{LogOutline, Run};
 pub use preview::{Preview, preview};
 pub use reader::EntryReader;
+pub use recovery::reread::Rereader;
 pub use segment::is_segment;
 pub use types::{
     Batch, Checkpoint, CheckpointDirectory, Entry, Failure, Gauges, HardState, Identity, Mode,

@@ -89,10 +89,7 @@ pub(super) async fn open(
     if config.mode == Mode::Memory && !manifest.segments.is_empty() {
         return Err(OpenError::Mode(directory.to_path_buf()));
     }
-    let boot_id = match config.boot_id {
-        Some(boot_id) => boot_id,
-        None => boot_id(io).await?,
-    };
+    let boot_id = if let Some(given) = config.boot_id { given } else { boot_id(io).await? };
     let constants = Constants {
         log_id: manifest.log_id,
         epoch: manifest.epoch + 1,
@@ -122,7 +119,10 @@ pub(super) async fn open(
     let walk = walk(&mut scans, &manifest);
     refuse_loss(&walk, &manifest, loss)?;
     state.shortened |= misses_durable_batches(&walk, &manifest);
-    let content = replay(&scans, &walk)?;
+    let mut content = replay(&scans, &walk)?;
+    if state.config.loads_entries {
+        content.load_entries(io, &scans).await?;
+    }
     if !planted::is(Planted::RecoveryWithoutSync) {
         make_durable(&scans, &walk).await?;
     }
@@ -193,6 +193,6 @@ fn recovered(
         incarnation: state.constants.incarnation,
         shortened: state.shortened,
         torn_tail,
-        batch_locations: content.batch_locations,
+        log: content.log,
     }
 }

@@ -7,7 +7,6 @@ use ringbolt_io::{Io, OpenFlags, is_media_error};
 
 use crate::types::RaftIndex;
 use crate::wal::files::{exists, io_error};
-use crate::wal::format::Record;
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, ManifestFile};
 use crate::wal::open::refuse_loss;
 use crate::wal::recovery::context::{Context, LossPolicy};
@@ -73,7 +72,7 @@ pub async fn preview(
     let chain = walk(&mut scans, &manifest);
     let chained = replay(&scans, &chain);
     damage = damage.or(refuse_loss(&chain, &manifest, LossPolicy::Refuse).err());
-    let content = match chained {
+    let mut content = match chained {
         Ok(content) if damage.is_none() => content,
         chained => {
             let salvaged = salvageable(&context, &mut scans, &manifest, config, hints).await?;
@@ -86,6 +85,7 @@ pub async fn preview(
             }
         }
     };
+    content.load_entries(io, &scans).await?;
     let last_kept = RaftIndex(content.last_index());
     let mut preview = Preview {
         damage,
@@ -108,8 +108,7 @@ impl Preview {
         let mut batches: Vec<_> = scans.iter().flat_map(|scan| &scan.contents.batches).collect();
         batches.sort_by_key(|(_, batch)| (batch.header.sequence, batch.header.epoch));
         let mut later = BTreeMap::new();
-        let records = batches.iter().flat_map(|(_, batch)| &batch.records);
-        for entry in records.filter_map(Record::entry) {
+        for entry in batches.iter().flat_map(|(_, batch)| &batch.entries) {
             // An entry replaces those at its index and above.
             later.split_off(&entry.index);
             if entry.index > last_kept {

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +16,7 @@ use crate::limits::{
     WAL_ZERO_RETRY_MS,
 };
 use crate::types::{ClusterId, MemberId, RaftIndex, Revision, Term};
+use crate::wal::outline::{LogOutline, Run};
 
 /// The durability a record has when it is acknowledged. Set per keyspace by `--fsync`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +40,13 @@ pub struct Entry {
     pub kind: u8,
     /// The payload, opaque to the WAL.
     pub data: Bytes,
+}
+
+impl Entry {
+    /// The run of only this entry.
+    pub(super) fn run(&self) -> Run {
+        Run { first: self.index, last: self.index, term: self.term, kind: self.kind }
+    }
 }
 
 /// The Raft state that must survive a restart.
@@ -130,6 +137,8 @@ pub struct WalConfig {
     /// Validates each stored entry during recovery, before any file is changed. The error describes
     /// the invalid content. This is a callback because the WAL does not parse entries.
     pub validate_entry: fn(Identity, &Entry) -> Result<(), String>,
+    /// Whether recovery fills `Recovered::entries`, which takes as much memory as the WAL has data.
+    pub loads_entries: bool,
     /// Where checkpoints are; `None` means beside the segments.
     pub checkpoints: Option<CheckpointDirectory>,
 }
@@ -152,6 +161,7 @@ impl WalConfig {
             catch_up_bytes_max: WAL_CATCH_UP_BYTES_MAX,
             boot_id: None,
             validate_entry: |_, _| Ok(()),
+            loads_entries: true,
             checkpoints: None,
         }
     }
@@ -197,6 +207,8 @@ pub struct Recovered {
     pub hard_state: HardState,
     /// The retained entries, consecutive and without superseded ones. The first is at most one past
     /// the checkpoint, and may be below it if entries were retained for slow followers.
+    pub log: LogOutline,
+    /// Those entries with their data, if `WalConfig::loads_entries` is set.
     pub entries: Vec<Entry>,
     /// The newest checkpoint record.
     pub checkpoint: Option<Checkpoint>,
@@ -219,16 +231,13 @@ pub struct Recovered {
     pub shortened: bool,
     /// The incomplete write that was dropped, if any.
     pub torn_tail: Option<TornTail>,
-    /// First index, file and offset of each batch with entries, for corruption reports.
-    pub batch_locations: Vec<(RaftIndex, Rc<Path>, u64)>,
 }
 
 impl Recovered {
-    /// A corruption report for the entry at `index`, with the file and offset of its batch.
+    /// A corruption report for the entry at `index`, with the file and offset of its run.
     #[must_use]
     pub fn corruption(&self, index: RaftIndex, expected: &str, found: &str) -> Corruption {
-        let location = self.batch_locations.iter().rev().find(|(first, ..)| *first <= index);
-        let (file, offset) = location.map_or((Path::new(""), 0), |(_, file, at)| (&**file, *at));
+        let (file, offset) = self.log.location(index).unwrap_or((Path::new(""), 0));
         Corruption::new(file, offset, expected, format!("entry {}: {found}", index.0))
     }
 

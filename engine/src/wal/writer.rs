@@ -1,6 +1,7 @@
 //! `Wal`, the public interface: open, append, wait for durability, release segments, close.
 
 use std::cell::RefCell;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::task::Poll;
@@ -16,11 +17,12 @@ use crate::wal::open::{self, Opened, WalLock};
 use crate::wal::pressure::SegmentPressure;
 use crate::wal::reader::EntryReader;
 use crate::wal::recovery::context::LossPolicy;
+use crate::wal::recovery::reread::Rereader;
 use crate::wal::repair::ensure_manifest_file;
 use crate::wal::shared::Shared;
 use crate::wal::types::{
-    Batch, Checkpoint, Failure, Gauges, Identity, Mode, OpenError, Recovered, RepairHints, Ticket,
-    WalConfig,
+    Batch, Checkpoint, Entry, Failure, Gauges, Identity, Mode, OpenError, Recovered, RepairHints,
+    Ticket, WalConfig,
 };
 use crate::wal::{create, files, maintenance};
 
@@ -155,6 +157,23 @@ impl Wal {
     #[must_use]
     pub fn reader(&self, index: RaftIndex) -> Option<EntryReader> {
         EntryReader::seek(&self.shared.state.borrow(), index)
+    }
+
+    /// A cursor over the recovered entries in `range`, none of which may have been released. Each
+    /// goes through `prepare` on a worker thread.
+    #[must_use]
+    pub fn reread<'a, T: Send + 'static>(
+        &self,
+        recovered: &'a Recovered,
+        range: RangeInclusive<RaftIndex>,
+        prepare: fn(Entry) -> T,
+    ) -> Rereader<'a, T> {
+        let state = self.shared.state.borrow();
+        let open_file = |path: &Path| {
+            let mut segments = state.sealed.iter().chain(&state.active);
+            segments.find(|segment| segment.path == path).map(|segment| segment.file.clone())
+        };
+        Rereader::new(&self.shared.io, &recovered.log, open_file, range, prepare)
     }
 
     /// The size of the largest entry that may be appended.

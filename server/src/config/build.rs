@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::keyspace::{self, Fsync, Keyspace};
 use super::notice::Level;
 use super::number::GoDuration;
+use super::retention::AutoCompaction;
 use super::security::SecurityConfig;
 use super::url::{BindAddress, Scheme, Url, client_listeners};
 use super::value::{Settings, Source};
@@ -176,8 +177,6 @@ fn compaction(s: &Settings) -> CompactionConfig {
     let sleep = s.duration("compaction-sleep-interval");
     let sleep = if sleep == GoDuration(0) { GoDuration(10_000_000) } else { sleep };
     CompactionConfig {
-        auto_mode: s.text("auto-compaction-mode"),
-        auto_retention: s.text("auto-compaction-retention"),
         batch_limit: batch_limit(s.int("compaction-batch-limit")),
         sleep_interval: sleep.to_std(),
     }
@@ -263,6 +262,10 @@ fn keyspaces(
         advertise_client_urls: settings.urls("advertise-client-urls"),
         fsync,
         quota_bytes: keyspace::quota(settings.int("quota-backend-bytes")),
+        auto_compaction: AutoCompaction {
+            mode: settings.text("auto-compaction-mode"),
+            retention: settings.text("auto-compaction-retention"),
+        },
     }];
     for text in settings.list("keyspace") {
         let keyspace = keyspace::parse(&text, data_dir, &all[0], default_host)?;

@@ -3,9 +3,9 @@
 use super::Config;
 use super::keyspace::Fsync;
 use super::notice::Notice;
+use super::retention::Retention;
 use super::table::flags;
 use super::url::{BindAddress, Url};
-use super::validate::compaction_retention;
 
 /// Flags that never have an effect, each with the reason.
 pub const NO_EFFECT: &[(&str, &str)] = &[
@@ -67,7 +67,6 @@ fn condition(name: &str, config: &Config) -> Option<(bool, &'static str)> {
     // Validation allows the token only together with the endpoints.
     let discovers = is_given("discovery-token");
     let is_file = |url: &Url| matches!(url.bind_address(), BindAddress::Unix(_));
-    let compaction = &config.compaction;
     Some(match name {
         "discovery-srv" | "discovery-endpoints" | "discovery-token" => return None,
         "discovery-srv-name" => (is_given("discovery-srv"), "it applies only to --discovery-srv"),
@@ -80,7 +79,10 @@ fn condition(name: &str, config: &Config) -> Option<(bool, &'static str)> {
             "it applies only to --auth-token=simple",
         ),
         "auto-compaction-mode" => (
-            compaction_retention(&compaction.auto_mode, &compaction.auto_retention) != Ok(0),
+            config
+                .keyspaces
+                .iter()
+                .any(|it| it.auto_compaction.parse().map(Retention::amount) != Ok(0)),
             "--auto-compaction-retention is 0",
         ),
         "log-rotation-config-json" => {

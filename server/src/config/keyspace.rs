@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::limits::KEYSPACE_NAME_CHARS_MAX;
 use super::number::parse_int;
+use super::retention::{self, AutoCompaction};
 use super::size;
 use super::url::{BindAddress, Url};
 
@@ -67,6 +68,8 @@ pub struct Keyspace {
     pub fsync: Fsync,
     /// The size at which writes fail with NOSPACE, or `None` for no quota.
     pub quota_bytes: Option<u64>,
+    /// How much history is kept.
+    pub auto_compaction: AutoCompaction,
 }
 
 /// Returns the default directory of a keyspace.
@@ -82,9 +85,9 @@ pub fn quota(bytes: i64) -> Option<u64> {
     u64::try_from(bytes).ok()
 }
 
-/// Parses one `--keyspace` value. `fsync` and the quota are inherited from `default` if omitted.
-/// The advertised URLs default to the listen URLs, with `default_host` in place of a wildcard
-/// address.
+/// Parses one `--keyspace` value. `fsync`, the quota and the compaction are inherited from
+/// `default` if omitted. The advertised URLs default to the listen URLs, with `default_host` in
+/// place of a wildcard address.
 ///
 /// # Errors
 /// A message that names the invalid part.
@@ -107,6 +110,7 @@ pub fn parse(
         advertise_client_urls: Vec::new(),
         fsync: default.fsync,
         quota_bytes: default.quota_bytes,
+        auto_compaction: default.auto_compaction.clone(),
     };
     let mut given = Vec::new();
     let mut list = None;
@@ -125,6 +129,9 @@ pub fn parse(
     }
     if keyspace.listen_client_urls.is_empty() {
         return Err(error("listen-client-urls is required".to_owned()));
+    }
+    if keyspace.auto_compaction != default.auto_compaction {
+        keyspace.auto_compaction.parse().map_err(error)?;
     }
     if keyspace.advertise_client_urls.is_empty() {
         let listens = keyspace.listen_client_urls.iter();
@@ -170,9 +177,15 @@ fn set(keyspace: &mut Keyspace, key: &str, value: &str) -> Result<(), String> {
                 .map_err(|reason| format!("{key} {value:?}: {reason}; write {}", size::FORMS))?;
             keyspace.quota_bytes = quota(bytes);
         }
+        "auto-compaction-mode" => {
+            retention::check_mode(value)?;
+            value.clone_into(&mut keyspace.auto_compaction.mode);
+        }
+        "auto-compaction-retention" => value.clone_into(&mut keyspace.auto_compaction.retention),
         other => {
             let others = ["fsync", "data-dir", "wal-dir", "quota-backend-bytes"];
-            let known = [&LISTS[..], &others].concat();
+            let compaction = ["auto-compaction-mode", "auto-compaction-retention"];
+            let known = [&LISTS[..], &others, &compaction].concat();
             let next = match super::help::nearest_of(other, known.iter().copied()) {
                 Some(nearest) => format!("did you mean {nearest}?"),
                 None => format!("a keyspace has {}", known.join(", ")),

@@ -33,3 +33,5 @@ pub const YAML_TIGHT_COMMENTS_MAX: usize = 128;
 pub const UNIX_RULES_MAX: usize = 4096;
 /// The values of `--bcrypt-cost` that bcrypt allows.
 pub const BCRYPT_COSTS: std::ops::RangeInclusive<u64> = 4..=31;
+/// A smaller `--auto-compaction-retention` in size mode gets a warning.
+pub const RETENTION_BYTES_USUAL_MIN: i64 = 1_000_000;

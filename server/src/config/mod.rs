@@ -19,6 +19,7 @@ pub mod keyspace;
 pub mod limits;
 pub mod notice;
 pub mod number;
+pub mod retention;
 pub mod secret;
 pub mod security;
 pub mod size;
@@ -273,8 +274,6 @@ pub struct SocketConfig {
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "fields are named as the flags that `table` describes")]
 pub struct CompactionConfig {
-    pub auto_mode: String,
-    pub auto_retention: String,
     pub batch_limit: u64,
     pub sleep_interval: Duration,
 }

@@ -278,10 +278,10 @@ const ROWS: &[Row] = &[
     ("enable-grpc-gateway", Bool, "true", "=", Member,
      "Serve the JSON gateway under /v3/."),
     ("auto-compaction-mode", Text, "periodic", "=", Clustering,
-     "Meaning of --auto-compaction-retention: periodic (time) or revision (count)."),
+     "Meaning of --auto-compaction-retention: periodic (time), revision (count) or size (bytes)."),
     ("auto-compaction-retention", Text, "0", "=", Clustering,
-     "History to keep: hours or a duration if periodic, else revisions (0: no \
-      auto-compaction)."),
+     "History to keep: hours or a duration if periodic, a number of revisions, or a size such as \
+      512MiB (0: no auto-compaction)."),
     ("v2-deprecation",
      QuotedWord(&["write-only", "write-only-skip-check", "write-only-drop-data", "gone"]),
      "write-only",
@@ -375,7 +375,7 @@ const ROWS: &[Row] = &[
     ("keyspace", Repeated, "", "=", Ringbolt,
      "Serve an additional store; can be repeated. Format: \
       NAME,listen-client-urls=URLS[,KEY=VALUE...], where KEY is advertise-client-urls, fsync, \
-      data-dir, wal-dir or quota-backend-bytes."),
+      data-dir, wal-dir, quota-backend-bytes, auto-compaction-mode or auto-compaction-retention."),
     ("auto-promote-learners", Bool, "false", "=", Ringbolt,
      "While this member leads, promote each learner to a voter once it has caught up."),
     ("unix-socket-mode", Text, "0600", "=", Ringbolt,

@@ -622,8 +622,6 @@ fn start_errors() {
     let unknown = err("unexpected TLS cipher suite \"foo\"");
     assert_eq!(start(&["--cipher-suites", &format!("{suites},foo")]), unknown);
     assert_eq!(start(&["--initial-cluster", "m1=http://localhost:2380,m2=http://a:2"]), Ok(()));
-    assert_eq!(validate::compaction_retention("revision", "10m"), Ok(600_000_000_000));
-    assert_eq!(validate::compaction_retention("periodic", "2"), Ok(7_200_000_000_000));
 }
 
 /// Covers what install guides, templates and systemd drop-ins produce: explicit defaults, numbers

@@ -148,11 +148,7 @@ fn has_advertise_urls(settings: &Settings) -> bool {
 }
 
 fn features(settings: &Settings) -> Result<(), String> {
-    match settings.text("auto-compaction-mode").as_str() {
-        "periodic" | "revision" => {}
-        "" => return Err("undefined auto-compaction-mode".to_owned()),
-        other => return Err(format!("unknown auto-compaction-mode {other:?}")),
-    }
+    super::retention::check_mode(&settings.text("auto-compaction-mode"))?;
     let gates = settings.gates("feature-gates");
     if gates.is_enabled("LeaseCheckpointPersist") && !gates.is_enabled("LeaseCheckpoint") {
         return Err("enabling feature gate LeaseCheckpointPersist requires enabling feature gate \
@@ -250,24 +246,5 @@ pub fn start(config: &Config) -> Result<(), String> {
         return Err(format!("unexpected TLS cipher suite {unknown:?}"));
     }
     security::check(config)?;
-    compaction_retention(&config.compaction.auto_mode, &config.compaction.auto_retention)?;
-    Ok(())
-}
-
-/// Parses `--auto-compaction-retention`. A bare number means revisions in `revision` mode and hours
-/// otherwise. Durations are returned in nanoseconds.
-///
-/// # Errors
-/// etcd's message, which wraps Go's duration error.
-pub fn compaction_retention(mode: &str, text: &str) -> Result<i64, String> {
-    // Templates often leave it empty, which disables compaction as 0 does.
-    let text = if text.is_empty() { "0" } else { text };
-    let number = text.parse::<i64>().ok().filter(|number| *number >= 0);
-    match (number, mode) {
-        (Some(revisions), "revision") => Ok(revisions),
-        (Some(hours), _) => Ok(hours.saturating_mul(3_600_000_000_000)),
-        (None, _) => GoDuration::parse(text)
-            .map(|duration| duration.0)
-            .map_err(|reason| format!("error parsing CompactionRetention: {reason}")),
-    }
+    config.default_keyspace().auto_compaction.parse().map(drop)
 }

@@ -1,8 +1,9 @@
 //! The warnings about a valid configuration: settings that are ignored, replaced or risky.
 
-use super::keyspace::Fsync;
-use super::limits::{BCRYPT_COSTS, REQUEST_BYTES_MAX};
+use super::keyspace::{Fsync, Keyspace};
+use super::limits::{BCRYPT_COSTS, REQUEST_BYTES_MAX, RETENTION_BYTES_USUAL_MIN};
 use super::notice::Notice;
+use super::retention::Retention;
 use super::table::find;
 use super::url::{BindAddress, Url};
 use super::value::Source;
@@ -17,6 +18,7 @@ pub(super) fn all(config: &Config) -> Vec<Notice> {
     notices.extend(unused_auto_tls(config));
     notices.extend(unix_sockets(config));
     notices.extend(durability(config));
+    notices.extend(config.keyspaces.iter().filter_map(tiny_retention));
     notices
 }
 
@@ -139,4 +141,17 @@ fn durability(config: &Config) -> Vec<Notice> {
         notices.push(Notice::warn("acknowledged writes can be lost", fields));
     }
     notices
+}
+
+/// A number that was meant as hours or revisions is valid in size mode too.
+fn tiny_retention(keyspace: &Keyspace) -> Option<Notice> {
+    let Ok(Retention::Bytes(bytes @ 1..RETENTION_BYTES_USUAL_MIN)) =
+        keyspace.auto_compaction.parse()
+    else {
+        return None;
+    };
+    let text = "--auto-compaction-retention keeps so little history that watchers will be \
+                cancelled; in size mode it counts bytes, so write a unit, as 512MiB";
+    let fields = vec![("keyspace", keyspace.name.as_str().into()), ("bytes", bytes.into())];
+    Some(Notice::warn(text, fields))
 }

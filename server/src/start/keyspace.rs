@@ -22,7 +22,6 @@ use super::shard::Shard;
 use super::sockets::Sockets;
 use super::{Report, startup_log};
 use crate::auto_compaction::{self, Schedule};
-use crate::config::validate;
 use crate::connection::Connections;
 use crate::data_dir::wal_dir;
 use crate::metrics::Metrics;
@@ -105,7 +104,8 @@ async fn start_and_serve(shard: &Rc<Shard>, index: usize, sockets: Sockets) -> R
 async fn start_replica(shard: &Shard, index: usize) -> Result<Rc<Replica>, Report> {
     let config = &shard.settings.config;
     let keyspace = &config.keyspaces[index];
-    let settings = replica_config(config, keyspace, &shard.settings.bootstrap);
+    let mut settings = replica_config(config, keyspace, &shard.settings.bootstrap);
+    settings.memory_limit.clone_from(&shard.settings.memory_limit);
     let network = shard.networks.get(&keyspace.name);
     let started = Replica::start(shard.io.clone(), settings.clone(), network).await;
     let replica = started.map_err(|error| failure(&keyspace.name, &settings, &error))?;
@@ -140,7 +140,7 @@ impl RunningKeyspace {
     }
 
     fn spawn_background_tasks(&self, shard: &Rc<Shard>) {
-        let (io, compaction) = (&shard.io, &shard.settings.config.compaction);
+        let (io, keyspace) = (&shard.io, &shard.settings.config.keyspaces[self.index]);
         let mut tasks = self.tasks.borrow_mut();
         let (replica, reporter) = (self.replica.clone(), shard.clone());
         tasks.push(io.spawn("replica-failure", async move {
@@ -151,10 +151,9 @@ impl RunningKeyspace {
             replica.removed().await;
             reporter.report(Report::Removed);
         }));
-        let retention =
-            validate::compaction_retention(&compaction.auto_mode, &compaction.auto_retention)
-                .expect("validated before the shards were spawned");
-        if let Some(schedule) = Schedule::new(&compaction.auto_mode, retention, io.now()) {
+        let retention = keyspace.auto_compaction.parse();
+        let retention = retention.expect("validated before the shards were spawned");
+        if let Some(schedule) = Schedule::new(retention, io.now()) {
             let compaction = auto_compaction::run(io.clone(), self.replica.clone(), schedule);
             tasks.push(io.spawn("auto-compaction", compaction));
         }

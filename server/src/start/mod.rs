@@ -30,6 +30,7 @@ mod stop;
 pub use signals::ignore_like_go;
 
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Instant;
 
@@ -47,7 +48,7 @@ use crate::pinning::{Pinning, refused, shard_count};
 use crate::relay::Handoff;
 use crate::reload::Reloader;
 use crate::tls::Tls;
-use crate::{budget, log, peers};
+use crate::{budget, log, memory_limit, peers};
 use limits::{REMOVAL_TIME_MAX, STOP_TIME_MAX};
 
 /// A message from a shard or the signal thread to the coordinator.
@@ -142,6 +143,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
     startup_log::starting(config, found != DirectoryState::Empty);
     validate::start(config).map_err(fatal::setting)?;
     let cpus = confine_threads(config)?;
+    memory_limit::notice(config).iter().for_each(log::write);
     let auth = AuthSettings::load(config, &reloader).map_err(fatal::setting)?;
     let binder = bind::Binder::new(config)?;
     let conversion = (found == DirectoryState::Etcd).then(|| Conversion::begin(config));
@@ -175,6 +177,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
         tls,
         auth,
         handshakes,
+        memory_limit: memory_limit::of_process(config).map(Arc::new),
         seed: 0,
         cpus,
     };

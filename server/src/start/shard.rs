@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
-use ringbolt_engine::replica::Bootstrap;
+use ringbolt_engine::replica::{Bootstrap, MemoryLimit};
 use ringbolt_io::{Executor, Io, TaskHandle, mailbox, make_driver, threads};
 
 use super::bind::Binder;
@@ -51,6 +51,8 @@ pub struct ShardConfig {
     pub auth: AuthSettings,
     /// The threads that run the handshakes of the TLS listeners.
     pub handshakes: Arc<Handshakes>,
+    /// The memory limit that all keyspaces share.
+    pub memory_limit: Option<Arc<MemoryLimit>>,
     /// The seed of the shard's random number generator.
     pub seed: u64,
     /// The CPU of each shard, or empty if shards are not pinned.

@@ -4,12 +4,12 @@ use ringbolt_engine::replica::Replica;
 use serde_json::Value;
 
 use super::bind::BoundListener;
+use crate::config::Config;
 use crate::config::help::{GIT_SHA, GO_VERSION, go_arch};
 use crate::config::keyspace::{DEFAULT_NAME, Keyspace};
 use crate::config::notice::Fields;
 use crate::config::number::GoDuration;
 use crate::config::url::{Url, to_strings};
-use crate::config::{Config, validate};
 use crate::version::SERVER_VERSION;
 use crate::{fatal, log};
 
@@ -70,10 +70,8 @@ fn settings(config: &Config, is_initialized: bool) -> Fields {
 fn more_settings(config: &Config) -> Fields {
     let cluster = &config.cluster;
     let default = config.default_keyspace();
-    let compaction = &config.compaction;
-    let retention =
-        validate::compaction_retention(&compaction.auto_mode, &compaction.auto_retention);
-    let retention = GoDuration(retention.unwrap_or(0)).to_string();
+    let compaction = &default.auto_compaction;
+    let retention = compaction.parse().map_or("0s".into(), |retention| retention.to_string());
     let names: Vec<&str> = config.keyspaces.iter().map(|keyspace| keyspace.name.as_str()).collect();
     vec![
         urls("initial-advertise-peer-urls", &cluster.initial_advertise_peer_urls),
@@ -94,7 +92,7 @@ fn more_settings(config: &Config) -> Fields {
         ("initial-corrupt-check", config.feature_gates.is_enabled("InitialCorruptCheck").into()),
         ("corrupt-check-time-interval", cluster.corrupt_check_time.to_string().into()),
         ("compact-check-time-interval", cluster.compact_hash_check_time.to_string().into()),
-        ("auto-compaction-mode", compaction.auto_mode.as_str().into()),
+        ("auto-compaction-mode", compaction.mode.as_str().into()),
         ("auto-compaction-retention", retention.as_str().into()),
         ("auto-compaction-interval", retention.as_str().into()),
         ("downgrade-check-interval", cluster.downgrade_check_time.to_string().into()),

@@ -172,6 +172,14 @@ impl Server {
         kill_process(Pid::from_child(&self.child), signal).expect("the process exists");
     }
 
+    /// The most memory that the process has had so far, in bytes.
+    pub fn peak_bytes(&self) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()));
+        let status = status.expect("the process exists");
+        let peak = status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1);
+        1024 * peak.and_then(|it| it.parse::<u64>().ok()).expect("a number of kB")
+    }
+
     /// Sends later calls to another socket of the working directory.
     pub fn select_socket(&mut self, name: &str) {
         self.socket.set_file_name(name);

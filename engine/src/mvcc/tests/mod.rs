@@ -24,6 +24,67 @@ fn delete(mvcc: &mut Mvcc, key: &[u8]) -> Revision {
     write.finish()
 }
 
+/// The history is what a compaction frees, in the store and in a copy that is loaded from it.
+#[test]
+fn the_history_has_the_size_that_compactions_free() {
+    let mut mvcc = Mvcc::new();
+    for key in [b"a", b"b", b"c", b"a", b"a"] {
+        put(&mut mvcc, key, &[0; 1000]);
+    }
+    delete(&mut mvcc, b"b");
+    put(&mut mvcc, b"d", b"");
+    let chunk = mvcc.export(&mut ExportCursor::new(&mvcc), usize::MAX).expect("one chunk");
+    let mut importer = Importer::new();
+    importer.feed(&chunk).expect("a chunk we wrote");
+    for mut mvcc in [importer.finish().expect("the last chunk"), mvcc] {
+        assert_eq!(mvcc.history_bytes(), 3 * 1080 + 161);
+        for (keep, at, freed) in [(2400, 5, 1080), (1300, 6, 1080), (0, 8, 1080 + 161)] {
+            let size = mvcc.size_bytes();
+            assert_eq!(mvcc.compaction_keeping(keep), Some(Revision(at)));
+            mvcc.compact(Revision(at)).expect("a new revision");
+            assert_eq!((mvcc.removable_bytes(), mvcc.compaction_keeping(keep)), (freed, None));
+            while mvcc.compact_slice(1) {}
+            assert_eq!(size - mvcc.size_bytes(), freed);
+        }
+    }
+}
+
+/// A compaction that has to wait for a large removal makes it hurry, but not past a pinned read.
+#[test]
+fn a_backlog_is_removed_in_one_pass_up_to_the_lowest_pin() {
+    let mut mvcc = Mvcc::new();
+    for round in 0..4 {
+        assert_eq!(mvcc.is_removal_hurried(), round == 3);
+        let revision = put(&mut mvcc, b"a", &vec![0; 4 << 20]);
+        mvcc.compact(revision).expect("a new revision");
+    }
+    let stored = |mvcc: &Mvcc| mvcc.events(Revision(0)).map(|it| it.main.0).collect::<Vec<_>>();
+    mvcc.set_lowest_pin(Some(Revision(4)));
+    while mvcc.compact_slice(1) {}
+    assert_eq!(stored(&mvcc), [4, 5]);
+    mvcc.set_lowest_pin(None);
+    while mvcc.compact_slice(1) {}
+    assert_eq!((stored(&mvcc), mvcc.is_removal_hurried()), (vec![5], false));
+}
+
+/// Only a value that is equal, at the same revision, is shared with the old store.
+#[test]
+fn an_import_shares_the_values_of_the_store_that_it_replaces() {
+    let (mut old, mut new) = (Mvcc::new(), Mvcc::new());
+    for (mvcc, second) in [(&mut old, b"old"), (&mut new, b"new")] {
+        put(mvcc, b"a", b"same");
+        put(mvcc, b"b", second);
+    }
+    let bytes = new.export(&mut ExportCursor::new(&new), usize::MAX).expect("one chunk");
+    let (mut chunk, mut importer) = (Chunk::read(&bytes).expect("intact"), Importer::new());
+    chunk.share_values_with(&old);
+    importer.feed_decoded(chunk).expect("a chunk we wrote");
+    let imported = importer.finish().expect("the last chunk");
+    let value = |mvcc: &Mvcc, key| mvcc.get(key, Revision(3)).expect("live").value;
+    assert_eq!(value(&imported, b"a").as_ptr(), value(&old, b"a").as_ptr());
+    assert_eq!(value(&imported, b"b"), "new");
+}
+
 /// Key `a` is put at revisions 2 and 3, deleted at 4 and put again at 5. Reads at each revision,
 /// then compacts at 4, which keeps the tombstone and nothing older.
 #[test]

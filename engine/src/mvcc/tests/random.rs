@@ -117,6 +117,32 @@ proptest! {
         compare_hashes(&mvcc, &model);
     }
 
+    /// A hurried pass may begin in any stage of another. It leaves the same records, and frees the
+    /// bytes that were counted as history.
+    #[test]
+    fn hurried_removal_behaves_as_the_model(
+        steps in prop::collection::vec((step(), any::<bool>()), 1..60),
+    ) {
+        let (mut mvcc, mut model) = (Mvcc::new(), Model::new());
+        for (step, hurries) in steps {
+            run_step(&mut mvcc, &mut model, step);
+            if hurries {
+                mvcc.hurry_removal();
+            }
+            mvcc.check();
+        }
+        mvcc.pause_removal(false);
+        while mvcc.compact_slice(7) {}
+        compare_stored(&mvcc, &model);
+        assert_eq!((mvcc.removable_bytes(), mvcc.is_removal_hurried()), (0, false));
+        let (size, history) = (mvcc.size_bytes(), mvcc.history_bytes());
+        if mvcc.compact(mvcc.revision()).is_ok() && mvcc.written == mvcc.revision() {
+            while mvcc.compact_slice(7) {}
+            assert!(size - mvcc.size_bytes() <= history);
+            assert_eq!(mvcc.history_bytes(), 0);
+        }
+    }
+
     /// Importing corrupt bytes yields an error or a consistent store, never a panic.
     #[test]
     fn garbage_never_panics(

@@ -5,7 +5,8 @@
 //!   ─► append the checkpoint record, swap the state ─► record durable ─► acknowledge
 //! ```
 //!
-//! The old state serves reads until the swap, so both are in memory for a while.
+//! The old state serves reads until the swap, so both are in memory for a while. They share the
+//! values that both have.
 
 use std::rc::Rc;
 
@@ -84,6 +85,14 @@ impl Replica {
         let Frame::SnapshotStart(term, header) = self.next_part(connection).await? else {
             return Err("an unexpected frame".into());
         };
+        let size = self.state.borrow().size_bytes();
+        if self.memory.as_ref().is_some_and(|memory| memory.is_full_with(size)) {
+            tracing::warn!(
+                "db-size-bytes" = size,
+                "a snapshot may not fit in the memory limit beside this member's old state; if the \
+                 kernel kills the process, raise the limit, or remove and add this member"
+            );
+        }
         // A checkpoint of the old state must not be recorded after this one.
         let _exclusive = self.checkpointer.exclusive().await;
         let (state, written, bytes) = self.import_and_write(wal, header, connection).await?;
@@ -158,7 +167,11 @@ impl Replica {
                 writer.write_payload(section, &data).await.map_err(|error| error_text(&error))?;
             }
             match section {
-                Section::Mvcc => importer.feed_decoded(Chunk::read(&data)?)?,
+                Section::Mvcc => {
+                    let mut chunk = Chunk::read(&data)?;
+                    chunk.share_values_with(&self.state.borrow().mvcc);
+                    importer.feed_decoded(chunk)?;
+                }
                 Section::Metadata => break data,
             }
         };

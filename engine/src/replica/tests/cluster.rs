@@ -11,6 +11,7 @@ use ringbolt_io::{Address, Io};
 
 use super::harness::{compact, config, grant, put, put_revision, put_with_lease, value};
 use super::log_export::export;
+use super::memory_limit::{LIMIT_BYTES, fill, limit};
 use super::offline::{converted, paths};
 use crate::error::Reason;
 use crate::mvcc::KeyRange;
@@ -153,6 +154,22 @@ fn a_write_survives_the_leader_without_an_error_or_an_election_timeout() {
     let start = cluster.world.now();
     assert_eq!(put_revision(&cluster.propose(follower, put("a", "2"))), before.next());
     assert!(cluster.world.now() - start < SECOND / 3);
+}
+
+/// The writes go through a member without a limit. The one with a limit applies them all.
+#[test]
+fn the_member_with_the_least_memory_raises_the_alarm_for_all() {
+    let mut cluster = Cluster::stopped(Mode::Safe);
+    cluster.configs[2].memory_limit = Some(limit(LIMIT_BYTES));
+    (0..3).for_each(|member| cluster.start(member));
+    cluster.wait_until_ready();
+    let written = cluster.run(0, |replica| async move { fill(&replica, 99).await });
+    assert!((20..=24).contains(&written), "{written}");
+    cluster.world.run_for(SECOND);
+    let [first, _, small] = [0, 1, 2].map(|member| cluster.replica(member));
+    let raised: Vec<_> = first.state().alarms.iter().map(|(_, member)| member).collect();
+    assert_eq!(raised, [small.identity.member_id]);
+    assert_eq!(first.state().rolling_hash(), small.state().rolling_hash());
 }
 
 /// A leader that took a peer's newer list could count old acknowledgements as a quorum of it.

@@ -8,6 +8,7 @@ mod forged;
 mod harness;
 mod log_export;
 mod memory;
+mod memory_limit;
 mod offline;
 mod restarts;
 mod space;

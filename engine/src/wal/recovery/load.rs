@@ -15,7 +15,8 @@ use crate::wal::recovery::search::{Search, searcher};
 use crate::wal::segment::{file_name, lock, open_file};
 use crate::wal::types::{OpenError, WalConfig};
 
-/// Opens, locks and scans the listed segments other than the free ones, oldest first.
+/// Opens, locks and scans the listed segments other than the free ones, oldest first. Only the
+/// scans of a repair or its preview hold the entries.
 pub async fn scan_listed(
     context: &Context<'_>,
     manifest: &Manifest,
@@ -71,7 +72,8 @@ pub async fn scan_listed(
             _ => None,
         };
         let size = end.unwrap_or(file_bytes).min(file_bytes);
-        let search = Search::new(path, size, manifest.log_id, entry.salt, validator);
+        let mut search = Search::new(path, size, manifest.log_id, entry.salt, validator);
+        search.keeps_entries = context.is_read_only || !matches!(loss, LossPolicy::Refuse);
         scans.push(scan(&mut worker, entry, &file, search).await?);
     }
     Ok(scans)

@@ -2,8 +2,10 @@
 //!
 //! - `load` opens the listed segments; `scan` reads them and `search` finds their batches.
 //! - `scan::walk` follows the checksum chain to find the end of the WAL.
-//! - `replay` turns the batches into entries, hard state and a checkpoint record.
+//! - `replay` turns the batches into the log's outline, hard state and a checkpoint record.
 //! - `resume` prepares for appends, with a segment from `allocate`.
+//!
+//! None of them keeps the data of entries. `reread` reads those that are needed.
 //!
 //! See `docs/decisions/recovery.md`.
 
@@ -12,6 +14,7 @@ pub mod boot_id;
 pub mod context;
 pub mod load;
 pub mod replay;
+pub mod reread;
 pub mod resume;
 pub mod scan;
 pub mod search;

@@ -6,7 +6,7 @@ use ringbolt_io::{AlignedBuffer, Durability};
 use crate::limits::WAL_TAIL_RESERVE_BYTES;
 use crate::space::headroom;
 use crate::wal::files::{io_error, remove_if_exists};
-use crate::wal::format::{BLOCK_BYTES, Record, SegmentStart};
+use crate::wal::format::{BLOCK_BYTES, SegmentStart};
 use crate::wal::manifest::{Manifest, ManifestFile};
 use crate::wal::recovery::allocate::{acquire_segment, create_segment, listed_free, reclaim_files};
 use crate::wal::recovery::context::Context;
@@ -96,11 +96,7 @@ pub async fn resume(
 /// The start record of segment `at`, if that segment has no other valid batch and is not the first.
 fn start_of_empty_segment(scans: &[Scan], walk: &Walk, at: Option<usize>) -> Option<SegmentStart> {
     let at = at.filter(|at| *at > 0 && walk.accepted[*at] == 1)?;
-    let (_, batch) = scans[at].contents.batches.first()?;
-    match batch.records.first() {
-        Some(Record::Start(start)) => Some(*start),
-        _ => None,
-    }
+    scans[at].contents.batches.first()?.1.start()
 }
 
 /// Builds the `Segment` for a scan whose first `count` batches are valid.

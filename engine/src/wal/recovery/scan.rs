@@ -12,9 +12,9 @@ use ringbolt_io::{AlignedBuffer, File, Offload, error_text, is_media_error};
 
 use crate::corruption::Corruption;
 use crate::limits::{WAL_READ_BYTES, WAL_READS_AHEAD};
-use crate::wal::format::{BLOCK_BYTES, Decoded, Header, Record};
+use crate::wal::format::{BLOCK_BYTES, Header};
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, SegmentEntry};
-use crate::wal::recovery::search::{Chunk, Gap, Search, SearchResult, SegmentContents};
+use crate::wal::recovery::search::{Chunk, Gap, Outline, Search, SearchResult, SegmentContents};
 use crate::wal::types::OpenError;
 
 /// The result of reading one listed segment.
@@ -70,11 +70,10 @@ impl Scan {
         last.map_or(0, |(offset, batch)| offset + batch.size as u64)
     }
 
-    /// Why `validate_entry` rejected the record at `position` in the batch at `offset`, if it did.
-    pub fn rejection(&self, offset: u64, position: usize) -> Option<&str> {
-        let rejected = self.contents.rejected.as_ref();
-        let rejected = rejected.filter(|(at, record, _)| (*at, *record) == (offset, position));
-        rejected.map(|(.., found)| found.as_str())
+    /// Why `validate_entry` rejected an entry of the batch at `offset`, if it did.
+    pub fn rejection(&self, offset: u64) -> Option<&str> {
+        let rejected = self.contents.rejected.as_ref().filter(|(at, _)| *at == offset);
+        rejected.map(|(_, found)| found.as_str())
     }
 
     fn gap_at(&self, offset: u64) -> Option<&Gap> {
@@ -137,7 +136,7 @@ pub async fn scan(
 
 /// Retries a failed read block by block. A block with a persistent media error is reported as
 /// corruption, with its offset and the advice to repair; any other failure is an I/O error.
-async fn classify_read_error(
+pub(super) async fn classify_read_error(
     file: &File,
     path: &Path,
     range: Range<u64>,
@@ -156,7 +155,7 @@ async fn classify_read_error(
 }
 
 /// Continues a short read until the buffer is full.
-async fn complete_read(
+pub(super) async fn complete_read(
     file: &File,
     (result, mut buffer): (std::io::Result<usize>, AlignedBuffer),
     offset: u64,
@@ -245,11 +244,8 @@ fn drop_truncated_batches(scans: &mut [Scan]) {
 }
 
 /// Whether `batch`, at `offset` of segment `at`, continues the chain that ends at `end`.
-fn follows(end: Option<(u64, u64)>, at: usize, offset: u64, batch: &Decoded, all: &[Scan]) -> bool {
-    let start = match batch.records.first() {
-        Some(Record::Start(start)) if offset == 0 => Some(start),
-        _ => None,
-    };
+fn follows(end: Option<(u64, u64)>, at: usize, offset: u64, batch: &Outline, all: &[Scan]) -> bool {
+    let start = batch.start().filter(|_| offset == 0);
     if (offset == 0) != start.is_some() {
         return false;
     }

@@ -5,8 +5,11 @@ use std::path::PathBuf;
 use ringbolt_io::AlignedBuffer;
 
 use crate::limits::WAL_READ_BYTES;
-use crate::wal::format::{BLOCK_BYTES, Decoded, Header, Record, VERSION, decode, peek};
-use crate::wal::types::{Entry, Identity, OpenError};
+use crate::wal::format::{
+    BLOCK_BYTES, Decoded, Header, Record, SegmentStart, VERSION, decode, peek,
+};
+use crate::wal::outline::Run;
+use crate::wal::types::{Checkpoint, Entry, Identity, OpenError};
 
 const ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
@@ -17,14 +20,75 @@ pub type Validator = (Identity, fn(Identity, &Entry) -> Result<(), String>);
 #[derive(Debug, Default)]
 pub struct SegmentContents {
     /// The intact batches, by offset.
-    pub batches: Vec<(u64, Decoded)>,
+    pub batches: Vec<(u64, Outline)>,
     /// Intact headers of batches with a bad body. Their watermarks still count.
     pub torn: Vec<Header>,
     /// The offset and description of each gap between or after the intact batches.
     pub gaps: Vec<(u64, Gap)>,
-    /// The first entry that the validator rejected: batch offset, position in the batch, and
-    /// reason. Replay never gets past it.
-    pub rejected: Option<(u64, usize, String)>,
+    /// The first entry that the validator rejected: its batch's offset, and the reason. Replay
+    /// never gets past it.
+    pub rejected: Option<(u64, String)>,
+}
+
+/// What recovery keeps of an intact batch.
+#[derive(Debug)]
+pub struct Outline {
+    pub header: Header,
+    /// The chain value that the next batch must carry.
+    pub chain: u64,
+    /// Encoded size, including padding.
+    pub size: usize,
+    pub parts: Box<[Part]>,
+    /// The entries with their data; empty unless `Search::keeps_entries` is set.
+    pub entries: Box<[Entry]>,
+}
+
+/// A run of entry records, or another record.
+#[derive(Debug)]
+pub enum Part {
+    Entries(Run),
+    Checkpoint(Box<Checkpoint>),
+    Start(Box<SegmentStart>),
+}
+
+impl Outline {
+    fn new(Decoded { header, chain, size, records }: Decoded, keeps_entries: bool) -> Outline {
+        let (mut parts, mut entries) = (Vec::with_capacity(1), Vec::new());
+        for record in records {
+            match record {
+                Record::Entry(entry) => {
+                    let is_absorbed = match parts.last_mut() {
+                        Some(Part::Entries(run)) => run.absorb(entry.run()),
+                        _ => false,
+                    };
+                    if !is_absorbed {
+                        parts.push(Part::Entries(entry.run()));
+                    }
+                    entries.extend(keeps_entries.then_some(entry));
+                }
+                Record::Checkpoint(checkpoint) => parts.push(Part::Checkpoint(checkpoint.into())),
+                Record::Start(start) => parts.push(Part::Start(start.into())),
+            }
+        }
+        Outline { header, chain, size, parts: parts.into(), entries: entries.into() }
+    }
+
+    /// The start record, if the batch begins with one.
+    pub fn start(&self) -> Option<SegmentStart> {
+        match self.parts.first() {
+            Some(Part::Start(start)) => Some(**start),
+            _ => None,
+        }
+    }
+
+    /// The Raft indexes of the batch's entries, in order.
+    pub fn indexes(&self) -> impl Iterator<Item = u64> + '_ {
+        let runs = self.parts.iter().filter_map(|part| match part {
+            Part::Entries(run) => Some(*run),
+            _ => None,
+        });
+        runs.flat_map(Run::indexes).map(|index| index.0)
+    }
 }
 
 /// Bytes that are not a valid batch of the segment's current generation.
@@ -68,6 +132,8 @@ pub struct Search {
     pub log_id: u64,
     pub salt: u64,
     pub validator: Validator,
+    /// Whether the outlines keep their entries, which a repair needs.
+    pub keeps_entries: bool,
     /// Where the next batch is expected.
     offset: u64,
     /// Buffered bytes from `offset` on that do not yet form a complete batch.
@@ -98,6 +164,7 @@ impl Search {
             log_id,
             salt,
             validator,
+            keeps_entries: false,
             offset: 0,
             bytes,
             after_batch: true,
@@ -118,7 +185,8 @@ impl Search {
                 Probe::Batch(batch) => {
                     let size = batch.size;
                     self.validate_entries(&batch);
-                    self.contents.batches.push((self.offset, batch));
+                    let outline = Outline::new(batch, self.keeps_entries);
+                    self.contents.batches.push((self.offset, outline));
                     self.after_batch = true;
                     size
                 }
@@ -179,10 +247,10 @@ impl Search {
             return;
         }
         let (identity, validator) = self.validator;
-        for (position, record) in batch.records.iter().enumerate() {
-            let Record::Entry(entry) = record else { continue };
+        for entry in batch.records.iter().filter_map(Record::entry) {
             if let Err(found) = validator(identity, entry) {
-                self.contents.rejected = Some((self.offset, position, found));
+                self.contents.rejected =
+                    Some((self.offset, format!("entry {}: {found}", entry.index.0)));
                 return;
             }
         }

@@ -17,13 +17,13 @@ use ringbolt_io::{AlignedBuffer, Durability, Io};
 use crate::space::is_reserve;
 use crate::types::RaftIndex;
 use crate::wal::files::{PARTIAL_SUFFIX, io_error, remove_if_exists};
-use crate::wal::format::{BLOCK_BYTES, Decoded, Record, SegmentStart};
+use crate::wal::format::{BLOCK_BYTES, SegmentStart};
 use crate::wal::manifest::Manifest;
 use crate::wal::recovery::allocate::{acquire_segment, listed_free};
 use crate::wal::recovery::context::Context;
 use crate::wal::recovery::replay::{Content, replay};
 use crate::wal::recovery::scan::{Scan, walk};
-use crate::wal::recovery::search::Validator;
+use crate::wal::recovery::search::{Outline, Part, Validator};
 use crate::wal::segment::{number_of, segment_bytes_min};
 use crate::wal::state::{Constants, WalState};
 use crate::wal::types::{Batch, Checkpoint, HardState, OpenError, RepairHints, WalConfig};
@@ -93,9 +93,9 @@ fn collect_entries(
         .map_or_else(Default::default, |checkpoint| (checkpoint.index, checkpoint.term));
     let mut content = Content { checkpoint, ..Content::default() };
     // Sort, because a misdirected write may have put a batch after later ones.
-    let mut sorted: Vec<&Decoded> = batches(scans).collect();
+    let mut sorted: Vec<&Outline> = batches(scans).collect();
     sorted.sort_by_key(|batch| (batch.header.sequence, batch.header.epoch));
-    let entries = sorted.iter().flat_map(|batch| &batch.records).filter_map(Record::entry);
+    let entries = sorted.iter().flat_map(|batch| &batch.entries);
     for entry in entries.filter(|entry| entry.index > covered) {
         let follows = entry.index.0 <= content.last_index() + 1 && entry.term >= term;
         if !follows || validate(identity, entry).is_err() || content.push_entry(entry).is_err() {
@@ -118,9 +118,9 @@ async fn newest_checkpoint(
     scans: &[Scan],
     hints: &RepairHints<'_>,
 ) -> Result<Option<Checkpoint>, OpenError> {
-    let records = batches(scans).flat_map(|batch| &batch.records);
-    let recorded = records.filter_map(|record| match record {
-        Record::Checkpoint(checkpoint) => Some(checkpoint),
+    let parts = batches(scans).flat_map(|batch| &batch.parts);
+    let recorded = parts.filter_map(|part| match part {
+        Part::Checkpoint(checkpoint) => Some(&**checkpoint),
         _ => None,
     });
     let mut newest: Option<&Checkpoint> = None;
@@ -144,7 +144,7 @@ async fn has_base(
     match &content.checkpoint {
         Some(checkpoint) if newest > Some(checkpoint.index) => Ok(false),
         Some(checkpoint) => checkpoint_exists(context, checkpoint).await,
-        None => Ok(content.entries.first().is_none_or(|first| first.index == RaftIndex(1))),
+        None => Ok(content.log.runs().next().is_none_or(|run| run.first == RaftIndex(1))),
     }
 }
 
@@ -156,7 +156,7 @@ async fn checkpoint_exists(
     Ok(context.io.disk().size(&path).await.map_err(io_error(&path))?.is_some())
 }
 
-fn batches(scans: &[Scan]) -> impl Iterator<Item = &Decoded> {
+fn batches(scans: &[Scan]) -> impl Iterator<Item = &Outline> {
     scans.iter().flat_map(|scan| &scan.contents.batches).map(|(_, batch)| batch)
 }
 

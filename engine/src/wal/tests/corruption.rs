@@ -63,7 +63,8 @@ pub(super) fn batches(rig: &Rig) -> Vec<(String, u64, usize)> {
 pub(super) fn first_entry(rig: &Rig, name: &str, offset: u64) -> Option<u64> {
     let bytes = &rig.read_file(name)[usize::try_from(offset).expect("small")..];
     let size = peek(bytes).expect("a batch").size;
-    decode(&bytes[..size]).expect("the batch is intact").indexes().next()
+    let batch = decode(&bytes[..size]).expect("the batch is intact");
+    batch.records.iter().find_map(|record| Some(record.entry()?.index.0))
 }
 
 fn open(rig: &mut Rig) -> Result<Recovered, OpenError> {

@@ -11,7 +11,6 @@ use crate::config::limits::SOCKET_PATH_BYTES_MAX;
 use crate::config::notice::Notice;
 use crate::config::url::Url;
 use crate::config::{Config, resolve_path, validate};
-use crate::convert;
 use crate::data_dir::{self, DirectoryState, staging, unused, wal_dir};
 use crate::fatal::{self, FatalError, io_error_text};
 use crate::log::output;
@@ -19,6 +18,7 @@ use crate::log::rotation::Rotation;
 use crate::pinning::Pinning;
 use crate::tls::{CertificateInfo, Tls};
 use crate::unix_access::UnixAccess;
+use crate::{convert, memory_limit};
 
 /// What the checks have found so far.
 pub struct Findings {
@@ -38,6 +38,7 @@ pub fn run(config: &Config, findings: &mut Findings) -> Result<(), String> {
     validate::start(config).map_err(|error| fatal::setting(error).error)?;
     notices.extend(Pinning::plan(config)?.iter().flat_map(Pinning::notices));
     Tokens::check(config).map_err(|error| fatal::setting(error).error)?;
+    notices.extend(memory_limit::notice(config));
     notices.extend(Tls::notices(config));
     findings.certificates = Tls::check(config)?;
     let now_s = i64::try_from(process::wall_now().as_secs()).unwrap_or(i64::MAX);

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::config::notice::Level;
 use crate::config::tests::{expect_run, load_args, load_with, verify_error};
-use crate::config::{Config, Input, Outcome, load, validate};
+use crate::config::{Config, Input, Outcome, load};
 
 /// Loads `text` as if the data directories in `stores` held existing stores.
 fn load_with_stores(text: &str, stores: &[&str]) -> Outcome {
@@ -53,8 +53,8 @@ fn strings_are_taken_as_typed() {
         let settings = super::parse(&nested, &|_| false, &mut Vec::new()).expect("a good file");
         assert_eq!(settings.text("discovery-password"), typed);
     }
-    let retention = config("auto-compaction-retention: 1e+03").compaction.auto_retention;
-    assert_eq!(validate::compaction_retention("revision", &retention), Ok(1000));
+    let float = config("auto-compaction-mode: revision\nauto-compaction-retention: 1e+03");
+    assert_eq!(float.default_keyspace().auto_compaction.parse().map(|it| it.amount()), Ok(1000));
 }
 
 /// Null selects the default, as in etcd. It produces a warning where it may have been meant as

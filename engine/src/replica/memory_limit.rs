@@ -1,0 +1,164 @@
+//! Keeps the stores of a process within its memory limit, by the NOSPACE alarm.
+//!
+//! Memory is short if the stores together need their part of the limit, or if the process as a
+//! whole is close to it. The first leaves room to delete keys and to restart. The second covers
+//! what the stores' accounting does not see, such as fragmentation.
+//!
+//! The limit decides only what this member proposes. Apply never depends on it, so members may have
+//! different limits.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::limits::{
+    MEMORY_KEY_DELETE_BYTES, MEMORY_MARGIN_BYTES_MIN, MEMORY_MARGIN_DIVISOR, MEMORY_PROCESS_BYTES,
+    MEMORY_SAMPLE_BYTES, MEMORY_WASTE_DIVISOR,
+};
+use crate::state::State;
+
+/// The memory limit of a process. All of its replicas share one, across shards.
+#[derive(Debug)]
+pub struct MemoryLimit {
+    limit_bytes: u64,
+    stores_bytes_max: u64,
+    resident_bytes_max: u64,
+    resident_bytes: fn() -> u64,
+    /// The sum of what the replicas have reported.
+    stores_bytes: AtomicU64,
+}
+
+/// One replica's part in the limit.
+pub(super) struct MemoryGuard {
+    limit: Arc<MemoryLimit>,
+    reported_bytes: Cell<u64>,
+    /// Bytes written since the resident memory was last found to be below its limit.
+    unsampled_bytes: Cell<u64>,
+    /// Bytes that were applied since the last `after_apply`.
+    applied_bytes: Cell<u64>,
+}
+
+/// Why memory is short.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Shortage {
+    Stores,
+    Process,
+}
+
+impl MemoryLimit {
+    /// A limit of `limit_bytes`, of which clients may occupy `budget_bytes`. `resident_bytes`
+    /// measures the memory of the process that the kernel cannot reclaim.
+    #[must_use]
+    pub fn new(limit_bytes: u64, budget_bytes: u64, resident_bytes: fn() -> u64) -> MemoryLimit {
+        // Clients rarely use all of the budget, so a small limit must not leave the stores nothing.
+        let reserved = budget_bytes.saturating_add(MEMORY_PROCESS_BYTES).min(limit_bytes / 2);
+        let margin = (limit_bytes / MEMORY_MARGIN_DIVISOR).max(MEMORY_MARGIN_BYTES_MIN);
+        MemoryLimit {
+            limit_bytes,
+            stores_bytes_max: limit_bytes - reserved,
+            resident_bytes_max: limit_bytes - margin.min(limit_bytes / 4),
+            resident_bytes,
+            stores_bytes: AtomicU64::new(0),
+        }
+    }
+
+    /// The limit that stores with this total `dbSize` need, if their values are large.
+    #[must_use]
+    pub fn needed_bytes(db_size_bytes: u64, budget_bytes: u64) -> u64 {
+        let others = budget_bytes.saturating_add(MEMORY_PROCESS_BYTES);
+        with_waste(db_size_bytes).saturating_add(others)
+    }
+
+    /// The total `dbSize` at which NOSPACE is raised. It is lower for small values.
+    #[must_use]
+    pub fn db_size_bytes_max(&self) -> u64 {
+        self.stores_bytes_max / (MEMORY_WASTE_DIVISOR + 1) * MEMORY_WASTE_DIVISOR
+    }
+}
+
+impl MemoryGuard {
+    pub(super) fn new(limit: Arc<MemoryLimit>) -> MemoryGuard {
+        let (reported_bytes, applied_bytes) = Default::default();
+        MemoryGuard { limit, reported_bytes, unsampled_bytes: Cell::new(u64::MAX), applied_bytes }
+    }
+
+    /// Checks a write of `cost_bytes`, which follows proposals of `pending_bytes`.
+    pub(super) fn admit(&self, cost_bytes: u64, pending_bytes: u64) -> Result<(), Shortage> {
+        if self.is_full_with(cost_bytes + pending_bytes) {
+            return Err(Shortage::Stores);
+        }
+        self.unsampled_bytes.update(|bytes| bytes.saturating_add(cost_bytes));
+        if self.unsampled_bytes.get() >= MEMORY_SAMPLE_BYTES {
+            if (self.limit.resident_bytes)() >= self.limit.resident_bytes_max {
+                return Err(Shortage::Process);
+            }
+            self.unsampled_bytes.set(0);
+        }
+        Ok(())
+    }
+
+    /// Counts an applied command, which another member may have admitted.
+    pub(super) fn on_applied(&self, cost_bytes: u64) {
+        self.applied_bytes.update(|bytes| bytes + cost_bytes);
+    }
+
+    /// Reports the size of the state. Only commands that added data can make it a shortage, so that
+    /// deletes and restarts do not raise the alarm again.
+    pub(super) fn after_apply(&self, state: &mut State) -> Result<(), Shortage> {
+        let removable = state.mvcc.removable_bytes();
+        let kept = with_waste(state.size_bytes().saturating_sub(removable));
+        self.report(kept + state.mvcc.keys_count() * MEMORY_KEY_DELETE_BYTES);
+        if removable > 0 && self.is_full_with(removable) {
+            state.mvcc.hurry_removal();
+        }
+        let applied = self.applied_bytes.take();
+        self.unsampled_bytes.update(|bytes| bytes.saturating_add(applied));
+        if applied > 0 { self.admit(0, 0) } else { Ok(()) }
+    }
+
+    /// Whether the stores would exceed their part with `db_size_bytes` more.
+    pub(super) fn is_full_with(&self, db_size_bytes: u64) -> bool {
+        let stores = self.limit.stores_bytes.load(Ordering::Relaxed);
+        stores + with_waste(db_size_bytes) >= self.limit.stores_bytes_max
+    }
+
+    /// Logs why the alarm is raised for `keyspace`, and what to do.
+    pub(super) fn warn(&self, shortage: Shortage, keyspace: &str, state: &State) {
+        let (cause, advice) = match shortage {
+            Shortage::Stores => (
+                "the stores have filled the memory limit",
+                "delete keys and compact, or raise the limit",
+            ),
+            Shortage::Process => (
+                "the process is close to its memory limit",
+                "raise the limit, or delete keys, compact and restart this member",
+            ),
+        };
+        tracing::warn!(
+            keyspace,
+            "memory-limit-bytes" = self.limit.limit_bytes,
+            "resident-bytes" = (self.limit.resident_bytes)(),
+            "db-size-bytes" = state.size_bytes(),
+            "history-bytes" = state.mvcc.history_bytes(),
+            "{cause}; raising the NOSPACE alarm; {advice}, then run: etcdctl alarm disarm"
+        );
+    }
+
+    fn report(&self, bytes: u64) {
+        let change = bytes.wrapping_sub(self.reported_bytes.replace(bytes));
+        if change != 0 {
+            self.limit.stores_bytes.fetch_add(change, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for MemoryGuard {
+    fn drop(&mut self) {
+        self.report(0);
+    }
+}
+
+/// Adds the most that the allocator's size classes can waste.
+fn with_waste(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes / MEMORY_WASTE_DIVISOR)
+}

@@ -1,0 +1,96 @@
+//! The NOSPACE alarm of a process with a memory limit.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use ringbolt_io::Io;
+use ringbolt_proto::etcdserverpb::AlarmRequest;
+use ringbolt_proto::etcdserverpb::alarm_request::AlarmAction;
+
+use super::harness::{Harness, compact, config, delete, put};
+use crate::error::Reason;
+use crate::replica::{MemoryLimit, Mode, Replica, ReplicaConfig};
+use crate::state::{Command, State};
+
+/// Half of it is for the stores, which is enough for 19 keys of `fill`.
+pub(super) const LIMIT_BYTES: u64 = 512 * 1024;
+
+thread_local! {
+    static RESIDENT_BYTES: Cell<u64> = const { Cell::new(0) };
+}
+
+pub(super) fn limit(bytes: u64) -> Arc<MemoryLimit> {
+    Arc::new(MemoryLimit::new(bytes, 0, || RESIDENT_BYTES.get()))
+}
+
+async fn open(io: &Io, directory: &str, limit: &Arc<MemoryLimit>) -> Rc<Replica> {
+    let (directory, memory_limit) = (directory.into(), Some(limit.clone()));
+    let config = ReplicaConfig { directory, memory_limit, ..config(Mode::Safe) };
+    Replica::open(io.clone(), config).await.expect("it opens")
+}
+
+/// Puts up to `count` keys of 10 kB. Returns how many there were before the alarm.
+pub(super) async fn fill(replica: &Replica, count: usize) -> usize {
+    for key in 0..count {
+        if let Err(error) = replica.propose(put(&key.to_string(), &"x".repeat(10_000))).await {
+            assert_eq!(error, Reason::NoSpace.into());
+            replica.propose(Command::Nothing).await.expect("it follows the alarm");
+            assert!(replica.state().alarms.no_space());
+            return key;
+        }
+    }
+    count
+}
+
+async fn disarm(replica: &Replica) {
+    let Command::Alarm(raise) = State::no_space_alarm(replica.identity().member_id) else {
+        unreachable!("an alarm")
+    };
+    let request = AlarmRequest { action: AlarmAction::Deactivate.into(), ..raise };
+    replica.propose(Command::Alarm(request)).await.expect("disarmed");
+}
+
+#[test]
+fn a_full_store_restarts_and_takes_writes_after_deletes() {
+    let mut harness = Harness::new(1);
+    harness.run(|io| async move {
+        assert_eq!(fill(&*open(&io, "/data", &limit(LIMIT_BYTES)).await, 99).await, 19);
+    });
+    harness.run(|io| async move {
+        let replica = open(&io, "/data", &limit(LIMIT_BYTES)).await;
+        disarm(&replica).await;
+        assert_eq!(fill(&replica, 99).await, 0, "disarming frees nothing");
+        disarm(&replica).await;
+        for key in 0..19 {
+            replica.propose(delete(&key.to_string())).await.expect("deleted");
+        }
+        replica.propose(compact(replica.status().revision.0, false)).await.expect("compacted");
+        assert!(!replica.state().alarms.no_space());
+        assert_eq!(fill(&replica, 10).await, 10);
+    });
+}
+
+#[test]
+fn keyspaces_share_the_limit() {
+    Harness::new(1).run(|io| async move {
+        let limit = limit(LIMIT_BYTES);
+        let (one, other) = (open(&io, "/data/a", &limit).await, open(&io, "/data/b", &limit).await);
+        assert_eq!((fill(&one, 12).await, fill(&other, 99).await), (12, 7));
+    });
+}
+
+#[test]
+fn memory_outside_the_store_raises_the_alarm_too() {
+    Harness::new(1).run(|io| async move {
+        let replica = open(&io, "/data", &limit(1 << 30)).await;
+        RESIDENT_BYTES.set(960 << 20);
+        assert_eq!(fill(&replica, 5).await, 0);
+        RESIDENT_BYTES.set(959 << 20);
+        disarm(&replica).await;
+        assert_eq!(fill(&replica, 5).await, 5);
+        RESIDENT_BYTES.set(960 << 20);
+        assert!(fill(&replica, 200).await < 200, "it is measured again");
+        RESIDENT_BYTES.set(0);
+    });
+}

@@ -1,0 +1,74 @@
+//! The memory limit of the process's control group, and whether the configuration fits in it.
+
+use ringbolt_engine::replica::MemoryLimit;
+use ringbolt_io::process;
+
+use crate::budget;
+use crate::config::Config;
+use crate::config::notice::Notice;
+
+/// The limit for the replicas to keep, if the control group or one of its ancestors has one.
+#[must_use]
+pub fn of_process(config: &Config) -> Option<MemoryLimit> {
+    process::group_memory_limit_bytes().map(|limit_bytes| within(config, limit_bytes))
+}
+
+/// The warning for a control group that is too small for the quotas.
+#[must_use]
+pub fn notice(config: &Config) -> Option<Notice> {
+    notice_for(config, process::group_memory_limit_bytes()?)
+}
+
+fn within(config: &Config, limit_bytes: u64) -> MemoryLimit {
+    let budget_bytes = budget_bytes(config, limit_bytes);
+    MemoryLimit::new(limit_bytes, budget_bytes, process::anonymous_memory_bytes)
+}
+
+fn budget_bytes(config: &Config, limit_bytes: u64) -> u64 {
+    budget::process_bytes(config.memory_budget_bytes, limit_bytes) as u64
+}
+
+fn notice_for(config: &Config, limit_bytes: u64) -> Option<Notice> {
+    let mut quotas = config.keyspaces.iter().map(|keyspace| keyspace.quota_bytes);
+    let quota_bytes = quotas.try_fold(0, |sum: u64, quota| Some(sum.saturating_add(quota?)));
+    let db_size_bytes_max = within(config, limit_bytes).db_size_bytes_max();
+    if quota_bytes.is_some_and(|quota| quota <= db_size_bytes_max) {
+        return None;
+    }
+    let budget_bytes = budget_bytes(config, limit_bytes);
+    let mut fields = vec![
+        ("memory-limit-bytes", limit_bytes.into()),
+        ("memory-budget", budget_bytes.into()),
+        ("total-quota-bytes", quota_bytes.map_or("none".into(), Into::into)),
+        ("nospace-at-db-size-bytes", db_size_bytes_max.into()),
+    ];
+    let needed = quota_bytes.map(|quota| MemoryLimit::needed_bytes(quota, budget_bytes));
+    fields.extend(needed.map(|bytes| ("memory-needed-bytes", bytes.into())));
+    let text = "the memory limit of the control group is too small for the quota, so NOSPACE is \
+                raised earlier; raise the limit, or lower --quota-backend-bytes";
+    Some(Notice::warn(text, fields))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::tests::{expect_run, load_args};
+
+    /// The limit that the warning asks for is enough, and a second keyspace or no quota needs more.
+    #[test]
+    fn the_warning_counts_all_quotas_and_the_budget() {
+        let needed = |limit_bytes, more: &[&str]| {
+            let flags =
+                ["ringbolt", "--quota-backend-bytes=1073741824", "--memory-budget=134217728"];
+            let (config, _) = expect_run(load_args(&[&flags, more].concat()));
+            let fields = notice_for(&config, limit_bytes)?.fields;
+            let field = fields.iter().find(|(key, _)| *key == "memory-needed-bytes");
+            Some(field.and_then(|(_, bytes)| bytes.as_u64()))
+        };
+        assert_eq!(needed(1 << 30, &[]), Some(Some(1440 << 20)));
+        assert_eq!(needed(1440 << 20, &[]), None);
+        let second = "--keyspace=events,listen-client-urls=http://127.0.0.1:2479";
+        assert_eq!(needed(1440 << 20, &[second]), Some(Some(2720 << 20)));
+        assert_eq!(needed(1 << 40, &["--quota-backend-bytes=-1"]), Some(None));
+    }
+}
