@@ -9,10 +9,11 @@ SUITES=(unit lint sim planted compare client compat package install h2spec hosti
     admin cluster failover tls monitoring rotation upgrade libraries patroni powercut seccomp keyspaces
     snapshot convert killed kine archive backup controlplane moves kubeha kubeadm figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
-QUICK_SUITES=(unit lint sim compare client compat package h2spec hostile badinput corruption crash admin
+QUICK_SUITES=(unit lint sim client compare compat package h2spec hostile badinput corruption crash admin
     cluster failover tls monitoring snapshot convert killed kine archive backup)
-# These mostly wait for servers, so the quick tier runs them beside `unit`, which mostly compiles.
-BESIDE_UNIT=(snapshot convert killed kine archive backup)
+# Most suites wait for servers much of the time, so the quick tier runs two at once: these in this
+# order, beside the others. They must use no port that the others use.
+SECOND_LANE=(unit cluster failover monitoring killed kine archive backup)
 # What only one suite needs, and set-up installs only for it.
 declare -A NEEDS_OF=([libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3)
 declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd" [convert]=strace [archive]=age)
@@ -112,21 +113,23 @@ execute_suite() { # execute_suite NAME: leaves its output, and its exit code and
     # The shell ignores SIGINT in a background job, and so would the suite's servers.
     env --default-signal=INT bash "tests/suites/$1.sh" >"$RESULTS/$1.log" 2>&1 || status=$?
     echo "$status $((SECONDS - start))" >"$RESULTS/$1.status"
+    [ -z "$IS_WHOLE_QUICK_TIER" ] || printf '%s ' "$1"
 }
 
-execute_unit_and_others() {
+execute_two_lanes() { # execute_two_lanes NAME...
     local name
-    for name in "${BESIDE_UNIT[@]}"; do execute_suite "$name"; done &
-    execute_suite unit
+    for name in "${SECOND_LANE[@]}"; do execute_suite "$name"; done &
+    for name in "$@"; do
+        [[ " ${SECOND_LANE[*]} " == *" $name "* ]] || execute_suite "$name"
+    done
     wait $!
-    EXECUTED=" unit ${BESIDE_UNIT[*]} "
+    printf '\n\n'
 }
 
 run_suite() { # run_suite NAME: its output in a file, one line here
     local name=$1 status took
     printf '%-14s ' "$name"
-    [ "$name" != unit ] || [ -z "$IS_WHOLE_QUICK_TIER" ] || execute_unit_and_others
-    [[ $EXECUTED == *" $name "* ]] || execute_suite "$name"
+    [ -n "$IS_WHOLE_QUICK_TIER" ] || execute_suite "$name"
     read -r status took <"$RESULTS/$name.status"
     case $status in
         0) echo "passed  ${took}s"; PASSED=$((PASSED + 1)) ;;
@@ -139,8 +142,9 @@ run_suite() { # run_suite NAME: its output in a file, one line here
 }
 
 run_suites() {
-    local PASSED=0 FAILED=0 SKIPPED=0 EXECUTED=''
+    local PASSED=0 FAILED=0 SKIPPED=0
     say "suites"
+    [ -z "$IS_WHOLE_QUICK_TIER" ] || execute_two_lanes "$@"
     for name in "$@"; do
         run_suite "$name"
     done
