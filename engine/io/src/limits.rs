@@ -30,8 +30,7 @@ const _: () = assert!(SEND_SLICES_MAX <= 1024);
 /// Size of the chunks that a shard exchanges with a bulk job, and of one bulk read. It is below the
 /// usual `max_sectors_kb` of block devices.
 pub const BULK_CHUNK_BYTES: usize = 512 * 1024;
-/// Size of one bulk write to the device. It is small because a durable WAL write can queue behind
-/// it.
+/// Size of one throttled bulk write. It is small because a durable WAL write can queue behind it.
 pub const BULK_WRITE_BYTES: usize = 128 * 1024;
 /// Bytes truncated from a file per step. Discarding many freed blocks at once stalls WAL writes.
 pub const BULK_TRUNCATE_BYTES: u64 = 4 * 1024 * 1024;
@@ -98,7 +97,7 @@ pub const PURGE_INTERVAL: Duration = Duration::from_millis(800);
 
 /// Maximum chunks of one bulk job in flight between the shard and the worker thread.
 pub const BULK_CHUNKS_MAX: usize = 4;
-/// Write rate limit of one bulk job. It leaves device bandwidth for durable WAL writes.
+/// Write rate limit of a throttled bulk job. It leaves device bandwidth for durable WAL writes.
 pub const BULK_RATE_BYTES_PER_S: u64 = 128 * 1024 * 1024;
 /// Nice increment of the threads that write checkpoints.
 pub const BULK_NICE: i32 = 5;

@@ -22,14 +22,12 @@ pub(super) enum Kind {
     Write { target: PathBuf, reserve: Option<PathBuf> },
     /// Reads a file, one chunk per request.
     Read { path: PathBuf },
-    /// Creates a zero-filled file. This job takes no requests.
-    Zero { target: PathBuf, size: u64 },
 }
 
 /// A message from the shard to the worker thread.
 pub(super) enum Request {
     /// Appends the first `filled` bytes. Only the last chunk of a file may be partial.
-    Write { buffer: AlignedBuffer, filled: usize },
+    Write { buffer: AlignedBuffer, filled: usize, is_throttled: bool },
     /// Reads the next chunk into this buffer.
     Read(AlignedBuffer),
     /// Syncs the file and renames it to its final name.
@@ -44,7 +42,7 @@ pub(super) enum Response {
     Opened(io::Result<u64>),
     /// Returns the buffer of a `Write` or `Read`. After a `Read`, its length is the bytes read.
     Chunk(io::Result<AlignedBuffer>),
-    /// The result of `Finish`, `Discard` or a zeroing job: the size of the file.
+    /// The result of `Finish` or `Discard`: the size of the file.
     Finished(io::Result<u64>),
 }
 

@@ -1,5 +1,4 @@
-//! The bulk plane: large sequential file I/O (checkpoints, zeroing of WAL segments) that must not
-//! delay the shard.
+//! The bulk plane: large sequential file I/O (checkpoints) that must not delay the shard.
 //!
 //! Chunks are written and read in order. A finished file has been synced and renamed to its final
 //! name, and its directory has been synced. The driver chooses where a job runs: on a glommio
@@ -73,6 +72,13 @@ impl BulkWriter {
         match &mut self.backend {
             Writer::Inline(writer) => writer.write(bytes).await,
             Writer::Threaded(writer) => writer.write(bytes).await,
+        }
+    }
+
+    /// Sets whether later bytes are written in small, rate-limited steps, as they are at first.
+    pub fn set_throttled(&mut self, is_throttled: bool) {
+        if let Writer::Threaded(writer) = &mut self.backend {
+            writer.is_throttled = is_throttled;
         }
     }
 
@@ -154,11 +160,7 @@ impl BulkReader {
 /// # Errors
 /// Any OS error; [`is_disk_full`](crate::is_disk_full) detects ENOSPC.
 pub async fn zero_file(io: &Io, target: &Path, size: u64) -> io::Result<()> {
-    match io.driver().bulk_plane() {
-        BulkPlane::Inline => {}
-        plane => return threaded::zero_file(io, plane, target, size).await,
-    }
-    let mut writer = InlineWriter::create(io, target, None).await?;
+    let mut writer = BulkWriter::create(io, target).await?;
     let zeros = vec![0u8; chunk_bytes(size)];
     let mut left = size;
     while left > 0 {

@@ -1,7 +1,7 @@
 //! The shard's side of a bulk job that runs on a worker thread.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use super::job::{Job, Kind, Request, RequestQueue, Response};
@@ -78,6 +78,7 @@ pub(super) struct ThreadedWriter {
     spare: Vec<AlignedBuffer>,
     buffer: Option<AlignedBuffer>,
     filled: usize,
+    pub(super) is_throttled: bool,
 }
 
 impl ThreadedWriter {
@@ -90,7 +91,14 @@ impl ThreadedWriter {
         let (target, reserve) = (target.to_path_buf(), reserve.map(Path::to_path_buf));
         let job = JobHandle::start(io, plane, Kind::Write { target, reserve })?;
         job.opened().await?;
-        Ok(ThreadedWriter { job, in_flight: 0, spare: Vec::new(), buffer: None, filled: 0 })
+        Ok(ThreadedWriter {
+            job,
+            in_flight: 0,
+            spare: Vec::new(),
+            buffer: None,
+            filled: 0,
+            is_throttled: true,
+        })
     }
 
     pub(super) async fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
@@ -140,7 +148,7 @@ impl ThreadedWriter {
         buffer[filled..padded].fill(0);
         buffer.set_len(padded);
         self.in_flight += 1;
-        self.job.requests.push(Request::Write { buffer, filled });
+        self.job.requests.push(Request::Write { buffer, filled, is_throttled: self.is_throttled });
     }
 
     pub(super) async fn finish(mut self) -> io::Result<u64> {
@@ -213,18 +221,6 @@ impl ThreadedReader {
         self.request_chunk(recycled);
         Ok(Some(buffer))
     }
-}
-
-pub(super) async fn zero_file(
-    io: &Io,
-    plane: BulkPlane,
-    target: &Path,
-    size: u64,
-) -> io::Result<()> {
-    let kind = Kind::Zero { target: PathBuf::from(target), size };
-    let job = JobHandle::start(io, plane, kind)?;
-    job.opened().await?;
-    job.finished().await.map(drop)
 }
 
 #[cfg(test)]

@@ -6,16 +6,15 @@
 //! Other threads exit with their job.
 //!
 //! A checkpoint write runs at low priority (`BULK_NICE` and the lowest best-effort I/O priority),
-//! but never in an idle class, where it could starve (`docs/decisions/scheduling.md`). Jobs that
-//! block progress keep normal priority: loading a checkpoint at startup, and zeroing WAL segments,
-//! without which writes stall.
+//! but never in an idle class, where it could starve (`docs/decisions/scheduling.md`). Reads keep
+//! the normal priority, because a start waits for them.
 
 use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::mpsc::{SendError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
@@ -25,7 +24,6 @@ use glommio::io::{DmaFile, OpenOptions};
 
 use super::job::{Job, Kind, Request, RequestQueue, Response};
 use super::{executor, parent_directory, temporary_path};
-use crate::buffer::AlignedBuffer;
 use crate::disk::{Durability, OpenFlags};
 use crate::driver::{BulkPlane, FsCall};
 use crate::limits::{
@@ -35,8 +33,8 @@ use crate::limits::{
 use crate::mailbox::Sender;
 use crate::system::files::{self, FsOutcome, SharedFile, short_write};
 
-/// Idle glommio threads. Index 0 holds those of normal priority, index 1 those of low priority.
-static IDLE: [Mutex<Vec<SyncSender<Job>>>; 2] = [Mutex::new(Vec::new()), Mutex::new(Vec::new())];
+/// Idle glommio threads.
+static IDLE: Mutex<Vec<SyncSender<Job>>> = Mutex::new(Vec::new());
 
 /// Runs a job on an idle glommio thread if it can use one, otherwise on a new thread.
 pub(super) fn start(plane: BulkPlane, mut job: Job) -> io::Result<()> {
@@ -44,7 +42,7 @@ pub(super) fn start(plane: BulkPlane, mut job: Job) -> io::Result<()> {
     // Reads gain nothing from glommio: there is one at a time, and a blocking read fills the
     // shard's buffer directly, without a copy.
     let use_blocking = plane != BulkPlane::Glommio || matches!(job.kind, Kind::Read { .. });
-    while !use_blocking && let Some(idle) = with_idle_threads(low_priority, Vec::pop) {
+    while !use_blocking && let Some(idle) = idle_threads().pop() {
         match idle.send(job) {
             Ok(()) => return Ok(()),
             // That thread has panicked. Try the next one.
@@ -55,21 +53,17 @@ pub(super) fn start(plane: BulkPlane, mut job: Job) -> io::Result<()> {
         if low_priority {
             lower_priority();
         }
-        if use_blocking {
-            block_on(serve::<Blocking>(job))
-        } else {
-            run_glommio_thread(job, low_priority)
-        }
+        if use_blocking { block_on(serve::<Blocking>(job)) } else { run_glommio_thread(job) }
     })?;
     Ok(())
 }
 
-fn with_idle_threads<T>(low_priority: bool, act: impl FnOnce(&mut Vec<SyncSender<Job>>) -> T) -> T {
-    act(&mut IDLE[usize::from(low_priority)].lock().unwrap_or_else(PoisonError::into_inner))
+fn idle_threads() -> MutexGuard<'static, Vec<SyncSender<Job>>> {
+    IDLE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs `job`, then registers the thread as idle and runs later jobs.
-fn run_glommio_thread(job: Job, low_priority: bool) {
+fn run_glommio_thread(job: Job) {
     let Some(executor) = executor::make() else { return block_on(serve::<Blocking>(job)) };
     let (sender, jobs) = sync_channel(1);
     let mut next = Ok(job);
@@ -79,7 +73,7 @@ fn run_glommio_thread(job: Job, low_priority: bool) {
         } else {
             block_on(serve::<Blocking>(job));
         }
-        with_idle_threads(low_priority, |idle| idle.push(sender.clone()));
+        idle_threads().push(sender.clone());
         next = jobs.recv();
     }
 }
@@ -87,7 +81,7 @@ fn run_glommio_thread(job: Job, low_priority: bool) {
 /// Whether the job's file system supports direct I/O and glommio can find its block device. Other
 /// errors are ignored here; they surface when the job opens the file.
 fn glommio_supports(kind: &Kind) -> bool {
-    let (Kind::Write { target, .. } | Kind::Zero { target, .. }) = kind else { return false };
+    let Kind::Write { target, .. } = kind else { return false };
     match files::execute(
         &FsCall::Open { path: temporary_path(target), how: Blocking::CREATE },
         None,
@@ -128,8 +122,6 @@ trait SequentialFile: Sized {
     /// Writes `bytes`, which must be whole blocks.
     async fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     async fn sync(&self) -> io::Result<()>;
-    /// Preallocates disk space for `size` bytes.
-    async fn allocate(&self, size: u64) -> io::Result<()>;
     async fn truncate(&self, size: u64) -> io::Result<()>;
     async fn close(self) -> io::Result<()>;
     async fn sleep(wait: Duration);
@@ -149,13 +141,6 @@ async fn serve<F: SequentialFile>(job: Job) {
             Ok((blocking, size)) => {
                 respond(&responses, Response::Opened(Ok(size)));
                 serve_reads(&blocking.file, &requests, &responses).await;
-            }
-            Err(error) => respond(&responses, Response::Opened(Err(error))),
-        },
-        Kind::Zero { target, size } => match OutputFile::<F>::create(target, None).await {
-            Ok(output) => {
-                respond(&responses, Response::Opened(Ok(0)));
-                respond(&responses, Response::Finished(zero(output, size).await));
             }
             Err(error) => respond(&responses, Response::Opened(Err(error))),
         },
@@ -180,8 +165,8 @@ async fn serve_writes<F: SequentialFile>(
             (Request::Write { .. }, Some(kind)) => {
                 respond(responses, Response::Chunk(Err(kind.into())))
             }
-            (Request::Write { buffer, filled }, None) => {
-                let result = output.append(&buffer, filled).await;
+            (Request::Write { buffer, filled, is_throttled }, None) => {
+                let result = output.append(&buffer, filled, is_throttled).await;
                 failed = result.as_ref().err().map(io::Error::kind);
                 respond(responses, Response::Chunk(result.map(|()| buffer)));
             }
@@ -220,28 +205,6 @@ async fn serve_reads(file: &SharedFile, requests: &RequestQueue, responses: &Sen
             })),
         );
     }
-}
-
-async fn zero<F: SequentialFile>(mut output: OutputFile<F>, size: u64) -> io::Result<u64> {
-    // Preallocate, so that ENOSPC is detected before any zeros are written.
-    match output.file.allocate(size).await {
-        Err(error) if error.kind() != io::ErrorKind::Unsupported => {
-            let _ = output.discard().await;
-            return Err(error);
-        }
-        _ => {}
-    }
-    let zeros = AlignedBuffer::zeroed(BULK_CHUNK_BYTES);
-    while output.size < size {
-        let left = usize::try_from(size - output.size).unwrap_or(usize::MAX);
-        let filled = left.min(BULK_CHUNK_BYTES);
-        let padded = filled.next_multiple_of(DIRECT_ALIGN_BYTES);
-        if let Err(error) = output.append(&zeros[..padded], filled).await {
-            let _ = output.discard().await;
-            return Err(error);
-        }
-    }
-    output.finish().await
 }
 
 /// A file that is being written under its temporary name.
@@ -286,15 +249,15 @@ impl<F: SequentialFile> OutputFile<F> {
     }
 
     /// Appends `blocks`, of which the first `filled` bytes are data and the rest is padding.
-    async fn append(&mut self, blocks: &[u8], filled: usize) -> io::Result<()> {
+    async fn append(&mut self, blocks: &[u8], filled: usize, is_throttled: bool) -> io::Result<()> {
         assert!(
             self.size.is_multiple_of(DIRECT_ALIGN_BYTES as u64),
             "append after a partial block"
         );
-        for (number, slice) in blocks.chunks(BULK_WRITE_BYTES).enumerate() {
-            let offset = self.size + (number * BULK_WRITE_BYTES) as u64;
-            self.file.write(slice, offset).await?;
-            if let Some(wait) = self.limiter.delay_after(slice.len()) {
+        let step = if is_throttled { BULK_WRITE_BYTES } else { BULK_CHUNK_BYTES };
+        for (number, slice) in blocks.chunks(step).enumerate() {
+            self.file.write(slice, self.size + (number * step) as u64).await?;
+            if is_throttled && let Some(wait) = self.limiter.delay_after(slice.len()) {
                 F::sleep(wait).await;
             }
         }
@@ -409,10 +372,6 @@ impl SequentialFile for Blocking {
         Ok(rustix::fs::fdatasync(&self.file)?)
     }
 
-    async fn allocate(&self, size: u64) -> io::Result<()> {
-        files::allocate(&self.file, size)
-    }
-
     async fn truncate(&self, size: u64) -> io::Result<()> {
         Ok(rustix::fs::ftruncate(&self.file, size)?)
     }
@@ -463,15 +422,6 @@ impl SequentialFile for Dma {
         self.file.fdatasync().await.map_err(to_io_error)
     }
 
-    async fn allocate(&self, size: u64) -> io::Result<()> {
-        match self.file.pre_allocate(size, false).await.map_err(to_io_error) {
-            Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
-                Err(io::ErrorKind::Unsupported.into())
-            }
-            other => other,
-        }
-    }
-
     async fn truncate(&self, size: u64) -> io::Result<()> {
         self.file.truncate(size).await.map_err(to_io_error)
     }
@@ -515,6 +465,7 @@ mod tests {
     use glommio::{LocalExecutorBuilder, Placement};
 
     use super::*;
+    use crate::buffer::AlignedBuffer;
 
     /// The number of times this thread has slept.
     fn voluntary_switches() -> u64 {
@@ -534,7 +485,7 @@ mod tests {
         block_on(async {
             let mut output =
                 OutputFile::<Blocking>::create(target.clone(), Some(reserve)).await.unwrap();
-            output.append(&AlignedBuffer::zeroed(DIRECT_ALIGN_BYTES), 7).await.unwrap();
+            output.append(&AlignedBuffer::zeroed(DIRECT_ALIGN_BYTES), 7, true).await.unwrap();
             let before = voluntary_switches();
             output.truncate_gradually().await.unwrap();
             assert!(voluntary_switches() - before >= STEPS / 2);
