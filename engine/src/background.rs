@@ -32,6 +32,10 @@ impl SingletonTask {
 pub struct Wakeups {
     /// Notified when the WAL maintenance task may have work.
     pub maintenance: Notify,
+    /// Ends the pause after a failed attempt to create a segment.
+    pub retry_supply: Notify,
+    /// Ends the pause after a failed attempt to grow the checkpoint reserve.
+    pub retry_reserve: Notify,
     owner: RefCell<Option<Rc<Notify>>>,
     waiters: RefCell<Vec<Waker>>,
 }
@@ -40,6 +44,12 @@ impl Wakeups {
     /// Makes every `notify_waiters` also notify the WAL's owner, the replica.
     pub fn set_owner(&self, notify: Rc<Notify>) {
         *self.owner.borrow_mut() = Some(notify);
+    }
+
+    /// Disk space has been freed, so allocations that failed may succeed.
+    pub fn notify_space_freed(&self) {
+        self.retry_supply.notify();
+        self.retry_reserve.notify();
     }
 
     /// Wakes the polling task once, at the next `notify_waiters`.

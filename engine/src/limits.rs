@@ -76,6 +76,13 @@ pub const COMPACTION_BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(20)
 /// A checkpoint starts when the WAL has grown by this many bytes, or by the state's size if that is
 /// larger.
 pub const CHECKPOINT_LOG_BYTES_MIN: u64 = 64 * 1024 * 1024;
+/// For a small state that limit falls to this multiple of its size, so that its directory is small.
+pub const CHECKPOINT_SMALL_STATE_FACTOR: u64 = 3;
+/// It falls no further than this.
+pub const CHECKPOINT_SMALL_LOG_BYTES_MIN: u64 = 8 * 1024 * 1024;
+/// A checkpoint is not throttled while it has written less than this multiple of what the WAL has
+/// since it began. A slower one would let the WAL and the history grow without bound.
+pub const CHECKPOINT_LEAD_FACTOR: u64 = 2;
 /// Maximum bytes appended between two checks of whether a checkpoint is due.
 pub const CHECKPOINT_CHECK_BYTES_MAX: u64 = 1024 * 1024;
 /// Bytes of a checkpoint that the shard encodes in one step, without yielding.
@@ -237,19 +244,34 @@ pub const WAL_BATCHES_IN_FLIGHT_MAX: usize = 4;
 pub const WAL_BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum payload of one record, regardless of the configuration.
 pub const WAL_RECORD_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// The size of a new WAL's first segments.
-pub const WAL_SEGMENT_BYTES_FIRST: u64 = 4 * 1024 * 1024;
+/// The size of the first and smallest segments. It holds a request of etcd's default limit.
+pub const WAL_SEGMENT_BYTES_FIRST: u64 = 2 * 1024 * 1024;
 /// The size that segments grow to.
 pub const WAL_SEGMENT_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// Maximum segment size while the state is at most twice this size. Larger segments would dominate
-/// a small store's disk use.
-pub const WAL_SEGMENT_BYTES_SMALL_STATE: u64 = 32 * 1024 * 1024;
+/// The WAL between two checkpoints fills at least this many segments, unless they are the smallest.
+pub const WAL_SEGMENTS_PER_INTERVAL: u64 = 4;
+/// A released segment is deleted if it is more than this many times as large as new ones.
+pub const WAL_OVERSIZE_FACTOR: u64 = 4;
+/// New segments are zeroed while the average batch has at most this many bytes. For larger ones,
+/// the zeros cost the device more than the journal commits that they save.
+pub const WAL_SMALL_BATCH_BYTES: usize = 32 * 1024;
+/// Size of one write of zeros. It is small because a durable WAL write can queue behind it.
+pub const WAL_ZERO_WRITE_BYTES: usize = 128 * 1024;
+/// The pause between two writes of zeros, which leaves the device to durable WAL writes.
+pub const WAL_ZERO_PAUSE: Duration = Duration::from_micros(750);
+/// Zeros between two syncs. Without FUA, every durable WAL write also flushes the unsynced ones.
+pub const WAL_ZERO_SYNC_BYTES: u64 = 2 * 1024 * 1024;
+/// A nearly full disk makes a checkpoint due early, but only once the WAL has this fraction of its
+/// size.
+pub const WAL_EARLY_CHECKPOINT_DIVISOR: u64 = 8;
+/// How long writes wait for a shortage of disk space to end before they are refused.
+pub const SPACE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Maximum segments of one WAL. The segment list must fit in a manifest slot.
 pub const WAL_SEGMENTS_MAX: usize = 240;
 /// Bytes at the end of the last segment that ordinary proposals may not use. They are kept for
 /// Raft's own records and for the checkpoint record, which allows older segments to be released.
 pub const WAL_TAIL_RESERVE_BYTES: u64 = 64 * 1024;
-/// Preallocated, zeroed segments: the next one, and a reserve for commands that free space.
+/// Preallocated segments: the next one, and a reserve for commands that free space.
 pub const WAL_SEGMENTS_SPARE: usize = 2;
 /// Maximum files queued for gradual deletion. Any further file is deleted at once.
 pub const DISPOSAL_FILES_MAX: usize = 8;
@@ -260,7 +282,9 @@ pub const DISPOSAL_PAUSE: Duration = Duration::from_millis(50);
 /// Write buffers that a WAL keeps for reuse.
 pub const WAL_BUFFERS_KEPT: usize = 4;
 /// Write buffers larger than this are not kept for reuse.
-pub const WAL_BUFFER_KEPT_BYTES_MAX: usize = 64 * 1024;
+pub const WAL_BUFFER_KEPT_BYTES_MAX: usize = 2 * WAL_BATCH_BYTES_MAX;
+/// An idle WAL frees its write buffers that are larger than this.
+pub const WAL_BUFFER_IDLE_BYTES_MAX: usize = 64 * 1024;
 /// The size of one segment read during recovery.
 pub const WAL_READ_BYTES: usize = 512 * 1024;
 /// Segment reads in flight during recovery (readahead).
@@ -277,7 +301,7 @@ pub const WAL_SEGMENTS_DUE: usize = WAL_SEGMENTS_MAX / 2;
 /// An upper bound on how often a WAL is opened. A rebuilt manifest advances its incarnation by this
 /// much, so that none is reused.
 pub const WAL_INCARNATIONS_MAX: u64 = 1 << 32;
-/// The delay between attempts to zero a segment on a full disk.
+/// The delay between attempts to create a segment on a full disk.
 pub const WAL_ZERO_RETRY_MS: u64 = 1_000;
 /// Minimum interval between two manifest writes of an idle WAL.
 pub const WAL_MANIFEST_IDLE_MS: u64 = 1_000;

@@ -11,8 +11,9 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "engine/src/wal/",
-        "outline types file_system revisions format manifest segment files state create pressure \
-         reader recovery shared repair flush group_commit zeroing open preview maintenance writer",
+        "outline types file_system revisions format manifest segment files segment_file state \
+         create pressure sizing shortage reader recovery shared repair flush group_commit supply \
+         open preview maintenance writer",
     ),
     (
         "server/src/",

@@ -82,6 +82,17 @@ impl Writer {
         }
     }
 
+    /// The payload bytes appended so far.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Sets whether later payloads are written within the bulk plane's rate limit, as at first.
+    pub fn set_throttled(&mut self, is_throttled: bool) {
+        self.bulk.set_throttled(is_throttled);
+    }
+
     async fn write_chunk(
         &mut self,
         header: &[u8; CHUNK_HEADER_BYTES],

@@ -17,7 +17,7 @@ use crate::state::quota::{cost_bytes, frees_space};
 use crate::state::scan_cost::estimate_txn;
 use crate::state::{Command, Envelope, State};
 use crate::types::Revision;
-use crate::wal::Wal;
+use crate::wal::{Space, Wal};
 
 pub(super) struct Admission {
     max_request_bytes: usize,
@@ -113,8 +113,12 @@ impl Admission {
         };
         let bytes = usize::try_from(cost).unwrap_or(usize::MAX);
         wal.reserve_checkpoint_space(state.checkpoint_bytes());
-        if !wal.admits_write(bytes.saturating_add(proposals.waiting_bytes())) {
-            return Err(Rejection::DiskFull(self.too_large_or(command, Reason::NoSpace.into())));
+        if wal.space_for(proposals.waiting_bytes(), bytes) == Space::Exhausted {
+            let error = self.too_large_or(command, Reason::NoSpace.into());
+            if error == Reason::NoSpace.into() {
+                wal.count_refusal(bytes);
+            }
+            return Err(Rejection::DiskFull(error));
         }
         Ok(())
     }

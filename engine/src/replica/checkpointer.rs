@@ -1,7 +1,7 @@
 //! Decides when to write a checkpoint, and writes it while the replica keeps serving.
 //!
 //! ```text
-//! WAL larger than max(minimum, state size), or too many segments
+//! WAL larger than the state and a minimum, too many segments, or a nearly full disk
 //!   ─► pause the compactor ─► stream the state to a file and sync it
 //!   ─► append the checkpoint record to the WAL ─► persist the watermark
 //!   ─► release the covered segments, remove older checkpoints
@@ -20,15 +20,16 @@ use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, MonoTime, error_text};
 
 use super::checkpoint_files::{header_of, remove_stale};
-use super::compactor::Compactor;
+use super::compactor::{Compactor, Paused};
 use super::config::{Mode, OpenError, ReplicaConfig};
 use super::stage::Observation;
 use super::time_slice::TimeSlice;
 use crate::checkpoint::{self, Header, Section, Written};
 use crate::limits::{
     CHECKPOINT_CHECK_BYTES_MAX, CHECKPOINT_EXPORT_BYTES, CHECKPOINT_EXPORTS_PER_SLICE_MAX,
-    CHECKPOINT_RETRY, SPACE_POLL_INTERVAL, STARTUP_SPACE_POLL_INTERVAL, STARTUP_SPACE_WAIT_MAX,
-    TXN_SCAN_KEY_WAL_BYTES,
+    CHECKPOINT_LEAD_FACTOR, CHECKPOINT_RETRY, CHECKPOINT_SMALL_LOG_BYTES_MIN,
+    CHECKPOINT_SMALL_STATE_FACTOR, SPACE_POLL_INTERVAL, STARTUP_SPACE_POLL_INTERVAL,
+    STARTUP_SPACE_WAIT_MAX, TXN_SCAN_KEY_WAL_BYTES,
 };
 use crate::mvcc::ExportCursor;
 use crate::state::State;
@@ -75,7 +76,8 @@ pub(super) struct Store<'a> {
 }
 
 /// A consistent view of the state at one index. It is valid while history removal is paused.
-struct Pinned {
+struct Pinned<'a> {
+    paused: Paused<'a>,
     header: Header,
     metadata: Vec<u8>,
     cursor: ExportCursor,
@@ -152,17 +154,19 @@ impl Checkpointer {
             return;
         }
         self.unchecked_bytes.set(0);
+        store.wal.set_checkpoint_interval(self.replay_bytes_max(store));
         if self.is_due(store) {
             self.trigger.notify();
         }
     }
 
-    /// Forces a checkpoint to free WAL space, unless one finished within `CHECKPOINT_RETRY`. The
-    /// delay keeps a stream of rejected writes from causing back-to-back checkpoints.
+    /// Forces a checkpoint to free WAL space, unless one finished within `CHECKPOINT_RETRY` and
+    /// none is due. The delay keeps rejected writes from causing back-to-back checkpoints.
     pub(super) fn request_space(&self) {
         if self.io.now().since(self.last_finished.get()) >= CHECKPOINT_RETRY {
-            self.force();
+            self.forced.set(true);
         }
+        self.trigger.notify();
     }
 
     /// Wakes the checkpoint task, which writes a checkpoint only if one is due.
@@ -181,12 +185,14 @@ impl Checkpointer {
         self.trigger.notified().await;
     }
 
-    /// Whether the WAL has too many segments or would take too long to replay.
+    /// Whether the WAL has too many segments, crowds the disk or would take too long to replay.
     pub(super) fn is_due(&self, store: Store<'_>) -> bool {
         if self.mode == Mode::Memory {
             return false; // This mode never replays.
         }
-        store.wal.has_many_segments() || self.replay_bytes(store.wal) > self.replay_bytes_max(store)
+        store.wal.has_many_segments()
+            || store.wal.needs_checkpoint_for_space()
+            || self.replay_bytes(store.wal) > self.replay_bytes_max(store)
     }
 
     /// The estimated cost of a replay at startup, in WAL bytes.
@@ -199,10 +205,12 @@ impl Checkpointer {
     /// would pause the removal and write the very history that was about to be removed.
     fn replay_bytes_max(&self, store: Store<'_>) -> u64 {
         let before = store.compactor.bytes_before().unwrap_or(0);
-        self.wal_bytes_min.max(store.state.borrow().size_bytes()).max(before)
+        let size = store.state.borrow().size_bytes().max(before);
+        let small = (CHECKPOINT_SMALL_STATE_FACTOR * size).max(CHECKPOINT_SMALL_LOG_BYTES_MIN);
+        self.wal_bytes_min.min(small).max(size)
     }
 
-    /// Whether the checkpoint in progress needs a priority boost: the WAL is running out of space
+    /// Whether the checkpoint in progress must hurry: the WAL is running out of space
     /// or segments, or the replay cost has reached 1.5 times the threshold.
     fn is_urgent(&self, store: Store<'_>) -> bool {
         store.wal.needs_checkpoint_urgently()
@@ -371,11 +379,9 @@ impl Checkpointer {
         reserve: Option<&Path>,
     ) -> Result<Completed, CheckpointError> {
         let (start, scan_cost_bytes) = (self.io.now(), self.scan_cost_bytes.get());
-        let paused = store.compactor.pause(store.state);
         let pinned = self.pin(store);
         let Header { index, term, .. } = pinned.header;
         let written = self.write_file(store, pinned, reserve).await;
-        drop(paused);
         let written = written.map_err(CheckpointError::Disk)?;
         let record = Checkpoint { index, term, root: written.root, file: written.file.clone() };
         let ticket = store.wal.append_checkpoint(record);
@@ -388,10 +394,12 @@ impl Checkpointer {
         Ok(Completed { written, index, took: self.io.now().since(start) })
     }
 
-    /// Captures the current state. The caller has paused history removal.
-    fn pin(&self, store: Store<'_>) -> Pinned {
+    /// Pauses history removal and captures the current state.
+    fn pin<'a>(&self, store: Store<'a>) -> Pinned<'a> {
+        let paused = store.compactor.pause(store.state);
         let state = store.state.borrow();
         Pinned {
+            paused,
             header: header_of(self.identity, &state),
             metadata: state.export_metadata(),
             cursor: ExportCursor::new(&state.mvcc),
@@ -402,10 +410,11 @@ impl Checkpointer {
     async fn write_file(
         &self,
         store: Store<'_>,
-        pinned: Pinned,
+        pinned: Pinned<'_>,
         reserve: Option<&Path>,
     ) -> io::Result<Written> {
-        let Pinned { header, mut metadata, mut cursor } = pinned;
+        let Pinned { paused, header, mut metadata, mut cursor } = pinned;
+        let wal_start = store.wal.position();
         let mut writer =
             checkpoint::Writer::create(&self.io, &self.directory, header, reserve).await?;
         let mut slice = TimeSlice::new(self.io.now(), CHECKPOINT_EXPORTS_PER_SLICE_MAX);
@@ -418,12 +427,14 @@ impl Checkpointer {
             }
             if slice.is_over(self.io.now()) {
                 self.io.yield_background().await;
-                if self.is_urgent(store) {
-                    slice.boost();
-                }
-                slice.begin(self.io.now());
+                let appended = store.wal.position() - wal_start;
+                let is_behind = writer.bytes() < CHECKPOINT_LEAD_FACTOR * appended;
+                let is_hurried = is_behind || self.is_urgent(store);
+                writer.set_throttled(!is_hurried);
+                slice.begin_with(self.io.now(), is_hurried);
             }
         }
+        drop(paused);
         if planted::is(Planted::LeasesOfAnotherIndex) {
             metadata = planted_metadata_of_a_later_index(&metadata, &store.state.borrow());
         }

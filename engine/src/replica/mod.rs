@@ -39,6 +39,7 @@ mod checkpointer;
 mod cluster;
 mod compactor;
 mod config;
+mod disk_space;
 mod export;
 mod lessor;
 mod lifecycle;

@@ -399,6 +399,14 @@ impl Proposals {
         regranted
     }
 
+    /// Removes and returns the oldest waiting proposal if it `is_wanted`.
+    pub(super) fn take_first_if(
+        &mut self,
+        is_wanted: impl Fn(&Waiting) -> bool,
+    ) -> Option<Waiting> {
+        is_wanted(self.waiting.front()?).then(|| self.remove_waiting(0))
+    }
+
     fn remove_waiting(&mut self, position: usize) -> Waiting {
         let waiting = self.waiting.remove(position).expect("the position is within the queue");
         self.waiting_bytes -= waiting.bytes;

@@ -72,6 +72,7 @@ impl Replica {
                 // The alarm was lost on its way to the leader.
                 self.admission.set_alarm_pending(false);
             }
+            self.refuse_writes_without_space();
             self.expire_requests();
             self.update_log_retention();
         }

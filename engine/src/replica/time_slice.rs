@@ -43,7 +43,13 @@ impl TimeSlice {
 
     /// Starts the next slice, after the job has yielded.
     pub(super) fn begin(&mut self, now: MonoTime) {
-        let ratio = if now < self.low_priority_until { TIME_SLICE_FOREGROUND_RATIO } else { 1 };
+        self.begin_with(now, false);
+    }
+
+    /// Like `begin`. If `is_hurried`, this one slice gets the same share as the foreground.
+    pub(super) fn begin_with(&mut self, now: MonoTime, is_hurried: bool) {
+        let is_low = now < self.low_priority_until && !is_hurried;
+        let ratio = if is_low { TIME_SLICE_FOREGROUND_RATIO } else { 1 };
         self.until = now + (now.since(self.ended) / ratio).clamp(TIME_SLICE_MIN, TIME_SLICE_MAX);
         self.steps = 0;
     }

@@ -16,9 +16,8 @@ use super::proposals::{Batch, Waiting};
 use super::stage::Observation;
 use super::{Replica, storage};
 use crate::error::Error;
-use crate::limits::{REVISIONS_RESERVED_BLOCK, TURN_STEPS_MAX, WAL_TAIL_RESERVE_BYTES};
+use crate::limits::{REVISIONS_RESERVED_BLOCK, TURN_STEPS_MAX};
 use crate::state::Command;
-use crate::state::quota::frees_space;
 use crate::types::Revision;
 use crate::wal::{BLOCK_BYTES, Ticket, Wal};
 
@@ -193,25 +192,6 @@ impl Replica {
             self.signals.ceiling_low.notify();
         }
         usize::try_from(left).unwrap_or(0)
-    }
-
-    /// Whether the WAL has capacity for `next` after `batch_bytes` of other entries. If it has none
-    /// because the disk is full, this forces a checkpoint. The proposal then stays queued, and the
-    /// WAL requests a turn when it has capacity again.
-    fn fits_in_wal(&self, core: &Core, batch_bytes: usize, next: &Waiting) -> bool {
-        let Some(wal) = &core.wal else { return true };
-        // Commands that free space may use part of the tail reserve, so that the state can shrink
-        // even when there is no space to checkpoint it at its current size.
-        let reserve = match &next.command {
-            Command::Compact(_) => WAL_TAIL_RESERVE_BYTES / 4,
-            command if frees_space(command) => WAL_TAIL_RESERVE_BYTES / 2,
-            _ => WAL_TAIL_RESERVE_BYTES,
-        };
-        let fits = wal.has_capacity(batch_bytes, next.bytes, reserve);
-        if !fits && !wal.admits_write(0) {
-            self.checkpointer.force();
-        }
-        fits
     }
 
     /// Steps Raft again as long as it has more work or a WAL append completes immediately.

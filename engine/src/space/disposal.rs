@@ -40,7 +40,7 @@ pub struct Disposal {
     io: Io,
     config: DisposalConfig,
     reservation: Rc<Reservation>,
-    zeroing_failed: Rc<Cell<bool>>,
+    supply_failed: Rc<Cell<bool>>,
     wakeups: Rc<Wakeups>,
     task: SingletonTask,
     /// Each file with the directory it was in. The first file is being truncated.
@@ -48,16 +48,16 @@ pub struct Disposal {
 }
 
 impl Disposal {
-    /// An empty queue. The WAL sets `zeroing_failed` while it cannot create a segment.
+    /// An empty queue. The WAL sets `supply_failed` while it cannot create a segment.
     pub fn new(
         io: &Io,
         config: DisposalConfig,
         reservation: Rc<Reservation>,
-        zeroing_failed: Rc<Cell<bool>>,
+        supply_failed: Rc<Cell<bool>>,
         wakeups: Rc<Wakeups>,
     ) -> Disposal {
         let (task, queue) = (SingletonTask::default(), RefCell::default());
-        Disposal { io: io.clone(), config, reservation, zeroing_failed, wakeups, task, queue }
+        Disposal { io: io.clone(), config, reservation, supply_failed, wakeups, task, queue }
     }
 
     /// Unlinks a file now and frees its space gradually. Returns false and leaves the file to the
@@ -116,13 +116,13 @@ impl Disposal {
     /// spare segments may need next.
     async fn has_space_to_spare(&self, directory: &Path, bytes: u64) -> bool {
         let free = self.io.disk().free_bytes(directory).await.unwrap_or(0);
-        let (reservation, zeroing_failed) = (&self.reservation, self.zeroing_failed.get());
+        let (reservation, supply_failed) = (&self.reservation, self.supply_failed.get());
         let segments = WAL_SEGMENTS_SPARE as u64 * self.config.segment_bytes_max;
         // Failed allocations count too: a quota can deny space that is reported as free.
         let (is_short, needed) = if self.config.shares_file_system {
-            (reservation.is_short() || zeroing_failed, reservation.target_bytes() + segments)
+            (reservation.is_short() || supply_failed, reservation.target_bytes() + segments)
         } else if directory == self.config.wal_directory {
-            (zeroing_failed, segments)
+            (supply_failed, segments)
         } else {
             (reservation.is_short(), reservation.target_bytes())
         };
@@ -135,6 +135,8 @@ impl Disposal {
             // An error is harmless: closing the file frees its remaining space.
             let _ = self.truncate_gradually(&file, &directory).await;
             self.queue.borrow_mut().pop_front();
+            drop(file);
+            self.wakeups.notify_space_freed();
             self.wakeups.maintenance.notify();
         }
     }

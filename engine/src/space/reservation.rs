@@ -20,9 +20,8 @@ use crate::space::files::{Reserve, is_usable, random_path, truncate_file};
 /// The accounting of the reserve. `Reserver` updates it; the WAL and `Disposal` consult it.
 #[derive(Debug, Default)]
 pub struct Reservation {
-    /// Allows for growth of the state between two updates of `checkpoint_bytes`.
-    margin_bytes: u64,
-    /// Size of the first segment of the next run.
+    /// Size of the first segment of the next run. As much again allows for growth of the state
+    /// between two updates of `checkpoint_bytes`.
     segment_bytes: u64,
     /// Upper bound on the size of the next checkpoint; 0 while unknown.
     pub(super) checkpoint_bytes: Cell<u64>,
@@ -36,10 +35,9 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// An empty reservation. `margin_bytes` allows for growth of the state between two size
-    /// updates; `segment_bytes` is the size of the first segment of the next run.
-    pub fn new(margin_bytes: u64, segment_bytes: u64) -> Reservation {
-        Reservation { margin_bytes, segment_bytes, ..Reservation::default() }
+    /// An empty reservation. `segment_bytes` is the size of the first segment of the next run.
+    pub fn new(segment_bytes: u64) -> Reservation {
+        Reservation { segment_bytes, ..Reservation::default() }
     }
 
     /// Whether the reserve is too small and failed to grow. Ordinary writes are then refused.
@@ -54,7 +52,7 @@ impl Reservation {
 
     /// Like `note_checkpoint`, for a reserve file of `bytes`: inverts `target_bytes`.
     pub fn note_reserve(&self, bytes: u64) {
-        self.note_checkpoint(bytes.saturating_sub(self.margin_bytes + self.segment_bytes) / 9 * 8);
+        self.note_checkpoint(bytes.saturating_sub(2 * self.segment_bytes) / 9 * 8);
     }
 
     /// Makes segments leave `bytes` free until the size of the next checkpoint is known.
@@ -91,13 +89,13 @@ impl Reservation {
 
     /// The size below which the reserve must grow.
     pub(super) fn required_bytes(&self) -> u64 {
-        self.checkpoint_bytes() + self.segment_bytes + self.margin_bytes / 2
+        self.checkpoint_bytes() + self.segment_bytes + self.segment_bytes / 2
     }
 
     /// The size to allocate. It exceeds `required_bytes`, so that a growing state allocates rarely.
     pub(super) fn target_bytes(&self) -> u64 {
         let grown = self.checkpoint_bytes() + self.checkpoint_bytes() / 8;
-        grown + self.segment_bytes + self.margin_bytes
+        grown + 2 * self.segment_bytes
     }
 
     /// The target size, if a reserve of `bytes` is at least twice as large.

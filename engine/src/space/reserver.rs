@@ -127,6 +127,7 @@ impl Reserver {
         }
         // Restart the task, so that it does not sleep out its retry interval.
         self.task.abort();
+        self.wakeups.retry_supply.notify();
         self.wakeups.maintenance.notify();
     }
 
@@ -195,7 +196,7 @@ impl Reserver {
             if result.is_ok() {
                 return;
             }
-            self.io.sleep(self.retry_interval).await;
+            self.io.timeout(self.retry_interval, self.wakeups.retry_reserve.notified()).await;
         }
     }
 

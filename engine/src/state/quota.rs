@@ -59,6 +59,12 @@ pub fn frees_space(command: &Command) -> bool {
     }
 }
 
+/// True for an ordinary write: one that a full disk holds back or refuses.
+#[must_use]
+pub fn adds_data(command: &Command) -> bool {
+    cost_bytes(command) > 0 && !frees_space(command)
+}
+
 fn put_cost(request: &PutRequest) -> u64 {
     PUT_COST_BYTES + request.key.len() as u64 + request.value.len() as u64
 }

@@ -1,8 +1,8 @@
-//! Creates an empty WAL: first a zeroed segment, then the manifest.
+//! Creates an empty WAL: first an empty segment, then the manifest.
 
 use std::path::Path;
 
-use ringbolt_io::bulk::{BulkWriter, zero_file};
+use ringbolt_io::bulk::BulkWriter;
 use ringbolt_io::{AlignedBuffer, Io, OpenFlags};
 
 use crate::corruption::Corruption;
@@ -12,7 +12,8 @@ use crate::wal::files::{
     CHECKPOINT_SUFFIX, PARTIAL_SUFFIX, exists, io_error, is_unfinished, remove_if_exists,
 };
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, encode_file};
-use crate::wal::segment::{FreeSegment, file_name, number_of, segment_bytes_min};
+use crate::wal::segment::{FreeSegment, file_name, number_of};
+use crate::wal::segment_file::{create_largest_fitting, zeroing_at_startup};
 use crate::wal::types::{CheckpointDirectory, Identity, Mode, OpenError, WalConfig};
 
 /// The manifest is renamed into place last, so the WAL comes into existence atomically.
@@ -50,9 +51,10 @@ pub(super) async fn create(
     let number = clear_unfinished(io, directory).await?;
     let mut segments = Vec::new();
     if config.mode != Mode::Memory {
-        let size = config.segment_bytes_first.max(segment_bytes_min(config));
+        let size = config.segment_bytes_first;
         let path = directory.join(file_name(number));
-        zero_file(io, &path, size).await.map_err(io_error(&path))?;
+        let zeroing = zeroing_at_startup(config);
+        create_largest_fitting(io, &path, size, size, &zeroing).await.map_err(io_error(&path))?;
         segments.push(FreeSegment { number, size }.manifest_entry());
     }
     let manifest = Manifest {

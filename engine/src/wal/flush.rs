@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::task::Poll;
 
 use ringbolt_io::File;
 
@@ -33,16 +34,26 @@ pub(super) async fn run_flusher(shared: Rc<Shared>) {
     }
 }
 
-/// Makes every completed batch durable.
+/// Makes every submitted batch durable.
 pub(super) async fn flush_now(shared: &Shared) {
-    let (target, files) = {
+    // W4: no write may follow the sync in a block that the sync covers.
+    shared.state.borrow_mut().close_block();
+    let target = shared.state.borrow().last_sequence;
+    std::future::poll_fn(|context| {
+        let state = shared.state.borrow();
+        if state.completed >= target || state.failure.is_some() {
+            return Poll::Ready(());
+        }
+        shared.wakeups.register_waiter(context);
+        Poll::Pending
+    })
+    .await;
+    let files: Vec<(File, PathBuf)> = {
         let state = shared.state.borrow();
         let durable = state.durable;
         let in_use = state.sealed.iter().chain(&state.active);
         let dirty = in_use.filter(|segment| segment.last_sequence > durable);
-        let files: Vec<(File, PathBuf)> =
-            dirty.map(|segment| (segment.file.clone(), segment.path.clone())).collect();
-        (state.completed, files)
+        dirty.map(|segment| (segment.file.clone(), segment.path.clone())).collect()
     };
     for (file, path) in files {
         if let Err(error) = file.sync().await {

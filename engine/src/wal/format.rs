@@ -1,15 +1,19 @@
 //! The on-disk format of a WAL segment.
 //!
-//! A segment is a file of 4 KiB blocks. Batches follow each other from block 0 without gaps; each
-//! is block-aligned and padded with zeros. The first batch of a segment is its *start batch*, which
-//! links it to the previous segment. All integers are little-endian.
+//! A segment is a file of 4 KiB blocks. Batches follow each other from block 0 without gaps. The
+//! first is the *start batch*, which links the segment to the previous one. All integers are
+//! little-endian.
+//!
+//! A batch of version 1 is padded with zeros to a multiple of 4 KiB. One of version 2 is *packed*:
+//! padded only to a multiple of 128 bytes. Either the next batch follows it at once, or the rest of
+//! its last block is zeros.
 //!
 //! ```text
 //! batch   0  4  magic "RBWB"
-//!         4  2  format version, 1
+//!         4  2  format version, 1 or 2
 //!         6  2  record count (65535 at most)
 //!         8  4  crc32 of bytes 0..8 and 12..128
-//!        12  4  crc32 of bytes 128.. to the end of the last block, padding included
+//!        12  4  crc32 of bytes 128.. to the end of the batch, padding included
 //!        16  8  log id            random, fixed when the WAL is created
 //!        24  8  sequence          of this batch: consecutive, from 1
 //!        32  8  epoch             of the run that wrote it
@@ -48,10 +52,12 @@ use crate::limits::{COUNTER_MAX, WAL_RECORD_BYTES_MAX};
 use crate::types::{RaftIndex, Term};
 use crate::wal::types::{Checkpoint, Entry, HardState};
 
-/// The alignment of batches, suitable for direct I/O.
+/// The alignment of writes, suitable for direct I/O.
 pub const BLOCK_BYTES: usize = 4096;
-/// The only format version that this build reads and writes.
+/// The format version of a batch whose size is whole blocks.
 pub const VERSION: u16 = 1;
+/// The format version of a batch whose size is only a multiple of `HEADER_BYTES`.
+pub const VERSION_PACKED: u16 = 2;
 /// Size of a batch header, including reserved bytes.
 pub const HEADER_BYTES: usize = 128;
 /// Size of a record's type, kind and length fields.
@@ -71,6 +77,7 @@ const TYPE_CHECKPOINT: u8 = 2;
 const TYPE_START: u8 = 3;
 
 const _: () = assert!(HEADER_BYTES + RECORD_HEADER_BYTES + START_BYTES <= BLOCK_BYTES);
+const _: () = assert!(BLOCK_BYTES.is_multiple_of(HEADER_BYTES));
 const _: () = assert!(HEADER_USED_BYTES <= HEADER_BYTES);
 
 /// The header of a batch. The module's diagram describes the fields.
@@ -160,16 +167,37 @@ pub fn batch_size(body_bytes: usize) -> usize {
     (HEADER_BYTES + body_bytes).next_multiple_of(BLOCK_BYTES)
 }
 
-/// Encodes a batch into `into`, which must have exactly its size. Returns its chain value.
+/// Like `batch_size`, for a packed batch. The next header then never crosses a block boundary.
+#[must_use]
+pub fn packed_size(body_bytes: usize) -> usize {
+    (HEADER_BYTES + body_bytes).next_multiple_of(HEADER_BYTES)
+}
+
+/// Whether this build reads batches of `version`.
+#[must_use]
+pub fn is_known_version(version: u16) -> bool {
+    matches!(version, VERSION | VERSION_PACKED)
+}
+
+/// The number of zeros that fill up the last block of a batch; 0 if anything else follows it there.
+/// `after` starts at the end of the batch and ends at any block boundary.
+#[must_use]
+pub fn block_padding(after: &[u8]) -> usize {
+    let rest = &after[..after.len() % BLOCK_BYTES];
+    if rest.iter().all(|byte| *byte == 0) { rest.len() } else { 0 }
+}
+
+/// Encodes a batch into `into`, of `batch_size` or `packed_size`. Returns its chain value.
 pub fn encode(header: &Header, records: &[Record], into: &mut [u8]) -> u64 {
     let body_bytes: usize = records.iter().map(Record::size).sum();
-    assert_eq!(into.len(), batch_size(body_bytes), "a batch fills whole blocks");
+    let version = if into.len() == batch_size(body_bytes) { VERSION } else { VERSION_PACKED };
+    assert!(version == VERSION || into.len() == packed_size(body_bytes), "the size of a batch");
     let count = u16::try_from(records.len()).expect("at most BATCH_RECORDS_MAX records");
     let body_bytes = u32::try_from(body_bytes).expect("a record is below WAL_RECORD_BYTES_MAX");
     into[..HEADER_BYTES].fill(0);
     let mut out = Encoder { bytes: into, at: 0 };
     out.put(&MAGIC);
-    out.put(&VERSION.to_le_bytes());
+    out.put(&version.to_le_bytes());
     out.put(&count.to_le_bytes());
     out.put(&[0; 8]);
     for number in [
@@ -273,11 +301,12 @@ pub fn peek(block: &[u8]) -> Result<Peek, DecodeError> {
     let version = u16_at(block, 4);
     let Header { sequence, epoch, segment_sequence, watermark, hard_state, .. } = header;
     let HardState { term, commit, .. } = hard_state;
-    if version == VERSION {
+    if is_known_version(version) {
         check_counters([sequence, epoch, segment_sequence, watermark, term.0, commit.0])
             .map_err(DecodeError)?;
     }
-    Ok(Peek { header, version, size: batch_size(body_bytes) })
+    let size = if version == VERSION_PACKED { packed_size } else { batch_size };
+    Ok(Peek { header, version, size: size(body_bytes) })
 }
 
 /// Verifies and decodes a batch. `batch` must have exactly the size that `peek` returned.
@@ -289,7 +318,7 @@ pub fn decode(batch: &[u8]) -> Result<Decoded, DecodeError> {
     if stored != computed && !planted::is(Planted::TornTailAccepted) {
         return Err(DecodeError(format!("body checksum {computed:08x} (stored {stored:08x})")));
     }
-    if version != VERSION {
+    if !is_known_version(version) {
         return Err(DecodeError(format!("format version {version}")));
     }
     let body_bytes = usize::try_from(u32_at(batch, 96)).expect("32 bits fit");

@@ -4,7 +4,7 @@
 //! append ─► pending ─► next_batch ─► in flight (at most K) ─► completed ─► durable ─► acknowledged
 //! ```
 //!
-//! K is `WalConfig::batches_in_flight_max`. While fewer than K writes are in flight, an append is
+//! K is `WalState::in_flight_max`. While fewer than K writes are in flight, an append is
 //! submitted at once (W3). Otherwise appends accumulate, and the next completion submits them
 //! together in one write. No timer is involved.
 
@@ -25,7 +25,7 @@ impl Shared {
         let mut submitted = false;
         let mut state = self.state.borrow_mut();
         assert!(!state.stopping, "append to a closed WAL");
-        while state.in_flight.len() < state.config.batches_in_flight_max {
+        while state.in_flight.len() < state.in_flight_max() {
             let (sealed, has_pending) = (state.sealed.len(), state.has_pending());
             let batch = state.next_batch();
             if state.sealed.len() != sealed || (batch.is_none() && has_pending) {
@@ -115,8 +115,9 @@ impl Shared {
     /// WAL has stopped.
     pub fn poll_drained(&self, context: &mut Context<'_>) -> Poll<()> {
         let state = self.state.borrow();
-        let idle =
-            state.in_flight.is_empty() && (!state.has_pending() || state.is_short_of_space());
+        let lacks_large = state.supply_failed.get() && state.missing_large_segment_bytes() > 0;
+        let is_stuck = state.is_short_of_space() || lacks_large;
+        let idle = state.in_flight.is_empty() && (!state.has_pending() || is_stuck);
         if idle || state.failure.is_some() || state.stopping {
             return Poll::Ready(());
         }

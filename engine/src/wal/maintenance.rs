@@ -1,5 +1,5 @@
 //! The WAL maintenance task: prepares and releases segments, writes the manifest, and starts the
-//! zeroing, reserve and disposal tasks.
+//! supply, reserve and disposal tasks.
 //!
 //! This task owns the manifest file, which serializes manifest writes. It runs off the commit path:
 //! an append waits for it only if no segment is ready.
@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use ringbolt_io::limits::FREE_BYTES_UNKNOWN;
 use ringbolt_io::{error_text, is_resource_shortage};
 
 use crate::limits::WAL_SEGMENTS_SPARE;
@@ -17,8 +18,9 @@ use crate::wal::manifest::{MANIFEST_FILE, Manifest, ManifestFile};
 use crate::wal::pressure::SegmentPressure;
 use crate::wal::segment::{FreeSegment, Segment, file_name, lock, open_file};
 use crate::wal::shared::Shared;
+use crate::wal::state::WalState;
+use crate::wal::supply::start_supply_if_needed;
 use crate::wal::types::{Failure, Mode, OpenError};
-use crate::wal::zeroing::start_zeroing_if_needed;
 
 /// Runs until the WAL is closed or fails, then hands the manifest file back.
 pub(super) async fn run(shared: Rc<Shared>) {
@@ -39,13 +41,14 @@ async fn run_until_closed(shared: &Rc<Shared>, manifest_file: &mut ManifestFile)
         if shared.state.borrow().stopping || shared.state.borrow().failure.is_some() {
             return Ok(());
         }
-        start_zeroing_if_needed(shared);
+        start_supply_if_needed(shared);
         shared.reserver.start_if_needed();
         shared.disposal.start_if_needed();
-        check_space_for_backups(shared).await;
-        let mut worked = release_segments(shared, manifest_file).await?;
+        // This comes first, because appends may be waiting for it.
+        let mut worked = prepare_next_segment(shared, manifest_file).await?;
+        check_free_space(shared).await;
+        worked |= release_segments(shared, manifest_file).await?;
         worked |= remove_surplus_segments(shared, manifest_file).await?;
-        worked |= prepare_next_segment(shared, manifest_file).await?;
         worked |= shrink_unused_segments(shared, manifest_file).await?;
         worked |= write_requested_manifest(shared, manifest_file).await?;
         if worked {
@@ -70,6 +73,7 @@ async fn run_until_closed(shared: &Rc<Shared>, manifest_file: &mut ManifestFile)
             let manifest = shared.state.borrow().manifest(0, None);
             manifest_file.write_both(&manifest).await?;
             shared.state.borrow_mut().manifest_watermark = manifest.watermark;
+            shared.state.borrow_mut().trim_buffers();
             idle_since = io.now();
         } else {
             shared.idle_timer_armed.set(true);
@@ -79,21 +83,19 @@ async fn run_until_closed(shared: &Rc<Shared>, manifest_file: &mut ManifestFile)
     }
 }
 
-/// Limits the log that is retained for backups to half of the space that would be free without it.
-/// Waiting for ENOSPC would refuse writes, here and in other keyspaces, until it was deleted.
-async fn check_space_for_backups(shared: &Shared) {
-    let retained_bytes: u64 = {
-        let state = shared.state.borrow();
-        let retained = state.obsolete_segments().filter(|_| state.backup_from.is_some());
-        retained.map(|segment| segment.size).sum()
-    };
-    let free_bytes = match retained_bytes {
-        0 => 0,
-        _ => shared.io.disk().free_bytes(&shared.directory).await.unwrap_or(u64::MAX),
-    };
+/// Samples the free space. Limits the log that is retained for backups to half of the space that
+/// would be free without it: waiting for ENOSPC would refuse writes, in other keyspaces too.
+async fn check_free_space(shared: &Shared) {
+    if shared.state.borrow().config.mode == Mode::Memory {
+        return;
+    }
+    let free_bytes = shared.io.disk().free_bytes(&shared.directory).await;
     let mut state = shared.state.borrow_mut();
+    state.disk_free_bytes = free_bytes.unwrap_or(FREE_BYTES_UNKNOWN).min(FREE_BYTES_UNKNOWN);
+    let retained = state.obsolete_segments().filter(|_| state.backup_from.is_some());
+    let retained_bytes: u64 = retained.map(|segment| segment.size).sum();
     state.backup_crowds_disk =
-        retained_bytes > free_bytes.saturating_sub(state.bytes_owed_to_reserve());
+        retained_bytes > state.disk_free_bytes.saturating_sub(state.bytes_owed_to_reserve());
 }
 
 /// Releases the oldest segments. They leave the manifest before they are recycled or deleted.
@@ -111,21 +113,25 @@ async fn release_segments(
     {
         let mut state = shared.state.borrow_mut();
         state.manifest_watermark = state.manifest_watermark.max(manifest.watermark);
-        let wanted = state.next_segment_bytes();
+        let sizes = state.reusable_sizes();
         for _ in 0..count {
             let segment = state.sealed.pop_front().expect("only this task removes sealed segments");
             let free = FreeSegment { number: segment.number, size: segment.size };
-            // A segment that is too small for the largest entry is never reused.
             let is_usable = segment.size >= state.constants.segment_bytes_min;
-            let is_wanted = segment.size >= wanted && !state.backup_crowds_disk;
+            let is_wanted = sizes.contains(&segment.size) && !state.backup_crowds_disk;
             if is_wanted || (is_usable && state.unused_count() < WAL_SEGMENTS_SPARE) {
                 state.free.push_back(free);
             } else {
                 stale.push(segment.path);
             }
         }
+        if !state.has_pending() {
+            // The proposal may be gone. If not, it asks again.
+            state.large_segment_bytes.set(0);
+        }
     }
     remove_all(shared, &stale).await;
+    shared.wakeups.retry_supply.notify();
     shared.wakeups.notify_waiters();
     Ok(true)
 }
@@ -202,6 +208,7 @@ async fn shrink_unused_segments(
         None => None,
     };
     install_next_segment(shared, manifest_file, next).await?;
+    shared.wakeups.notify_space_freed();
     Ok(true)
 }
 
@@ -231,6 +238,11 @@ async fn remove_all(shared: &Shared, paths: &[PathBuf]) {
             tracing::warn!(file = %path.display(), %error, "cannot remove a released WAL segment");
         }
     }
+    if !paths.is_empty() && shared.state.borrow().needs_space() {
+        // A file system may free the blocks only when the removal is durable.
+        let _ = shared.io.disk().sync_dir(&shared.directory).await;
+        shared.wakeups.notify_space_freed();
+    }
 }
 
 /// Prepares the next segment: opens and locks it, gives it a new salt and lists it in the manifest.
@@ -240,17 +252,8 @@ async fn prepare_next_segment(
 ) -> io::Result<bool> {
     let (free, direct) = {
         let mut state = shared.state.borrow_mut();
-        if state.config.mode == Mode::Memory
-            || state.next.is_some()
-            || state.segment_pressure() == SegmentPressure::Full
-        {
-            return Ok(false);
-        }
-        let min_size = state.constants.segment_bytes_min;
-        let Some(at) = state.free.iter().position(|free| free.size >= min_size) else {
-            return Ok(false);
-        };
-        (state.free.remove(at).expect("checked above"), state.constants.direct)
+        let Some(free) = take_next_to_prepare(&mut state) else { return Ok(false) };
+        (free, state.constants.direct)
     };
     let segment = match open_free(shared, free, direct).await {
         Ok(segment) => segment,
@@ -269,6 +272,28 @@ async fn prepare_next_segment(
     };
     install_next_segment(shared, manifest_file, Some(segment)).await?;
     Ok(true)
+}
+
+/// Takes the free segment that must be prepared, if any. One that a large entry waits for replaces
+/// a smaller prepared one, which has not been written to and so becomes free again.
+fn take_next_to_prepare(state: &mut WalState) -> Option<FreeSegment> {
+    let large = state.large_segment_bytes.get();
+    let is_prepared = state.next.as_ref().is_some_and(|next| next.size >= large);
+    if is_prepared || state.segment_pressure() == SegmentPressure::Full {
+        return None;
+    }
+    let min_size = state.constants.segment_bytes_min;
+    let first_of = |size: u64| state.free.iter().position(|free| free.size >= size);
+    let at = match first_of(large.max(min_size)) {
+        Some(at) => at,
+        None if state.next.is_none() => first_of(min_size)?,
+        None => return None,
+    };
+    let free = state.free.remove(at);
+    if let Some(Segment { number, size, .. }) = state.next.take() {
+        state.free.push_front(FreeSegment { number, size });
+    }
+    free
 }
 
 /// Writes a manifest that lists the free segments and `next`. Only then may `next` be written to.

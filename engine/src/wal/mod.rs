@@ -9,12 +9,15 @@
 //! - W1 A record is acknowledged only when all earlier records are durable (`NoFsync`: when their
 //!   writes have completed). Asserted in `WalState::acknowledge` and `WalState::advance_durable`.
 //!   Tests: `tests/crash`, `tests/history`.
-//! - W2 A segment is zeroed once and then recycled; the commit path never extends a file. Asserted
-//!   in `WalState::next_batch`. Test: `segments_are_recycled`.
+//! - W2 A segment is preallocated once and then recycled; the commit path never extends a file, and
+//!   never waits for zeroing. Asserted in `WalState::next_batch`. Tests: `segments_are_recycled`,
+//!   `tests/sizing`.
 //! - W3 At most K batches are in flight, and no append waits for a timer: `Shared::submit`. Test:
 //!   `group_commit_batches_appends_while_writes_are_in_flight`.
-//! - W4 Batches are block-aligned, and a block is written once per segment generation. Only
-//!   recovery rewrites blocks, with identical bytes. Asserted in `WalState::next_batch`. Test:
+//! - W4 Writes cover whole blocks, and a block with a durable batch is not written again in its
+//!   segment's generation. In `Safe` mode every batch has blocks of its own. `NoFsync` mode adds
+//!   batches to the last block until a flush begins. Recovery rewrites blocks only with identical
+//!   bytes. Asserted in `WalState::next_batch`. Tests: `tests/packing`,
 //!   `recovery_starts_a_new_segment_unless_shut_down_cleanly`.
 //! - W5 Batch headers and the manifest have the layouts shown in `format` and `manifest`, and a
 //!   header's watermark covers only earlier batches. Asserted in `WalState::encode_batch`. Tests:
@@ -24,9 +27,9 @@
 //!   `recovery::scan::walk`, `open::open`. Tests: `tests/corruption`, `tests/crash`.
 //! - W7 A failed WAL write or sync stops the WAL, as does a disk error that leaves it without a
 //!   segment to write to. ENOSPC outside a WAL write does not: `Shared::poll_in_flight`,
-//!   `Shared::fail`, `zeroing::zero_segment`. Tests: `tests/crash`, `a_failed_write_stops_the_wal`,
+//!   `Shared::fail`, `supply::supply_segment`. Tests: `tests/crash`, `a_failed_write_stops_the_wal`,
 //!   `a_broken_disk_stops_a_wal_without_segments`.
-//! - W8 A WAL uses direct I/O for all of its files or for none (`segment::open_file`), and locks
+//! - W8 A WAL uses direct I/O for all of its segments or none (`segment::open_file`), and locks
 //!   the same open files that it writes to (`segment::lock`). Tests: `tests/real`,
 //!   `a_second_open_waits_for_the_lock`, `direct_and_buffered_are_never_mixed`.
 
@@ -47,13 +50,16 @@ mod recovery;
 mod repair;
 mod revisions;
 mod segment;
+mod segment_file;
 mod shared;
+mod shortage;
+mod sizing;
 mod state;
+mod supply;
 #[cfg(test)]
 mod tests;
 mod types;
 mod writer;
-mod zeroing;
 
 pub use format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES};
 pub use manifest::MANIFEST_FILE;
@@ -63,6 +69,7 @@ pub use preview::{Preview, preview};
 pub use reader::EntryReader;
 pub use recovery::reread::Rereader;
 pub use segment::is_segment;
+pub use shortage::Space;
 pub use types::{
     Batch, Checkpoint, CheckpointDirectory, Entry, Failure, Gauges, HardState, Identity, Mode,
     OpenError, Recovered, RepairHints, Ticket, TornTail, WalConfig,

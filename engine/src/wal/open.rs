@@ -57,7 +57,7 @@ pub(super) async fn lock_wal(io: &Io, directory: &Path) -> Result<WalLock, OpenE
     }
     let until = io.now() + Duration::from_millis(WAL_LOCK_WAIT_MS);
     let path = directory.join(MANIFEST_FILE);
-    // Whether the manifest supports direct I/O decides the mode for all files (W8).
+    // Whether the manifest supports direct I/O decides that for the segments too (W8).
     let manifest_file = io.disk().open(&path, OpenFlags::WAL).await.map_err(io_error(&path))?;
     lock(io, &manifest_file, &path, until).await?;
     Ok(WalLock { manifest_file, deadline: until })
@@ -72,8 +72,9 @@ pub(super) async fn open(
     loss: LossPolicy<'_>,
 ) -> Result<Opened, OpenError> {
     let path = directory.join(MANIFEST_FILE);
-    let direct = file.is_direct();
-    warn_if_unsuitable(io, directory, direct).await;
+    warn_if_unsuitable(io, directory, file.is_direct()).await;
+    // Without a sync per write, the page cache merges the writes to one block.
+    let direct = file.is_direct() && config.mode != Mode::NoFsync;
     let (mut manifest_file, mut manifest) =
         match (ManifestFile::load(file.clone(), &path).await, loss) {
             (Err(OpenError::Corrupt(_)), LossPolicy::Accept(hints)) => {

@@ -2,17 +2,18 @@
 //! to release.
 //!
 //! Two resources can run out independently: entries in the manifest's segment list
-//! (`SegmentPressure`) and disk space (`zeroing_failed`, `Reservation::is_short`). In both cases
+//! (`SegmentPressure`) and disk space (`supply_failed`, `Reservation::is_short`). In both cases
 //! ordinary writes are refused first, so that the operations that free space can still be logged.
 
 use crate::limits::{
-    WAL_BACKUP_BYTES_MIN, WAL_BACKUP_SEGMENTS_MAX, WAL_LIST_RESERVE, WAL_LIST_SPARE,
-    WAL_SEGMENTS_DUE, WAL_SEGMENTS_MAX, WAL_SEGMENTS_SPARE,
+    WAL_BACKUP_BYTES_MIN, WAL_BACKUP_SEGMENTS_MAX, WAL_EARLY_CHECKPOINT_DIVISOR, WAL_LIST_RESERVE,
+    WAL_LIST_SPARE, WAL_SEGMENTS_DUE, WAL_SEGMENTS_MAX, WAL_SEGMENTS_SPARE,
 };
 use crate::space::headroom;
-use crate::wal::format::{BLOCK_BYTES, HEADER_BYTES, batch_size};
-use crate::wal::segment::Segment;
+use crate::wal::format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES, HEADER_BYTES, batch_size};
+use crate::wal::segment::{Segment, segment_bytes_for};
 use crate::wal::state::WalState;
+use crate::wal::types::Mode;
 
 /// How full the manifest's segment list is. Each level implies the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,7 +46,9 @@ impl WalState {
 
     /// Whether writes are refused until a checkpoint completes, or soon will be.
     pub fn needs_checkpoint_urgently(&self) -> bool {
-        self.segment_pressure() >= SegmentPressure::CheckpointDue || self.is_short_of_space()
+        self.segment_pressure() >= SegmentPressure::CheckpointDue
+            || self.is_short_of_space()
+            || self.needs_checkpoint_for_space()
     }
 
     /// Whether recovery from another crash might find no list entry or no disk space for a segment.
@@ -74,8 +77,8 @@ impl WalState {
     }
 
     /// Whether a proposal of `bytes`, queued after `ahead` bytes, fits in the active segment or an
-    /// unused one with `margin` bytes left. A proposal with nothing queued before it fits in any
-    /// unused segment.
+    /// unused one with `margin` bytes left. A proposal with nothing queued before it needs no
+    /// margin in an unused segment. If it is too large for them all, a larger one is requested.
     pub fn has_capacity(&self, ahead: usize, bytes: usize, margin: u64) -> bool {
         let Some(active) = &self.active else { return true };
         let before = self.pending_bytes + ahead;
@@ -90,20 +93,50 @@ impl WalState {
             .filter(|_| self.segment_pressure() < SegmentPressure::Full)
             .map(|free| free.size);
         let mut unused = self.next.iter().map(|segment| segment.size).chain(free);
-        unused.any(|size| before == 0 || needed <= size)
+        let alone = segment_bytes_for(ENTRY_OVERHEAD_BYTES + bytes);
+        if unused.any(|size| alone <= size && (before == 0 || needed <= size)) {
+            return true;
+        }
+        self.request_segment(alone);
+        false
     }
 
     /// Whether spare segments are missing and cannot be created, or the list is nearly full.
     pub fn is_short_of_space(&self) -> bool {
-        let full = self.zeroing_failed.get() && self.unused_count() < WAL_SEGMENTS_SPARE;
+        let full = self.supply_failed.get() && self.unused_count() < WAL_SEGMENTS_SPARE;
         full || self.segment_pressure() >= SegmentPressure::NearlyFull
     }
 
-    /// Whether the free segments exceed twice the WAL space used between two checkpoints.
-    pub fn has_surplus(&self) -> bool {
-        let free: u64 = self.free.iter().map(|free| free.size).sum();
-        let filled = self.config.segment_bytes_max.max(self.reservation.checkpoint_bytes());
-        free > 2 * filled
+    /// Whether a segment or the checkpoint reserve could not be allocated.
+    pub fn needs_space(&self) -> bool {
+        self.supply_failed.get() || self.reservation.is_short()
+    }
+
+    /// The bytes that can still be written to segments before the disk is short of space.
+    pub fn room_bytes(&self) -> u64 {
+        let spare = WAL_SEGMENTS_SPARE as u64 * self.new_segment_bytes_min();
+        let available = self.disk_free_bytes + self.unused_sizes().sum::<u64>();
+        available.saturating_sub(spare + self.bytes_owed_to_reserve())
+    }
+
+    /// Whether a checkpoint is due because the disk is short of space or soon will be, and would
+    /// release a segment. It starts while as much room is left as the WAL has used.
+    pub fn needs_checkpoint_for_space(&self) -> bool {
+        let is_uncovered = |segment: &Segment| segment.max_index > self.checkpoint_durable;
+        let worthwhile = self.reservation.checkpoint_bytes() / WAL_EARLY_CHECKPOINT_DIVISOR;
+        self.sealed.back().is_some_and(is_uncovered)
+            && (self.is_short_of_space()
+                || self.reserve_needs_segments()
+                || self.bytes_since_checkpoint() > self.room_bytes().max(worthwhile))
+    }
+
+    /// Whether a segment for a proposal of `bytes` exists or can be created.
+    pub fn can_hold(&self, bytes: usize) -> bool {
+        let needed = segment_bytes_for(ENTRY_OVERHEAD_BYTES + bytes);
+        needed <= self.constants.segment_bytes_min
+            || self.config.mode == Mode::Memory
+            || needed <= self.largest_unused_bytes()
+            || needed <= self.disk_free_bytes.saturating_sub(self.bytes_owed_to_reserve())
     }
 
     /// Bytes that a new segment must leave free for the checkpoint reserve.
@@ -137,8 +170,8 @@ impl WalState {
         for segment in self.sealed.iter().take(candidates) {
             let near = segment.max_index + self.config.catch_up_entries >= below;
             let wanted = self.has_followers && near && segment.max_index > 0;
-            let wanted = wanted && !self.is_short_of_space();
-            if wanted && retained_bytes <= self.config.catch_up_bytes_max {
+            let wanted = wanted && !self.is_short_of_space() && !self.reserve_needs_segments();
+            if wanted && retained_bytes <= self.config.catch_up_bytes_max.min(self.room_bytes()) {
                 break;
             }
             if self.is_retained_for_backup(segment, candidates - count, retained_bytes) {

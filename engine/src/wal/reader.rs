@@ -9,7 +9,7 @@ use ringbolt_io::{AlignedBuffer, File};
 
 use crate::limits::WAL_READ_BYTES;
 use crate::types::RaftIndex;
-use crate::wal::format::{BLOCK_BYTES, Record, decode, peek};
+use crate::wal::format::{BLOCK_BYTES, HEADER_BYTES, Record, block_padding, decode, peek};
 use crate::wal::state::WalState;
 use crate::wal::types::Entry;
 
@@ -18,6 +18,8 @@ pub struct EntryReader {
     /// The file, salt and size of the current segment and the later ones.
     segments: VecDeque<(File, u64, u64)>,
     offset: u64,
+    /// The sequence number of the last batch that was read.
+    sequence: Option<u64>,
 }
 
 impl EntryReader {
@@ -30,7 +32,7 @@ impl EntryReader {
             point.map(|(_, offset)| (at, *offset))
         })?;
         let segments = segments[first..].iter().map(|one| (one.file.clone(), one.salt, one.size));
-        Some(EntryReader { segments: segments.collect(), offset })
+        Some(EntryReader { segments: segments.collect(), offset, sequence: None })
     }
 
     /// The entries of the next few batches; `None` at the end of the WAL.
@@ -38,18 +40,19 @@ impl EntryReader {
         let mut wanted = WAL_READ_BYTES;
         loop {
             let (file, salt, size) = self.segments.front()?.clone();
-            let left = usize::try_from(size - self.offset).unwrap_or(usize::MAX);
+            let (before, skipped) = (self.offset, self.offset % BLOCK_BYTES as u64);
+            let left = usize::try_from(size - (before - skipped)).unwrap_or(usize::MAX);
             let mut bytes = AlignedBuffer::zeroed(wanted.min(left));
             if left > 0 {
-                let (result, buffer) = file.read_at(bytes, self.offset).await;
+                let (result, buffer) = file.read_at(bytes, before - skipped).await;
                 bytes = buffer;
-                bytes.set_len(result.ok()?);
+                bytes.set_len(result.ok()? / BLOCK_BYTES * BLOCK_BYTES);
             }
-            let (entries, used, next_size) = decode_batches(&bytes, salt);
-            self.offset += used as u64;
-            match next_size {
-                _ if used > 0 => return Some(entries),
-                Some(size) if size > wanted && size <= left => wanted = size,
+            let (entries, needed) =
+                self.decode_batches(&bytes, usize::try_from(skipped).ok()?, salt);
+            match needed {
+                _ if self.offset > before => return Some(entries),
+                Some(needed) if needed > wanted && needed <= left => wanted = needed,
                 _ => {
                     self.segments.pop_front();
                     self.offset = 0;
@@ -57,19 +60,34 @@ impl EntryReader {
             }
         }
     }
-}
 
-/// Decodes the whole batches at the start of `bytes`. Returns their entries and their size, and the
-/// size of the batch after them if that is only cut off.
-fn decode_batches(bytes: &[u8], salt: u64) -> (Vec<Entry>, usize, Option<usize>) {
-    let (mut entries, mut used) = (Vec::new(), 0);
-    while bytes.len() - used >= BLOCK_BYTES {
-        let rest = &bytes[used..];
-        let Some(head) = peek(rest).ok().filter(|head| head.header.salt == salt) else { break };
-        let Some(batch) = rest.get(..head.size) else { return (entries, used, Some(head.size)) };
-        let Ok(batch) = decode(batch) else { break };
-        entries.extend(batch.records.iter().filter_map(Record::entry).cloned());
-        used += head.size;
+    /// Decodes the whole batches in `bytes` from `at` on, and moves the cursor past them. If the
+    /// batch after them is only cut off, also returns the length at which `bytes` would include it.
+    fn decode_batches(
+        &mut self,
+        bytes: &[u8],
+        mut at: usize,
+        salt: u64,
+    ) -> (Vec<Entry>, Option<usize>) {
+        let mut entries = Vec::new();
+        while let Some(rest) = bytes.get(at..) {
+            let padding = block_padding(rest);
+            let rest = &rest[padding..];
+            let Some(Ok(head)) = rest.get(..HEADER_BYTES).map(peek) else { break };
+            // What was read as padding may have been filled with batches since.
+            let follows = self.sequence.is_none_or(|last| head.header.sequence == last + 1);
+            if head.header.salt != salt || (padding > 0 && !follows) {
+                break;
+            }
+            let Some(batch) = rest.get(..head.size) else {
+                return (entries, Some((at + padding + head.size).next_multiple_of(BLOCK_BYTES)));
+            };
+            let Ok(batch) = decode(batch) else { break };
+            entries.extend(batch.records.iter().filter_map(Record::entry).cloned());
+            at += padding + head.size;
+            self.offset += (padding + head.size) as u64;
+            self.sequence = Some(head.header.sequence);
+        }
+        (entries, None)
     }
-    (entries, used, None)
 }

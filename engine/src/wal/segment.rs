@@ -1,14 +1,14 @@
 //! Segment files and their lifecycle.
 //!
 //! ```text
-//!            zero_file          prepare_next_segment          rotate_segment
+//!          segment_file         prepare_next_segment          rotate_segment
 //!   Empty ─────────────► Free ───────────────────────► Prepared ──────────► Active
 //!  (.partial)             ▲                     new salt, locked, listed      │ rotate_segment
 //!                         │                                                   ▼
 //!                         └─────────────── release_segments ───────────────  Sealed
 //! ```
 //!
-//! Each pass through the cycle is a *generation*. A recycled segment is not zeroed again: its new
+//! Each pass through the cycle is a *generation*. A recycled segment is not erased: its new
 //! salt invalidates the batches of earlier generations.
 //!
 //! A segment's state is given by the field of `WalState` that holds it: `free`, `next` (prepared),
@@ -18,8 +18,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ringbolt_io::bulk::zero_file;
-use ringbolt_io::{File, Io, MonoTime, OpenFlags, is_disk_full};
+use ringbolt_io::{File, Io, MonoTime, OpenFlags};
 
 use crate::limits::{WAL_LOCK_RETRY_MS, WAL_SEEK_INTERVAL_BYTES, WAL_SEGMENT_NUMBER_MAX};
 use crate::wal::format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES, batch_size};
@@ -28,7 +27,7 @@ use crate::wal::types::{OpenError, WalConfig};
 
 const SUFFIX: &str = ".wal";
 
-/// A zeroed or recycled segment that is ready for use. The manifest lists it with salt 0.
+/// A new or recycled segment that is ready for use. The manifest lists it with salt 0.
 ///
 /// An unlisted segment is deleted at the next open and never reused, because a killed process may
 /// still have its removal in flight. Only the process that unlisted a segment may list it again.
@@ -114,9 +113,15 @@ impl Segment {
     }
 }
 
-/// The smallest usable segment: it holds a start batch and the largest entry.
+/// The smallest segment that holds a start batch and a record of `record_bytes`.
+pub fn segment_bytes_for(record_bytes: usize) -> u64 {
+    (BLOCK_BYTES + batch_size(record_bytes)) as u64
+}
+
+/// The size below which a segment is not reused.
 pub fn segment_bytes_min(config: &WalConfig) -> u64 {
-    (BLOCK_BYTES + batch_size(ENTRY_OVERHEAD_BYTES + config.entry_bytes_max)) as u64
+    let for_largest = segment_bytes_for(ENTRY_OVERHEAD_BYTES + config.entry_bytes_max);
+    for_largest.min(config.segment_bytes_first)
 }
 
 /// The salt for a new generation. Never 0, which denotes a free segment in the manifest.
@@ -156,50 +161,6 @@ pub async fn open_file(io: &Io, path: &Path, direct: bool) -> Result<File, OpenE
         return Err(failed(io::Error::new(io::ErrorKind::Unsupported, text)));
     }
     Ok(file)
-}
-
-/// Creates a zeroed segment of `preferred` bytes, halving the size on ENOSPC down to `min_size`.
-/// Returns the size, or ENOSPC if even the smallest does not fit.
-pub async fn zero_largest_fitting(
-    io: &Io,
-    path: &Path,
-    preferred: u64,
-    min_size: u64,
-) -> io::Result<u64> {
-    let mut size = preferred;
-    loop {
-        match zero_file(io, path, size).await {
-            Err(error) if is_disk_full(&error) && half(size) >= min_size => {
-                size = half(size);
-            }
-            result => return result.map(|()| size),
-        }
-    }
-}
-
-/// Halves `preferred`, down to `min_size`, until a segment of that size leaves `keep_free` bytes of
-/// the disk free. Returns the size and whether it does leave them.
-pub async fn largest_size_leaving(
-    io: &Io,
-    directory: &Path,
-    preferred: u64,
-    min_size: u64,
-    keep_free: u64,
-) -> io::Result<(u64, bool)> {
-    if keep_free == 0 {
-        return Ok((preferred, true));
-    }
-    let free = io.disk().free_bytes(directory).await?;
-    let mut size = preferred;
-    while free < size + keep_free && half(size) >= min_size {
-        size = half(size);
-    }
-    Ok((size, free >= size + keep_free))
-}
-
-/// Half of `size`, rounded down to whole blocks.
-fn half(size: u64) -> u64 {
-    size / 2 / BLOCK_BYTES as u64 * BLOCK_BYTES as u64
 }
 
 /// Locks a file, retrying up to `until`: a killed process keeps its lock while its writes are still

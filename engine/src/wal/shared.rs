@@ -10,6 +10,7 @@ use ringbolt_io::{Io, error_text};
 use crate::background::{SingletonTask, Wakeups};
 use crate::space::{Disposal, DisposalConfig, Reserver};
 use crate::wal::manifest::ManifestFile;
+use crate::wal::shortage::Shortage;
 use crate::wal::state::WalState;
 use crate::wal::types::Failure;
 
@@ -24,7 +25,8 @@ pub(super) struct Shared {
     pub manifests_written: Cell<u64>,
     /// The maintenance task already has a timer to persist the watermark, and needs no wakeup.
     pub idle_timer_armed: Cell<bool>,
-    pub zeroing: SingletonTask,
+    pub supply: SingletonTask,
+    pub shortage: RefCell<Shortage>,
     pub reserver: Rc<Reserver>,
     pub disposal: Rc<Disposal>,
     /// Notified when a write was submitted.
@@ -49,7 +51,7 @@ impl Shared {
             io,
             disposal_config,
             state.reservation.clone(),
-            state.zeroing_failed.clone(),
+            state.supply_failed.clone(),
             wakeups.clone(),
         ));
         let reserver = Rc::new(Reserver::new(
@@ -68,7 +70,8 @@ impl Shared {
             manifests_requested: Cell::new(0),
             manifests_written: Cell::new(0),
             idle_timer_armed: Cell::new(false),
-            zeroing: SingletonTask::default(),
+            supply: SingletonTask::default(),
+            shortage: RefCell::default(),
             reserver,
             disposal,
             completion_notify: Notify::default(),

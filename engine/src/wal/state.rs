@@ -12,21 +12,22 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringbolt_io::limits::FREE_BYTES_UNKNOWN;
 use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{AlignedBuffer, File, MonoTime};
 
 use crate::limits::{
-    WAL_BUFFER_KEPT_BYTES_MAX, WAL_BUFFERS_KEPT, WAL_SEGMENT_BYTES_MAX,
-    WAL_SEGMENT_BYTES_SMALL_STATE, WAL_SEGMENTS_MAX,
+    WAL_BUFFER_IDLE_BYTES_MAX, WAL_BUFFER_KEPT_BYTES_MAX, WAL_BUFFERS_KEPT, WAL_SEGMENTS_MAX,
 };
 use crate::space::Reservation;
 use crate::types::RaftIndex;
 use crate::wal::format::{
     BATCH_RECORDS_MAX, BLOCK_BYTES, HEADER_BYTES, Header, Record, SegmentStart, batch_size, encode,
+    packed_size,
 };
 use crate::wal::manifest::{Manifest, SegmentEntry};
 use crate::wal::revisions::RevisionCeiling;
-use crate::wal::segment::{FreeSegment, Segment};
+use crate::wal::segment::{FreeSegment, Segment, segment_bytes_for};
 use crate::wal::types::{
     Batch, Checkpoint, Entry, Failure, Gauges, HardState, Identity, Mode, Ticket, WalConfig,
 };
@@ -83,13 +84,21 @@ pub(super) struct WalState {
     pub free: VecDeque<FreeSegment>,
     pub next_number: u32,
     /// The last attempt to create a segment failed. Shared with `Disposal`.
-    pub zeroing_failed: Rc<Cell<bool>>,
+    pub supply_failed: Rc<Cell<bool>>,
     /// Recovery found no free segment and had to create one, possibly from the checkpoint reserve,
     /// or it left neither a segment nor the space for one to the next run.
     pub started_low_on_space: bool,
     pub reservation: Rc<Reservation>,
+    /// The size of the segment that a waiting entry needs; 0 if an ordinary one will do.
+    pub large_segment_bytes: Cell<u64>,
+    /// The expected WAL bytes between two checkpoints.
+    pub interval_bytes: u64,
+    /// The free space of the WAL's file system, as the maintenance task last saw it.
+    pub disk_free_bytes: u64,
     /// Byte offset of the next batch in the active segment.
     pub offset: u64,
+    /// The bytes of the block at `offset` that precede it. The next write repeats them.
+    open_block: Vec<u8>,
     /// Total size of the segments sealed so far. Adding `offset` gives the WAL position.
     pub sealed_bytes: u64,
     /// Pairs of Raft index and WAL position, to estimate `checkpoint_position`.
@@ -105,6 +114,8 @@ pub(super) struct WalState {
     /// The watermark in the last manifest written.
     pub manifest_watermark: u64,
     pub in_flight: VecDeque<InFlight>,
+    /// A moving average of the record bytes per batch.
+    pub recent_batch_bytes: usize,
     /// Write latencies since the last `take_write_times`. Further ones are dropped when it is full.
     pub write_times: Vec<Duration>,
     buffers: Vec<AlignedBuffer>,
@@ -141,8 +152,7 @@ pub(super) struct WalState {
 impl WalState {
     /// An empty state, for recovery to fill.
     pub fn new(config: WalConfig, constants: Constants, manifest: &Manifest) -> WalState {
-        let segment_bytes = config.segment_bytes_first.max(constants.segment_bytes_min);
-        let reservation = Rc::new(Reservation::new(config.segment_bytes_first, segment_bytes));
+        let reservation = Rc::new(Reservation::new(config.segment_bytes_first));
         WalState {
             config,
             constants,
@@ -151,10 +161,14 @@ impl WalState {
             next: None,
             free: VecDeque::new(),
             next_number: 1,
-            zeroing_failed: Rc::default(),
+            supply_failed: Rc::default(),
             started_low_on_space: false,
             reservation,
+            large_segment_bytes: Cell::new(0),
+            interval_bytes: 0,
+            disk_free_bytes: FREE_BYTES_UNKNOWN,
             offset: 0,
+            open_block: Vec::new(),
             sealed_bytes: 0,
             samples: VecDeque::new(),
             checkpoint_position: 0,
@@ -164,6 +178,7 @@ impl WalState {
             durable: 0,
             manifest_watermark: 0,
             in_flight: VecDeque::new(),
+            recent_batch_bytes: 0,
             write_times: Vec::new(),
             buffers: Vec::new(),
             pending: VecDeque::new(),
@@ -201,6 +216,7 @@ impl WalState {
 
     /// Sets the last batch, and marks it and all earlier batches durable.
     pub fn restore_end(&mut self, sequence: u64, chain: u64) {
+        self.close_block();
         self.last_sequence = sequence;
         self.chain = chain;
         self.completed = sequence;
@@ -292,8 +308,13 @@ impl WalState {
 
     // Encoding batches.
 
+    /// The number of writes that may be in flight. Two writes of one block must not be reordered.
+    pub fn in_flight_max(&self) -> usize {
+        if self.config.mode == Mode::NoFsync { 1 } else { self.config.batches_in_flight_max }
+    }
+
     /// Encodes the next write, if appends are pending and a segment has space for them. The write
-    /// lies within the active segment (W2) and starts where the previous one ended (W4).
+    /// lies within the active segment (W2), and its batch starts where the previous one ended (W4).
     pub fn next_batch(&mut self) -> Option<EncodedBatch> {
         if self.failure.is_some() || !self.has_pending() {
             return None;
@@ -306,25 +327,40 @@ impl WalState {
             start = Some(self.rotate_segment()?);
             let active = self.active.as_ref().expect("the segment was just rotated");
             (count, body) = self.count_fitting(active.size - BLOCK_BYTES as u64);
-            assert!(count > 0, "a segment holds the largest entry");
+            assert!(count > 0, "the segment was chosen to hold the first record");
         }
-        let start_bytes = if start.is_some() { BLOCK_BYTES } else { 0 };
-        let mut buffer = self.take_buffer(start_bytes + batch_size(body));
-        if let Some(start) = start {
-            self.encode_batch(&self.start_records(start), &mut buffer[..start_bytes]);
+        let offset = self.offset - self.open_block.len() as u64;
+        let from = if start.is_some() { BLOCK_BYTES } else { self.open_block.len() };
+        let is_packed = self.config.mode == Mode::NoFsync;
+        let end = from + if is_packed { packed_size(body) } else { batch_size(body) };
+        let mut buffer = self.take_buffer(end.next_multiple_of(BLOCK_BYTES));
+        match start {
+            Some(start) => self.encode_batch(&self.start_records(start), &mut buffer[..from]),
+            None => buffer[..from].copy_from_slice(&self.open_block),
         }
         let records = self.take_pending(count);
-        self.encode_batch(&records, &mut buffer[start_bytes..]);
-        self.note_records(&records, self.offset + start_bytes as u64);
-        let offset = self.offset;
-        self.offset += buffer.len() as u64;
+        self.encode_batch(&records, &mut buffer[from..end]);
+        self.note_records(&records, offset + from as u64);
+        if is_packed {
+            buffer[end..].fill(0);
+            self.open_block.clear();
+            self.open_block.extend_from_slice(&buffer[end - end % BLOCK_BYTES..end]);
+        }
+        self.offset = offset + end as u64;
+        self.recent_batch_bytes = (7 * self.recent_batch_bytes + body) / 8;
         let active = self.active.as_ref().expect("an open WAL has an active segment");
         assert!(self.offset <= active.size, "W2: a batch must not extend its segment");
-        assert!(offset.is_multiple_of(BLOCK_BYTES as u64), "W4: a batch is block-aligned");
+        assert!(offset.is_multiple_of(BLOCK_BYTES as u64), "W4: a write is block-aligned");
         let (file, path) = (active.file.clone(), active.path.clone());
         let position = self.position();
         self.sample(self.last_written_index(), position);
         Some(EncodedBatch { file, path, buffer, offset, sequence: self.last_sequence })
+    }
+
+    /// Makes the next batch start a new block, so that the last one is never written again (W4).
+    pub fn close_block(&mut self) {
+        self.open_block.clear();
+        self.offset = self.offset.next_multiple_of(BLOCK_BYTES as u64);
     }
 
     /// The number of pending items that fit in one batch of at most `capacity` bytes, and the size
@@ -428,9 +464,20 @@ impl WalState {
         [Record::Start(start)].into_iter().chain(checkpoint).collect()
     }
 
-    /// Seals the active segment and activates the prepared one. Returns `None` if none is prepared.
+    /// Seals the active segment and activates the prepared one. Returns `None` if none is prepared
+    /// that holds the first pending record.
     fn rotate_segment(&mut self) -> Option<SegmentStart> {
-        let next = self.next.take()?;
+        let first = self.pending.iter().find_map(|item| match item {
+            Pending::Record(record) => Some(record.size()),
+            _ => None,
+        });
+        let needed = segment_bytes_for(first.unwrap_or(0));
+        self.request_segment(needed);
+        let next = self.next.take_if(|next| next.size >= needed)?;
+        if next.size >= self.large_segment_bytes.get() {
+            self.large_segment_bytes.set(0);
+        }
+        self.close_block();
         let sealed = self.active.replace(next).expect("an open WAL has an active segment");
         let start = SegmentStart {
             previous: u64::from(sealed.number),
@@ -448,18 +495,31 @@ impl WalState {
         let kept = self.buffers.iter().position(|buffer| buffer.capacity() >= size);
         let mut buffer = match kept {
             Some(index) => self.buffers.swap_remove(index),
-            None => AlignedBuffer::zeroed(size),
+            None if size > WAL_BUFFER_KEPT_BYTES_MAX => AlignedBuffer::zeroed(size),
+            // Spare capacity lets the buffer serve later batches that are a little larger.
+            None => AlignedBuffer::zeroed(size.next_power_of_two()),
         };
         buffer.set_len(size);
         buffer
     }
 
-    /// Keeps the buffer of a completed write for reuse, unless it is large or enough are kept.
+    /// Keeps the buffer of a completed write for reuse, unless it is huge. The largest ones stay.
     pub fn recycle_buffer(&mut self, buffer: AlignedBuffer) {
-        let fits = buffer.capacity() <= WAL_BUFFER_KEPT_BYTES_MAX;
-        if fits && self.buffers.len() < WAL_BUFFERS_KEPT {
-            self.buffers.push(buffer);
+        if buffer.capacity() > WAL_BUFFER_KEPT_BYTES_MAX {
+            return;
         }
+        if self.buffers.len() < WAL_BUFFERS_KEPT {
+            self.buffers.push(buffer);
+        } else if let Some(smallest) = self.buffers.iter_mut().min_by_key(|it| it.capacity())
+            && smallest.capacity() < buffer.capacity()
+        {
+            *smallest = buffer;
+        }
+    }
+
+    /// Frees the large write buffers of a WAL that has become idle.
+    pub fn trim_buffers(&mut self) {
+        self.buffers.retain(|buffer| buffer.capacity() <= WAL_BUFFER_IDLE_BYTES_MAX);
     }
 
     // Completion.
@@ -519,41 +579,15 @@ impl WalState {
         self.must_sync.front().is_some_and(|needed| *needed <= self.completed)
     }
 
-    // Space.
-
-    /// The number of free and prepared segments.
-    pub fn unused_count(&self) -> usize {
-        self.free.len() + usize::from(self.next.is_some())
-    }
-
-    /// The size of the largest free or prepared segment; 0 if there is none.
-    pub fn largest_unused_bytes(&self) -> u64 {
-        let next = self.next.iter().map(|segment| segment.size);
-        self.free.iter().map(|free| free.size).chain(next).max().unwrap_or(0)
-    }
-
     /// Whether appends are pending with no write in flight and no segment prepared for them.
     pub fn is_stalled(&self) -> bool {
         self.in_flight.is_empty() && self.next.is_none() && self.has_pending()
     }
 
-    /// The size of the next segment to create. Sizes double as the WAL grows, up to a limit that
-    /// depends on the size of the state.
-    pub fn next_segment_bytes(&self) -> u64 {
-        let active = self.active.as_ref().map_or(0, |segment| segment.size);
-        let grown = if self.sealed_bytes > 0 { active * 2 } else { active };
-        let max_size = segment_bytes_for(self.reservation.checkpoint_bytes());
-        grown.min(max_size).min(self.config.segment_bytes_max).max(self.new_segment_bytes_min())
-    }
-
-    /// The smallest size at which a segment is created, even on a nearly full disk.
-    pub fn new_segment_bytes_min(&self) -> u64 {
-        self.config.segment_bytes_first.max(self.constants.segment_bytes_min)
-    }
-
     // Positions and gauges.
 
-    fn position(&self) -> u64 {
+    /// The WAL position in bytes.
+    pub fn position(&self) -> u64 {
         self.sealed_bytes + self.offset
     }
 
@@ -598,7 +632,7 @@ impl WalState {
             segments_free: self.unused_count(),
             oldest_index: RaftIndex(oldest.unwrap_or(0)),
             bytes_since_checkpoint: self.bytes_since_checkpoint(),
-            bytes: in_use().map(|segment| segment.size).sum(),
+            bytes: self.used_bytes(),
             written_bytes: self.position(),
             reserve_bytes: self.reservation.reserved_bytes(),
         }
@@ -618,8 +652,8 @@ impl WalState {
         let in_use = self.sealed.iter().skip(released).chain(&self.active);
         let mut segments: Vec<SegmentEntry> =
             in_use.chain(spare).map(Segment::manifest_entry).collect();
-        let wanted = self.next_segment_bytes();
-        let kept = self.sealed.iter().take(released).filter(|segment| segment.size >= wanted);
+        let sizes = self.reusable_sizes();
+        let kept = self.sealed.iter().take(released).filter(|it| sizes.contains(&it.size));
         let kept = kept.map(|segment| SegmentEntry { salt: 0, ..segment.manifest_entry() });
         let free = self.free.iter().map(FreeSegment::manifest_entry).chain(kept);
         let capacity = WAL_SEGMENTS_MAX - segments.len();
@@ -642,29 +676,6 @@ impl WalState {
             end_offset: self.offset,
             unused_count: spare,
             segments,
-        }
-    }
-}
-
-/// The maximum segment size for a state of `state_bytes`. A power of two, and so block-aligned.
-fn segment_bytes_for(state_bytes: u64) -> u64 {
-    let half = (state_bytes / 2).min(WAL_SEGMENT_BYTES_MAX);
-    half.max(WAL_SEGMENT_BYTES_SMALL_STATE).next_power_of_two()
-}
-
-const _: () = assert!(WAL_SEGMENT_BYTES_SMALL_STATE.is_power_of_two());
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A batch is padded to whole blocks, so it could overrun a segment that is not block-aligned.
-    #[test]
-    fn segment_sizes_are_block_aligned_for_any_state_size() {
-        for state_bytes in (0..400_u64).map(|number| number * 1_234_567).chain([u64::MAX]) {
-            let size = segment_bytes_for(state_bytes);
-            assert!(size.is_multiple_of(BLOCK_BYTES as u64), "{size} for {state_bytes}");
-            assert!((WAL_SEGMENT_BYTES_SMALL_STATE..=WAL_SEGMENT_BYTES_MAX).contains(&size));
         }
     }
 }

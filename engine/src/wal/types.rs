@@ -112,9 +112,9 @@ pub struct CheckpointDirectory {
 pub struct WalConfig {
     /// The durability required before a record is acknowledged.
     pub mode: Mode,
-    /// Size of the first segments; a multiple of the block size.
+    /// Size of the first and smallest segments; a multiple of the block size.
     pub segment_bytes_first: u64,
-    /// The size up to which new segments grow.
+    /// The size up to which new segments grow. One for a single large entry may exceed it.
     pub segment_bytes_max: u64,
     /// Record bytes per batch. A single larger record gets a batch of its own.
     pub batch_bytes_max: usize,
@@ -261,7 +261,7 @@ pub struct Gauges {
     pub waiting_bytes: usize,
     /// Sealed and active segments.
     pub segments: usize,
-    /// Zeroed or recycled segments that are ready for use.
+    /// New or recycled segments that are ready for use.
     pub segments_free: usize,
     /// The oldest index kept; 0 when there is none.
     pub oldest_index: RaftIndex,

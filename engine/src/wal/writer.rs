@@ -20,6 +20,7 @@ use crate::wal::recovery::context::LossPolicy;
 use crate::wal::recovery::reread::Rereader;
 use crate::wal::repair::ensure_manifest_file;
 use crate::wal::shared::Shared;
+use crate::wal::shortage::Space;
 use crate::wal::types::{
     Batch, Checkpoint, Entry, Failure, Gauges, Identity, Mode, OpenError, Recovered, RepairHints,
     Ticket, WalConfig,
@@ -218,7 +219,7 @@ impl Wal {
         self.shared.state.borrow().failure.clone()
     }
 
-    /// Whether an ordinary write of `bytes` may be proposed. False corresponds to etcd's NOSPACE:
+    /// Whether an ordinary write of `bytes` may be appended. If not,
     /// only consensus and operations that free space (compact, delete, revoke) may still append.
     /// The condition clears itself when space is available again.
     #[must_use]
@@ -226,11 +227,72 @@ impl Wal {
         self.shared.state.borrow().admits_write(bytes)
     }
 
+    /// What to do with an ordinary proposal of `bytes` that is queued after `ahead` bytes of others.
+    /// The caller reports each refusal to `count_refusal`.
+    #[must_use]
+    pub fn space_for(&self, ahead: usize, bytes: usize) -> Space {
+        if !self.can_hold(bytes) {
+            return Space::Exhausted;
+        }
+        let mut shortage = self.shared.shortage.borrow_mut();
+        if !self.admits_write(ahead.saturating_add(bytes)) {
+            return shortage.judge(self.shared.io.now());
+        }
+        if shortage.is_open() {
+            shortage.end();
+        }
+        Space::Available
+    }
+
+    /// Whether writes have had to wait for space or were refused, and none has found space since.
+    #[must_use]
+    pub fn has_shortage(&self) -> bool {
+        self.shared.shortage.borrow().is_open()
+    }
+
+    /// Notes that a proposal of `bytes` was refused for lack of space, for the log.
+    pub fn count_refusal(&self, bytes: usize) {
+        let state = self.shared.state.borrow();
+        let wal = &self.shared.directory;
+        let (directory, cause) = if !state.can_hold(bytes) {
+            (wal.as_path(), "no space for a WAL segment that holds the request")
+        } else if state.reservation.is_short() {
+            (state.config.checkpoint_directory(wal), "no space for the next checkpoint")
+        } else if state.supply_failed.get() {
+            (wal.as_path(), "no space for a WAL segment")
+        } else {
+            (wal.as_path(), "too many WAL segments wait for a checkpoint")
+        };
+        self.shared.shortage.borrow_mut().count_refusal(directory, cause);
+    }
+
+    /// Whether the disk has space for a segment that holds an entry of `bytes`.
+    #[must_use]
+    pub fn can_hold(&self, bytes: usize) -> bool {
+        let can_hold = self.shared.state.borrow().can_hold(bytes);
+        if !can_hold {
+            // The verdict rests on a sample of the free space. Take a new one for the next attempt.
+            self.shared.wakeups.maintenance.notify();
+        }
+        can_hold
+    }
+
     /// Whether a proposal of `bytes`, queued after `ahead` bytes of other proposals, fits in the
     /// segments that exist now with `margin` bytes left over. The owner is notified of changes.
     #[must_use]
     pub fn has_capacity(&self, ahead: usize, bytes: usize, margin: u64) -> bool {
-        self.shared.state.borrow().has_capacity(ahead, bytes, margin)
+        let state = self.shared.state.borrow();
+        let requested = state.large_segment_bytes.get();
+        let has_capacity = state.has_capacity(ahead, bytes, margin);
+        if state.large_segment_bytes.get() != requested {
+            self.shared.wakeups.maintenance.notify();
+        }
+        has_capacity
+    }
+
+    /// Sets the expected WAL bytes between two checkpoints, which the sizes of segments follow.
+    pub fn set_checkpoint_interval(&self, bytes: u64) {
+        self.shared.state.borrow_mut().interval_bytes = bytes;
     }
 
     /// Reserves disk space for a checkpoint of at most `bytes`, in the background. While that
@@ -350,7 +412,7 @@ impl Wal {
         .await
     }
 
-    /// Whether the WAL uses direct I/O. That holds for all of its files or for none (W8).
+    /// Whether the WAL uses direct I/O. That holds for all of its segments or for none (W8).
     #[must_use]
     pub fn is_direct(&self) -> bool {
         let state = self.shared.state.borrow();
@@ -376,6 +438,18 @@ impl Wal {
     #[must_use]
     pub fn has_many_segments(&self) -> bool {
         self.shared.state.borrow().segment_pressure() >= SegmentPressure::CheckpointDue
+    }
+
+    /// Whether a checkpoint is due because the disk is short of space or soon will be.
+    #[must_use]
+    pub fn needs_checkpoint_for_space(&self) -> bool {
+        self.shared.state.borrow().needs_checkpoint_for_space()
+    }
+
+    /// The WAL position in bytes, which never decreases.
+    #[must_use]
+    pub fn position(&self) -> u64 {
+        self.shared.state.borrow().position()
     }
 
     /// Takes the latencies of the writes completed since the last call, each from submission until
@@ -426,7 +500,7 @@ impl Wal {
             flush_now(shared).await;
         }
         shared.state.borrow_mut().stopping = true;
-        shared.zeroing.abort();
+        shared.supply.abort();
         shared.reserver.abort();
         shared.disposal.abort();
         for notify in [&shared.completion_notify, &shared.wakeups.maintenance, &shared.flush_notify]

@@ -3,7 +3,7 @@
 //! The marker file `ringbolt` identifies the directory as ours and gives its layout version:
 //!
 //! ```text
-//! ringbolt data 4\n
+//! ringbolt data 5\n
 //! ```
 //! Each keyspace has a directory of its own below `keyspaces/`, with its own lock.
 //!
@@ -13,8 +13,9 @@
 //! | 2 | the same, but some keyspace has a separate WAL directory (see `wal_dir`) |
 //! | 3 | the WAL entries and checkpoints of a cluster member; WALs are in either place |
 //! | 4 | the same, and entries and checkpoints may hold users and roles |
+//! | 5 | the same, and a WAL may hold packed batches |
 //!
-//! All four open. Opening a keyspace writes the formats of layout 4, so `upgrade` comes first.
+//! All five open. Opening a keyspace writes the formats of layout 5, so `upgrade` comes first.
 
 pub mod etcd;
 mod limits;
@@ -50,7 +51,7 @@ const LAYOUT_FIRST: u32 = 1;
 /// The oldest layout that allows separate WAL directories.
 const LAYOUT_SEPARATE_WAL: u32 = 2;
 /// The layout that this release writes.
-const LAYOUT: u32 = 4;
+const LAYOUT: u32 = 5;
 /// The entries of a data directory that cause no warning.
 const KNOWN: [&str; 6] =
     [MARKER, KEYSPACES, SELF_SIGNED_FOLDER, etcd::KEPT, "client.sock", "lost+found"];
@@ -361,7 +362,7 @@ mod tests {
             put(&path.join(MARKER), &marker_text(layout));
             assert_eq!(identify(&path, &[], &mut notices), Ok(DirectoryState::Member));
         }
-        put(&path.join(MARKER), "ringbolt data 5\n");
+        put(&path.join(MARKER), "ringbolt data 6\n");
         let refusal = identify(&path, &[], &mut notices).expect_err("a later layout");
         assert!(refusal.error.contains("a later release"), "{refusal:?}");
         // One flipped bit turns layout 3 into 7, so the message must name the file.

@@ -1,5 +1,6 @@
 //! Checks WAL invariant W4 at the disk level: within one generation of a segment, no block is
-//! rewritten with different bytes.
+//! rewritten with different bytes. The one exception is a packed batch that replaces zeros in the
+//! last block, while no batch in that block is durable.
 //!
 //! A write at offset 0 starts a new generation. A block counts as written once its write is
 //! submitted, because a write that was in flight at a crash may still have landed in part.
@@ -8,11 +9,38 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 const BLOCK_BYTES: usize = 4096;
+/// The size of a batch header, and the alignment of packed batches.
+const HEADER_BYTES: usize = 128;
+/// The offsets of two fields in a batch header.
+const SEQUENCE_AT: usize = 24;
+const WATERMARK_AT: usize = 64;
+
+/// The last block of the latest write to a segment.
+struct LastBlock {
+    number: u64,
+    bytes: Vec<u8>,
+    /// The number of batches that have bytes in it.
+    batches: u64,
+}
+
+impl LastBlock {
+    /// Whether `block` only adds a batch, whose watermark is below the batches already there.
+    fn is_extended_by(&self, block: &[u8]) -> bool {
+        let mut pairs = self.bytes.chunks(HEADER_BYTES).zip(block.chunks(HEADER_BYTES));
+        let at = pairs.position(|(old, new)| old != new).unwrap_or(0) * HEADER_BYTES;
+        let field = |offset: usize| {
+            u64::from_le_bytes(block[at + offset..][..8].try_into().expect("eight bytes"))
+        };
+        self.bytes[at..].iter().all(|byte| *byte == 0)
+            && field(WATERMARK_AT).saturating_add(self.batches) < field(SEQUENCE_AT)
+    }
+}
 
 /// Holds a checksum of every block written in the current generation of each segment.
 #[derive(Default)]
 pub struct OverwriteChecker {
     segments: BTreeMap<PathBuf, BTreeMap<u64, u64>>,
+    last_blocks: BTreeMap<PathBuf, LastBlock>,
     violation: Option<String>,
 }
 
@@ -29,12 +57,20 @@ impl OverwriteChecker {
         if offset == 0 {
             blocks.clear();
         }
+        let mut last = self.last_blocks.remove(path);
         for (number, block) in (offset / BLOCK_BYTES as u64..).zip(bytes.chunks(BLOCK_BYTES)) {
             let sum = sum_of(block);
-            let before = *blocks.entry(number).or_insert(sum);
-            if before != sum && self.violation.is_none() {
+            let is_changed = blocks.insert(number, sum).is_some_and(|before| before != sum);
+            let open = last.take().filter(|last| is_changed && last.number == number);
+            let batches = open.as_ref().map_or(0, |open| open.batches) + 1;
+            let is_extended = open.is_some_and(|open| open.is_extended_by(block));
+            if is_changed && !is_extended && self.violation.is_none() {
                 let path = path.display();
                 self.violation = Some(format!("W4: block {number} of {path} was overwritten"));
+            }
+            if (number + 1) * BLOCK_BYTES as u64 == offset + bytes.len() as u64 {
+                let block = LastBlock { number, bytes: block.to_vec(), batches };
+                self.last_blocks.insert(path.to_path_buf(), block);
             }
         }
     }
@@ -88,5 +124,18 @@ mod tests {
         assert_eq!(blocks.violation(), None);
         blocks.write(segment, 8192, &twos);
         assert!(blocks.violation().expect("it saw that").contains("block 2 of"));
+    }
+
+    /// A block may grow by a batch only until a watermark covers one of its batches.
+    #[test]
+    fn allows_packing_above_the_watermark() {
+        let (segment, mut block) = (Path::new("/log/00000001.wal"), [0; BLOCK_BYTES]);
+        let mut blocks = OverwriteChecker::default();
+        for (at, sequence, watermark) in [(0, 5, 4), (256, 6, 4), (512, 7, 4), (768, 8, 5)] {
+            assert_eq!(blocks.violation(), None);
+            (block[at + SEQUENCE_AT], block[at + WATERMARK_AT]) = (sequence, watermark);
+            blocks.write(segment, 4096, &block);
+        }
+        assert!(blocks.violation().expect("batch 5 was durable").contains("block 1 of"));
     }
 }

@@ -14,9 +14,10 @@ use crate::peer::frame::Frame;
 use crate::replica::Replica;
 use crate::replica::proposals::{Source, Waiting};
 use crate::replica::turn::Core;
-use crate::state::quota::{cost_bytes, frees_space};
+use crate::state::quota::adds_data;
 use crate::state::{Command, Envelope, validate};
 use crate::types::MemberId;
+use crate::wal::Space;
 
 impl Replica {
     /// On a follower, sends the waiting proposals to the leader.
@@ -116,8 +117,9 @@ impl Replica {
             return Err(Reason::TooManyRequests);
         }
         wal.reserve_checkpoint_space(state.checkpoint_bytes());
-        let adds_data = cost_bytes(&command) > 0 && !frees_space(&command);
-        if adds_data && !wal.admits_write(encoded.len() + proposals.waiting_bytes()) {
+        let (ahead, bytes) = (proposals.waiting_bytes(), encoded.len());
+        if adds_data(&command) && wal.space_for(ahead, bytes) == Space::Exhausted {
+            wal.count_refusal(bytes);
             self.checkpointer.request_space();
             return Err(Reason::NoSpace);
         }
@@ -125,7 +127,7 @@ impl Replica {
     }
 
     /// Refuses a proposal that has not reached Raft, whichever member took the request.
-    pub(super) fn refuse(&self, waiting: Waiting, reason: Reason) {
+    pub(in crate::replica) fn refuse(&self, waiting: Waiting, reason: Reason) {
         match (waiting.source, waiting.promise) {
             (Source::Peer(peer), _) => {
                 self.cluster.network.send(peer, &Frame::Rejected(waiting.request, reason));

@@ -93,14 +93,14 @@ impl Replica {
         let sizes = || message.entries.iter().map(|entry| entry.data.len());
         let (largest, total) = (sizes().max().unwrap_or(0), sizes().sum());
         wal.reserve_checkpoint_space(self.state.borrow().checkpoint_bytes());
-        let is_full =
-            !wal.admits_write(0) && !wal.has_capacity(0, total, WAL_TAIL_RESERVE_BYTES / 4);
+        let is_full = !wal.can_hold(largest)
+            || (!wal.admits_write(0) && !wal.has_capacity(0, total, WAL_TAIL_RESERVE_BYTES / 4));
         if is_full {
             self.checkpointer.request_space();
         }
         let is_too_large = largest > wal.entry_bytes_max();
         if is_too_large && largest < WAL_RECORD_BYTES_MAX {
-            // Segments are sized for the largest entry when the WAL is opened.
+            // The limit is fixed when the WAL is opened.
             self.cluster.file.borrow_mut().entry_bytes_max = largest as u64;
             self.restart_after_save(format!(
                 "the leader sent an entry of {largest} bytes, above this member's limit; start it \

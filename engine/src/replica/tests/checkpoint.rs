@@ -16,7 +16,7 @@ fn small(mode: Mode) -> ReplicaConfig {
     let mut config = config(mode);
     config.checkpoint_log_bytes_min = 64 * 1024;
     let wal = config.wal.as_mut().expect("the harness sets it");
-    (wal.segment_bytes_first, wal.segment_bytes_max) = (64 * 1024, 64 * 1024);
+    (wal.segment_bytes_first, wal.segment_bytes_max) = (88 * 1024, 88 * 1024);
     config
 }
 

@@ -119,7 +119,7 @@ fn overwrites_go_on_with(seed: u64, left_bytes: u64, is_quota: bool) {
     });
     end_on_a_full_disk(&mut harness, &filled, left_bytes, &done);
     let (refused, checkpoints) = done.borrow().expect("ended");
-    assert!(refused > 0, "the full disk rejected some writes");
+    assert!(refused > 0, "a state that outgrows the disk has writes rejected");
     assert!(checkpoints >= 3, "{checkpoints} checkpoints on a full disk");
     harness.world.crash(harness.machine, CrashKind::Power);
     // The store must reopen on the same full disk.
@@ -131,6 +131,51 @@ fn overwrites_go_on_with(seed: u64, left_bytes: u64, is_quota: bool) {
     });
 }
 
+/// A disk that holds the state is enough, even if the usual WAL would not fit beside it: writes
+/// wait for early checkpoints, and none is refused.
+#[test]
+fn a_small_disk_refuses_nothing_while_the_state_fits() {
+    for (seed, mode) in [(1, Mode::Safe), (2, Mode::Safe), (3, Mode::NoFsync)] {
+        let mut harness = Harness::new(seed);
+        harness.world.disk_faults(harness.machine, |faults| faults.capacity_bytes = Some(3 << 20));
+        harness.run(move |io| async move {
+            let replica = Replica::open(io, config(mode)).await.expect("it opens");
+            let text = "v".repeat(4000);
+            for round in 1..=250 {
+                let keys = (0..8).map(|key| put(&format!("k{key}"), &text));
+                let puts = keys.map(|put| replica.submit(put, None).expect("admitted"));
+                for receipt in puts.collect::<Vec<_>>() {
+                    receipt.await.expect("a result").expect("written");
+                }
+                if round % 20 == 0 {
+                    let revision = replica.status().revision.0;
+                    replica.propose(compact(revision, true)).await.expect("compacted");
+                }
+            }
+            assert!(replica.status().wal.written_bytes > 8_000_000);
+        });
+    }
+}
+
+/// With the default sizes, the directory of a small store stays small.
+#[test]
+fn a_small_store_keeps_a_small_directory() {
+    let mut harness = Harness::new(4);
+    let done = harness.start(|io| async move {
+        let config = ReplicaConfig::new("one", "/data".into(), Mode::Safe);
+        let replica = Replica::open(io, config).await.expect("it opens");
+        for _ in 0..6000 {
+            replica.propose(put("k", "v")).await.expect("written");
+        }
+    });
+    let (machine, mut peak) = (harness.machine, 0);
+    while done.borrow().is_none() {
+        harness.world.run_for(Duration::from_millis(100));
+        peak = peak.max(harness.world.used_bytes(machine));
+    }
+    assert!(peak < 22 << 20, "{peak} bytes for 24 MB of WAL");
+}
+
 /// Writes are rejected before the state outgrows its checkpoint reserve. Deletes and compactions
 /// are still accepted, and writes resume once they have freed space.
 #[test]
@@ -139,7 +184,8 @@ fn a_state_beyond_the_reserve_is_refused_until_it_shrinks() {
     let world_full: Rc<RefCell<bool>> = Rc::default();
     let now_full = world_full.clone();
     let done = harness.start(move |io| async move {
-        let replica = open(io.clone(), &Rc::default()).await;
+        let written = Rc::default();
+        let replica = open(io.clone(), &written).await;
         io.sleep(Duration::from_secs(5)).await;
         *now_full.borrow_mut() = true;
         io.sleep(Duration::from_secs(1)).await;
@@ -151,8 +197,8 @@ fn a_state_beyond_the_reserve_is_refused_until_it_shrinks() {
         }
         let refused = replica.propose(put("more", "v")).await;
         assert_eq!(refused.err(), Some(Error::Refuse(Reason::NoSpace)));
-        let needed = replica.state().checkpoint_bytes();
-        assert!(replica.status().wal.reserve_bytes >= needed, "the next checkpoint fits");
+        assert!(*written.borrow() > 0, "the whole state fitted in a checkpoint");
+        assert!(replica.status().wal.bytes_since_checkpoint < 128 * 1024);
         for index in 0..count {
             replica.propose(delete(&format!("n{index}"))).await.expect("deletes are accepted");
         }

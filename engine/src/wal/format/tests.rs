@@ -81,10 +81,10 @@ fn every_flipped_bit_is_detected() {
 #[test]
 fn another_version_is_not_reported_as_corruption() {
     let (mut bytes, _) = batch(&header(), &records());
-    bytes[4] = 2;
+    bytes[4] = 3;
     seal(&mut bytes);
-    assert_eq!(peek(&bytes).map(|seen| seen.version), Ok(2));
-    assert_eq!(decode(&bytes), Err(DecodeError("format version 2".into())));
+    assert_eq!(peek(&bytes).map(|seen| seen.version), Ok(3));
+    assert_eq!(decode(&bytes), Err(DecodeError("format version 3".into())));
 }
 
 /// Record lengths, counts and types are validated even if the checksums match.

@@ -13,10 +13,8 @@ use crate::wal::files::{
 use crate::wal::format::BLOCK_BYTES;
 use crate::wal::manifest::Manifest;
 use crate::wal::recovery::context::Context;
-use crate::wal::segment::{
-    FreeSegment, Segment, file_name, largest_size_leaving, lock, number_of, open_file,
-    zero_largest_fitting,
-};
+use crate::wal::segment::{FreeSegment, Segment, file_name, lock, number_of, open_file};
+use crate::wal::segment_file::{create_largest_fitting, largest_size_leaving, zeroing_at_startup};
 use crate::wal::state::WalState;
 use crate::wal::types::OpenError;
 
@@ -164,7 +162,9 @@ pub async fn create_segment(
     let keep_free = state.bytes_owed_to_reserve();
     let fitting = largest_size_leaving(io, directory, preferred, min_size, keep_free).await;
     let (size, _) = fitting.map_err(io_error(directory))?;
-    let mut created = zero_largest_fitting(io, &path, size, min_size).await;
+    let zeroing = zeroing_at_startup(&state.config);
+    let create = |size| create_largest_fitting(io, &path, size, min_size, &zeroing);
+    let mut created = create(size).await;
     if created.as_ref().is_err_and(is_disk_full) {
         let is_released = if state.config.shares_file_system() {
             let (reserve_directory, bytes) =
@@ -175,7 +175,7 @@ pub async fn create_segment(
             headroom::release(io, directory).await.map_err(io_error(directory))?
         };
         if is_released {
-            created = zero_largest_fitting(io, &path, min_size, min_size).await;
+            created = create(min_size).await;
         }
     }
     // A killed process's deleted files keep their space until its last write has completed.
@@ -183,7 +183,7 @@ pub async fn create_segment(
     while created.as_ref().is_err_and(is_disk_full) && !state.sealed.is_empty() && io.now() < until
     {
         io.sleep(STARTUP_SPACE_POLL_INTERVAL).await;
-        created = zero_largest_fitting(io, &path, min_size, min_size).await;
+        created = create(min_size).await;
     }
     Ok(FreeSegment { number, size: created.map_err(io_error(&path))? })
 }

@@ -85,20 +85,25 @@ pub async fn scan_listed(
 pub async fn make_durable(scans: &[Scan], walk: &Walk) -> Result<(), OpenError> {
     for (scan, accepted) in scans.iter().zip(&walk.accepted) {
         let Some(file) = &scan.file else { continue };
-        for (offset, batch) in scan.contents.batches.iter().take(*accepted) {
-            if batch.header.sequence > walk.watermark {
-                let buffer = AlignedBuffer::zeroed(batch.size);
-                let (result, buffer) = file.read_at(buffer, *offset).await;
-                let read = result.and_then(|count| match count == batch.size {
-                    true => Ok(()),
-                    false => Err(std::io::ErrorKind::UnexpectedEof.into()),
-                });
-                read.map_err(io_error(&scan.path))?;
-                let written = file.write_at(buffer, *offset, Durability::Disk).await.0;
-                written.map_err(io_error(&scan.path))?;
-            }
+        let mut batches = scan.contents.batches.iter().take(*accepted);
+        if let Some((from, _)) = batches.find(|(_, it)| it.header.sequence > walk.watermark) {
+            rewrite(file, *from..scan.size_of(*accepted)).await.map_err(io_error(&scan.path))?;
         }
         file.sync().await.map_err(io_error(&scan.path))?;
+    }
+    Ok(())
+}
+
+/// Reads the blocks that `range` touches and writes them back.
+async fn rewrite(file: &File, range: std::ops::Range<u64>) -> std::io::Result<()> {
+    let end = range.end.next_multiple_of(BLOCK_BYTES as u64);
+    for offset in (range.start - range.start % BLOCK_BYTES as u64..end).step_by(WAL_READ_BYTES) {
+        let len = usize::try_from(end - offset).unwrap_or(usize::MAX).min(WAL_READ_BYTES);
+        let (count, buffer) = file.read_at(AlignedBuffer::zeroed(len), offset).await;
+        if count? != len {
+            return Err(std::io::ErrorKind::UnexpectedEof.into());
+        }
+        file.write_at(buffer, offset, Durability::Disk).await.0?;
     }
     Ok(())
 }

@@ -12,7 +12,9 @@ use ringbolt_io::{AlignedBuffer, File, Io, Offload};
 use crate::corruption::Corruption;
 use crate::limits::{WAL_READ_BYTES, WAL_READS_AHEAD, WAL_REREAD_BYTES_MAX};
 use crate::types::RaftIndex;
-use crate::wal::format::{BLOCK_BYTES, DecodeError, HEADER_BYTES, Record, decode, peek};
+use crate::wal::format::{
+    BLOCK_BYTES, DecodeError, HEADER_BYTES, Record, block_padding, decode, peek,
+};
 use crate::wal::outline::{Extent, LogOutline, Run};
 use crate::wal::recovery::scan::{classify_read_error, complete_read};
 use crate::wal::types::{Entry, OpenError};
@@ -147,9 +149,8 @@ fn to_size(bytes: u64) -> usize {
 /// Verifies the batches of an extent and returns the entries of its run.
 fn entries_of((run, extent, bytes): &Job) -> Result<Vec<Entry>, (u64, String)> {
     let (mut entries, mut used) = (Vec::new(), 0);
-    let base = blocks(extent).start;
-    let bytes = &bytes[to_size(extent.start - base)..to_size(extent.end - base)];
-    while bytes.len() - used >= HEADER_BYTES {
+    let bytes = &bytes[to_size(extent.start - blocks(extent).start)..];
+    while used + HEADER_BYTES <= to_size(extent.end - extent.start) {
         let rest = &bytes[used..];
         let batch = peek(rest).and_then(|head| match rest.get(..head.size) {
             Some(batch) => decode(batch),
@@ -160,7 +161,7 @@ fn entries_of((run, extent, bytes): &Job) -> Result<Vec<Entry>, (u64, String)> {
             Record::Entry(entry) => Some(entry),
             _ => None,
         }));
-        used += batch.size;
+        used += batch.size + block_padding(&rest[batch.size..]);
     }
     entries.drain(..extent.skipped.min(entries.len()));
     entries.truncate(run.count());

@@ -54,7 +54,7 @@ pub async fn resume(
             unused.extend(scan.file.is_some().then_some(FreeSegment { number, size }));
             continue;
         }
-        let offset = scan.size_of(count);
+        let offset = scan.size_of(count).next_multiple_of(BLOCK_BYTES as u64);
         let segment = restore_segment(scan, count, state);
         state.sealed_bytes += size;
         state.offset = offset;

@@ -6,7 +6,8 @@ use ringbolt_io::AlignedBuffer;
 
 use crate::limits::WAL_READ_BYTES;
 use crate::wal::format::{
-    BLOCK_BYTES, Decoded, Header, Record, SegmentStart, VERSION, decode, peek,
+    BLOCK_BYTES, Decoded, Header, Record, SegmentStart, block_padding, decode, is_known_version,
+    peek,
 };
 use crate::wal::outline::Run;
 use crate::wal::types::{Checkpoint, Entry, Identity, OpenError};
@@ -206,22 +207,23 @@ impl Search {
         Ok(())
     }
 
-    /// Classifies the data at `offset`. `bytes` starts there and has at least one block.
+    /// Classifies the data at `offset`. `bytes` starts there and ends at a block boundary.
     fn probe(&self, bytes: &[u8]) -> Result<Probe, OpenError> {
         let none = |bad, header, skip| Ok(Probe::Gap { bad, header, skip });
         let bad = |found: String, header, skip| none(Gap { found, unwritten: false }, header, skip);
+        // After a packed batch, only the rest of its block is skipped.
+        let block = &bytes[..(bytes.len() - 1) % BLOCK_BYTES + 1];
         let unwritten =
-            |found: &str| none(Gap { found: found.into(), unwritten: true }, None, BLOCK_BYTES);
-        let block = &bytes[..BLOCK_BYTES];
+            |found: &str| none(Gap { found: found.into(), unwritten: true }, None, block.len());
         let peeked = match peek(block) {
             Ok(peeked) => peeked,
-            Err(_) if block == ZEROS => return unwritten("zeros"),
-            Err(error) => return bad(error.0, None, BLOCK_BYTES),
+            Err(_) if block == &ZEROS[..block.len()] => return unwritten("zeros"),
+            Err(error) => return bad(error.0, None, block.len()),
         };
         if peeked.header.log_id != self.log_id || peeked.header.salt != self.salt {
             return unwritten("a batch of an earlier generation of the segment");
         }
-        if peeked.version != VERSION {
+        if !is_known_version(peeked.version) {
             let file = self.path.clone();
             return Err(OpenError::Version { file, version: peeked.version });
         }
@@ -229,12 +231,15 @@ impl Search {
             return bad(
                 format!("a batch of {} bytes", peeked.size),
                 Some(peeked.header),
-                BLOCK_BYTES,
+                block.len(),
             );
         }
         let Some(batch) = bytes.get(..peeked.size) else { return Ok(Probe::Incomplete) };
         match decode(batch) {
-            Ok(batch) => Ok(Probe::Batch(batch)),
+            Ok(batch) => {
+                let size = batch.size + block_padding(&bytes[batch.size..]);
+                Ok(Probe::Batch(Decoded { size, ..batch }))
+            }
             // The header is intact, so skip the whole body: entry data could look like a batch.
             Err(error) => bad(error.0, Some(peeked.header), peeked.size),
         }

@@ -24,7 +24,9 @@ use crate::corruption::Corruption;
 use crate::limits::WAL_INCARNATIONS_MAX;
 use crate::types::{MemberId, Revision};
 use crate::wal::files::io_error;
-use crate::wal::format::{BLOCK_BYTES, Decoded, Header, Peek, Record, SegmentStart, decode, peek};
+use crate::wal::format::{
+    BLOCK_BYTES, Decoded, HEADER_BYTES, Header, Peek, Record, SegmentStart, decode, peek,
+};
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, SegmentEntry};
 use crate::wal::segment::{file_name, number_of};
 use crate::wal::types::{Identity, OpenError, WalConfig};
@@ -109,18 +111,17 @@ async fn last_vote(io: &Io, directory: &Path, newest: &SegmentFile) -> Result<u6
     let path = directory.join(file_name(newest.number));
     let file = io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?;
     let salt = newest.first.as_ref().map(|first| first.header.salt);
-    let (mut vote, mut block) = (0, 0);
-    while block < u64::from(newest.blocks) {
-        let bytes = read(&file, &path, block * BLOCK_BYTES as u64, BLOCK_BYTES).await?;
-        match peek(&bytes) {
+    let (mut vote, mut offset) = (0, 0);
+    while offset < u64::from(newest.blocks) * BLOCK_BYTES as u64 {
+        match peek(&read(&file, &path, offset, HEADER_BYTES).await?) {
             Ok(Peek { header, size, .. }) if Some(header.salt) == salt => {
                 vote = header.hard_state.vote;
-                block += (size / BLOCK_BYTES).max(1) as u64;
+                offset += size as u64;
             }
             // Probably the end of the data. Without a vote yet, keep looking: it may be a bad
             // block.
-            _ if vote > 0 => break,
-            _ => block += 1,
+            _ if vote > 0 && offset.is_multiple_of(BLOCK_BYTES as u64) => break,
+            _ => offset = (offset + 1).next_multiple_of(BLOCK_BYTES as u64),
         }
     }
     Ok(vote)

@@ -17,14 +17,14 @@ use ringbolt_io::{AlignedBuffer, Durability, Io};
 use crate::space::is_reserve;
 use crate::types::RaftIndex;
 use crate::wal::files::{PARTIAL_SUFFIX, io_error, remove_if_exists};
-use crate::wal::format::{BLOCK_BYTES, SegmentStart};
+use crate::wal::format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES, SegmentStart};
 use crate::wal::manifest::Manifest;
 use crate::wal::recovery::allocate::{acquire_segment, listed_free};
 use crate::wal::recovery::context::Context;
 use crate::wal::recovery::replay::{Content, replay};
 use crate::wal::recovery::scan::{Scan, walk};
 use crate::wal::recovery::search::{Outline, Part, Validator};
-use crate::wal::segment::{number_of, segment_bytes_min};
+use crate::wal::segment::{number_of, segment_bytes_for};
 use crate::wal::state::{Constants, WalState};
 use crate::wal::types::{Batch, Checkpoint, HardState, OpenError, RepairHints, WalConfig};
 
@@ -160,8 +160,8 @@ fn batches(scans: &[Scan]) -> impl Iterator<Item = &Outline> {
     scans.iter().flat_map(|scan| &scan.contents.batches).map(|(_, batch)| batch)
 }
 
-/// An empty WAL state for rewriting `content`, with the old WAL's free segments. Its entry size
-/// limit is raised if stored entries exceed the configured one.
+/// An empty WAL state for rewriting `content`, with the old WAL's free segments. Each of its
+/// segments holds the largest stored entry, whatever the configured limit.
 async fn empty_state(
     context: &Context<'_>,
     manifest: &Manifest,
@@ -169,11 +169,13 @@ async fn empty_state(
     content: &Content,
 ) -> Result<WalState, OpenError> {
     let largest = content.entries.iter().map(|entry| entry.data.len()).max().unwrap_or(0);
+    let segment_bytes_min =
+        segment_bytes_for(ENTRY_OVERHEAD_BYTES + largest).max(state.constants.segment_bytes_min);
     let config = WalConfig {
+        segment_bytes_first: state.config.segment_bytes_first.max(segment_bytes_min),
         entry_bytes_max: state.config.entry_bytes_max.max(largest),
         ..state.config.clone()
     };
-    let segment_bytes_min = segment_bytes_min(&config);
     let constants = Constants { segment_bytes_min, ..state.constants.clone() };
     let mut rewritten = WalState::new(config, constants, manifest);
     rewritten.shortened = true;

@@ -5,8 +5,10 @@ mod corruption;
 mod crash;
 mod history;
 mod lifecycle;
+mod packing;
 mod real;
 mod salvage;
+mod sizing;
 mod space;
 
 use std::cell::RefCell;

@@ -191,8 +191,8 @@ fn a_broken_disk_stops_a_wal_without_segments() {
     });
 }
 
-/// An open whose larger entry limit does not fit the disk fails without harm: with the previous
-/// limit and space for a segment, all entries are recovered.
+/// An open whose larger segments do not fit the disk fails without harm: with the previous
+/// sizes and space for a segment, all entries are recovered.
 #[test]
 fn an_open_that_fails_with_enospc_loses_nothing() {
     for seed in 0..8 {
@@ -206,7 +206,11 @@ fn an_open_that_fails_with_enospc_loses_nothing() {
             }
             seed
         });
-        let larger = WalConfig { entry_bytes_max: 200 * 1024, ..tiny(Mode::Safe) };
+        let larger = WalConfig {
+            segment_bytes_first: 200 * 1024,
+            entry_bytes_max: 200 * 1024,
+            ..tiny(Mode::Safe)
+        };
         for _ in 0..2 {
             let larger = larger.clone();
             let refused =
@@ -252,8 +256,8 @@ fn the_last_list_slots_are_kept_for_freeing_space() {
     });
 }
 
-/// After the entry limit is raised, released segments that are too small for it must not count as
-/// spare. Otherwise no new segment would be zeroed and appends would wait forever.
+/// After the smallest size is raised, released segments below it must not count as
+/// spare. Otherwise no new segment would be created and appends would wait forever.
 #[test]
 fn undersized_segments_do_not_count_as_spare() {
     let mut rig = Rig::new(25);
@@ -266,7 +270,11 @@ fn undersized_segments_do_not_count_as_spare() {
     });
     rig.world.crash(rig.machine, ringbolt_io::sim::CrashKind::Process);
     let opened = rig.run(|io| async move {
-        let larger = WalConfig { entry_bytes_max: 60 * 1024, ..tiny(Mode::Safe) };
+        let larger = WalConfig {
+            segment_bytes_first: 68 * 1024,
+            entry_bytes_max: 60 * 1024,
+            ..tiny(Mode::Safe)
+        };
         let (wal, _) = open_or_create(&io, larger).await.expect("sound");
         let (index, term) = (RaftIndex(40), Term(1));
         let checkpoint_record = Checkpoint { index, term, root: 1, file: "checkpoint".to_owned() };

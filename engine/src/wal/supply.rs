@@ -1,5 +1,4 @@
-//! Preallocates spare segments in the background by filling new files with zeros, so that a commit
-//! never has to extend a file (W2).
+//! Creates spare segments in the background, so that a commit never has to extend a file (W2).
 
 use std::io;
 use std::path::Path;
@@ -7,27 +6,23 @@ use std::rc::Rc;
 
 use ringbolt_io::{error_text, is_resource_shortage};
 
-use crate::limits::WAL_SEGMENTS_SPARE;
+use crate::limits::WAL_ZERO_PAUSE;
 use crate::space::headroom;
-use crate::wal::segment::{FreeSegment, file_name, largest_size_leaving, zero_largest_fitting};
+use crate::wal::segment::{FreeSegment, file_name};
+use crate::wal::segment_file::{create_largest_fitting, largest_size_leaving};
 use crate::wal::shared::Shared;
-use crate::wal::types::Mode;
 
-/// Starts zeroing one segment if there are too few spare segments and no zeroing is running.
-pub(super) fn start_zeroing_if_needed(shared: &Rc<Shared>) {
-    let state = shared.state.borrow();
-    let enough = state.config.mode == Mode::Memory || state.unused_count() >= WAL_SEGMENTS_SPARE;
-    if enough {
-        return;
+/// Starts creating one segment if one is needed and none is being created.
+pub(super) fn start_supply_if_needed(shared: &Rc<Shared>) {
+    if shared.state.borrow().needs_segment() {
+        shared.supply.start(&shared.io, "wal supply", supply_segment(shared.clone()));
     }
-    drop(state);
-    shared.zeroing.start(&shared.io, "wal zeroing", zero_segment(shared.clone()));
 }
 
-/// Zeroes one segment, smaller than usual if space is short. ENOSPC is retried: it blocks ordinary
+/// Creates one segment, smaller than usual if space is short. ENOSPC is retried: it blocks ordinary
 /// writes but never stops the WAL. A disk error stops the WAL once appends are pending and no other
 /// segment is left (W7).
-async fn zero_segment(shared: Rc<Shared>) {
+async fn supply_segment(shared: Rc<Shared>) {
     let (number, wait) = {
         let mut state = shared.state.borrow_mut();
         state.next_number += 1;
@@ -35,29 +30,31 @@ async fn zero_segment(shared: Rc<Shared>) {
     };
     let path = shared.directory.join(file_name(number));
     let size = loop {
-        match zero_beside_reserve(&shared, &path).await {
+        match create_beside_reserve(&shared, &path).await {
             Ok(size) => break size,
             Err(error) => {
                 let state = shared.state.borrow();
-                if !state.zeroing_failed.get() {
+                if !state.supply_failed.replace(true) {
                     let error = error_text(&error);
                     tracing::warn!(file = %path.display(), %error, "cannot create a WAL segment");
                 }
-                state.zeroing_failed.set(true);
                 if state.is_stalled() && state.free.is_empty() && !is_resource_shortage(&error) {
                     drop(state);
                     shared.fail(&path, &error);
                     return;
                 }
+                // An entry that still waits for a large segment asks for it again.
+                state.large_segment_bytes.set(0);
             }
         }
+        shared.submit();
         shared.wakeups.maintenance.notify();
         shared.wakeups.notify_waiters();
-        shared.io.sleep(wait).await;
+        shared.io.timeout(wait, shared.wakeups.retry_supply.notified()).await;
         let state = shared.state.borrow();
-        if state.unused_count() >= WAL_SEGMENTS_SPARE {
+        if !state.needs_segment() {
             // A checkpoint released segments in the meantime.
-            state.zeroing_failed.set(false);
+            state.supply_failed.set(false);
             return;
         }
     };
@@ -65,23 +62,25 @@ async fn zero_segment(shared: Rc<Shared>) {
     let headroom_bytes = shared.state.borrow().headroom_bytes();
     headroom::reserve(&shared.io, &shared.directory, headroom_bytes).await;
     let mut state = shared.state.borrow_mut();
-    state.zeroing_failed.set(false);
+    state.supply_failed.set(false);
     state.free.push_back(FreeSegment { number, size });
     drop(state);
     shared.wakeups.maintenance.notify();
     shared.wakeups.notify_waiters();
 }
 
-/// Zeroes a segment without taking the space that the checkpoint reserve needs. Returns its size.
-async fn zero_beside_reserve(shared: &Shared, path: &Path) -> io::Result<u64> {
+/// Creates a segment without taking the space that the checkpoint reserve needs. Returns its size.
+async fn create_beside_reserve(shared: &Shared, path: &Path) -> io::Result<u64> {
     let (preferred, min_size, keep_free) = {
         let state = shared.state.borrow();
-        (state.next_segment_bytes(), state.new_segment_bytes_min(), state.bytes_owed_to_reserve())
+        let min_size = state.new_segment_bytes_min().max(state.missing_large_segment_bytes());
+        (state.next_segment_bytes().max(min_size), min_size, state.bytes_owed_to_reserve())
     };
     let (size, fits) =
         largest_size_leaving(&shared.io, &shared.directory, preferred, min_size, keep_free).await?;
     if !fits {
         return Err(io::ErrorKind::StorageFull.into());
     }
-    zero_largest_fitting(&shared.io, path, size, min_size).await
+    let zeroing = |_| shared.state.borrow().is_zeroing_worthwhile().then_some(WAL_ZERO_PAUSE);
+    create_largest_fitting(&shared.io, path, size, min_size, &zeroing).await
 }

@@ -1,0 +1,123 @@
+//! Creates segment files.
+//!
+//! A segment's space is always preallocated, so that a WAL write neither extends a file nor meets
+//! ENOSPC (W2). Filling it with zeros is optional: it spares each later write a commit of the file
+//! system's journal, which matters only for small durable writes.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use ringbolt_io::{AlignedBuffer, Durability, File, Io, OpenFlags, is_disk_full};
+
+use crate::limits::{WAL_ZERO_SYNC_BYTES, WAL_ZERO_WRITE_BYTES};
+use crate::wal::files::PARTIAL_SUFFIX;
+use crate::wal::format::BLOCK_BYTES;
+use crate::wal::types::{Mode, WalConfig};
+
+/// Decides before each write of zeros, given the bytes zeroed so far: `Some` pause before that
+/// write, or `None` to leave the rest of the segment only preallocated.
+pub type Zeroing<'a> = &'a dyn Fn(u64) -> Option<Duration>;
+
+/// The zeroing of a segment that a start waits for: only as much as the smallest segment has.
+pub fn zeroing_at_startup(config: &WalConfig) -> impl Fn(u64) -> Option<Duration> + use<> {
+    let bytes = if config.mode == Mode::Safe { config.segment_bytes_first } else { 0 };
+    move |zeroed| (zeroed < bytes).then_some(Duration::ZERO)
+}
+
+/// Creates a segment of `preferred` bytes, halving the size on ENOSPC down to `min_size`. Returns
+/// the size, or ENOSPC if even the smallest does not fit. The file and its name are then durable.
+pub async fn create_largest_fitting(
+    io: &Io,
+    path: &Path,
+    preferred: u64,
+    min_size: u64,
+    zeroing: Zeroing<'_>,
+) -> io::Result<u64> {
+    let mut partial = path.as_os_str().to_owned();
+    partial.push(PARTIAL_SUFFIX);
+    let partial = PathBuf::from(partial);
+    let mut size = preferred;
+    loop {
+        let Err(error) = create(io, &partial, path, size, zeroing).await else { return Ok(size) };
+        for leftover in [path, &partial] {
+            let _ = io.disk().remove(leftover).await;
+        }
+        if !is_disk_full(&error) || half(size) < min_size {
+            return Err(error);
+        }
+        size = half(size);
+    }
+}
+
+async fn create(
+    io: &Io,
+    partial: &Path,
+    path: &Path,
+    size: u64,
+    zeroing: Zeroing<'_>,
+) -> io::Result<()> {
+    let file = io.disk().open(partial, OpenFlags { create: true, ..OpenFlags::WAL }).await?;
+    if file.size_at_open() > 0 {
+        file.truncate(0).await?;
+    }
+    match file.allocate(size).await {
+        Ok(()) => write_zeros(io, &file, size, zeroing).await?,
+        // Only written blocks are then certain to exist.
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+            let all = |zeroed| zeroing(zeroed).or(Some(Duration::ZERO));
+            write_zeros(io, &file, size, &all).await?;
+        }
+        Err(error) => return Err(error),
+    }
+    file.sync().await?;
+    io.disk().rename(partial, path).await?;
+    io.disk().sync_dir(path.parent().unwrap_or(Path::new("."))).await
+}
+
+async fn write_zeros(io: &Io, file: &File, size: u64, zeroing: Zeroing<'_>) -> io::Result<()> {
+    let (mut offset, mut spare) = (0, None);
+    while offset < size
+        && let Some(pause) = zeroing(offset)
+    {
+        if !pause.is_zero() {
+            io.sleep(pause).await;
+        }
+        let left = usize::try_from(size - offset).unwrap_or(usize::MAX);
+        let len = left.min(WAL_ZERO_WRITE_BYTES);
+        let mut zeros = spare.take().unwrap_or_else(|| AlignedBuffer::zeroed(len));
+        zeros.set_len(len);
+        let (written, zeros) = file.write_at(zeros, offset, Durability::System).await;
+        written?;
+        (offset, spare) = (offset + len as u64, Some(zeros));
+        if offset < size && offset.is_multiple_of(WAL_ZERO_SYNC_BYTES) {
+            file.sync().await?;
+        }
+    }
+    Ok(())
+}
+
+/// Halves `preferred`, down to `min_size`, until a segment of that size leaves `keep_free` bytes of
+/// the disk free. Returns the size and whether it does leave them.
+pub async fn largest_size_leaving(
+    io: &Io,
+    directory: &Path,
+    preferred: u64,
+    min_size: u64,
+    keep_free: u64,
+) -> io::Result<(u64, bool)> {
+    if keep_free == 0 {
+        return Ok((preferred, true));
+    }
+    let free = io.disk().free_bytes(directory).await?;
+    let mut size = preferred;
+    while free < size + keep_free && half(size) >= min_size {
+        size = half(size);
+    }
+    Ok((size, free >= size + keep_free))
+}
+
+/// Half of `size`, rounded down to whole blocks.
+fn half(size: u64) -> u64 {
+    size / 2 / BLOCK_BYTES as u64 * BLOCK_BYTES as u64
+}

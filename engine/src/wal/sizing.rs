@@ -1,0 +1,106 @@
+//! The sizes of new segments, which released ones are kept, and when zeroing pays.
+//!
+//! The WAL's files follow the *checkpoint interval*, the bytes between two checkpoints, which in
+//! turn follows the size of the state. On a small disk they follow the free space. An entry that is
+//! larger than the segments gets one of its own.
+
+use crate::limits::{
+    WAL_OVERSIZE_FACTOR, WAL_SEGMENT_BYTES_FIRST, WAL_SEGMENTS_PER_INTERVAL, WAL_SEGMENTS_SPARE,
+    WAL_SMALL_BATCH_BYTES,
+};
+use crate::wal::state::WalState;
+use crate::wal::types::Mode;
+
+impl WalState {
+    /// The number of free and prepared segments.
+    pub fn unused_count(&self) -> usize {
+        self.free.len() + usize::from(self.next.is_some())
+    }
+
+    /// The sizes of the free and prepared segments.
+    pub fn unused_sizes(&self) -> impl Iterator<Item = u64> {
+        let next = self.next.iter().map(|segment| segment.size);
+        self.free.iter().map(|free| free.size).chain(next)
+    }
+
+    /// The size of the largest free or prepared segment; 0 if there is none.
+    pub fn largest_unused_bytes(&self) -> u64 {
+        self.unused_sizes().max().unwrap_or(0)
+    }
+
+    /// Total size of the sealed and active segments.
+    pub fn used_bytes(&self) -> u64 {
+        self.sealed.iter().chain(&self.active).map(|segment| segment.size).sum()
+    }
+
+    /// Whether a segment must be created: a spare one, or one for a large entry.
+    pub fn needs_segment(&self) -> bool {
+        self.config.mode != Mode::Memory
+            && (self.unused_count() < WAL_SEGMENTS_SPARE || self.missing_large_segment_bytes() > 0)
+    }
+
+    /// Asks for a segment of at least `bytes`, if an ordinary one might be smaller.
+    pub fn request_segment(&self, bytes: u64) {
+        if bytes > self.constants.segment_bytes_min {
+            self.large_segment_bytes.update(|before| before.max(bytes));
+        }
+    }
+
+    /// The size of the requested large segment; 0 if there is no request or the segment exists.
+    pub fn missing_large_segment_bytes(&self) -> u64 {
+        let requested = self.large_segment_bytes.get();
+        if requested > 0 && requested > self.largest_unused_bytes() { requested } else { 0 }
+    }
+
+    /// The size of the next segment to create. Sizes double as the WAL grows, up to
+    /// `target_segment_bytes`, and leave space for several more.
+    pub fn next_segment_bytes(&self) -> u64 {
+        let active = self.active.as_ref().map_or(0, |segment| segment.size);
+        let grown = if self.sealed_bytes > 0 { active * 2 } else { active };
+        let affordable = power_of_two_below(self.room_bytes() / WAL_SEGMENTS_PER_INTERVAL);
+        grown.min(self.target_segment_bytes()).min(affordable).max(self.new_segment_bytes_min())
+    }
+
+    /// The smallest size at which a segment is created, even on a nearly full disk.
+    pub fn new_segment_bytes_min(&self) -> u64 {
+        self.config.segment_bytes_first
+    }
+
+    /// A share of the checkpoint interval. A WAL that is far longer, because checkpoints are late
+    /// or a backup retains it, gets larger segments too: the manifest can list only so many.
+    fn target_segment_bytes(&self) -> u64 {
+        let length = self.interval_bytes.max(self.used_bytes() / 3);
+        power_of_two_below(length / WAL_SEGMENTS_PER_INTERVAL).min(self.config.segment_bytes_max)
+    }
+
+    /// The sizes at which a released segment is worth keeping.
+    pub fn reusable_sizes(&self) -> std::ops::RangeInclusive<u64> {
+        let wanted = self.next_segment_bytes();
+        wanted..=WAL_OVERSIZE_FACTOR * self.target_segment_bytes().max(wanted)
+    }
+
+    /// Whether the free segments exceed twice the WAL space used between two checkpoints.
+    pub fn has_surplus(&self) -> bool {
+        let free: u64 = self.free.iter().map(|free| free.size).sum();
+        let filled = self.target_segment_bytes().max(self.interval_bytes);
+        free > 2 * filled && self.large_segment_bytes.get() == 0
+    }
+
+    /// Whether the segment that is being created should be filled with zeros any further. That
+    /// speeds up only small durable writes, and no write may have to wait for it.
+    pub fn is_zeroing_worthwhile(&self) -> bool {
+        let is_half_empty = self.active.as_ref().is_none_or(|it| self.offset < it.size / 2);
+        self.config.mode == Mode::Safe
+            && self.recent_batch_bytes <= WAL_SMALL_BATCH_BYTES
+            && (self.unused_count() > 0 || is_half_empty)
+            && self.missing_large_segment_bytes() == 0
+    }
+}
+
+/// The largest power of two up to `bytes`, but at least the default size of a first segment. It is
+/// block-aligned, as a segment must be: a batch is padded to whole blocks.
+fn power_of_two_below(bytes: u64) -> u64 {
+    1 << bytes.max(WAL_SEGMENT_BYTES_FIRST).ilog2()
+}
+
+const _: () = assert!(WAL_SEGMENT_BYTES_FIRST.is_power_of_two());

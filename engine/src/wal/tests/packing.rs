@@ -1,0 +1,89 @@
+//! `NoFsync` mode packs batches into blocks (W4).
+
+use std::time::Duration;
+
+use ringbolt_io::sim::CrashKind;
+
+use super::{Rig, entries, open_or_create, tiny};
+use crate::types::RaftIndex;
+use crate::wal::{BLOCK_BYTES, Mode, Wal, WalConfig};
+
+/// Flushes only when a test waits for it.
+fn lazy() -> WalConfig {
+    WalConfig { flush_interval: Duration::from_secs(10), ..tiny(Mode::NoFsync) }
+}
+
+async fn append_singly(wal: &Wal, indexes: std::ops::RangeInclusive<u64>) {
+    for index in indexes {
+        wal.wait_durable(wal.append(entries(index..=index))).await.expect("sound");
+    }
+}
+
+/// An entry of 100 bytes takes 256, and a flush makes the next one start a block.
+#[test]
+fn small_batches_share_a_block_until_a_flush() {
+    Rig::new(1).run(|io| async move {
+        let (wal, _) = open_or_create(&io, lazy()).await.expect("sound");
+        append_singly(&wal, 1..=10).await;
+        assert_eq!(wal.position(), (BLOCK_BYTES + 10 * 256) as u64);
+        io.sleep(Duration::from_secs(11)).await;
+        append_singly(&wal, 11..=11).await;
+        assert_eq!(wal.position(), (2 * BLOCK_BYTES + 256) as u64);
+    });
+}
+
+/// A kill loses nothing, and either mode goes on after packed batches, in place or not.
+#[test]
+fn packed_batches_are_recovered_in_either_mode() {
+    let mut rig = Rig::new(2);
+    for run in 0..8 {
+        let config = if run % 4 == 3 { tiny(Mode::Safe) } else { lazy() };
+        rig.run_and_kill(move |io| async move {
+            let (wal, recovered) = open_or_create(&io, config).await.expect("sound");
+            let last = run * 75;
+            assert_eq!(recovered.entries, entries(1..=last).entries, "run {run}");
+            assert!(!recovered.may_have_lost() && recovered.torn_tail.is_none());
+            append_singly(&wal, last + 1..=last + 75).await;
+            if run % 3 == 0 {
+                wal.close().await.expect("sound");
+            }
+        });
+    }
+}
+
+/// A power loss while a block is being filled keeps everything that was flushed before.
+#[test]
+fn a_power_loss_spares_the_flushed_batches() {
+    for seed in 0..40 {
+        let mut rig = Rig::new(seed);
+        rig.run(|io| async move {
+            let (wal, _) = open_or_create(&io, lazy()).await.expect("sound");
+            append_singly(&wal, 1..=21).await;
+            io.sleep(Duration::from_secs(11)).await;
+            append_singly(&wal, 22..=45).await;
+        });
+        rig.world.crash(rig.machine, CrashKind::Power);
+        rig.run(|io| async move {
+            let (_, recovered) = open_or_create(&io, lazy()).await.expect("a torn tail at most");
+            let last = recovered.entries.len() as u64;
+            assert!(last >= 21, "seed {seed}: {last} entries");
+            assert_eq!(recovered.entries, entries(1..=last).entries);
+        });
+    }
+}
+
+/// A reader that has seen the zeros after the last batch misses nothing that is written there.
+#[test]
+fn a_reader_follows_a_block_that_is_being_filled() {
+    Rig::new(3).run(|io| async move {
+        let (wal, _) = open_or_create(&io, lazy()).await.expect("sound");
+        append_singly(&wal, 1..=3).await;
+        let mut reader = wal.reader(RaftIndex(1)).expect("it is there");
+        assert_eq!(reader.next().await, Some(entries(1..=3).entries));
+        append_singly(&wal, 4..=6).await;
+        io.sleep(Duration::from_secs(11)).await;
+        append_singly(&wal, 7..=20).await;
+        assert_eq!(reader.next().await, Some(entries(4..=20).entries));
+        assert_eq!(reader.next().await, None);
+    });
+}
