@@ -9,8 +9,12 @@ pub const COUNTER_MAX: u64 = 1 << 62;
 pub const FILE_NAME_BYTES_MAX: usize = 255;
 /// The largest valid segment number.
 pub const WAL_SEGMENT_NUMBER_MAX: u32 = 1 << 31;
-/// Maximum pending proposals. Further ones get `TooManyRequests` (backpressure).
+/// Maximum pending proposals of one member. Further ones get `TooManyRequests`.
 pub const PROPOSALS_WAITING_MAX: usize = 16 * 1024;
+/// Writes that can wait for room do so while the member's pending proposals have this size.
+pub const PROPOSALS_ROOM_BYTES: usize = 16 * 1024 * 1024;
+/// A proposal up to this size is exempt from `PROPOSALS_BYTES_MAX`.
+pub const PROPOSAL_SMALL_BYTES: usize = 4096;
 /// Maximum keys and versions that one transaction may scan while it is applied: about one second of
 /// work.
 pub const TXN_SCAN_KEYS_MAX: u64 = 5_000_000;
@@ -23,12 +27,12 @@ pub const TXN_SCAN_KEYS_FREE: u64 = 256;
 pub const TXN_SCAN_KEY_WAL_BYTES: u64 = 32;
 /// Comparing this many bytes of a value costs as much as scanning one key.
 pub const TXN_SCAN_KEY_VALUE_BYTES: usize = 2048;
-/// Maximum encoded size of all pending proposals. A single proposal may exceed it.
+/// Maximum encoded size of one member's pending proposals. The last one may exceed it.
 pub const PROPOSALS_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Extra queue slots for internal proposals, so that clients cannot starve lease revocations and
 /// alarms.
 pub const PROPOSALS_RESERVED: usize = 1024;
-/// Maximum reads that wait for `ReadIndex`. Further ones get `TooManyRequests`.
+/// Maximum batches of reads that wait for `ReadIndex`. Further ones get `TooManyRequests`.
 pub const READS_WAITING_MAX: usize = 32 * 1024;
 /// Maximum proposals in one turn's group commit.
 pub const TURN_ENTRIES_MAX: usize = 4096;

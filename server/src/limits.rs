@@ -1,6 +1,6 @@
 //! The limits and tuning constants of the server.
 //!
-//! "Under memory pressure" means that the budget share is at `Pressure::ShrinkBuffers` or above.
+//! "Under memory pressure" means that the memory budget is at `Pressure::ShrinkBuffers` or above.
 
 use std::time::Duration;
 
@@ -13,10 +13,14 @@ pub const FRAME_BYTES_MAX: usize = 16_384;
 pub const FRAME_SENT_BYTES_MAX: usize = 16_384;
 /// Initial receive window of a stream.
 pub const STREAM_WINDOW_BYTES: u32 = 65_535;
+/// Replaces [`STREAM_WINDOW_BYTES`] while a connection holds too many partial requests.
+pub const NARROW_WINDOW_BYTES: u32 = 1024;
+/// Most credit that a receive window gets in advance. It exceeds the largest request.
+pub const WINDOW_ADVANCE_BYTES_MAX: usize = 1 << 30;
 /// Receive window of a connection, granted during the handshake.
 pub const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 /// Hard limit on the open streams of a connection, regardless of `--max-concurrent-streams`. It
-/// bounds the connection's memory.
+/// is advertised to a client that reaches half of it.
 pub const STREAMS_PER_CONNECTION_MAX: usize = 1 << 17;
 /// Closed streams that are tracked to distinguish a late frame from a protocol error.
 pub const CLOSED_STREAMS_TRACKED_MAX: usize = 256;
@@ -55,20 +59,21 @@ pub const HTTP_RESPONSES_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const COPIED_PAYLOAD_BYTES_MAX: usize = 2048;
 /// Backpressure: a handler waits while this many bytes are in its stream's send queue.
 pub const STREAM_QUEUE_BYTES_MAX: usize = 64 * 1024;
-/// Burst size of the token bucket for client resets (rapid reset attack, CVE-2023-44487).
+/// Burst size of the token bucket for resets that a client provokes (CVE-2025-8671).
 pub const RESETS_BURST: u32 = 2_000;
 /// Refill rate of the bucket of [`RESETS_BURST`].
 pub const RESETS_PER_S: u32 = 500;
-/// A reset takes no token if its call was open this long or had a response. A legitimate client may
-/// cancel any number of calls at once, and an attacker who waits this long cannot flood.
-pub const RESET_FREE_AFTER: Duration = Duration::from_millis(100);
 /// Burst size of the token bucket for frames that carry no request: SETTINGS, PING, WINDOW_UPDATE,
 /// PRIORITY, empty DATA and unknown types.
 pub const IDLE_FRAMES_BURST: u32 = 10_000;
 /// Refill rate of the bucket of [`IDLE_FRAMES_BURST`].
 pub const IDLE_FRAMES_PER_S: u32 = 2_000;
-/// Tokens added to the bucket of [`IDLE_FRAMES_BURST`] for each frame we send.
-pub const IDLE_FRAMES_PER_SENT_FRAME: u32 = 4;
+/// Frames with which a client may react to each frame we send, beyond [`IDLE_FRAMES_BURST`].
+pub const REACTIONS_PER_SENT_FRAME: u32 = 4;
+/// Most such reactions that a client can save up: enough for all its streams ending at once.
+pub const REACTIONS_MAX: u32 = 1 << 20;
+/// DATA of this size on a closed stream is the rest of a request, not a flood of small frames.
+pub const LATE_PAYLOAD_BYTES_MIN: usize = 1024;
 /// A change of the initial window size visits every open stream. It takes one idle-frame token per
 /// this many streams.
 pub const WINDOW_CHANGES_PER_IDLE_FRAME: usize = 128;
@@ -97,8 +102,13 @@ pub const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(120);
 pub const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
 /// A gRPC request may exceed `--max-request-bytes` by this much, as in etcd.
 pub const MESSAGE_SLACK_BYTES: usize = 512 * 1024;
-/// Most memory that the incomplete request messages of one connection may use.
-pub const ASSEMBLY_BYTES_PER_CONNECTION_MAX: usize = 64 * 1024 * 1024;
+/// A connection narrows its streams' windows when partial requests without a reservation use this.
+pub const PARTIAL_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Replaces [`PARTIAL_BYTES_MAX`] under memory pressure.
+pub const PARTIAL_BYTES_LOW_MEMORY_MAX: usize = 256 * 1024;
+/// Most bytes of requests that one connection has reserved and is still sending. A single request
+/// may exceed it.
+pub const UPLOADS_ACTIVE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Most unread request bytes that a connection may park, that is, hold outside its flow-control
 /// window while their handlers are busy.
 pub const PARKED_BYTES_PER_CONNECTION_MAX: usize = 16 * 1024 * 1024;
@@ -117,14 +127,9 @@ pub const LOG_FLUSH_TIME_MAX: Duration = Duration::from_secs(1);
 pub const TABLE_CAPACITY_MIN: usize = 64;
 /// Capacity that a connection's buffer of HTTP/2 events keeps between reads.
 pub const EVENTS_CAPACITY: usize = 128;
-/// The active upload in the reassembly queue loses its place after being idle this long.
-pub const ASSEMBLY_IDLE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// A connection yields to other tasks after decompressing this many request bytes.
 pub const DECOMPRESS_YIELD_BYTES: usize = 1 << 20;
-/// While a connection's incomplete messages use more than this, only one upload at a time gets
-/// flow-control credit.
-pub const ASSEMBLY_CONCURRENT_BYTES_MAX: usize = ASSEMBLY_BYTES_PER_CONNECTION_MAX / 16;
 
 const _: () = assert!(FRAME_SENT_BYTES_MAX <= OUTPUT_PENDING_BYTES_MAX);
 const _: () = assert!(BUNDLE_MESSAGES_MAX < RELAY_CHUNKS_MAX);
@@ -180,10 +185,35 @@ pub const BUNDLE_FLUSH_BYTES: usize = 8 * 1024;
 pub const MEMORY_BUDGET_DIVISOR: u64 = 16;
 /// Lower bound of the default memory budget.
 pub const MEMORY_BUDGET_BYTES_MIN: u64 = 64 * 1024 * 1024;
-/// Upper bound of the default memory budget.
-pub const MEMORY_BUDGET_BYTES_MAX: u64 = 512 * 1024 * 1024;
-/// Every budget share is large enough for this many requests of the maximum size.
-pub const SHARE_REQUESTS_MIN: usize = 8;
+/// Without `--memory-budget`, one result may exceed the budget, up to the memory divided by this.
+pub const RESULT_MEMORY_DIVISOR: u64 = 4;
+/// A share publishes its charges in blocks of its even part of the budget divided by this.
+pub const BUDGET_BLOCKS_PER_SHARE: usize = 128;
+/// Upper bound of such a block.
+pub const BUDGET_BLOCK_BYTES_MAX: usize = 1024 * 1024;
+/// Buffers shrink from this much on, even in a large budget. More of them would gain no speed.
+pub const SHRINK_BUFFERS_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// An overdraft raises the pressure by at most the budget divided by this.
+pub const OVERDRAFT_DIVISOR: usize = 8;
+/// How often a shard whose calls wait for memory looks for what other shards have freed.
+pub const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The holder of a reservation must transfer [`PACE_BYTES_MIN`] in each such interval.
+pub const PACE_INTERVAL: Duration = Duration::from_secs(1);
+/// See [`PACE_INTERVAL`].
+pub const PACE_BYTES_MIN: usize = 64 * 1024;
+/// A client that holds at most this much is not refused for lack of memory.
+pub const SMALL_HOLDER_BYTES: usize = 128 * 1024;
+/// Replaces [`SMALL_HOLDER_BYTES`] for shedding if such clients alone keep the budget exhausted.
+pub const SMALL_HOLDER_EXHAUSTED_BYTES: usize = 8 * 1024;
+/// Interval between two checks of a pressure that calls for shedding.
+pub const SHED_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a shard checks whether other shards have raised the pressure that far. It must have
+/// published its largest holder before they begin to shed.
+pub const SHED_IDLE_INTERVAL: Duration = Duration::from_millis(250);
+/// Shedding begins after this many consecutive checks at `Pressure::Shed`.
+pub const SHED_CHECKS: u32 = 10;
+/// It also begins after this many consecutive checks at `Pressure::Exhausted`.
+pub const SHED_CHECKS_EXHAUSTED: u32 = 5;
 /// Memory charge of an idle connection: its tasks, tables and I/O buffers.
 pub const CONNECTION_BYTES: usize = 8 * 1024;
 /// Memory charge of a call, in addition to its headers and its request.
@@ -193,25 +223,28 @@ pub const CALL_BYTES: usize = 1024;
 pub const TASK_BYTES: usize = 768;
 /// Memory charge of a watcher. Its key range is charged once for all who watch it.
 pub const WATCHER_BYTES: usize = 128;
-/// Watchers may use a budget share divided by this. They are long-lived and would otherwise crowd
-/// out all calls.
-pub const WATCHERS_SHARE_DIVISOR: usize = 2;
 /// Replaces [`STREAM_QUEUE_BYTES_MAX`] under memory pressure.
 pub const STREAM_QUEUE_LOW_MEMORY_BYTES: usize = 4 * 1024;
 /// Replaces [`WATCH_RESPONSE_BYTES`] under memory pressure.
 pub const WATCH_RESPONSE_LOW_MEMORY_BYTES: usize = 4 * 1024;
-/// A connection charged more than this is read slowly from `Pressure::ThrottleReads` on, and can
-/// open no calls at `Pressure::Exhausted`.
-pub const CONNECTION_THROTTLE_BYTES: usize = 64 * 1024;
+/// Backpressure: a connection is not read while the server works on this many of its calls.
+pub const WORKING_CALLS_MAX: usize = 8 * 1024;
+/// From `Pressure::Wait` on, it is not read while those calls hold more than this.
+pub const WORKING_BYTES_LOW_MEMORY_MAX: usize = 32 * 1024;
 /// How long a task dispatches the calls of one read, or the messages of one relay batch, before it
 /// yields.
 pub const DISPATCH_TIME_SLICE: Duration = Duration::from_millis(1);
 /// The reader checks [`DISPATCH_TIME_SLICE`] once per this many calls.
 pub const CALLS_PER_CLOCK_CHECK: usize = 8;
-/// Delay before each read of a throttled connection; see [`CONNECTION_THROTTLE_BYTES`].
-pub const READ_THROTTLE_INTERVAL: Duration = Duration::from_millis(50);
-/// Most memory that the header lists of one connection's open calls may use.
+/// Longest pause before a read for [`WORKING_CALLS_MAX`], so that pings, resets and window updates
+/// still arrive.
+pub const READ_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// How often the writes of closed calls are dropped from the backlog.
+pub const BACKLOG_PURGE_INTERVAL: Duration = Duration::from_millis(50);
+/// A connection whose open calls have this much in header lists takes no more large ones.
 pub const HEADS_PER_CONNECTION_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// A header list above this size is large. One with a JWT has about a quarter of it.
+pub const LARGE_HEAD_BYTES: usize = 8 * 1024;
 /// How long a large response pins its revision against removal by compaction. After that, a slow
 /// client's call fails if the revision is compacted.
 pub const LIST_PIN_TIME_MAX: Duration = Duration::from_secs(60);
@@ -254,7 +287,6 @@ pub const LIST_REFILL_KEYS: i64 = 256;
 
 const _: () = assert!(STREAM_QUEUE_LOW_MEMORY_BYTES < STREAM_QUEUE_BYTES_MAX);
 const _: () = assert!(HEADER_LIST_BYTES_MAX <= HEADS_PER_CONNECTION_BYTES_MAX);
-const _: () = assert!(MEMORY_BUDGET_BYTES_MIN <= MEMORY_BUDGET_BYTES_MAX);
 /// Most revision samples that periodic auto-compaction keeps: enough for a year of retention.
 pub const COMPACTION_SAMPLES_MAX: usize = 100_000;
 /// Most distinct client versions in the metrics. A client can send any text as its version.

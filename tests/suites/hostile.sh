@@ -12,13 +12,15 @@ crowds=(fill slow-listers silent-listers silent-txns)
 # What they make a server grow by shows only in one that has not grown before.
 fresh=(small-change large-events large-gets silent-watchers idle-streams idle-connections idle-watchers)
 
+budget=--memory-budget=536870912 # the default with 8 GiB
+
 attack() { # attack TITLE FLAGS ATTACK...
     echo "-- $1"
     "$TOOLS/hostile" --server "$BIN" --directory "$WORK/$1" --flags "$2" "${@:3}"
 }
 
 if [ $# -gt 0 ]; then
-    attack chosen --io-engine=auto "$@"
+    attack chosen "$budget" "$@"
     exit
 fi
 if is_quick; then
@@ -26,14 +28,14 @@ if is_quick; then
     exit
 fi
 find_engines
-attack "${ENGINES[0]}" "--io-engine=${ENGINES[0]}" "${alone[@]}" "${crowds[@]}"
+attack "${ENGINES[0]}" "$budget --io-engine=${ENGINES[0]}" "${alone[@]}" "${crowds[@]}"
 [ "${ENGINES[0]}" = epoll ] || attack epoll --io-engine=epoll "${alone[@]}"
 attack small-budget --memory-budget=134217728 many-watches
 attack many-streams --memory-budget=134217728 many-streams
 # Calls of connections on another shard meet the same limits.
 two_shards="--shards=2 --home-connections=1"
-attack two-shards "$two_shards" rapid-reset slow-reader "${crowds[@]}"
-budget=--memory-budget=536870912 # the default from 8 GiB on
+attack stalled-uploads "--memory-budget=67108864 $two_shards" stalled-uploads
+attack two-shards "$budget $two_shards" rapid-reset slow-reader "${crowds[@]}"
 for name in "${fresh[@]}"; do
     attack "$name" "$budget --io-engine=${ENGINES[0]}" "$name"
     attack "$name-two-shards" "$budget $two_shards" "$name"

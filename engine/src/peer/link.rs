@@ -12,7 +12,9 @@ use ringbolt_io::local::Notify;
 use super::format::encode;
 use super::frame::Frame;
 use super::transport::Transport;
-use crate::limits::{PEER_INBOX_BYTES_MAX, PEER_QUEUE_BYTES_MAX, PEER_WRITE_BYTES};
+use crate::limits::{
+    PEER_FRAME_BYTES_MAX, PEER_INBOX_BYTES_MAX, PEER_QUEUE_BYTES_MAX, PEER_WRITE_BYTES,
+};
 
 /// An established connection to one run of one peer.
 pub(super) struct Link {
@@ -67,6 +69,10 @@ impl Link {
         };
         let mut queues = self.queues.borrow_mut();
         let is_full = match is_ordered {
+            // A dropped proposal costs the link, so those may queue behind one of any size.
+            true if matches!(frame, Frame::Forward(..)) => {
+                queues.ordered_bytes > PEER_QUEUE_BYTES_MAX + PEER_FRAME_BYTES_MAX
+            }
             true => queues.ordered_bytes > PEER_QUEUE_BYTES_MAX,
             false => queues.urgent_bytes > PEER_INBOX_BYTES_MAX,
         };

@@ -1,16 +1,19 @@
 //! Admission control: the checks that a write must pass before it is queued.
 //!
 //! In order: the scan cost of a transaction, the quota and alarms, WAL space, repeated compactions,
-//! and the queue and request size limits. The queue limits (Q1) are the replica's backpressure: a
-//! client that exceeds them gets `TooManyRequests` and retries. A rejected write is never proposed.
+//! and the queue and request size limits. A rejected write is never proposed.
+//!
+//! Backpressure: a caller that waits for [`has_room`] never meets the queue limits (Q1), which
+//! reject with `TooManyRequests`.
 
 use std::cell::Cell;
 
 use super::proposals::{Proposals, Waiting};
 use crate::error::{Error, Reason};
 use crate::limits::{
-    PROPOSAL_OVERHEAD_BYTES, PROPOSALS_BYTES_MAX, PROPOSALS_RESERVED, PROPOSALS_SCAN_KEYS_MAX,
-    PROPOSALS_WAITING_MAX, TXN_SCAN_KEYS_FREE, TXN_SCAN_KEYS_MAX,
+    PROPOSAL_OVERHEAD_BYTES, PROPOSAL_SMALL_BYTES, PROPOSALS_BYTES_MAX, PROPOSALS_RESERVED,
+    PROPOSALS_ROOM_BYTES, PROPOSALS_SCAN_KEYS_MAX, PROPOSALS_WAITING_MAX, TXN_SCAN_KEYS_FREE,
+    TXN_SCAN_KEYS_MAX,
 };
 use crate::state::format::COMMAND_HEADER_SIZE;
 use crate::state::quota::{cost_bytes, frees_space};
@@ -67,14 +70,14 @@ impl Admission {
     /// for it. A full queue is backpressure: the error is `Retry(TooManyRequests)`.
     #[inline]
     pub(super) fn check_limits(&self, next: &Waiting, proposals: &Proposals) -> Result<(), Error> {
-        if proposals.len() >= PROPOSALS_WAITING_MAX {
+        let (count, bytes) = proposals.own();
+        if count >= PROPOSALS_WAITING_MAX {
             return Err(Reason::TooManyRequests.into());
         }
         if self.is_too_large(next.bytes - Envelope::fixed_size(&next.principal)) {
             return Err(Reason::RequestTooLarge.into());
         }
-        // An empty queue accepts even a command that is larger than the queue's byte limit.
-        if proposals.bytes() > 0 && proposals.bytes() + next.bytes > PROPOSALS_BYTES_MAX {
+        if bytes >= PROPOSALS_BYTES_MAX && next.bytes > PROPOSAL_SMALL_BYTES {
             return Err(Reason::TooManyRequests.into());
         }
         Ok(())
@@ -140,9 +143,24 @@ impl Admission {
     }
 }
 
+/// Whether the queue takes any one command now, and keeps a reserve after it.
+#[inline]
+pub(super) fn has_room(proposals: &Proposals) -> bool {
+    let (count, bytes) = proposals.own();
+    count < PROPOSALS_WAITING_MAX - 2 * PROPOSALS_RESERVED
+        && bytes < PROPOSALS_ROOM_BYTES
+        && proposals.scan_keys() <= PROPOSALS_SCAN_KEYS_MAX - TXN_SCAN_KEYS_MAX
+}
+
+/// Whether the reserve of [`has_room`] takes a small command. Half of it is left to the callers
+/// that do not wait.
+pub(super) fn has_reserve(proposals: &Proposals) -> bool {
+    proposals.own().0 < PROPOSALS_WAITING_MAX - PROPOSALS_RESERVED
+}
+
 /// Checks that the queue, including its reserve, has capacity for one internal proposal.
 pub(super) fn check_reserve(proposals: &Proposals) -> Result<(), Error> {
-    if proposals.len() >= PROPOSALS_WAITING_MAX + PROPOSALS_RESERVED {
+    if proposals.own().0 >= PROPOSALS_WAITING_MAX + PROPOSALS_RESERVED {
         return Err(Reason::TooManyRequests.into());
     }
     Ok(())

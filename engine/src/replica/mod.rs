@@ -148,6 +148,8 @@ struct Signals {
     turn: Rc<Notify>,
     /// Tells `close` that no proposal is pending.
     drained: Notify,
+    /// Tells `room_changed` that proposals may have left the queue.
+    room: Notify,
     /// Requests the next block of revisions, because the revision ceiling is near.
     ceiling_low: Notify,
     /// A revision that apply waits to have reserved.
@@ -256,6 +258,25 @@ impl Replica {
         waiting.promise = Some(promise());
         self.enqueue(waiting);
         Ok(())
+    }
+
+    /// Backpressure: whether the proposal queue has room for any one command. A caller that waits
+    /// for this gets no `TooManyRequests`, and leaves a reserve for `has_reserve`.
+    #[inline]
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        admission::has_room(&self.proposals.borrow())
+    }
+
+    /// Like `has_room`, for a small command that frees resources.
+    #[must_use]
+    pub fn has_reserve(&self) -> bool {
+        admission::has_reserve(&self.proposals.borrow())
+    }
+
+    /// Waits for the end of a turn, which may have made room. Only one task may wait at a time.
+    pub async fn room_changed(&self) {
+        self.signals.room.notified().await;
     }
 
     /// Calls `submit_for` and returns a receipt for the result. Dropping the receipt does not

@@ -9,9 +9,12 @@
 //! Q1: the waiting and in-flight proposals together are limited to `PROPOSALS_WAITING_MAX` entries,
 //! `PROPOSALS_BYTES_MAX` bytes and `PROPOSALS_SCAN_KEYS_MAX` scanned keys. Internal proposals
 //! (lease revocations, alarms) have a further reserve, so clients cannot starve them. `admission`
-//! enforces these limits.
+//! enforces these limits. They hold for each member on its own, so a leader takes all that its
+//! followers have admitted.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
 
 use bytes::Bytes;
 use ringbolt_io::MonoTime;
@@ -44,6 +47,18 @@ pub(super) enum Source {
     Peer(MemberId),
 }
 
+/// Counts a proposal of a follower in `Proposals::of_peers` until it is dropped.
+pub(super) struct PeerLoad {
+    total: Rc<Cell<(usize, usize)>>,
+    bytes: usize,
+}
+
+impl Drop for PeerLoad {
+    fn drop(&mut self) {
+        self.total.update(|(count, bytes)| (count - 1, bytes - self.bytes));
+    }
+}
+
 /// A proposal that has not been passed to Raft yet.
 pub(super) struct Waiting {
     pub(super) command: Command,
@@ -55,6 +70,7 @@ pub(super) struct Waiting {
     pub(super) scan_keys: u64,
     pub(super) promise: Option<Promise<ProposalResult>>,
     pub(super) source: Source,
+    pub(super) peer_load: Option<Box<PeerLoad>>,
     /// The request id in the envelope.
     pub(super) request: u64,
     pub(super) queued: MonoTime,
@@ -79,6 +95,7 @@ impl Waiting {
             scan_keys: 0,
             promise: None,
             source: Source::Member,
+            peer_load: None,
             request: envelope.request,
             queued,
             deadline: NEVER,
@@ -97,6 +114,7 @@ pub(super) struct InFlight {
     scan_keys: u64,
     deadline: MonoTime,
     source: Source,
+    _peer_load: Option<Box<PeerLoad>>,
     /// `None` once the proposer has received a timeout.
     pub(super) promise: Option<Promise<ProposalResult>>,
     pub(super) times: StageTimes,
@@ -113,6 +131,7 @@ impl InFlight {
             scan_keys: waiting.scan_keys,
             deadline: waiting.deadline,
             source: waiting.source,
+            _peer_load: waiting.peer_load,
             promise: waiting.promise,
             times: StageTimes { queued: waiting.queued, proposed: now, ..StageTimes::default() },
         }
@@ -150,6 +169,8 @@ pub(super) struct Proposals {
     in_flight_bytes: usize,
     /// Proposals to queue again, oldest first. Their encoding is gone.
     lost: Vec<Waiting>,
+    /// The number and size of the waiting and in-flight proposals that followers have forwarded.
+    of_peers: Rc<Cell<(usize, usize)>>,
     scan_keys: u64,
     timed_out: u64,
 }
@@ -168,6 +189,25 @@ impl Proposals {
     /// The encoded size of the waiting and in-flight proposals.
     pub(super) fn bytes(&self) -> usize {
         self.waiting_bytes + self.in_flight_bytes
+    }
+
+    /// The number and size of this member's own waiting and in-flight proposals.
+    #[inline]
+    pub(super) fn own(&self) -> (usize, usize) {
+        let (count, bytes) = self.of_peers.get();
+        (self.len().saturating_sub(count), self.bytes().saturating_sub(bytes))
+    }
+
+    /// The same for the proposals that followers have forwarded.
+    pub(super) fn of_peers(&self) -> (usize, usize) {
+        self.of_peers.get()
+    }
+
+    /// Queues a proposal that the follower `from` has forwarded.
+    pub(super) fn push_forwarded(&mut self, from: MemberId, waiting: Waiting) {
+        self.of_peers.update(|(count, bytes)| (count + 1, bytes + waiting.bytes));
+        let load = Box::new(PeerLoad { total: self.of_peers.clone(), bytes: waiting.bytes });
+        self.push(Waiting { source: Source::Peer(from), peer_load: Some(load), ..waiting });
     }
 
     pub(super) fn waiting_bytes(&self) -> usize {

@@ -4,8 +4,9 @@
 //! register ──► awaiting_index ──set_read_indexes──► awaiting_apply ──take_applied──► done
 //! ```
 //!
-//! A turn passes the new read ids to the Raft node, which returns a read index for each. A read may
-//! proceed once the state has applied that index.
+//! A turn passes the new read id to the Raft node, which returns a read index for it. A read may
+//! proceed once the state has applied that index. The reads between two turns share one id, so
+//! their number is not limited.
 
 use std::collections::BTreeMap;
 
@@ -34,20 +35,31 @@ pub(super) struct PendingReads {
 }
 
 struct WaitingRead {
-    promise: Promise<ReadResult>,
+    promises: Vec<Promise<ReadResult>>,
     since: MonoTime,
 }
 
+impl WaitingRead {
+    fn fail(self, error: &Error) {
+        self.promises.into_iter().for_each(|promise| promise.fulfil(Err(error.clone())));
+    }
+}
+
 impl PendingReads {
-    /// Adds a read. Fails with `TooManyRequests` (backpressure) if too many are waiting.
+    /// Adds a read. Fails with `TooManyRequests` if too many ids are waiting.
     pub(super) fn register(&mut self, now: MonoTime) -> Result<Receipt<ReadResult>, Error> {
+        let (promise, receipt) = receipt();
+        if let Some(batch) = self.unsent.last().and_then(|id| self.awaiting_index.get_mut(id)) {
+            batch.promises.push(promise);
+            return Ok(receipt);
+        }
         if self.awaiting_index.len() + self.awaiting_apply.len() >= READS_WAITING_MAX {
             return Err(Reason::TooManyRequests.into());
         }
         self.last_id += 1;
-        let (promise, receipt) = receipt();
         self.unsent.push(self.last_id);
-        self.awaiting_index.insert(self.last_id, WaitingRead { promise, since: now });
+        self.awaiting_index
+            .insert(self.last_id, WaitingRead { promises: vec![promise], since: now });
         Ok(receipt)
     }
 
@@ -73,14 +85,14 @@ impl PendingReads {
         let later = self.awaiting_apply.split_off(&(applied + 1, 0));
         std::mem::replace(&mut self.awaiting_apply, later)
             .into_values()
-            .map(|read| read.promise)
+            .flat_map(|read| read.promises)
             .collect()
     }
 
     /// Times out the reads that have been waiting since `cutoff` or earlier.
     pub(super) fn expire(&mut self, cutoff: MonoTime) {
         for (_, read) in self.awaiting_apply.extract_if(.., |_, read| read.since <= cutoff) {
-            read.promise.fulfil(Err(Reason::Timeout.into()));
+            read.fail(&Reason::Timeout.into());
         }
         while let Some(first) = self.awaiting_index.first_entry() {
             if first.get().since > cutoff {
@@ -88,8 +100,8 @@ impl PendingReads {
             }
             let (id, read) = first.remove_entry();
             self.expired_up_to = id;
-            self.timed_out += 1;
-            read.promise.fulfil(Err(Reason::Timeout.into()));
+            self.timed_out += read.promises.len() as u64;
+            read.fail(&Reason::Timeout.into());
         }
     }
 
@@ -99,8 +111,6 @@ impl PendingReads {
         self.expired_up_to = self.last_id;
         let unindexed = std::mem::take(&mut self.awaiting_index).into_values();
         let indexed = std::mem::take(&mut self.awaiting_apply).into_values();
-        for promise in unindexed.chain(indexed).map(|read| read.promise).collect::<Vec<_>>() {
-            promise.fulfil(Err(error.clone()));
-        }
+        unindexed.chain(indexed).for_each(|read| read.fail(error));
     }
 }

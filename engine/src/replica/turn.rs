@@ -356,6 +356,7 @@ impl Replica {
         for (promise, result) in outcome.results {
             promise.fulfil(result);
         }
+        self.signals.room.notify();
         if self.proposals.borrow().len() == 0 {
             self.signals.drained.notify();
         }

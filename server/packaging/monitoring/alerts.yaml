@@ -95,7 +95,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} rejects calls for lack of resources."
-          description: The disk, the quota or the memory budget is full, or requests are too large.
+          description: The disk or the quota is full, or requests or results are too large.
 
       - alert: RingboltMemoryBudgetFilling
         expr: ringbolt_memory_fullest_ratio{job=~".*(etcd|ringbolt).*"} > 0.5
@@ -103,7 +103,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory budget."
-          description: Calls are rejected from 75 %. ringbolt_memory_held_bytes shows what holds it.
+          description: Large calls wait from 50 %. ringbolt_memory_held_bytes shows what holds it.
 
       - alert: RingboltFileDescriptorsLow
         expr: os_fd_used{job=~".*(etcd|ringbolt).*"} / os_fd_limit{job=~".*(etcd|ringbolt).*"} > 0.8

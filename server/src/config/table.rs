@@ -371,7 +371,7 @@ const ROWS: &[Row] = &[
      "Spread those connections only across the other shards, not the keyspace's home shard."),
     ("memory-budget", Uint, "0", "=", Ringbolt,
      "Memory for client requests, responses and watches, in bytes, excluding the store \
-      (0: 1/16 of available memory, between 64 and 512 MiB)."),
+      (0: 1/16 of available memory, at least 64 MiB)."),
     ("keyspace", Repeated, "", "=", Ringbolt,
      "Serve an additional store; can be repeated. Format: \
       NAME,listen-client-urls=URLS[,KEY=VALUE...], where KEY is advertise-client-urls, fsync, \

@@ -11,8 +11,8 @@
 //! HTTP/1 request line it goes to [`crate::rpc::HttpService::http1`]. A client has
 //! `HANDSHAKE_TIME_MAX` to send those bytes and its first SETTINGS frame. After that, as in
 //! grpc-go, a partial frame, header block or message has no timeout. Its size is limited
-//! (`FRAME_BYTES_MAX`, `HEADER_BLOCK_BYTES_MAX`, `ASSEMBLY_BYTES_PER_CONNECTION_MAX`) and is
-//! charged to the memory budget.
+//! (`FRAME_BYTES_MAX`, `HEADER_BLOCK_BYTES_MAX`, `--max-request-bytes`) and is charged to the
+//! memory budget.
 //!
 //! A connection lives on one shard. If that is not the home shard of its keyspace, its service is a
 //! proxy of the `relay` module, which forwards the calls.
@@ -89,7 +89,7 @@ impl Connection {
     /// Serves the connection until it ends. Spawn this as the connection's task.
     pub async fn serve(self) {
         tracing::trace!(target: "path", "Connection::serve");
-        if self.state.context.share.pressure() >= Pressure::RejectConnections {
+        if self.state.context.share.pressure() == Pressure::Exhausted {
             return self.stream.shutdown();
         }
         self.state.update_charges();
@@ -125,7 +125,7 @@ impl Connection {
                 return Some((protocol, received));
             }
             charge.set(received.capacity());
-            if share.pressure() >= Pressure::RejectConnections {
+            if share.pressure() == Pressure::Exhausted {
                 return None;
             }
         }
@@ -170,10 +170,13 @@ impl Connection {
 
     async fn serve_http2(&self, received: Bytes) {
         let io = &self.state.io;
+        let holder = Rc::downgrade(&self.state);
+        let registration = self.state.context.share.register(io, holder);
         let mut writer = io.spawn("writer", writer::write(self.state.clone(), self.stream.clone()));
         let timer_task = writer::run_timer(self.state.clone(), self.stream.clone());
         let timer = io.spawn("timer", timer_task);
         reader::read(&self.state, &self.stream, received).await;
+        drop(registration);
         io.defer().await;
         self.state.close();
         timer.abort();

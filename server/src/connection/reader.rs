@@ -9,14 +9,14 @@ use ringbolt_engine::Reason;
 use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::{Method, Mode};
 
+use crate::budget::Pressure;
 use crate::grpc::{Code, Kind, Status, respond};
 use crate::http2::{ErrorCode, Event, Head, StreamId};
 use crate::limits::{
-    CALLS_PER_CLOCK_CHECK, CLOSE_TIME_MAX, DISPATCH_TIME_SLICE, EVENTS_CAPACITY,
-    READ_THROTTLE_INTERVAL,
+    CALLS_PER_CLOCK_CHECK, CLOSE_TIME_MAX, DISPATCH_TIME_SLICE, EVENTS_CAPACITY, READ_PAUSE_MAX,
 };
 use crate::rpc::state::{CallState, ConnectionState};
-use crate::rpc::{Call, HttpCall, admission_error, overload_status};
+use crate::rpc::{Call, HttpCall, overload_status};
 use crate::socket::Socket;
 
 /// How long a socket stays open after a protocol error, so that the client can read the error.
@@ -31,6 +31,9 @@ pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Socket, first: By
         while !reader.pending.is_empty() {
             // Dispatching stopped early. Let other tasks run before it continues.
             state.io.yield_foreground().await;
+            if state.must_pause_reads() && state.context.share.pressure() >= Pressure::Wait {
+                pause(state).await;
+            }
             reader.dispatch_pending(state.io.now());
         }
         if state.closed.get() {
@@ -44,8 +47,8 @@ pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Socket, first: By
             // Backpressure: read no more requests until the client has read its responses.
             state.drained.notified().await;
         }
-        if state.must_throttle_reads() {
-            state.io.sleep(READ_THROTTLE_INTERVAL).await;
+        if state.must_pause_reads() {
+            pause(state).await;
         }
         let (outcome, buffer) = stream.read(Vec::new()).await;
         match outcome {
@@ -53,6 +56,16 @@ pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Socket, first: By
             _ => return,
         }
     }
+}
+
+/// Backpressure: waits until enough of the connection's calls have been answered.
+async fn pause(state: &ConnectionState) {
+    let answered = async {
+        while state.must_pause_reads() {
+            state.drained.notified().await;
+        }
+    };
+    state.io.timeout(READ_PAUSE_MAX, answered).await;
 }
 
 /// Discards input until the client closes or `time_max` has passed. Closing a socket with unread
@@ -115,6 +128,7 @@ impl Reader<'_> {
                 break;
             }
         }
+        state.adjust_windows();
         state.update_charges();
         let http = state.http.borrow();
         if http.has_output() || http.is_finished() {
@@ -151,9 +165,8 @@ impl Reader<'_> {
     fn on_request(&mut self, now: MonoTime, id: StreamId, head: &Rc<Head>, end: bool) {
         let request = self.state.parse_request(head);
         let rejection = match &request.kind {
-            // Essential methods are rejected too: an idle stream of theirs also uses memory.
-            Kind::Call { method, .. } if self.state.rejects_all_calls() => {
-                let status = overload_status(Reason::MemoryBudget, method);
+            Kind::Call { method, .. } if self.state.is_over_budget() => {
+                let status = overload_status(Reason::TooManyRequests, method);
                 self.state.count_rejected(&request, method, status.code);
                 (200, status)
             }
@@ -162,7 +175,7 @@ impl Reader<'_> {
                 return self.open(now, id, &request, deadline, end);
             }
             Kind::Http
-                if self.state.rejects_all_calls()
+                if self.state.is_over_budget()
                     || (self.state.is_at_http_limit() && !request.is_gateway()) =>
             {
                 return self.state.http.borrow_mut().reset(id, ErrorCode::REFUSED_STREAM);
@@ -186,7 +199,7 @@ impl Reader<'_> {
         deadline: Option<MonoTime>,
         end: bool,
     ) {
-        if self.state.is_at_header_limit() {
+        if self.state.is_at_header_limit(&request.head) {
             // No normal client reaches this limit, so reset the stream without a gRPC status.
             self.state.http.borrow_mut().reset(id, ErrorCode::ENHANCE_YOUR_CALM);
             return;
@@ -245,14 +258,16 @@ impl Reader<'_> {
         if call.deadline.get().is_some_and(|deadline| deadline <= now) {
             return state.fail(call, Code::DeadlineExceeded, &Status::deadline_exceeded());
         }
-        match ready(method, call).and_then(|ready| {
-            let rejected = if ready { admission_error(&state.context.share, method) } else { None };
-            rejected.map_or(Ok(ready), Err)
-        }) {
+        match ready(method, call) {
             Ok(false) => {}
+            Ok(true) if state.rejects(call, method) => {
+                let status = overload_status(Reason::TooManyRequests, method);
+                state.fail(call, status.code, &status);
+            }
             Ok(true) => {
                 call.inbox.borrow_mut().dispatched = true;
                 state.context.service.clone().call(Call::new(state, call, method));
+                state.start_work(call, method);
             }
             Err(status) => state.fail(call, status.code, &status),
         }

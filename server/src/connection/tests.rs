@@ -1,6 +1,7 @@
 //! Connection tests over a simulated network, with a mock service and a client that writes raw
 //! frames.
 
+mod admission;
 mod calls;
 mod client;
 mod gateway;
@@ -101,9 +102,9 @@ impl MockService {
     }
 
     async fn huge(&self, call: Call) {
-        let outcome = chunked::respond(&self.io, call.responder, HugeSource(&self.seen)).await;
-        if outcome.is_err() {
-            self.seen.close_codes.borrow_mut().push(Code::Canceled);
+        match chunked::send(&self.io, &call.responder, &mut HugeSource(&self.seen)).await {
+            Ok(()) => call.responder.finish(Status::OK),
+            Err(_) => self.seen.close_codes.borrow_mut().push(Code::Canceled),
         }
     }
 }

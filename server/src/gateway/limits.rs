@@ -5,6 +5,8 @@ use std::time::Duration;
 /// The JSON text of a request may be this many times the gRPC receive limit. Base64 takes 4/3, and
 /// some encoders write each of its slashes as two characters.
 pub const TEXT_EXPANSION_MAX: usize = 3;
+/// Once more than this of a JSON value has arrived, the rest needs a reservation.
+pub const UNRESERVED_BYTES_MAX: usize = 32 * 1024;
 /// Deepest nesting of JSON objects and arrays. Source: Go's `encoding/json`.
 pub const DEPTH_MAX: usize = 10_000;
 /// Time allowed for each read of a request message that has begun.

@@ -36,6 +36,9 @@ pub trait Input {
     /// body is malformed or the client has gone.
     fn read(&mut self) -> impl Future<Output = Result<Option<Bytes>, Status>>;
 
+    /// Announces that memory is reserved for the next `bytes` of the body.
+    fn expect(&mut self, _bytes: usize) {}
+
     /// Discards the rest of the body, and completes when the client has gone.
     fn closed(&mut self) -> impl Future<Output = ()>;
 }
@@ -100,8 +103,13 @@ async fn call(
     reply: &mut Reply<'_, impl Output>,
 ) -> Result<(), Status> {
     let (method, caller) = (route.method(), headers::caller(io, client, request)?);
-    let single = if method.mode == Mode::Bidi { None } else { Some(requests.single().await?) };
-    let (sender, mut receiver) = caller.open(method.name, single);
+    let (sender, mut receiver) = if method.mode == Mode::Bidi {
+        caller.open(method.name, None)
+    } else {
+        let length = request.field("content-length").and_then(|length| length.parse().ok());
+        let (message, charge) = requests.single(length).await?;
+        caller.open_reserved(method.name, Some(message), charge)
+    };
     let mut cause = Status::canceled();
     let upload = async {
         let stream = Some(sender).filter(|_| method.mode == Mode::Bidi);

@@ -1,18 +1,22 @@
 //! Reads the request messages of a gateway call from its body.
+//!
+//! Like a large gRPC request, a large JSON value is read only under a reservation for all of it.
 
 use bytes::{Buf, Bytes};
 use prost_reflect::MessageDescriptor;
 use ringbolt_engine::Reason;
 use ringbolt_io::Io;
+use ringbolt_io::local::until_cancelled;
 
 use super::Input;
 use super::json::{Decoder, Splitter};
-use super::limits::{DECODE_STEPS_MAX, MESSAGES_PER_YIELD, READ_TIME_MAX, TEXT_EXPANSION_MAX};
+use super::limits::{
+    DECODE_STEPS_MAX, MESSAGES_PER_YIELD, READ_TIME_MAX, TEXT_EXPANSION_MAX, UNRESERVED_BYTES_MAX,
+};
 use super::routes::Route;
-use crate::budget::{Charge, Owner, Pressure};
+use crate::budget::{Charge, Need, Owner, Pace};
 use crate::error::status_of;
 use crate::grpc::{Code, Status};
-use crate::limits::RESPONSE_EXEMPT_BYTES;
 use crate::rpc::{CallSender, HttpClient};
 
 /// The request messages of one call.
@@ -26,6 +30,10 @@ pub struct Requests<'a, I> {
     unread: Bytes,
     /// Covers the text that is being read or decoded, and a message that waits for the handler.
     charge: Charge,
+    /// Set while `charge` is a reservation.
+    pace: Option<Pace>,
+    /// The `Content-Length` of a body with a single request.
+    length: Option<usize>,
 }
 
 impl<'a, I: Input> Requests<'a, I> {
@@ -39,15 +47,22 @@ impl<'a, I: Input> Requests<'a, I> {
             splitter: Splitter::new(client.message_bytes_max.saturating_mul(TEXT_EXPANSION_MAX)),
             unread: Bytes::new(),
             charge: Charge::new(&client.share, Owner::Calls, 0),
+            pace: None,
+            length: None,
         }
     }
 
     /// Reads the request of a method that takes one. As in etcd, an empty body is an empty message,
-    /// and text after the first value is ignored.
-    pub async fn single(&mut self) -> Result<Bytes, Status> {
-        let Some(text) = self.next_text(|_| true).await? else { return Ok(Bytes::new()) };
+    /// and text after the first value is ignored. The caller takes over the request's charge.
+    pub async fn single(&mut self, length: Option<usize>) -> Result<(Bytes, Charge), Status> {
+        self.length = length;
+        let text = self.next_text(|_| true).await?;
         self.unread = Bytes::new();
-        self.decode(text).await
+        let message = match text {
+            Some(text) => self.decode(text).await?,
+            None => Bytes::new(),
+        };
+        Ok((message, self.take_charge()))
     }
 
     /// Passes the messages of a request stream to `sender`, if there is one, and then waits until
@@ -60,7 +75,7 @@ impl<'a, I: Input> Requests<'a, I> {
                 _ => {}
             }
             (self.splitter, self.unread) = (Splitter::new(0), Bytes::new());
-            self.charge.set(0);
+            self.take_charge();
         }
         self.input.closed().await;
         Ok(())
@@ -73,6 +88,7 @@ impl<'a, I: Input> Requests<'a, I> {
                 let is_timed = |splitter: &Splitter| splitter.memory_bytes() > 0;
                 let Some(text) = self.next_text(is_timed).await? else { return Ok(()) };
                 let message = self.decode(text).await?;
+                self.take_charge();
                 self.charge.set(self.unread.len() + message.len());
                 // Backpressure: the body is not read while the handler is behind.
                 if sender.send(message).await.is_err() {
@@ -96,24 +112,50 @@ impl<'a, I: Input> Requests<'a, I> {
                 return Ok(text);
             }
             self.unread = Bytes::new();
-            self.charge.set(self.splitter.memory_bytes());
-            if self.charge.bytes() > RESPONSE_EXEMPT_BYTES
-                && self.client.share.pressure() >= Pressure::RejectConnections
-            {
-                return Err(status_of(Reason::MemoryBudget));
+            let reserved = self.pace.map_or(0, |_| self.charge.bytes());
+            self.charge.set(self.splitter.memory_bytes().max(reserved));
+            if self.pace.is_none() && self.splitter.received_bytes() > UNRESERVED_BYTES_MAX {
+                self.reserve().await;
             }
-            let part = if is_timed(&self.splitter) {
-                let text = "the request body stalled; send it without a pause";
-                let part = self.io.timeout(READ_TIME_MAX, self.input.read()).await;
-                part.unwrap_or(Err(Status::new(Code::DeadlineExceeded, text)))
-            } else {
-                self.input.read().await
-            };
+            let part =
+                if is_timed(&self.splitter) { self.read().await } else { self.input.read().await };
             match part? {
                 Some(part) => self.unread = part,
                 None => return Ok(self.splitter.finish()),
             }
         }
+    }
+
+    /// Backpressure: waits for memory for the whole value and its message. Without a length, that
+    /// is the largest value.
+    async fn reserve(&mut self) {
+        let text_bytes_max = self.client.message_bytes_max.saturating_mul(TEXT_EXPANSION_MAX);
+        let bytes = self.length.map_or(text_bytes_max, |length| length.min(text_bytes_max));
+        self.charge = self.client.share.reserve(self.io, Need::Request, 2 * bytes).await;
+        self.splitter.reserve(bytes);
+        self.input.expect(bytes);
+        self.pace = Some(Pace::new(self.io.now(), self.splitter.received_bytes()));
+    }
+
+    /// Reads the next part of a value that has begun.
+    async fn read(&mut self) -> Result<Option<Bytes>, Status> {
+        let (io, share, received) = (self.io, &self.client.share, self.splitter.received_bytes());
+        let needed_by_others = async {
+            let Some(pace) = &mut self.pace else { return std::future::pending().await };
+            while !(pace.is_too_slow(io.now(), received) && share.is_starved(io.now())) {
+                io.sleep_until(pace.due()).await;
+            }
+        };
+        let text = "the request body stalled; send it without a pause";
+        let read = until_cancelled(needed_by_others, self.input.read());
+        let read = io.timeout(READ_TIME_MAX, read).await;
+        let read = read.ok_or_else(|| Status::new(Code::DeadlineExceeded, text))?;
+        read.ok_or_else(|| status_of(Reason::TooManyRequests))?
+    }
+
+    fn take_charge(&mut self) -> Charge {
+        self.pace = None;
+        std::mem::replace(&mut self.charge, Charge::new(&self.client.share, Owner::Calls, 0))
     }
 
     async fn decode(&mut self, text: Vec<u8>) -> Result<Bytes, Status> {
@@ -126,7 +168,6 @@ impl<'a, I: Input> Requests<'a, I> {
                 None => self.io.yield_foreground().await,
             }
         };
-        self.charge.set(0);
         Ok(message.into())
     }
 }

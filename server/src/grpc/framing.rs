@@ -6,7 +6,7 @@
 
 use std::io::{self, Read};
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use flate2::bufread::MultiGzDecoder;
 use ringbolt_engine::limits::TXN_MESSAGE_DEPTH_MAX;
 use ringbolt_proto::method::Mode;
@@ -15,6 +15,7 @@ use ringbolt_proto::wire::{self, WireError};
 
 use super::request::Encoding;
 use super::status::{Code, Status};
+use crate::limits::STREAM_WINDOW_BYTES;
 
 /// Size of the prefix of each message: the compression flag and the length.
 pub const PREFIX_BYTES: usize = 5;
@@ -42,7 +43,7 @@ impl Message {
 #[derive(Debug, Default)]
 pub struct Assembler {
     /// The prefix and the received part of an incomplete message.
-    partial: BytesMut,
+    partial: Vec<u8>,
     /// An invalid prefix was seen, so later message boundaries are unknown.
     broken: bool,
 }
@@ -67,7 +68,7 @@ impl Assembler {
                 Ok(Some(message)) => emit(Ok(message)),
                 Err(status) => {
                     self.broken = true;
-                    self.partial = BytesMut::new();
+                    self.partial = Vec::new();
                     emit(Err(status));
                 }
             }
@@ -94,6 +95,36 @@ impl Assembler {
         self.partial.capacity()
     }
 
+    /// The size of the incomplete message with its prefix, once that prefix has arrived.
+    #[must_use]
+    pub fn expected_bytes(&self) -> Option<usize> {
+        let (_, size) = parse_prefix(&self.partial, usize::MAX).ok()??;
+        Some(PREFIX_BYTES + size)
+    }
+
+    /// How much of [`Assembler::expected_bytes`] has arrived.
+    #[must_use]
+    pub fn received_bytes(&self) -> usize {
+        self.partial.len()
+    }
+
+    /// Resizes the buffer of the incomplete message, but not below what has arrived.
+    pub fn set_capacity(&mut self, bytes: usize) {
+        self.partial.reserve_exact(bytes.saturating_sub(self.partial.len()));
+        self.partial.shrink_to(bytes);
+    }
+
+    /// Appends to a message of `whole` bytes. The buffer grows as data arrives, because the
+    /// announced size is not trusted, and it ends at exactly that size.
+    fn append(&mut self, bytes: &[u8], whole: usize) {
+        let (needed, window) = (self.partial.len() + bytes.len(), STREAM_WINDOW_BYTES as usize);
+        if needed > self.partial.capacity() {
+            let limit = if needed <= window { whole.min(window) } else { whole };
+            self.set_capacity((2 * needed).min(limit));
+        }
+        self.partial.extend_from_slice(bytes);
+    }
+
     fn split_front(
         &mut self,
         bytes: &mut Bytes,
@@ -107,8 +138,7 @@ impl Assembler {
                 Ok(Some(Message { compressed, bytes }))
             }
             _ => {
-                // Grow the buffer as data arrives. The announced size is not trusted.
-                self.partial.extend_from_slice(bytes);
+                self.append(bytes, PREFIX_BYTES + parsed.map_or(0, |(_, size)| size));
                 bytes.clear();
                 Ok(None)
             }
@@ -125,11 +155,11 @@ impl Assembler {
             Some((_, size)) => PREFIX_BYTES + size,
         };
         let taken = bytes.len().min(whole - self.partial.len());
-        self.partial.extend_from_slice(&bytes[..taken]);
+        self.append(&bytes[..taken], whole);
         bytes.advance(taken);
         match parse_prefix(&self.partial, size_max)? {
             Some((compressed, size)) if self.partial.len() == PREFIX_BYTES + size => {
-                let mut bytes = std::mem::take(&mut self.partial).freeze();
+                let mut bytes = Bytes::from(std::mem::take(&mut self.partial));
                 bytes.advance(PREFIX_BYTES);
                 Ok(Some(Message { compressed, bytes }))
             }

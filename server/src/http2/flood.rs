@@ -1,16 +1,22 @@
 //! Flood protection: token buckets for frames that are cheap to send and costly to handle.
+//!
+//! A client's own resets are not limited, as in etcd. All its calls may time out at once, and a
+//! call that is reset costs no more than one that is answered.
 
 use ringbolt_io::MonoTime;
 
 use crate::limits::{
-    IDLE_FRAMES_BURST, IDLE_FRAMES_PER_S, IDLE_FRAMES_PER_SENT_FRAME, RESETS_BURST, RESETS_PER_S,
+    IDLE_FRAMES_BURST, IDLE_FRAMES_PER_S, REACTIONS_MAX, REACTIONS_PER_SENT_FRAME, RESETS_BURST,
+    RESETS_PER_S,
 };
 
-/// One connection's rate limits: one for stream resets, one for frames that advance no request.
+/// One connection's rate limits: one for provoked resets, one for frames that advance no request.
 #[derive(Debug)]
 pub struct FloodGuard {
     resets: TokenBucket,
     idle_frames: TokenBucket,
+    /// Frames that the client may send in reaction to ours.
+    reactions: u32,
 }
 
 impl FloodGuard {
@@ -20,10 +26,11 @@ impl FloodGuard {
         FloodGuard {
             resets: TokenBucket { tokens: RESETS_BURST, refilled_at: now },
             idle_frames: TokenBucket { tokens: IDLE_FRAMES_BURST, refilled_at: now },
+            reactions: 0,
         }
     }
 
-    /// Counts a reset that the client sent or provoked. Returns false if the limit is exceeded.
+    /// Counts a reset that the client provoked. Returns false if the limit is exceeded.
     #[must_use]
     pub fn reset(&mut self, now: MonoTime) -> bool {
         self.resets.take(now, RESETS_BURST, RESETS_PER_S)
@@ -35,11 +42,18 @@ impl FloodGuard {
         self.idle_frames.take(now, IDLE_FRAMES_BURST, IDLE_FRAMES_PER_S)
     }
 
-    /// Adds tokens for a sent frame, because a client legitimately reacts to data with window
-    /// updates and bandwidth-estimation pings.
+    /// Like [`FloodGuard::idle_frame`], for a frame that may be a reaction to one of ours.
+    #[must_use]
+    pub fn reaction(&mut self, now: MonoTime) -> bool {
+        let is_earned = self.reactions > 0;
+        self.reactions -= u32::from(is_earned);
+        is_earned || self.idle_frame(now)
+    }
+
+    /// Allows reactions to a sent frame: window updates and bandwidth-estimation pings after data,
+    /// and frames that were on their way when we ended their stream.
     pub fn sent_frame(&mut self) {
-        let left = self.idle_frames.tokens + IDLE_FRAMES_PER_SENT_FRAME;
-        self.idle_frames.tokens = left.min(IDLE_FRAMES_BURST);
+        self.reactions = (self.reactions + REACTIONS_PER_SENT_FRAME).min(REACTIONS_MAX);
     }
 }
 
@@ -88,16 +102,14 @@ mod tests {
         assert!(!flood.reset(later));
     }
 
-    /// A client can react to every sent frame without reaching the limit.
+    /// A client can react to every sent frame, however late, without reaching the limit.
     #[test]
-    fn sent_frames_earn_tokens() {
+    fn sent_frames_earn_reactions() {
+        const SENT: u32 = 3 * IDLE_FRAMES_BURST;
         let start = MonoTime(0);
         let mut flood = FloodGuard::new(start);
-        for _ in 0..3 * IDLE_FRAMES_BURST {
-            flood.sent_frame();
-            for _ in 0..IDLE_FRAMES_PER_SENT_FRAME {
-                assert!(flood.idle_frame(start));
-            }
-        }
+        (0..SENT).for_each(|_| flood.sent_frame());
+        let allowed = (0..).find(|_| !flood.reaction(start));
+        assert_eq!(allowed, Some(SENT * REACTIONS_PER_SENT_FRAME + IDLE_FRAMES_BURST));
     }
 }

@@ -11,6 +11,7 @@
 //! - H3 Streams that can send are served round-robin, one frame each.
 //! - H4 The same bytes produce the same events, however they are split across reads.
 
+mod credit;
 pub mod flood;
 pub mod frame;
 pub mod hash;
@@ -35,6 +36,7 @@ pub use self::frame::{ErrorCode, StreamId};
 pub use self::head::Head;
 pub use self::send::StreamClosed;
 
+use self::credit::ReceiveWindow;
 use self::flood::FloodGuard;
 use self::hash::FixedHash;
 use self::hpack::BlockCache;
@@ -42,7 +44,9 @@ use self::keepalive::Keepalive;
 use self::output::Output;
 use self::receive::Inbound;
 use self::stream::{CloseReason, RecentlyClosed, SendItem, Stream};
-use crate::limits::{CLOSED_STREAMS_TRACKED_MAX, HANDSHAKE_TIME_MAX, READY_STREAM_BYTES};
+use crate::limits::{
+    CLOSED_STREAMS_TRACKED_MAX, CONNECTION_WINDOW_BYTES, HANDSHAKE_TIME_MAX, READY_STREAM_BYTES,
+};
 
 /// The limits that an operator can configure. Each connection has its own copy.
 #[derive(Clone, Debug)]
@@ -130,8 +134,9 @@ pub struct Http2 {
     /// Bytes of queued header blocks, which are not subject to flow control.
     blocks_bytes: usize,
     send_window: i64,
-    receive_window: i64,
-    unreturned_credit: u32,
+    receive_window: ReceiveWindow,
+    /// See [`Http2::narrow_windows`].
+    is_narrow: bool,
     client: ClientSettings,
     lifecycle: Lifecycle,
     /// Deadline for the client's preface and first SETTINGS frame.
@@ -182,8 +187,8 @@ impl Http2 {
             retained_bytes: 0,
             blocks_bytes: 0,
             send_window: 65_535,
-            receive_window: 65_535,
-            unreturned_credit: 0,
+            receive_window: ReceiveWindow::new(CONNECTION_WINDOW_BYTES),
+            is_narrow: false,
             client: ClientSettings {
                 initial_window: 65_535,
                 frame_bytes_max: 16_384,
@@ -201,6 +206,14 @@ impl Http2 {
     #[must_use]
     pub fn streams_open(&self) -> usize {
         self.streams.len()
+    }
+
+    /// Returns the open streams in ascending order.
+    #[must_use]
+    pub fn stream_ids(&self) -> Vec<StreamId> {
+        let mut ids: Vec<_> = self.streams.keys().copied().collect();
+        ids.sort_unstable();
+        ids
     }
 
     /// Returns true if the caller should close the socket once the output is written.

@@ -13,7 +13,7 @@ use super::stream::{CloseReason, Stream};
 use super::{Event, Head, Http2, Lifecycle};
 use crate::limits::{
     CLOSED_STREAMS_TRACKED_MAX, CONTINUATIONS_MAX, FRAME_BYTES_MAX, HEADER_BLOCK_BYTES_MAX,
-    OVERSIZE_HEADERS_IN_RESETS, RESET_FREE_AFTER, STREAM_WINDOW_BYTES, STREAMS_PER_CONNECTION_MAX,
+    LATE_PAYLOAD_BYTES_MIN, OVERSIZE_HEADERS_IN_RESETS, STREAMS_PER_CONNECTION_MAX,
     WINDOW_CHANGES_PER_IDLE_FRAME,
 };
 
@@ -54,6 +54,8 @@ enum Violation {
 }
 
 use Violation::Connection;
+
+const FRAME_FLOOD: Violation = Connection(ErrorCode::ENHANCE_YOUR_CALM, "too many control frames");
 
 type Checked = Result<(), Violation>;
 
@@ -220,11 +222,11 @@ impl Http2 {
     }
 
     fn idle_frame(&mut self, now: MonoTime) -> Checked {
-        if self.flood.idle_frame(now) {
-            Ok(())
-        } else {
-            Err(Connection(ErrorCode::ENHANCE_YOUR_CALM, "too many control frames"))
-        }
+        self.flood.idle_frame(now).then_some(()).ok_or(FRAME_FLOOD)
+    }
+
+    fn reaction(&mut self, now: MonoTime) -> Checked {
+        self.flood.reaction(now).then_some(()).ok_or(FRAME_FLOOD)
     }
 
     /// Returns true if the stream has never been opened (the "idle" state of RFC 9113 5.1).
@@ -240,10 +242,10 @@ impl Http2 {
         }
         let (start, size) = unpad(frame.header, frame.payload())?;
         let signed = i64::try_from(length).expect("a frame has 24 bits");
-        if signed > self.receive_window {
+        if signed > self.receive_window.open {
             return Err(Connection(ErrorCode::FLOW_CONTROL, "connection window exceeded"));
         }
-        self.receive_window -= signed;
+        self.receive_window.open -= signed;
         let Some(stream) = self.streams.get_mut(&id) else {
             self.return_connection_credit(length);
             return match self.closed.find(id) {
@@ -252,7 +254,8 @@ impl Http2 {
                 }
                 // A client's END_STREAM can arrive after our response has closed the stream. With
                 // many concurrent calls, the stream may no longer be in `closed` by then.
-                Some(CloseReason::ResetByUs) | None => self.idle_frame(now),
+                Some(CloseReason::ResetByUs) | None if size >= LATE_PAYLOAD_BYTES_MIN => Ok(()),
+                Some(CloseReason::ResetByUs) | None => self.reaction(now),
             };
         };
         let violation = stream.take_data(signed, size, end).err();
@@ -403,12 +406,25 @@ impl Http2 {
         if end && head.content_length.is_some_and(|length| length > 0) {
             return Err(Violation::Stream(id, ErrorCode::PROTOCOL));
         }
-        let window = i64::from(STREAM_WINDOW_BYTES);
-        let mut stream = Stream::open(now, !end, self.client.initial_window, window);
+        if self.streams.len() == STREAMS_PER_CONNECTION_MAX / 2 {
+            self.advertise_stream_limit();
+        }
+        let mut stream = Stream::open(!end, self.client.initial_window);
         stream.content_length = head.content_length;
         self.streams.insert(id, stream);
         events.push(Event::Request { stream: id, head, end });
         Ok(())
+    }
+
+    /// Makes the client queue further calls instead of having them refused.
+    #[cold]
+    fn advertise_stream_limit(&mut self) {
+        let limit = u32::try_from(STREAMS_PER_CONNECTION_MAX).expect("a stream id has 31 bits");
+        if self.limits.concurrent_streams_max > limit {
+            self.limits.concurrent_streams_max = limit;
+            let settings = [(setting::MAX_CONCURRENT_STREAMS, limit)];
+            self.output.write_small(|out| frame::put_settings(out, &settings));
+        }
     }
 
     fn trailers(
@@ -446,7 +462,7 @@ impl Http2 {
             return Err(Connection(ErrorCode::FRAME_SIZE, "WINDOW_UPDATE has 4 bytes"));
         };
         let increment = i64::from(u32::from_be_bytes(payload) & StreamId::MAX.0);
-        self.idle_frame(now)?;
+        self.reaction(now)?;
         let id = header.stream;
         if id == StreamId::CONNECTION {
             if increment == 0 {
@@ -480,7 +496,7 @@ impl Http2 {
         if header.stream != StreamId::CONNECTION {
             return Err(Connection(ErrorCode::PROTOCOL, "PING on a stream"));
         }
-        self.idle_frame(now)?;
+        self.reaction(now)?;
         if header.has(flag::ACK) {
             self.received_ping_ack(payload);
             return Ok(());
@@ -591,16 +607,12 @@ impl Http2 {
         if self.is_idle(id) {
             return Err(Connection(ErrorCode::PROTOCOL, "RST_STREAM on an idle stream"));
         }
-        let Some(stream) = self.streams.get(&id) else { return self.idle_frame(now) };
-        let is_free = stream.responded || now.since(stream.opened) >= RESET_FREE_AFTER;
-        self.close(id, CloseReason::SeenByClient);
-        let code = ErrorCode(u32::from_be_bytes(payload));
-        events.push(Event::Reset { stream: id, code });
-        if is_free || self.flood.reset(now) {
-            Ok(())
-        } else {
-            Err(Connection(ErrorCode::ENHANCE_YOUR_CALM, "too many resets"))
+        if !self.streams.contains_key(&id) {
+            return self.reaction(now);
         }
+        self.close(id, CloseReason::SeenByClient);
+        events.push(Event::Reset { stream: id, code: ErrorCode(u32::from_be_bytes(payload)) });
+        Ok(())
     }
 
     fn priority(&mut self, now: MonoTime, header: FrameHeader, payload: &[u8]) -> Checked {
@@ -624,10 +636,10 @@ impl Stream {
         if !self.remote_open {
             return Err(ErrorCode::STREAM_CLOSED);
         }
-        if whole > self.receive_window {
+        if whole > self.receive_window.open {
             return Err(ErrorCode::FLOW_CONTROL);
         }
-        self.receive_window -= whole;
+        self.receive_window.open -= whole;
         self.received += u64::try_from(size).expect("a size fits 64 bits");
         if end {
             self.remote_open = false;

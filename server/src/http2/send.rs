@@ -34,7 +34,6 @@ impl Http2 {
             frame::put_settings(out, advertised);
             frame::put_window_update(out, StreamId::CONNECTION, widened);
         });
-        self.receive_window = i64::from(CONNECTION_WINDOW_BYTES);
     }
 
     /// Sends an encoded header block (response headers or trailers). `end` sets END_STREAM.
@@ -49,7 +48,6 @@ impl Http2 {
     ) -> Result<(), StreamClosed> {
         let frame_bytes_max = self.frame_sent_max();
         let stream = self.streams.get_mut(&id).ok_or(StreamClosed)?;
-        stream.responded = true;
         let fits = block.len() <= frame_bytes_max;
         if fits && stream.queue.is_empty() && self.output.size() < OUTPUT_PENDING_BYTES_MAX {
             self.emit_block(id, &block, end);
@@ -208,45 +206,18 @@ impl Http2 {
         }
     }
 
-    /// Returns flow-control credit for `size` consumed bytes to the stream and the connection.
-    pub fn consumed(&mut self, id: StreamId, size: usize) {
-        self.return_connection_credit(size);
-        self.return_stream_credit(id, size);
+    /// Returns the unsent payload bytes of a stream.
+    #[must_use]
+    pub fn queued_bytes(&self, id: StreamId) -> usize {
+        self.streams.get(&id).map_or(0, |stream| stream.queued_bytes)
     }
 
-    /// Returns credit to the stream only, for bytes whose connection credit was already returned.
-    pub fn return_stream_credit(&mut self, id: StreamId, size: usize) {
-        let size = u32::try_from(size).expect("consumed bytes are bounded by the window");
+    /// Drops the queued payload of a stream, so that trailers can follow at once.
+    pub fn discard_payload(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
-        stream.unreturned_credit += size;
-        let quarter = i64::from(crate::limits::STREAM_WINDOW_BYTES / 4);
-        if stream.remote_open && i64::from(stream.unreturned_credit) >= quarter {
-            let increment = std::mem::take(&mut stream.unreturned_credit);
-            stream.receive_window += i64::from(increment);
-            self.output.write_small(|out| frame::put_window_update(out, id, increment));
-        }
-    }
-
-    /// Like [`Http2::consumed`], but the stream's WINDOW_UPDATE is deferred until credit is next
-    /// returned to it.
-    pub fn withhold_stream_credit(&mut self, id: StreamId, size: usize) {
-        self.return_connection_credit(size);
-        let size = u32::try_from(size).expect("consumed bytes are bounded by the window");
-        if let Some(stream) = self.streams.get_mut(&id) {
-            stream.unreturned_credit += size;
-        }
-    }
-
-    /// Returns credit to the connection only, so that other streams can make progress.
-    pub fn return_connection_credit(&mut self, size: usize) {
-        let size = u32::try_from(size).expect("consumed bytes are bounded by the window");
-        self.unreturned_credit += size;
-        if self.unreturned_credit >= CONNECTION_WINDOW_BYTES / 4 {
-            let increment = std::mem::take(&mut self.unreturned_credit);
-            self.receive_window += i64::from(increment);
-            self.output
-                .write_small(|out| frame::put_window_update(out, StreamId::CONNECTION, increment));
-        }
+        self.queued_bytes -= std::mem::take(&mut stream.queued_bytes);
+        self.retained_bytes -= stream.queue.iter().map(SendItem::retained_bytes).sum::<usize>();
+        stream.queue.retain(|item| matches!(item, SendItem::Block { .. }));
     }
 
     /// Starts a graceful shutdown with a GOAWAY. Streams that the client opens before it receives

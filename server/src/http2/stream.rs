@@ -10,9 +10,10 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use ringbolt_io::MonoTime;
 
+use super::credit::ReceiveWindow;
 use super::frame::StreamId;
+use crate::limits::STREAM_WINDOW_BYTES;
 
 /// An item in a stream's send queue.
 #[derive(Debug)]
@@ -48,16 +49,12 @@ const RETAINED_RATIO_MAX: usize = 4;
 /// An open or half-closed stream.
 #[derive(Debug)]
 pub(super) struct Stream {
-    /// When the request headers arrived.
-    pub opened: MonoTime,
     /// The client has not sent END_STREAM yet.
     pub remote_open: bool,
     /// Bytes that we may send. Can be negative after the client lowers its initial window size.
     pub send_window: i64,
-    /// Bytes that the client may send.
-    pub receive_window: i64,
-    /// Consumed bytes for which no WINDOW_UPDATE has been sent yet.
-    pub unreturned_credit: u32,
+    /// What the client may send.
+    pub receive_window: ReceiveWindow,
     /// Payload bytes received, checked against `content-length`.
     pub received: u64,
     /// `content-length` of the request.
@@ -70,30 +67,20 @@ pub(super) struct Stream {
     pub scheduled: bool,
     /// The producer waits for the queue to drain.
     pub wants_capacity: bool,
-    /// A header block has been sent or queued.
-    pub responded: bool,
 }
 
 impl Stream {
-    pub(super) fn open(
-        opened: MonoTime,
-        remote_open: bool,
-        send_window: i64,
-        receive_window: i64,
-    ) -> Stream {
+    pub(super) fn open(remote_open: bool, send_window: i64) -> Stream {
         Stream {
-            opened,
             remote_open,
             send_window,
-            receive_window,
-            unreturned_credit: 0,
+            receive_window: ReceiveWindow::new(STREAM_WINDOW_BYTES),
             received: 0,
             content_length: None,
             queue: VecDeque::new(),
             queued_bytes: 0,
             scheduled: false,
             wants_capacity: false,
-            responded: false,
         }
     }
 

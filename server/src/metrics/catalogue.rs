@@ -390,10 +390,10 @@ fn client_usage(out: &mut Exposition, metrics: &Metrics) {
         let labels = [("place", place)];
         out.value(Kind::Gauge, "ringbolt_connections", help, &labels, size(number));
     }
-    let help = "The keyspace's share of the memory budget.";
+    let help = "The memory budget of the process, which all keyspaces share.";
     gauge(out, "ringbolt_memory_budget_bytes", help, size(usage.budget_bytes));
-    let help = "Highest used fraction of any shard's memory budget; calls are rejected from 0.75.";
-    gauge(out, "ringbolt_memory_fullest_ratio", help, usage.fill_ratio_max);
+    let help = "Fill of the memory budget by calls, or by watchers; large calls wait from 0.5.";
+    gauge(out, "ringbolt_memory_fullest_ratio", help, usage.fill_ratio);
     for (owner, name) in OWNERS {
         let help = "Memory held for clients, excluding the store, by owner.";
         let used = size(usage.used[owner as usize]);

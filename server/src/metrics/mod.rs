@@ -120,12 +120,12 @@ pub struct ClientUsage {
     pub connections_home: usize,
     /// Connections on all other shards.
     pub connections_remote: usize,
-    /// The keyspace's share of the memory budget, summed over all shards.
+    /// The memory budget of the process.
     pub budget_bytes: usize,
-    /// The bytes charged to that budget, by owner.
+    /// The bytes that the keyspace has charged to that budget, by owner.
     pub used: Usage,
-    /// The highest used fraction of any shard's share, from 0 to 1. Admission is decided per shard.
-    pub fill_ratio_max: f64,
+    /// The used fraction of the budget's room, or the watchers' fraction of the budget if higher.
+    pub fill_ratio: f64,
 }
 
 /// Like etcd, logs a WAL write that takes longer than a second.

@@ -95,12 +95,6 @@ impl Home {
         std::array::from_fn(|owner| channels.iter().map(|channel| channel.usage.get()[owner]).sum())
     }
 
-    /// The highest memory usage of any one other shard, in bytes, as of the last `collect_counts`.
-    #[must_use]
-    pub fn usage_max(&self) -> usize {
-        self.channels().iter().map(|channel| channel.usage.get().iter().sum()).max().unwrap_or(0)
-    }
-
     /// Whether any proxy has not closed its channel yet.
     #[must_use]
     pub fn is_connected(&self) -> bool {

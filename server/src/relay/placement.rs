@@ -4,6 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringbolt_engine::state::Limits;
@@ -11,7 +12,7 @@ use ringbolt_io::mailbox::{self, SendError};
 use ringbolt_io::{Detached, Io, Stream};
 
 use super::{Channel, ConnectionId, Home, Proxy, RelayRequest};
-use crate::budget::BudgetShare;
+use crate::budget::{Budget, BudgetShare};
 use crate::connection::{Connection, Connections};
 use crate::metrics::rpc::RpcMetrics;
 use crate::rpc::{ClientInfo, HttpService, ListenerContext};
@@ -120,8 +121,8 @@ impl Placement {
 
 /// How a shard serves the connections that other shards hand to it.
 pub struct RemoteSettings {
-    /// Size of each keyspace's share of the memory budget on this shard.
-    pub share_bytes: usize,
+    /// The memory budget of the process.
+    pub budget: Arc<Budget>,
     /// Size of the largest request message.
     pub message_bytes_max: usize,
     /// The limits by which requests are validated.
@@ -162,7 +163,7 @@ impl RemoteKeyspaces {
                 Handoff::Channel { keyspace, to_home } => {
                     let rpcs = RpcMetrics::new(settings.metrics_extensive);
                     let slow = settings.slow_call;
-                    let share = BudgetShare::new(settings.share_bytes);
+                    let share = settings.budget.share();
                     let proxy =
                         Proxy::open(&io, to_home, rpcs, share.clone(), slow, settings.limits);
                     let context = remote_context(&io, &settings, &proxy, share);

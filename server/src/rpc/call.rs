@@ -520,6 +520,7 @@ impl LocalCall {
         let id = self.call.id;
         let mut http = self.connection.http.borrow_mut();
         if !self.call.headers_sent.replace(true) {
+            self.connection.end_work(&self.call);
             self.call.response_started.set(Some(self.connection.io.now()));
             http.send_block(id, respond::headers(self.call.request.content_type()), false)?;
         }

@@ -10,7 +10,7 @@ use ringbolt_io::local::until_cancelled;
 use ringbolt_io::{Io, MonoTime};
 
 use super::call::too_large;
-use super::{Responder, SendError, StreamClosed};
+use super::{Responder, SendError};
 use crate::grpc::Status;
 use crate::limits::RESPONSE_BYTES_MAX;
 
@@ -33,24 +33,6 @@ pub trait ChunkSource {
     fn on_stall(&mut self, _unsent_bytes: usize) -> Result<(), Status> {
         Ok(())
     }
-}
-
-/// Sends the message of `source` as the response of a unary call, and ends the call.
-///
-/// # Errors
-/// The stream closed before the client had received the whole message.
-pub async fn respond(
-    io: &Io,
-    responder: Responder,
-    mut source: impl ChunkSource,
-) -> Result<(), StreamClosed> {
-    let status = match send(io, &responder, &mut source).await {
-        Ok(()) => Status::OK,
-        Err(SendError::Status(status)) => status,
-        Err(SendError::Gone) => return Err(StreamClosed),
-    };
-    responder.finish(status);
-    Ok(())
 }
 
 /// Sends the message of `source` and leaves the call open.

@@ -95,6 +95,14 @@ impl HttpBody {
         self.connection.take_body(&self.call)
     }
 
+    /// Lets the client send `bytes` more without waiting for credit. The caller has reserved them.
+    pub fn open_window(&self, bytes: usize) {
+        let mut http = self.connection.http.borrow_mut();
+        http.open_stream_window(self.call.id, bytes);
+        http.open_connection_window(bytes);
+        self.connection.output.notify();
+    }
+
     /// Waits for the next part of the body. Returns `None` at its end.
     ///
     /// # Errors

@@ -24,9 +24,10 @@ use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::{METHODS, Method, Mode, Name};
 
 use super::remote::{RelayResponse, RemoteCall};
+use super::state::{is_work, rejects_watch};
 use super::{
     Call, CallEvent, ClientInfo, LocalFuture, Metadata, Requests, Responder, Service, StreamClosed,
-    admission_error, overload_status,
+    overload_status,
 };
 use crate::budget::{BudgetShare, Charge, Owner, Pressure};
 use crate::grpc::framing::check_size;
@@ -118,10 +119,22 @@ impl Caller {
     /// first one of a bidirectional stream. A rejection arrives as the receiver's first item.
     #[must_use]
     pub fn open(&self, method: Name, request: Option<Bytes>) -> (CallSender, CallReceiver) {
+        self.open_reserved(method, request, Charge::new(&self.share, Owner::Calls, 0))
+    }
+
+    /// Like [`Caller::open`], for a request that was received under `reservation`. The call keeps
+    /// it until its response begins.
+    #[must_use]
+    pub fn open_reserved(
+        &self,
+        method: Name,
+        request: Option<Bytes>,
+        reservation: Charge,
+    ) -> (CallSender, CallReceiver) {
         let method = &METHODS[method as usize];
         let client_version = self.metadata.get("client-api-version");
         self.service.observe(&CallEvent::Started { method, client_version });
-        let exchange = Rc::new(Exchange::new(self, method));
+        let exchange = Rc::new(Exchange::new(self, method, reservation));
         let call = RemoteCall::in_process(exchange.clone(), method.mode);
         let message_bytes_max = self.message_bytes_max;
         let sender =
@@ -152,7 +165,10 @@ impl Caller {
             return Err(Status::deadline_exceeded());
         }
         check_size(request.map_or(0, Bytes::len), self.message_bytes_max)?;
-        admission_error(&self.share, method).map_or(Ok(()), Err)
+        match rejects_watch(&self.share, method, 0) {
+            true => Err(overload_status(Reason::TooManyRequests, method)),
+            false => Ok(()),
+        }
     }
 }
 
@@ -249,7 +265,7 @@ impl CallReceiver {
         match size {
             Some(size) if size == chunk.len() => return Some(chunk),
             Some(size) if !share.has_capacity(size) => {
-                self.fail(overload_status(Reason::MemoryBudget, self.exchange.method));
+                self.fail(overload_status(Reason::TooManyRequests, self.exchange.method));
             }
             Some(size) => {
                 let (bytes, charge) =
@@ -283,7 +299,11 @@ impl Drop for CallReceiver {
 }
 
 impl Exchange {
-    fn new(caller: &Caller, method: &'static Method) -> Exchange {
+    fn new(caller: &Caller, method: &'static Method, mut request_charge: Charge) -> Exchange {
+        request_charge.set(CALL_BYTES);
+        if !is_work(method) {
+            request_charge.return_overdraft();
+        }
         Exchange {
             io: caller.io.clone(),
             service: caller.service.clone(),
@@ -294,7 +314,7 @@ impl Exchange {
             tag: Cell::new(None),
             chunks: RefCell::default(),
             status: RefCell::default(),
-            request_charge: RefCell::new(Charge::new(&caller.share, Owner::Calls, CALL_BYTES)),
+            request_charge: RefCell::new(request_charge),
             response_charge: RefCell::new(Charge::new(&caller.share, Owner::Output, 0)),
             readable: Notify::default(),
             writable: Notify::default(),
@@ -341,6 +361,7 @@ impl Exchange {
 
     fn queue(&self, size: Option<usize>, chunk: Bytes) {
         if let Some(bytes) = size {
+            self.request_charge.borrow_mut().return_overdraft();
             self.response_started.set(Some(self.io.now()));
             self.service.observe(&CallEvent::Sent { method: self.method, messages: 1, bytes });
         }
@@ -362,7 +383,7 @@ impl Exchange {
     fn close(&self, status: Status) {
         let (method, code) = (self.method, status.code);
         *self.status.borrow_mut() = Some(status);
-        self.request_charge.borrow_mut().set(0);
+        self.request_charge.replace(Charge::new(&self.share, Owner::Calls, 0));
         self.writable.notify();
         if let Some(tag) = self.tag.take() {
             self.service.call_closed(tag, code);

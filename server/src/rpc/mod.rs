@@ -7,7 +7,7 @@
 //!
 //! Backpressure: a handler waits in [`Responder::ready`] while its stream's send queue is full, and
 //! a client gets no flow-control credit for a stream whose handler has not consumed its messages.
-//! `state.rs` lists all the mechanisms. Design: docs/decisions/request-path.md.
+//! `state/mod.rs` lists all the mechanisms. Design: docs/decisions/request-path.md.
 
 mod bundle;
 mod call;
@@ -16,7 +16,6 @@ mod decoded;
 mod http;
 mod in_process;
 pub(crate) mod outbox;
-mod reassembly;
 pub mod remote;
 pub(crate) mod state;
 
@@ -33,7 +32,7 @@ pub use self::call::{AbortHandle, Call, Metadata, Requests, Responder, SendError
 pub use self::decoded::{DecodedRequest, DecodedResponse};
 pub use self::http::{HttpBody, HttpCall, HttpClient, HttpDrain, HttpResponder};
 pub use self::in_process::{CallReceiver, CallSender, Caller};
-pub use self::state::{admission_error, overload_status};
+pub use self::state::overload_status;
 pub use crate::http2::StreamClosed;
 
 use crate::budget::BudgetShare;

@@ -9,10 +9,9 @@ use ringbolt_engine::auth::Principal;
 use ringbolt_engine::state::{State, read, validate};
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeStreamResponse, TxnRequest, TxnResponse};
 
-use super::large::cost::range_cost;
 use super::range::{self, RangeResult};
 use super::writes::LargeResponse;
-use super::{Keyspace, access, check_canceled, decode_request, role, run, slow_log, writes};
+use super::{Keyspace, access, check_canceled, decode_request, large, role, run, slow_log, writes};
 use crate::error::{self, status_of};
 use crate::grpc::Status;
 use crate::limits::{COMPACTION_CHECK_INTERVAL, LIST_PIN_TIME_MAX, QUICK_READ_TIME};
@@ -24,7 +23,7 @@ pub(super) async fn read_barrier(keyspace: &Keyspace) -> Result<(), Status> {
 }
 
 /// The rule by which a caller is allowed to read `range`.
-fn may_read(range: &RangeRequest) -> impl Fn(&State, &Principal) -> Result<(), Reason> {
+pub(super) fn may_read(range: &RangeRequest) -> impl Fn(&State, &Principal) -> Result<(), Reason> {
     |state, caller| state.authorize_read(caller, &range.key, &range.range_end)
 }
 
@@ -119,7 +118,12 @@ async fn read_range(keyspace: Rc<Keyspace>, call: Call, request: RangeRequest) {
     let result = async {
         validate::range(&request, &keyspace.settings.limits).map_err(status_of)?;
         begin_read(&keyspace, &call, &request).await?;
-        let mut result = range::read(&keyspace, &request, &|| call.responder.is_closed()).await?;
+        let charge = match range::is_in_key_order(&request) {
+            true => keyspace.charge(0),
+            false => Box::pin(range::reserve_sorted(&keyspace, &call, &request)).await?,
+        };
+        let is_canceled = || call.responder.is_closed();
+        let mut result = range::read(&keyspace, &request, charge, &is_canceled).await?;
         keyspace.counts.ranges.increment();
         keyspace.fill_header(&mut result.response.header);
         Ok::<RangeResult, Status>(result)
@@ -144,12 +148,13 @@ pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
         let range: RangeRequest = decode_request(&mut call)?;
         validate::range_stream(&range, &keyspace.settings.limits).map_err(status_of)?;
         begin_read(&keyspace, &call, &range).await?;
-        let state = keyspace.replica.state();
-        let stream = read::RangeStream::open(&state, &range).map_err(status_of)?;
         // A sorted range is buffered in full, so it is charged like a unary one.
-        let sorted = (!range::is_in_key_order(&range))
-            .then(|| keyspace.try_charge(range_cost(&state, &range)));
-        Ok((stream, sorted.transpose()?))
+        let sorted = match range::is_in_key_order(&range) {
+            true => None,
+            false => Some(range::reserve_sorted(&keyspace, &call, &range).await?),
+        };
+        let stream = read::RangeStream::open(&keyspace.replica.state(), &range);
+        Ok((stream.map_err(status_of)?, sorted))
     };
     let (mut stream, sorted) = match opened.await {
         Ok(opened) => opened,
@@ -168,6 +173,9 @@ pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
             // A client that does not read must not keep compacted values in memory.
             None if stream.is_compacted(&keyspace.replica.state()) => {
                 return call.responder.finish(status_of(Reason::Compacted));
+            }
+            None if sorted.as_ref().is_some_and(|charge| large::is_wanted(&keyspace, charge)) => {
+                return call.responder.finish(status_of(Reason::TooManyRequests));
             }
             None => continue,
         }

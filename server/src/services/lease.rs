@@ -16,6 +16,7 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_proto::method::Mode;
 
+use super::large::cost::KV_BYTES;
 use super::{Keyspace, access, decode_request, large, role, until_client_gone};
 use crate::error;
 use crate::grpc::{Status, unmarshal};
@@ -83,11 +84,14 @@ async fn respond_large<M: Message>(keyspace: &Keyspace, call: Call, result: Resu
     large::respond_encoded(keyspace, call, encoded).await;
 }
 
-/// Yields before a long response is built, so that a burst of such requests cannot stall the shard.
-async fn yield_if_large(keyspace: &Keyspace, entries: usize) {
+/// Before a long response is built, waits until the memory budget has room for it, and yields, so
+/// that a burst of such requests cannot stall the shard.
+async fn wait_if_large(keyspace: &Keyspace, call: &Call, entries: usize) -> Result<(), Status> {
     if entries > LEASE_ENTRIES_INLINE_MAX {
+        let _room = until_client_gone(call, keyspace.reserve(entries * KV_BYTES)).await??;
         keyspace.io.yield_background().await;
     }
+    Ok(())
 }
 
 /// `Lease/LeaseTimeToLive`
@@ -98,7 +102,7 @@ pub(super) async fn time_to_live(keyspace: Rc<Keyspace>, mut call: Call) {
             authorize(&keyspace, &call, KeyAccess::Read, request.id).await?;
             let lease = LeaseId(request.id);
             let keys = keyspace.replica.state().leases.get(lease).map(|lease| lease.keys().len());
-            yield_if_large(&keyspace, keys.unwrap_or(0)).await;
+            wait_if_large(&keyspace, &call, keys.unwrap_or(0)).await?;
         }
         let answer =
             until_client_gone(&call, keyspace.replica.lease_time_to_live(&request)).await?;
@@ -123,7 +127,7 @@ pub(super) async fn leases(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
         let _: LeaseLeasesRequest = decode_request(&mut call)?;
         let leases = keyspace.replica.state().leases.len();
-        yield_if_large(&keyspace, leases).await;
+        wait_if_large(&keyspace, &call, leases).await?;
         let rule = |state: &State, caller: &Principal| {
             state.authorize_leases(caller, KeyAccess::Read, state.leases.iter().map(|(id, _)| id))
         };

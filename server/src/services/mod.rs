@@ -6,6 +6,7 @@
 
 mod access;
 mod auth;
+mod backlog;
 mod backup;
 mod cluster;
 mod downgrade;
@@ -45,16 +46,16 @@ use ringbolt_proto::method::Name;
 use ringbolt_proto::schema::Described;
 
 use self::access::Authenticator;
+use self::backlog::Backlog;
 pub use self::predecode::predecode;
 use self::role::LeaderStreams;
 use self::writes::PendingWrite;
 use crate::auth::AuthSettings;
-use crate::budget::{BudgetShare, Charge, Owner, Pressure};
-use crate::error::status_of;
+use crate::budget::{BudgetShare, Charge, Need, Owner, Pressure};
 use crate::grpc::{Code, Status, unmarshal};
 use crate::limits::{TASK_BYTES, WATCH_RESPONSE_BYTES, WATCH_RESPONSE_LOW_MEMORY_BYTES};
 use crate::metrics::KeyCounts;
-use crate::rpc::{Call, Service, admission_error, overload_status};
+use crate::rpc::{Call, Service, overload_status};
 
 /// The state that the services of one keyspace share. It lives on the home shard.
 pub struct Keyspace {
@@ -76,6 +77,8 @@ pub struct Keyspace {
     lease_ticket: Cell<u64>,
     /// The calls that wait for the result of a proposal.
     completions: Rc<CompletionQueue<PendingWrite, ProposalResult>>,
+    /// The writes that wait for room in the proposal queue.
+    backlog: Backlog,
     /// The streams that end when the leader is lost.
     leader_streams: LeaderStreams,
     /// The calls that wait for a lock or on an election.
@@ -130,6 +133,7 @@ impl Keyspace {
             hashes_running: Rc::default(),
             lease_ticket: Cell::new(0),
             completions: Rc::default(),
+            backlog: Backlog::default(),
             leader_streams: LeaderStreams::default(),
             waiters: waiters::Registry::default(),
         });
@@ -156,12 +160,21 @@ impl Keyspace {
         Charge::new(&self.share, Owner::Calls, bytes)
     }
 
-    /// Charges the memory of a response, or fails if it does not fit in the budget.
-    fn try_charge(&self, bytes: usize) -> Result<Charge, Status> {
-        if !self.share.has_capacity(bytes) {
-            return Err(status_of(Reason::MemoryBudget));
+    /// Waits until the memory of a result can be charged. Fails if it never can.
+    async fn reserve(&self, bytes: usize) -> Result<Charge, Status> {
+        let limit = self.share.result_bytes_max();
+        if bytes > limit {
+            let text = format!(
+                "ringbolt: the result needs {bytes} bytes of memory, above the limit of {limit}; \
+                 ask for fewer keys, or raise --memory-budget"
+            );
+            return Err(Status::new(Code::ResourceExhausted, text));
         }
-        Ok(self.charge(bytes))
+        match self.share.try_reserve(bytes) {
+            Some(charge) => Ok(charge),
+            // Boxed, so that the future of a read stays small.
+            None => Ok(Box::pin(self.share.reserve(&self.io, Need::Result, bytes)).await),
+        }
     }
 
     /// The wall time in seconds since the Unix epoch.
@@ -243,10 +256,6 @@ impl Service for Dispatcher {
         let home = &self.keyspace;
         if home.io.is_near_task_limit() {
             let status = overload_status(Reason::TooManyRequests, call.method);
-            return call.responder.finish(status);
-        }
-        // A relayed call was admitted against its own shard's budget, so check this shard's too.
-        if let Some(status) = admission_error(&home.share, call.method) {
             return call.responder.finish(status);
         }
         if (home.replica.is_learner() || !home.replica.has_leader())

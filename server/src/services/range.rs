@@ -15,7 +15,7 @@ use super::large::cost::range_cost;
 use super::large::encoder::ChunkEncoder;
 use super::large::list::{self, EncodedList};
 use super::large::message::{self, MessageSource};
-use super::{Keyspace, check_canceled, large};
+use super::{Keyspace, access, check_canceled, kv, large, until_client_gone};
 use crate::budget::Charge;
 use crate::error::status_of;
 use crate::grpc::Status;
@@ -41,33 +41,45 @@ impl RangeResult {
     }
 }
 
+/// Waits for the memory of a range that is not in key order, whose key-values are all collected.
+pub(super) async fn reserve_sorted(
+    keyspace: &Keyspace,
+    call: &Call,
+    range: &RangeRequest,
+) -> Result<Charge, Status> {
+    let cost = range_cost(&keyspace.replica.state(), range);
+    let charge = until_client_gone(call, keyspace.reserve(cost)).await??;
+    // The permissions may have changed meanwhile.
+    access::check(keyspace, call, kv::may_read(range)).map(|_| charge)
+}
+
 /// Reads a range in steps and yields between them, so that writes and other reads can run. Stops
-/// early if the client cancels.
+/// early if the client cancels. `charge` is that of [`reserve_sorted`], or else empty.
 pub(super) async fn read(
     keyspace: &Keyspace,
     range: &RangeRequest,
+    charge: Charge,
     is_canceled: &dyn Fn() -> bool,
 ) -> Result<RangeResult, Status> {
     if let Some(response) = read_latest_key(&keyspace.replica.state(), range) {
-        let charge = keyspace.charge(0);
         return Ok(RangeResult { response, list: None, charge, pin: None });
     }
     // Boxed, so that the future of a single-key read stays small.
-    Box::pin(read_with_cursor(keyspace, range.clone(), is_canceled)).await
+    Box::pin(read_with_cursor(keyspace, range.clone(), charge, is_canceled)).await
 }
 
 async fn read_with_cursor(
     keyspace: &Keyspace,
     range: RangeRequest,
+    mut charge: Charge,
     is_canceled: &dyn Fn() -> bool,
 ) -> Result<RangeResult, Status> {
     let until = keyspace.io.now() + LIST_PIN_TIME_MAX;
     let opened = RangeCursor::unary(&keyspace.replica.state(), &range, until);
     let cursor = opened.map_err(status_of)?;
     if range.range_end.is_empty() || range.count_only || !is_in_key_order(&range) {
-        return read_unencoded(keyspace, &range, cursor, is_canceled).await;
+        return read_unencoded(keyspace, cursor, charge, is_canceled).await;
     }
-    let mut charge = keyspace.charge(0);
     let (response, list) = list::read(keyspace, range, cursor, &mut charge, is_canceled).await?;
     Ok(RangeResult { response, list: Some(list), charge, pin: None })
 }
@@ -97,13 +109,10 @@ pub(super) fn read_latest_key(state: &State, range: &RangeRequest) -> Option<Ran
 /// Collects all key-values in the response: for a sorted range of any size, one key, or a count.
 async fn read_unencoded(
     keyspace: &Keyspace,
-    range: &RangeRequest,
     mut cursor: RangeCursor,
+    charge: Charge,
     is_canceled: &dyn Fn() -> bool,
 ) -> Result<RangeResult, Status> {
-    let is_small = is_in_key_order(range);
-    let cost = if is_small { 0 } else { range_cost(&keyspace.replica.state(), range) };
-    let charge = keyspace.try_charge(cost)?;
     let mut kvs: Vec<KeyValue> = Vec::new();
     loop {
         let step = cursor.step(&keyspace.replica.state(), Budget::STEP).map_err(status_of)?;

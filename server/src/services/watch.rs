@@ -308,7 +308,7 @@ impl WatchStream {
         if create.watch_id != 0 && self.watchers.is_taken(create.watch_id) {
             return Err(DUPLICATE_ID);
         }
-        if !self.keyspace.share.admits_watcher() {
+        if !self.keyspace.share.admits_watcher(self.watchers.held_bytes()) {
             return Err(NO_MEMORY);
         }
         Ok(range)

@@ -23,7 +23,9 @@ use ringbolt_proto::schema::Described;
 use super::large::encoder::ChunkEncoder;
 use super::large::message::{self, MessageSource};
 use super::large::{self, cost};
-use super::{Keyspace, access, decode_request, kv, lease, respond, run, until_client_gone};
+use super::{
+    Keyspace, access, backlog, decode_request, kv, lease, respond, run, until_client_gone,
+};
 use crate::budget::Charge;
 use crate::error;
 use crate::grpc::Status;
@@ -59,6 +61,14 @@ struct Forms<M> {
     split: fn(M) -> ChunkEncoder,
     /// As a struct, if it is small.
     wrap: fn(M) -> DecodedResponse,
+}
+
+/// Why a command cannot be submitted at once.
+enum Hindrance {
+    /// The call ends with this status.
+    Invalid(Status),
+    /// The call waits for this many bytes for its response. The revision is its `oldest`.
+    NoMemory(usize, Option<Revision>),
 }
 
 /// `KV/Put`
@@ -108,9 +118,10 @@ fn deny(keyspace: &Rc<Keyspace>, call: Call, command: &Command, denial: Status) 
     }
     // A stranger's command waits encoded and charged. Decoded, it can be sixty times as large.
     let encoded = command.encode();
-    let Ok(charge) = keyspace.try_charge(encoded.len()) else {
+    if !keyspace.share.has_capacity(encoded.len()) {
         return call.responder.finish(denial);
-    };
+    }
+    let charge = keyspace.charge(encoded.len());
     let owned = keyspace.clone();
     run(keyspace, "authorize", async move {
         access::catch_up(&owned).await;
@@ -128,18 +139,64 @@ fn deny(keyspace: &Rc<Keyspace>, call: Call, command: &Command, denial: Status) 
 /// The command is dropped if the call's deadline passes before it reaches Raft. After that it is
 /// applied even if the client cancels.
 fn submit(keyspace: &Rc<Keyspace>, call: Call, principal: Principal, mut command: Command) {
-    let plan = match check(keyspace, &mut command) {
-        Ok(plan) => plan,
-        Err(status) => return call.responder.finish(status),
-    };
+    match check(keyspace, &mut command) {
+        Ok(plan) => submit_checked(keyspace, call, principal, command, plan),
+        Err(Hindrance::Invalid(status)) => call.responder.finish(status),
+        Err(Hindrance::NoMemory(cost, oldest)) => {
+            // The command waits encoded, for the reason given in `deny`.
+            let (owned, encoded) = (keyspace.clone(), command.encode());
+            run(keyspace, "reserve", async move {
+                let waiting = owned.charge(encoded.len());
+                let charge = match until_client_gone(&call, owned.reserve(cost)).await.flatten() {
+                    Ok(charge) => charge,
+                    Err(status) => return call.responder.finish(status),
+                };
+                drop(waiting);
+                let Ok(command) = Command::decode(encoded) else {
+                    return call.responder.finish(error::status_of(Reason::ProposalDropped));
+                };
+                let plan = ResponsePlan::MaybeLarge(LargeResponse { charge, oldest });
+                match access::check(&owned, &call, |state, it| state.authorize(it, &command)) {
+                    Ok(principal) => submit_checked(&owned, call, principal, command, plan),
+                    Err(denial) => call.responder.finish(denial),
+                }
+            });
+        }
+    }
+}
+
+#[inline]
+fn submit_checked(
+    keyspace: &Rc<Keyspace>,
+    call: Call,
+    principal: Principal,
+    command: Command,
+    plan: ResponsePlan,
+) {
     let (command, plan) = match (command, plan) {
         (Command::Txn(txn), ResponsePlan::MaybeLarge(large)) if validate::is_read_only(&txn) => {
             return run(keyspace, "txn", kv::read_txn(keyspace.clone(), call, txn, large));
         }
         write => write,
     };
-    let deadline = call.deadline;
-    let mut pending = Some(PendingWrite { call, plan });
+    if backlog::must_wait(keyspace, &command) {
+        let later = |keyspace: &Rc<Keyspace>, call| {
+            submit_now(keyspace, PendingWrite { call, plan }, principal, command);
+        };
+        return backlog::push(keyspace, call, Box::new(later));
+    }
+    submit_now(keyspace, PendingWrite { call, plan }, principal, command);
+}
+
+#[inline]
+fn submit_now(
+    keyspace: &Rc<Keyspace>,
+    write: PendingWrite,
+    principal: Principal,
+    command: Command,
+) {
+    let deadline = write.call.deadline;
+    let mut pending = Some(write);
     let submitted = keyspace.replica.submit_for(principal, command, deadline, || {
         keyspace.completions.promise(pending.take().expect("the replica takes one promise"))
     });
@@ -149,19 +206,20 @@ fn submit(keyspace: &Rc<Keyspace>, call: Call, principal: Principal, mut command
 }
 
 /// Fills in a command's defaults, and charges for its response.
-fn check(keyspace: &Keyspace, command: &mut Command) -> Result<ResponsePlan, Status> {
-    let large = |charge, oldest| ResponsePlan::MaybeLarge(LargeResponse { charge, oldest });
+fn check(keyspace: &Keyspace, command: &mut Command) -> Result<ResponsePlan, Hindrance> {
+    let large = |cost, oldest| match keyspace.share.try_reserve(cost) {
+        Some(charge) => Ok(ResponsePlan::MaybeLarge(LargeResponse { charge, oldest })),
+        None => Err(Hindrance::NoMemory(cost, oldest)),
+    };
     let reason = match command {
-        Command::Put(put) if put.prev_kv => {
-            return Ok(large(keyspace.charge(cost::KV_BYTES), None));
-        }
+        Command::Put(put) if put.prev_kv => return large(cost::KV_BYTES, None),
         Command::DeleteRange(delete) => {
             let cost = cost::delete_cost(&keyspace.replica.state(), delete);
-            return Ok(large(keyspace.try_charge(cost)?, None));
+            return large(cost, None);
         }
         Command::Txn(txn) => {
             let cost = cost::txn_cost(&keyspace.replica.state(), txn);
-            return Ok(large(keyspace.try_charge(cost)?, oldest_revision(txn)));
+            return large(cost, oldest_revision(txn));
         }
         Command::LeaseGrant(grant) => match lease::prepare_grant(keyspace, grant) {
             Ok(()) => return Ok(ResponsePlan::Small),
@@ -171,7 +229,7 @@ fn check(keyspace: &Keyspace, command: &mut Command) -> Result<ResponsePlan, Sta
         Command::Compact(request) if request.physical => return Ok(ResponsePlan::AfterRemoval),
         _ => return Ok(ResponsePlan::Small),
     };
-    Err(error::status_of(keyspace.replica.rejection_reason(command, reason)))
+    Err(Hindrance::Invalid(error::status_of(keyspace.replica.rejection_reason(command, reason))))
 }
 
 /// The oldest revision that a range of the transaction names explicitly.

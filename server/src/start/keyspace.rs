@@ -78,7 +78,7 @@ async fn start_and_serve(shard: &Rc<Shard>, index: usize, sockets: Sockets) -> R
         tasks: RefCell::default(),
     });
     let connections = running.connections.clone();
-    metrics.set_usage_source(usage_source(config, &contexts, connections, shard.handoffs.len()));
+    metrics.set_usage_source(usage_source(&contexts, connections));
     shard.running.borrow_mut().push(running.clone());
     shard.report(Report::Started);
     running.serve_admin(shard, &contexts, metrics_port);

@@ -37,18 +37,18 @@ use std::time::Instant;
 use ringbolt_io::{error_text, mailbox, process, threads};
 
 use crate::auth::AuthSettings;
+use crate::budget::Budget;
 use crate::config::notice::Notice;
 use crate::config::{Config, validate};
 use crate::convert::{self, Conversion};
 use crate::data_dir::{self, DirectoryState, unused, wal_dir};
 use crate::fatal::{self, FatalError, Step};
 use crate::handshake::Handshakes;
-use crate::limits::{MESSAGE_SLACK_BYTES, SHARE_REQUESTS_MIN};
 use crate::pinning::{Pinning, refused, shard_count};
 use crate::relay::Handoff;
 use crate::reload::Reloader;
 use crate::tls::Tls;
-use crate::{budget, log, memory_limit, peers};
+use crate::{log, memory_limit, peers};
 use limits::{REMOVAL_TIME_MAX, STOP_TIME_MAX};
 
 /// A message from a shard or the signal thread to the coordinator.
@@ -178,6 +178,7 @@ fn serve(config: &Config, command_line: Vec<String>) -> Result<Ending, FatalErro
         auth,
         handshakes,
         memory_limit: memory_limit::of_process(config).map(Arc::new),
+        budget: memory_budget(config),
         seed: 0,
         cpus,
     };
@@ -227,20 +228,10 @@ fn confine_threads(config: &Config) -> Result<Vec<usize>, FatalError> {
     Ok(pinning.shards)
 }
 
-/// One keyspace's share of the memory budget on its home shard and on each other shard. The home
-/// shard gets half, because it holds all watchers and the data read for all connections.
-fn share_bytes(config: &Config) -> (usize, usize) {
-    let memory = process::memory_bytes().unwrap_or(0);
-    let all = budget::process_bytes(config.memory_budget_bytes, memory);
-    let request = usize::try_from(config.limits.max_request_bytes).unwrap_or(usize::MAX);
-    let bytes_min = SHARE_REQUESTS_MIN.saturating_mul(request.saturating_add(MESSAGE_SLACK_BYTES));
-    let keyspace = all / config.keyspaces.len();
-    let (home, remote) = match shard_count(config) - 1 {
-        0 => (keyspace, 0),
-        others => (keyspace / 2, keyspace / 2 / others),
-    };
-    // The largest request must fit, however many shards divide the budget.
-    (home.max(bytes_min), remote.max(bytes_min))
+/// The memory budget of the process. Each keyspace has a share of it on each shard.
+fn memory_budget(config: &Config) -> Arc<Budget> {
+    let (memory, shares) = (process::memory_bytes(), shard_count(config) * config.keyspaces.len());
+    Budget::new(config.memory_budget_bytes, memory.unwrap_or(0), shares)
 }
 
 /// Spawns the shard threads, each with its own index, keyspaces and seed. Returns their number.

@@ -22,24 +22,18 @@ use crate::rpc::{Call, HttpService, ListenerContext, Service, message_bytes_max}
 use crate::web::{HttpServer, Policy, Port, Router, Settings as WebSettings};
 use crate::{http2, services};
 
-/// Sums the connections and memory of a keyspace over its home shard and `remote_count` others.
-pub fn usage_source(
-    config: &Config,
-    contexts: &PortContexts,
-    local: Rc<Connections>,
-    remote_count: usize,
-) -> UsageSource {
+/// Sums the connections and memory of a keyspace over all shards.
+pub fn usage_source(contexts: &PortContexts, local: Rc<Connections>) -> UsageSource {
     let (home, share) = (contexts.home.clone(), contexts.client.share.clone());
-    let (_, remote_bytes) = super::share_bytes(config);
     Box::new(move || {
         let (used, used_remote) = (share.usage(), home.usage());
+        let (used_by_all, room) = share.used_and_room();
         ClientUsage {
             connections_home: local.open_count(),
             connections_remote: home.connections_open(),
-            budget_bytes: share.bytes() + remote_count * remote_bytes,
+            budget_bytes: share.bytes(),
             used: std::array::from_fn(|owner| used[owner] + used_remote[owner]),
-            fill_ratio_max: ratio(used.iter().sum(), share.bytes())
-                .max(ratio(home.usage_max(), remote_bytes)),
+            fill_ratio: ratio(used_by_all, room).max(ratio(share.bytes() - room, share.bytes())),
         }
     })
 }
@@ -92,7 +86,7 @@ pub fn port_contexts(
         auth: shard_config.auth.clone(),
     };
     let counts = metrics.keys.clone();
-    let share = BudgetShare::new(super::share_bytes(config).0);
+    let share = shard_config.budget.share();
     let store =
         services::Keyspace::new(io.clone(), replica.clone(), settings, counts, share.clone());
     let hub = store.hub.clone();
@@ -138,10 +132,11 @@ pub fn port_contexts(
 }
 
 /// The settings for connections whose keyspace has its home on another shard.
-pub fn remote_settings(config: &Config) -> RemoteSettings {
+pub fn remote_settings(shard_config: &ShardConfig) -> RemoteSettings {
+    let config = &shard_config.config;
     let limits = request_limits(config);
     RemoteSettings {
-        share_bytes: super::share_bytes(config).1,
+        budget: shard_config.budget.clone(),
         message_bytes_max: message_bytes_max(limits.max_request_bytes),
         limits,
         http2: http2_limits(config),

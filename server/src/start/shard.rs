@@ -22,6 +22,7 @@ use super::ports::remote_settings;
 use super::sockets::bind_all;
 use super::{Mailboxes, Report, ShardCommand, ShardHandle, stop};
 use crate::auth::AuthSettings;
+use crate::budget::Budget;
 use crate::config::Config;
 use crate::fatal::Step;
 use crate::handshake::Handshakes;
@@ -53,6 +54,8 @@ pub struct ShardConfig {
     pub handshakes: Arc<Handshakes>,
     /// The memory limit that all keyspaces share.
     pub memory_limit: Option<Arc<MemoryLimit>>,
+    /// The memory budget of the process.
+    pub budget: Arc<Budget>,
     /// The seed of the shard's random number generator.
     pub seed: u64,
     /// The CPU of each shard, or empty if shards are not pinned.
@@ -161,7 +164,7 @@ async fn serve(io: Io, shard_config: ShardConfig, reports: Sender<Report>) {
     // The coordinator sends `Open` when all shards are bound, or `Stop` if one has failed.
     let Some(ShardCommand::Open(others)) = inbox.receive().await else { return };
     let remote_connections = Rc::new(RemoteKeyspaces::default());
-    let settings = remote_settings(&shard_config.config);
+    let settings = remote_settings(&shard_config);
     let receiving = remote_connections.clone().receive(io.clone(), settings, handoff_inbox);
     let receiving = io.spawn("handoffs", receiving);
     let shard = Rc::new(Shard::new(&io, shard_config, &others, reports));

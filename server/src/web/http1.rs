@@ -201,7 +201,7 @@ impl<'a> Reader<'a> {
     async fn fill_within(&mut self, limit: std::time::Duration) -> Result<(), End> {
         self.recharge();
         // At this memory pressure, partial requests are dropped like new connections.
-        if self.charge.bytes() > 0 && self.share.pressure() >= Pressure::RejectConnections {
+        if self.charge.bytes() > 0 && self.share.pressure() == Pressure::Exhausted {
             return Err(None);
         }
         let io = self.io;
@@ -307,7 +307,7 @@ impl<'a> Writer<'a> {
     /// Writes `parts`, after the head if that is still queued.
     pub(super) async fn write(&mut self, mut parts: Vec<Bytes>) -> Result<(), StreamClosed> {
         parts.splice(0..0, self.head.take());
-        let is_low_on_memory = || self.share.pressure() >= Pressure::RejectConnections;
+        let is_low_on_memory = || self.share.pressure() >= Pressure::Shed;
         while !parts.is_empty() {
             let rest = parts.split_off(parts.len().min(SEND_SLICES_MAX));
             let mut write = pin!(self.socket.write(parts));

@@ -43,6 +43,10 @@ impl Input for HttpBody {
         self.next().await.map_err(|StreamClosed| Status::canceled())
     }
 
+    fn expect(&mut self, bytes: usize) {
+        self.open_window(bytes);
+    }
+
     async fn closed(&mut self) {
         self.discard_until_closed().await;
     }

@@ -37,7 +37,7 @@ const FILLING: Latency = Latency { p50_us_more: 20_000, ..Latency::SHORT };
 /// A hundred full lists start at once. The server reads each up to its buffer limit, and a put
 /// waits for the chunks queued before it.
 const LISTING: Latency = Latency { p50_us_more: 50_000, p99_us_max: 250_000, ..Latency::SHORT };
-/// The same with four lists per transaction. Most of the transactions are rejected.
+/// The same with four lists per transaction. Most of the transactions wait for memory.
 const LISTING_IN_TXNS: Latency = Latency { p50_us_more: 25_000, ..LISTING };
 /// Every event goes to 10 000 watchers, and a put may wait for one round of deliveries.
 const FAN_OUT: Latency = Latency { p99_us_max: 250_000, ..Latency::SHORT };
@@ -162,34 +162,37 @@ fn silent_listers(server: &Server) -> Result<String, String> {
 }
 
 /// A hundred clients that request the list four times in one transaction, half of them sorted, and
-/// never read. A transaction that exceeds the memory budget must be rejected before it runs.
+/// never read. They must give way to a smaller one. Only one above the whole budget is rejected.
 fn silent_txns(server: &Server) -> Result<String, String> {
     let mut wires = Vec::new();
     for index in 0..100 {
         let mut wire = Wire::with_max_windows(server)?;
-        request_lists(&mut wire, index % 2);
+        request_lists(&mut wire, 4, index % 2, 0);
         wire.flush()?;
         wires.push(wire);
     }
     sleep(IDLE_TIME);
-    let mut last = Wire::with_max_windows(server)?;
-    request_lists(&mut last, 0);
-    let outcome = last.outcome(1)?;
-    if !outcome.starts_with("8 ") {
-        return Err(format!("one more transaction of lists got {outcome:?}"));
+    for (lists, limit, expected) in [(4, 1_000, "0 "), (128, 0, "8 ")] {
+        let mut last = Wire::with_max_windows(server)?;
+        request_lists(&mut last, lists, 1, limit);
+        let outcome = last.outcome(1)?;
+        if !outcome.starts_with(expected) {
+            return Err(format!("{lists} lists with a limit of {limit} got {outcome:?}"));
+        }
     }
-    Ok(format!("{} transactions of four lists never read, one more got {outcome:?}", wires.len()))
+    Ok(format!("{} transactions of four lists never read, and one more was served", wires.len()))
 }
 
-fn request_lists(wire: &mut Wire, sort_target: i32) {
+fn request_lists(wire: &mut Wire, lists: usize, sort_target: i32, limit: i64) {
     let range = RangeRequest {
+        limit,
         key: "list/".into(),
         range_end: "list0".into(),
         sort_target,
         ..RangeRequest::default()
     };
     let list = RequestOp { request: Some(Request::RequestRange(range)) };
-    let txn = TxnRequest { success: vec![list; 4], ..TxnRequest::default() };
+    let txn = TxnRequest { success: vec![list; lists], ..TxnRequest::default() };
     wire.call(1, "etcdserverpb.KV/Txn", &[]);
     wire.message(1, &txn.encode_to_vec(), true);
 }

@@ -39,6 +39,7 @@ pub fn attacks() -> Vec<Attack> {
             latency: Latency { slowest_us_max: 1_200_000, ..Latency::SHORT },
             ..attack("many-watches", "--memory-budget", 256 << 20, many_watches)
         },
+        attack("stalled-uploads", "--memory-budget", 2 * GROWTH_BYTES, stalled_uploads),
         attack(
             "small-change",
             "a queued message does not pin its read buffer",
@@ -155,6 +156,41 @@ pub(super) fn send_paced(
         }
     }
     Ok(())
+}
+
+/// Clients announce large requests of several budgets together, send half of each if they get the
+/// credit, and stall. They must lose their room to a client that sends all of its request.
+fn stalled_uploads(server: &Server) -> Result<String, String> {
+    const CLIENTS: usize = 200;
+    const FRAME: [u8; 16_384] = [0; 16_384];
+    let mut wires = Vec::new();
+    for _ in 0..CLIENTS {
+        let mut wire = Wire::hello(server)?;
+        wire.call(1, "etcdserverpb.KV/Put", &[]);
+        wire.frame(kind::DATA, 0, 1, &[&[0][..], &1_400_000_u32.to_be_bytes()].concat());
+        wire.flush()?;
+        wires.push(wire);
+    }
+    let mut credited = 0;
+    for index in 0..20 * CLIENTS {
+        let wire = &mut wires[index % CLIENTS];
+        while let Ok(frame) = wire.next(Duration::from_millis(1)) {
+            if frame.kind == kind::WINDOW_UPDATE && frame.stream == 1 {
+                (0..40).for_each(|_| wire.frame(kind::DATA, 0, 1, &FRAME));
+                wire.flush()?;
+                credited += 1;
+            }
+        }
+    }
+    let mut wire = Wire::hello(server)?;
+    let value = vec![7; 1_000_000].into();
+    let put = PutRequest { key: "large".into(), value, ..PutRequest::default() };
+    wire.call(1, "etcdserverpb.KV/Put", &[]);
+    send_paced(&mut wire, 1, false, &put.encode_to_vec())?;
+    match wire.outcome(1)?.as_str() {
+        "0 " => Ok(format!("{credited} of {CLIENTS} stalled halfway, and one more was served")),
+        outcome => Err(format!("a large put beside stalled ones got {outcome:?}")),
+    }
 }
 
 /// A small message that decompresses to a gigabyte.

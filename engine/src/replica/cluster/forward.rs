@@ -89,8 +89,8 @@ impl Replica {
             match self.admit_forwarded(core, &encoded) {
                 Ok(command) => {
                     let waiting = Waiting::new(command, envelope, encoded, queued);
-                    let source = Source::Peer(from);
-                    self.proposals.borrow_mut().push(Waiting { source, deadline, ..waiting });
+                    let waiting = Waiting { deadline, ..waiting };
+                    self.proposals.borrow_mut().push_forwarded(from, waiting);
                 }
                 Err(reason) => {
                     self.cluster.network.send(from, &Frame::Rejected(request, reason));
@@ -112,8 +112,11 @@ impl Replica {
         if command.level() > state.format_level {
             return Err(Reason::NotCapable);
         }
-        let is_full = proposals.len() >= PROPOSALS_WAITING_MAX + PROPOSALS_RESERVED / 2;
-        if is_full || proposals.bytes() > PROPOSALS_BYTES_MAX {
+        // The followers keep their own limits, so only proposals that they gave up reach these.
+        let ((count, bytes), members) = (proposals.of_peers(), self.members().len());
+        if count / members >= PROPOSALS_WAITING_MAX + PROPOSALS_RESERVED
+            || bytes / members >= PROPOSALS_BYTES_MAX.saturating_add(self.config.max_request_bytes)
+        {
             return Err(Reason::TooManyRequests);
         }
         wal.reserve_checkpoint_space(state.checkpoint_bytes());

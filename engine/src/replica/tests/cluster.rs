@@ -14,6 +14,7 @@ use super::log_export::export;
 use super::memory_limit::{LIMIT_BYTES, fill, limit};
 use super::offline::{converted, paths};
 use crate::error::Reason;
+use crate::limits::{PROPOSALS_RESERVED, PROPOSALS_WAITING_MAX, READS_WAITING_MAX};
 use crate::mvcc::KeyRange;
 use crate::peer::frame::Frame;
 use crate::peer::{Dialer, Incoming, LocalFuture, Network, Transport};
@@ -170,6 +171,31 @@ fn the_member_with_the_least_memory_raises_the_alarm_for_all() {
     let raised: Vec<_> = first.state().alarms.iter().map(|(_, member)| member).collect();
     assert_eq!(raised, [small.identity.member_id]);
     assert_eq!(first.state().rolling_hash(), small.state().rolling_hash());
+}
+
+/// The leader takes all that a follower has admitted, although its own queue is full. Reads are not
+/// limited in number either.
+#[test]
+fn a_burst_through_two_members_is_taken_whole() {
+    let mut cluster = Cluster::new(Mode::Memory);
+    let [leader, follower, _] = cluster.roles();
+    let fill = |replica: &Replica| {
+        let next = || replica.has_room().then(|| replica.submit(put("a", ""), None));
+        std::iter::from_fn(next).collect::<Result<Vec<_>, _>>().expect("there was room")
+    };
+    let forwarded = fill(&cluster.replica(follower));
+    let own = fill(&cluster.replica(leader));
+    assert!(forwarded.len() + own.len() > PROPOSALS_WAITING_MAX + PROPOSALS_RESERVED);
+    cluster.run(follower, |replica| async move {
+        for receipt in forwarded.into_iter().chain(own) {
+            receipt.await.expect("a result").expect("the put succeeds");
+        }
+        let register = |_| replica.reads.borrow_mut().register(replica.io.now());
+        for read in (0..=READS_WAITING_MAX).map(register).collect::<Vec<_>>() {
+            assert_eq!(read.expect("it is admitted").await, Some(Ok(())));
+        }
+    });
+    assert_eq!(cluster.replica(leader).proposals.borrow().of_peers(), (0, 0));
 }
 
 /// A leader that took a peer's newer list could count old acknowledgements as a quorum of it.

@@ -62,6 +62,8 @@ pub struct Client {
     /// Error codes of GOAWAY frames.
     pub goaways: Vec<u32>,
     pub closed: bool,
+    /// The server's SETTINGS_INITIAL_WINDOW_SIZE.
+    pub initial_window: u32,
     decoder: Decoder,
     pending: Vec<u8>,
 }
@@ -75,6 +77,7 @@ impl Client {
             responses: BTreeMap::new(),
             goaways: Vec::new(),
             closed: false,
+            initial_window: 65_535,
             decoder: Decoder::default(),
             pending: Vec::new(),
         }
@@ -192,6 +195,7 @@ impl Client {
             kind::DATA => response.data.extend(payload),
             kind::RST_STREAM => response.reset = Some(number(0)),
             kind::WINDOW_UPDATE => response.window_increment += number(0),
+            kind::SETTINGS if payload.starts_with(&[0, 4]) => self.initial_window = number(2),
             kind::GOAWAY => self.goaways.push(number(4)),
             kind::PING if !header.has(flag::ACK) => {
                 self.frame(kind::PING, flag::ACK, 0, payload);

@@ -12,7 +12,7 @@ use crate::http2::StreamId;
 use crate::http2::frame::{kind, put_settings, put_window_update};
 use crate::limits::{
     CLOSE_TIME_MAX, CONNECTION_BYTES, HEADS_PER_CONNECTION_BYTES_MAX, OUTPUT_PENDING_BYTES_MAX,
-    READ_THROTTLE_INTERVAL, REQUEST_LINE_BYTES_MAX,
+    READ_PAUSE_MAX, REQUEST_LINE_BYTES_MAX,
 };
 
 /// The server ends a call at its deadline, and the service sees `DeadlineExceeded`.
@@ -104,12 +104,13 @@ fn requests_of_a_closed_connection_are_not_dispatched() {
         client.call(1, "KV/RangeStream", &[]);
         client.message(1, b"", true);
         for stream in (5..205).step_by(2) {
-            client.call(stream, "Lease/LeaseKeepAlive", &[]);
+            client.call(stream, "KV/Txn", &[]);
+            client.message(stream, b"", true);
         }
         client.flush().await;
         client.io.sleep(Duration::from_millis(10)).await;
         // Raise the memory pressure, so that the server delays its next read of this connection.
-        share.recharge(Owner::Watchers, 0, CHARGED);
+        share.recharge(Owner::Output, 0, CHARGED);
         client.frame(kind::PING, 0, 0, &[0; 8]);
         client.flush().await;
         client.io.sleep(Duration::from_millis(10)).await;
@@ -117,45 +118,45 @@ fn requests_of_a_closed_connection_are_not_dispatched() {
         client.flush().await;
         client.io.sleep(Duration::from_millis(10)).await;
         connections.borrow()[0].close();
-        client.io.sleep(2 * READ_THROTTLE_INTERVAL).await;
-        share.recharge(Owner::Watchers, CHARGED, 0);
+        client.io.sleep(2 * READ_PAUSE_MAX).await;
+        share.recharge(Owner::Output, CHARGED, 0);
     });
 }
 
 /// The size of the fixture's budget share.
 const ALL: usize = 64 << 20;
 
-/// Opens a hundred idle streams, then exhausts the budget with a charge of `ALL`.
+/// Opens two hundred idle streams, then exhausts the budget with a charge of `ALL`.
 async fn client_with_open_calls(client: Client, share: &BudgetShare) -> Client {
     let mut client = client.handshake();
-    for index in 0..100 {
+    for index in 0..200 {
         client.call(1 + 2 * index, "Lease/LeaseKeepAlive", &[]);
     }
     client.flush().await;
     client.io.sleep(Duration::from_millis(10)).await;
-    share.recharge(Owner::Watchers, 0, ALL);
+    share.recharge(Owner::Output, 0, ALL);
     client
 }
 
-/// Idle streams use memory, even those of an essential method. With the budget exhausted, a
-/// connection with many of them can open no more until it closes some.
+/// Idle streams use memory. With the budget exhausted, a connection with many of them can open no
+/// more until it closes some.
 #[test]
 fn a_connection_over_budget_opens_no_calls() {
     let fixture = fixture();
     let share = fixture.share.clone();
     fixture.run(move |client| async move {
         let mut client = client_with_open_calls(client, &share).await;
-        client.call(201, "Lease/LeaseKeepAlive", &[]);
-        assert_eq!(client.response(201).await.status().0, "8");
-        for index in 1..100 {
+        client.call(401, "Lease/LeaseKeepAlive", &[]);
+        assert_eq!(client.response(401).await.status().1, "etcdserver: too many requests");
+        for index in 1..200 {
             client.frame(kind::RST_STREAM, 0, 1 + 2 * index, &[0, 0, 0, 8]);
         }
         client.flush().await;
         client.io.sleep(Duration::from_millis(10)).await;
-        client.call(203, "Lease/LeaseKeepAlive", &[]);
-        client.message(203, b"one that holds little", true);
-        assert_eq!(client.response(203).await.status().0, "0");
-        share.recharge(Owner::Watchers, ALL, 0);
+        client.call(403, "Lease/LeaseKeepAlive", &[]);
+        client.message(403, b"one that holds little", true);
+        assert_eq!(client.response(403).await.status().0, "0");
+        share.recharge(Owner::Output, ALL, 0);
     });
 }
 
@@ -167,9 +168,9 @@ fn a_rejected_watch_gets_unavailable() {
     let share = fixture.share.clone();
     fixture.run(move |client| async move {
         let mut client = client_with_open_calls(client, &share).await;
-        client.call(201, "Watch/Watch", &[]);
-        assert_eq!(client.response(201).await.status().0, "14");
-        share.recharge(Owner::Watchers, ALL, 0);
+        client.call(401, "Watch/Watch", &[]);
+        assert_eq!(client.response(401).await.status().0, "14");
+        share.recharge(Owner::Output, ALL, 0);
     });
 }
 
@@ -207,7 +208,7 @@ fn unread_requests_are_parked_once_memory_is_free() {
     fixture.run(move |client| async move {
         let mut client = client.handshake();
         put_settings(&mut client.out, &[(4, 0)]);
-        share.recharge(Owner::Watchers, 0, ALL / 2);
+        share.recharge(Owner::Output, 0, ALL / 2);
         // The response to each stream's first message blocks, so its later messages stay unread.
         for sizes in [&[60_000][..], &[10_000, 50_000]] {
             for stream in (0..STREAMS).map(|index| 2 * index + 1) {
@@ -223,7 +224,7 @@ fn unread_requests_are_parked_once_memory_is_free() {
             client.responses.get(&0).map_or(0, |response| response.window_increment)
         };
         let before = credit(&client);
-        share.recharge(Owner::Watchers, ALL / 2, 0);
+        share.recharge(Owner::Output, ALL / 2, 0);
         client.until(|client| credit(client) - before >= 500_000).await;
     });
 }
@@ -234,13 +235,12 @@ fn unread_requests_are_parked_once_memory_is_free() {
 fn each_decompressed_request_is_charged_before_the_next() {
     const CALLS: u32 = 100;
     const LARGE: usize = MESSAGE_BYTES_MAX - 10;
-    // Leave 4 MiB before `Pressure::RejectCalls`.
-    const CHARGED: usize = ALL / 4 * 3 - (4 << 20);
+    const CHARGED: usize = ALL - (4 << 20);
     let fixture = fixture();
     let share = fixture.share.clone();
     fixture.run(move |client| async move {
         let mut client = client.handshake();
-        share.recharge(Owner::Watchers, 0, CHARGED);
+        share.recharge(Owner::Output, 0, CHARGED);
         let message = gzipped(&[0; LARGE]);
         for index in 0..CALLS {
             client.call(1 + 2 * index, "KV/Put", &[("grpc-encoding", "gzip")]);
@@ -248,7 +248,7 @@ fn each_decompressed_request_is_charged_before_the_next() {
         }
         let response = client.response(2 * CALLS - 1).await;
         assert_eq!(response.status().1, "etcdserver: too many requests");
-        share.recharge(Owner::Watchers, CHARGED, 0);
+        share.recharge(Owner::Output, CHARGED, 0);
     });
 }
 

@@ -50,6 +50,17 @@ impl Splitter {
         Some(std::mem::take(&mut self.text)).filter(|text| !text.is_empty())
     }
 
+    /// The size of the incomplete value so far.
+    #[must_use]
+    pub fn received_bytes(&self) -> usize {
+        self.text.len()
+    }
+
+    /// Allocates for a value of `bytes` bytes in one step.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.text.reserve_exact(bytes.saturating_sub(self.text.len()));
+    }
+
     /// The memory of the incomplete value, which is 0 between two values.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {

@@ -1,7 +1,5 @@
 //! Tests of flood protection, size limits and receive-side flow control.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use ringbolt_io::MonoTime;
 
@@ -9,61 +7,38 @@ use super::super::frame::{ErrorCode, StreamId, flag, kind, setting};
 use super::super::{Event, Http2, Limits};
 use super::{Client, GET, POST, connected, server, summary};
 use crate::limits::{
-    CONTINUATIONS_MAX, HEADER_LIST_BYTES_MAX, IDLE_FRAMES_BURST, RESET_FREE_AFTER, RESETS_BURST,
-    STREAM_WINDOW_BYTES,
+    CONTINUATIONS_MAX, HEADER_LIST_BYTES_MAX, IDLE_FRAMES_BURST, RESETS_BURST, STREAM_WINDOW_BYTES,
 };
 
 const NOW: MonoTime = MonoTime(0);
 const CALM: Option<ErrorCode> = Some(ErrorCode::ENHANCE_YOUR_CALM);
 
-/// A rapid-reset flood closes the connection. Resets at a moderate rate do not.
+/// After a pause of the server, thousands of calls arrive together with their resets. Closing the
+/// connection for that would end its watches.
 #[test]
-fn rapid_reset() {
-    let run = |pause: Duration| {
-        let (mut http, mut client) = connected();
-        let mut now = NOW;
-        for index in 0..RESETS_BURST + 10 {
-            client.get(1 + 2 * index);
-            client.reset(1 + 2 * index);
-            client.send(&mut http, now);
-            now = now + pause;
-        }
-        http.ended_by()
-    };
-    assert_eq!(run(Duration::ZERO), CALM);
-    assert_eq!(run(Duration::from_millis(3)), None);
-}
-
-/// A client may cancel thousands of calls at once if they have been open for a while. Resetting
-/// that many new streams closes the connection.
-#[test]
-fn calls_that_were_open_for_some_time_may_end_together() {
-    let run = |open: Duration| {
-        let (mut http, mut client) = connected();
-        let streams = || (0..3 * RESETS_BURST).map(|index| 1 + 2 * index);
-        streams().for_each(|stream| client.post(stream));
-        client.send(&mut http, NOW);
-        streams().for_each(|stream| client.reset(stream));
-        client.send(&mut http, NOW + open);
-        http.ended_by()
-    };
-    assert_eq!(run(RESET_FREE_AFTER), None);
-    assert_eq!(run(RESET_FREE_AFTER - Duration::from_millis(1)), CALM);
-}
-
-/// `clientv3.KeepAliveOnce` opens a stream, reads one response and cancels the stream, thousands of
-/// times per connection. That must not count as a flood, which would end the connection's watches.
-#[test]
-fn calls_with_a_response_may_be_reset() {
+fn any_number_of_calls_may_be_reset() {
     let (mut http, mut client) = connected();
-    for stream in (0..3 * RESETS_BURST).map(|index| StreamId(1 + 2 * index)) {
-        client.post(stream.0);
-        client.send(&mut http, NOW);
-        http.send_block(stream, Bytes::from_static(&[0x88]), false).expect("it is open");
-        client.reset(stream.0);
-        client.send(&mut http, NOW);
+    for index in 0..3 * RESETS_BURST {
+        client.get(1 + 2 * index);
+        client.reset(1 + 2 * index);
     }
-    assert_eq!(http.ended_by(), None);
+    client.send(&mut http, NOW);
+    assert_eq!((http.ended_by(), http.streams_open()), (None, 0));
+}
+
+/// The same if the deadlines pass on both sides, so that the resets find the streams closed.
+#[test]
+fn any_number_of_ended_calls_may_be_reset() {
+    let (mut http, mut client) = connected();
+    let streams = || (0..2 * IDLE_FRAMES_BURST).map(|index| 1 + 2 * index);
+    streams().for_each(|stream| client.get(stream));
+    client.send(&mut http, NOW);
+    for stream in streams() {
+        http.send_block(StreamId(stream), Bytes::from_static(&[0x88]), true).expect("it is open");
+        client.reset(stream);
+    }
+    client.send(&mut http, NOW);
+    assert_eq!((http.ended_by(), http.streams_open()), (None, 0));
 }
 
 /// A client that sends END_STREAM in a separate frame may do so after the response. With hundreds

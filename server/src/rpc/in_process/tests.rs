@@ -157,7 +157,8 @@ fn unary_responses_are_whole() {
     });
 }
 
-/// Requests are limited by the message size, and responses and new calls by the memory budget.
+/// Requests are limited by the message size, and responses by the memory budget. A small call is
+/// served even if others have used that up.
 #[test]
 fn limits_apply() {
     run(async |caller, _| {
@@ -170,9 +171,9 @@ fn limits_apply() {
         assert_eq!(receiver.next().await, Some(Err(too_large)));
 
         let response = caller.unary(Name::Range, zeros(SHARE_BYTES / CHUNK_BYTES)).await;
-        assert_eq!(response, Err(crate::error::status_of(Reason::MemoryBudget)));
+        assert_eq!(response, Err(crate::error::status_of(Reason::TooManyRequests)));
         let _full = Charge::new(&caller.share, Owner::Calls, SHARE_BYTES);
-        assert_eq!(caller.unary(Name::Put, Bytes::new()).await, response);
+        assert_eq!(caller.unary(Name::Put, Bytes::new()).await, Ok(Bytes::new()));
     });
 }
 

@@ -1,27 +1,43 @@
 //! Sends a response that is already encoded in one buffer.
 
-use bytes::Bytes;
+use std::time::Duration;
 
-use crate::budget::Charge;
+use bytes::Bytes;
+use ringbolt_engine::Reason;
+use ringbolt_io::MonoTime;
+
+use super::is_wanted;
+use crate::budget::{Charge, Need, Pace};
+use crate::error::status_of;
 use crate::grpc::Status;
-use crate::limits::RANGE_CHUNK_BYTES;
+use crate::limits::{PACE_INTERVAL, RANGE_CHUNK_BYTES};
 use crate::rpc::chunked::ChunkSource;
 use crate::services::Keyspace;
 
 /// An encoded message, charged in full until it has been sent.
-pub struct BufferSource {
+pub struct BufferSource<'a> {
+    keyspace: &'a Keyspace,
     unsent: Bytes,
-    _charge: Charge,
+    charge: Charge,
+    pace: Pace,
 }
 
-impl BufferSource {
-    /// Charges the message. Fails if it does not fit in the memory budget.
-    pub fn new(keyspace: &Keyspace, message: Bytes) -> Result<BufferSource, Status> {
-        Ok(BufferSource { _charge: keyspace.try_charge(message.len())?, unsent: message })
+impl<'a> BufferSource<'a> {
+    /// Charges the message. It is in memory already and cannot wait, so this fails without room.
+    pub fn new(keyspace: &'a Keyspace, message: Bytes) -> Result<BufferSource<'a>, Status> {
+        let (size, now) = (message.len(), keyspace.io.now());
+        let charge = match keyspace.share.has_capacity(size) {
+            true => Some(keyspace.charge(size)),
+            false => keyspace.share.try_overdraw(Need::Result, size, MonoTime::default()),
+        };
+        let charge = charge.ok_or_else(|| status_of(Reason::TooManyRequests))?;
+        Ok(BufferSource { keyspace, unsent: message, charge, pace: Pace::new(now, size) })
     }
 }
 
-impl ChunkSource for BufferSource {
+impl ChunkSource for BufferSource<'_> {
+    const STALL_CHECK_INTERVAL: Option<Duration> = Some(PACE_INTERVAL);
+
     fn size(&self) -> usize {
         self.unsent.len()
     }
@@ -30,5 +46,13 @@ impl ChunkSource for BufferSource {
         let part = self.unsent.split_to(self.unsent.len().min(RANGE_CHUNK_BYTES));
         // Copy: a slice in the queue of a stalled client would keep the whole buffer alive.
         Ok((!part.is_empty()).then(|| Bytes::copy_from_slice(&part)))
+    }
+
+    fn on_stall(&mut self, unsent_bytes: usize) -> Result<(), Status> {
+        let is_too_slow = self.pace.is_too_slow(self.keyspace.io.now(), unsent_bytes);
+        match is_too_slow && is_wanted(self.keyspace, &self.charge) {
+            true => Err(status_of(Reason::TooManyRequests)),
+            false => Ok(()),
+        }
     }
 }

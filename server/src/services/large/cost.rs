@@ -1,5 +1,5 @@
 //! Estimates the memory that a response will need, so that it can be charged before the request
-//! runs. A request that does not fit in the memory budget is rejected without any effect.
+//! runs. A request waits until that memory is free.
 
 use ringbolt_engine::mvcc::{End, KeyRange};
 use ringbolt_engine::state::State;

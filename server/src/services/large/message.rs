@@ -13,8 +13,8 @@ use ringbolt_engine::state::Pin;
 use ringbolt_engine::{Reason, Revision};
 
 use super::encoder::ChunkEncoder;
-use super::{is_compacted, unpin_under_pressure};
-use crate::budget::Charge;
+use super::{is_compacted, is_wanted, unpin_under_pressure};
+use crate::budget::{Charge, Pace};
 use crate::error::status_of;
 use crate::grpc::Status;
 use crate::limits::COMPACTION_CHECK_INTERVAL;
@@ -29,6 +29,7 @@ pub struct MessageSource<'a> {
     /// The initial charge, for the `KeyValue` structs. The charge never falls below it.
     charge_bytes_min: usize,
     pin: Rc<Pin>,
+    pace: Pace,
 }
 
 impl<'a> MessageSource<'a> {
@@ -39,7 +40,8 @@ impl<'a> MessageSource<'a> {
         charge: Charge,
         pin: Rc<Pin>,
     ) -> MessageSource<'a> {
-        MessageSource { keyspace, encoder, charge_bytes_min: charge.bytes(), charge, pin }
+        let pace = Pace::new(keyspace.io.now(), encoder.size());
+        MessageSource { keyspace, encoder, charge_bytes_min: charge.bytes(), charge, pin, pace }
     }
 }
 
@@ -55,13 +57,18 @@ impl ChunkSource for MessageSource<'_> {
     }
 
     fn on_stall(&mut self, unsent_bytes: usize) -> Result<(), Status> {
+        if self.pace.is_too_slow(self.keyspace.io.now(), unsent_bytes)
+            && is_wanted(self.keyspace, &self.charge)
+        {
+            return Err(status_of(Reason::TooManyRequests));
+        }
         unpin_under_pressure(self.keyspace, &self.pin);
         if !is_compacted(self.keyspace, &self.pin) {
             return Ok(());
         }
         let (charged, needed) = (self.charge.bytes(), unsent_bytes.max(self.charge_bytes_min));
         if needed > charged && !self.keyspace.share.has_capacity(needed - charged) {
-            return Err(status_of(Reason::MemoryBudget));
+            return Err(status_of(Reason::TooManyRequests));
         }
         self.charge.set(needed);
         Ok(())

@@ -10,7 +10,8 @@
 //! | `buffer` | lists of leases, keys or users | the encoded size | unaffected |
 //!
 //! The first three pin their revision, so that compaction does not remove its versions. A pin
-//! lasts for `LIST_PIN_TIME_MAX` and is released early under memory pressure. See
+//! lasts for `LIST_PIN_TIME_MAX` and is released early under memory pressure. A `message` or
+//! `buffer` fails if its client stalls while other calls wait for memory. See
 //! `docs/decisions/large-responses.md`.
 
 pub mod buffer;
@@ -23,20 +24,34 @@ pub mod message;
 mod tests;
 
 use bytes::Bytes;
-use ringbolt_engine::Revision;
 use ringbolt_engine::state::Pin;
+use ringbolt_engine::{Reason, Revision};
+use ringbolt_proto::method::Name;
 
 use self::buffer::BufferSource;
 use super::Keyspace;
+use crate::budget::Charge;
+use crate::error::status_of;
 use crate::grpc::Status;
-use crate::limits::{LIST_PIN_TIME_MAX, RANGE_CHUNK_BYTES};
-use crate::rpc::Call;
+use crate::limits::{LIST_PIN_TIME_MAX, RANGE_CHUNK_BYTES, SMALL_HOLDER_BYTES};
 use crate::rpc::chunked::{self, ChunkSource};
+use crate::rpc::{Call, SendError};
 
 /// Sends the response of a unary call in chunks and ends the call.
-pub async fn respond(keyspace: &Keyspace, call: Call, source: impl ChunkSource) {
-    // A closed stream needs no response.
-    let _ = chunked::respond(&keyspace.io, call.responder, source).await;
+pub async fn respond(keyspace: &Keyspace, call: Call, mut source: impl ChunkSource) {
+    let status = match chunked::send(&keyspace.io, &call.responder, &mut source).await {
+        Ok(()) => Status::OK,
+        // The write has taken effect, so the client must not take it as refused.
+        Err(SendError::Status(status))
+            if status == status_of(Reason::TooManyRequests)
+                && matches!(call.method.name, Name::Put | Name::DeleteRange | Name::Txn) =>
+        {
+            status_of(Reason::Timeout)
+        }
+        Err(SendError::Status(status)) => status,
+        Err(SendError::Gone) => return,
+    };
+    call.responder.finish(status);
 }
 
 /// Sends an encoded response that may be large. The handler may have yielded since the call was
@@ -51,6 +66,12 @@ pub async fn respond_encoded(keyspace: &Keyspace, call: Call, result: Result<Byt
         }
         small => call.responder.unary(small),
     }
+}
+
+/// Whether a stalled response must give up `charge`, because it is large and others wait for it.
+pub fn is_wanted(keyspace: &Keyspace, charge: &Charge) -> bool {
+    (charge.bytes() > SMALL_HOLDER_BYTES || charge.is_overdraft())
+        && keyspace.share.is_starved(keyspace.io.now())
 }
 
 fn pin(keyspace: &Keyspace, at: Revision) -> Pin {

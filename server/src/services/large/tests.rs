@@ -1,4 +1,4 @@
-//! Large responses under a small memory budget, on a simulated replica.
+//! Large responses and bursts of writes under a small memory budget, on a simulated replica.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -6,26 +6,32 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use prost::Message;
+use ringbolt_engine::limits::PROPOSALS_WAITING_MAX;
 use ringbolt_engine::replica::{Mode, Replica, ReplicaConfig};
 use ringbolt_engine::state::{Command, Limits};
-use ringbolt_io::Io;
 use ringbolt_io::sim::{SimConfig, World};
+use ringbolt_io::{ClientAddress, Io};
 use ringbolt_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use ringbolt_proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest, RangeResponse};
+use ringbolt_proto::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest,
+    RangeResponse,
+};
+use ringbolt_proto::method::Name;
 
 use super::encoder::ChunkEncoder;
 use super::list::EncodedList;
 use super::message::{self, MessageSource};
 use crate::auth::AuthSettings;
 use crate::budget::{BudgetShare, Owner};
-use crate::grpc::Status;
+use crate::grpc::{Code, Status};
 use crate::limits::{
     COMPACTION_CHECK_INTERVAL, LIST_BUFFER_LOW_MEMORY_BYTES, LIST_PIN_TIME_MAX, RANGE_CHUNK_BYTES,
 };
 use crate::metrics::KeyCounts;
 use crate::rpc::chunked::ChunkSource;
+use crate::rpc::{Caller, Metadata};
 use crate::services::range::{RangeResult, is_in_key_order, read};
-use crate::services::{Keyspace, Settings};
+use crate::services::{Dispatcher, Keyspace, Settings};
 
 const KEYS: usize = 6000;
 const VALUE_BYTES: usize = 2000;
@@ -81,7 +87,7 @@ fn all() -> RangeRequest {
 fn the_remainder_of_a_long_list_is_read_at_its_revision() {
     with_keys(async |keyspace| {
         let RangeResult { response, list, .. } =
-            read(&keyspace, &all(), &|| false).await.expect("a range");
+            read(&keyspace, &all(), keyspace.charge(0), &|| false).await.expect("a range");
         let EncodedList { mut chunks, bytes, remainder, .. } = list.expect("a range in key order");
         let mut remainder = remainder.expect("the list exceeds the buffer");
         assert!(remainder.count > KEYS / 2, "{}", remainder.count);
@@ -160,7 +166,9 @@ fn a_pinned_list_survives_compaction_until_memory_pressure() {
     with_keys(async |keyspace| {
         let limit = i64::try_from(KEYS - 10).expect("small");
         let result =
-            read(&keyspace, &RangeRequest { limit, ..all() }, &|| false).await.expect("a range");
+            read(&keyspace, &RangeRequest { limit, ..all() }, keyspace.charge(0), &|| false)
+                .await
+                .expect("a range");
         let EncodedList { mut chunks, remainder, .. } = result.list.expect("a range in key order");
         let mut remainder = remainder.expect("the list exceeds the buffer");
         let buffered = mod_revisions(&mut chunks).len();
@@ -198,7 +206,8 @@ fn concurrent_lists_share_the_budget() {
             let (keyspace, found) = (keyspace.clone(), found.clone());
             let io = keyspace.io.clone();
             io.spawn("list", async move {
-                let result = read(&keyspace, &all(), &|| false).await.expect("a range");
+                let result =
+                    read(&keyspace, &all(), keyspace.charge(0), &|| false).await.expect("a range");
                 found.borrow_mut().push(result);
             });
         }
@@ -231,4 +240,66 @@ fn only_key_order_is_read_in_parts() {
     assert!(is_in_key_order(&sorted(SortOrder::Ascend, SortTarget::Key)));
     assert!(!is_in_key_order(&sorted(SortOrder::Descend, SortTarget::Key)));
     assert!(!is_in_key_order(&sorted(SortOrder::None, SortTarget::Mod)));
+}
+
+/// A client whose own memory is not charged to the keyspace's budget.
+fn client(keyspace: &Rc<Keyspace>) -> Caller {
+    let address = ClientAddress { name: String::new(), credentials: None, groups: Vec::new() };
+    Caller {
+        io: keyspace.io.clone(),
+        service: Dispatcher::new(keyspace.clone()),
+        client: Rc::new(address.into()),
+        metadata: Metadata::forwarded(Vec::new()),
+        deadline: None,
+        share: BudgetShare::new(1 << 30),
+        message_bytes_max: 1 << 20,
+    }
+}
+
+/// Results that each take most of the budget are served in turn, and a client that does not read
+/// its own gives way. Only a result above the whole budget is refused.
+#[test]
+fn large_results_wait_for_memory() {
+    with_keys(async |keyspace| {
+        let client = client(&keyspace);
+        let sorted = |limit| {
+            let sort_order = SortOrder::Descend.into();
+            RangeRequest { limit, sort_order, ..all() }.encode_to_vec().into()
+        };
+        let never = client.unary(Name::Range, sorted(0)).await.expect_err("it cannot fit");
+        assert!(never.code == Code::ResourceExhausted && never.message.contains("--memory-budget"));
+        let (_, mut unread) = client.open(Name::Range, Some(sorted(4000)));
+        let list = client.unary(Name::Range, sorted(4000)).await.expect("it has waited");
+        assert_eq!(RangeResponse::decode(list).expect("a response").kvs.len(), 4000);
+        let shed = unread.next().await.expect("a status").expect_err("it was shed");
+        assert_eq!(&shed.message[..], "etcdserver: too many requests");
+
+        let RangeRequest { key, range_end, .. } = all();
+        let delete = DeleteRangeRequest { key, range_end, prev_kv: true };
+        let deleted = client.unary(Name::DeleteRange, delete.encode_to_vec().into()).await;
+        let deleted = DeleteRangeResponse::decode(deleted.expect("it has waited"));
+        assert_eq!(deleted.expect("a response").prev_kvs.len(), KEYS);
+    });
+}
+
+/// More writes than the proposal queue takes are all applied, except one that is cancelled while it
+/// waits. A compaction overtakes them.
+#[test]
+fn a_burst_of_writes_waits_for_the_proposal_queue() {
+    with_keys(async |keyspace| {
+        let (client, before) = (client(&keyspace), keyspace.revision().0);
+        let put = PutRequest { key: "x".into(), ..PutRequest::default() }.encode_to_vec();
+        let open = |_| client.open(Name::Put, Some(put.clone().into())).1;
+        let mut calls: Vec<_> = (0..PROPOSALS_WAITING_MAX + 2).map(open).collect();
+        calls.pop();
+        let compaction = CompactionRequest { revision: before, physical: false }.encode_to_vec();
+        let compacted = client.unary(Name::Compact, compaction.into()).await.expect("a revision");
+        let header = RangeResponse::decode(compacted).expect("it starts with a header").header;
+        let all = before + i64::try_from(calls.len()).expect("few");
+        assert!(header.expect("a header").revision < all);
+        for mut call in calls {
+            call.next().await.expect("a response").expect("the put succeeds");
+        }
+        assert_eq!(keyspace.revision().0, all);
+    });
 }

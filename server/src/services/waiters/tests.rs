@@ -204,9 +204,8 @@ fn a_wait_survives_compaction_and_overload() {
         client.call(Name::Compact, CompactionRequest { revision: 6, physical: true }).await;
         let overload = Charge::new(&client.0.share, Owner::Calls, client.0.share.bytes());
         client.unlock(1).await;
-        assert!(client.waits(&mut waiter).await);
-        drop(overload);
         granted(&mut waiter).await;
+        drop(overload);
     });
 }
 

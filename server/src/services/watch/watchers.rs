@@ -55,6 +55,10 @@ impl Watchers {
         self.by_id.is_empty()
     }
 
+    pub(super) fn held_bytes(&self) -> usize {
+        self.charge.bytes()
+    }
+
     pub(super) fn is_taken(&self, id: i64) -> bool {
         self.by_id.contains_key(&id) || self.compacted_ids.contains(&id)
     }

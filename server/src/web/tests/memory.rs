@@ -12,7 +12,7 @@ fn charges(others: usize, texts: &[String]) -> Vec<(usize, usize)> {
     let address = world.address(server, 2379);
     let here = address.clone();
     let share = BudgetShare::new(1 << 20);
-    share.recharge(Owner::Watchers, 0, others);
+    share.recharge(Owner::Calls, 0, others);
     let charged = share.clone();
     world.start(server, move |io: &Io| {
         let http_server = server_of(io, Port::Client, FakeStatus::default(), policy());

@@ -13,12 +13,15 @@
 //! | a stream's send queue is full | its handler waits | `has_capacity` |
 //! | the client does not read its socket | the reader stops | `has_output_backpressure` |
 //! | a handler has unread messages | its stream gets no credit | `Inbox::release` |
-//! | partial messages use much memory | one upload at a time | `must_wait` |
-//! | the memory budget is half used | reads are delayed | `must_throttle_reads` |
+//! | a large request has no reservation | its stream gets no credit | `continue_upload` |
+//! | the server is behind with many calls | the reader pauses | `must_pause_reads` |
+
+mod memory;
+mod uploads;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -27,21 +30,22 @@ use hashbrown::HashMap;
 use ringbolt_engine::Reason;
 use ringbolt_io::local::Notify;
 use ringbolt_io::{Io, MonoTime};
-use ringbolt_proto::method::{Method, Mode, Name};
+use ringbolt_proto::method::{Method, Mode};
 
-use super::reassembly::ReassemblyQueue;
+pub use self::memory::overload_status;
+pub(super) use self::memory::{is_work, rejects_watch};
+use self::uploads::{Upload, Uploads};
 use super::{CallEvent, ClientInfo, HttpDrain, ListenerContext};
-use crate::budget::{BudgetShare, Owner, Pressure};
-use crate::error;
+use crate::budget::{Charge, Holder, Pressure};
 use crate::grpc::{Assembler, Code, Encoding, Kind, Message, Request, Status, respond};
 use crate::http2::hash::{self, FixedHash};
 use crate::http2::{ErrorCode, Head, Http2, StreamId};
 use crate::limits::{
-    ASSEMBLY_BYTES_PER_CONNECTION_MAX, CALL_BYTES, CONNECTION_BYTES, CONNECTION_THROTTLE_BYTES,
     DECOMPRESS_YIELD_BYTES, HEADER_CACHE_ENTRIES, HEADS_PER_CONNECTION_BYTES_MAX, HTTP_CALLS_MAX,
-    HTTP_RESPONSES_BYTES_MAX, OUTPUT_BACKPRESSURE_BYTES, OUTPUT_BACKPRESSURE_LOW_MEMORY_BYTES,
-    PARK_RETRY_INTERVAL, PARKED_BYTES_PER_CONNECTION_MAX, QUEUED_MESSAGE_BYTES,
-    STREAM_QUEUE_BYTES_MAX, STREAM_QUEUE_LOW_MEMORY_BYTES,
+    HTTP_RESPONSES_BYTES_MAX, LARGE_HEAD_BYTES, OUTPUT_BACKPRESSURE_BYTES,
+    OUTPUT_BACKPRESSURE_LOW_MEMORY_BYTES, PARK_RETRY_INTERVAL, PARKED_BYTES_PER_CONNECTION_MAX,
+    QUEUED_MESSAGE_BYTES, SMALL_HOLDER_BYTES, STREAM_QUEUE_BYTES_MAX,
+    STREAM_QUEUE_LOW_MEMORY_BYTES,
 };
 
 /// The HTTP/2 codec, the open calls and the memory accounting of one connection.
@@ -52,7 +56,7 @@ pub(crate) struct ConnectionState {
     pub http: RefCell<Http2>,
     /// Wakes the writer task when there may be output.
     pub output: Notify,
-    /// Wakes the reader task when the output backlog has fallen below the backpressure limit.
+    /// Wakes the reader task after each pass of the writer that leaves no output backpressure.
     pub drained: Notify,
     /// Wakes the timer task when it may have a deadline earlier than `wakes_at`.
     pub timer: Notify,
@@ -63,12 +67,19 @@ pub(crate) struct ConnectionState {
     pub drain: Rc<HttpDrain>,
     calls: RefCell<HashMap<StreamId, Rc<CallState>, FixedHash>>,
     deadlines: RefCell<BTreeSet<(MonoTime, StreamId)>>,
+    /// For the task of an upload.
+    this: Weak<ConnectionState>,
+    /// Memory of incomplete requests.
     assembling_bytes: Cell<usize>,
     /// Unread payload that was already credited back to the connection's window (L2).
     parked_bytes: Cell<usize>,
     /// Some unread payload could not be parked. The timer task retries.
     park_blocked: Cell<bool>,
-    reassembly: RefCell<ReassemblyQueue>,
+    uploads: RefCell<Uploads>,
+    /// The part of `assembling_bytes` and `request_bytes` that the calls' reservations cover.
+    reserved_bytes: Cell<usize>,
+    /// The number and the memory of the working calls; see `memory`.
+    working: Cell<(usize, usize)>,
     /// Memory of complete requests that are queued, or that open calls have consumed and still
     /// hold.
     request_bytes: Cell<usize>,
@@ -106,6 +117,8 @@ pub(crate) struct CallState {
     head_bytes: usize,
     /// This call's part of the connection's `request_bytes`.
     request_bytes: Cell<usize>,
+    /// This call's part of the connection's `working`; 0 if it is not working.
+    working_bytes: Cell<usize>,
 }
 
 impl CallState {
@@ -116,28 +129,6 @@ impl CallState {
     fn is_bidi(&self) -> bool {
         self.request.method().is_some_and(|method| method.mode == Mode::Bidi)
     }
-}
-
-/// Admission control: the status that rejects a call of `method` at the current memory pressure of
-/// `share`, or `None` if the call is admitted.
-pub fn admission_error(share: &BudgetShare, method: &Method) -> Option<Status> {
-    let pressure = share.rejects(method)?;
-    let reason = if pressure < Pressure::RejectConnections {
-        Reason::TooManyRequests
-    } else {
-        Reason::MemoryBudget
-    };
-    Some(overload_status(reason, method))
-}
-
-/// The status for a call of `method` that is rejected because the server is overloaded.
-pub fn overload_status(reason: Reason, method: &Method) -> Status {
-    let mut status = error::status_of(reason);
-    if method.name == Name::Watch {
-        // Only on `Unavailable` do etcd clients reopen the stream instead of ending its watchers.
-        status.code = Code::Unavailable;
-    }
-    status
 }
 
 /// The tasks that wait on a call: for a request message, for send capacity, or for its closing.
@@ -160,6 +151,9 @@ pub(crate) struct Inbox {
     /// The call was passed to its service.
     pub dispatched: bool,
     assembler: Assembler,
+    upload: Upload,
+    /// Covers an upload from its activation until its response begins.
+    reservation: Option<Charge>,
     /// Received bytes not yet credited back to the stream's window.
     withheld_bytes: usize,
     /// The part of `withheld_bytes` already credited back to the connection's window.
@@ -185,7 +179,8 @@ struct RequestCache {
 impl ConnectionState {
     pub(crate) fn new(io: Io, client: ClientInfo, context: ListenerContext) -> Rc<ConnectionState> {
         let http = Http2::new(context.http2.clone(), io.now());
-        Rc::new(ConnectionState {
+        Rc::new_cyclic(|this| ConnectionState {
+            this: this.clone(),
             io,
             client: Rc::new(client),
             context,
@@ -201,7 +196,9 @@ impl ConnectionState {
             assembling_bytes: Cell::new(0),
             parked_bytes: Cell::new(0),
             park_blocked: Cell::new(false),
-            reassembly: RefCell::default(),
+            uploads: RefCell::default(),
+            reserved_bytes: Cell::new(0),
+            working: Cell::default(),
             request_bytes: Cell::new(0),
             head_bytes: Cell::new(0),
             http_calls_open: Cell::new(0),
@@ -274,6 +271,7 @@ impl ConnectionState {
             deadline_tracked: Cell::new(false),
             head_bytes,
             request_bytes: Cell::new(0),
+            working_bytes: Cell::new(0),
         });
         self.head_bytes.set(self.head_bytes.get() + head_bytes);
         self.http_calls_open.set(self.http_calls_open.get() + usize::from(call.is_http()));
@@ -309,14 +307,13 @@ impl ConnectionState {
     pub(crate) fn next_deadline(&self) -> Option<MonoTime> {
         let first = self.deadlines.borrow().first().map(|(first, _)| *first);
         let again = self.park_blocked.get().then(|| self.io.now() + PARK_RETRY_INTERVAL);
-        [first, self.reassembly.borrow().deadline(), again].into_iter().flatten().min()
+        [first, self.uploads.borrow().deadline(), again].into_iter().flatten().min()
     }
 
-    /// Does the timed work: replaces an idle active upload, retries parking, and fails the calls
+    /// Does the timed work: checks the pace of uploads, retries parking, and fails the calls
     /// whose deadline has passed.
     pub(crate) fn expire(&self, now: MonoTime) {
-        let next = self.reassembly.borrow_mut().expire(now);
-        self.resume_streams(next);
+        self.expire_uploads(now);
         if self.park_blocked.get() {
             // The connection's window may be exhausted, so no new frame would trigger a retry.
             let calls = self.calls.borrow();
@@ -367,17 +364,20 @@ impl ConnectionState {
         }
         self.head_bytes.set(self.head_bytes.get() - call.head_bytes);
         self.request_bytes.set(self.request_bytes.get() - call.request_bytes.take());
-        let released = {
+        let (released, is_upload) = {
             let mut inbox = call.inbox.borrow_mut();
             let assembling = inbox.assembler.held_bytes() + inbox.body.capacity();
             self.assembling_bytes.set(self.assembling_bytes.get().saturating_sub(assembling));
             inbox.assembler = Assembler::default();
             inbox.body = Vec::new();
             inbox.messages.clear();
-            inbox.release()
+            (inbox.release(), inbox.upload != Upload::Idle)
         };
         self.return_credit(call.id, released);
-        self.finish_reassembly(call.id);
+        if is_upload {
+            self.end_upload(call);
+        }
+        self.end_work(call);
         call.wake_all();
         if let Some(tag) = call.tag.take() {
             self.context.service.call_closed(tag, code);
@@ -413,7 +413,7 @@ impl ConnectionState {
             return self.return_credit(call.id, Released { bytes: bytes.len(), parked: 0 });
         }
         let size_max = self.context.message_bytes_max;
-        let (released, is_done) = {
+        let (released, is_awaited, upload, is_partial) = {
             let mut inbox = call.inbox.borrow_mut();
             let inbox = &mut *inbox;
             inbox.withheld_bytes += bytes.len();
@@ -435,22 +435,26 @@ impl ConnectionState {
             self.count_assembling(before, inbox.assembler.held_bytes());
             let released = inbox.release();
             self.park_or_retry(inbox);
-            // A dispatched stream bypasses the reassembly queue: it may be blocked on its client
-            // reading responses, and would then block the other uploads.
-            (released, inbox.assembler.held_bytes() == 0 || inbox.dispatched)
+            let is_awaited = call.upload_bytes(inbox).is_some();
+            (released, is_awaited, inbox.upload, inbox.assembler.held_bytes() > 0)
         };
-        if !is_done && self.must_wait(call.id) {
+        if is_awaited {
             self.http.borrow_mut().withhold_stream_credit(call.id, released.bytes);
+            self.continue_upload(call);
         } else {
             self.return_credit(call.id, released);
+            if upload != Upload::Idle {
+                self.end_upload(call);
+            }
         }
-        if is_done {
-            self.finish_reassembly(call.id);
-        }
-        if self.assembling_bytes.get() > ASSEMBLY_BYTES_PER_CONNECTION_MAX {
-            let text = "grpc: incomplete messages of this connection exceed its memory budget";
-            let status = Status::new(Code::ResourceExhausted, text);
-            self.fail(call, Code::ResourceExhausted, &status);
+        if is_partial
+            && upload != Upload::Active
+            && call.working_bytes.get() == 0
+            && self.holds_too_much()
+            && let Some(method) = call.request.method()
+        {
+            let status = overload_status(Reason::TooManyRequests, method);
+            self.fail(call, status.code, &status);
         }
     }
 
@@ -461,13 +465,20 @@ impl ConnectionState {
         inbox.body.extend_from_slice(bytes);
         self.count_assembling(before, inbox.body.capacity());
         if call.request.is_gateway() {
+            // Always parked, or bodies that wait for memory could block the one that has it.
             inbox.withheld_bytes += bytes.len();
-            self.park_or_retry(&mut inbox);
+            self.park_now(&mut inbox);
         } else {
             self.return_credit(call.id, Released { bytes: bytes.len(), parked: 0 });
         }
-        inbox.body.len() <= self.context.message_bytes_max
-            && self.assembling_bytes.get() <= ASSEMBLY_BYTES_PER_CONNECTION_MAX
+        (call.request.is_gateway() || inbox.body.len() <= self.context.message_bytes_max)
+            && !self.holds_too_much()
+    }
+
+    /// Whether the budget is exhausted and waiting would not make this connection a small holder.
+    fn holds_too_much(&self) -> bool {
+        self.context.share.pressure() == Pressure::Exhausted
+            && self.held_bytes() > SMALL_HOLDER_BYTES
     }
 
     /// Takes what has arrived of the body of a non-gRPC request, and returns its credit.
@@ -525,56 +536,6 @@ impl ConnectionState {
         must
     }
 
-    /// Updates the connection's charges against the memory budget.
-    pub(crate) fn update_charges(&self) {
-        let share = &self.context.share;
-        let (connection, calls, output) = self.charged.get();
-        if self.closed.get() {
-            self.charged.set((0, 0, 0));
-            share.recharge(Owner::Connections, connection, 0);
-            share.recharge(Owner::Calls, calls, 0);
-            return share.recharge(Owner::Output, output, 0);
-        }
-        let http = self.http.borrow();
-        // A call that has responded is charged until its stream has been sent completely.
-        let open = self.calls_open().max(http.streams_open());
-        let now = (
-            CONNECTION_BYTES + self.assembling_bytes.get() + http.unfinished_bytes(),
-            open * CALL_BYTES + self.head_bytes.get() + self.request_bytes.get(),
-            http.buffered_bytes() + self.writing_bytes.get(),
-        );
-        drop(http);
-        self.charged.set(now);
-        share.recharge(Owner::Connections, connection, now.0);
-        share.recharge(Owner::Calls, calls, now.1);
-        share.recharge(Owner::Output, output, now.2);
-    }
-
-    /// Whether reads must be delayed: the budget is half used and this connection's input is above
-    /// `CONNECTION_THROTTLE_BYTES`. Output does not count, because the next read may bring the
-    /// WINDOW_UPDATE that releases it.
-    pub(crate) fn must_throttle_reads(&self) -> bool {
-        let (connection, calls, _) = self.charged.get();
-        connection + calls > CONNECTION_THROTTLE_BYTES
-            && self.context.share.pressure() >= Pressure::ThrottleReads
-    }
-
-    /// Whether the budget is exhausted and this connection is above `CONNECTION_THROTTLE_BYTES`.
-    fn is_over_budget(&self) -> bool {
-        let (connection, calls, output) = self.charged.get();
-        connection + calls + output > CONNECTION_THROTTLE_BYTES
-            && self.context.share.pressure() >= Pressure::Exhausted
-    }
-
-    /// Whether even essential calls are rejected on this connection; see `is_over_budget`.
-    pub(crate) fn rejects_all_calls(&self) -> bool {
-        // The charges may be stale: the frames just received may have closed calls.
-        self.is_over_budget() && {
-            self.update_charges();
-            self.is_over_budget()
-        }
-    }
-
     /// Whether further non-gRPC requests outside the gateway must be refused. Each gets a complete
     /// response in memory, however little of it the client reads.
     pub(crate) fn is_at_http_limit(&self) -> bool {
@@ -594,9 +555,9 @@ impl ConnectionState {
         self.http.borrow().waiting_bytes() >= limit
     }
 
-    /// Whether the header lists of the open calls exceed their memory limit.
-    pub(crate) fn is_at_header_limit(&self) -> bool {
-        self.head_bytes.get() > HEADS_PER_CONNECTION_BYTES_MAX
+    /// Whether `head` is large and the header lists of the open calls exceed their memory limit.
+    pub(crate) fn is_at_header_limit(&self, head: &Head) -> bool {
+        self.head_bytes.get() > HEADS_PER_CONNECTION_BYTES_MAX && head.size() > LARGE_HEAD_BYTES
     }
 
     /// Backpressure: whether the call's send queue is below its limit.
@@ -607,47 +568,24 @@ impl ConnectionState {
         self.http.borrow_mut().has_capacity(call.id, limit)
     }
 
-    /// Whether a stream with an incomplete message must wait in the reassembly queue.
-    fn must_wait(&self, id: StreamId) -> bool {
-        let mut queue = self.reassembly.borrow_mut();
-        let waits = queue.must_wait(self.io.now(), id, self.assembling_bytes.get());
-        if waits && queue.deadline().is_some_and(|due| due < self.wakes_at.get()) {
-            self.timer.notify();
-        }
-        waits
-    }
-
-    /// Takes a stream out of the reassembly queue and resumes the streams that waited for it.
-    fn finish_reassembly(&self, done: StreamId) {
-        if self.reassembly.borrow().is_idle() {
-            return;
-        }
-        let now = self.io.now();
-        let next = self.reassembly.borrow_mut().finish(now, done, self.assembling_bytes.get());
-        self.resume_streams(next);
-    }
-
-    fn resume_streams(&self, next: Vec<StreamId>) {
-        if !next.is_empty() {
-            let mut http = self.http.borrow_mut();
-            next.into_iter().for_each(|id| http.consumed(id, 0));
-            self.output.notify();
-        }
-    }
-
     /// Parks the unread payload of a call: credits it back to the connection's window, so that
     /// other streams can still send (L2). Returns false if the parking limit or memory pressure
     /// prevents that.
     fn park(&self, inbox: &mut Inbox) -> bool {
         let (bytes, parked) = (inbox.withheld_bytes - inbox.parked_bytes, self.parked_bytes.get());
-        let is_full = self.context.share.pressure() >= Pressure::ThrottleReads;
+        let is_full = self.context.share.pressure() >= Pressure::Wait;
         let fits = !is_full && parked + bytes <= PARKED_BYTES_PER_CONNECTION_MAX;
         if bytes > 0 && fits {
-            inbox.parked_bytes = inbox.withheld_bytes;
-            self.parked_bytes.set(parked + bytes);
-            self.http.borrow_mut().return_connection_credit(bytes);
+            self.park_now(inbox);
         }
         bytes == 0 || fits
+    }
+
+    fn park_now(&self, inbox: &mut Inbox) {
+        let bytes = inbox.withheld_bytes - inbox.parked_bytes;
+        inbox.parked_bytes = inbox.withheld_bytes;
+        self.parked_bytes.update(|parked| parked + bytes);
+        self.http.borrow_mut().return_connection_credit(bytes);
     }
 
     fn park_or_retry(&self, inbox: &mut Inbox) {

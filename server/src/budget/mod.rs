@@ -1,0 +1,341 @@
+//! The memory budget: a bound on the memory that clients make the server use, excluding the store.
+//!
+//! The process has one [`Budget`]. A shard charges it through a [`BudgetShare`], which counts in
+//! plain cells and publishes its total in blocks, so that a call costs no atomic write. Memory is
+//! charged once, where it is allocated, and released where it is freed.
+//!
+//! Watchers live as long as their clients like, so they have a limit of their own and raise no
+//! pressure. What they leave is the *room*. As it fills, senders wait, and then load is shed:
+//!
+//! | used | [`Pressure`] | effect, in addition to those above |
+//! |---|---|---|
+//! | 1/4 | `ShrinkBuffers` | send queues, Range buffers and watch responses shrink |
+//! | 1/2 | `Wait` | large requests and results wait (`waiting`); busy connections are not read |
+//! | 7/8 | `Shed` | the connections that hold the most lose calls (`shedding`) |
+//! | all | `Exhausted` | no new connections, and no new calls on those that hold much |
+//!
+//! Consensus, lease expiry and compaction are never charged. Design: docs/decisions/memory.md.
+
+mod shedding;
+#[cfg(test)]
+mod tests;
+mod waiting;
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+pub use self::shedding::{Holder, Registration};
+use self::shedding::{Holders, LargestHolders};
+pub use self::waiting::{Need, Pace};
+use self::waiting::{Overdraft, Queue};
+use crate::limits::{
+    BUDGET_BLOCK_BYTES_MAX, BUDGET_BLOCKS_PER_SHARE, MEMORY_BUDGET_BYTES_MIN,
+    MEMORY_BUDGET_DIVISOR, OVERDRAFT_DIVISOR, RESPONSE_EXEMPT_BYTES, RESULT_MEMORY_DIVISOR,
+    SHRINK_BUFFERS_BYTES_MAX, SMALL_HOLDER_BYTES,
+};
+
+/// The category of a memory charge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owner {
+    /// Connections, with their unparsed input.
+    Connections = 0,
+    /// Open calls and their requests, from the first byte until the response.
+    Calls = 1,
+    /// Responses that are waiting for flow-control credit or for the socket.
+    Output = 2,
+    /// Watchers and their streams.
+    Watchers = 3,
+}
+
+/// The owners with their metric label values.
+pub const OWNERS: [(Owner, &str); 4] = [
+    (Owner::Connections, "connections"),
+    (Owner::Calls, "calls"),
+    (Owner::Output, "output"),
+    (Owner::Watchers, "watchers"),
+];
+
+/// How full the room is, named by the server's reaction. Each level includes the lower ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pressure {
+    /// None of the levels below is reached.
+    Normal,
+    /// At least 1/4 is used, or `SHRINK_BUFFERS_BYTES_MAX`.
+    ShrinkBuffers,
+    /// At least 1/2 is used.
+    Wait,
+    /// At least 7/8 is used.
+    Shed,
+    /// All of it is used.
+    Exhausted,
+}
+
+/// Charged bytes, indexed by [`Owner`].
+pub type Usage = [usize; 4];
+
+/// The memory budget that all shards and keyspaces of the process charge.
+#[derive(Debug)]
+pub struct Budget {
+    bytes: usize,
+    result_bytes_max: usize,
+    block_bytes: usize,
+    /// The sum that the shares have published for watchers.
+    watchers: AtomicUsize,
+    /// The same for all other owners.
+    others: AtomicUsize,
+    shares_created: AtomicUsize,
+    /// Indexed by [`Need`].
+    overdrafts: [Overdraft; 2],
+    largest_holders: LargestHolders,
+}
+
+impl Budget {
+    /// The budget of a process with `memory_bytes` of memory and at most `shares` shares.
+    /// `configured` is `--memory-budget`.
+    #[must_use]
+    pub fn new(configured: u64, memory_bytes: u64, shares: usize) -> Arc<Budget> {
+        let bytes = process_bytes(configured, memory_bytes);
+        let spare = if configured > 0 { 0 } else { memory_bytes / RESULT_MEMORY_DIVISOR };
+        let block_bytes = bytes / BUDGET_BLOCKS_PER_SHARE / shares.max(1);
+        Arc::new(Budget {
+            bytes,
+            result_bytes_max: bytes.max(usize::try_from(spare).unwrap_or(usize::MAX)),
+            block_bytes: block_bytes.clamp(1, BUDGET_BLOCK_BYTES_MAX),
+            watchers: AtomicUsize::new(0),
+            others: AtomicUsize::new(0),
+            shares_created: AtomicUsize::new(0),
+            overdrafts: Default::default(),
+            largest_holders: LargestHolders::default(),
+        })
+    }
+
+    /// A handle for the calling shard, with nothing charged.
+    #[must_use]
+    pub fn share(self: &Arc<Self>) -> Rc<BudgetShare> {
+        Rc::new(BudgetShare {
+            budget: self.clone(),
+            id: self.shares_created.fetch_add(1, Ordering::Relaxed),
+            usage: Default::default(),
+            watchers: Meter::default(),
+            others: Meter::default(),
+            queues: Default::default(),
+            holders: Holders::default(),
+        })
+    }
+}
+
+/// A share's part of a sum of the [`Budget`].
+#[derive(Debug, Default)]
+struct Meter {
+    exact: Cell<usize>,
+    /// What the sum contains: at least `exact`, and at most two blocks more.
+    published: Cell<usize>,
+}
+
+impl Meter {
+    /// The sum, with this share's part exact.
+    fn total(&self, sum: &AtomicUsize) -> usize {
+        sum.load(Ordering::Relaxed) - self.published.get() + self.exact.get()
+    }
+
+    fn publish(&self, sum: &AtomicUsize, bytes: usize) {
+        sum.fetch_add(bytes.wrapping_sub(self.published.replace(bytes)), Ordering::Relaxed);
+    }
+}
+
+/// The charges of one keyspace on one shard, and its view of the whole [`Budget`].
+pub struct BudgetShare {
+    budget: Arc<Budget>,
+    id: usize,
+    usage: [Cell<usize>; 4],
+    watchers: Meter,
+    others: Meter,
+    /// Indexed by [`Need`].
+    queues: [Queue; 2],
+    holders: Holders,
+}
+
+impl BudgetShare {
+    /// The only share of a separate budget of `bytes` bytes.
+    #[must_use]
+    pub fn new(bytes: usize) -> Rc<BudgetShare> {
+        Budget::new(bytes as u64, 0, 1).share()
+    }
+
+    /// The size of the whole budget in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.budget.bytes
+    }
+
+    /// The most memory that the result of one call may take.
+    #[must_use]
+    pub fn result_bytes_max(&self) -> usize {
+        self.budget.result_bytes_max
+    }
+
+    /// Replaces a charge of `before` bytes with one of `after` bytes. A charge never fails; callers
+    /// check the pressure instead.
+    #[inline]
+    pub fn recharge(&self, owner: Owner, before: usize, after: usize) {
+        if before != after {
+            self.count_usage(owner, before, after);
+            self.count_against_budget(owner, before, after);
+        }
+    }
+
+    /// The bytes currently charged to each owner through this share.
+    #[must_use]
+    pub fn usage(&self) -> Usage {
+        std::array::from_fn(|index| self.usage[index].get())
+    }
+
+    /// The used bytes and the size of the room, for the whole process.
+    #[inline]
+    #[must_use]
+    pub fn used_and_room(&self) -> (usize, usize) {
+        let watchers = self.watchers.total(&self.budget.watchers);
+        (self.others.total(&self.budget.others), self.budget.bytes.saturating_sub(watchers))
+    }
+
+    /// The pressure level of the whole process.
+    #[inline]
+    #[must_use]
+    pub fn pressure(&self) -> Pressure {
+        match self.used_and_room() {
+            (used, room) if used < SHRINK_BUFFERS_BYTES_MAX.min(room / 4) => Pressure::Normal,
+            (used, room) if used < room / 2 => Pressure::ShrinkBuffers,
+            (used, room) if used < room - room / 8 => Pressure::Wait,
+            (used, room) if used < room => Pressure::Shed,
+            _ => Pressure::Exhausted,
+        }
+    }
+
+    /// Whether `bytes` more leave a quarter of the room free. It is for memory that cannot wait,
+    /// and always true up to `RESPONSE_EXEMPT_BYTES`.
+    #[must_use]
+    pub fn has_capacity(&self, bytes: usize) -> bool {
+        let (used, room) = self.used_and_room();
+        bytes <= RESPONSE_EXEMPT_BYTES || used.saturating_add(bytes) < room - room / 4
+    }
+
+    /// Whether a stream whose watchers hold `held_bytes` may create another. Watchers may take 5/8
+    /// of the budget. A further eighth is kept for streams that hold little.
+    #[must_use]
+    pub fn admits_watcher(&self, held_bytes: usize) -> bool {
+        let (eighths, pressure) = match held_bytes <= SMALL_HOLDER_BYTES {
+            true => (6, Pressure::Exhausted),
+            false => (5, Pressure::Shed),
+        };
+        self.watchers.total(&self.budget.watchers) < self.budget.bytes / 8 * eighths
+            && self.pressure() < pressure
+    }
+
+    #[inline]
+    fn count_usage(&self, owner: Owner, before: usize, after: usize) {
+        let usage = &self.usage[owner as usize];
+        assert!(usage.get() >= before, "{owner:?} releases more than it was charged");
+        usage.set(usage.get() - before + after);
+    }
+
+    #[inline]
+    fn count_against_budget(&self, owner: Owner, before: usize, after: usize) {
+        let (meter, sum) = match owner {
+            Owner::Watchers => (&self.watchers, &self.budget.watchers),
+            _ => (&self.others, &self.budget.others),
+        };
+        let exact = meter.exact.get() - before + after;
+        meter.exact.set(exact);
+        // The difference wraps around if more is charged than published.
+        if meter.published.get().wrapping_sub(exact) > 2 * self.budget.block_bytes {
+            self.publish(meter, sum);
+        }
+    }
+
+    #[cold]
+    fn publish(&self, meter: &Meter, sum: &AtomicUsize) {
+        let has_fallen = meter.exact.get() < meter.published.get();
+        meter.publish(sum, meter.exact.get() + self.budget.block_bytes);
+        if has_fallen {
+            self.queues.iter().for_each(Queue::wake);
+        } else if self.pressure() >= Pressure::Shed {
+            self.holders.wake();
+        }
+    }
+}
+
+impl Drop for BudgetShare {
+    fn drop(&mut self) {
+        self.watchers.publish(&self.budget.watchers, 0);
+        self.others.publish(&self.budget.others, 0);
+    }
+}
+
+/// A charge against a share that is released on drop.
+pub struct Charge {
+    share: Rc<BudgetShare>,
+    owner: Owner,
+    /// Set if this charge is the one of its kind that was granted without room.
+    overdraft: Option<Need>,
+    bytes: usize,
+}
+
+impl Charge {
+    /// Charges `bytes` to `owner`.
+    #[must_use]
+    pub fn new(share: &Rc<BudgetShare>, owner: Owner, bytes: usize) -> Charge {
+        share.recharge(owner, 0, bytes);
+        Charge { share: share.clone(), owner, overdraft: None, bytes }
+    }
+
+    /// Changes the charge to `bytes`.
+    pub fn set(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        if self.overdraft.is_none() {
+            return self.share.recharge(self.owner, before, bytes);
+        }
+        // Counted in full, a request above the budget would have every other client shed.
+        let counted_max = self.share.bytes() / OVERDRAFT_DIVISOR;
+        let (share, owner) = (&self.share, self.owner);
+        share.count_usage(owner, before, bytes);
+        share.count_against_budget(owner, before.min(counted_max), bytes.min(counted_max));
+    }
+
+    /// The current charge in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether the charge was granted although the budget had no room for it.
+    #[must_use]
+    pub fn is_overdraft(&self) -> bool {
+        self.overdraft.is_some()
+    }
+
+    /// Makes an overdraft an ordinary charge, so that the next waiter can have it.
+    pub fn return_overdraft(&mut self) {
+        if self.is_overdraft() {
+            *self = Charge::new(&self.share, self.owner, self.bytes);
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+        if let Some(need) = self.overdraft {
+            self.share.end_overdraft(need);
+        }
+    }
+}
+
+/// The budget of the process: `configured` (`--memory-budget`) if not zero, otherwise a fraction of
+/// `memory_bytes`.
+#[must_use]
+pub fn process_bytes(configured: u64, memory_bytes: u64) -> usize {
+    let default = (memory_bytes / MEMORY_BUDGET_DIVISOR).max(MEMORY_BUDGET_BYTES_MIN);
+    usize::try_from(if configured > 0 { configured } else { default }).unwrap_or(usize::MAX)
+}

@@ -1,0 +1,132 @@
+//! When waiting has not lowered the pressure, the clients that hold the most lose their calls.
+//!
+//! Each share sheds only its own holders. The shares publish the size of their largest one, so
+//! that none sheds a holder while another shard has one of more than twice the size.
+
+use std::cell::{Cell, RefCell};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+use std::sync::{Mutex, PoisonError};
+
+use ringbolt_io::Io;
+use ringbolt_io::local::Notify;
+use slab::Slab;
+
+use super::{BudgetShare, Pressure};
+use crate::limits::{
+    SHED_CHECKS, SHED_CHECKS_EXHAUSTED, SHED_IDLE_INTERVAL, SHED_INTERVAL, SMALL_HOLDER_BYTES,
+    SMALL_HOLDER_EXHAUSTED_BYTES,
+};
+
+/// A client that can be made to give up memory.
+pub trait Holder {
+    /// The charged bytes that stay for as long as the client likes.
+    fn held_bytes(&self) -> usize;
+
+    /// Ends the client's largest calls until about `bytes` are freed.
+    fn shed(&self, bytes: usize);
+}
+
+/// The holders of one share. A task checks the pressure while there are any.
+#[derive(Default)]
+pub(super) struct Holders {
+    all: RefCell<Slab<Weak<dyn Holder>>>,
+    is_checked: Cell<bool>,
+    changed: Notify,
+}
+
+impl Holders {
+    pub(super) fn wake(&self) {
+        self.changed.notify();
+    }
+}
+
+/// The size of the largest holder of each share that is under pressure.
+#[derive(Debug, Default)]
+pub(super) struct LargestHolders(Mutex<BTreeMap<usize, usize>>);
+
+impl LargestHolders {
+    /// Records the largest holder of a share, and returns the largest of the process.
+    fn update(&self, share: usize, bytes: usize) -> usize {
+        let mut largest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        largest.insert(share, bytes);
+        largest.values().copied().max().unwrap_or(0)
+    }
+}
+
+/// Keeps a [`Holder`] known to its share until it is dropped.
+pub struct Registration {
+    share: Rc<BudgetShare>,
+    key: usize,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let mut all = self.share.holders.all.borrow_mut();
+        all.remove(self.key);
+        if all.is_empty() {
+            self.share.holders.wake();
+        }
+    }
+}
+
+impl BudgetShare {
+    /// Makes `holder` a candidate for shedding.
+    #[must_use]
+    pub fn register(self: &Rc<Self>, io: &Io, holder: Weak<dyn Holder>) -> Registration {
+        let key = self.holders.all.borrow_mut().insert(holder);
+        if !self.holders.is_checked.replace(true) {
+            io.spawn("budget-shedding", self.clone().check_pressure(io.clone()));
+        }
+        Registration { share: self.clone(), key }
+    }
+
+    async fn check_pressure(self: Rc<Self>, io: Io) {
+        // For how many checks in a row the pressure has been at `Shed`, and at `Exhausted`.
+        let (mut high, mut exhausted) = (0, 0);
+        while !self.holders.all.borrow().is_empty() {
+            let pressure = self.pressure();
+            if pressure < Pressure::Shed {
+                if std::mem::take(&mut high) > 0 {
+                    self.budget.largest_holders.update(self.id, 0);
+                }
+                exhausted = 0;
+                io.timeout(SHED_IDLE_INTERVAL, self.holders.changed.notified()).await;
+                continue;
+            }
+            high += 1;
+            exhausted = if pressure == Pressure::Exhausted { exhausted + 1 } else { 0 };
+            self.shed_above(match (high >= SHED_CHECKS, exhausted >= SHED_CHECKS_EXHAUSTED) {
+                (true, true) => SMALL_HOLDER_EXHAUSTED_BYTES,
+                (true, false) | (false, true) => SMALL_HOLDER_BYTES,
+                (false, false) => usize::MAX,
+            });
+            io.sleep(SHED_INTERVAL).await;
+        }
+        self.budget.largest_holders.update(self.id, 0);
+        self.holders.is_checked.set(false);
+    }
+
+    /// Sheds from the holders of more than `spared_bytes`, largest first, until a quarter of the
+    /// room is free.
+    fn shed_above(&self, spared_bytes: usize) {
+        let mut holders: Vec<_> = {
+            let all = self.holders.all.borrow();
+            let live = all.iter().filter_map(|(_, holder)| holder.upgrade());
+            live.map(|holder| (holder.held_bytes(), holder)).collect()
+        };
+        let own_largest = holders.iter().map(|(bytes, _)| *bytes).max().unwrap_or(0);
+        let largest = self.budget.largest_holders.update(self.id, own_largest);
+        holders.retain(|(bytes, _)| *bytes > spared_bytes && *bytes >= largest / 2);
+        holders.sort_by_key(|(bytes, _)| Reverse(*bytes));
+        for (bytes, holder) in holders {
+            let (used, room) = self.used_and_room();
+            let excess = used.saturating_sub(room - room / 4);
+            if excess == 0 {
+                return;
+            }
+            holder.shed(bytes.min(excess));
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! The levels of the budget, and waiting and shedding over two shares in simulated time.
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use ringbolt_io::Io;
+use ringbolt_io::sim::{SimConfig, World};
+
+use super::*;
+
+const MIB: usize = 1 << 20;
+const SETTLE: Duration = Duration::from_millis(20);
+
+/// Runs `test` with two shares of one budget of 64 MiB.
+fn with_shares(test: impl AsyncFnOnce(Io, [Rc<BudgetShare>; 2]) + 'static) {
+    let mut world = World::new(1, SimConfig::default());
+    let (machine, done) = (world.add_machine(), Rc::new(Cell::new(false)));
+    let finished = done.clone();
+    world.start(machine, |io| {
+        let (inner, budget) = (io.clone(), Budget::new(64 << 20, 0, 2));
+        io.spawn("test", async move {
+            test(inner, [budget.share(), budget.share()]).await;
+            finished.set(true);
+        });
+    });
+    assert!(world.run_until(Duration::from_secs(60), |_| done.get()), "the test hangs");
+}
+
+/// The levels are fractions of what the watchers leave.
+#[test]
+fn pressure_levels() {
+    use Pressure::{Exhausted, Normal, Shed, ShrinkBuffers, Wait};
+    let share = BudgetShare::new(1600);
+    let _watchers = Charge::new(&share, Owner::Watchers, 800);
+    let levels = [0, 199, 200, 399, 400, 699, 700, 799, 800].map(|bytes| {
+        let _charge = Charge::new(&share, Owner::Output, bytes);
+        share.pressure()
+    });
+    let (shrink, full) = (ShrinkBuffers, Exhausted);
+    assert_eq!(levels, [Normal, Normal, shrink, shrink, Wait, Wait, Shed, Shed, full]);
+    assert_eq!((share.pressure(), share.usage()), (Normal, [0, 0, 0, 800]));
+}
+
+/// Each of many shares sees the charges of all, never too few and at most 1/64 too many.
+#[test]
+fn all_shares_charge_one_budget() {
+    let budget = Budget::new(64 << 20, 1 << 40, 64);
+    let shares: Vec<_> = (0..64).map(|_| budget.share()).collect();
+    let charges: Vec<_> = shares.iter().map(|it| Charge::new(it, Owner::Calls, MIB)).collect();
+    let (used, room) = shares[0].used_and_room();
+    assert!((64 * MIB..=65 * MIB).contains(&used) && room == 64 * MIB, "{used} of {room}");
+    drop(charges);
+    assert!(shares[0].used_and_room().0 <= MIB);
+    drop(shares);
+    assert_eq!(budget.share().used_and_room().0, 0);
+}
+
+/// Streams with many watchers leave room for a newcomer, and watchers leave room for calls.
+#[test]
+fn watchers_leave_room_for_small_holders() {
+    let share = BudgetShare::new(800);
+    let mut watchers = Charge::new(&share, Owner::Watchers, 499);
+    let admits = || [SMALL_HOLDER_BYTES + 1, 0].map(|held| share.admits_watcher(held));
+    assert_eq!(admits(), [true, true]);
+    watchers.set(500);
+    assert_eq!(admits(), [false, true]);
+    watchers.set(600);
+    assert_eq!((admits(), share.pressure()), ([false, false], Pressure::Normal));
+}
+
+/// A configured budget is used as is, and bounds a result. The default follows the memory.
+#[test]
+fn size_of_the_budget() {
+    let sizes = |configured, memory| {
+        let share = Budget::new(configured, memory, 1).share();
+        (share.bytes(), share.result_bytes_max())
+    };
+    assert_eq!(sizes(5, 1 << 40), (5, 5));
+    assert_eq!(sizes(0, 64 << 30), (4 << 30, 16 << 30));
+    assert_eq!(sizes(0, 1 << 20), (64 << 20, 64 << 20));
+}
+
+/// B2, B3: the overdraft goes to the oldest waiter of both shares, whatever its size, and freed
+/// room to the smallest. A result does not wait for the overdraft of the requests.
+#[test]
+fn every_waiter_is_served() {
+    with_shares(async |io, [first, second]| {
+        let full = Charge::new(&first, Owner::Output, 32 * MIB);
+        let granted: Rc<RefCell<Vec<Charge>>> = Rc::default();
+        for (share, size) in [(&first, 1), (&second, 200), (&first, 30), (&first, 2)] {
+            let (share, inner, granted) = (share.clone(), io.clone(), granted.clone());
+            io.spawn("waiter", async move {
+                let charge = share.reserve(&inner, Need::Request, size * MIB).await;
+                granted.borrow_mut().push(charge);
+            });
+            io.sleep(SETTLE).await;
+        }
+        let sizes = || granted.borrow().iter().map(|it| it.bytes() / MIB).collect::<Vec<_>>();
+        assert_eq!(sizes(), [1]);
+        assert!(first.reserve(&io, Need::Result, MIB).await.is_overdraft());
+        granted.take();
+        io.sleep(SETTLE).await;
+        assert_eq!((sizes(), first.pressure()), (vec![200], Pressure::Wait));
+        drop(full);
+        io.sleep(Duration::from_secs(1)).await;
+        assert_eq!((sizes(), second.is_starved(io.now())), (vec![200, 2], true));
+        granted.take();
+        io.sleep(SETTLE).await;
+        assert_eq!((sizes(), second.is_starved(io.now())), (vec![30], false));
+    });
+}
+
+struct Client(RefCell<Charge>);
+
+impl Holder for Client {
+    fn held_bytes(&self) -> usize {
+        self.0.borrow().bytes()
+    }
+
+    fn shed(&self, bytes: usize) {
+        let left = self.held_bytes() - bytes;
+        self.0.borrow_mut().set(left);
+    }
+}
+
+/// The largest holder is shed, although the pressure rose on another shard, and only as far as
+/// needed.
+#[test]
+fn the_largest_holder_of_any_share_is_shed() {
+    with_shares(async |io, [first, second]| {
+        let mut clients = Vec::new();
+        for (share, size) in [(&second, 40 * MIB), (&first, 10 * MIB), (&first, 8 * MIB)] {
+            let client = Rc::new(Client(RefCell::new(Charge::new(share, Owner::Output, size))));
+            let holder: Rc<dyn Holder> = client.clone();
+            clients.push((client, share.register(&io, Rc::downgrade(&holder))));
+            io.sleep(SETTLE).await;
+        }
+        io.sleep(Duration::from_secs(5)).await;
+        let held: Vec<_> = clients.iter().map(|(client, _)| client.held_bytes() / MIB).collect();
+        assert_eq!(held, [29, 10, 8]);
+    });
+}

@@ -1,0 +1,213 @@
+//! Large requests and results wait for room in the budget.
+//!
+//! - B1 A reservation covers the whole request or result, so one that has begun can always finish.
+//! - B2 Reservations are granted, smallest first, while they keep the pressure below `Wait`.
+//! - B3 Beyond that, the process has one *overdraft* for requests and one for results. It goes to
+//!   the oldest waiter of all shards, whatever its size, so nobody waits for ever. There are two
+//!   because a call holds its request while it waits for its result.
+//! - B4 The holder of a reservation must keep up a [`Pace`], or it loses the reservation.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use ringbolt_io::local::{Notify, Promise, receipt};
+use ringbolt_io::{Io, MonoTime};
+
+use super::{BudgetShare, Charge, Owner};
+use crate::limits::{BUDGET_POLL_INTERVAL, PACE_BYTES_MIN, PACE_INTERVAL, RESPONSE_EXEMPT_BYTES};
+
+/// What a reservation is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// A request message that has yet to arrive.
+    Request = 0,
+    /// The key-values of a response that has yet to be read from the store.
+    Result = 1,
+}
+
+/// The overdraft of one [`Need`], and who is waiting for it.
+#[derive(Debug, Default)]
+pub(super) struct Overdraft(Mutex<OverdraftState>);
+
+#[derive(Debug, Default)]
+struct OverdraftState {
+    is_taken: bool,
+    /// Since when the oldest waiter of each share has waited.
+    oldest: BTreeMap<usize, MonoTime>,
+}
+
+impl Overdraft {
+    fn lock(&self) -> MutexGuard<'_, OverdraftState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The waiters of one share for one [`Need`]. A task serves it while it is not empty.
+#[derive(Default)]
+pub(super) struct Queue {
+    /// By ticket, with the size and the start of the wait.
+    by_age: RefCell<BTreeMap<u64, (usize, MonoTime)>>,
+    by_size: RefCell<BTreeMap<(usize, u64), Promise<Charge>>>,
+    last_ticket: Cell<u64>,
+    is_served: Cell<bool>,
+    changed: Notify,
+}
+
+impl Queue {
+    pub(super) fn wake(&self) {
+        self.changed.notify();
+    }
+
+    fn remove(&self, ticket: u64) -> Option<Promise<Charge>> {
+        let (bytes, _) = self.by_age.borrow_mut().remove(&ticket)?;
+        self.by_size.borrow_mut().remove(&(bytes, ticket))
+    }
+
+    fn oldest(&self) -> Option<(u64, (usize, MonoTime))> {
+        self.by_age.borrow().first_key_value().map(|(ticket, waiter)| (*ticket, *waiter))
+    }
+
+    fn smallest(&self) -> Option<(usize, u64)> {
+        self.by_size.borrow().keys().next().copied()
+    }
+}
+
+/// A place in a [`Queue`], which is given up on drop.
+struct Place<'a>(&'a Queue, u64);
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        self.0.remove(self.1);
+    }
+}
+
+impl BudgetShare {
+    /// Charges `bytes` to the calls if there is room for them (B2). Up to `RESPONSE_EXEMPT_BYTES`
+    /// there always is.
+    #[inline]
+    #[must_use]
+    pub fn try_reserve(self: &Rc<Self>, bytes: usize) -> Option<Charge> {
+        if bytes <= RESPONSE_EXEMPT_BYTES {
+            return Some(Charge::new(self, Owner::Calls, bytes));
+        }
+        let fits = |more: usize| {
+            let (used, room) = self.used_and_room();
+            used.saturating_add(more) < room / 2
+        };
+        // The second check sees a shard that has passed the first one at the same time.
+        fits(bytes).then(|| Charge::new(self, Owner::Calls, bytes)).filter(|_| fits(0))
+    }
+
+    /// Charges `bytes` to the calls as the overdraft (B3), unless it is taken or due to a caller
+    /// that has waited since before `since`.
+    #[must_use]
+    pub fn try_overdraw(
+        self: &Rc<Self>,
+        need: Need,
+        bytes: usize,
+        since: MonoTime,
+    ) -> Option<Charge> {
+        {
+            let mut overdraft = self.budget.overdrafts[need as usize].lock();
+            if overdraft.is_taken || overdraft.oldest.values().any(|other| *other < since) {
+                return None;
+            }
+            overdraft.is_taken = true;
+        }
+        let (share, owner) = (self.clone(), Owner::Calls);
+        let mut charge = Charge { share, owner, overdraft: Some(need), bytes: 0 };
+        charge.set(bytes);
+        Some(charge)
+    }
+
+    /// Waits until `bytes` can be charged to the calls. Dropping the future ends the wait.
+    pub async fn reserve(self: &Rc<Self>, io: &Io, need: Need, bytes: usize) -> Charge {
+        if let Some(charge) = self.try_reserve(bytes) {
+            return charge;
+        }
+        let (queue, (promise, granted)) = (&self.queues[need as usize], receipt());
+        queue.last_ticket.update(|ticket| ticket + 1);
+        let place = Place(queue, queue.last_ticket.get());
+        queue.by_age.borrow_mut().insert(place.1, (bytes, io.now()));
+        queue.by_size.borrow_mut().insert((bytes, place.1), promise);
+        if !queue.is_served.replace(true) {
+            io.spawn("budget-queue", self.clone().serve(io.clone(), need));
+        }
+        granted.await.expect("only its waiter takes an unfulfilled promise from the queue")
+    }
+
+    /// Whether a request or result of any shard has waited for `PACE_INTERVAL` or longer.
+    #[must_use]
+    pub fn is_starved(&self, now: MonoTime) -> bool {
+        self.budget.overdrafts.iter().any(|overdraft| {
+            overdraft.lock().oldest.values().any(|since| *since + PACE_INTERVAL <= now)
+        })
+    }
+
+    pub(super) fn end_overdraft(&self, need: Need) {
+        self.budget.overdrafts[need as usize].lock().is_taken = false;
+        self.queues[need as usize].wake();
+    }
+
+    /// Grants reservations until nobody waits. Memory that other shards free is found by polling.
+    async fn serve(self: Rc<Self>, io: Io, need: Need) {
+        let queue = &self.queues[need as usize];
+        let grant = |ticket, charge| queue.remove(ticket).map(|promise| promise.fulfil(charge));
+        loop {
+            while let Some((bytes, ticket)) = queue.smallest()
+                && let Some(charge) = self.try_reserve(bytes)
+            {
+                grant(ticket, charge);
+            }
+            self.publish_oldest(need);
+            let Some((ticket, (bytes, since))) = queue.oldest() else {
+                return queue.is_served.set(false);
+            };
+            if let Some(charge) = self.try_overdraw(need, bytes, since) {
+                grant(ticket, charge);
+            } else {
+                io.timeout(BUDGET_POLL_INTERVAL, queue.changed.notified()).await;
+            }
+        }
+    }
+
+    fn publish_oldest(&self, need: Need) {
+        let mut overdraft = self.budget.overdrafts[need as usize].lock();
+        match self.queues[need as usize].oldest() {
+            Some((_, (_, since))) => overdraft.oldest.insert(self.id, since),
+            None => overdraft.oldest.remove(&self.id),
+        };
+    }
+}
+
+/// Tells whether a client sends its request, or reads its result, fast enough to keep its
+/// reservation (B4).
+#[derive(Clone, Copy, Debug)]
+pub struct Pace {
+    due: MonoTime,
+    position: usize,
+}
+
+impl Pace {
+    /// Starts at `position`, a count of the bytes that were transferred or are left.
+    #[must_use]
+    pub fn new(now: MonoTime, position: usize) -> Pace {
+        Pace { due: now + PACE_INTERVAL, position }
+    }
+
+    /// When the current interval ends.
+    #[must_use]
+    pub fn due(&self) -> MonoTime {
+        self.due
+    }
+
+    /// Whether an interval has ended with too little progress. If one has ended, the next begins.
+    pub fn is_too_slow(&mut self, now: MonoTime, position: usize) -> bool {
+        now >= self.due && {
+            let before = std::mem::replace(self, Pace::new(now, position));
+            before.position.abs_diff(position) < PACE_BYTES_MIN
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! What a connection is charged, and what it does under memory pressure.
+//!
+//! A unary call is *working* from its dispatch until its response begins. Its memory is freed
+//! without the client's help, so the connection waits for such calls and never sheds them.
+
+use std::cmp::Reverse;
+
+use ringbolt_engine::Reason;
+use ringbolt_proto::method::{Method, Mode, Name};
+
+use super::uploads::Upload;
+use super::{CallState, ConnectionState};
+use crate::budget::{BudgetShare, Holder, Owner, Pressure};
+use crate::error;
+use crate::grpc::{Code, Status};
+use crate::http2::{ErrorCode, StreamId};
+use crate::limits::{
+    CALL_BYTES, CONNECTION_BYTES, SMALL_HOLDER_BYTES, WORKING_BYTES_LOW_MEMORY_MAX,
+    WORKING_CALLS_MAX,
+};
+use crate::log;
+
+/// The status for a call of `method` that is rejected or shed because the server is overloaded.
+pub fn overload_status(reason: Reason, method: &Method) -> Status {
+    let mut status = error::status_of(reason);
+    if method.name == Name::Watch {
+        // Only on `Unavailable` do etcd clients reopen the stream instead of ending its watchers.
+        status.code = Code::Unavailable;
+    }
+    status
+}
+
+/// Whether a call of `method` must be rejected because the watchers are at their limit.
+/// `held_bytes` is what its client holds.
+pub(crate) fn rejects_watch(share: &BudgetShare, method: &Method, held_bytes: usize) -> bool {
+    method.name == Name::Watch && !share.admits_watcher(held_bytes)
+}
+
+/// Whether a call of `method` gets its response without waiting for any client.
+pub(crate) fn is_work(method: &Method) -> bool {
+    method.mode == Mode::Unary && !matches!(method.name, Name::Lock | Name::ElectionCampaign)
+}
+
+impl ConnectionState {
+    /// Updates the connection's charges against the memory budget.
+    pub(crate) fn update_charges(&self) {
+        let now = if self.closed.get() {
+            (0, 0, 0)
+        } else {
+            let http = self.http.borrow();
+            // A call that has responded is charged until its stream has been sent completely.
+            let open = self.calls_open().max(http.streams_open());
+            let requests = self.assembling_bytes.get() + self.request_bytes.get();
+            let unreserved = requests.saturating_sub(self.reserved_bytes.get());
+            (
+                CONNECTION_BYTES + http.unfinished_bytes(),
+                open * CALL_BYTES + self.head_bytes.get() + unreserved,
+                http.buffered_bytes() + self.writing_bytes.get(),
+            )
+        };
+        let (share, (connection, calls, output)) = (&self.context.share, self.charged.replace(now));
+        share.recharge(Owner::Connections, connection, now.0);
+        share.recharge(Owner::Calls, calls, now.1);
+        share.recharge(Owner::Output, output, now.2);
+    }
+
+    /// Records that the service has taken a call. One that has responded at once costs nothing.
+    #[inline]
+    pub(crate) fn start_work(&self, call: &CallState, method: &Method) {
+        if call.close_code.get().is_some() {
+            return;
+        }
+        if !is_work(method) || call.headers_sent.get() {
+            return self.release_reservation(call);
+        }
+        call.working_bytes.set(CALL_BYTES + call.request_bytes.get());
+        self.working.update(|(calls, bytes)| (calls + 1, bytes + call.working_bytes.get()));
+    }
+
+    /// Records that a call has begun its response or has closed.
+    #[inline]
+    pub(crate) fn end_work(&self, call: &CallState) {
+        let own = call.working_bytes.take();
+        if own > 0 {
+            self.working.update(|(calls, bytes)| (calls - 1, bytes - own));
+        }
+        self.release_reservation(call);
+    }
+
+    /// From here on, the connection is charged for what the call's reservation has covered.
+    #[inline]
+    pub(super) fn release_reservation(&self, call: &CallState) {
+        if self.reserved_bytes.get() > 0
+            && let Some(reservation) = call.inbox.borrow_mut().reservation.take()
+        {
+            self.reserved_bytes.update(|bytes| bytes - reservation.bytes());
+        }
+    }
+
+    /// Backpressure: whether the reader must wait for working calls before it takes more.
+    #[inline]
+    pub(crate) fn must_pause_reads(&self) -> bool {
+        let (calls, bytes) = self.working.get();
+        bytes > WORKING_BYTES_LOW_MEMORY_MAX
+            && (calls >= WORKING_CALLS_MAX || self.context.share.pressure() >= Pressure::Wait)
+    }
+
+    /// Whether the budget is exhausted and this connection holds much, so that it may take no more.
+    #[inline]
+    pub(crate) fn is_over_budget(&self) -> bool {
+        let is_over = || {
+            self.charged_bytes() > SMALL_HOLDER_BYTES
+                && self.context.share.pressure() == Pressure::Exhausted
+        };
+        // The charges may be stale: the frames just received may have closed calls.
+        is_over() && {
+            self.update_charges();
+            is_over()
+        }
+    }
+
+    /// Admission control: whether a call that is ready for its service must be rejected.
+    #[inline]
+    pub(crate) fn rejects(&self, call: &CallState, method: &Method) -> bool {
+        (self.is_over_budget() && call.inbox.borrow().reservation.is_none())
+            || rejects_watch(&self.context.share, method, self.charged_bytes())
+    }
+
+    /// What the connection is charged beyond an idle one, without its reservations.
+    fn charged_bytes(&self) -> usize {
+        let (connection, calls, output) = self.charged.get();
+        (connection + calls + output).saturating_sub(CONNECTION_BYTES)
+    }
+
+    /// The memory that ending a stream would free, or `None` if the stream must not be shed.
+    fn sheddable_bytes(&self, id: StreamId) -> Option<usize> {
+        let output = CALL_BYTES + self.http.borrow().queued_bytes(id);
+        let Some(call) = self.call(id) else { return Some(output) };
+        let inbox = call.inbox.borrow();
+        let input = inbox.assembler.held_bytes() + inbox.body.capacity() + call.request_bytes.get();
+        let is_spared = call.working_bytes.get() > 0 || inbox.upload == Upload::Active;
+        (!is_spared).then_some(output + input + call.head_bytes)
+    }
+
+    fn shed_stream(&self, id: StreamId) {
+        let call = self.call(id);
+        // "too many requests" tells the client that its call had no effect.
+        let has_no_effect = |call: &CallState, method: &Method| {
+            method.mode != Mode::Unary || method.name == Name::Range || !call.headers_sent.get()
+        };
+        if let Some(call) = &call
+            && let Some(method) = call.request.method().filter(|it| has_no_effect(call, it))
+        {
+            self.http.borrow_mut().discard_payload(id);
+            let status = overload_status(Reason::TooManyRequests, method);
+            return self.fail(call, status.code, &status);
+        }
+        if let Some(call) = &call {
+            self.remove(call, Code::ResourceExhausted);
+        }
+        self.http.borrow_mut().reset(id, ErrorCode::ENHANCE_YOUR_CALM);
+    }
+}
+
+impl Holder for ConnectionState {
+    fn held_bytes(&self) -> usize {
+        let passing = self.working.get().1 + self.uploads.borrow().active_bytes;
+        (self.charged_bytes() + self.reserved_bytes.get()).saturating_sub(passing)
+    }
+
+    fn shed(&self, bytes: usize) {
+        let ids = self.http.borrow().stream_ids().into_iter();
+        let mut streams: Vec<_> =
+            ids.filter_map(|id| Some((self.sheddable_bytes(id)?, id))).collect();
+        streams.sort_unstable_by_key(|stream| Reverse(*stream));
+        let fields = vec![
+            ("remote-addr", self.client.name.as_str().into()),
+            ("held-bytes", (self.held_bytes() as u64).into()),
+        ];
+        log::warn("the memory budget is full; shedding a client (see --memory-budget)", fields);
+        if streams.is_empty() && self.calls_open() == 0 {
+            // What is left is output that the client does not read, or frames that it does not end.
+            self.http.borrow_mut().fail(ErrorCode::ENHANCE_YOUR_CALM, "too many requests");
+            self.timer.notify();
+        }
+        let mut freed = 0;
+        for (size, id) in streams {
+            if freed >= bytes {
+                break;
+            }
+            self.shed_stream(id);
+            freed += size;
+        }
+        self.update_charges();
+        self.output.notify();
+    }
+}

@@ -1,0 +1,217 @@
+//! Flow control for requests that do not fit in their stream's window.
+//!
+//! Such an *upload* gets no credit until its whole size is reserved in the memory budget, and then
+//! all the credit that it needs, in one round trip. Half-received requests therefore never wait for
+//! each other.
+//!
+//! ```text
+//! first window ──continue_upload──► queued ──activate──► active ──end_upload──► complete
+//!                                     ▲                    │ expire_uploads: the sender stalls
+//!                                     └──── more data ──── idle, charged for what it has sent
+//! ```
+//! Thousands of streams could fill memory with their first windows alone. The connection then
+//! narrows them, so that every request but a tiny one becomes an upload.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use ringbolt_io::{MonoTime, TaskHandle};
+
+use super::{CallState, ConnectionState, Inbox};
+use crate::budget::{Charge, Need, Pace, Pressure};
+use crate::http2::StreamId;
+use crate::limits::{
+    PARTIAL_BYTES_LOW_MEMORY_MAX, PARTIAL_BYTES_MAX, RESPONSE_EXEMPT_BYTES, STREAM_WINDOW_BYTES,
+    UPLOADS_ACTIVE_BYTES_MAX,
+};
+
+/// The uploads of one connection.
+#[derive(Default)]
+pub(super) struct Uploads {
+    /// By place, in the order of arrival.
+    queue: BTreeMap<u64, StreamId>,
+    last_place: u64,
+    /// The task that waits for the reservation of the first queued upload.
+    reserving: Option<TaskHandle>,
+    active: BTreeMap<StreamId, Pace>,
+    /// The sum of the reservations of the active uploads.
+    pub active_bytes: usize,
+}
+
+/// Where a call is in the flow control of uploads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Upload {
+    #[default]
+    Idle,
+    Queued(u64),
+    Active,
+}
+
+impl Uploads {
+    /// When the pace of an active upload has to be checked next.
+    pub(super) fn deadline(&self) -> Option<MonoTime> {
+        self.active.values().map(Pace::due).min()
+    }
+}
+
+impl ConnectionState {
+    /// Sees to it that a call whose single request is incomplete gets the credit for the rest.
+    pub(super) fn continue_upload(&self, call: &CallState) {
+        let mut inbox = call.inbox.borrow_mut();
+        let Some(size) = call.upload_bytes(&inbox) else { return };
+        let missing = size - inbox.assembler.received_bytes();
+        match inbox.upload {
+            Upload::Active => self.http.borrow_mut().open_stream_window(call.id, missing),
+            Upload::Queued(_) => {}
+            Upload::Idle
+                if size <= STREAM_WINDOW_BYTES as usize
+                    && self.http.borrow().is_window_open(call.id, missing) => {}
+            Upload::Idle => {
+                let mut uploads = self.uploads.borrow_mut();
+                uploads.last_place += 1;
+                let place = uploads.last_place;
+                uploads.queue.insert(place, call.id);
+                inbox.upload = Upload::Queued(place);
+                drop((inbox, uploads));
+                self.start_uploads();
+            }
+        }
+    }
+
+    /// Takes a call out of the uploads, and lets the next ones start. It keeps its reservation.
+    #[cold]
+    pub(super) fn end_upload(&self, call: &CallState) {
+        let (mut inbox, mut uploads) = (call.inbox.borrow_mut(), self.uploads.borrow_mut());
+        let mut reserving = None;
+        match std::mem::take(&mut inbox.upload) {
+            Upload::Idle => {}
+            Upload::Queued(place) => {
+                if uploads.queue.keys().next() == Some(&place) {
+                    reserving = uploads.reserving.take();
+                }
+                uploads.queue.remove(&place);
+            }
+            Upload::Active => {
+                uploads.active.remove(&call.id);
+                uploads.active_bytes -= inbox.reservation.as_ref().map_or(0, Charge::bytes);
+            }
+        }
+        drop((inbox, uploads));
+        reserving.iter().for_each(TaskHandle::abort);
+        self.start_uploads();
+    }
+
+    /// Takes the reservation from each active upload whose sender has stalled.
+    pub(super) fn expire_uploads(&self, now: MonoTime) {
+        let (mut stalled, is_alone) = (Vec::new(), self.uploads.borrow().queue.is_empty());
+        for (id, pace) in &mut self.uploads.borrow_mut().active {
+            let call = self.call(*id).expect("an upload belongs to an open call");
+            let inbox = call.inbox.borrow();
+            // Without its overdraft, a request above the budget would be shed for a mere pause.
+            let is_spared = is_alone
+                && inbox.reservation.as_ref().is_some_and(Charge::is_overdraft)
+                && !self.context.share.is_starved(now);
+            if pace.is_too_slow(now, inbox.assembler.received_bytes()) && !is_spared {
+                stalled.push(call.clone());
+            }
+        }
+        for call in stalled {
+            self.resize_buffer(&mut call.inbox.borrow_mut(), 0);
+            self.end_upload(&call);
+            self.release_reservation(&call);
+            self.update_charges();
+        }
+    }
+
+    /// Narrows the streams' windows while partial requests without a reservation hold much memory,
+    /// and widens them when those are through.
+    #[inline]
+    pub(crate) fn adjust_windows(&self) {
+        let is_narrow = self.http.borrow().is_narrow();
+        if !is_narrow && self.assembling_bytes.get() <= PARTIAL_BYTES_LOW_MEMORY_MAX {
+            return;
+        }
+        let partial_bytes = self.assembling_bytes.get() - self.uploads.borrow().active_bytes;
+        let low_memory = self.context.share.pressure() >= Pressure::ShrinkBuffers;
+        let limit = if low_memory { PARTIAL_BYTES_LOW_MEMORY_MAX } else { PARTIAL_BYTES_MAX };
+        if !is_narrow && partial_bytes > limit {
+            self.http.borrow_mut().narrow_windows();
+            let ids = self.http.borrow().stream_ids();
+            ids.into_iter().filter_map(|id| self.call(id)).for_each(|it| self.continue_upload(&it));
+        } else if is_narrow && partial_bytes < limit / 4 && self.uploads.borrow().queue.is_empty() {
+            self.http.borrow_mut().widen_windows();
+        }
+    }
+
+    /// Activates queued uploads as far as the connection's allowance and the budget permit.
+    fn start_uploads(&self) {
+        let share = &self.context.share;
+        while let Some(call) = self.first_queued() {
+            let size = call.upload_bytes(&call.inbox.borrow()).expect("an upload has a size");
+            let is_full = share.pressure() >= Pressure::Wait;
+            let allowance = if is_full { RESPONSE_EXEMPT_BYTES } else { UPLOADS_ACTIVE_BYTES_MAX };
+            let active_bytes = self.uploads.borrow().active_bytes;
+            if active_bytes > 0 && active_bytes + size > allowance {
+                return;
+            }
+            if let Some(reservation) = share.try_reserve(size) {
+                self.activate(&call, reservation);
+                continue;
+            }
+            let state = self.this.upgrade().expect("the connection is in use");
+            let reserving = self.io.spawn("upload", async move {
+                let reservation = state.context.share.reserve(&state.io, Need::Request, size).await;
+                state.uploads.borrow_mut().reserving = None;
+                state.activate(&call, reservation);
+                state.start_uploads();
+            });
+            self.uploads.borrow_mut().reserving = Some(reserving);
+        }
+    }
+
+    /// The first queued upload, unless it is already waiting for its reservation.
+    fn first_queued(&self) -> Option<Rc<CallState>> {
+        let uploads = self.uploads.borrow();
+        let may_start = uploads.reserving.is_none() && !self.closed.get();
+        self.call(*uploads.queue.values().next().filter(|_| may_start)?)
+    }
+
+    /// Allocates the buffer of the first queued upload and opens the windows for it.
+    fn activate(&self, call: &CallState, reservation: Charge) {
+        let (size, mut inbox) = (reservation.bytes(), call.inbox.borrow_mut());
+        self.resize_buffer(&mut inbox, size);
+        self.reserved_bytes.update(|bytes| bytes + size);
+        (inbox.upload, inbox.reservation) = (Upload::Active, Some(reservation));
+        let received = inbox.assembler.received_bytes();
+        let pace = Pace::new(self.io.now(), received);
+        let mut uploads = self.uploads.borrow_mut();
+        uploads.queue.pop_first();
+        uploads.active.insert(call.id, pace);
+        uploads.active_bytes += size;
+        let mut http = self.http.borrow_mut();
+        http.open_stream_window(call.id, size - received);
+        http.open_connection_window(uploads.active_bytes);
+        drop((inbox, uploads, http));
+        self.update_charges();
+        self.output.notify();
+        if pace.due() < self.wakes_at.get() {
+            self.timer.notify();
+        }
+    }
+
+    fn resize_buffer(&self, inbox: &mut Inbox, capacity: usize) {
+        let before = inbox.assembler.held_bytes();
+        inbox.assembler.set_capacity(capacity);
+        self.count_assembling(before, inbox.assembler.held_bytes());
+    }
+}
+
+impl CallState {
+    /// The size of the call's single request, from its prefix until it is complete. A bidirectional
+    /// stream has no uploads: it may be blocked on its client reading responses.
+    #[inline]
+    pub(super) fn upload_bytes(&self, inbox: &Inbox) -> Option<usize> {
+        let is_awaited = inbox.messages.is_empty() && !inbox.dispatched && !self.is_bidi();
+        is_awaited.then(|| inbox.assembler.expected_bytes())?
+    }
+}
