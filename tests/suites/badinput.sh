@@ -197,6 +197,8 @@ disk_full() {
     rm -f "$mount"/filler*
     wait_for 30 "writes after space returned" at put after space
     [ "$(at get before --print-value-only)" = full ] || fail "a full disk lost a write"
+    grep -q 'refusing writes for lack of disk space.*"cause":"no space for' "$WORK/full/log" || fail "the refusals are not logged"
+    wait_for 5 "the log line on the end of the refusals" grep -q 'accepting writes.*"refused-writes":[1-9]' "$WORK/full/log"
     stop_server
     rm -rf "$mount/data"
     echo "passed a full disk: refused, served reads and deletes, resumed by itself"

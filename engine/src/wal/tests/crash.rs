@@ -11,9 +11,14 @@ use ringbolt_io::sim::{CrashKind, Rng};
 use super::history::{History, Operation};
 use super::{Rig, entry, hard_state, open_or_create, tiny};
 use crate::types::RaftIndex;
-use crate::wal::{Batch, Checkpoint, Failure, Mode, OpenError, Wal};
+use crate::wal::{Batch, Checkpoint, Failure, Mode, OpenError, Wal, WalConfig};
 
 type Shared = Rc<RefCell<History>>;
+
+/// Some entries are larger than the segments.
+fn config(mode: Mode) -> WalConfig {
+    WalConfig { entry_bytes_max: 48_000, ..tiny(mode) }
+}
 
 /// Prints the parameters of a run if it panics.
 struct FailureContext(String);
@@ -147,7 +152,7 @@ fn finish(rig: &mut Rig, mode: Mode, history: &Shared) {
     run_process(rig, mode, history, 4, End::Close);
     let known = history.clone();
     let opened = rig.run_and_kill(move |io| async move {
-        let (_, recovered) = open_or_create(&io, tiny(mode)).await.expect("nothing is wrong");
+        let (_, recovered) = open_or_create(&io, config(mode)).await.expect("nothing is wrong");
         assert!(recovered.clean_shutdown, "the WAL was closed");
         let mut history = known.borrow_mut();
         assert_eq!(history.model.state.term, recovered.hard_state.term);
@@ -161,7 +166,7 @@ fn run_process(rig: &mut Rig, mode: Mode, history: &Shared, rounds: u64, end: En
     let shared = history.clone();
     let seed = rig.world.random();
     rig.run(move |io| async move {
-        let (wal, recovered) = match open_or_create(&io, tiny(mode)).await {
+        let (wal, recovered) = match open_or_create(&io, config(mode)).await {
             Ok(opened) => opened,
             Err(OpenError::Io { .. }) => return,
             Err(error) => panic!("{error}"),
@@ -253,7 +258,12 @@ fn random_operations(history: &History, rng: &mut Rng) -> (Vec<Operation>, Optio
     let term = raised.unwrap_or(term);
     let count = if operations.is_empty() { 1 + rng.below(4) } else { rng.below(3) };
     for index in first..first + count {
-        let size = usize::try_from(rng.below(3_500)).expect("small");
+        let limit = match rng.below(24) {
+            0 => 48_000,
+            1..8 => 300,
+            _ => 3_500,
+        };
+        let size = usize::try_from(rng.below(limit)).expect("small");
         operations.push(Operation::Entry(entry(index, term, size)));
     }
     (operations, None)
