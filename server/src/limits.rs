@@ -163,6 +163,8 @@ pub const RELAY_CALLS_REUSED_MAX: usize = 4096;
 /// A message crosses shards as a struct only if that takes at most this much memory, or no more
 /// than its encoding.
 pub const RELAY_DECODED_BYTES_MAX: usize = 2048;
+/// The connection's shard encodes the log entry of a write up to this size.
+pub const RELAY_DRAFT_BYTES_MAX: usize = 256 * 1024;
 /// The proxy returns credit when it owes this many bytes, or [`RELAY_CREDIT_CHUNKS`] chunks. Both
 /// must be below what blocks the stream.
 pub const RELAY_CREDIT_BYTES: usize = STREAM_QUEUE_LOW_MEMORY_BYTES / 2;

@@ -47,7 +47,8 @@ impl Replica {
         let from = core.replaced_revision.take().unwrap_or(state.mvcc.revision());
         let (compacted, is_alone) = (state.mvcc.compacted(), core.node.is_alone());
         let mut has_more = false;
-        let mut results = Vec::new();
+        let mut results =
+            Vec::with_capacity(core.to_apply.len().min(self.proposals.borrow().len()));
         let mut count = 0;
         let start = self.io.now();
         let mut clock = start;

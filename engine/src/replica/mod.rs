@@ -75,7 +75,7 @@ use crate::lease::Deadlines;
 use crate::limits::HASH_STEP_RECORDS;
 use crate::mvcc::HashKv;
 use crate::state::quota::cost_bytes;
-use crate::state::{Command, Envelope, Reply, State};
+use crate::state::{Command, Draft, Envelope, Reply, State};
 use crate::types::{MemberId, RaftIndex, Revision};
 use crate::wal::{Gauges, Wal};
 
@@ -224,7 +224,7 @@ pub struct Status {
 impl Replica {
     /// Admits `command` and queues it behind all earlier commands. Every client write enters here;
     /// `submit_as`, `submit` and `propose` are wrappers. The permissions of `principal` are checked
-    /// when the command is applied.
+    /// when the command is applied. A `draft` must be that of `command`.
     ///
     /// `promise` is called once the command is admitted. Its promise receives the result after the
     /// command is durable, applied and published (R1). The command is dropped, with
@@ -239,6 +239,7 @@ impl Replica {
         &self,
         principal: Principal,
         command: Command,
+        draft: Option<Draft>,
         deadline: Option<MonoTime>,
         promise: impl FnOnce() -> Promise<ProposalResult>,
     ) -> Result<(), Error> {
@@ -249,7 +250,7 @@ impl Replica {
         let queued = self.io.now();
         let limit = queued + self.config.request_timeout();
         let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
-        let mut waiting = self.prepare(principal, command, queued);
+        let mut waiting = self.prepare(principal, command, draft, queued);
         self.admission.check_limits(&waiting, &self.proposals.borrow())?;
         if waiting.bytes > self.cluster.entry_bytes_max.get() {
             return Err(Reason::RequestTooLarge.into());
@@ -291,7 +292,7 @@ impl Replica {
         deadline: Option<MonoTime>,
     ) -> Result<Receipt<ProposalResult>, Error> {
         let (promise, receipt) = receipt();
-        self.submit_for(principal, command, deadline, || promise)?;
+        self.submit_for(principal, command, None, deadline, || promise)?;
         Ok(receipt)
     }
 
@@ -556,16 +557,23 @@ impl Replica {
         if source == Source::Leader && !self.view.get().is_leader {
             return Err(Reason::LeaderChanged.into());
         }
-        let waiting = self.prepare(Principal::Server, command, self.io.now());
+        let waiting = self.prepare(Principal::Server, command, None, self.io.now());
         self.enqueue(Waiting { promise: Some(promise), source, ..waiting });
         Ok(receipt)
     }
 
     /// Encodes a command in a new envelope.
     #[inline]
-    fn prepare(&self, principal: Principal, command: Command, queued: MonoTime) -> Waiting {
+    fn prepare(
+        &self,
+        principal: Principal,
+        command: Command,
+        draft: Option<Draft>,
+        queued: MonoTime,
+    ) -> Waiting {
         let envelope = self.envelope(principal);
-        let encoded = command.encode_with(Some(&envelope));
+        let sealed = draft.and_then(|draft| draft.seal(&envelope));
+        let encoded = sealed.unwrap_or_else(|| command.encode_with(Some(&envelope)));
         Waiting::new(command, envelope, encoded, queued)
     }
 

@@ -393,7 +393,9 @@ impl Proposals {
         count_max: usize,
         fits: impl Fn(usize, &Waiting) -> bool,
     ) -> Batch {
-        let (mut proposals, mut payloads, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let count = self.waiting.len().min(count_max).min(TURN_ENTRIES_MAX);
+        let (mut proposals, mut payloads) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        let mut bytes = 0;
         while proposals.len() < count_max.min(TURN_ENTRIES_MAX) && bytes < TURN_BYTES_MAX {
             let Some(position) = self.next_fitting(|next| fits(bytes, next)) else {
                 return Batch { proposals, payloads, has_more: false };
@@ -448,7 +450,11 @@ impl Proposals {
     }
 
     fn remove_waiting(&mut self, position: usize) -> Waiting {
-        let waiting = self.waiting.remove(position).expect("the position is within the queue");
+        let waiting = match position {
+            0 => self.waiting.pop_front(),
+            _ => self.waiting.remove(position),
+        };
+        let waiting = waiting.expect("the position is within the queue");
         self.waiting_bytes -= waiting.bytes;
         self.scan_keys -= waiting.scan_keys;
         waiting

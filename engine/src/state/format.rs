@@ -156,6 +156,35 @@ impl Command {
     }
 }
 
+/// A command that is encoded except for its envelope. Any thread can make one, and so spare the
+/// replica's thread the allocation and the copy.
+#[derive(Debug)]
+pub struct Draft(BytesMut);
+
+impl Draft {
+    /// Encodes `command` with room for an envelope without a user.
+    #[must_use]
+    pub fn new(command: &Command) -> Draft {
+        let blank = Envelope { principal: Principal::Anonymous, ..Envelope::default() };
+        Draft(command.encode_with(Some(&blank)).into())
+    }
+
+    /// The encoded size.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns what [`Command::encode_with`] would, or `None` if `envelope` has a user.
+    pub(crate) fn seal(mut self, envelope: &Envelope) -> Option<Bytes> {
+        if stored_user(&envelope.principal).is_some() {
+            return None;
+        }
+        self.0[COMMAND_HEADER_SIZE..][..ENVELOPE_SIZE].copy_from_slice(&envelope.fixed_fields());
+        Some(self.0.freeze())
+    }
+}
+
 impl Envelope {
     /// The envelope of an encoded command, if it has a valid one.
     #[must_use]
@@ -167,6 +196,17 @@ impl Envelope {
     #[must_use]
     pub fn fixed_size(principal: &Principal) -> usize {
         ENVELOPE_SIZE + stored_user(principal).map_or(0, |_| USER_SIZE)
+    }
+
+    /// The encoding of all fields but the principal.
+    #[inline]
+    fn fixed_fields(&self) -> [u8; ENVELOPE_SIZE] {
+        let mut fields = [0; ENVELOPE_SIZE];
+        fields[..8].copy_from_slice(&self.origin.0.to_le_bytes());
+        fields[8..16].copy_from_slice(&self.run.to_le_bytes());
+        fields[16..24].copy_from_slice(&self.request.to_le_bytes());
+        fields[24..].copy_from_slice(&self.time_ns.to_le_bytes());
+        fields
     }
 }
 
@@ -238,16 +278,13 @@ impl Kind {
 }
 
 fn header(out: &mut BytesMut, kind: Kind, envelope: Option<&Envelope>) {
-    let Some(Envelope { origin, run, request, time_ns, principal }) = envelope else {
+    let Some(envelope) = envelope else {
         return out.put_slice(&[1, kind as u8, 0, 0]);
     };
-    let user = stored_user(principal);
+    let user = stored_user(&envelope.principal);
     let mut fixed = [0; COMMAND_HEADER_SIZE + ENVELOPE_SIZE];
     fixed[..3].copy_from_slice(&[COMMAND_FORMAT_VERSION, kind as u8, u8::from(user.is_some())]);
-    fixed[4..12].copy_from_slice(&origin.0.to_le_bytes());
-    fixed[12..20].copy_from_slice(&run.to_le_bytes());
-    fixed[20..28].copy_from_slice(&request.to_le_bytes());
-    fixed[28..].copy_from_slice(&time_ns.to_le_bytes());
+    fixed[COMMAND_HEADER_SIZE..].copy_from_slice(&envelope.fixed_fields());
     out.put_slice(&fixed);
     if let Some((name, auth_revision)) = user {
         put_text(out, name);

@@ -47,6 +47,7 @@ use pins::Pins;
 pub use alarms::Alarms;
 pub use command::{Command, Envelope, FORMAT_LEVEL, Reply};
 pub use foreign::ForeignState;
+pub use format::Draft;
 pub use members::{ConfState, Member, MemberChange, Members};
 pub use pins::Pin;
 pub use read::{Budget, RangeCursor, RangeStream, Step, StreamStep};

@@ -16,8 +16,8 @@
 //!   id is reused only after that.
 //! - R5 Messages pushed to an outbox before its flush task runs are sent as one batch, with one
 //!   lock acquisition and one wake-up.
-//! - R6 The connection's shard decodes KV requests and encodes their small responses, but decides
-//!   nothing: every check of rights, state and limits that can end a call runs on the home shard.
+//! - R6 The connection's shard decodes KV requests and encodes their log entries and small
+//!   responses. It decides nothing: the home shard checks rights, state and limits.
 //!
 //! [`Placement`] decides on which shard a connection lives. Design: docs/decisions/shards.md.
 
@@ -44,8 +44,10 @@ use crate::rpc::remote::{CallId, FirstRequest, ForwardedMetadata, RelayResponse}
 /// Identifies a connection within a channel. Ids are never reused.
 pub type ConnectionId = u64;
 
+/// The metadata fields that may hold a token.
+const TOKEN_FIELDS: [&str; 2] = ["token", "authorization"];
 /// The metadata fields that services read. Only these are forwarded to the home shard.
-const FORWARDED_FIELDS: [&str; 4] = ["token", "authorization", "hasleader", GATEWAY_FIELD];
+const FORWARDED_FIELDS: [&str; 4] = [TOKEN_FIELDS[0], TOKEN_FIELDS[1], "hasleader", GATEWAY_FIELD];
 
 /// Limits how long a batch from another shard is processed without yielding. One batch may start
 /// hundreds of Range calls, or carry an event for ten thousand watchers.

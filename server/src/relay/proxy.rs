@@ -9,26 +9,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringbolt_engine::Reason;
-use ringbolt_engine::state::Limits;
+use ringbolt_engine::state::{Command, Draft, Limits, validate};
 use ringbolt_io::local::{Promise, receipt};
 use ringbolt_io::{Io, mailbox};
 use ringbolt_proto::method::{Method, Mode};
 use slab::Slab;
 
-use super::{CallStart, ConnectionId, FORWARDED_FIELDS, RelayRequest, TimeSlice};
-use crate::budget::{BudgetShare, Owner, Pressure};
+use super::{CallStart, ConnectionId, FORWARDED_FIELDS, RelayRequest, TOKEN_FIELDS, TimeSlice};
+use crate::budget::{BudgetShare, Charge, Owner, Pressure};
 use crate::error;
 use crate::grpc::Code;
 use crate::http::{Request, Response};
 use crate::limits::{
-    RELAY_CALLS_MAX, RELAY_CREDIT_BYTES, RELAY_CREDIT_CHUNKS, RELAY_MAILBOX_MAX,
-    RELAY_MESSAGES_IN_FLIGHT_MAX, STREAM_QUEUE_BYTES_MAX, TASK_BYTES,
+    RELAY_CALLS_MAX, RELAY_CREDIT_BYTES, RELAY_CREDIT_CHUNKS, RELAY_DRAFT_BYTES_MAX,
+    RELAY_MAILBOX_MAX, RELAY_MESSAGES_IN_FLIGHT_MAX, STREAM_QUEUE_BYTES_MAX, TASK_BYTES,
 };
 use crate::metrics::rpc::{RpcMetrics, warn_if_slow};
 use crate::rpc::outbox::Outbox;
 use crate::rpc::remote::{CallId, FirstRequest, ForwardedMetadata, RelayResponse};
 use crate::rpc::{
-    Call, CallEvent, Metadata, Requests, Responder, Service, StreamClosed, overload_status,
+    Call, CallEvent, DecodedRequest, Metadata, Requests, Responder, Service, StreamClosed,
+    overload_status,
 };
 use crate::services::predecode;
 use crate::web::Handler;
@@ -52,8 +53,8 @@ pub struct Proxy {
 
 /// A forwarded call that the home shard has not ended yet.
 enum Entry {
-    /// A call that awaits a single response. It needs no task.
-    Unary(Responder),
+    /// A call that awaits a single response. It needs no task. The charge is that of its draft.
+    Unary { responder: Responder, _draft: Option<Charge> },
     /// A streaming call, or a unary call with a chunked response. A `pump` task drives it.
     Stream(Rc<ProxyStream>),
     /// An HTTP request that is not gRPC.
@@ -135,7 +136,7 @@ impl Proxy {
     /// Whether the home shard has yet to begin its response to a unary call.
     #[must_use]
     pub fn has_pending_responses(&self) -> bool {
-        self.calls.borrow().iter().any(|(_, entry)| matches!(entry, Entry::Unary(_)))
+        self.calls.borrow().iter().any(|(_, entry)| matches!(entry, Entry::Unary { .. }))
     }
 
     /// Sends the final counts and closes the channel. The home shard then cancels the remaining
@@ -167,10 +168,27 @@ impl Proxy {
     fn first_request(&self, method: &Method, requests: &mut Requests) -> FirstRequest {
         let request = if method.mode == Mode::Bidi { None } else { requests.try_next() };
         let Some(request) = request else { return FirstRequest::None };
-        match request.as_ref().ok().and_then(|bytes| predecode(method, bytes, &self.limits)) {
+        let Ok(bytes) = &request else { return FirstRequest::Encoded(request) };
+        match predecode(method, bytes, &self.limits) {
+            Some(DecodedRequest::Write(command))
+                if self.is_worth_a_draft(&command, bytes.len()) =>
+            {
+                let draft = Draft::new(&command);
+                FirstRequest::Drafted(command, draft)
+            }
             Some(decoded) => FirstRequest::Decoded(decoded),
             None => FirstRequest::Encoded(request),
         }
+    }
+
+    /// A draft is a second copy of the request. It is of no use for a read, nor for a user, whose
+    /// name would not fit.
+    fn is_worth_a_draft(&self, command: &Command, size: usize) -> bool {
+        let is_read = matches!(command, Command::Txn(txn) if validate::is_read_only(txn));
+        let has_token = self.metadata.borrow().iter().any(|(name, _)| TOKEN_FIELDS.contains(name));
+        let has_room =
+            size <= RELAY_DRAFT_BYTES_MAX && self.share.pressure() < Pressure::ShrinkBuffers;
+        has_room && !is_read && !has_token
     }
 
     /// Sends the metadata of the next call, unless it equals that of the previous one.
@@ -197,7 +215,7 @@ impl Proxy {
     fn on_response(self: &Rc<Self>, message: RelayResponse) {
         match message {
             RelayResponse::Unary(call, response) => match self.remove(call) {
-                Some(Entry::Unary(responder)) => responder.unary(response),
+                Some(Entry::Unary { responder, .. }) => responder.unary(response),
                 Some(Entry::Stream(stream)) => stream.end(|responder| responder.unary(response)),
                 _ => {}
             },
@@ -210,7 +228,7 @@ impl Proxy {
                 }
             }
             RelayResponse::End(call, status) => match self.remove(call) {
-                Some(Entry::Unary(responder)) => responder.finish(status),
+                Some(Entry::Unary { responder, .. }) => responder.finish(status),
                 Some(Entry::Stream(stream)) => stream.end(|responder| responder.finish(status)),
                 _ => {}
             },
@@ -240,7 +258,7 @@ impl Proxy {
         }
         let stream = Rc::new(ProxyStream::new(&self.share));
         match std::mem::replace(entry, Entry::Stream(stream.clone())) {
-            Entry::Unary(responder) => *stream.responder.borrow_mut() = Some(responder),
+            Entry::Unary { responder, .. } => *stream.responder.borrow_mut() = Some(responder),
             other => {
                 *entry = other;
                 return None;
@@ -267,7 +285,7 @@ async fn receive_responses(proxy: Rc<Proxy>, inbox: mailbox::Receiver<RelayRespo
     let remaining: Vec<Entry> = proxy.calls.borrow_mut().drain().collect();
     for entry in remaining {
         match entry {
-            Entry::Unary(responder) => responder.finish(error::status_of(Reason::Stopped)),
+            Entry::Unary { responder, .. } => responder.finish(error::status_of(Reason::Stopped)),
             Entry::Stream(stream) => {
                 stream.end(|responder| responder.finish(error::status_of(Reason::Stopped)))
             }
@@ -424,14 +442,20 @@ impl Service for ProxyService {
             };
             return responder.finish(status);
         }
-        let request = proxy.first_request(method, &mut requests);
         proxy.send_metadata(&metadata);
+        let request = proxy.first_request(method, &mut requests);
+        let charge = match &request {
+            FirstRequest::Drafted(_, draft) => {
+                Some(Charge::new(&proxy.share, Owner::Calls, draft.size()))
+            }
+            _ => None,
+        };
         let connection = self.connection;
         let start = |call| CallStart { call, connection, method, deadline, request };
         if method.mode == Mode::Unary {
             let entry = proxy.calls.borrow().vacant_key();
             responder.set_tag(CallId::try_from(entry).expect("RELAY_CALLS_MAX fits in a call id"));
-            let call = proxy.insert(Entry::Unary(responder));
+            let call = proxy.insert(Entry::Unary { responder, _draft: charge });
             return proxy.out.push(RelayRequest::Call(start(call)));
         }
         let stream = Rc::new(ProxyStream::new(&proxy.share));
@@ -445,7 +469,7 @@ impl Service for ProxyService {
     fn call_closed(&self, call: u32, code: Code) {
         // A call that the home shard has ended is no longer in the table.
         let index = usize::try_from(call).expect("a call id fits in usize");
-        let waits = matches!(self.proxy.calls.borrow().get(index), Some(Entry::Unary(_)));
+        let waits = matches!(self.proxy.calls.borrow().get(index), Some(Entry::Unary { .. }));
         if waits {
             self.proxy.out.push(RelayRequest::Cancel(call, code));
         }

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use prost::Message;
+use ringbolt_engine::state::Draft;
 use ringbolt_io::MonoTime;
 use ringbolt_proto::method::Method;
 use smallvec::SmallVec;
@@ -163,6 +164,15 @@ impl Requests {
         match &self.0 {
             Endpoint::Local(_) => None,
             Endpoint::Remote(call) => call.take_decoded(),
+        }
+    }
+
+    /// Returns the log entry of a write from `take_decoded`, if the connection's shard has made it.
+    #[inline]
+    pub fn take_draft(&mut self) -> Option<Draft> {
+        match &self.0 {
+            Endpoint::Local(_) => None,
+            Endpoint::Remote(call) => call.take_draft(),
         }
     }
 

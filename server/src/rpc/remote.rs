@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::task::Waker;
 
 use bytes::Bytes;
+use ringbolt_engine::state::{Command, Draft};
 use ringbolt_proto::method::Mode;
 
 use super::in_process::Exchange;
@@ -39,6 +40,10 @@ pub enum FirstRequest {
     Encoded(Result<Bytes, Status>),
     /// The single request, which is valid.
     Decoded(DecodedRequest),
+    /// A valid write, with its log entry.
+    Drafted(Command, Draft),
+    /// What remains of `Drafted` when the command has been taken.
+    Draft(Draft),
 }
 
 /// A message from the home shard to the shard of the connection.
@@ -196,10 +201,24 @@ impl RemoteCall {
     /// Takes the single request if it is decoded.
     pub fn take_decoded(&self) -> Option<DecodedRequest> {
         match self.first.take() {
-            FirstRequest::Decoded(request) => return Some(request),
-            other => *self.first.borrow_mut() = other,
+            FirstRequest::Decoded(request) => Some(request),
+            FirstRequest::Drafted(command, draft) => {
+                *self.first.borrow_mut() = FirstRequest::Draft(draft);
+                Some(DecodedRequest::Write(command))
+            }
+            other => {
+                *self.first.borrow_mut() = other;
+                None
+            }
         }
-        None
+    }
+
+    /// Takes the log entry of the write that `take_decoded` has returned, if it has one.
+    pub fn take_draft(&self) -> Option<Draft> {
+        match self.first.take() {
+            FirstRequest::Draft(draft) => Some(draft),
+            _ => None,
+        }
     }
 
     /// Takes the next request message, if one has arrived, and returns its credit to the proxy.

@@ -191,13 +191,13 @@ fn submit_checked(
 #[inline]
 fn submit_now(
     keyspace: &Rc<Keyspace>,
-    write: PendingWrite,
+    mut write: PendingWrite,
     principal: Principal,
     command: Command,
 ) {
-    let deadline = write.call.deadline;
+    let (deadline, draft) = (write.call.deadline, write.call.requests.take_draft());
     let mut pending = Some(write);
-    let submitted = keyspace.replica.submit_for(principal, command, deadline, || {
+    let submitted = keyspace.replica.submit_for(principal, command, draft, deadline, || {
         keyspace.completions.promise(pending.take().expect("the replica takes one promise"))
     });
     if let (Err(error), Some(pending)) = (submitted, pending) {

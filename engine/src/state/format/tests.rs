@@ -173,3 +173,17 @@ proptest! {
         let _ = Command::decode(Bytes::from(body));
     }
 }
+
+/// A sealed draft has the bytes of a command that is encoded in one step. A user does not fit.
+#[test]
+fn a_draft_gives_the_same_entry() {
+    let principal = Principal::Anonymous;
+    let envelope = Envelope { origin: MemberId(1), run: 2, request: 3, time_ns: 4, principal };
+    for (command, _) in examples() {
+        let sealed = Draft::new(&command).seal(&envelope);
+        assert_eq!(sealed, Some(command.encode_with(Some(&envelope))));
+        for principal in [Principal::Server, Principal::user("u".into(), 5)] {
+            assert_eq!(Draft::new(&command).seal(&Envelope { principal, ..envelope }), None);
+        }
+    }
+}
