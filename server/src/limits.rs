@@ -178,7 +178,7 @@ pub const RELAY_BATCH_KEPT: usize = 1024;
 pub const RELAY_MESSAGES_IN_FLIGHT_MAX: usize = 8;
 /// Most chunks of one relayed response for which the proxy has not yet returned credit.
 pub const RELAY_CHUNKS_MAX: usize = 256;
-/// Most messages in one bundle. The relay forwards each of them as a separate chunk.
+/// Most messages in one bundle. A call in process gets each of them as a separate chunk.
 pub const BUNDLE_MESSAGES_MAX: usize = 64;
 /// A bundle of at least this size is written to the socket before other tasks run.
 pub const BUNDLE_FLUSH_BYTES: usize = 8 * 1024;

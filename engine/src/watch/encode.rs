@@ -20,6 +20,13 @@ pub fn watch_id(id: i64, out: &mut Vec<u8>) {
     }
 }
 
+/// The number of bytes that [`watch_id`] appends.
+#[inline]
+#[must_use]
+pub fn watch_id_bytes(id: i64) -> usize {
+    if id == 0 { 0 } else { prost::encoding::int64::encoded_len(WATCH_ID_FIELD, &id) }
+}
+
 /// Builds the `Event` message for a change. `prev_kv` is omitted if the revision before the event
 /// is below `compacted`.
 pub(super) fn event(

@@ -50,7 +50,7 @@ use crate::types::{Revision, SeededHasher};
 
 pub use batch::Batch;
 pub use dirty_queue::DirtyQueue;
-pub use encode::{KV_VALUE_FIELD, WATCH_EVENTS_FIELD, watch_id};
+pub use encode::{KV_VALUE_FIELD, WATCH_EVENTS_FIELD, watch_id, watch_id_bytes};
 use group::Group;
 use history::History;
 pub use history::{EventsSize, SizeCursor, StreamedEvents};

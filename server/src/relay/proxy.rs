@@ -227,6 +227,11 @@ impl Proxy {
                     stream.forward(bytes.len(), |responder| responder.send_chunk(total, bytes));
                 }
             }
+            RelayResponse::Bundle(call, bundle) => {
+                if let Some(stream) = self.stream(call) {
+                    stream.forward(bundle.size(), |responder| responder.send_bundle_now(bundle));
+                }
+            }
             RelayResponse::End(call, status) => match self.remove(call) {
                 Some(Entry::Unary { responder, .. }) => responder.finish(status),
                 Some(Entry::Stream(stream)) => stream.end(|responder| responder.finish(status)),

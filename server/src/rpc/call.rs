@@ -12,7 +12,7 @@ use ringbolt_io::MonoTime;
 use ringbolt_proto::method::Method;
 use smallvec::SmallVec;
 
-use super::bundle::{self, Bundle};
+use super::bundle::Bundle;
 use super::remote::{ForwardedMetadata, RemoteCall};
 use super::state::{CallState, ConnectionState, Waiters, end_block};
 use super::{CallEvent, ClientInfo, DecodedRequest, DecodedResponse};
@@ -327,21 +327,23 @@ impl Responder {
     /// The call is closed.
     pub async fn send_bundle(&mut self, bundle: &mut Bundle) -> Result<(), StreamClosed> {
         self.ready().await?;
-        let (count, bytes) = bundle.take();
-        match &self.0 {
-            Endpoint::Local(local) => {
-                if bytes.len() >= BUNDLE_FLUSH_BYTES || count >= BUNDLE_MESSAGES_MAX {
-                    // Run the writer first, so that this client reads while other streams are
-                    // served.
-                    local.connection.output.notify_first(&local.connection.io);
-                }
-                local.send_payload(&[], None, &bytes)?;
-                local.count_sent(count, bytes.len() - count * PREFIX_BYTES);
-                Ok(())
-            }
-            Endpoint::Remote(call) => bundle::messages(bytes)
-                .try_for_each(|message| call.send(Some(message.len()), message)),
+        self.send_bundle_now(std::mem::take(bundle))
+    }
+
+    /// Queues the messages of `bundle` without waiting.
+    pub(crate) fn send_bundle_now(&self, bundle: Bundle) -> Result<(), StreamClosed> {
+        let local = match &self.0 {
+            Endpoint::Local(local) => local,
+            Endpoint::Remote(call) => return call.send_bundle(bundle),
+        };
+        let (count, bytes) = bundle.encode();
+        if bytes.len() >= BUNDLE_FLUSH_BYTES || count >= BUNDLE_MESSAGES_MAX {
+            // Run the writer first, so that this client reads while other streams are served.
+            local.connection.output.notify_first(&local.connection.io);
         }
+        local.send_payload(&[], None, &bytes)?;
+        local.count_sent(count, bytes.len() - count * PREFIX_BYTES);
+        Ok(())
     }
 
     /// Sets the limit of the stream's send queue, in bytes. It has no effect under memory pressure,

@@ -352,7 +352,10 @@ impl Exchange {
                 self.close(status);
             }
             RelayResponse::Chunk { total, bytes, .. } => self.queue(total, bytes),
-            RelayResponse::Consumed(_) | RelayResponse::Http(..) | RelayResponse::CollectCounts => {
+            RelayResponse::Bundle(..)
+            | RelayResponse::Consumed(_)
+            | RelayResponse::Http(..)
+            | RelayResponse::CollectCounts => {
                 unreachable!("only a relay channel carries this response")
             }
         }

@@ -16,7 +16,7 @@ use ringbolt_proto::method::Mode;
 use super::in_process::Exchange;
 use super::outbox::Outbox;
 use super::state::Waiters;
-use super::{DecodedRequest, DecodedResponse};
+use super::{Bundle, DecodedRequest, DecodedResponse};
 use crate::grpc::{Code, Status};
 use crate::http::Response;
 use crate::http2::StreamClosed;
@@ -61,6 +61,8 @@ pub enum RelayResponse {
         /// The payload, without the gRPC prefix.
         bytes: Bytes,
     },
+    /// Whole messages of a stream. They take the credit of one chunk.
+    Bundle(CallId, Bundle),
     /// The final status of a call that does not end with `Unary`.
     End(CallId, Status),
     /// The handler consumed a request message, so the proxy may forward another.
@@ -264,12 +266,27 @@ impl RemoteCall {
 
     /// Sends response payload. `total` is the message size if this is a message's first chunk.
     pub fn send(&self, total: Option<usize>, bytes: Bytes) -> Result<(), StreamClosed> {
+        self.take_credit(bytes.len())?;
+        self.deliver(RelayResponse::Chunk { call: self.id, total, bytes });
+        Ok(())
+    }
+
+    /// Sends the messages of `bundle`: to another shard as they are, and in process one by one.
+    pub fn send_bundle(&self, bundle: Bundle) -> Result<(), StreamClosed> {
+        let Origin::Relay(table) = &self.origin else {
+            return bundle.messages().try_for_each(|it| self.send(Some(it.len()), it));
+        };
+        self.take_credit(bundle.size())?;
+        table.send(RelayResponse::Bundle(self.id, bundle));
+        Ok(())
+    }
+
+    fn take_credit(&self, bytes: usize) -> Result<(), StreamClosed> {
         if self.close_code.get().is_some() || self.finished.get() {
             return Err(StreamClosed);
         }
         let (in_flight, chunks) = self.in_flight.get();
-        self.in_flight.set((in_flight + bytes.len(), chunks + 1));
-        self.deliver(RelayResponse::Chunk { call: self.id, total, bytes });
+        self.in_flight.set((in_flight + bytes, chunks + 1));
         Ok(())
     }
 

@@ -16,7 +16,7 @@ use prost::Message;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::KeyRange;
 use ringbolt_engine::state::State;
-use ringbolt_engine::watch::{Batch, DirtyQueue, EventsSize, Pull, Spec, WatcherKey, watch_id};
+use ringbolt_engine::watch::{Batch, DirtyQueue, EventsSize, Pull, Spec, WatcherKey};
 use ringbolt_engine::{Reason, Revision};
 use ringbolt_io::MonoTime;
 use ringbolt_proto::etcdserverpb::{
@@ -42,8 +42,6 @@ const NO_MEMORY: &str = "ringbolt: memory budget of the server is used up";
 
 /// The watch id of responses that belong to no watcher.
 const NO_WATCH_ID: i64 = -1;
-/// The largest encoded `watch_id` field: a tag and a 10-byte varint.
-const WATCH_ID_BYTES_MAX: usize = 11;
 
 /// `Watch/Watch`
 pub(super) async fn watch(keyspace: Rc<Keyspace>, call: Call) {
@@ -399,22 +397,13 @@ impl WatchStream {
                 return Some((key, Standalone::Events(header, batch)));
             };
             let header = self.prefixes.header(self.keyspace.header_at(header.0));
-            if self.bundle.is_empty() {
-                let size = header.len() + WATCH_ID_BYTES_MAX + events.len();
-                self.bundle.reserve(1 + self.dirty.dirty_count(), size);
-            }
-            let mut next = Some(id);
-            while let Some(id) = next {
-                self.bundle.add(|out| {
-                    out.extend_from_slice(header);
-                    watch_id(id, out);
-                    out.extend_from_slice(events);
-                });
-                let position = position
-                    .filter(|_| self.bundle.has_capacity() && self.bundle.size() < bytes_max);
-                let same_position = position
-                    .and_then(|position| hub.pull_same_position(&self.dirty, position, &batch));
-                next = same_position.map(|(_, id)| id);
+            self.bundle.add(header, id, events);
+            while let Some(position) = position
+                && self.bundle.has_capacity()
+                && self.bundle.size() < bytes_max
+                && let Some((_, id)) = hub.pull_same_position(&self.dirty, position, &batch)
+            {
+                self.bundle.repeat(id);
             }
             has_read_history = hub.has_read_history();
         }
