@@ -17,6 +17,8 @@
 //!
 //! The hash makes a pass read the whole store. If removal falls behind, it *hurries*: one pass
 //! serves all queued compactions, computes no hash, and sweeps only the newly compacted revisions.
+//! While an export has paused the passes, a hurried removal *trims*: it frees the compacted puts
+//! that were written after the export began, and leaves all else to the next pass.
 
 use ringbolt_io::planted::{self, Planted};
 use std::collections::VecDeque;
@@ -27,7 +29,7 @@ use crate::{Reason, Revision};
 use super::Mvcc;
 use super::hash::{CompactionHashes, Hasher};
 use super::range::KeyRange;
-use super::revision_log::{Cursor, NO_RECORD, RepackCursor};
+use super::revision_log::{Cursor, NO_RECORD, RecordId, RepackCursor, Version};
 use super::scan::ScanCursor;
 use super::view::Kind;
 
@@ -45,6 +47,10 @@ pub(super) struct Compaction {
     queued: VecDeque<Revision>,
     paused: bool,
     is_hurried: bool,
+    /// The revision at which the newest pause began. No export has a record above it.
+    paused_at: Revision,
+    /// The main and sub revision of the next record to trim.
+    trim_next: (Revision, u32),
     /// An estimate of the accounted bytes that the current and the queued passes have yet to free.
     removable_bytes: u64,
     /// The lowest pinned revision. No pass starts for a compaction above it.
@@ -76,6 +82,8 @@ impl Default for Compaction {
             queued: VecDeque::new(),
             paused: false,
             is_hurried: false,
+            paused_at: Revision(0),
+            trim_next: (Revision(0), 0),
             removable_bytes: 0,
             pinned: None,
             removed_count: 0,
@@ -152,26 +160,58 @@ impl Mvcc {
         self.compaction.removable_bytes
     }
 
-    /// Advances removal by about `steps` records. Returns true if work remains and removal is
-    /// neither paused nor blocked by a pin.
+    /// Advances removal by about `steps` records. Returns true if work remains that neither a pause
+    /// nor a pin holds back.
     pub fn compact_slice(&mut self, steps: usize) -> bool {
+        if self.compaction.paused {
+            return self.compaction.is_hurried && self.trim(steps);
+        }
         let mut left = steps;
-        while left > 0 && !self.compaction.paused {
+        while left > 0 {
             let Some(mut pass) = self.take_pass() else { return false };
             let done = match &mut pass.stage {
                 Stage::Probe { scan } => self.probe_step(scan, pass.target, &mut left),
                 Stage::Sweep { hasher, next } => {
-                    let size = self.size;
-                    let done = self.sweep_step(hasher.as_mut(), next, pass.target, &mut left);
-                    let removable = &mut self.compaction.removable_bytes;
-                    *removable = removable.saturating_sub(size - self.size);
-                    done
+                    self.sweep_step(hasher.as_mut(), next, pass.target, &mut left)
                 }
                 Stage::Repack(repack) => self.repack_step(repack, &mut left),
             };
             self.compaction.pass = if done { self.next_stage(pass) } else { Some(pass) };
         }
-        self.has_pending_removal() && !self.compaction.paused && !self.removal_is_blocked()
+        self.has_pending_removal() && !self.removal_is_blocked()
+    }
+
+    /// Advances trimming by about `steps` records. Returns true if work remains.
+    ///
+    /// Tombstones stay, because an older put of the key may have to stay for the export.
+    fn trim(&mut self, mut steps: usize) -> bool {
+        let Compaction { paused_at, trim_next: (main, sub), pinned, .. } = self.compaction;
+        let target = pinned.map_or(self.compacted, |pinned| pinned.min(self.compacted));
+        let mut cursor = self.log.cursor(main, sub);
+        while steps > 0 {
+            let Some(id) = self.log.step(&mut cursor) else { return false };
+            let Version { main, sub, prev, .. } = self.log.get(id);
+            if main > target {
+                return false;
+            }
+            self.compaction.trim_next = (main, sub + 1);
+            let bytes = self.log.value_bytes(prev).filter(|_| self.log.main(prev) > paused_at);
+            if bytes.is_some() {
+                self.remove_compacted(prev);
+            }
+            steps = steps.saturating_sub(1 + bytes.unwrap_or(0) / HASH_RECORD_BYTES);
+        }
+        true
+    }
+
+    /// Removes and counts a compacted record. Returns true if its key was removed too.
+    fn remove_compacted(&mut self, id: RecordId) -> bool {
+        let size = self.size;
+        let was_last = self.remove_record(id);
+        let Compaction { removed_count, removable_bytes, .. } = &mut self.compaction;
+        *removed_count += 1;
+        *removable_bytes = removable_bytes.saturating_sub(size - self.size);
+        was_last
     }
 
     /// Blocks the removal pass of any compaction above `lowest`, so that reads at that revision can
@@ -188,10 +228,12 @@ impl Mvcc {
             && next.zip(self.compaction.pinned).is_some_and(|(next, pinned)| *next > pinned)
     }
 
-    /// Pauses or resumes removal. It must be paused while a checkpoint is being exported. The
-    /// compacted revision can still advance.
+    /// Pauses or resumes removal. Each export of a checkpoint must pause it as it begins, also
+    /// if it is paused already. The compacted revision can still advance.
     pub fn pause_removal(&mut self, paused: bool) {
         self.compaction.paused = paused;
+        self.compaction.paused_at = self.revision;
+        self.compaction.trim_next = (self.revision.next(), 0);
     }
 
     /// True if removal has work left, even if it is paused or blocked.
@@ -304,14 +346,10 @@ impl Mvcc {
             let obsolete = event.kind == Kind::Delete && event.main < target;
             let prev = self.log.get(id).prev;
             if prev != NO_RECORD {
-                self.remove_record(prev);
-                self.compaction.removed_count += 1;
+                self.remove_compacted(prev);
             }
-            if obsolete {
-                self.compaction.removed_count += 1;
-                if self.remove_record(id) {
-                    *left = left.saturating_sub(KEY_STEPS);
-                }
+            if obsolete && self.remove_compacted(id) {
+                *left = left.saturating_sub(KEY_STEPS);
             }
         }
         false

@@ -393,7 +393,9 @@ impl Mvcc {
             size += RECORD_BYTES + version.value.len() as u64;
             id = version.prev;
             let older = if id == NO_RECORD { None } else { Some(self.log.get(id)) };
-            match older {
+            // Trimming leaves gaps among the compacted versions.
+            let is_compacted = version.main <= self.compacted && self.is_removal_hurried();
+            match older.filter(|_| !is_compacted) {
                 Some(older) if older.kind == Kind::Put && version.kind == Kind::Put => {
                     assert_eq!(version.create, older.create, "M5");
                     assert_eq!(version.version, older.version + 1, "M5");

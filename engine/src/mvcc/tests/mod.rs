@@ -67,6 +67,39 @@ fn a_backlog_is_removed_in_one_pass_up_to_the_lowest_pin() {
     assert_eq!((stored(&mvcc), mvcc.is_removal_hurried()), (vec![5], false));
 }
 
+/// History that is written and compacted during an export is freed at once. The export is what it
+/// would have been without those writes, and the deleted key stays deleted.
+#[test]
+fn a_hurried_removal_trims_what_an_export_does_not_need() {
+    let mut mvcc = Mvcc::new();
+    for key in [b"a", b"b", b"a"] {
+        put(&mut mvcc, key, b"exported");
+    }
+    mvcc.compact(Revision(3)).expect("a new revision");
+    mvcc.pause_removal(true);
+    let mut cursor = ExportCursor::new(&mvcc);
+    let expected = mvcc.export(&mut cursor.clone(), usize::MAX);
+    for key in [b"a", b"b", b"a", b"a"] {
+        put(&mut mvcc, key, b"later");
+    }
+    delete(&mut mvcc, b"b");
+    let revision = put(&mut mvcc, b"a", b"last");
+    mvcc.compact(revision).expect("a new revision");
+    mvcc.hurry_removal();
+    let remove = |mvcc: &mut Mvcc, pin| {
+        mvcc.set_lowest_pin(pin);
+        while mvcc.compact_slice(1) {}
+        mvcc.check();
+        mvcc.events(Revision(0)).map(|event| event.main.0).collect::<Vec<_>>()
+    };
+    assert_eq!(remove(&mut mvcc, Some(Revision(7))), [2, 3, 4, 6, 7, 8, 9, 10]);
+    assert_eq!(remove(&mut mvcc, None), [2, 3, 4, 9, 10]);
+    assert_eq!(mvcc.get(b"b", revision), None);
+    assert_eq!(mvcc.export(&mut cursor, usize::MAX), expected);
+    mvcc.pause_removal(false);
+    assert_eq!(remove(&mut mvcc, None), [10]);
+}
+
 /// Only a value that is equal, at the same revision, is shared with the old store.
 #[test]
 fn an_import_shares_the_values_of_the_store_that_it_replaces() {

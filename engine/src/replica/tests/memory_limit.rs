@@ -13,7 +13,7 @@ use crate::error::Reason;
 use crate::replica::{MemoryLimit, Mode, Replica, ReplicaConfig};
 use crate::state::{Command, State};
 
-/// Half of it is for the stores, which is enough for 19 keys of `fill`.
+/// Half of it is for the stores, which is enough for 20 keys of `fill`.
 pub(super) const LIMIT_BYTES: u64 = 512 * 1024;
 
 thread_local! {
@@ -55,14 +55,14 @@ async fn disarm(replica: &Replica) {
 fn a_full_store_restarts_and_takes_writes_after_deletes() {
     let mut harness = Harness::new(1);
     harness.run(|io| async move {
-        assert_eq!(fill(&*open(&io, "/data", &limit(LIMIT_BYTES)).await, 99).await, 19);
+        assert_eq!(fill(&*open(&io, "/data", &limit(LIMIT_BYTES)).await, 99).await, 20);
     });
     harness.run(|io| async move {
         let replica = open(&io, "/data", &limit(LIMIT_BYTES)).await;
         disarm(&replica).await;
         assert_eq!(fill(&replica, 99).await, 0, "disarming frees nothing");
         disarm(&replica).await;
-        for key in 0..19 {
+        for key in 0..20 {
             replica.propose(delete(&key.to_string())).await.expect("deleted");
         }
         replica.propose(compact(replica.status().revision.0, false)).await.expect("compacted");
