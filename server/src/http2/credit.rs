@@ -73,6 +73,14 @@ impl Http2 {
         }
     }
 
+    /// How much is missing of the first `size` payload bytes of a stream. This counts the frames
+    /// whose events the caller has yet to handle, as the window does.
+    #[must_use]
+    pub fn missing_payload(&self, id: StreamId, size: usize) -> usize {
+        let received = self.streams.get(&id).map_or(0, |stream| stream.received);
+        size.saturating_sub(usize::try_from(received).unwrap_or(usize::MAX))
+    }
+
     /// Whether the client may send `size` more bytes on a stream without further credit.
     #[must_use]
     pub fn is_window_open(&self, id: StreamId, size: usize) -> bool {

@@ -59,7 +59,7 @@ impl ConnectionState {
     pub(super) fn continue_upload(&self, call: &CallState) {
         let mut inbox = call.inbox.borrow_mut();
         let Some(size) = call.upload_bytes(&inbox) else { return };
-        let missing = size - inbox.assembler.received_bytes();
+        let missing = self.http.borrow().missing_payload(call.id, size);
         match inbox.upload {
             Upload::Active => self.http.borrow_mut().open_stream_window(call.id, missing),
             Upload::Queued(_) => {}
@@ -182,14 +182,14 @@ impl ConnectionState {
         self.resize_buffer(&mut inbox, size);
         self.reserved_bytes.update(|bytes| bytes + size);
         (inbox.upload, inbox.reservation) = (Upload::Active, Some(reservation));
-        let received = inbox.assembler.received_bytes();
-        let pace = Pace::new(self.io.now(), received);
+        let pace = Pace::new(self.io.now(), inbox.assembler.received_bytes());
         let mut uploads = self.uploads.borrow_mut();
         uploads.queue.pop_first();
         uploads.active.insert(call.id, pace);
         uploads.active_bytes += size;
         let mut http = self.http.borrow_mut();
-        http.open_stream_window(call.id, size - received);
+        let missing = http.missing_payload(call.id, size);
+        http.open_stream_window(call.id, missing);
         http.open_connection_window(uploads.active_bytes);
         drop((inbox, uploads, http));
         self.update_charges();
