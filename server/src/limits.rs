@@ -197,6 +197,8 @@ pub const BUDGET_BLOCK_BYTES_MAX: usize = 1024 * 1024;
 pub const SHRINK_BUFFERS_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// An overdraft raises the pressure by at most the budget divided by this.
 pub const OVERDRAFT_DIVISOR: usize = 8;
+/// A reservation up to the room divided by this is small. It may fill 2/3 of the room, not half.
+pub const SMALL_RESERVATION_DIVISOR: usize = 128;
 /// How often a shard whose calls wait for memory looks for what other shards have freed.
 pub const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The holder of a reservation must transfer [`PACE_BYTES_MIN`] in each such interval.

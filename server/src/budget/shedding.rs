@@ -2,6 +2,7 @@
 //!
 //! Each share sheds only its own holders. The shares publish the size of their largest one, so
 //! that none sheds a holder while another shard has one of more than twice the size.
+//! Requests whose senders have stalled are shed at any pressure, if other calls wait for memory.
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
@@ -26,6 +27,9 @@ pub trait Holder {
 
     /// Ends the client's largest calls until about `bytes` are freed.
     fn shed(&self, bytes: usize);
+
+    /// Ends the client's large requests that it has stopped sending.
+    fn shed_stalled(&self) {}
 }
 
 /// The holders of one share. A task checks the pressure while there are any.
@@ -86,6 +90,9 @@ impl BudgetShare {
         // For how many checks in a row the pressure has been at `Shed`, and at `Exhausted`.
         let (mut high, mut exhausted) = (0, 0);
         while !self.holders.all.borrow().is_empty() {
+            if self.is_starved(io.now()) {
+                self.live_holders().iter().for_each(|holder| holder.shed_stalled());
+            }
             let pressure = self.pressure();
             if pressure < Pressure::Shed {
                 if std::mem::take(&mut high) > 0 {
@@ -108,14 +115,15 @@ impl BudgetShare {
         self.holders.is_checked.set(false);
     }
 
+    fn live_holders(&self) -> Vec<Rc<dyn Holder>> {
+        self.holders.all.borrow().iter().filter_map(|(_, holder)| holder.upgrade()).collect()
+    }
+
     /// Sheds from the holders of more than `spared_bytes`, largest first, until a quarter of the
     /// room is free.
     fn shed_above(&self, spared_bytes: usize) {
-        let mut holders: Vec<_> = {
-            let all = self.holders.all.borrow();
-            let live = all.iter().filter_map(|(_, holder)| holder.upgrade());
-            live.map(|holder| (holder.held_bytes(), holder)).collect()
-        };
+        let sized = self.live_holders().into_iter().map(|holder| (holder.held_bytes(), holder));
+        let mut holders: Vec<_> = sized.collect();
         let own_largest = holders.iter().map(|(bytes, _)| *bytes).max().unwrap_or(0);
         let largest = self.budget.largest_holders.update(self.id, own_largest);
         holders.retain(|(bytes, _)| *bytes > spared_bytes && *bytes >= largest / 2);

@@ -1,7 +1,8 @@
 //! Large requests and results wait for room in the budget.
 //!
 //! - B1 A reservation covers the whole request or result, so one that has begun can always finish.
-//! - B2 Reservations are granted, smallest first, while they keep the pressure below `Wait`.
+//! - B2 Reservations are granted, smallest first, while they keep the pressure below `Wait`. Small
+//!   ones may go a little further, so that they do not wait for large ones.
 //! - B3 Beyond that, the process has one *overdraft* for requests and one for results. It goes to
 //!   the oldest waiter of all shards, whatever its size, so nobody waits for ever. There are two
 //!   because a call holds its request while it waits for its result.
@@ -16,7 +17,10 @@ use ringbolt_io::local::{Notify, Promise, receipt};
 use ringbolt_io::{Io, MonoTime};
 
 use super::{BudgetShare, Charge, Owner};
-use crate::limits::{BUDGET_POLL_INTERVAL, PACE_BYTES_MIN, PACE_INTERVAL, RESPONSE_EXEMPT_BYTES};
+use crate::limits::{
+    BUDGET_POLL_INTERVAL, PACE_BYTES_MIN, PACE_INTERVAL, RESPONSE_EXEMPT_BYTES,
+    SMALL_RESERVATION_DIVISOR,
+};
 
 /// What a reservation is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +98,8 @@ impl BudgetShare {
         }
         let fits = |more: usize| {
             let (used, room) = self.used_and_room();
-            used.saturating_add(more) < room / 2
+            let is_small = bytes <= room / SMALL_RESERVATION_DIVISOR;
+            used.saturating_add(more) < if is_small { room / 3 * 2 } else { room / 2 }
         };
         // The second check sees a shard that has passed the first one at the same time.
         fits(bytes).then(|| Charge::new(self, Owner::Calls, bytes)).filter(|_| fits(0))

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::client::Client;
 use super::{Fixture, MESSAGE_BYTES_MAX, fixture};
-use crate::budget::{BudgetShare, Charge, Owner};
+use crate::budget::{BudgetShare, Charge, Need, Owner};
 use crate::grpc::framing::prefix;
 use crate::http2::frame::put_settings;
 use crate::limits::PACE_INTERVAL;
@@ -113,6 +113,25 @@ fn a_stalled_sender_does_not_keep_the_room() {
         assert_eq!(upload(&mut client, &share, 3..4, MESSAGE_BYTES_MAX).await.0, 1);
         client.payload(1, &vec![7; MESSAGE_BYTES_MAX], true);
         assert_eq!(client.response(1).await.status().0, SERVED);
+    });
+}
+
+/// What stalled senders have sent is kept only until another call has to wait for that memory.
+#[test]
+fn stalled_requests_give_way_to_a_waiting_one() {
+    let fixture = with_budget(4 << 20);
+    let share = fixture.share.clone();
+    fixture.run(move |client| async move {
+        let mut client = client.handshake();
+        for stream in [1, 3, 5] {
+            client.call(stream, "KV/Range", &[]);
+            client.payload(stream, &[&prefix(MESSAGE_BYTES_MAX)[..], &[7; 60_000]].concat(), false);
+        }
+        client.round_trip(5 * PACE_INTERVAL).await;
+        assert!(!client.responses[&1].ended);
+        let _overdraft = share.try_overdraw(Need::Request, 1, client.io.now());
+        share.reserve(&client.io, Need::Request, (2 << 20) - 100_000).await;
+        assert_eq!(client.response(1).await.status().1, "etcdserver: too many requests");
     });
 }
 

@@ -15,7 +15,7 @@ use crate::error;
 use crate::grpc::{Code, Status};
 use crate::http2::{ErrorCode, StreamId};
 use crate::limits::{
-    CALL_BYTES, CONNECTION_BYTES, SMALL_HOLDER_BYTES, WORKING_BYTES_LOW_MEMORY_MAX,
+    CALL_BYTES, CONNECTION_BYTES, PACE_INTERVAL, SMALL_HOLDER_BYTES, WORKING_BYTES_LOW_MEMORY_MAX,
     WORKING_CALLS_MAX,
 };
 use crate::log;
@@ -166,6 +166,22 @@ impl Holder for ConnectionState {
     fn held_bytes(&self) -> usize {
         let passing = self.working.get().1 + self.uploads.borrow().active_bytes;
         (self.charged_bytes() + self.reserved_bytes.get()).saturating_sub(passing)
+    }
+
+    fn shed_stalled(&self) {
+        if self.assembling_bytes.get() <= SMALL_HOLDER_BYTES {
+            return;
+        }
+        let (now, ids) = (self.io.now(), self.http.borrow().stream_ids());
+        for call in ids.into_iter().filter_map(|id| self.call(id)) {
+            let inbox = call.inbox.borrow();
+            let since = call.upload_bytes(&inbox).and(inbox.stalled_since);
+            drop(inbox);
+            if since.is_some_and(|since| since + PACE_INTERVAL <= now) {
+                self.shed_stream(call.id);
+            }
+        }
+        self.update_charges();
     }
 
     fn shed(&self, bytes: usize) {

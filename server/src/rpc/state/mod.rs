@@ -152,6 +152,8 @@ pub(crate) struct Inbox {
     pub dispatched: bool,
     assembler: Assembler,
     upload: Upload,
+    /// For an upload that has its credit but has lost its reservation: when it was last heard of.
+    stalled_since: Option<MonoTime>,
     /// Covers an upload from its activation until its response begins.
     reservation: Option<Charge>,
     /// Received bytes not yet credited back to the stream's window.

@@ -7,7 +7,7 @@
 //! ```text
 //! first window ──continue_upload──► queued ──activate──► active ──end_upload──► complete
 //!                                     ▲                    │ expire_uploads: the sender stalls
-//!                                     └──── more data ──── idle, charged for what it has sent
+//!                                     └──── more data ──── stalled, charged for what it has sent
 //! ```
 //! Thousands of streams could fill memory with their first windows alone. The connection then
 //! narrows them, so that every request but a tiny one becomes an upload.
@@ -60,6 +60,7 @@ impl ConnectionState {
         let mut inbox = call.inbox.borrow_mut();
         let Some(size) = call.upload_bytes(&inbox) else { return };
         let missing = self.http.borrow().missing_payload(call.id, size);
+        inbox.stalled_since = inbox.stalled_since.map(|_| self.io.now());
         match inbox.upload {
             Upload::Active => self.http.borrow_mut().open_stream_window(call.id, missing),
             Upload::Queued(_) => {}
@@ -118,6 +119,7 @@ impl ConnectionState {
         for call in stalled {
             self.resize_buffer(&mut call.inbox.borrow_mut(), 0);
             self.end_upload(&call);
+            call.inbox.borrow_mut().stalled_since = Some(now);
             self.release_reservation(&call);
             self.update_charges();
         }
@@ -182,6 +184,7 @@ impl ConnectionState {
         self.resize_buffer(&mut inbox, size);
         self.reserved_bytes.update(|bytes| bytes + size);
         (inbox.upload, inbox.reservation) = (Upload::Active, Some(reservation));
+        inbox.stalled_since = None;
         let pace = Pace::new(self.io.now(), inbox.assembler.received_bytes());
         let mut uploads = self.uploads.borrow_mut();
         uploads.queue.pop_first();
