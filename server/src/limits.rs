@@ -45,6 +45,9 @@ pub const OUTPUT_BACKPRESSURE_BYTES: usize = 2 * OUTPUT_PENDING_BYTES_MAX;
 pub const OUTPUT_BACKPRESSURE_LOW_MEMORY_BYTES: usize = 32 * 1024;
 /// Estimated output of a stream that is ready to send but not encoded yet.
 pub const READY_STREAM_BYTES: usize = 256;
+/// Without memory pressure, a socket write takes further output until it has this size. A connection
+/// gets one write per turn, so this must exceed the events that a turn's requests cause.
+pub const WRITE_BYTES_MAX: usize = 1024 * 1024;
 /// Most buffers in one vectored write.
 pub const OUTPUT_SLICES_MAX: usize = 512;
 /// The queue of streams blocked on the connection window is purged of closed streams when its
@@ -141,6 +144,10 @@ const _: () = assert!(STREAM_WINDOW_BYTES <= CONNECTION_WINDOW_BYTES);
 /// Target size of the events in one watch response. The last revision is completed even if it
 /// exceeds this.
 pub const WATCH_RESPONSE_BYTES: usize = 64 * 1024;
+/// Replaces [`WATCH_RESPONSE_BYTES`] for a stream that is not part of a wide fan-out.
+pub const WATCH_NARROW_RESPONSE_BYTES: usize = 256 * 1024;
+/// Replaces [`STREAM_QUEUE_BYTES_MAX`] for such a stream: enough for one socket write.
+pub const WATCH_QUEUE_BYTES: usize = WRITE_BYTES_MAX;
 /// A watch stream lets other calls go first after this many requests.
 pub const WATCH_REQUESTS_PER_STEP: u64 = 32;
 /// Watchers that a stream removes, or checks for progress, before it lets other calls go first.

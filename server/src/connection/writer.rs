@@ -7,7 +7,9 @@ use std::task::Poll;
 use bytes::Bytes;
 
 use super::reader::LINGER;
-use crate::limits::CLOSE_TIME_MAX;
+use crate::budget::Pressure;
+use crate::http2::StreamId;
+use crate::limits::{CLOSE_TIME_MAX, OUTPUT_PENDING_BYTES_MAX, WRITE_BYTES_MAX};
 use crate::rpc::state::ConnectionState;
 use crate::socket::Socket;
 
@@ -20,11 +22,11 @@ pub(super) async fn write(state: Rc<ConnectionState>, stream: Socket) {
         loop {
             let mut batch = Vec::new();
             let mut writable = Vec::new();
-            state.http.borrow_mut().poll_output(&mut batch, &mut writable);
+            let size = gather(&state, &mut batch, &mut writable);
             for call in writable.into_iter().filter_map(|id| state.call(id)) {
                 call.wake_sender();
             }
-            state.writing_bytes.set(batch.iter().map(Bytes::len).sum());
+            state.writing_bytes.set(size);
             state.update_charges();
             // Release backpressure before the write, not after it: output queued during each write
             // could otherwise starve the reader for as long as the client keeps reading. An empty
@@ -59,6 +61,23 @@ pub(super) async fn write(state: Rc<ConnectionState>, stream: Socket) {
             }
         } else {
             notified.await;
+        }
+    }
+}
+
+/// Takes the output for one write, and returns its size.
+fn gather(state: &ConnectionState, batch: &mut Vec<Bytes>, writable: &mut Vec<StreamId>) -> usize {
+    let mut size = 0;
+    loop {
+        let taken = batch.len();
+        state.http.borrow_mut().poll_output(batch, writable);
+        let added: usize = batch[taken..].iter().map(Bytes::len).sum();
+        size += added;
+        if added < OUTPUT_PENDING_BYTES_MAX
+            || size >= WRITE_BYTES_MAX
+            || state.context.share.pressure() > Pressure::Normal
+        {
+            return size;
         }
     }
 }

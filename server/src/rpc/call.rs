@@ -346,11 +346,11 @@ impl Responder {
         Ok(())
     }
 
-    /// Sets the limit of the stream's send queue, in bytes. It has no effect under memory pressure,
-    /// or on a call that was relayed from another shard or made in process.
+    /// Sets the limit of the stream's send queue, in bytes. It has no effect under memory pressure.
     pub fn set_queue_limit(&self, bytes: usize) {
-        if let Endpoint::Local(local) = &self.0 {
-            local.call.queue_bytes_max.set(bytes);
+        match &self.0 {
+            Endpoint::Local(local) => local.call.queue_bytes_max.set(bytes),
+            Endpoint::Remote(call) => call.queue_bytes_max.set(bytes),
         }
     }
 

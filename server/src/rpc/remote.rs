@@ -169,6 +169,8 @@ pub(crate) struct RemoteCall {
     finished: Cell<bool>,
     /// Response bytes and chunks for which the proxy has not yet returned credit (R3).
     in_flight: Cell<(usize, usize)>,
+    /// The limit of the bytes in flight while there is no memory pressure.
+    pub queue_bytes_max: Cell<usize>,
     pub waiters: RefCell<Waiters>,
 }
 
@@ -184,6 +186,7 @@ impl RemoteCall {
             close_code: Cell::new(None),
             finished: Cell::new(false),
             in_flight: Cell::new((0, 0)),
+            queue_bytes_max: Cell::new(STREAM_QUEUE_BYTES_MAX),
             waiters: RefCell::default(),
         }
     }
@@ -260,7 +263,8 @@ impl RemoteCall {
             Origin::Relay(table) => table.low_memory.get(),
             Origin::InProcess(exchange) => exchange.is_low_on_memory(),
         };
-        let limit = if low_memory { STREAM_QUEUE_LOW_MEMORY_BYTES } else { STREAM_QUEUE_BYTES_MAX };
+        let limit =
+            if low_memory { STREAM_QUEUE_LOW_MEMORY_BYTES } else { self.queue_bytes_max.get() };
         bytes < limit && chunks < RELAY_CHUNKS_MAX
     }
 

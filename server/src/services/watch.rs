@@ -31,7 +31,10 @@ use super::large::events::PinnedEvents;
 use super::{Keyspace, role};
 use crate::error::status_of;
 use crate::grpc::{Code, Status, unmarshal};
-use crate::limits::{ABANDONED_STREAM_TIME_MAX, COPIED_PAYLOAD_BYTES_MAX, WATCH_REQUESTS_PER_STEP};
+use crate::limits::{
+    ABANDONED_STREAM_TIME_MAX, COPIED_PAYLOAD_BYTES_MAX, STREAM_QUEUE_BYTES_MAX,
+    WATCH_NARROW_RESPONSE_BYTES, WATCH_QUEUE_BYTES, WATCH_REQUESTS_PER_STEP,
+};
 use crate::rpc::{Bundle, Call, ClientInfo, Metadata, Requests, Responder, SendError, chunked};
 
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
@@ -343,6 +346,13 @@ impl WatchStream {
 
     /// Pulls and sends the events of the watchers that have been dirty the longest.
     async fn deliver(&mut self) -> Result<(), SendError> {
+        // A stream is refilled once per turn, and a few watchers must keep pace with all writers.
+        let is_wide = self.dirty.is_wide();
+        self.responder.set_queue_limit(if is_wide {
+            STREAM_QUEUE_BYTES_MAX
+        } else {
+            WATCH_QUEUE_BYTES
+        });
         // Wait for capacity first: events pulled earlier would be held without being charged.
         self.responder.ready().await?;
         if self.dirty.is_wide() {
@@ -367,9 +377,9 @@ impl WatchStream {
                 self.send_compacted(id, revision).await?;
             }
         }
-        // A wide fan-out is deferred before each pull, which limits its time too.
-        if has_read_history && !self.dirty.is_wide() {
-            self.keyspace.io.yield_background().await;
+        if has_read_history {
+            // A background task would get one pull per turn, and never catch up under load.
+            self.keyspace.io.defer().await;
         }
         Ok(())
     }
@@ -377,7 +387,7 @@ impl WatchStream {
     /// Adds small responses to the bundle, in the order in which their watchers became dirty. Stops
     /// at the first result that cannot be bundled and returns it, to be sent after the bundle.
     fn fill_bundle(&mut self) -> Option<(WatcherKey, Standalone)> {
-        let bytes_max = self.keyspace.watch_response_bytes();
+        let bytes_max = self.response_bytes_max();
         let state = self.keyspace.replica.state();
         let mut hub = self.keyspace.hub.borrow_mut();
         let mut has_read_history = false;
@@ -408,6 +418,17 @@ impl WatchStream {
             has_read_history = hub.has_read_history();
         }
         None
+    }
+
+    /// The size up to which events go in one response, without being streamed in copied chunks.
+    fn response_bytes_max(&self) -> usize {
+        let has_room = !self.keyspace.is_under_pressure()
+            && self.keyspace.share.has_capacity(WATCH_NARROW_RESPONSE_BYTES);
+        if has_room && !self.dirty.is_wide() {
+            WATCH_NARROW_RESPONSE_BYTES
+        } else {
+            self.keyspace.watch_response_bytes()
+        }
     }
 
     /// Streams an oversized revision from the store, in fragments if the watcher requested them.
