@@ -198,6 +198,12 @@ impl Hub {
         self.watchers[key.index()].id
     }
 
+    /// The range and filters of a watcher that has not been canceled.
+    #[must_use]
+    pub fn spec(&self, key: WatcherKey) -> &Spec {
+        &self.groups[self.watchers[key.index()].group()].spec
+    }
+
     /// The number of dirty watchers. O(groups).
     #[must_use]
     pub fn dirty_count(&self) -> usize {
