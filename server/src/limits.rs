@@ -45,8 +45,8 @@ pub const OUTPUT_BACKPRESSURE_BYTES: usize = 2 * OUTPUT_PENDING_BYTES_MAX;
 pub const OUTPUT_BACKPRESSURE_LOW_MEMORY_BYTES: usize = 32 * 1024;
 /// Estimated output of a stream that is ready to send but not encoded yet.
 pub const READY_STREAM_BYTES: usize = 256;
-/// Without memory pressure, a socket write takes further output until it has this size. A connection
-/// gets one write per turn, so this must exceed the events that a turn's requests cause.
+/// Without memory pressure, a socket write takes further output until it has this size. A
+/// connection gets one write per turn, so this must exceed the events that a turn's requests cause.
 pub const WRITE_BYTES_MAX: usize = 1024 * 1024;
 /// Most buffers in one vectored write.
 pub const OUTPUT_SLICES_MAX: usize = 512;
@@ -150,6 +150,8 @@ pub const WATCH_NARROW_RESPONSE_BYTES: usize = 256 * 1024;
 pub const WATCH_QUEUE_BYTES: usize = WRITE_BYTES_MAX;
 /// A watch stream lets other calls go first after this many requests.
 pub const WATCH_REQUESTS_PER_STEP: u64 = 32;
+/// The same for the bundles or responses that it sends in a wide fan-out.
+pub const WATCH_DELIVERIES_PER_STEP: u64 = 8;
 /// Watchers that a stream removes, or checks for progress, before it lets other calls go first.
 pub const WATCHERS_PER_STEP: usize = 128;
 /// Most ids that a stream keeps reserved for watchers that a compaction ended and the client has
@@ -232,6 +234,8 @@ pub const CALL_BYTES: usize = 1024;
 /// Memory charge of a task, in addition to its future: executor slot, waker and timer. It applies
 /// to a spawned handler and to the relay task of a stream.
 pub const TASK_BYTES: usize = 768;
+/// What a watch stream counts when the largest holder of watchers is sought: about its charge.
+pub const WATCH_STREAM_WEIGHT_BYTES: usize = 2560;
 /// Memory charge of a watcher. Its key range is charged once for all who watch it.
 pub const WATCHER_BYTES: usize = 128;
 /// Replaces [`STREAM_QUEUE_BYTES_MAX`] under memory pressure.

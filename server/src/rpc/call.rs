@@ -62,6 +62,7 @@ pub struct Requests(Endpoint);
 pub struct Responder(Endpoint);
 
 /// Ends a stream from outside its handler, which then finds the call closed.
+#[derive(Clone)]
 pub struct AbortHandle(Endpoint);
 
 #[derive(Clone)]

@@ -81,6 +81,8 @@ pub struct Keyspace {
     backlog: Backlog,
     /// The streams that end when the leader is lost.
     leader_streams: LeaderStreams,
+    /// The clients that have a watch stream.
+    watch_clients: watch::WatchClients,
     /// The calls that wait for a lock or on an election.
     waiters: waiters::Registry,
     authenticator: Authenticator,
@@ -135,6 +137,7 @@ impl Keyspace {
             completions: Rc::default(),
             backlog: Backlog::default(),
             leader_streams: LeaderStreams::default(),
+            watch_clients: watch::WatchClients::default(),
             waiters: waiters::Registry::default(),
         });
         keyspace.io.spawn("write-responses", respond_to_writes(&keyspace));

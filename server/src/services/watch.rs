@@ -4,6 +4,7 @@
 //! progress notification therefore never overtakes an event, and backpressure from a slow client
 //! blocks only its own task.
 
+mod clients;
 mod watchers;
 
 use std::pin::{Pin, pin};
@@ -25,6 +26,8 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_proto::method::Mode;
 
+use self::clients::Holding;
+pub(super) use self::clients::WatchClients;
 use self::watchers::{Options, Watchers};
 use super::access::{self, Credentials};
 use super::large::events::PinnedEvents;
@@ -33,7 +36,8 @@ use crate::error::status_of;
 use crate::grpc::{Code, Status, unmarshal};
 use crate::limits::{
     ABANDONED_STREAM_TIME_MAX, COPIED_PAYLOAD_BYTES_MAX, STREAM_QUEUE_BYTES_MAX,
-    WATCH_NARROW_RESPONSE_BYTES, WATCH_QUEUE_BYTES, WATCH_REQUESTS_PER_STEP,
+    WATCH_DELIVERIES_PER_STEP, WATCH_NARROW_RESPONSE_BYTES, WATCH_QUEUE_BYTES,
+    WATCH_REQUESTS_PER_STEP,
 };
 use crate::rpc::{Bundle, Call, ClientInfo, Metadata, Requests, Responder, SendError, chunked};
 
@@ -49,14 +53,16 @@ const NO_WATCH_ID: i64 = -1;
 /// `Watch/Watch`
 pub(super) async fn watch(keyspace: Rc<Keyspace>, call: Call) {
     let _registration = role::end_without_leader(&keyspace, &call);
+    let holding = Holding::new(&keyspace, &call);
     let Call { requests, responder, metadata, client, .. } = call;
     let interval = keyspace.settings.progress_interval;
     let jitter = keyspace.io.random_u64() % (jitter_max_ns(interval) + 1);
     let dirty = Rc::new(DirtyQueue::deferring(keyspace.io.clone()));
     let mut stream = WatchStream {
         dirty: dirty.clone(),
-        watchers: Watchers::new(&keyspace, dirty),
+        watchers: Watchers::new(&keyspace, dirty, holding),
         requests_count: 0,
+        deliveries_count: 0,
         progress_requested: false,
         prefixes: PrefixCache::default(),
         bundle: Bundle::default(),
@@ -123,6 +129,8 @@ struct WatchStream {
     watchers: Watchers,
     /// The number of requests handled so far.
     requests_count: u64,
+    /// The number of deliveries since the task last waited.
+    deliveries_count: u64,
     progress_requested: bool,
     prefixes: PrefixCache,
     bundle: Bundle,
@@ -208,6 +216,7 @@ impl WatchStream {
     /// Waits for the next action. Requests have priority over events, so that a cancel request is
     /// not starved by the events of the watcher that it cancels.
     async fn wait(&mut self, requests: &mut Requests, half_closed: bool) -> Wake {
+        self.deliveries_count = 0;
         let mut gone = pin!(self.responder.closed());
         let mut sleep = pin!(self.keyspace.io.sleep_until(self.tick_at));
         let mut request = pin!(async {
@@ -309,7 +318,7 @@ impl WatchStream {
         if create.watch_id != 0 && self.watchers.is_taken(create.watch_id) {
             return Err(DUPLICATE_ID);
         }
-        if !self.keyspace.share.admits_watcher(self.watchers.held_bytes()) {
+        if !self.watchers.admits_another() {
             return Err(NO_MEMORY);
         }
         Ok(range)
@@ -354,10 +363,15 @@ impl WatchStream {
             WATCH_QUEUE_BYTES
         });
         // Wait for capacity first: events pulled earlier would be held without being charged.
-        self.responder.ready().await?;
-        if self.dirty.is_wide() {
+        if !self.responder.has_capacity() {
+            self.responder.ready().await?;
+            self.deliveries_count = 0;
+        }
+        // A few deliveries in a row share one write.
+        if self.dirty.is_wide() && self.deliveries_count.is_multiple_of(WATCH_DELIVERIES_PER_STEP) {
             self.keyspace.io.defer().await;
         }
+        self.deliveries_count += 1;
         let standalone = self.fill_bundle();
         // Take the flag before the next await, because all streams share it.
         let has_read_history = self.keyspace.hub.borrow_mut().take_read_history();

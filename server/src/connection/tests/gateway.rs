@@ -17,7 +17,7 @@ use crate::budget::{BudgetShare, Owner};
 use crate::gateway::limits::{READ_TIME_MAX, SLICE_BYTES, TEXT_EXPANSION_MAX};
 use crate::http::{Request, Response};
 use crate::http2::frame::kind;
-use crate::limits::{HTTP_CALLS_MAX, STREAM_WINDOW_BYTES};
+use crate::limits::{HTTP_CALLS_MAX, STREAM_WINDOW_BYTES, WATCH_QUEUE_BYTES};
 use crate::web::{Handler, HttpServer, Policy};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -248,7 +248,7 @@ fn a_slow_reader_gets_backpressure() {
         watch.post("watch", "", &WATCH.replace("}}", ",\"start_revision\":1}}")).await;
         member.io.sleep(100 * SECOND).await;
         let held = member.settled(Owner::Output).await;
-        assert!((2 * SLICE_BYTES..10 * LARGE).contains(&held), "{held}");
+        assert!((2 * SLICE_BYTES..WATCH_QUEUE_BYTES + 10 * LARGE).contains(&held), "{held}");
         let kvs = range.response().await.1.expect("a whole response")["kvs"].take();
         assert_eq!(kvs[19]["value"], "A".repeat(LARGE));
         assert_eq!(watch.head().await.0, 200);

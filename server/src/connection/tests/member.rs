@@ -35,7 +35,7 @@ pub(super) fn with_member(
 }
 
 /// Starts a fresh member in a new simulated world and waits until it serves.
-fn start_member(
+pub(super) fn start_member(
     config: SimConfig,
     setup: (ReplicaConfig, Settings),
 ) -> (World, MachineId, Address) {

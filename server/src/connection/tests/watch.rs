@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::limits::{WATCH_NARROW_WATCHERS_MAX, WATCH_SHARED_VALUE_BYTES_MIN};
+use ringbolt_io::sim::SimConfig;
 use ringbolt_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, WatchCancelRequest,
     WatchCreateRequest, WatchRequest, WatchResponse, request_op::Request,
@@ -13,7 +14,7 @@ use ringbolt_proto::etcdserverpb::{
 
 use super::client::Client;
 use super::golden::{SHARE_BYTES, config, settings};
-use super::member::with_member;
+use super::member::{start_member, with_client, with_member};
 use crate::http2::StreamId;
 use crate::http2::frame::{flag, kind, put_settings, put_window_update};
 use crate::services::Settings;
@@ -189,6 +190,7 @@ fn half_close_at_any_point_loses_no_events() {
 fn a_wide_fan_out_delivers_everything_in_order() {
     run(settings(), async |mut client| {
         let watchers = WATCH_NARROW_WATCHERS_MAX + 1;
+        put_settings(&mut client.out, &[(4, 1 << 30)]);
         let create = WatchCreateRequest { key: "k".into(), prev_kv: true, ..Default::default() };
         (0..watchers).for_each(|_| watch(&mut client, create.clone()));
         client.until(|client| responses(client).len() == watchers).await;
@@ -224,7 +226,8 @@ fn ends_at(response: &WatchResponse, revision: i64) -> bool {
 /// still catching up.
 #[test]
 fn progress_does_not_wait_for_a_watcher_that_is_behind() {
-    const PUTS: u32 = 60;
+    // Twice what the stream may queue.
+    const PUTS: u32 = 200;
     let settings = Settings { progress_interval: Duration::from_millis(200), ..settings() };
     run(settings, async |mut client| {
         for index in 0..PUTS {
@@ -249,7 +252,7 @@ fn progress_does_not_wait_for_a_watcher_that_is_behind() {
             client.until(|client| size(client) > before).await;
             client.io.sleep(Duration::from_millis(50)).await;
             for stream in [0, STREAM] {
-                put_window_update(&mut client.out, StreamId(stream), 10_000);
+                put_window_update(&mut client.out, StreamId(stream), 50_000);
             }
         }
         let all = responses(&client);
@@ -433,20 +436,37 @@ async fn watch_large_key(client: &mut Client, number: usize) -> bool {
     !responses(client)[0].canceled
 }
 
-/// Watchers are rejected well before calls are, so a client with many watchers cannot lock out
-/// other clients. A range is charged once, however many watchers it has.
+/// A range is charged once, however many watchers it has. At the limit of watchers, calls and
+/// newcomers are still served: the largest holder is refused first, and then loses its stream.
 #[test]
-fn watchers_leave_capacity_for_calls() {
-    run(settings(), async |mut client| {
-        for _ in 0..SHARE_BYTES / LARGE_KEY_BYTES / 4 {
-            assert!(watch_large_key(&mut client, 0).await);
+fn the_largest_holder_of_watchers_is_refused_and_shed_first() {
+    let (mut world, _, address) = start_member(SimConfig::default(), (config(), settings()));
+    with_client(&mut world, address.clone(), async move |mut largest| {
+        largest.call(STREAM, "Watch/Watch", &[]);
+        for _ in 0..100 {
+            assert!(watch_large_key(&mut largest, 0).await);
         }
         let mut ranges = 1;
-        while watch_large_key(&mut client, ranges).await {
+        while watch_large_key(&mut largest, ranges).await {
             ranges += 1;
-            assert!(ranges * LARGE_KEY_BYTES < SHARE_BYTES / 4 * 3);
         }
-        assert!((ranges + 16) * LARGE_KEY_BYTES > SHARE_BYTES / 2, "refused after {ranges}");
-        put(&mut client, 3, b"v").await;
+        let limit = SHARE_BYTES / 8 * 5 / LARGE_KEY_BYTES;
+        assert!((limit - 20..=limit + 1).contains(&ranges), "refused after {ranges}");
+        put(&mut largest, 3, b"v").await;
+        let mut newcomers = Vec::new();
+        while ranges * LARGE_KEY_BYTES < SHARE_BYTES / 4 * 3 + 10 * LARGE_KEY_BYTES {
+            let stream = largest.io.connect(&address).await.expect("a server");
+            let mut client = Client::new(largest.io.clone(), stream).handshake();
+            client.call(STREAM, "Watch/Watch", &[]);
+            for _ in 0..3 {
+                assert!(watch_large_key(&mut client, ranges).await, "refused at {ranges}");
+                ranges += 1;
+            }
+            newcomers.push(client);
+        }
+        assert_eq!(
+            largest.response(STREAM).await.status(),
+            ("14", "etcdserver: too many requests")
+        );
     });
 }

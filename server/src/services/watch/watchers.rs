@@ -9,6 +9,7 @@ use ringbolt_engine::Revision;
 use ringbolt_engine::watch::{DirtyQueue, Hub, Spec, WatcherKey};
 use ringbolt_io::Io;
 
+use super::clients::Holding;
 use crate::budget::{BudgetShare, Charge, Owner};
 use crate::limits::{ENDED_WATCHERS_MAX, WATCHER_BYTES, WATCHERS_PER_STEP};
 use crate::services::Keyspace;
@@ -36,10 +37,11 @@ pub(super) struct Watchers {
     compacted_ids: BTreeSet<i64>,
     next_id: i64,
     charge: Charge,
+    holding: Holding,
 }
 
 impl Watchers {
-    pub(super) fn new(keyspace: &Keyspace, dirty: Rc<DirtyQueue>) -> Watchers {
+    pub(super) fn new(keyspace: &Keyspace, dirty: Rc<DirtyQueue>, holding: Holding) -> Watchers {
         Watchers {
             hub: keyspace.hub.clone(),
             share: keyspace.share.clone(),
@@ -48,6 +50,7 @@ impl Watchers {
             compacted_ids: BTreeSet::new(),
             next_id: 0,
             charge: Charge::new(&keyspace.share, Owner::Watchers, 0),
+            holding,
         }
     }
 
@@ -55,8 +58,9 @@ impl Watchers {
         self.by_id.is_empty()
     }
 
-    pub(super) fn held_bytes(&self) -> usize {
-        self.charge.bytes()
+    /// Whether the memory budget has room for another watcher of this client.
+    pub(super) fn admits_another(&self) -> bool {
+        self.holding.admits_watcher()
     }
 
     pub(super) fn is_taken(&self, id: i64) -> bool {
@@ -85,15 +89,17 @@ impl Watchers {
         start: Option<Revision>,
         options: Options,
     ) {
+        let weight_bytes = weight_bytes(&spec);
         let key = self.change_hub(|hub| hub.create(&self.dirty, id, spec, start));
         self.by_id.insert(id, Watcher { key, options });
         self.update_charge();
+        self.holding.add(weight_bytes);
     }
 
     /// Removes a watcher and frees its id. Returns false if the id is not in use.
     pub(super) fn cancel(&mut self, id: i64) -> bool {
         let Some(watcher) = self.by_id.remove(&id) else { return self.compacted_ids.remove(&id) };
-        self.change_hub(|hub| hub.cancel(watcher.key));
+        self.remove_from_hub(watcher.key);
         self.update_charge();
         true
     }
@@ -118,7 +124,7 @@ impl Watchers {
     fn remove_some(&mut self, count: usize) -> bool {
         for _ in 0..count {
             let Some((_, watcher)) = self.by_id.pop_first() else { break };
-            self.change_hub(|hub| hub.cancel(watcher.key));
+            self.remove_from_hub(watcher.key);
         }
         self.update_charge();
         !self.is_empty()
@@ -148,6 +154,11 @@ impl Watchers {
         self.hub.borrow().requested_progress(self.by_id.values().map(|watcher| watcher.key))
     }
 
+    fn remove_from_hub(&self, key: WatcherKey) {
+        self.holding.subtract(weight_bytes(self.hub.borrow().spec(key)));
+        self.change_hub(|hub| hub.cancel(key));
+    }
+
     /// Runs `change` and charges the ranges that it adds or removes. A range is charged once,
     /// however many streams watch it.
     fn change_hub<T>(&self, change: impl FnOnce(&mut Hub) -> T) -> T {
@@ -161,6 +172,11 @@ impl Watchers {
     fn update_charge(&mut self) {
         self.charge.set(self.by_id.len() * WATCHER_BYTES);
     }
+}
+
+/// The memory of a watcher that has its range to itself.
+fn weight_bytes(spec: &Spec) -> usize {
+    WATCHER_BYTES + spec.group_bytes()
 }
 
 impl Drop for Watchers {

@@ -1,0 +1,98 @@
+//! What the watch streams of each client connection hold, so that the largest holder is refused and
+//! shed first. A client's *weight* is the memory that it would take if it shared no range with
+//! others.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use ringbolt_engine::Reason;
+use slab::Slab;
+
+use crate::budget::Pressure;
+use crate::error::status_of;
+use crate::grpc::{Code, Status};
+use crate::limits::{SMALL_HOLDER_BYTES, WATCH_STREAM_WEIGHT_BYTES};
+use crate::rpc::{AbortHandle, Call, ClientInfo};
+use crate::services::Keyspace;
+
+/// The clients with a watch stream, by the address of their `ClientInfo`.
+#[derive(Default)]
+pub(in crate::services) struct WatchClients(RefCell<BTreeMap<*const ClientInfo, Rc<Client>>>);
+
+struct Client {
+    /// All calls of a connection share this allocation.
+    info: Rc<ClientInfo>,
+    weight_bytes: Cell<usize>,
+    streams: RefCell<Slab<AbortHandle>>,
+}
+
+/// A stream's part of its client's weight. Dropping it unregisters the stream.
+pub(super) struct Holding {
+    keyspace: Rc<Keyspace>,
+    client: Rc<Client>,
+    stream: usize,
+}
+
+impl Holding {
+    /// Registers the stream of `call`.
+    pub(super) fn new(keyspace: &Rc<Keyspace>, call: &Call) -> Holding {
+        let new = || {
+            let streams = RefCell::new(Slab::with_capacity(1));
+            Rc::new(Client { info: call.client.clone(), weight_bytes: Cell::new(0), streams })
+        };
+        let address = Rc::as_ptr(&call.client);
+        let client =
+            keyspace.watch_clients.0.borrow_mut().entry(address).or_insert_with(new).clone();
+        let stream = client.streams.borrow_mut().insert(call.responder.abort_handle());
+        let holding = Holding { keyspace: keyspace.clone(), client, stream };
+        holding.add(WATCH_STREAM_WEIGHT_BYTES);
+        holding
+    }
+
+    /// Whether the budget has room for another watcher of this client.
+    pub(super) fn admits_watcher(&self) -> bool {
+        self.keyspace.share.admits_watcher(self.client.weight_bytes.get())
+    }
+
+    /// Adds to the client's weight. If no room is left even for a newcomer, makes some.
+    pub(super) fn add(&self, bytes: usize) {
+        self.client.weight_bytes.update(|weight| weight + bytes);
+        let share = &self.keyspace.share;
+        if !share.admits_watcher(0) && share.pressure() < Pressure::Exhausted {
+            self.keyspace.watch_clients.shed_largest();
+        }
+    }
+
+    pub(super) fn subtract(&self, bytes: usize) {
+        self.client.weight_bytes.update(|weight| weight - bytes);
+    }
+}
+
+impl Drop for Holding {
+    fn drop(&mut self) {
+        self.subtract(WATCH_STREAM_WEIGHT_BYTES);
+        let mut streams = self.client.streams.borrow_mut();
+        streams.remove(self.stream);
+        if streams.is_empty() {
+            self.keyspace.watch_clients.0.borrow_mut().remove(&Rc::as_ptr(&self.client.info));
+        }
+    }
+}
+
+impl WatchClients {
+    /// Ends the watch streams of the client with the greatest weight, unless it holds little.
+    #[cold]
+    fn shed_largest(&self) {
+        let clients = self.0.borrow();
+        let largest = clients.values().max_by_key(|client| client.weight_bytes.get());
+        let Some(client) = largest.filter(|one| one.weight_bytes.get() > SMALL_HOLDER_BYTES) else {
+            return;
+        };
+        // On `Unavailable`, clients reopen the stream instead of canceling its watchers.
+        let status = Status { code: Code::Unavailable, ..status_of(Reason::TooManyRequests) };
+        for (_, stream) in client.streams.borrow().iter() {
+            stream.clone().abort(status.clone());
+        }
+    }
+}
