@@ -1,5 +1,7 @@
 //! Holds proposals back while the WAL has no space for them, and refuses them if that lasts.
 
+use ringbolt_consensus::{Entry, Message};
+
 use super::Replica;
 use super::proposals::Waiting;
 use super::turn::Core;
@@ -7,7 +9,7 @@ use crate::error::Reason;
 use crate::limits::WAL_TAIL_RESERVE_BYTES;
 use crate::state::Command;
 use crate::state::quota::{adds_data, frees_space};
-use crate::wal::Space;
+use crate::wal::{Space, Wal};
 
 impl Replica {
     /// Whether the WAL has capacity for `next` after `batch_bytes` of other entries. If it has none
@@ -31,6 +33,26 @@ impl Replica {
             self.checkpointer.force();
         }
         fits
+    }
+
+    /// On a follower with little disk space, cuts an append so that a large entry is taken only
+    /// alone, once its segment exists. If it waited in the WAL for one, it would also hold up the
+    /// checkpoint record that frees space. The `earlier` messages are not appended yet.
+    pub(super) fn limit_large_entries(&self, wal: &Wal, entries: &mut Vec<Entry>, earlier: &[Message]) {
+        let size = |entries: &[Entry]| entries.iter().map(|entry| entry.data.len()).sum::<usize>();
+        let ahead: usize = earlier.iter().map(|message| size(&message.entries)).sum();
+        if wal.has_ample_space(ahead + size(entries)) {
+            return;
+        }
+        let small = entries.iter().take_while(|entry| !wal.is_large(entry.data.len())).count();
+        let has_segment = |bytes| {
+            wal.can_hold(bytes) && wal.gauges().waiting_bytes == 0 && wal.has_capacity(0, bytes, 0)
+        };
+        let takes_large = small == 0 && ahead == 0 && has_segment(size(&entries[..1]));
+        entries.truncate(small + usize::from(takes_large));
+        if entries.is_empty() {
+            self.checkpointer.request_space();
+        }
     }
 
     /// Refuses the writes at the head of the queue that have waited for disk space in vain. Without

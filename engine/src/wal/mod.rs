@@ -27,8 +27,8 @@
 //!   `recovery::scan::walk`, `open::open`. Tests: `tests/corruption`, `tests/crash`.
 //! - W7 A failed WAL write or sync stops the WAL, as does a disk error that leaves it without a
 //!   segment to write to. ENOSPC outside a WAL write does not: `Shared::poll_in_flight`,
-//!   `Shared::fail`, `supply::supply_segment`. Tests: `tests/crash`, `a_failed_write_stops_the_wal`,
-//!   `a_broken_disk_stops_a_wal_without_segments`.
+//!   `Shared::fail`, `supply::supply_segment`. Tests: `tests/crash`,
+//!   `a_failed_write_stops_the_wal`, `a_broken_disk_stops_a_wal_without_segments`.
 //! - W8 A WAL uses direct I/O for all of its segments or none (`segment::open_file`), and locks
 //!   the same open files that it writes to (`segment::lock`). Tests: `tests/real`,
 //!   `a_second_open_waits_for_the_lock`, `direct_and_buffered_are_never_mixed`.

@@ -130,11 +130,23 @@ impl WalState {
                 || self.bytes_since_checkpoint() > self.room_bytes().max(worthwhile))
     }
 
+    /// Whether an entry of `bytes` may need a segment of its own.
+    pub fn is_large(&self, bytes: usize) -> bool {
+        segment_bytes_for(ENTRY_OVERHEAD_BYTES + bytes) > self.constants.segment_bytes_min
+            && self.config.mode != Mode::Memory
+    }
+
+    /// Whether segments for large entries of `bytes` in all can be created after the pending ones.
+    /// A segment may stay half empty, and the checkpoint reserve grows by as much as it holds.
+    pub fn has_ample_space(&self, bytes: usize) -> bool {
+        let free = self.disk_free_bytes.saturating_sub(self.bytes_owed_to_reserve());
+        !self.needs_space() && free / 4 >= (self.pending_bytes + bytes) as u64
+    }
+
     /// Whether a segment for a proposal of `bytes` exists or can be created.
     pub fn can_hold(&self, bytes: usize) -> bool {
         let needed = segment_bytes_for(ENTRY_OVERHEAD_BYTES + bytes);
-        needed <= self.constants.segment_bytes_min
-            || self.config.mode == Mode::Memory
+        !self.is_large(bytes)
             || needed <= self.largest_unused_bytes()
             || needed <= self.disk_free_bytes.saturating_sub(self.bytes_owed_to_reserve())
     }

@@ -219,16 +219,16 @@ impl Wal {
         self.shared.state.borrow().failure.clone()
     }
 
-    /// Whether an ordinary write of `bytes` may be appended. If not,
-    /// only consensus and operations that free space (compact, delete, revoke) may still append.
-    /// The condition clears itself when space is available again.
+    /// Whether an ordinary write of `bytes` may be appended. If not, only consensus and operations
+    /// that free space (compact, delete, revoke) may still append. The condition clears itself when
+    /// space is available again.
     #[must_use]
     pub fn admits_write(&self, bytes: usize) -> bool {
         self.shared.state.borrow().admits_write(bytes)
     }
 
-    /// What to do with an ordinary proposal of `bytes` that is queued after `ahead` bytes of others.
-    /// The caller reports each refusal to `count_refusal`.
+    /// What to do with an ordinary proposal of `bytes`, queued after `ahead` bytes of others. The
+    /// caller reports each refusal to `count_refusal`.
     #[must_use]
     pub fn space_for(&self, ahead: usize, bytes: usize) -> Space {
         if !self.can_hold(bytes) {
@@ -238,13 +238,14 @@ impl Wal {
         if !self.admits_write(ahead.saturating_add(bytes)) {
             return shortage.judge(self.shared.io.now());
         }
-        if shortage.is_open() {
+        // A small write may fit in the last blocks while the disk is still full.
+        if shortage.is_open() && !self.shared.state.borrow().is_short_of_space() {
             shortage.end();
         }
         Space::Available
     }
 
-    /// Whether writes have had to wait for space or were refused, and none has found space since.
+    /// Whether writes have had to wait for space or were refused, and the shortage has not ended.
     #[must_use]
     pub fn has_shortage(&self) -> bool {
         self.shared.shortage.borrow().is_open()
@@ -254,9 +255,11 @@ impl Wal {
     pub fn count_refusal(&self, bytes: usize) {
         let state = self.shared.state.borrow();
         let wal = &self.shared.directory;
-        let (directory, cause) = if !state.can_hold(bytes) {
-            (wal.as_path(), "no space for a WAL segment that holds the request")
-        } else if state.reservation.is_short() {
+        if !state.can_hold(bytes) {
+            let directory = wal.display();
+            return tracing::warn!(%directory, bytes, "refused a write that is larger than the free disk space");
+        }
+        let (directory, cause) = if state.reservation.is_short() {
             (state.config.checkpoint_directory(wal), "no space for the next checkpoint")
         } else if state.supply_failed.get() {
             (wal.as_path(), "no space for a WAL segment")
@@ -264,6 +267,18 @@ impl Wal {
             (wal.as_path(), "too many WAL segments wait for a checkpoint")
         };
         self.shared.shortage.borrow_mut().count_refusal(directory, cause);
+    }
+
+    /// Whether an entry of `bytes` may need a segment of its own.
+    #[must_use]
+    pub fn is_large(&self, bytes: usize) -> bool {
+        self.shared.state.borrow().is_large(bytes)
+    }
+
+    /// Whether the disk has space for large entries of `bytes` in all, after the pending appends.
+    #[must_use]
+    pub fn has_ample_space(&self, bytes: usize) -> bool {
+        self.shared.state.borrow().has_ample_space(bytes)
     }
 
     /// Whether the disk has space for a segment that holds an entry of `bytes`.

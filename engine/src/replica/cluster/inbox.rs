@@ -29,7 +29,7 @@ impl Replica {
             match event {
                 Event::Frame(Frame::Raft(mut message)) => {
                     (message.from, message.to) = (from.0, self.identity.member_id.0);
-                    if self.admit_message(core, &mut message) {
+                    if self.admit_message(core, &mut message, &inputs.messages) {
                         inputs.messages.push(message);
                     }
                 }
@@ -82,8 +82,8 @@ impl Replica {
     }
 
     /// Whether to step a message. Drops the entries of an append that this member cannot store now;
-    /// the leader sends them again.
-    fn admit_message(&self, core: &Core, message: &mut Message) -> bool {
+    /// the leader sends them again. The `earlier` messages of this turn are not appended yet.
+    fn admit_message(&self, core: &Core, message: &mut Message, earlier: &[Message]) -> bool {
         if matches!(message.kind, MessageKind::Vote | MessageKind::PreVote) {
             return !self.members().is_removed(MemberId(message.from));
         }
@@ -93,8 +93,8 @@ impl Replica {
         let sizes = || message.entries.iter().map(|entry| entry.data.len());
         let (largest, total) = (sizes().max().unwrap_or(0), sizes().sum());
         wal.reserve_checkpoint_space(self.state.borrow().checkpoint_bytes());
-        let is_full = !wal.can_hold(largest)
-            || (!wal.admits_write(0) && !wal.has_capacity(0, total, WAL_TAIL_RESERVE_BYTES / 4));
+        let is_full =
+            !wal.admits_write(0) && !wal.has_capacity(0, total, WAL_TAIL_RESERVE_BYTES / 4);
         if is_full {
             self.checkpointer.request_space();
         }
@@ -111,6 +111,8 @@ impl Replica {
             core.node.log_bytes() > self.log_bytes_max() + RAFT_LOG_UNAPPLIED_BYTES_MAX;
         if is_full || is_too_large || is_backlogged {
             message.entries.clear();
+        } else if wal.is_large(largest) {
+            self.limit_large_entries(wal, &mut message.entries, earlier);
         }
         true
     }
