@@ -38,7 +38,12 @@ impl Replica {
     /// On a follower with little disk space, cuts an append so that a large entry is taken only
     /// alone, once its segment exists. If it waited in the WAL for one, it would also hold up the
     /// checkpoint record that frees space. The `earlier` messages are not appended yet.
-    pub(super) fn limit_large_entries(&self, wal: &Wal, entries: &mut Vec<Entry>, earlier: &[Message]) {
+    pub(super) fn limit_large_entries(
+        &self,
+        wal: &Wal,
+        entries: &mut Vec<Entry>,
+        earlier: &[Message],
+    ) {
         let size = |entries: &[Entry]| entries.iter().map(|entry| entry.data.len()).sum::<usize>();
         let ahead: usize = earlier.iter().map(|message| size(&message.entries)).sum();
         if wal.has_ample_space(ahead + size(entries)) {

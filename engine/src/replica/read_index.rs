@@ -50,6 +50,9 @@ impl PendingReads {
     pub(super) fn register(&mut self, now: MonoTime) -> Result<Receipt<ReadResult>, Error> {
         let (promise, receipt) = receipt();
         if let Some(batch) = self.unsent.last().and_then(|id| self.awaiting_index.get_mut(id)) {
+            if batch.promises.len() == batch.promises.capacity() {
+                batch.promises.retain(Promise::is_awaited);
+            }
             batch.promises.push(promise);
             return Ok(receipt);
         }

@@ -151,6 +151,12 @@ impl BudgetShare {
         })
     }
 
+    /// Whether a result of any shard waits for memory.
+    #[must_use]
+    pub fn has_waiting_result(&self) -> bool {
+        !self.budget.overdrafts[Need::Result as usize].lock().oldest.is_empty()
+    }
+
     pub(super) fn end_overdraft(&self, need: Need) {
         self.budget.overdrafts[need as usize].lock().is_taken = false;
         self.queues[need as usize].wake();

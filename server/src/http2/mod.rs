@@ -252,6 +252,12 @@ impl Http2 {
         self.inbound.buffered_bytes()
     }
 
+    /// Whether any stream has payload that is not framed yet, usually for lack of credit.
+    #[must_use]
+    pub fn has_queued_payload(&self) -> bool {
+        self.queued_bytes > 0
+    }
+
     /// Returns the memory held by unsent output, both encoded and queued.
     #[must_use]
     pub fn buffered_bytes(&self) -> usize {

@@ -124,6 +124,15 @@ pub(super) async fn check_current<'a>(
     check(keyspace, credentials, rule)
 }
 
+/// Like [`check_current`], but stops waiting when `call` is cancelled.
+pub(super) async fn check_call(
+    keyspace: &Keyspace,
+    call: &Call,
+    rule: impl Fn(&State, &Principal) -> Result<(), Reason>,
+) -> Result<Principal, Status> {
+    super::until_client_gone(call, check_current(keyspace, call, rule)).await?
+}
+
 /// Whether a leader may have committed changes that this member has not applied.
 pub(super) fn may_lag(keyspace: &Keyspace) -> bool {
     !keyspace.replica.can_read_locally() && keyspace.replica.has_leader()
@@ -149,10 +158,13 @@ pub(super) fn check_method(keyspace: &Rc<Keyspace>, call: Call, route: fn(&Rc<Ke
     let owned = keyspace.clone();
     super::run(keyspace, "authorize", async move {
         // Nothing checks a membership change at apply, so a revoked admin must be known here.
-        if call.method.access == Access::Admin && may_lag(&owned) {
-            catch_up(&owned).await;
+        if call.method.access == Access::Admin
+            && may_lag(&owned)
+            && let Err(status) = super::until_client_gone(&call, catch_up(&owned)).await
+        {
+            return call.responder.finish(status);
         }
-        match check_current(&owned, &call, rule).await {
+        match check_call(&owned, &call, rule).await {
             Ok(_) => route(&owned, call),
             Err(status) => call.responder.finish(status),
         }

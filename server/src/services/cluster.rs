@@ -24,7 +24,7 @@ pub(super) async fn member_list(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
         let request: MemberListRequest = decode_request(&mut call)?;
         if request.linearizable {
-            read_barrier(&keyspace).await?;
+            read_barrier(&keyspace, &call).await?;
         }
         let members = keyspace.replica.members().to_wire();
         Ok::<_, Status>(MemberListResponse { header: Some(keyspace.header_at(0)), members })

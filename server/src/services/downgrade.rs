@@ -28,9 +28,9 @@ pub(super) async fn downgrade(keyspace: Rc<Keyspace>, mut call: Call) {
         let action = DowngradeAction::try_from(request.action)
             .map_err(|_| Status::new(Code::Unknown, "etcdserver: unknown method"))?;
         let (major, minor) = match action {
-            DowngradeAction::Validate => validate(&keyspace, &request.version).await?,
-            DowngradeAction::Enable => enable(&keyspace, &request.version).await?,
-            DowngradeAction::Cancel => cancel(&keyspace).await?,
+            DowngradeAction::Validate => validate(&keyspace, &call, &request.version).await?,
+            DowngradeAction::Enable => enable(&keyspace, &call, &request.version).await?,
+            DowngradeAction::Cancel => cancel(&keyspace, &call).await?,
         };
         let version = format!("{major}.{minor}");
         Ok::<_, Status>(DowngradeResponse { header: Some(keyspace.header()), version })
@@ -40,10 +40,10 @@ pub(super) async fn downgrade(keyspace: Rc<Keyspace>, mut call: Call) {
 }
 
 /// Checks the target in etcd's order, and returns the cluster version.
-async fn validate(keyspace: &Keyspace, target: &str) -> Result<Version, Status> {
+async fn validate(keyspace: &Keyspace, call: &Call, target: &str) -> Result<Version, Status> {
     let (major, minor) =
         parse_version(target).ok_or(Status::new(Code::InvalidArgument, WRONG_FORMAT))?;
-    let current = cluster_version(keyspace).await?;
+    let current = cluster_version(keyspace, call).await?;
     if current != (major, minor.saturating_add(1)) {
         return Err(Status::new(Code::InvalidArgument, INVALID_TARGET));
     }
@@ -53,15 +53,15 @@ async fn validate(keyspace: &Keyspace, target: &str) -> Result<Version, Status> 
     Ok(current)
 }
 
-async fn enable(keyspace: &Keyspace, target: &str) -> Result<Version, Status> {
-    let (major, minor) = validate(keyspace, target).await?;
+async fn enable(keyspace: &Keyspace, call: &Call, target: &str) -> Result<Version, Status> {
+    let (major, minor) = validate(keyspace, call, target).await?;
     set_target(keyspace, Some(format!("{major}.{}.0", minor - 1))).await?;
     Ok((major, minor))
 }
 
 /// Succeeds also if no downgrade is in progress.
-async fn cancel(keyspace: &Keyspace) -> Result<Version, Status> {
-    let current = cluster_version(keyspace).await?;
+async fn cancel(keyspace: &Keyspace, call: &Call) -> Result<Version, Status> {
+    let current = cluster_version(keyspace, call).await?;
     if keyspace.replica.state().downgrade_target.is_some() {
         set_target(keyspace, None).await?;
     }
@@ -69,8 +69,8 @@ async fn cancel(keyspace: &Keyspace) -> Result<Version, Status> {
 }
 
 /// Reads the cluster version linearizably.
-async fn cluster_version(keyspace: &Keyspace) -> Result<Version, Status> {
-    read_barrier(keyspace).await?;
+async fn cluster_version(keyspace: &Keyspace, call: &Call) -> Result<Version, Status> {
+    read_barrier(keyspace, call).await?;
     parse_version(&keyspace.replica.state().cluster_version)
         .ok_or(Status::new(Code::FailedPrecondition, NO_CLUSTER_VERSION))
 }

@@ -11,15 +11,20 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeStreamResponse, TxnRequest
 
 use super::range::{self, RangeResult};
 use super::writes::LargeResponse;
-use super::{Keyspace, access, check_canceled, decode_request, large, role, run, slow_log, writes};
+use super::{
+    Keyspace, access, check_canceled, decode_request, large, role, run, slow_log,
+    until_client_gone, writes,
+};
 use crate::error::{self, status_of};
 use crate::grpc::Status;
 use crate::limits::{COMPACTION_CHECK_INTERVAL, LIST_PIN_TIME_MAX, QUICK_READ_TIME};
 use crate::rpc::{Call, DecodedRequest, DecodedResponse};
 
-/// Waits until the local state may serve a linearizable read (Raft's ReadIndex).
-pub(super) async fn read_barrier(keyspace: &Keyspace) -> Result<(), Status> {
-    keyspace.replica.read_barrier().await.map_err(|error| error::status(&error))
+/// Waits until the local state may serve a linearizable read (Raft's ReadIndex). Without a quorum
+/// that takes seconds, and a cancelled call, for which no connection is charged, must not stay.
+pub(super) async fn read_barrier(keyspace: &Keyspace, call: &Call) -> Result<(), Status> {
+    let barrier = until_client_gone(call, keyspace.replica.read_barrier()).await?;
+    barrier.map_err(|error| error::status(&error))
 }
 
 /// The rule by which a caller is allowed to read `range`.
@@ -30,9 +35,9 @@ pub(super) fn may_read(range: &RangeRequest) -> impl Fn(&State, &Principal) -> R
 /// Waits for the read barrier unless the read is serializable, then checks the caller's permission.
 async fn begin_read(keyspace: &Keyspace, call: &Call, range: &RangeRequest) -> Result<(), Status> {
     if !range.serializable {
-        read_barrier(keyspace).await?;
+        read_barrier(keyspace, call).await?;
     }
-    access::check_current(keyspace, call, may_read(range)).await.map(drop)
+    access::check_call(keyspace, call, may_read(range)).await.map(drop)
 }
 
 /// A read-only `KV/Txn`, which `writes` has validated and charged. It bypasses the Raft log.
@@ -45,7 +50,7 @@ pub(super) async fn read_txn(
     if !validate::is_serializable(&txn) {
         // The permissions may change while the barrier is awaited.
         let rule = |state: &State, caller: &Principal| state.authorize_txn(caller, &txn);
-        let barrier = read_barrier(&keyspace).await;
+        let barrier = read_barrier(&keyspace, &call).await;
         if let Err(status) = barrier.and_then(|()| access::check(&keyspace, &call, rule)) {
             return call.responder.finish(status);
         }

@@ -76,7 +76,7 @@ async fn authorize(
 ) -> Result<(), Status> {
     let rule =
         |state: &State, caller: &Principal| state.authorize_leases(caller, kind, [LeaseId(id)]);
-    access::check_current(keyspace, call, rule).await.map(drop)
+    access::check_call(keyspace, call, rule).await.map(drop)
 }
 
 async fn respond_large<M: Message>(keyspace: &Keyspace, call: Call, result: Result<M, Status>) {
@@ -131,7 +131,7 @@ pub(super) async fn leases(keyspace: Rc<Keyspace>, mut call: Call) {
         let rule = |state: &State, caller: &Principal| {
             state.authorize_leases(caller, KeyAccess::Read, state.leases.iter().map(|(id, _)| id))
         };
-        access::check_current(&keyspace, &call, rule).await?;
+        access::check_call(&keyspace, &call, rule).await?;
         let mut response = keyspace.replica.lease_list();
         keyspace.fill_header(&mut response.header);
         Ok::<LeaseLeasesResponse, Status>(response)

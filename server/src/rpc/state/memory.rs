@@ -101,8 +101,12 @@ impl ConnectionState {
     #[inline]
     pub(crate) fn must_pause_reads(&self) -> bool {
         let (calls, bytes) = self.working.get();
+        let share = &self.context.share;
+        // Results wait for the memory of earlier responses, which need the client's window updates.
+        let needs_credit = || self.http.borrow().has_queued_payload() && share.has_waiting_result();
         bytes > WORKING_BYTES_LOW_MEMORY_MAX
-            && (calls >= WORKING_CALLS_MAX || self.context.share.pressure() >= Pressure::Wait)
+            && (calls >= WORKING_CALLS_MAX
+                || (share.pressure() >= Pressure::Wait && !needs_credit()))
     }
 
     /// Whether the budget is exhausted and this connection holds much, so that it may take no more.
@@ -142,6 +146,14 @@ impl ConnectionState {
         (!is_spared).then_some(output + input + call.head_bytes)
     }
 
+    fn log_shedding(&self) {
+        let fields = vec![
+            ("remote-addr", self.client.name.as_str().into()),
+            ("held-bytes", (self.held_bytes() as u64).into()),
+        ];
+        log::warn("the memory budget is full; shedding a client (see --memory-budget)", fields);
+    }
+
     fn shed_stream(&self, id: StreamId) {
         let call = self.call(id);
         // "too many requests" tells the client that its call had no effect.
@@ -177,7 +189,11 @@ impl Holder for ConnectionState {
             let inbox = call.inbox.borrow();
             let since = call.upload_bytes(&inbox).and(inbox.stalled_since);
             drop(inbox);
-            if since.is_some_and(|since| since + PACE_INTERVAL <= now) {
+            // A sender that this server holds up is not to blame.
+            let may_send =
+                || self.http.borrow().is_window_open(call.id, 1) && !self.must_pause_reads();
+            if since.is_some_and(|since| since + PACE_INTERVAL <= now) && may_send() {
+                self.log_shedding();
                 self.shed_stream(call.id);
             }
         }
@@ -189,11 +205,7 @@ impl Holder for ConnectionState {
         let mut streams: Vec<_> =
             ids.filter_map(|id| Some((self.sheddable_bytes(id)?, id))).collect();
         streams.sort_unstable_by_key(|stream| Reverse(*stream));
-        let fields = vec![
-            ("remote-addr", self.client.name.as_str().into()),
-            ("held-bytes", (self.held_bytes() as u64).into()),
-        ];
-        log::warn("the memory budget is full; shedding a client (see --memory-budget)", fields);
+        self.log_shedding();
         if streams.is_empty() && self.calls_open() == 0 {
             // What is left is output that the client does not read, or frames that it does not end.
             self.http.borrow_mut().fail(ErrorCode::ENHANCE_YOUR_CALM, "too many requests");

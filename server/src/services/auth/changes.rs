@@ -32,7 +32,7 @@ pub(super) async fn change(
     call: &mut Call,
 ) -> Result<AuthEnableResponse, Status> {
     let change = decode(keyspace, call).await?;
-    let principal = access::check_current(keyspace, &*call, |_, _| Ok(())).await?;
+    let principal = access::check_call(keyspace, call, |_, _| Ok(())).await?;
     match propose(keyspace, call, principal.clone(), change.clone()).await? {
         Ok(_) => log_change(keyspace, call, &principal, &change),
         Err(Error::Refuse(Reason::NotCapable)) => {

@@ -30,7 +30,7 @@ pub(super) async fn authenticate(
     })?;
     let mut verified = None;
     loop {
-        read_barrier(keyspace).await?;
+        read_barrier(keyspace, call).await?;
         let (hash, revision) = stored_hash(keyspace, call, &name)?;
         if verified.as_ref() != Some(&hash) {
             let (given, stored) = (given.clone(), hash.clone());

@@ -23,7 +23,7 @@ async fn authorize(
     call: &Call,
     is_exempt: impl Fn(&AuthStore, &str) -> bool,
 ) -> Result<(), Status> {
-    read_barrier(keyspace).await?;
+    read_barrier(keyspace, call).await?;
     let checked = access::check(keyspace, call, |state, caller| match caller {
         Principal::User { name, .. } if is_exempt(&state.auth, name) => Ok(()),
         _ => state.auth.check_admin(caller),
@@ -37,7 +37,7 @@ pub(super) async fn status(
     call: &mut Call,
 ) -> Result<AuthStatusResponse, Status> {
     let _: AuthStatusRequest = decode_request(call)?;
-    read_barrier(keyspace).await?;
+    read_barrier(keyspace, call).await?;
     access::check(keyspace, &*call, |_, _| Ok(()))?;
     let store = &keyspace.replica.state().auth;
     let (enabled, auth_revision) = (store.is_enabled(), store.revision());
