@@ -437,7 +437,8 @@ async fn watch_large_key(client: &mut Client, number: usize) -> bool {
 }
 
 /// A range is charged once, however many watchers it has. At the limit of watchers, calls and
-/// newcomers are still served: the largest holder is refused first, and then loses its stream.
+/// newcomers are still served: the largest holder is refused first, and then loses its stream,
+/// after a client without a watcher has lost its own.
 #[test]
 fn the_largest_holder_of_watchers_is_refused_and_shed_first() {
     let (mut world, _, address) = start_member(SimConfig::default(), (config(), settings()));
@@ -453,6 +454,10 @@ fn the_largest_holder_of_watchers_is_refused_and_shed_first() {
         let limit = SHARE_BYTES / 8 * 5 / LARGE_KEY_BYTES;
         assert!((limit - 20..=limit + 1).contains(&ranges), "refused after {ranges}");
         put(&mut largest, 3, b"v").await;
+        let stream = largest.io.connect(&address).await.expect("a server");
+        let mut without_watcher = Client::new(largest.io.clone(), stream).handshake();
+        without_watcher.call(STREAM, "Watch/Watch", &[]);
+        without_watcher.flush().await;
         let mut newcomers = Vec::new();
         while ranges * LARGE_KEY_BYTES < SHARE_BYTES / 4 * 3 + 10 * LARGE_KEY_BYTES {
             let stream = largest.io.connect(&address).await.expect("a server");
@@ -464,9 +469,9 @@ fn the_largest_holder_of_watchers_is_refused_and_shed_first() {
             }
             newcomers.push(client);
         }
-        assert_eq!(
-            largest.response(STREAM).await.status(),
-            ("14", "etcdserver: too many requests")
-        );
+        for mut client in [without_watcher, largest] {
+            let response = client.response(STREAM).await;
+            assert_eq!(response.status(), ("14", "etcdserver: too many requests"));
+        }
     });
 }

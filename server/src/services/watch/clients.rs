@@ -9,7 +9,7 @@ use std::rc::Rc;
 use ringbolt_engine::Reason;
 use slab::Slab;
 
-use crate::budget::Pressure;
+use crate::budget::{Owner, Pressure};
 use crate::error::status_of;
 use crate::grpc::{Code, Status};
 use crate::limits::{SMALL_HOLDER_BYTES, WATCH_STREAM_WEIGHT_BYTES};
@@ -25,6 +25,12 @@ struct Client {
     info: Rc<ClientInfo>,
     weight_bytes: Cell<usize>,
     streams: RefCell<Slab<AbortHandle>>,
+}
+
+impl Client {
+    fn has_no_watcher(&self) -> bool {
+        self.weight_bytes.get() == self.streams.borrow().len() * WATCH_STREAM_WEIGHT_BYTES
+    }
 }
 
 /// A stream's part of its client's weight. Dropping it unregisters the stream.
@@ -45,9 +51,9 @@ impl Holding {
         let client =
             keyspace.watch_clients.0.borrow_mut().entry(address).or_insert_with(new).clone();
         let stream = client.streams.borrow_mut().insert(call.responder.abort_handle());
-        let holding = Holding { keyspace: keyspace.clone(), client, stream };
-        holding.add(WATCH_STREAM_WEIGHT_BYTES);
-        holding
+        // Opening a stream needs no credentials, so it never makes another client lose one.
+        client.weight_bytes.update(|weight| weight + WATCH_STREAM_WEIGHT_BYTES);
+        Holding { keyspace: keyspace.clone(), client, stream }
     }
 
     /// Whether the budget has room for another watcher of this client.
@@ -55,11 +61,15 @@ impl Holding {
         self.keyspace.share.admits_watcher(self.client.weight_bytes.get())
     }
 
-    /// Adds to the client's weight. If no room is left even for a newcomer, makes some.
+    /// Adds a watcher's weight. If no room is left even for a newcomer, makes some, unless other
+    /// keyspaces hold nearly all of it.
     pub(super) fn add(&self, bytes: usize) {
         self.client.weight_bytes.update(|weight| weight + bytes);
         let share = &self.keyspace.share;
-        if !share.admits_watcher(0) && share.pressure() < Pressure::Exhausted {
+        if !share.admits_watcher(0)
+            && share.pressure() < Pressure::Exhausted
+            && share.usage()[Owner::Watchers as usize] > share.bytes() / 8
+        {
             self.keyspace.watch_clients.shed_largest();
         }
     }
@@ -82,11 +92,13 @@ impl Drop for Holding {
 
 impl WatchClients {
     /// Ends the watch streams of the client with the greatest weight, unless it holds little.
+    /// Clients without a watcher go first, whatever they hold: they may be strangers.
     #[cold]
     fn shed_largest(&self) {
         let clients = self.0.borrow();
-        let largest = clients.values().max_by_key(|client| client.weight_bytes.get());
-        let Some(client) = largest.filter(|one| one.weight_bytes.get() > SMALL_HOLDER_BYTES) else {
+        let rank = |client: &Client| (client.has_no_watcher(), client.weight_bytes.get());
+        let largest = clients.values().max_by_key(|client| rank(client));
+        let Some(client) = largest.filter(|one| rank(one) > (false, SMALL_HOLDER_BYTES)) else {
             return;
         };
         // On `Unavailable`, clients reopen the stream instead of canceling its watchers.
