@@ -1,6 +1,8 @@
 //! Checks WAL invariant W4 at the disk level: within one generation of a segment, no block is
-//! rewritten with different bytes. The one exception is a packed batch that replaces zeros in the
-//! last block, while no batch in that block is durable.
+//! rewritten with different bytes. There are two exceptions, both for packed batches:
+//!
+//! - A batch replaces zeros in the last block, while no batch in that block is durable.
+//! - Recovery writes a block back of which a power loss has left only the first batches.
 //!
 //! A write at offset 0 starts a new generation. A block counts as written once its write is
 //! submitted, because a write that was in flight at a crash may still have landed in part.
@@ -11,9 +13,21 @@ use std::path::{Path, PathBuf};
 const BLOCK_BYTES: usize = 4096;
 /// The size of a batch header, and the alignment of packed batches.
 const HEADER_BYTES: usize = 128;
-/// The offsets of two fields in a batch header.
+const MAGIC: &[u8] = b"RBWB";
+/// The offsets of fields in a batch header.
 const SEQUENCE_AT: usize = 24;
+const EPOCH_AT: usize = 32;
 const WATERMARK_AT: usize = 64;
+
+/// What was written to one segment.
+#[derive(Default)]
+struct Segment {
+    /// By block of the current generation, the checksums of its first header's worth and of all.
+    sums: BTreeMap<u64, (u64, u64)>,
+    /// The highest epoch and sequence number of a batch.
+    newest: (u64, u64),
+    last_block: Option<LastBlock>,
+}
 
 /// The last block of the latest write to a segment.
 struct LastBlock {
@@ -28,19 +42,46 @@ impl LastBlock {
     fn is_extended_by(&self, block: &[u8]) -> bool {
         let mut pairs = self.bytes.chunks(HEADER_BYTES).zip(block.chunks(HEADER_BYTES));
         let at = pairs.position(|(old, new)| old != new).unwrap_or(0) * HEADER_BYTES;
-        let field = |offset: usize| {
-            u64::from_le_bytes(block[at + offset..][..8].try_into().expect("eight bytes"))
-        };
+        let header = &block[at..];
         self.bytes[at..].iter().all(|byte| *byte == 0)
-            && field(WATERMARK_AT).saturating_add(self.batches) < field(SEQUENCE_AT)
+            && field(header, WATERMARK_AT).saturating_add(self.batches) < field(header, SEQUENCE_AT)
     }
 }
 
-/// Holds a checksum of every block written in the current generation of each segment.
+impl Segment {
+    /// Records the write of one block. Returns whether it is allowed.
+    fn write(&mut self, number: u64, block: &[u8]) -> bool {
+        let sums = (sum_of(&block[..HEADER_BYTES.min(block.len())]), sum_of(block));
+        let before = self.sums.insert(number, sums).filter(|before| *before != sums);
+        let newest = newest_batch(block);
+        let adds_batch = newest > self.newest;
+        self.newest = self.newest.max(newest);
+        let open = self.last_block.take().filter(|last| before.is_some() && last.number == number);
+        let batches = open.as_ref().map_or(0, |open| open.batches) + 1;
+        self.last_block = Some(LastBlock { number, bytes: block.to_vec(), batches });
+        match before {
+            None => true,
+            Some(_) if adds_batch => open.is_some_and(|open| open.is_extended_by(block)),
+            Some((head, _)) => head == sums.0,
+        }
+    }
+}
+
+fn field(header: &[u8], offset: usize) -> u64 {
+    u64::from_le_bytes(header[offset..offset + 8].try_into().expect("eight bytes"))
+}
+
+/// The highest epoch and sequence number among the headers in `block` that are not torn.
+fn newest_batch(block: &[u8]) -> (u64, u64) {
+    let headers = block.chunks_exact(HEADER_BYTES).filter(|chunk| chunk.starts_with(MAGIC));
+    let orders = headers.map(|header| (field(header, EPOCH_AT), field(header, SEQUENCE_AT)));
+    orders.filter(|(epoch, sequence)| (epoch | sequence) >> 32 == 0).max().unwrap_or_default()
+}
+
+/// Follows the writes to each segment.
 #[derive(Default)]
 pub struct OverwriteChecker {
-    segments: BTreeMap<PathBuf, BTreeMap<u64, u64>>,
-    last_blocks: BTreeMap<PathBuf, LastBlock>,
+    segments: BTreeMap<PathBuf, Segment>,
     violation: Option<String>,
 }
 
@@ -50,27 +91,14 @@ impl OverwriteChecker {
         if path.extension().is_none_or(|end| end != "wal") {
             return;
         }
-        if !self.segments.contains_key(path) {
-            self.segments.insert(path.to_path_buf(), BTreeMap::new());
-        }
-        let blocks = self.segments.get_mut(path).expect("it was put there");
+        let segment = self.segments.entry(path.to_path_buf()).or_default();
         if offset == 0 {
-            blocks.clear();
+            *segment = Segment::default();
         }
-        let mut last = self.last_blocks.remove(path);
         for (number, block) in (offset / BLOCK_BYTES as u64..).zip(bytes.chunks(BLOCK_BYTES)) {
-            let sum = sum_of(block);
-            let is_changed = blocks.insert(number, sum).is_some_and(|before| before != sum);
-            let open = last.take().filter(|last| is_changed && last.number == number);
-            let batches = open.as_ref().map_or(0, |open| open.batches) + 1;
-            let is_extended = open.is_some_and(|open| open.is_extended_by(block));
-            if is_changed && !is_extended && self.violation.is_none() {
+            if !segment.write(number, block) && self.violation.is_none() {
                 let path = path.display();
                 self.violation = Some(format!("W4: block {number} of {path} was overwritten"));
-            }
-            if (number + 1) * BLOCK_BYTES as u64 == offset + bytes.len() as u64 {
-                let block = LastBlock { number, bytes: block.to_vec(), batches };
-                self.last_blocks.insert(path.to_path_buf(), block);
             }
         }
     }
@@ -133,6 +161,7 @@ mod tests {
         let mut blocks = OverwriteChecker::default();
         for (at, sequence, watermark) in [(0, 5, 4), (256, 6, 4), (512, 7, 4), (768, 8, 5)] {
             assert_eq!(blocks.violation(), None);
+            block[at..at + MAGIC.len()].copy_from_slice(MAGIC);
             (block[at + SEQUENCE_AT], block[at + WATERMARK_AT]) = (sequence, watermark);
             blocks.write(segment, 4096, &block);
         }
