@@ -187,6 +187,14 @@ pub fn block_padding(after: &[u8]) -> usize {
     if rest.iter().all(|byte| *byte == 0) { rest.len() } else { 0 }
 }
 
+/// The offset of the next place after the start of `block` where a packed batch may begin, or else
+/// the length of `block`.
+#[must_use]
+pub fn next_candidate(block: &[u8]) -> usize {
+    let mut offsets = (HEADER_BYTES..block.len()).step_by(HEADER_BYTES);
+    offsets.find(|at| block[*at..].starts_with(&MAGIC)).unwrap_or(block.len())
+}
+
 /// Encodes a batch into `into`, of `batch_size` or `packed_size`. Returns its chain value.
 pub fn encode(header: &Header, records: &[Record], into: &mut [u8]) -> u64 {
     let body_bytes: usize = records.iter().map(Record::size).sum();

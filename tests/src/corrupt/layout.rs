@@ -12,6 +12,7 @@ pub const BLOCK_BYTES: usize = 4096;
 pub const BATCH_HEADER: usize = 128;
 /// Size of a record header, and the record kind of a Raft entry.
 const RECORD_HEADER: usize = 8;
+const BATCH_VERSION_PACKED: u8 = 2;
 const RECORD_ENTRY: u8 = 1;
 /// Offset of the Raft index in a checkpoint header.
 const CHECKPOINT_INDEX: usize = 24;
@@ -146,14 +147,18 @@ struct Batch {
 fn batches(bytes: &[u8]) -> impl Iterator<Item = Batch> {
     let mut at = 0;
     std::iter::from_fn(move || {
-        while at + BLOCK_BYTES <= bytes.len() && !bytes[at..].starts_with(b"RBWB") {
-            at += BLOCK_BYTES;
+        while at + BATCH_HEADER <= bytes.len() && !bytes[at..].starts_with(b"RBWB") {
+            at += BATCH_HEADER;
         }
-        if at + BLOCK_BYTES > bytes.len() {
+        if at + BATCH_HEADER > bytes.len() {
             return None;
         }
         let records_end = at + BATCH_HEADER + read_size(bytes, at + 96);
-        let end = records_end.next_multiple_of(BLOCK_BYTES).min(bytes.len());
+        let unit = if bytes[at + 4] == BATCH_VERSION_PACKED { BATCH_HEADER } else { BLOCK_BYTES };
+        let end = (at + (records_end - at).next_multiple_of(unit)).min(bytes.len());
+        // Zeros up to the end of the block belong to the last batch in it.
+        let block_end = end.next_multiple_of(BLOCK_BYTES).min(bytes.len());
+        let end = if bytes[end..block_end].iter().all(|byte| *byte == 0) { block_end } else { end };
         let batch = Batch {
             range: at..end,
             records_end,

@@ -7,7 +7,7 @@ use ringbolt_io::AlignedBuffer;
 use crate::limits::WAL_READ_BYTES;
 use crate::wal::format::{
     BLOCK_BYTES, Decoded, Header, Record, SegmentStart, block_padding, decode, is_known_version,
-    peek,
+    next_candidate, peek,
 };
 use crate::wal::outline::Run;
 use crate::wal::types::{Checkpoint, Entry, Identity, OpenError};
@@ -211,14 +211,14 @@ impl Search {
     fn probe(&self, bytes: &[u8]) -> Result<Probe, OpenError> {
         let none = |bad, header, skip| Ok(Probe::Gap { bad, header, skip });
         let bad = |found: String, header, skip| none(Gap { found, unwritten: false }, header, skip);
-        // After a packed batch, only the rest of its block is skipped.
         let block = &bytes[..(bytes.len() - 1) % BLOCK_BYTES + 1];
-        let unwritten =
-            |found: &str| none(Gap { found: found.into(), unwritten: true }, None, block.len());
+        let unwritten = |found: &str| {
+            none(Gap { found: found.into(), unwritten: true }, None, next_candidate(block))
+        };
         let peeked = match peek(block) {
             Ok(peeked) => peeked,
             Err(_) if block == &ZEROS[..block.len()] => return unwritten("zeros"),
-            Err(error) => return bad(error.0, None, block.len()),
+            Err(error) => return bad(error.0, None, next_candidate(block)),
         };
         if peeked.header.log_id != self.log_id || peeked.header.salt != self.salt {
             return unwritten("a batch of an earlier generation of the segment");
@@ -231,7 +231,7 @@ impl Search {
             return bad(
                 format!("a batch of {} bytes", peeked.size),
                 Some(peeked.header),
-                block.len(),
+                next_candidate(block),
             );
         }
         let Some(batch) = bytes.get(..peeked.size) else { return Ok(Probe::Incomplete) };
