@@ -51,6 +51,8 @@ pub struct FileSystemKind {
     /// Whether an overwrite goes to a new place on disk (copy-on-write). If so, every WAL write
     /// also writes metadata, and preallocation does not rule out ENOSPC.
     pub copies_on_write: bool,
+    /// Changes whenever the device is mounted anew within one boot; 0 if that cannot be told.
+    pub mount: u64,
 }
 
 /// A shard's handle for file system operations on paths.

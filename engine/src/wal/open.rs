@@ -90,7 +90,8 @@ pub(super) async fn open(
     if config.mode == Mode::Memory && !manifest.segments.is_empty() {
         return Err(OpenError::Mode(directory.to_path_buf()));
     }
-    let boot_id = if let Some(given) = config.boot_id { given } else { boot_id(io).await? };
+    let boot_id =
+        if let Some(given) = config.boot_id { given } else { boot_id(io, directory).await? };
     let constants = Constants {
         log_id: manifest.log_id,
         epoch: manifest.epoch + 1,

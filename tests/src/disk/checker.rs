@@ -11,6 +11,9 @@ use super::load::{Endpoints, History, history};
 
 /// Timeout for reading all keys or the whole history.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
+/// Maximum age of a write that a power cut may lose: the server's flush interval plus one flush on
+/// the slowest disk.
+pub(super) const TAIL_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Whether the server must have set a revision fence at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -185,8 +188,9 @@ impl Checker<'_> {
     /// D3 and D4.
     fn check_lost_tail(&self, times: CutTimes) -> Result<Findings, String> {
         let CutTimes { flushed, cut } = times;
-        let durable =
-            self.observed.iter().filter(|observed| flushed.is_some_and(|at| observed.at < at));
+        // A flush of the device does not cover what is still in the page cache.
+        let was_due = |seen: Instant| flushed.is_some_and(|at| seen + TAIL_AGE_MAX < at);
+        let durable = self.observed.iter().filter(|observed| was_due(observed.at));
         let durable = durable.map(|observed| observed.change.revision).max().unwrap_or(0);
         let shown = self.now.keys.values().map(|(revision, _)| *revision).max().unwrap_or(0);
         let mut end = self.baseline.revision.max(durable).max(shown);

@@ -14,13 +14,13 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::checker::{CutTimes, Fence, Findings, check};
+use super::checker::{CutTimes, Fence, Findings, TAIL_AGE_MAX, check};
 use super::fuse::{Disk, Latency};
 use super::ledger::{Baseline, Ledger};
 use super::load::{Endpoints, Load};
 use super::medium::{Cut, Fault, Medium, pick};
 use super::process::{Launcher, Process};
-use super::rig::{BootId, Kind, Rig};
+use super::rig::{BootId, Kind, Rig, hide_mounts};
 use crate::corrupt::rng::Rng;
 
 /// xfs requires at least 300 MiB.
@@ -30,9 +30,6 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Number of preceding cycles described in a failure message.
 const REPORTED_CYCLES: usize = 4;
-/// Maximum age of a write that a power cut may lose: the server's flush interval plus one flush on
-/// the slowest disk.
-const TAIL_AGE_MAX: Duration = Duration::from_secs(1);
 /// Attempts for `Fault::FlushOnce`, and how long to wait for the server to exit after each.
 const FLUSH_TRIES: usize = 20;
 const FLUSH_TIME: Duration = Duration::from_secs(5);
@@ -102,7 +99,8 @@ impl End {
 pub enum Planted {
     /// The disk acknowledges flushes without making the newest WAL writes durable.
     LyingDisk,
-    /// The boot id survives a power cut, so in `unsafe-no-fsync` the server sets no revision fence.
+    /// The boot id survives a power cut and the new mount is hidden, so in `unsafe-no-fsync` the
+    /// server sets no revision fence.
     SameBoot,
 }
 
@@ -173,6 +171,9 @@ impl Cycler {
         let sector_bytes = pick(&[512, 4096], &mut rng);
         let mut medium = Medium::new(DISK_BYTES, sector_bytes);
         medium.set_lying(plan.planted == Some(Planted::LyingDisk));
+        if plan.planted == Some(Planted::SameBoot) {
+            hide_mounts()?;
+        }
         let disk = Disk::new(medium);
         let directory = plan.directory.join(format!("disk-{number}"));
         let rig = Rig::new(disk, plan.kind, sector_bytes, &directory)?;
@@ -324,6 +325,9 @@ impl Cycler {
                 let faults = [Fault::FlushOnce, Fault::FlushesForget, Fault::WalWriteOnce];
                 self.fault(pick(&faults, rng), server, rng)?;
                 // There is no reboot, but the file system may have shut down too, so remount it.
+                if self.plan.mode != "safe" {
+                    (self.fence, self.was_healthy) = (Fence::Must, false);
+                }
                 self.rig.disk.medium().heal();
                 self.detach().map(|()| None)
             }

@@ -16,9 +16,10 @@
 //!   that a client observed. A server that refuses its WAL because data is missing also violates
 //!   D2.
 //! - D3 In `unsafe-no-fsync` a cut may lose a tail. The remainder is the state at one revision and
-//!   includes everything acknowledged before the last flush began. On a healthy disk the tail is no
-//!   older than the flush interval plus the duration of a flush. In this case only, the server sets
-//!   a revision fence: the new revision exceeds every observed one, and all history is compacted.
+//!   includes everything that was due for a flush when the last one began. On a healthy disk the
+//!   tail is no older than the flush interval plus the duration of a flush. A new mount after a
+//!   disk fault may lose a tail too. In these cases only, the server sets a revision fence: the new
+//!   revision exceeds every observed one, and all history is compacted.
 //! - D4 Every change and every value was sent by a client.
 //!
 //! The server experiences a cut as a device that fails permanently, unless it was killed first.

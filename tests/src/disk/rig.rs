@@ -226,6 +226,14 @@ impl BootId {
     }
 }
 
+/// Hides from the processes in this namespace that a device was mounted anew.
+///
+/// # Errors
+/// The mount fails.
+pub fn hide_mounts() -> Result<(), String> {
+    command(&["mount", "-t", "tmpfs", "none", "/sys/fs"], &[])
+}
+
 fn text_of(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }

@@ -205,24 +205,36 @@ pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(status.f_bavail.saturating_mul(status.f_frsize))
 }
 
-/// The file systems that are reported by name, keyed by their statfs(2) magic number. Source:
-/// linux/magic.h and the file systems' own headers.
-const KINDS: [(u64, FileSystemKind); 7] = [
-    (0x9123_683e, FileSystemKind { name: "btrfs", copies_on_write: true }),
-    (0x2fc1_2fc1, FileSystemKind { name: "zfs", copies_on_write: true }),
-    (0xca45_1a4e, FileSystemKind { name: "bcachefs", copies_on_write: true }),
-    (0x3434, FileSystemKind { name: "nilfs2", copies_on_write: true }),
-    (0xf2f5_2010, FileSystemKind { name: "f2fs", copies_on_write: true }),
-    (0x794c_7630, FileSystemKind { name: "overlayfs", copies_on_write: false }),
-    (0x0102_1994, FileSystemKind { name: "tmpfs", copies_on_write: false }),
+/// The file systems that are reported by name, by their statfs(2) magic number, and whether they
+/// copy on write. Source: linux/magic.h and the file systems' own headers.
+const KINDS: [(u64, &str, bool); 7] = [
+    (0x9123_683e, "btrfs", true),
+    (0x2fc1_2fc1, "zfs", true),
+    (0xca45_1a4e, "bcachefs", true),
+    (0x3434, "nilfs2", true),
+    (0xf2f5_2010, "f2fs", true),
+    (0x794c_7630, "overlayfs", false),
+    (0x0102_1994, "tmpfs", false),
 ];
 
 fn file_system(path: &Path) -> io::Result<FileSystemKind> {
     // `f_type` is signed on some architectures, and magic numbers have 32 bits.
     let magic = u64::from_le_bytes(rustix::fs::statfs(path)?.f_type.to_le_bytes());
-    let known = KINDS.iter().find(|(number, _)| *number == magic & 0xffff_ffff);
-    let other = FileSystemKind { name: "another", copies_on_write: false };
-    Ok(known.map_or(other, |(_, kind)| *kind))
+    let known = KINDS.iter().find(|(number, ..)| *number == magic & 0xffff_ffff);
+    let (_, name, copies_on_write) = known.copied().unwrap_or((0, "another", false));
+    Ok(FileSystemKind { name, copies_on_write, mount: mount_instance(path).unwrap_or(0) })
+}
+
+/// The inode number of the file system's directory in sysfs, which the kernel creates anew at each
+/// mount of the device. Unlike a mount id, it is the same in all containers and bind mounts.
+fn mount_instance(path: &Path) -> Option<u64> {
+    use std::os::unix::fs::MetadataExt;
+    let device = fs::metadata(path).ok()?.dev();
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let block = fs::read_link(format!("/sys/dev/block/{major}:{minor}")).ok()?;
+    let name = block.file_name()?;
+    let directory = |kind| fs::metadata(Path::new("/sys/fs").join(kind).join(name)).ok();
+    ["ext4", "xfs", "f2fs"].into_iter().find_map(directory).map(|found| found.ino())
 }
 
 /// The `pwritev2(2)` flags that implement `durability`.

@@ -1,5 +1,6 @@
 //! The kernel's boot id. A changed id means that the page cache was lost, and with it any write
-//! that `NoFsync` mode acknowledged but had not flushed.
+//! that `NoFsync` mode acknowledged but had not flushed. A file system that has failed loses its
+//! pages without a reboot, but must be mounted again, so a new mount changes the id too.
 
 use std::path::Path;
 
@@ -11,10 +12,17 @@ use crate::wal::types::OpenError;
 
 const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
 
+/// The boot id, combined with the mount of the file system that holds `directory`.
+pub async fn boot_id(io: &Io, directory: &Path) -> Result<[u8; 16], OpenError> {
+    let file_system = io.disk().file_system(directory).await.map_err(io_error(directory))?;
+    let kernel = u128::from_be_bytes(kernel_boot_id(io).await?);
+    Ok((kernel ^ u128::from(file_system.mount)).to_be_bytes())
+}
+
 /// Reads the boot id. If the system has none, returns a random one, so that every open counts as a
 /// reboot and assumes loss. A read error is returned rather than treated that way, because a
 /// needless revision fence makes every client re-list.
-pub async fn boot_id(io: &Io) -> Result<[u8; 16], OpenError> {
+async fn kernel_boot_id(io: &Io) -> Result<[u8; 16], OpenError> {
     let path = Path::new(BOOT_ID_FILE);
     let file = match io.disk().open(path, OpenFlags::READ).await {
         Ok(file) => file,

@@ -467,7 +467,7 @@ impl FileSystem {
                 Ok(FsResult::Bytes(capacity.saturating_sub(self.used_bytes())))
             }
             FsCall::FileSystem(_) => {
-                let kind = FileSystemKind { name: "simulated", copies_on_write: false };
+                let kind = FileSystemKind { name: "simulated", copies_on_write: false, mount: 0 };
                 Ok(FsResult::FileSystem(kind))
             }
             FsCall::Lock(handle) => self.lock(*handle),
