@@ -114,7 +114,7 @@ pub struct FaultCounts {
     pub failed_writes: u64,
     /// Syncs that failed with an injected I/O error.
     pub failed_syncs: u64,
-    /// Writes that exceeded the disk's capacity.
+    /// Writes and allocations that exceeded the disk's capacity.
     pub full: u64,
     /// Writes that went to a random block.
     pub misdirected: u64,
@@ -517,6 +517,7 @@ impl FileSystem {
         let growth = self.content(handle).growth_bytes(from, more);
         if self.faults.capacity_bytes.is_some_and(|capacity| self.used_bytes() + growth > capacity)
         {
+            self.counts.full += 1;
             return Err(self.faults.full());
         }
         self.content(handle).write(from, &vec![0; more], sequence, Durability::System);
