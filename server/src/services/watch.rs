@@ -384,6 +384,10 @@ impl WatchStream {
                 self.send_events(key, header, &batch).await?;
             }
             Some((key, Standalone::Streamed(header, events, total))) => {
+                // These chunks are copies, which each stalled stream would hold for itself.
+                if !is_wide {
+                    self.responder.set_queue_limit(WATCH_NARROW_RESPONSE_BYTES);
+                }
                 Box::pin(self.send_streamed(key, header, events, total)).await?;
             }
             Some((key, Standalone::Compacted(revision))) => {

@@ -15,8 +15,8 @@ use crate::error;
 use crate::grpc::{Code, Status};
 use crate::http2::{ErrorCode, StreamId};
 use crate::limits::{
-    CALL_BYTES, CONNECTION_BYTES, PACE_INTERVAL, SMALL_HOLDER_BYTES, WORKING_BYTES_LOW_MEMORY_MAX,
-    WORKING_CALLS_MAX,
+    CALL_BYTES, CONNECTION_BYTES, PACE_INTERVAL, SMALL_HOLDER_BYTES, SMALL_HOLDER_EXHAUSTED_BYTES,
+    WORKING_BYTES_LOW_MEMORY_MAX, WORKING_CALLS_MAX,
 };
 use crate::log;
 
@@ -33,7 +33,10 @@ pub fn overload_status(reason: Reason, method: &Method) -> Status {
 /// Whether a call of `method` must be rejected because the watchers are at their limit.
 /// `held_bytes` is what its client holds.
 pub(crate) fn rejects_watch(share: &BudgetShare, method: &Method, held_bytes: usize) -> bool {
-    method.name == Name::Watch && !share.admits_watcher(held_bytes)
+    // A stream takes room too, so a few dozen small holders could exhaust what shedding leaves.
+    let is_crowding =
+        || held_bytes > SMALL_HOLDER_EXHAUSTED_BYTES && share.pressure() >= Pressure::Shed;
+    method.name == Name::Watch && (!share.admits_watcher(held_bytes) || is_crowding())
 }
 
 /// Whether a call of `method` gets its response without waiting for any client.
@@ -126,6 +129,10 @@ impl ConnectionState {
     /// Admission control: whether a call that is ready for its service must be rejected.
     #[inline]
     pub(crate) fn rejects(&self, call: &CallState, method: &Method) -> bool {
+        if method.name == Name::Watch {
+            // One read can open hundreds of streams.
+            self.update_charges();
+        }
         (self.is_over_budget() && call.inbox.borrow().reservation.is_none())
             || rejects_watch(&self.context.share, method, self.charged_bytes())
     }
