@@ -135,12 +135,15 @@ proptest! {
         while mvcc.compact_slice(7) {}
         compare_stored(&mvcc, &model);
         assert_eq!((mvcc.removable_bytes(), mvcc.is_removal_hurried()), (0, false));
+        // Tombstones count as history from the next revision on.
+        let mut write = mvcc.begin();
+        write.put(b"last", b"", crate::LeaseId(0));
+        write.finish();
         let (size, history) = (mvcc.size_bytes(), mvcc.history_bytes());
-        if mvcc.compact(mvcc.revision()).is_ok() && mvcc.written == mvcc.revision() {
-            while mvcc.compact_slice(7) {}
-            assert!(size - mvcc.size_bytes() <= history);
-            assert_eq!(mvcc.history_bytes(), 0);
-        }
+        mvcc.compact(mvcc.revision()).expect("a new revision");
+        while mvcc.compact_slice(7) {}
+        assert!(size - mvcc.size_bytes() <= history);
+        assert_eq!(mvcc.history_bytes(), 0);
     }
 
     /// Importing corrupt bytes yields an error or a consistent store, never a panic.
