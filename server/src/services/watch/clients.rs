@@ -70,7 +70,7 @@ impl Holding {
             && share.pressure() < Pressure::Exhausted
             && share.usage()[Owner::Watchers as usize] > share.bytes() / 8
         {
-            self.keyspace.watch_clients.shed_largest();
+            self.keyspace.watch_clients.shed(share.bytes() / 64);
         }
     }
 
@@ -91,20 +91,23 @@ impl Drop for Holding {
 }
 
 impl WatchClients {
-    /// Ends the watch streams of the client with the greatest weight, unless it holds little.
-    /// Clients without a watcher go first, whatever they hold: they may be strangers.
+    /// Ends the streams of all clients without a watcher, who may be strangers. If they weigh less
+    /// than `enough_bytes`, also those of the heaviest client, unless it holds little.
     #[cold]
-    fn shed_largest(&self) {
+    fn shed(&self, enough_bytes: usize) {
         let clients = self.0.borrow();
-        let rank = |client: &Client| (client.has_no_watcher(), client.weight_bytes.get());
-        let largest = clients.values().max_by_key(|client| rank(client));
-        let Some(client) = largest.filter(|one| rank(one) > (false, SMALL_HOLDER_BYTES)) else {
-            return;
-        };
+        let (mut chosen, others): (Vec<_>, Vec<_>) =
+            clients.values().partition(|client| client.has_no_watcher());
+        if chosen.iter().map(|client| client.weight_bytes.get()).sum::<usize>() < enough_bytes {
+            let largest = others.into_iter().max_by_key(|client| client.weight_bytes.get());
+            chosen.extend(largest.filter(|one| one.weight_bytes.get() > SMALL_HOLDER_BYTES));
+        }
         // On `Unavailable`, clients reopen the stream instead of canceling its watchers.
         let status = Status { code: Code::Unavailable, ..status_of(Reason::TooManyRequests) };
-        for (_, stream) in client.streams.borrow().iter() {
-            stream.clone().abort(status.clone());
+        for client in chosen {
+            for (_, stream) in client.streams.borrow().iter() {
+                stream.clone().abort(status.clone());
+            }
         }
     }
 }
