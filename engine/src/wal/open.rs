@@ -73,8 +73,7 @@ pub(super) async fn open(
 ) -> Result<Opened, OpenError> {
     let path = directory.join(MANIFEST_FILE);
     warn_if_unsuitable(io, directory, file.is_direct()).await;
-    // Without a sync per write, the page cache merges the writes to one block.
-    let direct = file.is_direct() && config.mode != Mode::NoFsync;
+    let direct = file.is_direct() && config.mode != Mode::NoFsync; // The page cache merges writes.
     let (mut manifest_file, mut manifest) =
         match (ManifestFile::load(file.clone(), &path).await, loss) {
             (Err(OpenError::Corrupt(_)), LossPolicy::Accept(hints)) => {

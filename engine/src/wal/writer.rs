@@ -257,7 +257,7 @@ impl Wal {
         let wal = &self.shared.directory;
         if !state.can_hold(bytes) {
             let directory = wal.display();
-            return tracing::warn!(%directory, bytes, "refused a write that is larger than the free disk space");
+            return tracing::warn!(%directory, bytes, "refused a write larger than the free space");
         }
         let (directory, cause) = if state.reservation.is_short() {
             (state.config.checkpoint_directory(wal), "no space for the next checkpoint")
