@@ -4,7 +4,7 @@
 //! - B2 Reservations are granted, smallest first, while they keep the pressure below `Wait`. Small
 //!   ones may go a little further, so that they do not wait for large ones.
 //! - B3 Beyond that, the process has one *overdraft* for requests and one for results. It goes to
-//!   the oldest waiter of all shards, whatever its size, so nobody waits for ever. There are two
+//!   the oldest waiter of all shards, whatever its size, so no call waits for ever. There are two
 //!   because a call holds its request while it waits for its result.
 //! - B4 The holder of a reservation must keep up a [`Pace`], or it loses the reservation.
 
@@ -162,7 +162,7 @@ impl BudgetShare {
         self.queues[need as usize].wake();
     }
 
-    /// Grants reservations until nobody waits. Memory that other shards free is found by polling.
+    /// Grants reservations until no call waits. Memory that other shards free is found by polling.
     async fn serve(self: Rc<Self>, io: Io, need: Need) {
         let queue = &self.queues[need as usize];
         let grant = |ticket, charge| queue.remove(ticket).map(|promise| promise.fulfil(charge));
