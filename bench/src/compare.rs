@@ -18,8 +18,8 @@ use crate::limits::SETTLE_S;
 use crate::measures::{Measure, SAFE, VOLATILE, megabytes};
 use crate::on_request;
 use crate::probe;
-use crate::report::{self, Row};
 use crate::restart;
+use crate::rows::{self, Row};
 use crate::server::Server;
 use crate::slow_lists;
 use crate::workload::LIST_KEYS;
@@ -54,10 +54,10 @@ pub fn run(arguments: &CompareArguments) -> io::Result<()> {
         return Err(io::Error::other(text));
     }
     if !run.rows.is_empty() {
-        println!("{}", report::table(&run.rows));
+        println!("{}", rows::table(&run.rows));
     }
     if !run.notes.is_empty() {
-        println!("{}", report::notes_table(&run.notes));
+        println!("{}", rows::notes_table(&run.notes));
     }
     if !run.probes.ping.is_empty() {
         println!("{}", run.probes.text());
@@ -75,10 +75,10 @@ pub fn conclude(
 ) -> io::Result<()> {
     let is_compared = rows.iter().any(|row| !row.etcd.is_empty());
     if let (Some(path), true) = (&arguments.plot, is_compared) {
-        report::plot(rows, path).map_err(|error| io::Error::other(error.to_string()))?;
+        rows::plot(rows, path).map_err(|error| io::Error::other(error.to_string()))?;
         println!("plot: {}", path.display());
     }
-    let (target_count, missed) = report::count_targets(rows);
+    let (target_count, missed) = rows::count_targets(rows);
     if target_count > 0 {
         println!("{} of {target_count} targets are met", target_count - missed);
     }
@@ -203,7 +203,7 @@ impl Run<'_> {
     }
 
     fn add(&mut self, name: &str, ours: bool, value: f64) {
-        report::add(&mut self.rows, name, ours, value);
+        rows::add(&mut self.rows, name, ours, value);
     }
 
     fn add_ours(&mut self, figures: Vec<Figure>) {

@@ -27,6 +27,7 @@ mod on_request;
 mod probe;
 mod report;
 mod restart;
+mod rows;
 mod security;
 mod server;
 mod slow_lists;

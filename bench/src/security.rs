@@ -12,7 +12,7 @@ use crate::client::{Connection, Endpoint};
 use crate::cluster::members::Cluster;
 use crate::load::{Load, Shape};
 use crate::measures::{POD_BYTES, VALUE_BYTES, to_f64};
-use crate::report::{self, Row};
+use crate::rows::{self, Row};
 use crate::workload::{Workload, current_revision};
 use crate::{CompareArguments, auth, compare};
 
@@ -64,7 +64,7 @@ pub fn run(arguments: &CompareArguments) -> io::Result<()> {
         }
     }
     bar.finish_and_clear();
-    println!("{}", report::table(&rows));
+    println!("{}", rows::table(&rows));
     println!("members per cluster: {}", arguments.members.count());
     compare::conclude(arguments, &rows, 0)
 }
@@ -130,7 +130,7 @@ fn compact(endpoint: &Endpoint) -> io::Result<()> {
 }
 
 fn add_rows(rows: &mut Vec<Row>, name: &str, is_ours: bool, without: Sample, with: Option<Sample>) {
-    let mut add = |name: String, value: f64| report::add(rows, &name, is_ours, value);
+    let mut add = |name: String, value: f64| rows::add(rows, &name, is_ours, value);
     for (variant, sample) in [("", Some(without)), (", auth", with)] {
         let Some(sample) = sample else { continue };
         add(format!("{name}{variant}: calls/s"), sample.per_second);
@@ -158,7 +158,7 @@ mod tests {
                 add_rows(&mut rows, &name, false, sample(100.0), Some(sample(50.0)));
                 add_rows(&mut rows, &name, true, sample(without), Some(sample(with)));
             }
-            report::count_targets(&rows)
+            rows::count_targets(&rows)
         };
         assert_eq!(targets(600.0, 550.0), (8, 0));
         assert_eq!(targets(600.0, 540.0), (8, 4));

@@ -18,7 +18,7 @@ use crate::interference::{BASELINE_S, baseline_latency, foreground_while, slowdo
 use crate::limits::{MEMBER_POLL_INTERVAL, SNAPSHOT_MEGABYTES_MAX};
 use crate::load::result_of;
 use crate::measures::{POD_BYTES, to_f64};
-use crate::report::{self, Row};
+use crate::rows::{self, Row};
 use crate::server::Server;
 use crate::targets::Target::{self, OursMax, RatioMax};
 use crate::workload::put;
@@ -83,10 +83,10 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     let result = arguments.sizes.iter().try_for_each(measure);
     bar.finish_and_clear();
     if !rows.is_empty() {
-        println!("{}", report::table(&rows));
+        println!("{}", rows::table(&rows));
     }
     result?;
-    let (count, missed) = report::count_targets(&rows);
+    let (count, missed) = rows::count_targets(&rows);
     println!("{} of {count} targets are met", count - missed);
     if missed > 0 && arguments.strict {
         return Err(io::Error::other(format!("{missed} targets were missed")));
@@ -104,7 +104,7 @@ fn measure_size(
     let keys = megabytes * 1_000_000 / POD_BYTES as u64;
     for (binary, is_ours) in [(&arguments.ours, true), (&arguments.etcd, false)] {
         let mut add = |name: &str, is_ours, value| {
-            report::add(rows, &format!("{megabytes} MB, {name}"), is_ours, value);
+            rows::add(rows, &format!("{megabytes} MB, {name}"), is_ours, value);
         };
         let mut server = Server::new(binary, &directory, arguments.port)?;
         server.start()?;
@@ -163,7 +163,7 @@ fn round(server: &Server, keys: u64) -> io::Result<[(&'static str, f64); 7]> {
         (SAVE, took.as_secs_f64()),
         ("save: s per GB", took.as_secs_f64() * 1e9 / POD_BYTES as f64 / to_f64(keys)),
         (SAVE_MEMORY, to_f64((peak - before) / 1024) / 1024.0),
-        (BUSY_SAVE, report::median(&busy_times)),
+        (BUSY_SAVE, rows::median(&busy_times)),
         ("quiet: put p99 µs", to_f64(quiet.value_at_quantile(0.99))),
         ("save beside puts: put p99 µs", to_f64(during.value_at_quantile(0.99))),
         (SLOWDOWN, slowdown(0.99, &quiet, &during)),
@@ -227,10 +227,10 @@ mod tests {
         let mut rows = Vec::new();
         for size in [200, 2000] {
             for name in [SAVE, SAVE_MEMORY, BUSY_SAVE, SLOWDOWN, CONVERSION] {
-                report::add(&mut rows, &format!("{size} MB, {name}"), false, 100.0);
-                report::add(&mut rows, &format!("{size} MB, {name}"), true, 31.0);
+                rows::add(&mut rows, &format!("{size} MB, {name}"), false, 100.0);
+                rows::add(&mut rows, &format!("{size} MB, {name}"), true, 31.0);
             }
         }
-        assert_eq!(report::count_targets(&rows), (9, 3));
+        assert_eq!(rows::count_targets(&rows), (9, 3));
     }
 }

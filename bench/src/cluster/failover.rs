@@ -18,7 +18,7 @@ use crate::CompareArguments;
 use crate::client::{Connection, header_block};
 use crate::limits::{FAILOVER_RETRY, FAILOVER_S_MAX, FAILOVER_TAIL, FAILOVER_WARM_UP};
 use crate::measures::VALUE_BYTES;
-use crate::report::{self, Row};
+use crate::rows::{self, Row};
 use crate::workload::{key, put};
 
 /// The interval at which retries are checked while no response arrives.
@@ -47,9 +47,9 @@ pub fn measure(arguments: &CompareArguments, rows: &mut Vec<Row>) -> io::Result<
         }
         for (cluster, gaps_ms) in clusters.iter().zip(gaps_ms) {
             let longest = gaps_ms.iter().copied().fold(0.0, f64::max);
-            for (figure, value) in [("median", report::median(&gaps_ms)), ("longest", longest)] {
+            for (figure, value) in [("median", rows::median(&gaps_ms)), ("longest", longest)] {
                 let name = format!("{name}: ms without a write, {figure}");
-                report::add(rows, &name, cluster.is_ours, value);
+                rows::add(rows, &name, cluster.is_ours, value);
             }
         }
     }

@@ -19,7 +19,7 @@ use crate::interference::Figure;
 use crate::limits::{JOIN_FILL_CONNECTIONS, MEMBER_POLL_INTERVAL, READY_S_MAX, STABLE_S_MAX};
 use crate::load::{self, Shape, result_of};
 use crate::measures::{POD_BYTES, VALUE_BYTES, megabytes, to_f64};
-use crate::report::{self, Row};
+use crate::rows::{self, Row};
 use crate::server::Server;
 use crate::workload::{Workload, put};
 
@@ -36,7 +36,7 @@ pub fn measure(arguments: &CompareArguments, rows: &mut Vec<Row>) -> io::Result<
     let keys = u64::from(arguments.join_megabytes) * 1_000_000 / POD_BYTES as u64;
     let mut cluster = Cluster::spawn(arguments, true, &[])?;
     for (figure, value) in take(&mut cluster, keys).map_err(|error| cluster.explain(&error))? {
-        report::add(rows, &format!("{NAME}: {figure}"), true, value);
+        rows::add(rows, &format!("{NAME}: {figure}"), true, value);
     }
     Ok(())
 }

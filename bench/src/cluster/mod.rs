@@ -9,7 +9,7 @@ mod throughput;
 use std::io;
 use std::time::Instant;
 
-use crate::report::{self, Row};
+use crate::rows::{self, Row};
 use crate::{CompareArguments, compare, on_request};
 
 /// A group of measures that starts its own clusters and adds its figures to the rows.
@@ -33,7 +33,7 @@ pub fn run(arguments: &CompareArguments) -> io::Result<()> {
     }
     let requested = on_request::measure(arguments, &mut rows);
     if !rows.is_empty() {
-        println!("{}", report::table(&rows));
+        println!("{}", rows::table(&rows));
     }
     if !failed.is_empty() {
         return Err(io::Error::other(format!("could not measure {}", failed.join(", "))));

@@ -9,7 +9,7 @@ use crate::bulk::preload;
 use crate::interference::Figure;
 use crate::load::{self, Shape};
 use crate::measures::{POD_BYTES, VALUE_BYTES, to_f64};
-use crate::report::{self, Row};
+use crate::rows::{self, Row};
 use crate::workload::Workload;
 
 /// Ordered by the volume written, so that background work left by a load cannot slow a lighter one.
@@ -45,7 +45,7 @@ pub fn measure(arguments: &CompareArguments, rows: &mut Vec<Row>) -> io::Result<
                 let cluster = &mut clusters[index];
                 let figures = take(cluster, *workload, *shape, time);
                 for (figure, value) in figures.map_err(|error| cluster.explain(&error))? {
-                    report::add(rows, &format!("{name}: {figure}"), cluster.is_ours, value);
+                    rows::add(rows, &format!("{name}: {figure}"), cluster.is_ours, value);
                 }
             }
         }

@@ -16,7 +16,7 @@ use crate::cluster::members::Cluster;
 use crate::interference::Figure;
 use crate::load::Outcome;
 use crate::measures::to_f64;
-use crate::report::{self, Row};
+use crate::rows::{self, Row};
 use crate::{CompareArguments, Members};
 
 /// The figure that counts errors and refusals. They are in no rate and no latency.
@@ -87,7 +87,7 @@ fn run_rounds(
             // Deleting the previous server's files leaves work for the disk.
             sync_file_system(&arguments.directory)?;
             for (figure, value) in take(Subject { arguments, is_ours })? {
-                report::add(rows, &format!("{name}: {figure}"), is_ours, value);
+                rows::add(rows, &format!("{name}: {figure}"), is_ours, value);
             }
         }
     }

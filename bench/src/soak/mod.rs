@@ -26,7 +26,7 @@ use crate::bulk::fill;
 use crate::client::{Connection, header_block};
 use crate::limits::{SOAK_ERRORS_SHOWN_MAX, SOAK_WARM_UP, SOAK_WINDOW_S_MIN};
 use crate::measures::to_f64;
-use crate::report;
+use crate::rows;
 use crate::server::Server;
 use driver::{Driver, Pace, Stats};
 use pacer::Pacer;
@@ -120,7 +120,7 @@ fn soak(server: &Server, arguments: &Arguments) -> io::Result<Vec<Check>> {
     run.all_windows(&mut driver, rate)?;
     run.bar.finish_and_clear();
     let checks = verdict::evaluate(&run.samples, run.compactions_early);
-    println!("{}", report::notes_table(&run.summary(rate)));
+    println!("{}", rows::notes_table(&run.summary(rate)));
     for check in &checks {
         println!("{}", check.line());
     }

@@ -1,0 +1,156 @@
+//! What a benchmark has measured. Every table, file and plot is made from a [`Report`].
+
+use std::collections::BTreeMap;
+
+use hdrhistogram::Histogram;
+
+/// The results of one command.
+#[derive(Clone, Debug, Default)]
+pub struct Report {
+    /// One run per server and round, in the order in which they ran.
+    pub runs: Vec<Run>,
+    /// The raw disk and socket latencies of this machine, before and after each round.
+    pub probes: Vec<Probe>,
+    /// What a reader must know about the whole report, such as a server that was left out.
+    pub warnings: Vec<String>,
+}
+
+/// One workload on one server.
+#[derive(Clone, Debug, Default)]
+pub struct Run {
+    /// The endpoints, or the product and its configuration if `compare` has started it.
+    pub server: String,
+    /// The version that the server reports, if it does.
+    pub version: Option<String>,
+    /// The `server` that this one is compared with, round by round.
+    pub baseline: Option<String>,
+    /// The subcommand.
+    pub workload: String,
+    /// The parameters that shape the load, defaults included, by the name of their flag.
+    pub parameters: BTreeMap<String, String>,
+    /// The round, counted from 0.
+    pub round: usize,
+    /// The measured time, without preparation and cleanup.
+    pub seconds: f64,
+    /// The kinds of work. The first is the headline. In a search they are those of its best step.
+    pub operations: Vec<Operation>,
+    /// Single values, such as the largest cluster, CPU time or peak memory.
+    pub figures: Vec<Figure>,
+    /// The steps of a search, in the order in which they ran.
+    pub steps: Vec<Step>,
+    /// Ringbolt's stages of a write during the run, in the order of the path.
+    pub stages: Vec<Stage>,
+    /// Reasons to doubt the figures, such as a saturated client.
+    pub warnings: Vec<String>,
+    /// Why the run ended early. The figures are those up to that moment.
+    pub error: Option<String>,
+}
+
+/// The measurements of one kind of work, such as "put", "watch lag" or "list".
+#[derive(Clone, Debug)]
+pub struct Operation {
+    /// The name in reports.
+    pub name: String,
+    /// The latency of each success. In an open loop it counts from the intended send time.
+    pub latency_us: Histogram<u64>,
+    /// The failures, by the name of their gRPC status.
+    pub errors: BTreeMap<String, Failures>,
+    /// Consecutive intervals of equal length, by the time at which the work completed.
+    pub timeline: Vec<Interval>,
+}
+
+/// The failures with one status.
+#[derive(Clone, Debug, Default)]
+pub struct Failures {
+    /// Their number.
+    pub count: u64,
+    /// The message of the first.
+    pub message: String,
+}
+
+/// One interval of a run.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Interval {
+    /// Its end, in seconds since the start of the run.
+    pub end_s: f64,
+    /// Successes per second. The latencies are 0 if there was none.
+    pub per_second: f64,
+    /// The number of failures.
+    pub errors: u64,
+    /// The median latency.
+    pub p50_us: u64,
+    /// The 99th percentile.
+    pub p99_us: u64,
+    /// The highest latency.
+    pub max_us: u64,
+}
+
+/// A single measured value.
+#[derive(Clone, Debug)]
+pub struct Figure {
+    /// The name, without the unit.
+    pub name: String,
+    /// The unit, such as "nodes", "MB" or "µs".
+    pub unit: String,
+    /// The value.
+    pub value: f64,
+    /// The direction of an improvement.
+    pub better: Better,
+}
+
+/// The direction in which a figure improves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Better {
+    /// As for a rate.
+    Higher,
+    /// As for a latency.
+    Lower,
+    /// The figure describes the run, and is neither good nor bad.
+    Neither,
+}
+
+/// One trial of a search for the highest load that a server holds.
+#[derive(Clone, Debug, Default)]
+pub struct Step {
+    /// The load that was offered.
+    pub offered: u64,
+    /// Its unit: "requests/s" or "nodes".
+    pub unit: String,
+    /// The successes per second of the headline operation.
+    pub per_second: f64,
+    /// Its median latency.
+    pub p50_us: u64,
+    /// Its 99th percentile.
+    pub p99_us: u64,
+    /// Why the server did not hold the load. `None` if it did.
+    pub missed: Option<String>,
+}
+
+/// The time that writes spent in one stage inside the server.
+#[derive(Clone, Debug, Default)]
+pub struct Stage {
+    /// The value of the metric's `stage` label.
+    pub name: String,
+    /// The number of writes.
+    pub count: u64,
+    /// The mean, which adds up over the stages.
+    pub mean_us: f64,
+    /// The 99th percentile, interpolated within a bucket of the server's histogram.
+    pub p99_us: f64,
+}
+
+/// One raw measurement of this machine, without a server.
+#[derive(Clone, Debug)]
+pub struct Probe {
+    /// What was measured. Repeated measurements have the same name.
+    pub name: String,
+    /// The latencies.
+    pub latency_us: Histogram<u64>,
+}
+
+impl Figure {
+    /// Returns a figure.
+    pub fn new(name: &str, unit: &str, value: f64, better: Better) -> Figure {
+        Figure { name: name.to_owned(), unit: unit.to_owned(), value, better }
+    }
+}
