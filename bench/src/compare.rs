@@ -9,12 +9,12 @@ use indicatif::{ProgressBar, ProgressStyle};
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
-use crate::CompareArguments;
 use crate::bulk::{fill, preload};
 use crate::client::{Connection, header_block};
 use crate::idle_connections;
 use crate::interference::{self, Figure, Note};
 use crate::limits::SETTLE_S;
+use crate::matrix::CompareArguments;
 use crate::measures::{Measure, SAFE, VOLATILE, megabytes};
 use crate::on_request;
 use crate::probe;

@@ -22,6 +22,7 @@ mod interference;
 mod kubernetes;
 mod limits;
 mod load;
+mod matrix;
 mod measures;
 mod on_request;
 mod probe;
@@ -38,7 +39,6 @@ mod tls;
 mod workload;
 
 use std::io::Write;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ struct Arguments {
 #[derive(Subcommand)]
 enum Command {
     /// Starts etcd and Ringbolt and measures both in interleaved rounds.
-    Compare(CompareArguments),
+    Compare(matrix::Arguments),
     /// Measures the time, memory and put latency of saving a snapshot, beside etcd, and the time to
     /// convert etcd's data directory.
     Snapshot(snapshot::Arguments),
@@ -121,121 +121,9 @@ struct LoadArguments {
     compact_every: Option<u64>,
 }
 
-/// The options of `compare`.
-#[derive(clap::Args)]
-pub struct CompareArguments {
-    /// Path of the etcd binary.
-    #[arg(long)]
-    etcd: PathBuf,
-    /// Path of the Ringbolt binary.
-    #[arg(long, default_value = "target/server/ringbolt")]
-    ours: PathBuf,
-    /// Directory on the disk to measure. The servers' data directories are created in it.
-    #[arg(long, default_value = ".")]
-    directory: PathBuf,
-    /// Members per cluster. With 3, the measures are "failover" (leader "killed", stopped by
-    /// "SIGTERM" or "frozen"), loads "at the leader", "a member joins" and, if --only selects it,
-    /// "Kubernetes".
-    #[arg(long, value_enum, default_value = "1")]
-    members: Members,
-    /// Measures only Kubernetes-style updates ("100 × 1", "3 × 100", "10 KB"), with mutual TLS to
-    /// clients and between members.
-    #[arg(long)]
-    tls: bool,
-    /// Measures only the updates of --tls, each without auth and as a user with a simple token and
-    /// a permission for a prefix. The connections are plaintext unless --tls is given too.
-    #[arg(long)]
-    auth: bool,
-    /// With --members 3: number of trials of each failover; 0 skips those measures.
-    #[arg(long, default_value_t = 10)]
-    trials: usize,
-    /// With --members 3: size of the store that a member joins, in MB; 0 skips that measure.
-    #[arg(long, default_value_t = 2000)]
-    join_megabytes: u32,
-    /// Number of rounds. Each round runs every measure once on each server.
-    #[arg(long, default_value_t = 3)]
-    rounds: usize,
-    /// Duration of each measure in each round, in seconds.
-    #[arg(long, default_value_t = 3)]
-    seconds: u64,
-    /// Number of keys for the large store, restart and slow lists measures; 0 skips them.
-    #[arg(long, default_value_t = 1_000_000)]
-    keys: usize,
-    /// Number of leases that expire together; 0 skips that measure.
-    #[arg(long, default_value_t = 100_000)]
-    leases: u64,
-    /// Number of revisions to compact; 0 skips that measure.
-    #[arg(long, default_value_t = 1_000_000)]
-    revisions: u64,
-    /// Number of connections, each with one watcher, for "idle connections" and "connection storm";
-    /// 0 skips them.
-    #[arg(long, default_value_t = 19_000)]
-    connections: usize,
-    /// Duration of each "Kubernetes" load in each round, in seconds.
-    #[arg(long, default_value_t = 25)]
-    kubernetes_seconds: u64,
-    /// Size of the values of the "big store", in MB; 0 skips that measure. It has a single round.
-    #[arg(long, default_value_t = 6000)]
-    store_megabytes: u32,
-    /// Duration of the updates of the "big store", in seconds. Ringbolt's go on until it has
-    /// completed a checkpoint.
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(4..))]
-    store_seconds: u64,
-    /// Runs only the measures whose name contains this text; can be repeated. Examples: "put, 1
-    /// client", "event", "large store", "idle", "connections", "leases", "compaction". These run
-    /// only when selected here: "Kubernetes", "big store", "device bytes", "stalled watchers",
-    /// "connection storm", "home shard" and "slow lists" (15 minutes).
-    #[arg(long)]
-    only: Vec<String>,
-    /// Exits with an error if a target is missed or could not be measured.
-    #[arg(long)]
-    strict: bool,
-    /// Client port of etcd. Ringbolt uses this port + 100. Each also uses the next port for peers.
-    /// With --members 3, each uses eight consecutive ports.
-    #[arg(long, default_value_t = 26790, value_parser = clap::value_parser!(u16).range(1..65_000))]
-    port: u16,
-    /// Writes an SVG bar chart of the ratios to etcd to this file.
-    #[arg(long)]
-    plot: Option<PathBuf>,
-}
-
-/// The cluster sizes that `compare` has measures for.
-#[derive(Clone, Copy, clap::ValueEnum)]
-enum Members {
-    #[value(name = "1")]
-    One,
-    #[value(name = "3")]
-    Three,
-}
-
-impl Members {
-    fn count(self) -> u16 {
-        match self {
-            Members::One => 1,
-            Members::Three => 3,
-        }
-    }
-}
-
-impl CompareArguments {
-    /// Returns true if `--only` is absent or matches the measure's name.
-    fn is_selected(&self, name: &str) -> bool {
-        self.only.is_empty() || self.only.iter().any(|part| name.contains(part.as_str()))
-    }
-
-    /// Returns true only if `--only` names the measure.
-    fn is_selected_explicitly(&self, name: &str) -> bool {
-        !self.only.is_empty() && self.is_selected(name)
-    }
-}
-
 fn main() -> ExitCode {
     let result = match Arguments::parse().command {
-        Command::Compare(arguments) if arguments.tls || arguments.auth => security::run(&arguments),
-        Command::Compare(arguments) => match arguments.members {
-            Members::One => compare::run(&arguments),
-            Members::Three => cluster::run(&arguments),
-        },
+        Command::Compare(arguments) => matrix::run(&arguments),
         Command::Snapshot(arguments) => snapshot::run(&arguments),
         Command::Soak(arguments) => soak::run(&arguments),
         Command::Completion { shell } => print_completion(shell),

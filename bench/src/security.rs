@@ -11,10 +11,11 @@ use ringbolt_proto::etcdserverpb::CompactionRequest;
 use crate::client::{Connection, Endpoint};
 use crate::cluster::members::Cluster;
 use crate::load::{Load, Shape};
+use crate::matrix::CompareArguments;
 use crate::measures::{POD_BYTES, VALUE_BYTES, to_f64};
 use crate::rows::{self, Row};
 use crate::workload::{Workload, current_revision};
-use crate::{CompareArguments, auth, compare};
+use crate::{auth, compare};
 
 /// The figure that says how much longer the same calls take with auth.
 pub const AUTH_COST: &str = "cost of auth, %";

@@ -14,9 +14,9 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Signal;
 
 use super::members::Cluster;
-use crate::CompareArguments;
 use crate::client::{Connection, header_block};
 use crate::limits::{FAILOVER_RETRY, FAILOVER_S_MAX, FAILOVER_TAIL, FAILOVER_WARM_UP};
+use crate::matrix::CompareArguments;
 use crate::measures::VALUE_BYTES;
 use crate::rows::{self, Row};
 use crate::workload::{key, put};

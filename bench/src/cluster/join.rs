@@ -12,12 +12,12 @@ use ringbolt_proto::etcdserverpb::{
 };
 
 use super::members::{Cluster, connect_if_caught_up};
-use crate::CompareArguments;
 use crate::bulk::{numbered_key, pipeline};
 use crate::client::Connection;
 use crate::interference::Figure;
 use crate::limits::{JOIN_FILL_CONNECTIONS, MEMBER_POLL_INTERVAL, READY_S_MAX, STABLE_S_MAX};
 use crate::load::{self, Shape, result_of};
+use crate::matrix::CompareArguments;
 use crate::measures::{POD_BYTES, VALUE_BYTES, megabytes, to_f64};
 use crate::rows::{self, Row};
 use crate::server::Server;

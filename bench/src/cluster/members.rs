@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
 
-use crate::CompareArguments;
 use crate::client::Connection;
 use crate::compare::PORT_OFFSET;
 use crate::limits::{MEMBER_CALL_TIME_MAX, MEMBER_POLL_INTERVAL, STABLE_S_MAX};
+use crate::matrix::CompareArguments;
 use crate::server::Server;
 use crate::tls::Certificates;
 

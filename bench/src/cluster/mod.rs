@@ -9,8 +9,9 @@ mod throughput;
 use std::io;
 use std::time::Instant;
 
+use crate::matrix::CompareArguments;
 use crate::rows::{self, Row};
-use crate::{CompareArguments, compare, on_request};
+use crate::{compare, on_request};
 
 /// A group of measures that starts its own clusters and adds its figures to the rows.
 type Part = fn(&CompareArguments, &mut Vec<Row>) -> io::Result<()>;

@@ -4,10 +4,10 @@ use std::io;
 use std::time::Duration;
 
 use super::members::Cluster;
-use crate::CompareArguments;
 use crate::bulk::preload;
 use crate::interference::Figure;
 use crate::load::{self, Shape};
+use crate::matrix::CompareArguments;
 use crate::measures::{POD_BYTES, VALUE_BYTES, to_f64};
 use crate::rows::{self, Row};
 use crate::workload::Workload;
