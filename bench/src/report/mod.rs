@@ -1,3 +1,120 @@
 //! The results of the workloads, and the tables, files and plots that present them.
+//!
+//! The workloads fill the `model`. A `document` is its summary, with the `context` of the command
+//! and the medians and ratios over the `rounds`; it is also the format of `--json`. The `tables`
+//! are made from the document, and are shown by `terminal`.
 
+mod context;
+mod csv;
+mod document;
+mod files;
+mod hgrm;
 pub mod model;
+pub mod rounds;
+mod tables;
+mod terminal;
+#[cfg(test)]
+mod tests;
+mod text;
+
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+
+use jiff::Timestamp;
+
+use context::Context;
+use document::Document;
+use model::Report;
+
+/// The files to write a report to.
+#[derive(Clone, Debug, Default, clap::Args)]
+#[group(id = "report")]
+#[command(about = None, long_about = None)]
+pub struct Options {
+    /// Writes all results as JSON, which diff can compare. With - as the FILE of a report, it goes
+    /// to stdout and the tables go to stderr.
+    #[arg(long, global = true, value_name = "FILE", help_heading = "Reports")]
+    json: Option<PathBuf>,
+    /// Writes the results as CSV, one row per server, round and measure.
+    #[arg(long, global = true, value_name = "FILE", help_heading = "Reports")]
+    csv: Option<PathBuf>,
+    /// Writes the latency distribution in HdrHistogram's text format, in milliseconds. Further
+    /// servers and operations get files beside FILE.
+    #[arg(long, global = true, value_name = "FILE", help_heading = "Reports")]
+    hgrm: Option<PathBuf>,
+    /// The time at which the command line was parsed.
+    #[arg(skip = Timestamp::now())]
+    started: Timestamp,
+}
+
+impl Options {
+    /// Returns true if no file is asked for.
+    pub fn is_empty(&self) -> bool {
+        self.paths().next().is_none()
+    }
+
+    /// Fails if a file cannot be written, so that no run is wasted. Changes no file.
+    pub fn check(&self) -> io::Result<()> {
+        let mut seen: Vec<(&str, PathBuf)> = Vec::new();
+        for (flag, path) in self.paths() {
+            let place = files::check(path).map_err(|error| cannot_write(flag, path, &error))?;
+            if let Some((other, _)) = seen.iter().find(|(_, taken)| *taken == place) {
+                let path = text::printable(&path.to_string_lossy());
+                let text = format!("{other} and {flag} both name {path}; give each its own file");
+                return Err(io::Error::other(text));
+            }
+            seen.push((flag, place));
+        }
+        Ok(())
+    }
+
+    /// Prints the tables and writes the files. A failure does not stop the remaining files, and
+    /// the error names all that failed.
+    pub fn publish(&self, report: &Report) -> io::Result<()> {
+        let document = Document::new(report, Context::capture(self.started));
+        let mut failures = Vec::new();
+        match self.print(&document) {
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+                failures.push(format!("cannot print the tables: {error}"));
+            }
+            _ => {}
+        }
+        let mut write = |flag: &str, path: &Path, content: io::Result<String>| {
+            if let Err(error) = content.and_then(|text| files::write(path, text.as_bytes())) {
+                failures.push(cannot_write(flag, path, &error).to_string());
+            }
+        };
+        if let Some(path) = &self.json {
+            write("--json", path, document.to_json());
+        }
+        if let Some(path) = &self.csv {
+            write("--csv", path, csv::render(&document));
+        }
+        if let Some(path) = &self.hgrm {
+            for (path, content) in hgrm::render(&document, path) {
+                write("--hgrm", &path, Ok(content));
+            }
+        }
+        if failures.is_empty() { Ok(()) } else { Err(io::Error::other(failures.join("; "))) }
+    }
+
+    fn paths(&self) -> impl Iterator<Item = (&'static str, &Path)> {
+        let all = [("--json", &self.json), ("--csv", &self.csv), ("--hgrm", &self.hgrm)];
+        all.into_iter().filter_map(|(flag, path)| Some((flag, path.as_deref()?)))
+    }
+
+    fn print(&self, document: &Document) -> io::Result<()> {
+        if self.paths().any(|(_, path)| files::is_stdout(path)) {
+            let text = terminal::render(document, io::stderr().is_terminal());
+            io::stderr().write_all(text.as_bytes())
+        } else {
+            let text = terminal::render(document, io::stdout().is_terminal());
+            io::stdout().write_all(text.as_bytes())
+        }
+    }
+}
+
+fn cannot_write(flag: &str, path: &Path, error: &io::Error) -> io::Error {
+    let path = text::printable(&path.to_string_lossy());
+    io::Error::new(error.kind(), format!("{flag}: cannot write {path}: {error}"))
+}

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
+use serde::{Deserialize, Serialize};
 
 /// The results of one command.
 #[derive(Clone, Debug, Default)]
@@ -60,7 +61,7 @@ pub struct Operation {
 }
 
 /// The failures with one status.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Failures {
     /// Their number.
     pub count: u64,
@@ -69,7 +70,7 @@ pub struct Failures {
 }
 
 /// One interval of a run.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Interval {
     /// Its end, in seconds since the start of the run.
     pub end_s: f64,
@@ -86,7 +87,7 @@ pub struct Interval {
 }
 
 /// A single measured value.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Figure {
     /// The name, without the unit.
     pub name: String,
@@ -99,7 +100,8 @@ pub struct Figure {
 }
 
 /// The direction in which a figure improves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Better {
     /// As for a rate.
     Higher,
@@ -110,7 +112,7 @@ pub enum Better {
 }
 
 /// One trial of a search for the highest load that a server holds.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Step {
     /// The load that was offered.
     pub offered: u64,
@@ -127,7 +129,7 @@ pub struct Step {
 }
 
 /// The time that writes spent in one stage inside the server.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Stage {
     /// The value of the metric's `stage` label.
     pub name: String,

@@ -1,0 +1,139 @@
+//! Where, when and with which command line a report was made.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// Replaces a password.
+const HIDDEN: &str = "***";
+
+/// The circumstances of a report.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Context {
+    /// The version of this program.
+    pub tool_version: String,
+    /// The command line, without passwords.
+    pub command: Vec<String>,
+    /// The start of the command, in RFC 3339.
+    pub started: String,
+    /// The machine of the client.
+    pub machine: Machine,
+}
+
+/// The properties of a machine that affect its results.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Machine {
+    /// The model of the CPU, or the architecture if the kernel names no model.
+    pub cpu: String,
+    /// The logical CPUs that this process may use.
+    pub cores: usize,
+    /// The physical memory.
+    pub ram_bytes: u64,
+    /// The name and release of the kernel.
+    pub kernel: String,
+}
+
+impl Context {
+    /// Describes this process.
+    pub fn capture(started: Timestamp) -> Context {
+        let arguments = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
+        let program = std::iter::once(env!("CARGO_PKG_NAME").to_owned());
+        Context {
+            tool_version: env!("CARGO_PKG_VERSION").to_owned(),
+            command: without_passwords(program.chain(arguments)),
+            started: format!("{started:.0}"),
+            machine: Machine::this(),
+        }
+    }
+}
+
+impl Machine {
+    fn this() -> Machine {
+        let (system, memory) = (rustix::system::uname(), rustix::system::sysinfo());
+        let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+        let model = cpuinfo.lines().find(|line| line.starts_with("model name"));
+        let model = model.and_then(|line| Some(line.split_once(':')?.1.trim().to_owned()));
+        let (name, release) = (system.sysname(), system.release());
+        Machine {
+            cpu: model.unwrap_or_else(|| std::env::consts::ARCH.to_owned()),
+            cores: std::thread::available_parallelism().map_or(1, usize::from),
+            ram_bytes: u64::from(memory.mem_unit).saturating_mul(memory.totalram as _),
+            kernel: format!("{} {}", name.to_string_lossy(), release.to_string_lossy()),
+        }
+    }
+}
+
+impl std::fmt::Display for Machine {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let gib = self.ram_bytes as f64 / f64::from(1 << 30);
+        write!(out, "{}, {} cores, {gib:.1} GiB RAM, {}", self.cpu, self.cores, self.kernel)
+    }
+}
+
+fn without_passwords(words: impl Iterator<Item = String>) -> Vec<String> {
+    let mut previous = String::new();
+    let hide = |word: String| {
+        let shown = match (previous.as_str(), word.split_once('=')) {
+            ("--user" | "--password", _) => flag_value(&previous, &word),
+            (_, Some((flag, value))) if flag.starts_with("--") => {
+                format!("{flag}={}", flag_value(flag, value))
+            }
+            _ => without_url_passwords(&word),
+        };
+        previous = word;
+        shown
+    };
+    words.map(hide).collect()
+}
+
+/// Returns the value of a flag without its password.
+pub fn flag_value(flag: &str, value: &str) -> String {
+    match (flag.trim_start_matches('-'), value.split_once(':')) {
+        ("password", _) => HIDDEN.to_owned(),
+        ("user", Some((name, _))) => format!("{name}:{HIDDEN}"),
+        _ => without_url_passwords(value),
+    }
+}
+
+/// Hides the passwords of the URLs in a name or message.
+pub fn message(text: &str) -> String {
+    text.split_inclusive(' ').map(without_url_passwords).collect()
+}
+
+/// Hides the password in each `name:password@host` and `password=` parameter of a list of URLs.
+fn without_url_passwords(urls: &str) -> String {
+    let hide = |part: &str| match part.rsplit_once('@') {
+        Some((credentials, host)) if !part.starts_with('/') => match credentials.split_once(':') {
+            Some((name, _)) => format!("{name}:{HIDDEN}@{host}"),
+            None => part.to_owned(),
+        },
+        _ => part.to_owned(),
+    };
+    let urls = urls.split("://").map(hide).collect::<Vec<_>>().join("://");
+    let hide = |part: &str| match part.split_once("password=") {
+        Some((before, _)) => format!("{before}password={HIDDEN}"),
+        None => part.to_owned(),
+    };
+    urls.split('&').map(hide).collect::<Vec<_>>().join("&")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::without_passwords;
+
+    #[test]
+    fn passwords_are_removed_in_every_spelling() {
+        for (given, shown) in [
+            ("--user root:a:b put", "--user root:*** put"),
+            ("--user=root:a=b --password=c", "--user=root:*** --password=***"),
+            ("--user root --password --a=b put", "--user root --password *** put"),
+            (
+                "--endpoints=http://a:b@c:1,http://d:e/@f@g",
+                "--endpoints=http://a:***@c:1,http://d:***@g",
+            ),
+            ("a:b@c:1 postgres://c/d?password=e&f=g", "a:***@c:1 postgres://c/d?password=***&f=g"),
+            ("unix:///run/a:b@c http://c:1", "unix:///run/a:b@c http://c:1"),
+        ] {
+            assert_eq!(without_passwords(given.split(' ').map(str::to_owned)).join(" "), shown);
+        }
+    }
+}

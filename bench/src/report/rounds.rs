@@ -1,0 +1,206 @@
+//! Combines the rounds of each server: medians, ratios to the baseline, and merged histograms.
+
+use hdrhistogram::Histogram;
+use serde::Serialize;
+
+use super::document::{Operation, Run};
+use super::model::Better;
+use super::text::MICROSECONDS;
+
+/// The name of the measure that is an operation's successes per second.
+pub const RATE: &str = "rate";
+/// The name of the measure that is an operation's failures.
+pub const ERRORS: &str = "errors";
+
+/// The median and the range of some values.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub struct Spread {
+    pub median: f64,
+    pub lowest: f64,
+    pub highest: f64,
+    /// The number of values.
+    pub count: usize,
+}
+
+/// One quantity that a workload reports.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Measure {
+    pub workload: String,
+    /// `None` for a figure of the whole run.
+    pub operation: Option<String>,
+    #[serde(rename = "measure")]
+    pub name: String,
+    pub unit: String,
+    pub better: Better,
+}
+
+/// One measure on all servers.
+#[derive(Serialize)]
+pub struct Row {
+    #[serde(flatten)]
+    pub measure: Measure,
+    /// The servers that have a value from a complete run.
+    pub servers: Vec<Cell>,
+}
+
+/// One measure on one server, over its complete runs.
+#[derive(Serialize)]
+pub struct Cell {
+    pub server: String,
+    #[serde(flatten)]
+    pub value: Spread,
+    pub baseline: Option<String>,
+    /// This server ÷ the baseline, over the rounds that both completed.
+    pub ratio: Option<Spread>,
+}
+
+/// The runs of one workload on one server. There is at least one.
+pub struct Series<'a> {
+    pub server: &'a str,
+    pub workload: &'a str,
+    pub runs: Vec<&'a Run>,
+}
+
+impl Spread {
+    /// Returns the spread of the finite values, or `None` if there is none.
+    pub fn of(values: impl IntoIterator<Item = f64>) -> Option<Spread> {
+        let mut sorted: Vec<f64> = values.into_iter().filter(|value| value.is_finite()).collect();
+        sorted.sort_by(f64::total_cmp);
+        let (lowest, highest, count) = (*sorted.first()?, *sorted.last()?, sorted.len());
+        let median = f64::midpoint(sorted[(count - 1) / 2], sorted[count / 2]);
+        Some(Spread { median, lowest, highest, count })
+    }
+}
+
+impl Measure {
+    /// Returns the name, after that of the operation.
+    pub fn label(&self) -> String {
+        match &self.operation {
+            Some(operation) => format!("{operation}: {}", self.name),
+            None => self.name.clone(),
+        }
+    }
+}
+
+impl Row {
+    /// Returns the cell of a server.
+    pub fn cell(&self, server: &str) -> Option<&Cell> {
+        self.servers.iter().find(|cell| cell.server == server)
+    }
+}
+
+impl<'a> Series<'a> {
+    /// Groups runs by workload and server, in the order in which each first ran.
+    pub fn all(runs: &'a [Run]) -> Vec<Series<'a>> {
+        let keys = distinct(runs.iter().map(|run| (run.server.as_str(), run.workload.as_str())));
+        let series = |(server, workload)| {
+            let runs = runs.iter().filter(|run| run.server == server && run.workload == workload);
+            Series { server, workload, runs: runs.collect() }
+        };
+        keys.into_iter().map(series).collect()
+    }
+
+    /// Returns the runs that did not end early.
+    pub fn complete(&self) -> Vec<&'a Run> {
+        self.runs.iter().copied().filter(|run| run.error.is_none()).collect()
+    }
+
+    /// Returns the complete runs or, if there is none, those that ended early.
+    pub fn best_available(&self) -> Vec<&'a Run> {
+        Some(self.complete()).filter(|runs| !runs.is_empty()).unwrap_or_else(|| self.runs.clone())
+    }
+
+    /// Returns the names of the operations. The first is the headline.
+    pub fn operation_names(&self) -> Vec<&'a str> {
+        distinct(self.runs.iter().flat_map(|run| &run.operations).map(|each| each.name.as_str()))
+    }
+
+    /// Returns an operation in each of the best available runs.
+    pub fn operations(&self, name: &str) -> Vec<&'a Operation> {
+        let all = self.best_available().into_iter().flat_map(|run| &run.operations);
+        all.filter(|operation| operation.name == name).collect()
+    }
+
+    /// Returns the latencies of an operation in the best available runs together.
+    pub fn histogram(&self, name: &str) -> Option<Histogram<u64>> {
+        let mut each = self.operations(name).into_iter().filter_map(|it| it.histogram.as_ref());
+        let mut merged = each.next()?.clone();
+        merged.auto(true);
+        each.try_for_each(|histogram| merged.add(histogram)).ok()?;
+        Some(merged)
+    }
+}
+
+/// Returns the items without repetitions, in their order.
+pub fn distinct<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
+    let mut seen = Vec::new();
+    for item in items {
+        if !seen.contains(&item) {
+            seen.push(item);
+        }
+    }
+    seen
+}
+
+/// Returns the values of a run. The first is its headline: the first figure of a search or of a
+/// run without operations, else the rate of the first operation.
+pub fn measures(run: &Run) -> Vec<(Measure, f64)> {
+    let measure = |operation: Option<&String>, name: &str, unit: &str, better| Measure {
+        workload: run.workload.clone(),
+        operation: operation.cloned(),
+        name: name.to_owned(),
+        unit: unit.to_owned(),
+        better,
+    };
+    let mut figures =
+        run.figures.iter().map(|it| (measure(None, &it.name, &it.unit, it.better), it.value));
+    let mut out = Vec::new();
+    if !run.steps.is_empty() {
+        out.extend(figures.next());
+    }
+    for operation in &run.operations {
+        let mut add = |name, unit, better, value: Option<f64>| {
+            let measure = measure(Some(&operation.name), name, unit, better);
+            out.extend(value.map(|value| (measure, value)));
+        };
+        add(RATE, "/s", Better::Higher, operation.requests_per_second);
+        for (name, us) in operation.latency_us.named() {
+            add(name, MICROSECONDS, Better::Lower, us);
+        }
+        add(ERRORS, "", Better::Lower, Some(operation.errors as f64));
+    }
+    out.extend(figures);
+    out
+}
+
+/// Returns the medians and ratios of every measure. Runs that ended early are left out.
+pub fn summarize(runs: &[Run]) -> Vec<Row> {
+    let complete = runs.iter().filter(|run| run.error.is_none());
+    let samples: Vec<(&Run, Measure, f64)> = complete
+        .flat_map(|run| measures(run).into_iter().map(move |(what, value)| (run, what, value)))
+        .collect();
+    let servers = distinct(runs.iter().map(|run| run.server.as_str()));
+    let row = |measure: &Measure| {
+        let matching = samples.iter().filter(|(_, what, _)| what == measure);
+        let values: Vec<(&Run, f64)> = matching.map(|(run, _, value)| (*run, *value)).collect();
+        let servers = servers.iter().filter_map(|server| cell(server, &values)).collect();
+        Row { measure: measure.clone(), servers }
+    };
+    distinct(samples.iter().map(|(_, measure, _)| measure)).into_iter().map(row).collect()
+}
+
+fn cell(server: &str, values: &[(&Run, f64)]) -> Option<Cell> {
+    let own = || values.iter().filter(|(run, _)| run.server == server);
+    let baseline = own().find_map(|(run, _)| run.baseline.clone()).filter(|name| name != server);
+    let ratio = |(run, value): &(&Run, f64)| {
+        let is_pair =
+            |other: &Run| Some(&other.server) == baseline.as_ref() && other.round == run.round;
+        Some(value / values.iter().find(|(other, _)| is_pair(other))?.1)
+    };
+    Some(Cell {
+        server: server.to_owned(),
+        value: Spread::of(own().map(|(_, value)| *value))?,
+        ratio: Spread::of(own().filter_map(ratio)),
+        baseline,
+    })
+}
