@@ -77,6 +77,9 @@ enum Command {
     Soak(soak::Arguments),
     /// Sends load to a running server and prints throughput and latency.
     Load(LoadArguments),
+    /// Compares two reports of --json and tells regressions from noise. Exits with 1 if there is a
+    /// regression, and with 3 if the reports cannot be read or have nothing in common.
+    Diff(report::diff::Arguments),
     /// Prints the completion script for a shell.
     Completion {
         /// The shell to generate the script for.
@@ -126,6 +129,7 @@ fn main() -> ExitCode {
         Command::Compare(arguments) => matrix::run(&arguments),
         Command::Snapshot(arguments) => snapshot::run(&arguments),
         Command::Soak(arguments) => soak::run(&arguments),
+        Command::Diff(arguments) => return report::diff::run(&arguments),
         Command::Completion { shell } => print_completion(shell),
         Command::Man => print_man_page(),
         Command::Load(arguments) => send_load(&arguments)

@@ -2,14 +2,18 @@
 //!
 //! The workloads fill the `model`. A `document` is its summary, with the `context` of the command
 //! and the medians and ratios over the `rounds`; it is also the format of `--json`. The `tables`
-//! are made from the document, and are shown by `terminal`.
+//! are made from the document, and are shown by `terminal` and, with the `plot`s, by `html`.
+//! `diff` compares two documents.
 
 mod context;
 mod csv;
+pub mod diff;
 mod document;
 mod files;
 mod hgrm;
+mod html;
 pub mod model;
+mod plot;
 pub mod rounds;
 mod tables;
 mod terminal;
@@ -42,6 +46,12 @@ pub struct Options {
     /// servers and operations get files beside FILE.
     #[arg(long, global = true, value_name = "FILE", help_heading = "Reports")]
     hgrm: Option<PathBuf>,
+    /// Writes one self-contained page with the tables and plots.
+    #[arg(long, global = true, value_name = "FILE", help_heading = "Reports")]
+    html: Option<PathBuf>,
+    /// Writes an SVG bar chart of the headline result of each server.
+    #[arg(long, global = true, value_name = "FILE", help_heading = "Reports")]
+    plot: Option<PathBuf>,
     /// The time at which the command line was parsed.
     #[arg(skip = Timestamp::now())]
     started: Timestamp,
@@ -95,11 +105,23 @@ impl Options {
                 write("--hgrm", &path, Ok(content));
             }
         }
+        if let Some(path) = &self.html {
+            write("--html", path, html::render(&document));
+        }
+        if let Some(path) = &self.plot {
+            write("--plot", path, plot::bars::headline(&document));
+        }
         if failures.is_empty() { Ok(()) } else { Err(io::Error::other(failures.join("; "))) }
     }
 
     fn paths(&self) -> impl Iterator<Item = (&'static str, &Path)> {
-        let all = [("--json", &self.json), ("--csv", &self.csv), ("--hgrm", &self.hgrm)];
+        let all = [
+            ("--json", &self.json),
+            ("--csv", &self.csv),
+            ("--hgrm", &self.hgrm),
+            ("--html", &self.html),
+            ("--plot", &self.plot),
+        ];
         all.into_iter().filter_map(|(flag, path)| Some((flag, path.as_deref()?)))
     }
 

@@ -100,6 +100,12 @@ impl<'a> Series<'a> {
         keys.into_iter().map(series).collect()
     }
 
+    /// Groups runs by workload, and those of each by server.
+    pub fn by_workload(runs: &'a [Run]) -> Vec<Vec<Series<'a>>> {
+        let of = |name| Series::all(runs).into_iter().filter(|it| it.workload == name).collect();
+        distinct(runs.iter().map(|run| run.workload.as_str())).into_iter().map(of).collect()
+    }
+
     /// Returns the runs that did not end early.
     pub fn complete(&self) -> Vec<&'a Run> {
         self.runs.iter().copied().filter(|run| run.error.is_none()).collect()
@@ -108,6 +114,17 @@ impl<'a> Series<'a> {
     /// Returns the complete runs or, if there is none, those that ended early.
     pub fn best_available(&self) -> Vec<&'a Run> {
         Some(self.complete()).filter(|runs| !runs.is_empty()).unwrap_or_else(|| self.runs.clone())
+    }
+
+    /// Returns the values that a parameter has in the runs, or `None` if no run has it.
+    pub fn parameter(&self, name: &str) -> Option<String> {
+        let values = distinct(self.runs.iter().filter_map(|run| run.parameters.get(name).cloned()));
+        (!values.is_empty()).then(|| values.join(", "))
+    }
+
+    /// Returns the names of the parameters.
+    pub fn parameter_names(&self) -> impl Iterator<Item = &'a str> {
+        self.runs.iter().flat_map(|run| run.parameters.keys()).map(String::as_str)
     }
 
     /// Returns the names of the operations. The first is the headline.
@@ -129,6 +146,12 @@ impl<'a> Series<'a> {
         each.try_for_each(|histogram| merged.add(histogram)).ok()?;
         Some(merged)
     }
+}
+
+/// Returns false if the runs have only figures.
+pub fn has_headline(all: &[Series]) -> bool {
+    let mut runs = all.iter().flat_map(|series| &series.runs);
+    runs.any(|run| !run.operations.is_empty() || !run.steps.is_empty())
 }
 
 /// Returns the items without repetitions, in their order.

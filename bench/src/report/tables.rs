@@ -45,8 +45,17 @@ impl Table {
     }
 }
 
+/// Returns the tables of one run. The result of a search is its first figure.
+pub fn of_run(run: &Run) -> [Table; 3] {
+    if run.steps.is_empty() {
+        [operations(run), figures(run), steps(run)]
+    } else {
+        [figures(run), operations(run), steps(run)]
+    }
+}
+
 /// Returns the count, rate and latencies of each operation of a run.
-pub fn operations(run: &Run) -> Table {
+fn operations(run: &Run) -> Table {
     let header = ["operation", "count", "rate", "p50", "p90", "p99", "p99.9", "max", "errors"];
     let title = if run.steps.is_empty() { "Operations" } else { "Operations in the best step" };
     Table::new(title, &header, 1..9).with(run.operations.iter().map(|operation| {
@@ -59,14 +68,14 @@ pub fn operations(run: &Run) -> Table {
 }
 
 /// Returns the single values of a run.
-pub fn figures(run: &Run) -> Table {
+fn figures(run: &Run) -> Table {
     let rows = run.figures.iter();
     Table::new("Figures", &["figure", "value"], 1..2)
         .with(rows.map(|it| vec![it.name.clone(), text::quantity(it.value, &it.unit)]))
 }
 
 /// Returns the steps of a search.
-pub fn steps(run: &Run) -> Table {
+fn steps(run: &Run) -> Table {
     let header = ["offered", "achieved", "p50", "p99", "result"];
     Table::new("Steps of the search", &header, 0..4).with(run.steps.iter().map(|step| {
         let latency =
@@ -122,7 +131,7 @@ pub fn errors(document: &Document) -> Table {
 }
 
 /// Returns one row per server with the headline measure of a workload. `all` are its series.
-pub fn headline(all: &[&Series], rows: &[&Row]) -> Table {
+pub fn headline(all: &[Series], rows: &[&Row]) -> Table {
     let first = rows.first();
     let operation = rows.iter().find_map(|row| row.measure.operation.as_ref());
     let percentile = |name: &str| {
@@ -133,7 +142,7 @@ pub fn headline(all: &[&Series], rows: &[&Row]) -> Table {
         .map(|name| percentile(name).map_or_else(|| name.to_owned(), |row| row.measure.label()));
     let name = first.map_or_else(String::new, |row| row.measure.label());
     let header = ["server", &name, "range", &p50, &p99, "errors", "ratio", "to", "rounds"];
-    let row = |series: &&Series| {
+    let row = |series: &Series| {
         let cell = first.and_then(|row| row.cell(series.server));
         let unit = first.map_or("", |row| row.measure.unit.as_str());
         let has_operations = series.runs.iter().any(|run| !run.operations.is_empty());
@@ -208,6 +217,33 @@ pub fn probes(document: &Document) -> Table {
         row
     });
     Table::new("Raw probes of this machine, without a server", &header, 1..6).with(rows)
+}
+
+/// Returns the version and the measured time of each server.
+pub fn servers(document: &Document) -> Table {
+    let row = |server: &String| {
+        let runs = || document.runs.iter().filter(|run| run.server == *server);
+        let version = runs().find_map(|run| run.version.clone());
+        let seconds = text::quantity(runs().map(|run| run.seconds).sum(), "s");
+        vec![server.clone(), version.unwrap_or_else(|| NONE.to_owned()), seconds]
+    };
+    let rows = distinct(document.runs.iter().map(|run| &run.server)).into_iter().map(row);
+    Table::new("Servers", &["server", "reported version", "measured time"], 2..3).with(rows)
+}
+
+/// Returns the parameters of a workload. One that differs between servers has a row for each.
+pub fn parameters(all: &[Series]) -> Table {
+    let title = format!("Parameters of {}", all.first().map_or("", |series| series.workload));
+    let mut table = Table::new(&title, &["parameter", "value", "server"], 0..0);
+    for name in distinct(all.iter().flat_map(Series::parameter_names)) {
+        let is_common = distinct(all.iter().map(|series| series.parameter(name))).len() == 1;
+        for series in &all[..if is_common { 1 } else { all.len() }] {
+            let value = series.parameter(name).unwrap_or_else(|| NONE.to_owned());
+            let server = if is_common { NONE } else { series.server };
+            table.rows.push(vec![name.to_owned(), value, server.to_owned()]);
+        }
+    }
+    table.without_empty_columns()
 }
 
 /// Returns a line for each run that ended early.

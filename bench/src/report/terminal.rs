@@ -4,7 +4,7 @@ use comfy_table::presets::{ASCII_FULL_CONDENSED, UTF8_FULL_CONDENSED};
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Width};
 
 use super::document::{Document, Run};
-use super::rounds::{Series, distinct};
+use super::rounds::{Series, has_headline};
 use super::tables::{self, Table};
 use super::text;
 
@@ -20,22 +20,21 @@ pub struct Screen {
 /// Returns the tables of a report, followed by its warnings and early ends.
 pub fn render(document: &Document, is_terminal: bool) -> String {
     let mut screen = Screen::new(is_terminal);
-    let series = Series::all(&document.runs);
     if let Some(run) = document.only_run() {
         screen.line(&title(run));
-        for table in [tables::operations(run), tables::steps(run), tables::figures(run)] {
-            screen.table(&table);
-        }
+        tables::of_run(run).iter().for_each(|table| screen.table(table));
     } else {
-        for workload in distinct(series.iter().map(|series| series.workload)) {
-            let all: Vec<&Series> = series.iter().filter(|it| it.workload == workload).collect();
+        for all in Series::by_workload(&document.runs) {
+            let workload = all.first().map_or("", |series| series.workload);
             let rows = tables::shown_rows(document, workload);
-            screen.table(&tables::headline(&all, &rows));
-            let medians = tables::medians("All measures: medians", &rows);
+            if has_headline(&all) {
+                screen.table(&tables::headline(&all, &rows));
+            }
+            let medians = tables::medians(&format!("{workload}: all medians"), &rows);
             medians.iter().chain(&tables::ratios(&rows)).for_each(|table| screen.table(table));
         }
     }
-    series.iter().for_each(|series| screen.table(&tables::stages(series)));
+    Series::all(&document.runs).iter().for_each(|series| screen.table(&tables::stages(series)));
     screen.table(&tables::probes(document));
     screen.table(&tables::errors(document));
     for warning in tables::warnings(document) {

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::context::Context;
 use super::document::Document;
-use super::model::{Failures, Interval, Operation, Report, Run};
-use super::{Options, csv, hgrm, terminal};
+use super::model::{Better, Failures, Figure, Interval, Operation, Report, Run, Stage, Step};
+use super::{Options, csv, hgrm, html, plot, terminal};
 
 /// Returns a run of ten seconds whose latencies are spread evenly up to `us`.
 pub fn run(server: &str, round: usize, per_second: u64, us: u64) -> Run {
@@ -141,4 +141,31 @@ fn a_file_that_fails_does_not_stop_the_others_and_links_stay() {
     assert!(link.is_symlink());
     assert!(std::fs::read_to_string(&link).expect("written").starts_with("server,"));
     std::fs::remove_dir_all(directory).expect("removes");
+}
+
+#[test]
+fn names_stay_text_in_the_page_and_its_plots() {
+    let name = "</text></svg><script>\"\x01";
+    let mut first = failing(run(name, 0, 100, 1000), name, 1);
+    first.stages = vec![Stage { name: name.to_owned(), count: 1, mean_us: 5.0, p99_us: 9.0 }];
+    first.steps = vec![Step { unit: name.to_owned(), per_second: 1.0, ..Step::default() }];
+    first.figures = vec![Figure::new(name, name, 1.0, Better::Higher)];
+    first.warnings = vec![name.to_owned()];
+    let document = document(vec![first, run("etcd", 0, 100, 1000)]);
+    let page = html::render(&document).expect("renders");
+    for text in [&page, &plot::bars::headline(&document).expect("draws")] {
+        assert!(!text.contains("<script") && !text.contains('\x01'));
+        assert!(text.contains(r"&lt;/text&gt;&lt;/svg&gt;&lt;script&gt;&quot;\u{1}"));
+    }
+    for plot in ["by percentile", "p99 over time", "p99 against", "Time in each stage"] {
+        assert!(page.contains(plot), "{plot}");
+    }
+}
+
+#[test]
+fn a_page_without_a_success_says_why() {
+    let dead = Run { error: Some("refused".to_owned()), seconds: 0.0, ..run("a", 0, 0, 0) };
+    let page = html::render(&document(vec![dead])).expect("renders");
+    assert!(page.contains("ended early, after 0 s: refused") && !page.contains("by percentile"));
+    assert!(!page.contains("NaN") && !page.contains("0 µs"), "{page}");
 }

@@ -1,0 +1,187 @@
+//! Compares the runs of one workload on one server in two reports.
+
+use super::noise::{self, Noise};
+use crate::report::document::{Operation, PERCENTILES, Run, Z_95};
+use crate::report::model::Better;
+use crate::report::rounds::{self, ERRORS, Measure, Series, Spread, distinct};
+
+/// What a change means.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Verdict {
+    Regression,
+    Improvement,
+    /// The change may be chance, or is below the threshold.
+    Noise,
+    /// The change cannot be judged, for this reason.
+    Open(&'static str),
+}
+
+/// One measure in both reports.
+pub struct Change {
+    pub label: String,
+    pub unit: String,
+    /// The value in the first report and in the second.
+    pub values: [Option<f64>; 2],
+    /// The 95 % confidence interval of second ÷ first.
+    pub interval: Option<(f64, f64)>,
+    /// What the verdict rests on.
+    pub basis: String,
+    pub verdict: Verdict,
+}
+
+/// One measure in one report.
+struct Side<'a> {
+    /// Its value in each run that has it.
+    values: Vec<f64>,
+    operations: Vec<&'a Operation>,
+}
+
+/// Judges every measure of a pair. `threshold` is the least relative change that counts.
+pub fn changes(pair: [&Series; 2], threshold: f64) -> Vec<Change> {
+    let runs = pair.map(Series::best_available);
+    let measured = runs.each_ref().map(|runs| -> Vec<(Measure, f64)> {
+        runs.iter().flat_map(|run| rounds::measures(run)).collect()
+    });
+    let is_search = runs.iter().flatten().any(|run| !run.steps.is_empty());
+    let has_operations = runs.iter().flatten().any(|run| !run.operations.is_empty());
+    let all = distinct(measured.iter().flatten().map(|(measure, _)| measure));
+    let mut out = Vec::new();
+    for (index, measure) in all.into_iter().enumerate() {
+        let operation = measure.operation.as_deref();
+        if let (Some(operation), ERRORS) = (operation, measure.name.as_str()) {
+            out.extend(errors(pair, operation, threshold));
+            continue;
+        }
+        // The best steps of two searches have different loads, and a maximum is one sample.
+        let is_skipped = operation.is_some() && (is_search || measure.name == "max");
+        if is_skipped || measure.better == Better::Neither {
+            continue;
+        }
+        let sides = [0, 1].map(|side| {
+            let named = measured[side].iter().filter(|(each, _)| each == measure);
+            let operations = operation.map(|name| pair[side].operations(name)).unwrap_or_default();
+            Side { values: named.map(|(_, value)| *value).collect(), operations }
+        });
+        out.push(judge(measure, &sides, index == 0 || !has_operations, threshold));
+    }
+    out.extend(early_ends(pair));
+    out
+}
+
+/// A result, unlike a figure that accompanies it, is judged even if it was measured only once.
+fn judge(measure: &Measure, sides: &[Side; 2], is_result: bool, threshold: f64) -> Change {
+    let mut change = Change {
+        label: measure.label(),
+        unit: measure.unit.clone(),
+        values: sides.each_ref().map(Side::centre),
+        interval: None,
+        basis: String::new(),
+        verdict: Verdict::Open("in one report only"),
+    };
+    let [Some(a), Some(b)] = change.values else { return change };
+    let verdict = |has_risen, has_fallen| match (has_risen, has_fallen, measure.better) {
+        (true, _, Better::Lower) | (_, true, Better::Higher) => Verdict::Regression,
+        (false, false, _) => Verdict::Noise,
+        _ => Verdict::Improvement,
+    };
+    // Zero has no logarithm. The ranges must then be apart.
+    if sides.iter().any(|side| !side.is_positive()) {
+        let is_above = |high: &Side, low: &Side| {
+            let ranges = Spread::of(high.values.clone()).zip(Spread::of(low.values.clone()));
+            ranges.is_some_and(|(high, low)| {
+                high.lowest > low.highest + low.highest.abs() * threshold
+            })
+        };
+        change.basis = "range".to_owned();
+        change.verdict = verdict(is_above(&sides[1], &sides[0]), is_above(&sides[0], &sides[1]));
+        return change;
+    }
+    match sides.each_ref().map(|side| side.noise(measure, is_result)) {
+        [Ok(first), Ok(second)] => {
+            let (low, high) = (b / a / first.factor(second), b / a * first.factor(second));
+            change.interval = Some((low, high));
+            change.basis = distinct([first.source, second.source]).join(", ");
+            change.verdict = verdict(low > 1.0 + threshold, high < 1.0 - threshold);
+        }
+        [Err(reason), _] | [_, Err(reason)] => change.verdict = Verdict::Open(reason),
+    }
+    change
+}
+
+impl Side<'_> {
+    fn is_positive(&self) -> bool {
+        self.values.iter().all(|value| *value > 0.0)
+    }
+
+    /// Returns the geometric mean, or the median if that does not exist.
+    fn centre(&self) -> Option<f64> {
+        let spread = Spread::of(self.values.clone())?;
+        if spread.lowest == spread.highest || !self.is_positive() {
+            return Some(spread.median);
+        }
+        Some((self.values.iter().map(|value| value.ln()).sum::<f64>() / spread.count as f64).exp())
+    }
+
+    fn noise(&self, measure: &Measure, is_result: bool) -> Result<Noise, &'static str> {
+        let percentile = PERCENTILES.iter().find(|(name, _)| *name == measure.name);
+        if let (Some((_, quantile)), Some(_)) = (percentile, &measure.operation) {
+            let samples = self.operations.iter().map(|it| it.requests as f64).sum();
+            if !noise::has_tail(samples, *quantile) {
+                return Err("too few samples");
+            }
+        }
+        if self.values.len() > 1 {
+            return Ok(Noise::of_rounds(&self.values));
+        }
+        let operation = self.operations.iter().find(|operation| operation.requests > 0);
+        match operation.map_or(Err("needs rounds"), |it| Noise::of_run(it, &measure.name)) {
+            Err(_) if is_result => Ok(Noise::ASSUMED),
+            noise => noise,
+        }
+    }
+}
+
+/// Judges each status of an operation's failures, in all runs. A new status is a regression, and
+/// so is a share of the requests that has risen by more than chance.
+fn errors(pair: [&Series; 2], operation: &str, threshold: f64) -> Vec<Change> {
+    let sides = pair.map(|series| -> Vec<&Operation> {
+        let all = series.runs.iter().flat_map(|run| &run.operations);
+        all.filter(|each| each.name == operation).collect()
+    });
+    let change = |status: &String| {
+        let [(a, a_sent), (b, b_sent)] = sides.each_ref().map(|side| {
+            let failed = side.iter().filter_map(|each| each.errors_by_status.get(status));
+            let sent = side.iter().map(|each| each.requests as f64 + each.errors as f64);
+            (failed.map(|it| it.count as f64).fold(0.0, |sum, it| sum + it), sent.sum::<f64>())
+        });
+        // The logarithm of a Poisson count n has a variance of about 1 ÷ n.
+        let (ratio, factor) =
+            ((b / b_sent) / (a / a_sent), (Z_95 * (1.0 / a + 1.0 / b).sqrt()).exp());
+        let verdict = match () {
+            () if a == 0.0 && b > 0.0 || ratio / factor > 1.0 + threshold => Verdict::Regression,
+            () if b == 0.0 && a > 0.0 || ratio * factor < 1.0 - threshold => Verdict::Improvement,
+            () => Verdict::Noise,
+        };
+        count(format!("{operation}: errors, {status}"), [a, b], "share of requests", verdict)
+    };
+    let statuses = sides.iter().flatten().flat_map(|each| each.errors_by_status.keys());
+    distinct(statuses).into_iter().map(change).collect()
+}
+
+/// A run that ends early, where none did before, is a new failure.
+fn early_ends(pair: [&Series; 2]) -> Option<Change> {
+    let has_ended = |run: &&&Run| run.error.is_some();
+    let counts = pair.map(|series| series.runs.iter().filter(has_ended).count());
+    let verdict = match counts {
+        [0, 0] => return None,
+        [0, _] => Verdict::Regression,
+        [_, 0] => Verdict::Improvement,
+        _ => Verdict::Open("in both reports"),
+    };
+    Some(count("runs that ended early".to_owned(), counts.map(|it| it as f64), "", verdict))
+}
+
+fn count(label: String, values: [f64; 2], basis: &str, verdict: Verdict) -> Change {
+    let (values, basis) = (values.map(Some), basis.to_owned());
+    Change { label, unit: String::new(), values, interval: None, basis, verdict }
+}

@@ -1,0 +1,111 @@
+//! Estimates how much a value would vary if its run were repeated.
+//!
+//! Noise multiplies a rate or a latency, so all of this works on logarithms.
+
+use crate::report::document::{Operation, Point, Z_95};
+use crate::report::rounds::{RATE, Spread};
+
+/// A shorter timeline says nothing about the variation.
+const INTERVALS_MIN: usize = 4;
+/// A percentile is judged only if this many samples are above it.
+const TAIL_SAMPLES_MIN: f64 = 10.0;
+/// The standard deviation that is assumed for a single value without any other evidence. Two such
+/// values must be about a factor of 1.5 apart.
+const ASSUMED_DEVIATION: f64 = 0.15;
+/// The standard deviation of a normal distribution, in median absolute deviations.
+const DEVIATION_PER_MAD: f64 = 1.4826;
+/// Student's t for a two-sided 95 % interval, by the least degrees of freedom that it holds for.
+const T_95: [(f64, f64); 11] = [
+    (60.0, 2.00),
+    (30.0, 2.04),
+    (15.0, 2.13),
+    (10.0, 2.23),
+    (7.0, 2.36),
+    (5.0, 2.57),
+    (4.0, 2.78),
+    (3.0, 3.18),
+    (2.0, 4.30),
+    (1.5, 6.02),
+    (1.0, 12.71),
+];
+
+/// The uncertainty of the logarithm of a value.
+#[derive(Clone, Copy)]
+pub struct Noise {
+    variance: f64,
+    freedom: f64,
+    /// What the estimate is made from.
+    pub source: &'static str,
+}
+
+impl Noise {
+    /// For a single value that must be judged without evidence of its variation.
+    pub const ASSUMED: Noise = Noise {
+        variance: ASSUMED_DEVIATION * ASSUMED_DEVIATION,
+        freedom: f64::MAX,
+        source: "assumed",
+    };
+
+    /// Returns the noise of the geometric mean of two or more positive values.
+    pub fn of_rounds(values: &[f64]) -> Noise {
+        let logs: Vec<f64> = values.iter().map(|value| value.ln()).collect();
+        let count = logs.len() as f64;
+        Noise { variance: variance(&logs) / count, freedom: count - 1.0, source: "rounds" }
+    }
+
+    /// Returns the noise of a measure in a single run, or the reason why there is no estimate.
+    ///
+    /// The intervals of a run share the state of the machine and are not independent, so a whole
+    /// run is taken to vary as much as one of them does.
+    pub fn of_run(operation: &Operation, measure: &str) -> Result<Noise, &'static str> {
+        let pick: fn(&Point) -> Option<f64> = match measure {
+            RATE => |point| Some(point.per_second),
+            "p50" => |point| point.p50_us.map(|us| us as f64),
+            "p90" | "p99" => |point| point.p99_us.map(|us| us as f64),
+            // One stall decides the far tail, and one run cannot tell how often stalls occur.
+            _ => return Err("needs rounds"),
+        };
+        let values = operation.timeline.iter().filter_map(pick).filter(|value| *value > 0.0);
+        let logs: Vec<f64> = values.map(f64::ln).collect();
+        if logs.len() < INTERVALS_MIN {
+            return Ok(Noise::ASSUMED);
+        }
+        // A rate and a median hardly move with one odd interval, but the tail is made of those.
+        let over_time =
+            if matches!(measure, RATE | "p50") { robust_variance(&logs) } else { variance(&logs) };
+        let sampling = operation.latency_ci95_us.get(measure).map_or(0.0, |ends| {
+            let [low, high] = ends.map(|us| (us.max(1) as f64).ln());
+            ((high - low) / (2.0 * Z_95)).powi(2)
+        });
+        let freedom = logs.len() as f64 - 1.0;
+        Ok(Noise { variance: over_time.max(sampling), freedom, source: "intervals" })
+    }
+
+    /// Returns the factor by which the ratio of two values is uncertain, at 95 % confidence, by
+    /// Welch's t-test.
+    pub fn factor(self, other: Noise) -> f64 {
+        let variance = self.variance + other.variance;
+        let share = |noise: Noise| (noise.variance / variance).powi(2) / noise.freedom;
+        // Rounding must not put exactly 2 degrees of freedom into the row for 1.5.
+        let freedom = 1.0 / (share(self) + share(other)) + 1e-9;
+        let row = T_95.iter().find(|(least, _)| freedom >= *least).unwrap_or(&T_95[T_95.len() - 1]);
+        (row.1 * variance.sqrt()).exp()
+    }
+}
+
+/// Returns true if so many samples are enough for a quantile.
+pub fn has_tail(samples: f64, quantile: f64) -> bool {
+    (samples * (1.0 - quantile)).round() >= TAIL_SAMPLES_MIN
+}
+
+fn variance(values: &[f64]) -> f64 {
+    let count = values.len() as f64;
+    let mean = values.iter().sum::<f64>() / count;
+    values.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / (count - 1.0)
+}
+
+fn robust_variance(values: &[f64]) -> f64 {
+    let median = |values: Vec<f64>| Spread::of(values).map_or(0.0, |spread| spread.median);
+    let centre = median(values.to_vec());
+    (DEVIATION_PER_MAD * median(values.iter().map(|it| (it - centre).abs()).collect())).powi(2)
+}

@@ -1,0 +1,205 @@
+//! The report as one HTML page, without scripts or external resources.
+
+use std::io;
+
+use maud::{DOCTYPE, Markup, PreEscaped, html};
+
+use super::document::Document;
+use super::plot::{Plot, Style, bars, curves};
+use super::rounds::{Row, Series, distinct, has_headline};
+use super::tables::{self, Table};
+use super::text::printable;
+
+/// Makes the browser refuse scripts and requests, should any text ever be taken as markup.
+const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
+
+/// Returns the text of `--html`.
+pub fn render(document: &Document) -> io::Result<String> {
+    let workloads = Series::by_workload(&document.runs);
+    let sections = workloads.iter().map(|all| workload(document, all));
+    let sections = sections.collect::<io::Result<Vec<Markup>>>()?;
+    let (title, context) = (printable(&title(document)), &document.context);
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                meta http-equiv="Content-Security-Policy" content=(POLICY);
+                title { (title) }
+                style { (PreEscaped(include_str!("page.css"))) }
+            }
+            body {
+                h1 { (title) }
+                dl {
+                    dt { "Command" } dd { code { (printable(&context.shell_command())) } }
+                    dt { "Started" } dd { (context.started) }
+                    dt { "Client" } dd { "ringbolt-bench " (context.tool_version) }
+                    dt { "Machine" } dd { (printable(&context.machine.to_string())) }
+                }
+                (notice("notice failed", "Incomplete", &tables::early_ends(document)))
+                (notice("notice", "Warnings", &tables::warnings(document)))
+                @for section in sections { (section) }
+                (table(&tables::errors(document)))
+                h2 { "Setup" }
+                (table(&tables::probes(document)))
+                (table(&tables::servers(document)))
+                @for all in &workloads { (table(&tables::parameters(all))) }
+                h2 { "Method" }
+                (method(document))
+            }
+        }
+    };
+    Ok(page.into_string() + "\n")
+}
+
+fn title(document: &Document) -> String {
+    let workloads = distinct(document.runs.iter().map(|run| run.workload.as_str()));
+    let workloads = if let [workload] = workloads[..] { workload } else { "Benchmark" };
+    match distinct(document.runs.iter().map(|run| run.server.as_str()))[..] {
+        [server] => format!("{workloads} on {server}"),
+        ref servers => format!("{workloads} on {} servers", servers.len()),
+    }
+}
+
+fn workload(document: &Document, all: &[Series]) -> io::Result<Markup> {
+    let name = all.first().map_or("", |series| series.workload);
+    let rows = tables::shown_rows(document, name);
+    let (of_operations, figures): (Vec<&Row>, Vec<&Row>) =
+        rows.iter().partition(|row| row.measure.operation.is_some());
+    let mut charts = Vec::new();
+    if !has_headline(all) {
+        charts.extend(bars::ratios(document, &rows)?);
+    } else if document.only_run().is_none() {
+        // The best steps of searches have different loads, so their latencies do not compare.
+        let is_search = all.iter().flat_map(|it| &it.runs).any(|run| !run.steps.is_empty());
+        let p99 = of_operations.iter().find(|row| !is_search && row.measure.name == "p99");
+        for row in rows.first().into_iter().chain(p99) {
+            charts.push(bars::measure(document, row)?);
+        }
+    }
+    let (curves, stages) = (curves::all(document, all)?, bars::stages(all)?);
+    Ok(html! {
+        @if let Some(run) = document.only_run() {
+            h2 { "Results" }
+            @for each in tables::of_run(run) { (table(&each)) }
+        } @else {
+            h2 { "Results of " (printable(name)) }
+            @if has_headline(all) { (table(&tables::headline(all, &rows))) }
+            @for svg in charts { figure { (PreEscaped(svg)) } }
+            @for each in tables::ratios(&rows) { (table(&each)) }
+            @for each in tables::medians("Operations: medians", &of_operations) { (table(&each)) }
+            @for each in tables::medians("Figures and resources: medians", &figures) {
+                (table(&each))
+            }
+        }
+        @if !curves.is_empty() {
+            h2 { "Latency and throughput" }
+            .plots { @for plot in &curves { (figure(plot, line_key)) } }
+        }
+        @if let Some(plot) = &stages {
+            h2 { "Inside the server" }
+            (figure(plot, area_key))
+            @for series in all { (table(&tables::stages(series))) }
+        }
+        @if document.only_run().is_none() {
+            h2 { "Each run" }
+            @for run in all.iter().flat_map(|series| &series.runs) {
+                details {
+                    summary {
+                        (printable(&tables::run_name(document, run).unwrap_or_default()))
+                        @if run.error.is_some() { " (ended early)" }
+                    }
+                    @for each in tables::of_run(run) { (table(&each)) }
+                }
+            }
+        }
+    })
+}
+
+fn method(document: &Document) -> Markup {
+    html! {
+        p {
+            "Latency is measured by the client and covers successes only; failures are counted by \
+             their status. At a set rate it counts from the time at which a request was due, so \
+             a stall delays every request that was due during it. Without a rate each client \
+             waits for its response, and a stall delays only the requests in flight."
+        }
+        @if document.only_run().is_none() {
+            p {
+                "A value is the median over the rounds. A ratio divides a server's value by its \
+                 baseline's in the same round, so that a drift of the machine affects both. Its \
+                 range is from the lowest round to the highest, and is not a confidence interval. \
+                 Runs that ended early are in no median and no ratio."
+            }
+        }
+        p { "Absolute values depend on the machine, its disk and whatever else ran on it." }
+    }
+}
+
+fn notice(class: &str, title: &str, lines: &[String]) -> Markup {
+    html! {
+        @if !lines.is_empty() {
+            div class=(class) {
+                strong { (title) }
+                ul { @for line in lines { li { (printable(line)) } } }
+            }
+        }
+    }
+}
+
+fn table(table: &Table) -> Markup {
+    let is_number = |column: usize| table.numeric.contains(&column);
+    html! {
+        @if !table.rows.is_empty() {
+            .table {
+                .title { (printable(&table.title)) }
+                table {
+                    tr {
+                        @for (column, name) in table.header.iter().enumerate() {
+                            th.number[is_number(column)] { (printable(name)) }
+                        }
+                    }
+                    @for row in &table.rows {
+                        tr {
+                            @for (column, cell) in row.iter().enumerate() {
+                                td.number[is_number(column)] { (printable(cell)) }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// `key` draws the sample of a style in the legend.
+fn figure(plot: &Plot, key: fn(Style) -> Markup) -> Markup {
+    html! {
+        figure {
+            figcaption { (printable(&plot.caption)) }
+            (PreEscaped(&plot.svg))
+            .legend {
+                @for (name, style) in &plot.legend {
+                    span { svg width="30" height="10" { (key(*style)) } (printable(name)) }
+                }
+            }
+        }
+    }
+}
+
+fn line_key(style: Style) -> Markup {
+    let (colour, dashes) = (style.css(), style.is_dashed().then_some("6 4"));
+    html! {
+        path d="M0 5H30" stroke=(colour) stroke-width="2" stroke-dasharray=[dashes] {}
+        @if style.is_dashed() {
+            path d="M15 0l5 9h-10z" fill=(colour) {}
+        } @else {
+            circle cx="15" cy="5" r="3.5" fill=(colour) {}
+        }
+    }
+}
+
+fn area_key(style: Style) -> Markup {
+    html! { rect width="30" height="10" fill=(style.css()) {} }
+}

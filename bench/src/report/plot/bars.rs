@@ -1,0 +1,133 @@
+//! Bar charts: one measure on each server, the ratios of many, and the stages of a write.
+
+use std::io;
+
+use super::axis::Axis;
+use super::draw::{self, Bar, Style};
+use super::{Plot, server_style};
+use crate::report::document::Document;
+use crate::report::model::Better;
+use crate::report::rounds::{Row, Series, Spread, distinct, has_headline};
+use crate::report::tables;
+use crate::report::text::{self, MICROSECONDS};
+
+/// Returns the chart that sums up the report: the first measure on each server. If the runs have
+/// only figures, none of which is the headline, it is their ratios.
+pub fn headline(document: &Document) -> io::Result<String> {
+    let rows: Vec<&Row> = document.summary.iter().collect();
+    let first = rows.first().ok_or_else(|| io::Error::other("no run is complete"))?;
+    match ratios(document, &rows)? {
+        Some(svg) if !has_headline(&Series::all(&document.runs)) => Ok(svg),
+        _ => measure(document, first),
+    }
+}
+
+/// Draws the median of a measure on each server, with its range over the rounds.
+pub fn measure(document: &Document, row: &Row) -> io::Result<String> {
+    let unit = row.measure.unit.as_str();
+    let mut all = Series::all(&document.runs);
+    all.retain(|series| series.workload == row.measure.workload);
+    let bar = |series: &Series| {
+        let (label, style) = (series.server.to_owned(), server_style(document, series.server));
+        let Some(cell) = row.cell(series.server) else {
+            let note = if series.complete().is_empty() { "ended early" } else { "no value" };
+            return Bar { label, pieces: Vec::new(), range: None, note: note.to_owned() };
+        };
+        let note = text::quantity(cell.value.median, unit);
+        Bar {
+            label,
+            pieces: vec![(0.0, cell.value.median, style)],
+            range: whisker(cell.value),
+            note,
+        }
+    };
+    let bars: Vec<Bar> = all.iter().map(bar).collect();
+    let axis = Axis::linear(row.servers.iter().map(|cell| cell.value.highest), unit);
+    let title = format!("{}, {}{}", row.measure.workload, row.measure.label(), direction(row));
+    let unit = match unit {
+        MICROSECONDS => "latency",
+        "/s" => "per second",
+        unit => unit,
+    };
+    let rounds = rounds(row.servers.iter().map(|cell| cell.value));
+    draw::bars(&title, (axis, &format!("{unit} ({rounds})")), &bars)
+}
+
+/// Draws the ratio of each measure to the baseline. Returns `None` if there is none.
+pub fn ratios(document: &Document, rows: &[&Row]) -> io::Result<Option<String>> {
+    let rows = rows.iter().filter(|row| row.measure.better != Better::Neither);
+    let cells = rows.flat_map(|row| row.servers.iter().map(move |cell| (*row, cell)));
+    let all: Vec<_> = cells.filter_map(|(row, cell)| Some((row, cell, cell.ratio?))).collect();
+    let pairs = distinct(all.iter().map(|(_, cell, _)| (&cell.server, cell.baseline.as_deref())));
+    let title = match pairs[..] {
+        [] => return Ok(None),
+        [(server, Some(baseline))] => format!("{server} ÷ {baseline}"),
+        _ => "Each server ÷ its baseline".to_owned(),
+    };
+    let bars = all.iter().map(|(row, cell, ratio)| {
+        let server = if pairs.len() > 1 { format!(", {}", cell.server) } else { String::new() };
+        Bar {
+            label: row.measure.label() + &server,
+            pieces: vec![(1.0, ratio.median, server_style(document, &cell.server))],
+            range: whisker(*ratio),
+            note: text::significant(ratio.median) + direction(row),
+        }
+    });
+    let ends = all.iter().flat_map(|(_, _, ratio)| [ratio.lowest, ratio.highest]);
+    let axis = Axis::logarithmic(ends.chain([1.0]), "");
+    let rounds = rounds(all.iter().map(|(_, _, ratio)| *ratio));
+    draw::bars(&title, (axis, &format!("ratio ({rounds})")), &bars.collect::<Vec<_>>()).map(Some)
+}
+
+/// Draws the mean time in each stage, stacked. Returns `None` if no server has reported stages.
+pub fn stages(all: &[Series]) -> io::Result<Option<Plot>> {
+    let mut servers: Vec<_> = all.iter().map(|it| (it.server, tables::stage_medians(it))).collect();
+    servers.retain(|(_, stages)| !stages.is_empty());
+    let names = distinct(servers.iter().flat_map(|(_, stages)| stages).map(|(name, ..)| *name));
+    if names.is_empty() {
+        return Ok(None);
+    }
+    let style = |name: &str| Style(names.iter().position(|each| *each == name).unwrap_or(0));
+    let mut bars = Vec::new();
+    for (server, stages) in &servers {
+        let (mut end, mut pieces) = (0.0, Vec::new());
+        for (name, mean_us, _) in stages {
+            pieces.push((end, end + mean_us, style(name)));
+            end += mean_us;
+        }
+        bars.push(Bar {
+            label: (*server).to_owned(),
+            pieces,
+            range: None,
+            note: text::latency(end),
+        });
+    }
+    let ends = bars.iter().flat_map(|bar| &bar.pieces).map(|(_, end, _)| *end);
+    let axis = (Axis::linear(ends, MICROSECONDS), "mean time of a write inside the server");
+    Ok(Some(Plot {
+        caption: "From the server's own histograms, so without the network and the client.".into(),
+        svg: draw::bars("Time in each stage", axis, &bars)?,
+        legend: names.iter().map(|name| ((*name).to_owned(), style(name))).collect(),
+    }))
+}
+
+fn whisker(spread: Spread) -> Option<(f64, f64)> {
+    (spread.count > 1).then_some((spread.lowest, spread.highest))
+}
+
+fn direction(row: &Row) -> &'static str {
+    match row.measure.better {
+        Better::Higher => " (higher is better)",
+        Better::Lower => " (lower is better)",
+        Better::Neither => "",
+    }
+}
+
+/// Says what the bars and whiskers stand for.
+fn rounds(spreads: impl Iterator<Item = Spread>) -> String {
+    match distinct(spreads.map(|spread| spread.count))[..] {
+        [1] => "one round".to_owned(),
+        [count] => format!("median and range of {count} rounds"),
+        _ => "median and range of the complete rounds".to_owned(),
+    }
+}

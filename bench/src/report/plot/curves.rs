@@ -1,0 +1,245 @@
+//! Latency by percentile, over time and against throughput.
+//!
+//! With several servers a line is a server. With one, it is an operation or a percentile.
+
+use std::io;
+
+use hdrhistogram::Histogram;
+
+use super::axis::Axis;
+use super::draw::{self, Line, Style};
+use super::{Plot, server_style};
+use crate::report::document::{Document, Point};
+use crate::report::model::Step;
+use crate::report::rounds::{Series, Spread, distinct};
+use crate::report::text::MICROSECONDS;
+
+/// A longer timeline is thinned to this many points, about one per pixel.
+const POINTS_MAX: usize = 450;
+/// Points per halving of the distance to 100 %.
+const TICKS_PER_HALF: u32 = 10;
+/// A load whose values are further apart than this factor gets a logarithmic axis.
+const LINEAR_RANGE_MAX: f64 = 20.0;
+
+type Pick = fn(&Point) -> Option<f64>;
+
+const P50: Pick = |point| point.p50_us.map(|us| us as f64);
+const P99: Pick = |point| point.p99_us.map(|us| us as f64);
+const MAX: Pick = |point| point.max_us.map(|us| us as f64);
+const RATE: Pick = |point| Some(point.per_second);
+
+/// The runs of one workload.
+struct Curves<'a> {
+    document: &'a Document,
+    all: &'a [Series<'a>],
+}
+
+/// Draws all curves of one workload, except those without a point.
+pub fn all(document: &Document, all: &[Series]) -> io::Result<Vec<Plot>> {
+    let curves = Curves { document, all };
+    let operations = distinct(all.iter().flat_map(Series::operation_names));
+    let mut plots = Vec::new();
+    if let Some(headline) = operations.first() {
+        plots.push(curves.percentiles(if all.len() == 1 { &operations } else { &operations[..1] }));
+        plots.push(curves.latency_over_time(headline));
+        plots.push(curves.rate_over_time(headline));
+    }
+    match curves.steps().next() {
+        Some(step) => {
+            plots.push(curves.search("successes per second", |step| step.per_second));
+            plots.push(curves.search(&format!("offered {}", step.unit), |it| it.offered as f64));
+        }
+        None => plots.extend(operations.first().map(|headline| curves.intervals(headline))),
+    }
+    for other in operations.iter().skip(1) {
+        let is_compared = all.len() > 1;
+        plots.push(match is_compared {
+            true => curves.percentiles(&[other]),
+            false => curves.latency_over_time(other),
+        });
+    }
+    plots.into_iter().filter_map(Result::transpose).collect()
+}
+
+impl Curves<'_> {
+    fn percentiles(&self, operations: &[&str]) -> io::Result<Option<Plot>> {
+        let curve = |series: &Series, operation: &str| {
+            series.histogram(operation).iter().map(percentile_curve).collect()
+        };
+        let lines = match self.all {
+            [series] if operations.len() > 1 => {
+                let line = |(index, name): (usize, &&str)| {
+                    Line::new(name, Style(index), curve(series, name))
+                };
+                operations.iter().enumerate().map(line).collect()
+            }
+            _ => self.per_server(|series| curve(series, operations[0])),
+        };
+        let name =
+            if let [name] = operations { format!("{name}: latency") } else { "Latency".into() };
+        let rounds = if self.has_rounds() { ", all rounds together" } else { "" };
+        let x = (Axis::nines(xs(&lines).fold(0.0, f64::max)), "percentile");
+        let y = (latency_axis(&lines), "latency");
+        plot(format!("{name} by percentile{}{rounds}", self.step()), x, y, &lines)
+    }
+
+    fn latency_over_time(&self, operation: &str) -> io::Result<Option<Plot>> {
+        let (lines, what) = match self.all {
+            [series] => {
+                let picks = [("max", MAX), ("p99", P99), ("p50", P50)].into_iter().enumerate();
+                let line = |(index, (name, pick))| {
+                    Line::new(
+                        name,
+                        Style(index),
+                        over_time(timeline(series, operation), pick, f64::max),
+                    )
+                };
+                (picks.map(line).collect(), "latency")
+            }
+            _ => (self.per_server(|it| over_time(timeline(it, operation), P99, f64::max)), "p99"),
+        };
+        let caption = format!(
+            "{operation}: {what} over time{}{}. A gap is a time without a success.",
+            self.step(),
+            self.round()
+        );
+        plot(caption, self.time_axis(operation), (latency_axis(&lines), what), &lines)
+    }
+
+    fn rate_over_time(&self, operation: &str) -> io::Result<Option<Plot>> {
+        let mut lines = self.per_server(|it| over_time(timeline(it, operation), RATE, f64::min));
+        if let [series] = self.all {
+            let points = timeline(series, operation);
+            if points.iter().any(|point| point.errors > 0) {
+                let mut parts = over_time(points, |point| Some(point.errors as f64), f64::max);
+                // All intervals are as long as the first.
+                parts.iter_mut().flatten().for_each(|(_, errors)| *errors /= points[0].end_s);
+                lines[0].name = "successes".to_owned();
+                lines.push(Line::new("failures", Style(lines[0].style.0 + 1), parts));
+            }
+        }
+        let caption = format!("{operation}: throughput over time{}{}", self.step(), self.round());
+        let y = (Axis::linear(ys(&lines), ""), "per second");
+        plot(caption, self.time_axis(operation), y, &lines)
+    }
+
+    fn intervals(&self, operation: &str) -> io::Result<Option<Plot>> {
+        let lines = self.per_server(|series| {
+            let points = timeline(series, operation);
+            let thinned = points.iter().step_by(points.len().div_ceil(POINTS_MAX).max(1));
+            thinned.filter_map(|point| Some(vec![(point.per_second, P99(point)?)])).collect()
+        });
+        let caption =
+            format!("{operation}: p99 against throughput, a point per interval{}", self.round());
+        let x = (Axis::linear(xs(&lines), ""), "successes per second");
+        plot(caption, x, (latency_axis(&lines), "p99"), &lines)
+    }
+
+    fn search(&self, title: &str, load: fn(&Step) -> f64) -> io::Result<Option<Plot>> {
+        let line = |series: &Series| {
+            let runs = series.best_available();
+            let mut steps: Vec<&Step> = runs.iter().take(1).flat_map(|run| &run.steps).collect();
+            steps.retain(|step| step.per_second > 0.0);
+            steps.sort_by_key(|step| step.offered);
+            let point = |step: &&Step| (load(step), step.p99_us as f64);
+            let mut parts = vec![steps.iter().map(point).collect()];
+            let (held, missed): (Vec<&Step>, _) = steps.iter().partition(|it| it.missed.is_none());
+            parts.extend(held.iter().map(|step| vec![point(step)]));
+            Line { hollow: missed.iter().map(point).collect(), ..self.line(series, parts) }
+        };
+        let lines: Vec<Line> = self.all.iter().map(line).collect();
+        let x = match Spread::of(xs(&lines)) {
+            Some(it) if it.highest > it.lowest * LINEAR_RANGE_MAX => {
+                Axis::logarithmic(xs(&lines), "")
+            }
+            _ => Axis::linear(xs(&lines), ""),
+        };
+        let caption = format!(
+            "p99 against {title} in the steps of the search{}. A hollow point was not held.",
+            self.round()
+        );
+        plot(caption, (x, title), (latency_axis(&lines), "p99"), &lines)
+    }
+
+    fn per_server(&self, parts: impl Fn(&Series) -> Vec<Vec<(f64, f64)>>) -> Vec<Line> {
+        self.all.iter().map(|series| self.line(series, parts(series))).collect()
+    }
+
+    fn line(&self, series: &Series, parts: Vec<Vec<(f64, f64)>>) -> Line {
+        let mark = if series.complete().is_empty() { " (ended early)" } else { "" };
+        let style = server_style(self.document, series.server);
+        Line::new(&format!("{}{mark}", series.server), style, parts)
+    }
+
+    fn time_axis(&self, operation: &str) -> (Axis, &'static str) {
+        let last = self.all.iter().filter_map(|series| timeline(series, operation).last());
+        // The replies that arrive just after a run of 8 s do not extend the axis to 10 s.
+        (Axis::linear(last.map(|point| point.end_s * 0.995), ""), "time of completion, s")
+    }
+
+    fn steps(&self) -> impl Iterator<Item = &Step> {
+        self.all.iter().flat_map(|series| &series.runs).flat_map(|run| &run.steps)
+    }
+
+    fn has_rounds(&self) -> bool {
+        self.all.iter().any(|series| series.runs.len() > 1)
+    }
+
+    fn step(&self) -> &'static str {
+        if self.steps().next().is_some() { " in the best step" } else { "" }
+    }
+
+    fn round(&self) -> &'static str {
+        if self.has_rounds() { ", first complete round" } else { "" }
+    }
+}
+
+fn plot(
+    caption: String,
+    x: (Axis, &str),
+    y: (Axis, &str),
+    lines: &[Line],
+) -> io::Result<Option<Plot>> {
+    let drawn = lines.iter().filter(|line| line.parts.iter().any(|part| !part.is_empty()));
+    let legend: Vec<_> = drawn.map(|line| (line.name.clone(), line.style)).collect();
+    if legend.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(Plot { caption, svg: draw::lines(x, y, lines)?, legend }))
+}
+
+/// Returns the points of [`Axis::nines`]. The last is the maximum, at the number of samples.
+fn percentile_curve(histogram: &Histogram<u64>) -> Vec<(f64, f64)> {
+    let samples = histogram.len() as f64;
+    let steps = histogram.iter_quantiles(TICKS_PER_HALF).map(|step| {
+        let x = (1.0 / (1.0 - step.quantile_iterated_to())).min(samples);
+        (x, step.value_iterated_to() as f64)
+    });
+    steps.collect()
+}
+
+fn timeline<'a>(series: &Series<'a>, operation: &str) -> &'a [Point] {
+    series.operations(operation).first().map_or(&[], |operation| &operation.timeline)
+}
+
+/// Splits a timeline at its gaps. Thinning keeps the `worst` value, so that it hides no stall.
+fn over_time(points: &[Point], pick: Pick, worst: fn(f64, f64) -> f64) -> Vec<Vec<(f64, f64)>> {
+    let merged = points
+        .chunks(points.len().div_ceil(POINTS_MAX).max(1))
+        .map(|chunk| Some((chunk.last()?.end_s, chunk.iter().filter_map(pick).reduce(worst)?)));
+    let merged: Vec<Option<(f64, f64)>> = merged.collect();
+    let parts = merged.split(Option::is_none).filter(|part| !part.is_empty());
+    parts.map(|part| part.iter().flatten().copied().collect()).collect()
+}
+
+fn latency_axis(lines: &[Line]) -> Axis {
+    Axis::logarithmic(ys(lines), MICROSECONDS)
+}
+
+fn xs(lines: &[Line]) -> impl Iterator<Item = f64> {
+    lines.iter().flat_map(|line| &line.parts).flatten().map(|(x, _)| *x)
+}
+
+fn ys(lines: &[Line]) -> impl Iterator<Item = f64> {
+    lines.iter().flat_map(|line| &line.parts).flatten().map(|(_, y)| *y)
+}

@@ -1,0 +1,197 @@
+//! Draws lines and bars as SVG. plotters escapes the markup in a text, but not control characters.
+
+use std::error::Error;
+use std::io;
+
+use plotters::coord::Shift;
+use plotters::prelude::{
+    ChartBuilder, Circle, Color, DashedLineSeries, DrawingArea, IntoDrawingArea, IntoFont,
+    LineSeries, PathElement, RGBColor, Rectangle, SVGBackend, TextStyle, TriangleMarker, WHITE,
+};
+use plotters::style::text_anchor::{HPos, Pos, VPos};
+
+use super::axis::Axis;
+use crate::report::text;
+
+/// The size of a plot of lines, of which two fit side by side on the page.
+const LINES_SIZE: (u32, u32) = (560, 330);
+const BARS_WIDTH: u32 = 900;
+/// The height of a bar with its gap, and of all that is not bars.
+const BAR_HEIGHT: u32 = 28;
+const BARS_FRAME_HEIGHT: u32 = 96;
+/// The estimated width of a character. The fonts are the viewer's.
+const CHARACTER_WIDTH: u32 = 7;
+/// The label of a bar is shortened in the middle to this length.
+const LABEL_CHARACTERS_MAX: usize = 64;
+const INK: RGBColor = RGBColor(0x22, 0x22, 0x22);
+const GRID: RGBColor = RGBColor(0xe2, 0xe2, 0xe2);
+/// The palette of Okabe and Ito, which colour-blind readers can tell apart, without its yellow.
+const PALETTE: [RGBColor; 6] = [
+    RGBColor(0xd5, 0x5e, 0x00),
+    RGBColor(0x00, 0x72, 0xb2),
+    RGBColor(0x00, 0x9e, 0x73),
+    RGBColor(0xcc, 0x79, 0xa7),
+    RGBColor(0xe6, 0x9f, 0x00),
+    RGBColor(0x56, 0xb4, 0xe9),
+];
+
+type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
+type Drawn = Result<(), Box<dyn Error>>;
+
+/// The look of a series, by its number. The second pass through the palette has dashed lines and
+/// triangles.
+#[derive(Clone, Copy, PartialEq)]
+pub struct Style(pub usize);
+
+/// One series of a plot of lines.
+pub struct Line {
+    pub name: String,
+    pub style: Style,
+    /// The connected parts. A part with one point is drawn as a marker.
+    pub parts: Vec<Vec<(f64, f64)>>,
+    /// The points that are drawn as hollow markers.
+    pub hollow: Vec<(f64, f64)>,
+}
+
+/// One horizontal bar.
+pub struct Bar {
+    pub label: String,
+    /// The start, end and style of each piece.
+    pub pieces: Vec<(f64, f64, Style)>,
+    /// The ends of the whisker.
+    pub range: Option<(f64, f64)>,
+    /// The text after the bar.
+    pub note: String,
+}
+
+impl Style {
+    /// Returns the colour in the notation of CSS.
+    pub fn css(self) -> String {
+        let RGBColor(red, green, blue) = self.colour();
+        format!("#{red:02x}{green:02x}{blue:02x}")
+    }
+
+    /// Returns true if lines are dashed and markers are triangles.
+    pub fn is_dashed(self) -> bool {
+        self.0 / PALETTE.len() % 2 == 1
+    }
+
+    fn colour(self) -> RGBColor {
+        PALETTE[self.0 % PALETTE.len()]
+    }
+}
+
+impl Line {
+    /// Returns a line without hollow markers.
+    pub fn new(name: &str, style: Style, parts: Vec<Vec<(f64, f64)>>) -> Line {
+        Line { name: name.to_owned(), style, parts, hollow: Vec::new() }
+    }
+}
+
+/// Draws lines. Each axis comes with its title.
+pub fn lines(x: (Axis, &str), y: (Axis, &str), lines: &[Line]) -> io::Result<String> {
+    svg(LINES_SIZE, |area| {
+        let mut chart = ChartBuilder::on(area)
+            .margin(10)
+            .margin_right(30)
+            .x_label_area_size(42)
+            .y_label_area_size(72)
+            .build_cartesian_2d(x.0, y.0)?;
+        let mut mesh = chart.configure_mesh();
+        mesh.bold_line_style(GRID).label_style(font()).x_desc(text::printable(x.1));
+        mesh.y_desc(text::printable(y.1)).draw()?;
+        for line in lines {
+            let (colour, is_dashed) = (line.style.colour(), line.style.is_dashed());
+            let (stroke, fill) = (colour.stroke_width(2), colour.filled());
+            for part in &line.parts {
+                let points = part.iter().copied();
+                match (&part[..], is_dashed) {
+                    (&[point], false) => chart.draw_series([Circle::new(point, 3, fill)]),
+                    (&[point], true) => chart.draw_series([TriangleMarker::new(point, 5, fill)]),
+                    (_, false) => chart.draw_series(LineSeries::new(points, stroke)),
+                    (_, true) => chart.draw_series(DashedLineSeries::new(points, 6, 4, stroke)),
+                }?;
+            }
+            for style in [WHITE.filled(), stroke] {
+                chart.draw_series(line.hollow.iter().map(|point| Circle::new(*point, 4, style)))?;
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Draws bars from top to bottom, under a title.
+pub fn bars(title: &str, x: (Axis, &str), bars: &[Bar]) -> io::Result<String> {
+    let labels: Vec<String> = bars.iter().map(|bar| shorten(&bar.label)).collect();
+    let label_width = width(labels.iter());
+    let note_width = width(bars.iter().map(|bar| &bar.note));
+    let count = u32::try_from(bars.len()).map_err(io::Error::other)?.max(1);
+    svg(
+        (BARS_WIDTH.max(label_width + note_width + 400), count * BAR_HEIGHT + BARS_FRAME_HEIGHT),
+        |area| {
+            let heading = ("sans-serif", 18).into_font().color(&INK);
+            area.draw_text(&text::printable(title), &heading, (10, 12))?;
+            let mut chart = ChartBuilder::on(area)
+                .margin(10)
+                .margin_top(44)
+                .margin_left(label_width)
+                .margin_right(note_width)
+                .x_label_area_size(42)
+                .build_cartesian_2d(x.0, -f64::from(count)..0.0)?;
+            let mut mesh = chart.configure_mesh();
+            mesh.disable_y_mesh().disable_y_axis().bold_line_style(GRID).label_style(font());
+            mesh.x_desc(text::printable(x.1)).draw()?;
+            let left = chart.plotting_area().get_pixel_range().0.start;
+            for (index, (bar, label)) in bars.iter().zip(&labels).enumerate() {
+                let y = -0.5 - index as f64;
+                chart.draw_series(bar.pieces.iter().map(|(start, end, style)| {
+                    Rectangle::new([(*start, y + 0.34), (*end, y - 0.34)], style.colour().filled())
+                }))?;
+                if let Some((low, high)) = bar.range {
+                    let cap = |x: f64| [(x, y + 0.17), (x, y - 0.17)];
+                    let whisker = [cap(low), [(low, y), (high, y)], cap(high)];
+                    chart.draw_series(whisker.map(|points| PathElement::new(points, INK)))?;
+                }
+                let ends = bar.pieces.iter().map(|(start, end, _)| start.max(*end));
+                let end = ends.chain(bar.range.map(|(_, high)| high)).fold(0.0, f64::max);
+                let (right, middle) = chart.backend_coord(&(end, y));
+                let anchored = |side| font().pos(Pos::new(side, VPos::Center));
+                area.draw_text(label, &anchored(HPos::Right), (left - 8, middle))?;
+                let note = text::printable(&bar.note);
+                area.draw_text(&note, &anchored(HPos::Left), (right + 8, middle))?;
+            }
+            Ok(())
+        },
+    )
+}
+
+fn svg(size: (u32, u32), draw: impl FnOnce(&Area) -> Drawn) -> io::Result<String> {
+    let mut out = String::new();
+    let whole = |area: Area| -> Drawn {
+        area.fill(&WHITE)?;
+        draw(&area)?;
+        Ok(area.present()?)
+    };
+    whole(SVGBackend::with_string(&mut out, size).into_drawing_area())
+        .map_err(|error| io::Error::other(format!("cannot draw a plot: {error}")))?;
+    Ok(out)
+}
+
+fn font() -> TextStyle<'static> {
+    ("sans-serif", 15).into_font().color(&INK)
+}
+
+/// Returns the room that the longest text needs.
+fn width<'a>(texts: impl Iterator<Item = &'a String>) -> u32 {
+    let longest = texts.map(|text| text.chars().take(LABEL_CHARACTERS_MAX).map(|_| 1).sum()).max();
+    longest.unwrap_or(0_u32) * CHARACTER_WIDTH + 24
+}
+
+fn shorten(label: &str) -> String {
+    let mut characters: Vec<char> = text::printable(label).chars().collect();
+    if characters.len() > LABEL_CHARACTERS_MAX {
+        let half = LABEL_CHARACTERS_MAX / 2;
+        characters.splice(half - 1..characters.len() - half, ['…']);
+    }
+    characters.into_iter().collect()
+}
