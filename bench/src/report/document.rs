@@ -62,6 +62,7 @@ pub struct Run {
     pub baseline: Option<String>,
     pub workload: String,
     pub parameters: BTreeMap<String, String>,
+    /// Counted from 1.
     pub round: usize,
     pub seconds: f64,
     pub warnings: Vec<String>,
@@ -181,7 +182,7 @@ impl Run {
             baseline: run.baseline.as_deref().map(context::message),
             workload: run.workload.clone(),
             parameters: run.parameters.iter().map(parameter).collect(),
-            round: run.round,
+            round: run.round + 1,
             seconds: run.seconds,
             warnings: messages(&run.warnings),
             error: run.error.as_deref().map(context::message),

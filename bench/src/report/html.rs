@@ -65,33 +65,19 @@ fn title(document: &Document) -> String {
 fn workload(document: &Document, all: &[Series]) -> io::Result<Markup> {
     let name = all.first().map_or("", |series| series.workload);
     let rows = tables::shown_rows(document, name);
-    let (of_operations, figures): (Vec<&Row>, Vec<&Row>) =
-        rows.iter().partition(|row| row.measure.operation.is_some());
-    let mut charts = Vec::new();
-    if !has_headline(all) {
-        charts.extend(bars::ratios(document, &rows)?);
-    } else if document.only_run().is_none() {
-        // The best steps of searches have different loads, so their latencies do not compare.
-        let is_search = all.iter().flat_map(|it| &it.runs).any(|run| !run.steps.is_empty());
-        let p99 = of_operations.iter().find(|row| !is_search && row.measure.name == "p99");
-        for row in rows.first().into_iter().chain(p99) {
-            charts.push(bars::measure(document, row)?);
-        }
-    }
     let (curves, stages) = (curves::all(document, all)?, bars::stages(all)?);
     Ok(html! {
         @if let Some(run) = document.only_run() {
-            h2 { "Results" }
-            @for each in tables::of_run(run) { (table(&each)) }
+            @if run.seconds > 0.0 || run.error.is_none() {
+                h2 { "Results" }
+                @for each in tables::of_run(run) { (table(&each)) }
+            }
         } @else {
             h2 { "Results of " (printable(name)) }
             @if has_headline(all) { (table(&tables::headline(all, &rows))) }
-            @for svg in charts { figure { (PreEscaped(svg)) } }
+            @for svg in bars::all(document, all, &rows)? { figure { (PreEscaped(svg)) } }
             @for each in tables::ratios(&rows) { (table(&each)) }
-            @for each in tables::medians("Operations: medians", &of_operations) { (table(&each)) }
-            @for each in tables::medians("Figures and resources: medians", &figures) {
-                (table(&each))
-            }
+            @if let Some(note) = tables::search_note(all) { p { (note) } }
         }
         @if !curves.is_empty() {
             h2 { "Latency and throughput" }
@@ -100,21 +86,30 @@ fn workload(document: &Document, all: &[Series]) -> io::Result<Markup> {
         @if let Some(plot) = &stages {
             h2 { "Inside the server" }
             (figure(plot, area_key))
-            @for series in all { (table(&tables::stages(series))) }
+            .tables { @for series in all { (table(&tables::stages(series))) } }
         }
-        @if document.only_run().is_none() {
-            h2 { "Each run" }
-            @for run in all.iter().flat_map(|series| &series.runs) {
-                details {
-                    summary {
-                        (printable(&tables::run_name(document, run).unwrap_or_default()))
-                        @if run.error.is_some() { " (ended early)" }
-                    }
-                    @for each in tables::of_run(run) { (table(&each)) }
+        @if document.only_run().is_none() { (details(document, all, &rows)) }
+    })
+}
+
+/// Returns all medians of a workload, and each of its runs folded up.
+fn details(document: &Document, all: &[Series], rows: &[&Row]) -> Markup {
+    let (operations, figures): (Vec<&Row>, Vec<&Row>) =
+        rows.iter().partition(|row| row.measure.operation.is_some());
+    html! {
+        h2 { "Details" }
+        @for each in tables::medians("Operations: medians", &operations) { (table(&each)) }
+        @for each in tables::medians("Figures and resources: medians", &figures) { (table(&each)) }
+        @for run in all.iter().flat_map(|series| &series.runs) {
+            details {
+                summary {
+                    (printable(&tables::run_name(document, run).unwrap_or_default()))
+                    @if run.error.is_some() { " (ended early)" }
                 }
+                @for each in tables::of_run(run) { (table(&each)) }
             }
         }
-    })
+    }
 }
 
 fn method(document: &Document) -> Markup {
@@ -177,7 +172,7 @@ fn table(table: &Table) -> Markup {
 fn figure(plot: &Plot, key: fn(Style) -> Markup) -> Markup {
     html! {
         figure {
-            figcaption { (printable(&plot.caption)) }
+            figcaption { .title { (printable(&plot.title)) } .note { (plot.note) } }
             (PreEscaped(&plot.svg))
             .legend {
                 @for (name, style) in &plot.legend {

@@ -106,6 +106,11 @@ impl<'a> Series<'a> {
         distinct(runs.iter().map(|run| run.workload.as_str())).into_iter().map(of).collect()
     }
 
+    /// Returns true if the runs search for the highest load.
+    pub fn is_search(&self) -> bool {
+        self.runs.iter().any(|run| !run.steps.is_empty())
+    }
+
     /// Returns the runs that did not end early.
     pub fn complete(&self) -> Vec<&'a Run> {
         self.runs.iter().copied().filter(|run| run.error.is_none()).collect()
@@ -206,7 +211,11 @@ pub fn summarize(runs: &[Run]) -> Vec<Row> {
     let row = |measure: &Measure| {
         let matching = samples.iter().filter(|(_, what, _)| what == measure);
         let values: Vec<(&Run, f64)> = matching.map(|(run, _, value)| (*run, *value)).collect();
-        let servers = servers.iter().filter_map(|server| cell(server, &values)).collect();
+        let mut servers: Vec<Cell> = servers.iter().filter_map(|it| cell(it, &values)).collect();
+        // The best steps of two searches have different loads.
+        if measure.operation.is_some() && values.iter().any(|(run, _)| !run.steps.is_empty()) {
+            servers.iter_mut().for_each(|cell| cell.ratio = None);
+        }
         Row { measure: measure.clone(), servers }
     };
     distinct(samples.iter().map(|(_, measure, _)| measure)).into_iter().map(row).collect()

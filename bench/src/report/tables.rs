@@ -141,31 +141,29 @@ pub fn headline(all: &[Series], rows: &[&Row]) -> Table {
     let [p50, p99] = ["p50", "p99"]
         .map(|name| percentile(name).map_or_else(|| name.to_owned(), |row| row.measure.label()));
     let name = first.map_or_else(String::new, |row| row.measure.label());
-    let header = ["server", &name, "range", &p50, &p99, "errors", "ratio", "to", "rounds"];
+    let header = ["server", &name, &p50, &p99, "errors", "ratio", "baseline", "complete rounds"];
     let row = |series: &Series| {
         let cell = first.and_then(|row| row.cell(series.server));
         let unit = first.map_or("", |row| row.measure.unit.as_str());
-        let has_operations = series.runs.iter().any(|run| !run.operations.is_empty());
-        let errors = series.runs.iter().map(|run| run.errors() as f64).sum();
+        let errors: f64 = series.runs.iter().map(|run| run.errors() as f64).sum();
         let baseline = cell.filter(|cell| cell.ratio.is_some()).and_then(|it| it.baseline.clone());
         vec![
             series.server.to_owned(),
-            median(first.copied(), series.server),
-            cell.map_or_else(|| NONE.to_owned(), |cell| range(cell.value, unit)),
+            with_range(cell.map(|cell| cell.value), unit),
             median(percentile("p50").copied(), series.server),
             median(percentile("p99").copied(), series.server),
-            text::optional(has_operations.then_some(errors), ""),
+            text::number(errors),
             ratio(cell),
             baseline.unwrap_or_else(|| NONE.to_owned()),
-            match (series.complete().len(), series.runs.len()) {
-                (complete, all) if complete == all => all.to_string(),
-                (complete, all) => format!("{complete} ({} ended early)", all - complete),
-            },
+            format!("{} of {}", series.complete().len(), series.runs.len()),
         ]
     };
     let workload = all.first().map_or("", |series| series.workload);
-    let title = format!("{workload}: medians of the complete rounds");
-    Table::new(&title, &header, 1..7).with(all.iter().map(row)).without_empty_columns()
+    let title = match all.iter().any(|series| series.runs.len() > 1) {
+        true => format!("{workload}: median (lowest to highest) of the complete rounds"),
+        false => format!("{workload}: one round, so the spread is unknown"),
+    };
+    Table::new(&title, &header, 1..6).with(all.iter().map(row)).without_empty_columns()
 }
 
 /// Returns the medians of the measures, with a column per server.
@@ -204,19 +202,21 @@ pub fn shown_rows<'a>(document: &'a Document, workload: &str) -> Vec<&'a Row> {
         .collect()
 }
 
+/// Returns what a reader must know to compare the results of searches.
+pub fn search_note(all: &[Series]) -> Option<&'static str> {
+    all.iter().any(Series::is_search).then_some(
+        "Operations and resources belong to each server's own search, so their loads differ.",
+    )
+}
+
 /// Returns the raw latencies of the machine.
 pub fn probes(document: &Document) -> Table {
-    let header = ["probe", "p50", "range of p50", "p99", "range of p99", "measurements"];
     let rows = document.probes.iter().map(|probe| {
-        let mut row = vec![probe.name.clone()];
-        for spread in [probe.p50_us, probe.p99_us] {
-            row.push(text::optional(spread.map(|spread| spread.median), MICROSECONDS));
-            row.push(spread.map_or_else(|| NONE.to_owned(), |it| range(it, MICROSECONDS)));
-        }
-        row.push(probe.latency_us.len().to_string());
-        row
+        let [p50, p99] = [probe.p50_us, probe.p99_us].map(|it| with_range(it, MICROSECONDS));
+        vec![probe.name.clone(), p50, p99, probe.latency_us.len().to_string()]
     });
-    Table::new("Raw probes of this machine, without a server", &header, 1..6).with(rows)
+    let title = "Raw probes, without a server: median (lowest to highest)";
+    Table::new(title, &["probe", "p50", "p99", "measurements"], 1..4).with(rows)
 }
 
 /// Returns the version and the measured time of each server.
@@ -272,7 +272,7 @@ pub fn run_name(document: &Document, run: &Run) -> Option<String> {
         name += &format!(", {}", run.workload);
     }
     if document.runs.iter().any(|other| other.round != run.round) {
-        name += &format!(", round {}", run.round.saturating_add(1));
+        name += &format!(", round {}", run.round);
     }
     document.only_run().is_none().then_some(name)
 }
@@ -301,8 +301,11 @@ fn median(row: Option<&Row>, server: &str) -> String {
     text::optional(value, row.map_or("", |row| &row.measure.unit))
 }
 
-fn range(spread: Spread, unit: &str) -> String {
-    if spread.count > 1 { text::range(spread.lowest, spread.highest, unit) } else { NONE.into() }
+fn with_range(spread: Option<Spread>, unit: &str) -> String {
+    let median = text::optional(spread.map(|spread| spread.median), unit);
+    let Some(spread) = spread.filter(|spread| spread.count > 1) else { return median };
+    let end = if unit == MICROSECONDS { text::latency } else { text::number };
+    format!("{median} ({} to {})", end(spread.lowest), end(spread.highest))
 }
 
 fn ratio(cell: Option<&Cell>) -> String {

@@ -32,6 +32,7 @@ pub fn render(document: &Document, is_terminal: bool) -> String {
             }
             let medians = tables::medians(&format!("{workload}: all medians"), &rows);
             medians.iter().chain(&tables::ratios(&rows)).for_each(|table| screen.table(table));
+            tables::search_note(&all).into_iter().for_each(|note| screen.line(note));
         }
     }
     Series::all(&document.runs).iter().for_each(|series| screen.table(&tables::stages(series)));

@@ -71,14 +71,6 @@ pub fn optional(value: Option<f64>, unit: &str) -> String {
     value.map_or_else(|| NONE.to_owned(), |value| quantity(value, unit))
 }
 
-/// Formats a range, with the unit once if both ends have the same.
-pub fn range(lowest: f64, highest: f64, unit: &str) -> String {
-    match unit {
-        MICROSECONDS => format!("{} to {}", latency(lowest), latency(highest)),
-        _ => format!("{} to {}", number(lowest), quantity(highest, unit)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{latency, number, printable};

@@ -42,7 +42,7 @@ pub fn changes(pair: [&Series; 2], threshold: f64) -> Vec<Change> {
     let measured = runs.each_ref().map(|runs| -> Vec<(Measure, f64)> {
         runs.iter().flat_map(|run| rounds::measures(run)).collect()
     });
-    let is_search = runs.iter().flatten().any(|run| !run.steps.is_empty());
+    let is_search = pair.iter().any(|series| series.is_search());
     let has_operations = runs.iter().flatten().any(|run| !run.operations.is_empty());
     let all = distinct(measured.iter().flatten().map(|(measure, _)| measure));
     let mut out = Vec::new();

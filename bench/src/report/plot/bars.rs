@@ -22,8 +22,19 @@ pub fn headline(document: &Document) -> io::Result<String> {
     }
 }
 
+/// Draws the charts of one workload: its headline and its p99, or the ratios of its figures.
+pub fn all(document: &Document, all: &[Series], rows: &[&Row]) -> io::Result<Vec<String>> {
+    if !has_headline(all) {
+        return Ok(ratios(document, rows)?.into_iter().collect());
+    }
+    // The p99 of a search is near the bound that it was given.
+    let is_search = all.iter().any(Series::is_search);
+    let p99 = rows.iter().find(|row| !is_search && row.measure.name == "p99");
+    rows.first().into_iter().chain(p99).map(|row| measure(document, row)).collect()
+}
+
 /// Draws the median of a measure on each server, with its range over the rounds.
-pub fn measure(document: &Document, row: &Row) -> io::Result<String> {
+fn measure(document: &Document, row: &Row) -> io::Result<String> {
     let unit = row.measure.unit.as_str();
     let mut all = Series::all(&document.runs);
     all.retain(|series| series.workload == row.measure.workload);
@@ -50,11 +61,11 @@ pub fn measure(document: &Document, row: &Row) -> io::Result<String> {
         unit => unit,
     };
     let rounds = rounds(row.servers.iter().map(|cell| cell.value));
-    draw::bars(&title, (axis, &format!("{unit} ({rounds})")), &bars)
+    draw::bars(Some(&title), (axis, &format!("{unit} ({rounds})")), &bars)
 }
 
 /// Draws the ratio of each measure to the baseline. Returns `None` if there is none.
-pub fn ratios(document: &Document, rows: &[&Row]) -> io::Result<Option<String>> {
+fn ratios(document: &Document, rows: &[&Row]) -> io::Result<Option<String>> {
     let rows = rows.iter().filter(|row| row.measure.better != Better::Neither);
     let cells = rows.flat_map(|row| row.servers.iter().map(move |cell| (*row, cell)));
     let all: Vec<_> = cells.filter_map(|(row, cell)| Some((row, cell, cell.ratio?))).collect();
@@ -76,7 +87,8 @@ pub fn ratios(document: &Document, rows: &[&Row]) -> io::Result<Option<String>> 
     let ends = all.iter().flat_map(|(_, _, ratio)| [ratio.lowest, ratio.highest]);
     let axis = Axis::logarithmic(ends.chain([1.0]), "");
     let rounds = rounds(all.iter().map(|(_, _, ratio)| *ratio));
-    draw::bars(&title, (axis, &format!("ratio ({rounds})")), &bars.collect::<Vec<_>>()).map(Some)
+    draw::bars(Some(&title), (axis, &format!("ratio ({rounds})")), &bars.collect::<Vec<_>>())
+        .map(Some)
 }
 
 /// Draws the mean time in each stage, stacked. Returns `None` if no server has reported stages.
@@ -105,8 +117,9 @@ pub fn stages(all: &[Series]) -> io::Result<Option<Plot>> {
     let ends = bars.iter().flat_map(|bar| &bar.pieces).map(|(_, end, _)| *end);
     let axis = (Axis::linear(ends, MICROSECONDS), "mean time of a write inside the server");
     Ok(Some(Plot {
-        caption: "From the server's own histograms, so without the network and the client.".into(),
-        svg: draw::bars("Time in each stage", axis, &bars)?,
+        title: "Time in each stage of a write".to_owned(),
+        note: "From the server's own histograms, without the network and the client.".to_owned(),
+        svg: draw::bars(None, axis, &bars)?,
         legend: names.iter().map(|name| ((*name).to_owned(), style(name))).collect(),
     }))
 }

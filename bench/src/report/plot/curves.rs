@@ -39,23 +39,21 @@ pub fn all(document: &Document, all: &[Series]) -> io::Result<Vec<Plot>> {
     let curves = Curves { document, all };
     let operations = distinct(all.iter().flat_map(Series::operation_names));
     let mut plots = Vec::new();
+    let step = curves.steps().next();
+    if let Some(step) = step {
+        plots.push(curves.search(&format!("offered {}", step.unit), |step| step.offered as f64));
+        plots.push(curves.search("successes per second", |step| step.per_second));
+    }
     if let Some(headline) = operations.first() {
         plots.push(curves.percentiles(if all.len() == 1 { &operations } else { &operations[..1] }));
         plots.push(curves.latency_over_time(headline));
         plots.push(curves.rate_over_time(headline));
-    }
-    match curves.steps().next() {
-        Some(step) => {
-            plots.push(curves.search("successes per second", |step| step.per_second));
-            plots.push(curves.search(&format!("offered {}", step.unit), |it| it.offered as f64));
-        }
-        None => plots.extend(operations.first().map(|headline| curves.intervals(headline))),
+        plots.extend(step.is_none().then(|| curves.intervals(headline)));
     }
     for other in operations.iter().skip(1) {
-        let is_compared = all.len() > 1;
-        plots.push(match is_compared {
-            true => curves.percentiles(&[other]),
-            false => curves.latency_over_time(other),
+        plots.push(match all {
+            [_] => curves.latency_over_time(other),
+            _ => curves.percentiles(&[other]),
         });
     }
     plots.into_iter().filter_map(Result::transpose).collect()
@@ -77,10 +75,10 @@ impl Curves<'_> {
         };
         let name =
             if let [name] = operations { format!("{name}: latency") } else { "Latency".into() };
-        let rounds = if self.has_rounds() { ", all rounds together" } else { "" };
+        let rounds = if self.has_rounds() { "All rounds together. " } else { "" };
         let x = (Axis::nines(xs(&lines).fold(0.0, f64::max)), "percentile");
         let y = (latency_axis(&lines), "latency");
-        plot(format!("{name} by percentile{}{rounds}", self.step()), x, y, &lines)
+        plot((format!("{name} by percentile"), format!("{}{rounds}", self.step())), x, y, &lines)
     }
 
     fn latency_over_time(&self, operation: &str) -> io::Result<Option<Plot>> {
@@ -98,11 +96,8 @@ impl Curves<'_> {
             }
             _ => (self.per_server(|it| over_time(timeline(it, operation), P99, f64::max)), "p99"),
         };
-        let caption = format!(
-            "{operation}: {what} over time{}{}. A gap is a time without a success.",
-            self.step(),
-            self.round()
-        );
+        let note = format!("{}{}A gap is a time without a success.", self.step(), self.round());
+        let caption = (format!("{operation}: {what} over time"), note);
         plot(caption, self.time_axis(operation), (latency_axis(&lines), what), &lines)
     }
 
@@ -118,7 +113,8 @@ impl Curves<'_> {
                 lines.push(Line::new("failures", Style(lines[0].style.0 + 1), parts));
             }
         }
-        let caption = format!("{operation}: throughput over time{}{}", self.step(), self.round());
+        let caption =
+            (format!("{operation}: throughput over time"), [self.step(), self.round()].concat());
         let y = (Axis::linear(ys(&lines), ""), "per second");
         plot(caption, self.time_axis(operation), y, &lines)
     }
@@ -129,8 +125,8 @@ impl Curves<'_> {
             let thinned = points.iter().step_by(points.len().div_ceil(POINTS_MAX).max(1));
             thinned.filter_map(|point| Some(vec![(point.per_second, P99(point)?)])).collect()
         });
-        let caption =
-            format!("{operation}: p99 against throughput, a point per interval{}", self.round());
+        let note = format!("{}Each point is one interval of the run.", self.round());
+        let caption = (format!("{operation}: p99 against throughput"), note);
         let x = (Axis::linear(xs(&lines), ""), "successes per second");
         plot(caption, x, (latency_axis(&lines), "p99"), &lines)
     }
@@ -154,10 +150,8 @@ impl Curves<'_> {
             }
             _ => Axis::linear(xs(&lines), ""),
         };
-        let caption = format!(
-            "p99 against {title} in the steps of the search{}. A hollow point was not held.",
-            self.round()
-        );
+        let note = format!("{}Each point is a step. A hollow one was not held.", self.round());
+        let caption = (format!("Search: p99 against {title}"), note);
         plot(caption, (x, title), (latency_axis(&lines), "p99"), &lines)
     }
 
@@ -186,16 +180,16 @@ impl Curves<'_> {
     }
 
     fn step(&self) -> &'static str {
-        if self.steps().next().is_some() { " in the best step" } else { "" }
+        if self.steps().next().is_some() { "The best step of the search. " } else { "" }
     }
 
     fn round(&self) -> &'static str {
-        if self.has_rounds() { ", first complete round" } else { "" }
+        if self.has_rounds() { "The first complete round. " } else { "" }
     }
 }
 
 fn plot(
-    caption: String,
+    (title, note): (String, String),
     x: (Axis, &str),
     y: (Axis, &str),
     lines: &[Line],
@@ -205,7 +199,7 @@ fn plot(
     if legend.is_empty() {
         return Ok(None);
     }
-    Ok(Some(Plot { caption, svg: draw::lines(x, y, lines)?, legend }))
+    Ok(Some(Plot { title, note, svg: draw::lines(x, y, lines)?, legend }))
 }
 
 /// Returns the points of [`Axis::nines`]. The last is the maximum, at the number of samples.

@@ -5,8 +5,9 @@ use std::io;
 
 use plotters::coord::Shift;
 use plotters::prelude::{
-    ChartBuilder, Circle, Color, DashedLineSeries, DrawingArea, IntoDrawingArea, IntoFont,
-    LineSeries, PathElement, RGBColor, Rectangle, SVGBackend, TextStyle, TriangleMarker, WHITE,
+    ChartBuilder, Circle, Color, DashedLineSeries, DrawingArea, FontStyle, IntoDrawingArea,
+    IntoFont, LineSeries, PathElement, RGBColor, Rectangle, SVGBackend, TextStyle, TriangleMarker,
+    WHITE,
 };
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
@@ -15,10 +16,12 @@ use crate::report::text;
 
 /// The size of a plot of lines, of which two fit side by side on the page.
 const LINES_SIZE: (u32, u32) = (560, 330);
-const BARS_WIDTH: u32 = 900;
-/// The height of a bar with its gap, and of all that is not bars.
+/// The room for the bars, without their labels and notes.
+const BARS_WIDTH: u32 = 560;
+/// The height of a bar with its gap.
 const BAR_HEIGHT: u32 = 28;
-const BARS_FRAME_HEIGHT: u32 = 96;
+const TITLE_HEIGHT: u32 = 30;
+const AXIS_HEIGHT: u32 = 42;
 /// The estimated width of a character. The fonts are the viewer's.
 const CHARACTER_WIDTH: u32 = 7;
 /// The label of a bar is shortened in the middle to this length.
@@ -94,7 +97,7 @@ pub fn lines(x: (Axis, &str), y: (Axis, &str), lines: &[Line]) -> io::Result<Str
         let mut chart = ChartBuilder::on(area)
             .margin(10)
             .margin_right(30)
-            .x_label_area_size(42)
+            .x_label_area_size(AXIS_HEIGHT)
             .y_label_area_size(72)
             .build_cartesian_2d(x.0, y.0)?;
         let mut mesh = chart.configure_mesh();
@@ -120,49 +123,50 @@ pub fn lines(x: (Axis, &str), y: (Axis, &str), lines: &[Line]) -> io::Result<Str
     })
 }
 
-/// Draws bars from top to bottom, under a title.
-pub fn bars(title: &str, x: (Axis, &str), bars: &[Bar]) -> io::Result<String> {
+/// Draws bars from top to bottom.
+pub fn bars(title: Option<&str>, x: (Axis, &str), bars: &[Bar]) -> io::Result<String> {
     let labels: Vec<String> = bars.iter().map(|bar| shorten(&bar.label)).collect();
     let label_width = width(labels.iter());
     let note_width = width(bars.iter().map(|bar| &bar.note));
     let count = u32::try_from(bars.len()).map_err(io::Error::other)?.max(1);
-    svg(
-        (BARS_WIDTH.max(label_width + note_width + 400), count * BAR_HEIGHT + BARS_FRAME_HEIGHT),
-        |area| {
-            let heading = ("sans-serif", 18).into_font().color(&INK);
-            area.draw_text(&text::printable(title), &heading, (10, 12))?;
-            let mut chart = ChartBuilder::on(area)
-                .margin(10)
-                .margin_top(44)
-                .margin_left(label_width)
-                .margin_right(note_width)
-                .x_label_area_size(42)
-                .build_cartesian_2d(x.0, -f64::from(count)..0.0)?;
-            let mut mesh = chart.configure_mesh();
-            mesh.disable_y_mesh().disable_y_axis().bold_line_style(GRID).label_style(font());
-            mesh.x_desc(text::printable(x.1)).draw()?;
-            let left = chart.plotting_area().get_pixel_range().0.start;
-            for (index, (bar, label)) in bars.iter().zip(&labels).enumerate() {
-                let y = -0.5 - index as f64;
-                chart.draw_series(bar.pieces.iter().map(|(start, end, style)| {
-                    Rectangle::new([(*start, y + 0.34), (*end, y - 0.34)], style.colour().filled())
-                }))?;
-                if let Some((low, high)) = bar.range {
-                    let cap = |x: f64| [(x, y + 0.17), (x, y - 0.17)];
-                    let whisker = [cap(low), [(low, y), (high, y)], cap(high)];
-                    chart.draw_series(whisker.map(|points| PathElement::new(points, INK)))?;
-                }
-                let ends = bar.pieces.iter().map(|(start, end, _)| start.max(*end));
-                let end = ends.chain(bar.range.map(|(_, high)| high)).fold(0.0, f64::max);
-                let (right, middle) = chart.backend_coord(&(end, y));
-                let anchored = |side| font().pos(Pos::new(side, VPos::Center));
-                area.draw_text(label, &anchored(HPos::Right), (left - 8, middle))?;
-                let note = text::printable(&bar.note);
-                area.draw_text(&note, &anchored(HPos::Left), (right + 8, middle))?;
+    let top = if title.is_some() { TITLE_HEIGHT } else { 0 };
+    let size = (label_width + BARS_WIDTH + note_width, top + count * BAR_HEIGHT + AXIS_HEIGHT + 20);
+    svg(size, |area| {
+        if let Some(title) = title {
+            let heading = ("sans-serif", 18, FontStyle::Bold).into_font().color(&INK);
+            area.draw_text(&text::printable(title), &heading, (2, 12))?;
+        }
+        let mut chart = ChartBuilder::on(area)
+            .margin(10)
+            .margin_top(top + 10)
+            .margin_left(label_width)
+            .margin_right(note_width)
+            .x_label_area_size(AXIS_HEIGHT)
+            .build_cartesian_2d(x.0, -f64::from(count)..0.0)?;
+        let mut mesh = chart.configure_mesh();
+        mesh.disable_y_mesh().disable_y_axis().bold_line_style(GRID).label_style(font());
+        mesh.x_desc(text::printable(x.1)).draw()?;
+        let left = chart.plotting_area().get_pixel_range().0.start;
+        for (index, (bar, label)) in bars.iter().zip(&labels).enumerate() {
+            let y = -0.5 - index as f64;
+            chart.draw_series(bar.pieces.iter().map(|(start, end, style)| {
+                Rectangle::new([(*start, y + 0.34), (*end, y - 0.34)], style.colour().filled())
+            }))?;
+            if let Some((low, high)) = bar.range {
+                let cap = |x: f64| [(x, y + 0.17), (x, y - 0.17)];
+                let whisker = [cap(low), [(low, y), (high, y)], cap(high)];
+                chart.draw_series(whisker.map(|points| PathElement::new(points, INK)))?;
             }
-            Ok(())
-        },
-    )
+            let ends = bar.pieces.iter().map(|(start, end, _)| start.max(*end));
+            let end = ends.chain(bar.range.map(|(_, high)| high)).fold(0.0, f64::max);
+            let (right, middle) = chart.backend_coord(&(end, y));
+            let anchored = |side| font().pos(Pos::new(side, VPos::Center));
+            area.draw_text(label, &anchored(HPos::Right), (left - 8, middle))?;
+            let note = text::printable(&bar.note);
+            area.draw_text(&note, &anchored(HPos::Left), (right + 8, middle))?;
+        }
+        Ok(())
+    })
 }
 
 fn svg(size: (u32, u32), draw: impl FnOnce(&Area) -> Drawn) -> io::Result<String> {

@@ -11,8 +11,9 @@ pub use draw::Style;
 
 /// A drawn plot. The page puts the legend below it, where it covers no data and can wrap.
 pub struct Plot {
-    /// The text below the plot.
-    pub caption: String,
+    pub title: String,
+    /// Which data it shows, and how to read it.
+    pub note: String,
     pub svg: String,
     pub legend: Vec<(String, Style)>,
 }
