@@ -130,6 +130,8 @@ pub const LOG_FLUSH_TIME_MAX: Duration = Duration::from_secs(1);
 pub const TABLE_CAPACITY_MIN: usize = 64;
 /// Capacity that a connection's buffer of HTTP/2 events keeps between reads.
 pub const EVENTS_CAPACITY: usize = 128;
+/// Capacity that a connection's queue of call timings keeps between writes.
+pub const UNSENT_TIMINGS_CAPACITY: usize = 128;
 
 /// A connection yields to other tasks after decompressing this many request bytes.
 pub const DECOMPRESS_YIELD_BYTES: usize = 1 << 20;

@@ -12,43 +12,13 @@ use std::thread;
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{
     AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, AuthenticateResponse,
-    LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse, StatusResponse,
+    LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse,
 };
 use ringbolt_proto::method::Name;
 use ringbolt_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use rustix::process::Signal;
-use support::{Call, Harness, Server};
-
-const EVENTS: &str = "--keyspace=events,listen-client-urls=unix://e.sock";
-
-fn harnesses(test: &str) -> [Harness; 3] {
-    [0, 1, 2].map(|index| Harness::new(&format!("{test}-{index}")))
-}
-
-fn flags(all: &[Harness; 3], index: usize) -> Vec<String> {
-    let url = |index: usize| format!("unix://{}/p.sock", all[index].path.display());
-    let members = [0, 1, 2].map(|index| format!("m{index}={}", url(index)));
-    vec![
-        format!("--name=m{index}"),
-        format!("--initial-advertise-peer-urls={}", url(index)),
-        format!("--initial-cluster={}", members.join(",")),
-        "--shards=2".to_owned(),
-        "--home-connections=0".to_owned(),
-        "--bcrypt-cost=4".to_owned(),
-        EVENTS.to_owned(),
-    ]
-}
-
-fn start(all: &[Harness; 3], index: usize) -> Server {
-    all[index].start(&flags(all, index).iter().map(String::as_str).collect::<Vec<_>>())
-}
-
-fn start_all(all: &[Harness; 3]) -> [Server; 3] {
-    thread::scope(|scope| {
-        let starting = [0, 1, 2].map(|index| scope.spawn(move || start(all, index)));
-        starting.map(|thread| thread.join().expect("the member starts"))
-    })
-}
+use support::cluster::{flags, harnesses, leads, start, start_all};
+use support::{Call, Server};
 
 /// Both keyspaces replicate, also while one member after the other stops and returns.
 #[test]
@@ -159,10 +129,6 @@ fn lock_waiters_outlast_a_leader_that_stops() {
             assert!((0..10_000).any(|_| queued(&servers[index]) == request.lease), "not queued");
         }
     }
-    let leads = |server: &Server| {
-        let status: StatusResponse = server.call(Name::Status, &());
-        status.header.is_some_and(|header| header.member_id == status.leader)
-    };
     let leader = servers.iter().position(leads).expect("a leader");
     servers[leader].terminate();
     let survivor = &servers[(leader + 1) % 3];
@@ -185,11 +151,7 @@ fn lock_waiters_outlast_a_leader_that_stops() {
 fn a_token_works_on_a_member_that_lags() {
     let all = harnesses("token");
     let servers = start_all(&all);
-    let is_follower = |server: &&Server| {
-        let status: StatusResponse = server.call(Name::Status, &());
-        status.header.is_some_and(|header| header.member_id != status.leader)
-    };
-    let followers: Vec<&Server> = servers.iter().filter(is_follower).collect();
+    let followers: Vec<&Server> = servers.iter().filter(|server| !leads(server)).collect();
     let (current, lagging, root) = (followers[0], followers[1], || "root".to_owned());
     let user = AuthUserAddRequest { name: root(), password: root(), ..Default::default() };
     current.call::<()>(Name::UserAdd, &user);

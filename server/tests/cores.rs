@@ -4,7 +4,6 @@
 mod support;
 
 use std::fs;
-use std::io::{Read, Write};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -135,13 +134,6 @@ fn kv_requests() -> Vec<(Name, Vec<u8>, &'static str)> {
     ]
 }
 
-fn metrics(server: &Server) -> String {
-    let (mut socket, mut text) = (server.connect(), String::new());
-    socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("the server reads");
-    socket.read_to_string(&mut text).expect("the server responds");
-    text
-}
-
 /// With no connection on the home shard, every response, error and call counter is the same.
 #[test]
 fn relayed_calls_equal_local_ones() {
@@ -152,7 +144,7 @@ fn relayed_calls_equal_local_ones() {
         let server = harness.start(&[limits, placement].concat());
         let _idle = [server.connect(), server.connect()];
         let home = format!("ringbolt_connections{{place=\"home\"}} {connections_home}\n");
-        assert!(metrics(&server).contains(&home), "{home}");
+        assert!(server.metrics().contains(&home), "{home}");
         let call = |(method, request, error): (Name, Vec<u8>, &str)| {
             let response = Call::start(server.connect(), method, None, &request).response();
             let is_expected = |text: &String| !error.is_empty() && text.contains(error);
@@ -166,7 +158,7 @@ fn relayed_calls_equal_local_ones() {
         let prefixes = ["grpc_server_", "etcd_network_client_", "etcd_mvcc_put", "etcd_mvcc_range"];
         let is_counter = |line: &&str| prefixes.iter().any(|prefix| line.starts_with(prefix));
         let counters: Vec<_> =
-            metrics(&server).lines().filter(is_counter).map(String::from).collect();
+            server.metrics().lines().filter(is_counter).map(String::from).collect();
         assert!(counters.iter().any(|line| line == "etcd_mvcc_put_total 3"), "{counters:?}");
         (responses, counters)
     };

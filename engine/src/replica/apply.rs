@@ -2,11 +2,10 @@
 
 use ringbolt_consensus::Entry;
 use ringbolt_io::MonoTime;
-use ringbolt_io::local::Promise;
 
 use super::Replica;
-use super::proposals::{InFlight, ProposalResult};
-use super::stage::Observation;
+use super::proposals::{InFlight, ProposalResult, Proposer};
+use super::stage::{Observation, WriteTimes};
 use super::turn::Core;
 use crate::error::Error;
 use crate::limits::TURN_TIME_MAX;
@@ -22,7 +21,8 @@ pub(super) struct Outcome {
     compacted: bool,
     /// Whether the time ran out with entries left that could be applied.
     pub(super) has_more: bool,
-    pub(super) results: Vec<(Promise<ProposalResult>, ProposalResult)>,
+    /// The reply stage sets `published` in the times.
+    pub(super) results: Vec<(Proposer, ProposalResult, WriteTimes)>,
 }
 
 impl Outcome {
@@ -35,6 +35,8 @@ impl Outcome {
 /// A committed entry that is not applied yet.
 pub(super) struct Committed {
     pub(super) entry: Entry,
+    /// The start of the turn that committed the entry.
+    pub(super) turn: MonoTime,
     /// When the entry was committed.
     pub(super) at: MonoTime,
 }
@@ -56,14 +58,19 @@ impl Replica {
             if !is_alone && !self.is_below_ceiling(core, &state, &next.entry) {
                 break;
             }
-            let Some(Committed { entry, at }) = core.to_apply.pop_front() else { break };
+            let Some(Committed { entry, turn, at }) = core.to_apply.pop_front() else { break };
             assert_eq!(entry.index, core.applied + 1, "R2: in index order, each once");
             let mut proposal = self.take_proposal(core, &entry);
+            let mut proposed = at;
             if let Some(proposal) = &mut proposal {
-                proposal.times.durable = at;
+                proposal.times.durable = turn;
+                proposed = proposal.times.proposed;
             }
+            let durable = core.append_times.of(entry.index).map_or(at, |took| proposed + took);
+            let times =
+                WriteTimes { proposed, durable: durable.min(at), committed: at, published: at };
             match self.apply_entry(core, &mut state, &entry, proposal, &mut clock) {
-                Ok(Some(result)) => results.push(result),
+                Ok(Some((proposer, result))) => results.push((proposer, result, times)),
                 Ok(None) => {}
                 Err(found) => {
                     self.lifecycle.fail_on_entry(RaftIndex(entry.index), found);
@@ -146,7 +153,7 @@ impl Replica {
         entry: &Entry,
         proposal: Option<InFlight>,
         clock: &mut MonoTime,
-    ) -> Result<Option<(Promise<ProposalResult>, ProposalResult)>, String> {
+    ) -> Result<Option<(Proposer, ProposalResult)>, String> {
         let decoded;
         let (command, principal) = match &proposal {
             Some(proposal) => (&proposal.command, &proposal.principal),

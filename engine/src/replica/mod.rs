@@ -65,7 +65,7 @@ use std::cell::{Cell, Ref, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use ringbolt_io::local::{Notify, Promise, Receipt, receipt};
+use ringbolt_io::local::{Notify, Receipt, receipt};
 use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, MonoTime, TaskHandle};
 
@@ -88,9 +88,9 @@ pub use log_export::{LogCursor, LogError};
 pub use member_file::MEMBER_FILE;
 pub use memory_limit::MemoryLimit;
 pub use offline::{NewStore, OfflineStore, StorePaths};
-pub use proposals::ProposalResult;
+pub use proposals::{ProposalResult, Proposer, TimedResult};
 pub use repair::{LossReport, accept_loss, preview_loss};
-pub use stage::{Observation, StageTimes};
+pub use stage::{Observation, StageTimes, WriteTimes};
 pub use storage::check_entry;
 
 use admission::{Admission, Rejection};
@@ -226,7 +226,7 @@ impl Replica {
     /// `submit_as`, `submit` and `propose` are wrappers. The permissions of `principal` are checked
     /// when the command is applied. A `draft` must be that of `command`.
     ///
-    /// `promise` is called once the command is admitted. Its promise receives the result after the
+    /// `promise` is called once the command is admitted. Its proposer gets the result after the
     /// command is durable, applied and published (R1). The command is dropped, with
     /// `Refuse(DeadlineExceeded)`, if it has not reached Raft by `deadline` or within the request
     /// timeout. After `Retry(Timeout)` it may still take effect (R3).
@@ -241,7 +241,7 @@ impl Replica {
         command: Command,
         draft: Option<Draft>,
         deadline: Option<MonoTime>,
-        promise: impl FnOnce() -> Promise<ProposalResult>,
+        promise: impl FnOnce() -> Proposer,
     ) -> Result<(), Error> {
         tracing::trace!(target: "path", "Replica::submit_for");
         self.lifecycle.check()?;
@@ -292,7 +292,7 @@ impl Replica {
         deadline: Option<MonoTime>,
     ) -> Result<Receipt<ProposalResult>, Error> {
         let (promise, receipt) = receipt();
-        self.submit_for(principal, command, None, deadline, || promise)?;
+        self.submit_for(principal, command, None, deadline, || Proposer::Plain(promise))?;
         Ok(receipt)
     }
 
@@ -558,7 +558,7 @@ impl Replica {
             return Err(Reason::LeaderChanged.into());
         }
         let waiting = self.prepare(Principal::Server, command, None, self.io.now());
-        self.enqueue(Waiting { promise: Some(promise), source, ..waiting });
+        self.enqueue(Waiting { promise: Some(Proposer::Plain(promise)), source, ..waiting });
         Ok(receipt)
     }
 

@@ -21,7 +21,7 @@ use ringbolt_io::MonoTime;
 use ringbolt_io::local::Promise;
 use ringbolt_io::planted::{self, Planted};
 
-use super::stage::StageTimes;
+use super::stage::{StageTimes, WriteTimes};
 use crate::auth::Principal;
 use crate::error::{Error, Reason};
 use crate::limits::{PEER_WRITE_BYTES, TURN_BYTES_MAX, TURN_ENTRIES_MAX};
@@ -35,6 +35,32 @@ const NEVER: MonoTime = MonoTime(u64::MAX);
 
 /// The reply from applying a command, or the reason why the proposal failed.
 pub type ProposalResult = Result<Reply, Error>;
+
+/// A result with the times of its stages, which are known if the command was applied.
+pub type TimedResult = (ProposalResult, Option<WriteTimes>);
+
+/// Receives the result of a proposal.
+pub enum Proposer {
+    /// Receives only the result.
+    Plain(Promise<ProposalResult>),
+    /// Receives the times of the stages too.
+    Timed(Promise<TimedResult>),
+}
+
+impl Proposer {
+    /// Delivers the result of a command that this member has not applied.
+    pub(super) fn fulfil(self, result: ProposalResult) {
+        self.fulfil_timed(result, None);
+    }
+
+    #[inline]
+    pub(super) fn fulfil_timed(self, result: ProposalResult, times: Option<WriteTimes>) {
+        match self {
+            Proposer::Plain(promise) => promise.fulfil(result),
+            Proposer::Timed(promise) => promise.fulfil((result, times)),
+        }
+    }
+}
 
 /// Who wants a proposal, which decides what happens to it when the leader changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +94,7 @@ pub(super) struct Waiting {
     pub(super) bytes: usize,
     /// The estimated keys and versions that applying the command scans; 0 if negligible.
     pub(super) scan_keys: u64,
-    pub(super) promise: Option<Promise<ProposalResult>>,
+    pub(super) promise: Option<Proposer>,
     pub(super) source: Source,
     pub(super) peer_load: Option<Box<PeerLoad>>,
     /// The request id in the envelope.
@@ -116,7 +142,7 @@ pub(super) struct InFlight {
     source: Source,
     _peer_load: Option<Box<PeerLoad>>,
     /// `None` once the proposer has received a timeout.
-    pub(super) promise: Option<Promise<ProposalResult>>,
+    pub(super) promise: Option<Proposer>,
     pub(super) times: StageTimes,
 }
 
@@ -543,7 +569,7 @@ impl Proposals {
     }
 }
 
-fn fail(promise: Option<Promise<ProposalResult>>, reason: Reason) {
+fn fail(promise: Option<Proposer>, reason: Reason) {
     if let Some(promise) = promise {
         promise.fulfil(Err(reason.into()));
     }
@@ -561,7 +587,7 @@ mod tests {
         for (bytes, command) in commands.into_iter().enumerate() {
             let (promise, _) = ringbolt_io::local::receipt();
             let waiting = Waiting::new(command, Envelope::default(), Bytes::new(), MonoTime(0));
-            proposals.push(Waiting { bytes, promise: Some(promise), ..waiting });
+            proposals.push(Waiting { bytes, promise: Some(Proposer::Plain(promise)), ..waiting });
         }
     }
 

@@ -4,6 +4,7 @@
 //! queued ──drain──► proposed ──WAL write, commit──► durable ──apply──► applied
 //! ```
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use ringbolt_io::MonoTime;
@@ -22,6 +23,42 @@ pub struct StageTimes {
     pub durable: MonoTime,
     /// When it was applied to the state.
     pub applied: MonoTime,
+}
+
+/// Splits the time of an applied proposal into stages that do not overlap, for its proposer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriteTimes {
+    /// When a turn passed it to Raft, or forwarded it to the leader.
+    pub proposed: MonoTime,
+    /// `proposed` plus the time of this member's WAL append. A follower appends only once the
+    /// leader has sent the entry, and that wait counts towards `committed`.
+    pub durable: MonoTime,
+    /// When it was both committed and durable on this member.
+    pub committed: MonoTime,
+    /// When the turn that applied it had published its changes to the watchers.
+    pub published: MonoTime,
+}
+
+/// How long the WAL took for the entries that are durable and not yet applied.
+#[derive(Default)]
+pub(super) struct AppendTimes {
+    /// The last index and the latency of each append, in ascending order of the index.
+    appends: VecDeque<(u64, Duration)>,
+}
+
+impl AppendTimes {
+    /// Records an append that ends with the entry at `last`.
+    pub(super) fn push(&mut self, last: u64, took: Duration) {
+        // A new leader has overwritten these entries.
+        while self.appends.pop_back_if(|(other, _)| *other >= last).is_some() {}
+        self.appends.push_back((last, took));
+    }
+
+    /// The latency of the append that wrote the entry at `index`. Forgets the earlier appends.
+    pub(super) fn of(&mut self, index: u64) -> Option<Duration> {
+        while self.appends.pop_front_if(|(last, _)| *last < index).is_some() {}
+        self.appends.front().map(|(_, took)| *took)
+    }
 }
 
 /// A measurement for the observer set by `Replica::on_observe`. Times use the shard's clock.
@@ -91,4 +128,20 @@ pub enum Observation {
     PromotionRefused(Reason),
     /// The leader has proposed to revoke an expired lease.
     LeaseExpired,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_has_the_latency_of_the_append_that_wrote_it_last() {
+        let (mut times, ms) = (AppendTimes::default(), Duration::from_millis);
+        for (last, took) in [(3, 1), (5, 2), (9, 3), (7, 4)] {
+            times.push(last, ms(took));
+        }
+        let found = [1, 3, 4, 6, 7, 8].map(|index| times.of(index));
+        assert_eq!(found, [Some(1), Some(1), Some(2), Some(4), Some(4), None].map(|it| it.map(ms)));
+        assert!(times.appends.is_empty());
+    }
 }

@@ -13,7 +13,7 @@ use ringbolt_io::planted::{self, Planted};
 use super::apply::{Committed, Outcome};
 use super::cluster::{Hashes, Received};
 use super::proposals::{Batch, Waiting};
-use super::stage::Observation;
+use super::stage::{AppendTimes, Observation, WriteTimes};
 use super::{Replica, storage};
 use crate::error::Error;
 use crate::limits::{REVISIONS_RESERVED_BLOCK, TURN_STEPS_MAX};
@@ -28,6 +28,8 @@ pub(super) struct Core {
     pub(super) wal: Option<Wal>,
     /// WAL appends that are not durable yet, oldest first.
     pub(super) writes: VecDeque<WalWrite>,
+    /// Only with peers. Without them an entry is committed as soon as it is durable.
+    pub(super) append_times: AppendTimes,
     /// Entries that are committed and not yet applied.
     pub(super) to_apply: VecDeque<Committed>,
     pub(super) applied: u64,
@@ -57,6 +59,7 @@ impl Core {
             node,
             wal: Some(wal),
             writes: VecDeque::new(),
+            append_times: AppendTimes::default(),
             to_apply: VecDeque::new(),
             applied: base.0,
             applied_term: base.1,
@@ -76,6 +79,8 @@ pub(super) struct WalWrite {
     ticket: Ticket,
     /// The step's `Effects::number`.
     number: u64,
+    /// The index of its last entry, if it has entries.
+    last: Option<u64>,
     pub(super) submitted: MonoTime,
 }
 
@@ -149,7 +154,7 @@ impl Replica {
     fn drain(&self, core: &mut Core, now: MonoTime) -> (Inputs, Vec<Waiting>) {
         let (reads, reads_expired_up_to) = self.reads.borrow_mut().take_unsent();
         let mut inputs = Inputs {
-            persisted: self.newly_durable(core),
+            persisted: self.newly_durable(core, || now),
             applied: (core.applied > 0).then_some(core.applied),
             ticks: std::mem::take(&mut core.ticks),
             campaign: std::mem::take(&mut core.campaign),
@@ -202,6 +207,8 @@ impl Replica {
         mut batch: Vec<Waiting>,
         now: MonoTime,
     ) {
+        // Unlike `now`, this advances when an append completes within the turn.
+        let mut clock = now;
         for step in 1.. {
             if planted::is(Planted::CommitBeforeQuorum) {
                 core.node.planted_commit_alone();
@@ -221,11 +228,14 @@ impl Replica {
             self.append(core, &effects, now);
             self.reads.borrow_mut().set_read_indexes(&effects.read_ready);
             let committed = effects.committed.into_iter();
-            core.to_apply.extend(committed.map(|entry| Committed { entry, at: now }));
+            core.to_apply.extend(committed.map(|entry| Committed { entry, turn: now, at: clock }));
             if step == TURN_STEPS_MAX {
                 break;
             }
-            let persisted = self.newly_durable(core);
+            let persisted = self.newly_durable(core, || {
+                clock = self.io.now();
+                clock
+            });
             if persisted.is_none() && !effects.more {
                 return;
             }
@@ -258,7 +268,8 @@ impl Replica {
         }
         let Some(wal) = &core.wal else { return };
         let ticket = wal.append(storage::batch(&effects.append, core.node.hard_state()));
-        core.writes.push_back(WalWrite { ticket, number: effects.number, submitted: now });
+        let last = effects.append.last().map(|entry| entry.index);
+        core.writes.push_back(WalWrite { ticket, number: effects.number, last, submitted: now });
         let bytes: u64 = effects.append.iter().map(|entry| entry.data.len() as u64).sum();
         // Even the smallest write occupies a whole block.
         self.checkpointer.on_append(self.store(wal), bytes.max(BLOCK_BYTES as u64));
@@ -266,7 +277,8 @@ impl Replica {
     }
 
     /// The number of the last Raft step that has become durable since the previous call, if any.
-    fn newly_durable(&self, core: &mut Core) -> Option<u64> {
+    /// `clock` is read only if there is one.
+    fn newly_durable(&self, core: &mut Core, mut clock: impl FnMut() -> MonoTime) -> Option<u64> {
         let wal = core.wal.as_ref()?;
         for took in wal.take_write_times() {
             self.observe(&Observation::Durable(took));
@@ -275,6 +287,10 @@ impl Replica {
         let mut number = None;
         while let Some(write) = core.writes.pop_front_if(|write| write.ticket <= durable) {
             number = Some(write.number);
+            let took = clock().since(write.submitted);
+            if let Some(last) = write.last.filter(|_| !core.node.is_alone()) {
+                core.append_times.push(last, took);
+            }
         }
         while let Some(deferred) = core.deferred.pop_front_if(|it| Some(it.after) <= number) {
             self.send_messages(core, deferred.messages);
@@ -353,8 +369,11 @@ impl Replica {
         for promise in ready {
             promise.fulfil(Ok(()));
         }
-        for (promise, result) in outcome.results {
-            promise.fulfil(result);
+        if !outcome.results.is_empty() {
+            let published = self.io.now();
+            for (proposer, result, times) in outcome.results {
+                proposer.fulfil_timed(result, Some(WriteTimes { published, ..times }));
+            }
         }
         self.signals.room.notify();
         if self.proposals.borrow().len() == 0 {

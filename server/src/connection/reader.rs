@@ -110,6 +110,7 @@ impl Reader<'_> {
         }
         events.shrink_to(EVENTS_CAPACITY);
         self.events = events;
+        state.collect_closed_streams();
         self.dispatch_pending(now);
     }
 
@@ -141,7 +142,7 @@ impl Reader<'_> {
         match event {
             Event::Request { stream, head, end } => self.on_request(now, stream, &head, end),
             Event::Data { stream, bytes } => match self.state.call(stream) {
-                Some(call) => self.on_data(&call, bytes),
+                Some(call) => self.on_data(now, &call, bytes),
                 // The call ended before the client had sent everything.
                 None => self.state.http.borrow_mut().consumed(stream, bytes.len()),
             },
@@ -209,7 +210,7 @@ impl Reader<'_> {
         self.pending.push_back(call);
     }
 
-    fn on_data(&mut self, call: &Rc<CallState>, bytes: Bytes) {
+    fn on_data(&mut self, now: MonoTime, call: &Rc<CallState>, bytes: Bytes) {
         if matches!(call.request.kind, Kind::Http) {
             if !self.state.feed_body(call, &bytes) && self.state.remove(call, Code::Canceled) {
                 self.state.http.borrow_mut().reset(call.id, ErrorCode::ENHANCE_YOUR_CALM);
@@ -220,6 +221,7 @@ impl Reader<'_> {
         if call.inbox.borrow().messages.is_empty() {
             return;
         }
+        call.received.update(|earlier| earlier.min(now));
         call.wake_receiver();
         self.enqueue(call);
     }

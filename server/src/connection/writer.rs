@@ -26,6 +26,8 @@ pub(super) async fn write(state: Rc<ConnectionState>, stream: Socket) {
             for call in writable.into_iter().filter_map(|id| state.call(id)) {
                 call.wake_sender();
             }
+            state.collect_closed_streams();
+            let end = state.http.borrow().output_taken();
             state.writing_bytes.set(size);
             state.update_charges();
             // Release backpressure before the write, not after it: output queued during each write
@@ -41,11 +43,12 @@ pub(super) async fn write(state: Rc<ConnectionState>, stream: Socket) {
             if stream.write(batch).await.is_err() {
                 stream.shutdown();
                 state.close();
-                return;
+                return state.abandon_responses();
             }
+            state.report_written(end);
         }
         if state.closed.get() {
-            return;
+            return state.abandon_responses();
         }
         let (finished, failed) = {
             let http = state.http.borrow();

@@ -127,6 +127,8 @@ pub struct Http2 {
     /// Streams that are blocked only by the connection window.
     window_blocked: VecDeque<StreamId>,
     output: Output,
+    /// See [`Http2::take_closings`].
+    closings: Vec<(StreamId, Option<u64>)>,
     /// Unsent payload bytes in the queues of all streams.
     queued_bytes: usize,
     /// Memory kept alive by that payload. A partly sent buffer counts in full.
@@ -183,6 +185,7 @@ impl Http2 {
             ready: VecDeque::new(),
             window_blocked: VecDeque::new(),
             output: Output::default(),
+            closings: Vec::new(),
             queued_bytes: 0,
             retained_bytes: 0,
             blocks_bytes: 0,
@@ -264,8 +267,36 @@ impl Http2 {
         self.output.size() + self.queued_bytes.max(self.retained_bytes) + self.blocks_bytes
     }
 
+    /// Returns the offset in the connection's output up to which [`Http2::poll_output`] has handed
+    /// it out.
+    #[must_use]
+    pub fn output_taken(&self) -> u64 {
+        self.output.taken()
+    }
+
+    /// Returns the offset in the connection's output at which the encoded frames end.
+    #[must_use]
+    pub fn output_end(&self) -> u64 {
+        self.output.taken() + self.output.size() as u64
+    }
+
+    /// Asks for a report of the stream's closing. Returns false if it has already closed.
+    #[inline]
+    pub fn report_closing(&mut self, id: StreamId) -> bool {
+        self.streams.get_mut(&id).map(|stream| stream.is_reported = true).is_some()
+    }
+
+    /// Takes the reports that [`Http2::report_closing`] has asked for. Each has the output offset
+    /// at which the stream's last frame ends, or `None` if a reset dropped some of its output.
+    pub fn take_closings(&mut self) -> Vec<(StreamId, Option<u64>)> {
+        std::mem::take(&mut self.closings)
+    }
+
     fn close(&mut self, id: StreamId, reason: CloseReason) {
         if let Some(stream) = self.streams.remove(&id) {
+            if stream.is_reported {
+                self.closings.push((id, stream.queue.is_empty().then(|| self.output_end())));
+            }
             self.queued_bytes -= stream.queued_bytes;
             self.blocks_bytes -= stream.queue.iter().map(SendItem::block_bytes).sum::<usize>();
             self.retained_bytes -= stream.queue.iter().map(SendItem::retained_bytes).sum::<usize>();

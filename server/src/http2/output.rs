@@ -17,12 +17,19 @@ pub struct Output {
     slices: VecDeque<Bytes>,
     tail: BytesMut,
     size: usize,
+    /// The bytes that `take` has moved out so far.
+    taken: u64,
 }
 
 impl Output {
     /// Returns the number of buffered bytes.
     pub fn size(&self) -> usize {
         self.size
+    }
+
+    /// Returns the number of bytes that were ever moved out.
+    pub fn taken(&self) -> u64 {
+        self.taken
     }
 
     /// Calls `write` to append a few bytes to the coalescing buffer.
@@ -70,6 +77,7 @@ impl Output {
                 None => self.tail.split().freeze(),
             };
             self.size -= next.len();
+            self.taken += next.len() as u64;
             into.push(next);
         }
     }

@@ -48,6 +48,7 @@ const RETAINED_RATIO_MAX: usize = 4;
 
 /// An open or half-closed stream.
 #[derive(Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Stream {
     /// The client has not sent END_STREAM yet.
     pub remote_open: bool,
@@ -67,6 +68,8 @@ pub(super) struct Stream {
     pub scheduled: bool,
     /// The producer waits for the queue to drain.
     pub wants_capacity: bool,
+    /// Its closing is reported in `Http2::closings`.
+    pub is_reported: bool,
 }
 
 impl Stream {
@@ -81,6 +84,7 @@ impl Stream {
             queued_bytes: 0,
             scheduled: false,
             wants_capacity: false,
+            is_reported: false,
         }
     }
 

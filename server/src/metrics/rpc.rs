@@ -9,11 +9,11 @@ use ringbolt_proto::method::{METHODS, Method, Mode, Name};
 
 use super::Metrics;
 use super::counter::{Counter, Histogram};
+use super::request_stages::{RequestStages, warn_if_slow};
 use super::text::{Exposition, Kind, float};
-use crate::config::number::GoDuration;
 use crate::grpc::Code;
 use crate::limits::{CLIENT_VERSION_BYTES_MAX, CLIENT_VERSIONS_MAX};
-use crate::log;
+use crate::rpc::timing::Delivery;
 use crate::rpc::{Call, CallEvent, Service};
 
 /// The names of the gRPC status codes, indexed by number.
@@ -66,6 +66,7 @@ pub struct RpcMetrics {
     range: [Histogram; 2],
     /// Latency of the successful calls of each row of [`MAINTENANCE`].
     maintenance: [Histogram; 3],
+    stages: RequestStages,
     extensive: bool,
 }
 
@@ -121,6 +122,7 @@ impl RpcMetrics {
             range: pair(0.0001, 20),
             maintenance: MAINTENANCE
                 .map(|(.., first, count)| Histogram::exponential(first, 2.0, count)),
+            stages: RequestStages::default(),
             extensive,
         }
     }
@@ -148,6 +150,7 @@ impl RpcMetrics {
         }
         self.received_bytes.add(other.received_bytes.get());
         self.sent_bytes.add(other.sent_bytes.get());
+        self.stages.merge(&other.stages);
         let maintenance = self.maintenance.iter().zip(&other.maintenance);
         for (own, other) in self.range.iter().zip(&other.range).chain(maintenance) {
             own.merge(other);
@@ -164,6 +167,7 @@ impl RpcMetrics {
         self.clients.borrow_mut().clear();
         self.received_bytes.reset();
         self.sent_bytes.reset();
+        self.stages.reset();
         self.range.iter().chain(&self.maintenance).for_each(Histogram::reset);
     }
 
@@ -200,6 +204,10 @@ impl RpcMetrics {
                     self.maintenance[row].observe_time(*took);
                 }
             }
+            CallEvent::Finished { timing, at, delivery: Delivery::Written } => {
+                self.stages.observe(timing, *at);
+            }
+            CallEvent::Finished { .. } => {}
         }
     }
 
@@ -286,6 +294,7 @@ impl RpcMetrics {
         let sent = float(self.sent_bytes.get());
         let name = "etcd_network_client_grpc_sent_bytes_total";
         out.value(Kind::Counter, name, "Message bytes to gRPC clients.", &[], sent);
+        self.stages.write(out);
         if self.extensive {
             for (method, rpc) in METHODS.iter().zip(&self.methods) {
                 write_handling(out, method, rpc);
@@ -405,19 +414,5 @@ impl Service for InstrumentedService {
     fn observe(&self, event: &CallEvent<'_>) {
         self.metrics.rpcs.observe(event);
         warn_if_slow(event, self.slow);
-    }
-}
-
-/// Logs a unary call that took longer than `slow`.
-pub fn warn_if_slow(event: &CallEvent<'_>, slow: Duration) {
-    if let CallEvent::Ended { method, code, took } = event {
-        if method.mode == Mode::Unary && *took > slow {
-            let fields = vec![
-                ("time spent", GoDuration::from_std(*took).to_string().into()),
-                ("response type", method.path.into()),
-                ("code", code.name().into()),
-            ];
-            log::warn("request stats", fields);
-        }
     }
 }

@@ -24,9 +24,11 @@ use crate::limits::{
     RELAY_CALLS_MAX, RELAY_CREDIT_BYTES, RELAY_CREDIT_CHUNKS, RELAY_DRAFT_BYTES_MAX,
     RELAY_MAILBOX_MAX, RELAY_MESSAGES_IN_FLIGHT_MAX, STREAM_QUEUE_BYTES_MAX, TASK_BYTES,
 };
-use crate::metrics::rpc::{RpcMetrics, warn_if_slow};
+use crate::metrics::request_stages::warn_if_slow;
+use crate::metrics::rpc::RpcMetrics;
 use crate::rpc::outbox::Outbox;
 use crate::rpc::remote::{CallId, FirstRequest, ForwardedMetadata, RelayResponse};
+use crate::rpc::timing::Marks;
 use crate::rpc::{
     Call, CallEvent, DecodedRequest, Metadata, Requests, Responder, Service, StreamClosed,
     overload_status,
@@ -212,6 +214,13 @@ impl Proxy {
         self.calls.borrow_mut().try_remove(usize::try_from(call).ok()?)
     }
 
+    fn mark(&self, call: CallId, marks: Marks) {
+        let index = usize::try_from(call).expect("a call id fits in usize");
+        if let Some(Entry::Unary { responder, .. }) = self.calls.borrow().get(index) {
+            responder.mark(marks);
+        }
+    }
+
     fn on_response(self: &Rc<Self>, message: RelayResponse) {
         match message {
             RelayResponse::Unary(call, response) => match self.remove(call) {
@@ -219,7 +228,9 @@ impl Proxy {
                 Some(Entry::Stream(stream)) => stream.end(|responder| responder.unary(response)),
                 _ => {}
             },
-            RelayResponse::Decoded(call, response) => {
+            RelayResponse::Marks(call, marks) => self.mark(call, marks),
+            RelayResponse::Decoded(call, response, marks) => {
+                self.mark(call, marks);
                 self.on_response(RelayResponse::Unary(call, Ok(response.encode())));
             }
             RelayResponse::Chunk { call, total, bytes } => {

@@ -8,13 +8,14 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::state::Draft;
-use ringbolt_io::MonoTime;
+use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::Method;
 use smallvec::SmallVec;
 
 use super::bundle::Bundle;
 use super::remote::{ForwardedMetadata, RemoteCall};
 use super::state::{CallState, ConnectionState, Waiters, end_block};
+use super::timing::{Marks, UNTIL_RESPONSE};
 use super::{CallEvent, ClientInfo, DecodedRequest, DecodedResponse};
 use crate::grpc::framing::{PREFIX_BYTES, prefix};
 use crate::grpc::{Code, Request, Status, respond};
@@ -248,6 +249,23 @@ impl From<StreamClosed> for SendError {
 impl Responder {
     pub(crate) fn remote(call: Rc<RemoteCall>) -> Responder {
         Responder(Endpoint::Remote(call))
+    }
+
+    /// Reports the stage boundaries of a unary call, before its response begins.
+    #[inline]
+    pub fn mark(&self, marks: Marks) {
+        match &self.0 {
+            Endpoint::Local(local) => local.call.marks.set(marks),
+            Endpoint::Remote(call) => call.marks.set(marks),
+        }
+    }
+
+    /// Calls [`Responder::mark`] for a read that has just been executed.
+    #[inline]
+    pub fn mark_read(&self, io: &Io, started: MonoTime, indexed: MonoTime) {
+        // A connection on this shard is about to read the clock anyway.
+        let executed = if matches!(self.0, Endpoint::Local(_)) { UNTIL_RESPONSE } else { io.now() };
+        self.mark(Marks::Read { started, indexed, executed });
     }
 
     /// Ends a unary call with a response message or an error status.
@@ -493,7 +511,7 @@ impl AbortHandle {
 
 impl LocalCall {
     fn respond(&self, message: Bytes) {
-        if !self.connection.remove(&self.call, Code::Ok) {
+        if !self.connection.detach(&self.call, Code::Ok) {
             return;
         }
         self.count_sent(1, message.len());
@@ -512,6 +530,7 @@ impl LocalCall {
                 .send_data(id, &prefix, message, false)
                 .and_then(|()| http.send_block(id, trailers, true));
         }
+        self.connection.track_response(&self.call, &mut http);
         drop(http);
         if is_large {
             // One read may hold thousands of calls. Charge this response before admitting the next.
@@ -556,7 +575,7 @@ impl LocalCall {
     }
 
     fn end(&self, status: &Status) {
-        if self.connection.remove(&self.call, status.code) {
+        if self.connection.detach(&self.call, status.code) {
             // A successful stream without messages still sends headers and then trailers.
             let mut http = self.connection.http.borrow_mut();
             let id = self.call.id;
@@ -568,6 +587,7 @@ impl LocalCall {
             if http.send_block(id, end_block(&self.call, status), true).is_err() {
                 http.reset(id, ErrorCode::CANCEL);
             }
+            self.connection.track_response(&self.call, &mut http);
             drop(http);
             self.connection.output.notify();
         }

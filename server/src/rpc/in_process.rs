@@ -25,6 +25,7 @@ use ringbolt_proto::method::{METHODS, Method, Mode, Name};
 
 use super::remote::{RelayResponse, RemoteCall};
 use super::state::{is_work, rejects_watch};
+use super::timing::{Delivery, Marks, Timing};
 use super::{
     Call, CallEvent, ClientInfo, LocalFuture, Metadata, Requests, Responder, Service, StreamClosed,
     overload_status,
@@ -86,6 +87,7 @@ pub(super) struct Exchange {
     share: Rc<BudgetShare>,
     opened: MonoTime,
     response_started: Cell<Option<MonoTime>>,
+    marks: Cell<Marks>,
     /// If set, the call's closing is reported to `Service::call_closed` with this tag.
     pub tag: Cell<Option<u32>>,
     /// Payload that the receiver has yet to take, with the message size at a message's first chunk.
@@ -311,6 +313,7 @@ impl Exchange {
             share: caller.share.clone(),
             opened: caller.io.now(),
             response_started: Cell::new(None),
+            marks: Cell::default(),
             tag: Cell::new(None),
             chunks: RefCell::default(),
             status: RefCell::default(),
@@ -345,7 +348,9 @@ impl Exchange {
                 self.queue(Some(message.len()), message);
                 self.close(Status::OK);
             }
-            RelayResponse::Decoded(call, response) => {
+            RelayResponse::Marks(_, marks) => return self.marks.set(marks),
+            RelayResponse::Decoded(call, response, marks) => {
+                self.marks.set(marks);
                 return self.deliver(RelayResponse::Unary(call, Ok(response.encode())));
             }
             RelayResponse::Unary(_, Err(status)) | RelayResponse::End(_, status) => {
@@ -393,7 +398,12 @@ impl Exchange {
         }
         // Exclude the time that the caller took to read a chunked response.
         let started = self.response_started.get().filter(|_| method.mode == Mode::Unary);
-        let took = started.unwrap_or_else(|| self.io.now()).since(self.opened);
-        self.service.observe(&CallEvent::Ended { method, code, took });
+        let (opened, at) = (self.opened, started.unwrap_or_else(|| self.io.now()));
+        self.service.observe(&CallEvent::Ended { method, code, took: at.since(opened) });
+        if method.mode == Mode::Unary {
+            let (marks, delivery) = (self.marks.get(), Delivery::InProcess);
+            let timing = &Timing { method, code, opened, received: opened, marks, responded: at };
+            self.service.observe(&CallEvent::Finished { timing, at, delivery });
+        }
     }
 }

@@ -18,13 +18,14 @@ mod in_process;
 pub(crate) mod outbox;
 pub mod remote;
 pub(crate) mod state;
+pub mod timing;
 
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringbolt_io::ClientAddress;
+use ringbolt_io::{ClientAddress, MonoTime};
 use ringbolt_proto::method::Method;
 
 pub use self::bundle::Bundle;
@@ -35,6 +36,7 @@ pub use self::in_process::{CallReceiver, CallSender, Caller};
 pub use self::state::overload_status;
 pub use crate::http2::StreamClosed;
 
+use self::timing::{Delivery, Timing};
 use crate::budget::BudgetShare;
 use crate::grpc::Code;
 use crate::limits::MESSAGE_SLACK_BYTES;
@@ -106,6 +108,15 @@ pub enum CallEvent<'a> {
         /// Time since the request headers arrived. For a chunked unary response, the time ends at
         /// the first chunk.
         took: Duration,
+    },
+    /// The response of a unary call that has `Ended` has left the server, or never will.
+    Finished {
+        /// The times of the call until its response.
+        timing: &'a Timing,
+        /// When that happened.
+        at: MonoTime,
+        /// What became of the response.
+        delivery: Delivery,
     },
 }
 

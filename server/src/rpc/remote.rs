@@ -16,6 +16,7 @@ use ringbolt_proto::method::Mode;
 use super::in_process::Exchange;
 use super::outbox::Outbox;
 use super::state::Waiters;
+use super::timing::Marks;
 use super::{Bundle, DecodedRequest, DecodedResponse};
 use crate::grpc::{Code, Status};
 use crate::http::Response;
@@ -50,8 +51,10 @@ pub enum FirstRequest {
 pub enum RelayResponse {
     /// The response to a unary call. It ends the call.
     Unary(CallId, Result<Bytes, Status>),
-    /// Like `Unary`, with a message that is yet to be encoded.
-    Decoded(CallId, DecodedResponse),
+    /// Like `Marks` and then `Unary`, with a message that is yet to be encoded.
+    Decoded(CallId, DecodedResponse, Marks),
+    /// The stage boundaries of a unary call. Its response follows.
+    Marks(CallId, Marks),
     /// A part of a streamed or chunked response.
     Chunk {
         /// The call that is responding.
@@ -172,6 +175,8 @@ pub(crate) struct RemoteCall {
     /// The limit of the bytes in flight while there is no memory pressure.
     pub queue_bytes_max: Cell<usize>,
     pub waiters: RefCell<Waiters>,
+    /// The handler's marks, until they are sent with the response.
+    pub marks: Cell<Marks>,
 }
 
 impl RemoteCall {
@@ -188,6 +193,7 @@ impl RemoteCall {
             in_flight: Cell::new((0, 0)),
             queue_bytes_max: Cell::new(STREAM_QUEUE_BYTES_MAX),
             waiters: RefCell::default(),
+            marks: Cell::default(),
         }
     }
 
@@ -301,7 +307,7 @@ impl RemoteCall {
 
     /// Ends a unary call with a response that its receiver encodes.
     pub fn respond_decoded(&self, response: DecodedResponse) {
-        self.close(|call| RelayResponse::Decoded(call, response));
+        self.close(|call| RelayResponse::Decoded(call, response, self.marks.take()));
     }
 
     /// Ends the call with `status`. Does nothing if the call has already ended.
@@ -336,6 +342,15 @@ impl RemoteCall {
 
     #[inline]
     fn deliver(&self, response: RelayResponse) {
+        match self.marks.take() {
+            Marks::None => {}
+            marks => self.deliver_one(RelayResponse::Marks(self.id, marks)),
+        }
+        self.deliver_one(response);
+    }
+
+    #[inline]
+    fn deliver_one(&self, response: RelayResponse) {
         match &self.origin {
             Origin::Relay(table) => table.send(response),
             Origin::InProcess(exchange) => exchange.deliver(response),

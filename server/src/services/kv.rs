@@ -7,6 +7,7 @@ use prost::Message;
 use ringbolt_engine::Reason;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::state::{State, read, validate};
+use ringbolt_io::MonoTime;
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeStreamResponse, TxnRequest, TxnResponse};
 
 use super::range::{self, RangeResult};
@@ -47,16 +48,19 @@ pub(super) async fn read_txn(
     txn: TxnRequest,
     large: LargeResponse,
 ) {
+    let arrived = keyspace.io.now();
     if !validate::is_serializable(&txn) {
         // The permissions may change while the barrier is awaited.
         let rule = |state: &State, caller: &Principal| state.authorize_txn(caller, &txn);
         let barrier = read_barrier(&keyspace, &call).await;
         if let Err(status) = barrier.and_then(|()| access::check(&keyspace, &call, rule)) {
+            call.responder.mark_read(&keyspace.io, arrived, keyspace.io.now());
             return call.responder.finish(status);
         }
     }
     let started = keyspace.io.now();
     let response = read_in_steps(&keyspace, &txn, &|| call.responder.is_closed()).await;
+    call.responder.mark_read(&keyspace.io, arrived, started);
     slow_log::warn_if_slow(&keyspace, started, &response, |response| {
         (
             "read-only txn ",
@@ -89,8 +93,8 @@ async fn read_in_steps(
 }
 
 /// `KV/Range`. The most common read, one key at the current revision, is served inline, without a
-/// future and without timing. If the slow-read threshold is below `QUICK_READ_TIME`, every read
-/// takes the timed path.
+/// future and without the slow-read check. If the slow-read threshold is below `QUICK_READ_TIME`,
+/// every read takes the checked path.
 pub(super) fn range(keyspace: &Rc<Keyspace>, mut call: Call) {
     let range: RangeRequest = match call.requests.take_decoded() {
         Some(DecodedRequest::Range(range)) => range,
@@ -99,6 +103,7 @@ pub(super) fn range(keyspace: &Rc<Keyspace>, mut call: Call) {
             Err(status) => return call.responder.finish(status),
         },
     };
+    let started = keyspace.io.now();
     let may_read_now = keyspace.settings.slow_read >= QUICK_READ_TIME
         && validate::range(&range, &keyspace.settings.limits).is_ok()
         && (range.serializable || keyspace.replica.can_read_locally())
@@ -109,20 +114,23 @@ pub(super) fn range(keyspace: &Rc<Keyspace>, mut call: Call) {
         Some(mut response) if !range::is_large(&response) => {
             keyspace.counts.ranges.increment();
             keyspace.fill_header(&mut response.header);
+            call.responder.mark_read(&keyspace.io, started, started);
             call.responder.unary_decoded(response, DecodedResponse::Range);
         }
         _ if !range.serializable && keyspace.replica.is_learner() => {
             call.responder.finish(role::not_for_learner());
         }
-        _ => run(keyspace, "range", read_range(keyspace.clone(), call, range)),
+        _ => run(keyspace, "range", read_range(keyspace.clone(), call, range, started)),
     }
 }
 
-async fn read_range(keyspace: Rc<Keyspace>, call: Call, request: RangeRequest) {
-    let started = keyspace.io.now();
+async fn read_range(keyspace: Rc<Keyspace>, call: Call, request: RangeRequest, started: MonoTime) {
+    let mut indexed = started;
     let result = async {
         validate::range(&request, &keyspace.settings.limits).map_err(status_of)?;
-        begin_read(&keyspace, &call, &request).await?;
+        let begun = begin_read(&keyspace, &call, &request).await;
+        indexed = keyspace.io.now();
+        begun?;
         let charge = match range::is_in_key_order(&request) {
             true => keyspace.charge(0),
             false => Box::pin(range::reserve_sorted(&keyspace, &call, &request)).await?,
@@ -134,6 +142,7 @@ async fn read_range(keyspace: Rc<Keyspace>, call: Call, request: RangeRequest) {
         Ok::<RangeResult, Status>(result)
     };
     let result = result.await;
+    call.responder.mark_read(&keyspace.io, started, indexed);
     slow_log::warn_if_slow(&keyspace, started, &result, |result| {
         let summary = result.map(|result| slow_log::range_response(result.count_and_size()));
         ("read-only range ", slow_log::range(&request), summary.unwrap_or_default())

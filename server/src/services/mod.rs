@@ -35,7 +35,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use ringbolt_engine::lease::choose_id;
-use ringbolt_engine::replica::{ProposalResult, Replica};
+use ringbolt_engine::replica::{Replica, TimedResult};
 use ringbolt_engine::state::{Command, Limits};
 use ringbolt_engine::watch::Hub;
 use ringbolt_engine::{LeaseId, Reason, Revision};
@@ -76,7 +76,7 @@ pub struct Keyspace {
     /// The ticket of the last lease id that this member generated.
     lease_ticket: Cell<u64>,
     /// The calls that wait for the result of a proposal.
-    completions: Rc<CompletionQueue<PendingWrite, ProposalResult>>,
+    completions: Rc<CompletionQueue<PendingWrite, TimedResult>>,
     /// The writes that wait for room in the proposal queue.
     backlog: Backlog,
     /// The streams that end when the leader is lost.

@@ -13,7 +13,7 @@ use std::rc::Rc;
 
 use prost::Message;
 use ringbolt_engine::auth::Principal;
-use ringbolt_engine::replica::ProposalResult;
+use ringbolt_engine::replica::{ProposalResult, Proposer, TimedResult, WriteTimes};
 use ringbolt_engine::state::{Command, Reply, validate};
 use ringbolt_engine::{Error, Reason, Revision};
 use ringbolt_proto::etcdserverpb::request_op::Request;
@@ -30,6 +30,7 @@ use crate::budget::Charge;
 use crate::error;
 use crate::grpc::Status;
 use crate::limits::{RANGE_CHUNK_BYTES, RELAY_DECODED_BYTES_MAX};
+use crate::rpc::timing::Marks;
 use crate::rpc::{Call, DecodedRequest, DecodedResponse};
 
 /// A call that waits for the result of its proposal.
@@ -198,10 +199,11 @@ fn submit_now(
     let (deadline, draft) = (write.call.deadline, write.call.requests.take_draft());
     let mut pending = Some(write);
     let submitted = keyspace.replica.submit_for(principal, command, draft, deadline, || {
-        keyspace.completions.promise(pending.take().expect("the replica takes one promise"))
+        let write = pending.take().expect("the replica takes one promise");
+        Proposer::Timed(keyspace.completions.promise(write))
     });
     if let (Err(error), Some(pending)) = (submitted, pending) {
-        complete(keyspace, pending, Some(Err(error)));
+        complete(keyspace, pending, Some((Err(error), None)));
     }
 }
 
@@ -247,25 +249,32 @@ fn oldest_revision(txn: &TxnRequest) -> Option<Revision> {
 pub(super) fn complete(
     keyspace: &Rc<Keyspace>,
     pending: PendingWrite,
-    result: Option<ProposalResult>,
+    result: Option<TimedResult>,
 ) {
     let PendingWrite { call, plan } = pending;
-    let result = result.unwrap_or(Err(Error::Stop));
+    let (result, times) = result.unwrap_or((Err(Error::Stop), None));
+    call.responder.mark(times.map_or(Marks::None, Marks::Write));
     let large = match plan {
         ResponsePlan::MaybeLarge(large) => Some(large),
         // An earlier compaction to the same revision may still be removing history.
         ResponsePlan::AfterRemoval
             if matches!(result, Ok(_) | Err(Error::Refuse(Reason::Compacted))) =>
         {
-            return run(keyspace, "compact", respond_after_removal(keyspace.clone(), call, result));
+            let removal = respond_after_removal(keyspace.clone(), call, (result, times));
+            return run(keyspace, "compact", removal);
         }
         ResponsePlan::Small | ResponsePlan::AfterRemoval => None,
     };
     respond_with_result(keyspace, call, result, large);
 }
 
-async fn respond_after_removal(keyspace: Rc<Keyspace>, call: Call, result: ProposalResult) {
-    match until_client_gone(&call, keyspace.replica.history_removed()).await {
+async fn respond_after_removal(keyspace: Rc<Keyspace>, call: Call, (result, times): TimedResult) {
+    let removed = until_client_gone(&call, keyspace.replica.history_removed()).await;
+    if let Some(times) = times {
+        // The removal belongs to the stage `apply`.
+        call.responder.mark(Marks::Write(WriteTimes { published: keyspace.io.now(), ..times }));
+    }
+    match removed {
         Ok(()) => respond_with_result(&keyspace, call, result, None),
         Err(status) => call.responder.finish(status),
     }

@@ -1,11 +1,13 @@
 //! Runs the built binary in a temporary directory and talks gRPC to it over a Unix socket.
 
+#[allow(dead_code, reason = "only the tests of clusters use it")]
+pub mod cluster;
 mod grpc;
 #[allow(dead_code, reason = "only the tests of TLS use it")]
 pub mod tls;
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, Stdio};
@@ -187,12 +189,17 @@ impl Server {
 
     /// The number of lines read so far that have this message.
     pub fn count(&self, message: &str) -> usize {
-        self.log.iter().filter(|line| line["msg"] == message).count()
+        self.lines(message).count()
+    }
+
+    /// The lines read so far that have this message.
+    pub fn lines(&self, message: &str) -> impl Iterator<Item = &Value> {
+        self.log.iter().filter(move |line| line["msg"] == message)
     }
 
     /// The first line read so far that has this message.
     pub fn line(&self, message: &str) -> Option<Value> {
-        self.log.iter().find(|line| line["msg"] == message).cloned()
+        self.lines(message).next().cloned()
     }
 
     /// Writes a key and waits for the acknowledgement.
@@ -214,6 +221,15 @@ impl Server {
         let socket = UnixStream::connect(&self.socket).expect("the server listens");
         socket.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
         socket
+    }
+
+    /// The response to `GET /metrics`.
+    #[allow(dead_code, reason = "only some test binaries use it")]
+    pub fn metrics(&self) -> String {
+        let (mut socket, mut text) = (self.connect(), String::new());
+        socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("the server reads");
+        socket.read_to_string(&mut text).expect("the server responds");
+        text
     }
 
     /// One unary call that must succeed.

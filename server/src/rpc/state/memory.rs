@@ -58,7 +58,7 @@ impl ConnectionState {
             (
                 CONNECTION_BYTES + http.unfinished_bytes(),
                 open * CALL_BYTES + self.head_bytes.get() + unreserved,
-                http.buffered_bytes() + self.writing_bytes.get(),
+                http.buffered_bytes() + self.writing_bytes.get() + self.unsent.borrow().bytes(),
             )
         };
         let (share, (connection, calls, output)) = (&self.context.share, self.charged.replace(now));

@@ -17,6 +17,7 @@
 //! | the server is behind with many calls | the reader pauses | `must_pause_reads` |
 
 mod memory;
+mod unsent;
 mod uploads;
 
 use std::cell::{Cell, RefCell};
@@ -34,7 +35,9 @@ use ringbolt_proto::method::{Method, Mode};
 
 pub use self::memory::overload_status;
 pub(super) use self::memory::{is_work, rejects_watch};
+use self::unsent::Unsent;
 use self::uploads::{Upload, Uploads};
+use super::timing::{Marks, UNTIL_RESPONSE};
 use super::{CallEvent, ClientInfo, HttpDrain, ListenerContext};
 use crate::budget::{Charge, Holder, Pressure};
 use crate::grpc::{Assembler, Code, Encoding, Kind, Message, Request, Status, respond};
@@ -94,6 +97,7 @@ pub(crate) struct ConnectionState {
     /// Bytes decompressed since the last yield; see `must_yield`.
     decompressed_bytes: Cell<usize>,
     requests: RefCell<RequestCache>,
+    unsent: RefCell<Unsent>,
 }
 
 /// The state of one call, shared by its connection, its `Requests` and its `Responder`.
@@ -105,10 +109,13 @@ pub(crate) struct CallState {
     /// If set, the call's closing is reported to `Service::call_closed` with this tag.
     pub tag: Cell<Option<u32>>,
     pub headers_sent: Cell<bool>,
-    /// When the first payload of a streamed or chunked response was queued.
+    /// When the first payload of the response was queued, or the call closed without any.
     pub response_started: Cell<Option<MonoTime>>,
     pub deadline: Cell<Option<MonoTime>>,
     pub opened: MonoTime,
+    /// When the first request message was complete.
+    pub received: Cell<MonoTime>,
+    pub marks: Cell<Marks>,
     pub inbox: RefCell<Inbox>,
     pub waiters: RefCell<Waiters>,
     /// The limit of the stream's send queue while there is no memory pressure.
@@ -208,6 +215,7 @@ impl ConnectionState {
             writing_bytes: Cell::default(),
             decompressed_bytes: Cell::default(),
             requests: RefCell::default(),
+            unsent: RefCell::default(),
         })
     }
 
@@ -267,6 +275,8 @@ impl ConnectionState {
             response_started: Cell::new(None),
             deadline: Cell::new(deadline),
             opened: now,
+            received: Cell::new(UNTIL_RESPONSE),
+            marks: Cell::default(),
             inbox: RefCell::default(),
             waiters: RefCell::default(),
             queue_bytes_max: Cell::new(STREAM_QUEUE_BYTES_MAX),
@@ -347,9 +357,18 @@ impl ConnectionState {
         }
     }
 
+    /// Like `detach`, for a call whose handler has not completed a response.
+    pub(crate) fn remove(&self, call: &CallState, code: Code) -> bool {
+        let was_open = self.detach(call, code);
+        if was_open {
+            self.report_unanswered(call);
+        }
+        was_open
+    }
+
     /// Closes a call: drops its unread requests, returns their credit and wakes its waiters, which
     /// then see `code`. Returns false if the call was already closed.
-    pub(crate) fn remove(&self, call: &CallState, code: Code) -> bool {
+    pub(crate) fn detach(&self, call: &CallState, code: Code) -> bool {
         {
             let mut calls = self.calls.borrow_mut();
             if calls.remove(&call.id).is_none() {
@@ -387,7 +406,9 @@ impl ConnectionState {
         if let Some(method) = call.request.method() {
             // Exclude the time that the client took to read a chunked response.
             let started = call.response_started.get().filter(|_| method.mode == Mode::Unary);
-            let took = started.unwrap_or_else(|| self.io.now()).since(call.opened);
+            let ended = started.unwrap_or_else(|| self.io.now());
+            call.response_started.update(|started| started.or(Some(ended)));
+            let took = ended.since(call.opened);
             self.context.service.observe(&CallEvent::Ended { method, code, took });
         }
         true

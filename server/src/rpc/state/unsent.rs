@@ -1,0 +1,115 @@
+//! Keeps the timing of each unary call until the socket has taken the last byte of its response.
+//!
+//! ```text
+//! response ──stream is blocked──► queued ──stream closes──► framed ──socket write──► reported
+//!     └───────────────────────────────────────────────────────┘
+//! ```
+//! Each entry stands for a stream or for output that the connection holds, so their limits bound
+//! the number of entries.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use ringbolt_io::MonoTime;
+use ringbolt_proto::method::Mode;
+
+use super::{CallState, ConnectionState};
+use crate::http2::{Http2, StreamId};
+use crate::limits::UNSENT_TIMINGS_CAPACITY;
+use crate::rpc::CallEvent;
+use crate::rpc::timing::{Delivery, Timing};
+
+/// The calls of one connection that have closed, but whose response is not written yet.
+#[derive(Default)]
+pub(super) struct Unsent {
+    /// Responses that are in their stream's send queue.
+    queued: BTreeMap<StreamId, Timing>,
+    /// Responses that are in the output, with the offset at which each ends, in ascending order.
+    framed: VecDeque<(u64, Timing)>,
+}
+
+impl Unsent {
+    /// The memory of the entries.
+    pub(super) fn bytes(&self) -> usize {
+        (self.queued.len() + self.framed.len()) * size_of::<(u64, Timing)>()
+    }
+}
+
+impl CallState {
+    /// The timing of a unary call that has closed; `None` for any other call.
+    #[inline]
+    fn timing(&self) -> Option<Timing> {
+        Some(Timing {
+            method: self.request.method().filter(|method| method.mode == Mode::Unary)?,
+            code: self.close_code.get()?,
+            opened: self.opened,
+            received: self.received.get(),
+            marks: self.marks.get(),
+            responded: self.response_started.get()?,
+        })
+    }
+}
+
+impl ConnectionState {
+    /// Follows the response of `call`, whose last frame has just been passed to `http`.
+    #[inline]
+    pub(crate) fn track_response(&self, call: &CallState, http: &mut Http2) {
+        let Some(timing) = call.timing() else { return };
+        if http.report_closing(call.id) {
+            self.unsent.borrow_mut().queued.insert(call.id, timing);
+        } else {
+            self.unsent.borrow_mut().framed.push_back((http.output_end(), timing));
+        }
+    }
+
+    /// Reports a call that has closed without a complete response from its handler.
+    pub(super) fn report_unanswered(&self, call: &CallState) {
+        if let Some(timing) = call.timing() {
+            self.report(&timing, self.io.now(), Delivery::Abandoned);
+        }
+    }
+
+    /// Moves on the queued responses whose streams have closed: sent to the end, or reset.
+    pub(crate) fn collect_closed_streams(&self) {
+        if self.unsent.borrow().queued.is_empty() {
+            return;
+        }
+        let closings = self.http.borrow_mut().take_closings();
+        let unsent = &mut *self.unsent.borrow_mut();
+        for (id, end) in closings {
+            let Some(timing) = unsent.queued.remove(&id) else { continue };
+            match end {
+                Some(end) => {
+                    let position = unsent.framed.partition_point(|(other, _)| *other <= end);
+                    unsent.framed.insert(position, (end, timing));
+                }
+                None => self.report(&timing, self.io.now(), Delivery::Abandoned),
+            }
+        }
+    }
+
+    /// Reports the responses that end within the first `offset` bytes of the connection's output,
+    /// which the socket has just taken.
+    pub(crate) fn report_written(&self, offset: u64) {
+        let framed = &mut self.unsent.borrow_mut().framed;
+        let mut now = None;
+        while let Some((_, timing)) = framed.front().filter(|(end, _)| *end <= offset) {
+            self.report(timing, *now.get_or_insert_with(|| self.io.now()), Delivery::Written);
+            framed.pop_front();
+        }
+        if framed.is_empty() {
+            framed.shrink_to(UNSENT_TIMINGS_CAPACITY);
+        }
+    }
+
+    /// Reports all remaining responses, because the connection writes no more.
+    pub(crate) fn abandon_responses(&self) {
+        let Unsent { queued, framed } = self.unsent.take();
+        for timing in framed.iter().map(|(_, timing)| timing).chain(queued.values()) {
+            self.report(timing, self.io.now(), Delivery::Abandoned);
+        }
+    }
+
+    fn report(&self, timing: &Timing, at: MonoTime, delivery: Delivery) {
+        self.context.service.observe(&CallEvent::Finished { timing, at, delivery });
+    }
+}

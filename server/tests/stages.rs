@@ -1,0 +1,139 @@
+//! The stages of a request in `/metrics` and in the slow-request line, on the built binary. A test
+//! causes a delay and expects at least that much in one stage, which holds on a busy machine too.
+
+#[allow(dead_code, reason = "the other test binaries use the rest")]
+mod support;
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use prost::Message;
+use ringbolt_proto::etcdserverpb::{PutRequest, RangeRequest};
+use ringbolt_proto::method::Name;
+use ringbolt_server::config::number::GoDuration;
+use ringbolt_server::rpc::timing::{READ_STAGES, WRITE_STAGES};
+use rustix::process::Signal;
+use serde_json::Value;
+use support::cluster::{harnesses, leads, start_all};
+use support::{Call, Harness, Server};
+
+const FAMILY: &str = "ringbolt_request_stage_duration_seconds";
+/// Just above the default of `--warning-unary-request-duration`.
+const DELAY: Duration = Duration::from_millis(310);
+/// Consecutive connections go to different shards.
+const TWO_SHARDS: [&str; 2] = ["--shards=2", "--home-connections=0"];
+
+/// The value of the first series that starts with `series`.
+fn value(metrics: &str, series: &str) -> f64 {
+    let line = metrics.lines().find(|line| line.starts_with(series)).expect(series);
+    line.rsplit(' ').next().and_then(|number| number.parse().ok()).expect("a number")
+}
+
+/// Scrapes until each series has its value, and returns that scrape.
+fn wait_for(server: &Server, expected: &[(&str, u32)]) -> String {
+    for _ in 0..3000 {
+        let metrics = server.metrics();
+        if expected.iter().all(|(series, it)| value(&metrics, series) == f64::from(*it)) {
+            return metrics;
+        }
+        sleep(Duration::from_millis(10));
+    }
+    panic!("never {expected:?}");
+}
+
+fn series(suffix: &str, kind: &str, stage: &str) -> String {
+    format!("{FAMILY}_{suffix}{{kind=\"{kind}\",stage=\"{stage}\"}}")
+}
+
+/// Waits until `count` requests are counted, checks that the stages add up, and returns their sums.
+fn sums<const N: usize>(server: &Server, kind: &str, stages: [&str; N], count: u32) -> [f64; N] {
+    let metrics = wait_for(server, &[(&series("count", kind, "total"), count)]);
+    let sums = stages.map(|stage| {
+        assert_eq!(value(&metrics, &series("count", kind, stage)), f64::from(count), "{stage}");
+        value(&metrics, &series("sum", kind, stage))
+    });
+    let total = value(&metrics, &series("sum", kind, "total"));
+    assert!(total > 0.0 && (sums.iter().sum::<f64>() - total).abs() < 1e-9, "{sums:?}, {total}");
+    sums
+}
+
+/// Stops the server, and returns its lines in which `stage` took at least `DELAY`. Checks that
+/// their `stages` add up.
+fn slow_lines(server: &mut Server, stages: &[&str], stage: &str) -> Vec<Value> {
+    server.terminate();
+    let time = |line: &Value, name: &str| {
+        line[name].as_str().map(|text| GoDuration::parse(text).expect("a duration").to_std())
+    };
+    let lines = server.lines("request stats");
+    let lines = lines.filter(|line| time(line, stages[1]).is_some());
+    let lines: Vec<Value> =
+        lines.filter(|line| time(line, stage) >= Some(DELAY)).cloned().collect();
+    for line in &lines {
+        let sum: Option<Duration> = stages.iter().map(|stage| time(line, stage)).sum();
+        assert_eq!(sum, time(line, "total"), "{line}");
+    }
+    lines
+}
+
+#[test]
+fn one_member_counts_each_request_on_both_shards_and_has_no_replication() {
+    for mode in ["safe", "unsafe-no-fsync", "memory"] {
+        let harness = Harness::new(&format!("stages-{mode}"));
+        let server = harness.start(&[TWO_SHARDS[0], TWO_SHARDS[1], &format!("--fsync={mode}")]);
+        (0..4).for_each(|_| server.put("key", "value"));
+        assert!((0..6).all(|_| server.holds("key", "value")));
+        let [queue, wal, replication, apply, send] = sums(&server, "write", WRITE_STAGES, 4);
+        assert!(queue > 0.0 && apply > 0.0 && send > 0.0, "{mode}");
+        assert!(wal > 0.0 || mode == "memory", "{mode}");
+        assert_eq!(replication, 0.0, "{mode}");
+        sums(&server, "read", READ_STAGES, 6);
+    }
+}
+
+/// The responses exceed the socket's buffer. On each shard one client reads late, and one never.
+#[test]
+fn a_client_that_does_not_read_shows_in_send() {
+    let harness = Harness::new("stages-send");
+    let mut server = harness.start(&[TWO_SHARDS[0], TWO_SHARDS[1], "--fsync=memory"]);
+    for key in 0..100 {
+        let (key, value) = (vec![b'k', key].into(), vec![0; 15_000].into());
+        server.call::<()>(Name::Put, &PutRequest { key, value, ..Default::default() });
+    }
+    let list = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+    let [first, second, third, fourth] = [(); 4]
+        .map(|()| server.connect())
+        .map(|socket| Call::start(socket, Name::Range, None, &list.encode_to_vec()));
+    wait_for(&server, &[("grpc_server_msg_sent_total{grpc_method=\"Range\"", 4)]);
+    sleep(DELAY);
+    drop((third, fourth));
+    assert!(first.response().is_ok() && second.response().is_ok());
+    let [.., send] = sums(&server, "read", READ_STAGES, 2);
+    assert!(send >= 2.0 * DELAY.as_secs_f64(), "{send}");
+    let lines = slow_lines(&mut server, &READ_STAGES, "send");
+    let abandoned = lines.iter().filter(|line| line["abandoned"] == true).count();
+    assert_eq!((lines.len(), abandoned), (4, 2), "{lines:?}");
+}
+
+/// A write waits once at the leader for both followers, and once at a follower for the leader.
+#[test]
+fn paused_peers_show_in_replication() {
+    let all = harnesses("stages");
+    let mut servers = start_all(&all);
+    servers.sort_by_key(|server| !leads(server));
+    let put = PutRequest { key: "key".into(), ..Default::default() }.encode_to_vec();
+    for (called, paused) in [(&servers[0], &servers[1..]), (&servers[1], &servers[..1])] {
+        wait_for(called, &[("etcd_server_proposals_pending", 0)]);
+        paused.iter().for_each(|server| server.signal(Signal::STOP));
+        let call = Call::start(called.connect(), Name::Put, None, &put);
+        let waits = [("etcd_server_proposals_pending", 1), ("ringbolt_log_writes_in_flight", 0)];
+        wait_for(called, &waits);
+        sleep(DELAY);
+        paused.iter().for_each(|server| server.signal(Signal::CONT));
+        assert!(call.response().is_ok());
+        let [_, wal, replication, ..] = sums(called, "write", WRITE_STAGES, 1);
+        assert!(wal > 0.0 && replication >= DELAY.as_secs_f64(), "{wal}, {replication}");
+    }
+    for server in &mut servers[..2] {
+        assert_eq!(slow_lines(server, &WRITE_STAGES, "replication").len(), 1);
+    }
+}
