@@ -1,11 +1,13 @@
 //! Limits and tuning constants of the load generator.
 
-/// Initial size of a connection's read buffer. It doubles when a frame does not fit.
+use std::time::Duration;
+
+/// Initial size of a connection's read buffer. It holds several frames.
 pub const READ_BYTES: usize = 64 * 1024;
 /// Size of the read buffer that fan-out connections share. Larger than a socket's receive buffer.
 pub const FANOUT_READ_BYTES: usize = 256 * 1024;
 /// The longest wait of the watchers' reader before it checks whether the load has ended.
-pub const WATCHERS_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
+pub const WATCHERS_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout for a server to become ready.
 pub const READY_S_MAX: u64 = 120;
 /// Timeout for a single response. Exceeding it aborts the run.
@@ -23,7 +25,7 @@ pub const CHECKPOINT_TXN_BYTES: usize = 16 * 1024;
 /// Number of no-op transactions between two checks for a new checkpoint.
 pub const CHECKPOINT_TXNS: u64 = 256;
 /// Polling interval while a checkpoint is being written.
-pub const CHECKPOINT_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
+pub const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Forcing a checkpoint fails after this many no-op transactions (4 GiB).
 pub const CHECKPOINT_TXNS_MAX: u64 = 256 * 1024;
 /// Timeout for all leases to expire. Exceeding it aborts the run.
@@ -31,21 +33,71 @@ pub const EXPIRY_S_MAX: u64 = 120;
 /// Time that a server gets to finish background work before it is measured.
 pub const SETTLE_S: u64 = 10;
 
+// The client
+
+/// A response's buffer is allocated in advance up to this size, whatever its prefix announces.
+pub const RESERVED_BYTES_MAX: usize = 64 << 20;
+/// The largest header block of a response.
+pub const HEADER_BYTES_MAX: usize = 1 << 20;
+/// The largest response from `/metrics`.
+pub const METRICS_BYTES_MAX: usize = 16 << 20;
+/// Timeout for a response from `/metrics`.
+pub const METRICS_TIME_MAX: Duration = Duration::from_secs(1);
+/// The default of `--dial-timeout`.
+pub const DIAL_TIME_DEFAULT: Duration = Duration::from_secs(3);
+/// The default of `--timeout`. It is above the 7 s after which etcd fails a write by itself.
+pub const STALL_TIME_DEFAULT: Duration = Duration::from_secs(10);
+
+// Workloads
+
+/// The longest duration that a flag takes.
+pub const DURATION_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
+/// The largest request that a workload builds.
+pub const REQUEST_BYTES_MAX: usize = 1 << 30;
+/// Requests in flight in an open loop without `--clients`.
+pub const OPEN_LOOP_CLIENTS: u32 = 10_000;
+/// No further request is queued while this many bytes wait to be sent, over all connections.
+pub const UNSENT_BYTES_MAX: usize = 256 << 20;
+/// The longest wait for a response, between two checks for an interrupt.
+pub const POLL_TIME_MAX: Duration = Duration::from_millis(50);
+/// How long a run that ends early waits for the requests in flight.
+pub const DRAIN_TIME_MAX: Duration = Duration::from_secs(2);
+/// An open loop gives up if its backlog has grown in this many consecutive seconds with responses.
+pub const BEHIND_CHECKS: u32 = 3;
+/// The backlog that it must also have reached by then.
+pub const BEHIND_TIME_MIN: Duration = Duration::from_secs(2);
+/// A workload's latencies are recorded from one microsecond to one hour.
+pub const RECORDED_US_MAX: u64 = 3_600_000_000;
+/// The number of intervals in the timeline of a run of known duration.
+pub const INTERVALS: u16 = 120;
+/// The shortest interval of a timeline.
+pub const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// Keys per request when a run's keys are removed.
+pub const REMOVAL_PAGE_KEYS: i64 = 10_000;
+/// Calls in flight while leases are granted or revoked, or keys are deleted one by one.
+pub const HOUSEKEEPING_CALLS: usize = 32;
+/// Watchers that are being created at one time.
+pub const WATCH_CREATES_MAX: usize = 1000;
+/// The most watchers of a workload.
+pub const WATCHERS_MAX: u64 = 10_000_000;
+/// The puts of a watch workload pause while events of this many puts are on their way.
+pub const WATCH_PUTS_AHEAD_MAX: usize = 100_000;
+
 // Clusters
 
 /// Timeout for a cluster to agree on a leader, and to accept a new member.
 pub const STABLE_S_MAX: u64 = 30;
 /// A member counts as caught up if it answers a linearizable read within this time.
-pub const MEMBER_CALL_TIME_MAX: std::time::Duration = std::time::Duration::from_millis(250);
+pub const MEMBER_CALL_TIME_MAX: Duration = Duration::from_millis(250);
 /// Polling interval for a member's readiness and memory.
-pub const MEMBER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
+pub const MEMBER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// During a failover, another put is sent after this time without an acknowledgement.
-pub const FAILOVER_RETRY: std::time::Duration = std::time::Duration::from_millis(5);
+pub const FAILOVER_RETRY: Duration = Duration::from_millis(5);
 /// Duration of the writes before the leader is signalled. A member that was restarted in the
 /// previous trial connects to the other follower meanwhile.
-pub const FAILOVER_WARM_UP: std::time::Duration = std::time::Duration::from_millis(150);
+pub const FAILOVER_WARM_UP: Duration = Duration::from_millis(150);
 /// Duration of the writes after the first acknowledgement in the new term.
-pub const FAILOVER_TAIL: std::time::Duration = std::time::Duration::from_millis(50);
+pub const FAILOVER_TAIL: Duration = Duration::from_millis(50);
 /// Timeout for a failover.
 pub const FAILOVER_S_MAX: u64 = 15;
 /// Number of connections that fill the store before a member joins.
@@ -66,9 +118,9 @@ pub const SOAK_CLOSED_IN_FLIGHT: usize = 16;
 /// buffer, so the client cannot deadlock in a write while the server waits for it to read.
 pub const SOAK_OPEN_IN_FLIGHT: usize = 128;
 /// Calls that are overdue by more than this are skipped.
-pub const SOAK_CATCH_UP: std::time::Duration = std::time::Duration::from_millis(250);
+pub const SOAK_CATCH_UP: Duration = Duration::from_millis(250);
 /// Minimum sleep while waiting for the next call to become due.
-pub const SOAK_SLEEP_MIN: std::time::Duration = std::time::Duration::from_micros(100);
+pub const SOAK_SLEEP_MIN: Duration = Duration::from_micros(100);
 /// Memory is checked only if the first third of the run had at least this many compactions.
 pub const SOAK_COMPACTIONS_MIN: u64 = 3;
 /// After the first third, the run is split into this many parts to compare their memory. Over one
@@ -87,7 +139,7 @@ pub const SOAK_WINDOW_COMPLETED_PERCENT_MIN: u64 = 90;
 /// calls.
 pub const SOAK_WINDOW_S_MIN: u64 = 3;
 /// Pause between two runs of the speed probe.
-pub const SPEED_PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
+pub const SPEED_PAUSE: Duration = Duration::from_millis(50);
 /// Numbers sorted per run of the speed probe. Takes a few tenths of a millisecond.
 pub const SPEED_PROBE_NUMBERS: usize = 8192;
 /// Dependent memory reads per run of the speed probe. Takes about as long as the sort.
@@ -103,7 +155,7 @@ pub const SOAK_SEGMENT_BYTES: u64 = 64 << 20;
 /// Maximum number of error messages printed.
 pub const SOAK_ERRORS_SHOWN_MAX: usize = 5;
 /// Warm-up time before capacity is measured.
-pub const SOAK_WARM_UP: std::time::Duration = std::time::Duration::from_secs(2);
+pub const SOAK_WARM_UP: Duration = Duration::from_secs(2);
 
 // Interference
 
@@ -117,7 +169,7 @@ pub const SLOW_LISTS_BASELINE_S: u64 = 60;
 /// MB/s.
 pub const SLOW_LISTS_S_MAX: u64 = 1000;
 /// Pause between two reads of a slow reader.
-pub const SLOW_READ_PAUSE: std::time::Duration = std::time::Duration::from_millis(10);
+pub const SLOW_READ_PAUSE: Duration = Duration::from_millis(10);
 /// Target for the throughput of each slow reader, which tries to read 1 MB/s.
 pub const SLOW_READ_MB_PER_S_MIN: f64 = 0.9;
 /// Maximum burst with which a slow reader catches up after its socket was empty.

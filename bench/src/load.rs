@@ -274,7 +274,8 @@ impl Run<'_> {
             self.outcome.failed += 1;
             let conflict = is_answered.then(|| "the key's revision had changed".to_owned());
             let error = self.outcome.first_error.take();
-            self.outcome.first_error = error.or_else(|| response.error.clone()).or(conflict);
+            self.outcome.first_error =
+                error.or_else(|| response.error.as_ref().map(ToString::to_string)).or(conflict);
         }
         self.load.keys.push_back(owned);
     }

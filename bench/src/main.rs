@@ -1,5 +1,7 @@
 //! A black-box load generator: it uses only the wire protocol and does not link the engine.
 //!
+//! - The `workloads` run against any etcd v3 server, through the `driver` and the `client`. The
+//!   `report` presents their results.
 //! - `compare` starts etcd and Ringbolt, measures both in interleaved rounds along with raw disk
 //!   and socket probes, and prints the ratios and their spread. With `--members 3` it measures
 //!   clusters instead: failover, throughput and a joining member. With `--tls` or `--auth` it
@@ -11,12 +13,14 @@
 
 mod auth;
 mod bulk;
+mod certificates;
 mod client;
 mod cluster;
 mod compare;
+mod driver;
 mod events;
 mod fanout;
-mod flow_control;
+mod flags;
 mod idle_connections;
 mod interference;
 mod kubernetes;
@@ -35,14 +39,14 @@ mod slow_lists;
 mod snapshot;
 mod soak;
 mod targets;
-mod tls;
 mod workload;
+mod workloads;
 
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use clap_mangen::Man;
 
@@ -68,6 +72,8 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
+    #[command(flatten)]
+    Workload(workloads::Workload),
     /// Starts etcd and Ringbolt and measures both in interleaved rounds.
     Compare(matrix::Arguments),
     /// Measures the time, memory and put latency of saving a snapshot, beside etcd, and the time to
@@ -124,8 +130,31 @@ struct LoadArguments {
     compact_every: Option<u64>,
 }
 
+/// Returns the command line's definition. Outside `compare`, a workload has flags for its servers.
+fn command() -> clap::Command {
+    Arguments::command().mut_subcommands(|command| {
+        if !workloads::Workload::has_subcommand(command.get_name()) {
+            return command;
+        }
+        let about = command.get_about().cloned().unwrap_or_default();
+        let command = workloads::command::Options::augment_args(command);
+        // As in Go, the last of a repeated flag counts.
+        command.about(about).long_about(None).args_override_self(true)
+    })
+}
+
+fn parse<T: FromArgMatches>(matches: &ArgMatches) -> T {
+    T::from_arg_matches(matches).unwrap_or_else(|error| error.exit())
+}
+
 fn main() -> ExitCode {
-    let result = match Arguments::parse().command {
+    let words = flags::normalize(&command(), std::env::args_os().collect());
+    let matches = command().get_matches_from(words);
+    let result = match parse::<Arguments>(&matches).command {
+        Command::Workload(workload) => {
+            let (_, matches) = matches.subcommand().expect("a workload is a subcommand");
+            workloads::command::run(&workload, &parse(matches))
+        }
         Command::Compare(arguments) => matrix::run(&arguments),
         Command::Snapshot(arguments) => snapshot::run(&arguments),
         Command::Soak(arguments) => soak::run(&arguments),
@@ -139,7 +168,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("ringbolt-bench: {error}");
-            ExitCode::FAILURE
+            if driver::interrupted() { driver::INTERRUPTED.into() } else { ExitCode::FAILURE }
         }
     }
 }
@@ -160,7 +189,7 @@ fn send_load(arguments: &LoadArguments) -> std::io::Result<()> {
 fn print_completion(shell: Shell) -> std::io::Result<()> {
     // The generator panics on a write error, so it writes to a buffer.
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Arguments::command(), env!("CARGO_PKG_NAME"), &mut script);
+    clap_complete::generate(shell, &mut command(), env!("CARGO_PKG_NAME"), &mut script);
     // In the bash script, clap_complete 4.6 spells a hyphenated program name inconsistently, which
     // breaks the completion of subcommand options.
     let script = String::from_utf8_lossy(&script).replace("ringbolt__subcmd__", "ringbolt__");
@@ -170,11 +199,11 @@ fn print_completion(shell: Shell) -> std::io::Result<()> {
 /// Prints a single man page with a section for each subcommand.
 fn print_man_page() -> std::io::Result<()> {
     let out = &mut std::io::stdout();
-    let page = Man::new(Arguments::command());
+    let page = Man::new(command());
     page.render_title(out)?;
     page.render_name_section(out)?;
     page.render_synopsis_section(out)?;
-    for command in Arguments::command().get_subcommands() {
+    for command in command().get_subcommands() {
         let (part, mut roff) = (Man::new(command.clone().disable_help_flag(true)), Vec::new());
         part.render_description_section(&mut roff)?;
         part.render_options_section(&mut roff)?;

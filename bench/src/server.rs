@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::certificates::Certificates;
 use crate::client::{Connection, Endpoint};
 use crate::limits::{CHECKPOINT_POLL_INTERVAL, READY_S_MAX, SETTLE_S};
-use crate::tls::Certificates;
 
 /// An etcd or Ringbolt process. Dropping it kills the process and deletes its directory.
 pub struct Server {

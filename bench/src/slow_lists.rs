@@ -198,7 +198,7 @@ fn read_slowly(server: &Server, path: &str, keys: usize) -> io::Result<ListerSta
             for response in responses.drain(..) {
                 if response.error.is_some() || response.message.is_empty() {
                     stats.rejected += 1;
-                    stats.first_error = stats.first_error.take().or(response.error);
+                    stats.first_error = stats.first_error.take().or(Some(response.reason()));
                 } else if lister.read_bytes < (keys * VALUE_BYTES) as u64 {
                     let text = format!("a list of {keys} keys had {} bytes", lister.read_bytes);
                     return Err(io::Error::other(text));

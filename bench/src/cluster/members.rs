@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
 
+use crate::certificates::Certificates;
 use crate::client::Connection;
 use crate::compare::PORT_OFFSET;
 use crate::limits::{MEMBER_CALL_TIME_MAX, MEMBER_POLL_INTERVAL, STABLE_S_MAX};
 use crate::matrix::CompareArguments;
 use crate::server::Server;
-use crate::tls::Certificates;
 
 /// One member or three, on loopback ports. Dropping it kills them and deletes their directories.
 pub struct Cluster {

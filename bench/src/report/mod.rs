@@ -63,6 +63,11 @@ impl Options {
         self.paths().next().is_none()
     }
 
+    /// Returns true if a file goes to stdout, so that other output must go to stderr.
+    pub fn takes_stdout(&self) -> bool {
+        self.paths().any(|(_, path)| files::is_stdout(path))
+    }
+
     /// Fails if a file cannot be written, so that no run is wasted. Changes no file.
     pub fn check(&self) -> io::Result<()> {
         let mut seen: Vec<(&str, PathBuf)> = Vec::new();
@@ -126,7 +131,7 @@ impl Options {
     }
 
     fn print(&self, document: &Document) -> io::Result<()> {
-        if self.paths().any(|(_, path)| files::is_stdout(path)) {
+        if self.takes_stdout() {
             let text = terminal::render(document, io::stderr().is_terminal());
             io::stderr().write_all(text.as_bytes())
         } else {

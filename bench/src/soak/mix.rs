@@ -197,7 +197,7 @@ impl Mix {
 
     fn check(&mut self, call: Call, response: &Response) -> Result<(), String> {
         if let Some(error) = &response.error {
-            return Err(error.clone());
+            return Err(error.to_string());
         }
         let message = &response.message[..];
         let min = match call {
@@ -270,7 +270,7 @@ mod tests {
     use crate::client::Response;
 
     fn response(message: Vec<u8>) -> Response {
-        Response { stream: 1, message, error: None }
+        Response { stream: 1, message, error: None, is_last: true }
     }
 
     fn correct_response(call: Call, revision: i64) -> Response {
@@ -324,7 +324,10 @@ mod tests {
         let mut mix = Mix::new(vec![1; OBJECT_COUNT]);
         let mut is_error = |call, response: Response| mix.finish(call, &response).is_err();
         assert!(is_error(Call::Put, response(Vec::new())));
-        let refused = Response { error: Some("busy".to_owned()), ..response(vec![1]) };
+        let refused = Response {
+            error: Some(crate::client::Status::new(crate::client::Code::UNAVAILABLE, "busy")),
+            ..response(vec![1])
+        };
         assert!(is_error(Call::Put, refused));
         assert!(is_error(Call::Get, response(vec![1; 10])));
         let none = DeleteRangeResponse::default().encode_to_vec();

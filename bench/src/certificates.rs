@@ -1,7 +1,7 @@
-//! TLS for the benchmark: throwaway certificates, and the client's side of a connection.
+//! Throwaway certificates for the servers that the benchmark starts.
 
-use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, TcpStream};
+use std::io;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -10,10 +10,8 @@ use rcgen::{
     ExtendedKeyUsagePurpose, IsCa, KeyPair,
 };
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::pki_types::{PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, RootCertStore};
-
-use crate::limits::READ_BYTES;
+use rustls::pki_types::PrivateKeyDer;
+use rustls::{ClientConfig, RootCertStore};
 
 /// A CA and one ECDSA certificate for 127.0.0.1, which servers, peers and the client all present.
 /// Dropping it deletes its files.
@@ -21,13 +19,6 @@ pub struct Certificates {
     directory: PathBuf,
     /// The configuration of a client that trusts the CA and presents the certificate.
     pub client: Arc<ClientConfig>,
-}
-
-/// The TLS state of one connection, which owns no socket.
-pub struct Session {
-    connection: ClientConnection,
-    /// Receives ciphertext. rustls itself would read only 4 KiB per system call.
-    ciphertext: Vec<u8>,
 }
 
 impl Certificates {
@@ -103,49 +94,4 @@ fn client_config(
         .with_client_auth_cert(vec![certificate.der().clone()], key)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(config)
-}
-
-impl Session {
-    /// Performs the handshake on a connected socket.
-    pub fn open(config: &Arc<ClientConfig>, socket: &mut TcpStream) -> io::Result<Session> {
-        let name = ServerName::from(socket.peer_addr()?.ip());
-        let mut connection =
-            ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
-        // Each write is sent at once, so the caller's buffer is the limit.
-        connection.set_buffer_limit(None);
-        while connection.is_handshaking() {
-            connection.complete_io(socket)?;
-        }
-        Ok(Session { connection, ciphertext: vec![0; READ_BYTES] })
-    }
-
-    /// Copies `plaintext` once, into records that are encrypted in place and written together.
-    pub fn write(&mut self, socket: &mut dyn Write, plaintext: &[u8]) -> io::Result<()> {
-        self.connection.writer().write_all(plaintext)?;
-        while self.connection.wants_write() {
-            self.connection.write_tls(socket)?;
-        }
-        Ok(())
-    }
-
-    /// Does one blocking read and puts all complete records' plaintext into `input` at `at`, so
-    /// that nothing waits here while the socket is idle. Returns its length, which may be 0, or
-    /// `None` at the end of the connection.
-    pub fn read(
-        &mut self,
-        socket: &mut dyn Read,
-        input: &mut Vec<u8>,
-        at: usize,
-    ) -> io::Result<Option<usize>> {
-        let count = socket.read(&mut self.ciphertext)?;
-        let (mut rest, mut end) = (&self.ciphertext[..count], at);
-        while !rest.is_empty() && self.connection.read_tls(&mut rest)? > 0 {
-            let state = self.connection.process_new_packets().map_err(io::Error::other)?;
-            let start = end;
-            end += state.plaintext_bytes_to_read();
-            input.resize(input.len().max(end), 0);
-            self.connection.reader().read_exact(&mut input[start..end])?;
-        }
-        Ok((count > 0).then_some(end - at))
-    }
 }

@@ -1,0 +1,141 @@
+//! Assembles the gRPC messages of one stream from its DATA frames.
+
+use super::Response;
+use super::frame::PREFIX_BYTES;
+use crate::limits::RESERVED_BYTES_MAX;
+
+/// How a stream handles received messages.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ReceiveMode {
+    /// Delivers a call's single message when the call ends.
+    Unary,
+    /// Delivers each message as soon as it is complete.
+    Streaming,
+    /// Counts messages and discards their content.
+    Count,
+    /// Passes the bytes of a stream to the caller as they arrive.
+    Pass,
+    /// Keeps only the first bytes of a response, enough to tell success from failure.
+    Truncate,
+}
+
+/// The receive state of one stream.
+pub struct Body {
+    /// How its messages are handled.
+    pub mode: ReceiveMode,
+    /// In `Unary` and `Truncate` mode, what is kept of the message.
+    pub bytes: Vec<u8>,
+    /// Received bytes for which no WINDOW_UPDATE has been sent yet.
+    pub unacknowledged: u32,
+    /// In `Unary` mode, the bytes of the gRPC prefix that have not arrived yet.
+    prefix_left: usize,
+    /// In `Count` mode, the bytes missing from the current message. `None` between messages.
+    left: Option<usize>,
+}
+
+impl Body {
+    /// Returns the state of a stream that has received nothing.
+    pub fn new(mode: ReceiveMode) -> Body {
+        Body { mode, bytes: Vec::new(), unacknowledged: 0, prefix_left: PREFIX_BYTES, left: None }
+    }
+
+    /// Takes the payload of a DATA frame. In `Count` mode, returns the messages that it completed.
+    pub fn receive(&mut self, stream: u32, payload: &[u8], responses: &mut Vec<Response>) -> usize {
+        match self.mode {
+            ReceiveMode::Unary => self.add(payload),
+            ReceiveMode::Streaming => self.split(stream, payload, responses),
+            ReceiveMode::Count => return self.count(payload),
+            ReceiveMode::Truncate if self.bytes.is_empty() => {
+                self.bytes.extend_from_slice(&payload[..payload.len().min(2 * PREFIX_BYTES)]);
+            }
+            ReceiveMode::Truncate | ReceiveMode::Pass => {}
+        }
+        0
+    }
+
+    /// Appends to a unary message. The prefix is used only to reserve capacity.
+    fn add(&mut self, payload: &[u8]) {
+        if let Some(size) = message_size(payload).filter(|_| self.prefix_left == PREFIX_BYTES) {
+            self.bytes.reserve_exact(size.min(RESERVED_BYTES_MAX));
+        }
+        let prefix = self.prefix_left.min(payload.len());
+        self.prefix_left -= prefix;
+        self.bytes.extend_from_slice(&payload[prefix..]);
+    }
+
+    /// Returns the number of messages that `payload` completes. Only a partial prefix is buffered.
+    fn count(&mut self, mut payload: &[u8]) -> usize {
+        let mut count = 0;
+        loop {
+            if let Some(left) = &mut self.left {
+                let taken = payload.len().min(*left);
+                payload = &payload[taken..];
+                *left -= taken;
+                if *left > 0 {
+                    return count;
+                }
+                self.left = None;
+                count += 1;
+            }
+            let prefix = payload.len().min(PREFIX_BYTES - self.bytes.len());
+            self.bytes.extend_from_slice(&payload[..prefix]);
+            payload = &payload[prefix..];
+            let Some(size) = message_size(&self.bytes) else { return count };
+            self.bytes.clear();
+            self.left = Some(size);
+        }
+    }
+
+    /// Appends `payload` and delivers every complete message.
+    fn split(&mut self, stream: u32, payload: &[u8], responses: &mut Vec<Response>) {
+        let mut whole = |bytes: &[u8]| {
+            let mut at = 0;
+            while let Some(size) = message_size(&bytes[at..]) {
+                let Some(message) = bytes[at + PREFIX_BYTES..].get(..size) else { break };
+                let message = message.to_vec();
+                responses.push(Response { stream, message, error: None, is_last: false });
+                at += PREFIX_BYTES + size;
+            }
+            at
+        };
+        if self.bytes.is_empty() {
+            let taken = whole(payload);
+            self.bytes.extend_from_slice(&payload[taken..]);
+        } else {
+            self.bytes.extend_from_slice(payload);
+            let taken = whole(&self.bytes);
+            self.bytes.drain(..taken);
+        }
+    }
+}
+
+/// Reads the message length from a gRPC prefix.
+fn message_size(bytes: &[u8]) -> Option<usize> {
+    let (prefix, _) = bytes.split_first_chunk::<PREFIX_BYTES>()?;
+    let size = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]);
+    Some(usize::try_from(size).expect("a size fits"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::prefixed;
+
+    /// Each message is counted once, when its last byte arrives, however the input is split.
+    #[test]
+    fn messages_are_counted_as_they_end() {
+        let messages: [&[u8]; 4] = [b"first", b"", &[7; 300], b"x"];
+        let stream = messages.iter().flat_map(|message| prefixed(message)).collect::<Vec<_>>();
+        for size in 1..=stream.len() {
+            let (mut counted, mut split) =
+                (Body::new(ReceiveMode::Count), Body::new(ReceiveMode::Streaming));
+            let (mut count, mut whole) = (0, Vec::new());
+            for part in stream.chunks(size) {
+                count += counted.count(part);
+                split.split(1, part, &mut whole);
+                assert_eq!(count, whole.len(), "in parts of {size}");
+            }
+            assert_eq!(count, messages.len());
+        }
+    }
+}

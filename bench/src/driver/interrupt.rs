@@ -1,0 +1,31 @@
+//! Ctrl-C and SIGTERM. The first ends the run, which then cleans up and reports. The second exits.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
+
+use signal_hook::consts::{SIGINT, SIGTERM};
+
+/// The exit code after an interrupt, as a shell reports it.
+pub const INTERRUPTED: u8 = 130;
+
+static FLAG: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
+
+/// Installs the handlers. Call it once.
+pub fn catch_interrupts() -> io::Result<()> {
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register_conditional_shutdown(signal, INTERRUPTED.into(), FLAG.clone())?;
+        signal_hook::flag::register(signal, FLAG.clone())?;
+    }
+    Ok(())
+}
+
+/// Returns true once a signal has arrived.
+pub fn interrupted() -> bool {
+    FLAG.load(Ordering::Relaxed)
+}
+
+/// Like [`interrupted`], as an error.
+pub fn check_interrupt() -> io::Result<()> {
+    if interrupted() { Err(io::Error::other("interrupted")) } else { Ok(()) }
+}

@@ -1,0 +1,361 @@
+//! Non-blocking connections to a target, served by one thread. No call on a pool waits for a
+//! server, so a stalled server cannot delay the client's schedule.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind};
+use std::os::fd::OwnedFd;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+use prost::Message;
+use ringbolt_proto::etcdserverpb::AuthenticateResponse;
+use rustix::event::epoll::{self, EventData, EventFlags};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::client::{Code, Connection, Response, Status, Target, header_block, method};
+use crate::limits::{HOUSEKEEPING_CALLS, POLL_TIME_MAX, UNSENT_BYTES_MAX};
+
+/// Connections and their calls. Each call carries a tag `T`, which comes back with its reply.
+pub struct Pool<T> {
+    target: Target,
+    poller: OwnedFd,
+    links: Vec<Link<T>>,
+    /// The links that have something to write.
+    dirty: Vec<usize>,
+    /// One for each of the target's endpoints.
+    loads: Vec<Load>,
+    is_renewing_token: bool,
+    responses: Vec<Response>,
+    scratch: Vec<u8>,
+}
+
+/// The result of a unary call, a message of a stream, or the end of a stream.
+pub struct Reply<T> {
+    /// The tag of the call or stream.
+    pub tag: T,
+    /// The number of its connection.
+    pub connection: usize,
+    /// When it was read from the socket.
+    pub received: Instant,
+    /// The message. The end of a stream is always an error.
+    pub result: Result<Bytes, Status>,
+}
+
+/// An open stream.
+#[derive(Clone, Copy, Debug)]
+pub struct Stream {
+    connection: usize,
+    id: u32,
+}
+
+struct Link<T> {
+    connection: Connection,
+    pending: HashMap<u32, Pending<T>>,
+    /// Calls beyond the server's limit on concurrent streams.
+    queued: VecDeque<(&'static str, Vec<u8>, T)>,
+    /// Unanswered unary calls, the queued ones included.
+    calls: usize,
+    is_dirty: bool,
+    /// True while the socket takes no more bytes.
+    is_blocked: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Pending<T> {
+    Call(T),
+    Stream(T),
+    Token,
+}
+
+/// The unanswered calls to one endpoint.
+#[derive(Clone, Copy)]
+struct Load {
+    calls: usize,
+    /// When the endpoint last sent something for them, or had none.
+    progress: Instant,
+}
+
+impl<T: Copy> Pool<T> {
+    /// Opens connections to the target's endpoints in turn. Use the pool on this thread only.
+    pub fn open(target: &Target, connections: usize) -> io::Result<Pool<T>> {
+        // Where either is refused, only the number of connections or the precision suffers.
+        let files = getrlimit(Resource::Nofile).maximum;
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files });
+        let _ = rustix::thread::set_current_timer_slack(Some(std::num::NonZeroU64::MIN));
+        let poller = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+        let mut links = Vec::new();
+        for index in 0..connections {
+            let mut connection = target.connect(index)?;
+            connection.set_nonblocking()?;
+            epoll::add(&poller, &connection, EventData::new_u64(index as u64), EventFlags::IN)?;
+            let (pending, queued) = (HashMap::new(), VecDeque::new());
+            links.push(Link {
+                connection,
+                pending,
+                queued,
+                calls: 0,
+                is_dirty: false,
+                is_blocked: false,
+            });
+        }
+        Ok(Pool {
+            loads: vec![Load { calls: 0, progress: Instant::now() }; target.endpoints.len()],
+            target: target.clone(),
+            poller,
+            links,
+            dirty: Vec::new(),
+            is_renewing_token: false,
+            responses: Vec::new(),
+            scratch: Vec::new(),
+        })
+    }
+
+    /// Returns the number of connections.
+    pub fn connections(&self) -> usize {
+        self.links.len()
+    }
+
+    /// Returns the number of unanswered unary calls.
+    pub fn calls(&self) -> usize {
+        self.loads.iter().map(|load| load.calls).sum()
+    }
+
+    /// Spares the client from assembling the responses of unary calls. Their content is then void.
+    pub fn discard_responses(&mut self) {
+        self.links.iter_mut().for_each(|link| link.connection.truncate_responses());
+    }
+
+    /// Returns false if another call would only add to what waits in the client.
+    pub fn has_room(&self, connection: usize) -> bool {
+        let link = &self.links[connection];
+        link.pending.len() < link.connection.streams_max()
+            && link.connection.unsent_bytes() <= UNSENT_BYTES_MAX / self.links.len()
+    }
+
+    /// Queues a unary call, which the next [`Pool::poll`] sends. The caller limits their number.
+    pub fn call(&mut self, connection: usize, path: &'static str, message: &[u8], tag: T) {
+        let endpoint = connection % self.loads.len();
+        let (link, load) = (&mut self.links[connection], &mut self.loads[endpoint]);
+        if load.calls == 0 {
+            load.progress = Instant::now();
+        }
+        load.calls += 1;
+        link.calls += 1;
+        if link.pending.len() >= link.connection.streams_max() {
+            return link.queued.push_back((path, message.to_vec(), tag));
+        }
+        let stream = link.connection.call_method(path, message, &mut self.scratch);
+        link.pending.insert(stream, Pending::Call(tag));
+        self.mark_dirty(connection);
+    }
+
+    /// Opens a stream in both directions. Each message from the server becomes a reply.
+    pub fn open_stream(&mut self, connection: usize, path: &str, tag: T) -> Stream {
+        let link = &mut self.links[connection];
+        let id = link.connection.open_stream(&header_block(path));
+        link.connection.stream_responses_of(id);
+        link.pending.insert(id, Pending::Stream(tag));
+        self.mark_dirty(connection);
+        Stream { connection, id }
+    }
+
+    /// Queues a message on a stream, unless the stream has ended.
+    pub fn send(&mut self, stream: Stream, message: &[u8]) {
+        let link = &mut self.links[stream.connection];
+        if link.pending.contains_key(&stream.id) {
+            link.connection.send_message(stream.id, message);
+            self.mark_dirty(stream.connection);
+        }
+    }
+
+    /// Sends what is queued, and appends the replies that have arrived. Waits for one until
+    /// `until`, but at most `POLL_TIME_MAX`. After an error, the pool is of no further use: a
+    /// connection has ended, or an endpoint has stalled.
+    pub fn poll(&mut self, until: Instant, replies: &mut Vec<Reply<T>>) -> io::Result<()> {
+        const NONE: epoll::Event =
+            epoll::Event { flags: EventFlags::empty(), data: EventData::new_u64(0) };
+        while let Some(index) = self.dirty.pop() {
+            self.flush(index).map_err(|error| self.lost(index, &error))?;
+        }
+        let mut events = [NONE; 256];
+        let count = match self.wait(until, &mut events) {
+            Err(Errno::INTR) => return Ok(()),
+            count => count?,
+        };
+        for event in &events[..count] {
+            let index = usize::try_from(event.data.u64()).expect("the event data is an index");
+            if { event.flags } != EventFlags::OUT {
+                self.receive(index, replies).map_err(|error| self.lost(index, &error))?;
+            }
+            // A read may open a window, or call for an acknowledgement.
+            self.mark_dirty(index);
+        }
+        self.check_for_stall()
+    }
+
+    /// Forgets the unanswered unary calls, and returns their tags.
+    pub fn abandon(&mut self) -> Vec<T> {
+        let mut tags = Vec::new();
+        for link in &mut self.links {
+            tags.extend(link.queued.drain(..).map(|(_, _, tag)| tag));
+            for (_, pending) in link.pending.drain() {
+                if let Pending::Call(tag) = pending {
+                    tags.push(tag);
+                }
+            }
+            link.calls = 0;
+        }
+        self.loads.iter_mut().for_each(|load| load.calls = 0);
+        tags
+    }
+
+    /// The timeout of `epoll_wait` has only milliseconds, so a short wait takes a `ppoll` too.
+    fn wait(&self, until: Instant, events: &mut [epoll::Event]) -> rustix::io::Result<usize> {
+        let timespec = |time| Timespec::try_from(time).expect("a short time");
+        let mut time = until.saturating_duration_since(Instant::now()).min(POLL_TIME_MAX);
+        if time > Duration::from_millis(3) {
+            time -= Duration::from_millis(2);
+        } else if !time.is_zero() {
+            if poll(&mut [PollFd::new(&self.poller, PollFlags::IN)], Some(&timespec(time)))? == 0 {
+                return Ok(0);
+            }
+            time = Duration::ZERO;
+        }
+        epoll::wait(&self.poller, events, Some(&timespec(time)))
+    }
+
+    fn mark_dirty(&mut self, index: usize) {
+        if !std::mem::replace(&mut self.links[index].is_dirty, true) {
+            self.dirty.push(index);
+        }
+    }
+
+    fn flush(&mut self, index: usize) -> io::Result<()> {
+        let link = &mut self.links[index];
+        link.is_dirty = false;
+        while link.pending.len() < link.connection.streams_max()
+            && let Some((path, message, tag)) = link.queued.pop_front()
+        {
+            let stream = link.connection.call_method(path, &message, &mut self.scratch);
+            link.pending.insert(stream, Pending::Call(tag));
+        }
+        let is_blocked = match link.connection.flush() {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => true,
+            result => result.map(|()| false)?,
+        };
+        if std::mem::replace(&mut link.is_blocked, is_blocked) != is_blocked {
+            let flags = if is_blocked { EventFlags::IN | EventFlags::OUT } else { EventFlags::IN };
+            epoll::modify(&self.poller, &link.connection, EventData::new_u64(index as u64), flags)?;
+        }
+        Ok(())
+    }
+
+    fn receive(&mut self, connection: usize, replies: &mut Vec<Reply<T>>) -> io::Result<()> {
+        let endpoint = connection % self.loads.len();
+        let (link, load) = (&mut self.links[connection], &mut self.loads[endpoint]);
+        // The responses in front of a GOAWAY count.
+        let result = link.connection.receive(&mut self.responses);
+        let received = Instant::now();
+        if link.calls > 0 {
+            load.progress = received;
+        }
+        let (mut is_token_refused, mut renewal) = (false, None);
+        for Response { stream, message, error, is_last } in self.responses.drain(..) {
+            let pending = if is_last {
+                link.pending.remove(&stream)
+            } else {
+                link.pending.get(&stream).copied()
+            };
+            is_token_refused |= error.as_ref().is_some_and(|one| one.code == Code::UNAUTHENTICATED);
+            let result = error.map_or_else(|| Ok(Bytes::from(message)), Err);
+            let (tag, result) = match pending {
+                Some(Pending::Call(tag)) => {
+                    (load.calls, link.calls) = (load.calls - 1, link.calls - 1);
+                    (tag, result)
+                }
+                Some(Pending::Stream(tag)) if is_last => (
+                    tag,
+                    result.and(Err(Status::new(Code::UNAVAILABLE, "the server ended the stream"))),
+                ),
+                Some(Pending::Stream(tag)) => (tag, result),
+                Some(Pending::Token) => {
+                    renewal = Some(result);
+                    continue;
+                }
+                None => continue,
+            };
+            replies.push(Reply { tag, connection, received, result });
+        }
+        if let Some(renewal) = renewal {
+            self.take_token(renewal);
+        } else if is_token_refused {
+            self.renew_token(connection);
+        }
+        result.or_else(
+            |error| if error.kind() == ErrorKind::WouldBlock { Ok(()) } else { Err(error) },
+        )
+    }
+
+    /// A JWT expires during a long run. The calls that were refused until then count as failures.
+    fn renew_token(&mut self, index: usize) {
+        let Some(user) = self.target.expire_token().filter(|_| !self.is_renewing_token) else {
+            return;
+        };
+        let link = &mut self.links[index];
+        link.connection.set_token("");
+        let stream =
+            link.connection.call(&header_block(method::AUTHENTICATE), &user.encode_to_vec());
+        link.connection.keep_response_of(stream);
+        link.pending.insert(stream, Pending::Token);
+        self.is_renewing_token = true;
+    }
+
+    fn take_token(&mut self, result: Result<Bytes, Status>) {
+        self.is_renewing_token = false;
+        if let Some(response) =
+            result.ok().and_then(|bytes| AuthenticateResponse::decode(bytes).ok())
+        {
+            self.links.iter_mut().for_each(|link| link.connection.set_token(&response.token));
+        }
+    }
+
+    fn check_for_stall(&self) -> io::Result<()> {
+        let (now, timeout) = (Instant::now(), self.target.timeout);
+        let is_stalled = |load: &Load| load.calls > 0 && now - load.progress > timeout;
+        let Some(index) = self.loads.iter().position(is_stalled) else { return Ok(()) };
+        let text = format!(
+            "{} has not responded for {timeout:?}; check the server, or raise --timeout",
+            self.target.endpoint(index)
+        );
+        Err(io::Error::new(ErrorKind::TimedOut, text))
+    }
+
+    fn lost(&self, index: usize, error: &io::Error) -> io::Error {
+        let endpoint = self.target.endpoint(index);
+        io::Error::other(format!(
+            "lost the connection to {endpoint}: {error}; see the server's log"
+        ))
+    }
+}
+
+/// Makes all the calls on a new connection, several at a time, and passes on each result.
+pub fn call_all(
+    target: &Target,
+    path: &'static str,
+    requests: impl Iterator<Item = Vec<u8>>,
+    mut on_result: impl FnMut(Result<Bytes, Status>) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut pool = Pool::open(target, 1)?;
+    let (mut requests, mut replies) = (requests.peekable(), Vec::new());
+    while requests.peek().is_some() || pool.calls() > 0 {
+        for request in requests.by_ref().take(HOUSEKEEPING_CALLS - pool.calls()) {
+            pool.call(0, path, &request, ());
+        }
+        pool.poll(Instant::now() + POLL_TIME_MAX, &mut replies)?;
+        replies.drain(..).try_for_each(|reply| on_result(reply.result))?;
+    }
+    Ok(())
+}

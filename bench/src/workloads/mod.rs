@@ -1,0 +1,142 @@
+//! The workloads that run against any etcd v3 server. Their names and flags are those of etcd's
+//! `benchmark`.
+
+pub mod command;
+mod data;
+mod lease;
+mod options;
+mod put;
+mod range;
+mod sweep;
+mod txn;
+mod watch;
+mod watchers;
+
+use std::collections::BTreeMap;
+use std::io;
+
+use serde::Serialize;
+
+use crate::client::Target;
+use crate::driver::pacing::{self, Requests, Tag};
+use crate::driver::{Keys, Pool};
+use crate::report::model::Run;
+use options::{Amount, LoadOptions};
+
+/// A workload with its flags.
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Workload {
+    /// Measures puts.
+    Put(put::Options),
+    /// Measures reads of a key or a range of keys.
+    Range(range::Options),
+    /// Measures transactions of puts.
+    TxnPut(txn::PutOptions),
+    /// Measures a mix of transactions with a put and transactions with a range read.
+    TxnMixed(txn::MixedOptions),
+    /// Measures the delivery of events to many watchers of several keys.
+    Watch(watch::Options),
+    /// Measures the time from a put to its event, for watchers of one key.
+    WatchLatency(watch::LatencyOptions),
+    /// Measures lease renewals.
+    LeaseKeepalive(lease::Options),
+}
+
+impl Workload {
+    /// Returns the name of the subcommand.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Workload::Put(_) => "put",
+            Workload::Range(_) => "range",
+            Workload::TxnPut(_) => "txn-put",
+            Workload::TxnMixed(_) => "txn-mixed",
+            Workload::Watch(_) => "watch",
+            Workload::WatchLatency(_) => "watch-latency",
+            Workload::LeaseKeepalive(_) => "lease-keepalive",
+        }
+    }
+
+    /// Prepares, measures and cleans up. A failure is in [`Run::error`], with the figures so far.
+    pub fn run(&self, target: &Target) -> Run {
+        // A server may lack the call, or refuse it to this user. A dead one shows below.
+        let status = target.connect(0).map(|_| target.status(0).ok());
+        let name = self.name();
+        let run = match (&status, self) {
+            (Err(error), _) => Run { error: Some(error.to_string()), ..Run::default() },
+            (_, Workload::Put(options)) => measure(name, options, target),
+            (_, Workload::Range(options)) => measure(name, options, target),
+            (_, Workload::TxnPut(options)) => measure(name, options, target),
+            (_, Workload::TxnMixed(options)) => measure(name, options, target),
+            (_, Workload::Watch(options)) => measure(name, options, target),
+            (_, Workload::WatchLatency(options)) => measure(name, options, target),
+            (_, Workload::LeaseKeepalive(options)) => measure(name, options, target),
+        };
+        let version = status.ok().flatten().map(|status| status.version);
+        Run { server: target.label(), version, workload: name.to_owned(), ..run }
+    }
+}
+
+/// The flags of a workload that sends one kind of request after another. Their serialized form is
+/// the parameters in the report.
+trait Plan: Serialize {
+    /// False if there are no keys to remove afterwards.
+    const WRITES_KEYS: bool = true;
+
+    fn load(&self) -> &LoadOptions;
+
+    fn amount(&self) -> Amount;
+
+    /// Checks the flags, and does on the server what comes before the measurement.
+    fn prepare(&self, setup: Setup) -> io::Result<Box<dyn Requests>>;
+}
+
+/// What a workload prepares with.
+struct Setup<'a> {
+    target: &'a Target,
+    keys: &'a Keys,
+    pool: &'a mut Pool<Tag>,
+    /// Receives warnings and figures.
+    run: &'a mut Run,
+}
+
+fn measure<P: Plan>(name: &str, plan: &P, target: &Target) -> Run {
+    let (load, pacing) = (plan.load(), plan.load().pacing(plan.amount()));
+    let keys = Keys::new(&load.keys, target);
+    let mut early = Run::default();
+    let prepared = Pool::open(target, usize::from(load.conns)).and_then(|mut pool| {
+        let requests =
+            plan.prepare(Setup { target, keys: &keys, pool: &mut pool, run: &mut early })?;
+        Ok((pool, requests))
+    });
+    let mut run = match prepared {
+        Err(error) => Run { error: Some(error.to_string()), ..Run::default() },
+        Ok((mut pool, mut requests)) => {
+            let mut run = match load.sweep_p99() {
+                Some(p99) => sweep::run(target, &keys, &mut pool, &mut *requests, pacing, p99),
+                None => pacing::measure(target, name, &mut pool, &mut *requests, pacing).run,
+            };
+            drop(pool);
+            if let Err(error) = requests.conclude(target, &mut run) {
+                run.error.get_or_insert(error.to_string());
+            }
+            if P::WRITES_KEYS {
+                keys.remove(target, &mut run);
+            }
+            run
+        }
+    };
+    run.warnings.append(&mut early.warnings);
+    run.figures.append(&mut early.figures);
+    run.parameters = parameters(plan);
+    run.parameters.extend(load.parameters(pacing));
+    run
+}
+
+fn parameters(plan: &impl Serialize) -> BTreeMap<String, String> {
+    let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(plan) else {
+        unreachable!("flags are a structure of plain values");
+    };
+    let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
+    let text = |value: serde_json::Value| value.as_str().map_or(value.to_string(), str::to_owned);
+    fields.map(|(name, value)| (name, text(value))).collect()
+}

@@ -1,0 +1,88 @@
+//! The flags that set the size and the pace of a load.
+
+use std::time::Duration;
+
+use clap::value_parser;
+
+use crate::driver::KeyOptions;
+use crate::driver::pacing::Pacing;
+use crate::flags;
+use crate::limits::OPEN_LOOP_CLIENTS;
+
+const SWEEP_STEP_DEFAULT: Duration = Duration::from_secs(3);
+
+/// The flags of every workload of etcd's `benchmark`, and ours that go with them.
+#[derive(Clone, Debug, clap::Args)]
+#[group(skip)]
+pub struct LoadOptions {
+    /// Number of connections.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..))]
+    pub conns: u16,
+    /// The most requests in flight, over all connections [default: 1, or with a rate 10000].
+    #[arg(long, value_parser = value_parser!(u32).range(1..=1_000_000))]
+    pub clients: Option<u32>,
+    /// Sends requests for this long, such as 30s, instead of the default number of them. With
+    /// --sweep, the length of each step, by default 3s.
+    #[arg(long, value_parser = flags::positive_duration)]
+    duration: Option<Duration>,
+    /// Finds the highest rate that keeps --p99, to within 5 %. It begins at the given rate or 1000.
+    #[arg(long, visible_alias = "search")]
+    sweep: bool,
+    /// The 99th percentile that --sweep must keep. Implies --sweep [default: 10ms].
+    #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
+    p99: Option<Duration>,
+    #[command(flatten)]
+    pub keys: KeyOptions,
+}
+
+/// `--rate` and `--total`, which the watch workloads call by other names.
+#[derive(Clone, Copy, Debug, clap::Args)]
+#[group(skip)]
+pub struct Amount {
+    /// Requests per second. The loop is then open: latency counts from the time at which a request
+    /// was due. With 0, each client sends a request as soon as it has a response.
+    #[arg(long, default_value_t = 0)]
+    pub rate: u32,
+    /// Number of requests [default: 10000, or with --duration no limit].
+    #[arg(long)]
+    pub total: Option<u64>,
+    #[arg(skip = 10_000u64)]
+    pub total_default: u64,
+}
+
+impl LoadOptions {
+    /// Returns the latency that a sweep must keep, if there is to be one.
+    pub fn sweep_p99(&self) -> Option<Duration> {
+        self.p99.or(self.sweep.then_some(Duration::from_millis(10)))
+    }
+
+    /// Combines the flags. A sweep replaces the rate in each step.
+    pub fn pacing(&self, amount: Amount) -> Pacing {
+        let is_sweep = self.sweep_p99().is_some();
+        let rate = Some(amount.rate).filter(|rate| *rate > 0);
+        let duration = self.duration.or(is_sweep.then_some(SWEEP_STEP_DEFAULT));
+        let clients = if rate.is_some() || is_sweep { OPEN_LOOP_CLIENTS } else { 1 };
+        let total = if duration.is_some() { u64::MAX } else { amount.total_default };
+        Pacing {
+            clients: self.clients.unwrap_or(clients) as usize,
+            rate,
+            total: amount.total.unwrap_or(total),
+            duration,
+            behind_max: Duration::MAX,
+        }
+    }
+
+    /// Describes the load for the report.
+    pub fn parameters(&self, pacing: Pacing) -> impl Iterator<Item = (String, String)> {
+        let time = |time| humantime::format_duration(time).to_string();
+        let all = [
+            ("conns", Some(self.conns.to_string())),
+            ("clients", Some(pacing.clients.to_string())),
+            ("rate", pacing.rate.map(|rate| rate.to_string())),
+            ("total", (pacing.total < u64::MAX).then(|| pacing.total.to_string())),
+            ("duration", pacing.duration.map(time)),
+            ("p99", self.sweep_p99().map(time)),
+        ];
+        all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)))
+    }
+}

@@ -1,0 +1,100 @@
+//! The `range` workload. It reads the keys that it is given, and writes nothing.
+
+use std::io;
+
+use prost::Message;
+use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use serde::Serialize;
+
+use super::options::{Amount, LoadOptions};
+use super::{Plan, Setup};
+use crate::client::method;
+use crate::driver::float;
+use crate::driver::pacing::Requests;
+use crate::report::model::{Better, Figure};
+
+/// The flags of `range`.
+#[derive(Clone, Debug, clap::Args, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Options {
+    /// The key to read, or the first of the range. It is not below the run's prefix.
+    #[arg(value_name = "KEY")]
+    first_key: String,
+    /// The end of the range, which is excluded.
+    end_range: Option<String>,
+    /// l for linearizable reads, s for serializable ones.
+    #[arg(long, value_enum, default_value = "l")]
+    consistency: Consistency,
+    /// The most keys in a response; 0 is no limit.
+    #[arg(long, default_value_t = 0)]
+    limit: u32,
+    /// Asks only for the number of keys.
+    #[arg(long)]
+    count_only: bool,
+    #[command(flatten)]
+    #[serde(skip)]
+    amount: Amount,
+    #[command(flatten)]
+    #[serde(skip)]
+    load: LoadOptions,
+}
+
+/// The values of `--consistency`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Consistency {
+    #[value(name = "l")]
+    Linearizable,
+    #[value(name = "s")]
+    Serializable,
+}
+
+/// The encoded request.
+struct Reads(Vec<u8>);
+
+impl Plan for Options {
+    const WRITES_KEYS: bool = false;
+
+    fn load(&self) -> &LoadOptions {
+        &self.load
+    }
+
+    fn amount(&self) -> Amount {
+        self.amount
+    }
+
+    fn prepare(&self, setup: Setup) -> io::Result<Box<dyn Requests>> {
+        let request = RangeRequest {
+            key: self.first_key.clone().into(),
+            range_end: self.end_range.clone().unwrap_or_default().into(),
+            limit: self.limit.into(),
+            count_only: self.count_only,
+            serializable: self.consistency == Consistency::Serializable,
+            ..RangeRequest::default()
+        };
+        // A failure of this read repeats in the run, which counts it.
+        if let Ok(response) =
+            setup.target.connect(0)?.request::<RangeResponse>(method::RANGE, &request)
+        {
+            let bytes = float(response.encoded_len() as u64);
+            setup.run.figures.push(Figure::new("response size", "B", bytes, Better::Neither));
+            if response.count == 0 && response.kvs.is_empty() {
+                let text = "no key matches, so the responses are empty; put the keys first";
+                setup.run.warnings.push(text.to_owned());
+            }
+        }
+        setup.pool.discard_responses();
+        Ok(Box::new(Reads(request.encode_to_vec())))
+    }
+}
+
+impl Requests for Reads {
+    fn operations(&self) -> &'static [&'static str] {
+        &["range"]
+    }
+
+    fn encode(&mut self, _number: u64, message: &mut Vec<u8>) -> (&'static str, usize) {
+        message.extend_from_slice(&self.0);
+        (method::RANGE, 0)
+    }
+}

@@ -1,0 +1,123 @@
+//! The flags of the `watch` and `watch-latency` workloads.
+
+use std::io;
+
+use clap::value_parser;
+use serde::Serialize;
+
+use super::data::{Data, DataOptions, Order};
+use super::options::{Amount, LoadOptions};
+use super::watchers::{Layout, Watchers};
+use super::{Plan, Setup};
+use crate::driver::pacing::Requests;
+
+const PUT_TOTAL_DEFAULT: u64 = 1000;
+
+/// The flags of `watch`.
+#[derive(Clone, Debug, clap::Args, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Options {
+    /// Number of watch streams.
+    #[arg(long, default_value_t = 10, value_parser = value_parser!(u32).range(1..))]
+    streams: u32,
+    /// Number of watchers on each stream.
+    #[arg(long, default_value_t = 100, value_parser = value_parser!(u32).range(1..))]
+    watch_per_stream: u32,
+    /// Number of keys that are drawn from the key space to be watched. Watchers and puts take
+    /// them in turn.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=10_000_000))]
+    watched_key_total: u32,
+    /// Number of different keys.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u64).range(1..))]
+    key_space_size: u64,
+    /// Draws the keys in order instead of at random.
+    #[arg(long)]
+    sequential_keys: bool,
+    /// Size of each key in bytes, without the run's prefix.
+    #[arg(long, default_value_t = 32)]
+    key_size: usize,
+    /// Size of each value in bytes.
+    #[arg(long, default_value_t = 4)]
+    val_size: usize,
+    /// Puts per second, in an open loop. With 0, each client puts as soon as it has a response.
+    #[arg(long, default_value_t = 0, visible_alias = "rate")]
+    #[serde(skip)]
+    put_rate: u32,
+    /// Number of puts [default: 1000, or with --duration no limit].
+    #[arg(long, visible_alias = "total")]
+    #[serde(skip)]
+    put_total: Option<u64>,
+    #[command(flatten)]
+    #[serde(skip)]
+    load: LoadOptions,
+}
+
+/// The flags of `watch-latency`.
+#[derive(Clone, Debug, clap::Args, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct LatencyOptions {
+    /// Number of watch streams.
+    #[arg(long, default_value_t = 10, value_parser = value_parser!(u32).range(1..))]
+    streams: u32,
+    /// Number of watchers on each stream.
+    #[arg(long, default_value_t = 10, value_parser = value_parser!(u32).range(1..))]
+    watchers_per_stream: u32,
+    /// Asks for the previous value in each event.
+    #[arg(long)]
+    prevkv: bool,
+    /// Size of the key in bytes, without the run's prefix.
+    #[arg(long, default_value_t = 32)]
+    key_size: usize,
+    /// Size of each value in bytes.
+    #[arg(long, default_value_t = 32)]
+    val_size: usize,
+    /// Puts per second, in an open loop. With 0, each client puts as soon as it has a response.
+    #[arg(long, default_value_t = 100, visible_alias = "rate")]
+    #[serde(skip)]
+    put_rate: u32,
+    /// Number of puts [default: 1000, or with --duration no limit].
+    #[arg(long, visible_alias = "total")]
+    #[serde(skip)]
+    put_total: Option<u64>,
+    #[command(flatten)]
+    #[serde(skip)]
+    load: LoadOptions,
+}
+
+impl Plan for Options {
+    fn load(&self) -> &LoadOptions {
+        &self.load
+    }
+
+    fn amount(&self) -> Amount {
+        Amount { rate: self.put_rate, total: self.put_total, total_default: PUT_TOTAL_DEFAULT }
+    }
+
+    fn prepare(&self, setup: Setup) -> io::Result<Box<dyn Requests>> {
+        let Options { key_size, val_size, key_space_size, streams, .. } = *self;
+        let options = DataOptions { key_size, val_size, key_space_size };
+        let mut data = Data::new(&options, setup.keys, Order::of(self.sequential_keys), 1)?;
+        let keys = (0..self.watched_key_total).map(|_| data.next_number()).collect();
+        let layout = Layout { streams, per_stream: self.watch_per_stream, keys, prev_kv: false };
+        Ok(Box::new(Watchers::create(setup, data, layout)?))
+    }
+}
+
+impl Plan for LatencyOptions {
+    fn load(&self) -> &LoadOptions {
+        &self.load
+    }
+
+    fn amount(&self) -> Amount {
+        Amount { rate: self.put_rate, total: self.put_total, total_default: PUT_TOTAL_DEFAULT }
+    }
+
+    fn prepare(&self, setup: Setup) -> io::Result<Box<dyn Requests>> {
+        let LatencyOptions { key_size, val_size, streams, prevkv: prev_kv, .. } = *self;
+        let options = DataOptions { key_size, val_size, key_space_size: 1 };
+        let data = Data::new(&options, setup.keys, Order::Sequential, 1)?;
+        let layout =
+            Layout { streams, per_stream: self.watchers_per_stream, keys: vec![0], prev_kv };
+        Ok(Box::new(Watchers::create(setup, data, layout)?))
+    }
+}
