@@ -219,7 +219,7 @@ impl Operation {
             latency_us: Latency::new(histogram),
             latency_ci95_us: PERCENTILES.iter().filter(|_| requests > 0).map(interval).collect(),
             histogram: Some(histogram.clone()),
-            timeline: operation.timeline.iter().map(Point::new).collect(),
+            timeline: timeline(&operation.timeline),
         }
     }
 }
@@ -262,6 +262,27 @@ impl Probe {
         let (p50_us, p99_us) = (spread(|latency| latency.p50), spread(|latency| latency.p99));
         Probe { name: name.to_owned(), p50_us, p99_us, latency_us }
     }
+}
+
+/// The last replies of a run fall into a very short interval, whose rate and percentiles are
+/// chance. It is joined to the one before, which keeps its percentiles if it has any.
+fn timeline(intervals: &[Interval]) -> Vec<Point> {
+    let mut points: Vec<Point> = intervals.iter().map(Point::new).collect();
+    if let [.., first, before, last] = intervals {
+        let (before_s, last_s) = (before.end_s - first.end_s, last.end_s - before.end_s);
+        if last_s < before_s / 2.0 {
+            let successes = before.per_second * before_s + last.per_second * last_s;
+            points.truncate(intervals.len() - 2);
+            points.push(Point::new(&Interval {
+                end_s: last.end_s,
+                per_second: successes / (before_s + last_s),
+                errors: before.errors + last.errors,
+                max_us: before.max_us.max(last.max_us),
+                ..*if before.per_second > 0.0 { before } else { last }
+            }));
+        }
+    }
+    points
 }
 
 fn messages(texts: &[String]) -> Vec<String> {

@@ -58,11 +58,6 @@ pub struct Options {
 }
 
 impl Options {
-    /// Returns true if no file is asked for.
-    pub fn is_empty(&self) -> bool {
-        self.paths().next().is_none()
-    }
-
     /// Returns true if a file goes to stdout, so that other output must go to stderr.
     pub fn takes_stdout(&self) -> bool {
         self.paths().any(|(_, path)| files::is_stdout(path))

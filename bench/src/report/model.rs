@@ -39,7 +39,7 @@ pub struct Run {
     pub figures: Vec<Figure>,
     /// The steps of a search, in the order in which they ran.
     pub steps: Vec<Step>,
-    /// Ringbolt's stages of a write during the run, in the order of the path.
+    /// Ringbolt's stages of a request during the run, in the order of the path.
     pub stages: Vec<Stage>,
     /// Reasons to doubt the figures, such as a saturated client.
     pub warnings: Vec<String>,
@@ -56,7 +56,7 @@ pub struct Operation {
     pub latency_us: Histogram<u64>,
     /// The failures, by the name of their gRPC status.
     pub errors: BTreeMap<String, Failures>,
-    /// Consecutive intervals of equal length, by the time at which the work completed.
+    /// Consecutive intervals, by the time at which the work completed.
     pub timeline: Vec<Interval>,
 }
 
@@ -128,12 +128,12 @@ pub struct Step {
     pub missed: Option<String>,
 }
 
-/// The time that writes spent in one stage inside the server.
+/// The time that requests spent in one stage inside the server.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Stage {
     /// The value of the metric's `stage` label.
     pub name: String,
-    /// The number of writes.
+    /// The number of requests.
     pub count: u64,
     /// The mean, which adds up over the stages.
     pub mean_us: f64,

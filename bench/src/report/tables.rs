@@ -102,13 +102,15 @@ pub fn stage_medians<'a>(series: &Series<'a>) -> Vec<(&'a str, f64, f64)> {
     distinct(all().map(|stage| stage.name.as_str())).into_iter().filter_map(medians).collect()
 }
 
-/// Returns the time that writes spent in each stage of a server.
+/// Returns the time that requests spent in each stage of a server.
 pub fn stages(series: &Series) -> Table {
     let medians = stage_medians(series);
     let total: f64 = medians.iter().map(|(_, mean, _)| mean).sum();
-    let title = format!("Stages of a write in {}", series.server);
+    let title = format!("Stages of a request in {}", series.server);
     let row = |(name, mean, p99): (&str, f64, f64)| {
         let share = text::optional((total > 0.0).then(|| (100.0 * mean / total).round()), "%");
+        // Interpolating in the first bucket gives a time even to a stage that took none.
+        let p99 = if mean > 0.0 { p99 } else { 0.0 };
         vec![name.to_owned(), text::latency(mean), share, text::latency(p99)]
     };
     Table::new(&title, &["stage", "mean", "share", "p99"], 1..4).with(medians.into_iter().map(row))

@@ -49,7 +49,8 @@ pub fn render(document: &Document, is_terminal: bool) -> String {
 
 fn title(run: &Run) -> String {
     let version = run.version.as_ref().map_or_else(String::new, |it| format!(" (version {it})"));
-    format!("{} on {}{version}, {} s", run.workload, run.server, text::number(run.seconds))
+    let title = format!("{} on {}{version}", run.workload, run.server);
+    if run.steps.is_empty() { format!("{title}, {} s", text::number(run.seconds)) } else { title }
 }
 
 impl Screen {

@@ -169,3 +169,17 @@ fn a_page_without_a_success_says_why() {
     assert!(page.contains("ended early, after 0 s: refused") && !page.contains("by percentile"));
     assert!(!page.contains("NaN") && !page.contains("0 µs"), "{page}");
 }
+
+#[test]
+fn a_sliver_at_the_end_of_a_timeline_joins_the_interval_before() {
+    let mut run = run("a", 0, 1000, 1000);
+    let sliver =
+        Interval { end_s: 10.25, per_second: 40.0, errors: 2, max_us: 7000, ..Interval::default() };
+    run.operations[0].timeline.push(sliver);
+    let expected = json!({
+        "end_s": 10.25, "per_second": 800.0, "errors": 2, "p50_us": 500, "p99_us": 990,
+        "max_us": 7000
+    });
+    let timeline = &json(vec![run])["runs"][0]["operations"][0]["timeline"];
+    assert_eq!((&timeline[9], &timeline[10]), (&expected, &Value::Null));
+}

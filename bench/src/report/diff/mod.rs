@@ -21,7 +21,7 @@ use judge::{Change, Verdict};
 
 /// The exit code for reports that cannot be compared. 1 is a regression, and 2 a usage error.
 const EXIT_UNREADABLE: u8 = 3;
-/// The largest report. A run of a day takes some tens of megabytes.
+/// The largest report. One run takes less than a megabyte.
 const REPORT_BYTES_MAX: u64 = 1 << 30;
 /// What the output calls the two reports.
 const NAMES: [&str; 2] = ["A", "B"];
@@ -142,9 +142,13 @@ impl Comparison {
         if pair[0].server != pair[1].server {
             title += &format!(" (A) and on {} (B)", pair[1].server);
         }
+        // A run that could not start has no parameters.
+        let have_run = pair
+            .iter()
+            .all(|it| it.parameter_names().next().is_some() || !it.complete().is_empty());
         for parameter in distinct(pair.iter().flat_map(|series| series.parameter_names())) {
             let [a, b] = pair.map(|it| it.parameter(parameter).unwrap_or_else(|| "not set".into()));
-            if a != b {
+            if have_run && a != b {
                 let workload = pair[0].workload;
                 self.warnings.push(format!("{workload}: {parameter} is {a} in A and {b} in B"));
             }

@@ -10,8 +10,10 @@ const INTERVALS_MIN: usize = 4;
 /// A percentile is judged only if this many samples are above it.
 const TAIL_SAMPLES_MIN: f64 = 10.0;
 /// The standard deviation that is assumed for a single value without any other evidence. Two such
-/// values must be about a factor of 1.5 apart.
+/// values can be a factor of 1.5 apart by chance.
 const ASSUMED_DEVIATION: f64 = 0.15;
+/// The standard deviation that is assumed between runs, beyond what the intervals of one show.
+const DRIFT_DEVIATION: f64 = 0.05;
 /// The standard deviation of a normal distribution, in median absolute deviations.
 const DEVIATION_PER_MAD: f64 = 1.4826;
 /// Student's t for a two-sided 95 % interval, by the least degrees of freedom that it holds for.
@@ -70,15 +72,15 @@ impl Noise {
         if logs.len() < INTERVALS_MIN {
             return Ok(Noise::ASSUMED);
         }
-        // A rate and a median hardly move with one odd interval, but the tail is made of those.
-        let over_time =
-            if matches!(measure, RATE | "p50") { robust_variance(&logs) } else { variance(&logs) };
+        // A few odd intervals decide the p99 of a run, but hardly move its other measures.
+        let over_time = if measure == "p99" { variance(&logs) } else { robust_variance(&logs) };
         let sampling = operation.latency_ci95_us.get(measure).map_or(0.0, |ends| {
             let [low, high] = ends.map(|us| (us.max(1) as f64).ln());
             ((high - low) / (2.0 * Z_95)).powi(2)
         });
         let freedom = logs.len() as f64 - 1.0;
-        Ok(Noise { variance: over_time.max(sampling), freedom, source: "intervals" })
+        let variance = over_time.max(sampling) + DRIFT_DEVIATION.powi(2);
+        Ok(Noise { variance, freedom, source: "intervals" })
     }
 
     /// Returns the factor by which the ratio of two values is uncertain, at 95 % confidence, by

@@ -1,4 +1,4 @@
-//! Bar charts: one measure on each server, the ratios of many, and the stages of a write.
+//! Bar charts: one measure on each server, the ratios of many, and the stages of a request.
 
 use std::io;
 
@@ -15,10 +15,14 @@ use crate::report::text::{self, MICROSECONDS};
 /// only figures, none of which is the headline, it is their ratios.
 pub fn headline(document: &Document) -> io::Result<String> {
     let rows: Vec<&Row> = document.summary.iter().collect();
-    let first = rows.first().ok_or_else(|| io::Error::other("no run is complete"))?;
-    match ratios(document, &rows)? {
-        Some(svg) if !has_headline(&Series::all(&document.runs)) => Ok(svg),
-        _ => measure(document, first),
+    let all = Series::all(&document.runs);
+    match (ratios(document, &rows)?, rows.first()) {
+        (Some(svg), _) if !has_headline(&all) => Ok(svg),
+        (_, Some(first)) => measure(document, first),
+        (_, None) => {
+            let bars: Vec<Bar> = all.iter().map(no_bar).collect();
+            draw::bars(Some("No complete result"), (Axis::linear([], ""), ""), &bars)
+        }
     }
 }
 
@@ -40,10 +44,7 @@ fn measure(document: &Document, row: &Row) -> io::Result<String> {
     all.retain(|series| series.workload == row.measure.workload);
     let bar = |series: &Series| {
         let (label, style) = (series.server.to_owned(), server_style(document, series.server));
-        let Some(cell) = row.cell(series.server) else {
-            let note = if series.complete().is_empty() { "ended early" } else { "no value" };
-            return Bar { label, pieces: Vec::new(), range: None, note: note.to_owned() };
-        };
+        let Some(cell) = row.cell(series.server) else { return no_bar(series) };
         let note = text::quantity(cell.value.median, unit);
         Bar {
             label,
@@ -115,13 +116,18 @@ pub fn stages(all: &[Series]) -> io::Result<Option<Plot>> {
         });
     }
     let ends = bars.iter().flat_map(|bar| &bar.pieces).map(|(_, end, _)| *end);
-    let axis = (Axis::linear(ends, MICROSECONDS), "mean time of a write inside the server");
+    let axis = (Axis::linear(ends, MICROSECONDS), "mean time of a request inside the server");
     Ok(Some(Plot {
-        title: "Time in each stage of a write".to_owned(),
+        title: "Time in each stage of a request".to_owned(),
         note: "From the server's own histograms, without the network and the client.".to_owned(),
         svg: draw::bars(None, axis, &bars)?,
         legend: names.iter().map(|name| ((*name).to_owned(), style(name))).collect(),
     }))
+}
+
+fn no_bar(series: &Series) -> Bar {
+    let note = if series.complete().is_empty() { "ended early" } else { "no value" };
+    Bar { label: series.server.to_owned(), pieces: Vec::new(), range: None, note: note.to_owned() }
 }
 
 fn whisker(spread: Spread) -> Option<(f64, f64)> {

@@ -14,8 +14,6 @@ use crate::report::model::Step;
 use crate::report::rounds::{Series, Spread, distinct};
 use crate::report::text::MICROSECONDS;
 
-/// A longer timeline is thinned to this many points, about one per pixel.
-const POINTS_MAX: usize = 450;
 /// Points per halving of the distance to 100 %.
 const TICKS_PER_HALF: u32 = 10;
 /// A load whose values are further apart than this factor gets a logarithmic axis.
@@ -86,15 +84,11 @@ impl Curves<'_> {
             [series] => {
                 let picks = [("max", MAX), ("p99", P99), ("p50", P50)].into_iter().enumerate();
                 let line = |(index, (name, pick))| {
-                    Line::new(
-                        name,
-                        Style(index),
-                        over_time(timeline(series, operation), pick, f64::max),
-                    )
+                    Line::new(name, Style(index), over_time(timeline(series, operation), pick))
                 };
                 (picks.map(line).collect(), "latency")
             }
-            _ => (self.per_server(|it| over_time(timeline(it, operation), P99, f64::max)), "p99"),
+            _ => (self.per_server(|it| over_time(timeline(it, operation), P99)), "p99"),
         };
         let note = format!("{}{}A gap is a time without a success.", self.step(), self.round());
         let caption = (format!("{operation}: {what} over time"), note);
@@ -102,13 +96,15 @@ impl Curves<'_> {
     }
 
     fn rate_over_time(&self, operation: &str) -> io::Result<Option<Plot>> {
-        let mut lines = self.per_server(|it| over_time(timeline(it, operation), RATE, f64::min));
+        let mut lines = self.per_server(|it| over_time(timeline(it, operation), RATE));
         if let [series] = self.all {
             let points = timeline(series, operation);
             if points.iter().any(|point| point.errors > 0) {
-                let mut parts = over_time(points, |point| Some(point.errors as f64), f64::max);
-                // All intervals are as long as the first.
-                parts.iter_mut().flatten().for_each(|(_, errors)| *errors /= points[0].end_s);
+                let starts = std::iter::once(0.0).chain(points.iter().map(|point| point.end_s));
+                let failures = points.iter().zip(starts).map(|(point, start_s)| {
+                    (point.end_s, point.errors as f64 / (point.end_s - start_s))
+                });
+                let parts = vec![failures.collect()];
                 lines[0].name = "successes".to_owned();
                 lines.push(Line::new("failures", Style(lines[0].style.0 + 1), parts));
             }
@@ -121,9 +117,8 @@ impl Curves<'_> {
 
     fn intervals(&self, operation: &str) -> io::Result<Option<Plot>> {
         let lines = self.per_server(|series| {
-            let points = timeline(series, operation);
-            let thinned = points.iter().step_by(points.len().div_ceil(POINTS_MAX).max(1));
-            thinned.filter_map(|point| Some(vec![(point.per_second, P99(point)?)])).collect()
+            let points = timeline(series, operation).iter();
+            points.filter_map(|point| Some(vec![(point.per_second, P99(point)?)])).collect()
         });
         let note = format!("{}Each point is one interval of the run.", self.round());
         let caption = (format!("{operation}: p99 against throughput"), note);
@@ -216,14 +211,11 @@ fn timeline<'a>(series: &Series<'a>, operation: &str) -> &'a [Point] {
     series.operations(operation).first().map_or(&[], |operation| &operation.timeline)
 }
 
-/// Splits a timeline at its gaps. Thinning keeps the `worst` value, so that it hides no stall.
-fn over_time(points: &[Point], pick: Pick, worst: fn(f64, f64) -> f64) -> Vec<Vec<(f64, f64)>> {
-    let merged = points
-        .chunks(points.len().div_ceil(POINTS_MAX).max(1))
-        .map(|chunk| Some((chunk.last()?.end_s, chunk.iter().filter_map(pick).reduce(worst)?)));
-    let merged: Vec<Option<(f64, f64)>> = merged.collect();
-    let parts = merged.split(Option::is_none).filter(|part| !part.is_empty());
-    parts.map(|part| part.iter().flatten().copied().collect()).collect()
+/// Splits a timeline at its gaps.
+fn over_time(points: &[Point], pick: Pick) -> Vec<Vec<(f64, f64)>> {
+    let place = |point: &Point| Some((point.end_s, pick(point)?));
+    let parts = points.split(|point| pick(point).is_none());
+    parts.map(|part| part.iter().filter_map(place).collect()).collect()
 }
 
 fn latency_axis(lines: &[Line]) -> Axis {

@@ -145,7 +145,7 @@ pub fn bars(title: Option<&str>, x: (Axis, &str), bars: &[Bar]) -> io::Result<St
             .build_cartesian_2d(x.0, -f64::from(count)..0.0)?;
         let mut mesh = chart.configure_mesh();
         mesh.disable_y_mesh().disable_y_axis().bold_line_style(GRID).label_style(font());
-        mesh.x_desc(text::printable(x.1)).draw()?;
+        mesh.set_all_tick_mark_size(5).x_desc(text::printable(x.1)).draw()?;
         let left = chart.plotting_area().get_pixel_range().0.start;
         for (index, (bar, label)) in bars.iter().zip(&labels).enumerate() {
             let y = -0.5 - index as f64;
