@@ -9,11 +9,11 @@ use indicatif::ProgressBar;
 use ringbolt_proto::etcdserverpb::CompactionRequest;
 
 use crate::client::{Connection, Endpoint};
-use crate::cluster::members::Cluster;
 use crate::load::{Load, Shape};
 use crate::matrix::CompareArguments;
 use crate::measures::{POD_BYTES, VALUE_BYTES, to_f64};
 use crate::rows::{self, Row};
+use crate::server::cluster::Cluster;
 use crate::workload::{Workload, current_revision};
 use crate::{auth, compare};
 

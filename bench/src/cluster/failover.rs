@@ -13,12 +13,12 @@ use ringbolt_proto::etcdserverpb::PutResponse;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Signal;
 
-use super::members::Cluster;
 use crate::client::{Connection, header_block};
 use crate::limits::{FAILOVER_RETRY, FAILOVER_S_MAX, FAILOVER_TAIL, FAILOVER_WARM_UP};
 use crate::matrix::CompareArguments;
 use crate::measures::VALUE_BYTES;
 use crate::rows::{self, Row};
+use crate::server::cluster::Cluster;
 use crate::workload::{key, put};
 
 /// The interval at which retries are checked while no response arrives.

@@ -11,7 +11,6 @@ use ringbolt_proto::etcdserverpb::{
     MemberAddRequest, MemberAddResponse, RangeRequest, RangeResponse,
 };
 
-use super::members::{Cluster, connect_if_caught_up};
 use crate::bulk::{numbered_key, pipeline};
 use crate::client::Connection;
 use crate::interference::Figure;
@@ -21,6 +20,7 @@ use crate::matrix::CompareArguments;
 use crate::measures::{POD_BYTES, VALUE_BYTES, megabytes, to_f64};
 use crate::rows::{self, Row};
 use crate::server::Server;
+use crate::server::cluster::{Cluster, connect_if_caught_up};
 use crate::workload::{Workload, put};
 
 const NAME: &str = "a member joins under load";

@@ -3,7 +3,6 @@
 
 mod failover;
 mod join;
-pub mod members;
 mod throughput;
 
 use std::io;

@@ -3,13 +3,13 @@
 use std::io;
 use std::time::Duration;
 
-use super::members::Cluster;
 use crate::bulk::preload;
 use crate::interference::Figure;
 use crate::load::{self, Shape};
 use crate::matrix::CompareArguments;
 use crate::measures::{POD_BYTES, VALUE_BYTES, to_f64};
 use crate::rows::{self, Row};
+use crate::server::cluster::Cluster;
 use crate::workload::Workload;
 
 /// Ordered by the volume written, so that background work left by a load cannot slow a lighter one.

@@ -12,12 +12,12 @@ use std::io;
 use std::path::Path;
 use std::time::Instant;
 
-use crate::cluster::members::Cluster;
 use crate::interference::Figure;
 use crate::load::Outcome;
 use crate::matrix::{CompareArguments, Members};
 use crate::measures::to_f64;
 use crate::rows::{self, Row};
+use crate::server::cluster::Cluster;
 
 /// The figure that counts errors and refusals. They are in no rate and no latency.
 pub const FAILED: &str = "failed calls";

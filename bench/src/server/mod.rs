@@ -1,5 +1,7 @@
 //! Starts, stops and inspects the server processes under test.
 
+pub mod cluster;
+
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
