@@ -5,6 +5,7 @@
 #   ./x test           sets up and runs the quick tier: what CI runs
 #   ./x test all       runs every suite at full length
 #   ./x test SUITE…    runs the named suites at full length (TIER=quick: as in the quick tier)
+#   ./x compare [flags] [WORKLOAD]  builds Ringbolt, etcd and kine and compares them (report in target/results)
 #   ./x suites         lists the suites
 #   ./x package        builds a tarball, a .deb and a container image in target/package
 #   ./x setup          only installs what is missing

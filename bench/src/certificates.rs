@@ -47,6 +47,16 @@ impl Certificates {
         };
         [flags(""), flags("peer-")].concat()
     }
+
+    /// Returns the flags with which kine demands certificates from clients.
+    pub fn kine_flags(&self) -> [String; 3] {
+        let directory = self.directory.display();
+        [
+            format!("--server-cert-file={directory}/member.crt"),
+            format!("--server-key-file={directory}/member.key"),
+            format!("--trusted-ca-file={directory}/ca.crt"),
+        ]
+    }
 }
 
 impl Drop for Certificates {

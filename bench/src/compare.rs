@@ -1,10 +1,9 @@
-//! The `compare` command: runs the same workloads on etcd and Ringbolt in interleaved rounds.
+//! The fixed measures of one member: the same loads on etcd and Ringbolt, in interleaved rounds.
 
 use std::io;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
@@ -14,139 +13,107 @@ use crate::client::{Connection, header_block};
 use crate::idle_connections;
 use crate::interference::{self, Figure, Note};
 use crate::limits::SETTLE_S;
-use crate::matrix::CompareArguments;
 use crate::measures::{Measure, SAFE, VOLATILE, megabytes};
 use crate::on_request;
 use crate::probe;
+use crate::report::model::Probe;
 use crate::restart;
-use crate::rows::{self, Row};
+use crate::rows::{self, Results, Row};
 use crate::server::Server;
+use crate::setup::Setup;
 use crate::slow_lists;
 use crate::workload::LIST_KEYS;
 
-/// Ringbolt's port is etcd's port plus this offset.
-pub const PORT_OFFSET: u16 = 100;
 /// Duration of the idle measurement.
 const IDLE_S: u64 = 30;
 /// Repetitions of each list request, of which the median is reported.
 const LIST_REPEATS: usize = 21;
 
 /// Runs the selected measures and prints the report.
-pub fn run(arguments: &CompareArguments) -> io::Result<()> {
-    let mut run = Run {
-        arguments,
-        rows: Vec::new(),
-        notes: Vec::new(),
-        probes: Probes::default(),
-        bar: progress(arguments),
-    };
-    run.interleaved(&run.selected(SAFE), ("", ""))?;
-    run.add_unix_tcp_ratios();
-    run.interleaved(&run.selected(VOLATILE), ("--unsafe-no-fsync", "--fsync=memory"))?;
-    if arguments.keys > 0 && run.is_selected("large store, restart") {
-        run.large_store()?;
-    }
-    run.interference()?;
+pub fn run(setup: &Setup, results: &mut Results) -> io::Result<()> {
+    let Results { rows, notes, probes } = results;
+    let mut run = Run { setup, rows, notes, probes, bar: progress(setup) };
+    let measured = run.by_default();
     run.bar.finish_and_clear();
-    let requested = on_request::measure(arguments, &mut run.rows);
-    if requested.is_ok() && run.rows.is_empty() && run.notes.is_empty() {
+    let measured = measured.and_then(|()| on_request::measure(setup, run.rows));
+    if measured.is_ok() && run.rows.is_empty() && run.notes.is_empty() {
         let text = "nothing was measured: check --only and --rounds (see --help)";
         return Err(io::Error::other(text));
     }
     if !run.rows.is_empty() {
-        println!("{}", rows::table(&run.rows));
+        println!("{}", rows::table(run.rows));
     }
     if !run.notes.is_empty() {
-        println!("{}", rows::notes_table(&run.notes));
+        println!("{}", rows::notes_table(run.notes));
     }
-    if !run.probes.ping.is_empty() {
-        println!("{}", run.probes.text());
+    if !run.probes.is_empty() {
+        println!("{}", probes_text(run.probes));
     }
-    requested?;
-    conclude(arguments, &run.rows, slow_lists::missed(&run.notes))
+    measured?;
+    conclude(setup, run.rows, slow_lists::missed(run.notes))
 }
 
-/// Writes the plot, prints the number of targets met, and applies `--strict`. `missed_in_notes` is
+/// Prints the number of targets met, and applies `--strict`. `missed_in_notes` is
 /// the number of missed targets that have no row.
-pub fn conclude(
-    arguments: &CompareArguments,
-    rows: &[Row],
-    missed_in_notes: usize,
-) -> io::Result<()> {
-    let is_compared = rows.iter().any(|row| !row.etcd.is_empty());
-    if let (Some(path), true) = (&arguments.plot, is_compared) {
-        rows::plot(rows, path).map_err(|error| io::Error::other(error.to_string()))?;
-        println!("plot: {}", path.display());
-    }
+pub fn conclude(setup: &Setup, rows: &[Row], missed_in_notes: usize) -> io::Result<()> {
     let (target_count, missed) = rows::count_targets(rows);
     if target_count > 0 {
         println!("{} of {target_count} targets are met", target_count - missed);
     }
     match missed_in_notes + missed {
-        missed if missed > 0 && arguments.strict => {
+        missed if missed > 0 && setup.options.strict => {
             Err(io::Error::other(format!("{missed} targets were missed or could not be measured")))
         }
         _ => Ok(()),
     }
 }
 
-fn progress(arguments: &CompareArguments) -> ProgressBar {
+fn progress(setup: &Setup) -> ProgressBar {
     let measures = SAFE.len() + VOLATILE.len();
-    let steps = arguments.rounds * (1 + 2 * (measures + usize::from(arguments.keys > 0)));
+    let steps = setup.rounds * (1 + 2 * (measures + usize::from(setup.options.keys > 0)));
     let bar = ProgressBar::new(u64::try_from(steps).unwrap_or(0));
     let style = ProgressStyle::with_template("{bar:30} {pos}/{len} {msg}");
     bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
     bar
 }
 
-/// Raw disk and socket latencies, measured before and after each round.
-#[derive(Default)]
-struct Probes {
-    durable: Vec<Histogram<u64>>,
-    ping: Vec<Histogram<u64>>,
-    /// A durable write within a round trip. It exposes a host that throttles CPU and disk when both
-    /// are used together.
-    durable_ping: Vec<Histogram<u64>>,
-}
-
-impl Probes {
-    fn measure(&mut self, arguments: &CompareArguments) -> io::Result<()> {
-        self.durable.push(probe::durable_writes(&arguments.directory)?);
-        self.ping.push(probe::ping_pong()?);
-        self.durable_ping.push(probe::durable_ping_pong(&arguments.directory)?);
-        Ok(())
-    }
-
-    fn text(&self) -> String {
-        let each = |samples: &[Histogram<u64>], quantiles: &[f64]| {
-            let at = |histogram: &Histogram<u64>| {
-                let values = quantiles.iter().map(|at| histogram.value_at_quantile(*at));
-                values.map(|us| us.to_string()).collect::<Vec<_>>().join("/")
-            };
-            samples.iter().map(at).collect::<Vec<_>>().join(", ")
+/// Lists the percentiles of each probe, in the order of their measurement.
+fn probes_text(probes: &[Probe]) -> String {
+    let line = |name: &str| {
+        let percentiles = |probe: &Probe| {
+            [0.5, 0.99, 0.999]
+                .map(|at| probe.latency_us.value_at_quantile(at).to_string())
+                .join("/")
         };
-        format!(
-            "raw durable 4 KiB write, p50/p99/p99.9 µs before and after each round: {}\n\
-             raw ping-pong over a Unix socket, p50 µs: {}\n\
-             raw round trip with a durable write, p50/p99/p99.9 µs: {}",
-            each(&self.durable, &[0.5, 0.99, 0.999]),
-            each(&self.ping, &[0.5]),
-            each(&self.durable_ping, &[0.5, 0.99, 0.999])
-        )
-    }
+        let each: Vec<String> =
+            probes.iter().filter(|probe| probe.name == name).map(percentiles).collect();
+        format!("raw {name}, p50/p99/p99.9 µs before and after each round: {}", each.join(", "))
+    };
+    probe::NAMES.map(line).join("\n")
 }
 
 struct Run<'a> {
-    arguments: &'a CompareArguments,
-    rows: Vec<Row>,
-    notes: Vec<Note>,
-    probes: Probes,
+    setup: &'a Setup,
+    rows: &'a mut Vec<Row>,
+    notes: &'a mut Vec<Note>,
+    probes: &'a mut Vec<Probe>,
     bar: ProgressBar,
 }
 
 impl Run<'_> {
+    /// Runs the measures that do not have to be named by `--only`.
+    fn by_default(&mut self) -> io::Result<()> {
+        self.interleaved(&self.selected(SAFE), ("", ""))?;
+        self.add_unix_tcp_ratios();
+        self.interleaved(&self.selected(VOLATILE), ("--unsafe-no-fsync", "--fsync=memory"))?;
+        if self.setup.options.keys > 0 && self.is_selected("large store, restart") {
+            self.large_store()?;
+        }
+        self.interference()
+    }
+
     fn is_selected(&self, name: &str) -> bool {
-        self.arguments.is_selected(name)
+        self.setup.is_selected(name)
     }
 
     fn selected(&self, measures: &'static [Measure]) -> Vec<&'static Measure> {
@@ -154,11 +121,11 @@ impl Run<'_> {
     }
 
     fn servers(&self) -> io::Result<(Server, Server)> {
-        let (directory, port) = (&self.arguments.directory, self.arguments.port);
-        Ok((
-            Server::new(&self.arguments.etcd, &directory.join("bench-etcd"), port)?,
-            Server::new(&self.arguments.ours, &directory.join("bench-ours"), port + PORT_OFFSET)?,
-        ))
+        Ok((self.setup.server(false)?, self.setup.server(true)?))
+    }
+
+    fn probe(&mut self) -> io::Result<()> {
+        probe::measure_all(&self.setup.directory, self.probes)
     }
 
     /// Runs the measures on both servers alternately. `flags` has an extra flag for etcd and one
@@ -175,8 +142,8 @@ impl Run<'_> {
         ours.start()?;
         preload(&etcd)?;
         preload(&ours)?;
-        self.probes.measure(self.arguments)?;
-        for round in 0..self.arguments.rounds {
+        self.probe()?;
+        for round in 0..self.setup.rounds {
             for measure in measures {
                 // Alternate which server goes first.
                 let order = if round % 2 == 0 { [&etcd, &ours] } else { [&ours, &etcd] };
@@ -185,7 +152,7 @@ impl Run<'_> {
                     let is_ours = std::ptr::eq(server, &raw const ours);
 
                     let samples =
-                        measure.take(server, self.arguments.seconds, &self.arguments.directory);
+                        measure.take(server, self.setup.options.seconds, &self.setup.directory);
                     let samples = samples.map_err(|error| {
                         let (binary, log) = (server.binary().display(), server.log_tail());
                         io::Error::other(format!("{binary}: {error}; {log}"))
@@ -196,14 +163,14 @@ impl Run<'_> {
                     self.bar.inc(1);
                 }
             }
-            self.probes.measure(self.arguments)?;
+            self.probe()?;
         }
         etcd.stop()?;
         ours.stop()
     }
 
     fn add(&mut self, name: &str, ours: bool, value: f64) {
-        rows::add(&mut self.rows, name, ours, value);
+        rows::add(self.rows, name, ours, value);
     }
 
     fn add_ours(&mut self, figures: Vec<Figure>) {
@@ -230,24 +197,24 @@ impl Run<'_> {
     }
 
     fn large_store(&mut self) -> io::Result<()> {
-        for round in 0..self.arguments.rounds {
+        for round in 0..self.setup.rounds {
             let (mut etcd, mut ours) = self.servers()?;
             // Alternate which server goes first.
             for is_ours in [round % 2 == 1, round % 2 == 0] {
                 self.one_large_store(if is_ours { &mut ours } else { &mut etcd }, is_ours)?;
                 self.bar.inc(1);
             }
-            let restarts = restart::restarts(&mut ours, "/large", self.arguments.keys)?;
+            let restarts = restart::restarts(&mut ours, "/large", self.setup.options.keys)?;
             self.add_ours(restarts);
         }
         Ok(())
     }
 
     fn one_large_store(&mut self, server: &mut Server, is_ours: bool) -> io::Result<()> {
-        self.bar.set_message(format!("{} keys", self.arguments.keys));
+        self.bar.set_message(format!("{} keys", self.setup.options.keys));
         server.start()?;
         fill(server, "/few", usize::try_from(LIST_KEYS).expect("few"))?;
-        fill(server, "/large", self.arguments.keys)?;
+        fill(server, "/large", self.setup.options.keys)?;
         // Let background work triggered by the load, such as a checkpoint, finish.
         std::thread::sleep(Duration::from_secs(SETTLE_S));
         let resident = megabytes(server.resident_bytes()?);
@@ -264,39 +231,39 @@ impl Run<'_> {
 
     /// Runs the Ringbolt-only measures, which have absolute targets instead of ratios to etcd.
     fn interference(&mut self) -> io::Result<()> {
-        let arguments = self.arguments;
-        for round in 0..arguments.rounds {
+        let setup = self.setup;
+        for round in 0..setup.rounds {
             self.bar.set_message("Ringbolt-only measures");
             self.bar.inc(1);
             if self.is_selected("idle") {
-                let mut server = self.servers()?.1;
+                let mut server = setup.server(true)?;
                 server.start()?;
                 self.add_ours(interference::idle(&server, IDLE_S)?);
             }
-            if arguments.leases > 0 && self.is_selected("leases that expire together") {
-                let mut server = self.servers()?.1;
+            if setup.options.leases > 0 && self.is_selected("leases that expire together") {
+                let mut server = setup.server(true)?;
                 server.start()?;
-                self.add_ours(interference::leases(&mut server, arguments.leases)?);
+                self.add_ours(interference::leases(&mut server, setup.options.leases)?);
             }
-            if arguments.revisions > 0 && self.is_selected("compaction") {
-                let mut server = self.servers()?.1;
+            if setup.options.revisions > 0 && self.is_selected("compaction") {
+                let mut server = setup.server(true)?;
                 server.start()?;
-                self.add_ours(interference::compaction(&server, arguments.revisions)?);
+                self.add_ours(interference::compaction(&server, setup.options.revisions)?);
             }
-            if arguments.connections > 0 && self.is_selected("idle connections") {
-                let mut server = self.servers()?.1;
-                match idle_connections::measure(&mut server, arguments.connections)? {
+            if setup.options.connections > 0 && self.is_selected("idle connections") {
+                let mut server = setup.server(true)?;
+                match idle_connections::measure(&mut server, setup.options.connections)? {
                     Ok(figures) => self.add_ours(figures),
                     Err(reason) if round == 0 => self.notes.push(reason),
                     Err(_) => {}
                 }
             }
         }
-        if arguments.keys > 0 && arguments.is_selected_explicitly("slow lists") {
+        if setup.options.keys > 0 && setup.is_selected_explicitly("slow lists") {
             for method in slow_lists::METHODS {
-                let mut server = self.servers()?.1;
+                let mut server = setup.server(true)?;
                 server.start()?;
-                self.notes.extend(slow_lists::measure(&server, arguments.keys, method)?);
+                self.notes.extend(slow_lists::measure(&server, setup.options.keys, method)?);
             }
         }
         Ok(())

@@ -83,6 +83,25 @@ pub const WATCHERS_MAX: u64 = 10_000_000;
 /// The puts of a watch workload pause while events of this many puts are on their way.
 pub const WATCH_PUTS_AHEAD_MAX: usize = 100_000;
 
+// Comparisons
+
+/// The longest time of one raw probe, which a slow disk reaches.
+pub const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
+/// A probe has drifted if its highest median is more than this multiple of its lowest.
+pub const PROBE_DRIFT_MAX: u64 = 2;
+/// A smaller difference is no drift: it depends on whether two threads share a core.
+pub const PROBE_DRIFT_US_MIN: u64 = 50;
+/// Interval between two samples of a server's resident memory.
+pub const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between two samples of its disk usage, which take a system call per open file.
+pub const DISK_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which the fixed measures look for Ctrl-C.
+pub const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Timeout for the ports of a killed server to become free.
+pub const PORT_RELEASE_TIME_MAX: Duration = Duration::from_secs(3);
+/// Bytes at the end of a server's log that are read for an error message.
+pub const LOG_TAIL_BYTES_MAX: u64 = 16 * 1024;
+
 // Clusters
 
 /// Timeout for a cluster to agree on a leader, and to accept a new member.

@@ -2,11 +2,8 @@
 //!
 //! - The `workloads` run against any etcd v3 server, through the `driver` and the `client`. The
 //!   `report` presents their results.
-//! - `compare` starts etcd and Ringbolt, measures both in interleaved rounds along with raw disk
-//!   and socket probes, and prints the ratios and their spread. With `--members 3` it measures
-//!   clusters instead: failover, throughput and a joining member. With `--tls` or `--auth` it
-//!   measures updates with mutual TLS, and the cost of auth. The measures in `on_request` run only
-//!   if `--only` names them.
+//! - `compare` (in `matrix`) starts Ringbolt, etcd and kine through `server`, and runs a workload
+//!   or the fixed `measures` on them in interleaved rounds.
 //! - `snapshot` measures saving a snapshot beside etcd, and converting the directory of etcd.
 //! - `soak` puts Ringbolt under load for hours and checks that it stays stable.
 //! - `load` sends load to a server that is already running.
@@ -35,6 +32,7 @@ mod restart;
 mod rows;
 mod security;
 mod server;
+mod setup;
 mod slow_lists;
 mod snapshot;
 mod soak;
@@ -74,7 +72,11 @@ struct Arguments {
 enum Command {
     #[command(flatten)]
     Workload(workloads::Workload),
-    /// Starts etcd and Ringbolt and measures both in interleaved rounds.
+    /// Starts Ringbolt, etcd and kine on clean data, and measures them in interleaved rounds.
+    ///
+    /// Each server gets the WORKLOAD, by default kube --nodes 500. With --etcd, and without a
+    /// workload, --kine, --servers, --fsync or a list of members, the fixed measures of etcd and
+    /// Ringbolt run instead.
     Compare(matrix::Arguments),
     /// Measures the time, memory and put latency of saving a snapshot, beside etcd, and the time to
     /// convert etcd's data directory.
@@ -148,6 +150,7 @@ fn parse<T: FromArgMatches>(matches: &ArgMatches) -> T {
 }
 
 fn main() -> ExitCode {
+    server::launcher::exec_if_launcher();
     let words = flags::normalize(&command(), std::env::args_os().collect());
     let matches = command().get_matches_from(words);
     let result = match parse::<Arguments>(&matches).command {

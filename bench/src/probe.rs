@@ -9,7 +9,8 @@ use std::time::Instant;
 
 use hdrhistogram::Histogram;
 
-use crate::limits::LATENCY_US_MAX;
+use crate::limits::{LATENCY_US_MAX, PROBE_DRIFT_MAX, PROBE_DRIFT_US_MIN, PROBE_TIME_MAX};
+use crate::report::model::Probe;
 
 const BLOCK: usize = 4096;
 const FILE_BLOCKS: u64 = 1024;
@@ -18,17 +19,47 @@ const PINGS: u64 = 5000;
 const O_DIRECT: u32 = rustix::fs::OFlags::DIRECT.bits();
 const O_DSYNC: u32 = rustix::fs::OFlags::DSYNC.bits();
 
-/// Measures sequential 4 KiB writes to a pre-zeroed file with O_DIRECT and O_DSYNC, in
-/// microseconds.
+/// The names of the probes of [`measure_all`]. The last exposes a host that throttles CPU and disk
+/// when both are used together.
+pub const NAMES: [&str; 3] =
+    ["durable 4 KiB write", "Unix socket round trip", "round trip with a durable write"];
+
+/// Appends one measurement of each probe. After an error it has those that succeeded.
+pub fn measure_all(directory: &Path, probes: &mut Vec<Probe>) -> io::Result<()> {
+    let mut outcome = Ok(());
+    let results = [durable_writes(directory), ping_pong(), durable_ping_pong(directory)];
+    for (name, result) in NAMES.into_iter().zip(results) {
+        match result {
+            Ok(latency_us) => probes.push(Probe { name: name.to_owned(), latency_us }),
+            Err(error) => {
+                outcome = Err(io::Error::other(format!("the probe \"{name}\" failed: {error}")));
+            }
+        }
+    }
+    outcome
+}
+
+/// Returns a warning for each probe whose median has changed widely between its measurements.
+pub fn drift_warnings(probes: &[Probe]) -> Vec<String> {
+    let warning = |name: &str| {
+        let same = probes.iter().filter(|probe| probe.name == name);
+        let medians = same.map(|probe| probe.latency_us.value_at_quantile(0.5));
+        let (low, high) = (medians.clone().min()?, medians.max()?);
+        (high > low * PROBE_DRIFT_MAX && high - low >= PROBE_DRIFT_US_MIN).then(|| {
+            format!(
+                "the median of the probe \"{name}\" varied from {low} to {high} µs: this \
+                 machine's speed changed, so stop other work or run more rounds"
+            )
+        })
+    };
+    NAMES.into_iter().filter_map(warning).collect()
+}
+
+/// Measures sequential 4 KiB writes to a pre-zeroed file with O_DSYNC, and with O_DIRECT if the
+/// file system has it, in microseconds.
 pub fn durable_writes(directory: &Path) -> io::Result<Histogram<u64>> {
     let mut file = ProbeFile::create(directory)?;
-    let mut histogram = latencies();
-    for _ in 0..WRITES {
-        let start = Instant::now();
-        file.write()?;
-        histogram.saturating_record(u64::try_from(start.elapsed().as_micros()).unwrap_or(0));
-    }
-    Ok(histogram)
+    time_each(WRITES, || file.write())
 }
 
 /// A pre-zeroed file for durable writes, deleted on drop.
@@ -44,8 +75,10 @@ impl ProbeFile {
         let path = directory.join("ringbolt-bench.probe");
         std::fs::write(&path, vec![0u8; BLOCK * usize::try_from(FILE_BLOCKS).expect("small")])?;
         File::open(&path)?.sync_all()?;
-        let flags = i32::try_from(O_DIRECT | O_DSYNC).expect("flags are small");
-        let file = OpenOptions::new().write(true).custom_flags(flags).open(&path)?;
+        let open = |flags: u32| {
+            OpenOptions::new().write(true).custom_flags(flags.cast_signed()).open(&path)
+        };
+        let file = open(O_DIRECT | O_DSYNC).or_else(|_| open(O_DSYNC))?;
         Ok(ProbeFile { path, file, buffer: vec![7u8; 2 * BLOCK], written: 0 })
     }
 
@@ -63,8 +96,16 @@ impl Drop for ProbeFile {
     }
 }
 
-fn latencies() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("valid bounds")
+/// Times `count` calls of `work`, or as many as start within `PROBE_TIME_MAX`.
+fn time_each(count: u64, mut work: impl FnMut() -> io::Result<()>) -> io::Result<Histogram<u64>> {
+    let mut histogram = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("valid bounds");
+    let begin = Instant::now();
+    while histogram.len() < count && begin.elapsed() < PROBE_TIME_MAX {
+        let start = Instant::now();
+        work()?;
+        histogram.saturating_record(u64::try_from(start.elapsed().as_micros()).unwrap_or(0));
+    }
+    Ok(histogram)
 }
 
 /// Measures one-byte round trips to another thread over a Unix socket, in microseconds.
@@ -91,15 +132,31 @@ fn ping(
             && server.write_all(&byte).is_ok()
         {}
     });
-    let mut histogram = latencies();
     let mut byte = [1u8; 1];
-    for _ in 0..count {
-        let start = Instant::now();
+    let histogram = time_each(count, || {
         client.write_all(&byte)?;
-        client.read_exact(&mut byte)?;
-        histogram.saturating_record(u64::try_from(start.elapsed().as_micros()).unwrap_or(0));
-    }
+        client.read_exact(&mut byte)
+    });
     drop(client);
     let _ = echo.join();
-    Ok(histogram)
+    histogram
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_and_relevant_change_is_drift() {
+        let warnings = |medians: [u64; 2]| {
+            drift_warnings(&medians.map(|median| {
+                let mut latency_us = Histogram::new(3).expect("valid");
+                latency_us.record(median).expect("recorded");
+                Probe { name: NAMES[0].to_owned(), latency_us }
+            }))
+        };
+        assert!(warnings([200, 390]).is_empty());
+        assert!(warnings([5, 40]).is_empty());
+        assert!(warnings([900, 200])[0].contains("from 200 to 900 µs"));
+    }
 }

@@ -1,15 +1,28 @@
-//! The tables and the plot of the `compare` report.
-
-use std::path::Path;
+//! The results of the fixed measures, and their tables.
 
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{CellAlignment, Table};
-use plotters::prelude::{
-    BLUE, ChartBuilder, Color, IntoDrawingArea, IntoFont, RED, Rectangle, SVGBackend, WHITE,
-};
 
+use crate::interference::Note;
+use crate::report::model::{Better, Figure, Probe, Report, Run};
 use crate::slow_lists::met_text;
 use crate::targets::{self, Target};
+
+/// The ends of row names that are the unit of a cost.
+const COST_UNITS: [&str; 6] = ["µs", "µs/call", "µs/put", "ms", "MB", "MiB"];
+/// The end of the name of a row with a throughput.
+const RATE_UNIT: &str = "calls/s";
+
+/// Everything that the fixed measures have found so far.
+#[derive(Default)]
+pub struct Results {
+    /// The figures.
+    pub rows: Vec<Row>,
+    /// The results that are text.
+    pub notes: Vec<Note>,
+    /// The raw probes.
+    pub probes: Vec<Probe>,
+}
 
 /// The values of one figure in all rounds.
 #[derive(Default)]
@@ -22,7 +35,54 @@ pub struct Row {
     pub ours: Vec<f64>,
 }
 
+impl Results {
+    /// Returns a report with one run per server and round, whose figures are the rows.
+    pub fn into_report(self, etcd: &str, ours: &str) -> Report {
+        let rounds = self.rows.iter().map(|row| row.etcd.len().max(row.ours.len())).max();
+        let mut runs = Vec::new();
+        for round in 0..rounds.unwrap_or(0) {
+            for (server, is_ours) in [(etcd, false), (ours, true)] {
+                runs.push(Run {
+                    server: server.to_owned(),
+                    baseline: is_ours.then(|| etcd.to_owned()),
+                    workload: "fixed measures".to_owned(),
+                    round,
+                    figures: self
+                        .rows
+                        .iter()
+                        .filter_map(|row| row.figure(is_ours, round))
+                        .collect(),
+                    ..Run::default()
+                });
+            }
+        }
+        runs.retain(|run| !run.figures.is_empty());
+        let warnings = self.notes.iter().map(|(name, text)| format!("{name}: {text}")).collect();
+        Report { runs, probes: self.probes, warnings }
+    }
+}
+
 impl Row {
+    /// Returns one server's value in a round, if it was measured.
+    fn figure(&self, is_ours: bool, round: usize) -> Option<Figure> {
+        let values = if is_ours { &self.ours } else { &self.etcd };
+        let value = values.get(round).copied().filter(|value| value.is_finite())?;
+        let (name, unit) = self.measure.rsplit_once(' ').unwrap_or_default();
+        let (name, unit, better) = if unit == RATE_UNIT {
+            (name, unit, Better::Higher)
+        } else if COST_UNITS.contains(&unit) {
+            (name, unit, Better::Lower)
+        } else {
+            let better = match targets::of(&self.measure) {
+                Some(Target::RatioMin(_) | Target::OursMin(_)) => Better::Higher,
+                Some(_) => Better::Lower,
+                None => Better::Neither,
+            };
+            (self.measure.as_str(), "", better)
+        };
+        Some(Figure::new(name.trim_end_matches([':', ',']), unit, value, better))
+    }
+
     /// Returns each round's ratio of Ringbolt to etcd, sorted.
     fn ratios(&self) -> Vec<f64> {
         let mut ratios: Vec<f64> =
@@ -118,38 +178,33 @@ fn format_number(value: f64) -> String {
     if value >= 100.0 { format!("{value:.0}") } else { format!("{value:.2}") }
 }
 
-/// Writes a bar chart of each row's median ratio of Ringbolt to etcd.
-pub fn plot(rows: &[Row], path: &Path) -> Result<(), Box<dyn std::error::Error>> {
-    let rows: Vec<&Row> = rows.iter().filter(|row| median(&row.ratios()).is_finite()).collect();
-    let height = u32::try_from(rows.len() * 34 + 90)?;
-    let area = SVGBackend::new(path, (900, height)).into_drawing_area();
-    area.fill(&WHITE)?;
-    let count = i32::try_from(rows.len())?;
-    let widest = rows.iter().map(|row| median(&row.ratios())).fold(2.0, f64::max);
-    let mut chart = ChartBuilder::on(&area)
-        .caption("ringbolt ÷ etcd (median of rounds)", ("sans-serif", 18).into_font())
-        .margin(12)
-        .x_label_area_size(30)
-        .y_label_area_size(330)
-        .build_cartesian_2d(0.0..widest * 1.05, 0..count)?;
-    let label = |row: &i32| {
-        let at = usize::try_from(*row).ok();
-        at.and_then(|at| rows.get(at)).map_or(String::new(), |row| row.measure.clone())
-    };
-    chart.configure_mesh().y_labels(rows.len()).y_label_formatter(&label).draw()?;
-    for (index, row) in rows.iter().enumerate() {
-        let at = i32::try_from(index)?;
-        let ratio = median(&row.ratios());
-        let colour = if ratio <= 1.0 { BLUE.filled() } else { RED.mix(0.6).filled() };
-        chart.draw_series([Rectangle::new([(0.0, at), (ratio, at + 1)], colour)])?;
-    }
-    area.present()?;
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{add, count_targets};
+    use super::*;
+
+    #[test]
+    fn rows_become_the_figures_of_one_run_per_server_and_round() {
+        let mut rows = Vec::new();
+        for (is_ours, value) in [(false, 1.0), (true, 5.0), (true, 6.0)] {
+            add(&mut rows, "put: calls/s", is_ours, value);
+        }
+        add(&mut rows, "put: p50 µs", false, f64::NAN);
+        add(&mut rows, "put: p50 µs", true, 70.0);
+        add(&mut rows, "idle: WAL syncs", true, 0.0);
+        let report = Results { rows, ..Results::default() }.into_report("etcd", "ours");
+        let text = |run: &Run| {
+            let figure =
+                |it: &Figure| format!("{} {} {} {:?}", it.name, it.value, it.unit, it.better);
+            let figures: Vec<String> = run.figures.iter().map(figure).collect();
+            format!("{} {}: {}", run.server, run.round, figures.join("; "))
+        };
+        let expected = [
+            "etcd 0: put 1 calls/s Higher",
+            "ours 0: put 5 calls/s Higher; put: p50 70 µs Lower; idle: WAL syncs 0  Lower",
+            "ours 1: put 6 calls/s Higher",
+        ];
+        assert_eq!(report.runs.iter().map(text).collect::<Vec<_>>(), expected);
+    }
 
     #[test]
     fn failures_in_one_round_miss_the_target() {

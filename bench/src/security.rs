@@ -10,10 +10,10 @@ use ringbolt_proto::etcdserverpb::CompactionRequest;
 
 use crate::client::{Connection, Endpoint};
 use crate::load::{Load, Shape};
-use crate::matrix::CompareArguments;
 use crate::measures::{POD_BYTES, VALUE_BYTES, to_f64};
 use crate::rows::{self, Row};
 use crate::server::cluster::Cluster;
+use crate::setup::Setup;
 use crate::workload::{Workload, current_revision};
 use crate::{auth, compare};
 
@@ -38,48 +38,47 @@ struct Sample {
 }
 
 /// Runs the selected loads and prints the report.
-pub fn run(arguments: &CompareArguments) -> io::Result<()> {
-    let transport = if arguments.tls { "mutual TLS" } else { "plaintext" };
+pub fn run(setup: &Setup, rows: &mut Vec<Row>) -> io::Result<()> {
+    let transport = if setup.tls { "mutual TLS" } else { "plaintext" };
     let mut loads = LOADS.map(|(name, shape)| (format!("{transport}, {name}"), shape)).to_vec();
-    loads.retain(|(name, _)| arguments.is_selected(name));
-    if loads.is_empty() || arguments.rounds == 0 {
+    loads.retain(|(name, _)| setup.is_selected(name));
+    if loads.is_empty() || setup.rounds == 0 {
         let text = "nothing was measured: check --only and --rounds (see --help)";
         return Err(io::Error::other(text));
     }
-    let mut clusters = Cluster::start_both(arguments)?;
-    for cluster in clusters.iter_mut().filter(|_| arguments.auth) {
+    let mut clusters = setup.start_both()?;
+    for cluster in clusters.iter_mut().filter(|_| setup.options.auth) {
         auth::add_users(&cluster.members[0].tcp()).map_err(|error| cluster.explain(&error))?;
     }
-    let bar = ProgressBar::new(u64::try_from(loads.len() * arguments.rounds * 2).unwrap_or(0));
-    let mut rows = Vec::new();
+    let bar = ProgressBar::new(u64::try_from(loads.len() * setup.rounds * 2).unwrap_or(0));
     for (name, shape) in &loads {
-        for round in 0..arguments.rounds {
+        for round in 0..setup.rounds {
             // Alternate which cluster goes first.
             for index in [round % 2, 1 - round % 2] {
                 let cluster = &mut clusters[index];
-                let taken = take_round(arguments, cluster, *shape, round);
+                let taken = take_round(setup, cluster, *shape, round);
                 let (without, with) = taken.map_err(|error| cluster.explain(&error))?;
-                add_rows(&mut rows, name, cluster.is_ours, without, with);
+                add_rows(rows, name, cluster.is_ours(), without, with);
                 bar.inc(1);
             }
         }
     }
     bar.finish_and_clear();
-    println!("{}", rows::table(&rows));
-    println!("members per cluster: {}", arguments.members.count());
-    compare::conclude(arguments, &rows, 0)
+    println!("{}", rows::table(rows));
+    println!("members per cluster: {}", setup.members);
+    compare::conclude(setup, rows, 0)
 }
 
 /// Measures a load without auth and, under `--auth`, with it. The rounds alternate their order.
 fn take_round(
-    arguments: &CompareArguments,
+    setup: &Setup,
     cluster: &mut Cluster,
     shape: Shape,
     round: usize,
 ) -> io::Result<(Sample, Option<Sample>)> {
-    let time = Duration::from_secs(arguments.seconds);
+    let time = Duration::from_secs(setup.options.seconds);
     let mut take = |has_auth: bool| take(cluster, shape, time, has_auth);
-    if !arguments.auth {
+    if !setup.options.auth {
         Ok((take(false)?, None))
     } else if round.is_multiple_of(2) {
         Ok((take(false)?, Some(take(true)?)))

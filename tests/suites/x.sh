@@ -168,6 +168,24 @@ run_tests() { # run_tests [all | SUITE...]
     run_suites "${chosen[@]}"
 }
 
+compare() { # compare [FLAG...] [WORKLOAD...]: the three servers, with ringbolt-bench
+    local defaults=() pair missing
+    setup
+    missing=$(go_serves "$PEERS_DIR/go/bin/go" || packages_of go)
+    # shellcheck disable=SC2086
+    [ -z "$missing" ] || ! can_install || install_packages $missing
+    say "building etcd and kine"
+    bash tests/suites/peers.sh etcd kine || die "etcd and kine could not be built"
+    build --bin ringbolt-bench
+    mkdir -p "$RESULTS"
+    for pair in "etcd=$PEERS_DIR/bin/etcd" "kine=$PEERS_DIR/bin/kine" "directory=$RESULTS" \
+        "html=$RESULTS/compare.html" "json=$RESULTS/compare.json"; do
+        [[ " $* " == *" --${pair%%=*}"[\ =]* ]] || defaults+=("--$pair")
+    done
+    say "comparing"
+    exec target/release/ringbolt-bench compare "${defaults[@]}" "$@"
+}
+
 case ${1:-} in
     run) shift; setup; build; say "running"
         case ${1:-} in
@@ -176,9 +194,10 @@ case ${1:-} in
             *) exec "$BIN" "$@" ;;
         esac ;;
     test) shift; run_tests "$@" ;;
+    compare) shift; compare "$@" ;;
     package) setup; bash server/packaging/build.sh ;;
     suites) printf '%s\n' "${SUITES[@]}" ;;
     setup) setup; setup_tests ;;
     peers) shift; setup_tests; bash tests/suites/peers.sh "${@:-all}" ;;
-    *) sed -n 2,11p x | sed 's/^# \{0,1\}//'; exit 2 ;;
+    *) sed -n 2,12p x | sed 's/^# \{0,1\}//'; exit 2 ;;
 esac

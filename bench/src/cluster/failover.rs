@@ -15,10 +15,10 @@ use rustix::process::Signal;
 
 use crate::client::{Connection, header_block};
 use crate::limits::{FAILOVER_RETRY, FAILOVER_S_MAX, FAILOVER_TAIL, FAILOVER_WARM_UP};
-use crate::matrix::CompareArguments;
 use crate::measures::VALUE_BYTES;
 use crate::rows::{self, Row};
 use crate::server::cluster::Cluster;
+use crate::setup::Setup;
 use crate::workload::{key, put};
 
 /// The interval at which retries are checked while no response arrives.
@@ -31,15 +31,15 @@ const FAULTS: [(&str, Signal); 3] = [
 ];
 
 /// Runs the trials of each selected fault on both clusters alternately.
-pub fn measure(arguments: &CompareArguments, rows: &mut Vec<Row>) -> io::Result<()> {
-    let faults: Vec<_> = FAULTS.iter().filter(|(name, _)| arguments.is_selected(name)).collect();
-    if faults.is_empty() || arguments.trials == 0 {
+pub fn measure(setup: &Setup, rows: &mut Vec<Row>) -> io::Result<()> {
+    let faults: Vec<_> = FAULTS.iter().filter(|(name, _)| setup.is_selected(name)).collect();
+    if faults.is_empty() || setup.options.trials == 0 {
         return Ok(());
     }
-    let mut clusters = Cluster::start_both(arguments)?;
+    let mut clusters = setup.start_both()?;
     for (name, signal) in faults {
         let mut gaps_ms = [Vec::new(), Vec::new()];
-        for _ in 0..arguments.trials {
+        for _ in 0..setup.options.trials {
             for (cluster, gaps_ms) in clusters.iter_mut().zip(&mut gaps_ms) {
                 let gap = trial(cluster, *signal).map_err(|error| cluster.explain(&error))?;
                 gaps_ms.push(gap.as_secs_f64() * 1e3);
@@ -49,7 +49,7 @@ pub fn measure(arguments: &CompareArguments, rows: &mut Vec<Row>) -> io::Result<
             let longest = gaps_ms.iter().copied().fold(0.0, f64::max);
             for (figure, value) in [("median", rows::median(&gaps_ms)), ("longest", longest)] {
                 let name = format!("{name}: ms without a write, {figure}");
-                rows::add(rows, &name, cluster.is_ours, value);
+                rows::add(rows, &name, cluster.is_ours(), value);
             }
         }
     }

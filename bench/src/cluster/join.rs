@@ -16,11 +16,11 @@ use crate::client::Connection;
 use crate::interference::Figure;
 use crate::limits::{JOIN_FILL_CONNECTIONS, MEMBER_POLL_INTERVAL, READY_S_MAX, STABLE_S_MAX};
 use crate::load::{self, Shape, result_of};
-use crate::matrix::CompareArguments;
 use crate::measures::{POD_BYTES, VALUE_BYTES, megabytes, to_f64};
 use crate::rows::{self, Row};
 use crate::server::Server;
 use crate::server::cluster::{Cluster, connect_if_caught_up};
+use crate::setup::Setup;
 use crate::workload::{Workload, put};
 
 const NAME: &str = "a member joins under load";
@@ -29,12 +29,12 @@ const LOAD: Shape = Shape { connections: 16, streams: 1, value_bytes: VALUE_BYTE
 const MIB_PER_MB: f64 = 1e6 / (1024.0 * 1024.0);
 
 /// Fills a new cluster and adds a member to it, once.
-pub fn measure(arguments: &CompareArguments, rows: &mut Vec<Row>) -> io::Result<()> {
-    if arguments.join_megabytes == 0 || !arguments.is_selected(NAME) {
+pub fn measure(setup: &Setup, rows: &mut Vec<Row>) -> io::Result<()> {
+    if setup.options.join_megabytes == 0 || !setup.is_selected(NAME) {
         return Ok(());
     }
-    let keys = u64::from(arguments.join_megabytes) * 1_000_000 / POD_BYTES as u64;
-    let mut cluster = Cluster::spawn(arguments, true, &[])?;
+    let keys = u64::from(setup.options.join_megabytes) * 1_000_000 / POD_BYTES as u64;
+    let mut cluster = setup.spawn_cluster(true, &[])?;
     for (figure, value) in take(&mut cluster, keys).map_err(|error| cluster.explain(&error))? {
         rows::add(rows, &format!("{NAME}: {figure}"), true, value);
     }

@@ -8,32 +8,32 @@ mod throughput;
 use std::io;
 use std::time::Instant;
 
-use crate::matrix::CompareArguments;
 use crate::rows::{self, Row};
+use crate::setup::Setup;
 use crate::{compare, on_request};
 
 /// A group of measures that starts its own clusters and adds its figures to the rows.
-type Part = fn(&CompareArguments, &mut Vec<Row>) -> io::Result<()>;
+type Part = fn(&Setup, &mut Vec<Row>) -> io::Result<()>;
 
 const PARTS: [(&str, Part); 3] =
     [("failover", failover::measure), ("throughput", throughput::measure), ("join", join::measure)];
 
 /// Runs the selected measures and prints the report. If one group of measures fails, the others
 /// still run and are reported.
-pub fn run(arguments: &CompareArguments) -> io::Result<()> {
-    let (mut rows, mut failed) = (Vec::new(), Vec::new());
+pub fn run(setup: &Setup, rows: &mut Vec<Row>) -> io::Result<()> {
+    let mut failed = Vec::new();
     for (name, measure) in PARTS {
         let (begin, rows_before) = (Instant::now(), rows.len());
-        if let Err(error) = measure(arguments, &mut rows) {
+        if let Err(error) = measure(setup, rows) {
             eprintln!("{name}: {error}");
             failed.push(name);
         } else if rows.len() > rows_before {
             eprintln!("{name}: measured in {:.1} s", begin.elapsed().as_secs_f64());
         }
     }
-    let requested = on_request::measure(arguments, &mut rows);
+    let requested = on_request::measure(setup, rows);
     if !rows.is_empty() {
-        println!("{}", rows::table(&rows));
+        println!("{}", rows::table(rows));
     }
     if !failed.is_empty() {
         return Err(io::Error::other(format!("could not measure {}", failed.join(", "))));
@@ -42,5 +42,5 @@ pub fn run(arguments: &CompareArguments) -> io::Result<()> {
     if rows.is_empty() {
         return Err(io::Error::other("nothing was measured: check --only (see --help)"));
     }
-    compare::conclude(arguments, &rows, 0)
+    compare::conclude(setup, rows, 0)
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use crate::bulk::preload;
 use crate::interference::Figure;
 use crate::load::{self, Shape};
-use crate::matrix::CompareArguments;
 use crate::measures::{POD_BYTES, VALUE_BYTES, to_f64};
 use crate::rows::{self, Row};
 use crate::server::cluster::Cluster;
+use crate::setup::Setup;
 use crate::workload::Workload;
 
 /// Ordered by the volume written, so that background work left by a load cannot slow a lighter one.
@@ -26,26 +26,26 @@ const fn shape(connections: usize, streams: usize, value_bytes: usize) -> Shape 
 }
 
 /// Runs the rounds of each selected load on both clusters alternately.
-pub fn measure(arguments: &CompareArguments, rows: &mut Vec<Row>) -> io::Result<()> {
-    let loads: Vec<_> = LOADS.iter().filter(|(name, ..)| arguments.is_selected(name)).collect();
-    if loads.is_empty() || arguments.rounds == 0 {
+pub fn measure(setup: &Setup, rows: &mut Vec<Row>) -> io::Result<()> {
+    let loads: Vec<_> = LOADS.iter().filter(|(name, ..)| setup.is_selected(name)).collect();
+    if loads.is_empty() || setup.rounds == 0 {
         return Ok(());
     }
-    let mut clusters = Cluster::start_both(arguments)?;
+    let mut clusters = setup.start_both()?;
     for cluster in &mut clusters {
         let leader = cluster.wait_for_leader();
         let loaded = leader.and_then(|leader| preload(&cluster.members[leader.index]));
         loaded.map_err(|error| cluster.explain(&error))?;
     }
-    let time = Duration::from_secs(arguments.seconds);
+    let time = Duration::from_secs(setup.options.seconds);
     for (name, workload, shape) in loads {
-        for round in 0..arguments.rounds {
+        for round in 0..setup.rounds {
             // Alternate which cluster goes first.
             for index in [round % 2, 1 - round % 2] {
                 let cluster = &mut clusters[index];
                 let figures = take(cluster, *workload, *shape, time);
                 for (figure, value) in figures.map_err(|error| cluster.explain(&error))? {
-                    rows::add(rows, &format!("{name}: {figure}"), cluster.is_ours, value);
+                    rows::add(rows, &format!("{name}: {figure}"), cluster.is_ours(), value);
                 }
             }
         }

@@ -1,18 +1,31 @@
-//! The `compare` command.
+//! The `compare` command: starts servers on clean data and measures them in interleaved rounds.
+//!
+//! The `options` ask either for the `fixed` measures of etcd and Ringbolt, or for a workload. For a
+//! workload, a `plan` lists every combination of product, cluster size and fsync mode, `rounds`
+//! runs them one at a time, and a `meter` records what the servers consume.
 
+mod fixed;
+mod meter;
 mod options;
+mod plan;
+mod rounds;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 
-pub use options::{CompareArguments, CompareArguments as Arguments, Members};
+use crate::driver::catch_interrupts;
+pub use options::Arguments;
 
-use crate::{cluster, compare, security};
-
-/// Runs the comparison that the options select.
+/// Runs the comparison and publishes its report, also after a failure or Ctrl-C.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
-    match arguments.members {
-        _ if arguments.tls || arguments.auth => security::run(arguments),
-        Members::One => compare::run(arguments),
-        Members::Three => cluster::run(arguments),
+    arguments.options.report.check()?;
+    catch_interrupts()?;
+    if arguments.is_fixed() { fixed::run(arguments) } else { rounds::run(arguments) }
+}
+
+fn warn(warnings: &[String]) {
+    for warning in warnings {
+        eprintln!("warning: {warning}");
     }
 }

@@ -1,87 +1,123 @@
-//! The options of `compare`.
+//! The command line of `compare`: which kind of comparison it asks for, and what it cannot use.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
-/// The options of `compare`.
-#[derive(clap::Args)]
-pub struct CompareArguments {
-    /// Path of the etcd binary.
-    #[arg(long)]
-    pub etcd: PathBuf,
-    /// Path of the Ringbolt binary.
-    #[arg(long, default_value = "target/server/ringbolt")]
-    pub ours: PathBuf,
-    /// Directory on the disk to measure. The servers' data directories are created in it.
-    #[arg(long, default_value = ".")]
-    pub directory: PathBuf,
-    /// Members per cluster. With 3, the measures are "failover" (leader "killed", stopped by
-    /// "SIGTERM" or "frozen"), loads "at the leader", "a member joins" and, if --only selects it,
-    /// "Kubernetes".
-    #[arg(long, value_enum, default_value = "1")]
-    pub members: Members,
-    /// Measures only Kubernetes-style updates ("100 × 1", "3 × 100", "10 KB"), with mutual TLS to
-    /// clients and between members.
-    #[arg(long)]
-    pub tls: bool,
-    /// Measures only the updates of --tls, each without auth and as a user with a simple token and
-    /// a permission for a prefix. The connections are plaintext unless --tls is given too.
-    #[arg(long)]
-    pub auth: bool,
-    /// With --members 3: number of trials of each failover; 0 skips those measures.
-    #[arg(long, default_value_t = 10)]
-    pub trials: usize,
-    /// With --members 3: size of the store that a member joins, in MB; 0 skips that measure.
-    #[arg(long, default_value_t = 2000)]
-    pub join_megabytes: u32,
-    /// Number of rounds. Each round runs every measure once on each server.
-    #[arg(long, default_value_t = 3)]
-    pub rounds: usize,
-    /// Duration of each measure in each round, in seconds.
-    #[arg(long, default_value_t = 3)]
-    pub seconds: u64,
-    /// Number of keys for the large store, restart and slow lists measures; 0 skips them.
-    #[arg(long, default_value_t = 1_000_000)]
-    pub keys: usize,
-    /// Number of leases that expire together; 0 skips that measure.
-    #[arg(long, default_value_t = 100_000)]
-    pub leases: u64,
-    /// Number of revisions to compact; 0 skips that measure.
-    #[arg(long, default_value_t = 1_000_000)]
-    pub revisions: u64,
-    /// Number of connections, each with one watcher, for "idle connections" and "connection storm";
-    /// 0 skips them.
-    #[arg(long, default_value_t = 19_000)]
-    pub connections: usize,
-    /// Duration of each "Kubernetes" load in each round, in seconds.
-    #[arg(long, default_value_t = 25)]
-    pub kubernetes_seconds: u64,
-    /// Size of the values of the "big store", in MB; 0 skips that measure. It has a single round.
-    #[arg(long, default_value_t = 6000)]
-    pub store_megabytes: u32,
-    /// Duration of the updates of the "big store", in seconds. Ringbolt's go on until it has
-    /// completed a checkpoint.
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(4..))]
-    pub store_seconds: u64,
-    /// Runs only the measures whose name contains this text; can be repeated. Examples: "put, 1
-    /// client", "event", "large store", "idle", "connections", "leases", "compaction". These run
-    /// only when selected here: "Kubernetes", "big store", "device bytes", "stalled watchers",
-    /// "connection storm", "home shard" and "slow lists" (15 minutes).
-    #[arg(long)]
-    pub only: Vec<String>,
-    /// Exits with an error if a target is missed or could not be measured.
-    #[arg(long)]
-    pub strict: bool,
-    /// Client port of etcd. Ringbolt uses this port + 100. Each also uses the next port for peers.
-    /// With --members 3, each uses eight consecutive ports.
-    #[arg(long, default_value_t = 26790, value_parser = clap::value_parser!(u16).range(1..65_000))]
-    pub port: u16,
-    /// Writes an SVG bar chart of the ratios to etcd to this file.
-    #[arg(long)]
-    pub plot: Option<PathBuf>,
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Command, FromArgMatches};
+
+use crate::server::product::{Fsync, Product};
+use crate::workloads::Workload;
+use crate::{flags, report, setup};
+
+/// Flags of a server that would change where its data is, its addresses or its durability.
+const RESERVED_FLAGS: [&str; 18] = [
+    "advertise-client-urls",
+    "config-file",
+    "data-dir",
+    "discovery-endpoints",
+    "discovery-srv",
+    "endpoint",
+    "fsync",
+    "initial-advertise-peer-urls",
+    "initial-cluster",
+    "initial-cluster-state",
+    "keyspace",
+    "listen-address",
+    "listen-client-http-urls",
+    "listen-client-urls",
+    "listen-peer-urls",
+    "name",
+    "unsafe-no-fsync",
+    "wal-dir",
+];
+
+/// The flags of the fixed measures of one member.
+const ONE_MEMBER_FLAGS: [&str; 6] =
+    ["keys", "leases", "revisions", "connections", "store-megabytes", "store-seconds"];
+/// The flags of the fixed measures of three members.
+const THREE_MEMBER_FLAGS: [&str; 2] = ["trials", "join-megabytes"];
+/// The flags that the fixed measures ignore.
+const WORKLOAD_FLAGS: [&str; 4] = ["unix", "timeout", "etcd-flag", "ringbolt-flag"];
+
+/// The command line of `compare`.
+pub struct Arguments {
+    /// The values, defaults included.
+    pub options: Box<Options>,
+    /// The names of the flags that were typed.
+    given: Vec<String>,
 }
 
-/// The cluster sizes that `compare` has measures for.
-#[derive(Clone, Copy, clap::ValueEnum)]
+/// The flags of `compare`, and its workload.
+#[derive(Args)]
+#[group(skip)]
+#[command(about = None, long_about = None)]
+#[command(subcommand_value_name = "WORKLOAD", subcommand_help_heading = "Workloads")]
+pub struct Options {
+    /// The Ringbolt program. Default: target/server/ringbolt, the one beside this program, or the
+    /// one on PATH. --ours is another name for this flag.
+    #[arg(long, alias = "ours", value_name = "PATH")]
+    pub ringbolt: Option<PathBuf>,
+    /// The etcd program. A bare name is looked up on PATH.
+    #[arg(long, value_name = "PATH")]
+    pub etcd: Option<PathBuf>,
+    /// The kine program, which runs on SQLite. A bare name is looked up on PATH.
+    #[arg(long, value_name = "PATH")]
+    pub kine: Option<PathBuf>,
+    /// The servers to compare, separated by commas. Default: Ringbolt and those that --etcd and
+    /// --kine name; without both flags, those on PATH.
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST")]
+    pub servers: Vec<Product>,
+    /// Members per cluster, separated by commas. kine has only one.
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST", default_value = "1")]
+    pub members: Vec<Members>,
+    /// Durability modes, separated by commas. Only Ringbolt has memory.
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST", default_value = "safe")]
+    pub fsync: Vec<Fsync>,
+    /// Number of rounds. Each round measures every server once, in another order.
+    #[arg(long, default_value_t = 3)]
+    pub rounds: usize,
+    /// Directory on the disk to measure. The servers' data is in a new directory inside it, which
+    /// is removed at the end.
+    #[arg(long, default_value = ".")]
+    pub directory: PathBuf,
+    /// First port on 127.0.0.1. Each member uses two consecutive ports. The fixed measures use up
+    /// to eight for etcd, and as many from this port + 100 for Ringbolt.
+    #[arg(long, default_value_t = 26790, value_parser = clap::value_parser!(u16).range(1..65_000))]
+    pub port: u16,
+    /// Uses mutual TLS to clients and between members, with throwaway certificates. The fixed
+    /// measures are then only Kubernetes-style updates.
+    #[arg(long)]
+    pub tls: bool,
+    /// Connects through Unix sockets instead of TCP.
+    #[arg(long, conflicts_with = "tls")]
+    pub unix: bool,
+    /// Ends a run if its server leaves all calls unanswered, or all calls fail, for this long
+    /// [default: 10s].
+    #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
+    pub timeout: Option<Duration>,
+    /// An extra flag for Ringbolt, as in --ringbolt-flag=--shards=2; can be repeated.
+    #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
+    ringbolt_flag: Vec<String>,
+    /// An extra flag for etcd; can be repeated.
+    #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
+    etcd_flag: Vec<String>,
+    /// An extra flag for kine; can be repeated.
+    #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
+    kine_flag: Vec<String>,
+    /// The files to write.
+    #[command(flatten)]
+    pub report: report::Options,
+    /// The flags of the fixed measures.
+    #[command(flatten)]
+    pub fixed: setup::Options,
+    /// What every server is sent.
+    #[command(subcommand)]
+    pub workload: Option<Workload>,
+}
+
+/// The size of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Members {
     #[value(name = "1")]
     One,
@@ -99,14 +135,129 @@ impl Members {
     }
 }
 
-impl CompareArguments {
-    /// Returns true if `--only` is absent or matches the measure's name.
-    pub fn is_selected(&self, name: &str) -> bool {
-        self.only.is_empty() || self.only.iter().any(|part| name.contains(part.as_str()))
+impl Arguments {
+    /// Returns true if the line asks for the fixed measures of etcd and Ringbolt.
+    pub fn is_fixed(&self) -> bool {
+        let options = &self.options;
+        options.etcd.is_some()
+            && options.workload.is_none()
+            && options.members.len() == 1
+            && !["kine", "fsync", "servers"].iter().any(|flag| self.has(flag))
     }
 
-    /// Returns true only if `--only` names the measure.
-    pub fn is_selected_explicitly(&self, name: &str) -> bool {
-        !self.only.is_empty() && self.is_selected(name)
+    /// Returns one warning for each typed flag that has no effect when `products` are compared.
+    pub fn without_effect(&self, products: &[Product]) -> Vec<String> {
+        let warning = |flag: &String| {
+            Some(format!("--{flag} has no effect: {}", self.why_unused(flag, products)?))
+        };
+        self.given.iter().filter_map(warning).collect()
     }
+
+    fn why_unused(&self, flag: &str, products: &[Product]) -> Option<&'static str> {
+        let options = &self.options;
+        let subject = flag.strip_suffix("-flag").unwrap_or(flag);
+        if clap::ValueEnum::from_str(subject, false).is_ok_and(|it| !products.contains(&it)) {
+            return Some("that server is not compared");
+        }
+        if !self.is_fixed() {
+            let is_fixed_flag = long_names::<setup::Options>().iter().any(|(_, it)| it == flag);
+            return is_fixed_flag.then_some("it belongs to the fixed measures, which do not run");
+        }
+        let (for_one, for_three) =
+            (ONE_MEMBER_FLAGS.contains(&flag), THREE_MEMBER_FLAGS.contains(&flag));
+        if WORKLOAD_FLAGS.contains(&flag) {
+            Some("the fixed measures run; name a workload, such as kube")
+        } else if options.tls || options.fixed.auth {
+            (for_one || for_three || flag == "kubernetes-seconds")
+                .then_some("--tls and --auth measure only updates")
+        } else if options.members == [Members::One] {
+            for_three.then_some("it needs --members 3")
+        } else {
+            for_one.then_some("it needs --members 1")
+        }
+    }
+
+    /// A message never repeats the value of a server's flag, which may hold a password.
+    fn validate(&self) -> Result<(), String> {
+        if self.options.rounds == 0 && !self.is_fixed() {
+            return Err("--rounds must be at least 1".to_owned());
+        }
+        if self.is_fixed() && self.options.report.takes_stdout() {
+            return Err("the fixed measures print to stdout; give the report a file".to_owned());
+        }
+        for product in Product::ALL {
+            let option = format!("--{}-flag", product.program());
+            for flag in self.options.flags_of(product) {
+                let name = flag.trim_start_matches('-').split('=').next().unwrap_or_default();
+                if !flag.starts_with('-') || name.is_empty() {
+                    return Err(format!("{option} takes one word: --NAME or --NAME=VALUE"));
+                }
+                if RESERVED_FLAGS.contains(&name) {
+                    return Err(format!(
+                        "{option} cannot set --{name}: compare sets the data directory, addresses \
+                         and durability from its --directory, --port, --members and --fsync"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn has(&self, flag: &str) -> bool {
+        self.given.iter().any(|given| given == flag)
+    }
+}
+
+impl Options {
+    /// Returns the path that was given for a product.
+    pub fn path_of(&self, product: Product) -> Option<&PathBuf> {
+        match product {
+            Product::Etcd => self.etcd.as_ref(),
+            Product::Kine => self.kine.as_ref(),
+            Product::Ringbolt => self.ringbolt.as_ref(),
+        }
+    }
+
+    /// Returns the extra flags of a product.
+    pub fn flags_of(&self, product: Product) -> &[String] {
+        match product {
+            Product::Etcd => &self.etcd_flag,
+            Product::Kine => &self.kine_flag,
+            Product::Ringbolt => &self.ringbolt_flag,
+        }
+    }
+}
+
+// The derived parser does not tell a typed value from a default.
+impl FromArgMatches for Arguments {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Arguments, clap::Error> {
+        let is_typed = |id: &str| matches.value_source(id) == Some(ValueSource::CommandLine);
+        let names = long_names::<Options>().into_iter();
+        let given = names.filter(|(id, _)| is_typed(id)).map(|(_, long)| long).collect();
+        let arguments = Arguments { options: Box::new(Options::from_arg_matches(matches)?), given };
+        let kind = clap::error::ErrorKind::ValueValidation;
+        arguments.validate().map_err(|text| clap::Error::raw(kind, text))?;
+        Ok(arguments)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Arguments::from_arg_matches(matches).map(|parsed| *self = parsed)
+    }
+}
+
+impl Args for Arguments {
+    fn augment_args(command: Command) -> Command {
+        Options::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Options::augment_args_for_update(command)
+    }
+}
+
+/// Returns the id and the long name of each flag.
+fn long_names<T: Args>() -> Vec<(String, String)> {
+    let command = T::augment_args(Command::new("compare"));
+    let names = |flag: &clap::Arg| Some((flag.get_id().to_string(), flag.get_long()?.to_owned()));
+    command.get_arguments().filter_map(names).collect()
 }

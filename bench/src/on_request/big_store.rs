@@ -42,7 +42,7 @@ struct Observed {
 
 /// Fills a store with `--store-megabytes` of values, updates it and restarts it.
 pub fn measure(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
-    let keys = u64::from(subject.arguments.store_megabytes) * 1_000_000 / POD_BYTES as u64;
+    let keys = u64::from(subject.setup.options.store_megabytes) * 1_000_000 / POD_BYTES as u64;
     if keys == 0 {
         return Ok(Vec::new());
     }
@@ -88,7 +88,7 @@ fn approach_checkpoint(server: &Server) -> io::Result<()> {
 }
 
 fn update(subject: Subject<'_>, server: &Server, load: &mut Load) -> io::Result<Vec<Figure>> {
-    let time = Duration::from_secs(subject.arguments.store_seconds);
+    let time = Duration::from_secs(subject.setup.options.store_seconds);
     let background = Background { watchers: 0, compact_every: Some(time / INTERVALS) };
     let is_observing = AtomicBool::new(true);
     let (report, observed) = std::thread::scope(|scope| {

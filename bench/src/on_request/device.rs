@@ -13,11 +13,12 @@ use std::path::Path;
 
 use rustix::fs::{major, minor};
 
-use super::{FAILED, Subject, sync_file_system};
+use super::{FAILED, Subject};
 use crate::client::Connection;
 use crate::interference::{FOREGROUND, Figure};
 use crate::load::Load;
 use crate::measures::to_f64;
+use crate::server::scratch::sync_file_system;
 use crate::workload::{KEYS, Workload};
 
 /// Measures with full durability.
@@ -31,7 +32,7 @@ pub fn without_fsync(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
 }
 
 fn measure(subject: Subject<'_>, flags: &[&str]) -> io::Result<Vec<Figure>> {
-    let directory = &subject.arguments.directory;
+    let directory = &subject.setup.directory;
     let device_before = device_written_bytes(directory);
     subject.with_cluster(flags, |cluster| {
         let server = &cluster.members[0];

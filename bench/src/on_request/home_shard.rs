@@ -21,7 +21,7 @@ const THREADS: [(&str, &str); 2] =
 
 /// Measures puts at 8 × 125. For etcd there is only the CPU time of the whole process.
 pub fn measure(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
-    let time = Duration::from_secs(subject.arguments.seconds);
+    let time = Duration::from_secs(subject.setup.options.seconds);
     let (flags, threads) = if subject.is_ours { (FLAGS, &THREADS[..]) } else { (&[][..], &[][..]) };
     subject.with_cluster(flags, |cluster| {
         let server = &cluster.members[0];

@@ -9,28 +9,26 @@ mod quiet_client;
 mod updates;
 
 use std::io;
-use std::path::Path;
 use std::time::Instant;
 
 use crate::interference::Figure;
 use crate::load::Outcome;
-use crate::matrix::{CompareArguments, Members};
 use crate::measures::to_f64;
 use crate::rows::{self, Row};
+use crate::server::LARGE_QUOTA;
 use crate::server::cluster::Cluster;
+use crate::server::scratch::sync_file_system;
+use crate::setup::Setup;
 
 /// The figure that counts errors and refusals. They are in no rate and no latency.
 pub const FAILED: &str = "failed calls";
 /// The figure that counts events that a watcher did not receive.
 pub const MISSING: &str = "missing events";
 
-/// A quota of 64 GiB, which no measure reaches.
-const QUOTA: &str = "--quota-backend-bytes=68719476736";
-
 /// The server that a round measures.
 #[derive(Clone, Copy)]
 struct Subject<'a> {
-    arguments: &'a CompareArguments,
+    setup: &'a Setup,
     is_ours: bool,
 }
 
@@ -53,15 +51,12 @@ const THREE_MEMBERS: &[Measure] = &[("three members, Kubernetes, 10 KB, 3 × 32"
 
 /// Runs the selected measures and adds their figures to the rows. If one fails, the others still
 /// run.
-pub fn measure(arguments: &CompareArguments, rows: &mut Vec<Row>) -> io::Result<()> {
-    let measures = match arguments.members {
-        Members::One => ONE_MEMBER,
-        Members::Three => THREE_MEMBERS,
-    };
+pub fn measure(setup: &Setup, rows: &mut Vec<Row>) -> io::Result<()> {
+    let measures = if setup.members == 1 { ONE_MEMBER } else { THREE_MEMBERS };
     let mut failed = Vec::new();
-    for measure in measures.iter().filter(|(name, _)| arguments.is_selected_explicitly(name)) {
+    for measure in measures.iter().filter(|(name, _)| setup.is_selected_explicitly(name)) {
         let (name, begin) = (measure.0, Instant::now());
-        if let Err(error) = run_rounds(arguments, measure, rows) {
+        if let Err(error) = run_rounds(setup, measure, rows) {
             eprintln!("{name}: {error}");
             failed.push(format!("\"{name}\""));
         } else {
@@ -74,28 +69,19 @@ pub fn measure(arguments: &CompareArguments, rows: &mut Vec<Row>) -> io::Result<
     Err(io::Error::other(format!("could not measure {}", failed.join(", "))))
 }
 
-fn run_rounds(
-    arguments: &CompareArguments,
-    (name, take): &Measure,
-    rows: &mut Vec<Row>,
-) -> io::Result<()> {
-    let rounds = if *name == big_store::NAME { arguments.rounds.min(1) } else { arguments.rounds };
-    std::fs::create_dir_all(&arguments.directory)?;
+fn run_rounds(setup: &Setup, (name, take): &Measure, rows: &mut Vec<Row>) -> io::Result<()> {
+    let rounds = if *name == big_store::NAME { setup.rounds.min(1) } else { setup.rounds };
     for round in 0..rounds {
         // Alternate which server goes first.
         for is_ours in [round % 2 == 1, round % 2 == 0] {
             // Deleting the previous server's files leaves work for the disk.
-            sync_file_system(&arguments.directory)?;
-            for (figure, value) in take(Subject { arguments, is_ours })? {
+            sync_file_system(&setup.directory)?;
+            for (figure, value) in take(Subject { setup, is_ours })? {
                 rows::add(rows, &format!("{name}: {figure}"), is_ours, value);
             }
         }
     }
     Ok(())
-}
-
-fn sync_file_system(directory: &Path) -> io::Result<()> {
-    Ok(rustix::fs::syncfs(std::fs::File::open(directory)?)?)
 }
 
 impl Subject<'_> {
@@ -105,8 +91,8 @@ impl Subject<'_> {
         flags: &[&str],
         job: impl FnOnce(&mut Cluster) -> io::Result<T>,
     ) -> io::Result<T> {
-        let flags = [&[QUOTA], flags].concat();
-        let mut cluster = Cluster::spawn(self.arguments, self.is_ours, &flags)?;
+        let flags = [&[LARGE_QUOTA], flags].concat();
+        let mut cluster = self.setup.spawn_cluster(self.is_ours, &flags)?;
         let result = cluster.wait_for_leader().and_then(|_| job(&mut cluster));
         result.map_err(|error| cluster.explain(&error))
     }

@@ -33,7 +33,7 @@ const NICENESS: i32 = 19;
 
 /// Measures beside 10 000 watchers that never read, from the first update of their key on.
 pub fn stalled_watchers(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
-    let time = Duration::from_secs(subject.arguments.seconds);
+    let time = Duration::from_secs(subject.setup.options.seconds);
     subject.with_cluster(&[], |cluster| {
         let server = &cluster.members[0];
         let quiet = alone(server)?;
@@ -63,7 +63,7 @@ fn open_watchers(endpoint: &Endpoint) -> io::Result<Connection> {
 /// Measures while `--connections` clients connect and create a watcher each. No client waits for
 /// the server before the next one connects.
 pub fn connection_storm(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
-    let count = subject.arguments.connections;
+    let count = subject.setup.options.connections;
     if count == 0 {
         return Ok(Vec::new());
     }

@@ -27,7 +27,7 @@ pub fn large_objects(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
 
 /// All clients connect to the leader.
 fn measure(subject: Subject<'_>, shape: Shape) -> io::Result<Vec<Figure>> {
-    let time = Duration::from_secs(subject.arguments.kubernetes_seconds);
+    let time = Duration::from_secs(subject.setup.options.kubernetes_seconds);
     subject.with_cluster(&[], |cluster| {
         let leader = cluster.wait_for_leader()?;
         let endpoint = cluster.members[leader.index].tcp();

@@ -89,6 +89,15 @@ impl Options {
             }
             _ => {}
         }
+        self.write_files(&document, failures)
+    }
+
+    /// Like [`Options::publish`], for a command that prints tables of its own.
+    pub fn write(&self, report: &Report) -> io::Result<()> {
+        self.write_files(&Document::new(report, Context::capture(self.started)), Vec::new())
+    }
+
+    fn write_files(&self, document: &Document, mut failures: Vec<String>) -> io::Result<()> {
         let mut write = |flag: &str, path: &Path, content: io::Result<String>| {
             if let Err(error) = content.and_then(|text| files::write(path, text.as_bytes())) {
                 failures.push(cannot_write(flag, path, &error).to_string());
@@ -98,18 +107,18 @@ impl Options {
             write("--json", path, document.to_json());
         }
         if let Some(path) = &self.csv {
-            write("--csv", path, csv::render(&document));
+            write("--csv", path, csv::render(document));
         }
         if let Some(path) = &self.hgrm {
-            for (path, content) in hgrm::render(&document, path) {
+            for (path, content) in hgrm::render(document, path) {
                 write("--hgrm", &path, Ok(content));
             }
         }
         if let Some(path) = &self.html {
-            write("--html", path, html::render(&document));
+            write("--html", path, html::render(document));
         }
         if let Some(path) = &self.plot {
-            write("--plot", path, plot::bars::headline(&document));
+            write("--plot", path, plot::bars::headline(document));
         }
         if failures.is_empty() { Ok(()) } else { Err(io::Error::other(failures.join("; "))) }
     }

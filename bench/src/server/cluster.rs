@@ -7,22 +7,39 @@ use std::time::{Duration, Instant};
 
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
 
+use super::product::Product;
+use super::{Profile, Server};
 use crate::certificates::Certificates;
-use crate::client::Connection;
-use crate::compare::PORT_OFFSET;
+use crate::client::{Connection, method};
+use crate::driver::interrupted;
 use crate::limits::{MEMBER_CALL_TIME_MAX, MEMBER_POLL_INTERVAL, STABLE_S_MAX};
-use crate::matrix::CompareArguments;
-use crate::server::Server;
+
+/// A member's client port and its peer port.
+pub const PORTS_PER_MEMBER: u16 = 2;
+
+/// What a cluster is made of.
+pub struct Layout {
+    /// The program of every member.
+    pub binary: PathBuf,
+    /// The start of the path of each directory that the cluster creates.
+    pub directory: PathBuf,
+    /// The first of its consecutive ports.
+    pub port: u16,
+    /// The number of members.
+    pub members: u16,
+    /// Whether clients and peers use mutual TLS.
+    pub has_tls: bool,
+    /// How each member is run.
+    pub profile: Profile,
+    /// Extra flags for the initial members.
+    pub flags: Vec<String>,
+}
 
 /// One member or three, on loopback ports. Dropping it kills them and deletes their directories.
 pub struct Cluster {
     /// The members, in the order of their ports.
     pub members: Vec<Server>,
-    /// False for the etcd cluster.
-    pub is_ours: bool,
-    binary: PathBuf,
-    directory: PathBuf,
-    port: u16,
+    layout: Layout,
     certificates: Option<Arc<Certificates>>,
 }
 
@@ -36,41 +53,25 @@ pub struct Leader {
 }
 
 impl Cluster {
-    /// Starts the members on empty data directories with extra `flags`, without waiting for an
-    /// election.
-    pub fn spawn(
-        arguments: &CompareArguments,
-        is_ours: bool,
-        flags: &[&str],
-    ) -> io::Result<Cluster> {
-        let (binary, port) = if is_ours {
-            (arguments.ours.clone(), arguments.port + PORT_OFFSET)
-        } else {
-            (arguments.etcd.clone(), arguments.port)
-        };
-        let directory = arguments.directory.clone();
-        let pki = directory.join(format!("bench-{}-pki", side(is_ours)));
-        let certificates = arguments.tls.then(|| Certificates::generate(&pki).map(Arc::new));
-        let (members, certificates) = (Vec::new(), certificates.transpose()?);
-        let mut cluster = Cluster { members, is_ours, binary, directory, port, certificates };
-        let count = arguments.members.count();
+    /// Starts the members on empty data directories, without waiting for an election.
+    pub fn spawn(layout: Layout) -> io::Result<Cluster> {
+        let pki = layout.directory.with_added_extension("pki");
+        let certificates = layout.has_tls.then(|| Certificates::generate(&pki).map(Arc::new));
+        let certificates = certificates.transpose()?;
+        let mut cluster = Cluster { members: Vec::new(), layout, certificates };
+        let count = cluster.layout.members;
         for number in 0..count {
-            let member = cluster.prepare(number, count)?;
-            let mut member = flags.iter().fold(member, |member, flag| member.with_flag(flag));
+            let mut member = cluster.prepare(number, count)?;
+            member.flags.clone_from(&cluster.layout.flags);
             member.spawn()?;
             cluster.members.push(member);
         }
         Ok(cluster)
     }
 
-    /// Starts the etcd cluster and the Ringbolt cluster, and waits until both have a leader.
-    pub fn start_both(arguments: &CompareArguments) -> io::Result<[Cluster; 2]> {
-        let mut clusters =
-            [Cluster::spawn(arguments, false, &[])?, Cluster::spawn(arguments, true, &[])?];
-        for cluster in &mut clusters {
-            cluster.wait_for_leader().map_err(|error| cluster.explain(&error))?;
-        }
-        Ok(clusters)
+    /// Returns true for a cluster of Ringbolt.
+    pub fn is_ours(&self) -> bool {
+        self.layout.profile.product == Product::Ringbolt
     }
 
     /// Prepares another member, which can be started after a `MemberAdd` call.
@@ -80,10 +81,11 @@ impl Cluster {
     }
 
     fn prepare(&self, number: u16, member_count: u16) -> io::Result<Server> {
-        let port = |number: u16| self.port + 2 * number;
+        let port = |number: u16| self.layout.port + PORTS_PER_MEMBER * number;
         let peers = (0..member_count).map(|number| (format!("m{number}"), port(number))).collect();
-        let directory = self.directory.join(format!("bench-{}-{number}", side(self.is_ours)));
-        let server = Server::new(&self.binary, &directory, port(number))?;
+        let directory = self.layout.directory.with_added_extension(number.to_string());
+        let mut server = Server::new(&self.layout.binary, &directory, port(number))?;
+        server.profile = self.layout.profile;
         let server = server.with_certificates(self.certificates.clone());
         Ok(server.in_cluster(format!("m{number}"), peers))
     }
@@ -96,22 +98,20 @@ impl Cluster {
                 Ok(leader) => return Ok(leader),
                 Err(error) => error,
             };
-            let has_exit = self.members.iter_mut().any(|member| !member.is_running());
-            if has_exit || begin.elapsed().as_secs() >= STABLE_S_MAX {
+            let is_late = begin.elapsed().as_secs() >= STABLE_S_MAX;
+            if is_late || self.has_lost_a_member() || interrupted() {
                 return Err(io::Error::other(format!("the cluster did not become ready: {error}")));
             }
             std::thread::sleep(MEMBER_POLL_INTERVAL);
         }
     }
 
-    fn leader(&self) -> io::Result<Leader> {
+    /// Returns the leader if every member has caught up and names it. kine counts as its own.
+    pub fn leader(&self) -> io::Result<Leader> {
         let mut statuses: Vec<StatusResponse> = Vec::new();
         for member in &self.members {
             let mut connection = connect_if_caught_up(member)?;
-            statuses.push(
-                connection
-                    .request("/etcdserverpb.Maintenance/Status", &StatusRequest::default())?,
-            );
+            statuses.push(connection.request(method::STATUS, &StatusRequest::default())?);
         }
         let (id, term) = (statuses[0].leader, statuses[0].raft_term);
         let is_agreed = statuses.iter().all(|other| (other.leader, other.raft_term) == (id, term));
@@ -124,6 +124,11 @@ impl Cluster {
         }
     }
 
+    /// Returns true if a member's process has exited.
+    pub fn has_lost_a_member(&mut self) -> bool {
+        self.members.iter_mut().any(|member| !member.is_running())
+    }
+
     /// Returns the CPU time of all members so far.
     pub fn cpu(&self) -> io::Result<Duration> {
         self.members.iter().map(Server::cpu).sum()
@@ -131,7 +136,7 @@ impl Cluster {
 
     /// Adds the binary and the state of every member to an error.
     pub fn explain(&mut self, error: &io::Error) -> io::Error {
-        let mut text = format!("{}: {error}", self.binary.display());
+        let mut text = format!("{}: {error}", self.layout.binary.display());
         for (number, member) in self.members.iter_mut().enumerate() {
             text += &format!("\nm{number}: {}", member.status_and_log_tail());
         }
@@ -139,17 +144,12 @@ impl Cluster {
     }
 }
 
-fn side(is_ours: bool) -> &'static str {
-    if is_ours { "ours" } else { "etcd" }
-}
-
 /// Connects and makes a linearizable read with a short timeout. It succeeds only if the member has
 /// applied everything that was committed when the read began.
 pub fn connect_if_caught_up(member: &Server) -> io::Result<Connection> {
-    // Use the Unix socket, because the TCP port might belong to another server.
-    let mut connection = Connection::open(&member.unix())?;
+    let mut connection = member.connect()?;
     connection.set_read_timeout(MEMBER_CALL_TIME_MAX)?;
     let request = RangeRequest { key: "ready".into(), ..RangeRequest::default() };
-    let _: RangeResponse = connection.request("/etcdserverpb.KV/Range", &request)?;
+    let _: RangeResponse = connection.request(method::RANGE, &request)?;
     Ok(connection)
 }

@@ -1,9 +1,14 @@
 //! Starts, stops and inspects the server processes under test.
 
 pub mod cluster;
+pub mod launcher;
+pub mod product;
+pub mod scratch;
 
+use std::collections::HashMap;
 use std::ffi::OsString;
-use std::io::{self, Read, Write};
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -16,14 +21,42 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::certificates::Certificates;
-use crate::client::{Connection, Endpoint};
-use crate::limits::{CHECKPOINT_POLL_INTERVAL, READY_S_MAX, SETTLE_S};
+use crate::client::{Connection, Endpoint, method};
+use crate::limits::{CHECKPOINT_POLL_INTERVAL, LOG_TAIL_BYTES_MAX, READY_S_MAX, SETTLE_S};
+use product::{Fsync, Product};
 
-/// An etcd or Ringbolt process. Dropping it kills the process and deletes its directory.
+/// A quota of 64 GiB, which no measure reaches.
+pub const LARGE_QUOTA: &str = "--quota-backend-bytes=68719476736";
+
+/// How a server is run.
+#[derive(Clone, Copy)]
+pub struct Profile {
+    /// Decides on the flags. etcd and Ringbolt take the same.
+    pub product: Product,
+    /// Its durability.
+    pub fsync: Fsync,
+    /// Whether it listens on a Unix socket. kine then has no TCP port.
+    pub has_unix_socket: bool,
+    /// Whether it is started through the [`launcher`].
+    pub is_isolated: bool,
+}
+
+impl Profile {
+    /// The profile of a new [`Server`].
+    pub const DEFAULT: Profile = Profile {
+        product: Product::Etcd,
+        fsync: Fsync::Safe,
+        has_unix_socket: true,
+        is_isolated: false,
+    };
+}
+
+/// A server process. Dropping it kills the process and deletes its directory.
 pub struct Server {
     binary: PathBuf,
     directory: PathBuf,
     port: u16,
+    profile: Profile,
     name: String,
     /// The name and the client port of each initial member.
     initial_cluster: Vec<(String, u16)>,
@@ -45,6 +78,7 @@ impl Server {
             binary,
             directory,
             port,
+            profile: Profile::DEFAULT,
             name: "m".to_owned(),
             initial_cluster: vec![("m".to_owned(), port)],
             certificates: None,
@@ -110,29 +144,51 @@ impl Server {
 
     /// Starts the process without waiting for it to become ready.
     pub fn spawn(&mut self) -> io::Result<()> {
+        let Profile { product, fsync, is_isolated, .. } = self.profile;
+        let data = self.directory.join("data");
+        let network = if product == Product::Kine {
+            std::fs::create_dir_all(&data)?;
+            self.kine_flags()
+        } else {
+            self.etcd_flags()
+        };
+        let mut command =
+            if is_isolated { launcher::command(&self.binary) } else { Command::new(&self.binary) };
+        command.args(network).args(product.storage_flags(&data, fsync)).args(&self.flags);
+        let log = File::create(self.directory.join("log"))?;
+        self.child = Some(command.stdout(Stdio::null()).stderr(log).spawn()?);
+        Ok(())
+    }
+
+    fn socket_url(&self) -> Option<String> {
+        let path = self.directory.join("sock");
+        self.profile.has_unix_socket.then(|| format!("unix://{}", path.display()))
+    }
+
+    fn etcd_flags(&self) -> Vec<String> {
         let (client, peer) = (self.url(self.port), self.peer_url());
         let member = |(name, port): &(String, u16)| format!("{name}={}", self.url(port + 1));
         let members: Vec<String> = self.initial_cluster.iter().map(member).collect();
-        let log = std::fs::File::create(self.directory.join("log"))?;
-        let child = Command::new(&self.binary)
-            .arg(format!("--name={}", self.name))
-            .arg(format!("--data-dir={}", self.directory.join("data").display()))
-            .arg(format!(
-                "--listen-client-urls={client},unix://{}",
-                self.directory.join("sock").display()
-            ))
-            .arg(format!("--advertise-client-urls={client}"))
-            .arg(format!("--listen-peer-urls={peer}"))
-            .arg(format!("--initial-advertise-peer-urls={peer}"))
-            .arg(format!("--initial-cluster={}", members.join(",")))
-            .arg("--quota-backend-bytes=8589934592")
-            .args(self.certificates.iter().flat_map(|certificates| certificates.server_flags()))
-            .args(&self.flags)
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()?;
-        self.child = Some(child);
-        Ok(())
+        let socket = self.socket_url().map_or(String::new(), |url| format!(",{url}"));
+        let mut flags = vec![
+            format!("--name={}", self.name),
+            format!("--listen-client-urls={client}{socket}"),
+            format!("--advertise-client-urls={client}"),
+            format!("--listen-peer-urls={peer}"),
+            format!("--initial-advertise-peer-urls={peer}"),
+            format!("--initial-cluster={}", members.join(",")),
+            "--quota-backend-bytes=8589934592".to_owned(),
+        ];
+        flags.extend(self.certificates.iter().flat_map(|certificates| certificates.server_flags()));
+        flags
+    }
+
+    fn kine_flags(&self) -> Vec<String> {
+        let address = self.socket_url().unwrap_or_else(|| format!("127.0.0.1:{}", self.port));
+        let mut flags =
+            vec![format!("--listen-address={address}"), "--metrics-bind-address=0".to_owned()];
+        flags.extend(self.certificates.iter().flat_map(|certificates| certificates.kine_flags()));
+        flags
     }
 
     /// Starts the process and returns the time until its first successful linearizable read.
@@ -155,8 +211,32 @@ impl Server {
     fn read(&self, key: &str) -> io::Result<RangeResponse> {
         let request =
             RangeRequest { key: key.as_bytes().to_vec().into(), ..RangeRequest::default() };
-        // Use the Unix socket, because the TCP port might belong to another server.
-        Connection::open(&self.unix())?.request("/etcdserverpb.KV/Range", &request)
+        self.connect()?.request(method::RANGE, &request)
+    }
+
+    /// Connects to this process, and never to another server that has its TCP port.
+    pub fn connect(&self) -> io::Result<Connection> {
+        if self.profile.has_unix_socket {
+            Connection::open(&self.unix())
+        } else if self.is_listening()? {
+            Connection::open(&self.tcp())
+        } else {
+            Err(io::Error::other(format!("the process does not listen on port {}", self.port)))
+        }
+    }
+
+    /// Returns true if the process itself holds the listening socket of its client port.
+    fn is_listening(&self) -> io::Result<bool> {
+        let table = std::fs::read_to_string("/proc/net/tcp")?;
+        let sockets = listening_sockets(&table, self.port);
+        let open = std::fs::read_dir(format!("/proc/{}/fd", self.id()))?;
+        let mut links = open.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
+        Ok(links.any(|link| sockets.contains(&link)))
+    }
+
+    /// Returns the process id, or 0, which `/proc` does not have.
+    fn id(&self) -> u32 {
+        self.child.as_ref().map_or(0, Child::id)
     }
 
     /// Returns true if the process was started and has not exited.
@@ -188,10 +268,10 @@ impl Server {
 
     /// Returns the resident set size.
     pub fn resident_bytes(&self) -> io::Result<u64> {
-        let id = self.child.as_ref().map_or(0, Child::id);
+        let id = self.id();
         let text = std::fs::read_to_string(format!("/proc/{id}/statm"))?;
         let pages: u64 = text.split(' ').nth(1).and_then(|pages| pages.parse().ok()).unwrap_or(0);
-        Ok(pages * 4096)
+        Ok(pages * rustix::param::page_size() as u64)
     }
 
     /// Returns the disk space allocated to the data directory and to deleted files that are still
@@ -268,7 +348,15 @@ impl Server {
 
     /// Returns the last ten log lines, for an error message.
     pub fn log_tail(&self) -> String {
-        let log = std::fs::read_to_string(self.directory.join("log")).unwrap_or_default();
+        let mut log = Vec::new();
+        let read = File::open(self.directory.join("log")).and_then(|mut file| {
+            file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES_MAX)))?;
+            file.take(LOG_TAIL_BYTES_MAX).read_to_end(&mut log)
+        });
+        if read.is_err() || log.is_empty() {
+            return "it has logged nothing".to_owned();
+        }
+        let log = String::from_utf8_lossy(&log);
         let lines: Vec<&str> = log.lines().collect();
         format!("its log ends:\n{}", lines[lines.len().saturating_sub(10)..].join("\n"))
     }
@@ -284,7 +372,7 @@ impl Server {
     }
 
     fn io_counter(&self, name: &str) -> io::Result<u64> {
-        let id = self.child.as_ref().map_or(0, Child::id);
+        let id = self.id();
         let text = std::fs::read_to_string(format!("/proc/{id}/io"))?;
         number_after(&text, name)
             .ok_or_else(|| io::Error::other(format!("/proc/{id}/io has no {name}")))
@@ -304,22 +392,27 @@ impl Server {
 
     /// Returns the user and system CPU time so far of the thread called `name`.
     pub fn thread_cpu(&self, name: &str) -> io::Result<Duration> {
-        let id = self.child.as_ref().map_or(0, Child::id);
+        let id = self.id();
         for task in std::fs::read_dir(format!("/proc/{id}/task"))? {
             let task = task?.path();
             // Other threads may end meanwhile.
             if std::fs::read_to_string(task.join("comm")).is_ok_and(|comm| comm.trim() == name) {
-                let text = std::fs::read_to_string(task.join("schedstat"))?;
-                let ns = text.split(' ').next().unwrap_or_default().parse();
-                return ns.map(Duration::from_nanos).map_err(io::Error::other);
+                return task_cpu(&task);
             }
         }
         Err(io::Error::other(format!("the server has no thread called {name}")))
     }
 
-    /// Returns the user and system CPU time so far.
+    /// Returns the CPU time so far of each thread, by its directory in `/proc`.
+    pub fn threads_cpu(&self) -> HashMap<PathBuf, Duration> {
+        let tasks = std::fs::read_dir(format!("/proc/{}/task", self.id())).into_iter().flatten();
+        let paths = tasks.flatten().map(|task| task.path());
+        paths.filter_map(|task| task_cpu(&task).ok().map(|time| (task, time))).collect()
+    }
+
+    /// Returns the user and system CPU time so far, each rounded down to 10 ms.
     pub fn cpu(&self) -> io::Result<Duration> {
-        let id = self.child.as_ref().map_or(0, Child::id);
+        let id = self.id();
         let text = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
         let after = text.rsplit(')').next().unwrap_or_default();
         let fields: Vec<&str> = after.split_whitespace().collect();
@@ -333,9 +426,43 @@ fn number_after<T: FromStr>(text: &str, name: &str) -> Option<T> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
 }
 
-fn locate(binary: &Path) -> io::Result<PathBuf> {
-    let missing = |error| io::Error::other(format!("{}: {error}", binary.display()));
-    binary.canonicalize().map_err(missing)
+fn task_cpu(task: &Path) -> io::Result<Duration> {
+    let text = std::fs::read_to_string(task.join("schedstat"))?;
+    let ns = text.split(' ').next().unwrap_or_default().parse();
+    ns.map(Duration::from_nanos).map_err(io::Error::other)
+}
+
+/// Returns the sockets in the text of `/proc/net/tcp` that listen on `port`, as `/proc/PID/fd`
+/// names them.
+fn listening_sockets(table: &str, port: u16) -> Vec<PathBuf> {
+    const STATE_LISTEN: &str = "0A";
+    let port = format!(":{port:04X}");
+    let socket = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [_, local, _, STATE_LISTEN, _, _, _, _, _, inode, ..] if local.ends_with(&port) => {
+            Some(PathBuf::from(format!("socket:[{inode}]")))
+        }
+        _ => None,
+    };
+    table.lines().filter_map(socket).collect()
+}
+
+/// Returns the absolute path of a program. A bare name that is no file here is looked up on PATH.
+pub fn locate(binary: &Path) -> io::Result<PathBuf> {
+    let missing = |cause: String| io::Error::other(format!("{}: {cause}", binary.display()));
+    let is_bare = binary.parent().is_some_and(|parent| parent.as_os_str().is_empty());
+    let found = if is_bare && !is_program(binary) {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let mut places = std::env::split_paths(&path).map(|directory| directory.join(binary));
+        places.find(|place| is_program(place)).ok_or_else(|| missing("not on PATH".to_owned()))?
+    } else {
+        binary.to_owned()
+    };
+    let found = found.canonicalize().map_err(|error| missing(error.to_string()))?;
+    if is_program(&found) { Ok(found) } else { Err(missing("not an executable file".to_owned())) }
+}
+
+fn is_program(path: &Path) -> bool {
+    path.metadata().is_ok_and(|data| data.is_file() && data.mode() & 0o111 != 0)
 }
 
 /// Returns the space allocated to all files under a directory. Files deleted meanwhile are skipped.
@@ -357,5 +484,31 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.kill();
         let _ = std::fs::remove_dir_all(&self.directory);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+    use std::os::fd::AsRawFd;
+
+    use super::*;
+
+    #[test]
+    fn a_listener_is_found_by_its_port_and_a_connection_is_not() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("bound");
+        let address = listener.local_addr().expect("an address");
+        let _connection = TcpStream::connect(address).expect("connected");
+        let table = std::fs::read_to_string("/proc/net/tcp").expect("readable");
+        let link = std::fs::read_link(format!("/proc/self/fd/{}", listener.as_raw_fd()));
+        assert_eq!(listening_sockets(&table, address.port()), [link.expect("a link")]);
+    }
+
+    #[test]
+    fn only_a_bare_name_is_looked_up_on_path() {
+        assert!(locate(Path::new("sh")).expect("a shell").is_absolute());
+        for path in ["./sh", "/", ""] {
+            assert!(locate(Path::new(path)).is_err(), "{path}");
+        }
     }
 }

@@ -1,0 +1,78 @@
+//! Runs the fixed measures of etcd and Ringbolt, and writes their rows to the report's files.
+
+use std::io;
+use std::sync::mpsc::{self, RecvTimeoutError};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::options::{Arguments, Members};
+use super::plan::{Configuration, program};
+use crate::driver::interrupted;
+use crate::limits::INTERRUPT_POLL_INTERVAL;
+use crate::rows::Results;
+use crate::server::product::{Fsync, Product};
+use crate::server::scratch::Scratch;
+use crate::setup::Setup;
+use crate::{cluster, compare, probe, security};
+
+/// Runs the measures that the options select. They print their own tables, which have the targets.
+pub fn run(arguments: &Arguments) -> io::Result<()> {
+    let options = &arguments.options;
+    super::warn(&arguments.without_effect(&[Product::Etcd, Product::Ringbolt]));
+    let (etcd, ours) = (program(options, Product::Etcd)?, program(options, Product::Ringbolt)?);
+    let scratch = Scratch::create(&options.directory)?;
+    let members = options.members[0];
+    let setup = Setup {
+        etcd,
+        ours,
+        directory: scratch.path().to_owned(),
+        port: options.port,
+        members: members.count(),
+        tls: options.tls,
+        rounds: options.rounds,
+        options: options.fixed.clone(),
+    };
+    let mut results = Results::default();
+    let outcome = killing_servers_on_interrupt(|| match members {
+        _ if setup.tls || setup.options.auth => security::run(&setup, &mut results.rows),
+        Members::One => compare::run(&setup, &mut results),
+        Members::Three => cluster::run(&setup, &mut results.rows),
+    });
+    let outcome = if interrupted() { Err(io::Error::other("interrupted")) } else { outcome };
+    let label = |product| Configuration { product, members, fsync: Fsync::Safe }.label();
+    let mut report = results.into_report(&label(Product::Etcd), &label(Product::Ringbolt));
+    if report.runs.is_empty() && report.warnings.is_empty() {
+        return outcome;
+    }
+    report.warnings.extend(probe::drift_warnings(&report.probes));
+    report.warnings.extend(outcome.as_ref().err().map(ToString::to_string));
+    match (options.report.write(&report), outcome) {
+        (Err(first), Err(second)) => Err(io::Error::other(format!("{first}; {second}"))),
+        (written, outcome) => written.and(outcome),
+    }
+}
+
+/// The measures do not look for Ctrl-C. Without their servers they fail, and clean up.
+fn killing_servers_on_interrupt<T>(measure: impl FnOnce() -> T) -> T {
+    let (done, is_done) = mpsc::channel::<()>();
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            while is_done.recv_timeout(INTERRUPT_POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                if interrupted() {
+                    kill_children();
+                }
+            }
+        });
+        let _ends_the_thread = done;
+        measure()
+    })
+}
+
+/// Kills the children of the main thread, which starts all servers.
+fn kill_children() {
+    let path = format!("/proc/self/task/{}/children", std::process::id());
+    let text = std::fs::read_to_string(path).unwrap_or_default();
+    for child in text.split_whitespace().filter_map(|id| Pid::from_raw(id.parse().ok()?)) {
+        let _has_ended = kill_process(child, Signal::KILL);
+    }
+}

@@ -1,0 +1,185 @@
+//! Which programs and configurations are compared, in which order, and against which baseline.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::options::{Members, Options};
+use crate::server::locate;
+use crate::server::product::{Fsync, Product};
+
+/// Where `./x` puts the server.
+const BUILT_RINGBOLT: &str = "target/server/ringbolt";
+/// A flag whose name has one of these words is shown without its value.
+const SECRET_WORDS: [&str; 4] = ["password", "secret", "token", "user"];
+
+/// One server of a comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Configuration {
+    /// Its product.
+    pub product: Product,
+    /// The size of its cluster.
+    pub members: Members,
+    /// Its durability.
+    pub fsync: Fsync,
+}
+
+/// The servers of a comparison.
+pub struct Plan {
+    /// The absolute path of each product's program.
+    programs: Vec<(Product, PathBuf)>,
+    /// Every combination that exists. There is at least one.
+    pub configurations: Vec<Configuration>,
+    /// What was left out, and how the servers differ from their defaults.
+    pub warnings: Vec<String>,
+}
+
+impl Plan {
+    /// Finds the programs, and combines them with the cluster sizes and modes.
+    pub fn new(options: &Options) -> io::Result<Plan> {
+        let (mut programs, mut warnings) = (Vec::new(), Vec::new());
+        let is_open = options.servers.is_empty();
+        let has_peer = options.etcd.is_some() || options.kine.is_some();
+        for product in distinct(if is_open { &Product::ALL } else { &options.servers }) {
+            let is_optional =
+                is_open && product != Product::Ringbolt && options.path_of(product).is_none();
+            match program(options, product) {
+                _ if is_optional && has_peer => {}
+                Ok(path) => programs.push((product, path)),
+                Err(error) if is_optional => {
+                    warnings.push(format!("{product} is left out: {error}"))
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        let mut plan = Plan { programs, configurations: Vec::new(), warnings };
+        plan.combine(options);
+        if plan.configurations.is_empty() {
+            let reasons = plan.warnings.join("; ");
+            return Err(io::Error::other(format!("there is nothing to compare: {reasons}")));
+        }
+        plan.describe_settings(options);
+        Ok(plan)
+    }
+
+    fn combine(&mut self, options: &Options) {
+        for members in distinct(&options.members) {
+            for fsync in distinct(&options.fsync) {
+                for &(product, _) in &self.programs {
+                    let configuration = Configuration { product, members, fsync };
+                    match configuration.why_impossible() {
+                        Some(warning) => self.warnings.push(warning),
+                        None => self.configurations.push(configuration),
+                    }
+                }
+            }
+        }
+        self.warnings = distinct(&self.warnings);
+    }
+
+    fn describe_settings(&mut self, options: &Options) {
+        for &(product, _) in &self.programs {
+            let flags: Vec<String> =
+                options.flags_of(product).iter().map(|it| redact(it)).collect();
+            if !flags.is_empty() {
+                self.warnings.push(format!("{product} has extra flags: {}", flags.join(" ")));
+            }
+        }
+        if self
+            .configurations
+            .iter()
+            .any(|it| (it.product, it.fsync) == (Product::Kine, Fsync::Safe))
+        {
+            let text = "kine's safe mode is SQLite with synchronous=FULL, which syncs every write \
+                        as the others do. Its default, NORMAL, does not; --fsync unsafe-no-fsync \
+                        measures that";
+            self.warnings.push(text.to_owned());
+        }
+    }
+
+    /// Returns the program of a product that is compared.
+    pub fn program(&self, product: Product) -> &Path {
+        let found = self.programs.iter().find(|(known, _)| *known == product);
+        &found.expect("configurations are made from the programs").1
+    }
+
+    /// Returns the products that are compared.
+    pub fn products(&self) -> Vec<Product> {
+        distinct(&self.configurations.iter().map(|it| it.product).collect::<Vec<_>>())
+    }
+
+    /// Returns the configurations in the order of a round. Each round starts one further on.
+    pub fn order(&self, round: usize) -> Vec<Configuration> {
+        let mut order = self.configurations.clone();
+        order.rotate_left(round % self.configurations.len());
+        order
+    }
+
+    /// Returns the configuration that another is compared with, or `None` if it is a baseline.
+    pub fn baseline(&self, of: Configuration) -> Option<Configuration> {
+        let all = &self.configurations;
+        let modes: &[Fsync] = match of.fsync {
+            Fsync::Memory => &[Fsync::Unsafe, Fsync::Safe],
+            _ => &[of.fsync],
+        };
+        let mut etcd =
+            modes.iter().map(|&fsync| Configuration { product: Product::Etcd, fsync, ..of });
+        let first_of_its_kind = || {
+            let mut kind = all.iter().filter(|it| (it.members, it.fsync) == (of.members, of.fsync));
+            kind.next().filter(|_| kind.next().is_some()).copied()
+        };
+        let baseline = etcd.find(|it| all.contains(it)).or_else(first_of_its_kind);
+        // A lone etcd has no other product to be the baseline of.
+        let baseline = baseline.filter(|_| self.products().len() > 1).unwrap_or(all[0]);
+        (baseline != of).then_some(baseline)
+    }
+}
+
+impl Configuration {
+    /// Returns its name in reports, such as "etcd, 3 members, safe".
+    pub fn label(self) -> String {
+        let members = if self.members == Members::One { "1 member" } else { "3 members" };
+        format!("{}, {members}, {}", self.product, self.fsync)
+    }
+
+    fn why_impossible(self) -> Option<String> {
+        if self.product == Product::Kine && self.members != Members::One {
+            Some("kine is left out with 3 members: SQLite is not replicated".to_owned())
+        } else if self.product != Product::Ringbolt && self.fsync == Fsync::Memory {
+            Some(format!("{} is left out in memory mode, which it does not have", self.product))
+        } else {
+            None
+        }
+    }
+}
+
+/// Returns the absolute path of a product's program.
+pub fn program(options: &Options, product: Product) -> io::Result<PathBuf> {
+    let name = product.program();
+    if let Some(path) = options.path_of(product) {
+        return locate(path).map_err(|error| io::Error::other(format!("--{name} {error}")));
+    }
+    let mut places = Vec::new();
+    if product == Product::Ringbolt {
+        places.push(PathBuf::from(BUILT_RINGBOLT));
+        places.extend(std::env::current_exe().map(|bench| bench.with_file_name(name)));
+    }
+    let found = places.iter().find_map(|place| locate(place).ok());
+    found.or_else(|| locate(Path::new(name)).ok()).ok_or_else(|| {
+        io::Error::other(format!("{name} is not on PATH; give its path with --{name}"))
+    })
+}
+
+/// Returns the values without repeats, in their order.
+pub fn distinct<T: Clone + PartialEq>(values: &[T]) -> Vec<T> {
+    let is_first = |(index, value): &(usize, &T)| !values[..*index].contains(value);
+    values.iter().enumerate().filter(is_first).map(|(_, value)| value.clone()).collect()
+}
+
+fn redact(flag: &str) -> String {
+    match flag.split_once('=') {
+        Some((name, _)) if SECRET_WORDS.iter().any(|word| name.contains(word)) => {
+            format!("{name}=(hidden)")
+        }
+        _ => flag.to_owned(),
+    }
+}

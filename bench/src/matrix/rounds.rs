@@ -1,0 +1,242 @@
+//! Runs a workload on every configuration of a plan, one at a time, in rotating order.
+
+use std::io;
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use clap::{Command, FromArgMatches, Subcommand};
+use indicatif::{HumanDuration, ProgressBar};
+
+use super::meter::{self, Meter};
+use super::options::{Arguments, Options};
+use super::plan::{Configuration, Plan, distinct};
+use crate::client::Target;
+use crate::driver::{interrupted, progress};
+use crate::limits::{MEMBER_POLL_INTERVAL, PORT_RELEASE_TIME_MAX};
+use crate::probe;
+use crate::report::model::{Report, Run};
+use crate::server::cluster::{Cluster, Layout, Leader, PORTS_PER_MEMBER};
+use crate::server::product::Product;
+use crate::server::scratch::{Scratch, sync_file_system};
+use crate::server::{LARGE_QUOTA, Profile, launcher};
+use crate::workloads::Workload;
+use crate::workloads::command::failure;
+
+/// The workload of a command line that names none.
+const DEFAULT_WORKLOAD: [&str; 3] = ["kube", "--nodes", "500"];
+/// The types of tmpfs and ramfs in statfs(2).
+const MEMORY_FILE_SYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
+
+/// A comparison in progress.
+struct Comparison<'a> {
+    options: &'a Options,
+    workload: &'a Workload,
+    plan: &'a Plan,
+    directory: &'a Path,
+    report: Report,
+}
+
+/// Runs all rounds and publishes the report. Fails if a run has failed or was not made.
+pub fn run(arguments: &Arguments) -> io::Result<()> {
+    let options = &arguments.options;
+    let plan = Plan::new(options)?;
+    let workload = &options.workload.clone().map_or_else(default_workload, Ok)?;
+    let scratch = Scratch::create(&options.directory)?;
+    let directory = scratch.path();
+    check_place(options, &plan, directory)?;
+    let warnings = [plan.warnings.clone(), surroundings(directory)].concat();
+    super::warn(&arguments.without_effect(&plan.products()));
+    super::warn(&warnings);
+
+    let report = Report { warnings, ..Report::default() };
+    let mut comparison = Comparison { options, workload, plan: &plan, directory, report };
+    comparison.all_rounds();
+    let mut report = comparison.report;
+    drop(scratch);
+
+    report.warnings.extend(probe::drift_warnings(&report.probes));
+    let (made, planned) = (report.runs.len(), run_count(options, &plan));
+    let failed = report.runs.iter().filter(|run| failure(run).is_some()).count();
+    let cause = if interrupted() {
+        let text = format!("interrupted after {} complete runs of {planned}", made - failed);
+        report.warnings.push(text.clone());
+        Some(text)
+    } else {
+        (failed > 0).then(|| format!("{failed} of {planned} runs failed"))
+    };
+    report.warnings = distinct(&report.warnings);
+    options.report.publish(&report)?;
+    cause.map_or(Ok(()), |text| Err(io::Error::other(text)))
+}
+
+impl Comparison<'_> {
+    fn all_rounds(&mut self) {
+        let bar = progress::bar("compare", run_count(self.options, self.plan) as u64);
+        self.probe();
+        for round in 0..self.options.rounds {
+            for configuration in self.plan.order(round) {
+                if interrupted() {
+                    return;
+                }
+                self.show_progress(&bar, configuration);
+                let measured = self.measure(configuration).unwrap_or_else(|error| Run {
+                    workload: self.workload.name().to_owned(),
+                    error: Some(error.to_string()),
+                    ..Run::default()
+                });
+                let server = configuration.label();
+                if let Some(cause) = failure(&measured).as_ref().and_then(|it| it.lines().next()) {
+                    bar.suspend(|| eprintln!("{server}: {}", cause.replace(char::is_control, " ")));
+                }
+                let baseline = self.plan.baseline(configuration).map(Configuration::label);
+                self.report.runs.push(Run { server, baseline, round, ..measured });
+            }
+            self.probe();
+        }
+    }
+
+    fn probe(&mut self) {
+        if !interrupted() {
+            let probed = sync_file_system(self.directory)
+                .and_then(|()| probe::measure_all(self.directory, &mut self.report.probes));
+            self.report.warnings.extend(probed.err().map(|error| error.to_string()));
+        }
+    }
+
+    /// Names the next run on the bar, or in a line of its own if there is no terminal.
+    fn show_progress(&self, bar: &ProgressBar, next: Configuration) {
+        let (done, planned) = (self.report.runs.len(), run_count(self.options, self.plan));
+        let left_s = bar.elapsed().as_secs_f64() / done as f64 * (planned - done) as f64;
+        let left = Duration::try_from_secs_f64(left_s).map(HumanDuration);
+        let left = left.map_or(String::new(), |left| format!(" (about {left} left)"));
+        let text = format!("run {} of {planned}: {}{left}", done + 1, next.label());
+        if bar.is_hidden() {
+            eprintln!("{text}");
+        }
+        bar.set_position(done as u64);
+        bar.set_message(text);
+    }
+
+    /// Starts a cluster, runs the workload on it and removes it. Fails if it does not start.
+    fn measure(&self, configuration: Configuration) -> io::Result<Run> {
+        wait_for_ports(self.options.port, configuration.members.count())?;
+        // Deleting the previous server's files leaves work for the disk.
+        sync_file_system(self.directory)?;
+        let mut cluster = Cluster::spawn(self.layout(configuration))?;
+        let leader = cluster.wait_for_leader().map_err(|error| cluster.explain(&error))?;
+        let mut endpoints: Vec<_> = (cluster.members.iter())
+            .map(|member| if self.options.unix { member.unix() } else { member.tcp() })
+            .collect();
+        endpoints.rotate_left(leader.index);
+        let meter = Arc::new(Meter::new(cluster));
+        let mut target = Target::plain(endpoints);
+        target.is_own = true;
+        target.observer = Some(meter.clone());
+        target.timeout = self.options.timeout.unwrap_or(target.timeout);
+        let mut run = self.workload.run(&target);
+        inspect(&mut meter.cluster(), leader, &mut run);
+        if !run.steps.is_empty() {
+            meter::mark_totals_neutral(&mut run);
+        }
+        let transport = match self.options {
+            Options { tls: true, .. } => "mutual TLS",
+            Options { unix: true, .. } => "Unix socket",
+            _ => "TCP",
+        };
+        run.parameters.insert("transport".to_owned(), transport.to_owned());
+        Ok(run)
+    }
+
+    fn layout(&self, Configuration { product, members, fsync }: Configuration) -> Layout {
+        // kine has no quota.
+        let quota = (product != Product::Kine).then(|| LARGE_QUOTA.to_owned());
+        let has_unix_socket = self.options.unix;
+        Layout {
+            binary: self.plan.program(product).to_owned(),
+            // One configuration lives at a time, and its directories go with it.
+            directory: self.directory.join("m"),
+            port: self.options.port,
+            members: members.count(),
+            has_tls: self.options.tls,
+            profile: Profile { product, fsync, has_unix_socket, is_isolated: true },
+            flags: quota.into_iter().chain(self.options.flags_of(product).to_vec()).collect(),
+        }
+    }
+}
+
+/// Adds to a run what has happened to its cluster: a member's exit, or an election.
+fn inspect(cluster: &mut Cluster, leader: Leader, run: &mut Run) {
+    if interrupted() {
+        return;
+    }
+    // This waits for a member that is exiting, and so comes first.
+    let now = cluster.leader();
+    if cluster.has_lost_a_member() {
+        let cause = run.error.take().unwrap_or_else(|| "a member has exited".to_owned());
+        run.error = Some(cluster.explain(&io::Error::other(cause)).to_string());
+    } else if now.is_ok_and(|now| now != leader) {
+        run.warnings.push("the cluster had an election during the run".to_owned());
+    }
+}
+
+fn default_workload() -> io::Result<Workload> {
+    let command = Workload::augment_subcommands(Command::new("compare").no_binary_name(true));
+    let matches = command.try_get_matches_from(DEFAULT_WORKLOAD);
+    matches.and_then(|matches| Workload::from_arg_matches(&matches)).map_err(io::Error::other)
+}
+
+fn run_count(options: &Options, plan: &Plan) -> usize {
+    options.rounds.saturating_mul(plan.configurations.len())
+}
+
+/// Fails if the ports or the directory would make the runs fail.
+fn check_place(options: &Options, plan: &Plan, directory: &Path) -> io::Result<()> {
+    let members = plan.configurations.iter().map(|it| it.members.count()).max();
+    wait_for_ports(options.port, members.unwrap_or(0))?;
+    let path = directory.to_str().filter(|path| !path.contains(['?', '#', '%', ',']));
+    let cause = if path.is_none() && (options.unix || plan.products().contains(&Product::Kine)) {
+        "cannot be part of a URL; choose one in UTF-8 without ? # % and ,"
+    } else if options.unix && SocketAddr::from_pathname(directory.join("m.0/sock")).is_err() {
+        "is too long for a Unix socket; choose a shorter one"
+    } else {
+        return Ok(());
+    };
+    Err(io::Error::other(format!("--directory: the path {} {cause}", directory.display())))
+}
+
+/// io_uring closes the sockets of a process a moment after its exit.
+fn wait_for_ports(first: u16, members: u16) -> io::Result<()> {
+    let begin = Instant::now();
+    while check_ports(first, members).is_err() && begin.elapsed() < PORT_RELEASE_TIME_MAX {
+        std::thread::sleep(MEMBER_POLL_INTERVAL);
+    }
+    check_ports(first, members)
+}
+
+/// Fails if another process listens on one of a cluster's ports.
+pub fn check_ports(first: u16, members: u16) -> io::Result<()> {
+    for port in first..first + members * PORTS_PER_MEMBER {
+        TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
+            io::Error::other(format!("cannot use port {port}: {error}; choose another --port"))
+        })?;
+    }
+    Ok(())
+}
+
+/// Returns warnings about the file system and the environment.
+fn surroundings(directory: &Path) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let kind = rustix::fs::statfs(directory).ok().and_then(|it| u32::try_from(it.f_type).ok());
+    if kind.is_some_and(|kind| MEMORY_FILE_SYSTEMS.contains(&kind)) {
+        let text = "the data is on tmpfs or ramfs, where a sync costs nothing and nothing is \
+                    durable; name a disk with --directory";
+        warnings.push(text.to_owned());
+    }
+    for name in launcher::withheld_variables() {
+        warnings.push(format!("the variable {name:?} is not passed on to the servers"));
+    }
+    warnings
+}

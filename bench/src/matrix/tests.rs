@@ -1,0 +1,122 @@
+//! What a command line of `compare` means. `sh` stands in for the programs, which are not started.
+
+use std::net::TcpListener;
+
+use clap::Parser;
+
+use super::Arguments;
+use super::plan::{Configuration, Plan};
+use super::rounds::check_ports;
+use crate::server::product::Product;
+
+const ALL: &str = "--ringbolt sh --etcd sh --kine sh";
+
+#[derive(Parser)]
+struct Line {
+    #[command(flatten)]
+    arguments: Arguments,
+}
+
+fn try_parse(line: &str) -> Result<Arguments, clap::Error> {
+    let words = std::iter::once("compare").chain(line.split_whitespace());
+    Line::try_parse_from(words).map(|line| line.arguments)
+}
+
+fn parse(line: &str) -> Arguments {
+    try_parse(line).expect("a valid line")
+}
+
+fn plan(line: &str) -> Plan {
+    Plan::new(&parse(line).options).expect("a plan")
+}
+
+/// Returns "server / baseline" for each server.
+fn pairs(line: &str) -> Vec<String> {
+    let plan = plan(line);
+    let pair = |it: &Configuration| {
+        let baseline = plan.baseline(*it).map_or("none".to_owned(), Configuration::label);
+        format!("{} / {baseline}", it.label())
+    };
+    plan.configurations.iter().map(pair).collect()
+}
+
+#[test]
+fn etcd_alone_selects_the_fixed_measures() {
+    for rest in ["", "--ours x --members 3 --tls --auth --only event --strict --rounds 0"] {
+        assert!(parse(&format!("--etcd x {rest}")).is_fixed(), "{rest}");
+    }
+    for rest in ["put", "--kine x", "--fsync safe", "--members 1,3", "--servers etcd"] {
+        assert!(!parse(&format!("--etcd x {rest}")).is_fixed(), "{rest}");
+    }
+    assert!(!parse("").is_fixed());
+}
+
+#[test]
+fn combinations_that_do_not_exist_are_left_out_and_named_once() {
+    let line = format!("{ALL} --members 1,3,1 --fsync safe,memory");
+    let expected = [
+        "etcd, 1 member, safe / none",
+        "kine, 1 member, safe / etcd, 1 member, safe",
+        "Ringbolt, 1 member, safe / etcd, 1 member, safe",
+        "Ringbolt, 1 member, memory / etcd, 1 member, safe",
+        "etcd, 3 members, safe / none",
+        "Ringbolt, 3 members, safe / etcd, 3 members, safe",
+        "Ringbolt, 3 members, memory / etcd, 3 members, safe",
+    ];
+    assert_eq!(pairs(&line), expected);
+    assert_eq!(plan(&line).warnings.iter().filter(|it| it.contains("left out")).count(), 3);
+    assert!(Plan::new(&parse("--kine sh --servers kine --members 3").options).is_err());
+}
+
+#[test]
+fn the_baseline_is_the_closest_etcd_or_else_the_first_server() {
+    let last = |rest: &str| pairs(&format!("{ALL} {rest}")).pop().expect("a server");
+    let all_modes = "--fsync safe,unsafe-no-fsync,memory";
+    assert!(last(all_modes).ends_with("memory / etcd, 1 member, unsafe-no-fsync"));
+    let alone = last(&format!("--servers ringbolt {all_modes}"));
+    assert!(alone.ends_with("memory / Ringbolt, 1 member, safe"));
+    assert!(last("--servers etcd --members 1,3").ends_with("safe / etcd, 1 member, safe"));
+    let without_etcd = last("--servers kine,ringbolt --fsync safe,unsafe-no-fsync");
+    assert!(without_etcd.ends_with("/ kine, 1 member, unsafe-no-fsync"));
+}
+
+#[test]
+fn each_server_is_first_in_one_round() {
+    let plan = plan(ALL);
+    let firsts = [0, 1, 2, 3].map(|round| plan.order(round)[0].product);
+    assert_eq!(firsts, [Product::Etcd, Product::Kine, Product::Ringbolt, Product::Etcd]);
+}
+
+#[test]
+fn a_flag_without_effect_gets_one_warning() {
+    let unused = |line: &str| -> Vec<String> {
+        let warnings = parse(line).without_effect(&[Product::Etcd, Product::Ringbolt]);
+        warnings.iter().filter_map(|it| Some(it.split_once(' ')?.0.to_owned())).collect()
+    };
+    assert_eq!(
+        unused("--etcd x --only a --only b --kine-flag=-x --tls put"),
+        ["--kine-flag", "--only"]
+    );
+    assert_eq!(unused("--etcd x --unix --trials 1 --keys 1"), ["--unix", "--trials"]);
+    assert_eq!(unused("--etcd x --members 3 --trials 1 --keys 1"), ["--keys"]);
+    assert!(unused("--etcd x --ours x --seconds 1 --auth").is_empty());
+}
+
+#[test]
+fn extra_flags_cannot_move_the_data_and_show_no_password() {
+    let refused = try_parse("--kine-flag --endpoint=postgres://u:hunter2@db").err();
+    let message = refused.expect("refused").to_string();
+    assert!(message.contains("cannot set --endpoint") && !message.contains("hunter2"));
+    assert!(try_parse("--etcd-flag=-data-dir=/var/lib/etcd").is_err());
+    let plan = plan(&format!("{ALL} --etcd-flag --discovery-password=hunter2 --etcd-flag=--a=1"));
+    let shown = "etcd has extra flags: --discovery-password=(hidden) --a=1".to_owned();
+    assert!(plan.warnings.contains(&shown));
+}
+
+#[test]
+fn a_port_in_use_is_refused() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("bound");
+    let port = listener.local_addr().expect("an address").port();
+    let error = check_ports(port, 1).expect_err("in use").to_string();
+    assert!(error.starts_with(&format!("cannot use port {port}")), "{error}");
+}

@@ -1,0 +1,72 @@
+//! The products that can be started, and the flags that give each the same durability.
+
+use std::fmt;
+use std::path::Path;
+
+/// kine's default options for SQLite, without `_synchronous`. A DSN with options replaces them all.
+const SQLITE_OPTIONS: &str =
+    "_journal_mode=WAL&_busy_timeout=30000&_txlock=immediate&_stmt_cache_size=20&cache=shared";
+
+/// A server of the etcd API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Product {
+    Etcd,
+    Kine,
+    Ringbolt,
+}
+
+/// What an acknowledged write survives, by Ringbolt's names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Fsync {
+    Safe,
+    #[value(name = "unsafe-no-fsync")]
+    Unsafe,
+    Memory,
+}
+
+impl Product {
+    /// All products, in the order of reports.
+    pub const ALL: [Product; 3] = [Product::Etcd, Product::Kine, Product::Ringbolt];
+
+    /// Returns the name of its program, which is also the name of its flag.
+    pub fn program(self) -> &'static str {
+        match self {
+            Product::Etcd => "etcd",
+            Product::Kine => "kine",
+            Product::Ringbolt => "ringbolt",
+        }
+    }
+
+    /// Returns the flags that put the store into `data` with the given durability.
+    pub fn storage_flags(self, data: &Path, fsync: Fsync) -> Vec<String> {
+        if self == Product::Kine {
+            // NORMAL is kine's default. It syncs only when SQLite checkpoints its WAL.
+            let synchronous = if fsync == Fsync::Safe { "FULL" } else { "NORMAL" };
+            let file = data.join("state.db");
+            let options = format!("{SQLITE_OPTIONS}&_synchronous={synchronous}");
+            return vec![format!("--endpoint=sqlite://{}?{options}", file.display())];
+        }
+        let mode = match fsync {
+            Fsync::Safe => None,
+            Fsync::Unsafe => Some("--unsafe-no-fsync".to_owned()),
+            Fsync::Memory => Some("--fsync=memory".to_owned()),
+        };
+        std::iter::once(format!("--data-dir={}", data.display())).chain(mode).collect()
+    }
+}
+
+impl fmt::Display for Product {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(if *self == Product::Ringbolt { "Ringbolt" } else { self.program() })
+    }
+}
+
+impl fmt::Display for Fsync {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Fsync::Safe => "safe",
+            Fsync::Unsafe => "unsafe-no-fsync",
+            Fsync::Memory => "memory",
+        })
+    }
+}

@@ -1,0 +1,137 @@
+//! The options of the fixed measures, and the servers that they run on.
+
+use std::io;
+use std::path::PathBuf;
+
+use crate::server::cluster::{Cluster, Layout};
+use crate::server::product::Product;
+use crate::server::{Profile, Server};
+
+/// Ringbolt's port is etcd's port plus this offset.
+const PORT_OFFSET: u16 = 100;
+
+/// The flags of `compare` that only the fixed measures have.
+#[derive(Clone, clap::Args)]
+#[group(skip)]
+#[command(next_help_heading = "Fixed measures", about = None, long_about = None)]
+pub struct Options {
+    /// Runs only the measures whose name contains this text; can be repeated. Examples: "put, 1
+    /// client", "event", "large store", "idle", "connections", "leases", "compaction". These run
+    /// only when selected here: "Kubernetes", "big store", "device bytes", "stalled watchers",
+    /// "connection storm", "home shard" and "slow lists" (15 minutes). With --members 3 the
+    /// measures are "failover" (leader "killed", stopped by "SIGTERM" or "frozen"), loads "at the
+    /// leader", "a member joins" and, if selected, "Kubernetes". With --tls or --auth they are
+    /// Kubernetes-style updates, such as "update of 10 KB".
+    #[arg(long)]
+    pub only: Vec<String>,
+    /// Exits with an error if a target is missed or could not be measured.
+    #[arg(long)]
+    pub strict: bool,
+    /// Measures only Kubernetes-style updates, each without auth and as a user with a simple token
+    /// and a permission for a prefix. The connections are plaintext unless --tls is given too.
+    #[arg(long)]
+    pub auth: bool,
+    /// Duration of each measure in each round, in seconds.
+    #[arg(long, default_value_t = 3)]
+    pub seconds: u64,
+    /// Number of keys for the large store, restart and slow lists measures; 0 skips them.
+    #[arg(long, default_value_t = 1_000_000)]
+    pub keys: usize,
+    /// Number of leases that expire together; 0 skips that measure.
+    #[arg(long, default_value_t = 100_000)]
+    pub leases: u64,
+    /// Number of revisions to compact; 0 skips that measure.
+    #[arg(long, default_value_t = 1_000_000)]
+    pub revisions: u64,
+    /// Number of connections, each with one watcher, for "idle connections" and "connection storm";
+    /// 0 skips them.
+    #[arg(long, default_value_t = 19_000)]
+    pub connections: usize,
+    /// Duration of each "Kubernetes" load in each round, in seconds.
+    #[arg(long, default_value_t = 25)]
+    pub kubernetes_seconds: u64,
+    /// Size of the values of the "big store", in MB; 0 skips that measure. It has a single round.
+    #[arg(long, default_value_t = 6000)]
+    pub store_megabytes: u32,
+    /// Duration of the updates of the "big store", in seconds. Ringbolt's go on until it has
+    /// completed a checkpoint.
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(4..))]
+    pub store_seconds: u64,
+    /// With --members 3: number of trials of each failover; 0 skips those measures.
+    #[arg(long, default_value_t = 10)]
+    pub trials: usize,
+    /// With --members 3: size of the store that a member joins, in MB; 0 skips that measure.
+    #[arg(long, default_value_t = 2000)]
+    pub join_megabytes: u32,
+}
+
+/// Everything that the fixed measures depend on.
+pub struct Setup {
+    /// The path of etcd.
+    pub etcd: PathBuf,
+    /// The path of Ringbolt.
+    pub ours: PathBuf,
+    /// The directory for the servers' directories and the probes' file.
+    pub directory: PathBuf,
+    /// The first port of etcd.
+    pub port: u16,
+    /// The number of members of each cluster.
+    pub members: u16,
+    /// Whether clients and peers use mutual TLS.
+    pub tls: bool,
+    /// The number of rounds.
+    pub rounds: usize,
+    /// The selection, sizes and durations.
+    pub options: Options,
+}
+
+impl Setup {
+    /// Returns true if `--only` is absent or matches the measure's name.
+    pub fn is_selected(&self, name: &str) -> bool {
+        let only = &self.options.only;
+        only.is_empty() || only.iter().any(|part| name.contains(part.as_str()))
+    }
+
+    /// Returns true only if `--only` names the measure.
+    pub fn is_selected_explicitly(&self, name: &str) -> bool {
+        !self.options.only.is_empty() && self.is_selected(name)
+    }
+
+    /// Prepares a single server without starting it.
+    pub fn server(&self, is_ours: bool) -> io::Result<Server> {
+        let layout = self.layout(is_ours);
+        Server::new(&layout.binary, &layout.directory, layout.port)
+    }
+
+    /// Starts a cluster with extra `flags`, without waiting for an election.
+    pub fn spawn_cluster(&self, is_ours: bool, flags: &[&str]) -> io::Result<Cluster> {
+        let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+        Cluster::spawn(Layout { flags, ..self.layout(is_ours) })
+    }
+
+    /// Starts the etcd cluster and the Ringbolt cluster, and waits until both have a leader.
+    pub fn start_both(&self) -> io::Result<[Cluster; 2]> {
+        let mut clusters = [self.spawn_cluster(false, &[])?, self.spawn_cluster(true, &[])?];
+        for cluster in &mut clusters {
+            cluster.wait_for_leader().map_err(|error| cluster.explain(&error))?;
+        }
+        Ok(clusters)
+    }
+
+    fn layout(&self, is_ours: bool) -> Layout {
+        let (product, binary, name, port) = if is_ours {
+            (Product::Ringbolt, &self.ours, "ours", self.port + PORT_OFFSET)
+        } else {
+            (Product::Etcd, &self.etcd, "etcd", self.port)
+        };
+        Layout {
+            binary: binary.clone(),
+            directory: self.directory.join(name),
+            port,
+            members: self.members,
+            has_tls: self.tls,
+            profile: Profile { product, ..Profile::DEFAULT },
+            flags: Vec::new(),
+        }
+    }
+}
