@@ -25,6 +25,8 @@ use crate::limits::{HEADER_BYTES_MAX, READ_BYTES, RESPONSE_S_MAX};
 const WINDOW_UPDATE_BYTES: u32 = 64 << 20;
 /// Stream ids have 31 bits.
 const STREAM_ID_MAX: u32 = i32::MAX.cast_unsigned();
+/// The error code of a stream beyond the server's limit.
+const REFUSED_STREAM: u32 = 7;
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(RESPONSE_S_MAX);
 
 /// The result of a call, or one message of a streaming call.
@@ -371,7 +373,10 @@ impl Connection {
         match kind {
             // Code 0 follows the trailers of a call whose request was not read to its end.
             RST_STREAM if number != 0 => {
-                let text = format!("the stream was reset with code {number}");
+                let text = match number {
+                    REFUSED_STREAM => "too many streams; use more connections".to_owned(),
+                    _ => format!("the stream was reset with code {number}"),
+                };
                 self.end(stream, Some(Status::new(Code::UNAVAILABLE, text)), responses);
             }
             SETTINGS if flags & ACK == 0 => {

@@ -55,12 +55,16 @@ impl Keys {
         let mut error = None;
         let member =
             members.find(|member| self.delete(member).map_err(|one| error = Some(one)).is_ok());
+        let has_success = run.operations.iter().any(|one| !one.latency_us.is_empty());
         match (member, error) {
             (Some(member), _) => {
                 if let Err(error) = self.compact(&member) {
                     run.warnings.push(format!("the final compaction failed: {error}"));
                 }
             }
+            // The server has refused the writes too.
+            (None, Some(error))
+                if !has_success && Status::of(&error).is_some_and(Status::is_permanent) => {}
             (None, error) => run.warnings.extend(error.map(|error| {
                 format!(
                     "the run's keys may still be stored ({error}); remove them with: etcdctl del \

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::{Length, Pool, Recorder, Reply, float};
+use super::{Length, Pool, Recorder, Reply, float, interrupted};
 use crate::client::{Code, Status, Target};
 use crate::limits::{BEHIND_CHECKS, BEHIND_TIME_MIN, DRAIN_TIME_MAX, POLL_TIME_MAX};
 use crate::report::model::Run;
@@ -134,8 +134,8 @@ pub fn measure(
     let mut run = recorder.finish();
     if delayed > sent / 100 {
         run.warnings.push(format!(
-            "{delayed} of {sent} requests waited in the client, since it had its most requests in \
-             flight (--clients {}); the wait counts as latency",
+            "{delayed} of {sent} requests waited in the client, since --clients {} or the server \
+             allowed no more in flight; the wait counts as latency",
             pacing.clients
         ));
     }
@@ -184,21 +184,30 @@ struct Loop<'a> {
 
 impl Loop<'_> {
     fn run(&mut self) -> io::Result<Option<Stop>> {
+        let mut is_blocked = false;
         loop {
             let now = Instant::now();
             if let Err(cause) = self.recorder.tick(now) {
                 return Ok(Some(Stop::Other(cause.to_string())));
             }
-            let is_blocked = self.send(now);
+            // A delay until a reply made room is the server's, not the client's.
+            let unblocked = if is_blocked { self.last_reply } else { self.recorder.start() };
+            is_blocked = self.send(now, unblocked);
             let due = self.next_due(now);
             let behind = due.map_or(Duration::ZERO, |due| now.saturating_duration_since(due));
             let answered = self.sent - (self.pacing.clients - self.free.len()) as u64;
+            self.recorder.set_answered(answered);
             let elapsed = now - self.recorder.start();
             if behind > self.pacing.behind_max || self.backlog.grows(elapsed, behind, answered) {
                 return Ok(Some(Stop::Overload(self.overload(behind, answered))));
             }
             if (due.is_none() || !self.requests.is_ready()) && self.pool.calls() == 0 {
                 if due.is_none() && self.requests.events_awaited() == 0 {
+                    // The window includes the last request's share of the time, or the rate of a
+                    // short run would be too high.
+                    let length = self.pacing.offset(self.sent).unwrap_or_default();
+                    let length = length.min(self.pacing.duration.unwrap_or(length));
+                    std::thread::sleep(length.saturating_sub(elapsed));
                     return Ok(None);
                 }
                 if now - self.last_reply > self.timeout {
@@ -218,7 +227,7 @@ impl Loop<'_> {
     }
 
     /// Queues the requests that are due. Returns true if no client can take the next one.
-    fn send(&mut self, now: Instant) -> bool {
+    fn send(&mut self, now: Instant, unblocked: Instant) -> bool {
         loop {
             let front = self.free.front().filter(|_| self.requests.is_ready());
             let front = front.filter(|(connection, _)| self.pool.has_room(*connection));
@@ -231,8 +240,9 @@ impl Loop<'_> {
             self.pool.call(connection, path, &self.message, tag);
             self.sent += 1;
             if self.pacing.rate.is_some() {
-                self.delayed += u64::from(freed > due);
-                self.recorder.sent(due.max(freed), now);
+                let possible = freed.max(unblocked);
+                self.delayed += u64::from(possible > due);
+                self.recorder.sent(due.max(possible), now);
             }
         }
     }
@@ -249,13 +259,19 @@ impl Loop<'_> {
         result
     }
 
-    /// Waits for the requests in flight, so that none is applied after the keys are removed.
+    /// Waits for the requests in flight and their events, so that none is applied after the keys
+    /// are removed, or counts in the next window.
     fn drain(&mut self, time_max: Duration) -> io::Result<()> {
         let begin = Instant::now();
-        while self.pool.calls() > 0 && begin.elapsed() < time_max {
+        loop {
+            let time_max = if interrupted() { DRAIN_TIME_MAX } else { time_max };
+            let expects_events =
+                self.requests.events_awaited() > 0 && self.last_reply.elapsed() < self.timeout;
+            if (self.pool.calls() == 0 && !expects_events) || begin.elapsed() > time_max {
+                return Ok(());
+            }
             self.receive(Instant::now() + POLL_TIME_MAX)?;
         }
-        Ok(())
     }
 
     /// Counts the unanswered requests as failures.

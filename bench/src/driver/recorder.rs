@@ -22,7 +22,7 @@ const PROGRESS_STEPS: u64 = 1000;
 pub enum Length {
     /// It ends after this time.
     Time(Duration),
-    /// It ends after this many results of its first operation.
+    /// It ends when [`Recorder::set_answered`] reaches this number.
     Count(u64),
 }
 
@@ -30,6 +30,7 @@ pub enum Length {
 pub struct Recorder {
     target: Target,
     length: Length,
+    answered: u64,
     start: Instant,
     tracks: Vec<Track>,
     lateness_us: Histogram<u64>,
@@ -77,6 +78,7 @@ impl Recorder {
         Recorder {
             target: target.clone(),
             length,
+            answered: 0,
             start,
             tracks,
             lateness_us,
@@ -130,10 +132,17 @@ impl Recorder {
                  disarm`, or raise --quota-backend-bytes"
             ));
         } else if is_hopeless {
-            self.end(format!("the server refuses each {name}: {status}"));
+            let needs_user = status.message.ends_with("user name is empty");
+            let advice = if needs_user { "; give one with --user" } else { "" };
+            self.end(format!("the server refuses each {name}: {status}{advice}"));
         } else if has_only_failed {
             self.end(format!("each {name} has failed for {timeout:?}: {status}"));
         }
+    }
+
+    /// Takes the number of requests that have had a response, for the progress line.
+    pub fn set_answered(&mut self, count: u64) {
+        self.answered = count;
     }
 
     /// Makes the next [`Recorder::tick`] end the run, unless there is an earlier cause.
@@ -208,12 +217,12 @@ impl Recorder {
     }
 
     fn show_progress(&self, now: Instant) {
-        let Operation { latency_us, errors, timeline, .. } = self.operation(0);
+        let Operation { errors, timeline, .. } = self.operation(0);
         let Some(last) = timeline.last().filter(|_| !self.bar.is_hidden()) else { return };
         let errors: u64 = errors.values().map(|failures| failures.count).sum();
         let (done, all) = match self.length {
             Length::Time(time) => (micros(now - self.start), micros(time)),
-            Length::Count(count) => (latency_us.len() + errors, count),
+            Length::Count(count) => (self.answered, count),
         };
         self.bar.set_position(done.saturating_mul(PROGRESS_STEPS) / all.max(1));
         let [p50, p99] = [last.p50_us, last.p99_us].map(|us| float(us) / 1e3);

@@ -12,6 +12,8 @@ use crate::report::model::{Better, Figure, Run};
 const CPU_SHARE_MAX: f64 = 0.85;
 /// The same for the share of the time in which it runs or waits for a core.
 const RUNNABLE_SHARE_MAX: f64 = 0.95;
+/// A shorter run is too short to judge.
+const SECONDS_MIN: f64 = 0.5;
 /// Lateness is worth a warning from this size on, if it is also half of the latency.
 const LATENESS_US_MIN: u64 = 1000;
 
@@ -40,6 +42,9 @@ impl Usage {
 
     /// Says why the client was the bottleneck during `seconds`, if it was.
     pub fn saturation(self, seconds: f64) -> Option<String> {
+        if seconds < SECONDS_MIN {
+            return None;
+        }
         let [cpu, waiting] = [self.cpu, self.waiting].map(|time| time.as_secs_f64() / seconds);
         let percent = cpu * 100.0;
         if cpu > CPU_SHARE_MAX {
