@@ -132,8 +132,8 @@ Description: key-value server that speaks the etcd v3 API
  write-ahead log.
  .
  The package also holds the backup tool ringbolt-admin, the load generator
- ringbolt-bench and the disk probe ringbolt-tuning. It does not start or enable
- the service.
+ ringbolt-bench and the tuner ringbolt-tuning. It does not start or enable the
+ service.
 TEXT
 }
 

@@ -134,7 +134,7 @@ check_tarball() {
     check_man_page "$root$prefix" ringbolt '' recover
     check_man_page "$root$prefix" ringbolt-bench compare snapshot soak load
     check_man_page "$root$prefix" ringbolt-admin
-    check_man_page "$root$prefix" ringbolt-tuning probe
+    check_man_page "$root$prefix" ringbolt-tuning probe advise plan check
     check_completions "$root$prefix"
     check_commands "$root$prefix/bin/ringbolt"
     quietly "$root$prefix/bin/ringbolt-tuning" probe --directory="$WORK"

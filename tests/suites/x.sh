@@ -6,11 +6,11 @@ source tests/suites/needs.sh
 source tests/suites/tier.sh
 
 SUITES=(unit lint sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
-    admin cluster failover tls monitoring rotation upgrade libraries patroni powercut seccomp keyspaces
+    admin cluster failover tls monitoring tuning rotation upgrade libraries patroni powercut seccomp keyspaces
     snapshot convert killed kine archive backup controlplane moves kubeha kubeadm figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
 QUICK_SUITES=(unit lint sim client compare compat package h2spec hostile badinput corruption crash admin
-    cluster failover tls monitoring snapshot convert killed kine archive backup)
+    cluster failover tls monitoring tuning snapshot convert killed kine archive backup)
 # Most suites wait for servers much of the time, so the quick tier runs two at once: these in this
 # order, beside the others. They must use no port that the others use.
 SECOND_LANE=(unit cluster failover monitoring killed kine archive backup)

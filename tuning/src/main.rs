@@ -1,27 +1,33 @@
-//! Measures a machine's durable write latency at several queue depths and its Unix socket round
-//! trip, through the same I/O layer as the server.
+//! Measures a machine, writes a configuration for it, sizes a Kubernetes cluster's store, and
+//! checks a running cluster.
 //!
 //! ```text
-//! ringbolt-tuning probe [--directory DIR] [--io-engine auto|uring|epoll]
+//! probe ──► advise ◄── profile ──► check ◄── a running cluster
+//!   └─────► plan ──────────────────►┘
 //! ```
 
+mod advise;
+mod check;
+mod output;
+mod plan;
 mod probe;
+mod profile;
+mod sizing;
+mod text;
 
 use std::io::Write;
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use clap_mangen::Man;
-use ringbolt_io::select::{Engine, driver};
-use ringbolt_io::{Executor, error_text};
+use ringbolt_io::error_text;
 
 #[derive(Parser)]
 #[command(
     name = "ringbolt-tuning",
     version,
-    about = "Measures the disk and socket latency of a machine"
+    about = "Measures a machine, advises a configuration, plans capacity and checks a cluster"
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -30,15 +36,14 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Measures durable 4 KiB writes at several queue depths, and Unix socket round trips.
-    Probe {
-        /// Directory on the disk to measure. A temporary file and a socket are created in it.
-        #[arg(long, default_value = ".")]
-        directory: PathBuf,
-        /// I/O engine: auto, uring or epoll.
-        #[arg(long, default_value = "auto")]
-        io_engine: String,
-    },
+    /// Measures durable writes and socket round trips, reads the limits, and judges the disk.
+    Probe(probe::Options),
+    /// Writes a configuration file from a probe and a profile, with the reason for each setting.
+    Advise(advise::Options),
+    /// Calculates the RAM, disk, write rate and members for a Kubernetes cluster.
+    Plan(plan::Options),
+    /// Checks a running cluster of Ringbolt or etcd, and lists its largest and busiest prefixes.
+    Check(Box<check::Options>),
     /// Prints the completion script for a shell.
     Completion {
         /// The shell to generate the script for.
@@ -50,7 +55,10 @@ enum Command {
 
 fn main() -> ExitCode {
     let result = match Arguments::parse().command {
-        Command::Probe { directory, io_engine } => probe(directory, &io_engine),
+        Command::Probe(options) => probe::run(&options),
+        Command::Advise(options) => advise::run(&options),
+        Command::Plan(options) => plan::run(&options),
+        Command::Check(options) => check::run(&options),
         Command::Completion { shell } => {
             print_completion(shell).map_err(|error| error_text(&error))
         }
@@ -59,25 +67,10 @@ fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("ringbolt-tuning: {error}");
+            output::log(&error);
             ExitCode::FAILURE
         }
     }
-}
-
-fn probe(directory: PathBuf, io_engine: &str) -> Result<(), String> {
-    let engine: Engine = io_engine.parse()?;
-    let (driver, why) = driver(engine, 1).map_err(|error| error.to_string())?;
-    println!("{why}");
-    let executor = Executor::new(driver);
-    let io = executor.io();
-    executor.run(async move {
-        let shown = directory.display().to_string();
-        let table = probe::table(&io, &directory).await;
-        table
-            .map(|table| println!("{table}"))
-            .map_err(|error| format!("{shown}: {}", error_text(&error)))
-    })
 }
 
 fn print_completion(shell: Shell) -> std::io::Result<()> {

@@ -1,0 +1,371 @@
+//! Holds what the members report against the advice, without any I/O.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+
+use super::gateway::{Member, Status};
+use super::metrics::{Metrics, Percentile, label};
+use crate::plan::{Plan, recommended_members};
+use crate::probe::verdict::ADEQUATE_US_MAX;
+use crate::profile::Profile;
+use crate::sizing::{self, MIB};
+use crate::text::{bytes, micros, whole};
+
+/// The thresholds that the packaged alerts have too.
+const FULL_RATIO: f64 = 0.8;
+const BUDGET_RATIO: f64 = 0.5;
+const PEER_ROUND_TRIP_US_MAX: u64 = 200_000;
+const CERTIFICATE_DAYS_MIN: f64 = 14.0;
+const LEADER_CHANGES_MAX: f64 = 4.0;
+/// The lag at which etcd refuses proposals.
+const APPLY_LAG_MAX: u64 = 5000;
+/// Overwritten revisions from which a store that was never compacted gets a warning.
+const UNCOMPACTED_REVISIONS_MAX: f64 = 10_000.0;
+/// kube-apiserver compacts for the first time after ten minutes.
+const FIRST_COMPACTION_S: f64 = 900.0;
+/// A p99 of fewer samples is not judged.
+const SAMPLES_MIN: f64 = 100.0;
+const DAY_S: f64 = 86_400.0;
+
+/// What one member has reported.
+#[derive(Default)]
+pub struct Observation {
+    pub endpoint: String,
+    pub status: Status,
+    pub members: Vec<Member>,
+    pub metrics: Metrics,
+    /// The Unix time of the observation.
+    pub time_s: f64,
+}
+
+/// What the cluster is held against.
+#[derive(Default)]
+pub struct Advice {
+    pub profile: Option<Profile>,
+    pub plan: Option<Plan>,
+}
+
+/// How urgent a finding is. Only a problem makes the command fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    Problem,
+    Warning,
+    Note,
+    Ok,
+}
+
+/// The result of one check.
+#[derive(Debug, Serialize)]
+pub struct Finding {
+    pub level: Level,
+    pub check: &'static str,
+    /// `None` for the cluster as a whole.
+    pub endpoint: Option<String>,
+    pub cause: String,
+    pub next_step: Option<String>,
+}
+
+impl Finding {
+    /// A finding on the cluster as a whole. `next_step` may be empty.
+    pub fn new(level: Level, check: &'static str, cause: String, next_step: &str) -> Finding {
+        let next_step = (!next_step.is_empty()).then(|| next_step.to_owned());
+        Finding { level, check, endpoint: None, cause, next_step }
+    }
+
+    /// The same finding on one member.
+    pub fn at(self, endpoint: &str) -> Finding {
+        Finding { endpoint: Some(endpoint.to_owned()), ..self }
+    }
+
+    /// A warning if `is_bad`, and otherwise a passed check with the same facts.
+    fn judged(is_bad: bool, check: &'static str, facts: String, next_step: &str) -> Finding {
+        match is_bad {
+            true => Finding::new(Level::Warning, check, facts, next_step),
+            false => Finding::new(Level::Ok, check, facts, ""),
+        }
+    }
+}
+
+impl Observation {
+    /// The server's name and API version.
+    pub fn server(&self) -> String {
+        let name = match (self.fsync(), self.metrics.0.is_empty()) {
+            (Some(_), _) => "Ringbolt, API",
+            (None, true) => "API",
+            (None, false) => "etcd",
+        };
+        format!("{name} {}", self.status.version)
+    }
+
+    /// `None` if there is no quota, or it is not known.
+    pub fn quota_bytes(&self) -> Option<u64> {
+        let from_metrics = self.metrics.value("etcd_server_quota_backend_bytes").map(whole);
+        [from_metrics.unwrap_or(0), self.status.db_size_quota.0].into_iter().find(|it| *it > 0)
+    }
+
+    /// `None` on etcd, which does not tell.
+    pub fn fsync(&self) -> Option<&str> {
+        self.metrics.info("ringbolt_keyspace_info", "fsync")
+    }
+
+    fn uptime_s(&self) -> Option<f64> {
+        Some((self.time_s - self.metrics.value("process_start_time_seconds")?).max(0.0))
+    }
+}
+
+/// Runs every check for which the members have given the facts.
+pub fn judge(observations: &[Observation], advice: &Advice) -> Vec<Finding> {
+    let Some(first) = observations.first() else { return Vec::new() };
+    let clusters: BTreeSet<u64> =
+        observations.iter().map(|it| it.status.header.cluster_id.0).collect();
+    let mut findings = Vec::new();
+    if clusters.len() > 1 {
+        let cause = format!("The endpoints belong to {} different clusters.", clusters.len());
+        let next = "Check one cluster or keyspace at a time. If they should be one, compare \
+            --initial-cluster and the data directories.";
+        findings.push(Finding::new(Level::Problem, "cluster", cause, next));
+    } else {
+        let listed = observations.iter().find(|it| !it.members.is_empty()).unwrap_or(first);
+        findings.extend(members(&listed.members, observations, advice));
+        findings.extend([leader(observations), versions(observations)]);
+        findings.extend(alarms(observations));
+    }
+    for it in observations {
+        let own = [fsync(it, advice), quota(it, advice), compaction(it), wal(it, advice)];
+        let own = own.into_iter().chain([memory(it, advice), leader_changes(it)]).flatten();
+        findings.extend(own.chain(symptoms(it)).map(|finding| finding.at(&it.endpoint)));
+    }
+    findings
+}
+
+fn members(members: &[Member], observations: &[Observation], advice: &Advice) -> Vec<Finding> {
+    if members.is_empty() {
+        return Vec::new();
+    }
+    let voters = members.iter().filter(|member| !member.is_learner).count() as u64;
+    let nodes = advice.plan.as_ref().map(|plan| plan.cluster.nodes);
+    let wanted = nodes.map_or(1, recommended_members).max(voters | 1);
+    let facts = format!("Voters: {voters}, of which {} may fail.", voters.saturating_sub(1) / 2);
+    let next = format!("Grow to {wanted} voters, each with `etcdctl member add --learner`.");
+    let mut findings = vec![Finding::judged(voters < wanted, "members", facts, &next)];
+    for member in members {
+        let (id, name) = (member.id.0, &member.name);
+        let is_asked = observations.iter().any(|it| it.status.header.member_id.0 == id);
+        let (level, state, next) = match member {
+            _ if name.is_empty() => (Level::Warning, "has never started", "Start or remove it."),
+            _ if member.is_learner => (Level::Note, "is a learner", "Promote it when it is ready."),
+            _ if !is_asked => (Level::Note, "was not checked", "Name all members in --endpoints."),
+            _ => continue,
+        };
+        findings.push(Finding::new(level, "members", format!("{id:x} {name} {state}."), next));
+    }
+    findings
+}
+
+fn leader(observations: &[Observation]) -> Finding {
+    let leaders: BTreeSet<u64> = observations.iter().map(|it| it.status.leader.0).collect();
+    if leaders.contains(&0) {
+        let without = observations.iter().filter(|it| it.status.leader.0 == 0);
+        let without: Vec<&str> = without.map(|it| it.endpoint.as_str()).collect();
+        let cause = format!("There is no leader at {}, so writes fail there.", without.join(", "));
+        let next = "Bring more than half of the voters up, and check the peer ports between them.";
+        return Finding::new(Level::Problem, "leader", cause, next);
+    }
+    let ids: Vec<String> = leaders.iter().map(|id| format!("{id:x}")).collect();
+    let facts = format!("The members follow {}.", ids.join(" and "));
+    let next = "Check again. If they still disagree, look for a network partition.";
+    Finding::judged(leaders.len() > 1, "leader", facts, next)
+}
+
+fn versions(observations: &[Observation]) -> Finding {
+    let versions: BTreeSet<&str> = observations.iter().map(|it| &*it.status.version).collect();
+    let facts = format!("The members report {}.", Vec::from_iter(versions.clone()).join(" and "));
+    Finding::judged(versions.len() > 1, "versions", facts, "Finish the upgrade.")
+}
+
+fn alarms(observations: &[Observation]) -> Vec<Finding> {
+    let errors = observations.iter().flat_map(|it| &it.status.errors);
+    let errors: BTreeSet<&str> =
+        errors.map(|error| error.trim()).filter(|error| !error.contains("no leader")).collect();
+    if errors.is_empty() {
+        return vec![Finding::new(Level::Ok, "alarms", "None is raised.".to_owned(), "")];
+    }
+    let finding = |error: &str| {
+        let next = match error.contains("NOSPACE") {
+            true => {
+                "Delete keys and compact, or raise the quota or the memory limit. On etcd, \
+                also defragment. Then run `etcdctl alarm disarm`."
+            }
+            false => "Read that member's log, and replace its data if it is corrupt.",
+        };
+        Finding::new(Level::Problem, "alarms", format!("Writes are refused: {error}."), next)
+    };
+    errors.into_iter().map(finding).collect()
+}
+
+fn fsync(observation: &Observation, advice: &Advice) -> Option<Finding> {
+    let mode = observation.fsync()?;
+    let Some(profile) = &advice.profile else {
+        let next = "Acknowledged writes can be lost. Set fsync: safe, or name a --profile that \
+            intends this mode.";
+        return Some(Finding::judged(
+            mode != "safe",
+            "fsync",
+            format!("The mode is {mode}."),
+            next,
+        ));
+    };
+    let wanted = profile.fsync();
+    let rank = |mode: &str| crate::profile::FSYNC_MODES.iter().position(|known| *known == mode);
+    let facts = format!("The mode is {mode}, and the profile {} has {wanted}.", profile.name);
+    let next = format!("Set fsync: {wanted} and restart the member.");
+    Some(match rank(mode) > rank(&wanted) {
+        true => Finding::new(Level::Problem, "fsync", facts + " More can be lost.", &next),
+        false => Finding::judged(mode != wanted, "fsync", facts, &next),
+    })
+}
+
+fn quota(observation: &Observation, advice: &Advice) -> Option<Finding> {
+    let (size, quota) = (observation.status.db_size.0, observation.quota_bytes()?);
+    let ratio = size as f64 / quota as f64;
+    let facts = format!("dbSize is {}, {:.0} % of {}.", bytes(size), ratio * 100.0, bytes(quota));
+    if let Some(plan) = advice.plan.as_ref().filter(|plan| quota < plan.provide.quota_bytes) {
+        let peak = plan.expected.db_size_bytes;
+        let level = if quota < peak { Level::Problem } else { Level::Warning };
+        let cause = format!("{facts} The plan expects a peak of {}.", bytes(peak));
+        let wanted = sizing::setting(plan.provide.quota_bytes);
+        let next = format!("Set quota-backend-bytes to {wanted}, with the RAM that `plan` gives.");
+        return Some(Finding::new(level, "quota", cause, &next));
+    }
+    let next = "Writes stop at the quota. Compact, delete keys or raise quota-backend-bytes.";
+    Some(Finding::judged(ratio > FULL_RATIO, "quota", facts, next))
+}
+
+fn compaction(observation: &Observation) -> Option<Finding> {
+    let revision = observation.status.header.revision.0;
+    let compacted = whole(observation.metrics.value("etcd_debugging_mvcc_compact_revision")?);
+    if compacted > 0 {
+        let facts =
+            format!("History is kept for {} revisions.", revision.saturating_sub(compacted));
+        return Some(Finding::new(Level::Ok, "compaction", facts, ""));
+    }
+    let keys = observation.metrics.value("etcd_debugging_mvcc_keys_total").unwrap_or(0.0);
+    let is_young = observation.uptime_s().is_some_and(|uptime| uptime < FIRST_COMPACTION_S);
+    let facts = format!("None has happened up to revision {revision}.");
+    let next = "History grows until it fills the quota. Unless kube-apiserver compacts or a \
+        retention is set and not reached yet, set auto-compaction-retention.";
+    Some(match revision as f64 - keys > UNCOMPACTED_REVISIONS_MAX {
+        true if is_young => Finding::new(Level::Note, "compaction", facts, next),
+        is_long => Finding::judged(is_long, "compaction", facts, next),
+    })
+}
+
+fn wal(observation: &Observation, advice: &Advice) -> Option<Finding> {
+    let p99 = observation.metrics.p99("etcd_disk_wal_fsync_duration_seconds")?;
+    let expected = advice.profile.as_ref().and_then(|profile| profile.expects.write_p99_us_max);
+    let limit = expected.unwrap_or(ADEQUATE_US_MAX);
+    let facts = format!("{} The limit is {}.", describe(&p99, "WAL writes"), micros(limit));
+    let next = "Every write waits for this. Run `ringbolt-tuning probe` on that disk, and move \
+        other I/O away or --wal-dir to a faster one.";
+    Some(Finding::judged(exceeds(&p99, limit), "wal", facts, next))
+}
+
+fn memory(observation: &Observation, advice: &Advice) -> Option<Finding> {
+    let resident = whole(observation.metrics.value("process_resident_memory_bytes")?);
+    let facts = format!("The process holds {}.", bytes(resident));
+    // The plan describes Ringbolt's memory, not etcd's.
+    let Some(plan) = advice.plan.as_ref().filter(|_| observation.fsync().is_some()) else {
+        return Some(Finding::new(Level::Ok, "memory", facts, ""));
+    };
+    let (expected, provided) = (bytes(plan.expected.ram_bytes), plan.provide.ram_bytes);
+    let facts = format!("{facts} The plan expects {expected}, and provides {}.", bytes(provided));
+    let next = "Look at the largest prefixes and at compaction, or plan for a larger cluster.";
+    Some(Finding::judged(resident > provided, "memory", facts, next))
+}
+
+fn leader_changes(observation: &Observation) -> Option<Finding> {
+    let changes = observation.metrics.value("etcd_server_leader_changes_seen_total")?;
+    let uptime_s = observation.uptime_s()?;
+    let facts = format!("Leaders seen in {:.1} hours: {changes}.", uptime_s / 3600.0);
+    let next = "Unless restarts explain them, look for stalls of the disk, the CPU or the network, \
+        and raise election-timeout on all members.";
+    let is_frequent = changes > LEADER_CHANGES_MAX + uptime_s / DAY_S;
+    Some(Finding::judged(is_frequent, "elections", facts, next))
+}
+
+/// The checks that are reported only if they find something.
+fn symptoms(observation: &Observation) -> Vec<Finding> {
+    let Observation { status, metrics, .. } = observation;
+    let value = |name| metrics.value(name).unwrap_or(0.0);
+    let mut findings = connectivity(observation);
+    let mut warn = |is_present: bool, check, cause: String, next: &str| {
+        findings.extend(is_present.then(|| Finding::new(Level::Warning, check, cause, next)));
+    };
+    let lag = status.raft_index.0.saturating_sub(status.raft_applied_index.0);
+    let next = "The member is short of CPU or is catching up. Check again, and read its log.";
+    warn(lag > APPLY_LAG_MAX, "apply", format!("{lag} committed entries are not applied."), next);
+
+    let unused = status.db_size.0.saturating_sub(status.db_size_in_use.0);
+    let cause = format!("{} of dbSize is free, but counts against the quota.", bytes(unused));
+    let next = "Run `etcdctl defrag` on one member at a time.";
+    warn(unused > (status.db_size.0 / 2).max(100 * MIB), "fragments", cause, next);
+
+    let budget = value("ringbolt_memory_fullest_ratio");
+    let cause = format!("Clients hold {:.0} % of the budget, so large calls wait.", budget * 100.0);
+    warn(budget > BUDGET_RATIO, "budget", cause, "Find the slow client, or raise memory-budget.");
+
+    let (files, limit) = (value("process_open_fds"), value("process_max_fds"));
+    let cause = format!("{files} of {limit} file descriptors are open.");
+    warn(limit > 0.0 && files > FULL_RATIO * limit, "files", cause, "Raise LimitNOFILE=.");
+
+    let cause = "The member may have lost entries, and does not vote.".to_owned();
+    let next = "Keep the other members up until a leader has caught it up.";
+    warn(value("ringbolt_member_recovering") > 0.0, "recovery", cause, next);
+
+    for (labels, expiry_s) in metrics.series("ringbolt_certificate_expiry_timestamp_seconds") {
+        let days = (expiry_s - observation.time_s) / DAY_S;
+        let flag = label(labels, "flag").unwrap_or("a flag");
+        let cause = format!("A certificate of {flag} has {:.1} days left.", days.max(0.0));
+        warn(days < CERTIFICATE_DAYS_MIN, "tls", cause, "Replace the file; it is reloaded.");
+    }
+    if metrics.info("ringbolt_io_engine", "engine") == Some("epoll") {
+        let next = "If that is not intended, the log line `chose io engine` has the cause.";
+        findings.push(Finding::new(Level::Note, "io engine", "It is epoll.".to_owned(), next));
+    }
+    findings
+}
+
+fn connectivity(Observation { metrics, .. }: &Observation) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (labels, _) in metrics.series("etcd_network_active_peers").filter(|(_, up)| *up == 0.0) {
+        let peer = label(labels, "Remote").unwrap_or("a peer");
+        let next = "Start that member, or check its peer URL and certificate.";
+        let cause = format!("There is no connection to {peer}.");
+        findings.push(Finding::new(Level::Warning, "peers", cause, next));
+    }
+    let p99 = metrics.p99("etcd_network_peer_round_trip_time_seconds");
+    if let Some(p99) = p99.filter(|p99| exceeds(p99, PEER_ROUND_TRIP_US_MAX)) {
+        let next = "Keep the members closer together, or raise election-timeout.";
+        findings.push(Finding::new(Level::Warning, "peers", describe(&p99, "round trips"), next));
+    }
+    findings
+}
+
+/// Whether the whole bucket of the p99 lies above the limit.
+fn exceeds(p99: &Percentile, limit_us: u64) -> bool {
+    p99.samples >= SAMPLES_MIN && whole(p99.above_s * 1e6) >= limit_us
+}
+
+fn describe(p99: &Percentile, what: &str) -> String {
+    let [above, at_most] = [p99.above_s, p99.at_most_s].map(|it| micros(whole(it * 1e6)));
+    let range = match p99.at_most_s.is_finite() {
+        true => format!("between {above} and {at_most}"),
+        false => format!("above {above}"),
+    };
+    format!("The p99 of {} {what} since the start is {range}.", p99.samples)
+}
+
+#[cfg(test)]
+mod tests;

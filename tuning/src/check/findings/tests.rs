@@ -1,0 +1,80 @@
+//! Tests that each condition gives its finding, and that a healthy member gives none.
+
+use super::*;
+use crate::check::gateway::Number;
+use crate::plan::{COMPACTION_INTERVAL, Cluster, calculate};
+
+const HEALTHY: &str = r#"ringbolt_keyspace_info{fsync="safe",keyspace="default"} 1
+etcd_server_quota_backend_bytes 2e+09
+etcd_debugging_mvcc_compact_revision 90000
+process_start_time_seconds 0
+process_resident_memory_bytes 1e+08
+process_max_fds 1000
+etcd_server_leader_changes_seen_total 1
+"#;
+
+/// A single member that has run for a day. `metrics` take precedence over the healthy ones.
+fn member(metrics: &str) -> Observation {
+    let mut status = Status { leader: Number(1), ..Status::default() };
+    (status.header.member_id, status.header.revision) = (Number(1), Number(100_000));
+    let members = vec![Member { id: Number(1), name: "one".into(), is_learner: false }];
+    let metrics = Metrics(format!("{metrics}\n{HEALTHY}"));
+    Observation { endpoint: "a:1".into(), status, members, metrics, time_s: DAY_S }
+}
+
+fn complaints(observations: &[Observation], advice: &Advice) -> Vec<(Level, &'static str)> {
+    let all = judge(observations, advice).into_iter().filter(|it| it.level != Level::Ok);
+    all.inspect(|it| assert!(it.next_step.is_some())).map(|it| (it.level, it.check)).collect()
+}
+
+#[test]
+fn each_metric_gives_its_warning() {
+    assert_eq!(complaints(&[member("")], &Advice::default()), []);
+    let slow = "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.016\"} 900\n\
+        etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 1000";
+    for (metrics, check) in [
+        (slow, "wal"),
+        (r#"ringbolt_keyspace_info{fsync="memory"} 1"#, "fsync"),
+        ("etcd_debugging_mvcc_compact_revision -1", "compaction"),
+        ("etcd_server_leader_changes_seen_total 9", "elections"),
+        ("ringbolt_memory_fullest_ratio 0.6", "budget"),
+        ("process_open_fds 900", "files"),
+        ("ringbolt_member_recovering 1", "recovery"),
+        (r#"ringbolt_certificate_expiry_timestamp_seconds{flag="cert-file"} 100000"#, "tls"),
+        (r#"etcd_network_active_peers{Local="1",Remote="2"} 0"#, "peers"),
+    ] {
+        assert_eq!(complaints(&[member(metrics)], &Advice::default()), [(Level::Warning, check)]);
+    }
+}
+
+#[test]
+fn a_mode_that_loses_more_than_the_profile_is_a_problem() {
+    let with = |name| Advice { profile: Some(Profile::load(name).unwrap()), plan: None };
+    let volatile = [member(r#"ringbolt_keyspace_info{fsync="memory"} 1"#)];
+    assert_eq!(complaints(&volatile, &with("sd-card")), [(Level::Problem, "fsync")]);
+    assert_eq!(complaints(&volatile, &with("ci-memory")), []);
+    assert_eq!(complaints(&[member("")], &with("sd-card")), [(Level::Warning, "fsync")]);
+}
+
+#[test]
+fn a_cluster_is_held_against_the_plan() {
+    let plan = calculate(Cluster::new(5000, 150_000, None, COMPACTION_INTERVAL), 1, None);
+    let advice = Advice { profile: None, plan: Some(plan) };
+    let expected = [(Level::Warning, "members"), (Level::Problem, "quota")];
+    assert_eq!(complaints(&[member("")], &advice), expected);
+}
+
+#[test]
+fn members_are_compared_with_each_other() {
+    let after = |change: fn(&mut Status)| {
+        let mut other = member("");
+        change(&mut other.status);
+        complaints(&[member(""), other], &Advice::default())
+    };
+    assert_eq!(after(|it| it.leader = Number(0)), [(Level::Problem, "leader")]);
+    assert_eq!(after(|it| it.leader = Number(2)), [(Level::Warning, "leader")]);
+    assert_eq!(after(|it| it.version = "3.6.0".into()), [(Level::Warning, "versions")]);
+    assert_eq!(after(|it| it.header.cluster_id = Number(2)), [(Level::Problem, "cluster")]);
+    assert_eq!(after(|it| it.errors = vec!["alarm:NOSPACE".into()]), [(Level::Problem, "alarms")]);
+    assert_eq!(after(|it| it.raft_index = Number(9000)), [(Level::Warning, "apply")]);
+}

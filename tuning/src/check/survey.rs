@@ -1,0 +1,270 @@
+//! Reads the keys of one member at one revision, and watches its writes for a moment.
+//!
+//! Keys are listed without values. The values of a small store are all read; of a large one, every
+//! n-th of each prefix. After each call the survey pauses for as long as the call took.
+
+use std::io::{BufReader, Read};
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::gateway::{Gateway, KeyValue, Range, encode};
+use super::prefixes::{Prefixes, Row};
+use crate::output;
+
+const PAGE_KEYS: u64 = 5000;
+/// The values that one read-only transaction fetches; a quarter of etcd's default limit.
+const VALUES_PER_CALL: usize = 32;
+/// Fetching one value costs the member as much as sending this many bytes.
+const VALUE_COST_BYTES: u64 = 1024;
+/// The watch ends early once it has received this much.
+const WATCH_BYTES_MAX: u64 = 128 * 1024 * 1024;
+const TIME_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// The options for the list of prefixes.
+#[derive(clap::Args)]
+#[group(id = "survey")]
+pub struct Options {
+    /// Number of prefixes to list for each of keys, bytes, versions and writes. 0 reads no keys.
+    #[arg(long, value_name = "COUNT", default_value_t = 5)]
+    pub top: usize,
+    /// Looks only at the keys that start with this text.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    prefix: std::ffi::OsString,
+    /// Number of parts that make a prefix: /registry/pods/ has two.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
+    depth: u8,
+    /// The character that ends a part of a key.
+    #[arg(long, default_value = "/", value_parser = parse_separator)]
+    separator: u8,
+    /// About how much of the values to read. In a larger store, sizes are estimated from a sample.
+    #[arg(long, value_name = "SIZE", default_value = "128MiB")]
+    read_bytes: bytesize::ByteSize,
+    /// The longest time for reading keys. After it, the keys so far are reported.
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_time)]
+    scan_time: Duration,
+    /// How long writes are counted. 0 counts none.
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = parse_time)]
+    watch_time: Duration,
+}
+
+/// The result.
+#[derive(Default, serde::Serialize)]
+pub struct Survey {
+    pub revision: u64,
+    /// The keys that were read, and those that exist.
+    pub keys_read: u64,
+    pub keys: u64,
+    pub prefixes: usize,
+    pub watched_s: Option<f64>,
+    pub top: Vec<Row>,
+    /// Why keys or writes are missing.
+    #[serde(skip)]
+    pub failures: Vec<String>,
+}
+
+struct Surveyor<'a> {
+    gateway: &'a Gateway,
+    options: &'a Options,
+    prefixes: Prefixes,
+    survey: Survey,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Txn {
+    responses: Vec<TxnResponse>,
+}
+
+#[derive(Deserialize)]
+struct TxnResponse {
+    response_range: Range,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct WatchMessage {
+    result: WatchResponse,
+    error: Option<Value>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct WatchResponse {
+    canceled: bool,
+    cancel_reason: String,
+    events: Vec<Event>,
+}
+
+#[derive(Deserialize)]
+struct Event {
+    kv: KeyValue,
+}
+
+/// Surveys a store of `db_size_bytes`. What was counted before a failure is kept.
+pub fn run(gateway: &Gateway, options: &Options, db_size_bytes: u64) -> Survey {
+    let prefixes = Prefixes::new(options.separator, options.depth.into());
+    let mut surveyor = Surveyor { gateway, options, prefixes, survey: Survey::default() };
+    let scanned = surveyor.scan(db_size_bytes);
+    let watched = if options.watch_time.is_zero() { Ok(()) } else { surveyor.watch() };
+    let Surveyor { prefixes, mut survey, .. } = surveyor;
+    survey.failures.extend(scanned.err().map(|cause| format!("Not all keys were read: {cause}")));
+    survey.failures.extend(watched.err().map(|cause| format!("The watch has failed: {cause}")));
+    Survey {
+        prefixes: prefixes.count(),
+        top: prefixes.top(options.top, survey.watched_s),
+        ..survey
+    }
+}
+
+impl Surveyor<'_> {
+    fn scan(&mut self, db_size_bytes: u64) -> Result<(), String> {
+        let (begin, progress) = (Instant::now(), output::progress("reading keys", 0));
+        let (mut start, end) = bounds(self.options.prefix.as_encoded_bytes());
+        loop {
+            let request = json!({
+                "key": encode(&start), "range_end": encode(&end), "limit": PAGE_KEYS,
+                "revision": self.survey.revision, "keys_only": true, "serializable": true,
+            });
+            let page: Range = self.call_and_pause("kv/range", &request)?;
+            if self.survey.revision == 0 {
+                (self.survey.revision, self.survey.keys) = (page.header.revision.0, page.count.0);
+                progress.set_length(page.count.0);
+            }
+            let cost =
+                db_size_bytes.saturating_add(self.survey.keys.saturating_mul(VALUE_COST_BYTES));
+            let stride = cost.div_ceil(self.options.read_bytes.as_u64().max(1)).max(1);
+            let mut sample = Vec::new();
+            for (index, kv) in page.kvs.iter().enumerate() {
+                let tally = self.prefixes.tally(&kv.key);
+                sample.extend(is_sampled(tally.keys, stride).then_some(&kv.key[..]));
+                tally.keys += 1;
+                tally.key_bytes += kv.key.len() as u64;
+                tally.versions = tally.versions.saturating_add(kv.version.0);
+                self.survey.keys_read += 1;
+                if sample.len() == VALUES_PER_CALL || index + 1 == page.kvs.len() {
+                    self.read_values(&std::mem::take(&mut sample))?;
+                    progress.set_position(self.survey.keys_read);
+                    let is_finished = !page.more && index + 1 == page.kvs.len();
+                    if begin.elapsed() > self.options.scan_time && !is_finished {
+                        return Err("--scan-time is over; raise it, or give a --prefix".to_owned());
+                    }
+                }
+            }
+            match page.kvs.last() {
+                Some(last) if page.more => start = [&last.key[..], &[0]].concat(),
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    fn read_values(&mut self, keys: &[&[u8]]) -> Result<(), String> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let revision = self.survey.revision;
+        let get =
+            |key: &&[u8]| json!({"key": encode(key), "revision": revision, "serializable": true});
+        let gets: Vec<Value> = keys.iter().map(|key| json!({"request_range": get(key)})).collect();
+        let txn: Txn = self.call_and_pause("kv/txn", &json!({"success": gets}))?;
+        for kv in txn.responses.iter().flat_map(|response| &response.response_range.kvs) {
+            let tally = self.prefixes.tally(&kv.key);
+            tally.values += 1;
+            tally.value_bytes += kv.value_bytes;
+        }
+        Ok(())
+    }
+
+    fn call_and_pause<T: DeserializeOwned>(
+        &self,
+        route: &str,
+        request: &Value,
+    ) -> Result<T, String> {
+        let begin = Instant::now();
+        let response = self.gateway.call(route, request)?;
+        std::thread::sleep(begin.elapsed());
+        Ok(response)
+    }
+
+    /// Counts the events of one watch, which the client's timeout ends.
+    fn watch(&mut self) -> Result<(), String> {
+        let (start, end) = bounds(self.options.prefix.as_encoded_bytes());
+        let request = json!({"create_request": {"key": encode(&start), "range_end": encode(&end)}});
+        let (begin, time) = (Instant::now(), self.options.watch_time);
+        let progress = output::progress("counting writes, s", time.as_secs().max(1));
+        progress.tick();
+        let mut body =
+            self.gateway.post("watch", &request, time)?.into_reader().take(WATCH_BYTES_MAX);
+        let (mut created, mut cause) = (None, "the member has closed it".to_owned());
+        for message in serde_json::Deserializer::from_reader(BufReader::new(&mut body)).into_iter()
+        {
+            let WatchMessage { result, error } = match message {
+                Ok(message) => message,
+                Err(error) => {
+                    cause = error.to_string();
+                    break;
+                }
+            };
+            if error.is_some() || result.canceled {
+                cause = error.map_or(result.cancel_reason, |error| error.to_string());
+                break;
+            }
+            created.get_or_insert_with(Instant::now);
+            result.events.iter().for_each(|event| self.prefixes.tally(&event.kv.key).writes += 1);
+            progress.set_position(begin.elapsed().as_secs());
+        }
+        self.survey.watched_s = created.map(|created| created.elapsed().as_secs_f64().max(1e-3));
+        // The kernel may end the wait one tick early.
+        let is_complete = body.limit() == 0 || begin.elapsed() >= time.mul_f64(0.9);
+        if created.is_some() && is_complete { Ok(()) } else { Err(cause) }
+    }
+}
+
+/// Selects the first key of a prefix, and after it one in `stride`. A hash decides, so that keys
+/// whose sizes repeat in a pattern do not bias the sample.
+fn is_sampled(index: u64, stride: u64) -> bool {
+    index == 0 || fastrand::Rng::with_seed(index).u64(..stride) == 0
+}
+
+/// The `key` and `range_end` of all keys with this prefix (etcd's rpc.proto, RangeRequest).
+fn bounds(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    let start = if prefix.is_empty() { vec![0] } else { prefix.to_vec() };
+    match prefix.iter().rposition(|byte| *byte < u8::MAX) {
+        Some(last) => (start, [&prefix[..last], &[prefix[last] + 1]].concat()),
+        None => (start, vec![0]),
+    }
+}
+
+fn parse_separator(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        [byte] => Ok(*byte),
+        _ => Err("give one ASCII character"),
+    }
+}
+
+/// Parses a duration of at most a day.
+pub fn parse_time(text: &str) -> Result<Duration, String> {
+    let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    if time > TIME_MAX { Err("give at most 24h".to_owned()) } else { Ok(time) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_has_etcds_bounds() {
+        assert_eq!(bounds(b""), (vec![0], vec![0]));
+        assert_eq!(bounds(b"a\xff"), (b"a\xff".to_vec(), b"b".to_vec()));
+        assert_eq!(bounds(b"\xff"), (vec![0xff], vec![0]));
+    }
+
+    #[test]
+    fn the_sample_has_no_period() {
+        assert!((0..1000).all(|index| is_sampled(index, 1)));
+        let odd = (0..100_000).filter(|index| index % 2 == 1 && is_sampled(*index, 10)).count();
+        assert!((4500..5500).contains(&odd), "{odd}");
+    }
+}

@@ -1,0 +1,101 @@
+//! What a Kubernetes cluster stores and writes. `ringbolt-bench kube` sends the same traffic.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use serde::Serialize;
+
+/// The typical length of a key below `/registry`.
+pub const KEY_BYTES: u64 = 70;
+/// The resources that an apiserver watches, each on its own connection.
+pub const WATCHES_PER_APISERVER: u64 = 70;
+const NODE_LEASE_BYTES: u64 = 500;
+const NODE_LEASE_INTERVAL_S: f64 = 10.0;
+const NODE_BYTES: u64 = 6_000;
+const NODE_INTERVAL_S: f64 = 300.0;
+/// Uniformly distributed.
+const POD_BYTES: RangeInclusive<u64> = 10_000..=20_000;
+/// One pod is replaced per second for this many nodes.
+const NODES_PER_POD_CHURN: f64 = 250.0;
+const UPDATES_PER_POD: f64 = 4.0;
+const EVENTS_PER_POD: f64 = 4.0;
+const EVENT_BYTES: u64 = 600;
+const EVENT_TTL_S: f64 = 3_600.0;
+
+/// The size and activity of a cluster.
+#[derive(Clone, Copy, Serialize)]
+pub struct Cluster {
+    pub nodes: u64,
+    pub pods: u64,
+    /// The pods that are replaced per second.
+    pub pod_churn: f64,
+    pub apiservers: u64,
+    pub compaction_interval_s: f64,
+}
+
+/// One kind of object in the steady state, in which every put displaces one version.
+pub struct Resource {
+    pub name: &'static str,
+    pub value_bytes: RangeInclusive<u64>,
+    pub stored: f64,
+    pub puts_per_s: f64,
+    /// Keys that go per second, by a delete or with their lease.
+    pub deletes_per_s: f64,
+    /// Whether keys have an etcd lease. They then expire without a request, and are not watched.
+    pub has_ttl: bool,
+}
+
+impl Cluster {
+    /// A cluster whose churn, unless given, follows from its nodes.
+    pub fn new(nodes: u64, pods: u64, churn: Option<f64>, interval: Duration) -> Cluster {
+        let pod_churn = churn.unwrap_or(nodes as f64 / NODES_PER_POD_CHURN);
+        let compaction_interval_s = interval.as_secs_f64();
+        Cluster { nodes, pods, pod_churn, apiservers: 1, compaction_interval_s }
+    }
+
+    /// Pods, nodes, node leases and events, in that order.
+    pub fn resources(&self) -> [Resource; 4] {
+        let (nodes, events_per_s) = (self.nodes as f64, self.pod_churn * EVENTS_PER_POD);
+        let per_node = |name, bytes, interval_s: f64| Resource {
+            name,
+            value_bytes: bytes..=bytes,
+            stored: nodes,
+            puts_per_s: nodes / interval_s,
+            deletes_per_s: 0.0,
+            has_ttl: false,
+        };
+        [
+            Resource {
+                name: "pods",
+                value_bytes: POD_BYTES,
+                stored: self.pods as f64,
+                puts_per_s: self.pod_churn * (1.0 + UPDATES_PER_POD),
+                deletes_per_s: self.pod_churn,
+                has_ttl: false,
+            },
+            per_node("nodes", NODE_BYTES, NODE_INTERVAL_S),
+            per_node("leases", NODE_LEASE_BYTES, NODE_LEASE_INTERVAL_S),
+            Resource {
+                name: "events",
+                value_bytes: EVENT_BYTES..=EVENT_BYTES,
+                stored: events_per_s * EVENT_TTL_S,
+                puts_per_s: events_per_s,
+                deletes_per_s: events_per_s,
+                has_ttl: true,
+            },
+        ]
+    }
+}
+
+impl Resource {
+    /// The mean of `cost` over the sizes of the values.
+    pub fn mean(&self, cost: impl Fn(u64) -> u64) -> f64 {
+        let sizes = self.value_bytes.clone();
+        sizes.clone().map(cost).sum::<u64>() as f64 / sizes.count() as f64
+    }
+
+    /// The write requests per second.
+    pub fn writes_per_s(&self) -> f64 {
+        self.puts_per_s + if self.has_ttl { 0.0 } else { self.deletes_per_s }
+    }
+}

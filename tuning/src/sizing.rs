@@ -1,0 +1,77 @@
+//! What to provide for a store of a given `dbSize`: the rules of docs/manual/sizing.md, and their
+//! inverses.
+
+/// One mebibyte.
+pub const MIB: u64 = 1024 * 1024;
+
+/// The process without data and clients, at most.
+const PROCESS_BYTES: u64 = 32 * MIB;
+const MEMORY_BUDGET_BYTES_MIN: u64 = 64 * MIB;
+const MEMORY_BUDGET_DIVISOR: u64 = 16;
+/// What deleting a key takes until it is compacted.
+const KEY_DELETE_BYTES: u64 = 128;
+/// What a leader keeps for slow followers: applied entries, and a queue for each peer.
+const RAFT_LOG_BYTES: u64 = 32 * MIB;
+const PEER_QUEUE_BYTES: u64 = 96 * MIB;
+/// The spare segments, and the WAL of a small store, at most.
+const DISK_FIXED_BYTES: u64 = 260 * MIB;
+/// Two checkpoints, a WAL of twice the store and the reserve, in eighths of `dbSize`.
+const DISK_EIGHTHS: u64 = 41;
+/// The WAL that a leader may keep for a slow follower, in eighths of `dbSize`.
+const DISK_FOLLOWER_EIGHTHS: u64 = 16;
+
+/// The server's default `--memory-budget` on a machine with this much memory.
+pub fn memory_budget_bytes(memory_bytes: u64) -> u64 {
+    (memory_bytes / MEMORY_BUDGET_DIVISOR).max(MEMORY_BUDGET_BYTES_MIN)
+}
+
+/// The RAM for one of `members`, with the default memory budget for that RAM.
+pub fn ram_bytes(db_size_bytes: u64, keys: u64, members: u64) -> u64 {
+    let store = match members {
+        // The allocator's size classes add at most a quarter.
+        0 | 1 => db_size_bytes + db_size_bytes / 4,
+        // A member that receives a snapshot holds two states.
+        _ => 2 * db_size_bytes + RAFT_LOG_BYTES + (members - 1) * PEER_QUEUE_BYTES,
+    };
+    let needed = store + keys * KEY_DELETE_BYTES + PROCESS_BYTES;
+    needed + (needed / (MEMORY_BUDGET_DIVISOR - 1)).max(MEMORY_BUDGET_BYTES_MIN)
+}
+
+/// The disk space for one of `members`.
+pub fn disk_bytes(db_size_bytes: u64, members: u64) -> u64 {
+    let eighths = DISK_EIGHTHS + if members > 1 { DISK_FOLLOWER_EIGHTHS } else { 0 };
+    db_size_bytes / 8 * eighths + DISK_FIXED_BYTES
+}
+
+/// The largest `dbSize` of a single member in `ram_bytes`, beside this memory budget.
+pub fn db_size_in_ram(ram_bytes: u64, budget_bytes: u64) -> u64 {
+    ram_bytes.saturating_sub(budget_bytes.saturating_add(PROCESS_BYTES)) / 5 * 4
+}
+
+/// The largest `dbSize` of a single member on `disk_bytes`.
+pub fn db_size_on_disk(disk_bytes: u64) -> u64 {
+    disk_bytes.saturating_sub(DISK_FIXED_BYTES) / DISK_EIGHTHS * 8
+}
+
+/// A size as the server's configuration takes it, without rounding.
+pub fn setting(bytes: u64) -> String {
+    match bytes {
+        _ if bytes.is_multiple_of(1024 * MIB) => format!("{}GiB", bytes / (1024 * MIB)),
+        _ if bytes.is_multiple_of(MIB) => format!("{}MiB", bytes / MIB),
+        _ => bytes.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_inverses_give_the_size_back() {
+        for size in [100 * MIB, 2000 * MIB, 64_000 * MIB] {
+            let ram = ram_bytes(size, 0, 1);
+            assert!(db_size_in_ram(ram, memory_budget_bytes(ram)).abs_diff(size) < 64);
+            assert_eq!(db_size_on_disk(disk_bytes(size, 1)), size);
+        }
+    }
+}

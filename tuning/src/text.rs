@@ -1,0 +1,108 @@
+//! Text for people: escaping, wrapping, units and tables.
+
+use std::fmt::Write;
+
+use comfy_table::presets::UTF8_FULL_CONDENSED;
+use comfy_table::{CellAlignment, Table};
+
+/// The width at which paragraphs are wrapped.
+const COLUMNS: usize = 100;
+
+/// Escapes what a terminal or a YAML parser would not show as text: line breaks, control and
+/// formatting characters.
+pub fn printable(text: &str) -> String {
+    let mut out = String::new();
+    for character in text.chars() {
+        if is_printable(character) {
+            out.push(character);
+        } else {
+            out.extend(character.escape_default());
+        }
+    }
+    out
+}
+
+/// Whether `printable` leaves this character as it is.
+pub fn is_printable(character: char) -> bool {
+    !character.is_control()
+        && !matches!(character, '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}')
+        && !matches!(character, '\u{2060}'..='\u{206f}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
+}
+
+/// Shows a key, which may hold any bytes. Different keys give different texts.
+pub fn key(bytes: &[u8]) -> String {
+    let mut out = String::new();
+    for chunk in bytes.utf8_chunks() {
+        out += &printable(&chunk.valid().replace('\\', "\\\\"));
+        for byte in chunk.invalid() {
+            let _ = write!(out, "\\x{byte:02x}");
+        }
+    }
+    out
+}
+
+/// Escapes and wraps a paragraph. Its first line starts with `first`, the others with `rest`.
+pub fn wrap(paragraph: &str, first: &str, rest: &str) -> String {
+    let (mut out, mut column) = (first.to_owned(), first.len());
+    for (index, word) in paragraph.split_ascii_whitespace().map(printable).enumerate() {
+        let width = word.chars().count();
+        if index > 0 {
+            let fits = column + 1 + width <= COLUMNS;
+            out += &if fits { " ".to_owned() } else { format!("\n{rest}") };
+            column = if fits { column + 1 } else { rest.len() };
+        }
+        out += &word;
+        column += width;
+    }
+    out + "\n"
+}
+
+/// A size in decimal units, such as `3.8 GB`.
+pub fn bytes(size: u64) -> String {
+    bytesize::ByteSize(size).display().si().to_string()
+}
+
+/// A latency in the unit that suits it.
+pub fn micros(us: u64) -> String {
+    match us {
+        0..1000 => format!("{us} µs"),
+        1000..1_000_000 => format!("{:.1} ms", us as f64 / 1e3),
+        _ => format!("{:.1} s", us as f64 / 1e6),
+    }
+}
+
+/// Rounds to the nearest whole number in the range of `u64`.
+#[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
+pub fn whole(number: f64) -> u64 {
+    number.round() as u64
+}
+
+/// An empty table whose columns after the first are aligned right.
+pub fn table(header: &[&str]) -> Table {
+    let mut table = Table::new();
+    table.load_style(UTF8_FULL_CONDENSED);
+    table.set_header(header);
+    for column in table.column_iter_mut().skip(1) {
+        column.set_cell_alignment(CellAlignment::Right);
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_stay_text_and_distinct() {
+        assert_eq!(key("/ü/\x1b[2J\n\u{202e}".as_bytes()), r"/ü/\u{1b}[2J\n\u{202e}");
+        assert_eq!(key(b"\xff"), r"\xff");
+        assert_eq!(key(br"\xff"), r"\\xff");
+    }
+
+    #[test]
+    fn no_line_escapes_from_a_comment() {
+        let comment = wrap(&"a\nfsync: memory\u{85}b\u{2028} ".repeat(20), "# ", "# ");
+        assert!(comment.lines().all(|line| line.starts_with("# ") && line.len() <= COLUMNS));
+        assert!(comment.is_ascii());
+    }
+}
