@@ -19,7 +19,7 @@ mod tables;
 mod terminal;
 #[cfg(test)]
 mod tests;
-mod text;
+pub mod text;
 
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};

@@ -12,6 +12,9 @@ pub const RATE: &str = "rate";
 /// The name of the measure that is an operation's failures.
 pub const ERRORS: &str = "errors";
 
+/// The parameters that a run has only if its load does not depend on the server's speed.
+const LOAD_PARAMETERS: [&str; 2] = ["rate", "nodes"];
+
 /// The median and the range of some values.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Spread {
@@ -159,6 +162,25 @@ pub fn has_headline(all: &[Series]) -> bool {
     runs.any(|run| !run.operations.is_empty() || !run.steps.is_empty())
 }
 
+/// Returns the rows that sum up a workload: its headline, and then two more of its first operation.
+///
+/// Under a set load every server that keeps up has the same rate, so the headline is the p99.
+pub fn leading<'a>(all: &[Series], rows: &[&'a Row]) -> Vec<&'a Row> {
+    let operation = rows.iter().find_map(|row| row.measure.operation.as_ref());
+    let named = |name: &str| {
+        let mut rows = rows.iter().filter(|row| row.measure.operation.as_ref() == operation);
+        rows.find(|row| operation.is_some() && row.measure.name == name).copied()
+    };
+    let has_set_load = |series: &Series| {
+        !series.is_search() && series.parameter_names().any(|name| LOAD_PARAMETERS.contains(&name))
+    };
+    let rows = match all.iter().any(has_set_load) {
+        true => [named("p99"), named("p50"), rows.first().copied()],
+        false => [rows.first().copied(), named("p50"), named("p99")],
+    };
+    rows.into_iter().flatten().collect()
+}
+
 /// Returns the items without repetitions, in their order.
 pub fn distinct<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut seen = Vec::new();
@@ -170,8 +192,7 @@ pub fn distinct<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     seen
 }
 
-/// Returns the values of a run. The first is its headline: the first figure of a search or of a
-/// run without operations, else the rate of the first operation.
+/// Returns the values of a run: the result of a search, the operations, and the other figures.
 pub fn measures(run: &Run) -> Vec<(Measure, f64)> {
     let measure = |operation: Option<&String>, name: &str, unit: &str, better| Measure {
         workload: run.workload.clone(),

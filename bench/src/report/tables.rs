@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::document::{Document, Run};
 use super::model::Better;
-use super::rounds::{Cell, ERRORS, Row, Series, Spread, distinct};
+use super::rounds::{self, Cell, ERRORS, Row, Series, Spread, distinct};
 use super::text::{self, MICROSECONDS, NONE};
 
 /// More servers than this continue in another table.
@@ -134,16 +134,12 @@ pub fn errors(document: &Document) -> Table {
 
 /// Returns one row per server with the headline measure of a workload. `all` are its series.
 pub fn headline(all: &[Series], rows: &[&Row]) -> Table {
-    let first = rows.first();
-    let operation = rows.iter().find_map(|row| row.measure.operation.as_ref());
-    let percentile = |name: &str| {
-        let mut of_operation = rows.iter().filter(|it| it.measure.operation.as_ref() == operation);
-        of_operation.find(|row| operation.is_some() && row.measure.name == name)
-    };
-    let [p50, p99] = ["p50", "p99"]
-        .map(|name| percentile(name).map_or_else(|| name.to_owned(), |row| row.measure.label()));
-    let name = first.map_or_else(String::new, |row| row.measure.label());
-    let header = ["server", &name, &p50, &p99, "errors", "ratio", "baseline", "complete rounds"];
+    let leading = rounds::leading(all, rows);
+    let [first, second, third] = [0, 1, 2].map(|index| leading.get(index).copied());
+    let [a, b, c] =
+        [first, second, third].map(|it| it.map(|row| row.measure.label()).unwrap_or_default());
+    let ratio_name = format!("ratio of {}", first.map_or("", |row| &row.measure.name));
+    let header = ["server", &a, &b, &c, "errors", &ratio_name, "baseline", "complete rounds"];
     let row = |series: &Series| {
         let cell = first.and_then(|row| row.cell(series.server));
         let unit = first.map_or("", |row| row.measure.unit.as_str());
@@ -152,8 +148,8 @@ pub fn headline(all: &[Series], rows: &[&Row]) -> Table {
         vec![
             series.server.to_owned(),
             with_range(cell.map(|cell| cell.value), unit),
-            median(percentile("p50").copied(), series.server),
-            median(percentile("p99").copied(), series.server),
+            median(second, series.server),
+            median(third, series.server),
             text::number(errors),
             ratio(cell),
             baseline.unwrap_or_else(|| NONE.to_owned()),
@@ -226,7 +222,7 @@ pub fn servers(document: &Document) -> Table {
     let row = |server: &String| {
         let runs = || document.runs.iter().filter(|run| run.server == *server);
         let version = runs().find_map(|run| run.version.clone());
-        let seconds = text::quantity(runs().map(|run| run.seconds).sum(), "s");
+        let seconds = text::duration(runs().map(|run| run.seconds).sum());
         vec![server.clone(), version.unwrap_or_else(|| NONE.to_owned()), seconds]
     };
     let rows = distinct(document.runs.iter().map(|run| &run.server)).into_iter().map(row);
@@ -251,9 +247,12 @@ pub fn parameters(all: &[Series]) -> Table {
 /// Returns a line for each run that ended early.
 pub fn early_ends(document: &Document) -> Vec<String> {
     let line = |run: &Run| {
-        let (name, seconds) = (run_name(document, run), text::number(run.seconds));
-        let name = name.unwrap_or_else(|| "the run".to_owned());
-        Some(format!("{name} ended early, after {seconds} s: {}", run.error.as_ref()?))
+        let name = run_name(document, run).unwrap_or_else(|| "the run".to_owned());
+        let time = match run.seconds > 0.0 {
+            true => format!(", after {}", text::duration(run.seconds)),
+            false => String::new(),
+        };
+        Some(format!("{name} ended early{time}: {}", run.error.as_ref()?))
     };
     document.runs.iter().filter_map(line).collect()
 }

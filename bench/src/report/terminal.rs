@@ -50,7 +50,8 @@ pub fn render(document: &Document, is_terminal: bool) -> String {
 fn title(run: &Run) -> String {
     let version = run.version.as_ref().map_or_else(String::new, |it| format!(" (version {it})"));
     let title = format!("{} on {}{version}", run.workload, run.server);
-    if run.steps.is_empty() { format!("{title}, {} s", text::number(run.seconds)) } else { title }
+    let is_timed = run.steps.is_empty() && run.seconds > 0.0;
+    if is_timed { format!("{title}, {}", text::duration(run.seconds)) } else { title }
 }
 
 impl Screen {
@@ -72,7 +73,13 @@ impl Screen {
         }
         let mut frame = comfy_table::Table::new();
         frame.load_style(if self.is_terminal { UTF8_FULL_CONDENSED } else { ASCII_FULL_CONDENSED });
-        frame.set_header(table.header.iter().map(|name| self.escape(name)));
+        // The two names in the heading of a ratio get a line each.
+        let heading = |name: &String| {
+            let lines: Vec<String> =
+                name.split_inclusive(" ÷ ").map(|it| self.escape(it.trim_end())).collect();
+            lines.join("\n")
+        };
+        frame.set_header(table.header.iter().map(heading));
         for row in &table.rows {
             frame.add_row(row.iter().map(|cell| self.escape(cell)));
         }

@@ -166,7 +166,7 @@ fn names_stay_text_in_the_page_and_its_plots() {
 fn a_page_without_a_success_says_why() {
     let dead = Run { error: Some("refused".to_owned()), seconds: 0.0, ..run("a", 0, 0, 0) };
     let page = html::render(&document(vec![dead])).expect("renders");
-    assert!(page.contains("ended early, after 0 s: refused") && !page.contains("by percentile"));
+    assert!(page.contains("ended early: refused") && !page.contains("by percentile"));
     assert!(!page.contains("NaN") && !page.contains("0 µs"), "{page}");
 }
 
@@ -182,4 +182,15 @@ fn a_sliver_at_the_end_of_a_timeline_joins_the_interval_before() {
     });
     let timeline = &json(vec![run])["runs"][0]["operations"][0]["timeline"];
     assert_eq!((&timeline[9], &timeline[10]), (&expected, &Value::Null));
+}
+
+#[test]
+fn under_a_set_load_the_headline_is_the_p99() {
+    let mut runs = vec![run("etcd", 0, 500, 2000), run("ours", 0, 500, 500)];
+    assert!(terminal::render(&document(runs.clone()), false).contains("ratio of rate"));
+    runs[0].parameters.insert("rate".to_owned(), "500".to_owned());
+    let document = document(runs);
+    let text = terminal::render(&document, false);
+    assert!(text.lines().any(|it| it.starts_with("| ours") && it.contains("0.250 (one round)")));
+    assert!(plot::bars::headline(&document).expect("draws").contains("put: p99 (lower"));
 }

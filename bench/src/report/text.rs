@@ -56,6 +56,11 @@ pub fn latency(us: f64) -> String {
     }
 }
 
+/// Formats the measured time of a run, which is 0 if it did not start.
+pub fn duration(seconds: f64) -> String {
+    if seconds > 0.0 { latency(seconds * 1e6) } else { NONE.to_owned() }
+}
+
 /// Formats a value with its unit.
 pub fn quantity(value: f64, unit: &str) -> String {
     match unit {

@@ -40,7 +40,7 @@ pub fn run(workload: &Workload, options: &Options) -> io::Result<()> {
         io::stdout().write_all(lines.as_bytes())
     };
     published?;
-    failure(run).map_or(printed, |cause| Err(io::Error::other(cause)))
+    failure(run).map_or(printed, |cause| Err(io::Error::other(report::text::printable(&cause))))
 }
 
 /// Says why a run counts as failed, if it does.

@@ -130,9 +130,9 @@ impl Comparison {
                 }
             }
         }
-        if comparison.pairs.iter().all(|(_, changes)| changes.is_empty()) {
+        if comparison.changes().all(|change| matches!(change.verdict, Verdict::Open(_))) {
             let [a, b] = all.map(|all| all.iter().map(name).collect::<Vec<_>>().join(", "));
-            return Err(format!("the reports have no measure in common: A has [{a}], B has [{b}]"));
+            return Err(format!("no measure is in both reports: A has [{a}], B has [{b}]"));
         }
         Ok(comparison)
     }

@@ -63,7 +63,9 @@ impl Noise {
         let pick: fn(&Point) -> Option<f64> = match measure {
             RATE => |point| Some(point.per_second),
             "p50" => |point| point.p50_us.map(|us| us as f64),
-            "p90" | "p99" => |point| point.p99_us.map(|us| us as f64),
+            // The timeline has no p90, which lies between the two.
+            "p90" => |point| Some((point.p50_us? as f64 * point.p99_us? as f64).sqrt()),
+            "p99" => |point| point.p99_us.map(|us| us as f64),
             // One stall decides the far tail, and one run cannot tell how often stalls occur.
             _ => return Err("needs rounds"),
         };

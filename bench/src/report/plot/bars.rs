@@ -7,16 +7,16 @@ use super::draw::{self, Bar, Style};
 use super::{Plot, server_style};
 use crate::report::document::Document;
 use crate::report::model::Better;
-use crate::report::rounds::{Row, Series, Spread, distinct, has_headline};
+use crate::report::rounds::{Row, Series, Spread, distinct, has_headline, leading};
 use crate::report::tables;
 use crate::report::text::{self, MICROSECONDS};
 
-/// Returns the chart that sums up the report: the first measure on each server. If the runs have
+/// Returns the chart that sums up the report: the headline of each server. If the runs have
 /// only figures, none of which is the headline, it is their ratios.
 pub fn headline(document: &Document) -> io::Result<String> {
     let rows: Vec<&Row> = document.summary.iter().collect();
     let all = Series::all(&document.runs);
-    match (ratios(document, &rows)?, rows.first()) {
+    match (ratios(document, &rows)?, leading(&all, &rows).first()) {
         (Some(svg), _) if !has_headline(&all) => Ok(svg),
         (_, Some(first)) => measure(document, first),
         (_, None) => {
@@ -26,15 +26,16 @@ pub fn headline(document: &Document) -> io::Result<String> {
     }
 }
 
-/// Draws the charts of one workload: its headline and its p99, or the ratios of its figures.
+/// Draws the charts of one workload: its result, or its rate and p99, or the ratios of its figures.
 pub fn all(document: &Document, all: &[Series], rows: &[&Row]) -> io::Result<Vec<String>> {
     if !has_headline(all) {
         return Ok(ratios(document, rows)?.into_iter().collect());
     }
     // The p99 of a search is near the bound that it was given.
     let is_search = all.iter().any(Series::is_search);
-    let p99 = rows.iter().find(|row| !is_search && row.measure.name == "p99");
-    rows.first().into_iter().chain(p99).map(|row| measure(document, row)).collect()
+    let leading = leading(all, rows);
+    let second = leading.get(2).filter(|_| !is_search);
+    leading.first().into_iter().chain(second).map(|row| measure(document, row)).collect()
 }
 
 /// Draws the median of a measure on each server, with its range over the rounds.
