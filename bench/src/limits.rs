@@ -102,6 +102,33 @@ pub const PORT_RELEASE_TIME_MAX: Duration = Duration::from_secs(3);
 /// Bytes at the end of a server's log that are read for an error message.
 pub const LOG_TAIL_BYTES_MAX: u64 = 16 * 1024;
 
+// The Kubernetes workload
+
+/// The most nodes. They take 32 GB in the store.
+pub const KUBE_NODES_MAX: u64 = 5_000_000;
+/// The most pods, and the most events that are stored in advance.
+pub const KUBE_OBJECTS_MAX: u64 = 20_000_000;
+/// The most pods that are replaced per second.
+pub const KUBE_POD_CHURN_MAX: f64 = 100_000.0;
+/// The most apiservers.
+pub const KUBE_APISERVERS_MAX: i64 = 256;
+/// The most calls in flight. etcd refuses writes once 5 000 wait to be applied.
+pub const KUBE_CALLS_MAX: usize = 4096;
+/// A run ends once this many writes and events are outstanding.
+pub const KUBE_BACKLOG_MAX: u64 = 5_000_000;
+/// The calls in flight while the objects are stored.
+pub const KUBE_FILL_CALLS: std::ops::RangeInclusive<usize> = 4..=512;
+/// Their number grows while they complete within this time.
+pub const KUBE_FILL_LATENCY: Duration = Duration::from_millis(50);
+/// The passes in which the stored objects must come to match the client's state.
+pub const KUBE_FILL_PASSES_MAX: usize = 4;
+/// The pause between storing the objects and measuring.
+pub const KUBE_SETTLE_TIME: Duration = Duration::from_secs(1);
+/// The time between two queries for the size of the store.
+pub const KUBE_STATUS_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout for the compaction between two trials, which waits for the removal.
+pub const KUBE_COMPACTION_TIME_MAX: Duration = Duration::from_secs(60);
+
 // Clusters
 
 /// Timeout for a cluster to agree on a leader, and to accept a new member.

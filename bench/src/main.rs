@@ -20,6 +20,7 @@ mod fanout;
 mod flags;
 mod idle_connections;
 mod interference;
+mod kube;
 mod kubernetes;
 mod limits;
 mod load;

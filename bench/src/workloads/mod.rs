@@ -20,6 +20,7 @@ use serde::Serialize;
 use crate::client::Target;
 use crate::driver::pacing::{self, Requests, Tag};
 use crate::driver::{Keys, Pool};
+use crate::kube;
 use crate::report::model::Run;
 use options::{Amount, LoadOptions};
 
@@ -40,6 +41,8 @@ pub enum Workload {
     WatchLatency(watch::LatencyOptions),
     /// Measures lease renewals.
     LeaseKeepalive(lease::Options),
+    /// Sends the traffic of a Kubernetes cluster, or finds the largest that a server holds.
+    Kube(kube::Options),
 }
 
 impl Workload {
@@ -53,6 +56,7 @@ impl Workload {
             Workload::Watch(_) => "watch",
             Workload::WatchLatency(_) => "watch-latency",
             Workload::LeaseKeepalive(_) => "lease-keepalive",
+            Workload::Kube(_) => "kube",
         }
     }
 
@@ -70,6 +74,7 @@ impl Workload {
             (_, Workload::Watch(options)) => measure(name, options, target),
             (_, Workload::WatchLatency(options)) => measure(name, options, target),
             (_, Workload::LeaseKeepalive(options)) => measure(name, options, target),
+            (_, Workload::Kube(options)) => kube::run(options, target),
         };
         let version = status.ok().flatten().map(|status| status.version);
         Run { server: target.label(), version, workload: name.to_owned(), ..run }

@@ -1,0 +1,89 @@
+//! The connections of the apiservers. As in kube-apiserver, each resource has its own, which
+//! carries its watch, its writes and its lists.
+
+use std::io;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::model::WATCHES_PER_APISERVER;
+use super::objects::{Object, Resource, Write};
+use crate::client::{Code, Status, Target};
+use crate::driver::Pool;
+
+/// The connections after those with a watch.
+const EVENTS: usize = WATCHES_PER_APISERVER;
+const COMPACTOR: usize = WATCHES_PER_APISERVER + 1;
+
+/// The connections of all apiservers.
+pub struct Apiservers {
+    /// Connection `n` belongs to apiserver `n % count`. If there are as many apiservers as
+    /// endpoints, each therefore talks to one endpoint.
+    pub pool: Pool<Tag>,
+    /// The number of apiservers.
+    pub count: usize,
+    message: Vec<u8>,
+}
+
+/// What a reply belongs to.
+#[derive(Clone, Copy)]
+pub enum Tag {
+    /// The transaction of a write.
+    Write(Write),
+    /// The lease that this write of an event waits for.
+    Grant(Write),
+    /// The watch of the connection.
+    Watch,
+    /// A page of a list.
+    Page,
+    /// The write that begins a round of the compactor.
+    CompactKey,
+    /// The compaction of that round.
+    Compact,
+    /// A query for the size of the store.
+    Status,
+}
+
+impl Apiservers {
+    /// Connects.
+    pub fn open(target: &Target, count: usize) -> io::Result<Apiservers> {
+        let pool = Pool::open(target, count * (COMPACTOR + 1))?;
+        Ok(Apiservers { pool, count, message: Vec::new() })
+    }
+
+    /// Returns an apiserver's connection for a resource.
+    pub fn connection(&self, apiserver: usize, resource: Resource) -> usize {
+        let index = if resource == Resource::Event { EVENTS } else { resource as usize };
+        index * self.count + apiserver
+    }
+
+    /// Returns the connection that writes an object.
+    pub fn connection_of(&self, object: Object) -> usize {
+        let apiserver = usize::try_from(object.id % self.count as u64).expect("below a usize");
+        self.connection(apiserver, object.resource)
+    }
+
+    /// Returns the connection of the one compactor that is active.
+    pub fn compactor(&self) -> usize {
+        COMPACTOR * self.count
+    }
+
+    /// Queues a call.
+    pub fn call(
+        &mut self,
+        connection: usize,
+        path: &'static str,
+        request: &impl Message,
+        tag: Tag,
+    ) {
+        self.message.clear();
+        request.encode(&mut self.message).expect("a vector grows");
+        self.pool.call(connection, path, &self.message, tag);
+    }
+}
+
+/// Decodes a reply. Keys and values are not copied.
+pub fn decode<M: Message + Default>(result: Result<Bytes, Status>) -> Result<M, Status> {
+    let malformed = |error| Status::new(Code::INTERNAL, format!("a malformed response: {error}"));
+    M::decode(result?).map_err(malformed)
+}

@@ -1,0 +1,159 @@
+//! Chooses the size of each trial of a search, from the verdicts so far.
+//!
+//! The size grows until a trial misses, and is then bisected. One trial decides nothing that
+//! matters: a size counts as missed after two misses, and the result needs two passes. A size
+//! therefore gets at most three trials.
+
+use std::collections::BTreeMap;
+
+use super::model::whole;
+
+/// The search ends when the smallest missed size is at most this factor above the largest held.
+const PRECISION: f64 = 1.1;
+/// Up to this size a step multiplies by four. Above it, storing the nodes takes long enough that
+/// a step only doubles.
+const QUADRUPLING_NODES_MAX: u64 = 64_000;
+/// The equal verdicts that settle a size.
+const CONFIRMATIONS: u32 = 2;
+
+/// The verdicts of a search.
+pub struct Bracket {
+    first: u64,
+    /// The largest size that may be tried.
+    ceiling: u64,
+    tallies: BTreeMap<u64, Tally>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Tally {
+    held: u32,
+    missed: u32,
+}
+
+impl Bracket {
+    /// Returns a search that starts at `first` nodes and stays at or below `ceiling`.
+    pub fn new(first: u64, ceiling: u64) -> Bracket {
+        Bracket { first, ceiling, tallies: BTreeMap::new() }
+    }
+
+    /// Returns the size of the next trial, or `None` if the search has converged. If there is time
+    /// for only one more trial, that one confirms the result instead of refining it.
+    pub fn next(&self, is_last: bool) -> Option<u64> {
+        let is_disputed = |tally: &Tally| tally.missed == 1 && tally.held < CONFIRMATIONS;
+        let disputed = self.tallies.iter().find(|(_, tally)| is_disputed(tally));
+        let unconfirmed = self.held().filter(|_| !self.is_confirmed());
+        let last = unconfirmed.filter(|_| is_last);
+        last.or(disputed.map(|(nodes, _)| *nodes)).or(self.untried()).or(unconfirmed)
+    }
+
+    /// Records the verdict of a trial.
+    pub fn record(&mut self, nodes: u64, is_held: bool) {
+        let tally = self.tallies.entry(nodes).or_default();
+        tally.held += u32::from(is_held);
+        tally.missed += u32::from(!is_held);
+    }
+
+    /// Excludes the sizes above `nodes` from further trials.
+    pub fn set_ceiling(&mut self, nodes: u64) {
+        self.ceiling = nodes;
+    }
+
+    /// Returns the result: the largest size that held in most of its trials.
+    pub fn held(&self) -> Option<u64> {
+        let below = self.tallies.range(..self.missed().unwrap_or(u64::MAX));
+        below.rev().find(|(_, tally)| tally.held > tally.missed).map(|(nodes, _)| *nodes)
+    }
+
+    /// Returns the smallest size that missed in most of its trials.
+    pub fn missed(&self) -> Option<u64> {
+        self.tallies.iter().find(|(_, tally)| tally.missed > tally.held).map(|(nodes, _)| *nodes)
+    }
+
+    /// Returns true if the result has held twice.
+    pub fn is_confirmed(&self) -> bool {
+        self.held().is_some_and(|nodes| self.tallies[&nodes].held >= CONFIRMATIONS)
+    }
+
+    /// Returns true if a missed size is close above the result.
+    pub fn is_narrow(&self) -> bool {
+        self.held().zip(self.missed()).is_some_and(|(held, missed)| is_close(held, missed))
+    }
+
+    fn untried(&self) -> Option<u64> {
+        let nodes = match (self.held(), self.missed()) {
+            (None, None) => self.first,
+            (None, Some(missed)) => (missed / 4).max(1),
+            (Some(held), None) if held * 4 <= QUADRUPLING_NODES_MAX => held * 4,
+            (Some(held), None) => held * 2,
+            (Some(held), Some(missed)) if is_close(held, missed) => return None,
+            (Some(held), Some(missed)) => round((held as f64 * missed as f64).sqrt()),
+        };
+        let is_capped = nodes > self.ceiling;
+        if is_capped && self.held().is_some_and(|held| is_close(held, self.ceiling)) {
+            return None;
+        }
+        Some(nodes.min(self.ceiling))
+            .filter(|nodes| *nodes > 0 && !self.tallies.contains_key(nodes))
+    }
+}
+
+fn is_close(lower: u64, upper: u64) -> bool {
+    upper <= whole(lower as f64 * PRECISION).max(lower + 1)
+}
+
+/// Rounds to three significant digits.
+fn round(nodes: f64) -> u64 {
+    let unit = 10u64.pow(whole(nodes).max(1).ilog10().saturating_sub(2));
+    whole((nodes / unit as f64).round()) * unit
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Bracket;
+
+    /// Searches with `holds(number of the trial, nodes)`, and returns the number of trials.
+    fn search(bracket: &mut Bracket, holds: impl Fn(usize, u64) -> bool) -> usize {
+        let mut trials = 0;
+        while let Some(nodes) = bracket.next(false) {
+            bracket.record(nodes, holds(trials, nodes));
+            trials += 1;
+            assert!(trials < 40);
+        }
+        trials
+    }
+
+    #[test]
+    fn the_result_is_within_a_tenth_of_the_capacity_even_if_any_one_verdict_is_wrong() {
+        for capacity in [1, 2, 30, 2_500, 4_000, 37_000, 300_000] {
+            for wrong in 0..25 {
+                let mut bracket = Bracket::new(4_000, 5_000_000);
+                search(&mut bracket, |trial, nodes| (nodes <= capacity) != (trial == wrong));
+                let held = bracket.held().unwrap();
+                assert!(held <= capacity && held * 11 >= capacity * 10, "{held} of {capacity}");
+                assert!(bracket.is_confirmed() && bracket.is_narrow());
+            }
+        }
+    }
+
+    #[test]
+    fn a_server_that_holds_nothing_has_no_result() {
+        let mut bracket = Bracket::new(4_000, 5_000_000);
+        search(&mut bracket, |_, _| false);
+        assert_eq!((bracket.held(), bracket.missed()), (None, Some(1)));
+    }
+
+    #[test]
+    fn a_ceiling_leaves_a_lower_bound() {
+        let mut bracket = Bracket::new(4_000, 5_000_000);
+        bracket.set_ceiling(50_000);
+        assert_eq!(search(&mut bracket, |_, _| true), 4);
+        assert_eq!((bracket.held(), bracket.is_narrow()), (Some(50_000), false));
+    }
+
+    #[test]
+    fn the_last_trial_confirms_the_result() {
+        let mut bracket = Bracket::new(4_000, 5_000_000);
+        bracket.record(4_000, true);
+        assert_eq!((bracket.next(false), bracket.next(true)), (Some(16_000), Some(4_000)));
+    }
+}

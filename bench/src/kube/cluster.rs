@@ -1,0 +1,159 @@
+//! The objects that a simulated cluster keeps in the store: brings them to a size before a
+//! measurement, and removes them at the end.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use prost::Message;
+use ringbolt_proto::etcdserverpb::{LeaseRevokeRequest, RangeResponse};
+
+use super::apiservers::Apiservers;
+use super::model::Size;
+use super::objects::{Object, Resource, Verb, Write};
+use super::requests::Registry;
+use super::writer::Writer;
+use crate::client::{Code, Target, method};
+use crate::driver::{Keys, call_all, check_interrupt, progress};
+use crate::limits::{
+    DRAIN_TIME_MAX, KUBE_FILL_CALLS, KUBE_FILL_LATENCY, KUBE_FILL_PASSES_MAX, POLL_TIME_MAX,
+};
+use crate::report::model::Run;
+
+/// The state that lasts from one measurement to the next.
+pub struct Cluster<'a> {
+    /// The servers.
+    pub target: &'a Target,
+    /// The run's prefix.
+    pub keys: Keys,
+    /// The number of apiservers.
+    pub apiservers: usize,
+    /// Knows the stored objects.
+    pub writer: Writer,
+    /// The id of the oldest pod.
+    pub first_pod: u64,
+    /// The number of events that were written, which is the id of the next.
+    pub events: u64,
+}
+
+impl<'a> Cluster<'a> {
+    /// Returns a cluster without objects.
+    pub fn new(target: &'a Target, keys: Keys, apiservers: usize, namespaces: u64) -> Cluster<'a> {
+        let writer = Writer::new(Registry::new(&keys.prefix, namespaces));
+        Cluster { target, keys, apiservers, writer, first_pod: 0, events: 0 }
+    }
+
+    /// Writes and deletes objects until the store holds those of `size`. Returns the number of
+    /// writes, or `None` if `deadline` came first.
+    pub fn resize(&mut self, size: Size, deadline: Option<Instant>) -> io::Result<Option<usize>> {
+        let mut apiservers = Apiservers::open(self.target, 1)?;
+        let mut writes = 0;
+        // A write with an unknown outcome takes one pass to learn it, and one to repair it.
+        for _ in 0..KUBE_FILL_PASSES_MAX {
+            let changes = self.changes(size);
+            if changes.is_empty() {
+                return Ok(Some(writes));
+            }
+            writes += changes.len();
+            let applied = self.apply(&mut apiservers, &changes, deadline);
+            self.writer.abandon();
+            let drained = self.writer.drain(&mut apiservers, DRAIN_TIME_MAX);
+            if !applied? {
+                return Ok(None);
+            }
+            drained?;
+        }
+        Err(io::Error::other("the compares of the preparation keep failing; see the server's log"))
+    }
+
+    /// Returns the store's revision.
+    pub fn revision(&self) -> io::Result<i64> {
+        let read = self.writer.registry.current_revision();
+        let response: RangeResponse = self.target.connect(0)?.request(method::RANGE, &read)?;
+        Ok(response.header.map_or(0, |header| header.revision))
+    }
+
+    /// Removes the keys and the leases, unless the server is our own.
+    pub fn remove(self, run: &mut Run) {
+        if self.writer.sent_bytes == 0 && self.writer.leases.is_empty() {
+            return;
+        }
+        let warnings = run.warnings.len();
+        self.keys.remove(self.target, run);
+        if self.target.is_own || run.warnings.len() > warnings {
+            return;
+        }
+        let revokes = self.writer.leases.iter();
+        let revokes = revokes.map(|id| LeaseRevokeRequest { id: *id }.encode_to_vec());
+        // A lease may have expired, and kine has none to revoke.
+        if let Err(error) = call_all(self.target, method::LEASE_REVOKE, revokes, |_| Ok(())) {
+            run.warnings.push(format!("the run's leases stay for an hour, without keys: {error}"));
+        }
+    }
+
+    fn changes(&mut self, size: Size) -> Vec<(Verb, Object)> {
+        let objects = &self.writer.objects;
+        let mut changes = objects.changes(Resource::Node, 0..size.nodes);
+        changes.extend(objects.changes(Resource::Lease, 0..size.nodes));
+        changes.extend(objects.changes(Resource::Pod, self.first_pod..self.first_pod + size.pods));
+        let event = |id| (Verb::Create, Object { resource: Resource::Event, id });
+        changes.extend((self.events..size.events).map(event));
+        self.events = self.events.max(size.events);
+        changes
+    }
+
+    /// Returns false at the deadline. The number of calls in flight follows the latency, since
+    /// etcd needs many to be fast and kine gets slower with many.
+    fn apply(
+        &mut self,
+        apiservers: &mut Apiservers,
+        changes: &[(Verb, Object)],
+        deadline: Option<Instant>,
+    ) -> io::Result<bool> {
+        let bar = progress::bar("storing the objects", changes.len() as u64);
+        let (mut changes, mut replies) = (changes.iter(), Vec::new());
+        let (calls_min, calls_max) = KUBE_FILL_CALLS.into_inner();
+        let mut window = calls_min;
+        while changes.len() > 0 || self.writer.objects.unfinished() > 0 {
+            let due = Instant::now();
+            check_interrupt()?;
+            if deadline.is_some_and(|deadline| due > deadline) {
+                return Ok(false);
+            }
+            let room = window.saturating_sub(self.writer.objects.unfinished());
+            for &(verb, object) in changes.by_ref().take(room) {
+                self.writer.objects.submit(Write { due, verb, object });
+            }
+            self.writer.send(apiservers, calls_max, due);
+            apiservers.pool.poll(due + POLL_TIME_MAX, &mut replies)?;
+            let mut failure = None;
+            for (write, result) in replies.drain(..).filter_map(|one| self.writer.receive(one)) {
+                let is_fast = due.saturating_duration_since(write.due) < KUBE_FILL_LATENCY;
+                window = if is_fast { window + 1 } else { window - 1 }.clamp(calls_min, calls_max);
+                failure = failure.or(result.err().filter(|status| status.code != Code::ABORTED));
+                bar.inc(1);
+            }
+            if let Some(status) = failure {
+                return Err(io::Error::other(if status.is_store_full() {
+                    format!(
+                        "the store is full before the measurement ({status}); free it with \
+                         `etcdctl compact`, `defrag` and `alarm disarm`, then lower --nodes, \
+                         --pods or --events, or raise --quota-backend-bytes"
+                    )
+                } else {
+                    format!("a write before the measurement failed: {status}")
+                }));
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Lets the server finish the work that the preparation has left it.
+pub fn settle(time: Duration) -> io::Result<()> {
+    let end = Instant::now() + time;
+    while Instant::now() < end {
+        check_interrupt()?;
+        std::thread::sleep(POLL_TIME_MAX);
+    }
+    Ok(())
+}

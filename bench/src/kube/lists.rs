@@ -1,0 +1,121 @@
+//! The paged lists of the apiservers. Each lists one namespace's pods at a time.
+
+use std::time::{Duration, Instant};
+
+use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
+
+use super::apiservers::{Apiservers, Tag, decode};
+use super::model::LIST_INTERVAL;
+use super::objects::Resource;
+use super::requests::Registry;
+use super::trial::LIST;
+use crate::client::{Code, Status, method};
+use crate::driver::{Recorder, Reply, float};
+
+/// The lists of one measurement.
+pub struct Lists {
+    /// By apiserver.
+    listers: Vec<Lister>,
+    begun: u64,
+    end: Instant,
+}
+
+struct Lister {
+    /// The intended time of the list that is in progress, or else of the next.
+    due: Instant,
+    list: Option<List>,
+}
+
+struct List {
+    request: RangeRequest,
+    /// The keys that are still to come, according to the previous page.
+    remaining: Option<i64>,
+}
+
+impl Lists {
+    /// Spreads the first lists of the apiservers evenly.
+    pub fn new(apiservers: usize, start: Instant, duration: Duration) -> Lists {
+        let step = LIST_INTERVAL.min(duration).div_f64(float(apiservers as u64 + 1));
+        let times = std::iter::successors(Some(start + step), |due| Some(*due + step));
+        let listers = times.take(apiservers).map(|due| Lister { due, list: None }).collect();
+        Lists { listers, begun: 0, end: start + duration }
+    }
+
+    /// Returns the time at which [`Lists::send`] has work.
+    pub fn next_due(&self) -> Option<Instant> {
+        let idle = self.listers.iter().filter(|lister| lister.list.is_none());
+        idle.map(|lister| lister.due).filter(|due| *due < self.end).min()
+    }
+
+    /// Begins the lists that are due.
+    pub fn send(&mut self, apiservers: &mut Apiservers, registry: &Registry, now: Instant) {
+        for (index, lister) in self.listers.iter_mut().enumerate() {
+            if lister.list.is_none() && lister.due <= now && lister.due < self.end {
+                let request = registry.first_page(self.begun);
+                let connection = apiservers.connection(index, Resource::Pod);
+                apiservers.call(connection, method::RANGE, &request, Tag::Page);
+                lister.list = Some(List { request, remaining: None });
+                self.begun += 1;
+            }
+        }
+    }
+
+    /// Takes a page, and asks for the next or records the list.
+    pub fn receive(&mut self, reply: Reply<Tag>, apiservers: &mut Apiservers, into: &mut Recorder) {
+        let lister = &mut self.listers[reply.connection % apiservers.count];
+        let Some(list) = &mut lister.list else { return };
+        match decode(reply.result).and_then(|page| list.advance(&page)) {
+            Ok(true) => {
+                return apiservers.call(reply.connection, method::RANGE, &list.request, Tag::Page);
+            }
+            Ok(false) => into.success(LIST, lister.due, reply.received),
+            Err(status) => into.failure(LIST, &status),
+        }
+        *lister = Lister { due: lister.due + LIST_INTERVAL, list: None };
+    }
+}
+
+impl List {
+    /// Checks a page. Returns true if there is another, which `request` then asks for.
+    fn advance(&mut self, page: &RangeResponse) -> Result<bool, Status> {
+        let remaining = page.count.saturating_sub((page.kvs.len() as u64).cast_signed());
+        let is_consistent = self.remaining.is_none_or(|expected| expected == page.count);
+        match page.kvs.last() {
+            _ if is_consistent && remaining == 0 => Ok(false),
+            Some(last) if is_consistent && remaining > 0 => {
+                self.remaining = Some(remaining);
+                self.request.key = [&last.key[..], b"\0"].concat().into();
+                if self.request.revision == 0 {
+                    self.request.revision = page.header.as_ref().map_or(0, |one| one.revision);
+                }
+                Ok(true)
+            }
+            _ => Err(Status::new(Code::DATA_LOSS, "the pages of a list disagree with its count")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringbolt_proto::etcdserverpb::ResponseHeader;
+    use ringbolt_proto::mvccpb::KeyValue;
+
+    use super::*;
+
+    fn page(revision: i64, count: i64, keys: &[&'static str]) -> RangeResponse {
+        let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
+        let kv = |key: &&'static str| KeyValue { key: (*key).into(), ..KeyValue::default() };
+        RangeResponse { header, count, kvs: keys.iter().map(kv).collect(), more: false }
+    }
+
+    #[test]
+    fn a_list_continues_after_its_last_key_at_the_revision_of_its_first_page() {
+        let mut list = List { request: RangeRequest::default(), remaining: None };
+        assert_eq!(list.advance(&page(7, 5, &["a", "b"])), Ok(true));
+        assert_eq!(list.advance(&page(9, 3, &["c", "d"])), Ok(true));
+        assert_eq!((&list.request.key[..], list.request.revision), (&b"d\0"[..], 7));
+        assert!(list.advance(&page(9, 2, &["e", "f"])).is_err());
+        assert!(list.advance(&page(9, 1, &[])).is_err());
+        assert_eq!(list.advance(&page(9, 1, &["e"])), Ok(false));
+    }
+}

@@ -1,0 +1,188 @@
+//! `kube`: the traffic that the apiservers of a Kubernetes cluster send to etcd.
+//!
+//! `model` has the sizes and rates, and `schedule` turns them into writes. `cluster` stores the
+//! objects, `trial` measures one size, and `search` runs trials to find the largest.
+
+mod apiservers;
+mod bracket;
+mod cluster;
+mod compactor;
+mod lists;
+mod model;
+mod objects;
+mod requests;
+mod schedule;
+mod search;
+mod trial;
+mod watcher;
+mod watches;
+mod writer;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use clap::value_parser;
+
+use crate::client::Target;
+use crate::driver::{KeyOptions, Keys, float};
+use crate::flags;
+use crate::limits::{
+    KUBE_APISERVERS_MAX, KUBE_NODES_MAX, KUBE_OBJECTS_MAX, KUBE_POD_CHURN_MAX, KUBE_SETTLE_TIME,
+};
+use crate::report::model::Run;
+use cluster::{Cluster, settle};
+use model::Size;
+use search::Goal;
+use trial::Plan;
+
+const NODES_DEFAULT: u64 = 1_000;
+const DURATION_DEFAULT: Duration = Duration::from_secs(30);
+/// A run is at least this many compaction intervals long, unless the interval is given.
+const COMPACTION_ROUNDS: u32 = 4;
+const SEARCH_NODES_DEFAULT: u64 = 4_000;
+const SEARCH_P99_DEFAULT: Duration = Duration::from_millis(50);
+const SEARCH_TIME_DEFAULT: Duration = Duration::from_secs(240);
+/// A search has up to some 18 trials, and needs time to prepare them.
+const SEARCH_TIME_PER_TRIAL: u32 = 24;
+const TRIAL_DEFAULT_MIN: Duration = Duration::from_secs(1);
+
+/// The flags of `kube`.
+#[derive(Clone, Debug, clap::Args)]
+#[group(skip)]
+pub struct Options {
+    /// Number of nodes [default: 1000]. With --search, that of the first trial [default: 4000].
+    #[arg(long, value_parser = value_parser!(u64).range(1..=KUBE_NODES_MAX))]
+    nodes: Option<u64>,
+    /// Number of stored pods, of 10 to 20 KB each [default: 30 per node but at most 20000; with
+    /// --search 20000].
+    #[arg(long, value_parser = value_parser!(u64).range(..=KUBE_OBJECTS_MAX))]
+    pods: Option<u64>,
+    /// Pods that are replaced per second, each with a create, 4 updates, a delete and 4 events
+    /// [default: 1 per 250 nodes].
+    #[arg(long, value_name = "RATE", value_parser = pod_churn)]
+    pod_churn: Option<f64>,
+    /// Number of events that are stored in advance [default: those of one hour but at most 300000;
+    /// with --search 10000].
+    #[arg(long, value_parser = value_parser!(u64).range(..=KUBE_OBJECTS_MAX))]
+    events: Option<u64>,
+    /// Number of apiservers, each with 70 watches [default: one per endpoint].
+    #[arg(long, value_parser = value_parser!(u16).range(1..=KUBE_APISERVERS_MAX))]
+    apiservers: Option<u16>,
+    /// Length of the measurement [default: 30s]. With --search, that of each trial [default: a 24th
+    /// of --search-time].
+    #[arg(long, value_parser = flags::positive_duration)]
+    duration: Option<Duration>,
+    /// Time between two compactions, or 0 for none. A running server is compacted only with
+    /// --compact [default: 5m, or a quarter of --duration if that is shorter].
+    #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
+    compaction_interval: Option<Duration>,
+    /// Finds the largest number of nodes, to within 10 %, at which nothing fails, the writes keep
+    /// --p99, and the watch lag keeps ten times that.
+    #[arg(long, visible_alias = "sweep")]
+    search: bool,
+    /// The 99th percentile that the writes must keep. Implies --search [default: 50ms].
+    #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
+    p99: Option<Duration>,
+    /// Time for the whole search, with its preparation but without the removal of the keys. Implies
+    /// --search [default: 4m].
+    #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
+    search_time: Option<Duration>,
+    #[command(flatten)]
+    keys: KeyOptions,
+}
+
+/// Prepares, measures and cleans up. A failure is in [`Run::error`], with the figures so far.
+pub fn run(options: &Options, target: &Target) -> Run {
+    let (keys, goal) = (Keys::new(&options.keys, target), options.goal());
+    let may_compact = keys.may_compact;
+    let plan_for = |nodes| options.plan(nodes, may_compact);
+    let plan =
+        plan_for(goal.map_or(options.nodes.unwrap_or(NODES_DEFAULT), |goal| goal.first_nodes));
+    let apiservers = options.apiservers.map_or(target.endpoints.len(), usize::from);
+    let mut cluster = Cluster::new(target, keys, apiservers, plan.size.namespaces());
+    let mut run = match goal {
+        Some(goal) => search::run(&mut cluster, &plan_for, goal),
+        None => measure(&mut cluster, plan)
+            .unwrap_or_else(|error| Run { error: Some(error.to_string()), ..Run::default() }),
+    };
+    let compaction = match plan.compaction_interval {
+        _ if run.operations.is_empty() => None,
+        None if !may_compact => Some("a running server needs --compact"),
+        Some(interval) if interval >= plan.duration => Some("--compaction-interval is too long"),
+        _ => None,
+    };
+    let warning = |cause| format!("nothing was compacted, so the history grew: {cause}");
+    run.warnings.extend(compaction.map(warning));
+    run.parameters = options.parameters(plan, apiservers);
+    cluster.remove(&mut run);
+    run
+}
+
+fn measure(cluster: &mut Cluster, plan: Plan) -> io::Result<Run> {
+    cluster.resize(plan.size, None)?;
+    settle(KUBE_SETTLE_TIME)?;
+    let trial = trial::measure(cluster, plan)?;
+    let overload = trial.overload.map(|cause| format!("{cause}; lower --nodes, or use --search"));
+    Ok(Run { error: trial.run.error.clone().or(overload), ..trial.run })
+}
+
+impl Options {
+    fn goal(&self) -> Option<Goal> {
+        (self.search || self.p99.is_some() || self.search_time.is_some()).then(|| Goal {
+            first_nodes: self.nodes.unwrap_or(SEARCH_NODES_DEFAULT),
+            p99: self.p99.unwrap_or(SEARCH_P99_DEFAULT),
+            time: self.search_time.unwrap_or(SEARCH_TIME_DEFAULT),
+        })
+    }
+
+    /// The trials of a search differ only in their nodes and their rates.
+    fn plan(&self, nodes: u64, may_compact: bool) -> Plan {
+        let goal = self.goal();
+        let pod_churn = self.pod_churn.unwrap_or(float(nodes) / model::NODES_PER_POD_CHURN);
+        let (pods, events, duration) = match goal {
+            Some(goal) => (
+                model::PODS_DEFAULT_MAX,
+                model::EVENTS_IN_SEARCH,
+                (goal.time / SEARCH_TIME_PER_TRIAL).max(TRIAL_DEFAULT_MIN),
+            ),
+            None => (
+                (nodes * model::PODS_PER_NODE).min(model::PODS_DEFAULT_MAX),
+                model::steady_events(pod_churn).min(model::EVENTS_DEFAULT_MAX),
+                DURATION_DEFAULT,
+            ),
+        };
+        let (pods, events) = (self.pods.unwrap_or(pods), self.events.unwrap_or(events));
+        let duration = self.duration.unwrap_or(duration);
+        let interval = model::COMPACTION_INTERVAL.min(duration / COMPACTION_ROUNDS);
+        let interval = self.compaction_interval.unwrap_or(interval);
+        Plan {
+            size: Size { nodes, pods, events, pod_churn },
+            duration,
+            compaction_interval: Some(interval).filter(|time| may_compact && !time.is_zero()),
+            p99: goal.map(|goal| goal.p99),
+        }
+    }
+
+    fn parameters(&self, plan: Plan, apiservers: usize) -> BTreeMap<String, String> {
+        let (goal, time) = (self.goal(), |time| humantime::format_duration(time).to_string());
+        let pod_churn = self.pod_churn.or(goal.is_none().then_some(plan.size.pod_churn));
+        let all = [
+            ("nodes", Some(plan.size.nodes.to_string())),
+            ("pods", Some(plan.size.pods.to_string())),
+            ("pod-churn", pod_churn.map(|rate| rate.to_string())),
+            ("events", Some(plan.size.events.to_string())),
+            ("apiservers", Some(apiservers.to_string())),
+            ("duration", Some(time(plan.duration))),
+            ("compaction-interval", Some(time(plan.compaction_interval.unwrap_or_default()))),
+            ("p99", goal.map(|goal| time(goal.p99))),
+            ("search-time", goal.map(|goal| time(goal.time))),
+        ];
+        all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+    }
+}
+
+fn pod_churn(text: &str) -> Result<f64, String> {
+    let rate = text.parse().ok().filter(|rate| (0.0..=KUBE_POD_CHURN_MAX).contains(rate));
+    rate.ok_or_else(|| format!("give a number of pods per second from 0 to {KUBE_POD_CHURN_MAX}"))
+}

@@ -1,0 +1,142 @@
+//! The keys and the requests of kube-apiserver. Source: `k8s.io/apiserver/pkg/storage/etcd3`.
+
+use bytes::Bytes;
+use ringbolt_proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
+    WatchCreateRequest, WatchRequest, compare, request_op, response_op, watch_request,
+};
+
+use super::model::{EVENT_BYTES, LIST_PAGE_KEYS, NODE_BYTES, NODE_LEASE_BYTES, POD_BYTES};
+use super::objects::{Object, Outcome, Resource, Verb};
+
+/// Values are slices of this much random data, which is far beyond a compressor's window.
+const RANDOM_BYTES: usize = 16 << 20;
+/// An odd factor that gives consecutive ids distinct names in no order.
+const SCRAMBLE: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// The keys and values below one prefix, which takes the place of `/registry/`.
+pub struct Registry {
+    prefix: String,
+    namespaces: u64,
+    random: Bytes,
+    rng: fastrand::Rng,
+}
+
+impl Registry {
+    /// Returns the registry below `prefix`, which ends with a slash.
+    pub fn new(prefix: &str, namespaces: u64) -> Registry {
+        let (mut rng, mut random) = (fastrand::Rng::new(), vec![0; RANDOM_BYTES]);
+        rng.fill(&mut random);
+        Registry { prefix: prefix.to_owned(), namespaces, random: random.into(), rng }
+    }
+
+    /// Returns the key of an object.
+    pub fn key(&self, Object { resource, id }: Object) -> Bytes {
+        let (prefix, directory) = (&self.prefix, directory(resource));
+        let (namespace, name) = (id % self.namespaces, id.wrapping_mul(SCRAMBLE));
+        Bytes::from(match resource {
+            Resource::Lease => format!("{prefix}{directory}/kube-node-lease/node-{name:016x}"),
+            Resource::Node => format!("{prefix}{directory}/node-{name:016x}"),
+            Resource::Pod | Resource::Event => {
+                format!("{prefix}{directory}/namespace-{namespace}/pod-{name:016x}")
+            }
+        })
+    }
+
+    /// Returns an incompressible value, without copying it.
+    pub fn value(&mut self, resource: Resource) -> Bytes {
+        let size = match resource {
+            Resource::Lease => NODE_LEASE_BYTES,
+            Resource::Node => NODE_BYTES,
+            Resource::Pod => self.rng.usize(POD_BYTES),
+            Resource::Event => EVENT_BYTES,
+        };
+        let start = self.rng.usize(..=self.random.len() - size);
+        self.random.slice(start..start + size)
+    }
+
+    /// Returns the watch of the resource with this index. Those after [`Resource::WATCHED`] have no
+    /// objects.
+    pub fn watch(&self, index: usize, start_revision: i64) -> WatchRequest {
+        let (key, range_end) = self.range(&match Resource::WATCHED.get(index) {
+            Some(resource) => directory(*resource).to_owned(),
+            None => format!("resource-{index}"),
+        });
+        let create = WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            prev_kv: true,
+            progress_notify: true,
+            ..WatchCreateRequest::default()
+        };
+        WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) }
+    }
+
+    /// Returns the request for the first page of the `number`th list of pods.
+    pub fn first_page(&self, number: u64) -> RangeRequest {
+        let (key, range_end) = self.range(&format!("pods/namespace-{}", number % self.namespaces));
+        RangeRequest { key, range_end, limit: LIST_PAGE_KEYS, ..RangeRequest::default() }
+    }
+
+    /// Returns the read with which the apiserver learns the store's revision.
+    pub fn current_revision(&self) -> RangeRequest {
+        let key = format!("{}pods", self.prefix).into();
+        RangeRequest { key, limit: 1, ..RangeRequest::default() }
+    }
+
+    fn range(&self, directory: &str) -> (Bytes, Bytes) {
+        let prefix = &self.prefix;
+        (format!("{prefix}{directory}/").into(), format!("{prefix}{directory}0").into())
+    }
+}
+
+fn directory(resource: Resource) -> &'static str {
+    match resource {
+        Resource::Lease => "leases",
+        Resource::Node => "minions",
+        Resource::Pod => "pods",
+        Resource::Event => "events",
+    }
+}
+
+/// Builds a write that compares the key's mod revision with `revision`. A delete uses only the key
+/// of `put`.
+pub fn transaction(verb: Verb, put: PutRequest, revision: i64) -> TxnRequest {
+    let key = put.key.clone();
+    let compare = Compare {
+        result: compare::CompareResult::Equal.into(),
+        target: compare::CompareTarget::Mod.into(),
+        key: key.clone(),
+        target_union: Some(compare::TargetUnion::ModRevision(revision)),
+        ..Compare::default()
+    };
+    let only = |request| vec![RequestOp { request: Some(request) }];
+    let success = only(match verb {
+        Verb::Create | Verb::Update => request_op::Request::RequestPut(put),
+        Verb::Delete => request_op::Request::RequestDeleteRange(DeleteRangeRequest {
+            key: put.key,
+            ..DeleteRangeRequest::default()
+        }),
+    });
+    let failure = match verb {
+        Verb::Create => Vec::new(),
+        Verb::Update | Verb::Delete => {
+            only(request_op::Request::RequestRange(RangeRequest { key, ..RangeRequest::default() }))
+        }
+    };
+    TxnRequest { compare: vec![compare], success, failure }
+}
+
+/// Reads the response to a [`transaction`].
+pub fn outcome(response: &TxnResponse) -> Outcome {
+    if response.succeeded {
+        return Outcome::Written(response.header.as_ref().map_or(0, |header| header.revision));
+    }
+    Outcome::Conflict(match response.responses.first().and_then(|one| one.response.as_ref()) {
+        Some(response_op::Response::ResponseRange(range)) => {
+            range.kvs.first().map_or(0, |kv| kv.mod_revision)
+        }
+        _ => 0,
+    })
+}

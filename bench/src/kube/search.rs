@@ -1,0 +1,229 @@
+//! `--search`: finds the largest cluster that a server holds, in a bounded time.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::{Duration, Instant};
+
+use prost::Message;
+use ringbolt_proto::etcdserverpb::CompactionRequest;
+
+use super::bracket::Bracket;
+use super::cluster::{Cluster, settle};
+use super::compactor::is_compacted;
+use super::model::{bytes_per_node, whole};
+use super::trial::{self, Plan, Trial, WATCH_LAG, WRITE};
+use crate::client::method;
+use crate::driver::{call_all, float};
+use crate::limits::{KUBE_COMPACTION_TIME_MAX, KUBE_NODES_MAX, KUBE_SETTLE_TIME};
+use crate::report::model::{Better, Figure, Run, Step};
+
+const UNIT: &str = "nodes";
+/// The watches keep up if the p99 of their lag is within this many times the limit for writes.
+const LAG_FACTOR: u32 = 10;
+/// What a server needs for a byte of a value, in its file or in memory, with a margin.
+const OVERHEAD_FACTOR: f64 = 1.5;
+/// The share of the quota, and of the available memory, that a search may fill.
+const FILL_SHARE_MAX: f64 = 0.9;
+
+/// The limits of a search.
+#[derive(Clone, Copy)]
+pub struct Goal {
+    /// The size of the first trial.
+    pub first_nodes: u64,
+    /// The write latency to keep.
+    pub p99: Duration,
+    /// The time for all preparations and trials.
+    pub time: Duration,
+}
+
+struct Search<'a, 'b> {
+    cluster: &'a mut Cluster<'b>,
+    plan_for: &'a dyn Fn(u64) -> Plan,
+    p99: Duration,
+    deadline: Instant,
+    bracket: Bracket,
+    /// What keeps the trials from growing beyond the bracket's ceiling.
+    ceiling: &'static str,
+    stored_nodes: u64,
+    /// The writes of all preparations and their time, to estimate the next.
+    filled: (usize, Duration),
+    /// The time that the last trial needed in addition to its preparation and its duration.
+    overhead: Duration,
+    steps: Vec<Step>,
+    /// By size, the last trial that held and the last that missed.
+    held: BTreeMap<u64, Run>,
+    missed: BTreeMap<u64, Trial>,
+}
+
+/// Runs trials with the plans of `plan_for`. The result has the operations of the largest that
+/// held, or else of the smallest that missed.
+pub fn run(cluster: &mut Cluster, plan_for: &dyn Fn(u64) -> Plan, goal: Goal) -> Run {
+    let mut search = Search {
+        cluster,
+        plan_for,
+        p99: goal.p99,
+        deadline: Instant::now() + goal.time,
+        bracket: Bracket::new(goal.first_nodes, KUBE_NODES_MAX),
+        ceiling: "the client simulates no more nodes",
+        stored_nodes: 0,
+        filled: (0, Duration::ZERO),
+        overhead: KUBE_SETTLE_TIME,
+        steps: Vec::new(),
+        held: BTreeMap::new(),
+        missed: BTreeMap::new(),
+    };
+    let ending = search.run();
+    search.report(ending)
+}
+
+impl Search<'_, '_> {
+    /// Returns false if the time ran out.
+    fn run(&mut self) -> io::Result<bool> {
+        while let Some(wanted) = self.bracket.next(false) {
+            let left = self.deadline.saturating_duration_since(Instant::now());
+            let is_last = self.estimate(wanted) + self.estimate(self.stored_nodes) > left;
+            let nodes = self.bracket.next(is_last).unwrap_or(wanted);
+            if self.estimate(nodes) > left || !self.try_size(nodes)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns the time that a trial is expected to take with its preparation.
+    fn estimate(&self, nodes: u64) -> Duration {
+        let writes = 2.0 * float(nodes.abs_diff(self.stored_nodes));
+        let filling = self.filled.1.mul_f64(writes / float(self.filled.0.max(1) as u64));
+        filling + self.overhead + (self.plan_for)(nodes).duration
+    }
+
+    /// Prepares and runs one trial. Returns false if the preparation took the time for it.
+    fn try_size(&mut self, nodes: u64) -> io::Result<bool> {
+        let (plan, begin) = ((self.plan_for)(nodes), Instant::now());
+        let latest = self.deadline.checked_sub(plan.duration + self.overhead).unwrap_or(begin);
+        let Some(writes) = self.cluster.resize(plan.size, Some(latest))? else { return Ok(false) };
+        let filled = Instant::now();
+        self.filled = (self.filled.0 + writes, self.filled.1 + (filled - begin));
+        self.stored_nodes = nodes;
+        if plan.compaction_interval.is_some() {
+            self.drop_history()?;
+        }
+        settle(KUBE_SETTLE_TIME)?;
+        self.overhead = filled.elapsed();
+        let trial = trial::measure(self.cluster, plan)?;
+        if self.steps.iter().all(|step| step.offered < nodes) {
+            self.set_ceiling(plan, &trial);
+        }
+        let (step, error) = (judge(&trial, nodes, self.p99), trial.run.error.clone());
+        if error.is_none() {
+            self.bracket.record(nodes, step.missed.is_none());
+        }
+        match step.missed {
+            None => drop(self.held.insert(nodes, trial.run)),
+            Some(_) => drop(self.missed.insert(nodes, trial)),
+        }
+        self.steps.push(step);
+        error.map_or(Ok(true), |error| Err(io::Error::other(error)))
+    }
+
+    /// Compacts what earlier trials and the preparation have left, and waits until it is gone.
+    fn drop_history(&self) -> io::Result<()> {
+        let request = CompactionRequest { revision: self.cluster.revision()?, physical: true };
+        let mut target = self.cluster.target.clone();
+        target.timeout = target.timeout.max(KUBE_COMPACTION_TIME_MAX);
+        call_all(&target, method::COMPACT, std::iter::once(request.encode_to_vec()), |result| {
+            let failure = result.err().filter(|status| !is_compacted(status));
+            failure.map_or(Ok(()), |status| {
+                Err(io::Error::other(format!("the compaction before a trial failed: {status}")))
+            })
+        })
+    }
+
+    /// Keeps later trials from filling the quota or this machine's memory, by extrapolation from
+    /// the largest trial so far.
+    fn set_ceiling(&mut self, plan: Plan, trial: &Trial) {
+        let target = self.cluster.target;
+        let quota = trial.peak.as_ref().filter(|status| status.db_size_quota > 0).map(|status| {
+            let [quota, size] = [status.db_size_quota, status.db_size].map(i64::unsigned_abs);
+            let advice = "a larger cluster would not fit; raise --quota-backend-bytes";
+            (FILL_SHARE_MAX * float(quota) - float(size), advice)
+        });
+        let memory = available_memory().filter(|_| target.is_own).map(|bytes| {
+            let per_member = float(bytes) / float(target.endpoints.len() as u64);
+            (FILL_SHARE_MAX * per_member, "a larger cluster would not fit this machine's memory")
+        });
+        let history = plan.compaction_interval.map_or(plan.duration, |interval| 2 * interval);
+        let per_node = OVERHEAD_FACTOR * bytes_per_node(history.min(plan.duration));
+        let tightest = quota.into_iter().chain(memory).min_by(|a, b| a.0.total_cmp(&b.0));
+        if let Some((bytes, cause)) = tightest {
+            let nodes = plan.size.nodes.saturating_add(whole(bytes / per_node / 1e3) * 1000);
+            if nodes < KUBE_NODES_MAX {
+                self.ceiling = cause;
+            }
+            self.bracket.set_ceiling(nodes.min(KUBE_NODES_MAX));
+        }
+    }
+
+    fn report(mut self, ending: io::Result<bool>) -> Run {
+        let (held, missed) = (self.bracket.held(), self.bracket.missed());
+        let saturation = missed.and_then(|nodes| self.missed.get(&nodes)?.saturation.clone());
+        let best = held.and_then(|nodes| self.held.remove(&nodes));
+        let mut run = best.or(self.missed.pop_first().map(|one| one.1.run)).unwrap_or_default();
+        run.figures.retain(|figure| figure.unit != UNIT);
+        let largest = float(held.unwrap_or(0));
+        run.figures.insert(0, Figure::new("largest cluster", UNIT, largest, Better::Higher));
+        let bound = match &ending {
+            Err(_) => Some("the search ended early".to_owned()),
+            Ok(_) if self.bracket.is_narrow() => saturation,
+            Ok(true) => Some(self.ceiling.to_owned()),
+            Ok(false) => Some("the time ran out; raise --search-time".to_owned()),
+        };
+        if let (Some(held), Some(cause)) = (held, bound) {
+            let above = missed.map_or(String::new(), |nodes| format!(" ({nodes} missed)"));
+            run.warnings.push(format!("{held} nodes is only a lower bound{above}: {cause}"));
+        }
+        if held.is_some() && !self.bracket.is_confirmed() {
+            run.warnings.push("the result has held in only one trial".to_owned());
+        }
+        run.error = match ending {
+            Err(error) => Some(error.to_string()),
+            Ok(_) if held.is_some() => None,
+            Ok(true) => Some("not even one node is held; see the steps, or raise --p99".to_owned()),
+            Ok(false) => Some(
+                "no size was held in time; raise --search-time, or lower --nodes or --pods".into(),
+            ),
+        };
+        Run { steps: self.steps, ..run }
+    }
+}
+
+/// A trial holds if nothing failed and both latencies are within their limits. The offered rate is
+/// then achieved, since every write is complete and its latency counts from its intended time.
+fn judge(Trial { run, overload, .. }: &Trial, nodes: u64, limit: Duration) -> Step {
+    let (writes, lags) = (&run.operations[WRITE].latency_us, &run.operations[WATCH_LAG].latency_us);
+    let [p50_us, p99_us] = [0.5, 0.99].map(|quantile| writes.value_at_quantile(quantile));
+    let failure = run.operations.iter().find_map(|operation| {
+        let (status, first) = operation.errors.first_key_value()?;
+        Some(format!("{} failed with {status}: {}", operation.name, first.message))
+    });
+    let lag_limit = limit * LAG_FACTOR;
+    let is_slow = Duration::from_micros(p99_us) > limit;
+    let is_behind = Duration::from_micros(lags.value_at_quantile(0.99)) > lag_limit;
+    let causes = [
+        run.error.as_ref().map(|_| "the run ended".to_owned()),
+        overload.clone(),
+        failure,
+        is_slow.then(|| format!("write p99 is above {limit:?}")),
+        is_behind.then(|| format!("watch lag p99 is above {lag_limit:?}")),
+    ];
+    let (missed, per_second) =
+        (causes.into_iter().flatten().next(), float(writes.len()) / run.seconds);
+    Step { offered: nodes, unit: UNIT.to_owned(), per_second, p50_us, p99_us, missed }
+}
+
+/// Returns the bytes of memory that this machine can still provide.
+fn available_memory() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
+    line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+}

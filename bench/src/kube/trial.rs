@@ -1,0 +1,262 @@
+//! One measurement of a cluster whose objects are stored: the open loop that sends its traffic.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use ringbolt_proto::etcdserverpb::{StatusRequest, StatusResponse};
+
+use super::apiservers::{Apiservers, Tag, decode};
+use super::cluster::Cluster;
+use super::compactor::Compactor;
+use super::lists::Lists;
+use super::model::Size;
+use super::objects::Write;
+use super::schedule::Schedule;
+use super::watches::Watches;
+use super::writer::Writer;
+use crate::client::{Code, Status, method};
+use crate::driver::{Length, Recorder, Reply, float};
+use crate::limits::{
+    DRAIN_TIME_MAX, KUBE_BACKLOG_MAX, KUBE_CALLS_MAX, KUBE_STATUS_INTERVAL, POLL_TIME_MAX,
+};
+use crate::report::model::{Better, Figure, Run};
+
+const OPERATIONS: [&str; 4] = ["write", "watch lag", "list", "compaction"];
+/// The position of all writes in [`Run::operations`].
+pub const WRITE: usize = 0;
+/// That of the times from the intended send of a write to each of its events.
+pub const WATCH_LAG: usize = 1;
+/// That of whole lists.
+pub const LIST: usize = 2;
+/// That of the compactions, if there are any.
+pub const COMPACTION: usize = 3;
+/// A trial is given up once this share of all its writes is late: twice what a p99 allows.
+const LATE_SHARE_MAX: f64 = 0.02;
+
+/// What to measure.
+#[derive(Clone, Copy)]
+pub struct Plan {
+    /// The cluster.
+    pub size: Size,
+    /// The time in which writes are due.
+    pub duration: Duration,
+    /// The time between two compactions, if there are any.
+    pub compaction_interval: Option<Duration>,
+    /// In a search, the write latency that the trial must keep.
+    pub p99: Option<Duration>,
+}
+
+/// The results of [`measure`].
+pub struct Trial {
+    /// The figures. Its error is one that also ends a search.
+    pub run: Run,
+    /// Why the trial was given up, although the server still works.
+    pub overload: Option<String>,
+    /// Why the client was the bottleneck, if it was.
+    pub saturation: Option<String>,
+    /// The status with the largest `dbSize`, if the server gave any.
+    pub peak: Option<StatusResponse>,
+}
+
+/// Measures. Fails only if the measurement could not begin.
+pub fn measure(cluster: &mut Cluster, plan: Plan) -> io::Result<Trial> {
+    let (target, revision) = (cluster.target, cluster.revision()?);
+    let mut apiservers = Apiservers::open(target, cluster.apiservers)?;
+    let writer = &mut cluster.writer;
+    let watches = Watches::open(&mut apiservers, &writer.registry, revision, target.timeout)?;
+    let operations = &OPERATIONS[..COMPACTION + usize::from(plan.compaction_interval.is_some())];
+    let title = format!("{} nodes", plan.size.nodes);
+    let recorder = Recorder::begin(target, &title, operations, Length::Time(plan.duration));
+    let (start, bytes_before, events_before) =
+        (recorder.start(), writer.sent_bytes, cluster.events);
+    let compactor = |interval| Compactor::new(&cluster.keys.prefix, interval, start, plan.duration);
+    let mut state = Loop {
+        plan,
+        timeout: target.timeout,
+        schedule: Schedule::new(plan.size, cluster.first_pod, cluster.events, plan.duration),
+        lists: Lists::new(apiservers.count, start, plan.duration),
+        compactor: plan.compaction_interval.map(compactor),
+        apiservers,
+        writer,
+        watches,
+        recorder,
+        finished: 0,
+        late: 0,
+        status_due: start,
+        peak: None,
+        replies: Vec::new(),
+    };
+    let ending = state.run();
+    let saturation = state.recorder.saturation();
+    let ending = state.conclude(ending);
+    let Loop { schedule, recorder, peak, .. } = state;
+    (cluster.first_pod, cluster.events) = (schedule.oldest_pod(), schedule.next_event());
+    let mut run = recorder.finish();
+    let written_mb = float(cluster.writer.sent_bytes - bytes_before) / 1e6;
+    let describe = |name, unit, value| Figure::new(name, unit, value, Better::Neither);
+    let figures = [
+        describe("cluster size", "nodes", float(plan.size.nodes)),
+        describe("stored pods", "pods", float(plan.size.pods)),
+        describe("stored events at the start", "events", float(events_before)),
+        describe("offered load", "writes/s", schedule.per_second()),
+        describe("written keys and values", "MB/s", written_mb / run.seconds),
+    ];
+    let size = peak.as_ref().map(|status| float(status.db_size.unsigned_abs()) / 1e6);
+    let size = size.map(|mb| Figure::new("peak dbSize", "MB", mb, Better::Lower));
+    run.figures.splice(0..0, figures.into_iter().chain(size));
+    run.error = ending.as_ref().err().map(io::Error::to_string);
+    Ok(Trial { run, overload: ending.ok().flatten(), saturation, peak })
+}
+
+struct Loop<'a> {
+    plan: Plan,
+    timeout: Duration,
+    schedule: Schedule,
+    lists: Lists,
+    compactor: Option<Compactor>,
+    apiservers: Apiservers,
+    writer: &'a mut Writer,
+    watches: Watches,
+    recorder: Recorder,
+    /// The writes with a result, and those of them that took longer than `plan.p99`.
+    finished: u64,
+    late: u64,
+    status_due: Instant,
+    peak: Option<StatusResponse>,
+    replies: Vec<Reply<Tag>>,
+}
+
+impl Loop<'_> {
+    /// Runs until all work is done. Returns the cause if it gives up before.
+    fn run(&mut self) -> io::Result<Option<String>> {
+        let (start, end) = (self.recorder.start(), self.recorder.start() + self.plan.duration);
+        loop {
+            let now = Instant::now();
+            self.recorder.tick(now)?;
+            if let Some(cause) = self.overload(now) {
+                return Ok(Some(cause));
+            }
+            self.send(now, end);
+            let times = [
+                self.schedule.next_due().map(|due| start + due),
+                self.lists.next_due(),
+                self.compactor.as_ref().and_then(Compactor::next_due),
+                Some(end).filter(|end| now < *end),
+            ];
+            let next = times.into_iter().flatten().min();
+            if next.is_none() && self.apiservers.pool.calls() + self.watches.awaited() == 0 {
+                return Ok(None);
+            }
+            self.receive(next.unwrap_or(now + POLL_TIME_MAX))?;
+        }
+    }
+
+    fn send(&mut self, now: Instant, end: Instant) {
+        let start = self.recorder.start();
+        for _ in 0..KUBE_CALLS_MAX {
+            let Some((due, verb, object)) = self.schedule.take(now - start) else { break };
+            self.writer.objects.submit(Write { due: start + due, verb, object });
+            self.recorder.sent(start + due, now);
+        }
+        self.writer.send(&mut self.apiservers, KUBE_CALLS_MAX, now);
+        self.lists.send(&mut self.apiservers, &self.writer.registry, now);
+        if self.status_due <= now && now < end {
+            self.status_due = now + KUBE_STATUS_INTERVAL;
+            let connection = self.apiservers.compactor();
+            self.apiservers.call(connection, method::STATUS, &StatusRequest {}, Tag::Status);
+        }
+        if let Some(compactor) = &mut self.compactor {
+            compactor.send(&mut self.apiservers, now);
+        }
+    }
+
+    fn receive(&mut self, until: Instant) -> io::Result<()> {
+        let mut replies = std::mem::take(&mut self.replies);
+        let result = self.apiservers.pool.poll(until, &mut replies);
+        replies.drain(..).for_each(|reply| self.dispatch(reply));
+        self.replies = replies;
+        result
+    }
+
+    fn dispatch(&mut self, reply: Reply<Tag>) {
+        let (recorder, now) = (&mut self.recorder, reply.received);
+        match (reply.tag, &mut self.compactor) {
+            (Tag::Write(_) | Tag::Grant(_), _) => {
+                let Some((write, result)) = self.writer.receive(reply) else { return };
+                self.finished += 1;
+                self.late += u64::from(self.plan.p99.is_some_and(|p99| now > write.due + p99));
+                match result {
+                    Ok(revision) => {
+                        recorder.success(WRITE, write.due, now);
+                        self.watches.acknowledge(write, revision, now, recorder);
+                    }
+                    Err(status) => recorder.failure(WRITE, &status),
+                }
+            }
+            (Tag::Watch, _) => self.watches.receive(reply, recorder),
+            (Tag::Page, _) => self.lists.receive(reply, &mut self.apiservers, recorder),
+            (Tag::CompactKey | Tag::Compact, Some(compactor)) => {
+                compactor.receive(reply, &mut self.apiservers, recorder);
+            }
+            (Tag::CompactKey | Tag::Compact, None) => {}
+            // The user may lack the right to this call. The report then has no size.
+            (Tag::Status, _) => {
+                let statuses = self.peak.take().into_iter().chain(decode(reply.result));
+                self.peak = statuses.max_by_key(|status| status.db_size);
+            }
+        }
+    }
+
+    /// Says why it is of no use to go on, if it is not.
+    fn overload(&self, now: Instant) -> Option<String> {
+        let (elapsed, per_second) = (now - self.recorder.start(), self.schedule.per_second());
+        let due_in = |time: Duration| per_second * time.min(self.plan.duration).as_secs_f64();
+        let overdue_by =
+            |time| (due_in(elapsed.saturating_sub(time)) - float(self.finished)).max(0.0);
+        if let Some(p99) = self.plan.p99
+            && float(self.late) + overdue_by(p99) > LATE_SHARE_MAX * due_in(Duration::MAX) + 1.0
+        {
+            return Some(format!("write p99 is above {p99:?}; given up after {elapsed:.1?}"));
+        }
+        // A server that answers nothing is left to the pool, which reports it as stalled.
+        let backlog = overdue_by(Duration::ZERO) + float(self.watches.awaited() as u64);
+        if overdue_by(self.timeout + self.timeout / 4) > 1.0 || backlog > float(KUBE_BACKLOG_MAX) {
+            let rate = float(self.finished) / elapsed.as_secs_f64();
+            let cause = format!("only {rate:.0} of {per_second:.0} writes per second completed");
+            return Some(
+                self.recorder.saturation().map_or(cause.clone(), |why| cause + ": " + &why),
+            );
+        }
+        self.watches.failure(now, self.timeout + self.timeout / 4)
+    }
+
+    /// Waits for the calls in flight, and counts the work that is left as failed.
+    fn conclude(&mut self, ending: io::Result<Option<String>>) -> io::Result<Option<String>> {
+        let mut unfinished = self.writer.abandon();
+        let time_max = if ending.is_ok() { Duration::MAX } else { DRAIN_TIME_MAX };
+        let (begin, mut drained) = (Instant::now(), Ok(()));
+        let is_busy = |state: &Self| {
+            state.apiservers.pool.calls() > 0
+                || state.watches.awaited() > 0 && begin.elapsed() < DRAIN_TIME_MAX
+        };
+        while drained.is_ok() && is_busy(self) && begin.elapsed() < time_max {
+            drained = self.receive(Instant::now() + POLL_TIME_MAX);
+        }
+        unfinished += self.writer.abandon();
+        let status = Status::new(Code::CANCELED, "it was not complete when the run ended");
+        for tag in self.apiservers.pool.abandon() {
+            match tag {
+                Tag::Write(_) | Tag::Grant(_) => unfinished += 1,
+                Tag::Page => self.recorder.failure(LIST, &status),
+                Tag::CompactKey | Tag::Compact => self.recorder.failure(COMPACTION, &status),
+                Tag::Watch | Tag::Status => {}
+            }
+        }
+        for (operation, count) in [(WRITE, unfinished), (WATCH_LAG, self.watches.awaited())] {
+            if count > 0 {
+                self.recorder.failures(operation, &status, count as u64);
+            }
+        }
+        ending.and_then(|cause| drained.map(|()| cause))
+    }
+}

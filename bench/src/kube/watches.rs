@@ -1,0 +1,137 @@
+//! The watches of all apiservers: opens them, and records the lag and the faults of their events.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use prost::Message;
+use ringbolt_proto::etcdserverpb::WatchResponse;
+
+use super::apiservers::{Apiservers, Tag, decode};
+use super::model::WATCHES_PER_APISERVER;
+use super::objects::{Resource, Write};
+use super::requests::Registry;
+use super::trial::WATCH_LAG;
+use super::watcher::{Finding, Watcher};
+use crate::client::{Code, Status, method};
+use crate::driver::{Recorder, Reply, check_interrupt};
+use crate::limits::POLL_TIME_MAX;
+
+/// The watchers of the resources that are written.
+pub struct Watches {
+    /// By connection.
+    watchers: Vec<Watcher>,
+    apiservers: usize,
+    findings: Vec<Finding>,
+    /// Why the first watch that has ended did so.
+    ended: Option<Status>,
+}
+
+impl Watches {
+    /// Watches all changes after `revision`, and waits until the server has confirmed each watch.
+    pub fn open(
+        apiservers: &mut Apiservers,
+        registry: &Registry,
+        revision: i64,
+        timeout: Duration,
+    ) -> io::Result<Watches> {
+        let (pool, count) = (&mut apiservers.pool, apiservers.count);
+        let mut unconfirmed = count * WATCHES_PER_APISERVER;
+        for connection in 0..unconfirmed {
+            let stream = pool.open_stream(connection, method::WATCH, Tag::Watch);
+            let request = registry.watch(connection / count, revision.saturating_add(1));
+            pool.send(stream, &request.encode_to_vec());
+        }
+        let (begin, mut replies) = (Instant::now(), Vec::new());
+        while unconfirmed > 0 {
+            check_interrupt()?;
+            if begin.elapsed() > timeout {
+                return Err(io::Error::other(format!(
+                    "{unconfirmed} watches were not confirmed within {timeout:?}; check the \
+                     server, or raise --timeout"
+                )));
+            }
+            pool.poll(Instant::now() + POLL_TIME_MAX, &mut replies)?;
+            for reply in replies.drain(..) {
+                let refused = |status| io::Error::other(format!("a watch was refused: {status}"));
+                let is_created = response(reply).map_err(refused)?.created;
+                unconfirmed = unconfirmed.saturating_sub(is_created.into());
+            }
+        }
+        let watchers = (0..count * Resource::WATCHED.len()).map(|_| Watcher::default()).collect();
+        Ok(Watches { watchers, apiservers: count, findings: Vec::new(), ended: None })
+    }
+
+    /// Makes every apiserver expect the event of a write that has made `revision`.
+    pub fn acknowledge(&mut self, write: Write, revision: i64, now: Instant, into: &mut Recorder) {
+        let watchers =
+            self.watchers.chunks_mut(self.apiservers).nth(write.object.resource as usize);
+        for watcher in watchers.into_iter().flatten() {
+            watcher.acknowledge(revision, write.due, &mut self.findings);
+        }
+        self.record(now, into);
+    }
+
+    /// Takes a message of a watch.
+    pub fn receive(&mut self, reply: Reply<Tag>, recorder: &mut Recorder) {
+        let (watcher, now) = (self.watchers.get_mut(reply.connection), reply.received);
+        match (response(reply), watcher) {
+            (Ok(response), Some(watcher)) => {
+                for event in &response.events {
+                    watcher.receive(event, now, &mut self.findings);
+                }
+                self.record(now, recorder);
+            }
+            (Ok(response), None) if response.events.is_empty() => {}
+            (Ok(_), None) => {
+                let status = Status::new(Code::DATA_LOSS, "an event is outside the watched range");
+                recorder.failure(WATCH_LAG, &status);
+            }
+            (Err(status), _) => {
+                recorder.failure(WATCH_LAG, &status);
+                self.ended.get_or_insert(status);
+            }
+        }
+    }
+
+    /// Returns the number of events of acknowledged writes that have not arrived.
+    pub fn awaited(&self) -> usize {
+        self.watchers.iter().map(Watcher::awaited).sum()
+    }
+
+    /// Says why the watches cannot go on, if one has ended or is more than `lag_max` behind.
+    pub fn failure(&self, now: Instant, lag_max: Duration) -> Option<String> {
+        if let Some(status) = &self.ended {
+            return Some(format!("a watch has ended: {status}"));
+        }
+        let oldest = self.watchers.iter().filter_map(Watcher::oldest_due).min()?;
+        (now.saturating_duration_since(oldest) > lag_max)
+            .then(|| format!("a watch is more than {lag_max:?} behind the writes"))
+    }
+
+    fn record(&mut self, now: Instant, recorder: &mut Recorder) {
+        for finding in self.findings.drain(..) {
+            let (revision, fault) = match finding {
+                Finding::Lag(lag) => {
+                    recorder.success(WATCH_LAG, now.checked_sub(lag).unwrap_or(now), now);
+                    continue;
+                }
+                Finding::Missed(revision) => (revision, "is missing"),
+                Finding::Disordered(revision) => (revision, "is repeated or out of order"),
+                Finding::WithoutPrevious(revision) => (revision, "has no prev_kv"),
+            };
+            let message = format!("the event of revision {revision} {fault}");
+            recorder.failure(WATCH_LAG, &Status::new(Code::DATA_LOSS, message));
+        }
+    }
+}
+
+/// Decodes a message of a watch. A cancellation is an error.
+fn response(reply: Reply<Tag>) -> Result<WatchResponse, Status> {
+    let response: WatchResponse = decode(reply.result)?;
+    let cause = match response.compact_revision {
+        0 if !response.canceled => return Ok(response),
+        0 => response.cancel_reason,
+        revision => format!("it is behind the compaction to revision {revision}"),
+    };
+    Err(Status::new(Code::ABORTED, format!("the server canceled the watch: {cause}")))
+}
