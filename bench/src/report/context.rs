@@ -45,14 +45,14 @@ impl Context {
         }
     }
 
-    /// Returns the command line, quoted for a POSIX shell.
-    pub fn shell_command(&self) -> String {
+    /// Returns the words of the command line, quoted for a POSIX shell.
+    pub fn shell_words(&self) -> Vec<String> {
         let is_plain = |it: char| it.is_alphanumeric() || "-_=:,./@%+".contains(it);
         let quote = |word: &String| match !word.is_empty() && word.chars().all(is_plain) {
             true => word.clone(),
             false => format!("'{}'", word.replace('\'', r"'\''")),
         };
-        self.command.iter().map(quote).collect::<Vec<_>>().join(" ")
+        self.command.iter().map(quote).collect()
     }
 }
 

@@ -32,7 +32,8 @@ pub fn render(document: &Document) -> io::Result<String> {
             body {
                 h1 { (title) }
                 dl {
-                    dt { "Command" } dd { code { (printable(&context.shell_command())) } }
+                    dt { "Command" }
+                    dd { @for word in context.shell_words() { code { (printable(&word)) } " " } }
                     dt { "Started" } dd { (context.started) }
                     dt { "Client" } dd { "ringbolt-bench " (context.tool_version) }
                     dt { "Machine" } dd { (printable(&context.machine.to_string())) }
@@ -123,9 +124,10 @@ fn method(document: &Document) -> Markup {
         @if document.only_run().is_none() {
             p {
                 "A value is the median over the rounds. A ratio divides a server's value by its \
-                 baseline's in the same round, so that a drift of the machine affects both. Its \
-                 range is from the lowest round to the highest, and is not a confidence interval. \
-                 Runs that ended early are in no median and no ratio."
+                 baseline's in the same round, so that a drift of the machine affects both; the \
+                 median of these ratios can differ from the ratio of the medians. A range is from \
+                 the lowest round to the highest, and is not a confidence interval. Runs that \
+                 ended early are in no median and no ratio."
             }
         }
         p { "Absolute values depend on the machine, its disk and whatever else ran on it." }

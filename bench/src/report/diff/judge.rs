@@ -53,7 +53,10 @@ pub fn changes(pair: [&Series; 2], threshold: f64) -> Vec<Change> {
             continue;
         }
         // The best steps of two searches have different loads, and a maximum is one sample.
-        let is_skipped = operation.is_some() && (is_search || measure.name == "max");
+        let is_skipped = match operation {
+            Some(_) => is_search || measure.name == "max",
+            None => is_search && index > 0,
+        };
         if is_skipped || measure.better == Better::Neither {
             continue;
         }

@@ -55,12 +55,16 @@ fn new_errors_and_early_ends_are_regressions() {
 #[test]
 fn a_search_is_judged_by_its_result_and_not_by_its_best_step() {
     let search = |nodes: f64, us| {
-        let figures = vec![Figure::new("largest", "nodes", nodes, Better::Higher)];
+        let figures = vec![
+            Figure::new("largest", "nodes", nodes, Better::Higher),
+            Figure::new("RSS", "MB", nodes, Better::Lower),
+        ];
         vec![Run { figures, steps: vec![Step::default()], ..run("a", 0, 1000, us) }]
     };
     assert_eq!(verdict(search(5e3, 100), search(4e3, 100), "largest"), Some(Noise));
     assert_eq!(verdict(search(5e3, 100), search(2e3, 100), "largest"), Some(Regression));
     assert_eq!(verdict(search(5e3, 100), search(9e3, 900), "put: p50"), None);
+    assert_eq!(verdict(search(5e3, 100), search(9e3, 900), "RSS"), None);
 }
 
 #[test]

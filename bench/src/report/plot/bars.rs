@@ -56,7 +56,10 @@ fn measure(document: &Document, row: &Row) -> io::Result<String> {
     };
     let bars: Vec<Bar> = all.iter().map(bar).collect();
     let axis = Axis::linear(row.servers.iter().map(|cell| cell.value.highest), unit);
-    let title = format!("{}, {}{}", row.measure.workload, row.measure.label(), direction(row));
+    let mut title = row.measure.label() + direction(row);
+    if row.measure.operation.as_ref() != Some(&row.measure.workload) {
+        title = format!("{}, {title}", row.measure.workload);
+    }
     let unit = match unit {
         MICROSECONDS => "latency",
         "/s" => "per second",

@@ -111,7 +111,7 @@ impl Curves<'_> {
         }
         let caption =
             (format!("{operation}: throughput over time"), [self.step(), self.round()].concat());
-        let y = (Axis::linear(ys(&lines), ""), "per second");
+        let y = (rate_axis(ys(&lines)), "per second");
         plot(caption, self.time_axis(operation), y, &lines)
     }
 
@@ -122,7 +122,7 @@ impl Curves<'_> {
         });
         let note = format!("{}Each point is one interval of the run.", self.round());
         let caption = (format!("{operation}: p99 against throughput"), note);
-        let x = (Axis::linear(xs(&lines), ""), "successes per second");
+        let x = (rate_axis(xs(&lines)), "successes per second");
         plot(caption, x, (latency_axis(&lines), "p99"), &lines)
     }
 
@@ -143,7 +143,7 @@ impl Curves<'_> {
             Some(it) if it.highest > it.lowest * LINEAR_RANGE_MAX => {
                 Axis::logarithmic(xs(&lines), "")
             }
-            _ => Axis::linear(xs(&lines), ""),
+            _ => rate_axis(xs(&lines)),
         };
         let note = format!("{}Each point is a step. A hollow one was not held.", self.round());
         let caption = (format!("Search: p99 against {title}"), note);
@@ -216,6 +216,11 @@ fn over_time(points: &[Point], pick: Pick) -> Vec<Vec<(f64, f64)>> {
     let place = |point: &Point| Some((point.end_s, pick(point)?));
     let parts = points.split(|point| pick(point).is_none());
     parts.map(|part| part.iter().filter_map(place).collect()).collect()
+}
+
+/// Leaves room beyond a steady rate, which is often a round value.
+fn rate_axis(rates: impl Iterator<Item = f64>) -> Axis {
+    Axis::linear(rates.map(|rate| rate * 1.02), "")
 }
 
 fn latency_axis(lines: &[Line]) -> Axis {

@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::io;
+use std::ops::Range;
 
 use plotters::coord::Shift;
 use plotters::prelude::{
@@ -63,7 +64,7 @@ pub struct Bar {
     pub pieces: Vec<(f64, f64, Style)>,
     /// The ends of the whisker.
     pub range: Option<(f64, f64)>,
-    /// The text after the bar.
+    /// The value, in a column of its own: at the end of the whisker it would seem to label that.
     pub note: String,
 }
 
@@ -146,7 +147,7 @@ pub fn bars(title: Option<&str>, x: (Axis, &str), bars: &[Bar]) -> io::Result<St
         let mut mesh = chart.configure_mesh();
         mesh.disable_y_mesh().disable_y_axis().bold_line_style(GRID).label_style(font());
         mesh.set_all_tick_mark_size(5).x_desc(text::printable(x.1)).draw()?;
-        let left = chart.plotting_area().get_pixel_range().0.start;
+        let Range { start: left, end: right } = chart.plotting_area().get_pixel_range().0;
         for (index, (bar, label)) in bars.iter().zip(&labels).enumerate() {
             let y = -0.5 - index as f64;
             chart.draw_series(bar.pieces.iter().map(|(start, end, style)| {
@@ -157,9 +158,7 @@ pub fn bars(title: Option<&str>, x: (Axis, &str), bars: &[Bar]) -> io::Result<St
                 let whisker = [cap(low), [(low, y), (high, y)], cap(high)];
                 chart.draw_series(whisker.map(|points| PathElement::new(points, INK)))?;
             }
-            let ends = bar.pieces.iter().map(|(start, end, _)| start.max(*end));
-            let end = ends.chain(bar.range.map(|(_, high)| high)).fold(0.0, f64::max);
-            let (right, middle) = chart.backend_coord(&(end, y));
+            let (_, middle) = chart.backend_coord(&(0.0, y));
             let anchored = |side| font().pos(Pos::new(side, VPos::Center));
             area.draw_text(label, &anchored(HPos::Right), (left - 8, middle))?;
             let note = text::printable(&bar.note);
