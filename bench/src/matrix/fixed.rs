@@ -6,11 +6,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::options::{Arguments, Members};
-use super::plan::{Configuration, program};
+use super::plan::program;
 use crate::driver::interrupted;
 use crate::limits::INTERRUPT_POLL_INTERVAL;
 use crate::rows::Results;
-use crate::server::product::{Fsync, Product};
+use crate::server::product::Product;
 use crate::server::scratch::Scratch;
 use crate::setup::Setup;
 use crate::{cluster, compare, probe, security};
@@ -39,7 +39,8 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
         Members::Three => cluster::run(&setup, &mut results.rows),
     });
     let outcome = if interrupted() { Err(io::Error::other("interrupted")) } else { outcome };
-    let label = |product| Configuration { product, members, fsync: Fsync::Safe }.label();
+    // The name of a row says if it has another fsync mode.
+    let label = |product| format!("{product}, {members}");
     let mut report = results.into_report(&label(Product::Etcd), &label(Product::Ringbolt));
     if report.runs.is_empty() && report.warnings.is_empty() {
         return outcome;

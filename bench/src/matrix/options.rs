@@ -1,5 +1,6 @@
 //! The command line of `compare`: which kind of comparison it asks for, and what it cannot use.
 
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -132,6 +133,12 @@ impl Members {
             Members::One => 1,
             Members::Three => 3,
         }
+    }
+}
+
+impl fmt::Display for Members {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(if *self == Members::One { "1 member" } else { "3 members" })
     }
 }
 

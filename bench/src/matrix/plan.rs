@@ -137,8 +137,7 @@ impl Plan {
 impl Configuration {
     /// Returns its name in reports, such as "etcd, 3 members, safe".
     pub fn label(self) -> String {
-        let members = if self.members == Members::One { "1 member" } else { "3 members" };
-        format!("{}, {members}, {}", self.product, self.fsync)
+        format!("{}, {}, {}", self.product, self.members, self.fsync)
     }
 
     fn why_impossible(self) -> Option<String> {

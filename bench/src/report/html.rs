@@ -139,7 +139,12 @@ fn notice(class: &str, title: &str, lines: &[String]) -> Markup {
         @if !lines.is_empty() {
             div class=(class) {
                 strong { (title) }
-                ul { @for line in lines { li { (printable(line)) } } }
+                ul { @for text in lines { li {
+                    @for (index, line) in text.lines().enumerate() {
+                        @if index > 0 { br; }
+                        (printable(line))
+                    }
+                } } }
             }
         }
     }

@@ -42,7 +42,9 @@ pub fn render(document: &Document, is_terminal: bool) -> String {
         screen.line(&format!("warning: {warning}"));
     }
     for early_end in tables::early_ends(document) {
-        screen.line(&format!("incomplete: {early_end}"));
+        for (index, line) in early_end.lines().enumerate() {
+            screen.line(&format!("{}{line}", if index == 0 { "incomplete: " } else { "    " }));
+        }
     }
     screen.finish()
 }

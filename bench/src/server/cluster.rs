@@ -134,11 +134,14 @@ impl Cluster {
         self.members.iter().map(Server::cpu).sum()
     }
 
-    /// Adds the binary and the state of every member to an error.
+    /// Adds the binary to an error, and the state of the members that have exited, or else of all.
     pub fn explain(&mut self, error: &io::Error) -> io::Error {
         let mut text = format!("{}: {error}", self.layout.binary.display());
+        let has_exit = self.has_lost_a_member();
         for (number, member) in self.members.iter_mut().enumerate() {
-            text += &format!("\nm{number}: {}", member.status_and_log_tail());
+            if !(has_exit && member.is_running()) {
+                text += &format!("\nm{number}: {}", member.status_and_log_tail());
+            }
         }
         io::Error::other(text)
     }

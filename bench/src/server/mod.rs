@@ -8,7 +8,7 @@ pub mod scratch;
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -340,10 +340,17 @@ impl Server {
     /// Describes the process status and the end of its log, for an error message.
     pub fn status_and_log_tail(&mut self) -> String {
         let ended = self.child.as_mut().and_then(|child| child.try_wait().ok().flatten());
-        let ended = ended.map_or("the server is running".to_owned(), |status| {
+        let mut text = ended.map_or("the server is running".to_owned(), |status| {
             format!("the server exited: {status}")
         });
-        format!("{ended}; {}", self.log_tail())
+        // After a usage error, the cause is in the first line and the help follows it.
+        if ended.is_some_and(|status| status.code() == Some(2))
+            && let Ok(log) = File::open(self.directory.join("log"))
+            && let Some(Ok(line)) = BufReader::new(log.take(LOG_TAIL_BYTES_MAX)).lines().next()
+        {
+            text += &format!("; its log begins: {line}");
+        }
+        format!("{text}; {}", self.log_tail())
     }
 
     /// Returns the last ten log lines, for an error message.
