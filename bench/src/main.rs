@@ -8,37 +8,20 @@
 //! - `soak` puts Ringbolt under load for hours and checks that it stays stable.
 //! - `load` sends load to a server that is already running.
 
-mod auth;
-mod bulk;
 mod certificates;
 mod client;
-mod cluster;
-mod compare;
 mod driver;
-mod events;
-mod fanout;
 mod flags;
-mod idle_connections;
-mod interference;
 mod kube;
-mod kubernetes;
 mod limits;
 mod load;
 mod matrix;
 mod measures;
-mod on_request;
 mod probe;
 mod report;
-mod restart;
-mod rows;
-mod security;
 mod server;
-mod setup;
-mod slow_lists;
 mod snapshot;
 mod soak;
-mod targets;
-mod workload;
 mod workloads;
 
 use std::io::Write;
@@ -50,9 +33,9 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 
 use client::Endpoint;
-use kubernetes::Background;
+use load::kubernetes::{self, Background};
+use load::workload::Workload;
 use load::{Load, Shape};
-use workload::Workload;
 
 /// The client shares cores with the measured server, so its allocator must be cheap too.
 #[global_allocator]

@@ -12,16 +12,16 @@ use indicatif::ProgressBar;
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, SnapshotResponse};
 
-use crate::bulk::{numbered_key, pipeline};
 use crate::client::{Connection, Endpoint, header_block};
-use crate::interference::{BASELINE_S, baseline_latency, foreground_while, slowdown};
 use crate::limits::{MEMBER_POLL_INTERVAL, SNAPSHOT_MEGABYTES_MAX};
+use crate::load::bulk::{numbered_key, pipeline};
 use crate::load::result_of;
+use crate::load::workload::put;
+use crate::measures::interference::{BASELINE_S, baseline_latency, foreground_while, slowdown};
+use crate::measures::rows::{self, Row};
+use crate::measures::targets::Target::{self, OursMax, RatioMax};
 use crate::measures::{POD_BYTES, to_f64};
-use crate::rows::{self, Row};
 use crate::server::Server;
-use crate::targets::Target::{self, OursMax, RatioMax};
-use crate::workload::put;
 
 const SAVE: &str = "save: s";
 const SAVE_MEMORY: &str = "save: extra resident MiB";

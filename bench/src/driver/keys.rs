@@ -12,8 +12,8 @@ use ringbolt_proto::etcdserverpb::{
 use super::{call_all, progress};
 use crate::client::{Status, Target, method};
 use crate::limits::REMOVAL_PAGE_KEYS;
+use crate::load::workload::{PREFIX, compare_and_put};
 use crate::report::model::Run;
-use crate::workload::{PREFIX, compare_and_put};
 
 /// The flags that say what a workload may change on the server.
 #[derive(Clone, Debug, clap::Args)]

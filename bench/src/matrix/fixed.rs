@@ -9,11 +9,12 @@ use super::options::{Arguments, Members};
 use super::plan::program;
 use crate::driver::interrupted;
 use crate::limits::INTERRUPT_POLL_INTERVAL;
-use crate::rows::Results;
+use crate::measures::rows::Results;
+use crate::measures::setup::Setup;
+use crate::measures::{cluster, one_member, security};
+use crate::probe;
 use crate::server::product::Product;
 use crate::server::scratch::Scratch;
-use crate::setup::Setup;
-use crate::{cluster, compare, probe, security};
 
 /// Runs the measures that the options select. They print their own tables, which have the targets.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
@@ -35,7 +36,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     let mut results = Results::default();
     let outcome = killing_servers_on_interrupt(|| match members {
         _ if setup.tls || setup.options.auth => security::run(&setup, &mut results.rows),
-        Members::One => compare::run(&setup, &mut results),
+        Members::One => one_member::run(&setup, &mut results),
         Members::Three => cluster::run(&setup, &mut results.rows),
     });
     let outcome = if interrupted() { Err(io::Error::other("interrupted")) } else { outcome };

@@ -7,9 +7,11 @@ use std::time::Duration;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
+use crate::flags;
+use crate::measures::setup;
+use crate::report;
 use crate::server::product::{Fsync, Product};
 use crate::workloads::Workload;
-use crate::{flags, report, setup};
 
 /// Flags of a server that would change where its data is, its addresses or its durability.
 const RESERVED_FLAGS: [&str; 18] = [

@@ -23,8 +23,8 @@ use ringbolt_proto::etcdserverpb::{
 };
 
 use crate::client::{Response, header_block};
+use crate::load::workload::{OwnedKey, compare_and_put, key, put};
 use crate::measures::VALUE_BYTES;
-use crate::workload::{OwnedKey, compare_and_put, key, put};
 
 /// Key prefix of the objects, which `bulk::fill` writes before the run.
 pub const OBJECTS: &str = "/objects";

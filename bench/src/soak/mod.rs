@@ -22,11 +22,11 @@ use indicatif::{ProgressBar, ProgressStyle};
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{CompactionRequest, StatusRequest, StatusResponse};
 
-use crate::bulk::fill;
 use crate::client::{Connection, header_block};
 use crate::limits::{SOAK_ERRORS_SHOWN_MAX, SOAK_WARM_UP, SOAK_WINDOW_S_MIN};
+use crate::load::bulk::fill;
+use crate::measures::rows;
 use crate::measures::to_f64;
-use crate::rows;
 use crate::server::Server;
 use driver::{Driver, Pace, Stats};
 use pacer::Pacer;

@@ -1,4 +1,22 @@
-//! The measures that `compare` runs on both servers.
+//! The fixed measures of `compare`: loads and faults of a fixed shape on etcd and Ringbolt, whose
+//! `rows` are checked against `targets`.
+//!
+//! `one_member`, `cluster` and `security` each run one kind of `setup`. The measures in
+//! `on_request` run only if `--only` names them. This file has the basic loads of one member.
+
+mod auth;
+pub mod cluster;
+mod fanout;
+mod idle_connections;
+pub mod interference;
+mod on_request;
+pub mod one_member;
+mod restart;
+pub mod rows;
+pub mod security;
+pub mod setup;
+mod slow_lists;
+pub mod targets;
 
 use std::io;
 use std::path::Path;
@@ -8,11 +26,11 @@ use bytes::Bytes;
 use hdrhistogram::Histogram;
 
 use crate::client::Endpoint;
-use crate::fanout::{self, Fanout};
+use crate::load::workload::Workload;
 use crate::load::{self, Shape};
 use crate::probe;
 use crate::server::Server;
-use crate::workload::Workload;
+use fanout::Fanout;
 
 /// Size of a written value, unless the measure names another.
 pub const VALUE_BYTES: usize = 256;

@@ -11,17 +11,17 @@ use ringbolt_proto::etcdserverpb::{
     MemberAddRequest, MemberAddResponse, RangeRequest, RangeResponse,
 };
 
-use crate::bulk::{numbered_key, pipeline};
 use crate::client::Connection;
-use crate::interference::Figure;
 use crate::limits::{JOIN_FILL_CONNECTIONS, MEMBER_POLL_INTERVAL, READY_S_MAX, STABLE_S_MAX};
+use crate::load::bulk::{numbered_key, pipeline};
+use crate::load::workload::{Workload, put};
 use crate::load::{self, Shape, result_of};
+use crate::measures::interference::Figure;
+use crate::measures::rows::{self, Row};
+use crate::measures::setup::Setup;
 use crate::measures::{POD_BYTES, VALUE_BYTES, megabytes, to_f64};
-use crate::rows::{self, Row};
 use crate::server::Server;
 use crate::server::cluster::{Cluster, connect_if_caught_up};
-use crate::setup::Setup;
-use crate::workload::{Workload, put};
 
 const NAME: &str = "a member joins under load";
 /// The load is moderate, because the history that it writes counts as the leader's extra memory.

@@ -1,5 +1,11 @@
 //! A single-threaded load generator: a closed loop with a fixed number of calls in flight, or an
-//! open loop with a fixed rate.
+//! open loop with a fixed rate. The command `load`, the fixed measures, `snapshot` and `soak`
+//! use it.
+
+pub mod bulk;
+pub mod events;
+pub mod kubernetes;
+pub mod workload;
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -13,8 +19,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
 
 use crate::client::{Connection, Endpoint, Response};
 use crate::limits::{LATENCY_US_MAX, RESPONSE_S_MAX};
+use crate::load::workload::{OwnedKey, Workload};
 use crate::measures::to_f64;
-use crate::workload::{OwnedKey, Workload};
 
 const RESPONSE_TIME_MAX: Timespec = Timespec { tv_sec: RESPONSE_S_MAX.cast_signed(), tv_nsec: 0 };
 

@@ -9,13 +9,13 @@ use indicatif::ProgressBar;
 use ringbolt_proto::etcdserverpb::CompactionRequest;
 
 use crate::client::{Connection, Endpoint};
+use crate::load::workload::{Workload, current_revision};
 use crate::load::{Load, Shape};
+use crate::measures::rows::{self, Row};
+use crate::measures::setup::Setup;
 use crate::measures::{POD_BYTES, VALUE_BYTES, to_f64};
-use crate::rows::{self, Row};
+use crate::measures::{auth, one_member};
 use crate::server::cluster::Cluster;
-use crate::setup::Setup;
-use crate::workload::{Workload, current_revision};
-use crate::{auth, compare};
 
 /// The figure that says how much longer the same calls take with auth.
 pub const AUTH_COST: &str = "cost of auth, %";
@@ -66,7 +66,7 @@ pub fn run(setup: &Setup, rows: &mut Vec<Row>) -> io::Result<()> {
     bar.finish_and_clear();
     println!("{}", rows::table(rows));
     println!("members per cluster: {}", setup.members);
-    compare::conclude(setup, rows, 0)
+    one_member::conclude(setup, rows, 0)
 }
 
 /// Measures a load without auth and, under `--auth`, with it. The rounds alternate their order.

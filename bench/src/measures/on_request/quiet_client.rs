@@ -10,14 +10,14 @@ use ringbolt_proto::etcdserverpb::WatchCreateRequest;
 
 use super::{FAILED, Subject, latency_ms};
 use crate::client::{Connection, Endpoint};
-use crate::events::Scanner;
-use crate::idle_connections::{dial, raise_file_limit};
-use crate::interference::{BASELINE_S, Figure, slowdown};
 use crate::limits::FANOUT_READ_BYTES;
+use crate::load::events::Scanner;
+use crate::load::workload::{OwnedKey, Workload, current_revision, key, request_watch};
 use crate::load::{Load, Outcome, Shape, result_of};
+use crate::measures::idle_connections::{dial, raise_file_limit};
+use crate::measures::interference::{BASELINE_S, Figure, slowdown};
 use crate::measures::{VALUE_BYTES, to_f64};
 use crate::server::Server;
-use crate::workload::{OwnedKey, Workload, current_revision, key, request_watch};
 
 const PUTS_PER_S: u32 = 1000;
 const QUIET: Shape = Shape { connections: 1, streams: 64, value_bytes: VALUE_BYTES };

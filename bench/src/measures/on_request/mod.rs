@@ -11,14 +11,14 @@ mod updates;
 use std::io;
 use std::time::Instant;
 
-use crate::interference::Figure;
 use crate::load::Outcome;
+use crate::measures::interference::Figure;
+use crate::measures::rows::{self, Row};
+use crate::measures::setup::Setup;
 use crate::measures::to_f64;
-use crate::rows::{self, Row};
 use crate::server::LARGE_QUOTA;
 use crate::server::cluster::Cluster;
 use crate::server::scratch::sync_file_system;
-use crate::setup::Setup;
 
 /// The figure that counts errors and refusals. They are in no rate and no latency.
 pub const FAILED: &str = "failed calls";
@@ -121,7 +121,7 @@ fn latencies(outcome: &Outcome) -> [Figure; 4] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::targets::TARGETS;
+    use crate::measures::targets::TARGETS;
 
     /// A target whose name has a typo would never be checked.
     #[test]

@@ -9,13 +9,13 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, S
 
 use super::{FAILED, Subject, latencies};
 use crate::client::Connection;
-use crate::interference::Figure;
-use crate::kubernetes::{self, Background};
+use crate::load::kubernetes::{self, Background};
+use crate::load::workload::{OwnedKey, PREFIX, PREFIX_END, Workload};
 use crate::load::{Load, Shape, result_of};
+use crate::measures::interference::Figure;
+use crate::measures::restart::grow_wal;
 use crate::measures::{POD_BYTES, megabytes, to_f64};
-use crate::restart::grow_wal;
 use crate::server::Server;
-use crate::workload::{OwnedKey, PREFIX, PREFIX_END, Workload};
 
 /// The measure's name in the report.
 pub const NAME: &str = "big store";

@@ -8,9 +8,9 @@ use ringbolt_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 
 use crate::client::{Connection, Endpoint, header_block};
 use crate::limits::{BULK_KEYS_PER_TXN, CALL_BYTES_IN_FLIGHT, CALLS_IN_FLIGHT};
+use crate::load::workload::{KEYS, key, put};
 use crate::measures::VALUE_BYTES;
 use crate::server::Server;
-use crate::workload::{KEYS, key, put};
 
 /// Upper bound on the size of one transaction sent by [`fill`].
 const TXN_BYTES: usize = 40_000;

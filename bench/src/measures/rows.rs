@@ -3,10 +3,10 @@
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{CellAlignment, Table};
 
-use crate::interference::Note;
+use crate::measures::interference::Note;
+use crate::measures::slow_lists::met_text;
+use crate::measures::targets::{self, Target};
 use crate::report::model::{Better, Figure, Probe, Report, Run};
-use crate::slow_lists::met_text;
-use crate::targets::{self, Target};
 
 /// The ends of row names that are the unit of a cost.
 const COST_UNITS: [&str; 6] = ["µs", "µs/call", "µs/put", "ms", "MB", "MiB"];

@@ -3,14 +3,14 @@
 use std::io;
 use std::time::Duration;
 
-use crate::bulk::preload;
-use crate::interference::Figure;
+use crate::load::bulk::preload;
+use crate::load::workload::Workload;
 use crate::load::{self, Shape};
+use crate::measures::interference::Figure;
+use crate::measures::rows::{self, Row};
+use crate::measures::setup::Setup;
 use crate::measures::{POD_BYTES, VALUE_BYTES, to_f64};
-use crate::rows::{self, Row};
 use crate::server::cluster::Cluster;
-use crate::setup::Setup;
-use crate::workload::Workload;
 
 /// Ordered by the volume written, so that background work left by a load cannot slow a lighter one.
 const LOADS: [(&str, Workload, Shape); 5] = [

@@ -5,13 +5,13 @@ use std::io;
 use std::time::Duration;
 
 use super::{FAILED, Subject};
-use crate::bulk::preload;
 use crate::client::Connection;
-use crate::interference::Figure;
+use crate::load::bulk::preload;
+use crate::load::workload::{Workload, current_revision};
 use crate::load::{Load, Shape};
+use crate::measures::interference::Figure;
 use crate::measures::{VALUE_BYTES, to_f64};
 use crate::server::Server;
-use crate::workload::{Workload, current_revision};
 
 const SHAPE: Shape = Shape { connections: 8, streams: 125, value_bytes: VALUE_BYTES };
 const FLAGS: &[&str] = &["--shards=2", "--home-connections=0", "--dedicated-home-shard"];

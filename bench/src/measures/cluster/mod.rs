@@ -8,9 +8,9 @@ mod throughput;
 use std::io;
 use std::time::Instant;
 
-use crate::rows::{self, Row};
-use crate::setup::Setup;
-use crate::{compare, on_request};
+use crate::measures::rows::{self, Row};
+use crate::measures::setup::Setup;
+use crate::measures::{on_request, one_member};
 
 /// A group of measures that starts its own clusters and adds its figures to the rows.
 type Part = fn(&Setup, &mut Vec<Row>) -> io::Result<()>;
@@ -42,5 +42,5 @@ pub fn run(setup: &Setup, rows: &mut Vec<Row>) -> io::Result<()> {
     if rows.is_empty() {
         return Err(io::Error::other("nothing was measured: check --only (see --help)"));
     }
-    compare::conclude(setup, rows, 0)
+    one_member::conclude(setup, rows, 0)
 }

@@ -15,11 +15,11 @@ use rustix::process::Signal;
 
 use crate::client::{Connection, header_block};
 use crate::limits::{FAILOVER_RETRY, FAILOVER_S_MAX, FAILOVER_TAIL, FAILOVER_WARM_UP};
+use crate::load::workload::{key, put};
 use crate::measures::VALUE_BYTES;
-use crate::rows::{self, Row};
+use crate::measures::rows::{self, Row};
+use crate::measures::setup::Setup;
 use crate::server::cluster::Cluster;
-use crate::setup::Setup;
-use crate::workload::{key, put};
 
 /// The interval at which retries are checked while no response arrives.
 const TICK: Timespec = Timespec { tv_sec: 0, tv_nsec: 1_000_000 };

@@ -12,14 +12,14 @@ use ringbolt_proto::etcdserverpb::{
     CompactionRequest, LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse,
 };
 
-use crate::bulk::pipeline;
 use crate::client::{Connection, Endpoint, header_block};
 use crate::limits::{EXPIRY_S_MAX, SETTLE_S};
+use crate::load::bulk::pipeline;
+use crate::load::workload::{Workload, key, put};
 use crate::load::{self, Shape};
+use crate::measures::restart::force_checkpoint;
 use crate::measures::{megabytes, to_f64};
-use crate::restart::force_checkpoint;
 use crate::server::Server;
-use crate::workload::{Workload, key, put};
 
 const VALUE_BYTES: usize = 256;
 /// The foreground client: one connection that sends puts in a closed loop.

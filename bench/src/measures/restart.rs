@@ -10,12 +10,12 @@ use prost::Message;
 use ringbolt_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use ringbolt_proto::etcdserverpb::{Compare, RequestOp, TxnRequest, request_op::Request};
 
-use crate::bulk::{numbered_key, pipeline};
-use crate::interference::Figure;
 use crate::limits::{CHECKPOINT_TXN_BYTES, CHECKPOINT_TXNS, CHECKPOINT_TXNS_MAX};
+use crate::load::bulk::{numbered_key, pipeline};
+use crate::load::workload::put;
 use crate::measures::VALUE_BYTES;
+use crate::measures::interference::Figure;
 use crate::server::Server;
-use crate::workload::put;
 
 /// Measures both cases. The store must already have `keys` keys under `prefix`.
 pub fn restarts(server: &mut Server, prefix: &str, keys: usize) -> io::Result<Vec<Figure>> {

@@ -17,8 +17,8 @@ pub enum Target {
 
 use Target::{NoneAtAll, OursMax, OursMin, RatioMax, RatioMin};
 
-use crate::on_request::{FAILED, MISSING};
-use crate::security::AUTH_COST;
+use crate::measures::on_request::{FAILED, MISSING};
+use crate::measures::security::AUTH_COST;
 use crate::snapshot;
 
 /// Keyed by the row names in the report.

@@ -8,21 +8,21 @@ use indicatif::{ProgressBar, ProgressStyle};
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
-use crate::bulk::{fill, preload};
 use crate::client::{Connection, header_block};
-use crate::idle_connections;
-use crate::interference::{self, Figure, Note};
 use crate::limits::SETTLE_S;
+use crate::load::bulk::{fill, preload};
+use crate::load::workload::LIST_KEYS;
+use crate::measures::idle_connections;
+use crate::measures::interference::{self, Figure, Note};
+use crate::measures::on_request;
+use crate::measures::restart;
+use crate::measures::rows::{self, Results, Row};
+use crate::measures::setup::Setup;
+use crate::measures::slow_lists;
 use crate::measures::{Measure, SAFE, VOLATILE, megabytes};
-use crate::on_request;
 use crate::probe;
 use crate::report::model::Probe;
-use crate::restart;
-use crate::rows::{self, Results, Row};
 use crate::server::Server;
-use crate::setup::Setup;
-use crate::slow_lists;
-use crate::workload::LIST_KEYS;
 
 /// Duration of the idle measurement.
 const IDLE_S: u64 = 30;

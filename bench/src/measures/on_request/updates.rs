@@ -6,11 +6,11 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::{FAILED, MISSING, Subject, latencies};
-use crate::interference::Figure;
-use crate::kubernetes::{self, Background, Report};
+use crate::load::kubernetes::{self, Background, Report};
+use crate::load::workload::Workload;
 use crate::load::{Load, Shape};
+use crate::measures::interference::Figure;
 use crate::measures::{POD_BYTES, to_f64};
-use crate::workload::Workload;
 
 const BACKGROUND: Background =
     Background { watchers: 3, compact_every: Some(Duration::from_secs(4)) };

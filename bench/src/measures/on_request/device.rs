@@ -15,11 +15,11 @@ use rustix::fs::{major, minor};
 
 use super::{FAILED, Subject};
 use crate::client::Connection;
-use crate::interference::{FOREGROUND, Figure};
 use crate::load::Load;
+use crate::load::workload::{KEYS, Workload};
+use crate::measures::interference::{FOREGROUND, Figure};
 use crate::measures::to_f64;
 use crate::server::scratch::sync_file_system;
-use crate::workload::{KEYS, Workload};
 
 /// Measures with full durability.
 pub fn safe(subject: Subject<'_>) -> io::Result<Vec<Figure>> {

@@ -12,12 +12,12 @@ use rustix::fd::OwnedFd;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::client::{Connection, Endpoint};
-use crate::interference::{BASELINE_S, Figure, Note, baseline_latency, slowdown};
 use crate::limits::{OTHER_OPEN_FILES_MAX, SETTLE_S};
+use crate::load::workload::request_watch;
+use crate::measures::interference::{BASELINE_S, Figure, Note, baseline_latency, slowdown};
 use crate::measures::megabytes;
+use crate::measures::slow_lists::NOT_MEASURED;
 use crate::server::Server;
-use crate::slow_lists::NOT_MEASURED;
-use crate::workload::request_watch;
 
 /// Number of loopback source addresses. Using several avoids running out of ephemeral ports.
 const SOURCE_ADDRESSES: u8 = 8;
