@@ -30,7 +30,7 @@ struct Session {
 }
 
 impl Socket {
-    /// Connects, without Nagle's algorithm. Each step, and each later read and write, has `timeout`.
+    /// Connects, without Nagle's algorithm. Each step and each later read or write has `timeout`.
     pub fn open(endpoint: &Endpoint, timeout: Duration) -> io::Result<Socket> {
         let fd = match endpoint {
             Endpoint::Tcp(address) | Endpoint::Tls(address, _) => connect_tcp(address, timeout)?,

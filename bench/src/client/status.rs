@@ -77,7 +77,7 @@ impl Status {
         Status { code, message: message.into() }
     }
 
-    /// Returns the status inside an error of [`super::Connection::request`], if the server sent one.
+    /// Returns the status in an error of [`super::Connection::request`], if the server sent one.
     pub fn of(error: &io::Error) -> Option<&Status> {
         error.get_ref()?.downcast_ref()
     }
