@@ -151,7 +151,7 @@ impl Counters {
     }
 }
 
-/// A search ends at another load on each server, so that a higher total is not a worse one.
+/// In a search or a closed loop a faster server does more work, so a higher total is not worse.
 pub fn mark_totals_neutral(run: &mut Run) {
     for figure in &mut run.figures {
         if [CPU, RESIDENT, DIRECTORY, WRITTEN].contains(&figure.name.as_str()) {

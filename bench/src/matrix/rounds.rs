@@ -18,6 +18,7 @@ use crate::driver::{interrupted, progress};
 use crate::limits::{MEMBER_POLL_INTERVAL, PORT_RELEASE_TIME_MAX};
 use crate::probe;
 use crate::report::model::{Report, Run};
+use crate::report::rounds::LOAD_PARAMETERS;
 use crate::server::cluster::{Cluster, Layout, Leader, PORTS_PER_MEMBER};
 use crate::server::product::Product;
 use crate::server::scratch::{Scratch, sync_file_system};
@@ -138,7 +139,8 @@ impl Comparison<'_> {
         target.timeout = self.options.timeout.unwrap_or(target.timeout);
         let mut run = self.workload.run(&target);
         inspect(&mut meter.cluster(), leader, &mut run);
-        if !run.steps.is_empty() {
+        let has_set_load = LOAD_PARAMETERS.iter().any(|name| run.parameters.contains_key(*name));
+        if !run.steps.is_empty() || !has_set_load {
             meter::mark_totals_neutral(&mut run);
         }
         let transport = match self.options {

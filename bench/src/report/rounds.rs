@@ -13,7 +13,7 @@ pub const RATE: &str = "rate";
 pub const ERRORS: &str = "errors";
 
 /// The parameters that a run has only if its load does not depend on the server's speed.
-const LOAD_PARAMETERS: [&str; 2] = ["rate", "nodes"];
+pub const LOAD_PARAMETERS: [&str; 2] = ["rate", "nodes"];
 
 /// The median and the range of some values.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
