@@ -112,6 +112,7 @@ check_prefixes() { # check_prefixes N ARGUMENT...
     kill $writer
     holds "$WORK/check.json" '[.prefixes.top[] | select(.prefix != "/app/busy/") | [.prefix, .keys, .bytes]]
         == [["/app/large/", 1, 5012], ["/app/many/", 300, 4200], ["/\\xff\\u{1b}[2J/", 1, 9]]
+        and any(.prefixes.top[]; .prefix == "/app/many/" and .versions >= 300)
         and all(.findings[]; .level != "problem" and .check != "prefixes" and .check != "metrics")'
     ! grep -q $'\e' "$WORK/output" || fail "a key has reached the terminal unescaped"
     expect 0 'about 4.2 kB' check "${@:2}" --read-bytes=30kB --watch-time=0 --prefix=/app/m --command-timeout=60s

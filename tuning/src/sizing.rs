@@ -13,8 +13,10 @@ const KEY_DELETE_BYTES: u64 = 128;
 /// What a leader keeps for slow followers: applied entries, and a queue for each peer.
 const RAFT_LOG_BYTES: u64 = 32 * MIB;
 const PEER_QUEUE_BYTES: u64 = 96 * MIB;
-/// The spare segments, and the WAL of a small store, at most.
-const DISK_FIXED_BYTES: u64 = 260 * MIB;
+/// The spare segments and the longer WAL of a small store grow with it, between these bounds.
+const DISK_EXTRA_BYTES_MIN: u64 = 24 * MIB;
+const DISK_EXTRA_BYTES_MAX: u64 = 260 * MIB;
+const DISK_EXTRA_FACTOR: u64 = 6;
 /// Two checkpoints, a WAL of twice the store and the reserve, in eighths of `dbSize`.
 const DISK_EIGHTHS: u64 = 41;
 /// The WAL that a leader may keep for a slow follower, in eighths of `dbSize`.
@@ -40,7 +42,8 @@ pub fn ram_bytes(db_size_bytes: u64, keys: u64, members: u64) -> u64 {
 /// The disk space for one of `members`.
 pub fn disk_bytes(db_size_bytes: u64, members: u64) -> u64 {
     let eighths = DISK_EIGHTHS + if members > 1 { DISK_FOLLOWER_EIGHTHS } else { 0 };
-    db_size_bytes / 8 * eighths + DISK_FIXED_BYTES
+    let extra = DISK_EXTRA_BYTES_MIN + DISK_EXTRA_FACTOR * db_size_bytes;
+    db_size_bytes / 8 * eighths + extra.min(DISK_EXTRA_BYTES_MAX)
 }
 
 /// The largest `dbSize` of a single member in `ram_bytes`, beside this memory budget.
@@ -50,7 +53,10 @@ pub fn db_size_in_ram(ram_bytes: u64, budget_bytes: u64) -> u64 {
 
 /// The largest `dbSize` of a single member on `disk_bytes`.
 pub fn db_size_on_disk(disk_bytes: u64) -> u64 {
-    disk_bytes.saturating_sub(DISK_FIXED_BYTES) / DISK_EIGHTHS * 8
+    let large = disk_bytes.saturating_sub(DISK_EXTRA_BYTES_MAX) / DISK_EIGHTHS;
+    let small =
+        disk_bytes.saturating_sub(DISK_EXTRA_BYTES_MIN) / (DISK_EIGHTHS + 8 * DISK_EXTRA_FACTOR);
+    8 * large.max(small)
 }
 
 /// A size as the server's configuration takes it, without rounding.
@@ -68,7 +74,7 @@ mod tests {
 
     #[test]
     fn the_inverses_give_the_size_back() {
-        for size in [100 * MIB, 2000 * MIB, 64_000 * MIB] {
+        for size in [10 * MIB, 100 * MIB, 2000 * MIB, 64_000 * MIB] {
             let ram = ram_bytes(size, 0, 1);
             assert!(db_size_in_ram(ram, memory_budget_bytes(ram)).abs_diff(size) < 64);
             assert_eq!(db_size_on_disk(disk_bytes(size, 1)), size);

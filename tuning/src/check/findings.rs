@@ -254,8 +254,8 @@ fn compaction(observation: &Observation) -> Option<Finding> {
     let keys = observation.metrics.value("etcd_debugging_mvcc_keys_total").unwrap_or(0.0);
     let is_young = observation.uptime_s().is_some_and(|uptime| uptime < FIRST_COMPACTION_S);
     let facts = format!("None has happened up to revision {revision}.");
-    let next = "History grows until it fills the quota. Unless kube-apiserver compacts or a \
-        retention is set and not reached yet, set auto-compaction-retention.";
+    let next = "Set auto-compaction-retention, unless it is set or kube-apiserver compacts. \
+        Otherwise history grows until it fills the quota.";
     Some(match revision as f64 - keys > UNCOMPACTED_REVISIONS_MAX {
         true if is_young => Finding::new(Level::Note, "compaction", facts, next),
         is_long => Finding::judged(is_long, "compaction", facts, next),

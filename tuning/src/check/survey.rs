@@ -149,7 +149,9 @@ impl Surveyor<'_> {
                     progress.set_position(self.survey.keys_read);
                     let is_finished = !page.more && index + 1 == page.kvs.len();
                     if begin.elapsed() > self.options.scan_time && !is_finished {
-                        return Err("--scan-time is over; raise it, or give a --prefix".to_owned());
+                        return Err(
+                            "the time is over; raise --scan-time, or give a --prefix".to_owned()
+                        );
                     }
                 }
             }

@@ -163,7 +163,8 @@ async fn write(io: &Io, file: &File, data: AlignedBuffer, at: u64) -> io::Result
 
 async fn unless_stalled<T>(io: &Io, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     io.timeout(STALL_MAX, work).await.unwrap_or_else(|| {
-        Err(io::Error::other(format!("one operation took more than {} s", STALL_MAX.as_secs())))
+        let cause = format!("one operation took more than {} s", STALL_MAX.as_secs());
+        Err(io::Error::new(io::ErrorKind::TimedOut, cause))
     })
 }
 

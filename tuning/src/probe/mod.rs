@@ -62,7 +62,10 @@ pub fn measure(
     executor.run(work).map_err(|error| {
         // Dropping the executor would wait for a stalled write.
         std::mem::forget(executor);
-        let next = "--directory must name a writable directory on the disk to measure";
+        let next = match error.kind() {
+            io::ErrorKind::TimedOut => "the disk has stalled, so look at the kernel's log",
+            _ => "--directory must name a writable directory with 4 MiB of free space",
+        };
         format!("{}; {next}", file_error("cannot probe", directory, &error))
     })
 }

@@ -36,8 +36,8 @@ pub fn judge(probe: &Probe) -> Verdict {
         }
         p99 if p99 <= SLOW_US_MAX => (
             "slow",
-            "With fsync=safe, writes will often take more than 10 ms. That is enough for a small \
-             cluster; for a large one, put --wal-dir on a faster disk.",
+            "With fsync=safe, one write in a hundred or more takes over 10 ms. That is enough \
+             for a small cluster; for a large one, put --wal-dir on a faster disk.",
         ),
         _ => (
             "too slow",
