@@ -132,7 +132,8 @@ check_tarball() {
     check_files "$root$prefix" site-functions
     check_service "$root" $prefix $config
     check_man_page "$root$prefix" ringbolt '' recover
-    check_man_page "$root$prefix" ringbolt-bench compare snapshot soak load
+    check_man_page "$root$prefix" ringbolt-bench put range txn-put txn-mixed watch watch-latency lease-keepalive \
+        kube compare snapshot soak load diff
     check_man_page "$root$prefix" ringbolt-admin
     check_man_page "$root$prefix" ringbolt-tuning probe advise plan check
     check_completions "$root$prefix"

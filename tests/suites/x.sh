@@ -6,14 +6,14 @@ source tests/suites/needs.sh
 source tests/suites/tier.sh
 
 SUITES=(unit lint sim planted compare client compat package install h2spec hostile badinput corruption fuzz crash
-    admin cluster failover tls monitoring tuning rotation upgrade libraries patroni powercut seccomp keyspaces
-    snapshot convert killed kine archive backup controlplane moves kubeha kubeadm figures)
+    admin cluster failover tls monitoring bench tuning rotation upgrade libraries patroni powercut seccomp
+    keyspaces snapshot convert killed kine archive backup controlplane moves kubeha kubeadm figures)
 # The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
 QUICK_SUITES=(unit lint sim client compare compat package h2spec hostile badinput corruption crash admin
-    cluster failover tls monitoring tuning snapshot convert killed kine archive backup)
+    cluster failover tls monitoring bench tuning snapshot convert killed kine archive backup)
 # Most suites wait for servers much of the time, so the quick tier runs two at once: these in this
 # order, beside the others. They must use no port that the others use.
-SECOND_LANE=(unit cluster failover monitoring killed kine archive backup)
+SECOND_LANE=(unit cluster failover monitoring bench killed kine archive backup)
 # What only one suite needs, and set-up installs only for it.
 declare -A NEEDS_OF=([libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3)
 declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd" [convert]=strace [archive]=age)

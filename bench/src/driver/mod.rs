@@ -13,7 +13,7 @@ mod usage;
 
 pub use interrupt::{INTERRUPTED, catch_interrupts, check_interrupt, interrupted};
 pub use keys::{KeyOptions, Keys, prefix_end};
-pub use pool::{Pool, Reply, Stream, call_all};
+pub use pool::{Pool, Reply, call_all};
 pub use recorder::{Length, Recorder};
 
 /// Converts a count, exactly up to 2^53.

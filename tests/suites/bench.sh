@@ -1,0 +1,206 @@
+#!/usr/bin/env bash
+# ringbolt-bench as its users run it: on this server and a real etcd, over every transport, and with
+# servers that stall, die or are full. No check fails because the machine is slow.
+set -euo pipefail
+CLIENT_PORT=${CLIENT_PORT:-25400}
+source tests/suites/lib.sh
+source tests/suites/pki.sh
+need jq openssl
+peers etcd
+[ -n "${BIN_DIR:-}" ] || build_tools ringbolt-bench
+BENCH=${BIN_DIR:-$TOOLS}/ringbolt-bench
+OUR_SERVER=$BIN
+ENDPOINT=127.0.0.1:$CLIENT_PORT
+REPORT=$WORK/report.json
+
+ended() { # ended EXPECTED ACTUAL: checks an exit code
+    [ "$2" = "$1" ] || fail "exit code $2 instead of $1: $(tail -n 20 "$WORK/out")"
+}
+
+bench() { # bench EXIT_CODE ARGUMENT...: leaves the output in $WORK/out and the JSON in $REPORT
+    local expected=$1 status=0
+    shift
+    rm -f "$REPORT"
+    timeout -k 5 300 "$BENCH" "$@" --json "$REPORT" >"$WORK/out" 2>&1 || status=$?
+    ended "$expected" $status
+}
+
+says() { grep -q -- "$1" "$WORK/out" || fail "the output lacks '$1': $(tail -n 20 "$WORK/out")"; }
+
+holds() { # holds JQ_CONDITION: of the last report
+    jq -e "$1" "$REPORT" >/dev/null || fail "not true: $1: $(tail -n 30 "$WORK/out")"
+}
+
+ctl() { "$ETCDCTL" --endpoints="unix://$SOCKET" "$@"; }
+
+revision() { ctl get none -w json | jq .header.revision; }
+
+has_keys() { [ -n "$(ctl get --prefix /ringbolt-bench/ --keys-only --limit 1)" ]; }
+
+start_load() { # start_load ARGUMENT...: in the background, as LOAD_PID; returns once it writes
+    rm -f "$REPORT"
+    env --default-signal=INT "$BENCH" --endpoints "$ENDPOINT" "$@" --json "$REPORT" >"$WORK/out" 2>&1 &
+    LOAD_PID=$!
+    wait_for 30 "the first key of the load" has_keys
+}
+
+await_load() { # await_load EXIT_CODE
+    local status=0
+    wait "$LOAD_PID" || status=$?
+    ended "$1" $status
+}
+
+check_workloads() { # the lines are those of etcd's benchmark, with its flags before the subcommand
+    local common=(--endpoints="$ENDPOINT,unix://$SOCKET" --target-leader=false --conns=2 --clients=6) before
+    ctl put /ringbolt-bench0 mine >/dev/null
+    before=$(revision)
+    bench 0 "${common[@]}" put --key-size=8 --val-size=70000 --sequential-keys --key-space-size=20 --total=60 \
+        --check-hashkv --compact-interval=1ms --compact-index-delta=1
+    holds '.requests == 60 and .errors == 0 and .latency_us.p50 <= .latency_us["p99.9"]'
+    says 'no effect without --compact'
+    says '^Requests/sec:'
+    [ "$(revision)" = $((before + 61)) ] || fail "60 puts and one delete are not 61 revisions"
+    bench 0 "${common[@]}" range /ringbolt-bench0 --consistency=s --total=50
+    holds '.requests == 50 and (.warnings | all(contains("no key matches") | not))'
+    bench 0 "${common[@]}" txn-put --txn-ops=3 --key-space-size=9 --rate=500 --total=50
+    holds '.requests == 50'
+    bench 0 "${common[@]}" txn-mixed '' --rw-ratio=3 --total=80
+    holds '.runs[0].operations | map(.requests) | .[0] == 80 and .[1] + .[2] == 80 and .[1] > .[2]'
+    bench 0 "${common[@]}" watch --streams=3 --watch-per-stream=4 --watched-key-total=2 --key-space-size=2 \
+        --sequential-keys --put-total=10
+    holds '.requests == 10 * 6'
+    bench 0 "${common[@]}" watch-latency --streams=2 --watchers-per-stream=3 --put-total=10 --prevkv
+    holds '.requests == 10 * 6'
+    bench 0 "${common[@]}" lease-keepalive --total=40
+    holds '.requests == 40'
+    bench 0 --endpoints "$ENDPOINT" kube --nodes 500 --pods 200 --events 500 --duration 2s
+    holds '.errors == 0 and .requests > 100 and ([.runs[0].operations[].errors] | add == 0)'
+
+    [ "$(ctl get --prefix '' --keys-only | xargs)" = /ringbolt-bench0 ] || fail "keys are left, or lost"
+    [ "$(ctl lease list)" = "found 0 leases" ] || fail "leases are left"
+    ctl get none --rev=1 || fail "a run without --compact has compacted"
+    bench 0 --endpoints "$ENDPOINT" put --total=5 --compact
+    ! ctl get none --rev=1 2>/dev/null || fail "--compact has not compacted"
+}
+
+check_failures() {
+    bench 1 --endpoints "$ENDPOINT" put --val-size=1700000 --total=3
+    holds '.requests == 0 and .latency_us.p50 == null and (.errors_by_status | has("InvalidArgument"))'
+    bench 1 --endpoints "$ENDPOINT" put --val-size=100000 --clients=4 --duration=200s
+    holds '.requests > 0 and (.errors_by_status | has("ResourceExhausted"))'
+    says 'the store is full'
+    ! has_keys || fail "the keys of a full store are left"
+}
+
+check_tls_and_auth() { # check_tls_and_auth PRODUCT: with JWTs, which are longer than simple tokens
+    local pki=$WORK/pki url=https://$ENDPOINT
+    local tls=(--cacert "$pki/ca.crt" --cert "$pki/member.crt" --key "$pki/member.key")
+    start_server "$1-tls" --listen-client-urls="$url,unix://$WORK/$1-tls/sock" --advertise-client-urls="$url" \
+        --cert-file="$pki/member.crt" --key-file="$pki/member.key" --trusted-ca-file="$pki/ca.crt" \
+        --client-cert-auth --bcrypt-cost=4 --auth-token="jwt,priv-key=$pki/member.key,sign-method=ES256"
+    bench 0 --endpoints "$ENDPOINT" "${tls[@]}" put --val-size=100000 --clients=8 --total=40
+    holds '.requests == 40'
+    [ "$1" = etcd ] || holds '.runs[0].stages | map(.name) == ["queue", "wal", "replication", "apply", "send"]'
+    bench 1 --endpoints "$url" "${tls[@]}" --cacert "$pki/other.crt" put
+    says 'UnknownIssuer.*--cacert'
+    bench 1 --endpoints "$url" --cacert "$pki/ca.crt" put
+    says '--cert and --key'
+    bench 1 --endpoints "$ENDPOINT" put
+    says 'https://'
+    {
+        ctl user add root:root && ctl user grant-role root root
+        ctl role add bench && ctl role grant-permission bench readwrite /ringbolt-bench/ --prefix
+        ctl user add bench:s3cret && ctl user grant-role bench bench && ctl auth enable
+    } >/dev/null 2>&1
+    bench 0 --endpoints "$url" "${tls[@]}" --user bench:s3cret watch-latency --put-total=5
+    holds '.requests == 500 and (.warnings | all(contains("may still be stored") | not))'
+    ! grep -q s3cret "$REPORT" "$WORK/out" || fail "the password is in a report"
+    bench 1 --endpoints "$url" "${tls[@]}" --user bench:wrong put
+    says 'authentication failed'
+    bench 1 --endpoints "$url" "${tls[@]}" --user bench put --prefix /other/ <<<s3cret
+    holds '.errors_by_status | has("PermissionDenied")'
+    kill_server
+}
+
+check_open_loop() {
+    # A closed loop would have one slow request. Here a quarter of them are due during the freeze.
+    start_load put --rate 500 --duration 8s --html "$WORK/frozen.html"
+    kill -STOP "$SERVER_PID"
+    sleep 2
+    kill -CONT "$SERVER_PID"
+    await_load 0
+    holds '.requests == 4000 and .errors == 0 and .latency_us.p90 > 1000000'
+    grep -q '<svg' "$WORK/frozen.html" || fail "the page has no plot"
+    cp "$REPORT" "$WORK/frozen.json"
+    "$BENCH" diff "$WORK/frozen.json" "$WORK/frozen.json" >"$WORK/out" || fail "a report differs from itself"
+
+    bench 1 --endpoints "$ENDPOINT" range none --rate 100000000 --duration 200s
+    holds '.requests > 0 and (.error | contains("cannot be reached"))'
+    bench 0 --endpoints "$ENDPOINT" range none --p99 200ms --duration 100ms --rate 8000
+    holds '.runs[0] | .figures[0].value == ([.steps[] | select(.missed == null) | .offered] | max)'
+}
+
+check_early_ends() {
+    start_load put --rate 200 --duration 200s
+    kill -INT "$LOAD_PID"
+    await_load 130
+    holds '.requests > 0 and .error == "interrupted"'
+    ! has_keys || fail "keys are left after Ctrl-C"
+
+    start_load put --rate 200 --duration 200s --timeout 2s --dial-timeout 500ms
+    kill -STOP "$SERVER_PID"
+    await_load 1
+    holds '(.errors_by_status | has("DeadlineExceeded")) and (.error | contains("has not responded"))'
+    says 'may still be stored'
+    kill -CONT "$SERVER_PID"
+    kill_server
+
+    start_server dying
+    start_load put --clients 10 --duration 200s
+    kill_server
+    await_load 1
+    holds '(.errors_by_status | has("Unavailable")) and (.error | contains("lost the connection"))'
+
+    local name='unix:///<b>=1+1</b>'
+    bench 1 --endpoints "$name" put --html "$WORK/dead.html" --csv "$WORK/dead.csv"
+    holds '.error | contains("cannot connect")'
+    grep -q '&lt;b&gt;=1+1' "$WORK/dead.html" || fail "the page lacks the endpoint"
+    ! grep -q '<b>=' "$WORK/dead.html" || fail "an endpoint has become markup"
+}
+
+check_compare() {
+    mkdir "$WORK/compare"
+    bench 0 compare --ringbolt "$OUR_SERVER" --etcd "$PEERS_DIR/bin/etcd" --directory "$WORK/compare" \
+        --port $((CLIENT_PORT + 2)) "$@" --html "$WORK/compare.html" kube --nodes 500 --pods 100 --events 100 --duration 1s
+    holds '.runs | all(.error == null and .operations[0].requests > 0)'
+    holds '.probes | length > 0'
+    [ -z "$(ls -A "$WORK/compare")" ] || fail "compare has left files"
+}
+
+pki_ca "$WORK/pki" ca
+pki_ca "$WORK/pki" other
+pki_cert "$WORK/pki" ca member member IP:127.0.0.1
+for product in etcd ringbolt; do
+    [ $product = etcd ] && BIN=$PEERS_DIR/bin/etcd || BIN=$OUR_SERVER
+    start_server $product
+    check_workloads
+    kill_server
+    start_server $product-small --quota-backend-bytes=$((8 << 20))
+    check_failures
+    kill_server
+    check_tls_and_auth $product
+    echo "$product: the workloads, their cleanup, failures by status, TLS and auth"
+done
+start_server stalled
+check_open_loop
+check_early_ends
+echo "an open loop, a sweep, and runs that end early"
+if is_quick; then
+    check_compare --rounds 1
+    holds '.runs | length == 2'
+else
+    peers kine
+    check_compare --kine "$PEERS_DIR/bin/kine" --members 1,3 --fsync safe,memory --rounds 2
+    holds '[.runs[].server] | unique | length >= 7'
+fi
+echo "compare"
