@@ -193,11 +193,6 @@ impl Run {
             operations: run.operations.iter().map(|it| Operation::new(it, run.seconds)).collect(),
         }
     }
-
-    /// Returns the failures of all operations.
-    pub fn errors(&self) -> u64 {
-        self.operations.iter().fold(0, |sum, operation| sum.saturating_add(operation.errors))
-    }
 }
 
 impl Operation {

@@ -143,14 +143,15 @@ pub fn headline(all: &[Series], rows: &[&Row]) -> Table {
     let row = |series: &Series| {
         let cell = first.and_then(|row| row.cell(series.server));
         let unit = first.map_or("", |row| row.measure.unit.as_str());
-        let errors: f64 = series.runs.iter().map(|run| run.errors() as f64).sum();
+        let operations = series.runs.iter().filter_map(|run| run.operations.first());
+        let errors: u64 = operations.map(|operation| operation.errors).sum();
         let baseline = cell.filter(|cell| cell.ratio.is_some()).and_then(|it| it.baseline.clone());
         vec![
             series.server.to_owned(),
             with_range(cell.map(|cell| cell.value), unit),
             median(second, series.server),
             median(third, series.server),
-            text::number(errors),
+            errors.to_string(),
             ratio(cell),
             baseline.unwrap_or_else(|| NONE.to_owned()),
             format!("{} of {}", series.complete().len(), series.runs.len()),
@@ -187,7 +188,17 @@ pub fn ratios(rows: &[&Row]) -> Vec<Table> {
 
 /// Returns the rows of a workload that a comparison shows. The files have all.
 pub fn shown_rows<'a>(document: &'a Document, workload: &str) -> Vec<&'a Row> {
+    let runs = || document.runs.iter().filter(|run| run.workload == workload);
+    let headline = runs().find_map(|run| Some(&run.operations.first()?.name));
+    // With fewer samples a percentile is merely the maximum.
+    let has_samples = |operation: &String, count: u64| {
+        runs()
+            .flat_map(|run| &run.operations)
+            .any(|it| it.name == *operation && it.requests >= count)
+    };
     let is_shown = |row: &&Row| match (&row.measure.operation, row.measure.name.as_str()) {
+        (Some(operation), "p99") => Some(operation) == headline || has_samples(operation, 100),
+        (Some(operation), "p99.9") => has_samples(operation, 1000),
         (Some(_), "p90" | "max") => false,
         (Some(_), ERRORS) => row.servers.iter().any(|cell| cell.value.highest > 0.0),
         _ => true,

@@ -194,3 +194,12 @@ fn under_a_set_load_the_headline_is_the_p99() {
     assert!(text.lines().any(|it| it.starts_with("| ours") && it.contains("0.250 (one round)")));
     assert!(plot::bars::headline(&document).expect("draws").contains("put: p99 (lower"));
 }
+
+#[test]
+fn a_comparison_shows_no_percentile_beyond_its_samples() {
+    let text = |per_second| {
+        let runs = ["etcd", "ours"].map(|server| run(server, 0, per_second, 1000));
+        terminal::render(&document(runs.to_vec()), false)
+    };
+    assert!(text(100).contains("put: p99.9") && !text(90).contains("put: p99.9"));
+}
