@@ -245,7 +245,7 @@ impl FromArgMatches for Arguments {
         let given = names.filter(|(id, _)| is_typed(id)).map(|(_, long)| long).collect();
         let arguments = Arguments { options: Box::new(Options::from_arg_matches(matches)?), given };
         let kind = clap::error::ErrorKind::ValueValidation;
-        arguments.validate().map_err(|text| clap::Error::raw(kind, text))?;
+        arguments.validate().map_err(|text| clap::Error::raw(kind, text + "\n"))?;
         Ok(arguments)
     }
 

@@ -14,7 +14,7 @@ use super::meter::{self, Meter};
 use super::options::{Arguments, Options};
 use super::plan::{Configuration, Plan, distinct};
 use crate::client::Target;
-use crate::driver::{interrupted, progress};
+use crate::driver::{check_interrupt, interrupted, progress};
 use crate::limits::{MEMBER_POLL_INTERVAL, PORT_RELEASE_TIME_MAX};
 use crate::probe;
 use crate::report::model::{Report, Run};
@@ -127,7 +127,9 @@ impl Comparison<'_> {
         // Deleting the previous server's files leaves work for the disk.
         sync_file_system(self.directory)?;
         let mut cluster = Cluster::spawn(self.layout(configuration))?;
-        let leader = cluster.wait_for_leader().map_err(|error| cluster.explain(&error))?;
+        let leader = cluster.wait_for_leader();
+        check_interrupt()?;
+        let leader = leader.map_err(|error| cluster.explain(&error))?;
         let mut endpoints: Vec<_> = (cluster.members.iter())
             .map(|member| if self.options.unix { member.unix() } else { member.tcp() })
             .collect();

@@ -11,7 +11,7 @@ use super::product::Product;
 use super::{Profile, Server};
 use crate::certificates::Certificates;
 use crate::client::{Connection, method};
-use crate::driver::interrupted;
+use crate::driver::check_interrupt;
 use crate::limits::{MEMBER_CALL_TIME_MAX, MEMBER_POLL_INTERVAL, STABLE_S_MAX};
 
 /// A member's client port and its peer port.
@@ -98,8 +98,11 @@ impl Cluster {
                 Ok(leader) => return Ok(leader),
                 Err(error) => error,
             };
-            let is_late = begin.elapsed().as_secs() >= STABLE_S_MAX;
-            if is_late || self.has_lost_a_member() || interrupted() {
+            check_interrupt()?;
+            if self.has_lost_a_member() {
+                return Err(io::Error::other("a member has exited"));
+            }
+            if begin.elapsed().as_secs() >= STABLE_S_MAX {
                 return Err(io::Error::other(format!("the cluster did not become ready: {error}")));
             }
             std::thread::sleep(MEMBER_POLL_INTERVAL);
