@@ -277,7 +277,8 @@ impl Executor {
                 if self.poll_driver(Some(now)) {
                     return;
                 }
-                std::hint::spin_loop();
+                // The kernel's worker that completes a disk write may be waiting for this CPU.
+                self.core.driver.yield_cpu();
             }
         }
         self.poll_driver(until);
