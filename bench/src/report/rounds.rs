@@ -67,10 +67,22 @@ pub struct Series<'a> {
 impl Spread {
     /// Returns the spread of the finite values, or `None` if there is none.
     pub fn of(values: impl IntoIterator<Item = f64>) -> Option<Spread> {
+        Spread::with_middle(values, f64::midpoint)
+    }
+
+    /// Like [`Spread::of`], but the median of an even number is geometric: of 1/2 and 2 it is 1.
+    fn of_ratios(ratios: impl IntoIterator<Item = f64>) -> Option<Spread> {
+        Spread::with_middle(ratios, |low, high| if low < high { (low * high).sqrt() } else { low })
+    }
+
+    fn with_middle(
+        values: impl IntoIterator<Item = f64>,
+        middle: fn(f64, f64) -> f64,
+    ) -> Option<Spread> {
         let mut sorted: Vec<f64> = values.into_iter().filter(|value| value.is_finite()).collect();
         sorted.sort_by(f64::total_cmp);
         let (lowest, highest, count) = (*sorted.first()?, *sorted.last()?, sorted.len());
-        let median = f64::midpoint(sorted[(count - 1) / 2], sorted[count / 2]);
+        let median = middle(sorted[(count - 1) / 2], sorted[count / 2]);
         Some(Spread { median, lowest, highest, count })
     }
 }
@@ -253,7 +265,7 @@ fn cell(server: &str, values: &[(&Run, f64)]) -> Option<Cell> {
     Some(Cell {
         server: server.to_owned(),
         value: Spread::of(own().map(|(_, value)| *value))?,
-        ratio: Spread::of(own().filter_map(ratio)),
+        ratio: Spread::of_ratios(own().filter_map(ratio)),
         baseline,
     })
 }

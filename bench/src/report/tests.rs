@@ -97,7 +97,7 @@ fn ratios_are_paired_by_round_and_skip_runs_that_ended_early() {
     assert_eq!((etcd.value.median, etcd.value.count, etcd.ratio), (250.0, 2, None));
     assert_eq!((ours.value.median, ours.value.count), (800.0, 3));
     let text = terminal::render(&document, false);
-    for part in ["5.00 (2.00 to 8.00)", "2 of 3", "etcd, round 3 ended early"] {
+    for part in ["4.00 (2.00 to 8.00)", "2 of 3", "etcd, round 3 ended early"] {
         assert!(text.contains(part), "{part} in {text}");
     }
 }
