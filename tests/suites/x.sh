@@ -176,7 +176,9 @@ compare() { # compare [FLAG...] [WORKLOAD...]: the three servers, with ringbolt-
     [ -z "$missing" ] || ! can_install || install_packages $missing
     say "building etcd and kine"
     bash tests/suites/peers.sh etcd kine || die "etcd and kine could not be built"
-    build --bin ringbolt-bench
+    say "building"
+    cargo build --release --bin ringbolt --bin ringbolt-bench
+    publish ringbolt target/release
     mkdir -p "$RESULTS"
     for pair in "etcd=$PEERS_DIR/bin/etcd" "kine=$PEERS_DIR/bin/kine" "directory=$RESULTS" \
         "html=$RESULTS/compare.html" "json=$RESULTS/compare.json"; do
