@@ -14,8 +14,9 @@ source tests/suites/secured.sh
 TUNING=${BIN_DIR:-$TOOLS}/ringbolt-tuning
 BENCH=${BIN_DIR:-$TOOLS}/ringbolt-bench
 PROBE=$WORK/probe.json
-# Eight times the usual churn fills the WAL sooner. A cluster's real pace is 500,15000,2,300,960.
-PLAN_RUNS=${PLAN_RUNS:-500,15000,16,20,200}
+# The run must include a whole cycle of WAL and checkpoint, which eight times the usual churn shortens.
+# The pace of real clusters is "500,15000,2,300,960 5000,150000,20,300,960", on 12 GB of disk.
+PLAN_RUNS=${PLAN_RUNS:-500,15000,16,20,360}
 
 expect() { # expect STATUS TEXT ARGUMENT...: the tuner's exit code, and a text in its output
     local status=0
