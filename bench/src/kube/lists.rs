@@ -33,10 +33,11 @@ struct List {
 }
 
 impl Lists {
-    /// Spreads the first lists of the apiservers evenly.
+    /// Spreads the first lists of the apiservers evenly. The offset keeps them from beginning with
+    /// a compaction of a short run, which is rare in a real cluster and stalls kine's writes.
     pub fn new(apiservers: usize, start: Instant, duration: Duration) -> Lists {
-        let step = LIST_INTERVAL.min(duration).div_f64(float(apiservers as u64 + 1));
-        let times = std::iter::successors(Some(start + step), |due| Some(*due + step));
+        let step = LIST_INTERVAL.min(duration).div_f64(float(apiservers as u64));
+        let times = std::iter::successors(Some(start + step / 8), |due| Some(*due + step));
         let listers = times.take(apiservers).map(|due| Lister { due, list: None }).collect();
         Lists { listers, begun: 0, end: start + duration }
     }

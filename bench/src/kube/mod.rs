@@ -45,7 +45,6 @@ const SEARCH_P99_DEFAULT: Duration = Duration::from_millis(50);
 const SEARCH_TIME_DEFAULT: Duration = Duration::from_secs(240);
 /// A search has up to some 18 trials, and needs time to prepare them.
 const SEARCH_TIME_PER_TRIAL: u32 = 24;
-const TRIAL_DEFAULT_MIN: Duration = Duration::from_secs(1);
 
 /// The flags of `kube`.
 #[derive(Clone, Debug, clap::Args)]
@@ -144,7 +143,7 @@ impl Options {
             Some(goal) => (
                 model::PODS_DEFAULT_MAX,
                 model::EVENTS_IN_SEARCH,
-                (goal.time / SEARCH_TIME_PER_TRIAL).max(TRIAL_DEFAULT_MIN),
+                Duration::from_secs((goal.time / SEARCH_TIME_PER_TRIAL).as_secs().max(1)),
             ),
             None => (
                 (nodes * model::PODS_PER_NODE).min(model::PODS_DEFAULT_MAX),

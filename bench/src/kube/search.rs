@@ -20,6 +20,8 @@ use crate::report::model::{Better, Figure, Run, Step};
 const UNIT: &str = "nodes";
 /// The watches keep up if the p99 of their lag is within this many times the limit for writes.
 const LAG_FACTOR: u32 = 10;
+/// With fewer writes in a trial, chance decides its p99.
+const WRITES_MIN: u64 = 500;
 /// What a server needs for a byte of a value, in its file or in memory, with a margin.
 const OVERHEAD_FACTOR: f64 = 1.5;
 /// The share of the quota, and of the available memory, that a search may fill.
@@ -184,6 +186,13 @@ impl Search<'_, '_> {
         }
         if held.is_some() && !self.bracket.is_confirmed() {
             run.warnings.push("the result has held in only one trial".to_owned());
+        }
+        let writes = run.operations.first().map_or(0, |writes| writes.latency_us.len());
+        if held.is_some() && writes < WRITES_MIN {
+            run.warnings.push(format!(
+                "the result rests on the p99 of only {writes} writes; look for stalls that do not \
+                 depend on the load, or raise --p99 or --duration"
+            ));
         }
         run.error = match ending {
             Err(error) => Some(error.to_string()),
