@@ -11,6 +11,7 @@ use super::apiservers::Apiservers;
 use super::model::Size;
 use super::objects::{Object, Resource, Verb, Write};
 use super::requests::Registry;
+use super::schedule::Ids;
 use super::writer::Writer;
 use crate::client::{Code, Target, method};
 use crate::driver::{Keys, call_all, check_interrupt, progress};
@@ -29,17 +30,17 @@ pub struct Cluster<'a> {
     pub apiservers: usize,
     /// Knows the stored objects.
     pub writer: Writer,
-    /// The id of the oldest pod.
-    pub first_pod: u64,
-    /// The number of events that were written, which is the id of the next.
-    pub events: u64,
+    /// Where the objects begin.
+    pub ids: Ids,
+    /// The number of nodes after the last [`Cluster::resize`].
+    pub nodes: u64,
 }
 
 impl<'a> Cluster<'a> {
     /// Returns a cluster without objects.
     pub fn new(target: &'a Target, keys: Keys, apiservers: usize, namespaces: u64) -> Cluster<'a> {
         let writer = Writer::new(Registry::new(&keys.prefix, namespaces));
-        Cluster { target, keys, apiservers, writer, first_pod: 0, events: 0 }
+        Cluster { target, keys, apiservers, writer, ids: Ids::default(), nodes: 0 }
     }
 
     /// Writes and deletes objects until the store holds those of `size`. Returns the number of
@@ -47,6 +48,8 @@ impl<'a> Cluster<'a> {
     pub fn resize(&mut self, size: Size, deadline: Option<Instant>) -> io::Result<Option<usize>> {
         let mut apiservers = Apiservers::open(self.target, 1)?;
         let mut writes = 0;
+        self.ids.node += self.nodes.saturating_sub(size.nodes);
+        self.nodes = size.nodes;
         // A write with an unknown outcome takes one pass to learn it, and one to repair it.
         for _ in 0..KUBE_FILL_PASSES_MAX {
             let changes = self.changes(size);
@@ -91,13 +94,13 @@ impl<'a> Cluster<'a> {
     }
 
     fn changes(&mut self, size: Size) -> Vec<(Verb, Object)> {
-        let objects = &self.writer.objects;
-        let mut changes = objects.changes(Resource::Node, 0..size.nodes);
-        changes.extend(objects.changes(Resource::Lease, 0..size.nodes));
-        changes.extend(objects.changes(Resource::Pod, self.first_pod..self.first_pod + size.pods));
+        let (objects, ids) = (&self.writer.objects, self.ids);
+        let mut changes = objects.changes(Resource::Node, ids.node..ids.node + size.nodes);
+        changes.extend(objects.changes(Resource::Lease, ids.node..ids.node + size.nodes));
+        changes.extend(objects.changes(Resource::Pod, ids.pod..ids.pod + size.pods));
         let event = |id| (Verb::Create, Object { resource: Resource::Event, id });
-        changes.extend((self.events..size.events).map(event));
-        self.events = self.events.max(size.events);
+        changes.extend((ids.event..size.events).map(event));
+        self.ids.event = ids.event.max(size.events);
         changes
     }
 

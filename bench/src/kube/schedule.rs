@@ -16,12 +16,22 @@ const WRITES_PER_POD: u64 = UPDATES_PER_POD + 2;
 /// The writes of one measurement, in the order of their intended times.
 pub struct Schedule {
     size: Size,
-    /// The ids of the oldest pod and of the first new event at the start.
-    first_pod: u64,
-    first_event: u64,
+    ids: Ids,
     duration: Duration,
     /// In the order of [`Resource`].
     series: [Series; 4],
+}
+
+/// Where the objects begin. The ids only rise, because kine answers the create of a deleted key
+/// with a wrong revision.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Ids {
+    /// The first stored node.
+    pub node: u64,
+    /// The oldest stored pod.
+    pub pod: u64,
+    /// The next event to be written.
+    pub event: u64,
 }
 
 /// The writes to one resource.
@@ -34,9 +44,8 @@ struct Series {
 }
 
 impl Schedule {
-    /// Returns the schedule for a store that holds the pods from `first_pod` on, and no event from
-    /// `first_event` on.
-    pub fn new(size: Size, first_pod: u64, first_event: u64, duration: Duration) -> Schedule {
+    /// Returns the schedule for a store that holds the objects of `size`.
+    pub fn new(size: Size, ids: Ids, duration: Duration) -> Schedule {
         let nodes = size.nodes as f64;
         let rates = [
             (Resource::Lease, nodes / NODE_LEASE_INTERVAL_S),
@@ -45,10 +54,11 @@ impl Schedule {
             (Resource::Event, size.pod_churn * EVENTS_PER_POD),
         ];
         let series = rates.map(|(resource, per_second)| {
-            let due = (per_second > 0.0).then_some(Duration::ZERO);
-            Series { resource, per_second, taken: 0, due }
+            let mut series = Series { resource, per_second, taken: 0, due: None };
+            series.plan_next(duration);
+            series
         });
-        Schedule { size, first_pod, first_event, duration, series }
+        Schedule { size, ids, duration, series }
     }
 
     /// Returns the writes per second, of all resources together.
@@ -67,30 +77,31 @@ impl Schedule {
         let series = self.series.iter_mut().find(|series| series.due == Some(due))?;
         let (resource, index) = (series.resource, series.taken);
         series.taken += 1;
-        let next = Duration::from_millis(whole(series.taken as f64 * 1e3 / series.per_second));
-        series.due = (next < self.duration).then_some(next);
+        series.plan_next(self.duration);
         let (verb, id) = match resource {
-            Resource::Lease | Resource::Node => (Verb::Update, index % self.size.nodes),
+            Resource::Lease | Resource::Node => {
+                (Verb::Update, self.ids.node + index % self.size.nodes)
+            }
             Resource::Pod => self.pod_write(index),
-            Resource::Event => (Verb::Create, self.first_event + index),
+            Resource::Event => (Verb::Create, self.ids.event + index),
         };
         Some((due, verb, Object { resource, id }))
     }
 
-    /// Returns the id of the oldest pod that the writes taken so far leave in the store.
-    pub fn oldest_pod(&self) -> u64 {
-        self.first_pod + self.series[Resource::Pod as usize].taken / WRITES_PER_POD
-    }
-
-    /// Returns the id of the first event that was not taken.
-    pub fn next_event(&self) -> u64 {
-        self.first_event + self.series[Resource::Event as usize].taken
+    /// Returns the ids after the writes taken so far. A replacement that has begun counts as done.
+    pub fn ids(&self) -> Ids {
+        let taken = |resource| self.series[resource as usize].taken;
+        Ids {
+            node: self.ids.node,
+            pod: self.ids.pod + taken(Resource::Pod).div_ceil(WRITES_PER_POD),
+            event: self.ids.event + taken(Resource::Event),
+        }
     }
 
     /// A replacement creates a pod, updates the pods that were created 1, 2, 3 and 4 s before, and
     /// deletes the oldest. The updates are closer together if pods do not live that long.
     fn pod_write(&self, index: u64) -> (Verb, u64) {
-        let oldest = self.first_pod + index / WRITES_PER_POD;
+        let oldest = self.ids.pod + index / WRITES_PER_POD;
         let newest = oldest + self.size.pods;
         let distance = whole(self.size.pod_churn.ceil()).min(self.size.pods / UPDATES_PER_POD);
         match index % WRITES_PER_POD {
@@ -101,6 +112,16 @@ impl Schedule {
     }
 }
 
+impl Series {
+    /// Each resource has its own phase, so that a small cluster does not write in bursts.
+    fn plan_next(&mut self, duration: Duration) {
+        let phase = f64::from(self.resource as u8) / 4.0;
+        let due_ms = (self.taken as f64 + phase) * 1e3 / self.per_second;
+        let due = Duration::from_millis(whole(due_ms));
+        self.due = (self.per_second > 0.0 && due < duration).then_some(due);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -108,7 +129,8 @@ mod tests {
     use super::*;
 
     fn writes(size: Size, seconds: u64) -> Vec<(Duration, Verb, Object)> {
-        let mut schedule = Schedule::new(size, 7, 0, Duration::from_secs(seconds));
+        let mut schedule =
+            Schedule::new(size, Ids { node: 0, pod: 7, event: 0 }, Duration::from_secs(seconds));
         std::iter::from_fn(|| schedule.take(Duration::MAX)).collect()
     }
 
@@ -143,13 +165,21 @@ mod tests {
     #[test]
     fn a_write_is_not_taken_before_its_time_and_keeps_its_time_if_taken_late() {
         let size = Size { nodes: 10, pods: 0, events: 0, pod_churn: 0.0 };
-        let mut schedule = Schedule::new(size, 0, 0, Duration::from_secs(3));
+        let mut schedule = Schedule::new(size, Ids::default(), Duration::from_secs(3));
         let mut times = |elapsed_ms| {
             let taken = std::iter::from_fn(|| schedule.take(Duration::from_millis(elapsed_ms)));
             taken.map(|write| write.0.as_millis()).collect::<Vec<_>>()
         };
-        assert_eq!(times(999), [0, 0]);
+        assert_eq!(times(999), [0]);
         assert_eq!(times(60_000), [1_000, 2_000]);
         assert_eq!(schedule.next_due(), None);
+    }
+
+    #[test]
+    fn the_next_schedule_does_not_create_a_pod_again() {
+        let size = Size { nodes: 1, pods: 10, events: 0, pod_churn: 1.0 };
+        let mut schedule = Schedule::new(size, Ids::default(), Duration::from_secs(9));
+        while schedule.take(Duration::from_millis(1_100)).is_some() {}
+        assert_eq!(schedule.ids(), Ids { node: 0, pod: 2, event: 4 });
     }
 }

@@ -46,7 +46,6 @@ struct Search<'a, 'b> {
     bracket: Bracket,
     /// What keeps the trials from growing beyond the bracket's ceiling.
     ceiling: &'static str,
-    stored_nodes: u64,
     /// The writes of all preparations and their time, to estimate the next.
     filled: (usize, Duration),
     /// The time that the last trial needed in addition to its preparation and its duration.
@@ -67,7 +66,6 @@ pub fn run(cluster: &mut Cluster, plan_for: &dyn Fn(u64) -> Plan, goal: Goal) ->
         deadline: Instant::now() + goal.time,
         bracket: Bracket::new(goal.first_nodes, KUBE_NODES_MAX),
         ceiling: "the client simulates no more nodes",
-        stored_nodes: 0,
         filled: (0, Duration::ZERO),
         overhead: KUBE_SETTLE_TIME,
         steps: Vec::new(),
@@ -83,7 +81,7 @@ impl Search<'_, '_> {
     fn run(&mut self) -> io::Result<bool> {
         while let Some(wanted) = self.bracket.next(false) {
             let left = self.deadline.saturating_duration_since(Instant::now());
-            let is_last = self.estimate(wanted) + self.estimate(self.stored_nodes) > left;
+            let is_last = self.estimate(wanted) + self.estimate(self.cluster.nodes) > left;
             let nodes = self.bracket.next(is_last).unwrap_or(wanted);
             if self.estimate(nodes) > left || !self.try_size(nodes)? {
                 return Ok(false);
@@ -94,7 +92,7 @@ impl Search<'_, '_> {
 
     /// Returns the time that a trial is expected to take with its preparation.
     fn estimate(&self, nodes: u64) -> Duration {
-        let writes = 2.0 * float(nodes.abs_diff(self.stored_nodes));
+        let writes = 2.0 * float(nodes.abs_diff(self.cluster.nodes));
         let filling = self.filled.1.mul_f64(writes / float(self.filled.0.max(1) as u64));
         filling + self.overhead + (self.plan_for)(nodes).duration
     }
@@ -106,7 +104,6 @@ impl Search<'_, '_> {
         let Some(writes) = self.cluster.resize(plan.size, Some(latest))? else { return Ok(false) };
         let filled = Instant::now();
         self.filled = (self.filled.0 + writes, self.filled.1 + (filled - begin));
-        self.stored_nodes = nodes;
         if plan.compaction_interval.is_some() {
             self.drop_history()?;
         }

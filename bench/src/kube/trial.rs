@@ -68,12 +68,12 @@ pub fn measure(cluster: &mut Cluster, plan: Plan) -> io::Result<Trial> {
     let title = format!("{} nodes", plan.size.nodes);
     let recorder = Recorder::begin(target, &title, operations, Length::Time(plan.duration));
     let (start, bytes_before, events_before) =
-        (recorder.start(), writer.sent_bytes, cluster.events);
+        (recorder.start(), writer.sent_bytes, cluster.ids.event);
     let compactor = |interval| Compactor::new(&cluster.keys.prefix, interval, start, plan.duration);
     let mut state = Loop {
         plan,
         timeout: target.timeout,
-        schedule: Schedule::new(plan.size, cluster.first_pod, cluster.events, plan.duration),
+        schedule: Schedule::new(plan.size, cluster.ids, plan.duration),
         lists: Lists::new(apiservers.count, start, plan.duration),
         compactor: plan.compaction_interval.map(compactor),
         apiservers,
@@ -90,7 +90,7 @@ pub fn measure(cluster: &mut Cluster, plan: Plan) -> io::Result<Trial> {
     let saturation = state.recorder.saturation();
     let ending = state.conclude(ending);
     let Loop { schedule, recorder, peak, .. } = state;
-    (cluster.first_pod, cluster.events) = (schedule.oldest_pod(), schedule.next_event());
+    cluster.ids = schedule.ids();
     let mut run = recorder.finish();
     let written_mb = float(cluster.writer.sent_bytes - bytes_before) / 1e6;
     let describe = |name, unit, value| Figure::new(name, unit, value, Better::Neither);

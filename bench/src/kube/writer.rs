@@ -94,7 +94,11 @@ impl Writer {
         self.objects.finish(write, *result.as_ref().unwrap_or(&Outcome::Unknown));
         let result = result.and_then(|outcome| match outcome {
             Outcome::Written(revision) => Ok(revision),
-            _ => Err(Status::new(Code::ABORTED, "the compare of a transaction failed")),
+            _ => {
+                let key = self.registry.key(write.object);
+                let key = String::from_utf8_lossy(&key);
+                Err(Status::new(Code::ABORTED, format!("the compare of {key:?} failed")))
+            }
         });
         Some((write, result))
     }
