@@ -1,8 +1,9 @@
 //! Chooses the size of each trial of a search, from the verdicts so far.
 //!
 //! The size grows until a trial misses, and is then bisected. One trial decides nothing that
-//! matters: a size counts as missed after two misses, and the result needs two passes. A size
-//! therefore gets at most three trials.
+//! matters: a size counts as missed after two misses, and the result needs two passes. One
+//! disturbance can cause two misses in a row, so the size above the result is tried again at the
+//! end, until it has missed three times or has held in most of its trials.
 
 use std::collections::BTreeMap;
 
@@ -39,11 +40,13 @@ impl Bracket {
     /// Returns the size of the next trial, or `None` if the search has converged. If there is time
     /// for only one more trial, that one confirms the result instead of refining it.
     pub fn next(&self, is_last: bool) -> Option<u64> {
-        let is_disputed = |tally: &Tally| tally.missed == 1 && tally.held < CONFIRMATIONS;
+        let is_disputed =
+            |tally: &Tally| tally.held == tally.missed || tally.held == 0 && tally.missed == 1;
         let disputed = self.tallies.iter().find(|(_, tally)| is_disputed(tally));
         let unconfirmed = self.held().filter(|_| !self.is_confirmed());
         let last = unconfirmed.filter(|_| is_last);
-        last.or(disputed.map(|(nodes, _)| *nodes)).or(self.untried()).or(unconfirmed)
+        let bound = self.missed().filter(|nodes| self.tallies[nodes].missed <= CONFIRMATIONS);
+        last.or(disputed.map(|(nodes, _)| *nodes)).or(self.untried()).or(unconfirmed).or(bound)
     }
 
     /// Records the verdict of a trial.
@@ -133,6 +136,13 @@ mod tests {
                 assert!(bracket.is_confirmed() && bracket.is_narrow());
             }
         }
+    }
+
+    #[test]
+    fn two_misses_in_a_row_do_not_cap_the_result() {
+        let mut bracket = Bracket::new(4_000, 5_000_000);
+        search(&mut bracket, |trial, nodes| nodes <= 300_000 && !(3..5).contains(&trial));
+        assert!(bracket.held().is_some_and(|held| held > 270_000));
     }
 
     #[test]

@@ -102,6 +102,8 @@ impl Search<'_, '_> {
         let (plan, begin) = ((self.plan_for)(nodes), Instant::now());
         let latest = self.deadline.checked_sub(plan.duration + self.overhead).unwrap_or(begin);
         let Some(writes) = self.cluster.resize(plan.size, Some(latest))? else { return Ok(false) };
+        // A large preparation leaves a checkpoint or a write-back behind.
+        settle((begin.elapsed() / 2).min(4 * KUBE_SETTLE_TIME))?;
         let filled = Instant::now();
         self.filled = (self.filled.0 + writes, self.filled.1 + (filled - begin));
         if plan.compaction_interval.is_some() {
