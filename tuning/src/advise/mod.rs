@@ -13,6 +13,7 @@ use ringbolt_io::Engine;
 
 use crate::output::{self, file_error};
 use crate::probe::model::{Probe, Storage};
+use crate::probe::storage;
 use crate::probe::verdict::{self, FAST_US_MAX, present};
 use crate::profile::Profile;
 use crate::text::{self, bytes, micros};
@@ -136,9 +137,11 @@ fn choose(probe: &Probe) -> Result<(Profile, String), String> {
 
 fn advise(probe: &Probe, profile: &Profile, member: &Member) -> Result<Advice, String> {
     let rules = Rules { probe, profile };
-    let uses_store = probe.disk.holds_store && member.data_dir.is_none();
+    let uses_store =
+        member.data_dir.as_deref().map_or(probe.disk.holds_store, storage::holds_store);
     if uses_store && profile.fsync() == "memory" {
-        let (directory, name) = (&probe.disk.directory, &profile.name);
+        let directory = member.data_dir.as_ref().map(|path| path.display().to_string());
+        let (directory, name) = (directory.unwrap_or(probe.disk.directory.clone()), &profile.name);
         let next = "give another --data-dir";
         return Err(format!(
             "{directory} holds a store, and the profile {name} keeps none; {next}"

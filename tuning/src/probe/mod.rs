@@ -3,7 +3,7 @@
 mod latency;
 mod machine;
 pub mod model;
-mod storage;
+pub mod storage;
 pub mod verdict;
 
 use std::io;

@@ -39,7 +39,7 @@ pub fn inspect(directory: &Path, direct_io: bool, copies_on_write: bool) -> Disk
     let space = rustix::fs::statvfs(directory).ok().filter(|space| space.f_blocks > 0);
     Disk {
         directory: directory.to_string_lossy().into_owned(),
-        holds_store: ["keyspaces", "member/wal"].iter().any(|name| directory.join(name).is_dir()),
+        holds_store: holds_store(directory),
         file_system: file_system.to_owned(),
         storage: classify(file_system, device.as_ref()),
         volatile_write_cache: device.as_ref().and_then(|device| device.volatile_write_cache),
@@ -118,6 +118,11 @@ fn classify(file_system: &str, device: Option<&Device>) -> Storage {
     } else {
         Storage::Ssd
     }
+}
+
+/// Returns true for a data directory of Ringbolt or etcd.
+pub fn holds_store(directory: &Path) -> bool {
+    ["keyspaces", "member/wal"].iter().any(|name| directory.join(name).is_dir())
 }
 
 #[cfg(test)]
