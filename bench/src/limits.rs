@@ -76,6 +76,8 @@ pub const INTERVAL_MIN: Duration = Duration::from_millis(100);
 pub const REMOVAL_PAGE_KEYS: i64 = 10_000;
 /// Calls in flight while leases are granted or revoked, or keys are deleted one by one.
 pub const HOUSEKEEPING_CALLS: usize = 32;
+/// The most keys that `txn-mixed` stores in advance.
+pub const STORED_KEYS_MAX: u64 = 100_000;
 /// Watchers that are being created at one time.
 pub const WATCH_CREATES_MAX: usize = 1000;
 /// The most watchers of a workload.

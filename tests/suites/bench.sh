@@ -35,6 +35,8 @@ ctl() { "$ETCDCTL" --endpoints="unix://$SOCKET" "$@"; }
 
 revision() { ctl get none -w json | jq .header.revision; }
 
+is_beyond() { [ "$(revision)" -gt "$1" ]; }
+
 has_keys() { [ -n "$(ctl get --prefix /ringbolt-bench/ --keys-only --limit 1)" ]; }
 
 start_load() { # start_load ARGUMENT...: in the background, as LOAD_PID; returns once it writes
@@ -64,7 +66,7 @@ check_workloads() { # the lines are those of etcd's benchmark, with its flags be
     holds '.requests == 50 and (.warnings | all(contains("no key matches") | not))'
     bench 0 "${common[@]}" txn-put --txn-ops=3 --key-space-size=9 --rate=500 --total=50
     holds '.requests == 50'
-    bench 0 "${common[@]}" txn-mixed '' --rw-ratio=3 --total=80
+    bench 0 "${common[@]}" txn-mixed '' --rw-ratio=3 --key-space-size=5 --limit=5 --total=80
     holds '.runs[0].operations | map(.requests) | .[0] == 80 and .[1] + .[2] == 80 and .[1] > .[2]'
     bench 0 "${common[@]}" watch --streams=3 --watch-per-stream=4 --watched-key-total=2 --key-space-size=2 \
         --sequential-keys --put-total=10
@@ -136,8 +138,22 @@ check_open_loop() {
 
     bench 1 --endpoints "$ENDPOINT" range none --rate 100000000 --duration 200s
     holds '.requests > 0 and (.error | contains("cannot be reached"))'
-    bench 0 --endpoints "$ENDPOINT" range none --p99 200ms --duration 100ms --rate 8000
+}
+
+check_searches() { # their results depend on the machine, so only their steps are judged
+    local before
+    before=$(revision)
+    # The watchers must live through several steps, and --total must not shorten these.
+    start_load watch-latency --streams 1 --watchers-per-stream 1 --p99 100s --duration 200ms --total 1
+    wait_for 60 "the third step of a sweep" is_beyond $((before + 20 + 80))
+    kill -INT "$LOAD_PID"
+    await_load 130
+    holds '.runs[0].steps[0:2] | map(.offered) == [100, 400] and all(.missed == null and .per_second > 0)'
+    holds '.runs[0].figures[0] | .value >= 400 and .is_lower_bound'
+    says 'no effect in a sweep'
+    bench 0 --endpoints "$ENDPOINT" kube --p99 10s --search-time 10s --duration 200ms --nodes 100 --pods 10 --events 10 --compact
     holds '.runs[0] | .figures[0].value == ([.steps[] | select(.missed == null) | .offered] | max)'
+    ! has_keys || fail "keys are left after a search"
 }
 
 check_early_ends() {
@@ -147,7 +163,7 @@ check_early_ends() {
     holds '.requests > 0 and .error == "interrupted"'
     ! has_keys || fail "keys are left after Ctrl-C"
 
-    start_load put --rate 200 --duration 200s --timeout 2s --dial-timeout 500ms
+    start_load put --rate 200 --duration 200s --timeout 4s
     kill -STOP "$SERVER_PID"
     await_load 1
     holds '(.errors_by_status | has("DeadlineExceeded")) and (.error | contains("has not responded"))'
@@ -193,8 +209,9 @@ for product in etcd ringbolt; do
 done
 start_server stalled
 check_open_loop
+check_searches
 check_early_ends
-echo "an open loop, a sweep, and runs that end early"
+echo "an open loop, searches, and runs that end early"
 if is_quick; then
     check_compare --rounds 1
     holds '.runs | length == 2'

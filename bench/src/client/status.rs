@@ -87,6 +87,11 @@ impl Status {
         self.message.contains("database space exceeded")
     }
 
+    /// Returns true if a compaction has failed only because another one went further.
+    pub fn is_compacted(&self) -> bool {
+        self.message.ends_with("has been compacted")
+    }
+
     /// Returns true if the same request would fail again, whatever the server's load.
     pub fn is_permanent(&self) -> bool {
         [Code::INVALID_ARGUMENT, Code::PERMISSION_DENIED, Code::UNIMPLEMENTED].contains(&self.code)

@@ -9,7 +9,7 @@ use ringbolt_proto::etcdserverpb::{
     RangeResponse, RequestOp, request_op,
 };
 
-use super::{call_all, progress};
+use super::{call_all, interrupted, progress};
 use crate::client::{Status, Target, method};
 use crate::limits::REMOVAL_PAGE_KEYS;
 use crate::load::workload::{PREFIX, compare_and_put};
@@ -22,10 +22,13 @@ pub struct KeyOptions {
     /// The run writes only below this prefix and a random name, and removes those keys at its end.
     #[arg(long, default_value = PREFIX)]
     prefix: String,
-    /// Allows compactions during the run, and compacts at its end. This removes the history of all
+    /// Allows compactions during the run, and compacts after it has removed its keys. This removes the history of all
     /// keys of the server, not only that of the run's.
     #[arg(long)]
     compact: bool,
+    /// Leaves the run's keys on the server, for a later command to read.
+    #[arg(long)]
+    keep_keys: bool,
 }
 
 /// The keys of one run.
@@ -35,6 +38,8 @@ pub struct Keys {
     pub prefix: String,
     /// True with `--compact`, or if the server is our own.
     pub may_compact: bool,
+    /// True with `--keep-keys`.
+    pub are_kept: bool,
 }
 
 impl Keys {
@@ -42,13 +47,20 @@ impl Keys {
     pub fn new(options: &KeyOptions, target: &Target) -> Keys {
         let name: String = std::iter::repeat_with(fastrand::alphanumeric).take(8).collect();
         let prefix = format!("{}{name}/", options.prefix);
-        Keys { prefix, may_compact: options.compact || target.is_own }
+        Keys { prefix, may_compact: options.compact || target.is_own, are_kept: options.keep_keys }
     }
 
-    /// Removes the keys, unless the server is our own. If that fails, `run` gets a warning.
+    /// Removes the keys, unless the server is our own. If they stay, `run` gets a warning.
     pub fn remove(&self, target: &Target, run: &mut Run) {
         if target.is_own {
             return;
+        }
+        if self.are_kept {
+            return run.warnings.push(format!("the run's keys stay below {:?}", self.prefix));
+        }
+        if interrupted() {
+            let prefix = &self.prefix;
+            eprintln!("removing the keys below {prefix:?}; the report follows; Ctrl-C skips both");
         }
         // Any member can remove them, and the first may be the one that has failed.
         let mut members = target.endpoints.iter().map(|endpoint| target.only(endpoint));
@@ -86,7 +98,7 @@ impl Keys {
         let revision = response.header.map_or(0, |header| header.revision);
         let request = CompactionRequest { revision, physical: false };
         match connection.request::<CompactionResponse>(method::COMPACT, &request) {
-            Err(error) if !error.to_string().ends_with("has been compacted") => Err(error),
+            Err(error) if !Status::of(&error).is_some_and(Status::is_compacted) => Err(error),
             _ => Ok(()),
         }
     }

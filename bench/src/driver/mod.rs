@@ -1,16 +1,17 @@
 //! What all workloads share: connections, pacing, measurement, the search for a limit, and the
 //! run's own keys. One thread sends, receives and records.
 
+mod bracket;
 mod interrupt;
 mod keys;
 pub mod pacing;
 mod pool;
 pub mod progress;
 mod recorder;
-pub mod search;
 mod stages;
 mod usage;
 
+pub use bracket::Bracket;
 pub use interrupt::{INTERRUPTED, catch_interrupts, check_interrupt, interrupted};
 pub use keys::{KeyOptions, Keys, prefix_end};
 pub use pool::{Pool, Reply, call_all};
@@ -19,4 +20,10 @@ pub use recorder::{Length, Recorder};
 /// Converts a count, exactly up to 2^53.
 pub fn float(count: u64) -> f64 {
     count as f64
+}
+
+/// Rounds down to a count.
+#[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
+pub fn whole(value: f64) -> u64 {
+    value as u64
 }

@@ -93,6 +93,8 @@ pub struct Window {
     pub run: Run,
     /// True if that reason is only that the rate was too high.
     pub is_overloaded: bool,
+    /// Why the client was the bottleneck, if it was.
+    pub saturation: Option<String>,
 }
 
 /// Measures one window. Afterwards no request is in flight.
@@ -122,6 +124,7 @@ pub fn measure(
         replies: Vec::new(),
     };
     let ending = state.run();
+    let saturation = state.recorder.saturation();
     let drained = match &ending {
         Ok(None) => Ok(()),
         Ok(Some(Stop::Overload(_))) => state.drain(Duration::MAX),
@@ -144,7 +147,7 @@ pub fn measure(
         Ok(stop) => stop.map(|(Stop::Overload(cause) | Stop::Other(cause))| cause),
         Err(error) => Some(error.to_string()),
     };
-    Window { run, is_overloaded }
+    Window { run, is_overloaded, saturation }
 }
 
 impl Pacing {

@@ -196,12 +196,13 @@ impl<T: Copy> Pool<T> {
         self.check_for_stall()
     }
 
-    /// Forgets the unanswered unary calls, and returns their tags.
+    /// Forgets the unanswered unary calls, and returns their tags. Streams stay open.
     pub fn abandon(&mut self) -> Vec<T> {
         let mut tags = Vec::new();
         for link in &mut self.links {
             tags.extend(link.queued.drain(..).map(|(_, _, tag)| tag));
-            for (_, pending) in link.pending.drain() {
+            let is_call = |_: &u32, pending: &mut Pending<T>| matches!(pending, Pending::Call(_));
+            for (_, pending) in link.pending.extract_if(is_call) {
                 if let Pending::Call(tag) = pending {
                     tags.push(tag);
                 }

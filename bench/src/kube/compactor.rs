@@ -59,7 +59,7 @@ impl Compactor {
                 into.success(COMPACTION, self.due, reply.received);
                 None
             }
-            (Tag::Compact, Err(status)) => Some(status).filter(|one| !is_compacted(one)),
+            (Tag::Compact, Err(status)) => Some(status).filter(|one| !one.is_compacted()),
             (_, result) => match decode(result).map(|txn| outcome(&txn)) {
                 Ok(Outcome::Written(written)) => {
                     self.mod_revision = written;
@@ -83,9 +83,4 @@ impl Compactor {
         failure.iter().for_each(|status| into.failure(COMPACTION, status));
         (self.due, self.is_busy) = ((self.due + self.interval).max(reply.received), false);
     }
-}
-
-/// Returns true if a compaction has failed only because another one went further.
-pub fn is_compacted(status: &Status) -> bool {
-    status.message.ends_with("has been compacted")
 }

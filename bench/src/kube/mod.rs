@@ -4,7 +4,6 @@
 //! objects, `trial` measures one size, and `search` runs trials to find the largest.
 
 mod apiservers;
-mod bracket;
 mod cluster;
 mod compactor;
 mod lists;

@@ -3,6 +3,8 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use crate::driver::whole;
+
 /// The size of a node's Lease object.
 pub const NODE_LEASE_BYTES: usize = 500;
 /// The kubelet's interval for renewing it.
@@ -69,12 +71,6 @@ impl Size {
 /// Returns the number of events that are stored once they expire as fast as they are written.
 pub fn steady_events(pod_churn: f64) -> u64 {
     whole(pod_churn * EVENTS_PER_POD * EVENT_TTL.as_secs_f64())
-}
-
-/// Rounds down to a count.
-#[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
-pub fn whole(value: f64) -> u64 {
-    value as u64
 }
 
 /// Returns the bytes of values that one more node adds to a store with this much history.

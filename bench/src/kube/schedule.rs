@@ -5,10 +5,9 @@
 
 use std::time::Duration;
 
-use super::model::{
-    EVENTS_PER_POD, NODE_INTERVAL_S, NODE_LEASE_INTERVAL_S, Size, UPDATES_PER_POD, whole,
-};
+use super::model::{EVENTS_PER_POD, NODE_INTERVAL_S, NODE_LEASE_INTERVAL_S, Size, UPDATES_PER_POD};
 use super::objects::{Object, Resource, Verb};
+use crate::driver::whole;
 
 /// A create, the updates and a delete.
 const WRITES_PER_POD: u64 = UPDATES_PER_POD + 2;

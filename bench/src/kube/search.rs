@@ -7,13 +7,11 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use ringbolt_proto::etcdserverpb::CompactionRequest;
 
-use super::bracket::Bracket;
 use super::cluster::{Cluster, settle};
-use super::compactor::is_compacted;
-use super::model::{bytes_per_node, whole};
+use super::model::bytes_per_node;
 use super::trial::{self, Plan, Trial, WATCH_LAG, WRITE};
 use crate::client::method;
-use crate::driver::{call_all, float};
+use crate::driver::{Bracket, call_all, float, interrupted, whole};
 use crate::limits::{KUBE_COMPACTION_TIME_MAX, KUBE_NODES_MAX, KUBE_SETTLE_TIME};
 use crate::report::model::{Better, Figure, Run, Step};
 
@@ -133,7 +131,7 @@ impl Search<'_, '_> {
         let mut target = self.cluster.target.clone();
         target.timeout = target.timeout.max(KUBE_COMPACTION_TIME_MAX);
         call_all(&target, method::COMPACT, std::iter::once(request.encode_to_vec()), |result| {
-            let failure = result.err().filter(|status| !is_compacted(status));
+            let failure = result.err().filter(|status| !status.is_compacted());
             failure.map_or(Ok(()), |status| {
                 Err(io::Error::other(format!("the compaction before a trial failed: {status}")))
             })
@@ -171,14 +169,15 @@ impl Search<'_, '_> {
         let best = held.and_then(|nodes| self.held.remove(&nodes));
         let mut run = best.or(self.missed.pop_first().map(|one| one.1.run)).unwrap_or_default();
         run.figures.retain(|figure| figure.unit != UNIT);
-        let largest = float(held.unwrap_or(0));
-        run.figures.insert(0, Figure::new("largest cluster", UNIT, largest, Better::Higher));
         let bound = match &ending {
-            Err(_) => Some("the search ended early".to_owned()),
+            Err(error) => Some(format!("the search ended early: {error}")),
             Ok(_) if self.bracket.is_narrow() => saturation,
             Ok(true) => Some(self.ceiling.to_owned()),
             Ok(false) => Some("the time ran out; raise --search-time".to_owned()),
         };
+        let largest =
+            Figure::new("largest cluster", UNIT, float(held.unwrap_or(0)), Better::Higher);
+        run.figures.insert(0, Figure { is_lower_bound: bound.is_some(), ..largest });
         if let (Some(held), Some(cause)) = (held, bound) {
             let above = missed.map_or(String::new(), |nodes| format!(" ({nodes} missed)"));
             run.warnings.push(format!("{held} nodes is only a lower bound{above}: {cause}"));
@@ -193,7 +192,10 @@ impl Search<'_, '_> {
                  depend on the load, or raise --p99 or --duration"
             ));
         }
+        // A search overloads the server on purpose, so a failure that has passed leaves a result.
+        let has_recovered = || held.is_some() && !interrupted() && self.cluster.revision().is_ok();
         run.error = match ending {
+            Err(error) if !error.to_string().contains("store is full") && has_recovered() => None,
             Err(error) => Some(error.to_string()),
             Ok(_) if held.is_some() => None,
             Ok(true) => Some("not even one node is held; see the steps, or raise --p99".to_owned()),

@@ -4,13 +4,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::options::{Members, Options};
-use crate::server::locate;
+use crate::report::rounds::distinct;
+use crate::report::without_passwords;
 use crate::server::product::{Fsync, Product};
+use crate::server::{locate, on_path};
 
 /// Where `./x` puts the server.
 const BUILT_RINGBOLT: &str = "target/server/ringbolt";
-/// A flag whose name has one of these words is shown without its value.
-const SECRET_WORDS: [&str; 4] = ["password", "secret", "token", "user"];
 
 /// One server of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,9 @@ impl Plan {
         let (mut programs, mut warnings) = (Vec::new(), Vec::new());
         let is_open = options.servers.is_empty();
         let has_peer = options.etcd.is_some() || options.kine.is_some();
-        for product in distinct(if is_open { &Product::ALL } else { &options.servers }) {
+        for product in
+            distinct(if is_open { Product::ALL.to_vec() } else { options.servers.clone() })
+        {
             let is_optional =
                 is_open && product != Product::Ringbolt && options.path_of(product).is_none();
             match program(options, product) {
@@ -62,8 +64,8 @@ impl Plan {
     }
 
     fn combine(&mut self, options: &Options) {
-        for members in distinct(&options.members) {
-            for fsync in distinct(&options.fsync) {
+        for members in distinct(options.members.clone()) {
+            for fsync in distinct(options.fsync.clone()) {
                 for &(product, _) in &self.programs {
                     let configuration = Configuration { product, members, fsync };
                     match configuration.why_impossible() {
@@ -73,13 +75,12 @@ impl Plan {
                 }
             }
         }
-        self.warnings = distinct(&self.warnings);
+        self.warnings = distinct(std::mem::take(&mut self.warnings));
     }
 
     fn describe_settings(&mut self, options: &Options) {
         for &(product, _) in &self.programs {
-            let flags: Vec<String> =
-                options.flags_of(product).iter().map(|it| redact(it)).collect();
+            let flags = without_passwords(options.flags_of(product).iter().cloned());
             if !flags.is_empty() {
                 self.warnings.push(format!("{product} has extra flags: {}", flags.join(" ")));
             }
@@ -91,7 +92,7 @@ impl Plan {
         {
             let text = "kine's safe mode is SQLite with synchronous=FULL, which syncs every write \
                         as the others do. Its default, NORMAL, does not; --fsync unsafe-no-fsync \
-                        measures that";
+                        measures that. Its compactions keep the last 1000 revisions";
             self.warnings.push(text.to_owned());
         }
     }
@@ -104,7 +105,7 @@ impl Plan {
 
     /// Returns the products that are compared.
     pub fn products(&self) -> Vec<Product> {
-        distinct(&self.configurations.iter().map(|it| it.product).collect::<Vec<_>>())
+        distinct(self.configurations.iter().map(|it| it.product))
     }
 
     /// Returns the configurations in the order of a round. Each round starts one further on.
@@ -163,22 +164,7 @@ pub fn program(options: &Options, product: Product) -> io::Result<PathBuf> {
         places.extend(std::env::current_exe().map(|bench| bench.with_file_name(name)));
     }
     let found = places.iter().find_map(|place| locate(place).ok());
-    found.or_else(|| locate(Path::new(name)).ok()).ok_or_else(|| {
+    found.or_else(|| on_path(Path::new(name))).ok_or_else(|| {
         io::Error::other(format!("{name} is not on PATH; give its path with --{name}"))
     })
-}
-
-/// Returns the values without repeats, in their order.
-pub fn distinct<T: Clone + PartialEq>(values: &[T]) -> Vec<T> {
-    let is_first = |(index, value): &(usize, &T)| !values[..*index].contains(value);
-    values.iter().enumerate().filter(is_first).map(|(_, value)| value.clone()).collect()
-}
-
-fn redact(flag: &str) -> String {
-    match flag.split_once('=') {
-        Some((name, _)) if SECRET_WORDS.iter().any(|word| name.contains(word)) => {
-            format!("{name}=(hidden)")
-        }
-        _ => flag.to_owned(),
-    }
 }

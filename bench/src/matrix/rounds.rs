@@ -12,13 +12,13 @@ use indicatif::{HumanDuration, ProgressBar};
 
 use super::meter::{self, Meter};
 use super::options::{Arguments, Options};
-use super::plan::{Configuration, Plan, distinct};
+use super::plan::{Configuration, Plan};
 use crate::client::Target;
 use crate::driver::{check_interrupt, interrupted, progress};
 use crate::limits::{MEMBER_POLL_INTERVAL, PORT_RELEASE_TIME_MAX};
 use crate::probe;
 use crate::report::model::{Report, Run};
-use crate::report::rounds::LOAD_PARAMETERS;
+use crate::report::rounds::{LOAD_PARAMETERS, distinct};
 use crate::server::cluster::{Cluster, Layout, Leader, PORTS_PER_MEMBER};
 use crate::server::product::Product;
 use crate::server::scratch::{Scratch, sync_file_system};
@@ -68,7 +68,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     } else {
         (failed > 0).then(|| format!("{failed} of {planned} runs failed"))
     };
-    report.warnings = distinct(&report.warnings);
+    report.warnings = distinct(report.warnings);
     options.report.publish(&report)?;
     cause.map_or(Ok(()), |text| Err(io::Error::other(text)))
 }

@@ -109,7 +109,7 @@ fn extra_flags_cannot_move_the_data_and_show_no_password() {
     assert!(message.contains("cannot set --endpoint") && !message.contains("hunter2"));
     assert!(try_parse("--etcd-flag=-data-dir=/var/lib/etcd").is_err());
     let plan = plan(&format!("{ALL} --etcd-flag --discovery-password=hunter2 --etcd-flag=--a=1"));
-    let shown = "etcd has extra flags: --discovery-password=(hidden) --a=1".to_owned();
+    let shown = "etcd has extra flags: --discovery-password=*** --a=1".to_owned();
     assert!(plan.warnings.contains(&shown));
 }
 

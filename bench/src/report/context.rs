@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 
 /// Replaces a password.
 const HIDDEN: &str = "***";
+/// The value of a flag with one of these words in its name is hidden.
+const SECRET_WORDS: [&str; 3] = ["password", "secret", "token"];
 
 /// The circumstances of a report.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -79,34 +81,40 @@ impl std::fmt::Display for Machine {
     }
 }
 
-fn without_passwords(words: impl Iterator<Item = String>) -> Vec<String> {
+/// Returns a command line without its secrets.
+pub fn without_passwords(words: impl Iterator<Item = String>) -> Vec<String> {
     let mut previous = String::new();
     let hide = |word: String| {
-        let shown = match (previous.as_str(), word.split_once('=')) {
-            ("--user" | "--password", _) => flag_value(&previous, &word),
-            (_, Some((flag, value))) if flag.starts_with("--") => {
-                format!("{flag}={}", flag_value(flag, value))
-            }
-            _ => without_url_passwords(&word),
-        };
+        let is_value = previous.starts_with('-') && !previous.contains('=');
+        let shown = if is_value { flag_value(&previous, &word) } else { flag(&word) };
         previous = word;
         shown
     };
     words.map(hide).collect()
 }
 
-/// Returns the value of a flag without its password.
-pub fn flag_value(flag: &str, value: &str) -> String {
-    match (flag.trim_start_matches('-'), value.split_once(':')) {
-        ("password", _) => HIDDEN.to_owned(),
-        ("user", Some((name, _))) => format!("{name}:{HIDDEN}"),
-        _ => without_url_passwords(value),
+/// Returns a word such as `--name=value` without its secret.
+fn flag(word: &str) -> String {
+    match word.split_once('=') {
+        Some((name, value)) if name.starts_with('-') => {
+            format!("{name}={}", flag_value(name, value))
+        }
+        _ => without_url_passwords(word),
+    }
+}
+
+/// Returns the value of a flag without its secret. The value may be a flag for a server.
+pub fn flag_value(name: &str, value: &str) -> String {
+    match value.split_once(':') {
+        _ if SECRET_WORDS.iter().any(|word| name.contains(word)) => HIDDEN.to_owned(),
+        Some((user, _)) if name.ends_with("user") => format!("{user}:{HIDDEN}"),
+        _ => flag(value),
     }
 }
 
 /// Hides the passwords of the URLs in a name or message.
 pub fn message(text: &str) -> String {
-    text.split_inclusive(' ').map(without_url_passwords).collect()
+    text.split(' ').map(without_url_passwords).collect::<Vec<_>>().join(" ")
 }
 
 /// Hides the password in each `name:password@host` and `password=` parameter of a list of URLs.
@@ -141,6 +149,8 @@ mod tests {
                 "--endpoints=http://a:***@c:1,http://d:***@g",
             ),
             ("a:b@c:1 postgres://c/d?password=e&f=g", "a:***@c:1 postgres://c/d?password=***&f=g"),
+            ("--etcd-flag --a-password=b --x=1", "--etcd-flag --a-password=*** --x=1"),
+            ("--etcd-flag=--a-user=b:c --tls", "--etcd-flag=--a-user=b:*** --tls"),
             ("unix:///run/a:b@c http://c:1", "unix:///run/a:b@c http://c:1"),
         ] {
             assert_eq!(without_passwords(given.split(' ').map(str::to_owned)).join(" "), shown);

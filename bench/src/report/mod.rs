@@ -27,6 +27,7 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 
 use context::Context;
+pub use context::without_passwords;
 use document::Document;
 use model::Report;
 

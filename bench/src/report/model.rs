@@ -97,6 +97,9 @@ pub struct Figure {
     pub value: f64,
     /// The direction of an improvement.
     pub better: Better,
+    /// True for the result of a search that something other than the server's speed has ended.
+    #[serde(default)]
+    pub is_lower_bound: bool,
 }
 
 /// The direction in which a figure improves.
@@ -153,6 +156,12 @@ pub struct Probe {
 impl Figure {
     /// Returns a figure.
     pub fn new(name: &str, unit: &str, value: f64, better: Better) -> Figure {
-        Figure { name: name.to_owned(), unit: unit.to_owned(), value, better }
+        Figure {
+            name: name.to_owned(),
+            unit: unit.to_owned(),
+            value,
+            better,
+            is_lower_bound: false,
+        }
     }
 }

@@ -126,6 +126,12 @@ impl<'a> Series<'a> {
         self.runs.iter().any(|run| !run.steps.is_empty())
     }
 
+    /// Returns the words that go before the result of a search.
+    pub fn qualifier(&self) -> &'static str {
+        let is_bound = |run: &&Run| run.figures.first().is_some_and(|it| it.is_lower_bound);
+        if self.complete().iter().any(is_bound) { "at least " } else { "" }
+    }
+
     /// Returns the runs that did not end early.
     pub fn complete(&self) -> Vec<&'a Run> {
         self.runs.iter().copied().filter(|run| run.error.is_none()).collect()

@@ -148,7 +148,7 @@ pub fn headline(all: &[Series], rows: &[&Row]) -> Table {
         let baseline = cell.filter(|cell| cell.ratio.is_some()).and_then(|it| it.baseline.clone());
         vec![
             series.server.to_owned(),
-            with_range(cell.map(|cell| cell.value), unit),
+            series.qualifier().to_owned() + &with_range(cell.map(|cell| cell.value), unit),
             median(second, series.server),
             median(third, series.server),
             errors.to_string(),
@@ -213,9 +213,14 @@ pub fn shown_rows<'a>(document: &'a Document, workload: &str) -> Vec<&'a Row> {
 
 /// Returns what a reader must know to compare the results of searches.
 pub fn search_note(all: &[Series]) -> Option<&'static str> {
-    all.iter().any(Series::is_search).then_some(
-        "Operations and resources belong to each server's own search, so their loads differ.",
-    )
+    all.iter().find(|series| series.is_search()).map(|series| match series.workload {
+        "kube" => {
+            "The result is the traffic of that many nodes, with the stored pods and the compaction \
+             interval of the parameters. A real cluster stores more. Operations and resources \
+             belong to each server's own search, so their loads differ."
+        }
+        _ => "Operations and resources belong to each server's own search, so their loads differ.",
+    })
 }
 
 /// Returns the raw latencies of the machine.

@@ -458,14 +458,19 @@ pub fn locate(binary: &Path) -> io::Result<PathBuf> {
     let missing = |cause: String| io::Error::other(format!("{}: {cause}", binary.display()));
     let is_bare = binary.parent().is_some_and(|parent| parent.as_os_str().is_empty());
     let found = if is_bare && !is_program(binary) {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let mut places = std::env::split_paths(&path).map(|directory| directory.join(binary));
-        places.find(|place| is_program(place)).ok_or_else(|| missing("not on PATH".to_owned()))?
+        on_path(binary).ok_or_else(|| missing("not on PATH".to_owned()))?
     } else {
         binary.to_owned()
     };
     let found = found.canonicalize().map_err(|error| missing(error.to_string()))?;
     if is_program(&found) { Ok(found) } else { Err(missing("not an executable file".to_owned())) }
+}
+
+/// Returns the absolute path of the first program with this name on PATH.
+pub fn on_path(name: &Path) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH")?;
+    let mut places = std::env::split_paths(&path).map(|directory| directory.join(name));
+    places.find(|place| is_program(place))?.canonicalize().ok()
 }
 
 fn is_program(path: &Path) -> bool {

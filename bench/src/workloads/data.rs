@@ -4,11 +4,14 @@ use std::io;
 
 use bytes::Bytes;
 use clap::value_parser;
+use prost::Message;
 use ringbolt_proto::etcdserverpb::PutRequest;
 use serde::Serialize;
 
-use crate::driver::Keys;
+use crate::client::{Target, method};
+use crate::driver::{Keys, call_all, check_interrupt};
 use crate::limits::REQUEST_BYTES_MAX;
+use crate::load::workload::compare_and_put;
 
 /// In ascending order, so that sequential keys are sorted.
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
@@ -114,12 +117,28 @@ impl Data {
     }
 }
 
+/// Creates keys before a measurement, in the only way that kine takes too.
+pub fn store(target: &Target, puts: impl Iterator<Item = PutRequest>) -> io::Result<()> {
+    let creates = puts.map(|put| {
+        let key = String::from_utf8_lossy(&put.key).into_owned();
+        let mut create = compare_and_put(key, 0, &put.value);
+        create.failure.clear();
+        create.encode_to_vec()
+    });
+    call_all(target, method::TXN, creates, |result| {
+        result.map_err(|status| {
+            io::Error::other(format!("cannot store the keys to read: {status}"))
+        })?;
+        check_interrupt()
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn data(key_size: usize, key_space_size: u64) -> io::Result<Data> {
-        let keys = Keys { prefix: "/p/".to_owned(), may_compact: false };
+        let keys = Keys { prefix: "/p/".to_owned(), may_compact: false, are_kept: false };
         let options = DataOptions { key_size, val_size: 5, key_space_size };
         Data::new(&options, &keys, Order::Sequential, 1)
     }

@@ -30,7 +30,7 @@ pub struct Options {
     load: LoadOptions,
 }
 
-/// One lease for each of `--clients`. They are renewed in turn.
+/// One lease for each of `--clients`, or else one. They are renewed in turn.
 struct Renewals {
     leases: Vec<i64>,
 }

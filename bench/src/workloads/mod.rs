@@ -107,29 +107,26 @@ struct Setup<'a> {
 fn measure<P: Plan>(name: &str, plan: &P, target: &Target) -> Run {
     let (load, pacing) = (plan.load(), plan.load().pacing(plan.amount()));
     let keys = Keys::new(&load.keys, target);
-    let mut early = Run::default();
-    let prepared = Pool::open(target, usize::from(load.conns)).and_then(|mut pool| {
-        let requests =
-            plan.prepare(Setup { target, keys: &keys, pool: &mut pool, run: &mut early })?;
-        Ok((pool, requests))
-    });
-    let mut run = match prepared {
-        Err(error) => Run { error: Some(error.to_string()), ..Run::default() },
-        Ok((mut pool, mut requests)) => {
+    let mut early = Run { warnings: load.warnings(plan.amount()), ..Run::default() };
+    let failed = |error: io::Error| Run { error: Some(error.to_string()), ..Run::default() };
+    let mut run = Pool::open(target, usize::from(load.conns)).map_or_else(failed, |mut pool| {
+        let setup = Setup { target, keys: &keys, pool: &mut pool, run: &mut early };
+        let mut run = plan.prepare(setup).map_or_else(failed, |mut requests| {
             let mut run = match load.sweep_p99() {
                 Some(p99) => sweep::run(target, &keys, &mut pool, &mut *requests, pacing, p99),
                 None => pacing::measure(target, name, &mut pool, &mut *requests, pacing).run,
             };
-            drop(pool);
             if let Err(error) = requests.conclude(target, &mut run) {
                 run.error.get_or_insert(error.to_string());
             }
-            if P::WRITES_KEYS {
-                keys.remove(target, &mut run);
-            }
             run
+        });
+        drop(pool);
+        if P::WRITES_KEYS {
+            keys.remove(target, &mut run);
         }
-    };
+        run
+    });
     run.warnings.append(&mut early.warnings);
     run.figures.append(&mut early.figures);
     run.parameters = parameters(plan);

@@ -10,6 +10,8 @@ use crate::flags;
 use crate::limits::OPEN_LOOP_CLIENTS;
 
 const SWEEP_STEP_DEFAULT: Duration = Duration::from_secs(3);
+/// A step is this many times as long as its p99. A server can then end it at most 5 % behind.
+const SWEEP_STEP_P99S: u32 = 20;
 
 /// The flags of every workload of etcd's `benchmark`, and ours that go with them.
 #[derive(Clone, Debug, clap::Args)]
@@ -22,10 +24,10 @@ pub struct LoadOptions {
     #[arg(long, value_parser = value_parser!(u32).range(1..=1_000_000))]
     pub clients: Option<u32>,
     /// Sends requests for this long, such as 30s, instead of the default number of them. With
-    /// --sweep, the length of each step, by default 3s.
+    /// --sweep, the length of each step, by default 3s or 20 times --p99.
     #[arg(long, value_parser = flags::positive_duration)]
     duration: Option<Duration>,
-    /// Finds the highest rate that keeps --p99, to within 5 %. It begins at the given rate or 1000.
+    /// Finds the highest rate that keeps --p99, to within 10 %. It begins at the given rate or 1000.
     #[arg(long, visible_alias = "search")]
     sweep: bool,
     /// The 99th percentile that --sweep must keep. Implies --sweep [default: 10ms].
@@ -60,16 +62,31 @@ impl LoadOptions {
     pub fn pacing(&self, amount: Amount) -> Pacing {
         let is_sweep = self.sweep_p99().is_some();
         let rate = Some(amount.rate).filter(|rate| *rate > 0);
-        let duration = self.duration.or(is_sweep.then_some(SWEEP_STEP_DEFAULT));
+        let step = self.sweep_p99().map(|p99| SWEEP_STEP_DEFAULT.max(SWEEP_STEP_P99S * p99));
+        let duration = self.duration.or(step);
         let clients = if rate.is_some() || is_sweep { OPEN_LOOP_CLIENTS } else { 1 };
         let total = if duration.is_some() { u64::MAX } else { amount.total_default };
         Pacing {
             clients: self.clients.unwrap_or(clients) as usize,
             rate,
-            total: amount.total.unwrap_or(total),
+            total: amount.total.filter(|_| !is_sweep).unwrap_or(total),
             duration,
             behind_max: Duration::MAX,
         }
+    }
+
+    /// Returns warnings about flags that do not suit a sweep.
+    pub fn warnings(&self, amount: Amount) -> Vec<String> {
+        let Some(p99) = self.sweep_p99() else { return Vec::new() };
+        let total = amount.total.map(|_| "the number of requests has no effect in a sweep".into());
+        let short = self.duration.filter(|step| *step < SWEEP_STEP_P99S * p99).map(|step| {
+            format!(
+                "in steps of {step:?}, a server keeps this p99 at a rate that is up to {:.0} % too \
+                 high for it; raise --duration",
+                100.0 * p99.div_duration_f64(step)
+            )
+        });
+        total.into_iter().chain(short).collect()
     }
 
     /// Describes the load for the report.

@@ -1,23 +1,32 @@
-//! The `range` workload. It reads the keys that it is given, and writes nothing.
+//! The `range` workload. It reads the keys that it is given, and writes them only on a server that
+//! `compare` has started.
 
 use std::io;
 
+use bytes::Bytes;
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use serde::Serialize;
 
+use super::data::store;
 use super::options::{Amount, LoadOptions};
 use super::{Plan, Setup};
-use crate::client::method;
+use crate::client::{Target, method};
 use crate::driver::float;
 use crate::driver::pacing::Requests;
+use crate::load::workload::put;
 use crate::report::model::{Better, Figure};
+
+/// What a server of `compare` is given to read.
+const OWN_KEYS: u32 = 1000;
+const OWN_VALUE_BYTES: usize = 256;
 
 /// The flags of `range`.
 #[derive(Clone, Debug, clap::Args, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Options {
-    /// The key to read, or the first of the range. It is not below the run's prefix.
+    /// The key to read, or the first of the range. It is not below the run's prefix. Under compare
+    /// it is stored first, and a range gets 1000 keys of 256 bytes.
     #[arg(value_name = "KEY")]
     first_key: String,
     /// The end of the range, which is excluded.
@@ -72,6 +81,9 @@ impl Plan for Options {
             serializable: self.consistency == Consistency::Serializable,
             ..RangeRequest::default()
         };
+        if setup.target.is_own {
+            self.store_keys(setup.target)?;
+        }
         // A failure of this read repeats in the run, which counts it.
         if let Ok(response) =
             setup.target.connect(0)?.request::<RangeResponse>(method::RANGE, &request)
@@ -79,12 +91,26 @@ impl Plan for Options {
             let bytes = float(response.encoded_len() as u64);
             setup.run.figures.push(Figure::new("response size", "B", bytes, Better::Neither));
             if response.count == 0 && response.kvs.is_empty() {
-                let text = "no key matches, so the responses are empty; put the keys first";
+                let text = "no key matches, so the responses are empty; store some first, or \
+                            run put with --keep-keys";
                 setup.run.warnings.push(text.to_owned());
             }
         }
         setup.pool.discard_responses();
         Ok(Box::new(Reads(request.encode_to_vec())))
+    }
+}
+
+impl Options {
+    /// Stores the key, and for a range as many further ones as fit into it.
+    fn store_keys(&self, target: &Target) -> io::Result<()> {
+        let end = self.end_range.as_deref().unwrap_or_default();
+        let further = (1..OWN_KEYS).map(|number| format!("{}{number:04}", self.first_key));
+        let keys =
+            std::iter::once(self.first_key.clone()).chain(further.filter(|key| **key < *end));
+        let value: Bytes =
+            std::iter::repeat_with(|| fastrand::u8(..)).take(OWN_VALUE_BYTES).collect();
+        store(target, keys.map(|key| put(key, &value)))
     }
 }
 

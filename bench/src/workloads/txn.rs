@@ -9,13 +9,14 @@ use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 use serde::Serialize;
 
-use super::data::{Data, DataOptions, Order};
+use super::data::{Data, DataOptions, Order, store};
 use super::options::{Amount, LoadOptions};
 use super::range::Consistency;
 use super::{Plan, Setup};
 use crate::client::method;
 use crate::driver::pacing::{Requests, Tag, record};
 use crate::driver::{Pool, Recorder, Reply, prefix_end};
+use crate::limits::STORED_KEYS_MAX;
 
 const READ: usize = 1;
 const WRITE: usize = 2;
@@ -42,7 +43,8 @@ pub struct PutOptions {
 #[derive(Clone, Debug, clap::Args, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct MixedOptions {
-    /// The first key to read. If it is empty or absent, the reads begin at the run's own keys.
+    /// The first key to read. If it is empty or absent, the reads begin at the run's own keys,
+    /// which are then stored in advance.
     #[arg(value_name = "KEY")]
     first_key: Option<String>,
     /// The end of the range to read, which is excluded.
@@ -139,6 +141,19 @@ impl Plan for MixedOptions {
     fn prepare(&self, setup: Setup) -> io::Result<Box<dyn Requests>> {
         let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         let (first, prefix) = (given(&self.first_key), &setup.keys.prefix);
+        let mut data = Data::new(&self.data, setup.keys, Order::Sequential, 1)?;
+        if first.is_none() {
+            let limit = if self.limit == 0 { STORED_KEYS_MAX } else { self.limit.into() };
+            let count = self.data.key_space_size.min(limit).min(STORED_KEYS_MAX);
+            store(setup.target, (0..count).map(|number| data.put(number)))?;
+            if count < u64::from(self.limit) {
+                let text = format!(
+                    "a read finds {count} of the run's own keys, fewer than --limit; raise \
+                     --key-space-size, or name a range"
+                );
+                setup.run.warnings.push(text);
+            }
+        }
         let range_end = match given(&self.end_key).or(given(&self.end_range)) {
             Some(end) => end.into(),
             None if first.is_some() => Bytes::from_static(b"\0"),
@@ -153,7 +168,7 @@ impl Plan for MixedOptions {
         };
         setup.pool.discard_responses();
         Ok(Box::new(Mix {
-            data: Data::new(&self.data, setup.keys, Order::Sequential, 1)?,
+            data,
             read: transaction([Request::RequestRange(read)].into_iter()).encode_to_vec(),
             read_share: self.rw_ratio / (1.0 + self.rw_ratio),
             random: fastrand::Rng::with_seed(1),

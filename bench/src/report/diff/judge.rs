@@ -5,6 +5,9 @@ use crate::report::document::{Operation, PERCENTILES, Run, Z_95};
 use crate::report::model::Better;
 use crate::report::rounds::{self, ERRORS, Measure, Series, Spread, distinct};
 
+/// A larger change that is not significant shows only that the runs were too short to tell.
+const NOISE_FACTOR_MAX: f64 = 2.0;
+
 /// What a change means.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Verdict {
@@ -104,7 +107,11 @@ fn judge(measure: &Measure, sides: &[Side; 2], is_result: bool, threshold: f64) 
             let (low, high) = (b / a / first.factor(second), b / a * first.factor(second));
             change.interval = Some((low, high));
             change.basis = distinct([first.source, second.source]).join(", ");
-            change.verdict = verdict(low > 1.0 + threshold, high < 1.0 - threshold);
+            let is_large = (b / a).max(a / b) > NOISE_FACTOR_MAX.max(1.0 + threshold);
+            change.verdict = match verdict(low > 1.0 + threshold, high < 1.0 - threshold) {
+                Verdict::Noise if is_large => Verdict::Open("too noisy; use rounds"),
+                verdict => verdict,
+            };
         }
         [Err(reason), _] | [_, Err(reason)] => change.verdict = Verdict::Open(reason),
     }

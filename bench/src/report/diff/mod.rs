@@ -130,7 +130,8 @@ impl Comparison {
                 }
             }
         }
-        if comparison.changes().all(|change| matches!(change.verdict, Verdict::Open(_))) {
+        let is_open = |it: &Change| matches!(it.verdict, Verdict::Open(_)) && it.interval.is_none();
+        if comparison.changes().all(is_open) {
             let [a, b] = all.map(|all| all.iter().map(name).collect::<Vec<_>>().join(", "));
             return Err(format!("no measure is in both reports: A has [{a}], B has [{b}]"));
         }

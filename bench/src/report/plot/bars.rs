@@ -46,7 +46,7 @@ fn measure(document: &Document, row: &Row) -> io::Result<String> {
     let bar = |series: &Series| {
         let (label, style) = (series.server.to_owned(), server_style(document, series.server));
         let Some(cell) = row.cell(series.server) else { return no_bar(series) };
-        let note = text::quantity(cell.value.median, unit);
+        let note = series.qualifier().to_owned() + &text::quantity(cell.value.median, unit);
         Bar {
             label,
             pieces: vec![(0.0, cell.value.median, style)],

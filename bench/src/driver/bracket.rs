@@ -1,4 +1,5 @@
-//! Chooses the size of each trial of a search, from the verdicts so far.
+//! Chooses the size of each trial of a search, from the verdicts so far. A size is a number of
+//! nodes, or a rate.
 //!
 //! The size grows until a trial misses, and is then bisected. One trial decides nothing that
 //! matters: a size counts as missed after two misses, and the result needs two passes. One
@@ -7,13 +8,13 @@
 
 use std::collections::BTreeMap;
 
-use super::model::whole;
+use super::whole;
 
 /// The search ends when the smallest missed size is at most this factor above the largest held.
 const PRECISION: f64 = 1.1;
-/// Up to this size a step multiplies by four. Above it, storing the nodes takes long enough that
-/// a step only doubles.
-const QUADRUPLING_NODES_MAX: u64 = 64_000;
+/// Up to this size a step multiplies by four. Above it, a trial that is far too large costs
+/// so much time that a step only doubles.
+const QUADRUPLING_SIZE_MAX: u64 = 64_000;
 /// The equal verdicts that settle a size.
 const CONFIRMATIONS: u32 = 2;
 
@@ -32,7 +33,7 @@ struct Tally {
 }
 
 impl Bracket {
-    /// Returns a search that starts at `first` nodes and stays at or below `ceiling`.
+    /// Returns a search that starts at the size `first` and stays at or below `ceiling`.
     pub fn new(first: u64, ceiling: u64) -> Bracket {
         Bracket { first, ceiling, tallies: BTreeMap::new() }
     }
@@ -45,36 +46,36 @@ impl Bracket {
         let disputed = self.tallies.iter().find(|(_, tally)| is_disputed(tally));
         let unconfirmed = self.held().filter(|_| !self.is_confirmed());
         let last = unconfirmed.filter(|_| is_last);
-        let bound = self.missed().filter(|nodes| self.tallies[nodes].missed <= CONFIRMATIONS);
-        last.or(disputed.map(|(nodes, _)| *nodes)).or(self.untried()).or(unconfirmed).or(bound)
+        let bound = self.missed().filter(|size| self.tallies[size].missed <= CONFIRMATIONS);
+        last.or(disputed.map(|(size, _)| *size)).or(self.untried()).or(unconfirmed).or(bound)
     }
 
     /// Records the verdict of a trial.
-    pub fn record(&mut self, nodes: u64, is_held: bool) {
-        let tally = self.tallies.entry(nodes).or_default();
+    pub fn record(&mut self, size: u64, is_held: bool) {
+        let tally = self.tallies.entry(size).or_default();
         tally.held += u32::from(is_held);
         tally.missed += u32::from(!is_held);
     }
 
-    /// Excludes the sizes above `nodes` from further trials.
-    pub fn set_ceiling(&mut self, nodes: u64) {
-        self.ceiling = nodes;
+    /// Excludes the sizes above `size` from further trials.
+    pub fn set_ceiling(&mut self, size: u64) {
+        self.ceiling = size;
     }
 
     /// Returns the result: the largest size that held in most of its trials.
     pub fn held(&self) -> Option<u64> {
         let below = self.tallies.range(..self.missed().unwrap_or(u64::MAX));
-        below.rev().find(|(_, tally)| tally.held > tally.missed).map(|(nodes, _)| *nodes)
+        below.rev().find(|(_, tally)| tally.held > tally.missed).map(|(size, _)| *size)
     }
 
     /// Returns the smallest size that missed in most of its trials.
     pub fn missed(&self) -> Option<u64> {
-        self.tallies.iter().find(|(_, tally)| tally.missed > tally.held).map(|(nodes, _)| *nodes)
+        self.tallies.iter().find(|(_, tally)| tally.missed > tally.held).map(|(size, _)| *size)
     }
 
     /// Returns true if the result has held twice.
     pub fn is_confirmed(&self) -> bool {
-        self.held().is_some_and(|nodes| self.tallies[&nodes].held >= CONFIRMATIONS)
+        self.held().is_some_and(|size| self.tallies[&size].held >= CONFIRMATIONS)
     }
 
     /// Returns true if a missed size is close above the result.
@@ -83,20 +84,19 @@ impl Bracket {
     }
 
     fn untried(&self) -> Option<u64> {
-        let nodes = match (self.held(), self.missed()) {
+        let size = match (self.held(), self.missed()) {
             (None, None) => self.first,
             (None, Some(missed)) => (missed / 4).max(1),
-            (Some(held), None) if held * 4 <= QUADRUPLING_NODES_MAX => held * 4,
+            (Some(held), None) if held * 4 <= QUADRUPLING_SIZE_MAX => held * 4,
             (Some(held), None) => held * 2,
             (Some(held), Some(missed)) if is_close(held, missed) => return None,
             (Some(held), Some(missed)) => round((held as f64 * missed as f64).sqrt()),
         };
-        let is_capped = nodes > self.ceiling;
+        let is_capped = size > self.ceiling;
         if is_capped && self.held().is_some_and(|held| is_close(held, self.ceiling)) {
             return None;
         }
-        Some(nodes.min(self.ceiling))
-            .filter(|nodes| *nodes > 0 && !self.tallies.contains_key(nodes))
+        Some(size.min(self.ceiling)).filter(|size| *size > 0 && !self.tallies.contains_key(size))
     }
 }
 
@@ -105,20 +105,20 @@ fn is_close(lower: u64, upper: u64) -> bool {
 }
 
 /// Rounds to three significant digits.
-fn round(nodes: f64) -> u64 {
-    let unit = 10u64.pow(whole(nodes).max(1).ilog10().saturating_sub(2));
-    whole((nodes / unit as f64).round()) * unit
+fn round(size: f64) -> u64 {
+    let unit = 10u64.pow(whole(size).max(1).ilog10().saturating_sub(2));
+    whole((size / unit as f64).round()) * unit
 }
 
 #[cfg(test)]
 mod tests {
     use super::Bracket;
 
-    /// Searches with `holds(number of the trial, nodes)`, and returns the number of trials.
+    /// Searches with `holds(number of the trial, size)`, and returns the number of trials.
     fn search(bracket: &mut Bracket, holds: impl Fn(usize, u64) -> bool) -> usize {
         let mut trials = 0;
-        while let Some(nodes) = bracket.next(false) {
-            bracket.record(nodes, holds(trials, nodes));
+        while let Some(size) = bracket.next(false) {
+            bracket.record(size, holds(trials, size));
             trials += 1;
             assert!(trials < 40);
         }
@@ -130,7 +130,7 @@ mod tests {
         for capacity in [1, 2, 30, 2_500, 4_000, 37_000, 300_000] {
             for wrong in 0..25 {
                 let mut bracket = Bracket::new(4_000, 5_000_000);
-                search(&mut bracket, |trial, nodes| (nodes <= capacity) != (trial == wrong));
+                search(&mut bracket, |trial, size| (size <= capacity) != (trial == wrong));
                 let held = bracket.held().unwrap();
                 assert!(held <= capacity && held * 11 >= capacity * 10, "{held} of {capacity}");
                 assert!(bracket.is_confirmed() && bracket.is_narrow());
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn two_misses_in_a_row_do_not_cap_the_result() {
         let mut bracket = Bracket::new(4_000, 5_000_000);
-        search(&mut bracket, |trial, nodes| nodes <= 300_000 && !(3..5).contains(&trial));
+        search(&mut bracket, |trial, size| size <= 300_000 && !(3..5).contains(&trial));
         assert!(bracket.held().is_some_and(|held| held > 270_000));
     }
 
