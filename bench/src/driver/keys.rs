@@ -22,8 +22,8 @@ pub struct KeyOptions {
     /// The run writes only below this prefix and a random name, and removes those keys at its end.
     #[arg(long, default_value = PREFIX)]
     prefix: String,
-    /// Allows compactions during the run, and compacts after it has removed its keys. This removes the history of all
-    /// keys of the server, not only that of the run's.
+    /// Allows compactions during the run, and compacts after it has removed its keys. This removes
+    /// the history of all keys of the server, not only that of the run's.
     #[arg(long)]
     compact: bool,
     /// Leaves the run's keys on the server, for a later command to read.

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use super::{float, whole};
 use crate::client::{Target, http_get};
 use crate::limits::METRICS_TIME_MAX;
 use crate::report::model::Stage;
@@ -31,8 +32,9 @@ impl Stages {
         let mut stages = Stages::default();
         for endpoint in &target.endpoints {
             let text = http_get(endpoint, "/metrics", METRICS_TIME_MAX).ok()?;
-            // Every line is added, so that `any` will not do.
-            text.lines().filter_map(|line| stages.add(line)).last()?;
+            if text.lines().filter_map(|line| stages.add(line)).count() == 0 {
+                return None;
+            }
         }
         Some(stages)
     }
@@ -46,12 +48,14 @@ impl Stages {
                 .find_map(|one| one.strip_prefix(name)?.strip_prefix("=\"")?.strip_suffix('"'))
         };
         let key = (label("kind")?.to_owned(), label("stage")?.to_owned());
+        // From a million on, counts too are written with an exponent.
+        let value: f64 = value.parse().ok()?;
         let totals = self.0.entry(key).or_default();
         match suffix {
-            "_sum" => totals.seconds += value.parse::<f64>().ok()?,
-            "_count" => totals.count = totals.count.saturating_add(value.parse().ok()?),
+            "_sum" => totals.seconds += value,
+            "_count" => totals.count = totals.count.saturating_add(whole(value)),
             "_bucket" => {
-                let (bound, count) = (label("le")?.parse().ok()?, value.parse().ok()?);
+                let (bound, count) = (label("le")?.parse().ok()?, whole(value));
                 match totals.buckets.iter_mut().find(|bucket| bucket.0 == bound) {
                     Some(bucket) => bucket.1 = bucket.1.saturating_add(count),
                     None => totals.buckets.push((bound, count)),
@@ -68,7 +72,7 @@ impl Stages {
             let key = (kind.to_owned(), name.to_owned());
             let (now, then) = (self.0.get(&key)?, earlier.0.get(&key)?);
             let count = now.count.checked_sub(then.count).filter(|count| *count > 0)?;
-            let mean_us = (now.seconds - then.seconds) * 1e6 / super::float(count);
+            let mean_us = (now.seconds - then.seconds) * 1e6 / float(count);
             let buckets = now.buckets.iter().zip(&then.buckets);
             let buckets = buckets.map(|(now, then)| (now.0, now.1.saturating_sub(then.1)));
             Some(Stage { name: name.to_owned(), count, mean_us, p99_us: p99(buckets, count) * 1e6 })
@@ -82,9 +86,9 @@ impl Stages {
 
 /// Interpolates linearly within a bucket, as Prometheus does.
 fn p99(buckets: impl Iterator<Item = (f64, u64)>, count: u64) -> f64 {
-    let (rank, mut lower, mut below) = (super::float(count) * 0.99, 0.0, 0.0);
+    let (rank, mut lower, mut below) = (float(count) * 0.99, 0.0, 0.0);
     for (bound, count) in buckets.filter(|bucket| bucket.0.is_finite()) {
-        let count = super::float(count);
+        let count = float(count);
         if count >= rank {
             return lower + (bound - lower) * (rank - below) / (count - below);
         }
@@ -105,7 +109,7 @@ mod tests {
                 "{METRIC}_bucket{{{labels},le=\"0.001\"}} {fast}\n\
                  {METRIC}_bucket{{{labels},le=\"0.002\"}} {all}\n\
                  {METRIC}_bucket{{{labels},le=\"+Inf\"}} {all}\n\
-                 {METRIC}_sum{{{labels}}} {seconds}\n{METRIC}_count{{{labels}}} {all}"
+                 {METRIC}_sum{{{labels}}} {seconds}\n{METRIC}_count{{{labels}}} {all:e}"
             );
             assert!(text.lines().all(|line| stages.add(line).is_some()));
         }

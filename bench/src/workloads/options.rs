@@ -27,7 +27,8 @@ pub struct LoadOptions {
     /// --sweep, the length of each step, by default 3s or 20 times --p99.
     #[arg(long, value_parser = flags::positive_duration)]
     duration: Option<Duration>,
-    /// Finds the highest rate that keeps --p99, to within 10 %. It begins at the given rate or 1000.
+    /// Finds the highest rate that keeps --p99, to within 10 %. It begins at the given rate,
+    /// or at 1000.
     #[arg(long, visible_alias = "search")]
     sweep: bool,
     /// The 99th percentile that --sweep must keep. Implies --sweep [default: 10ms].
