@@ -13,7 +13,7 @@ pub enum Endpoint {
     Tcp(String),
     /// `host:port`, with TLS.
     Tls(String, Arc<ClientConfig>),
-    /// A Unix socket file.
+    /// A Unix socket file, or `@` and an abstract name.
     Unix(PathBuf),
     /// A Unix socket file, with TLS.
     UnixTls(PathBuf, Arc<ClientConfig>),

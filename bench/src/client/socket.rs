@@ -149,7 +149,11 @@ fn connect_unix(path: &Path, timeout: Duration) -> io::Result<OwnedFd> {
     let (family, flags) = (AddressFamily::UNIX, SocketFlags::CLOEXEC);
     let fd = rustix::net::socket_with(family, SocketType::STREAM, flags, None)?;
     set_socket_timeout(&fd, Timeout::Send, Some(timeout))?;
-    rustix::net::connect(&fd, &SocketAddrUnix::new(path)?)?;
+    let address = match path.as_os_str().as_encoded_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddrUnix::new_abstract_name(name)?,
+        None => SocketAddrUnix::new(path)?,
+    };
+    rustix::net::connect(&fd, &address)?;
     Ok(fd)
 }
 
