@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-use prost::Message;
-use ringbolt_proto::etcdserverpb::CompactionRequest;
+use ringbolt_proto::etcdserverpb::{CompactionRequest, CompactionResponse};
 
 use super::cluster::{Cluster, settle};
 use super::model::bytes_per_node;
 use super::trial::{self, Plan, Trial, WATCH_LAG, WRITE};
-use crate::client::method;
-use crate::driver::{Bracket, call_all, float, interrupted, whole};
+use crate::client::{Status, method};
+use crate::driver::{Bracket, float, interrupted, whole};
 use crate::limits::{KUBE_COMPACTION_TIME_MAX, KUBE_NODES_MAX, KUBE_SETTLE_TIME};
 use crate::report::model::{Better, Figure, Run, Step};
 
@@ -127,15 +126,32 @@ impl Search<'_, '_> {
 
     /// Compacts what earlier trials and the preparation have left, and waits until it is gone.
     fn drop_history(&self) -> io::Result<()> {
-        let request = CompactionRequest { revision: self.cluster.revision()?, physical: true };
+        let mut request = CompactionRequest { revision: self.cluster.revision()?, physical: true };
         let mut target = self.cluster.target.clone();
         target.timeout = target.timeout.max(KUBE_COMPACTION_TIME_MAX);
-        call_all(&target, method::COMPACT, std::iter::once(request.encode_to_vec()), |result| {
-            let failure = result.err().filter(|status| !status.is_compacted());
-            failure.map_or(Ok(()), |status| {
-                Err(io::Error::other(format!("the compaction before a trial failed: {status}")))
-            })
-        })
+        let connection = &mut target.connect(0)?;
+        let begin = Instant::now();
+        loop {
+            let Err(error) = connection.request::<CompactionResponse>(method::COMPACT, &request)
+            else {
+                return Ok(());
+            };
+            match Status::of(&error) {
+                Some(status) if status.is_compacted() => return Ok(()),
+                // kine can call a revision that it has just returned a future one.
+                Some(status)
+                    if status.message.ends_with("future revision")
+                        && begin.elapsed() < self.cluster.target.timeout =>
+                {
+                    settle(KUBE_SETTLE_TIME)?;
+                    request.revision = self.cluster.revision()?.min(request.revision - 1);
+                }
+                _ => {
+                    let text = format!("the compaction before a trial failed: {error}");
+                    return Err(io::Error::other(text));
+                }
+            }
+        }
     }
 
     /// Keeps later trials from filling the quota or this machine's memory, by extrapolation from
@@ -169,6 +185,9 @@ impl Search<'_, '_> {
         let best = held.and_then(|nodes| self.held.remove(&nodes));
         let mut run = best.or(self.missed.pop_first().map(|one| one.1.run)).unwrap_or_default();
         run.figures.retain(|figure| figure.unit != UNIT);
+        // A larger store comes with a larger result.
+        let sizes = run.figures.iter_mut().filter(|figure| figure.unit == "MB");
+        sizes.for_each(|figure| figure.better = Better::Neither);
         let bound = match &ending {
             Err(error) => Some(format!("the search ended early: {error}")),
             Ok(_) if self.bracket.is_narrow() => saturation,
