@@ -384,6 +384,8 @@ pub const ETCD_LOG_READ_BYTES: usize = 256 * 1024;
 pub const ETCD_LOG_UNCOMMITTED_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// The snapshot records of etcd's WAL that are remembered. etcd keeps the files of five.
 pub const ETCD_SNAPSHOTS_KEPT: usize = 16;
+/// The terms that an undone conversion skips, for elections that the member has no record of.
+pub const ETCD_TERM_MARGIN: u64 = 1000;
 /// Maximum size of etcd's `.snap` file. It has 8 KiB, and whatever was stored through the v2 API.
 pub const ETCD_SNAP_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Maximum members of a cluster, including learners.

@@ -326,6 +326,39 @@ part_rejoin() { # a snapshot without news needs no hash; an undone member can co
     kill_members 1 2 3
 }
 
+term_of() { answer "$1" endpoint status -w fields | field RaftTerm | head -n 1; } # term_of N
+
+part_left_behind() { # a member that was not undone does not outvote what etcd wrote afterwards
+    local term
+    fresh
+    start_etcd 1 2 3
+    put 1 key before
+    expect_same_contents 1 2 3
+    stop_members 1 2 3
+    for _ in 1 2 3 4; do
+        restart 1 2 3
+        expect_same_contents 1 2 3
+        term=$(term_of 3)
+        stop_members 1 2 3
+    done
+    convert 1 --undo
+    convert 2 --undo --accept-loss
+    BIN=$ETCD restart 1 2
+    put 1 key after
+    [ "$(term_of 1)" -gt $((term + 1000)) ] || fail "etcd has term $(term_of 1), and m3 had $term"
+    expect_value 2 key after
+    stop_members 1 2
+
+    launch 3 --initial-cluster="$(initial_cluster 3)"
+    restart 1 2
+    # m3 gets a snapshot, or finds its own log contradicted and exits to fetch one.
+    wait_for "$PATIENCE" "m3 to be ready" is_ready_or_gone 3
+    is_running 3 || { await_exit 3 1; restart 3; }
+    expect_value 3 key after
+    expect_same_contents 1 2 3
+    kill_members 1 2 3
+}
+
 responds() { [ "$(curl -s -m 5 -o /dev/null -w '%{http_code}' "$2")" = "$1" ]; } # responds STATUS URL
 
 part_waiting() { # a frozen peer keeps the conversion busy for some seconds
@@ -596,7 +629,7 @@ part_releases() { # side by side, each on ports of its own
     for release in 3.4 3.5 3.6; do
         bash tests/suites/peers.sh "etcd-$release" || { not_checked "etcd $release"; continue; }
         port=$((port + 10))
-        parts=(stopped wal_dir alarm restored cluster renames)
+        parts=(stopped wal_dir alarm restored cluster left_behind renames)
         [ $release = 3.6 ] || parts+=(newer_snapshot) # 3.6 refuses it
         RELEASE=$release CLIENT_PORT=$port bash tests/suites/convert.sh "${parts[@]}" >"$WORK/$release" 2>&1 &
         runs[$release]=$!
@@ -608,7 +641,7 @@ part_releases() { # side by side, each on ports of its own
     [ $status = 0 ] || fail "an older release"
 }
 
-PARTS=(wal_dir refusals cluster restored)
+PARTS=(wal_dir refusals cluster left_behind restored)
 is_quick || PARTS+=(stopped wal_dir_inside new_writes alarm tls auto_tls rejoin
     waiting owner forced resources renames kills releases)
 [ $# = 0 ] || PARTS=("$@")

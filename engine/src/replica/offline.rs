@@ -15,7 +15,7 @@ use crate::limits::{CHECKPOINT_CHUNK_BYTES_MAX, WAL_RECORD_BYTES_MAX};
 use crate::mvcc::ExportCursor;
 use crate::state::members::cluster_id;
 use crate::state::{State, StateConfig};
-use crate::types::RaftIndex;
+use crate::types::{RaftIndex, Term};
 use crate::wal::{
     Batch, Checkpoint, CheckpointDirectory, Entry, Failure, HardState, Identity, Recovered, Wal,
     WalConfig,
@@ -205,14 +205,18 @@ impl OfflineStore {
         close(&wal).await.map(|()| store)
     }
 
+    /// The keyspace's Raft term. Loads neither the checkpoint nor the entries.
+    ///
+    /// # Errors
+    /// As `read`.
+    pub async fn read_term(io: &Io, paths: &StorePaths) -> Result<Term, OpenError> {
+        let (wal, recovered) = open_wal(io, paths, false).await?;
+        close(&wal).await.map(|()| recovered.hard_state.term)
+    }
+
     /// The caller closes the WAL.
     async fn open(io: &Io, paths: &StorePaths) -> Result<(Self, Wal, Recovered), OpenError> {
-        let mode = Wal::last_mode(io, paths.wal_path()).await.map_err(OpenError::Wal)?;
-        if mode == Mode::Memory {
-            return Err(OpenError::Config("a keyspace of --fsync=memory stores no data".into()));
-        }
-        let opened = Wal::open(io, paths.wal_path(), paths.wal_config(mode)).await;
-        let (wal, mut recovered) = opened.map_err(OpenError::Wal)?;
+        let (wal, mut recovered) = open_wal(io, paths, true).await?;
         let (identity, config) = (recovered.identity, StateConfig::default());
         let loaded = match &recovered.checkpoint {
             Some(record) => {
@@ -229,6 +233,19 @@ impl OfflineStore {
         entries.retain(|entry| entry.index > checkpoint);
         Ok((OfflineStore { identity, state, checkpoint, entries, may_have_lost }, wal, recovered))
     }
+}
+
+async fn open_wal(
+    io: &Io,
+    paths: &StorePaths,
+    loads_entries: bool,
+) -> Result<(Wal, Recovered), OpenError> {
+    let mode = Wal::last_mode(io, paths.wal_path()).await.map_err(OpenError::Wal)?;
+    if mode == Mode::Memory {
+        return Err(OpenError::Config("a keyspace of --fsync=memory stores no data".into()));
+    }
+    let config = WalConfig { loads_entries, ..paths.wal_config(mode) };
+    Wal::open(io, paths.wal_path(), config).await.map_err(OpenError::Wal)
 }
 
 async fn close(wal: &Wal) -> Result<(), OpenError> {

@@ -8,11 +8,13 @@
 //! ```
 //! `undo` takes the same steps backwards.
 //!
-//! - C1 No file of etcd is written, and a refusal leaves the directory as it was.
+//! - C1 A conversion writes no file of etcd, and a refusal leaves the directory as it was.
 //! - C2 At no time can both etcd and Ringbolt start.
 //! - C3 An unfinished store is never used, because etcd may have run since. The next start removes
 //!   it, and converts again.
 //! - C4 `undo` discards no write of Ringbolt unless the operator accepts that.
+//! - C5 `undo` does not take a cluster's Raft term back. Otherwise a member that was not undone
+//!   could outvote what etcd writes next, once the others are converted again.
 //!
 //! `tests/suites/convert.sh` checks these with the real etcd.
 

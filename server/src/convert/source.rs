@@ -1,5 +1,6 @@
-//! Reads the directory of an etcd member. It takes no lock and changes no file.
+//! The directory of an etcd member. Nothing here takes a lock, and only `raise_term` writes.
 
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -7,12 +8,14 @@ use bcrypt::Version;
 use bytes::Bytes;
 use ringbolt_engine::etcd_files::ReadAt;
 use ringbolt_engine::etcd_files::import::{cluster, consistent_index, import};
-use ringbolt_engine::etcd_files::log::{Database, Files, Log, Replayed, Settings};
+use ringbolt_engine::etcd_files::log::{Append, Database, Files, Log, Replayed, Settings};
 use ringbolt_engine::replica::{Identity, NewStore};
 use ringbolt_engine::state::Members;
+use ringbolt_engine::types::Term;
 use ringbolt_io::error_text;
 
 use crate::etcd_db::EtcdFile;
+use crate::fatal::io_error_text;
 
 /// The cost of the passwords that etcd 3.4 has logged in clear text: etcd's default. It ignores
 /// `--bcrypt-cost`, so that every member computes the same hash.
@@ -95,6 +98,25 @@ impl Source {
                 warnings,
             })
         })
+    }
+
+    /// Durably appends a hard state whose term is above `used`. The caller holds etcd's locks. An
+    /// interruption leaves at most a torn write, which etcd ignores.
+    ///
+    /// # Errors
+    /// The log is damaged, or cannot be written.
+    pub fn raise_term(&self, used: Term) -> Result<(), String> {
+        let Append { path, offset, bytes } =
+            self.with_files(|files| Ok(Log::read(files, &mut |_| ())?.raise_term(used)))?;
+        let append = || {
+            let file = fs::OpenOptions::new().write(true).open(&path)?;
+            // What a torn write has left there must not come to follow an intact record.
+            file.set_len(offset)?;
+            file.sync_all()?;
+            file.write_all_at(&bytes, offset)?;
+            file.sync_all()
+        };
+        append().map_err(|error| io_error_text(&path, &error))
     }
 
     fn with_files<T>(

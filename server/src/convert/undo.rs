@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use ringbolt_engine::replica::{Identity, OfflineStore, StorePaths};
 use ringbolt_engine::state::RollingHash;
-use ringbolt_engine::types::Revision;
+use ringbolt_engine::types::{Revision, Term};
 
 use super::new_writes::{self, Fingerprint, NewWrites};
 use super::source::Source;
@@ -88,11 +88,17 @@ pub fn undo(request: &Request<'_>, progress: &mut dyn FnMut(u64, u64)) -> Result
         located => located,
     }?;
     let _locks = locks::lock(&source)?;
-    let outcome = match staging::is_unfinished(data_dir) {
-        true => Outcome::Interrupted,
-        false => permit(request, &default, wal_root.as_deref(), &source, progress)?,
-    };
-    teardown.run(wal_root.as_deref(), || etcd::put_back(data_dir)).map(|()| outcome)
+    let (mut outcome, wal_root) = (Outcome::Interrupted, wal_root.as_deref());
+    if !staging::is_unfinished(data_dir) {
+        let (identity, members) = source.members()?;
+        peers::refuse_running_ringbolt(&members, identity.member_id, request.accept_loss)?;
+        outcome = permit(request, &default, wal_root, &source, progress)?;
+        if members.len() > 1 {
+            // Under --accept-loss the store may be unreadable.
+            source.raise_term(read_term(&default, wal_root).unwrap_or_default())?;
+        }
+    }
+    teardown.run(wal_root, || etcd::put_back(data_dir)).map(|()| outcome)
 }
 
 /// Decides whether the store, whose default keyspace is `default`, may be discarded.
@@ -103,8 +109,6 @@ fn permit(
     source: &Source,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Outcome, String> {
-    let (identity, members) = source.members()?;
-    peers::refuse_running_ringbolt(&members, identity.member_id, request.accept_loss)?;
     if request.accept_loss {
         // Ringbolt's store must not go unless etcd's is intact.
         return super::load(source, progress).map(|_| Outcome::Discarded);
@@ -136,9 +140,7 @@ fn unreadable(cause: String) -> String {
     )
 }
 
-/// The store of a keyspace at its checkpoint, with all later entries. `None` if it has no files for
-/// data: it runs in memory mode, or was still looking for its cluster.
-fn read(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Option<OfflineStore>, String> {
+fn paths_of(keyspace: &Listing, wal_root: Option<&Path>) -> Result<StorePaths, String> {
     let directory: PathBuf = keyspace.path.clone();
     let wal = match keyspace.has(WAL_RECORD) {
         true => Some(own_wal(keyspace, wal_root)?.ok_or_else(|| {
@@ -149,7 +151,20 @@ fn read(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Option<OfflineSto
         })?),
         false => None,
     };
-    let paths = StorePaths { wal: wal.map(|wal| wal_dir::describe(&directory, wal)), directory };
+    Ok(StorePaths { wal: wal.map(|wal| wal_dir::describe(&directory, wal)), directory })
+}
+
+fn read_term(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Term, String> {
+    let paths = paths_of(keyspace, wal_root)?;
+    offline::run(|io| async move {
+        OfflineStore::read_term(&io, &paths).await.map_err(|error| error.to_string())
+    })
+}
+
+/// The store of a keyspace at its checkpoint, with all later entries. `None` if it has no files for
+/// data: it runs in memory mode, or was still looking for its cluster.
+fn read(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Option<OfflineStore>, String> {
+    let paths = paths_of(keyspace, wal_root)?;
     if !keyspace.has_checkpoint() && !Listing::of(paths.wal_path())?.has_segments() {
         return Ok(None);
     }

@@ -19,6 +19,7 @@
 //! segments. Segments are preallocated, so a write that a crash has torn leaves a bad record in
 //! which some sector is all zeros, or one that runs past the end of the file.
 
+use prost::encoding::{bytes, uint64};
 use ringbolt_io::error_text;
 
 use super::message::Message;
@@ -123,15 +124,30 @@ impl<'a> Segment<'a> {
     }
 }
 
+/// The frame of a record that follows one with the checksum `chain`.
+pub(super) fn encode(kind: u64, data: &Vec<u8>, chain: u32) -> Vec<u8> {
+    let mut record = Vec::new();
+    uint64::encode(1, &kind, &mut record);
+    uint64::encode(2, &crc32c::crc32c_append(chain, data).into(), &mut record);
+    bytes::encode(3, data, &mut record);
+    let word = length_word(record.len());
+    record.resize(record.len().next_multiple_of(WORD_BYTES), 0);
+    [&word.to_le_bytes()[..], &record].concat()
+}
+
+fn length_word(length: usize) -> u64 {
+    let padding = length.wrapping_neg() % WORD_BYTES;
+    let top = if padding == 0 { 0 } else { 0x80 | padding as u64 };
+    top << 56 | length as u64
+}
+
 /// Returns L and P. The word lies within one sector, so no torn write can make it invalid.
 fn decode_length(word: u64) -> Result<(usize, usize), String> {
     let length = usize::try_from(word & LENGTH_MASK).unwrap_or(usize::MAX);
-    let padding = length.wrapping_neg() % WORD_BYTES;
-    let top = if padding == 0 { 0 } else { 0x80 | padding as u64 };
-    if word >> 56 != top || length > WAL_RECORD_BYTES_MAX {
+    if word != length_word(length) || length > WAL_RECORD_BYTES_MAX {
         return Err(format!("an invalid record length ({word:#018x})"));
     }
-    Ok((length, padding))
+    Ok((length, length.wrapping_neg() % WORD_BYTES))
 }
 
 /// Returns a record's type, data and checksum.

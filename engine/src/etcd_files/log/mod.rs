@@ -30,7 +30,7 @@ use ringbolt_io::error_text;
 pub use plan::{Database, Plan};
 pub use replay::Replayed;
 pub use request::Settings;
-pub use scan::Log;
+pub use scan::{Append, Log};
 
 use super::ReadAt;
 

@@ -2,10 +2,12 @@
 
 use std::path::PathBuf;
 
+use prost::encoding::uint64;
+
 use super::format::{self, Frame, Record, Segment};
 use super::message::Message;
 use super::{Files, REPLACE_MEMBER, request};
-use crate::limits::{COUNTER_MAX, ETCD_SNAPSHOTS_KEPT};
+use crate::limits::{COUNTER_MAX, ETCD_SNAPSHOTS_KEPT, ETCD_TERM_MARGIN};
 use crate::types::{ClusterId, MemberId, RaftIndex, Term};
 use crate::wal::{HardState, Identity};
 
@@ -20,10 +22,23 @@ pub struct Log<'a> {
     /// By ascending index, without those that were overwritten. There may be gaps.
     pub(super) entries: Vec<Located>,
     pub(super) warnings: Vec<String>,
+    /// Where the next record belongs.
+    end: Position,
+}
+
+/// A record for the end of the log. It replaces all that the segment has from `offset` on.
+#[derive(Debug)]
+pub struct Append {
+    /// The last segment.
+    pub path: PathBuf,
+    /// The end of its last intact record.
+    pub offset: u64,
+    /// The record's frame.
+    pub bytes: Vec<u8>,
 }
 
 /// The position of a record. Positions are ordered like the writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
     segment: usize,
     offset: u64,
@@ -64,14 +79,15 @@ impl<'a> Log<'a> {
             snapshots: Vec::new(),
             entries: Vec::new(),
             warnings: Vec::new(),
+            end: Position::default(),
         };
-        let (mut chain, mut done) = (None, 0);
+        let mut done = 0;
         for number in 0..log.segments.len() {
             let mut segment = Segment::new(files.open(&log.segments[number])?);
-            let mut position = Position { segment: number, offset: 0, chain };
+            let mut position = Position { segment: number, offset: 0, chain: log.end.chain };
             let scanned = log.scan(&mut segment, &mut position);
             scanned.map_err(|problem| log.damaged_at(position, &problem))?;
-            chain = position.chain;
+            log.end = position;
             done += segment.size();
             progress(done);
         }
@@ -85,6 +101,20 @@ impl<'a> Log<'a> {
     #[must_use]
     pub fn identity(&self) -> Identity {
         self.identity
+    }
+
+    /// The hard state that takes this member past `used`, a term that it has reached outside this
+    /// log, and past its own. It has no vote.
+    #[must_use]
+    pub fn raise_term(&self, used: Term) -> Append {
+        let term = self.hard_state.term.max(used).0.saturating_add(ETCD_TERM_MARGIN);
+        let mut data = Vec::new();
+        uint64::encode(1, &term.min(COUNTER_MAX), &mut data);
+        uint64::encode(3, &self.hard_state.commit.0, &mut data);
+        let Position { segment, offset, chain } = self.end;
+        let chain = chain.expect("every segment has a record");
+        let bytes = format::encode(format::HARD_STATE, &data, chain);
+        Append { path: self.segments[segment].clone(), offset, bytes }
     }
 
     /// Advances `position` to the end of the segment, or to the record that fails.

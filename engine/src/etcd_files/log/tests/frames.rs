@@ -2,6 +2,7 @@
 
 use super::Directory;
 use super::writer::{Writer, bytes, number, put};
+use crate::types::Term;
 
 /// A sole voter's log of two segments, with the keys `a` to `c`.
 fn log() -> Writer {
@@ -72,6 +73,23 @@ fn a_flipped_bit_is_refused_or_harmless() {
                 Err(error) => assert!(error.starts_with("wal"), "{error}"),
             }
         }
+    }
+}
+
+/// The record follows the last intact one, and changes nothing but the term and the vote.
+#[test]
+fn a_raised_term_is_above_both_logs() {
+    for (used, tail, term) in [(0, &[][..], 1002), (1500, &[0; 4096], 2500), (7, &[1, 2, 3], 1007)]
+    {
+        let mut writer = log();
+        let end = writer.segments[1].len();
+        writer.segments[1].extend(tail);
+        let append = Directory::of(&writer).read(|log| Ok(log.raise_term(Term(used)))).unwrap();
+        assert!(append.path.ends_with(&writer.names()[1]) && append.offset == end as u64);
+        writer.segments[1].splice(end.., append.bytes);
+        let replayed = Directory::of(&writer).convert().unwrap();
+        assert_eq!((replayed.hard_state.term, replayed.hard_state.vote), (Term(term), 0));
+        assert_eq!((replayed.keys(), replayed.warnings), ("abc".to_owned(), vec![]));
     }
 }
 
