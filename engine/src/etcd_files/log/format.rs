@@ -35,6 +35,10 @@ pub(super) const SNAPSHOT: u64 = 5;
 
 const WORD_BYTES: usize = 8;
 const SECTOR_BYTES: usize = 512;
+/// A record's type, checksum and the length of its data take at most this.
+const HEAD_BYTES_MAX: usize = 16;
+/// The Castagnoli polynomial, with its bits reversed.
+const POLYNOMIAL: u32 = 0x82f6_3b78;
 const LENGTH_MASK: u64 = (1 << 56) - 1;
 
 /// What a segment has at some offset.
@@ -96,6 +100,27 @@ impl<'a> Segment<'a> {
             Err(_) if is_cut || has_zero_sector(bytes, start) => Ok(Frame::Torn),
             Err(problem) => Err(problem),
         }
+    }
+
+    /// Checks that no single flipped bit explains the torn frame at `offset`. A value may hold a
+    /// sector of zeros, and a flip in its record would then drop all records after it.
+    pub(super) fn check_torn(&mut self, offset: u64, chain: Option<u32>) -> Result<(), String> {
+        let word = self.read(offset, WORD_BYTES)?.first_chunk().copied().map(u64::from_le_bytes);
+        let Some(word) = word else { return Ok(()) };
+        for candidate in std::iter::once(word).chain((0..64).map(|bit| word ^ (1 << bit))) {
+            let Ok((length, _)) = decode_length(candidate) else { continue };
+            let bytes = self.read(offset + WORD_BYTES as u64, length)?;
+            let is_intact = decode(bytes, chain).is_ok();
+            let is_explained = match candidate == word {
+                // An intact record is torn if only its padding is missing.
+                true => !is_intact && is_one_bit_off(bytes, chain),
+                false => is_intact,
+            };
+            if is_explained && bytes.len() == length {
+                return Err("a record with one flipped bit".to_owned());
+            }
+        }
+        Ok(())
     }
 
     /// One flipped bit can clear a length. A torn write can too, but only a whole sector at a time.
@@ -173,6 +198,24 @@ fn begins_with_record(bytes: &[u8], length: usize, chain: Option<u32>) -> bool {
     let has_data = fields.any(|(_, field)| matches!(field, Field::Bytes(_)));
     let size = bytes.len() - rest.len();
     has_data && size < length && decode(&bytes[..size], chain).is_ok()
+}
+
+/// Whether flipping one bit makes the record intact.
+fn is_one_bit_off(bytes: &[u8], chain: Option<u32>) -> bool {
+    let mut repaired = bytes.to_vec();
+    let is_in_head = (0..8 * bytes.len().min(HEAD_BYTES_MAX)).any(|bit| {
+        repaired[bit / 8] ^= 1 << (bit % 8);
+        let is_intact = decode(&repaired, chain).is_ok();
+        repaired[bit / 8] ^= 1 << (bit % 8);
+        is_intact
+    });
+    let (Ok(record), Some(chain)) = (Message::parse(bytes), chain) else { return is_in_head };
+    // A CRC is linear: a flip N bits before the end changes it by x^N modulo the polynomial.
+    let data = record.bytes(3);
+    let change = record.number(2) ^ u64::from(crc32c::crc32c_append(chain, data));
+    let next = |power: &u32| Some((power >> 1) ^ ((power & 1) * POLYNOMIAL));
+    let mut powers = std::iter::successors(Some(POLYNOMIAL), next).take(8 * data.len());
+    is_in_head || powers.any(|power| u64::from(power) == change)
 }
 
 fn has_zero_sector(bytes: &[u8], offset: u64) -> bool {

@@ -130,6 +130,7 @@ impl<'a> Log<'a> {
                 _ if position.offset == 0 => return Err("not the start of a segment".to_owned()),
                 Frame::End => return Ok(()),
                 Frame::Torn if is_last => {
+                    segment.check_torn(position.offset, position.chain)?;
                     let place = self.place(*position);
                     self.warnings.push(format!("{place}: ignored an incomplete last write"));
                     return Ok(());

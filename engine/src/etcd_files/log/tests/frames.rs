@@ -76,6 +76,24 @@ fn a_flipped_bit_is_refused_or_harmless() {
     }
 }
 
+/// Zeros in a value look like the unwritten sector of a torn write.
+#[test]
+fn a_flipped_bit_beside_a_sector_of_zeros_is_no_torn_write() {
+    let mut intact = log();
+    let start = intact.segments[1].len();
+    intact.entry(2, 5, bytes(4, bytes(1, "d").bytes(2, [0; 1100])));
+    let end = intact.segments[1].len();
+    intact.entry(2, 6, put("e")).segments[1].extend([0; 4096]);
+    for bit in start * 8..end * 8 {
+        let mut damaged = intact.clone();
+        damaged.segments[1][bit / 8] ^= 1 << (bit % 8);
+        match Directory::of(&damaged).convert() {
+            Ok(replayed) => assert_eq!(replayed.keys(), "abcde", "bit {}", bit - start * 8),
+            Err(error) => assert!(error.starts_with("wal"), "{error}"),
+        }
+    }
+}
+
 /// The record follows the last intact one, and changes nothing but the term and the vote.
 #[test]
 fn a_raised_term_is_above_both_logs() {
