@@ -271,6 +271,8 @@ fn recover_repairs_a_separate_wal() {
         "rm wal/default/mark",
         "at=$(grep -abo 'second value' wal/default/00000001.wal | cut -d: -f1) && \
          printf rot | dd of=wal/default/00000001.wal bs=1 seek=$at conv=notrunc",
+        "at=$(grep -abo 'second value' wal/default/00000001.wal | cut -d: -f1) && \
+         truncate -s $at wal/default/00000001.wal",
     ];
     let outcomes = [
         ("cannot use WAL directory", "up to revision 4 (3 keys)\nlost  no write"),
@@ -278,6 +280,7 @@ fn recover_repairs_a_separate_wal() {
             "failed to open WAL",
             "revision 2 (1 keys)\nlost  up to 2 writes, revisions 3 to at most 4",
         ),
+        ("failed to open WAL", "revision 2 (1 keys)\nlost  an unknown number of writes"),
     ];
     for (damage, (message, loss)) in damages.iter().zip(outcomes) {
         let harness = Harness::new("repair");

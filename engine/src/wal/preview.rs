@@ -31,7 +31,7 @@ pub struct Preview {
     pub discarded: Vec<Entry>,
     /// The number of later entries that are known to have existed, but are unreadable.
     pub unreadable: u64,
-    /// Whether durable batches are missing at the end, so that more entries may have existed.
+    /// Whether the end of the WAL is missing, so that more entries may have existed.
     pub is_end_missing: bool,
 }
 
@@ -98,6 +98,7 @@ pub async fn preview(
     };
     if preview.damage.is_some() {
         preview.count_loss(&scans, last_kept, chain.watermark.max(manifest.end_sequence));
+        preview.is_end_missing |= !manifest.clean_shutdown && is_end_cut(&scans, &manifest);
     }
     Ok(preview)
 }
@@ -121,6 +122,16 @@ impl Preview {
         self.discarded = later.into_values().collect();
         self.is_end_missing = batches.last().map_or(0, |(_, it)| it.header.sequence) < durable;
     }
+}
+
+/// Whether the last segment with a batch, or a later one, is shorter than the manifest says. The
+/// batches that were cut off took the evidence of their own durability with them.
+fn is_end_cut(scans: &[Scan], manifest: &Manifest) -> bool {
+    let last = scans.iter().rposition(|scan| !scan.contents.batches.is_empty()).unwrap_or(0);
+    scans[last..].iter().any(|scan| {
+        let mut listed = manifest.segments.iter();
+        listed.any(|it| it.number == scan.entry.number && it.blocks > scan.entry.blocks)
+    })
 }
 
 async fn load_manifest(io: &Io, directory: &Path) -> Result<Manifest, OpenError> {
