@@ -19,6 +19,21 @@ pub fn notice(config: &Config) -> Option<Notice> {
     notice_for(config, process::group_memory_limit_bytes()?)
 }
 
+/// The least limit under which a store with this `dbSize` and number of keys takes writes.
+/// `configured_budget` is `--memory-budget`.
+#[must_use]
+pub fn least_bytes(db_size_bytes: u64, keys: u64, configured_budget: u64) -> u64 {
+    let (counted, mut limit) = (MemoryLimit::counted_bytes(db_size_bytes, keys), 0);
+    // The default budget grows with the limit.
+    loop {
+        let budget = budget::process_bytes(configured_budget, limit) as u64;
+        match MemoryLimit::least_bytes(counted, budget) {
+            least if least > limit => limit = least,
+            _ => return limit,
+        }
+    }
+}
+
 fn within(config: &Config, limit_bytes: u64) -> MemoryLimit {
     let budget_bytes = budget_bytes(config, limit_bytes);
     MemoryLimit::new(limit_bytes, budget_bytes, process::anonymous_memory_bytes)
@@ -53,6 +68,19 @@ fn notice_for(config: &Config, limit_bytes: u64) -> Option<Notice> {
 mod tests {
     use super::*;
     use crate::config::tests::{expect_run, load_args};
+
+    /// Small stores, where the budget counts as at most half, and large ones, where it grows.
+    #[test]
+    fn the_least_limit_takes_writes_and_a_lower_one_does_not() {
+        for (mib, budget) in [(40, 0), (155, 0), (155, 1 << 30), (8000, 0), (8000, 1 << 27)] {
+            let flag = format!("--memory-budget={budget}");
+            let (config, _) = expect_run(load_args(&["ringbolt", &flag]));
+            let least = least_bytes(mib << 20, 0, budget);
+            let holds = |limit| within(&config, limit).db_size_bytes_max() > mib << 20;
+            assert!(holds(least) && !holds(least - (4 << 20)), "{mib} MiB, {flag}");
+        }
+        assert_eq!(least_bytes(160 << 20, 1 << 20, 0), (200 + 128 + 64 + 32 + 2) << 20);
+    }
 
     /// The limit that the warning asks for is enough, and a second keyspace or no quota needs more.
     #[test]

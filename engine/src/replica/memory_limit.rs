@@ -69,6 +69,19 @@ impl MemoryLimit {
         with_waste(db_size_bytes).saturating_add(others)
     }
 
+    /// The least limit under which a store takes writes, if `counted_bytes` is what it counts.
+    #[must_use]
+    pub fn least_bytes(counted_bytes: u64, budget_bytes: u64) -> u64 {
+        let reserved = budget_bytes.saturating_add(MEMORY_PROCESS_BYTES).min(counted_bytes);
+        counted_bytes + reserved.max(MEMORY_PROCESS_BYTES) + MEMORY_SAMPLE_BYTES
+    }
+
+    /// What a store with this `dbSize` and number of keys counts against the limit.
+    #[must_use]
+    pub fn counted_bytes(db_size_bytes: u64, keys: u64) -> u64 {
+        with_waste(db_size_bytes) + keys * MEMORY_KEY_DELETE_BYTES
+    }
+
     /// The total `dbSize` at which NOSPACE is raised. It is lower for small values.
     #[must_use]
     pub fn db_size_bytes_max(&self) -> u64 {
@@ -106,8 +119,8 @@ impl MemoryGuard {
     /// deletes and restarts do not raise the alarm again.
     pub(super) fn after_apply(&self, state: &mut State) -> Result<(), Shortage> {
         let removable = state.mvcc.removable_bytes();
-        let kept = with_waste(state.size_bytes().saturating_sub(removable));
-        self.report(kept + state.mvcc.keys_count() * MEMORY_KEY_DELETE_BYTES);
+        let kept = state.size_bytes().saturating_sub(removable);
+        self.report(MemoryLimit::counted_bytes(kept, state.mvcc.keys_count()));
         if removable > 0 && self.is_full_with(removable) {
             state.mvcc.hurry_removal();
         }

@@ -2,8 +2,7 @@
 //! itself is part of a start, which has the TLS settings to ask the peers with.
 
 use std::io::Write;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{ArgGroup, Parser, ValueHint};
@@ -11,13 +10,12 @@ use indicatif::HumanBytes;
 use ringbolt_engine::replica::NewStore;
 use ringbolt_engine::state::quota::effective_quota_bytes;
 use ringbolt_io::process;
-use rustix::process::{Gid, Uid};
 
 use super::progress;
 use crate::convert;
 use crate::convert::resources::{Needs, free_bytes};
 use crate::convert::undo::{self, Outcome, Request};
-use crate::data_dir::MARKER;
+use crate::data_dir::offline;
 
 /// The lines that `--help` adds to the usage text.
 pub const USAGE: &str = "  ringbolt convert --dry-run|--undo --data-dir <path>
@@ -89,7 +87,7 @@ fn dry_run(options: &Options) -> Result<(), String> {
     let (data_dir, wal_dir) = (&options.data_dir, options.wal_dir.as_deref());
     let loaded = convert::inspect(data_dir, wal_dir, &mut reading_bar())?;
     let (NewStore { identity, state, entries, .. }, needs) =
-        (&loaded.store, Needs::of(&loaded.store));
+        (&loaded.store, Needs::of(&loaded.store, 0));
     let of = |needed: u64, available: Option<u64>| match available {
         Some(available) => format!("{} of {}", HumanBytes(needed), HumanBytes(available)),
         None => HumanBytes(needed).to_string(),
@@ -106,7 +104,7 @@ fn dry_run(options: &Options) -> Result<(), String> {
         ("leases", state.leases.len().to_string()),
         ("users", state.auth.user_names().count().to_string()),
         ("pending entries", entries.len().to_string()),
-        ("memory needed", of(needs.memory_bytes(), process::memory_bytes())),
+        ("memory needed", of(needs.memory_bytes, process::memory_bytes())),
         ("disk space needed", of(needs.disk_bytes(), free_bytes(data_dir))),
     ];
     let mut table = comfy_table::Table::new();
@@ -124,14 +122,14 @@ fn dry_run(options: &Options) -> Result<(), String> {
 }
 
 fn run_undo(options: &Options) -> Result<(), String> {
-    become_owner(&options.data_dir)?;
     let request = Request {
         data_dir: &options.data_dir,
         wal_dir: options.wal_dir.as_deref(),
         accept_loss: options.accept_loss,
         state_hash: options.state_hash.as_deref(),
     };
-    let outcome = undo::undo(&request, &mut reading_bar())?;
+    let outcome =
+        offline::as_owner(&options.data_dir, || undo::undo(&request, &mut reading_bar()))?;
     let what = match outcome {
         Outcome::NotConverted => "is not converted".to_owned(),
         Outcome::Interrupted => "is etcd's again, after an interrupted conversion or undo".into(),
@@ -148,16 +146,4 @@ fn run_undo(options: &Options) -> Result<(), String> {
     };
     print(&format!("{} {what}", options.data_dir.display()));
     Ok(())
-}
-
-/// Under root, continues as the owner of the store. Opening its WAL can create a segment, which the
-/// server must be able to open if the undo is refused. Threads that start later inherit the ids.
-fn become_owner(data_dir: &Path) -> Result<(), String> {
-    let Ok(marker) = data_dir.join(MARKER).metadata() else { return Ok(()) };
-    if !rustix::process::geteuid().is_root() || marker.uid() == 0 {
-        return Ok(());
-    }
-    rustix::thread::set_thread_gid(Gid::from_raw(marker.gid()))
-        .and_then(|()| rustix::thread::set_thread_uid(Uid::from_raw(marker.uid())))
-        .map_err(|error| format!("cannot act as user {}: {error}; run as that user", marker.uid()))
 }

@@ -16,6 +16,7 @@ use crate::config::initial_cluster::InitialCluster;
 use crate::config::keyspace::{self, DEFAULT_NAME};
 use crate::config::resolve_path;
 use crate::config::url::Url;
+use crate::convert::resources::Needs;
 use crate::data_dir::MARKER;
 use crate::data_dir::staging::{self, Staging};
 use crate::fatal::io_error_text;
@@ -47,6 +48,7 @@ pub struct RestoreTarget {
 pub struct Restore {
     staging: Staging,
     data_dir: PathBuf,
+    wal: Option<PathBuf>,
     identity: Identity,
     members: Members,
 }
@@ -63,6 +65,8 @@ pub struct Restored {
     keys: u64,
     leases: usize,
     size_bytes: u64,
+    /// Why the disk is too small for the server to take writes.
+    disk_shortage: Option<String>,
 }
 
 impl RestoreTarget {
@@ -87,7 +91,7 @@ impl RestoreTarget {
         require_empty("data-dir", &data_dir, &leftovers)?;
         self.wal_dir.iter().try_for_each(|root| require_empty("wal-dir", root, &leftovers))?;
         let staging = Staging::begin(&data_dir, &directory, wal.as_deref())?;
-        Ok(Restore { staging, data_dir, identity, members })
+        Ok(Restore { staging, data_dir, wal, identity, members })
     }
 
     /// The new cluster, with the ids that etcd derives from the same flags.
@@ -157,10 +161,13 @@ impl Restore {
     /// # Errors
     /// A file cannot be written. The directory is then as it was before `begin`.
     pub fn finish(self, mut state: State) -> Result<Restored, String> {
-        let Restore { mut staging, data_dir, identity, members } = self;
+        let Restore { mut staging, data_dir, wal, identity, members } = self;
         while state.mvcc.compact_slice(usize::MAX / 2) {}
         state.restart_with(members);
+        let store = NewStore { identity, state, hard_state: HardState::default(), entries: vec![] };
+        let state = &store.state;
         let restored = Restored {
+            disk_shortage: Needs::of(&store, 0).check_disks(&data_dir, wal.as_deref()).err(),
             data_dir,
             identity,
             hash: state.mvcc.hash_now(),
@@ -169,7 +176,6 @@ impl Restore {
             size_bytes: state.size_bytes(),
         };
         let bar = progress::bytes("writing the store", Some(state.mvcc.export_bytes_max()));
-        let store = NewStore { identity, state, hard_state: HardState::default(), entries: vec![] };
         staging.write(store, move |bytes| bar.set_position(bytes))?;
         staging.commit().map(|()| restored)
     }
@@ -195,6 +201,9 @@ impl fmt::Display for Restored {
             let quota = 2 * self.size_bytes;
             write!(f, "\n\nThe default quota leaves this store little or no room; ")?;
             write!(f, "start the server with --quota-backend-bytes={quota} or more.")?;
+        }
+        if let Some(shortage) = &self.disk_shortage {
+            write!(f, "\n\nThe server may refuse writes: the store needs {shortage}")?;
         }
         Ok(())
     }

@@ -157,7 +157,7 @@ impl Conversion {
         let ttl_min_s = ttl_min_s(cluster.heartbeat_interval, ticks);
         let mut reading = |done, total| progress.set("reading etcd's files", done, total);
         let loaded = self.source.load(ttl_min_s, &mut reading)?;
-        let needs = Needs::of(&loaded.store);
+        let needs = Needs::of(&loaded.store, config.memory_budget_bytes);
         needs.check(data_dir, own_wal(config).as_deref())?;
         let quota = config.default_keyspace().quota_bytes;
         let advice = needs.warnings(quota).into_iter().chain(setting_warnings(config));

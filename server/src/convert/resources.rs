@@ -1,4 +1,4 @@
-//! The memory, disk space and quota that a converted store needs.
+//! The memory, disk space and quota that a converted or restored store needs.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -10,6 +10,7 @@ use ringbolt_io::process;
 use super::limits::{PROCESS_MEMORY_BYTES, WAL_DISK_BYTES};
 use crate::config::resolve_path;
 use crate::fatal::quoted;
+use crate::memory_limit;
 
 const MIB: u64 = 1024 * 1024;
 
@@ -17,41 +18,31 @@ const MIB: u64 = 1024 * 1024;
 pub struct Needs {
     /// The size that counts against the quota, and nearly all of the memory.
     pub store_bytes: u64,
+    /// The least memory with which the server takes writes.
+    pub memory_bytes: u64,
     /// The checkpoint and the reserve for the next one, without which writes are refused.
     checkpoint_disk_bytes: u64,
     wal_disk_bytes: u64,
 }
 
-fn check_memory(store_bytes: u64) -> Result<(), String> {
-    let needed = store_bytes + PROCESS_MEMORY_BYTES;
-    match process::memory_bytes() {
-        Some(memory) if memory < needed => Err(format!(
-            "Ringbolt keeps all keys and their history in memory: this store needs at least {}, \
-             but the process may use {}; raise its memory limit, or start etcd again and compact",
-            HumanBytes(needed),
-            HumanBytes(memory)
-        )),
-        _ => Ok(()),
-    }
-}
-
 impl Needs {
-    /// The needs of `store`.
+    /// The needs of `store`, under this process's memory limit and this `--memory-budget`.
     #[must_use]
-    pub fn of(store: &NewStore) -> Needs {
+    pub fn of(store: &NewStore, configured_budget: u64) -> Needs {
         let entries: usize = store.entries.iter().map(|entry| entry.data.len()).sum();
         let checkpoint = store.state.checkpoint_bytes();
+        let (store_bytes, keys) = (store.state.size_bytes(), store.state.mvcc.keys_count());
+        // Only a control group's limit raises NOSPACE.
+        let memory_bytes = match process::group_memory_limit_bytes() {
+            Some(_) => memory_limit::least_bytes(store_bytes, keys, configured_budget),
+            None => store_bytes + PROCESS_MEMORY_BYTES,
+        };
         Needs {
-            store_bytes: store.state.size_bytes(),
+            store_bytes,
+            memory_bytes,
             checkpoint_disk_bytes: 2 * checkpoint + checkpoint / 8,
             wal_disk_bytes: WAL_DISK_BYTES + entries as u64,
         }
-    }
-
-    /// The least memory with which the server runs.
-    #[must_use]
-    pub fn memory_bytes(&self) -> u64 {
-        self.store_bytes + PROCESS_MEMORY_BYTES
     }
 
     /// The free space that the conversion and the first start take.
@@ -65,7 +56,23 @@ impl Needs {
     /// # Errors
     /// What is short, and by how much.
     pub fn check(&self, data_dir: &Path, wal: Option<&Path>) -> Result<(), String> {
-        check_memory(self.store_bytes)?;
+        if let Some(memory) = process::memory_bytes().filter(|all| *all < self.memory_bytes) {
+            return Err(format!(
+                "Ringbolt keeps all keys and their history in memory: this store needs at least \
+                 {}, but the process may use {}; raise its memory limit, or start etcd again and \
+                 compact",
+                HumanBytes(self.memory_bytes),
+                HumanBytes(memory)
+            ));
+        }
+        self.check_disks(data_dir, wal).map_err(|short| format!("the conversion needs {short}"))
+    }
+
+    /// Checks the free space in `data_dir` and in `wal`, before the store is written.
+    ///
+    /// # Errors
+    /// The space that is needed, where it is short, and the next step.
+    pub fn check_disks(&self, data_dir: &Path, wal: Option<&Path>) -> Result<(), String> {
         let device = |path: &Path| path.metadata().map(|metadata| metadata.dev()).ok();
         let wal = wal.map(resolve_path);
         let wal = wal.as_deref().and_then(|wal| wal.ancestors().find(|path| path.exists()));
@@ -88,7 +95,7 @@ impl Needs {
                 (2 * self.store_bytes).next_multiple_of(MIB)
             ));
         }
-        if let Some(memory) = process::memory_bytes().filter(|all| self.memory_bytes() > all / 2) {
+        if let Some(memory) = process::memory_bytes().filter(|all| self.memory_bytes > all / 2) {
             warnings.push(format!(
                 "this store takes {size} of the {} of memory that the process may use; raise that \
                  limit before the store grows",
@@ -109,8 +116,7 @@ pub fn free_bytes(path: &Path) -> Option<u64> {
 fn check_disk(path: &Path, needed: u64) -> Result<(), String> {
     match free_bytes(path) {
         Some(free) if free < needed => Err(format!(
-            "the conversion needs {} beside etcd's files, but {} has {} free; make room, and check \
-             with: df -h {}",
+            "{}, but {} has {} free; make room, and check with: df -h {}",
             HumanBytes(needed),
             path.display(),
             HumanBytes(free),

@@ -1,11 +1,14 @@
 //! Runs the engine on a data directory for a subcommand, while no server does.
 
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
 use ringbolt_engine::replica::{OfflineStore, StorePaths};
 use ringbolt_io::{Engine, Executor, Io, make_driver, process};
+use rustix::process::{Gid, Uid, getegid, geteuid};
+use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 
 use super::pairing::{DATA_RECORD, Listing, WAL_RECORD};
 use super::{DirectoryState, MARKER, identify, wal_dir};
@@ -24,6 +27,25 @@ where
     let executor = Executor::new(driver);
     let io = executor.io();
     executor.run(task(io))
+}
+
+/// Under root, does `work` as the owner of the store in `data_dir`. Opening its WAL can create a
+/// segment, which the server must be able to open. Threads that `work` starts inherit the ids.
+///
+/// # Errors
+/// The ids cannot be changed, or the error of `work`.
+pub fn as_owner<T>(data_dir: &Path, work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+    let marker = data_dir.join(MARKER).metadata().ok();
+    let Some(marker) = marker.filter(|marker| geteuid().is_root() && marker.uid() != 0) else {
+        return work();
+    };
+    let failed = |error| format!("cannot act as user {}: {error}; run as that user", marker.uid());
+    let group = getegid();
+    set_thread_res_gid(None, Gid::from_raw(marker.gid()), None).map_err(failed)?;
+    set_thread_res_uid(None, Uid::from_raw(marker.uid()), None).map_err(failed)?;
+    let result = work();
+    set_thread_res_uid(None, Uid::ROOT, None).map_err(failed)?;
+    set_thread_res_gid(None, group, None).map_err(failed).and(result)
 }
 
 /// Locks the data directory that holds the keyspace in `directory`, until this process exits.
@@ -82,8 +104,10 @@ pub fn read_store(data_dir: &Path) -> Result<OfflineStore, String> {
     let directory = keyspace::directory(data_dir, DEFAULT_NAME);
     lock(&directory)?;
     let paths = paths(&directory)?;
-    run(|io| async move {
-        let store = OfflineStore::read(&io, &paths).await;
-        store.map_err(|error| error.to_string())
+    as_owner(data_dir, || {
+        run(|io| async move {
+            let store = OfflineStore::read(&io, &paths).await;
+            store.map_err(|error| error.to_string())
+        })
     })
 }
