@@ -25,4 +25,5 @@ pub mod watch;
 
 pub use corruption::Corruption;
 pub use error::{Error, Reason};
+pub use space::is_reserve;
 pub use types::{ClusterId, LeaseId, MemberId, RaftIndex, Revision, Term};

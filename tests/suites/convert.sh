@@ -180,6 +180,22 @@ part_wal_dir() { round_trip --wal-dir="$WORK/m1/wal"; }
 
 part_wal_dir_inside() { round_trip --wal-dir="$DATA/member/wal"; }
 
+part_linked() { # member is a symbolic link, and --wal-dir names the real path inside it
+    seed
+    mv "$DATA/member" "$WORK/m1/real"
+    ln -s "$WORK/m1/real" "$DATA/member"
+    FLAGS+=(--wal-dir="$WORK/m1/real/wal")
+    for _ in conversion restart; do
+        start_cluster 1
+        expect_picture 1 "$WORK/seed.picture"
+        stop_members 1
+    done
+    convert 1 --undo --wal-dir="$WORK/m1/real/wal"
+    start_etcd 1
+    expect_picture 1 "$WORK/seed.picture"
+    stop_members 1
+}
+
 part_new_writes() { # each kind of write stops the undo
     local row
     for row in 'leases|lease grant 3600' 'compaction|compact 5' 'users and roles|role add other' \
@@ -504,6 +520,26 @@ part_resources() { # a small file system and little memory, each in a mount name
         exit 3' - "$WORK/small" "$DATA" "$BIN" "$(client_url 1)" "$(peer_url 1)"
 }
 
+part_full_undo() { # on ext4 the undo's guard needs a block
+    truncate -s 200M "$WORK/disk"
+    mkdir "$WORK/mount"
+    if ! mkfs.ext4 -q -m 0 "$WORK/disk" || ! unshare --mount mount -o loop "$WORK/disk" "$WORK/mount"; then
+        not_checked "an undo on a full disk, which needs root and a loop device"
+        return
+    fi
+    seed
+    start_cluster 1
+    stop_members 1
+    # shellcheck disable=SC2016
+    unshare --mount sh -ec '
+        mount -o loop "$1" "$2" && cp -a --sparse=always "$3" "$2/data"
+        for reserve in "$2"/data/keyspaces/default/*.reserve; do fallocate -l 1M "$reserve"; done
+        cat /dev/zero >"$2/filler" 2>/dev/null || sync
+        while mktemp -d -p "$2" >/dev/null 2>&1; do :; done
+        "$4" convert --undo --accept-loss --data-dir "$2/data"
+        [ "$(ls -A "$2/data")" = member ]' - "$WORK/disk" "$WORK/mount" "$DATA" "$BIN" || fail "an undo on a full disk"
+}
+
 kill_at() { # kill_at SYSCALL N: $WORK/killed is the server, killed at that call's Nth use by a thread
     printf '#!/bin/sh\nexec strace -D -f -o /dev/null -e "trace=/^%s" -e "inject=/^%s:signal=KILL:when=%s" "%s" "$@"\n' \
         "$1" "$1" "$2" "$BIN" >"$WORK/killed"
@@ -642,8 +678,8 @@ part_releases() { # side by side, each on ports of its own
 }
 
 PARTS=(wal_dir refusals cluster left_behind restored)
-is_quick || PARTS+=(stopped wal_dir_inside new_writes alarm tls auto_tls rejoin
-    waiting owner forced resources renames kills releases)
+is_quick || PARTS+=(stopped wal_dir_inside linked new_writes alarm tls auto_tls rejoin
+    waiting owner forced resources full_undo renames kills releases)
 [ $# = 0 ] || PARTS=("$@")
 for part in "${PARTS[@]}"; do
     echo "== $part, after $SECONDS s"

@@ -19,6 +19,7 @@ pub(super) struct Reserve {
 }
 
 /// Whether `name` is the file name of a reserve, from this run or an earlier one.
+#[must_use]
 pub fn is_reserve(name: &str) -> bool {
     name.ends_with(SUFFIX)
 }

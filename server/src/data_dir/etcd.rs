@@ -68,11 +68,12 @@ pub fn has_been_here(data_dir: &Path) -> bool {
     member.is_file() || member.join(DB).exists() || is_kept(data_dir)
 }
 
-/// If `path` leads through the folder `member` of `data_dir`, returns the rest of it.
+/// If `path` leads through etcd's folder in `data_dir`, returns the rest of it. The folder may be a
+/// symbolic link, whose target keeps its path when the link is set aside.
 #[must_use]
 pub fn below_member<'a>(data_dir: &Path, path: &'a Path) -> Option<&'a Path> {
-    let member = resolve_path(&data_dir.join(MEMBER));
-    let found = path.ancestors().find(|ancestor| resolve_path(ancestor) == member)?;
+    let folders = [MEMBER, KEPT].map(|name| resolve_path(&data_dir.join(name)));
+    let found = path.ancestors().find(|ancestor| folders.contains(&resolve_path(ancestor)))?;
     path.strip_prefix(found).ok()
 }
 

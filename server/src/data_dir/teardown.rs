@@ -7,6 +7,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use ringbolt_engine::is_reserve;
+
 use super::pairing::{DATA_RECORD, Listing, PENDING, UNFINISHED, WAL_RECORD};
 use super::staging::{UNFINISHED_MARKER, open_marker, sync_directory, write_marker};
 use super::{KEYSPACES, MARKER};
@@ -39,8 +41,16 @@ impl Teardown {
     ) -> Result<(), String> {
         let (marker, keyspaces) = (self.data_dir.join(MARKER), self.data_dir.join(KEYSPACES));
         write_marker(&self.marker, &marker, UNFINISHED_MARKER)?;
+        let mut found = Listing::below(&keyspaces);
+        found.retain(|keyspace| keyspace.path.is_dir());
+        // `then` may need a block on a full disk, and a reserve holds no data.
+        for keyspace in &found {
+            for name in keyspace.names.iter().filter(|name| is_reserve(name)) {
+                let _tried_again_below = fs::remove_file(keyspace.path.join(name));
+            }
+        }
         then()?;
-        for keyspace in Listing::below(&keyspaces).iter().filter(|found| found.path.is_dir()) {
+        for keyspace in &found {
             if let Some(wal) = own_wal(keyspace, wal_root)? {
                 remove_directory(&Listing::of(&wal)?)?;
             }
