@@ -268,6 +268,8 @@ pub const LIST_PIN_TIME_MAX: Duration = Duration::from_secs(60);
 /// How often a response that is blocked on a slow client checks that its revision is still
 /// available.
 pub const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest name of a user or role. In a snapshot it is a key, and this is bbolt's limit.
+pub const AUTH_NAME_BYTES_MAX: usize = 32 * 1024;
 /// Bytes of a snapshot file in one message. One step of the shard encodes and hashes them.
 pub const SNAPSHOT_MESSAGE_BYTES: usize = 64 * 1024;
 /// Memory charge of a snapshot's buffers: an open and a finished leaf, the rest of the leaf before
@@ -278,6 +280,8 @@ pub const SNAPSHOT_BUFFERS_BYTES: usize =
 pub const CONCURRENT_HASHES_MAX: usize = 8;
 /// How long a call of the Backup service waits for a quorum. It is below the tool's timeout.
 pub const BACKUP_BARRIER_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long a large message of that service, which is in memory already, waits for its reservation.
+pub const BACKUP_RESERVE_TIME_MAX: Duration = Duration::from_secs(30);
 /// Bytes of keys in one message of a full backup.
 pub const BACKUP_CHUNK_BYTES: usize = 64 * 1024;
 /// The memory that reading and encoding one message of the log takes.

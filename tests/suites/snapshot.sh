@@ -129,8 +129,13 @@ refused() { # refused TITLE PATTERN FILE [flags]: names file and cause, and chan
 edited() { perl -0777 -pe "$1" "${2:-$SNAPSHOT}" >"$WORK/bad"; } # edited PERL [FILE]: into $WORK/bad
 
 round_trip() {
+    local longest
     start_cluster 1
     fill 1 "$(by_tier 2 11)" "$(by_tier 150 10000)"
+    longest=$(printf '%32768s' . | tr ' ' n) # bbolt's longest key
+    at 1 role add "$longest" >/dev/null
+    ends "a longer role name" 1 "at most 32768 bytes" "$ETCDCTL" --endpoints="$(client_url 1)" role add "n$longest"
+    ends "a longer user name" 1 "at most 32768 bytes" "$ETCDCTL" --endpoints="$(client_url 1)" user add "n$longest:word"
     describe 1 >"$WORK/expected"
     HASH=$(hash_of 1)
     save 1 "$WORK/ours.db"
@@ -141,6 +146,7 @@ round_trip() {
     restore_member 4 "$WORK/ours.db"
     start_etcd bin
     expect_store "Ringbolt to etcd" 4
+    at 4 defrag >/dev/null || fail "etcd cannot defragment our snapshot"
     save 4 "$SNAPSHOT"
     refused "the database of a running etcd" locked "$WORK/m4/data/member/snap/db" \
         --skip-hash-check --timeout=100ms
@@ -329,6 +335,8 @@ shortages() {
             'mount -t tmpfs -o size=2m tmpfs "$0" && ! "$@" && [ -z "$(ls -A "$0")" ] && exit 1; exit 9' \
             "$WORK/small" "${restore[@]}" "$WORK/small/data" "$WORK/${input%:*}.in"
     done
+    ends "a disk that holds only the store" 0 "may refuse writes: the store needs .* free" unshare -m bash -c \
+        'mount -t tmpfs -o size=30m tmpfs "$0" && exec "$@"' "$WORK/small" "${restore[@]}" "$WORK/small/data" "$SNAPSHOT"
     echo "MemTotal: 20000 kB" >"$WORK/meminfo"
     ends "too little memory" 1 "keeps all data in memory" unshare -m bash -c \
         'mount --bind "$0" /proc/meminfo && exec "$@"' "$WORK/meminfo" "${restore[@]}" "$TARGET" "$SNAPSHOT"

@@ -7,16 +7,20 @@ use std::rc::Rc;
 
 use prost::Message;
 use ringbolt_engine::replica::{LogError, Mode};
-use ringbolt_engine::{MemberId, RaftIndex};
+use ringbolt_engine::{MemberId, RaftIndex, Reason};
 use ringbolt_proto::etcdserverpb::AlarmType;
 use ringbolt_proto::ringboltpb::{FullRequest, FullResponse, LogRequest, LogResponse, Source};
 
+use super::large::buffer::BufferSource;
 use super::{Keyspace, decode_request};
+use crate::budget::Need;
 use crate::config::number::GoDuration;
-use crate::error::export_status;
+use crate::error::{export_status, status_of};
 use crate::grpc::{Code, Status};
-use crate::limits::{BACKUP_BARRIER_TIME_MAX, BACKUP_CHUNK_BYTES, BACKUP_LOG_BUFFERS_BYTES};
-use crate::rpc::{Call, Responder};
+use crate::limits::{
+    BACKUP_BARRIER_TIME_MAX, BACKUP_CHUNK_BYTES, BACKUP_LOG_BUFFERS_BYTES, BACKUP_RESERVE_TIME_MAX,
+};
+use crate::rpc::{Call, Responder, SendError, chunked};
 
 /// `Backup/Full`
 pub(super) async fn full(keyspace: Rc<Keyspace>, mut call: Call) {
@@ -46,7 +50,7 @@ async fn send_state(
     // No await lies between these three, so they are of the same index.
     let mut export = replica.begin_export().map_err(export_status)?;
     let (position, metadata) = (replica.take_position(), replica.state().export_metadata());
-    let _charge = keyspace.charge(metadata.len() + 2 * BACKUP_CHUNK_BYTES);
+    let charge = keyspace.charge(metadata.len() + 2 * BACKUP_CHUNK_BYTES);
     if request.reader != 0 {
         replica.retain_log(request.reader, RaftIndex(position.index));
     }
@@ -57,9 +61,12 @@ async fn send_state(
         ready.map_err(export_status)?.map_err(|_| Status::canceled())?;
         let chunk = export.next_chunk(BACKUP_CHUNK_BYTES).await.map_err(export_status)?;
         let Some(keys) = chunk else { break };
-        send(responder, &FullResponse { keys: keys.into(), ..Default::default() })?;
+        let keys = FullResponse { keys: keys.into(), ..Default::default() };
+        export.wait_for(send_any(keyspace, responder, keys)).await.map_err(export_status)??;
     }
-    send(responder, &FullResponse { metadata: metadata.into(), ..Default::default() })?;
+    drop(charge);
+    let metadata = FullResponse { metadata: metadata.into(), ..Default::default() };
+    export.wait_for(send_any(keyspace, responder, metadata)).await.map_err(export_status)??;
     let fields = vec![
         ("keyspace", replica.config().cluster.keyspace.as_str().into()),
         ("revision", revision.into()),
@@ -90,10 +97,11 @@ async fn send_log(
     let mut cursor = cursor.map_err(failed)?;
     loop {
         responder.ready().await.map_err(|_| Status::canceled())?;
-        let _charge = keyspace.charge(BACKUP_LOG_BUFFERS_BYTES);
+        let charge = keyspace.charge(BACKUP_LOG_BUFFERS_BYTES);
         let next = replica.next_log_entries(&mut cursor).await.map_err(failed)?;
+        drop(charge);
         let Some((entries, position)) = next else { return Ok(()) };
-        send(responder, &LogResponse { entries, position, source: None })?;
+        send_any(keyspace, responder, LogResponse { entries, position, source: None }).await?;
     }
 }
 
@@ -128,6 +136,28 @@ fn log_status(error: LogError, is_current: bool) -> Status {
         LogError::Forked => (Code::Aborted, "the backup's last entry is of another history"),
     };
     Status::new(code, format!("ringbolt: {text}"))
+}
+
+/// Sends a message of any size. A large one needs a reservation: in the send queue it could fill
+/// the memory budget, and the call would be shed at every attempt.
+async fn send_any(
+    keyspace: &Keyspace,
+    responder: &mut Responder,
+    message: impl Message,
+) -> Result<(), Status> {
+    let (io, size) = (&keyspace.io, message.encoded_len());
+    if size <= 2 * BACKUP_CHUNK_BYTES {
+        return send(responder, &message);
+    }
+    let reservation = keyspace.share.reserve(io, Need::Result, size);
+    let charge = io.timeout(BACKUP_RESERVE_TIME_MAX, reservation).await;
+    let charge = charge.ok_or_else(|| status_of(Reason::TooManyRequests))?;
+    let mut source = BufferSource::charged(keyspace, message.encode_to_vec().into(), charge);
+    drop(message);
+    chunked::send(io, responder, &mut source).await.map_err(|error| match error {
+        SendError::Status(status) => status,
+        SendError::Gone => Status::canceled(),
+    })
 }
 
 fn send(responder: &mut Responder, message: &impl Message) -> Result<(), Status> {

@@ -19,6 +19,7 @@ use super::login::NO_PASSWORD_USER;
 use super::propose;
 use crate::auth::password;
 use crate::grpc::{Code, Status};
+use crate::limits::AUTH_NAME_BYTES_MAX;
 use crate::rpc::Call;
 use crate::services::{Keyspace, access, decode_request};
 use crate::{error, log};
@@ -58,7 +59,7 @@ async fn decode(keyspace: &Keyspace, call: &mut Call) -> Result<AuthChange, Stat
                 }
                 _ => Some(hash(keyspace, call, request.password).await?),
             };
-            AuthChange::UserAdd { user: request.name, password_hash }
+            AuthChange::UserAdd { user: new_name(request.name)?, password_hash }
         }
         Name::UserChangePassword => {
             let request: AuthUserChangePasswordRequest = decode_request(call)?;
@@ -81,9 +82,9 @@ async fn decode(keyspace: &Keyspace, call: &mut Call) -> Result<AuthChange, Stat
             let AuthUserRevokeRoleRequest { name, role } = decode_request(call)?;
             AuthChange::UserRevokeRole { user: name, role }
         }
-        Name::RoleAdd => {
-            AuthChange::RoleAdd { role: decode_request::<AuthRoleAddRequest>(call)?.name }
-        }
+        Name::RoleAdd => AuthChange::RoleAdd {
+            role: new_name(decode_request::<AuthRoleAddRequest>(call)?.name)?,
+        },
         Name::RoleDelete => {
             AuthChange::RoleDelete { role: decode_request::<AuthRoleDeleteRequest>(call)?.role }
         }
@@ -98,6 +99,14 @@ async fn decode(keyspace: &Keyspace, call: &mut Call) -> Result<AuthChange, Stat
         }
         other => unreachable!("{other:?} does not change the auth store"),
     })
+}
+
+fn new_name(name: String) -> Result<String, Status> {
+    if name.len() > AUTH_NAME_BYTES_MAX {
+        let text = format!("ringbolt: a name may have at most {AUTH_NAME_BYTES_MAX} bytes");
+        return Err(Status::new(Code::InvalidArgument, text));
+    }
+    Ok(name)
 }
 
 async fn hash(keyspace: &Keyspace, call: &Call, password: String) -> Result<Bytes, Status> {

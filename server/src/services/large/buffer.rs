@@ -25,13 +25,19 @@ pub struct BufferSource<'a> {
 impl<'a> BufferSource<'a> {
     /// Charges the message. It is in memory already and cannot wait, so this fails without room.
     pub fn new(keyspace: &'a Keyspace, message: Bytes) -> Result<BufferSource<'a>, Status> {
-        let (size, now) = (message.len(), keyspace.io.now());
+        let size = message.len();
         let charge = match keyspace.share.has_capacity(size) {
             true => Some(keyspace.charge(size)),
             false => keyspace.share.try_overdraw(Need::Result, size, MonoTime::default()),
         };
         let charge = charge.ok_or_else(|| status_of(Reason::TooManyRequests))?;
-        Ok(BufferSource { keyspace, unsent: message, charge, pace: Pace::new(now, size) })
+        Ok(BufferSource::charged(keyspace, message, charge))
+    }
+
+    /// A message for which `charge` has been reserved.
+    pub fn charged(keyspace: &'a Keyspace, message: Bytes, charge: Charge) -> BufferSource<'a> {
+        let pace = Pace::new(keyspace.io.now(), message.len());
+        BufferSource { keyspace, unsent: message, charge, pace }
     }
 }
 
