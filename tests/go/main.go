@@ -41,6 +41,8 @@ func main() {
 	noted := flags.String("noted", "", "fill, holds, traffic: file of what was acknowledged")
 	etcds := flags.String("etcd", "", "killed: the etcd binaries to take turns with")
 	only := flags.String("only", "", "checks: only those whose name contains this")
+	rate := flags.Int64("rate", 1<<20, "throttle: bytes a second")
+	limit := flags.Int64("limit", 0, "throttle: bytes after which a connection breaks")
 	var load traffic
 	flags.StringVar(&load.tlsDirectory, "tls", "", "traffic: directory of ca.crt, tls.crt and tls.key")
 	flags.StringVar(&load.user, "user", "", "traffic: name:password, for when authentication is on")
@@ -58,6 +60,8 @@ func main() {
 		os.Exit(runSample(strings.Split(*endpoint, ","), *noted, *seed))
 	case "sampled":
 		os.Exit(runSampled(*endpoint))
+	case "throttle":
+		runThrottle(*port, *endpoint, *rate, *limit)
 	case "traffic":
 		os.Exit(load.run(strings.Split(*endpoint, ","), *noted))
 	}

@@ -15,6 +15,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::limits::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use super::options::Settings;
+use super::progress::Received;
 
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -36,14 +37,20 @@ pub(super) fn endpoint(url: &Url, settings: &Settings) -> Result<Endpoint, Strin
 }
 
 /// A channel that connects at its first call, and again after it has lost its connection.
-pub(super) fn channel(endpoint: &Endpoint, url: &Url, settings: &Arc<Settings>) -> Channel {
-    let (url, settings) = (url.clone(), settings.clone());
+pub(super) fn channel(
+    endpoint: &Endpoint,
+    url: &Url,
+    settings: &Arc<Settings>,
+    received: &Received,
+) -> Channel {
+    let (url, settings, received) = (url.clone(), settings.clone(), received.clone());
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
-        let (url, settings) = (url.clone(), settings.clone());
+        let (url, settings, received) = (url.clone(), settings.clone(), received.clone());
         async move {
             let socket = tokio::time::timeout(settings.dial_timeout, dial(&url, &settings)).await;
             let timed_out = || io::Error::other("no connection within --dial-timeout");
-            socket.unwrap_or_else(|_| Err(timed_out())).map(TokioIo::new)
+            let socket = socket.unwrap_or_else(|_| Err(timed_out()));
+            socket.map(|socket| TokioIo::new(received.count(socket)))
         }
     }))
 }

@@ -12,5 +12,7 @@ pub const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 pub const CONNECTION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;
 /// The shortest interval of pings, as in gRPC for Go. Servers disconnect a client that pings often.
 pub const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
+/// A time limit starts again if this much has arrived within it. Pings and probes stay below that.
+pub const PROGRESS_BYTES_MIN: usize = 16 * 1024;
 /// How long a full backup may pause. A busy member sends it at low priority.
 pub const FULL_SILENCE_MAX: Duration = Duration::from_secs(60);

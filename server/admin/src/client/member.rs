@@ -11,7 +11,6 @@ use ringbolt_proto::method::{METHODS, Name};
 use ringbolt_proto::ringboltpb::{FullRequest, FullResponse, LogRequest, LogResponse};
 use ringbolt_server::config::url::Url;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
@@ -21,6 +20,7 @@ use super::dial;
 use super::error::CallError;
 use super::limits::{FULL_SILENCE_MAX, RESPONSE_BYTES_MAX};
 use super::options::{ConnectionOptions, Login, Settings};
+use super::progress::Received;
 
 /// One endpoint. It connects at its first call.
 pub struct Member {
@@ -28,6 +28,7 @@ pub struct Member {
     endpoint: Endpoint,
     settings: Arc<Settings>,
     channel: Mutex<Channel>,
+    received: Received,
     /// `None` until the next login; empty if authentication was disabled at the last one.
     token: Mutex<Option<String>>,
 }
@@ -37,6 +38,7 @@ pub struct Responses<M> {
     url: Url,
     stream: Streaming<M>,
     silence_max: Duration,
+    received: Received,
 }
 
 impl Member {
@@ -52,9 +54,10 @@ impl Member {
         let settings = Arc::new(settings);
         let member = |url| {
             let endpoint = dial::endpoint(&url, &settings)?;
-            let channel = Mutex::new(dial::channel(&endpoint, &url, &settings));
+            let received = Received::default();
+            let channel = Mutex::new(dial::channel(&endpoint, &url, &settings, &received));
             let (settings, token) = (settings.clone(), Mutex::default());
-            Ok(Member { url, endpoint, settings, channel, token })
+            Ok(Member { url, endpoint, settings, channel, received, token })
         };
         urls.into_iter().map(member).collect()
     }
@@ -98,13 +101,15 @@ impl Member {
             }
         };
         let time_max = self.settings.dial_timeout + self.settings.command_timeout;
-        let Ok(result) = timeout(time_max, attempts).await else {
+        let received = self.received.clone();
+        let Some(result) = received.unless_stalled(time_max, attempts).await else {
             // The connection may be dead without being closed.
-            *self.channel.lock().await = dial::channel(&self.endpoint, &self.url, &self.settings);
+            *self.channel.lock().await =
+                dial::channel(&self.endpoint, &self.url, &self.settings, &received);
             return Err(CallError::Failed(format!("{self}: no response within {time_max:?}")));
         };
         let (first, stream) = result.map_err(|status| CallError::new(self, &status))?;
-        Ok((first, Responses { url: self.url.clone(), stream, silence_max }))
+        Ok((first, Responses { url: self.url.clone(), stream, silence_max, received }))
     }
 
     /// The token to send; empty for none.
@@ -167,9 +172,9 @@ impl<M> Responses<M> {
     /// Why the call failed.
     pub async fn next(&mut self) -> Result<Option<M>, CallError> {
         let (url, time_max) = (&self.url, self.silence_max);
-        match timeout(time_max, self.stream.message()).await {
-            Ok(result) => result.map_err(|status| CallError::new(url, &status)),
-            Err(_) => Err(CallError::Failed(format!("{url}: no data for {time_max:?}"))),
+        match self.received.unless_stalled(time_max, self.stream.message()).await {
+            Some(result) => result.map_err(|status| CallError::new(url, &status)),
+            None => Err(CallError::Failed(format!("{url}: no data for {time_max:?}"))),
         }
     }
 }

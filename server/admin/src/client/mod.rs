@@ -13,6 +13,7 @@ mod error;
 mod limits;
 mod member;
 mod options;
+mod progress;
 mod tls;
 
 pub use error::CallError;

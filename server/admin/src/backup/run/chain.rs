@@ -7,15 +7,16 @@
 //!   history. If it cannot, a new chain starts there.
 
 use std::sync::Arc;
+use std::time::Instant;
 
-use ringbolt_proto::ringboltpb::{LogRequest, Position, Source};
+use ringbolt_proto::ringboltpb::{LogRequest, LogResponse, Position, Source};
 use ringbolt_server::config::notice::{Level, Notice};
 use ringbolt_server::log;
 
-use super::limits::SEGMENT_BYTES_MAX;
+use super::limits::{BROKEN_TRANSFERS_MAX, BROKEN_TRANSFERS_TIME_MAX, SEGMENT_BYTES_MAX};
 use super::metrics::{Metrics, Progress};
 use crate::backup::archive::{Archive, Recipients, Retention, SEGMENT_BYTES, SegmentWriter};
-use crate::client::{CallError, Member};
+use crate::client::{CallError, Member, Responses};
 
 /// Where and how backups are stored.
 #[derive(Clone)]
@@ -37,6 +38,10 @@ pub(super) struct Chain {
     pub newest_full: Option<Position>,
     /// The size of the log since the newest full backup began.
     pub log_bytes: u64,
+    /// When the members last had no log to continue from.
+    pub last_gap: Option<Instant>,
+    /// Since when, and how often in a row, a member with a quorum has failed to deliver the log.
+    broken: Option<(Instant, u32)>,
 }
 
 /// The outcome of one call for the log.
@@ -82,6 +87,7 @@ impl Chain {
             newest_full: full.map(|full| full.end),
             // Only the compressed size is known, so after a restart the next full backup is later.
             log_bytes: full.map_or(0, |full| catalog.log_bytes_after(full)),
+            ..Chain::default()
         })
     }
 
@@ -96,15 +102,46 @@ impl Chain {
     ) -> Result<Shipped, ShipError> {
         let head = self.head.expect("only a chain with a head is continued");
         let request = LogRequest { after: Some(head), until, reader, retain_only: false };
-        let (first, mut responses) = member.log(request).await?;
-        let mut shipped = Shipped { source: first.source.unwrap_or_default(), has_more: false };
-        let Some(mut response) = responses.next().await? else { return Ok(shipped) };
+        let (first, responses) = member.log(request).await?;
+        let source = first.source.unwrap_or_default();
+        match self.store(target, member, &head, responses).await {
+            Ok(has_more) => {
+                self.broken = None;
+                Ok(Shipped { source, has_more })
+            }
+            Err(ShipError::Member(CallError::Failed(cause))) if source.is_current => {
+                Err(self.note_broken(cause).into())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// A log that cannot be fetched counts as gone in the end, or it would stop all full backups.
+    fn note_broken(&mut self, cause: String) -> CallError {
+        let (since, count) = self.broken.get_or_insert_with(|| (Instant::now(), 0));
+        *count += 1;
+        match *count >= BROKEN_TRANSFERS_MAX && since.elapsed() >= BROKEN_TRANSFERS_TIME_MAX {
+            true => CallError::Gone(format!("{cause}; {count} transfers of the log have failed")),
+            false => CallError::Failed(cause),
+        }
+    }
+
+    /// Stores the entries in `responses` as one segment. Returns true if they did not all fit.
+    async fn store(
+        &mut self,
+        target: &Target,
+        member: &Member,
+        head: &Position,
+        mut responses: Responses<LogResponse>,
+    ) -> Result<bool, ShipError> {
+        let mut has_more = false;
+        let Some(mut response) = responses.next().await? else { return Ok(has_more) };
         let unusable = |cause: String| CallError::Gone(format!("{member}: {cause}"));
-        let mut writer = SegmentWriter::new(&head, &target.recipients).map_err(ShipError::Store)?;
+        let mut writer = SegmentWriter::new(head, &target.recipients).map_err(ShipError::Store)?;
         loop {
             writer.append(&response.entries, response.position.as_ref()).map_err(unusable)?;
             if response.position.is_some() && writer.bytes() >= SEGMENT_BYTES {
-                shipped.has_more = true;
+                has_more = true;
                 break;
             }
             if writer.bytes() > SEGMENT_BYTES_MAX {
@@ -125,13 +162,13 @@ impl Chain {
             ("member", member.to_string().into()),
         ];
         log::write(&Notice::new(Level::Debug, "stored a log segment", fields));
-        Ok(shipped)
+        Ok(has_more)
     }
 
     /// Ends the chain after `Gone` or `Forked`, so that a full backup is taken next.
     pub fn end(&mut self, target: &Target, cause: &CallError) {
         let revision = self.head.take().map_or(0, |head| head.revision);
-        self.is_restorable = false;
+        (self.is_restorable, self.broken) = (false, None);
         let fields = vec![("last-revision", revision.into()), ("cause", cause.to_string().into())];
         let mut values = target.metrics.values();
         if matches!(cause, CallError::Forked(_)) {
@@ -139,6 +176,7 @@ impl Chain {
             log::warn("the cluster's history has forked; starting with a new full backup", fields);
         } else {
             values.gaps += 1;
+            self.last_gap = Some(Instant::now());
             log::warn("the log has a gap; starting with a new full backup", fields);
         }
     }

@@ -15,6 +15,13 @@ pub const SEGMENT_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The log after a full backup causes the next one when it exceeds both this and the store's size.
 pub const LOG_BYTES_PER_FULL_MIN: u64 = 64 * 1024 * 1024;
 
+/// After a gap, polls come at `BUSY_POLL_INTERVAL` for this long. A small disk retains little log.
+pub const BUSY_TIME_AFTER_GAP: Duration = Duration::from_secs(600);
+/// The log is given up for a full backup when this many transfers in a row have broken off.
+pub const BROKEN_TRANSFERS_MAX: u32 = 10;
+/// The first of them must also be this long ago, so that a short overload causes no gap.
+pub const BROKEN_TRANSFERS_TIME_MAX: Duration = Duration::from_secs(60);
+
 /// The pause after a first failed poll. It doubles with each further failure.
 pub const POLL_RETRY_MIN: Duration = Duration::from_millis(100);
 /// The longest pause after a failed poll.

@@ -21,8 +21,8 @@ use tokio::time::{Instant, timeout};
 use super::chain::{Chain, ShipError, Target};
 use super::full;
 use super::limits::{
-    BUSY_POLL_INTERVAL, CATALOG_AGE_MAX, FULL_RETRY_MAX, FULL_RETRY_MIN, LOG_BYTES_PER_FULL_MIN,
-    POLL_RETRY_MAX, POLL_RETRY_MIN, STOP_TIME_MAX,
+    BUSY_POLL_INTERVAL, BUSY_TIME_AFTER_GAP, CATALOG_AGE_MAX, FULL_RETRY_MAX, FULL_RETRY_MIN,
+    LOG_BYTES_PER_FULL_MIN, POLL_RETRY_MAX, POLL_RETRY_MIN, STOP_TIME_MAX,
 };
 use super::metrics::Progress;
 use super::schedule::{Backoff, Schedule};
@@ -109,7 +109,9 @@ impl Runner {
                 Ok(has_more) => {
                     backoff.succeed();
                     self.warnings.poll_succeeded();
-                    match (std::mem::replace(&mut was_busy, has_more), has_more) {
+                    let had_gap =
+                        self.chain.last_gap.is_some_and(|at| at.elapsed() < BUSY_TIME_AFTER_GAP);
+                    match (std::mem::replace(&mut was_busy, has_more) || had_gap, has_more) {
                         (_, true) => Duration::ZERO,
                         (true, false) => interval.min(BUSY_POLL_INTERVAL),
                         (false, false) => interval.saturating_sub(start.elapsed()),
