@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # `ringbolt-admin backup run` against real members: what it ships through failures restores exactly.
-#   backup.sh [PART...]   default: cluster alone fork secured memory
+#   backup.sh [PART...]   default: all; the quick tier leaves out `broken`
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-24940}
 source tests/suites/lib.sh
@@ -295,6 +295,86 @@ part_fork() {
     echo "a copied and a restored member each start a new chain"
 }
 
+# A member that has lost its disk starts empty, under the same cluster id.
+part_emptied() {
+    local revision
+    start_cluster 1
+    for _ in 1 2 3; do put 1 precious value; done
+    revision=$(revision_of 1)
+    once --keep=1 --keep-log=0s
+    kill_members 1
+    rm -r "$WORK/m1/data"
+    start_cluster 1
+    once --keep=1 --keep-log=0s
+    kill_members 1
+    start_restored
+    grep -q "restore with --to-revision $revision instead" "$WORK/restore.out" || fail "an empty store is restored silently"
+    kill_members 4
+    start_restored --to-revision="$revision"
+    expect_value 4 precious value
+    kill_members 4
+}
+
+# Over a slow link.
+
+start_throttled() { # start_throttled BYTES_A_SECOND BYTES_A_CONNECTION [flags]: a runner, through $PROXY
+    local port=$((CLIENT_PORT + 11))
+    "$WORK/client" throttle -port $port -endpoint "$(client_url 1 | cut -d/ -f3)" -rate "$1" -limit "$2" &
+    PROXY=$!
+    start_runner "127.0.0.1:$port" "${@:3}"
+}
+
+stop_throttled() {
+    stop_runner
+    kill "$PROXY"
+    wait "$PROXY" || true
+}
+
+put_large() { head -c "$1" /dev/zero | tr '\0' x | at 1 put large --max-request-bytes=$((2 * $1)) >/dev/null; }
+
+part_slow() { # one message takes longer than --command-timeout
+    start_cluster 1
+    start_throttled 400000 0 --command-timeout=1s
+    await_shipped 1
+    put_large 1400000
+    await_shipped 1
+    stop_throttled
+    expect_unbroken_log
+    expect_restored_like 1
+    kill_members 1
+}
+
+part_large() { # one value is larger than the memory budget, in the log and in a full backup
+    FLAGS=(--max-request-bytes=$((32 << 20)) --memory-budget=$((16 << 20)))
+    start_cluster 1
+    start_throttled 10000000 0 --full-interval=1s
+    await_shipped 1
+    put_large 25000000
+    await_metric full_revision "$(revision_of 1)"
+    stop_throttled
+    ! grep 'shedding a client' "$WORK/m1/log" || fail "the runner was shed"
+    expect_unbroken_log
+    kill_members 1
+    FLAGS=()
+    start_restored
+    [ "$(answer 4 get large --print-value-only | wc -c)" = 25000001 ] || fail "the large value is not restored"
+    kill_members 4
+}
+
+part_broken() { # an entry that never arrives does not stop the full backups for good
+    start_cluster 1
+    start_throttled 10000000 500000
+    await_shipped 1
+    put_large 1400000
+    put 1 large small
+    answer 1 compact --physical "$(revision_of 1)" >/dev/null
+    PATIENCE=120 await_log 'has a gap.*transfers of the log have failed'
+    await_shipped 1
+    stop_throttled
+    expect_restored_like 1
+    kill_members 1
+}
+
 part_secured() {
     local endpoint
     use_mutual_tls
@@ -358,8 +438,10 @@ part_memory() {
     echo "memory mode gets full backups, and etcd a clear refusal"
 }
 
-[ $# -gt 0 ] || set -- cluster alone fork secured memory
-for part in "$@"; do
+PARTS=(cluster alone fork emptied slow large secured memory)
+is_quick || PARTS+=(broken)
+[ $# = 0 ] || PARTS=("$@")
+for part in "${PARTS[@]}"; do
     started=$SECONDS
     begin "$part"
     "part_$part"

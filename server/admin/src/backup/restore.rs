@@ -134,6 +134,17 @@ fn warn_about_goal(chains: &Chains, route: &[usize], goal: Goal) {
         )),
         _ => {}
     }
+    if goal == Goal::Newest
+        && let Some(highest) = chains.highest_above(last, &chains.routes(|_, _| true))
+    {
+        let end = &chains.objects()[highest].end;
+        warn(&format!(
+            "the cluster was at the higher revision {0} at {1}, and was restored or started anew \
+             after that; if it lost its data then, restore with --to-revision {0} instead",
+            end.revision,
+            seconds(end.time_ns)
+        ));
+    }
     if matches!(goal, Goal::Revision(_)) && object.is_full() {
         warn(&format!(
             "only a full backup holds this revision; leases and users are as they were at {}",

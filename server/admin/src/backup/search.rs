@@ -41,6 +41,8 @@ pub struct Reached {
 pub struct Search<'a> {
     /// One message for each unusable object that was met.
     pub problems: Vec<String>,
+    /// How many of them were deleted after the listing, as by a pruning.
+    pub deleted_count: usize,
     source: &'a Source,
     identities: &'a Identities,
     chains: &'a Chains,
@@ -56,7 +58,16 @@ impl<'a> Search<'a> {
     pub fn new(source: &'a Source, identities: &'a Identities, chains: &'a Chains) -> Search<'a> {
         let (unusable, false_links) = (BTreeSet::new(), BTreeSet::new());
         let problems = Vec::new();
-        Search { problems, source, identities, chains, unusable, false_links, lacks_key: false }
+        Search {
+            problems,
+            deleted_count: 0,
+            source,
+            identities,
+            chains,
+            unusable,
+            false_links,
+            lacks_key: false,
+        }
     }
 
     /// Builds the state of `goal`.
@@ -125,6 +136,10 @@ impl<'a> Search<'a> {
         let text = match error {
             ReadError::Fatal(text) => return Err(text),
             ReadError::Key(text) | ReadError::Object(text) => text,
+            ReadError::Deleted => {
+                self.deleted_count += 1;
+                "was deleted meanwhile".to_owned()
+            }
         };
         let link = is_mismatch.then(|| Link::of(&objects[step - 1].end, objects[step])).flatten();
         match link {

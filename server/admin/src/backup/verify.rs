@@ -6,7 +6,7 @@ use ringbolt_engine::state::State;
 use super::archive::{Chains, Decryption, Link};
 use super::replay::Stop;
 use super::search::{Goal, Search};
-use super::source::{ClusterChoice, Source, SourceOptions, seconds, table};
+use super::source::{ClusterChoice, Source, SourceOptions, seconds, table, warn};
 use crate::cli::print;
 
 const HEADER: [&str; 8] =
@@ -58,13 +58,24 @@ pub fn run(options: &Options) -> Result<(), String> {
 
 /// Replays routes, newest first, until each object has been on one or has none. A route starts at
 /// the last full backup before its end, so each object is read about once.
-fn verify_all(search: &mut Search<'_>, chains: &Chains, report: &mut Table) -> Result<(), String> {
+pub(super) fn verify_all(
+    search: &mut Search<'_>,
+    chains: &Chains,
+    report: &mut Table,
+) -> Result<(), String> {
     let count = chains.objects().len();
     let mut is_verified = vec![false; count];
     let mut routes = search.routes(Goal::Newest);
     for number in (0..count).rev() {
         while let Some(route) = (!is_verified[number]).then(|| routes.to(number)).flatten() {
+            let deleted_before = search.deleted_count;
             let Some(state) = search.attempt(&route, Stop::End)? else {
+                // A runner may prune at any time.
+                if let Some(text) =
+                    search.problems.pop_if(|_| search.deleted_count > deleted_before)
+                {
+                    warn(&text);
+                }
                 routes = search.routes(Goal::Newest);
                 continue;
             };

@@ -205,6 +205,15 @@ impl Chains {
         (latest..self.objects.len()).rfind(|number| follows[*number] && counts(*number))
     }
 
+    /// The restorable object with the highest revision, if that is above the one of `number`.
+    #[must_use]
+    pub fn highest_above(&self, number: usize, routes: &Routes) -> Option<usize> {
+        let end = |number: usize| &self.objects[number].end;
+        let higher = |other: &usize| end(*other).revision > end(number).revision;
+        let certain = (0..self.objects.len()).filter(|other| routes.is_certain(*other));
+        certain.filter(higher).max_by_key(|other| (end(*other).revision, end(*other).time_ns))
+    }
+
     /// For each object, whether it is `origin` or continues it over links no worse than `worst`.
     #[must_use]
     pub fn descendants(&self, origin: usize, worst: Link) -> Vec<bool> {

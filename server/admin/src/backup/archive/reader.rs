@@ -31,8 +31,10 @@ pub enum ReadError {
     Fatal(String),
     /// No private key fits.
     Key(String),
-    /// The object is missing, damaged, foreign or of a newer format.
+    /// The object is damaged, foreign or of a newer format.
     Object(String),
+    /// The object was listed, and is gone.
+    Deleted,
 }
 
 /// One record of a log segment.
@@ -217,7 +219,7 @@ impl Fetcher<'_> {
         let read = self.reads.pop_front().expect("objects are read in the order of the list");
         let result = self.runtime.block_on(read).unwrap_or_else(|error| Err(error.to_string()));
         let piece = result.map_err(ReadError::Fatal)?;
-        let piece = piece.ok_or_else(|| ReadError::Object("was deleted meanwhile".into()))?;
+        let piece = piece.ok_or(ReadError::Deleted)?;
         if piece.len() as u64 != self.left_bytes.min(READ_BYTES) {
             return Err(ReadError::Object("has changed its size meanwhile".into()));
         }

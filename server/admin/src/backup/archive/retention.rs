@@ -1,7 +1,8 @@
 //! Which objects a pruning keeps. Each cluster at a location is pruned on its own.
 //!
 //! * R1: the newest full backup stays, with everything that continues it or is newer.
-//! * R2: the newest state that can be restored stays, with its route.
+//! * R2: the newest state that can be restored stays, with its route. So does the one with the
+//!   highest revision: a cluster that has lost its data starts empty under the same id.
 //! * R3: any other segment stays only together with its route from a full backup that stays.
 //! * R4: the log is deleted from its end, and full backups last, so that an interrupted pruning
 //!   leaves nothing that it made unrestorable.
@@ -86,7 +87,8 @@ impl Retention {
         let all = chains.routes(|_, _| true);
         let newest = chains.newest(|number| all.is_certain(number) && counts(number));
         let newest = newest.unwrap_or(newest_full);
-        for number in all.to(newest).unwrap_or_default() {
+        let ends = [Some(newest), chains.highest_above(newest, &all)];
+        for number in ends.into_iter().flatten().filter_map(|end| all.to(end)).flatten() {
             stays[number] = true;
         }
 

@@ -8,6 +8,7 @@ use ringbolt_engine::Revision;
 
 use super::super::archive::limits::PART_BYTES;
 use super::super::archive::{Decryption, Encryption, Retention};
+use super::super::verify::verify_all;
 use super::*;
 
 /// Turns encryption on with a new key, and returns the private key.
@@ -20,6 +21,21 @@ fn encrypt(place: &mut Place) -> String {
     place.recipients = Encryption { recipients, ..Encryption::default() }.recipients().unwrap();
     place.identities = Decryption { identity_files: vec![file] }.identities().unwrap();
     key.to_string().expose_secret().to_owned()
+}
+
+/// A runner may prune while `verify --all` reads. Damage to what stays is still a problem.
+#[test]
+fn an_object_that_is_pruned_during_a_verification_is_no_problem() {
+    let (place, history) = (Place::new("pruned"), History::usual());
+    let [pruned, damaged, _] = [2, 12, 22].map(|index| place.full(&history, index));
+    fs::write(&damaged, "other bytes").unwrap();
+    let source = place.source();
+    fs::remove_file(pruned).unwrap();
+    let chains = source.catalog.chains().next().unwrap();
+    let mut search = Search::new(&source, &place.identities, chains);
+    verify_all(&mut search, chains, &mut comfy_table::Table::new()).unwrap();
+    assert_eq!(search.problems.len(), 1, "{:?}", search.problems);
+    assert_says(&search.problems[0], &[file_name(&damaged)]);
 }
 
 /// Cuts and flipped bits all over an object are refused by its name, or change nothing.

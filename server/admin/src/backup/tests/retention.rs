@@ -73,17 +73,20 @@ fn thinning_keeps_the_last_of_each_period() {
     assert_eq!(defaults, (17..=40).collect::<Vec<_>>());
 }
 
-/// The new history's first full backup is still being taken, so its log has no route yet.
+/// At first the new history's full backup is still being taken, so its log has no route. It may be
+/// that of a cluster that has lost its disk, so it displaces the old one only by a higher revision.
 #[test]
 fn a_new_history_keeps_its_log_and_then_displaces_the_old_one() {
     let (place, old) = (Place::new("displace"), History::usual());
-    let new = History::new("other", 30, MONDAY_NS + 48 * HOUR_NS, SECOND_NS * 60);
+    let new = History::new("other", 50, MONDAY_NS + 48 * HOUR_NS, SECOND_NS * 60);
     place.full(&old, 12);
     place.log(&old, &[12, 20, 40]);
     place.log(&new, &[3, 9]);
     assert_eq!(kept(&place, &keep(1, 0)), (vec![12], vec![9, 20, 40]));
     place.full(&new, 3);
-    assert_eq!(kept(&place, &keep(1, 0)), (vec![3], vec![9]));
+    assert_eq!(kept(&place, &keep(1, 0)), (vec![3, 12], vec![9, 20, 40]));
+    place.log(&new, &[9, 50]);
+    assert_eq!(kept(&place, &keep(1, 0)), (vec![3], vec![9, 50]));
 }
 
 /// By the clocks, the full backup at 2 is the newest.
