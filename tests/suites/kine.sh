@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # `ringbolt-admin import kine` and `export kine`.
-#   kine.sh [PART...]   PART: files | sqlite | postgres | mariadb
+#   kine.sh [PART...]   PART: files | root | sqlite | postgres | mariadb
 # `files` needs no kine and is all of the quick tier: a table made with sqlite3 goes in and out, and
 # bad input is refused. The others move the store of a real kine to the server and back. At each
 # step they compare the keys with their revisions, an old revision, and the events of a watch.
@@ -143,6 +143,24 @@ refuse_bad_files() { # refuse_bad_files FILE: copies of it are damaged
     [ ! -e "$dir/new.db" ] || fail "a refused export left a file"
     touch "$dir/new.db-wal"
     refused 'left of an earlier database' export kine --data-dir="$WORK/files/data" --to="$dir/new.db"
+}
+
+# shellcheck disable=SC2016 # the inner shell expands its own arguments
+part_root() { # an export that fills its disk, and one of another user's store
+    local files=$WORK/owned/data
+    unshare -m true 2>/dev/null || { not_checked "a full disk and another user's store, which need root"; return; }
+    start_server owned
+    for _ in 1 2 3 4 5 6; do head -c 1000000 /dev/urandom | ctl put "/k/$RANDOM" >/dev/null; done
+    kill_server
+    chmod 755 "$WORK" "$WORK/owned"
+    chown -R 4242:4242 "$files"
+    admin export kine --data-dir="$files" --to="$WORK/owned.db"
+    expect "the files of root" "$(find "$files" ! -uid 4242)" ''
+    expect "the table's owner" "$(stat -c %u "$WORK/owned.db")" 0
+    mkdir "$WORK/small"
+    expect "what a full disk leaves" "$(unshare -m sh -c 'mount -t tmpfs -o size=3m none "$0" &&
+        ! "$@" 2>/dev/null && ls -A "$0" || echo success' "$WORK/small" \
+        "$ADMIN" export kine --data-dir="$files" --to="$WORK/small/back.db")" ''
 }
 
 part_files() {
@@ -322,5 +340,5 @@ part_mariadb() {
     stop_mariadb
 }
 
-read -ra PARTS <<<"${*:-$(by_tier files 'files sqlite postgres mariadb')}"
+read -ra PARTS <<<"${*:-$(by_tier files 'files root sqlite postgres mariadb')}"
 for part in "${PARTS[@]}"; do "part_$part"; done

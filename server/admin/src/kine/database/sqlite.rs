@@ -130,7 +130,8 @@ impl Database for Sqlite {
 impl Drop for NewFile {
     fn drop(&mut self) {
         if let Some(path) = &self.0 {
-            let _best_effort = fs::remove_file(path);
+            // On a full disk SQLite leaves its journal, for which `create` would refuse next time.
+            let _best_effort = (journal(path).map(fs::remove_file), fs::remove_file(path));
         }
     }
 }
