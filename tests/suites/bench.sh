@@ -193,6 +193,12 @@ check_compare() {
     [ -z "$(ls -A "$WORK/compare")" ] || fail "compare has left files"
 }
 
+check_compared_reads() { # a fresh server is given keys to read: 1 000 of 256 bytes
+    bench 0 compare --ringbolt "$OUR_SERVER" --etcd "$PEERS_DIR/bin/etcd" --directory "$WORK/compare" \
+        --port $((CLIENT_PORT + 2)) --rounds 1 range a b --total 5
+    holds '[.runs[].figures[] | select(.name == "response size") | .value] | length >= 2 and all(. > 256000)'
+}
+
 pki_ca "$WORK/pki" ca
 pki_ca "$WORK/pki" other
 pki_cert "$WORK/pki" ca member member IP:127.0.0.1
@@ -220,4 +226,5 @@ else
     check_compare --kine "$PEERS_DIR/bin/kine" --members 1,3 --fsync safe,memory --rounds 2
     holds '[.runs[].server] | unique | length >= 7'
 fi
+check_compared_reads
 echo "compare"
