@@ -146,7 +146,7 @@ async fn send_any(
     message: impl Message,
 ) -> Result<(), Status> {
     let (io, size) = (&keyspace.io, message.encoded_len());
-    if size <= 2 * BACKUP_CHUNK_BYTES {
+    if size <= BACKUP_LOG_BUFFERS_BYTES {
         return send(responder, &message);
     }
     let reservation = keyspace.share.reserve(io, Need::Result, size);
