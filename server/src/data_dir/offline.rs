@@ -43,7 +43,10 @@ pub fn as_owner<T>(data_dir: &Path, work: impl FnOnce() -> Result<T, String>) ->
     let group = getegid();
     set_thread_res_gid(None, Gid::from_raw(marker.gid()), None).map_err(failed)?;
     set_thread_res_uid(None, Uid::from_raw(marker.uid()), None).map_err(failed)?;
-    let result = work();
+    let result = work().map_err(|error| match error.contains("permission denied") {
+        true => format!("{error}. This ran as user {}, who owns the store", marker.uid()),
+        false => error,
+    });
     set_thread_res_uid(None, Uid::ROOT, None).map_err(failed)?;
     set_thread_res_gid(None, group, None).map_err(failed).and(result)
 }
