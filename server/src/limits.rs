@@ -270,8 +270,9 @@ pub const LIST_PIN_TIME_MAX: Duration = Duration::from_secs(60);
 pub const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest name of a user or role. In a snapshot it is a key, and this is bbolt's limit.
 pub const AUTH_NAME_BYTES_MAX: usize = 32 * 1024;
-/// Bytes of a snapshot file in one message. One step of the shard encodes and hashes them.
-pub const SNAPSHOT_MESSAGE_BYTES: usize = 64 * 1024;
+/// Bytes of a snapshot file in one message. One step of the shard encodes and hashes them, and a
+/// put may wait for a step at each of its passes through the executor.
+pub const SNAPSHOT_MESSAGE_BYTES: usize = 32 * 1024;
 /// Memory charge of a snapshot's buffers: an open and a finished leaf, the rest of the leaf before
 /// them, and a message.
 pub const SNAPSHOT_BUFFERS_BYTES: usize =
