@@ -117,7 +117,9 @@ impl<'a> Segment<'a> {
                 false => is_intact,
             };
             if is_explained && bytes.len() == length {
-                return Err("a record with one flipped bit".to_owned());
+                return Err("one flipped bit, or after a crash a torn write that a start of etcd \
+                            would discard"
+                    .to_owned());
             }
         }
         Ok(())
