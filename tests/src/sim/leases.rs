@@ -40,6 +40,8 @@ struct Lease {
     /// The grants and renewals acknowledged in this boot, in order. Each holds its return time and
     /// the latest call time so far.
     renewals: Vec<(MonoTime, MonoTime)>,
+    /// The return times of the grants among them.
+    grants: BTreeSet<MonoTime>,
     /// The latest time at which the TTL may have started, if known.
     began: Option<MonoTime>,
     /// Renewals with an unknown outcome.
@@ -133,6 +135,7 @@ impl LeaseChecker {
         (lease.certain, lease.recovered, lease.dead) = (!lease.unclear, false, false);
         lease.unclear &= lease.grants_open > 0;
         lease.renew(called, now);
+        lease.grants.insert(now);
         lease.began_by(now);
         self.alive.insert(id);
     }
@@ -336,7 +339,9 @@ impl LeaseChecker {
         let Some(lease) = self.leases.get(&id) else {
             return Err(format!("lease {id} ended and never began"));
         };
-        let until = self.guaranteed(lease, now);
+        // One turn can apply the expiry and a new grant of the id. What ended is the earlier lease.
+        let known_by = if lease.grants.contains(&now) { MonoTime(now.0 - 1) } else { now };
+        let until = self.guaranteed(lease, known_by);
         if now < until && lease.certain && lease.revokes_open == 0 {
             let early = until.since(now);
             return Err(format!("lease {id} of {} s ended {early:?} too early", lease.ttl_s));
@@ -397,6 +402,7 @@ impl LeaseChecker {
             let alive = self.surely_alive(id, now);
             let lease = self.leases.get_mut(&id).expect("it is a key");
             lease.renewals.clear();
+            lease.grants.clear();
             if alive {
                 lease.renew(now, now);
             }
@@ -410,6 +416,7 @@ impl LeaseChecker {
             (lease.certain, lease.dead, lease.began) = (false, false, None);
             lease.generation += 1;
             lease.renewals.clear();
+            lease.grants.clear();
             self.alive.insert(*id);
         }
     }
@@ -444,6 +451,18 @@ mod tests {
         assert!(violation.starts_with("lease 7 of 5 s was there"), "{violation}");
         checker.stalled(SECOND);
         checker.check_seen(7, end + SECOND).expect("for a second nothing could end it");
+    }
+
+    /// The earlier lease must still have lived for its whole TTL, and so must the new one.
+    #[test]
+    fn an_expiry_in_the_instant_of_a_new_grant_is_that_of_the_earlier_lease() {
+        for (seconds, is_due) in [(4, false), (6, true)] {
+            let (mut checker, at) = (checker(), MonoTime(0) + seconds * SECOND);
+            checker.grant_called(7, 5);
+            checker.granted(7, at, at);
+            assert_eq!(checker.expired(7, at).is_ok(), is_due, "after {seconds} s");
+            checker.expired(7, at + SECOND).expect_err("the new lease has 4 s left");
+        }
     }
 
     /// A renewal extends the bound. While a renewal is pending there is no bound.
