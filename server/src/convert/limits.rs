@@ -16,7 +16,5 @@ pub const PEER_ATTEMPTS_MAX: usize = 3;
 pub const PEER_PAUSE: Duration = Duration::from_millis(200);
 /// Peer URLs that are asked at the same time, each by its own thread.
 pub const PEERS_AT_ONCE_MAX: usize = 64;
-/// The memory that the process needs besides its store.
-pub const PROCESS_MEMORY_BYTES: u64 = 32 * 1024 * 1024;
 /// The disk space of a new WAL's segments, with what the first start adds and sets aside.
 pub const WAL_DISK_BYTES: u64 = 32 * 1024 * 1024;

@@ -4,10 +4,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use indicatif::HumanBytes;
+use ringbolt_engine::limits::MEMORY_PROCESS_BYTES;
 use ringbolt_engine::replica::NewStore;
 use ringbolt_io::process;
 
-use super::limits::{PROCESS_MEMORY_BYTES, WAL_DISK_BYTES};
+use super::limits::WAL_DISK_BYTES;
 use crate::config::resolve_path;
 use crate::fatal::quoted;
 use crate::memory_limit;
@@ -35,7 +36,7 @@ impl Needs {
         // Only a control group's limit raises NOSPACE.
         let memory_bytes = match process::group_memory_limit_bytes() {
             Some(_) => memory_limit::least_bytes(store_bytes, keys, configured_budget),
-            None => store_bytes + PROCESS_MEMORY_BYTES,
+            None => store_bytes + MEMORY_PROCESS_BYTES,
         };
         Needs {
             store_bytes,
