@@ -19,6 +19,7 @@ pub mod peer;
 pub mod replica;
 mod space;
 pub mod state;
+pub mod store;
 pub mod types;
 pub mod wal;
 pub mod watch;

@@ -7,7 +7,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "engine/src/",
         "limits types error corruption codec background mvcc lease auth watch state space \
-         checkpoint wal peer replica etcd_files",
+         checkpoint wal peer store replica etcd_files",
     ),
     (
         "engine/src/wal/",

@@ -19,9 +19,7 @@ use ringbolt_io::local::Notify;
 use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, MonoTime, error_text};
 
-use super::checkpoint_files::{header_of, remove_stale};
 use super::compactor::{Compactor, Paused};
-use super::config::{Mode, OpenError, ReplicaConfig};
 use super::stage::Observation;
 use super::time_slice::TimeSlice;
 use crate::checkpoint::{self, Header, Section, Written};
@@ -33,6 +31,8 @@ use crate::limits::{
 };
 use crate::mvcc::ExportCursor;
 use crate::state::State;
+use crate::store::checkpoint_files::{header_of, remove_stale};
+use crate::store::config::{Mode, OpenError, ReplicaConfig};
 use crate::types::RaftIndex;
 use crate::wal::{self, Checkpoint, Failure, Identity, Ticket, Wal};
 

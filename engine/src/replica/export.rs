@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use ringbolt_io::MonoTime;
 
-use super::checkpoint_files::header_of;
 use super::time_slice::TimeSlice;
 use super::{Observation, Replica};
 use crate::checkpoint::Header;
@@ -25,6 +24,7 @@ use crate::limits::{
 };
 use crate::mvcc::{ExportCursor, Mvcc};
 use crate::state::Pin;
+use crate::store::checkpoint_files::header_of;
 
 /// Why an export cannot begin or go on. The client may try again, here or at another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -18,7 +18,6 @@ use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::etcdserverpb::LeaseRevokeRequest;
 
-use super::config::ReplicaConfig;
 use crate::error::{Error, Reason};
 use crate::lease::{Deadlines, Renewal};
 use crate::limits::{
@@ -26,6 +25,7 @@ use crate::limits::{
     LEASES_DUE_PER_TURN_MAX,
 };
 use crate::state::{Command, Reply, State};
+use crate::store::config::ReplicaConfig;
 use crate::types::LeaseId;
 
 /// Tracks lease deadlines and chooses which expired leases to revoke next.

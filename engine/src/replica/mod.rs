@@ -8,13 +8,12 @@
 //! ```
 //!
 //! This file is the public interface of [`Replica`]. `turn` and `apply` are its loop, `open` is
-//! startup and shutdown (with `bootstrap` and `recover`), `tasks` wires the background tasks, and
-//! `cluster` deals with peers. The components own their state and do not depend on `Replica`:
+//! startup and shutdown, `tasks` wires the background tasks, and `cluster` deals with peers. The
+//! files are opened by `crate::store`. The components own their state and do not depend on `Replica`:
 //!
 //! | module | job |
 //! |---|---|
 //! | `admission` | request limits, quota, disk space, backpressure |
-//! | `memory_limit` | when the process has too little memory for more data |
 //! | `proposals` | the proposal queue, and batching for group commit |
 //! | `read_index` | linearizable reads that wait for `ReadIndex` |
 //! | `lessor` | lease deadlines and expiry on the leader |
@@ -33,28 +32,18 @@
 
 mod admission;
 mod apply;
-mod bootstrap;
-mod checkpoint_files;
 mod checkpointer;
 mod cluster;
 mod compactor;
-mod config;
 mod disk_space;
 mod export;
 mod lessor;
 mod lifecycle;
 mod log_export;
-mod member_file;
-mod memory_limit;
-mod offline;
 mod open;
 mod proposals;
 mod read_index;
-mod recover;
-mod repair;
-mod replay;
 mod stage;
-mod storage;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -76,22 +65,19 @@ use crate::limits::HASH_STEP_RECORDS;
 use crate::mvcc::HashKv;
 use crate::state::quota::cost_bytes;
 use crate::state::{Command, Draft, Envelope, Reply, State};
+use crate::store::memory_limit::{MemoryGuard, Shortage};
 use crate::types::{MemberId, RaftIndex, Revision};
 use crate::wal::{Gauges, Wal};
 
-pub use crate::wal::Identity;
-pub use config::{
+pub use crate::store::config::{
     Bootstrap, ClusterConfig, InitialMember, Mode, OpenError, ReplicaConfig, WalDirectory,
 };
+pub use crate::store::memory_limit::MemoryLimit;
+pub use crate::wal::Identity;
 pub use export::{Export, ExportError};
 pub use log_export::{LogCursor, LogError};
-pub use member_file::MEMBER_FILE;
-pub use memory_limit::MemoryLimit;
-pub use offline::{NewStore, OfflineStore, StorePaths};
 pub use proposals::{ProposalResult, Proposer, TimedResult};
-pub use repair::{LossReport, accept_loss, preview_loss};
 pub use stage::{Observation, StageTimes, WriteTimes};
-pub use storage::check_entry;
 
 use admission::{Admission, Rejection};
 use checkpointer::{Checkpointer, Store};
@@ -100,7 +86,6 @@ use compactor::Compactor;
 use lessor::Lessor;
 use lifecycle::Lifecycle;
 use log_export::LogReaders;
-use memory_limit::{MemoryGuard, Shortage};
 use proposals::{Proposals, Source, Waiting};
 use read_index::PendingReads;
 use turn::{Core, View};

@@ -1,6 +1,6 @@
 //! Startup and shutdown of a replica.
 //!
-//! `start` restores the keyspace from disk (`recover`) and starts its tasks and peer links. `ready`
+//! `start` restores the keyspace from disk (`store::startup`) and starts its tasks and peer links. `ready`
 //! waits for a leader, catches up, and commits the fence (if needed) and the member's attributes.
 //! Only then are clients served.
 
@@ -16,22 +16,22 @@ use super::admission::Admission;
 use super::checkpointer::Checkpointer;
 use super::cluster::{Cluster, is_blank, raft_membership};
 use super::compactor::Compactor;
-use super::config::{OpenError, ReplicaConfig};
 use super::lessor::Lessor;
 use super::lifecycle::Lifecycle;
 use super::log_export::LogReaders;
-use super::member_file::Phase;
-use super::memory_limit::MemoryGuard;
 use super::proposals::Source;
-use super::recover::{Restored, restore};
-use super::tasks::ceiling_for;
 use super::turn::{Core, View};
-use super::{Replica, Signals, storage, wait_for_result};
+use super::{Replica, Signals, wait_for_result};
 use crate::auth::TokenTable;
 use crate::error::Error;
 use crate::limits::{FAILOVER_STAGGER, REVISIONS_UNKNOWN_MAX};
 use crate::peer::{Dialer, Local, LocalFuture, Network, Transport};
 use crate::state::{Command, FORMAT_LEVEL, Member, State};
+use crate::store::config::{OpenError, ReplicaConfig};
+use crate::store::member_file::Phase;
+use crate::store::memory_limit::MemoryGuard;
+use crate::store::startup::{Restored, restore};
+use crate::store::storage::{self, ceiling_for};
 use crate::types::Revision;
 use crate::wal::{Failure, Recovered};
 

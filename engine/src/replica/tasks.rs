@@ -9,8 +9,8 @@ use ringbolt_io::local::Notify;
 use super::proposals::Source;
 use super::{Observation, Replica};
 use crate::error::Reason;
-use crate::limits::{IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK, REVISIONS_RESERVED_BLOCK};
-use crate::types::Revision;
+use crate::limits::{IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK};
+use crate::store::storage::ceiling_for;
 
 impl Replica {
     pub(super) fn spawn_tasks(self: &Rc<Self>) {
@@ -179,9 +179,4 @@ impl Replica {
             }
         }
     }
-}
-
-/// The revision ceiling to reserve when the store is at `revision`.
-pub(super) fn ceiling_for(revision: Revision) -> Revision {
-    Revision(revision.0.saturating_add(REVISIONS_RESERVED_BLOCK))
 }

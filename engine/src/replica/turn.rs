@@ -10,14 +10,15 @@ use ringbolt_consensus::{DeferredMessages, Effects, Entry, Inputs, Node, Role};
 use ringbolt_io::MonoTime;
 use ringbolt_io::planted::{self, Planted};
 
+use super::Replica;
 use super::apply::{Committed, Outcome};
 use super::cluster::{Hashes, Received};
 use super::proposals::{Batch, Waiting};
 use super::stage::{AppendTimes, Observation, WriteTimes};
-use super::{Replica, storage};
 use crate::error::Error;
 use crate::limits::{REVISIONS_RESERVED_BLOCK, TURN_STEPS_MAX};
 use crate::state::Command;
+use crate::store::storage;
 use crate::types::Revision;
 use crate::wal::{BLOCK_BYTES, Ticket, Wal};
 

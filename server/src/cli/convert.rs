@@ -7,8 +7,8 @@ use std::process::ExitCode;
 
 use clap::{ArgGroup, Parser, ValueHint};
 use indicatif::HumanBytes;
-use ringbolt_engine::replica::NewStore;
 use ringbolt_engine::state::quota::effective_quota_bytes;
+use ringbolt_engine::store::NewStore;
 use ringbolt_io::process;
 
 use super::progress;

@@ -4,10 +4,11 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use ringbolt_engine::mvcc::HashKv;
-use ringbolt_engine::replica::{Identity, NewStore};
+use ringbolt_engine::replica::Identity;
 use ringbolt_engine::state::members::{bootstrap_member_id, cluster_id};
 use ringbolt_engine::state::quota::effective_quota_bytes;
 use ringbolt_engine::state::{Member, Members, State};
+use ringbolt_engine::store::NewStore;
 use ringbolt_engine::wal::HardState;
 use ringbolt_io::process;
 

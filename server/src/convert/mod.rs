@@ -34,8 +34,8 @@ use std::path::Path;
 use std::time::Instant;
 
 use ringbolt_engine::lease::ttl_min_s;
-use ringbolt_engine::replica::NewStore;
 use ringbolt_engine::state::StateConfig;
+use ringbolt_engine::store::NewStore;
 
 use self::locks::Locks;
 use self::resources::Needs;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use indicatif::HumanBytes;
 use ringbolt_engine::limits::MEMORY_PROCESS_BYTES;
-use ringbolt_engine::replica::NewStore;
+use ringbolt_engine::store::NewStore;
 use ringbolt_io::process;
 
 use super::limits::WAL_DISK_BYTES;

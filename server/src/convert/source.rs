@@ -9,8 +9,9 @@ use bytes::Bytes;
 use ringbolt_engine::etcd_files::ReadAt;
 use ringbolt_engine::etcd_files::import::{cluster, consistent_index, import};
 use ringbolt_engine::etcd_files::log::{Append, Database, Files, Log, Replayed, Settings};
-use ringbolt_engine::replica::{Identity, NewStore};
+use ringbolt_engine::replica::Identity;
 use ringbolt_engine::state::Members;
+use ringbolt_engine::store::NewStore;
 use ringbolt_engine::types::Term;
 use ringbolt_io::error_text;
 

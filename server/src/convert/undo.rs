@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use ringbolt_engine::replica::{Identity, OfflineStore, StorePaths};
+use ringbolt_engine::replica::Identity;
 use ringbolt_engine::state::RollingHash;
+use ringbolt_engine::store::{OfflineStore, StorePaths};
 use ringbolt_engine::types::{Revision, Term};
 
 use super::new_writes::{self, Fingerprint, NewWrites};

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use ringbolt_engine::replica::{OfflineStore, StorePaths};
+use ringbolt_engine::store::{OfflineStore, StorePaths};
 use ringbolt_io::{Engine, Executor, Io, make_driver, process};
 use rustix::process::{Gid, Uid, getegid, geteuid};
 use rustix::thread::{set_thread_res_gid, set_thread_res_uid};

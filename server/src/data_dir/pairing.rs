@@ -17,7 +17,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use ringbolt_engine::replica::MEMBER_FILE;
+use ringbolt_engine::store::MEMBER_FILE;
 use ringbolt_engine::{checkpoint, wal};
 use ringbolt_io::process;
 use serde_json::{Value, json};

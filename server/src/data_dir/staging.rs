@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use ringbolt_engine::replica::{NewStore, StorePaths};
+use ringbolt_engine::store::{NewStore, StorePaths};
 use ringbolt_io::process;
 
 use super::pairing::{DATA_RECORD, Listing, Record, UNFINISHED, WAL_RECORD};

@@ -17,8 +17,9 @@ use std::path::Path;
 use bytes::Bytes;
 use ringbolt_engine::etcd_files::ReadAt;
 use ringbolt_engine::etcd_files::log::{Database, Files, Log, Replayed, Settings};
-use ringbolt_engine::replica::{Identity, check_entry};
+use ringbolt_engine::replica::Identity;
 use ringbolt_engine::state::{Command, ForeignState, Member, Members};
+use ringbolt_engine::store::check_entry;
 use ringbolt_engine::{MemberId, RaftIndex, Term};
 
 use writer::{Proto, Writer, bytes, change, number, put, snap_file, snapshot};

@@ -5,8 +5,9 @@ use std::path::Path;
 use ringbolt_engine::Corruption;
 use ringbolt_engine::Revision;
 use ringbolt_engine::checkpoint::LoadError;
-use ringbolt_engine::replica::{OpenError, Replica, accept_loss, preview_loss};
+use ringbolt_engine::replica::{OpenError, Replica};
 use ringbolt_engine::state::State;
+use ringbolt_engine::store::{accept_loss, preview_loss};
 use ringbolt_engine::wal::{self, Mode};
 use ringbolt_io::sim::{CrashKind, MachineId, World};
 

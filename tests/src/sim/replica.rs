@@ -11,6 +11,7 @@ use ringbolt_engine::mvcc::{self, KeyRange};
 use ringbolt_engine::replica::{self, Observation, Replica, ReplicaConfig};
 use ringbolt_engine::state::read::{Budget, RangeCursor, Step};
 use ringbolt_engine::state::{Command, Pin, Reply, State, StateConfig, read, validate};
+use ringbolt_engine::store::accept_loss;
 use ringbolt_engine::wal::WalConfig;
 use ringbolt_engine::watch::{DirtyQueue, Hub, Pull, Spec, StreamedEvents, WatcherKey};
 use ringbolt_engine::{Error, LeaseId, Reason, Revision};
@@ -341,7 +342,7 @@ impl Store for ReplicaStore {
 
     async fn accept_loss(io: &Io, setup: &Setup) -> Result<(), String> {
         let config = wal_config(setup).ok_or("a store in memory has no WAL")?;
-        let accepted = replica::accept_loss(io, &setup.directory, config).await;
+        let accepted = accept_loss(io, &setup.directory, config).await;
         let (wal, _) = accepted.map_err(|error| error.to_string())?;
         wal.close().await.map_err(|failure| failure.to_string())
     }

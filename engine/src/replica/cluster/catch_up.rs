@@ -18,9 +18,9 @@ use crate::limits::{
 use crate::mvcc::ExportCursor;
 use crate::peer::Connection;
 use crate::peer::frame::Frame;
-use crate::replica::checkpoint_files::header_of;
 use crate::replica::turn::Core;
 use crate::replica::{Observation, Replica};
+use crate::store::checkpoint_files::header_of;
 use crate::types::{MemberId, RaftIndex};
 
 impl Replica {

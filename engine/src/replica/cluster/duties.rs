@@ -4,11 +4,11 @@
 use std::rc::Rc;
 
 use crate::peer::Reference;
-use crate::replica::bootstrap::counterpart;
 use crate::replica::open::major_minor;
 use crate::replica::proposals::Source;
 use crate::replica::{Replica, wait_for_result};
 use crate::state::{Command, FORMAT_LEVEL, Member, MemberChange};
+use crate::store::follow::counterpart;
 
 /// Every release that can have peers has at least this format level.
 const PEER_FORMAT_LEVEL_MIN: u32 = 2;

@@ -10,10 +10,11 @@ use crate::limits::{
 };
 use crate::peer::Event;
 use crate::peer::frame::{Frame, Refusal, Status};
-use crate::replica::member_file::Phase;
 use crate::replica::turn::{Core, View};
-use crate::replica::{Mode, Observation, Replica, bootstrap};
+use crate::replica::{Mode, Observation, Replica};
 use crate::state::{Command, FORMAT_LEVEL};
+use crate::store::bootstrap;
+use crate::store::member_file::Phase;
 use crate::types::{MemberId, Revision};
 
 impl Replica {

@@ -20,11 +20,11 @@ use crate::limits::{PEER_SILENCE_MAX, SNAPSHOT_PAUSE};
 use crate::mvcc::{Chunk, Importer};
 use crate::peer::Connection;
 use crate::peer::frame::Frame;
-use crate::replica::checkpoint_files::header_of;
-use crate::replica::tasks::ceiling_for;
 use crate::replica::turn::Core;
 use crate::replica::{Mode, Observation, Replica};
 use crate::state::State;
+use crate::store::checkpoint_files::header_of;
+use crate::store::storage::ceiling_for;
 use crate::types::MemberId;
 use crate::wal::{Checkpoint, Ticket, Wal};
 

@@ -29,9 +29,9 @@ use ringbolt_io::MonoTime;
 use ringbolt_io::local::{Notify, Promise};
 
 use super::Replica;
-use super::member_file::MemberFile;
 use crate::peer::frame::Status;
 use crate::peer::{Network, PeerStatus, Reference};
+use crate::store::member_file::MemberFile;
 use crate::types::MemberId;
 
 pub(super) use hashes::Hashes;

@@ -13,8 +13,9 @@ use super::harness::{
 };
 use crate::error::{Error, Reason};
 use crate::limits::{REVISIONS_UNKNOWN_MAX, WAL_SEGMENTS_MAX};
-use crate::replica::{Mode, OpenError, Replica, ReplicaConfig, accept_loss};
+use crate::replica::{Mode, OpenError, Replica, ReplicaConfig};
 use crate::state::read::lease_time_to_live;
+use crate::store::accept_loss;
 use crate::types::{LeaseId, Revision};
 
 /// Puts some keys one at a time and some in batches. Records acknowledged puts in `acked`.

@@ -6,7 +6,8 @@ use ringbolt_io::sim::Damage;
 
 use super::harness::{Harness, config, put, value};
 use crate::limits::REVISIONS_UNKNOWN_MAX;
-use crate::replica::{Mode, Replica, accept_loss};
+use crate::replica::{Mode, Replica};
+use crate::store::accept_loss;
 use crate::types::Revision;
 use crate::wal::{self, BLOCK_BYTES};
 

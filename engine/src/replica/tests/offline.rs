@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use super::harness::{Harness, config, put, put_revision, value};
-use crate::replica::{Identity, Mode, NewStore, OfflineStore, Replica, StorePaths};
+use crate::replica::{Identity, Mode, Replica};
 use crate::state::{Command, ForeignState, Member, Members};
+use crate::store::{NewStore, OfflineStore, StorePaths};
 use crate::types::{ClusterId, MemberId, RaftIndex, Revision, Term};
 use crate::wal::{Entry, HardState};
 

@@ -12,9 +12,9 @@ use ringbolt_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
 use super::harness::{Harness, compact, config, delete, put, value};
 use crate::error::{Error, Reason};
-use crate::replica::recover::remove_compacted;
 use crate::replica::{Mode, Observation, Replica, ReplicaConfig};
 use crate::state::{Command, State, StateConfig};
+use crate::store::startup::remove_compacted;
 use crate::types::{RaftIndex, Term};
 
 fn small() -> ReplicaConfig {

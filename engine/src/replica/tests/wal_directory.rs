@@ -7,8 +7,8 @@ use ringbolt_io::sim::CrashKind;
 use ringbolt_io::{Io, OpenFlags};
 
 use super::harness::{Harness, config, put, value};
-use crate::replica::storage::wal_config;
 use crate::replica::{Mode, OpenError, Replica, ReplicaConfig, WalDirectory};
+use crate::store::storage::wal_config;
 use crate::types::MemberId;
 use crate::wal::{Identity, Wal};
 

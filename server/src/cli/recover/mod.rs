@@ -19,7 +19,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use ringbolt_engine::checkpoint;
-use ringbolt_engine::replica::{LossReport, accept_loss, preview_loss};
+use ringbolt_engine::store::{LossReport, accept_loss, preview_loss};
 use ringbolt_engine::wal::{Mode, OpenError, Recovered, Wal, WalConfig};
 use ringbolt_io::{Io, is_media_error};
 

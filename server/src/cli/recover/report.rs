@@ -1,6 +1,6 @@
 //! Words a `LossReport` for the operator.
 
-use ringbolt_engine::replica::LossReport;
+use ringbolt_engine::store::LossReport;
 use ringbolt_engine::wal::OpenError;
 use ringbolt_io::error_text;
 

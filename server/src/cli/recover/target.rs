@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ringbolt_engine::replica::StorePaths;
+use ringbolt_engine::store::StorePaths;
 
 use crate::data_dir::pairing::{DATA_RECORD, Listing};
 use crate::data_dir::{KEYSPACES, MARKER, etcd, offline};

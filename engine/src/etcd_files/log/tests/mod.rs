@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::{Database, Files, Log, ReadAt, Replayed, Settings};
-use crate::replica::check_entry;
 use crate::state::{ForeignState, Member, Members};
+use crate::store::check_entry;
 use crate::types::{MemberId, RaftIndex, Term};
 use writer::Writer;
 

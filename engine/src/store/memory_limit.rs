@@ -29,7 +29,7 @@ pub struct MemoryLimit {
 }
 
 /// One replica's part in the limit.
-pub(super) struct MemoryGuard {
+pub(crate) struct MemoryGuard {
     limit: Arc<MemoryLimit>,
     reported_bytes: Cell<u64>,
     /// Bytes written since the resident memory was last found to be below its limit.
@@ -40,7 +40,7 @@ pub(super) struct MemoryGuard {
 
 /// Why memory is short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shortage {
+pub(crate) enum Shortage {
     Stores,
     Process,
 }
@@ -90,13 +90,13 @@ impl MemoryLimit {
 }
 
 impl MemoryGuard {
-    pub(super) fn new(limit: Arc<MemoryLimit>) -> MemoryGuard {
+    pub(crate) fn new(limit: Arc<MemoryLimit>) -> MemoryGuard {
         let (reported_bytes, applied_bytes) = Default::default();
         MemoryGuard { limit, reported_bytes, unsampled_bytes: Cell::new(u64::MAX), applied_bytes }
     }
 
     /// Checks a write of `cost_bytes`, which follows proposals of `pending_bytes`.
-    pub(super) fn admit(&self, cost_bytes: u64, pending_bytes: u64) -> Result<(), Shortage> {
+    pub(crate) fn admit(&self, cost_bytes: u64, pending_bytes: u64) -> Result<(), Shortage> {
         if self.is_full_with(cost_bytes + pending_bytes) {
             return Err(Shortage::Stores);
         }
@@ -111,13 +111,13 @@ impl MemoryGuard {
     }
 
     /// Counts an applied command, which another member may have admitted.
-    pub(super) fn on_applied(&self, cost_bytes: u64) {
+    pub(crate) fn on_applied(&self, cost_bytes: u64) {
         self.applied_bytes.update(|bytes| bytes + cost_bytes);
     }
 
     /// Reports the size of the state. Only commands that added data can make it a shortage, so that
     /// deletes and restarts do not raise the alarm again.
-    pub(super) fn after_apply(&self, state: &mut State) -> Result<(), Shortage> {
+    pub(crate) fn after_apply(&self, state: &mut State) -> Result<(), Shortage> {
         let removable = state.mvcc.removable_bytes();
         let kept = state.size_bytes().saturating_sub(removable);
         self.report(MemoryLimit::counted_bytes(kept, state.mvcc.keys_count()));
@@ -130,13 +130,13 @@ impl MemoryGuard {
     }
 
     /// Whether the stores would exceed their part with `db_size_bytes` more.
-    pub(super) fn is_full_with(&self, db_size_bytes: u64) -> bool {
+    pub(crate) fn is_full_with(&self, db_size_bytes: u64) -> bool {
         let stores = self.limit.stores_bytes.load(Ordering::Relaxed);
         stores + with_waste(db_size_bytes) >= self.limit.stores_bytes_max
     }
 
     /// Logs why the alarm is raised for `keyspace`, and what to do.
-    pub(super) fn warn(&self, shortage: Shortage, keyspace: &str, state: &State) {
+    pub(crate) fn warn(&self, shortage: Shortage, keyspace: &str, state: &State) {
         let (cause, advice) = match shortage {
             Shortage::Stores => (
                 "the stores have filled the memory limit",

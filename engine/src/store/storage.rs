@@ -4,15 +4,16 @@
 use ringbolt_consensus as consensus;
 
 use super::config::{OpenError, ReplicaConfig};
+use crate::limits::REVISIONS_RESERVED_BLOCK;
 use crate::state::{Command, validate};
-use crate::types::{RaftIndex, Term};
+use crate::types::{RaftIndex, Revision, Term};
 use crate::wal::{Batch, CheckpointDirectory, Entry, HardState, Identity, Recovered, WalConfig};
 
 /// The bytes that an entry may have in addition to its request.
-pub(super) const ENTRY_SLACK_BYTES: usize = 64 * 1024;
+pub(crate) const ENTRY_SLACK_BYTES: usize = 64 * 1024;
 
 /// Derives the WAL's configuration from the replica's.
-pub(super) fn wal_config(config: &ReplicaConfig) -> WalConfig {
+pub(crate) fn wal_config(config: &ReplicaConfig) -> WalConfig {
     let mut wal = config.wal.clone().unwrap_or_else(|| WalConfig::new(config.mode));
     wal.mode = config.mode;
     wal.flush_interval = config.flush_interval;
@@ -27,7 +28,7 @@ pub(super) fn wal_config(config: &ReplicaConfig) -> WalConfig {
 
 /// Converts the output of one Raft step to a WAL batch. The WAL syncs a change of term or vote by
 /// itself. A membership change is synced too, so that no mode can forget who the voters are.
-pub(super) fn batch(entries: &[consensus::Entry], state: consensus::HardState) -> Batch {
+pub(crate) fn batch(entries: &[consensus::Entry], state: consensus::HardState) -> Batch {
     let must_sync = entries.iter().any(|entry| entry.kind == consensus::EntryKind::Membership);
     let entries = entries.iter().map(|entry| Entry {
         index: RaftIndex(entry.index),
@@ -56,7 +57,7 @@ pub fn check_entry(_: Identity, entry: &Entry) -> Result<(), String> {
 }
 
 /// The terms of the recovered entries, so that followers can be served from the WAL.
-pub(super) fn history(recovered: &Recovered) -> Option<consensus::History> {
+pub(crate) fn history(recovered: &Recovered) -> Option<consensus::History> {
     let first = recovered.log.runs().next()?;
     let checkpoint = recovered.checkpoint.as_ref().map_or((0, 0), |it| (it.index.0, it.term.0));
     let follows_checkpoint = first.first.0 == checkpoint.0 + 1;
@@ -74,7 +75,7 @@ pub(super) fn history(recovered: &Recovered) -> Option<consensus::History> {
 ///
 /// # Errors
 /// An entry is missing, or is of a kind unknown to this release.
-pub(super) fn stored(
+pub(crate) fn stored(
     recovered: &Recovered,
     base: (u64, u64),
     membership: consensus::Membership,
@@ -105,6 +106,11 @@ pub(super) fn stored(
     Ok(consensus::Stored { base, hard_state, entries, membership, ..consensus::Stored::default() })
 }
 
+/// The revision ceiling to reserve when the store is at `revision`.
+pub(crate) fn ceiling_for(revision: Revision) -> Revision {
+    Revision(revision.0.saturating_add(REVISIONS_RESERVED_BLOCK))
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
@@ -112,7 +118,7 @@ mod tests {
 
     use super::*;
     use crate::state::{Member, MemberChange, Members};
-    use crate::types::{ClusterId, MemberId, Revision};
+    use crate::types::{ClusterId, MemberId};
 
     /// Entries that no member can have written must be rejected, not applied. A membership
     /// without a voter, for example, would stop Raft.

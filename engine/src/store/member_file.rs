@@ -34,7 +34,7 @@ const MAGIC_AND_VERSION: &[u8; 8] = b"RBMB\x01\0\0\0";
 /// What the next start has to do. The discriminant is stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     /// Open the WAL.
     #[default]
     Member = 0,
@@ -52,21 +52,21 @@ const PHASES: [Phase; 5] =
     [Phase::Member, Phase::Founding, Phase::Joining, Phase::Discarding, Phase::TermLost];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct MemberFile {
-    pub(super) phase: Phase,
-    pub(super) identity: Identity,
+pub(crate) struct MemberFile {
+    pub(crate) phase: Phase,
+    pub(crate) identity: Identity,
     /// A term that this member has reached. Memory mode has no other record of it.
-    pub(super) term: u64,
+    pub(crate) term: u64,
     /// The WAL must take entries of this size, whatever `--max-request-bytes` says here.
-    pub(super) entry_bytes_max: u64,
+    pub(crate) entry_bytes_max: u64,
     /// The newest member list known to be committed.
-    pub(super) members: Members,
+    pub(crate) members: Members,
 }
 
 impl MemberFile {
     /// Reads the file, if there is one. A damaged file is ignored with a warning, because an intact
     /// WAL holds the same facts.
-    pub(super) async fn load(io: &Io, directory: &Path) -> Option<MemberFile> {
+    pub(crate) async fn load(io: &Io, directory: &Path) -> Option<MemberFile> {
         let path = directory.join(MEMBER_FILE);
         io.disk().size(&path).await.ok()??;
         let read = async {
@@ -83,7 +83,7 @@ impl MemberFile {
     }
 
     /// Replaces the file. It is durable on return.
-    pub(super) async fn save(&self, io: &Io, directory: &Path) -> io::Result<()> {
+    pub(crate) async fn save(&self, io: &Io, directory: &Path) -> io::Result<()> {
         io.disk().create_dir_all(directory).await?;
         // A writer that fails may remove its target, and the old file must survive that.
         let next = directory.join(format!("{MEMBER_FILE}.next"));
@@ -131,17 +131,17 @@ impl MemberFile {
     }
 
     /// Whether this member is the only voter, as a new store without a member list is.
-    pub(super) fn is_sole_voter(&self) -> bool {
+    pub(crate) fn is_sole_voter(&self) -> bool {
         self.members.voters().all(|voter| voter.id == self.identity.member_id)
     }
 
     /// Whether there is no other member, not even a learner.
-    pub(super) fn is_alone(&self) -> bool {
+    pub(crate) fn is_alone(&self) -> bool {
         self.members.iter().all(|member| member.id == self.identity.member_id)
     }
 
     /// Takes `members` if it is at least as new as the known list. Returns whether that changed it.
-    pub(super) fn learn(&mut self, members: &Members) -> bool {
+    pub(crate) fn learn(&mut self, members: &Members) -> bool {
         let is_new = !members.is_empty() && members.version >= self.members.version;
         let is_new = is_new && *members != self.members;
         if is_new {

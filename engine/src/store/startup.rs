@@ -25,20 +25,20 @@ use crate::types::{RaftIndex, Term};
 use crate::wal::{self, Batch, Entry, HardState, Identity, Recovered, Run, Wal};
 
 /// A keyspace as it was found on disk.
-pub(super) struct Restored {
-    pub(super) wal: Wal,
+pub(crate) struct Restored {
+    pub(crate) wal: Wal,
     /// Its entries are those that are not applied.
-    pub(super) recovered: Recovered,
-    pub(super) state: State,
-    pub(super) history: Option<History>,
-    pub(super) file: MemberFile,
+    pub(crate) recovered: Recovered,
+    pub(crate) state: State,
+    pub(crate) history: Option<History>,
+    pub(crate) file: MemberFile,
     /// Whether `file` is on disk.
-    pub(super) is_saved: bool,
-    pub(super) is_slow_replay: bool,
+    pub(crate) is_saved: bool,
+    pub(crate) is_slow_replay: bool,
 }
 
 /// Restores the keyspace, after finding its cluster if it has no data.
-pub(super) async fn restore(
+pub(crate) async fn restore(
     io: &Io,
     config: &ReplicaConfig,
     network: &Rc<Network>,
@@ -209,7 +209,7 @@ async fn seed(
 
 /// Applies the entries that are known to be committed. The stored commit index may be behind.
 /// With `is_forced`, all entries count as committed.
-pub(super) async fn replay_committed(
+pub(crate) async fn replay_committed(
     io: &Io,
     wal: &Wal,
     is_forced: bool,
@@ -275,7 +275,7 @@ const TERM_JUMP: u64 = 1024;
 /// Removes compacted history while the store is near its quota. Replayed history counts against the
 /// quota until it is removed, so the first write could otherwise raise a NOSPACE alarm, which only
 /// an operator can clear.
-pub(super) async fn remove_compacted(io: &Io, state: &mut State) {
+pub(crate) async fn remove_compacted(io: &Io, state: &mut State) {
     while state.nears_quota()
         && state.compact_slice(COMPACTION_STEPS_PER_SLICE_MAX, io.now()) == RemovalStatus::More
     {

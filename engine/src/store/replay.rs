@@ -25,7 +25,7 @@ type Decoded = (RaftIndex, Term, Result<(Command, Principal), String>);
 ///
 /// # Errors
 /// `Wal` with the location of an entry that cannot be read or applied; `Entry` if one is missing.
-pub(super) async fn replay(
+pub(crate) async fn replay(
     io: &Io,
     wal: &Wal,
     state: &mut State,

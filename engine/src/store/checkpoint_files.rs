@@ -23,7 +23,7 @@ enum Payload {
 }
 
 /// The contents of a checkpoint file whose checksums match. `load` validates them.
-pub(super) struct Contents {
+pub(crate) struct Contents {
     file: String,
     root: u64,
     header: Header,
@@ -33,7 +33,7 @@ pub(super) struct Contents {
 
 /// Reads the newest checkpoint in `directory`, if it is intact. Startup does this while it scans
 /// the WAL, whose checkpoint record almost always refers to this file.
-pub(super) async fn read_newest(io: &Io, directory: &Path) -> Option<Contents> {
+pub(crate) async fn read_newest(io: &Io, directory: &Path) -> Option<Contents> {
     let newest = checkpoint::list(io, directory).await.ok()?.into_iter().max()?;
     read(io, directory, &newest.1, None).await.ok()
 }
@@ -67,7 +67,7 @@ async fn read(
 ///
 /// # Errors
 /// The file is unreadable, corrupt, or does not match the record. It is left unchanged.
-pub(super) async fn load(
+pub(crate) async fn load(
     io: &Io,
     directory: &Path,
     identity: Identity,
@@ -110,7 +110,7 @@ pub(super) async fn load(
 }
 
 /// The header that a checkpoint of `state` has.
-pub(super) fn header_of(identity: Identity, state: &State) -> Header {
+pub(crate) fn header_of(identity: Identity, state: &State) -> Header {
     Header {
         cluster_id: identity.cluster_id,
         index: state.applied(),
@@ -121,7 +121,7 @@ pub(super) fn header_of(identity: Identity, state: &State) -> Header {
 }
 
 /// Builds a checkpoint record for the newest intact checkpoint in `directory`.
-pub(super) async fn find_newest(io: &Io, directory: &Path) -> Option<Checkpoint> {
+pub(crate) async fn find_newest(io: &Io, directory: &Path) -> Option<Checkpoint> {
     let mut files = checkpoint::list(io, directory).await.unwrap_or_default();
     files.sort_unstable();
     while let Some((_, file)) = files.pop() {
@@ -134,7 +134,7 @@ pub(super) async fn find_newest(io: &Io, directory: &Path) -> Option<Checkpoint>
 
 /// Removes all checkpoint files except `keep`. A failure is only logged: a leftover file merely
 /// wastes space.
-pub(super) async fn remove_stale(io: &Io, directory: &Path, keep: Option<&str>) {
+pub(crate) async fn remove_stale(io: &Io, directory: &Path, keep: Option<&str>) {
     if let Err(error) = checkpoint::remove_stale(io, directory, keep).await {
         let error = error_text(&error);
         tracing::warn!(%error, "failed to remove old checkpoint files");

@@ -7,18 +7,19 @@ use ringbolt_io::Io;
 use ringbolt_io::local::receipt;
 
 use super::config::{Bootstrap, InitialMember, OpenError, ReplicaConfig};
+use super::follow::follow;
 use super::member_file::{MemberFile, Phase};
 use crate::limits::{BOOTSTRAP_RETRY, JOIN_TIME_MAX};
 use crate::peer::frame::{Info, Refusal};
-use crate::peer::{Network, Reference, Unanswered};
+use crate::peer::{Network, Unanswered};
 use crate::state::members::{bootstrap_member_id, cluster_id};
 use crate::state::{Member, Members};
-use crate::types::{ClusterId, MemberId};
+use crate::types::MemberId;
 use crate::wal::Identity;
 
 /// Decides the identity and the first member list of a new store. The list is empty for a member
 /// that starts alone.
-pub(super) async fn plan(
+pub(crate) async fn plan(
     io: &Io,
     config: &ReplicaConfig,
     network: &Rc<Network>,
@@ -37,14 +38,14 @@ pub(super) async fn plan(
 }
 
 /// The ids of a sole member, derived as in etcd from its peer URLs and the cluster token.
-fn alone(config: &ReplicaConfig) -> MemberFile {
+pub(super) fn alone(config: &ReplicaConfig) -> MemberFile {
     let member_id = bootstrap_member_id(&config.peer_urls, &config.cluster_token);
     let identity = Identity { cluster_id: cluster_id(&[member_id]), member_id };
     MemberFile { identity, ..MemberFile::default() }
 }
 
 /// The message for a member that returns without the data that it had.
-pub(super) fn already_bootstrapped(id: MemberId) -> String {
+pub(crate) fn already_bootstrapped(id: MemberId) -> String {
     format!(
         "member {id} has already been bootstrapped, but its data is gone; start it on its data \
          directory, or replace it: etcdctl member remove {id}, etcdctl member add, then start it \
@@ -155,7 +156,7 @@ fn join_failure(config: &ReplicaConfig, answers: &[Result<Info, Unanswered>]) ->
     )
 }
 
-fn joining(info: &Info, member_id: MemberId) -> MemberFile {
+pub(super) fn joining(info: &Info, member_id: MemberId) -> MemberFile {
     MemberFile {
         phase: Phase::Joining,
         identity: Identity { cluster_id: info.identity.cluster_id, member_id },
@@ -165,85 +166,9 @@ fn joining(info: &Info, member_id: MemberId) -> MemberFile {
     }
 }
 
-/// A keyspace other than `default`: joins it if a peer has it, and else founds it with the default
-/// keyspace's members, once a quorum of them is known not to have it.
-async fn follow(
-    io: &Io,
-    config: &ReplicaConfig,
-    network: &Rc<Network>,
-) -> Result<MemberFile, OpenError> {
-    loop {
-        let reference = network.reference.borrow().clone();
-        let Some(reference) = reference.filter(|reference| !reference.members.is_empty()) else {
-            io.sleep(BOOTSTRAP_RETRY / 50).await;
-            continue;
-        };
-        let (own, members) = (reference.member_id, &reference.members);
-        let own_entry = members.get(own).ok_or(OpenError::Removed)?;
-        if members.len() == 1 && is_founder(reference.cluster_id, own) {
-            return Ok(alone(config));
-        }
-        let voters = members.voters().filter(|voter| voter.id != own);
-        let answers = ask(network, voters.map(|voter| voter.peer_urls.clone()).collect()).await;
-        let is_absent = |answer: &&Result<Info, Unanswered>| {
-            answer.as_ref().is_err_and(|error| error.refusal == Some(Refusal::Absent))
-        };
-        if let Some(info) = answers.iter().flatten().max_by_key(|info| info.members.version) {
-            // A peer has only just founded it. Joiners have no first entry, so a quorum of them
-            // could elect a leader whose log contradicts the founder's.
-            let founding = founding_from(config, &reference);
-            let is_new =
-                info.members.version == 0 && !info.members.iter().any(Member::has_published);
-            if is_new && info.identity.cluster_id == founding.identity.cluster_id {
-                return Ok(MemberFile {
-                    phase: Phase::Founding,
-                    members: founding.members,
-                    ..joining(info, own)
-                });
-            }
-            let mut listed = info.members.iter();
-            let cluster = info.identity.cluster_id;
-            if let Some(entry) = listed.find(|one| counterpart(&reference, cluster, one.id) == own)
-            {
-                // The default keyspace vouches for this member, so lost data is fetched again.
-                let phase = if entry.has_published() { Phase::TermLost } else { Phase::Joining };
-                return Ok(MemberFile { phase, ..joining(info, entry.id) });
-            }
-        } else if !own_entry.is_learner
-            && answers.iter().filter(is_absent).count() + 1 >= members.quorum()
-        {
-            return Ok(founding_from(config, &reference));
-        }
-        io.sleep(BOOTSTRAP_RETRY).await;
-    }
-}
-
-/// The cluster id covers the version of the list, so founders with different lists never mix.
-fn founding_from(config: &ReplicaConfig, reference: &Reference) -> MemberFile {
-    let blank = |one: &Member| Member { client_urls: Vec::new(), ..one.clone() };
-    let members = Members::of(reference.members.iter().map(blank));
-    let seed = format!("{}/{}", reference.cluster_id, reference.members.version);
-    let cluster_id = ClusterId(bootstrap_member_id(&[seed], &config.cluster.keyspace).0);
-    let identity = Identity { cluster_id, member_id: reference.member_id };
-    MemberFile { phase: Phase::Founding, identity, members, ..MemberFile::default() }
-}
-
-/// Whether `member` started its cluster alone: the cluster id is then derived from its id.
-fn is_founder(cluster: ClusterId, member: MemberId) -> bool {
-    cluster_id(&[member]) == cluster
-}
-
-/// The id in the default keyspace of a `member` of the keyspace `cluster`. It is the same, except
-/// that a process which started alone has derived an id for each keyspace.
-pub(super) fn counterpart(reference: &Reference, cluster: ClusterId, member: MemberId) -> MemberId {
-    let ids = reference.members.iter().map(|one| one.id).chain(reference.members.removed());
-    let mut founders = ids.filter(|id| is_founder(reference.cluster_id, *id));
-    founders.next().filter(|_| is_founder(cluster, member)).unwrap_or(member)
-}
-
 /// Waits until the other voters are known to hold every committed entry: every quorum then
 /// includes an intact one. Only then may a damaged member discard what it has left.
-pub(super) async fn wait_for_intact_peers(
+pub(crate) async fn wait_for_intact_peers(
     io: &Io,
     network: &Rc<Network>,
     file: &mut MemberFile,
@@ -281,7 +206,10 @@ pub(super) async fn wait_for_intact_peers(
 }
 
 /// Queries all `peers` at once, each given by its URLs.
-async fn ask(network: &Rc<Network>, peers: Vec<Vec<String>>) -> Vec<Result<Info, Unanswered>> {
+pub(super) async fn ask(
+    network: &Rc<Network>,
+    peers: Vec<Vec<String>>,
+) -> Vec<Result<Info, Unanswered>> {
     let mut receipts = Vec::new();
     for urls in peers {
         let ((promise, answer), asking) = (receipt(), network.clone());

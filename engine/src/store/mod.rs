@@ -1,0 +1,28 @@
+//! The files of one keyspace, and what is decided about them while no replica runs.
+//!
+//! | module | job |
+//! |---|---|
+//! | `config` | the settings of a keyspace, and the errors of opening one |
+//! | `member_file` | the file `members` |
+//! | `storage`, `checkpoint_files` | the WAL and the checkpoints, in the terms of Raft |
+//! | `bootstrap`, `follow` | which member of which cluster a keyspace without data is |
+//! | `startup`, `replay` | opening the files, and applying the committed entries |
+//! | `offline`, `repair` | writing, reading and repairing a stopped store |
+//! | `memory_limit` | when the process has too little memory for more data |
+
+pub(crate) mod bootstrap;
+pub(crate) mod checkpoint_files;
+pub(crate) mod config;
+pub(crate) mod follow;
+pub(crate) mod member_file;
+pub(crate) mod memory_limit;
+mod offline;
+mod repair;
+mod replay;
+pub(crate) mod startup;
+pub(crate) mod storage;
+
+pub use member_file::MEMBER_FILE;
+pub use offline::{NewStore, OfflineStore, StorePaths};
+pub use repair::{LossReport, accept_loss, preview_loss};
+pub use storage::check_entry;
