@@ -115,6 +115,14 @@ impl Disk {
         self.call(FsCall::Remove(path.to_path_buf())).await.map(|_| ())
     }
 
+    /// Removes an empty directory. Durable only after `sync_dir` of its parent.
+    ///
+    /// # Errors
+    /// Any OS error.
+    pub async fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        self.call(FsCall::RemoveDir(path.to_path_buf())).await.map(|_| ())
+    }
+
     /// Syncs a directory, which makes creations, renames and removals in it durable.
     ///
     /// # Errors

@@ -111,6 +111,8 @@ pub enum FsCall {
     },
     /// Removes a file.
     Remove(PathBuf),
+    /// Removes an empty directory.
+    RemoveDir(PathBuf),
     /// Syncs a directory, which makes its entries durable.
     SyncDir(PathBuf),
     /// Gets the size of a file, or `None` if it does not exist.

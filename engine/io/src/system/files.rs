@@ -62,6 +62,7 @@ pub(crate) fn execute(call: &FsCall, file: Option<&SharedFile>) -> io::Result<Fs
         FsCall::ReadDir(path) => read_dir(path).map(FsOutcome::Names),
         FsCall::Rename { from, to } => fs::rename(from, to).map(|()| FsOutcome::Unit),
         FsCall::Remove(path) => fs::remove_file(path).map(|()| FsOutcome::Unit),
+        FsCall::RemoveDir(path) => fs::remove_dir(path).map(|()| FsOutcome::Unit),
         FsCall::SyncDir(path) => sync_dir(path).map(|()| FsOutcome::Unit),
         FsCall::Size(path) => size(path).map(FsOutcome::Size),
         FsCall::IsOnlyName(path) => {

@@ -450,6 +450,9 @@ impl FileSystem {
                 self.collect(inode);
                 Ok(FsResult::Unit)
             }
+            FsCall::RemoveDir(path) => {
+                self.namespace.remove_dir(path, sequence).map(|()| FsResult::Unit)
+            }
             FsCall::SyncDir(path) => {
                 self.namespace.sync_up_to(path, covers)?;
                 self.collect_all();

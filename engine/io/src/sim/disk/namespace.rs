@@ -112,13 +112,22 @@ impl Namespace {
     }
 
     pub(super) fn remove(&mut self, path: &Path, sequence: u64) -> io::Result<()> {
-        let path = absolute(path);
-        self.file(&path)?;
+        self.file(path).map(|_| self.unlink(absolute(path), sequence))
+    }
+
+    pub(super) fn remove_dir(&mut self, path: &Path, sequence: u64) -> io::Result<()> {
+        if !self.list(path)?.is_empty() {
+            return Err(io::ErrorKind::DirectoryNotEmpty.into());
+        }
+        self.unlink(absolute(path), sequence);
+        Ok(())
+    }
+
+    fn unlink(&mut self, path: PathBuf, sequence: u64) {
         let unsynced_directories = BTreeSet::from([parent(&path)]);
         let operation = Operation::Remove(path);
         operation.apply(&mut self.cached);
         self.changes.push(Change { sequence, unsynced_directories, operation });
-        Ok(())
     }
 
     pub(super) fn list(&self, path: &Path) -> io::Result<Vec<String>> {
